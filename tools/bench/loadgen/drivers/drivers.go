@@ -1,0 +1,29 @@
+// Package drivers implements the store interfaces with the usual Go client of each system.
+package drivers
+
+import (
+	"context"
+	"fmt"
+
+	"galoo.example/loadgen/store"
+)
+
+// The name of the game, keyspace or topic.
+const namespace = "bench"
+
+// Open connects to a system. `clients` is the number of concurrent callers, which sizes the connection pools.
+func Open(ctx context.Context, system string, addresses []string, clients int) (store.Log, error) {
+	switch system {
+	case "galoo":
+		return openGaloo(addresses)
+	case "postgres":
+		return openPostgres(ctx, addresses[0], clients)
+	case "redis":
+		return openRedis(addresses[0], clients), nil
+	case "cassandra":
+		return openCassandra(addresses)
+	case "kafka":
+		return openKafka(addresses)
+	}
+	return nil, fmt.Errorf("unknown system %q: use galoo, postgres, redis, cassandra or kafka", system)
+}

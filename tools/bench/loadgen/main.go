@@ -1,0 +1,94 @@
+// Command loadgen sends the same workloads to Galoo, PostgreSQL, Redis, Cassandra and Kafka. The benchmarks `stores`,
+// `growth` and `soak` run it. Package workload describes the data and the mixes.
+//
+// Usage: loadgen [flags] load|run|export
+//
+//	load    creates the schema and writes the data set
+//	run     measures one workload and prints a JSON report; a wrong result makes it exit with 1
+//	export  writes events as NDJSON to standard output
+package main
+
+import (
+	"context"
+	"errors"
+	"flag"
+	"fmt"
+	"os"
+	"runtime/debug"
+	"strings"
+
+	"galoo.example/loadgen/drivers"
+	"galoo.example/loadgen/store"
+	"galoo.example/loadgen/workload"
+)
+
+var (
+	system    = flag.String("system", "galoo", "galoo, postgres, redis, cassandra or kafka")
+	addresses = flag.String("addresses", "", "comma-separated HOST:PORT of the nodes, or PostgreSQL's URL")
+	payloads  = flag.String("payloads", "", "a file whose lines have an event type, a tab and a JSON object")
+	players   = flag.Int("players", 1_000_000, "the number of players")
+	active    = flag.Int("active", 20_000, "the number of players with a history of events")
+
+	fromPlayer = flag.Int("from-player", 0, "load: add the players from this number on to an existing data set")
+
+	events = flag.Int64("events", 0, "export: the number of events")
+	fromMs = flag.Int64("from-ms", 0, "export: the time of the first event")
+	toMs   = flag.Int64("to-ms", 0, "export: the time before which the events end")
+)
+
+func main() {
+	flag.Parse()
+	// The client shares the machine with the server, so it trades memory for fewer garbage collections.
+	debug.SetGCPercent(400)
+	if err := execute(context.Background(), flag.Arg(0)); err != nil {
+		fmt.Fprintln(os.Stderr, "loadgen:", err)
+		os.Exit(1)
+	}
+}
+
+func execute(ctx context.Context, command string) error {
+	if flag.NArg() != 1 {
+		return errors.New("usage: loadgen [flags] load|run|export; -help lists the flags")
+	}
+	text, err := os.ReadFile(*payloads)
+	if err != nil {
+		return fmt.Errorf("-payloads: %w", err)
+	}
+	dataset, err := workload.NewDataset(string(text), *players, *active)
+	if err != nil {
+		return err
+	}
+	switch command {
+	case "load":
+		return load(ctx, dataset)
+	case "run":
+		return run(ctx, dataset)
+	case "export":
+		return dataset.Export(os.Stdout, *events, *fromMs, *toMs)
+	}
+	return fmt.Errorf("unknown command %q: use load, run or export", command)
+}
+
+func connect(ctx context.Context, clients int) (store.Log, error) {
+	if *addresses == "" {
+		return nil, errors.New("-addresses is required")
+	}
+	return drivers.Open(ctx, *system, strings.Split(*addresses, ","), clients)
+}
+
+func load(ctx context.Context, dataset *workload.Dataset) error {
+	log, err := connect(ctx, workload.LoadClients)
+	if err != nil {
+		return err
+	}
+	defer log.Close()
+	if *fromPlayer == 0 {
+		if err := log.CreateSchema(ctx); err != nil {
+			return err
+		}
+	}
+	if db, isDatabase := log.(store.Database); isDatabase {
+		return dataset.Load(ctx, db, *fromPlayer)
+	}
+	return nil
+}

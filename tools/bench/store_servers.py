@@ -1,0 +1,439 @@
+"""The servers of the benchmarks `stores`, `growth` and `soak`. All listen on loopback, and all can be restarted."""
+
+import abc
+import contextlib
+import glob
+import os
+import secrets
+import shutil
+import signal
+import socket
+import subprocess
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, Self
+
+import processes
+from harness import Tools, ask, create_game, free_ports, wait_until
+from peer_servers import CACHE, JAVA, KAFKA_PROPERTIES, REDIS_BIN
+
+GAME = "bench"
+START_SECONDS_MAX = 600
+RESUME_SECONDS_MAX = 5
+
+
+def output_of(*command: str) -> str:
+    return subprocess.run(command, check=True, stdout=subprocess.PIPE, text=True).stdout.strip()
+
+
+def accepts(host: str, port: int) -> bool:
+    with contextlib.suppress(ConnectionError), socket.create_connection((host, port)):
+        return True
+    return False
+
+
+def jar_version(directory: str, artifact: str) -> str:
+    jars = sorted((CACHE / directory / "libs").glob(f"{artifact}-[0-9]*.jar"))
+    if not jars:
+        raise SystemExit(f"{artifact} is not installed: run .ci/setup bench")
+    return jars[-1].stem.removeprefix(f"{artifact}-")
+
+
+class Server(abc.ABC):
+    """One system with all its nodes. As a context manager, it starts them and finally kills them."""
+
+    # The value of the load generator's -system.
+    driver: str
+    # What the system supports: "log" (appends), "database" (cells and reads) and "economy" (trades and ranks).
+    features = frozenset({"log", "database", "economy"})
+    is_jvm = False
+    stop_signal = signal.SIGTERM
+
+    def __init__(self, name: str, parent: str) -> None:
+        self.name = name
+        self.directory = Path(parent, name)
+        self.directory.mkdir()
+        self.addresses: list[str] = []
+        self.children: list[subprocess.Popen[str]] = []
+
+    @abc.abstractmethod
+    def describe(self) -> str:
+        """Returns the version, the durability and the cache sizes."""
+
+    @abc.abstractmethod
+    def start(self) -> None:
+        """Starts the nodes on their existing data, if any, and returns once they accept requests."""
+
+    @abc.abstractmethod
+    def settle(self) -> None:
+        """Brings the written data into its long-term form."""
+
+    @property
+    def pids(self) -> list[int]:
+        return [child.pid for child in self.children if child.returncode is None]
+
+    def spawn(self, command: Sequence[str], log: str, pipe_stdout: bool = False) -> subprocess.Popen[str]:
+        # If a process group with a paused member is orphaned, as when the shell that started a benchmark exits, the
+        # kernel sends SIGHUP to the whole group. Each server therefore has a group of its own.
+        with open(self.directory / log, "a") as output:
+            stdout = subprocess.PIPE if pipe_stdout else output.fileno()
+            child = subprocess.Popen(
+                command,
+                stdin=subprocess.DEVNULL,
+                stdout=stdout,
+                stderr=output,
+                cwd=self.directory,
+                text=True,
+                process_group=0,
+            )
+        self.children.append(child)
+        return child
+
+    def failure(self, message: str) -> SystemExit:
+        """Returns an error with the exit codes and the ends of the logs, which are deleted with the directory."""
+        codes = [child.returncode for child in self.children if child.poll() is not None]
+        logs = [log.read_text(errors="replace")[-3_000:] for log in sorted(self.directory.glob("*.log"))]
+        return SystemExit("\n".join([*logs, f"{self.name}: {message}" + (f"; exit codes {codes}" if codes else "")]))
+
+    def await_start(self, is_ready: Callable[[], bool]) -> None:
+        def check() -> bool:
+            if any(child.poll() is not None for child in self.children):
+                raise self.failure("a process exited during the start")
+            return is_ready()
+
+        wait_until(check, START_SECONDS_MAX, f"the start of {self.name}")
+
+    def stop(self) -> None:
+        for child in self.children:
+            child.send_signal(self.stop_signal)
+        for child in self.children:
+            child.wait(START_SECONDS_MAX)
+        self.children = []
+
+    def pause(self) -> None:
+        processes.send(self.pids, signal.SIGSTOP)
+
+    @contextlib.contextmanager
+    def resumed(self) -> Iterator[None]:
+        """Runs a paused system for one turn. The turn starts after the work that became due during the pause."""
+        processes.send(self.pids, signal.SIGCONT)
+        processes.await_quiet(self.pids, RESUME_SECONDS_MAX)
+        yield
+        self.pause()
+
+    def __enter__(self) -> Self:
+        try:
+            self.start()
+        except BaseException:
+            self.__exit__()
+            raise
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        # A child of a killed process gets another parent, so the tree is listed while it is paused.
+        self.pause()
+        for pid in reversed(processes.with_descendants(self.pids)):
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(pid, signal.SIGKILL)
+        for child in self.children:
+            child.wait()
+
+
+@dataclass
+class GalooNode:
+    folder: str
+    grpc: str
+    process: subprocess.Popen[str]
+    pg: str = ""
+
+    def memory_mib(self, kind: str = "VmRSS") -> float:
+        status = Path(f"/proc/{self.process.pid}/status").read_text().splitlines()
+        return next(int(line.split()[1]) for line in status if line.startswith(kind)) / 1024
+
+
+class Galoo(Server):
+    """One or three nodes, with a game of eight shards and a leaderboard. `config` is TOML without `[cluster]`."""
+
+    driver = "galoo"
+    # The nodes must not replace each other after a long pause.
+    CLUSTER_CONFIG = "\n[cluster]\nreplace_after_ms = 86_400_000\n"
+
+    def __init__(self, name: str, parent: str, binary: str, count: int = 1, config: str = "") -> None:
+        super().__init__(name, parent)
+        self.tools = Tools(os.path.abspath(binary), None, None, None)
+        self.addresses = [f"127.0.0.1:{port}" for port in free_ports(count)]
+        self.config = config
+        self.nodes: list[GalooNode] = []
+        (self.directory / "config.toml").write_text(config + self.CLUSTER_CONFIG)
+
+    def describe(self) -> str:
+        synced = "fdatasync" if len(self.addresses) == 1 else "fdatasync on 2 of 3 nodes"
+        settings = ", ".join(line for line in self.config.splitlines() if "=" in line)
+        settings = settings or "default settings (128 MiB block cache, 192 MiB page cache)"
+        return f"{output_of(self.tools.galoo, '--version')}; acknowledges after {synced}; 8 shards; {settings}"
+
+    def start(self) -> None:
+        is_new, is_cluster = not self.nodes, len(self.addresses) > 1
+        flags = ["--config=config.toml", "--pg=127.0.0.1:0", "--http=127.0.0.1:0"]
+        if is_cluster:
+            flags.append(f"--join={','.join(self.addresses)}")
+        self.nodes = []
+        for index, address in enumerate(self.addresses):
+            folder = f"{self.directory}/n{index}"
+            command = [self.tools.galoo, "server", f"--data-dir={folder}", f"--grpc={address}", *flags]
+            self.nodes.append(GalooNode(folder, address, self.spawn(command, f"n{index}.log", pipe_stdout=True)))
+        if is_new and is_cluster:
+            for node in self.nodes:
+                self.await_line(node, "galoo ")
+            output_of(self.tools.galoo, "cluster", "init", "--addr", self.addresses[0])
+        for node in self.nodes:
+            node.pg = self.await_line(node, "galoo ready").split(" pg=")[1].split()[0]
+        if is_new:
+            create_game(self.tools, self.nodes, GAME, 8, len(self.nodes))
+            self.command("leaderboard", "create", GAME, "scores", "--cell", "stats:score")
+
+    def await_line(self, node: GalooNode, prefix: str) -> str:
+        for line in node.process.stdout or ():
+            if line.startswith(prefix):
+                return line
+        raise self.failure("a node exited during the start")
+
+    def command(self, *words: str) -> Any:
+        return ask(self.tools, self.nodes, *words)
+
+    def settle(self) -> None:
+        self.command("compact", "--game", GAME)
+
+
+class Postgres(Server):
+    """The PostgreSQL that `.ci/setup bench` installs, or else the system's. For root, it runs as `postgres`."""
+
+    driver = "postgres"
+    stop_signal = signal.SIGINT
+    SETTINGS = (
+        "listen_addresses=127.0.0.1",
+        "unix_socket_directories=",
+        "fsync=on",
+        "synchronous_commit=on",
+        # As much as Galoo's block cache and page cache together.
+        "shared_buffers=320MB",
+        "max_wal_size=8GB",
+        "max_connections=300",
+        "random_page_cost=1.1",
+        "jit=off",
+        "max_parallel_workers_per_gather=0",
+    )
+
+    def __init__(self, name: str, parent: str) -> None:
+        super().__init__(name, parent)
+        self.as_user: list[str] = []
+        self.bin = self.installation()
+        (self.port,), password = free_ports(1), secrets.token_hex(16)
+        self.addresses = [f"postgresql://bench:{password}@127.0.0.1:{self.port}/postgres?sslmode=disable"]
+        self.directory.chmod(0o700)
+        (self.directory / "password").write_text(password)
+        if os.getuid() == 0:
+            self.as_user = ["setpriv", "--reuid=postgres", "--regid=postgres", "--clear-groups"]
+            os.chmod(parent, 0o755)
+            for path in (self.directory, self.directory / "password"):
+                shutil.chown(path, "postgres", "postgres")
+        login = ["-Ubench", "-Ascram-sha-256", "--pwfile=password"]
+        initdb = [f"{self.bin}/initdb", "-Ddata", *login, "--no-locale", "-EUTF8"]
+        subprocess.run([*self.as_user, *initdb], check=True, stdout=subprocess.DEVNULL, cwd=self.directory)
+
+    @staticmethod
+    def installation() -> str:
+        """Returns the directory of the programs."""
+        # The user `postgres` cannot read root's home directory.
+        cache = Path("/var/cache/galoo") if os.getuid() == 0 else CACHE
+        installed = glob.glob(f"{cache}/postgresql/bin/postgres") or glob.glob("/usr/lib/postgresql/*/bin/postgres")
+        if not installed:
+            raise SystemExit("PostgreSQL is not installed: run .ci/setup bench")
+        return os.path.dirname(max(installed))
+
+    def describe(self) -> str:
+        version = output_of(f"{self.bin}/postgres", "--version")
+        return f"{version}; acknowledges after fdatasync (synchronous_commit on); 320 MiB of shared buffers"
+
+    def start(self) -> None:
+        settings = [f"-c{setting}" for setting in self.SETTINGS]
+        self.spawn([*self.as_user, f"{self.bin}/postgres", "-Ddata", f"-p{self.port}", *settings], "server.log")
+        is_ready = [f"{self.bin}/pg_isready", "-q", "-h127.0.0.1", f"-p{self.port}", "-Ubench"]
+        self.await_start(lambda: subprocess.run(is_ready).returncode == 0)
+
+    def settle(self) -> None:
+        output_of(f"{self.bin}/psql", "-Xq", "-vON_ERROR_STOP=1", "-cvacuum analyze", "-ccheckpoint", self.addresses[0])
+
+
+class Redis(Server):
+    driver = "redis"
+
+    def __init__(self, name: str, parent: str) -> None:
+        super().__init__(name, parent)
+        (self.port,) = free_ports(1)
+        self.addresses = [f"127.0.0.1:{self.port}"]
+
+    def describe(self) -> str:
+        version = output_of(f"{REDIS_BIN}/redis-server", "--version").split(" sha=")[0]
+        return f"{version}; acknowledges after fdatasync (appendfsync always); all data in memory"
+
+    def persistence(self) -> str:
+        command = [f"{REDIS_BIN}/redis-cli", "-h", "127.0.0.1", "-p", str(self.port), "info", "persistence"]
+        return subprocess.run(command, capture_output=True, text=True).stdout
+
+    def start(self) -> None:
+        listen = ["--bind", "127.0.0.1", "--port", str(self.port)]
+        durable = ["--appendonly", "yes", "--appendfsync", "always", "--save", ""]
+        self.spawn([f"{REDIS_BIN}/redis-server", *listen, *durable], "server.log")
+        self.await_start(lambda: "loading:0" in self.persistence().split())
+
+    def settle(self) -> None:
+        wait_until(lambda: "aof_rewrite_in_progress:0" in self.persistence(), START_SECONDS_MAX, "Redis's log rewrite")
+
+
+# The storage settings are those of cassandra_latest.yaml, which Cassandra 5 recommends for new clusters.
+CASSANDRA_YAML = """
+cluster_name: bench
+partitioner: org.apache.cassandra.dht.Murmur3Partitioner
+endpoint_snitch: SimpleSnitch
+num_tokens: 1
+initial_token: {token}
+auto_bootstrap: false
+seed_provider:
+  - class_name: org.apache.cassandra.locator.SimpleSeedProvider
+    parameters: [{{seeds: "{seeds}"}}]
+listen_address: {host}
+rpc_address: {host}
+storage_port: {storage_port}
+native_transport_port: {native_port}
+commitlog_sync: batch
+storage_compatibility_mode: NONE
+sstable: {{selected_format: bti}}
+memtable: {{configurations: {{default: {{class_name: TrieMemtable}}}}}}
+memtable_allocation_type: offheap_objects
+default_compaction: {{class_name: UnifiedCompactionStrategy, parameters: {{scaling_parameters: T4}}}}
+compaction_throughput: 0MiB/s
+write_request_timeout: 30s
+read_request_timeout: 30s
+phi_convict_threshold: 16
+"""
+CASSANDRA_LOGBACK = """<configuration>
+  <appender name="out" class="ch.qos.logback.core.ConsoleAppender">
+    <encoder><pattern>%date %level %msg%n</pattern></encoder>
+  </appender>
+  <root level="WARN"><appender-ref ref="out"/></root>
+</configuration>
+"""
+# The JDK's internal packages that Cassandra uses, by module.
+CASSANDRA_OPENS = {
+    "java.base": "java.io java.lang java.lang.module java.lang.reflect java.math java.net java.nio java.util "
+    "java.util.concurrent java.util.concurrent.atomic jdk.internal.loader jdk.internal.math jdk.internal.misc "
+    "jdk.internal.module jdk.internal.ref jdk.internal.reflect jdk.internal.util.jar sun.nio.ch",
+    "java.management": "com.sun.jmx.remote.security",
+    "java.management.rmi": "com.sun.jmx.remote.internal.rmi",
+    "java.rmi": "sun.rmi.registry sun.rmi.server",
+    "java.sql": "java.sql",
+    "jdk.management": "com.sun.management.internal",
+}
+
+
+class Cassandra(Server):
+    """Three nodes. They have separate loopback addresses, because drivers expect one port on all nodes."""
+
+    driver = "cassandra"
+    features = frozenset({"log", "database"})
+    is_jvm = True
+    HOSTS = ("127.0.0.1", "127.0.0.2", "127.0.0.3")
+
+    def __init__(self, name: str, parent: str) -> None:
+        super().__init__(name, parent)
+        self.version = jar_version("cassandra", "cassandra-all")
+        self.port, storage_port, *self.jmx_ports = free_ports(5)
+        self.addresses = [f"{host}:{self.port}" for host in self.HOSTS]
+        (self.directory / "logback.xml").write_text(CASSANDRA_LOGBACK)
+        shared = {"seeds": ",".join(self.HOSTS), "storage_port": storage_port, "native_port": self.port}
+        for index, host in enumerate(self.HOSTS):
+            text = CASSANDRA_YAML.format(token=-(2**63) + 1 + index * 2**64 // 3, host=host, **shared)
+            (self.directory / f"n{index}.yaml").write_text(text)
+            (self.directory / f"n{index}/triggers").mkdir(parents=True)
+
+    def describe(self) -> str:
+        return (
+            f"Cassandra {self.version}; acknowledges after a sync on 2 of 3 nodes (commitlog_sync batch, QUORUM);"
+            " 2 GiB of heap per node"
+        )
+
+    def java(self, *arguments: str) -> list[str]:
+        opens = [
+            f"--add-opens={module}/{package}=ALL-UNNAMED"
+            for module, packages in CASSANDRA_OPENS.items()
+            for package in packages.split()
+        ]
+        logging = f"-Dlogback.configurationFile={self.directory}/logback.xml"
+        return ["java", *opens, logging, "-cp", f"{CACHE}/cassandra/libs/*", *arguments]
+
+    def nodetool(self, index: int, *arguments: str) -> str:
+        tool = ["-XX:TieredStopAtLevel=1", f"-Duser.home={self.directory}", "org.apache.cassandra.tools.NodeTool"]
+        return output_of(*self.java(*tool, "-h", "127.0.0.1", "-p", str(self.jmx_ports[index]), *arguments))
+
+    def start(self) -> None:
+        agent = f"-javaagent:{CACHE}/cassandra/libs/jamm-{jar_version('cassandra', 'jamm')}.jar"
+        for index, jmx_port in enumerate(self.jmx_ports):
+            properties = [
+                f"-Dcassandra.config=file://{self.directory}/n{index}.yaml",
+                f"-Dcassandra.storagedir={self.directory}/n{index}",
+                f"-Dcassandra.triggers_dir={self.directory}/n{index}/triggers",
+                f"-Dcassandra.jmx.local.port={jmx_port}",
+                "-Dcassandra-foreground=yes",
+                "-Dcassandra.skip_wait_for_gossip_to_settle=0",
+                "-Dcassandra.ring_delay_ms=5000",
+                "-Djava.net.preferIPv4Stack=true",
+            ]
+            jvm = ["-Xms2g", "-Xmx2g", "-XX:+UseG1GC", "-XX:MaxGCPauseMillis=300", agent]
+            self.spawn(self.java(*jvm, *properties, "org.apache.cassandra.service.CassandraDaemon"), f"n{index}.log")
+        self.await_start(lambda: all(accepts(host, self.port) for host in self.HOSTS))
+        self.await_start(lambda: self.nodetool(0, "status").count("\nUN ") == len(self.HOSTS))
+
+    def settle(self) -> None:
+        for index in range(len(self.HOSTS)):
+            self.nodetool(index, "flush")
+            self.nodetool(index, "compact", GAME)
+
+
+class Kafka(Server):
+    """Three brokers, each also a controller."""
+
+    driver = "kafka"
+    features = frozenset({"log"})
+    is_jvm = True
+    # A pause must not fence a broker, shrink the in-sync replicas or start an election.
+    TIMEOUTS = ("broker.session.timeout.ms", "replica.lag.time.max.ms", "controller.quorum.fetch.timeout.ms")
+
+    def __init__(self, name: str, parent: str) -> None:
+        super().__init__(name, parent)
+        self.version = jar_version("kafka", "kafka_2.13")
+        ports = free_ports(6)
+        self.ports, controllers = ports[:3], ports[3:]
+        self.addresses = [f"127.0.0.1:{port}" for port in self.ports]
+        voters = ",".join(f"{node}@127.0.0.1:{port}" for node, port in enumerate(controllers))
+        for node, (port, controller) in enumerate(zip(self.ports, controllers, strict=True)):
+            base = f"{self.directory}/n{node}"
+            text = KAFKA_PROPERTIES.format(node=node, port=port, controller=controller, voters=voters, directory=base)
+            Path(f"{base}.properties").write_text(text + "".join(f"{key}=3600000\n" for key in self.TIMEOUTS))
+            storage = ["kafka.tools.StorageTool", "format", "-t", "Z2Fsb28tcmVmZXJlbmNlMQ", "-c", f"{base}.properties"]
+            subprocess.run([*JAVA, *storage], check=True, capture_output=True)
+
+    def describe(self) -> str:
+        return (
+            f"Kafka {self.version}; acknowledges once 3 brokers have the record in memory (acks=all, NO fsync);"
+            " 8 partitions; 1 GiB of heap per broker"
+        )
+
+    def start(self) -> None:
+        for node in range(len(self.ports)):
+            self.spawn([*JAVA, "kafka.Kafka", f"n{node}.properties"], f"n{node}.log")
+        self.await_start(lambda: all(accepts("127.0.0.1", port) for port in self.ports))
+
+    def settle(self) -> None:
+        """Does nothing, because Kafka has no data set."""

@@ -1,0 +1,332 @@
+"""Galoo beside PostgreSQL, Redis, Cassandra and Kafka: single operations, mixes, cold reads and a hot player.
+
+Usage: stores.py GALOO GALOO_BENCH [--quick] [--only cold,operations,mixes,hot] [--baseline GALOO] ...
+
+One Galoo node runs against PostgreSQL and Redis, and then three nodes against Cassandra and Kafka. The systems of such
+a group get the same data set and take turns in rotating order. All but the measured one are paused with SIGSTOP.
+loadgen/workload describes the data and the mixes, and loadgen/drivers has the schemas.
+"""
+
+import argparse
+import contextlib
+import math
+import statistics
+import time
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass, field
+
+import processes
+from harness import Figure, Tools, folder_bytes, scratch
+from load_generator import (
+    LoadGenerator,
+    Result,
+    names,
+    positive,
+    positive_integer,
+    progress,
+    run_from_make,
+    run_from_shell,
+    timed,
+)
+from rounds import rotated
+from store_servers import Cassandra, Galoo, Kafka, Postgres, Redis, Server
+from tables import number, print_table, ratios, spread
+
+CLIENTS = 64
+PLAYERS_PER_ACTIVE_PLAYER = 50
+COLD_READS_MAX = 200
+SETTLE_SECONDS_MAX = 60
+# The first system of each group is Galoo.
+GROUPS = {"one node": ("galoo", "postgres", "redis"), "three nodes": ("galoo3", "cassandra", "kafka")}
+PEERS: dict[str, Callable[[str, str], Server]] = {
+    "postgres": Postgres,
+    "redis": Redis,
+    "cassandra": Cassandra,
+    "kafka": Kafka,
+}
+
+
+@dataclass(frozen=True)
+class Case:
+    """A workload of the load generator. `needs` is one of `Server.features`."""
+
+    name: str
+    workload: str
+    clients: int = CLIENTS
+    needs: str = "database"
+    distribution: str = "uniform"
+
+
+# The reads come first, while the data is still settled.
+OPERATIONS = [
+    Case("read-1-client", "read", 1),
+    Case("read", "read"),
+    Case("newest-settled", "newest", 16),
+    Case("range", "range", 16),
+    Case("rank", "rank", 4, "economy"),
+    Case("newest-fresh", "newest-fresh", 16),
+    Case("write", "write"),
+    Case("trade", "trade", needs="economy"),
+    Case("append-1-client", "append", 1, "log"),
+    Case("append", "append", needs="log"),
+    Case("append-100", "append-100", 16, "log"),
+]
+MIXES = [
+    *(Case(f"ycsb-{letter}", f"ycsb-{letter}", distribution="zipfian") for letter in "abcdef"),
+    Case("game-basic", "game-basic", distribution="zipfian"),
+    Case("game", "game", needs="economy", distribution="zipfian"),
+]
+COLD = [Case("read", "read", 1), Case("newest-settled", "newest", 1), Case("range", "range", 1)]
+HOT = Case("hot", "hot")
+
+# The results of each round, by system.
+Rounds = dict[str, list[Result]]
+
+
+@dataclass
+class Group:
+    """Loaded and paused systems that are compared with each other. The first one is Galoo."""
+
+    title: str
+    tools: Tools
+    folder: str
+    generator: LoadGenerator
+    servers: list[Server]
+    args: argparse.Namespace
+    sync_ms: list[float] = field(default_factory=list)
+    # The JVM systems that have had their first, longer warm-up.
+    warmed: set[str] = field(default_factory=set)
+
+    def selected(self, cases: Sequence[Case]) -> list[Case]:
+        supported = [case for case in cases if self.supporting(case)]
+        return [case for case in supported if not self.args.operations or case.name in self.args.operations]
+
+    def supporting(self, case: Case) -> list[Server]:
+        return [server for server in self.servers if case.needs in server.features]
+
+    def run(self, server: Server, case: Case, seconds: float, *flags: str) -> Result:
+        load = [f"-clients={case.clients}", f"-distribution={case.distribution}"]
+        with server.resumed():
+            return self.generator.run(server, case.workload, *load, *timed(seconds, self.args.seconds / 4), *flags)
+
+    def warm_up(self, case: Case) -> Rounds:
+        """Runs a closed loop that is not reported, to fill the caches and to let the JVMs compile the workload."""
+        results = {}
+        for server in self.supporting(case):
+            seconds = self.args.seconds
+            if server.is_jvm:
+                seconds = self.args.jvm_seconds * (1 if server.name in self.warmed else 4)
+                self.warmed.add(server.name)
+            results[server.name] = [self.run(server, case, seconds)]
+        return results
+
+    def turns(self, case: Case) -> Iterator[tuple[int, Server]]:
+        for turn in range(self.args.rounds):
+            self.sync_ms.append(self.tools.fdatasync_ms(self.folder))
+            for server in rotated(self.supporting(case), turn):
+                yield turn, server
+
+    def measure(self, case: Case, *flags: str) -> Rounds:
+        results: Rounds = {server.name: [] for server in self.supporting(case)}
+        for _, server in self.turns(case):
+            results[server.name].append(self.run(server, case, self.args.seconds, *flags))
+        return results
+
+    def fixed_rate(self, closed: Rounds, share: float) -> float:
+        """Returns the rate of an open loop, which is the same for all systems: a share of the slowest one's rate."""
+        counts = [statistics.median(result.operations and result.per_second for result in r) for r in closed.values()]
+        return float(self.args.rate or max(1, round(min(counts) * share)))
+
+    def print(self, part: str, header: Sequence[str], rows: Sequence[Sequence[str]]) -> None:
+        sync = f"A bare fdatasync took {spread(self.sync_ms)} ms."
+        print_table(f"{self.title}, {part}. Median (min-max) of {self.args.rounds} rounds. {sync}", header, rows)
+
+
+def latencies(results: Sequence[Result]) -> list[str]:
+    return [spread(result.p50_ms for result in results), spread(result.p99_ms for result in results)]
+
+
+def losses(results: Sequence[Result]) -> str:
+    return f"{sum(result.failed for result in results)} / {sum(result.dropped for result in results)}"
+
+
+def compare(group: Group, part: str, cases: Sequence[Case]) -> list[Figure]:
+    """Measures each case in a closed loop for its rate, and in an open loop for its latency."""
+    galoo = group.servers[0].name
+    figures, closed_rows, open_rows = [], [], []
+    try:
+        for case in group.selected(cases):
+            closed = group.warm_up(case)
+            if group.args.mode != "open":
+                closed = group.measure(case)
+                rates = {name: [result.per_second for result in results] for name, results in closed.items()}
+                progress(f"{case.name}, per second: " + ", ".join(f"{n} {spread(r)}" for n, r in rates.items()))
+                for name, results in closed.items():
+                    paired = ratios(rates[galoo], rates[name]) if name != galoo else []
+                    cpu = spread(result.server_cpu_us for result in results)
+                    cells = [spread(rates[name]), spread(paired), cpu, *latencies(results), losses(results)]
+                    closed_rows.append([case.name, str(case.clients), name, *cells])
+                    if paired and not any(map(math.isnan, paired)):
+                        figures.append(Figure(f"{case.name}, rate of {galoo} / {name}", paired))
+            if group.args.mode != "closed" and case.clients > 1:
+                rate = group.fixed_rate(closed, 0.5)
+                opened = group.measure(case, f"-rate={rate}")
+                p99 = ", ".join(f"{name} {latencies(results)[1]}" for name, results in opened.items())
+                progress(f"{case.name}, p99 in ms at {number(rate)} per second: {p99}")
+                for name, results in opened.items():
+                    cpu = spread(result.server_cpu_us for result in results)
+                    open_rows.append([case.name, number(rate), name, *latencies(results), cpu, losses(results)])
+    finally:
+        cpu, latency, lost = "server CPU, µs/op", ["p50, ms", "p99, ms"], "failed / dropped"
+        header = ["workload", "clients", "system", "ops/s", f"{galoo} / system", cpu, *latency, lost]
+        group.print(f"{part}, closed loop", header, closed_rows)
+        group.print(f"{part}, open loop", ["workload", "ops/s", "system", *latency, cpu, lost], open_rows)
+    return figures
+
+
+def cold(group: Group) -> list[Figure]:
+    """Reads distinct players after a restart and an eviction from the page cache, and then the same players again."""
+    cases = group.selected(COLD)
+    if not cases:
+        return []
+    count = max(1, min(COLD_READS_MAX, group.generator.active // len(COLD)))
+    results: dict[tuple[str, str, str], list[Result]] = {}
+    disk_kib: dict[tuple[str, str, str], list[float]] = {}
+    for turn, server in group.turns(cases[0]):
+        with server.resumed():
+            server.stop()
+            processes.evict_from_page_cache(server.directory)
+            began = time.monotonic()
+            server.start()
+            progress(f"cold, round {turn + 1}: {server.name} restarted in {time.monotonic() - began:.1f} s")
+            for case in rotated(cases, turn):
+                # Reads of one player warm up the code, but not the data.
+                seconds = group.args.jvm_seconds if server.is_jvm else group.args.seconds / 4
+                group.generator.run(server, case.workload, "-distribution=single", "-clients=4", *timed(seconds, 0))
+                processes.evict_from_page_cache(server.directory)
+                keys = ["-distribution=distinct", f"-skip={COLD.index(case) * count}", f"-count={count}", "-clients=1"]
+                for state in ("cold", "cached"):
+                    key, before = (case.name, server.name, state), processes.disk_read_bytes(server.pids)
+                    results.setdefault(key, []).append(group.generator.run(server, case.workload, *keys))
+                    after = processes.disk_read_bytes(server.pids)
+                    read_bytes = math.nan if before is None or after is None else after - before
+                    disk_kib.setdefault(key, []).append(read_bytes / 1024 / count)
+    rows = [
+        [*key, *latencies(results[key]), spread(disk_kib[key]), losses(results[key])]
+        for key in sorted(results, key=lambda key: key[0])
+    ]
+    header = ["workload", "system", "data", "p50, ms", "p99, ms", "disk reads, KiB/op", "failed / dropped"]
+    group.print(f"{count} cold reads by one client", header, rows)
+    return []
+
+
+def hot(group: Group) -> list[Figure]:
+    """Measures the other players at one fixed rate: alone, beside a hot player at that rate, and beside a flood."""
+    rate = group.fixed_rate(group.warm_up(HOT), 0.25)
+    flood = [f"-hot-clients={CLIENTS}"]
+    variants = {"none": [], "half the load": [*flood, f"-hot-rate={rate}"], "closed-loop flood": flood}
+    results: dict[str, Rounds] = {server.name: {name: [] for name in variants} for server in group.supporting(HOT)}
+    for turn, server in group.turns(HOT):
+        for name in rotated(list(variants), turn):
+            result = group.run(server, HOT, group.args.seconds, f"-rate={rate}", *variants[name])
+            results[server.name][name].append(result)
+            progress(f"hot, round {turn + 1}: {server.name}, hot player: {name}, p99 {number(result.p99_ms)} ms")
+    figures, rows = [], []
+    for system, by_variant in results.items():
+        quiet = [result.p99_ms for result in by_variant["none"]]
+        for name, others in by_variant.items():
+            own = [result.hot for result in others if result.hot]
+            paired = ratios((result.p99_ms for result in others), quiet) if own else []
+            hot_cells = [spread(result.per_second for result in own), losses(own) if own else "-"]
+            rows.append([system, name, *latencies(others), spread(paired), losses(others), *hot_cells])
+            if paired and not any(map(math.isnan, paired)):
+                figures.append(Figure(f"{system}, others' p99, {name} / quiet", paired))
+    header = ["system", "hot player", "p50, ms", "p99, ms", "p99 / quiet", "failed / dropped"]
+    group.print(f"the other players at {number(rate)} ops/s", [*header, "hot ops/s", "hot failed / dropped"], rows)
+    return figures
+
+
+# Cold reads come first, while every system has exactly the loaded data.
+PARTS: dict[str, Callable[[Group], list[Figure]]] = {
+    "cold": cold,
+    "operations": lambda group: compare(group, "operations", OPERATIONS),
+    "mixes": lambda group: compare(group, "mixes", MIXES),
+    "hot": hot,
+}
+
+
+def create_servers(tools: Tools, folder: str, systems: Sequence[str], args: argparse.Namespace) -> Iterator[Server]:
+    galoo, *peers = systems
+    nodes = 1 if galoo == "galoo" else 3
+    yield Galoo(galoo, folder, tools.galoo, nodes)
+    if args.baseline:
+        yield Galoo(galoo.replace("galoo", "baseline"), folder, args.baseline, nodes)
+    yield from (PEERS[name](name, folder) for name in peers if name in args.systems)
+
+
+def prepare(generator: LoadGenerator, server: Server) -> None:
+    progress(f"{server.name}: {server.describe()}")
+    began = time.monotonic()
+    generator.load(server)
+    server.settle()
+    processes.await_quiet(server.pids, SETTLE_SECONDS_MAX)
+    server.pause()
+    mib = folder_bytes(server.directory) / 2**20
+    progress(f"{server.name}: loaded and settled in {time.monotonic() - began:.0f} s, {mib:,.0f} MiB on disk with logs")
+
+
+def benchmark(tools: Tools, args: argparse.Namespace) -> list[Figure]:
+    for name, value in (QUICK if args.quick else FULL).items():
+        if getattr(args, name) is None:
+            setattr(args, name, value)
+    args.systems = args.systems or [system for systems in GROUPS.values() for system in systems]
+    active = max(1, args.players // PLAYERS_PER_ACTIVE_PLAYER)
+    figures = []
+    with scratch() as shared:
+        generator = LoadGenerator(tools, shared, args.players, active)
+        progress(f"data: {args.players:,} players with a cell of 500 bytes, and {active:,} of them with 200 events")
+        for title, systems in GROUPS.items():
+            if not set(systems) & set(args.systems):
+                continue
+            with scratch() as folder, contextlib.ExitStack() as stack:
+                group = Group(title.capitalize(), tools, folder, generator, [], args)
+                for server in create_servers(tools, folder, systems, args):
+                    group.servers.append(stack.enter_context(server))
+                    prepare(generator, server)
+                for name, part in PARTS.items():
+                    if not args.only or name in args.only:
+                        group.sync_ms.clear()
+                        figures += part(group)
+    return figures
+
+
+FULL = {"players": 1_000_000, "seconds": 5, "rounds": 3, "jvm_seconds": 15, "mode": "both"}
+QUICK = {"players": 20_000, "seconds": 1, "rounds": 3, "jvm_seconds": 3, "mode": "closed"}
+
+
+def parser() -> argparse.ArgumentParser:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    lists = {
+        "--only": ("parts", list(PARTS)),
+        "--systems": ("systems; a peer implies its Galoo", [name for group in GROUPS.values() for name in group]),
+        "--operations": ("operations and mixes", [case.name for case in OPERATIONS + MIXES]),
+    }
+    for flag, (meaning, known) in lists.items():
+        parser.add_argument(flag, type=names(known), action="extend", help=f"{meaning}: {', '.join(known)}")
+    parser.add_argument("--baseline", metavar="GALOO", help="a second galoo binary, measured as another system")
+    parser.add_argument("--quick", action="store_true", help=f"use the defaults {QUICK} instead of {FULL}")
+    parser.add_argument("--players", type=positive_integer, help="players in the data set")
+    parser.add_argument("--seconds", type=positive, help="length of a run, after a warm-up of a quarter of that")
+    parser.add_argument("--rounds", type=positive_integer, help="runs of each workload on each system")
+    parser.add_argument("--jvm-seconds", type=positive, help="a JVM's warm-up per workload; its first is 4 times that")
+    parser.add_argument("--mode", choices=["closed", "open", "both"], help="the loops of operations and mixes")
+    parser.add_argument("--rate", type=positive, help="ops/s of open loops; by default derived from the slowest system")
+    return parser
+
+
+def run(tools: Tools) -> list[Figure]:
+    return run_from_make(benchmark, parser(), tools)
+
+
+if __name__ == "__main__":
+    run_from_shell(benchmark, parser())
