@@ -108,6 +108,7 @@ check: prepare-check ## check formatting, lints and documentation, and run the S
 	sdk/go/check
 	console/check
 	jepsen/porcupine/check
+	tools/bench/loadgen/check
 	cargo clippy $(CARGO_FLAGS) --all-targets -- -D warnings
 	RUSTDOCFLAGS="-D warnings" cargo doc $(CARGO_FLAGS) --no-deps --document-private-items
 
@@ -148,6 +149,8 @@ test-full: prepare-full ## run all tests with large case counts, Spark, an objec
 		$(NEXTEST) run $(CARGO_FLAGS) --profile full --run-ignored all
 	@echo "make test-full: all tests passed"
 
+# OPTIONS="--quick" passes options to the benchmarks stores, growth and soak. OPTIONS=--help lists them.
+bench: export GALOO_BENCH_OPTIONS := $(OPTIONS)
 bench: prepare-bench build ## run the benchmarks of docs/benchmarks.md; ONLY=name selects some of them
 	cargo build $(CARGO_FLAGS) --release --bins --examples
 	$(GALOO_PYTHON) tools/bench/run.py bin/galoo $(RELEASE_DIR)/galoo-bench $(RELEASE_DIR)/galoo-workload \

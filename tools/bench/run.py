@@ -12,6 +12,7 @@ import catchup
 import elastic
 import elsewhere
 import failover
+import growth
 import http_ingest
 import idle
 import load
@@ -20,7 +21,9 @@ import query
 import reads
 import rollup
 import simulator
+import soak
 import storage
+import stores
 import syncs
 import tls
 import trades
@@ -38,6 +41,8 @@ BENCHMARKS = {
     "trades": trades,
     "http_ingest": http_ingest,
     "protocols": protocols,
+    "stores": stores,
+    "growth": growth,
     "storage": storage,
     "simulator": simulator,
     "balancer": balancer,
@@ -48,6 +53,8 @@ BENCHMARKS = {
     "idle": idle,
     "syncs": syncs,
 }
+DEFAULT = list(BENCHMARKS)
+BENCHMARKS["soak"] = soak
 # Names of several.
 GROUPS = {"cluster": ["balancer", "catchup", "elastic", "elsewhere", "failover", "idle", "syncs"]}
 
@@ -60,7 +67,7 @@ def main():
         raise SystemExit(f"no benchmark {unknown[0]!r}; there are {', '.join([*BENCHMARKS, *GROUPS])}")
     tools = Tools(galoo, bench, workload, data)
     figures = []
-    for name in only or BENCHMARKS:
+    for name in only or DEFAULT:
         print(f"{name}: {BENCHMARKS[name].__doc__.strip().splitlines()[0]}", flush=True)
         figures += BENCHMARKS[name].run(tools)
     sys.exit(1 if table(figures) else 0)

@@ -33,6 +33,7 @@ from store_servers import Cassandra, Galoo, Kafka, Postgres, Redis, Server
 from tables import number, print_table, ratios, spread
 
 CLIENTS = 64
+JVM_CLIENTS_MIN = 16
 PLAYERS_PER_ACTIVE_PLAYER = 50
 COLD_READS_MAX = 200
 SETTLE_SECONDS_MAX = 60
@@ -94,8 +95,6 @@ class Group:
     servers: list[Server]
     args: argparse.Namespace
     sync_ms: list[float] = field(default_factory=list)
-    # The JVM systems that have had their first, longer warm-up.
-    warmed: set[str] = field(default_factory=set)
 
     def selected(self, cases: Sequence[Case]) -> list[Case]:
         supported = [case for case in cases if self.supporting(case)]
@@ -113,12 +112,22 @@ class Group:
         """Runs a closed loop that is not reported, to fill the caches and to let the JVMs compile the workload."""
         results = {}
         for server in self.supporting(case):
-            seconds = self.args.seconds
             if server.is_jvm:
-                seconds = self.args.jvm_seconds * (1 if server.name in self.warmed else 4)
-                self.warmed.add(server.name)
-            results[server.name] = [self.run(server, case, seconds)]
+                with server.resumed():
+                    self.warm_up_jvm(server, case, case.distribution)
+            results[server.name] = [self.run(server, case, self.args.seconds)]
         return results
+
+    def warm_up_jvm(self, server: Server, case: Case, distribution: str) -> None:
+        """Repeats a workload until two runs in a row are at most 5% faster than the best earlier one."""
+        flags = [f"-clients={max(case.clients, JVM_CLIENTS_MIN)}", f"-distribution={distribution}"]
+        rates: list[float] = []
+        is_warm = False
+        while not is_warm and len(rates) < self.args.jvm_runs:
+            rates.append(self.generator.run(server, case.workload, *flags, *timed(self.args.seconds * 2, 0)).per_second)
+            is_warm = len(rates) > 2 and max(rates[-2:]) <= max(rates[:-2]) * 1.05
+        verdict = "" if is_warm else "; NOT KNOWN TO BE WARM (raise --jvm-runs)"
+        progress(f"{case.name}, warm-up of {server.name}, per second: {' '.join(map(number, rates))}{verdict}")
 
     def turns(self, case: Case) -> Iterator[tuple[int, Server]]:
         for turn in range(self.args.rounds):
@@ -189,7 +198,7 @@ def cold(group: Group) -> list[Figure]:
     cases = group.selected(COLD)
     if not cases:
         return []
-    count = max(1, min(COLD_READS_MAX, group.generator.active // len(COLD)))
+    count = min(COLD_READS_MAX, group.generator.active // len(COLD))
     results: dict[tuple[str, str, str], list[Result]] = {}
     disk_kib: dict[tuple[str, str, str], list[float]] = {}
     for turn, server in group.turns(cases[0]):
@@ -201,8 +210,9 @@ def cold(group: Group) -> list[Figure]:
             progress(f"cold, round {turn + 1}: {server.name} restarted in {time.monotonic() - began:.1f} s")
             for case in rotated(cases, turn):
                 # Reads of one player warm up the code, but not the data.
-                seconds = group.args.jvm_seconds if server.is_jvm else group.args.seconds / 4
-                group.generator.run(server, case.workload, "-distribution=single", "-clients=4", *timed(seconds, 0))
+                if server.is_jvm:
+                    group.warm_up_jvm(server, case, "single")
+                group.generator.run(server, case.workload, "-distribution=single", *timed(group.args.seconds / 4, 0))
                 processes.evict_from_page_cache(server.directory)
                 keys = ["-distribution=distinct", f"-skip={COLD.index(case) * count}", f"-count={count}", "-clients=1"]
                 for state in ("cold", "cached"):
@@ -280,7 +290,9 @@ def benchmark(tools: Tools, args: argparse.Namespace) -> list[Figure]:
         if getattr(args, name) is None:
             setattr(args, name, value)
     args.systems = args.systems or [system for systems in GROUPS.values() for system in systems]
-    active = max(1, args.players // PLAYERS_PER_ACTIVE_PLAYER)
+    if args.players < 2 * PLAYERS_PER_ACTIVE_PLAYER * len(COLD):
+        raise SystemExit(f"--players must be at least {2 * PLAYERS_PER_ACTIVE_PLAYER * len(COLD)}")
+    active = args.players // PLAYERS_PER_ACTIVE_PLAYER
     figures = []
     with scratch() as shared:
         generator = LoadGenerator(tools, shared, args.players, active)
@@ -300,8 +312,8 @@ def benchmark(tools: Tools, args: argparse.Namespace) -> list[Figure]:
     return figures
 
 
-FULL = {"players": 1_000_000, "seconds": 5, "rounds": 3, "jvm_seconds": 15, "mode": "both"}
-QUICK = {"players": 20_000, "seconds": 1, "rounds": 3, "jvm_seconds": 3, "mode": "closed"}
+FULL = {"players": 1_000_000, "seconds": 5, "rounds": 3, "jvm_runs": 20, "mode": "both"}
+QUICK = {"players": 20_000, "seconds": 1, "rounds": 3, "jvm_runs": 3, "mode": "closed"}
 
 
 def parser() -> argparse.ArgumentParser:
@@ -318,7 +330,7 @@ def parser() -> argparse.ArgumentParser:
     parser.add_argument("--players", type=positive_integer, help="players in the data set")
     parser.add_argument("--seconds", type=positive, help="length of a run, after a warm-up of a quarter of that")
     parser.add_argument("--rounds", type=positive_integer, help="runs of each workload on each system")
-    parser.add_argument("--jvm-seconds", type=positive, help="a JVM's warm-up per workload; its first is 4 times that")
+    parser.add_argument("--jvm-runs", type=positive_integer, help="limit of a JVM's warm-up runs, each twice --seconds")
     parser.add_argument("--mode", choices=["closed", "open", "both"], help="the loops of operations and mixes")
     parser.add_argument("--rate", type=positive, help="ops/s of open loops; by default derived from the slowest system")
     return parser

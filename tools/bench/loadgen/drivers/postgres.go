@@ -122,7 +122,7 @@ func (p postgres) Trade(ctx context.Context, payer, payee string, gold int64) er
 	return p.pool.SendBatch(ctx, &batch).Close()
 }
 
-// Rank counts the higher scores in the index, because PostgreSQL has no order-statistics index.
+// Rank counts the higher scores, because PostgreSQL has no order-statistics index.
 func (p postgres) Rank(ctx context.Context, player string) (rank int64, err error) {
 	const query = "select (select count(*) + 1 from scores where score > own.score) from scores own where player = $1"
 	err = p.pool.QueryRow(ctx, query, player).Scan(&rank)

@@ -3,6 +3,8 @@ package measure
 import (
 	"context"
 	"errors"
+	"os"
+	"os/exec"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -50,9 +52,28 @@ func TestOpenLoopCountsAStallAgainstWaitingRequests(t *testing.T) {
 	}
 }
 
+func TestCPUSecondsIncludesALiveChild(t *testing.T) {
+	child := exec.Command("sh", "-c", "while :; do :; done")
+	if err := child.Start(); err != nil {
+		t.Fatal(err)
+	}
+	defer child.Wait()
+	defer child.Process.Kill()
+	for deadline := time.Now().Add(30 * time.Second); time.Now().Before(deadline); time.Sleep(10 * time.Millisecond) {
+		total, err := CPUSeconds([]int{os.Getpid()})
+		if err != nil {
+			t.Fatal(err)
+		}
+		if total-ownTime(os.Getpid()).Seconds() > 0.02 {
+			return
+		}
+	}
+	t.Error("the child's time is missing")
+}
+
 func TestParseStat(t *testing.T) {
 	got := parseStat("42 (a) b (c) S 7 42 42 0 -1 4194560 100 200 0 0 1000 200 30 4 20 0 1 0 5000")
-	if got != (process{parent: 7, ticks: 1234}) {
+	if got != (process{parent: 7, reapedTicks: 34}) {
 		t.Errorf("%+v", got)
 	}
 }

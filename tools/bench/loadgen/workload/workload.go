@@ -55,11 +55,13 @@ type workload struct {
 	// Choosers of any player, and of a player with a history.
 	player, active chooser
 	latest         func() *latest
+	// Whether a second run must read exactly the same data.
+	isRepeatable bool
 }
 
 // New returns the operation of a workload. For `newest-fresh`, it first writes the events that the operation reads.
 func (d *Dataset) New(ctx context.Context, log store.Log, name string, keys Keys) (Operation, error) {
-	w := &workload{Dataset: d, log: log}
+	w := &workload{Dataset: d, log: log, isRepeatable: keys.Distribution == "distinct"}
 	w.latest = sync.OnceValue(func() *latest { return &latest{loaded: d.Players, age: zipfian(d.Players)} })
 	// The last player is reserved as the hot player.
 	others, active := d.Players-1, max(d.Active, 1)
@@ -190,6 +192,9 @@ func (w *workload) timeRange(db store.Database, length func() int) Operation {
 	return func(ctx context.Context) error {
 		player, count := w.active(), length()
 		first := rand.IntN(historyEvents - count + 1)
+		if w.isRepeatable {
+			first = player % (historyEvents - count + 1)
+		}
 		events, err := db.Range(ctx, playerID(player), historyTimeMs(first), historyTimeMs(first+count))
 		if err != nil {
 			return err
