@@ -3,7 +3,8 @@
 Usage: soak.py GALOO GALOO_BENCH [--minutes 120] [--rate 2000] [--players 100000]
 
 Events and past state are retained for a twelfth of the run, which is ten minutes by default. A resource levels off if
-its mean over the last third of the run is at most 10% above its mean over the middle third.
+its mean over the last third of the run is at most 10% above its mean over the middle third. A run of a few
+minutes only tries the benchmark, because the node frees files with a delay and its caches are still filling.
 """
 
 import argparse

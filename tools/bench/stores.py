@@ -34,6 +34,8 @@ from tables import number, print_table, ratios, spread
 
 CLIENTS = 64
 JVM_CLIENTS_MIN = 16
+# HotSpot optimises a method fully after about 15,000 calls, and three nodes share the requests.
+JVM_REQUESTS_MIN = 50_000
 PLAYERS_PER_ACTIVE_PLAYER = 50
 COLD_READS_MAX = 200
 SETTLE_SECONDS_MAX = 60
@@ -119,13 +121,15 @@ class Group:
         return results
 
     def warm_up_jvm(self, server: Server, case: Case, distribution: str) -> None:
-        """Repeats a workload until two runs in a row are at most 5% faster than the best earlier one."""
+        """Repeats a workload until it has made enough requests, and two runs in a row have gained at most 5%."""
         flags = [f"-clients={max(case.clients, JVM_CLIENTS_MIN)}", f"-distribution={distribution}"]
         rates: list[float] = []
-        is_warm = False
+        requests, is_warm = 0, False
         while not is_warm and len(rates) < self.args.jvm_runs:
-            rates.append(self.generator.run(server, case.workload, *flags, *timed(self.args.seconds * 2, 0)).per_second)
-            is_warm = len(rates) > 2 and max(rates[-2:]) <= max(rates[:-2]) * 1.05
+            result = self.generator.run(server, case.workload, *flags, *timed(self.args.seconds * 2, 0))
+            rates.append(result.per_second)
+            requests += result.operations
+            is_warm = requests >= JVM_REQUESTS_MIN and len(rates) > 2 and max(rates[-2:]) <= max(rates[:-2]) * 1.05
         verdict = "" if is_warm else "; NOT KNOWN TO BE WARM (raise --jvm-runs)"
         progress(f"{case.name}, warm-up of {server.name}, per second: {' '.join(map(number, rates))}{verdict}")
 
