@@ -16,6 +16,7 @@ import growth
 import http_ingest
 import idle
 import load
+import overview
 import protocols
 import query
 import reads
@@ -43,6 +44,7 @@ BENCHMARKS = {
     "protocols": protocols,
     "stores": stores,
     "growth": growth,
+    "overview": overview,
     "storage": storage,
     "simulator": simulator,
     "balancer": balancer,
