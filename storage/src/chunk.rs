@@ -84,6 +84,12 @@ impl<'a> Run<'a> {
         self.next
     }
 
+    /// Returns the event `seq`, which starts `offset` bytes after the run's first event. Parses no other event.
+    pub(crate) fn event_at(&self, seq: Seq, offset: u32) -> Result<EventRow<'a>> {
+        let rest = self.rest.get(offset as usize..).ok_or_else(|| missing(seq))?;
+        Self { next: seq, rest }.parse().ok_or_else(|| missing(seq))
+    }
+
     fn parse(&mut self) -> Option<EventRow<'a>> {
         fn length(rest: &mut &[u8]) -> Option<usize> {
             let length = rest.split_off(..4)?.try_into().ok()?;
@@ -152,6 +158,12 @@ mod tests {
                 prop_assert_eq!((found.player, found.event_type, found.properties), (&**player_id, &**event_type, &**properties));
             }
             prop_assert_eq!(found.iter().map(EventRow::bytes).sum::<usize>() + 1, value.len());
+            let (run, mut offset) = (Run::of(&key, &value).expect("a run"), 0);
+            for event in &found {
+                prop_assert_eq!(run.event_at(event.seq, offset).expect("parses"), *event);
+                offset += event.bytes() as u32;
+            }
+            prop_assert!(run.event_at(Seq(first), offset).is_err() && run.event_at(Seq(first), offset + 1).is_err());
             for end in 0..value.len() {
                 let cut = Run::of(&key, &value[..end]).and_then(|run| run.collect::<Result<Vec<_>>>());
                 prop_assert!(cut.is_err() || cut.is_ok_and(|cut| cut.len() < events.len()), "cut at {}", end);

@@ -6,6 +6,7 @@
 
 use std::{
     collections::HashMap,
+    iter,
     ops::Range,
     sync::{Arc, Mutex, MutexGuard},
 };
@@ -34,6 +35,8 @@ pub(crate) struct EventLocation {
     pub(crate) seq: Seq,
     /// The sequence number of the first event in its run.
     pub(crate) run: Seq,
+    /// The event's distance from the first event in its run, in bytes.
+    pub(crate) offset: u32,
 }
 
 /// An indexed event.
@@ -41,6 +44,8 @@ struct IndexEntry {
     time_ms: i64,
     /// The 1-based position of the previous event with the same token, or 0 if there is none.
     before: u32,
+    /// See [`EventLocation::offset`].
+    offset: u32,
 }
 
 #[derive(Default)]
@@ -72,29 +77,39 @@ impl ChunkIndex {
             let events: Vec<_> = run.collect::<Result<_>>()?;
             let place = |place: usize| u32::try_from(place).map_err(|_| missing(next));
             place(self.events.len() + events.len())?;
+            place(value.len())?;
             self.runs.push(place(self.events.len())?);
+            let mut offset = 0;
             for event in events {
                 let this = place(self.events.len() + 1)?;
                 let before = self.last.insert(Token::of(event.player), this).unwrap_or(0);
-                self.events.push(IndexEntry { time_ms: event.time_ms, before });
+                self.events.push(IndexEntry { time_ms: event.time_ms, before, offset: place(offset)? });
+                offset += event.bytes();
             }
         }
         let next = chunk.first_seq + self.events.len() as u64;
         if next <= chunk.last_seq { Err(missing(Seq(next))) } else { Ok(()) }
     }
 
-    /// Appends a token's events in `time_ms` to `found`, newest first. Ignores events after `chunk.last_seq`.
-    fn find(&self, chunk: &record::Chunk, token: Token, time_ms: &Range<i64>, found: &mut Vec<EventLocation>) {
-        let mut at = self.last.get(&token).copied().unwrap_or(0);
-        while let Some(place) = at.checked_sub(1) {
-            let Some(event) = self.events.get(place as usize) else { return };
-            let seq = chunk.first_seq + u64::from(place);
-            if seq <= chunk.last_seq && time_ms.contains(&event.time_ms) {
-                let run = self.runs[..self.runs.partition_point(|first| *first <= place)].last().copied();
-                found.push(EventLocation { seq: Seq(seq), run: Seq(chunk.first_seq + u64::from(run.unwrap_or(0))) });
-            }
-            at = event.before;
-        }
+    /// Returns the positions and entries of a token's events in `time_ms`, last position first. Ignores events after
+    /// `chunk.last_seq`.
+    fn events_of(
+        &self,
+        chunk: &record::Chunk,
+        token: Token,
+        time_ms: &Range<i64>,
+    ) -> impl Iterator<Item = (u32, &IndexEntry)> {
+        let entry = |link: u32| link.checked_sub(1).and_then(|place| Some((place, self.events.get(place as usize)?)));
+        let last = self.last.get(&token).and_then(|link| entry(*link));
+        iter::successors(last, move |(_, event)| entry(event.before)).filter(|(place, event)| {
+            chunk.first_seq + u64::from(*place) <= chunk.last_seq && time_ms.contains(&event.time_ms)
+        })
+    }
+
+    fn location(&self, chunk: &record::Chunk, place: u32, event: &IndexEntry) -> EventLocation {
+        let run = self.runs[..self.runs.partition_point(|first| *first <= place)].last().copied().unwrap_or(0);
+        let seq = |place: u32| Seq(chunk.first_seq + u64::from(place));
+        EventLocation { seq: seq(place), run: seq(run), offset: event.offset }
     }
 
     fn bytes(&self) -> usize {
@@ -157,18 +172,45 @@ impl ChunkIndexes {
         players: &[String],
         time_ms: &Range<i64>,
     ) -> Result<Vec<EventLocation>> {
-        let key = (keyspace, ChunkId(chunk.id));
-        let index = self.open(key);
-        let (mut found, bytes) = {
-            let mut index = index.lock().expect("chunk index lock is poisoned");
-            index.grow(reader, keyspace, chunk)?;
-            let mut found = Vec::new();
-            players.iter().for_each(|player| index.find(chunk, Token::of(player), time_ms, &mut found));
-            (found, index.bytes())
-        };
-        self.lock().put(key, index, bytes);
+        let mut found: Vec<_> = self.read(reader, keyspace, chunk, |index| {
+            let events = players.iter().flat_map(|player| index.events_of(chunk, Token::of(player), time_ms));
+            events.map(|(place, event)| index.location(chunk, place, event)).collect()
+        })?;
         found.sort_unstable();
         found.dedup();
+        Ok(found)
+    }
+
+    /// Returns the times of the events that [`Self::find`] would locate for one player, in no particular order.
+    pub(crate) fn times(
+        &self,
+        reader: &dyn Reader,
+        keyspace: Keyspace,
+        chunk: &record::Chunk,
+        player: &str,
+        time_ms: &Range<i64>,
+    ) -> Result<Vec<i64>> {
+        self.read(reader, keyspace, chunk, |index| {
+            index.events_of(chunk, Token::of(player), time_ms).map(|(_, event)| event.time_ms).collect()
+        })
+    }
+
+    /// Extends a chunk's index to `chunk.last_seq`, and runs `lookup` on it.
+    fn read<T>(
+        &self,
+        reader: &dyn Reader,
+        keyspace: Keyspace,
+        chunk: &record::Chunk,
+        lookup: impl FnOnce(&ChunkIndex) -> T,
+    ) -> Result<T> {
+        let key = (keyspace, ChunkId(chunk.id));
+        let index = self.open(key);
+        let (found, bytes) = {
+            let mut index = index.lock().expect("chunk index lock is poisoned");
+            index.grow(reader, keyspace, chunk)?;
+            (lookup(&index), index.bytes())
+        };
+        self.lock().put(key, index, bytes);
         Ok(found)
     }
 }

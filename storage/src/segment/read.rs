@@ -1,5 +1,6 @@
 //! Reads a segment, decoding only the requested columns and the pages that can contain a match.
 
+mod bloom;
 mod decoded;
 mod statistics;
 
@@ -130,7 +131,15 @@ impl SegmentFile {
 
     /// Returns false when the bloom filters show that none of the players is in the file.
     fn may_hold(&self, players: &[String]) -> Result<bool> {
-        Ok(!self.held(players)?.is_empty())
+        let (Ok(column), [player]) = (self.metadata.schema().index_of(names::PLAYER_ID), players) else {
+            return Ok(!self.held(players)?.is_empty());
+        };
+        for group in self.metadata.metadata().row_groups() {
+            if bloom::may_contain(&self.blocks, group.column(column), player)? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// Returns the players that may be in the file according to its bloom filters.

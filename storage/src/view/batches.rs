@@ -209,23 +209,15 @@ impl ChunkBatches {
                 self.left = Remaining::All(*stretch);
             }
             Remaining::Locations(places) => {
-                while let Some(EventLocation { run: begin, seq }) = places.peek().copied()
+                while let Some(EventLocation { run: begin, .. }) = places.peek().copied()
                     && !page.is_full()
                 {
                     let key = key::run(view.keyspace, chunk, begin);
                     let value = view.reader.get(Family::Chunks, &key)?.ok_or_else(|| missing(begin))?;
                     view.count(ReadKind::Byte, value.len());
-                    for event in Run::of(&key, &value)? {
-                        let event = event?;
-                        if page.is_full() {
-                            break;
-                        }
-                        if places.next_if(|place| place.seq == event.seq).is_some() {
-                            page.take(&event)?;
-                        }
-                    }
-                    if places.peek().is_some_and(|place| place.seq == seq) {
-                        return Err(missing(seq));
+                    let run = Run::of(&key, &value)?;
+                    while let Some(place) = places.next_if(|place| place.run == begin && !page.is_full()) {
+                        page.take(&run.event_at(place.seq, place.offset)?)?;
                     }
                 }
             }

@@ -2,9 +2,9 @@
 //! page needs.
 //!
 //! Sources overlap in time, and so do a player's events in them. The scan tracks each source's unread time range, and
-//! always continues with the range that starts earliest in the scan's direction. In a segment, it first reads only the
-//! timestamps to find which events can be in the page, and then decodes only those. A page is complete when no unread
-//! range can hold an event that belongs in it.
+//! always continues with the range that starts earliest in the scan's direction. It first reads only the timestamps,
+//! from a segment's column or a chunk's index, to find which events can be in the page, and then decodes only those. A
+//! page is complete when no unread range can hold an event that belongs in it.
 
 use std::{ops::RangeInclusive, sync::Arc};
 
@@ -14,7 +14,7 @@ use arrow::{
     datatypes::{Int64Type, TimestampMillisecondType},
     record_batch::RecordBatch,
 };
-use galoo_proto::{Seq, value::StoredEvent};
+use galoo_proto::{Seq, record, value::StoredEvent};
 
 use super::{Batches, Source, View, events::stored_event};
 use crate::{
@@ -242,12 +242,34 @@ impl UnreadRange<'_> {
 
     /// Returns the time of the `count`-th next event. Returns `None` if there are fewer events, or if reading the whole
     /// range once is cheaper than two passes.
-    ///
-    /// Reads only timestamps, and doubles the number of pages in each round.
-    fn time_of(mut self, mut count: usize) -> Result<Option<i64>> {
-        let (Source::Segment(record), Some([player])) = (self.source, self.filter.players.as_deref()) else {
+    fn time_of(self, count: usize) -> Result<Option<i64>> {
+        let Some([player]) = self.filter.players.as_deref() else { return Ok(None) };
+        match self.source {
+            Source::Chunk(chunk) => self.time_in_chunk(chunk, player, count),
+            Source::Segment(record) => self.time_in_segment(record, player, count),
+        }
+    }
+
+    /// Reads only the chunk's index.
+    fn time_in_chunk(&self, chunk: &record::Chunk, player: &str, count: usize) -> Result<Option<i64>> {
+        // The index cannot evaluate other predicates. Ignoring them would take one round per `count` rejected events.
+        let (EventFilter { event_types, conditions, seqs, .. }, view) = (self.filter, self.view);
+        let is_selective = event_types.is_some() || !conditions.is_empty() || *seqs != (0..=u64::MAX);
+        if is_selective || view.holds_others(self.source) || view.hidden_in(self.source)?.is_some() {
             return Ok(None);
+        }
+        let time_ms = self.first..self.last.saturating_add(1);
+        let mut times = view.indexes.times(view.reader(), view.keyspace, chunk, player, &time_ms)?;
+        let rank = match (times.len().checked_sub(count), self.direction) {
+            (None | Some(0), _) => return Ok(None),
+            (Some(_), Direction::Forward) => count - 1,
+            (Some(others), Direction::Backward) => others,
         };
+        Ok(Some(*times.select_nth_unstable(rank).1))
+    }
+
+    /// Reads only timestamps, and doubles the number of pages in each round.
+    fn time_in_segment(mut self, record: &record::Segment, player: &str, mut count: usize) -> Result<Option<i64>> {
         let file = self.view.file(record)?;
         if file.has_little_of(player) {
             return Ok(None);

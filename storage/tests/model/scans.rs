@@ -242,6 +242,37 @@ fn pages_of_a_busy_player_are_the_same_whatever_is_kept() {
     assert!(pages_read[0] > 0 && pages_read[2] == 0, "{pages_read:?}");
 }
 
+/// A page of a player with many events in the open chunk reads only the runs that hold the page.
+#[test]
+fn a_page_of_a_chunk_reads_only_its_own_runs() {
+    const RUNS: i64 = 50;
+    const EVENTS_PER_RUN: i64 = 200;
+    let dir = tempfile::tempdir().expect("directory");
+    let memory = MemoryEngine::default();
+    let mut world = World::new(dir.path(), Arc::new(memory.clone()), Some(memory));
+    // The runs arrive out of time order.
+    for run in 0..RUNS {
+        world.apply(append(None, busy(run * 7 % RUNS * EVENTS_PER_RUN, EVENTS_PER_RUN)));
+    }
+    let (view, last) = (world.view(), RUNS * EVENTS_PER_RUN - 1);
+    let [chunk] = view.sources().expect("reads") else { panic!("the events are not in one chunk") };
+    for (direction, after, expected) in [
+        (Direction::Forward, None, Vec::from_iter(0..100)),
+        (Direction::Forward, Some((950, Seq(u64::MAX))), Vec::from_iter(951..1_051)),
+        (Direction::Backward, None, Vec::from_iter((last - 99..=last).rev())),
+        (Direction::Backward, Some((5_050, Seq(0))), Vec::from_iter((4_950..5_050).rev())),
+    ] {
+        let reads = Arc::new(ReadStats::default());
+        let view = view.clone().counting(reads.clone());
+        let page = view.player_page(&EventFilter::player("hero"), &Column::event(None), direction, after, 100);
+        let page = page.expect("reads");
+        let times = page.events.iter().map(|event| event.event.as_ref().expect("event").event_time_ms);
+        assert!(times.eq(expected) && page.more, "{direction:?} after {after:?}");
+        let bytes = reads.counts().find(|(name, _)| *name == "bytes_read").expect("are counted").1;
+        assert!(bytes < chunk.bytes() / 10, "{bytes} of {} bytes, {direction:?} after {after:?}", chunk.bytes());
+    }
+}
+
 /// A player who is listed twice in a filter is read once, with or without cached pages.
 #[test]
 fn a_player_who_is_named_twice_is_read_once() {
