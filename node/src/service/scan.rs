@@ -5,9 +5,9 @@ pub(super) mod filter;
 mod rollup_rows;
 mod tail;
 
-use std::{pin::Pin, sync::Arc};
+use std::{pin::Pin, sync::Arc, time::Duration};
 
-use futures::Stream;
+use futures::{Stream, StreamExt, stream};
 use galoo_proto::{
     Seq,
     data::{ExportPlayerRequest, ScanGameRequest, ScanPlayerRequest, ScanResponse, TailRequest},
@@ -39,6 +39,8 @@ const PAGE_EVENTS_MAX: usize = 1_000;
 const PAGE_BYTES_MAX: usize = 1 << 20;
 /// Maximum pages buffered for a client. The scan blocks when the buffer is full.
 const PAGES_AHEAD_MAX: usize = 2;
+/// How long the response to a player scan waits for its first page. A slow scan must not look like a dead node.
+const FIRST_PAGE_WAIT: Duration = Duration::from_millis(5);
 
 /// The pages of a scan, an export or a change stream.
 pub type Pages = Pin<Box<dyn Stream<Item = Result<ScanResponse, Status>> + Send>>;
@@ -159,7 +161,11 @@ impl Service {
         let after = after.map(|(time_ms, seq)| (time_ms.cast_signed(), Seq(seq)));
         let (filter, columns) = scanned(request.filter, request.projection.as_ref())?;
         let filter = scan::EventFilter { players: Some(vec![request.player_id]), ..filter };
-        Ok(scan(move |sink| scan_player(Pager::new(sink, request.limit), &view, &filter, &columns, direction, after)))
+        let mut pages =
+            scan(move |sink| scan_player(Pager::new(sink, request.limit), &view, &filter, &columns, direction, after));
+        // Most of these scans have one page. Awaiting it lets the response's headers share its network write.
+        let first = tokio::time::timeout(FIRST_PAGE_WAIT, pages.next()).await.ok().flatten();
+        Ok(Box::pin(stream::iter(first).chain(pages)))
     }
 
     /// Streams everything that is stored about one player: cells, leaderboard entries, events and rollup rows.
