@@ -20,7 +20,7 @@ use datafusion::{
     physical_plan::{ExecutionPlan, streaming::PartitionStream},
 };
 use galoo_proto::{
-    Keyspace,
+    Keyspace, TokenRange,
     peer::{EventsColumn, EventsScan, ShardSeqs, Texts, events_column::Source as ColumnSource, table_scan::Table},
     rollup::Predicate,
     value::ValueKind,
@@ -352,6 +352,32 @@ pub(crate) fn read(
     partitions: usize,
     rows_max: Option<usize>,
 ) -> Result<TableExec> {
+    let details = format!("events of {} shards", shards.len());
+    read_dealt(scan, details, rows_max, |reads, filter_of| deal(shards, partitions, reads, filter_of))
+}
+
+/// Builds a scan with one partition for each of `slices`: a shard and a part of its token range.
+pub(crate) fn read_slices(scan: &EventsScan, slices: &[(View, TokenRange)]) -> Result<TableExec> {
+    read_dealt(scan, format!("events of {} slices", slices.len()), None, |reads, filter_of| {
+        let mut dealt = Vec::new();
+        for (view, tokens) in slices {
+            // A filter on the shard's own range would reject nothing.
+            let tokens = if *tokens == view.range() { TokenRange::FULL } else { *tokens };
+            let of_slice = |view: &View| Arc::new(EventFilter { tokens, ..Arc::unwrap_or_clone(filter_of(view)) });
+            dealt.extend(deal(std::slice::from_ref(view), 1, reads, of_slice)?);
+        }
+        Ok(dealt)
+    })
+}
+
+/// Builds a scan. `deal` receives the scan's counters and each shard's filter, and returns the sources of each
+/// partition.
+fn read_dealt(
+    scan: &EventsScan,
+    details: String,
+    rows_max: Option<usize>,
+    deal: impl FnOnce(&Arc<ReadStats>, &dyn Fn(&View) -> Arc<EventFilter>) -> Result<Vec<Vec<ScanSource>>>,
+) -> Result<TableExec> {
     let columns: Arc<[Column]> = scan.columns.iter().map(column_of).collect();
     let schema = Arc::new(Schema::new(
         scan.columns.iter().map(|column| &column.name).zip(columns.iter()).map(field).collect::<Vec<_>>(),
@@ -376,7 +402,7 @@ pub(crate) fn read(
         }
         None => filter.clone(),
     };
-    let dealt = deal(shards, partitions, &reads, filter_of)?;
+    let dealt = deal(&reads, &filter_of)?;
     let rows = dealt.iter().flatten().map(|(_, source, _)| source.rows()).sum();
     let partitions = dealt.into_iter().enumerate().map(|(place, sources)| {
         let (columns, renamed, count) = (columns.clone(), schema.clone(), scan.newest);
@@ -402,7 +428,6 @@ pub(crate) fn read(
         };
         Arc::new(Partition::new(schema.clone(), format!("events/{place}"), open)) as Arc<dyn PartitionStream>
     });
-    let details = format!("events of {} shards", shards.len());
     let scan =
         TableExec::new(schema.clone(), partitions.collect(), None, rows_max, Arc::new(move || details.clone()), reads)?;
     Ok(scan.holding(rows))

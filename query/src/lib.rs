@@ -8,7 +8,8 @@
 //!
 //! Filters on player, time, type and properties are pushed down to the shards ([`pushdown`]), and DataFusion applies
 //! them again. A limit to the newest events is pushed down too ([`latest_events`]). Some queries bypass the optimizer
-//! ([`fast_path`]). EXPLAIN shows the data that a [`scan`] reads and why no rollup was used.
+//! ([`fast_path`]). EXPLAIN shows the data that a [`scan`] reads and why no rollup was used. Large aggregates by player
+//! run on a few players at a time ([`player_slices`]).
 //!
 //! [`views`] are named queries, and [`metrics`] is a predefined set of rollups and views for common game analytics.
 //! [`share`] limits the CPU time of long queries to protect writes. [`limits`] bounds the complexity of statements
@@ -31,6 +32,7 @@ pub mod limits;
 mod memory;
 pub mod metrics;
 mod number_bucket;
+mod player_slices;
 mod pushdown;
 pub mod rollup;
 mod scan;
@@ -207,6 +209,7 @@ impl Engine {
         rules.insert(constants + 1, Arc::new(RollupRewriteRule));
         rules.push(Arc::new(latest_events::LatestEventsRule));
         let session = SessionStateBuilder::new().with_config(config).with_runtime_env(runtime).with_default_features();
+        let session = session.with_physical_optimizer_rule(Arc::new(player_slices::PlayerSlicesRule::default()));
         let mut session = session.with_optimizer_rules(rules).build();
         session.register_udf(Arc::new(time_bucket::function()))?;
         session.register_udf(Arc::new(number_bucket::function()))?;

@@ -113,6 +113,11 @@ impl TableExec {
         Self { details: Arc::new(move || format!("{}, {note}", details())), ..self }
     }
 
+    /// Adopts the description of the scan that this one replaces.
+    pub(crate) fn described_as(self, replaced: &Self) -> Self {
+        Self { details: replaced.details.clone(), rows: replaced.rows, ..self }
+    }
+
     /// Returns the scan's table and shards, if the scan can be split by shard.
     pub(crate) fn shards(&self) -> Option<&Shards> {
         self.shards.as_ref()
