@@ -170,7 +170,7 @@ fn cells_of(record: &str) -> Row {
 /// Sends an HTTP GET request and returns the raw response, including the headers.
 pub fn get(address: SocketAddr, path: &str) -> String {
     let mut stream = TcpStream::connect(address).expect("connects");
-    write!(stream, "GET {path} HTTP/1.1\r\nHost: galoo\r\nConnection: close\r\n\r\n").expect("asks");
+    write!(stream, "GET {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n").expect("asks");
     let mut answer = String::new();
     stream.read_to_string(&mut answer).expect("answers");
     answer
