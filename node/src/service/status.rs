@@ -233,8 +233,10 @@ impl Node {
     /// Returns the node addresses and the shard placement known to this node.
     pub fn topology(&self) -> TopologyResponse {
         let (state, roles) = (self.meta.borrow().clone(), self.driver.roles().borrow().clone());
-        let mut nodes: Vec<_> =
-            self.transport.peers().iter().map(|peer| NodeAddr { id: peer.id().0, addr: peer.addr() }).collect();
+        // The transport keeps a removed node for a few seconds. A node that has no meta state yet lists every peer.
+        let is_member = |peer: &Arc<Peer>| state.node(peer.id()).is_some() || state.nodes().next().is_none();
+        let members = self.transport.peers().into_iter().filter(is_member);
+        let mut nodes: Vec<_> = members.map(|peer| NodeAddr { id: peer.id().0, addr: peer.addr() }).collect();
         nodes.push(NodeAddr { id: self.identity.node().0, addr: self.transport.addr().to_owned() });
         nodes.sort_by_key(|node| node.id);
         let shards = |game: u64| {

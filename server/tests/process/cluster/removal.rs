@@ -51,3 +51,14 @@ fn a_node_that_was_removed_while_it_was_down_finds_out() {
     nodes.launch_to_join(3, &join);
     wait_until_n4_logs_its_removal(&nodes);
 }
+
+#[test]
+fn commands_that_visit_every_node_skip_a_node_that_was_just_removed() {
+    let (mut nodes, _) = with_fourth(4);
+    let member = nodes.grpc(0);
+    nodes.kill9(3);
+    galoo(&["node", "remove", "n4", "--addr", &member]).expect("removed");
+    galoo(&["game", "create", "g", "--shards", "1", "--addr", &member]).expect("created");
+    let pending = galoo(&["forget", "--game", "g", "--pending", "--addr", &member]).expect("listed");
+    assert_eq!(pending.as_array().map(Vec::len), Some(0), "{pending}");
+}
