@@ -26,6 +26,8 @@ const ROUND: Duration = Duration::from_secs(1);
 const FAILED_DELAY_MAX: Duration = Duration::from_secs(16);
 /// Interval between two listings of the store.
 const LIST_INTERVAL: Duration = Duration::from_secs(60 * 60);
+/// How long after a failed upload the store is listed again, in case it has completed the upload late.
+const LATE_UPLOAD_WAIT: Duration = Duration::from_secs(30);
 /// The number of objects that one blocking task deletes, so that a shutdown does not wait for long.
 const DELETES_MAX: usize = 64;
 /// The name of the empty object that makes a prefix visible before its first upload.
@@ -103,7 +105,14 @@ fn claim(storage: &ColdStorage, tier: &ColdTier) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Deletes this directory's obsolete objects. Then lists its prefix to find more, unless `listed_at` is recent.
+/// Returns whether to list this directory's prefix: at the start, periodically, and once after a failed upload.
+fn is_listing_due(listed_at: Option<Instant>, upload_failed_at: Option<Instant>, now: Instant) -> bool {
+    let Some(listed_at) = listed_at else { return true };
+    let settled_at = upload_failed_at.map(|at| at + LATE_UPLOAD_WAIT);
+    now >= listed_at + LIST_INTERVAL || settled_at.is_some_and(|at| listed_at < at && at <= now)
+}
+
+/// Deletes this directory's obsolete objects. Then lists its prefix to find more, if that is due.
 async fn sweep_own(tier: &Arc<ColdTier>, listed_at: &mut Option<Instant>) -> anyhow::Result<()> {
     loop {
         let tier = tier.clone();
@@ -111,7 +120,7 @@ async fn sweep_own(tier: &Arc<ColdTier>, listed_at: &mut Option<Instant>) -> any
             break;
         }
     }
-    if listed_at.is_none_or(|at| at.elapsed() >= LIST_INTERVAL) {
+    if is_listing_due(*listed_at, tier.upload_failed_at(), Instant::now()) {
         let tier = tier.clone();
         *listed_at = spawn_blocking(move || tier.find_leftovers()).await??.then(Instant::now);
     }
@@ -170,6 +179,27 @@ async fn sweep_removed_nodes(node: &Arc<Node>, storage: &Arc<ColdStorage>, tier:
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_store_is_listed_once_more_after_a_failed_upload() {
+        let start = Instant::now();
+        let at = |seconds| start + Duration::from_secs(seconds);
+        for (listed, failed, now, expected) in [
+            (None, None, 0, true),
+            (Some(0), None, 3_599, false),
+            (Some(0), None, 3_600, true),
+            (Some(0), Some(10), 39, false),
+            (Some(0), Some(10), 40, true),
+            (Some(20), Some(10), 40, true),
+            (Some(40), Some(10), 41, false),
+        ] {
+            assert_eq!(
+                is_listing_due(listed.map(at), failed.map(at), at(now)),
+                expected,
+                "{listed:?} {failed:?} {now}"
+            );
+        }
+    }
 
     #[test]
     fn prefixes_of_removed_nodes_are_deleted_unless_a_directory_was_copied() {

@@ -161,7 +161,7 @@ def check_backfill_and_metrics(cluster, before):
     cluster.sql(f"CREATE ROLLUP later AS {ROLLUP.replace('count(*)', 'count(note)')}")
     expect_equal(cluster.sql("SELECT * FROM later ORDER BY 1"), before[2], "a rollup of cold events")
     cluster.sql("DROP ROLLUP later")
-    stored = sum(len(cluster.store.read(name)) for name in cluster.objects())
+    stored = sum(len(cluster.store.read(name)) for name in cluster.marked())
     expect(stored > CACHE_BYTES, f"the segments have only {stored} bytes")
     wait_until(lambda: cluster.metric(node, "galoo_cold_bytes") == stored, "the metric of cold bytes")
     for name in ["segments", "cache_bytes", "cache_hits_total", "cache_misses_total"]:

@@ -27,6 +27,7 @@ use std::{
         Arc, Mutex, MutexGuard, OnceLock,
         atomic::{AtomicU64, Ordering},
     },
+    time::Instant,
 };
 
 use bytes::Bytes;
@@ -115,6 +116,8 @@ struct Registry {
     objects: HashMap<Arc<str>, Arc<Object>>,
     /// Whether `objects` includes the leftovers of earlier processes.
     is_listed: bool,
+    /// When a write to the store last failed.
+    write_failed_at: Option<Instant>,
     /// The keyspaces whose directories are being removed. They accept no markers.
     closing: HashSet<Keyspace>,
 }
@@ -264,7 +267,10 @@ impl ColdTier {
         let name = format!("{}/{}", self.options.prefix, scope.file_name(self.options.run, *uploads));
         let object = self.lock().add(&name, record.file_bytes);
         let Some(bytes) = contents()? else { return Ok(false) };
-        self.store.write(&name, bytes).map_err(|cause| self.unavailable(cause))?;
+        if let Err(cause) = self.store.write(&name, bytes) {
+            self.lock().write_failed_at = Some(Instant::now());
+            return Err(self.unavailable(cause));
+        }
         ColdFile::new(self.clone(), object.clone(), record).verify_upload()?;
         // The draft is outside the keyspace's directory, which may be removed at any time.
         let draft = path.ancestors().nth(2).unwrap_or(path).join("marker.draft");

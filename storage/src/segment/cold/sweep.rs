@@ -1,6 +1,6 @@
 //! Deletes obsolete objects, and tells an erasure which objects it must wait for.
 
-use std::{collections::HashSet, sync::Arc};
+use std::{collections::HashSet, sync::Arc, time::Instant};
 
 use galoo_proto::{GameId, SegmentId, Token};
 
@@ -27,6 +27,12 @@ impl ColdTier {
         }
         registry.is_listed = true;
         Ok(true)
+    }
+
+    /// Returns when an upload last failed. The store may still complete it, even after the object's deletion, and then
+    /// only [`ColdTier::find_leftovers`] finds the object.
+    pub fn upload_failed_at(&self) -> Option<Instant> {
+        self.lock().write_failed_at
     }
 
     /// Evicts the obsolete objects from the cache, and deletes up to `count_max` of them from the store. Inherited ones
