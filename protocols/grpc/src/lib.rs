@@ -5,6 +5,7 @@
 
 mod access;
 mod admin;
+mod coalesce;
 mod data;
 mod gate;
 mod health;
@@ -16,6 +17,7 @@ mod web;
 
 use std::{future::Future, sync::Arc, time::Duration};
 
+use futures::TryStreamExt;
 use galoo_node::{
     NodeHandle,
     service::Service,
@@ -33,7 +35,7 @@ use tonic_health::pb::health_server::HealthServer;
 use tower::util::MapResponseLayer;
 
 pub use self::limits::SCANS_MAX;
-use self::rules::Guarded;
+use self::{coalesce::Coalescing, rules::Guarded};
 
 /// HTTP/2 flow-control window of a stream: the protocol's default of 64 KiB throttles batches.
 const STREAM_WINDOW_BYTES: u32 = 4 << 20;
@@ -87,7 +89,7 @@ pub async fn serve(
     listener: Listener,
     stopped: impl Future<Output = ()> + Send,
 ) -> anyhow::Result<()> {
-    let incoming = transport::taken_out(services.0.node_handle.clone(), listener);
+    let incoming = transport::taken_out(services.0.node_handle.clone(), listener).map_ok(Coalescing::new);
     Server::builder()
         .layer(MapResponseLayer::new(blames_caller))
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
