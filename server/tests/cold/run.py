@@ -171,6 +171,7 @@ def check_backfill_and_metrics(cluster, before):
 def check_outage(cluster, before):
     [node] = cluster.nodes
     cluster.kill(node)
+    marked = cluster.marked(node)
     with cluster.store.outage():
         cluster.restart(node)
         try:
@@ -184,6 +185,8 @@ def check_outage(cluster, before):
         recent = "SELECT player_id FROM events WHERE event_time > now() - interval '1 day'"
         expect_equal(cluster.sql(recent), [("newcomer",)], "recent events")
     # The kill can lose the rollup's progress. No upload starts until the rollup has read the cold segments again.
+    # The new event may not be in a segment yet, so the absence of local segments does not show that.
+    wait_until(lambda: cluster.marked() - marked, "the new event to be cold")
     cluster.wait_until_cold()
     failures = cluster.metric(node, "galoo_cold_upload_failures_total")
     with cluster.store.outage():

@@ -1,6 +1,9 @@
 //! The server still starts with a configuration file that sets every released key, including keys that it now ignores.
 
-use std::fs;
+use std::{
+    fs,
+    time::{Duration, Instant},
+};
 
 use super::release::Release;
 use crate::support::{self, Server, done};
@@ -23,8 +26,15 @@ fn released_configuration_keys_are_accepted() {
         // The server exits on an unknown key, and `start` then fails the test with the server's message.
         let config = directory.join("galoo.toml");
         let server = Server::start(&directory.join("node1"), &["--config", config.to_str().expect("a UTF-8 path")]);
-        let status = done(support::binary().json(&["status", "--addr", &server.grpc().to_string()]));
-        assert_eq!(status["nodes"][0]["zone"], "zone-a", "the configuration file was not applied: {status}");
+        // The first node of a cluster registers its zone after it has started to serve.
+        let deadline = Instant::now() + Duration::from_secs(30);
+        loop {
+            let status = done(support::binary().json(&["status", "--addr", &server.grpc().to_string()]));
+            if status["nodes"][0]["zone"] == "zone-a" {
+                break;
+            }
+            assert!(Instant::now() < deadline, "the configuration file was not applied: {status}");
+        }
         assert!(server.stop().success());
     }
 }
