@@ -12,6 +12,7 @@ pub(crate) mod audit;
 pub(crate) mod freshness;
 mod grants;
 mod login;
+mod player_limit;
 mod rate_limit;
 mod throttle;
 
@@ -29,6 +30,7 @@ use tokio::time::Instant;
 pub use self::{
     audit::{AuditEntry, AuditPages},
     login::{Credentials, PasswordLogin},
+    player_limit::only_player,
 };
 use crate::{Node, NodeError, replication::DriverError};
 
@@ -129,6 +131,7 @@ pub struct Client {
 pub(crate) struct AccessState {
     freshness: freshness::MetaFreshness,
     buckets: rate_limit::Buckets,
+    player_buckets: player_limit::PlayerBuckets,
     failures: throttle::LoginFailures,
     verified: login::VerifiedPasswords,
     pub(crate) audit: audit::AuditQueue,

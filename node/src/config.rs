@@ -47,6 +47,8 @@ pub struct Config {
     pub split_writes: u64,
     /// A shard created by a split joins its neighbour's Raft group after both have been small and idle for this long.
     pub merge_after: Duration,
+    /// The requests per second that this node admits for one player. 0 disables the limit.
+    pub player_requests_per_second: u64,
     /// The limits beyond which the wall clock is not trusted.
     pub clock: ClockLimits,
     /// Number of apply threads.
@@ -98,6 +100,7 @@ impl Config {
             split_bytes: 16 << 30,
             split_writes: 100_000,
             merge_after: Duration::from_hours(1),
+            player_requests_per_second: 0,
             clock: ClockLimits::default(),
             apply_threads: 2,
             memory: Memory::default(),

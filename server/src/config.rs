@@ -91,6 +91,7 @@ struct ClusterFile {
     split_bytes: Option<u64>,
     split_writes: Option<u64>,
     merge_after_ms: Option<u64>,
+    player_requests_per_second: Option<u64>,
     clock_offset_max_ms: Option<u64>,
     clock_jump_max_ms: Option<u64>,
 }
@@ -470,6 +471,13 @@ fn node(file: &File, given: &Overrides, default: galoo_node::Config) -> Result<g
         split_bytes: within("cluster.split_bytes", cluster.split_bytes, default.split_bytes, 1_024, VALUE_MAX)?,
         split_writes: within("cluster.split_writes", cluster.split_writes, default.split_writes, 1, VALUE_MAX)?,
         merge_after: millis("cluster.merge_after_ms", cluster.merge_after_ms, default.merge_after, 1_000)?,
+        player_requests_per_second: within(
+            "cluster.player_requests_per_second",
+            cluster.player_requests_per_second,
+            default.player_requests_per_second,
+            0,
+            1_000_000,
+        )?,
         clock: ClockLimits {
             offset_max_ms: within(
                 "cluster.clock_offset_max_ms",

@@ -165,7 +165,11 @@ class Galoo(Server):
         self.addresses = [f"127.0.0.1:{port}" for port in free_ports(count)]
         self.config = config
         self.nodes: list[GalooNode] = []
-        (self.directory / "config.toml").write_text(config + self.CLUSTER_CONFIG)
+        self.configure()
+
+    def configure(self, cluster: str = "") -> None:
+        """Writes the configuration of the next start, with further lines for the `[cluster]` table."""
+        (self.directory / "config.toml").write_text(self.config + self.CLUSTER_CONFIG + cluster)
 
     def describe(self) -> str:
         synced = "fdatasync" if len(self.addresses) == 1 else "fdatasync on 2 of 3 nodes"

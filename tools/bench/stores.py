@@ -13,7 +13,7 @@ import math
 import statistics
 import time
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 import processes
 from harness import Figure, Tools, folder_bytes, scratch
@@ -39,6 +39,7 @@ JVM_REQUESTS_MIN = 50_000
 PLAYERS_PER_ACTIVE_PLAYER = 50
 COLD_READS_MAX = 200
 SETTLE_SECONDS_MAX = 60
+PLAYER_REQUESTS_PER_SECOND = 100
 # The first system of each group is Galoo.
 GROUPS = {"one node": ("galoo", "postgres", "redis"), "three nodes": ("galoo3", "cassandra", "kafka")}
 PEERS: dict[str, Callable[[str, str], Server]] = {
@@ -235,14 +236,37 @@ def cold(group: Group) -> list[Figure]:
 
 
 def hot(group: Group) -> list[Figure]:
-    """Measures the other players at one fixed rate: alone, beside a hot player at that rate, and beside a flood."""
+    """Compares the systems beside a hot player, and then measures Galoo with a rate limit for each player."""
     rate = group.fixed_rate(group.warm_up(HOT), 0.25)
+    figures = beside_hot_player(group, rate)
+    galoo = group.servers[0]
+    assert isinstance(galoo, Galoo)
+    with galoo.resumed():
+        galoo.stop()
+        galoo.configure(f"player_requests_per_second = {PLAYER_REQUESTS_PER_SECOND}\n")
+        galoo.start()
+    galoo.name += f", {PLAYER_REQUESTS_PER_SECOND}/s per player"
+    limited = replace(group, servers=[galoo])
+    limited.warm_up(HOT)
+    return figures + beside_hot_player(limited, rate)
+
+
+def beside_hot_player(group: Group, rate: float) -> list[Figure]:
+    """Measures the other players at a fixed rate: alone, beside a hot player at that rate, and beside a flood.
+
+    Twice the rate without a hot player shows how much of an increase is due to the load rather than to its skew.
+    """
     flood = [f"-hot-clients={CLIENTS}"]
-    variants = {"none": [], "half the load": [*flood, f"-hot-rate={rate}"], "closed-loop flood": flood}
+    variants = {
+        "none": [f"-rate={rate}"],
+        "none, twice the rate": [f"-rate={2 * rate}"],
+        "half the load": [f"-rate={rate}", *flood, f"-hot-rate={rate}"],
+        "closed-loop flood": [f"-rate={rate}", *flood],
+    }
     results: dict[str, Rounds] = {server.name: {name: [] for name in variants} for server in group.supporting(HOT)}
     for turn, server in group.turns(HOT):
         for name in rotated(list(variants), turn):
-            result = group.run(server, HOT, group.args.seconds, f"-rate={rate}", *variants[name])
+            result = group.run(server, HOT, group.args.seconds, *variants[name])
             results[server.name][name].append(result)
             progress(f"hot, round {turn + 1}: {server.name}, hot player: {name}, p99 {number(result.p99_ms)} ms")
     figures, rows = [], []
@@ -250,7 +274,7 @@ def hot(group: Group) -> list[Figure]:
         quiet = [result.p99_ms for result in by_variant["none"]]
         for name, others in by_variant.items():
             own = [result.hot for result in others if result.hot]
-            paired = ratios((result.p99_ms for result in others), quiet) if own else []
+            paired = ratios((result.p99_ms for result in others), quiet) if name != "none" else []
             hot_cells = [spread(result.per_second for result in own), losses(own) if own else "-"]
             rows.append([system, name, *latencies(others), spread(paired), losses(others), *hot_cells])
             if paired and not any(map(math.isnan, paired)):
@@ -260,7 +284,7 @@ def hot(group: Group) -> list[Figure]:
     return figures
 
 
-# Cold reads come first, while every system has exactly the loaded data.
+# Cold reads come first, while every system has exactly the loaded data. The last part leaves a rate limit in place.
 PARTS: dict[str, Callable[[Group], list[Figure]]] = {
     "cold": cold,
     "operations": lambda group: compare(group, "operations", OPERATIONS),

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use super::Principal;
 use crate::{Node, NodeError};
 
-const BURST: Duration = Duration::from_secs(1);
+pub(super) const BURST: Duration = Duration::from_secs(1);
 /// The number of buckets above which full ones are removed.
 const BUCKETS_PRUNED_AT: usize = 1_024;
 

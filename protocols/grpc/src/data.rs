@@ -12,7 +12,7 @@ use std::{
 use futures::{Stream, StreamExt, TryStreamExt};
 use galoo_node::{
     NodeError,
-    access::{Action, AuditEntry, Client},
+    access::{Action, AuditEntry, Client, only_player},
     service::{AppendStream, CallOutcome, Pages, PartResult, RequestContext, Service, Watcher, record_call},
 };
 use galoo_proto::data::{
@@ -42,7 +42,8 @@ impl DataService {
         request: AppendRequest,
         key: Option<String>,
     ) -> Result<AppendResponse, Status> {
-        self.admit(client, &request.game, access::action_of(&request), request.events.len()).await?;
+        let player = only_player(request.events.iter().map(|event| event.player_id.as_str()));
+        self.admit_player(client, (&request.game, player), access::action_of(&request), request.events.len()).await?;
         check_writable(&request.game)?;
         let parts = match key {
             None => self.0.node()?.append(request).await?,
@@ -57,7 +58,8 @@ impl DataService {
         request: MutateRequest,
         key: Option<String>,
     ) -> Result<MutateResponse, Status> {
-        self.admit(client, &request.game, Action::Write, 1 + request.events.len()).await?;
+        self.admit_player(client, (&request.game, Some(&request.player_id)), Action::Write, 1 + request.events.len())
+            .await?;
         check_writable(&request.game)?;
         let result = match key {
             None => self.0.node()?.mutate(request).await?,
@@ -72,7 +74,8 @@ impl DataService {
 
     async fn run_transaction(&self, client: &Client, request: TransactRequest) -> Result<TransactResponse, Status> {
         let operations = request.writes.iter().map(|write| 1 + write.events.len()).sum();
-        self.admit(client, &request.game, Action::Write, operations).await?;
+        let player = only_player(request.writes.iter().map(|write| write.player_id.as_str()));
+        self.admit_player(client, (&request.game, player), Action::Write, operations).await?;
         check_writable(&request.game)?;
         let result = match self.0.node()?.transact(request).await? {
             Ok(committed) => transact_response::Result::Committed(committed),
@@ -87,7 +90,7 @@ impl DataService {
         context: RequestContext,
         request: GetRequest,
     ) -> Result<GetResponse, Status> {
-        self.admit(client, &request.game, Action::Read, 1).await?;
+        self.admit_player(client, (&request.game, Some(&request.player_id)), Action::Read, 1).await?;
         self.0.get(context, request).await
     }
 }
@@ -224,7 +227,8 @@ impl Data for DataService {
     async fn get_many(&self, request: Request<GetManyRequest>) -> Result<Response<GetManyResponse>, Status> {
         let GetManyRequest { of_each, player_ids } = request.get_ref();
         let game = of_each.as_ref().map_or("", |of_each| &of_each.game);
-        self.admit(&gate::client(&request)?, game, Action::Read, player_ids.len()).await?;
+        let player = only_player(player_ids.iter().map(String::as_str));
+        self.admit_player(&gate::client(&request)?, (game, player), Action::Read, player_ids.len()).await?;
         self.0.get_many(RequestContext::of(&request), request.into_inner()).await.map(Response::new)
     }
 
@@ -239,7 +243,8 @@ impl Data for DataService {
     type ScanPlayerStream = Pages;
 
     async fn scan_player(&self, request: Request<ScanPlayerRequest>) -> Result<Response<Pages>, Status> {
-        let reader = self.reader(&request, &request.get_ref().game).await?;
+        let ScanPlayerRequest { game, player_id, .. } = request.get_ref();
+        let reader = self.player_reader(&request, game, Some(player_id)).await?;
         Ok(Response::new(reader.guard(self.0.scan_player(RequestContext::of(&request), request.into_inner()).await?)))
     }
 

@@ -180,6 +180,29 @@ pub(crate) fn limit_rate(context: &Context, client: &Client, game: &str, operati
     Ok(node.limit_rate(&client.principal, Some(game), operations as u64)?)
 }
 
+/// Counts a request against the limit of `player`, if that is its only one. Call it before [`limit_rate`].
+pub(crate) fn limit_player(
+    context: &Context,
+    client: &Client,
+    game: &str,
+    player: Option<&str>,
+) -> Result<(), ApiError> {
+    let Ok(node) = context.service.node() else { return Ok(()) };
+    Ok(node.limit_player(&client.principal, game, player)?)
+}
+
+/// Like [`admit_read`], for a read that also counts against the limit of `player`.
+pub(crate) async fn admit_player_read(
+    context: &Context,
+    caller: &Caller,
+    game: &str,
+    player: &str,
+) -> Result<(), ApiError> {
+    let client = authorize(context, caller, game, Action::Read).await?;
+    limit_player(context, &client, game, Some(player))?;
+    limit_rate(context, &client, game, 1)
+}
+
 /// Authorizes a read of `game` that counts as one operation.
 pub(crate) async fn admit_read(context: &Context, caller: &Caller, game: &str) -> Result<Client, ApiError> {
     let client = authorize(context, caller, game, Action::Read).await?;

@@ -15,14 +15,14 @@ use axum::{
 };
 use galoo_node::{
     NodeError,
-    access::Action,
+    access::{Action, only_player},
     service::{PartResult, check_event},
 };
 use galoo_proto::{Token, TokenRange, data::AppendRequest, validate, value::Event};
 
 use crate::{
     Context,
-    access::{Post, limit_rate},
+    access::{Post, limit_player, limit_rate},
     error::ApiError,
     json,
 };
@@ -49,6 +49,8 @@ async fn append(
         node.append_stamped(AppendRequest { game: game.clone(), producer: None, events }, key, now_ms)
     };
     let parse::Parsed { events, is_single } = parse::events(&post.body, post.is_ndjson)?;
+    let player = only_player(events.iter().flatten().map(|event| event.player_id.as_str()));
+    limit_player(&context, &post.client, &game, player)?;
     limit_rate(&context, &post.client, &game, events.len())?;
     let (events, mut slots) = separate(events, false);
     let mut parts = store(events).await;

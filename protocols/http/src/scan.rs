@@ -26,7 +26,7 @@ use serde_json::value::RawValue;
 
 use crate::{
     Context,
-    access::{Caller, Post, admit_read, limit_rate},
+    access::{Caller, Post, admit_player_read, admit_read, limit_rate},
     body,
     error::ApiError,
     json::{self, List, PlayerId},
@@ -234,7 +234,7 @@ async fn player_events(
     caller: Caller,
 ) -> Result<Response, ApiError> {
     let Path((game, player)) = path?;
-    admit_read(&context, &caller, &game).await?;
+    admit_player_read(&context, &caller, &game, &player).await?;
     let scan = Scan::of_query(Some(player), query.as_deref())?;
     scan.run(&context, game).await
 }

@@ -9,7 +9,7 @@ use axum::{
     routing::{get, post},
 };
 use galoo_node::{
-    access::Action,
+    access::{Action, only_player},
     service::{RequestContext, end_of_millisecond},
 };
 use galoo_proto::{
@@ -22,7 +22,7 @@ use serde::Deserialize;
 
 use crate::{
     Context,
-    access::{Caller, Post, admit_read, limit_rate},
+    access::{Caller, Post, admit_player_read, limit_player, limit_rate},
     body,
     error::ApiError,
     json::{self, List, PlayerId},
@@ -78,7 +78,7 @@ async fn read_one(
     caller: Caller,
 ) -> Result<Response, ApiError> {
     let Path((game, player)) = path?;
-    admit_read(&context, &caller, &game).await?;
+    admit_player_read(&context, &caller, &game, &player).await?;
     let mut query = Query::parse(query.as_deref());
     let given = ReadJson {
         player_ids: List::default(),
@@ -103,6 +103,7 @@ async fn read_many(
     let given: ReadJson = json::parse(&post.body)?;
     let of_each = given.selection(game);
     let player_ids = given.player_ids.convert("player_ids", |id| Ok(id.0))?;
+    limit_player(&context, &post.client, &of_each.game, only_player(player_ids.iter().map(String::as_str)))?;
     limit_rate(&context, &post.client, &of_each.game, player_ids.len())?;
     let players = read(&context, of_each, player_ids).await?;
     body::respond(&context, format!(r#"{{"players":{}}}"#, json::array(players)))
@@ -141,6 +142,8 @@ async fn commit(
 ) -> Result<Result<Transacted, Rejection>, ApiError> {
     let (node, key) = (context.service.node()?, post.idempotency_key()?);
     let operations = request.writes.iter().map(|write| 1 + write.events.len()).sum();
+    let player = only_player(request.writes.iter().map(|write| write.player_id.as_str()));
+    limit_player(context, &post.client, &request.game, player)?;
     limit_rate(context, &post.client, &request.game, operations)?;
     request.idempotency_key = key.unwrap_or_default().to_owned();
     let outcome = node.transact_stamped(request, node.cluster_time_ms().cast_signed()).await;

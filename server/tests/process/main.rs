@@ -34,6 +34,7 @@ mod kafka;
 mod leaderboards;
 mod pipe_commands;
 mod pipes;
+mod player_limit;
 mod postgresql;
 mod privacy;
 mod protocols;

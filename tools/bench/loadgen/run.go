@@ -21,6 +21,8 @@ const (
 	// A cluster that was paused or restarted may need elections before it serves every shard.
 	readyRequests = 20
 	readyLimit    = time.Minute
+	// The shortest delay that Galoo returns for a player over its rate limit. The SDKs wait as long.
+	hotRetryDelay = 100 * time.Millisecond
 )
 
 var (
@@ -98,6 +100,7 @@ func run(ctx context.Context, dataset *workload.Dataset) error {
 		if err != nil {
 			return err
 		}
+		hot.RetryDelay = hotRetryDelay
 		streams = append(streams, hot)
 	}
 	runtime.GC()

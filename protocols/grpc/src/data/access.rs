@@ -41,10 +41,34 @@ impl DataService {
         Ok(self.0.node()?.admit_client(&client.principal, game, action, operations as u64).await?)
     }
 
+    /// Like [`Self::admit`], for a call that also counts against the limit of `player`, if that is its only one.
+    pub(super) async fn admit_player(
+        &self,
+        client: &Client,
+        (game, player): (&str, Option<&str>),
+        action: Action,
+        operations: usize,
+    ) -> Result<(), Status> {
+        let (node, principal) = (self.0.node()?, &client.principal);
+        node.authorize(principal, Permission::Game(game, action)).await?;
+        node.limit_player(principal, game, player)?;
+        Ok(node.limit_rate(principal, Some(game), operations as u64)?)
+    }
+
     /// Authorizes a streaming read of `game`. Pass the stream to [`Reader::guard`].
     pub(super) async fn reader<T>(&self, request: &Request<T>, game: &str) -> Result<Reader, Status> {
+        self.player_reader(request, game, None).await
+    }
+
+    /// Like [`Self::reader`], for a read that also counts against the limit of `player`.
+    pub(super) async fn player_reader<T>(
+        &self,
+        request: &Request<T>,
+        game: &str,
+        player: Option<&str>,
+    ) -> Result<Reader, Status> {
         let client = gate::client(request)?;
-        self.admit(&client, game, Action::Read, 1).await?;
+        self.admit_player(&client, (game, player), Action::Read, 1).await?;
         Ok(Reader { node: self.0.node()?.clone(), client, game: game.to_owned() })
     }
 }

@@ -28,6 +28,8 @@ type Stream struct {
 	Rate float64
 	// QueueMax limits the requests of an open loop that wait for a free client. Further requests are dropped.
 	QueueMax int
+	// RetryDelay is how long a closed-loop client waits after an error, if that is longer than the usual pause.
+	RetryDelay time.Duration
 }
 
 func (s Stream) call() error {
@@ -56,7 +58,7 @@ func (s Stream) closedLoop(window Window) Result {
 					recorder.record(ended.Sub(began), err)
 				}
 				if err != nil {
-					time.Sleep(errorPause)
+					time.Sleep(max(errorPause, s.RetryDelay))
 				}
 			}
 		})

@@ -1,0 +1,115 @@
+//! The rate limit of each player, which keeps one player's requests from delaying those of the others.
+//!
+//! It counts the requests of this node's own clients that name exactly one player. A request for several players is
+//! exempt, because rejecting it would affect the others.
+
+use std::{
+    collections::HashMap,
+    hash::{BuildHasher, RandomState},
+    sync::Mutex,
+    time::Duration,
+};
+
+use galoo_auth::CertificateRole;
+use tokio::time::Instant;
+
+use super::{Principal, rate_limit::BURST};
+use crate::{Node, NodeError};
+
+/// The retry delay is at least this long. Otherwise every waiting client would retry for each request that is admitted.
+const RETRY_AFTER_MIN: Duration = Duration::from_millis(100);
+/// The smallest number of buckets at which full ones are removed.
+const PRUNED_AT_MIN: usize = 1_024;
+
+/// Returns the player of a request that names exactly one, possibly several times.
+pub fn only_player<'a>(players: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
+    let mut players = players.into_iter();
+    let first = players.next()?;
+    players.all(|player| player == first).then_some(first)
+}
+
+/// The token buckets of recently active players. They are keyed by a hash, so that no id outlives an erasure.
+#[derive(Default)]
+pub(super) struct PlayerBuckets {
+    hasher: RandomState,
+    table: Mutex<Table>,
+}
+
+#[derive(Default)]
+struct Table {
+    /// For each player, the time at which its whole burst is available again.
+    refilled_at: HashMap<u64, Instant>,
+    /// The number of buckets that remained after full ones were last removed.
+    retained: usize,
+}
+
+impl PlayerBuckets {
+    /// Takes one request from a player's bucket, or returns the retry delay. `per_second` must be above 0.
+    fn take(&self, game: &str, player: &str, per_second: u64, now: Instant) -> Result<(), Duration> {
+        let key = self.hasher.hash_one((game, player));
+        let mut table = self.table.lock().expect("player limit lock poisoned");
+        if table.refilled_at.len() >= PRUNED_AT_MIN.max(2 * table.retained) {
+            table.refilled_at.retain(|_, at| *at > now);
+            table.retained = table.refilled_at.len();
+        }
+        let refilled_at = table.refilled_at.entry(key).or_insert(now);
+        let next = now.max(*refilled_at) + Duration::from_nanos(1_000_000_000 / per_second);
+        if next > now + BURST {
+            return Err(next - (now + BURST) + RETRY_AFTER_MIN);
+        }
+        *refilled_at = next;
+        Ok(())
+    }
+}
+
+impl Node {
+    /// Counts an authorized request against the limit of its [`only_player`], if it has one.
+    ///
+    /// Call this before [`Self::limit_rate`], so that a player's rejected requests do not use up the game's limit.
+    pub fn limit_player(&self, principal: &Principal, game: &str, player: Option<&str>) -> Result<(), NodeError> {
+        let limit = self.config.player_requests_per_second;
+        let is_limited = limit > 0 && *principal != Principal::Certificate(CertificateRole::Node);
+        let Some(player) = player.filter(|_| is_limited) else { return Ok(()) };
+        self.access.player_buckets.take(game, player, limit, Instant::now()).map_err(|retry_after| {
+            metrics::counter!("galoo_rate_limited_total").increment(1);
+            let cause = format!("the player exceeds cluster.player_requests_per_second ({limit})");
+            NodeError::RateLimited { cause, retry_after }
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_request_for_one_player_is_counted() {
+        assert_eq!(only_player(["ann", "ann"]), Some("ann"));
+        assert_eq!(only_player(["ann", "ann", "bob"]), None);
+        assert_eq!(only_player([]), None);
+    }
+
+    #[test]
+    fn a_player_gets_its_rate_and_does_not_affect_others() {
+        let (buckets, now) = (PlayerBuckets::default(), Instant::now());
+        let admitted = |game, player, at| (0..100).filter(|_| buckets.take(game, player, 10, at).is_ok()).count();
+        assert_eq!(admitted("g", "ann", now), 10);
+        assert_eq!(buckets.take("g", "ann", 10, now), Err(Duration::from_millis(200)));
+        assert_eq!((admitted("g", "bob", now), admitted("other", "ann", now)), (10, 10));
+        assert_eq!(admitted("g", "ann", now + Duration::from_millis(200)), 2);
+        assert_eq!(admitted("g", "ann", now + Duration::from_secs(60)), 10);
+    }
+
+    #[test]
+    fn idle_players_are_removed_and_a_limited_one_is_not() {
+        let (buckets, start) = (PlayerBuckets::default(), Instant::now());
+        let mut admitted = 0;
+        for n in 0..10_000 {
+            let now = start + Duration::from_millis(n);
+            buckets.take("g", &n.to_string(), 10, now).unwrap();
+            admitted += usize::from(buckets.take("g", "ann", 10, now).is_ok());
+            assert!(buckets.table.lock().unwrap().refilled_at.len() <= PRUNED_AT_MIN + 1);
+        }
+        assert_eq!(admitted, 10 + 99);
+    }
+}
