@@ -156,8 +156,6 @@ impl LocalNode<'_> {
         if record.destroyed {
             return Ok(false);
         }
-        // The child's group is created once the child's state is durable.
-        let is_made = range_in(self.engine, keyspace_of_child(ShardId(child.id)))?.is_some();
         Ok(match range_in(self.engine, Keyspace(record.keyspace))? {
             Some(first) => {
                 let mut range = first;
@@ -167,7 +165,10 @@ impl LocalNode<'_> {
                         range = range_in(self.engine, colocated_shard.keyspace)?.unwrap_or(colocated_shard.range);
                     }
                 }
-                is_made || range.contains(Token(child.start))
+                // The apply thread can split the parent between these reads, so the child must be read last. In the
+                // other order, neither shard would seem to own the token, and an empty replica would replace the child.
+                range.contains(Token(child.start))
+                    || range_in(self.engine, keyspace_of_child(ShardId(child.id)))?.is_some()
             }
             // The replica either replays the whole log, or waits for a snapshot that may be from before or after the
             // split.
@@ -272,20 +273,31 @@ pub fn meta_members(state: &MetaState, members: &Members) -> Members {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
+    use std::{
+        ops::Range,
+        sync::{
+            Arc,
+            atomic::{AtomicUsize, Ordering},
+        },
+    };
 
     use galoo_proto::{
         GameId, TokenRange,
+        command::{self, Command},
         meta::{
             CreateGame, DropGame, MetaCommand, PlanSplit, ReplicaGone, SetNodeState, SetReplicas, SettleReplicas,
             SplitShard, meta_command::Body,
         },
     };
-    use galoo_storage::{engine::memory::MemoryEngine, segment::SegmentFiles, shard::Shard};
+    use galoo_storage::{
+        engine::{Direction, Family, Rows, memory::MemoryEngine},
+        segment::SegmentFiles,
+        shard::Shard,
+    };
     use prost::Message;
 
     use super::*;
-    use crate::meta::FORMAT_VERSION;
+    use crate::meta::{FORMAT_VERSION, split_off};
 
     fn of_nodes(count: u64) -> MetaState {
         let node = |id| NodeRecord { id, grpc_addr: format!("n{id}"), ..Default::default() };
@@ -375,6 +387,77 @@ mod tests {
             one(ReplicaAction::Destroy(record(false))),
             "what is dropped does not come back"
         );
+    }
+
+    /// An engine to which another thread writes once, after `reads_before` reads.
+    struct ConcurrentWrite<'a> {
+        before: &'a dyn Reader,
+        after: &'a dyn Reader,
+        reads_before: usize,
+        reads: AtomicUsize,
+    }
+
+    impl ConcurrentWrite<'_> {
+        fn next_read(&self) -> &dyn Reader {
+            if self.reads.fetch_add(1, Ordering::Relaxed) < self.reads_before { self.before } else { self.after }
+        }
+    }
+
+    impl Reader for ConcurrentWrite<'_> {
+        fn get(&self, family: Family, key: &[u8]) -> galoo_storage::Result<Option<Vec<u8>>> {
+            self.next_read().get(family, key)
+        }
+
+        fn rows(
+            &self,
+            family: Family,
+            range: Range<&[u8]>,
+            direction: Direction,
+        ) -> galoo_storage::Result<Box<dyn Rows + '_>> {
+            self.next_read().rows(family, range, direction)
+        }
+    }
+
+    #[test]
+    fn a_split_that_is_applied_between_any_two_reads_gets_no_empty_replica() {
+        let (primary, child) = (ShardId(2), ShardId(4));
+        let records = BTreeMap::from([(GroupId(primary.0), GroupRecord { keyspace: 7, ..GroupRecord::default() })]);
+        // The parent is the group's primary shard, then its co-located shard.
+        for parent in [primary, ShardId(3)] {
+            let mut state = of_nodes(1);
+            apply(&mut state, Body::CreateGame(CreateGame { name: "g".to_owned(), shards: 2, replicas: 1, groups: 1 }));
+            let (engine, dir) = (Arc::new(MemoryEngine::default()), tempfile::tempdir().expect("a directory"));
+            let files = Arc::new(SegmentFiles::new(dir.path()).expect("a directory"));
+            record_colocated(&state, primary, Keyspace(7), engine.as_ref()).expect("writes");
+            let mut shards = BTreeMap::new();
+            for (id, keyspace) in [(primary, Keyspace(7)), (ShardId(3), Keyspace(8))] {
+                let range = first_range(state.shard(id).expect("exists"));
+                let mut shard =
+                    Shard::open(engine.clone(), files.clone(), keyspace, id, GameId(1), range).expect("opens");
+                shard.apply(1, &[]).expect("applies");
+                shards.insert(id, shard);
+            }
+            let start = state.shard(parent).expect("exists").start + 8;
+            apply(&mut state, Body::PlanSplit(PlanSplit { shard: parent.0, start }));
+            apply(&mut state, Body::SplitShard(SplitShard { shard: parent.0, child: child.0 }));
+
+            let before = engine.snapshot();
+            let body = Some(command::command::Body::Split(split_off(state.shard(child).expect("exists"))));
+            let split = Command { version: galoo_storage::shard::FORMAT_VERSION, body, ..Default::default() };
+            let shard = shards.get_mut(&parent).expect("is open");
+            shard.apply(2, &[&split.encode_to_vec()]).expect("applies");
+            assert_eq!(shard.take_children().len(), 1);
+
+            for reads_before in 0.. {
+                let reader =
+                    ConcurrentWrite { before: before.as_ref(), after: engine.as_ref(), reads_before, reads: 0.into() };
+                let actions = todo(&state, NodeId(1), &records, &reader, true).expect("reads");
+                assert_eq!(actions[1], (child, ReplicaAction::Wait), "{parent} split after {reads_before} reads");
+                if reader.reads.into_inner() <= reads_before {
+                    break;
+                }
+            }
+        }
     }
 
     #[test]
