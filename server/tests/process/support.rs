@@ -14,12 +14,15 @@ use std::{
     time::Duration,
 };
 
+use anyhow::Context;
 use galoo_harness::{Cluster, Galoo, Process};
 use serde_json::Value;
-use tokio::{process::Command, runtime::Runtime};
+use tokio::{io::AsyncWriteExt, process::Command, runtime::Runtime, time::timeout};
 
 /// The timeout of a psql call. The longest query scans two million events.
 const PSQL_WAIT_MAX: Duration = Duration::from_secs(300);
+/// The timeout of [`galoo_reads`]. It is below the test runner's, so that a hang fails with the server's log.
+const PIPED_WAIT_MAX: Duration = Duration::from_secs(300);
 
 /// The cell separator, row separator and null marker are control characters that do not occur in test data.
 const FIELD_SEPARATOR: char = '\x1f';
@@ -132,11 +135,14 @@ pub fn galoo(arguments: &[&str]) -> Output {
 
 /// Runs the `galoo` CLI to completion with `text` on its standard input.
 pub fn galoo_reads(arguments: &[&str], text: &str) -> Output {
-    let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_galoo"));
-    command.args(arguments).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-    let mut child = command.spawn().expect("starts");
-    child.stdin.take().expect("is piped").write_all(text.as_bytes()).expect("reads");
-    child.wait_with_output().expect("ends")
+    let mut command = binary().command(arguments);
+    command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
+    let run = async {
+        let mut child = command.spawn()?;
+        child.stdin.take().expect("is piped").write_all(text.as_bytes()).await?;
+        Ok(child.wait_with_output().await?)
+    };
+    done(async { timeout(PIPED_WAIT_MAX, run).await.with_context(|| format!("galoo {arguments:?} timed out"))? })
 }
 
 /// Runs one statement through psql. The error is psql's standard error.
