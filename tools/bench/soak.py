@@ -1,6 +1,6 @@
 """One Galoo node under a steady load with retention: whether its memory, file descriptors and disk use level off.
 
-Usage: soak.py GALOO GALOO_BENCH [--minutes 120] [--rate 2000] [--players 100000]
+Usage: soak.py GALOO GALOO_BENCH [--quick] [--minutes 120] [--rate 2000] [--players 100000]
 
 Events and past state are retained for a twelfth of the run, which is ten minutes by default. A resource levels off if
 its mean over the last third of the run is at most 10% above its mean over the middle third. A run of a few
@@ -76,7 +76,7 @@ def report(samples: dict[str, list[float]], results: list[Result]) -> list[Figur
 
 
 def benchmark(tools: Tools, args: argparse.Namespace) -> list[Figure]:
-    seconds = args.minutes * 60
+    seconds = (args.minutes or (1 if args.quick else 120)) * 60
     sample_seconds = max(SAMPLE_SECONDS_MIN, seconds / SAMPLES)
     count = max(SAMPLES_MIN, round(seconds / sample_seconds))
     retention_seconds = max(1, round(seconds / RETENTIONS_PER_RUN))
@@ -109,7 +109,8 @@ def benchmark(tools: Tools, args: argparse.Namespace) -> list[Figure]:
 
 def parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--minutes", type=positive, default=120, help="length of the load (default: 120)")
+    parser.add_argument("--quick", action="store_true", help="default to --minutes 1")
+    parser.add_argument("--minutes", type=positive, help="length of the load (default: 120)")
     parser.add_argument("--rate", type=positive, default=2_000, help="operations per second (default: 2000)")
     parser.add_argument("--players", type=positive_integer, default=100_000, help="players (default: 100000)")
     return parser
