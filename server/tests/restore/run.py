@@ -66,10 +66,19 @@ def schedule(cluster):
 
 
 def wait_for_archive(cluster, repository):
+    """Waits until the log archive continues the newest backup beyond the current time.
+
+    A newer backup alone is not enough. It can complete before the archive has noticed the gap that a restore caused.
+    """
     now = now_ms()
+
+    def is_archived():
+        newest = backups(cluster, repository)[-1]
+        return newest["restorable_until_ms"] > max(now, newest["time_ms"])
+
     # The archive of an idle cluster advances only once a minute. Even a rejected command adds a log entry.
     command(cluster, "game", "drop", "absent")
-    wait_until(lambda: backups(cluster, repository)[-1]["restorable_until_ms"] > now, "the log archive")
+    wait_until(is_archived, "the log archive")
 
 
 def restore(cluster, repository, *flags):
@@ -177,7 +186,8 @@ def one_game(binary):
         expect_gold(cluster, "between", {"ann": 11, "bob": 2})
 
         with running(binary, 1) as other:
-            damaged = shutil.copytree(repository, other.scratch / "damaged")
+            # The first cluster is still archiving, and its temporary files can disappear during the copy.
+            damaged = shutil.copytree(repository, other.scratch / "damaged", ignore=shutil.ignore_patterns("*#*"))
             start = ["backup", "restore", "--from", str(damaged), "--backup", str(backup["id"])]
             file = max((damaged / "objects" / f"{backup['id']:020}").iterdir(), key=lambda file: file.stat().st_size)
             intact = file.read_bytes()
