@@ -1,10 +1,11 @@
 """One Galoo node under a steady load with retention: whether its memory, file descriptors and disk use level off.
 
-Usage: soak.py GALOO GALOO_BENCH [--quick] [--minutes 120] [--rate 2000] [--players 100000]
+Usage: soak.py GALOO GALOO_BENCH [--quick] [--minutes 120] [--rate 2000] [--players 100000] [--memory-mib 1024]
 
 Events and past state are retained for a twelfth of the run, which is ten minutes by default. A resource levels off if
 its mean over the last third of the run is at most 10% above its mean over the middle third. A run of a few
-minutes only tries the benchmark, because the node frees files with a delay and its caches are still filling.
+minutes only tries the benchmark, because the node frees files with a delay and its caches are still filling. For the
+same reason, a low rate needs a small --memory-mib.
 """
 
 import argparse
@@ -32,7 +33,8 @@ SAMPLES_MIN = 6
 SAMPLE_SECONDS_MIN = 2
 RETENTIONS_PER_RUN = 12
 GROWTH_MAX = 1.1
-MEMORY_BYTES = 2**30
+# The default memory budget gives the default of storage.log_bytes.
+MEMORY_BYTES_PER_LOG_BYTE = 4
 # The default of storage.segment_age_ms. A shorter retention scales the ages of chunks and segments down with it.
 SEGMENT_AGE_SECONDS = 600
 
@@ -80,9 +82,10 @@ def benchmark(tools: Tools, args: argparse.Namespace) -> list[Figure]:
     sample_seconds = max(SAMPLE_SECONDS_MIN, seconds / SAMPLES)
     count = max(SAMPLES_MIN, round(seconds / sample_seconds))
     retention_seconds = max(1, round(seconds / RETENTIONS_PER_RUN))
-    config = f"memory_bytes = {MEMORY_BYTES}\n"
+    memory_bytes = args.memory_mib * 2**20
+    config = f"memory_bytes = {memory_bytes}\n[storage]\nlog_bytes = {memory_bytes // MEMORY_BYTES_PER_LOG_BYTE}\n"
     if retention_seconds < SEGMENT_AGE_SECONDS:
-        config += f"[storage]\nseal_age_ms = {retention_seconds * 100}\nsegment_age_ms = {retention_seconds * 1000}\n"
+        config += f"seal_age_ms = {retention_seconds * 100}\nsegment_age_ms = {retention_seconds * 1000}\n"
     samples: dict[str, list[float]] = {name: [] for name in RESOURCES}
     results: list[Result] = []
     with scratch() as folder, Galoo("galoo", folder, tools.galoo, config=config) as server:
@@ -113,6 +116,12 @@ def parser() -> argparse.ArgumentParser:
     parser.add_argument("--minutes", type=positive, help="length of the load (default: 120)")
     parser.add_argument("--rate", type=positive, default=2_000, help="operations per second (default: 2000)")
     parser.add_argument("--players", type=positive_integer, default=100_000, help="players (default: 100000)")
+    parser.add_argument(
+        "--memory-mib",
+        type=positive_integer,
+        default=1024,
+        help="memory_bytes in MiB; storage.log_bytes is a quarter of it (default: 1024)",
+    )
     return parser
 
 
