@@ -277,9 +277,16 @@ impl Replica {
 
     fn campaign(&mut self) {
         if self.node.raft.leader_id == 0 && !self.promise.holds(self.clock) && self.is_eligible() {
-            // A replica that cannot be elected keeps its state.
-            let _ = self.node.campaign();
+            self.campaign_if_voter();
         }
+    }
+
+    /// Requests an election if this replica is a voter, and returns whether it did.
+    ///
+    /// raft-rs checks the membership only when its election timer expires. It lets a learner or a removed replica
+    /// campaign on request, and panics if a removed one wins.
+    fn campaign_if_voter(&mut self) -> bool {
+        self.node.raft.promotable() && self.node.campaign().is_ok()
     }
 
     /// Sets the election timeout from the seed, because raft-rs would draw it from the thread's RNG. While a lease

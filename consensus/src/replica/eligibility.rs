@@ -100,7 +100,7 @@ impl Replica {
             && self.node.raft.state == StateRole::Follower
             && !self.promise.holds(self.clock)
         {
-            self.eligibility.is_passing_on_log = self.node.campaign().is_ok();
+            self.eligibility.is_passing_on_log = self.campaign_if_voter();
         }
         self.resign();
     }

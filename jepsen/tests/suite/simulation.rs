@@ -119,6 +119,13 @@ fn scars_of_other_stores_do_not_hurt() {
     }
 }
 
+/// In this seed, a lagging replica asks a barred replica for its vote after the latter was removed from the group.
+#[test]
+fn a_removed_replica_does_not_campaign() {
+    let barred = Scenario::named("barred").expect("a scenario of this name");
+    assert!(sum(&run_all(&[848_198_554], Some(barred))).sprung > 0, "no node is barred");
+}
+
 /// Runs a scenario that has a workload. Returns the number of seeds and the sum of their reports.
 fn run_workload(name: &str) -> (u64, Report) {
     let count = tier::pick(8, 200);
