@@ -27,6 +27,10 @@ def produce(servers, topic, records, **options):
 
 def new_consumer(servers, *topics, **options):
     options |= {"auto_offset_reset": "earliest", "enable_auto_commit": False, "fetch_max_wait_ms": 50}
+    if topics and "group_id" not in options:
+        # kafka-python 3.0.13 loses the metadata refresh for a subscription if an earlier request is in flight, with any
+        # broker. Without a group, it then has no partitions until the periodic refresh, by default after five minutes.
+        options.setdefault("metadata_max_age_ms", 5000)
     return closing(KafkaConsumer(*topics, bootstrap_servers=servers, **options))
 
 
@@ -38,7 +42,11 @@ def take(consumer, count):
             records.extend(found)
         return len(records) == count
 
-    until(f"{count} records", poll)
+    try:
+        until(f"{count} records", poll)
+    except AssertionError as error:
+        error.add_note(f"received {len(records)} records; assigned partitions: {consumer.assignment()}")
+        raise
     return records
 
 
