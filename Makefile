@@ -94,7 +94,7 @@ build: prepare-build ## build the optimised binary at bin/galoo
 	@mkdir -p bin && rm -f bin/galoo && install -m 755 "$(RELEASE_DIR)/galoo" bin/galoo && bin/galoo --version
 
 dist: prepare-dist build ## write a tarball, a Debian package and their checksums to dist/
-	packaging/build bin/galoo dist
+	deploy/packaging/build bin/galoo dist
 
 sdks: prepare-sdks ## write the packages of the Python, TypeScript, Go and Rust SDKs to dist/sdk/
 	cargo fetch --locked --quiet
@@ -192,7 +192,7 @@ sim: prepare-build ## run the deterministic simulator; SEEDS=1000 FROM=0, SCENAR
 # The fuzzer's working corpus and crash inputs. Copy a crash input to tools/fuzz/corpus to make it a regression test.
 FUZZ_DIR := $(GALOO_CACHE)/fuzz
 
-fuzz: prepare-build ## fuzz the decoders; SECONDS_EACH=60, ONLY=name selects targets (see docs/testing.md)
+fuzz: prepare-build ## fuzz the decoders; SECONDS_EACH=60, ONLY=name selects targets (see docs/contributing/testing.md)
 	RUSTC_WORKSPACE_WRAPPER=$(CURDIR)/tools/fuzz/instrument \
 		cargo build $(SOAK_FLAGS) --features galoo-fuzz/libfuzzer --bin galoo-fuzz
 	@for target in $(or $(ONLY),rows blocks log properties lines kafka records redis postgres scram raft); do \

@@ -1,4 +1,4 @@
-# A secure three-node cluster on one machine. See docs/deployment.md.
+# A secure three-node cluster on one machine. See docs/operating/deployment.md.
 name: galoo
 
 x-galoo: &galoo

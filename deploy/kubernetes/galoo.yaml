@@ -1,4 +1,4 @@
-# A secure three-node cluster. Create the secrets galoo-node and galoo-operator first; see docs/deployment.md.
+# A secure three-node cluster. Create the secrets galoo-node and galoo-operator first; see docs/operating/deployment.md.
 
 # Gives each pod a stable name.
 apiVersion: v1

@@ -17,7 +17,7 @@ tests:
           - exp_labels: {severity: warning, job: galoo, instance: a}
             exp_annotations:
               summary: a cannot be scraped. Check that it runs.
-              runbook: docs/monitoring.md#galoonodedown
+              runbook: docs/operating/monitoring.md#galoonodedown
 
   - interval: 1m
     input_series:
@@ -31,7 +31,7 @@ tests:
           - exp_labels: {severity: critical, job: galoo}
             exp_annotations:
               summary: No node can be scraped. Check the nodes and the scrape credentials.
-              runbook: docs/monitoring.md#galooclusterdown
+              runbook: docs/operating/monitoring.md#galooclusterdown
 
   - interval: 1m
     input_series:
@@ -44,7 +44,7 @@ tests:
           - exp_labels: {severity: warning, job: galoo, instance: a}
             exp_annotations:
               summary: a keeps restarting. Read the end of its log.
-              runbook: docs/monitoring.md#galoonoderestarting
+              runbook: docs/operating/monitoring.md#galoonoderestarting
 
   - interval: 1m
     input_series:
@@ -59,7 +59,7 @@ tests:
           - exp_labels: {severity: critical, job: galoo}
             exp_annotations:
               summary: The meta group has no leader. Start the stopped nodes.
-              runbook: docs/monitoring.md#galoonometaleader
+              runbook: docs/operating/monitoring.md#galoonometaleader
 
   - interval: 1m
     input_series:
@@ -74,7 +74,7 @@ tests:
           - exp_labels: {severity: critical, job: galoo, game: rpg}
             exp_annotations:
               summary: Shards of rpg have no quorum or no leader. Start the stopped nodes.
-              runbook: docs/monitoring.md#galooshardsunavailable
+              runbook: docs/operating/monitoring.md#galooshardsunavailable
 
   - interval: 1m
     input_series:
@@ -88,7 +88,7 @@ tests:
           - exp_labels: {severity: warning, job: galoo}
             exp_annotations:
               summary: Shards have an unreachable replica. Restore or replace its node.
-              runbook: docs/monitoring.md#galooshardsunderreplicated
+              runbook: docs/operating/monitoring.md#galooshardsunderreplicated
 
   - interval: 1m
     input_series:
@@ -104,7 +104,7 @@ tests:
           - exp_labels: {severity: warning, job: galoo, peer: n2}
             exp_annotations:
               summary: n2 lags behind its leaders. Check its disk and network.
-              runbook: docs/monitoring.md#galooreplicationlag
+              runbook: docs/operating/monitoring.md#galooreplicationlag
 
   - interval: 1m
     input_series:
@@ -117,7 +117,7 @@ tests:
           - exp_labels: {severity: critical, job: galoo, instance: a}
             exp_annotations:
               summary: A replica on a cannot apply its log. Run galoo status there.
-              runbook: docs/monitoring.md#galooreplicafailed
+              runbook: docs/operating/monitoring.md#galooreplicafailed
 
   - interval: 1m
     input_series:
@@ -134,7 +134,7 @@ tests:
           - exp_labels: {severity: critical, job: galoo, protocol: grpc}
             exp_annotations:
               summary: Over 1% of grpc requests fail. Run galoo status --check.
-              runbook: docs/monitoring.md#galoorequesterrors
+              runbook: docs/operating/monitoring.md#galoorequesterrors
 
   - interval: 1m
     input_series:
@@ -158,7 +158,7 @@ tests:
           - exp_labels: {severity: warning, job: galoo, protocol: kafka, call: produce}
             exp_annotations:
               summary: The p99 of kafka produce is over 0.5 s. Check disks and load.
-              runbook: docs/monitoring.md#galoorequestsslow
+              runbook: docs/operating/monitoring.md#galoorequestsslow
 
   - interval: 1m
     input_series:
@@ -172,7 +172,7 @@ tests:
           - exp_labels: {severity: critical, job: galoo, instance: a, reason: stall}
             exp_annotations:
               summary: a rejects writes (stall). Add capacity or write less.
-              runbook: docs/monitoring.md#galoowritesrejected
+              runbook: docs/operating/monitoring.md#galoowritesrejected
 
   - interval: 1m
     input_series:
@@ -187,7 +187,7 @@ tests:
           - exp_labels: {severity: warning, job: galoo, instance: a}
             exp_annotations:
               summary: The disk of a is filling up. Add space or shorten retention.
-              runbook: docs/monitoring.md#galoodiskfilling
+              runbook: docs/operating/monitoring.md#galoodiskfilling
 
   - interval: 1m
     input_series:
@@ -202,7 +202,7 @@ tests:
           - exp_labels: {severity: warning, job: galoo, instance: a}
             exp_annotations:
               summary: The disk of a is filling up. Add space or shorten retention.
-              runbook: docs/monitoring.md#galoodiskfilling
+              runbook: docs/operating/monitoring.md#galoodiskfilling
 
   - interval: 1m
     input_series:
@@ -217,7 +217,7 @@ tests:
           - exp_labels: {severity: critical, job: galoo, instance: a}
             exp_annotations:
               summary: The disk of a is full, so it rejects writes. Free space.
-              runbook: docs/monitoring.md#galoodiskfull
+              runbook: docs/operating/monitoring.md#galoodiskfull
 
   - interval: 1m
     input_series:
@@ -230,7 +230,7 @@ tests:
           - exp_labels: {severity: critical, job: galoo, instance: a}
             exp_annotations:
               summary: a found corrupt data. Read its log before you restart it.
-              runbook: docs/monitoring.md#galoocorruptionfound
+              runbook: docs/operating/monitoring.md#galoocorruptionfound
 
   - interval: 1m
     input_series:
@@ -243,7 +243,7 @@ tests:
           - exp_labels: {severity: critical, job: galoo}
             exp_annotations:
               summary: Replicas differ. Find the odd one with galoo checksum, and replace it.
-              runbook: docs/monitoring.md#galooreplicasdiverged
+              runbook: docs/operating/monitoring.md#galooreplicasdiverged
 
   - interval: 1m
     input_series:
@@ -257,7 +257,7 @@ tests:
           - exp_labels: {severity: warning, job: galoo, instance: a}
             exp_annotations:
               summary: Compaction on a does not keep up. Add nodes or write less.
-              runbook: docs/monitoring.md#galoocompactiondebt
+              runbook: docs/operating/monitoring.md#galoocompactiondebt
 
   - interval: 5m
     input_series:
@@ -271,7 +271,7 @@ tests:
           - exp_labels: {severity: warning, job: galoo, instance: a, game: rpg}
             exp_annotations:
               summary: The retention of rpg waits for an Iceberg table. Repair its publishing.
-              runbook: docs/monitoring.md#galooretentionheld
+              runbook: docs/operating/monitoring.md#galooretentionheld
 
   - interval: 1m
     input_series:
@@ -286,7 +286,7 @@ tests:
           - exp_labels: {severity: warning, job: galoo, game: rpg, rollup: hourly}
             exp_annotations:
               summary: The rollup hourly of rpg lags. Check the log for failures.
-              runbook: docs/monitoring.md#galoorolluplag
+              runbook: docs/operating/monitoring.md#galoorolluplag
 
   - interval: 1m
     input_series:
@@ -300,7 +300,7 @@ tests:
           - exp_labels: {severity: warning, job: galoo, kind: sink}
             exp_annotations:
               summary: A sink is over 15 minutes behind. Run galoo sink list.
-              runbook: docs/monitoring.md#galoopipelag
+              runbook: docs/operating/monitoring.md#galoopipelag
 
   - interval: 1m
     input_series:
@@ -314,7 +314,7 @@ tests:
           - exp_labels: {severity: warning, job: galoo, kind: sink}
             exp_annotations:
               summary: A pipe keeps failing. Run galoo sink list.
-              runbook: docs/monitoring.md#galoopipefailing
+              runbook: docs/operating/monitoring.md#galoopipefailing
 
   - interval: 1m
     input_series:
@@ -329,7 +329,7 @@ tests:
           - exp_labels: {severity: warning, job: galoo, consumer_group: billing, topic: sales}
             exp_annotations:
               summary: billing lags on sales. Check its consumers.
-              runbook: docs/monitoring.md#galooconsumerlag
+              runbook: docs/operating/monitoring.md#galooconsumerlag
 
   - interval: 1m
     input_series:
@@ -345,7 +345,7 @@ tests:
           - exp_labels: {severity: warning, job: galoo, instance: a}
             exp_annotations:
               summary: The clock of a is drifting. Check its time synchronization.
-              runbook: docs/monitoring.md#galooclockoffset
+              runbook: docs/operating/monitoring.md#galooclockoffset
 
   - interval: 1m
     input_series:
@@ -359,7 +359,7 @@ tests:
           - exp_labels: {severity: critical, job: galoo, instance: a}
             exp_annotations:
               summary: a does not trust its clock. Correct or confirm it.
-              runbook: docs/monitoring.md#galooclockuntrusted
+              runbook: docs/operating/monitoring.md#galooclockuntrusted
 
   - interval: 1m
     input_series:
@@ -375,7 +375,7 @@ tests:
           - exp_labels: {severity: warning, job: galoo, instance: a, certificate: node}
             exp_annotations:
               summary: The node certificate of a expires within 21 days. Renew it.
-              runbook: docs/monitoring.md#galoocertificateexpiring
+              runbook: docs/operating/monitoring.md#galoocertificateexpiring
 
   - interval: 1m
     input_series:
@@ -388,7 +388,7 @@ tests:
           - exp_labels: {severity: warning, job: galoo}
             exp_annotations:
               summary: Logins keep failing. Find the client in the audit log.
-              runbook: docs/monitoring.md#galoologinfailures
+              runbook: docs/operating/monitoring.md#galoologinfailures
 
   - interval: 1m
     input_series:
@@ -402,7 +402,7 @@ tests:
           - exp_labels: {severity: warning, job: galoo}
             exp_annotations:
               summary: The audit log is incomplete. Keep the logs of the nodes.
-              runbook: docs/monitoring.md#galooauditentriesdropped
+              runbook: docs/operating/monitoring.md#galooauditentriesdropped
 
   - interval: 5m
     input_series:
@@ -417,7 +417,7 @@ tests:
           - exp_labels: {severity: critical, job: galoo}
             exp_annotations:
               summary: The newest backup is too old, or there is none. Run galoo backup status.
-              runbook: docs/monitoring.md#galoobackupstale
+              runbook: docs/operating/monitoring.md#galoobackupstale
 
   - interval: 1m
     input_series:
@@ -431,7 +431,7 @@ tests:
           - exp_labels: {severity: warning, job: galoo}
             exp_annotations:
               summary: The last backup failed. Check its destination.
-              runbook: docs/monitoring.md#galoobackupfailing
+              runbook: docs/operating/monitoring.md#galoobackupfailing
 
   - interval: 1m
     input_series:
@@ -448,7 +448,7 @@ tests:
           - exp_labels: {severity: warning, job: galoo}
             exp_annotations:
               summary: The log archive does not advance. Check the backup destination.
-              runbook: docs/monitoring.md#galoobackuparchivestale
+              runbook: docs/operating/monitoring.md#galoobackuparchivestale
 
   - interval: 1m
     input_series:
@@ -462,7 +462,7 @@ tests:
           - exp_labels: {severity: warning, job: galoo}
             exp_annotations:
               summary: Erasures have not reached a backup repository. Make it writable.
-              runbook: docs/monitoring.md#galoobackuperasurespending
+              runbook: docs/operating/monitoring.md#galoobackuperasurespending
 
   - interval: 5m
     input_series:
@@ -475,7 +475,7 @@ tests:
           - exp_labels: {severity: warning, job: galoo}
             exp_annotations:
               summary: Retention is still paused after a restore. Run galoo backup resume-retention.
-              runbook: docs/monitoring.md#galooretentionpaused
+              runbook: docs/operating/monitoring.md#galooretentionpaused
 
   - interval: 1m
     input_series:
@@ -491,4 +491,4 @@ tests:
           - exp_labels: {severity: warning, job: galoo, instance: a}
             exp_annotations:
               summary: a cannot use cold storage. Check the object store.
-              runbook: docs/monitoring.md#galoocoldstoragefailing
+              runbook: docs/operating/monitoring.md#galoocoldstoragefailing

@@ -1,7 +1,7 @@
 //! The chaos runner: drives real nodes through the public protocols, injects faults, heals them and checks the history.
 //!
 //! The workloads are in `galoo-chaos-workloads` and their checkers in `galoo-checkers`. This module adds the cluster,
-//! the faults, the checks that apply to every workload ([`health`]), and the reports. See `docs/chaos.md`.
+//! the faults, the checks that apply to every workload ([`health`]), and the reports. See `docs/contributing/chaos.md`.
 
 mod fault;
 mod health;

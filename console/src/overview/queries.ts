@@ -1,4 +1,4 @@
-// The statements behind the overview. docs/console.md gives their definitions.
+// The statements behind the overview. docs/analytics/console.md gives their definitions.
 import type { Period } from "../state/range";
 import { within } from "../values/sql";
 import { bucketWidthMs, DAY_MS, floorTo, HOUR_MS, MINUTE_MS, type Range } from "../values/time";

@@ -1,4 +1,4 @@
-//! Backups, the log archive and restores. `docs/internals/backup.md` explains the design.
+//! Backups, the log archive and restores. `docs/contributing/internals/backup.md` explains the design.
 //!
 //! | module | responsibility |
 //! |---|---|

@@ -1,4 +1,4 @@
-//! Restores games from a repository into a running cluster. docs/restore.md describes the behaviour.
+//! Restores games from a repository into a running cluster. docs/operating/backup.md describes the behaviour.
 //!
 //! | module | responsibility |
 //! |---|---|

@@ -21,7 +21,7 @@
 //! - Every line is counted, and each one that is not blank becomes an event or is rejected with a reason.
 //!
 //! The crate has no cluster, client or clock. Sending, retrying and resuming belong to the caller
-//! (`cli/src/import.rs`).
+//! (`crates/cli/src/import.rs`).
 
 pub mod compression;
 pub mod dead_letter;
@@ -59,7 +59,7 @@ pub fn counted<N: std::fmt::Display + PartialEq + From<u8>>(count: N, noun: &str
 /// missing, prints that the test is skipped and returns `None`.
 #[cfg(test)]
 fn shared_data(name: &str) -> Option<std::path::PathBuf> {
-    let beside = concat!(env!("CARGO_MANIFEST_DIR"), "/../../shared");
+    let beside = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../shared");
     let dir = std::env::var_os("GALOO_SHARED").unwrap_or_else(|| beside.into());
     let path = std::path::Path::new(&dir).join("data").join(name);
     if path.exists() {

@@ -51,7 +51,7 @@ impl Location {
 
     /// Opens `bucket/prefix`.
     ///
-    /// Access is configured only by the `AWS_*` variables that `docs/export.md` lists, in the process's environment. AWS
+    /// Access is configured only by the `AWS_*` variables that `docs/moving-data/export.md` lists, in the process's environment. AWS
     /// profiles and configuration files are not read.
     pub fn in_bucket(place: &str) -> Result<Self, Error> {
         Self::with_client(place, AmazonS3Builder::from_env())

@@ -1,7 +1,7 @@
 //! The oracle, which checks invariants using client requests and responses, elected leaders, the entries that nodes
 //! apply, and the replicas' states.
 //!
-//! Violations name the guarantee in `docs/guarantees.md`: P1 (durable), P2 (linearizable), P3 (exactly once), P4
+//! Violations name the guarantee in `docs/concepts/guarantees.md`: P1 (durable), P2 (linearizable), P3 (exactly once), P4
 //! (rollup = raw), P5 (replicas agree) or P6 (ordered).
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,13 +1,13 @@
 //! The catalog of metrics: help text, histogram buckets and the counters that start at zero.
 //!
-//! The tables of `docs/metrics.md` are compiled in as the catalog, so the help text cannot differ from the manual.
+//! The tables of `docs/reference/metrics.md` are compiled in as the catalog, so the help text cannot differ from the manual.
 //! `server/tests/process/reference.rs` fails if a metric in the source has no row there.
 
 use std::{collections::BTreeMap, sync::LazyLock};
 
 use metrics::counter;
 
-const PAGE: &str = include_str!("../../../docs/metrics.md");
+const PAGE: &str = include_str!("../../../docs/reference/metrics.md");
 
 /// The bucket bounds of request latencies, in seconds.
 const REQUEST_BUCKETS: [f64; 14] =

@@ -34,10 +34,10 @@ from world import (
 REPOSITORY = Path(__file__).parents[3]
 # The enums whose variants are the kinds of statement.
 ENUMS = {
-    "Kind": ("sql/src/statement.rs", "Kind"),
-    "User": ("sql/src/statement/users.rs", "UserChange"),
-    "Pipe": ("sql/src/pipes.rs", "Action"),
-    "Write": ("sql/src/write/syntax.rs", "Action"),
+    "Kind": ("crates/sql/session/src/statement.rs", "Kind"),
+    "User": ("crates/sql/session/src/statement/users.rs", "UserChange"),
+    "Pipe": ("crates/sql/session/src/pipes.rs", "Action"),
+    "Write": ("crates/sql/session/src/write/syntax.rs", "Action"),
 }
 INSERT = "INSERT INTO events (player_id, event_type)"
 COUNT = "SELECT count(*) FROM events"
@@ -223,11 +223,11 @@ def check_coverage(rows, calls):
         body = re.search(rf"enum {name} {{\n(.*?)\n}}", (REPOSITORY / path).read_text(), re.DOTALL)[1]
         variants |= {f"{prefix}.{variant}" for variant in re.findall(r"^    ([A-Z]\w*)", body, re.MULTILINE)}
     expect_equal({row.kind for row in rows}, variants - {f"Kind.{prefix}" for prefix in ENUMS}, "the statement kinds")
-    service = (REPOSITORY / "protocols/flight/src/service.rs").read_text().split("impl FlightSqlService for")[1]
+    service = (REPOSITORY / "crates/protocols/flight/src/service.rs").read_text().split("impl FlightSqlService for")[1]
     methods = set(re.findall(r"async fn (\w+)", service)) - {"register_sql_info"}
     expect_equal({call[0] for call in calls}, methods, "the Flight methods")
     tables = re.findall(
-        r'^    \("(\w+)", Table::', (REPOSITORY / "sql/src/backend/system.rs").read_text(), re.MULTILINE
+        r'^    \("(\w+)", Table::', (REPOSITORY / "crates/sql/session/src/backend/system.rs").read_text(), re.MULTILINE
     )
     expect(tables, "no system tables were found")
     for table in tables:

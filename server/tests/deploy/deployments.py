@@ -60,7 +60,7 @@ def compose(network: Network) -> None:
 
 
 class Kubernetes:
-    """The pods of the StatefulSet and the job, with the secrets of docs/deployment.md."""
+    """The pods of the StatefulSet and the job, with the secrets of docs/operating/deployment.md."""
 
     def __init__(self, network: Network):
         self.network = network
@@ -176,7 +176,7 @@ def systemd(network: Network) -> None:
     network.output(cli.running("galoo", "cert", "init"))
     for name in NODES:
         etc = network.volume(f"etc-{name}")
-        shutil.copy(DEPLOY.parent / "packaging/galoo.toml", etc)
+        shutil.copy(DEPLOY.parent / "deploy/packaging/galoo.toml", etc)
         network.output(cli.running("galoo", "cert", "node", "--hosts", name, "--out", str(etc / "certs")))
         mounts = {"/etc/galoo": (etc, True), f"/var/lib/{unit['StateDirectory']}": (network.volume(name), False)}
         network.start(name, Program([command[0].removeprefix("/usr/bin/"), *command[1:]], environment, mounts))

@@ -75,7 +75,7 @@ def check_lint() -> None:
         f"# HELP {name} Help.\n# TYPE {name} {kind}\n" + samples.get(kind, "{0} 0\n").format(name)
         for name, (kind, _) in catalog().items()
     )
-    # docs/metrics.md states this exception.
+    # docs/reference/metrics.md states this exception.
     expected = 'galoo_engine_stalled_milliseconds_total use base unit "seconds" instead of "milliseconds"'
     problems = run(PROMETHEUS / "promtool", "check", "metrics", input=text).stderr
     assert problems.splitlines() == [expected], problems
@@ -87,7 +87,7 @@ def check_alerts() -> None:
     tests = yaml.safe_load((DEPLOY / "prometheus/alerts.test.yml").read_text())["tests"]
     cases = {(case["alertname"], bool(case["exp_alerts"])) for test in tests for case in test["alert_rule_test"]}
     for name, rule in rules.items():
-        assert rule["annotations"]["runbook"] == f"docs/monitoring.md#{name.lower()}", name
+        assert rule["annotations"]["runbook"] == f"docs/operating/monitoring.md#{name.lower()}", name
         assert {(name, True), (name, False)} <= cases, f"{name} needs a test in which it fires, and a quiet one"
     succeed(PROMETHEUS / "promtool", "check", "rules", "alerts.yml", cwd=DEPLOY / "prometheus")
     succeed(PROMETHEUS / "promtool", "test", "rules", "alerts.test.yml", cwd=DEPLOY / "prometheus")

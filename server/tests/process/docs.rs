@@ -112,140 +112,140 @@ fn readme() {
 
 #[test]
 fn backend() {
-    run_examples("docs/backend.md");
+    run_examples("docs/backends/backend.md");
 }
 
 #[test]
 fn transactions() {
-    run_examples("docs/transactions.md");
+    run_examples("docs/backends/transactions.md");
 }
 
 #[test]
 fn http() {
-    run_examples("docs/http.md");
+    run_examples("docs/reference/http.md");
 }
 
 #[test]
 fn support_tools() {
-    run_examples("docs/support-tools.md");
+    run_examples("docs/backends/support-tools.md");
 }
 
 #[test]
 fn player_data() {
-    run_examples("docs/player-data.md");
+    run_examples("docs/backends/backend.md");
 }
 
 #[test]
 fn import() {
-    run_examples("docs/import.md");
+    run_examples("docs/moving-data/import.md");
 }
 
 #[test]
 fn sql() {
-    run_examples("docs/sql.md");
+    run_examples("docs/analytics/sql.md");
 }
 
 #[test]
 fn sql_reference() {
-    run_examples("docs/sql-reference.md");
+    run_examples("docs/reference/sql.md");
 }
 
 #[test]
 fn sql_writes() {
-    run_examples("docs/sql-writes.md");
+    run_examples("docs/analytics/sql.md");
 }
 
 #[test]
 fn rollups() {
-    run_examples("docs/rollups.md");
+    run_examples("docs/analytics/rollups.md");
 }
 
 #[test]
 fn leaderboards() {
-    run_examples("docs/leaderboards.md");
+    run_examples("docs/backends/leaderboards.md");
 }
 
 #[test]
 fn game_metrics() {
-    run_examples("docs/game-metrics.md");
+    run_examples("docs/analytics/game-metrics.md");
 }
 
 #[test]
 fn api_keys() {
-    run_examples("docs/api-keys.md");
+    run_examples("docs/operating/security.md");
 }
 
 #[test]
 fn aws_pipeline() {
-    run_examples("docs/aws-pipeline.md");
+    run_examples("docs/reference/aws.md");
 }
 
 #[test]
 fn export() {
-    run_examples("docs/export.md");
+    run_examples("docs/moving-data/export.md");
 }
 
 #[test]
 fn operations() {
-    run_examples("docs/operations.md");
+    run_examples("docs/operating/cluster.md");
 }
 
 #[test]
 fn kafka() {
-    run_examples("docs/kafka.md");
+    run_examples("docs/reference/kafka.md");
 }
 
 #[test]
 fn redis() {
-    run_examples("docs/redis.md");
+    run_examples("docs/reference/redis.md");
 }
 
 #[test]
 fn pipes() {
-    run_examples("docs/pipes.md");
+    run_examples("docs/moving-data/pipes.md");
 }
 
 #[test]
 fn sinks() {
-    run_examples("docs/sinks.md");
+    run_examples("docs/moving-data/pipes.md");
 }
 
 #[test]
 fn alerts() {
-    run_examples("docs/alerts.md");
+    run_examples("docs/moving-data/alerts.md");
 }
 
 #[test]
 fn security() {
-    run_examples("docs/security.md");
+    run_examples("docs/operating/security.md");
 }
 
 #[test]
 fn recovery() {
-    run_examples("docs/recovery.md");
+    run_examples("docs/operating/recovery.md");
 }
 
 #[test]
 fn tls() {
-    run_examples("docs/tls.md");
+    run_examples("docs/operating/tls.md");
 }
 
 #[test]
 fn backup() {
-    run_examples("docs/backup.md");
+    run_examples("docs/operating/backup.md");
 }
 
 #[test]
 fn restore() {
-    run_examples("docs/restore.md");
+    run_examples("docs/operating/backup.md");
 }
 
 #[test]
 fn cold_storage() {
-    run_examples("docs/cold-storage.md");
+    run_examples("docs/operating/cold-storage.md");
 }
 
 #[test]
 fn monitoring() {
-    run_examples("docs/monitoring.md");
+    run_examples("docs/operating/monitoring.md");
 }

@@ -1,4 +1,4 @@
-//! Checks `docs/configuration.md` and `docs/metrics.md` against the code.
+//! Checks `docs/reference/configuration.md` and `docs/reference/metrics.md` against the code.
 //!
 //! The tests read the pages' tables by their first column heading. Numbers are written as `600,000`, `16 MiB` or
 //! `2^40`, and other default values as TOML in backticks.

@@ -223,7 +223,7 @@ mod tests {
 
     const CORPUS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/corpus");
     /// Golden meta group commands, one per line as `command outcome` in hex.
-    const META: &str = include_str!("../../../cluster/tests/golden/v1/commands.txt");
+    const META: &str = include_str!("../../../crates/cluster/tests/golden/v1/commands.txt");
 
     /// Returns one small seed of each shape as `(target, name, bytes)`.
     fn seeds() -> Vec<(&'static str, String, Vec<u8>)> {

@@ -32,7 +32,7 @@ const RESTORED_LOOK_EVERY: Duration = Duration::from_secs(1);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 const UNREACHABLE: &str = "no other node is reachable";
 /// Advice to the operator of a restored node that the cluster cannot spare.
-const RESTORED_ADVICE: &str = "start the other nodes, or see \"Restored data directories\" in docs/operations.md if \
+const RESTORED_ADVICE: &str = "start the other nodes, or see \"Restored data directories\" in docs/operating/cluster.md if \
     several nodes were restored or this node holds the only replica of a shard";
 
 /// Waits until the running node's engine is reported corrupt, then wipes and rejoins as soon as that is safe.

@@ -1,5 +1,5 @@
 //! The HTTP server: the JSON data API under `/v1`, Prometheus metrics at `/metrics`, liveness at `/healthz`, readiness
-//! at `/readyz`, and live rollups for web pages. `docs/http.md` is the reference of the data API.
+//! at `/readyz`, and live rollups for web pages. `docs/reference/http.md` is the reference of the data API.
 //!
 //! A handler checks access, parses its request, calls the node's [`Service`] and encodes the result. Event properties
 //! and JSON cells pass through as text, so no number is ever rounded.

@@ -1,4 +1,4 @@
-//! The Redis protocol: RESP2 and RESP3 on the players' state of one game. `docs/redis.md` is the manual.
+//! The Redis protocol: RESP2 and RESP3 on the players' state of one game. `docs/reference/redis.md` is the manual.
 //!
 //! Every node serves every key. A request passes through these modules:
 //!

@@ -8,7 +8,7 @@ use super::Api;
 use crate::clients::{python_that_can, run};
 
 const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/clients/openapi.py");
-const ROUTER_SOURCE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../protocols/http/src");
+const ROUTER_SOURCE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../crates/protocols/http/src");
 const ROLLUP: &str = "CREATE ROLLUP per_hour AS SELECT time_bucket('1 hour', event_time) AS bucket, count(*) AS n \
     FROM events GROUP BY 1";
 

@@ -1,4 +1,4 @@
-//! The limits and timeouts of consumer groups. `docs/limits.md` lists them for users.
+//! The limits and timeouts of consumer groups. `docs/reference/limits.md` lists them for users.
 
 /// Maximum length of a group id. With its prefix, the id must fit in a player id.
 pub(super) const GROUP_ID_BYTES_MAX: usize = 249;

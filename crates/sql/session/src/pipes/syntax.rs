@@ -1,4 +1,4 @@
-//! Parses the statements about topics and pipes, whose grammar is in `docs/sql-reference.md`.
+//! Parses the statements about topics and pipes, whose grammar is in `docs/reference/sql.md`.
 //!
 //! A syntax error names what was expected instead of the token that was found, which could be a secret.
 
