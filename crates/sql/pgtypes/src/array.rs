@@ -2,11 +2,12 @@
 
 pub(crate) mod functions;
 
-use crate::{Error, Result};
+use crate::{Error, Result, sqlstate};
 
 /// Splits an array literal into the texts of its elements. `None` is a null element.
 pub(crate) fn split(text: &str) -> Result<Vec<Option<String>>> {
-    let malformed = || Error::new("22P02", format!("malformed array literal: \"{text:.200}\""));
+    let malformed =
+        || Error::new(sqlstate::INVALID_TEXT_REPRESENTATION, format!("malformed array literal: \"{text:.200}\""));
     let inner = text.trim_ascii().strip_prefix('{').and_then(|rest| rest.strip_suffix('}')).ok_or_else(malformed)?;
     let (mut elements, mut rest) = (Vec::new(), inner.trim_ascii_start());
     if rest.is_empty() {

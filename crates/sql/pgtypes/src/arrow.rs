@@ -27,7 +27,7 @@ pub use self::{
     builder::Builder,
     routine::{Argument, Operation, Routine},
 };
-use crate::{Error, Interval, Result, Type, Value, number, time};
+use crate::{Error, Interval, Result, Type, Value, number, sqlstate, time};
 
 /// The field metadata key of a column's type name, if its Arrow type implies another type.
 pub const TYPE_KEY: &str = "galoo.type";
@@ -141,7 +141,7 @@ pub fn value_at<'a>(array: &'a dyn Array, row: usize) -> Result<Value<'a>> {
             TimeUnit::Microsecond => Some(count),
             TimeUnit::Nanosecond => Some(count.div_euclid(1_000)),
         };
-        micros.ok_or_else(|| Error::new("22008", "timestamp out of range"))
+        micros.ok_or_else(|| Error::new(sqlstate::DATETIME_FIELD_OVERFLOW, "timestamp out of range"))
     };
     Ok(match array.data_type() {
         DataType::Null => Value::Null,
@@ -178,7 +178,10 @@ pub fn value_at<'a>(array: &'a dyn Array, row: usize) -> Result<Value<'a>> {
         DataType::BinaryView => bytes(array.as_binary_view().value(row)),
         DataType::Date32 => Value::Date(at!(Date32Type)),
         DataType::Date64 => Value::Date(
-            at!(Date64Type).div_euclid(DAY_MS).try_into().map_err(|_| Error::new("22008", "date out of range"))?,
+            at!(Date64Type)
+                .div_euclid(DAY_MS)
+                .try_into()
+                .map_err(|_| Error::new(sqlstate::DATETIME_FIELD_OVERFLOW, "date out of range"))?,
         ),
         DataType::Time64(TimeUnit::Nanosecond) => Value::Time(at!(Time64NanosecondType) / 1_000),
         DataType::Time64(_) => Value::Time(at!(Time64MicrosecondType)),

@@ -2,7 +2,7 @@
 
 use std::{borrow::Cow, fmt::Write};
 
-use crate::{Error, Result, Type, Value, Zone, array, json, number, time};
+use crate::{Error, Result, Type, Value, Zone, array, json, number, sqlstate, time};
 
 /// Parses the text form of a value, like PostgreSQL's input function of the type `to`.
 pub fn parse(text: &str, to: Type, zone: &Zone) -> Result<Value<'static>> {
@@ -35,13 +35,13 @@ fn parse_bool(text: &str) -> Result<bool> {
         "0" | "of" | "off" => Ok(false),
         _ if abbreviates("true") || abbreviates("yes") => Ok(true),
         _ if abbreviates("false") || abbreviates("no") => Ok(false),
-        _ => Err(Error::invalid_input("22P02", "boolean", text)),
+        _ => Err(Error::invalid_input(sqlstate::INVALID_TEXT_REPRESENTATION, "boolean", text)),
     }
 }
 
 /// Parses the hex format or the escape format of `bytea`.
 fn parse_bytes(text: &str) -> Result<Vec<u8>> {
-    let invalid = || Error::invalid_input("22P02", "bytea", text);
+    let invalid = || Error::invalid_input(sqlstate::INVALID_TEXT_REPRESENTATION, "bytea", text);
     let byte = |digits: &[u8], radix: u32| {
         let add = |sum: u32, digit: &u8| Some(sum * radix + char::from(*digit).to_digit(radix)?);
         digits.iter().try_fold(0, add).and_then(|sum| u8::try_from(sum).ok()).ok_or_else(invalid)
@@ -102,7 +102,7 @@ pub fn can_cast(from: Type, to: Type) -> bool {
 
 /// Converts a value as `CAST` does.
 pub fn cast<'a>(value: &Value<'a>, from: Type, to: Type, zone: &Zone) -> Result<Value<'a>> {
-    let impossible = || Error::new("42846", format!("cannot cast type {from} to {to}"));
+    let impossible = || Error::new(sqlstate::CANNOT_COERCE, format!("cannot cast type {from} to {to}"));
     Ok(match (value, to) {
         _ if from == to => value.clone(),
         (Value::Null, _) => Value::Null,
@@ -146,7 +146,7 @@ fn from_json(json: &str, to: Type, zone: &Zone) -> Result<Value<'static>> {
         _ if to.is_number() => return cast(&parse(json, Type::Numeric, zone)?, Type::Numeric, to, zone),
         _ => "numeric",
     };
-    Err(Error::new("22023", format!("cannot cast jsonb {kind} to type {to}")))
+    Err(Error::new(sqlstate::INVALID_PARAMETER_VALUE, format!("cannot cast jsonb {kind} to type {to}")))
 }
 
 /// Returns the JSON text of a value, like `to_json`.

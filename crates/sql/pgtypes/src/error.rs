@@ -1,5 +1,7 @@
 //! Errors with PostgreSQL's SQLSTATE codes.
 
+use crate::sqlstate;
+
 /// The result of an operation on values.
 pub type Result<T> = std::result::Result<T, Error>;
 
@@ -39,16 +41,16 @@ impl Error {
 
     /// Reports that a number does not fit the type `type_name` (22003).
     pub fn out_of_range(type_name: &str) -> Self {
-        Self::new("22003", format!("{type_name} out of range"))
+        Self::new(sqlstate::NUMERIC_VALUE_OUT_OF_RANGE, format!("{type_name} out of range"))
     }
 
     /// Reports a division by zero (22012).
     pub fn division_by_zero() -> Self {
-        Self::new("22012", "division by zero")
+        Self::new(sqlstate::DIVISION_BY_ZERO, "division by zero")
     }
 
     /// Reports a PostgreSQL feature that Galoo lacks (0A000).
     pub fn unsupported(feature: impl std::fmt::Display) -> Self {
-        Self::new("0A000", format!("{feature} is not supported"))
+        Self::new(sqlstate::FEATURE_NOT_SUPPORTED, format!("{feature} is not supported"))
     }
 }

@@ -2,7 +2,7 @@
 
 use bigdecimal::BigDecimal;
 
-use crate::{Error, Interval, Result, Type, Value, Zone};
+use crate::{Error, Interval, Result, Type, Value, Zone, sqlstate};
 
 /// Computes a function's result for one row.
 pub type Kernel = for<'a> fn(&Call<'a>) -> Result<Value<'a>>;
@@ -65,7 +65,7 @@ macro_rules! accessors {
         pub fn $name(&self, index: usize) -> Result<$type> {
             match self.args.get(index) {
                 Some(Value::$variant($value)) => Ok($result),
-                _ => Err(Error::new("42804", format!("argument {} has the wrong type or is null", index + 1))),
+                _ => Err(Error::new(sqlstate::DATATYPE_MISMATCH, format!("argument {} has the wrong type or is null", index + 1))),
             }
         })*
     };

@@ -39,7 +39,7 @@ mod tests;
 mod tree;
 
 use self::tree::Node;
-use crate::{Error, Function, Result, Type, VALUE_BYTES_MAX, Value};
+use crate::{Error, Function, Result, Type, VALUE_BYTES_MAX, Value, sqlstate};
 
 /// Maximum nesting depth of a parsed value, and of a path.
 const DEPTH_MAX: usize = 256;
@@ -70,7 +70,10 @@ pub fn normalize(text: &str) -> Result<String> {
     let canonical = Node::parse(text)?.ok_or_else(|| invalid(text))?.to_text()?;
     let has_nul = |token| scan::unquote(token).is_some_and(|string| string.contains('\0'));
     if canonical.contains("\\u0000") && scan::tokens(&canonical).any(has_nul) {
-        return Err(Error::new("22P05", "unsupported Unicode escape sequence: \\u0000 cannot be converted to text"));
+        return Err(Error::new(
+            sqlstate::UNTRANSLATABLE_CHARACTER,
+            "unsupported Unicode escape sequence: \\u0000 cannot be converted to text",
+        ));
     }
     Ok(canonical)
 }
@@ -92,38 +95,50 @@ impl Budget {
     fn spend(&mut self, steps: usize) -> Result<()> {
         self.steps += steps;
         if self.steps > STEPS_MAX {
-            return Err(Error::new("54000", format!("JSON operation exceeds the limit of {STEPS_MAX} steps")));
+            return Err(Error::new(
+                sqlstate::PROGRAM_LIMIT_EXCEEDED,
+                format!("JSON operation exceeds the limit of {STEPS_MAX} steps"),
+            ));
         }
         Ok(())
     }
 }
 
 fn invalid(text: &str) -> Error {
-    Error::invalid_input("22P02", "json", text)
+    Error::invalid_input(sqlstate::INVALID_TEXT_REPRESENTATION, "json", text)
 }
 
 fn invalid_parameter(message: impl Into<String>) -> Error {
-    Error::new("22023", message)
+    Error::new(sqlstate::INVALID_PARAMETER_VALUE, message)
 }
 
 /// Returns `depth + 1` if that is within the limit.
 fn deeper(depth: usize) -> Result<usize> {
     if depth >= DEPTH_MAX {
-        return Err(Error::new("54001", format!("JSON nesting exceeds the limit of {DEPTH_MAX} levels")));
+        return Err(Error::new(
+            sqlstate::STATEMENT_TOO_COMPLEX,
+            format!("JSON nesting exceeds the limit of {DEPTH_MAX} levels"),
+        ));
     }
     Ok(depth + 1)
 }
 
 fn check_size(bytes: usize) -> Result<()> {
     if bytes > VALUE_BYTES_MAX {
-        return Err(Error::new("54000", format!("JSON result exceeds the limit of {VALUE_BYTES_MAX} bytes")));
+        return Err(Error::new(
+            sqlstate::PROGRAM_LIMIT_EXCEEDED,
+            format!("JSON result exceeds the limit of {VALUE_BYTES_MAX} bytes"),
+        ));
     }
     Ok(())
 }
 
 fn check_count(values: usize) -> Result<()> {
     if values > VALUES_MAX {
-        return Err(Error::new("54000", format!("JSON document exceeds the limit of {VALUES_MAX} values")));
+        return Err(Error::new(
+            sqlstate::PROGRAM_LIMIT_EXCEEDED,
+            format!("JSON document exceeds the limit of {VALUES_MAX} values"),
+        ));
     }
     Ok(())
 }

@@ -10,6 +10,7 @@
 //! | [`json`] | `json` and `jsonb` |
 //! | [`math`], [`text`] | numeric and string functions |
 //! | [`arrow`] | the Arrow representation of each type, and evaluation over columns |
+//! | [`sqlstate`] | the error codes |
 //! | `number`, `array` | text forms of numbers and arrays |
 //! | `cast` | input, output and casts of every type |
 //! | `support` | functions that the planner inserts, such as type modifiers and sort keys |
@@ -23,6 +24,7 @@ mod function;
 pub mod json;
 pub mod math;
 mod number;
+pub mod sqlstate;
 mod support;
 pub mod text;
 pub mod time;

@@ -7,6 +7,7 @@ use crate::{
     Type::{Array, Float8, Int4, Int8, Numeric},
     VALUE_BYTES_MAX, Value,
     number::{decimal_of, float_of, narrow, round, without_exponent},
+    sqlstate,
 };
 
 /// The significant digits of a quotient, and of a `numeric` result that was computed with floats.
@@ -83,9 +84,12 @@ static FUNCTIONS: &[Function] = &[
         Ok(Value::Numeric(without_exponent(call.numeric(0)?.normalized())))
     }),
     Function::new("factorial", &[Int8], Numeric, |call| match call.int(0)? {
-        ..0 => Err(Error::new("22003", "factorial of a negative number is undefined")),
+        ..0 => Err(Error::new(sqlstate::NUMERIC_VALUE_OUT_OF_RANGE, "factorial of a negative number is undefined")),
         count @ ..=FACTORIAL_MAX => Ok(Value::Numeric((1..=i128::from(count)).product::<i128>().into())),
-        _ => Err(Error::new("22003", format!("factorial is limited to arguments up to {FACTORIAL_MAX}"))),
+        _ => Err(Error::new(
+            sqlstate::NUMERIC_VALUE_OUT_OF_RANGE,
+            format!("factorial is limited to arguments up to {FACTORIAL_MAX}"),
+        )),
     }),
     Function::new("width_bucket", &[Float8, Float8, Float8, Int8], Int4, float_bucket),
     Function::new("width_bucket", &[Numeric, Numeric, Numeric, Int8], Int4, numeric_bucket),
@@ -133,7 +137,7 @@ fn scale(call: &Call<'_>) -> Result<i64> {
 /// Fails if finite arguments had an infinite result.
 fn checked(args: &[f64], result: f64) -> Result<f64> {
     if result.is_infinite() && args.iter().all(|arg| arg.is_finite()) {
-        return Err(Error::new("22003", "value out of range: overflow"));
+        return Err(Error::new(sqlstate::NUMERIC_VALUE_OUT_OF_RANGE, "value out of range: overflow"));
     }
     Ok(result)
 }
@@ -146,7 +150,7 @@ fn inexact<'a>(call: &Call<'a>, compute: impl Fn(&[f64]) -> Result<f64>) -> Resu
 
 fn square_root(value: f64) -> Result<f64> {
     if value < 0.0 {
-        Err(Error::new("2201F", "cannot take square root of a negative number"))
+        Err(Error::new(sqlstate::INVALID_ARGUMENT_FOR_POWER_FUNCTION, "cannot take square root of a negative number"))
     } else {
         Ok(value.sqrt())
     }
@@ -154,7 +158,9 @@ fn square_root(value: f64) -> Result<f64> {
 
 fn exponential(value: f64) -> Result<f64> {
     match value.exp() {
-        0.0 if value.is_finite() => Err(Error::new("22003", "value out of range: underflow")),
+        0.0 if value.is_finite() => {
+            Err(Error::new(sqlstate::NUMERIC_VALUE_OUT_OF_RANGE, "value out of range: underflow"))
+        }
         result => Ok(result),
     }
 }
@@ -162,13 +168,17 @@ fn exponential(value: f64) -> Result<f64> {
 fn positive(value: f64) -> Result<f64> {
     if value <= 0.0 {
         let what = if value == 0.0 { "zero" } else { "a negative number" };
-        return Err(Error::new("2201E", format!("cannot take logarithm of {what}")));
+        return Err(Error::new(sqlstate::INVALID_ARGUMENT_FOR_LOGARITHM, format!("cannot take logarithm of {what}")));
     }
     Ok(value)
 }
 
 fn unit(value: f64) -> Result<f64> {
-    if value.abs() > 1.0 { Err(Error::new("22003", "input is out of range")) } else { Ok(value) }
+    if value.abs() > 1.0 {
+        Err(Error::new(sqlstate::NUMERIC_VALUE_OUT_OF_RANGE, "input is out of range"))
+    } else {
+        Ok(value)
+    }
 }
 
 fn float_power<'a>(call: &Call<'a>) -> Result<Value<'a>> {
@@ -178,10 +188,16 @@ fn float_power<'a>(call: &Call<'a>) -> Result<Value<'a>> {
 
 fn power(base: f64, exponent: f64) -> Result<f64> {
     if base == 0.0 && exponent < 0.0 {
-        return Err(Error::new("2201F", "zero raised to a negative power is undefined"));
+        return Err(Error::new(
+            sqlstate::INVALID_ARGUMENT_FOR_POWER_FUNCTION,
+            "zero raised to a negative power is undefined",
+        ));
     }
     if base < 0.0 && exponent.is_finite() && exponent.fract() != 0.0 {
-        return Err(Error::new("2201F", "a negative number raised to a non-integer power yields a complex result"));
+        return Err(Error::new(
+            sqlstate::INVALID_ARGUMENT_FOR_POWER_FUNCTION,
+            "a negative number raised to a non-integer power yields a complex result",
+        ));
     }
     Ok(base.powf(exponent))
 }
@@ -195,10 +211,16 @@ fn bucket<'a, T: PartialOrd>(
     inside: impl Fn() -> Result<i64>,
 ) -> Result<Value<'a>> {
     if count <= 0 {
-        return Err(Error::new("2201G", "count must be greater than zero"));
+        return Err(Error::new(
+            sqlstate::INVALID_ARGUMENT_FOR_WIDTH_BUCKET_FUNCTION,
+            "count must be greater than zero",
+        ));
     }
     if low == high {
-        return Err(Error::new("2201G", "lower bound cannot equal upper bound"));
+        return Err(Error::new(
+            sqlstate::INVALID_ARGUMENT_FOR_WIDTH_BUCKET_FUNCTION,
+            "lower bound cannot equal upper bound",
+        ));
     }
     let (is_before, is_after) = if low < high { (value < low, value >= high) } else { (value > low, value <= high) };
     let index = if is_before {
@@ -214,7 +236,10 @@ fn bucket<'a, T: PartialOrd>(
 fn float_bucket<'a>(call: &Call<'a>) -> Result<Value<'a>> {
     let (value, low, high, count) = (call.float(0)?, call.float(1)?, call.float(2)?, call.int(3)?);
     if value.is_nan() || !low.is_finite() || !high.is_finite() {
-        return Err(Error::new("2201G", "the operand cannot be NaN, and the bounds must be finite"));
+        return Err(Error::new(
+            sqlstate::INVALID_ARGUMENT_FOR_WIDTH_BUCKET_FUNCTION,
+            "the operand cannot be NaN, and the bounds must be finite",
+        ));
     }
     bucket(value, low, high, count, || Ok((count as f64 * ((value - low) / (high - low))) as i64))
 }
@@ -229,7 +254,7 @@ fn numeric_bucket<'a>(call: &Call<'a>) -> Result<Value<'a>> {
 fn threshold_bucket<'a>(call: &Call<'a>) -> Result<Value<'a>> {
     let (value, thresholds) = (Value::Float(call.float(0)?), call.array(1)?);
     if thresholds.contains(&Value::Null) {
-        return Err(Error::new("22004", "thresholds array must not contain NULLs"));
+        return Err(Error::new(sqlstate::NULL_VALUE_NOT_ALLOWED, "thresholds array must not contain NULLs"));
     }
     let below = thresholds.partition_point(|threshold| threshold.compare(&value).is_some_and(|order| order.is_le()));
     Ok(Value::Int(below as i64))
@@ -240,7 +265,7 @@ fn series_length(steps: i128, is_empty: bool) -> Result<i64> {
     let length_max = (VALUE_BYTES_MAX / size_of::<i64>()) as i128;
     if !is_empty && steps >= length_max {
         return Err(Error::new(
-            "54000",
+            sqlstate::PROGRAM_LIMIT_EXCEEDED,
             format!("value is too large: this use of generate_series is limited to {length_max} values"),
         ));
     }
@@ -248,7 +273,7 @@ fn series_length(steps: i128, is_empty: bool) -> Result<i64> {
 }
 
 fn zero_step() -> Error {
-    Error::new("22023", "step size cannot equal zero")
+    Error::new(sqlstate::INVALID_PARAMETER_VALUE, "step size cannot equal zero")
 }
 
 fn integer_series<'a>(call: &Call<'a>) -> Result<Value<'a>> {

@@ -4,14 +4,19 @@ use std::num::IntErrorKind;
 
 use bigdecimal::{BigDecimal, RoundingMode, ToPrimitive};
 
-use crate::{Error, Result, Type};
+use crate::{Error, Result, Type, sqlstate};
 
 /// Maximum length of a `numeric` literal, and maximum magnitude of its exponent.
 const NUMERIC_DIGITS_MAX: usize = 1_000;
 
 /// Parses an integer of the type `to`.
 pub(crate) fn parse_integer(text: &str, to: Type) -> Result<i64> {
-    let too_large = || Error::new("22003", format!("value \"{}\" is out of range for type {to}", text.trim_ascii()));
+    let too_large = || {
+        Error::new(
+            sqlstate::NUMERIC_VALUE_OUT_OF_RANGE,
+            format!("value \"{}\" is out of range for type {to}", text.trim_ascii()),
+        )
+    };
     match text.trim_ascii().parse::<i64>() {
         Ok(value) => narrow(value, to).map_err(|_| too_large()),
         Err(error)
@@ -20,7 +25,7 @@ pub(crate) fn parse_integer(text: &str, to: Type) -> Result<i64> {
         {
             Err(too_large())
         }
-        Err(_) => Err(Error::invalid_input("22P02", &to.to_string(), text)),
+        Err(_) => Err(Error::invalid_input(sqlstate::INVALID_TEXT_REPRESENTATION, &to.to_string(), text)),
     }
 }
 
@@ -38,10 +43,14 @@ pub(crate) fn narrow(value: i64, to: Type) -> Result<i64> {
 pub(crate) fn parse_float(text: &str, to: Type) -> Result<f64> {
     let number = text.trim_ascii();
     let value = if to == Type::Float4 { number.parse::<f32>().map(f64::from) } else { number.parse() };
-    let value = value.map_err(|_| Error::invalid_input("22P02", &to.to_string(), text))?;
+    let value =
+        value.map_err(|_| Error::invalid_input(sqlstate::INVALID_TEXT_REPRESENTATION, &to.to_string(), text))?;
     let has_digits = || number.bytes().take_while(|byte| !b"eE".contains(byte)).any(|byte| matches!(byte, b'1'..=b'9'));
     if (value.is_infinite() || value == 0.0) && has_digits() {
-        return Err(Error::new("22003", format!("\"{number:.200}\" is out of range for type {to}")));
+        return Err(Error::new(
+            sqlstate::NUMERIC_VALUE_OUT_OF_RANGE,
+            format!("\"{number:.200}\" is out of range for type {to}"),
+        ));
     }
     Ok(value)
 }
@@ -50,11 +59,12 @@ pub(crate) fn parse_float(text: &str, to: Type) -> Result<f64> {
 pub(crate) fn parse_numeric(text: &str) -> Result<BigDecimal> {
     let number = text.trim_ascii();
     // Floats have the same grammar, and the decimal parser accepts more.
-    let float: f64 = number.parse().map_err(|_| Error::invalid_input("22P02", "numeric", text))?;
+    let float: f64 =
+        number.parse().map_err(|_| Error::invalid_input(sqlstate::INVALID_TEXT_REPRESENTATION, "numeric", text))?;
     if !number.bytes().any(|byte| byte.is_ascii_digit()) {
         return Err(not_finite(float));
     }
-    let overflow = || Error::new("22003", "value overflows numeric format");
+    let overflow = || Error::new(sqlstate::NUMERIC_VALUE_OUT_OF_RANGE, "value overflows numeric format");
     let value = (number.len() <= NUMERIC_DIGITS_MAX).then(|| number.parse::<BigDecimal>().ok()).flatten();
     let value = value.filter(|value| value.fractional_digit_count().unsigned_abs() <= NUMERIC_DIGITS_MAX as u64);
     value.map(without_exponent).ok_or_else(overflow)
@@ -112,7 +122,7 @@ pub(crate) fn float_of(value: &BigDecimal) -> Result<f64> {
     // The decimal's own conversion does not always round correctly.
     let (digits, scale) = value.as_bigint_and_scale();
     let float = format!("{digits}e{}", -scale).parse::<f64>().ok().filter(|float| float.is_finite());
-    float.ok_or_else(|| Error::new("22003", "value out of range: overflow"))
+    float.ok_or_else(|| Error::new(sqlstate::NUMERIC_VALUE_OUT_OF_RANGE, "value out of range: overflow"))
 }
 
 /// Rounds a float to an integer of the type `to`, with ties to even.
@@ -133,10 +143,10 @@ pub(crate) fn round_decimal(value: &BigDecimal, to: Type) -> Result<i64> {
 pub(crate) fn narrow_float(value: f64, to: Type) -> Result<f64> {
     let narrow = if to == Type::Float4 { f64::from(value as f32) } else { value };
     if narrow.is_infinite() && value.is_finite() {
-        return Err(Error::new("22003", "value out of range: overflow"));
+        return Err(Error::new(sqlstate::NUMERIC_VALUE_OUT_OF_RANGE, "value out of range: overflow"));
     }
     if narrow == 0.0 && value != 0.0 {
-        return Err(Error::new("22003", "value out of range: underflow"));
+        return Err(Error::new(sqlstate::NUMERIC_VALUE_OUT_OF_RANGE, "value out of range: underflow"));
     }
     Ok(narrow)
 }

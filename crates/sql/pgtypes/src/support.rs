@@ -7,7 +7,7 @@ use bigdecimal::{BigDecimal, Zero};
 use crate::{
     Call, Error, Function, Result,
     Type::{Int8, Interval, Numeric, Text, Time, Timestamp, TimestampTz},
-    Value, number, time,
+    Value, number, sqlstate, time,
 };
 
 pub(crate) static FUNCTIONS: &[Function] = &[
@@ -42,7 +42,7 @@ fn constrain_numeric<'a>(call: &Call<'a>) -> Result<Value<'a>> {
         && value.digits().cast_signed() - value.fractional_digit_count() > precision.saturating_sub(scale)
     {
         return Err(Error::new(
-            "22003",
+            sqlstate::NUMERIC_VALUE_OUT_OF_RANGE,
             format!("numeric field overflow: {value} does not fit numeric({precision},{scale})"),
         ));
     }

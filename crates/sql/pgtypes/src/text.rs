@@ -16,7 +16,7 @@ mod translate;
 
 use std::{borrow::Cow, iter};
 
-use crate::{Error, Function, Result, VALUE_BYTES_MAX, Value};
+use crate::{Error, Function, Result, VALUE_BYTES_MAX, Value, sqlstate};
 
 /// Maximum size of a regular expression or a number pattern.
 const PATTERN_BYTES_MAX: usize = 256 << 10;
@@ -36,7 +36,10 @@ fn borrowed(text: &str) -> Value<'_> {
 
 fn check_size(bytes: usize) -> Result<()> {
     if bytes > VALUE_BYTES_MAX {
-        return Err(Error::new("54000", format!("value is too large: the limit is {VALUE_BYTES_MAX} bytes")));
+        return Err(Error::new(
+            sqlstate::PROGRAM_LIMIT_EXCEEDED,
+            format!("value is too large: the limit is {VALUE_BYTES_MAX} bytes"),
+        ));
     }
     Ok(())
 }
@@ -45,7 +48,7 @@ fn check_pattern(pattern: &str) -> Result<()> {
     let bytes = pattern.len();
     if bytes > PATTERN_BYTES_MAX {
         let message = format!("value is too large: a pattern has {bytes} bytes, the limit is {PATTERN_BYTES_MAX}");
-        return Err(Error::new("54000", message));
+        return Err(Error::new(sqlstate::PROGRAM_LIMIT_EXCEEDED, message));
     }
     Ok(())
 }

@@ -11,7 +11,7 @@ use chrono::{DateTime, Offset, TimeZone};
 use chrono_tz::{OffsetName, TZ_VARIANTS, Tz, TzOffset};
 
 use crate::{
-    Error, Result,
+    Error, Result, sqlstate,
     time::{
         abbreviations,
         cache::Cache,
@@ -65,7 +65,12 @@ impl Zone {
 
     /// Parses the value of `SET TIME ZONE`: an IANA or POSIX name, hours east of UTC, or `INTERVAL '+05:30'`.
     pub fn for_session(text: &str) -> Result<Self> {
-        let invalid = || Error::new("22023", format!("invalid value for parameter \"TimeZone\": {}", quoted(text)));
+        let invalid = || {
+            Error::new(
+                sqlstate::INVALID_PARAMETER_VALUE,
+                format!("invalid value for parameter \"TimeZone\": {}", quoted(text)),
+            )
+        };
         let offset = if text.get(..8).is_some_and(|word| word.eq_ignore_ascii_case("interval")) {
             let literal = text[8..].trim_start().strip_prefix('\'').and_then(|rest| rest.strip_suffix('\''));
             let interval = parse_interval(literal.ok_or_else(invalid)?)?;
@@ -225,7 +230,7 @@ impl Zone {
 
     /// Reports an unknown zone name.
     pub(crate) fn unknown(text: &str) -> Error {
-        Error::new("22023", format!("time zone {} not recognized", quoted(text)))
+        Error::new(sqlstate::INVALID_PARAMETER_VALUE, format!("time zone {} not recognized", quoted(text)))
     }
 
     /// Replaces an abbreviation whose offset has changed by its zone, as functions that do calendar arithmetic do.

@@ -3,7 +3,7 @@
 use crate::{
     Call, Error, Function, Result,
     Type::{Array, Bool, Date, Float8, Int8, Interval, Numeric, Text, Timestamp, TimestampTz},
-    Value,
+    Value, sqlstate,
 };
 
 /// Maximum number of element pairs that one call compares.
@@ -32,7 +32,7 @@ fn search<'a>(call: &Call<'a>, needs_all: bool) -> Result<Value<'a>> {
     let (elements, wanted) = (call.array(0)?, call.array(1)?);
     if elements.len().saturating_mul(wanted.len()) > PAIRS_MAX {
         return Err(Error::new(
-            "54000",
+            sqlstate::PROGRAM_LIMIT_EXCEEDED,
             format!("an array operator can compare at most {PAIRS_MAX} pairs of elements"),
         ));
     }

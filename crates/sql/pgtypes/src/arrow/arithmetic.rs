@@ -14,7 +14,7 @@ use arrow::{
 use bigdecimal::{BigDecimal, Zero};
 
 use super::{Argument, Builder, builder::represent, read};
-use crate::{Error, Result, Type, Value, math, number};
+use crate::{Error, Result, Type, Value, math, number, sqlstate};
 
 /// The powers of ten that a float represents exactly.
 const POWERS: [f64; 23] = [
@@ -65,7 +65,7 @@ fn fold<T: ArrowPrimitiveType>(
             |left, right| apply(operator, left, right).map_err(|error| ArrowError::ExternalError(Box::new(error)));
         result = try_binary(&result, &operand?, step).map_err(|error| {
             let own = if let ArrowError::ExternalError(own) = &error { own.downcast_ref::<Error>() } else { None };
-            own.cloned().unwrap_or_else(|| Error::new("22000", error.to_string()))
+            own.cloned().unwrap_or_else(|| Error::new(sqlstate::DATA_EXCEPTION, error.to_string()))
         })?;
     }
     Ok(Arc::new(result))
@@ -97,10 +97,10 @@ fn float(operator: u8, left: f64, right: f64, domain: Type) -> Result<f64> {
         _ => left % right,
     };
     if result.is_infinite() && left.is_finite() && right.is_finite() {
-        return Err(Error::new("22003", "value out of range: overflow"));
+        return Err(Error::new(sqlstate::NUMERIC_VALUE_OUT_OF_RANGE, "value out of range: overflow"));
     }
     if result == 0.0 && matches!(operator, b'*' | b'/') && left != 0.0 && right != 0.0 && right.is_finite() {
-        return Err(Error::new("22003", "value out of range: underflow"));
+        return Err(Error::new(sqlstate::NUMERIC_VALUE_OUT_OF_RANGE, "value out of range: underflow"));
     }
     number::narrow_float(result, domain)
 }
@@ -159,7 +159,7 @@ fn decimal(operator: u8, left: &BigDecimal, right: &BigDecimal) -> Result<BigDec
     };
     let scale = result.fractional_digit_count();
     if result.digits().cast_signed() - scale > DECIMAL_DIGITS_MAX {
-        return Err(Error::new("22003", "value overflows numeric format"));
+        return Err(Error::new(sqlstate::NUMERIC_VALUE_OUT_OF_RANGE, "value overflows numeric format"));
     }
     Ok(if scale > DECIMAL_DIGITS_MAX { number::round(&result, DECIMAL_DIGITS_MAX) } else { result })
 }

@@ -13,7 +13,7 @@ use arrow::{
 };
 use bigdecimal::{BigDecimal, RoundingMode, ToPrimitive, num_bigint::BigInt};
 
-use crate::{Error, Result, Type, VALUE_BYTES_MAX, Value, number};
+use crate::{Error, Result, Type, VALUE_BYTES_MAX, Value, number, sqlstate};
 
 /// Maximum total size of the values in one array.
 const ARRAY_BYTES_MAX: usize = 256 << 20;
@@ -91,7 +91,7 @@ impl Builder {
             if bytes > bytes_max {
                 let message =
                     format!("value is too large: {what} would take {bytes} bytes, and the limit is {bytes_max} bytes");
-                return Err(Error::new("54000", message));
+                return Err(Error::new(sqlstate::PROGRAM_LIMIT_EXCEEDED, message));
             }
         }
         match (&mut self.values, value) {
@@ -193,7 +193,7 @@ fn integer(value: &Value<'_>, to: &DataType) -> Result<i64> {
         (Value::Date(days), DataType::Date32) => Ok(i64::from(*days)),
         (Value::Date(days), DataType::Date64) => Ok(i64::from(*days) * super::DAY_MS),
         (Value::Time(micros), DataType::Time64(unit)) | (Value::Timestamp(micros), DataType::Timestamp(unit, _)) => {
-            count(*micros, unit).ok_or_else(|| Error::new("22008", "timestamp out of range"))
+            count(*micros, unit).ok_or_else(|| Error::new(sqlstate::DATETIME_FIELD_OVERFLOW, "timestamp out of range"))
         }
         (Value::Interval(interval), DataType::Duration(unit)) => {
             let micros = i64::try_from(interval.length_micros()).ok();
@@ -210,22 +210,29 @@ fn unscaled(value: &BigDecimal, digits: u8, scale: i8) -> Result<BigInt> {
         return Err(overflow(digits, scale));
     }
     if scale == super::UNCONSTRAINED_SCALE && rounded.digits() < SIGNIFICANT_DIGITS_MIN && rounded != *value {
-        return Err(Error::new("22003", format!("numeric value needs more than {scale} fractional digits"))
-            .with_hint("use double precision"));
+        return Err(Error::new(
+            sqlstate::NUMERIC_VALUE_OUT_OF_RANGE,
+            format!("numeric value needs more than {scale} fractional digits"),
+        )
+        .with_hint("use double precision"));
     }
     Ok(rounded.into_bigint_and_scale().0)
 }
 
 fn overflow(digits: u8, scale: i8) -> Error {
     let whole = i32::from(digits) - i32::from(scale);
-    Error::new("22003", format!("numeric value has more than {whole} digits before the decimal point"))
-        .with_hint("use double precision")
+    Error::new(
+        sqlstate::NUMERIC_VALUE_OUT_OF_RANGE,
+        format!("numeric value has more than {whole} digits before the decimal point"),
+    )
+    .with_hint("use double precision")
 }
 
 fn interval_overflow() -> Error {
-    Error::new("22008", "interval out of range").with_hint("the hours of an interval can span at most 292 years")
+    Error::new(sqlstate::DATETIME_FIELD_OVERFLOW, "interval out of range")
+        .with_hint("the hours of an interval can span at most 292 years")
 }
 
 fn mismatch(to: &DataType) -> Error {
-    Error::new("42804", format!("a value cannot be stored as the Arrow type {to}"))
+    Error::new(sqlstate::DATATYPE_MISMATCH, format!("a value cannot be stored as the Arrow type {to}"))
 }

@@ -16,7 +16,7 @@ use arrow::{
 };
 
 use super::{Builder, arithmetic, builder::represent, read};
-use crate::{Call, Error, Function, Result, Type, Value, Zone, cast, overloads};
+use crate::{Call, Error, Function, Result, Type, Value, Zone, cast, overloads, sqlstate};
 
 /// The rounding errors that a sum or an average of floats is assumed to have accumulated.
 const AGGREGATE_ERRORS: f64 = 8.0;
@@ -160,7 +160,7 @@ fn holds(operator: &str, order: Ordering) -> bool {
 }
 
 fn invalid(text: &str) -> Error {
-    Error::new("42883", format!("this node cannot compute {text:.200}"))
+    Error::new(sqlstate::UNDEFINED_FUNCTION, format!("this node cannot compute {text:.200}"))
 }
 
 impl fmt::Display for Routine {

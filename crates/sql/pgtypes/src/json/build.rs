@@ -6,7 +6,7 @@ use super::{TEXTS, as_text, check_size, invalid, invalid_parameter, scan, tree::
 use crate::{
     Call, Error, Function, Result,
     Type::{AnyAsJson, AnyAsText, Bool, Json, Jsonb, Text},
-    Value,
+    Value, sqlstate,
 };
 
 pub(super) static FUNCTIONS: &[Function] = &[
@@ -119,7 +119,7 @@ fn object(call: &Call<'_>, colon: &str, comma: &str) -> Result<Value<'static>> {
 
 fn object_of_pairs<'a>(call: &Call<'a>) -> Result<Value<'a>> {
     let (pairs, []) = call.array(0)?.as_chunks() else {
-        return Err(Error::new("2202E", "array must have even number of elements"));
+        return Err(Error::new(sqlstate::ARRAY_SUBSCRIPT_ERROR, "array must have even number of elements"));
     };
     object_of_strings(pairs.iter().map(|[key, value]| (key, value)))
 }
@@ -127,14 +127,15 @@ fn object_of_pairs<'a>(call: &Call<'a>) -> Result<Value<'a>> {
 fn object_of_columns<'a>(call: &Call<'a>) -> Result<Value<'a>> {
     let (keys, values) = (call.array(0)?, call.array(1)?);
     if keys.len() != values.len() {
-        return Err(Error::new("2202E", "mismatched array dimensions"));
+        return Err(Error::new(sqlstate::ARRAY_SUBSCRIPT_ERROR, "mismatched array dimensions"));
     }
     object_of_strings(keys.iter().zip(values))
 }
 
 fn object_of_strings<'a>(pairs: impl Iterator<Item = (&'a Value<'a>, &'a Value<'a>)>) -> Result<Value<'static>> {
     let members = pairs.map(|(key, value)| {
-        let key = as_text(key).ok_or_else(|| Error::new("22004", "null value not allowed for object key"))?;
+        let key = as_text(key)
+            .ok_or_else(|| Error::new(sqlstate::NULL_VALUE_NOT_ALLOWED, "null value not allowed for object key"))?;
         Ok(format!("{} : {}", scan::quote(key), as_text(value).map_or_else(|| "null".to_owned(), scan::quote)))
     });
     join(["{", ", ", "}"], members)

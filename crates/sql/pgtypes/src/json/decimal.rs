@@ -2,7 +2,7 @@
 
 use std::iter::repeat_n;
 
-use crate::{Error, Result};
+use crate::{Error, Result, sqlstate};
 
 /// PostgreSQL's limit on the digits before the decimal point.
 const INTEGER_DIGITS_MAX: i64 = 131_072;
@@ -23,7 +23,7 @@ pub(super) struct Decimal {
 impl Decimal {
     /// Parses a valid JSON number.
     pub(super) fn parse(json: &str) -> Result<Self> {
-        let overflow = || Error::new("22003", "value overflows numeric format");
+        let overflow = || Error::new(sqlstate::NUMERIC_VALUE_OUT_OF_RANGE, "value overflows numeric format");
         let unsigned = json.trim_start_matches('-');
         let (mantissa, exponent) = unsigned.split_once(['e', 'E']).unwrap_or((unsigned, "0"));
         let exponent = i64::from(exponent.parse::<i32>().map_err(|_| overflow())?);

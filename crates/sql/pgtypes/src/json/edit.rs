@@ -11,7 +11,7 @@ use super::{
 use crate::{
     Call, Error, Function, Result,
     Type::{Bool, Int8, Json, Jsonb, Text},
-    Value,
+    Value, sqlstate,
 };
 
 pub(super) static FUNCTIONS: &[Function] = &[
@@ -127,7 +127,7 @@ fn edit<'a>(call: &Call<'a>, edit: Edit) -> Result<Value<'a>> {
 fn edit_path<'a>(mut node: &mut Node<'a>, path: &'a [Value<'a>], edit: Edit, new: Node<'a>) -> Result<()> {
     for (number, step) in (1..).zip(path) {
         let error = |code, fault| Error::new(code, format!("path element at position {number} is {fault}"));
-        let step = as_text(step).ok_or_else(|| error("22004", "null"))?;
+        let step = as_text(step).ok_or_else(|| error(sqlstate::NULL_VALUE_NOT_ALLOWED, "null"))?;
         node = match node {
             Node::Object(members) => match search(members, step) {
                 found if number == path.len() => return edit_member(members, found, step, edit, new),
@@ -135,7 +135,11 @@ fn edit_path<'a>(mut node: &mut Node<'a>, path: &'a [Value<'a>], edit: Edit, new
                 Err(_) => break,
             },
             Node::Array(elements) => {
-                match locate(elements, scan::parse_index(step).ok_or_else(|| error("22P02", "not an integer"))?) {
+                match locate(
+                    elements,
+                    scan::parse_index(step)
+                        .ok_or_else(|| error(sqlstate::INVALID_TEXT_REPRESENTATION, "not an integer"))?,
+                ) {
                     found if number == path.len() => {
                         edit_element(elements, found, edit, new);
                         break;

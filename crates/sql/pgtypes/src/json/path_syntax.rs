@@ -15,7 +15,7 @@ use std::{
 };
 
 use super::{scan, tree::Node};
-use crate::{Error, Result};
+use crate::{Error, Result, sqlstate};
 
 /// Maximum length of a path expression.
 const PATH_BYTES_MAX: usize = 64 << 10;
@@ -71,15 +71,19 @@ pub(super) enum Predicate<'a> {
 /// Parses a path expression.
 pub(super) fn parse(text: &str) -> Result<Path<'_>> {
     if text.len() > PATH_BYTES_MAX {
-        return Err(Error::new("54000", format!("JSON path exceeds the limit of {PATH_BYTES_MAX} bytes")));
+        return Err(Error::new(
+            sqlstate::PROGRAM_LIMIT_EXCEEDED,
+            format!("JSON path exceeds the limit of {PATH_BYTES_MAX} bytes"),
+        ));
     }
     let mut parser = Parser { rest: text, depth: 0 };
     parser.accept_word("lax");
     match parser.path() {
         Some(path) if parser.rest.trim_ascii().is_empty() => Ok(path),
-        _ if parser.depth > PREDICATE_DEPTH_MAX => {
-            Err(Error::new("54001", format!("JSON path nesting exceeds the limit of {PREDICATE_DEPTH_MAX} levels")))
-        }
+        _ if parser.depth > PREDICATE_DEPTH_MAX => Err(Error::new(
+            sqlstate::STATEMENT_TOO_COMPLEX,
+            format!("JSON path nesting exceeds the limit of {PREDICATE_DEPTH_MAX} levels"),
+        )),
         _ => Err(Error::unsupported(format_args!("the JSON path \"{text:.200}\""))
             .with_hint("Use keys, array subscripts, wildcards, and filters with comparisons, in lax mode.")),
     }

@@ -11,7 +11,7 @@ use super::{borrowed, check_size};
 use crate::{
     Call, Error, Function, Result,
     Type::{Bytea, Int4, Int8, Text},
-    Value,
+    Value, sqlstate,
 };
 
 /// Writes padding, but also reads text without it.
@@ -40,12 +40,17 @@ pub(super) static FUNCTIONS: &[Function] = &[
 fn get_byte<'a>(call: &Call<'a>) -> Result<Value<'a>> {
     let (bytes, index) = (call.bytes(0)?, call.int(1)?);
     let byte = usize::try_from(index).ok().and_then(|index| bytes.get(index));
-    let outside = || Error::new("2202E", format!("index {index} out of valid range, 0..{}", bytes.len() as i64 - 1));
+    let outside = || {
+        Error::new(
+            sqlstate::ARRAY_SUBSCRIPT_ERROR,
+            format!("index {index} out of valid range, 0..{}", bytes.len() as i64 - 1),
+        )
+    };
     byte.map(|&byte| Value::Int(byte.into())).ok_or_else(outside)
 }
 
 fn unknown_encoding() -> Error {
-    Error::new("22023", "unrecognized encoding").with_hint("Use base64, escape or hex.")
+    Error::new(sqlstate::INVALID_PARAMETER_VALUE, "unrecognized encoding").with_hint("Use base64, escape or hex.")
 }
 
 fn digit(value: u8) -> char {
@@ -93,10 +98,13 @@ fn decode<'a>(call: &Call<'a>) -> Result<Value<'a>> {
             let nibble = |byte: &u8| char::from(*byte).to_digit(16).map(|value| value as u8);
             let byte = |pair: &[u8]| Some(nibble(pair.first()?)? << 4 | nibble(pair.get(1)?)?);
             let bytes: Option<Vec<u8>> = compact().chunks(2).map(byte).collect();
-            bytes.ok_or_else(|| Error::new("22023", "invalid hexadecimal data"))
+            bytes.ok_or_else(|| Error::new(sqlstate::INVALID_PARAMETER_VALUE, "invalid hexadecimal data"))
         }
-        "base64" | "base64pad" => BASE64.decode(compact()).map_err(|_| Error::new("22023", "invalid base64 data")),
-        "escape" => unescape(text.as_bytes()).ok_or_else(|| Error::invalid_input("22P02", "bytea", text)),
+        "base64" | "base64pad" => {
+            BASE64.decode(compact()).map_err(|_| Error::new(sqlstate::INVALID_PARAMETER_VALUE, "invalid base64 data"))
+        }
+        "escape" => unescape(text.as_bytes())
+            .ok_or_else(|| Error::invalid_input(sqlstate::INVALID_TEXT_REPRESENTATION, "bytea", text)),
         _ => Err(unknown_encoding()),
     };
     Ok(Value::Bytes(Cow::Owned(bytes?)))
@@ -135,5 +143,6 @@ fn convert_to<'a>(call: &Call<'a>) -> Result<Value<'a>> {
 fn convert_from<'a>(call: &Call<'a>) -> Result<Value<'a>> {
     check_utf8(call.text(1)?)?;
     let text = str::from_utf8(call.bytes(0)?).ok().filter(|text| !text.contains('\0'));
-    text.map(borrowed).ok_or_else(|| Error::new("22021", "invalid byte sequence for encoding \"UTF8\""))
+    text.map(borrowed)
+        .ok_or_else(|| Error::new(sqlstate::CHARACTER_NOT_IN_REPERTOIRE, "invalid byte sequence for encoding \"UTF8\""))
 }

@@ -6,7 +6,7 @@ use super::number_pattern::{Pattern, Token};
 use crate::{
     Call, Error, Function, Result,
     Type::{Float8, Int8, Numeric, Text},
-    Value,
+    Value, sqlstate,
 };
 
 /// The number of significant digits of a `double precision` that `to_char` shows.
@@ -229,9 +229,12 @@ fn to_number<'a>(call: &Call<'a>) -> Result<Value<'a>> {
             _ => {}
         }
     }
-    let digits: BigInt = reader.digits.parse().map_err(|_| Error::invalid_input("22P02", "numeric", text))?;
+    let digits: BigInt = reader
+        .digits
+        .parse()
+        .map_err(|_| Error::invalid_input(sqlstate::INVALID_TEXT_REPRESENTATION, "numeric", text))?;
     if reader.digits.trim_start_matches('0').len() > pattern.whole + reader.scale.unwrap_or(0) {
-        return Err(Error::new("22003", "numeric field overflow"));
+        return Err(Error::new(sqlstate::NUMERIC_VALUE_OUT_OF_RANGE, "numeric field overflow"));
     }
     let number = BigDecimal::new(digits, (reader.scale.unwrap_or(0) + pattern.shift) as i64);
     Ok(Value::Numeric(if matches!(reader.sign, Some('-' | '<')) { -number } else { number }))

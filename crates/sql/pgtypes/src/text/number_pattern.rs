@@ -1,7 +1,7 @@
 //! Parses the number patterns of `to_char` and `to_number`.
 
 use super::check_pattern;
-use crate::{Error, Result};
+use crate::{Error, Result, sqlstate};
 
 /// Maximum number of digit positions in a pattern.
 const DIGITS_MAX: usize = 1_000;
@@ -139,12 +139,12 @@ impl Pattern {
 
     fn add(&mut self, token: Token) -> Result<()> {
         if let Some(message) = self.conflict(token) {
-            return Err(Error::new("42601", message));
+            return Err(Error::new(sqlstate::SYNTAX_ERROR, message));
         }
         match token {
             Token::Nine | Token::Zero if self.whole + self.fraction == DIGITS_MAX => {
                 let message = format!("value is too large: a number pattern is limited to {DIGITS_MAX} digits");
-                return Err(Error::new("54000", message));
+                return Err(Error::new(sqlstate::PROGRAM_LIMIT_EXCEEDED, message));
             }
             Token::Nine if self.has(Token::Point) => self.fraction += 1,
             Token::Zero if self.has(Token::Point) => {

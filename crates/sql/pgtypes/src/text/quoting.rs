@@ -6,7 +6,7 @@ use super::{BoundedText, borrowed, check_size};
 use crate::{
     Call, Error, Function, Result,
     Type::{AnyAsText, Text},
-    Value,
+    Value, sqlstate,
 };
 
 /// The keywords of PostgreSQL 15 that need quotes as an identifier, sorted.
@@ -73,7 +73,7 @@ fn format<'a>(call: &Call<'a>) -> Result<Value<'a>> {
 }
 
 fn invalid_format(message: impl Into<String>) -> Error {
-    Error::new("22023", message)
+    Error::new(sqlstate::INVALID_PARAMETER_VALUE, message)
 }
 
 /// Reads the specifiers of `format`, which have the form `%[position$][-][width]type`.
@@ -125,7 +125,7 @@ impl<'a> FormatReader<'a, '_> {
         }
         let position = self.position()?;
         let Some(text) = self.take(position)? else { return Ok(0) };
-        text.trim().parse().map_err(|_| Error::invalid_input("22P02", "integer", text))
+        text.trim().parse().map_err(|_| Error::invalid_input(sqlstate::INVALID_TEXT_REPRESENTATION, "integer", text))
     }
 
     /// Reads the specifier after a `%`, and appends its value.
@@ -144,7 +144,12 @@ impl<'a> FormatReader<'a, '_> {
         self.eat(kind);
         let text = match (kind, self.take(position)?) {
             ('I', Some(name)) => identifier(name)?,
-            ('I', None) => return Err(Error::new("22004", "null values cannot be formatted as an SQL identifier")),
+            ('I', None) => {
+                return Err(Error::new(
+                    sqlstate::NULL_VALUE_NOT_ALLOWED,
+                    "null values cannot be formatted as an SQL identifier",
+                ));
+            }
             ('L', Some(text)) => literal(text)?.into(),
             ('L', None) => "NULL".into(),
             (_, text) => text.unwrap_or_default().into(),

@@ -11,7 +11,7 @@ use super::{
 use crate::{
     Call, Error, Function, Result,
     Type::{self, Array, Bool, Int8, Json, Text},
-    Value,
+    Value, sqlstate,
 };
 
 const TEXTS: Type = Array(&Text);
@@ -64,7 +64,9 @@ fn flags(call: &Call, index: usize) -> Result<(Options, bool)> {
 /// Compiles the pattern in argument 1 for a function that does not take the flag `g`.
 fn matcher(call: &Call, flags_index: usize) -> Result<Rc<Matcher>> {
     match flags(call, flags_index)? {
-        (_, true) => Err(Error::new("22023", "this function does not support the \"global\" option")),
+        (_, true) => {
+            Err(Error::new(sqlstate::INVALID_PARAMETER_VALUE, "this function does not support the \"global\" option"))
+        }
         (options, false) => Matcher::cached(call.text(1)?, options),
     }
 }
@@ -79,7 +81,7 @@ fn at_least(call: &Call, index: usize, name: &str, min: i64) -> Result<usize> {
 }
 
 fn invalid_parameter(name: &str, value: impl std::fmt::Display) -> Error {
-    Error::new("22023", format!("invalid value for parameter \"{name}\": {value}"))
+    Error::new(sqlstate::INVALID_PARAMETER_VALUE, format!("invalid value for parameter \"{name}\": {value}"))
 }
 
 /// Returns the byte offset of the optional start position in argument `index`, or `None` if it is beyond the text.

@@ -1,13 +1,13 @@
 //! Translates the patterns of `SIMILAR TO` into PostgreSQL regular expressions.
 
 use super::check_pattern;
-use crate::{Error, Result};
+use crate::{Error, Result, sqlstate};
 
 /// Returns the regular expression for `pattern`. The part between two escaped double quotes becomes the only group.
 pub(super) fn to_regex(pattern: &str, escape: &str) -> Result<String> {
     check_pattern(pattern)?;
     if escape.chars().nth(1).is_some() {
-        let error = Error::new("22025", "invalid escape string");
+        let error = Error::new(sqlstate::INVALID_ESCAPE_SEQUENCE, "invalid escape string");
         return Err(error.with_hint("The escape string must be empty or one character."));
     }
     let escape = escape.chars().next();
@@ -21,7 +21,7 @@ pub(super) fn to_regex(pattern: &str, escape: &str) -> Result<String> {
             _ if Some(char) == escape => match chars.next() {
                 Some('"') if depth == 0 => out.push_str(separators.next().ok_or_else(|| {
                     let message = "SQL regular expression may not contain more than two escape-double-quote separators";
-                    Error::new("2200C", message)
+                    Error::new(sqlstate::INVALID_USE_OF_ESCAPE_CHARACTER, message)
                 })?),
                 Some(escaped) => out.extend(['\\', escaped]),
                 None => {}

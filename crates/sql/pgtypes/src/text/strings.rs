@@ -4,7 +4,7 @@ use super::{BoundedArray, BoundedText, borrowed, check_size};
 use crate::{
     Call, Error, Function, Result,
     Type::{AnyAsText, Array, Bool, Int4, Int8, Text},
-    Value,
+    Value, sqlstate,
 };
 
 pub(super) static FUNCTIONS: &[Function] = &[
@@ -62,7 +62,7 @@ fn split_part<'a>(call: &Call<'a>) -> Result<Value<'a>> {
     let (text, delimiter, position) = (call.text(0)?, call.text(1)?, call.int(2)?);
     let distance = usize::try_from(position.unsigned_abs()).unwrap_or(usize::MAX);
     let part = match position {
-        0 => return Err(Error::new("22023", "field position must not be zero")),
+        0 => return Err(Error::new(sqlstate::INVALID_PARAMETER_VALUE, "field position must not be zero")),
         _ if delimiter.is_empty() => (distance == 1).then_some(text),
         1.. => text.split(delimiter).nth(distance - 1),
         // Delimiters that overlap are matched from the left, even if the parts are counted from the right.
@@ -100,11 +100,16 @@ fn initcap<'a>(call: &Call<'a>) -> Result<Value<'a>> {
 
 fn chr<'a>(call: &Call<'a>) -> Result<Value<'a>> {
     match call.int(0)? {
-        ..0 => Err(Error::new("22023", "character number must be positive")),
-        0 => Err(Error::new("54000", "null character not permitted")),
+        ..0 => Err(Error::new(sqlstate::INVALID_PARAMETER_VALUE, "character number must be positive")),
+        0 => Err(Error::new(sqlstate::PROGRAM_LIMIT_EXCEEDED, "null character not permitted")),
         code => {
             let char = u32::try_from(code).ok().and_then(char::from_u32);
-            let invalid = || Error::new("54000", format!("requested character not valid for encoding: {code}"));
+            let invalid = || {
+                Error::new(
+                    sqlstate::PROGRAM_LIMIT_EXCEEDED,
+                    format!("requested character not valid for encoding: {code}"),
+                )
+            };
             char.map(|char| char.to_string().into()).ok_or_else(invalid)
         }
     }

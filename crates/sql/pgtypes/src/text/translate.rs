@@ -5,7 +5,7 @@
 //! above 255.
 
 use super::check_pattern;
-use crate::{Error, Result};
+use crate::{Error, Result, sqlstate};
 
 /// Maximum number of bracket expressions and Unicode classes in a pattern. Each can take kilobytes when parsed.
 const CLASSES_MAX: usize = 4_096;
@@ -37,7 +37,12 @@ impl Options {
                 self.anchors_at_newline = matches!(letter, 'm' | 'n' | 'w');
             }
             'b' | 'e' => return Err(Error::unsupported(format!("regular expression option \"{letter}\""))),
-            _ => return Err(Error::new("22023", format!("invalid regular expression option: \"{letter}\""))),
+            _ => {
+                return Err(Error::new(
+                    sqlstate::INVALID_PARAMETER_VALUE,
+                    format!("invalid regular expression option: \"{letter}\""),
+                ));
+            }
         }
         Ok(())
     }
@@ -58,7 +63,7 @@ pub(super) struct Translation {
 }
 
 pub(super) fn invalid(reason: impl std::fmt::Display) -> Error {
-    Error::new("2201B", format!("invalid regular expression: {reason}"))
+    Error::new(sqlstate::INVALID_REGULAR_EXPRESSION, format!("invalid regular expression: {reason}"))
 }
 
 /// Translates a pattern. The result can still be invalid in the syntax that is passed through.

@@ -1,7 +1,7 @@
 //! Arithmetic on timestamps and intervals.
 
 use super::calendar::{DAY, Date, SECOND, date_of, days_in_month, interval_range, join, narrow_timestamp, split};
-use crate::{Error, Interval, Result, VALUE_BYTES_MAX, Value, Zone};
+use crate::{Error, Interval, Result, VALUE_BYTES_MAX, Value, Zone, sqlstate};
 
 /// The maximum number of rows of `generate_series`.
 const SERIES_ROWS_MAX: usize = VALUE_BYTES_MAX / 8;
@@ -144,14 +144,17 @@ pub(super) fn overlaps(first: [Option<i64>; 2], second: [Option<i64>; 2]) -> Opt
 pub(super) fn series(start: i64, end: i64, step: Interval, zone: &Zone) -> Result<Value<'static>> {
     let direction = step.length_micros().signum();
     if direction == 0 {
-        return Err(Error::new("22023", "step size cannot equal zero"));
+        return Err(Error::new(sqlstate::INVALID_PARAMETER_VALUE, "step size cannot equal zero"));
     }
     let mut rows = Vec::new();
     let mut at = start;
     while if direction > 0 { at <= end } else { at >= end } {
         if rows.len() == SERIES_ROWS_MAX {
-            return Err(Error::new("54000", format!("generate_series would return more than {SERIES_ROWS_MAX} rows"))
-                .with_hint("Use a shorter range or a longer step."));
+            return Err(Error::new(
+                sqlstate::PROGRAM_LIMIT_EXCEEDED,
+                format!("generate_series would return more than {SERIES_ROWS_MAX} rows"),
+            )
+            .with_hint("Use a shorter range or a longer step."));
         }
         rows.push(Value::Timestamp(at));
         at = add(at, step, zone)?;

@@ -5,7 +5,7 @@ use super::{
     calendar::{DAY, Date, POSTGRES_EPOCH, SECOND, check_timestamp, date_of, join, narrow_timestamp, split},
     casts::midnight,
 };
-use crate::{Error, Interval, Result, Zone};
+use crate::{Error, Interval, Result, Zone, sqlstate};
 
 /// Monday 2000-01-03, so that weeks start on Mondays. Buckets of months use only its month.
 const DEFAULT_ORIGIN: i64 = POSTGRES_EPOCH + 2 * DAY;
@@ -31,7 +31,7 @@ pub fn bucket(
         let index = floor(width.months.into(), date_of(local).month_index(), date_of(origin).month_index())?;
         join(Date::from_month_index(index as i64).days(), 0)?
     } else {
-        return Err(Error::new("0A000", "month intervals cannot have day or time component"));
+        return Err(Error::new(sqlstate::FEATURE_NOT_SUPPORTED, "month intervals cannot have day or time component"));
     };
     let local_start = add(start, offset, &utc)?;
     match zone.to_utc(local_start)? {
@@ -44,7 +44,10 @@ pub fn bucket(
 /// `time_bucket` for dates.
 pub(super) fn date_bucket(width: Interval, days: i32, origin: Option<i32>, offset: Interval) -> Result<i32> {
     if width.months == 0 && width.micros % DAY != 0 {
-        return Err(Error::new("0A000", "the width of a bucket of dates must be a whole number of days"));
+        return Err(Error::new(
+            sqlstate::FEATURE_NOT_SUPPORTED,
+            "the width of a bucket of dates must be a whole number of days",
+        ));
     }
     Ok(split(bucket(width, midnight(days)?, None, origin.map(midnight).transpose()?, offset)?).0 as i32)
 }
@@ -56,18 +59,21 @@ pub(super) fn integer_bucket(width: i64, value: i64, offset: i64) -> Result<i64>
 
 pub(super) fn date_bin(stride: Interval, at: i64, origin: i64) -> Result<i64> {
     if stride.months != 0 {
-        return Err(Error::new("0A000", "timestamps cannot be binned into intervals containing months or years")
-            .with_hint("Use time_bucket or date_trunc."));
+        return Err(Error::new(
+            sqlstate::FEATURE_NOT_SUPPORTED,
+            "timestamps cannot be binned into intervals containing months or years",
+        )
+        .with_hint("Use time_bucket or date_trunc."));
     }
     if stride.length_micros() <= 0 {
-        return Err(Error::new("22008", "stride must be greater than zero"));
+        return Err(Error::new(sqlstate::DATETIME_FIELD_OVERFLOW, "stride must be greater than zero"));
     }
     narrow_timestamp(floor(stride.length_micros(), at, origin)?)
 }
 
 fn floor(width: i128, value: i64, origin: i64) -> Result<i128> {
     if width <= 0 {
-        return Err(Error::new("22023", "the width of a bucket must be greater than 0"));
+        return Err(Error::new(sqlstate::INVALID_PARAMETER_VALUE, "the width of a bucket must be greater than 0"));
     }
     Ok(i128::from(value) - (i128::from(value) - i128::from(origin)).rem_euclid(width))
 }

@@ -3,7 +3,7 @@
 //! Years are astronomical: year 0 is 1 BC. Days count from 1970-01-01. chrono's calendar is not used, because it ends
 //! long before PostgreSQL's.
 
-use crate::{Error, Result};
+use crate::{Error, Result, sqlstate};
 
 pub(crate) const SECOND: i64 = 1_000_000;
 pub(super) const MINUTE: i64 = 60 * SECOND;
@@ -167,14 +167,14 @@ pub(super) fn check_date(days: i64) -> Result<i32> {
     if (-JULIAN_EPOCH..DATE_END).contains(&days) {
         Ok(days as i32)
     } else {
-        Err(Error::new("22008", "date out of range"))
+        Err(Error::new(sqlstate::DATETIME_FIELD_OVERFLOW, "date out of range"))
     }
 }
 
 pub(crate) fn timestamp_range() -> Error {
-    Error::new("22008", "timestamp out of range")
+    Error::new(sqlstate::DATETIME_FIELD_OVERFLOW, "timestamp out of range")
 }
 
 pub(super) fn interval_range() -> Error {
-    Error::new("22008", "interval out of range")
+    Error::new(sqlstate::DATETIME_FIELD_OVERFLOW, "interval out of range")
 }

@@ -1,7 +1,7 @@
 //! Casts among the date and time types, and rounding to a declared precision.
 
 use super::calendar::{DAY, POSTGRES_EPOCH, join, split};
-use crate::{Error, Interval, Result, Type, Value, Zone};
+use crate::{Error, Interval, Result, Type, Value, Zone, sqlstate};
 
 /// Returns whether [`cast`] converts between the types.
 pub fn can_cast(from: Type, to: Type) -> bool {
@@ -28,7 +28,7 @@ pub fn cast(value: &Value, from: Type, to: Type, zone: &Zone) -> Option<Result<V
             Value::Date(days) => midnight(days)?,
             Value::Timestamp(at) if from == Type::TimestampTz => zone.to_local(at)?,
             Value::Timestamp(at) => at,
-            _ => return Err(Error::new("42804", format!("the value is not of type {from}"))),
+            _ => return Err(Error::new(sqlstate::DATATYPE_MISMATCH, format!("the value is not of type {from}"))),
         };
         Ok(match to {
             Type::Date => Value::Date(split(local).0 as i32),
@@ -41,7 +41,7 @@ pub fn cast(value: &Value, from: Type, to: Type, zone: &Zone) -> Option<Result<V
 
 /// Converts a date to a timestamp.
 pub(super) fn midnight(days: i32) -> Result<i64> {
-    join(days.into(), 0).map_err(|_| Error::new("22008", "date out of range for timestamp"))
+    join(days.into(), 0).map_err(|_| Error::new(sqlstate::DATETIME_FIELD_OVERFLOW, "date out of range for timestamp"))
 }
 
 /// Rounds a timestamp to `digits` fractional digits, as `timestamp(digits)` does: halves round away from 2000-01-01.

@@ -9,14 +9,17 @@ use super::{
     output::format_interval,
     tokens::utc_offset,
 };
-use crate::{Call, Error, Interval, Result};
+use crate::{Call, Error, Interval, Result, sqlstate};
 
 /// Builds a date from the first three arguments. A negative year is BC.
 pub(super) fn date(call: &Call) -> Result<i32> {
     let (year, month, day) = (call.int(0)?, call.int(1)?, call.int(2)?);
     let date = Date { year: year + i64::from(year < 0), month, day };
     if year == 0 || !date.is_valid() {
-        return Err(Error::new("22008", format!("date field value out of range: {year}-{month:02}-{day:02}")));
+        return Err(Error::new(
+            sqlstate::DATETIME_FIELD_OVERFLOW,
+            format!("date field value out of range: {year}-{month:02}-{day:02}"),
+        ));
     }
     check_date(date.days())
 }
@@ -25,9 +28,12 @@ pub(super) fn date(call: &Call) -> Result<i32> {
 pub(super) fn time(call: &Call, first: usize) -> Result<i64> {
     let (hour, minute, second) = (call.int(first)?, call.int(first + 1)?, call.float(first + 2)?);
     let micros = (second * 1e6).round_ties_even();
-    time_of_day(hour, minute, micros as i64)
-        .filter(|_| micros <= MINUTE as f64)
-        .ok_or_else(|| Error::new("22008", format!("time field value out of range: {hour}:{minute:02}:{second:02}")))
+    time_of_day(hour, minute, micros as i64).filter(|_| micros <= MINUTE as f64).ok_or_else(|| {
+        Error::new(
+            sqlstate::DATETIME_FIELD_OVERFLOW,
+            format!("time field value out of range: {hour}:{minute:02}:{second:02}"),
+        )
+    })
 }
 
 pub(super) fn timestamp(call: &Call) -> Result<i64> {
@@ -38,13 +44,14 @@ pub(super) fn timestamp(call: &Call) -> Result<i64> {
 pub(super) fn timestamp_in_zone(call: &Call) -> Result<i64> {
     let (local, name) = (timestamp(call)?, call.text(6)?);
     if name.starts_with(|c: char| c.is_ascii_digit()) {
-        return Err(Error::invalid_input("22023", "numeric time zone", name));
+        return Err(Error::invalid_input(sqlstate::INVALID_PARAMETER_VALUE, "numeric time zone", name));
     }
     match name.strip_prefix(['+', '-']).map(|digits| utc_offset(name.starts_with('-'), digits)) {
         Some(Ok(offset)) => join(0, local - i64::from(offset) * SECOND),
-        Some(Err(Invalid::Offset)) => {
-            Err(Error::new("22023", format!("numeric time zone {} out of range", quoted(name))))
-        }
+        Some(Err(Invalid::Offset)) => Err(Error::new(
+            sqlstate::INVALID_PARAMETER_VALUE,
+            format!("numeric time zone {} out of range", quoted(name)),
+        )),
         _ => call.zone.resolve(name)?.to_utc(local),
     }
 }
@@ -63,7 +70,7 @@ pub(super) fn interval(call: &Call) -> Result<Interval> {
 /// Converts seconds since 1970 to a timestamp.
 pub(super) fn from_seconds(seconds: f64) -> Result<i64> {
     if seconds.is_nan() {
-        return Err(Error::new("22008", "timestamp cannot be NaN"));
+        return Err(Error::new(sqlstate::DATETIME_FIELD_OVERFLOW, "timestamp cannot be NaN"));
     }
     if seconds.is_infinite() {
         return Err(Error::unsupported("an infinite timestamp"));
@@ -76,7 +83,10 @@ pub(super) fn from_seconds(seconds: f64) -> Result<i64> {
 pub(super) fn zone_offset(interval: Interval) -> Result<Interval> {
     if interval.months != 0 || interval.days != 0 {
         let text = format_interval(interval)?;
-        return Err(Error::new("22023", format!("interval time zone \"{text}\" must not include months or days")));
+        return Err(Error::new(
+            sqlstate::INVALID_PARAMETER_VALUE,
+            format!("interval time zone \"{text}\" must not include months or days"),
+        ));
     }
     Ok(Interval { micros: interval.micros / SECOND * SECOND, ..interval })
 }

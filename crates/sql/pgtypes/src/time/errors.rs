@@ -1,6 +1,6 @@
 //! Errors in date and time input.
 
-use crate::Error;
+use crate::{Error, sqlstate};
 
 /// The number of characters of an input that a message quotes.
 const QUOTED_CHARS_MAX: usize = 200;
@@ -36,11 +36,11 @@ impl Invalid {
     /// Returns the error for the literal `text` of the type `type_name`.
     pub(super) fn report(self, type_name: &str, text: &str) -> Error {
         let (code, subject) = match self {
-            Self::Syntax => return Error::invalid_input("22007", type_name, text),
+            Self::Syntax => return Error::invalid_input(sqlstate::INVALID_DATETIME_FORMAT, type_name, text),
             Self::Other(error) => return error,
-            Self::Field => ("22008", "date/time field value"),
-            Self::IntervalField => ("22015", "interval field value"),
-            Self::Offset => ("22009", "time zone displacement"),
+            Self::Field => (sqlstate::DATETIME_FIELD_OVERFLOW, "date/time field value"),
+            Self::IntervalField => (sqlstate::INTERVAL_FIELD_OVERFLOW, "interval field value"),
+            Self::Offset => (sqlstate::INVALID_TIME_ZONE_DISPLACEMENT_VALUE, "time zone displacement"),
         };
         Error::new(code, format!("{subject} out of range: {}", quoted(text)))
     }

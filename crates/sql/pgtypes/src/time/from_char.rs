@@ -12,7 +12,7 @@ use super::{
     template::{self, Field, Item, Pattern, ROMAN_MONTHS, is_separator},
     tokens::{is_space, split_digits},
 };
-use crate::{Error, Result, Zone};
+use crate::{Error, Result, Zone, sqlstate};
 
 pub(super) fn to_date(text: &str, template: &str, session: &Zone) -> Result<i32> {
     check_date(read(text, template, session)?.1)
@@ -65,7 +65,7 @@ fn read(text: &str, template: &str, session: &Zone) -> Result<(Fields, i64, i64)
 }
 
 fn format_error(message: impl Into<String>) -> Error {
-    Error::new("22007", message)
+    Error::new(sqlstate::INVALID_DATETIME_FORMAT, message)
 }
 
 struct Input<'a> {
@@ -114,7 +114,10 @@ impl Input<'_> {
             return Err(self.invalid(pattern, width));
         }
         let number = self.rest[..length].parse::<i32>().map_err(|_| {
-            Error::new("22008", format!("value for \"{}\" in source string is out of range", pattern.name))
+            Error::new(
+                sqlstate::DATETIME_FIELD_OVERFLOW,
+                format!("value for \"{}\" in source string is out of range", pattern.name),
+            )
         })?;
         self.rest = &self.rest[length..];
         Ok((number.into(), spaces + length))

@@ -8,7 +8,7 @@ use super::{
     truncate::truncate_interval,
     unit::Unit,
 };
-use crate::{Error, Interval, Result};
+use crate::{Error, Interval, Result, sqlstate};
 
 /// Parses an `interval`.
 pub fn parse_interval(text: &str) -> Result<Interval> {
@@ -22,7 +22,7 @@ pub fn parse_interval_in(text: &str, leading: Option<&str>, last: Option<&str>) 
     use Unit::{Day, Hour, Minute, Month, Second, Year};
     let field = |name: &str| match Unit::find(name) {
         Some(unit @ (Year | Month | Day | Hour | Minute | Second)) => Ok(unit),
-        _ => Err(Error::new("42601", format!("{name} is not a valid interval qualifier"))),
+        _ => Err(Error::new(sqlstate::SYNTAX_ERROR, format!("{name} is not a valid interval qualifier"))),
     };
     let (leading, last) = (leading.map(field).transpose()?, last.map(field).transpose()?);
     let unit = last.or(leading).unwrap_or(Second);

@@ -1,7 +1,7 @@
 //! The text forms of dates, times and intervals.
 
 use super::calendar::{Date, HOUR, MINUTE, SECOND, check_date, check_timestamp, split, year_of_era};
-use crate::{Interval, Result, Zone};
+use crate::{Interval, Result, Zone, sqlstate};
 
 /// Appends a number, padded with zeros to `width` digits.
 pub(super) fn push_number(out: &mut String, number: i64, width: usize) {
@@ -89,7 +89,7 @@ pub fn format_date(days: i32) -> Result<String> {
 /// Formats a `time`, given in microseconds since midnight.
 pub fn format_time(micros: i64) -> Result<String> {
     if !(0..=24 * HOUR).contains(&micros) {
-        return Err(crate::Error::new("22008", "time out of range"));
+        return Err(crate::Error::new(sqlstate::DATETIME_FIELD_OVERFLOW, "time out of range"));
     }
     let mut out = String::with_capacity(15);
     push_clock(&mut out, micros);

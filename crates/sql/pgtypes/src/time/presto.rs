@@ -13,7 +13,7 @@ use super::{
     tokens::{split_digits, whole},
     unit::{self, Unit},
 };
-use crate::{Error, Result, Type, Zone};
+use crate::{Error, Result, Type, Zone, sqlstate};
 
 /// Returns the length of a unit in months, days and microseconds, of which one is not zero.
 fn unit_length(name: &str, of: Type) -> Result<(i64, i64, i64)> {
@@ -64,7 +64,8 @@ pub(super) fn from_unixtime(seconds: f64) -> Result<i64> {
 
 /// Parses an ISO 8601 time. Unlike a `timestamptz` literal, it may have a week date or end after any field.
 pub(super) fn from_iso8601(text: &str, zone: &Zone) -> Result<i64> {
-    let invalid = || Error::new("22007", format!("invalid ISO 8601 timestamp: {}", quoted(text)));
+    let invalid =
+        || Error::new(sqlstate::INVALID_DATETIME_FORMAT, format!("invalid ISO 8601 timestamp: {}", quoted(text)));
     let (date, time) = text.split_once(['T', ' ']).unwrap_or((text, "00"));
     let date = match date.split_once("-W") {
         Some((year, rest)) => {
@@ -96,7 +97,10 @@ pub(super) fn date_parse(text: &str, format: &str) -> Result<i64> {
     let mut parser = Parser { rest: text, year: 1970, month: 1, day: 1, ..Parser::default() };
     let matches = parser.read(format)? && parser.rest.is_empty();
     if !matches {
-        return Err(Error::new("22007", format!("{} does not match the format {}", quoted(text), quoted(format))));
+        return Err(Error::new(
+            sqlstate::INVALID_DATETIME_FORMAT,
+            format!("{} does not match the format {}", quoted(text), quoted(format)),
+        ));
     }
     let Parser { year, month, day, hour, minute, second, micros, .. } = parser;
     let date = Date { year, month, day };
@@ -106,8 +110,9 @@ pub(super) fn date_parse(text: &str, format: &str) -> Result<i64> {
         (_, Some(day)) => Some(days_from_civil(year, 1, day)).filter(|days| Date::from_days(*days).year == year),
         _ => date.is_valid().then(|| date.days()),
     };
-    let days =
-        days.ok_or_else(|| Error::new("22008", format!("date/time field value out of range: {}", quoted(text))))?;
+    let days = days.ok_or_else(|| {
+        Error::new(sqlstate::DATETIME_FIELD_OVERFLOW, format!("date/time field value out of range: {}", quoted(text)))
+    })?;
     let hour = if parser.is_pm && !parser.is_24_hour { hour + 12 } else { hour };
     join(days, hour * HOUR + minute * MINUTE + second * SECOND + micros)
 }

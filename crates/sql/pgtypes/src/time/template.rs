@@ -3,7 +3,7 @@
 use std::rc::Rc;
 
 use super::cache::Cache;
-use crate::{Error, Result};
+use crate::{Error, Result, sqlstate};
 
 /// The maximum length of a template. It also bounds the length of the result.
 const TEMPLATE_BYTES_MAX: usize = 64 << 10;
@@ -153,7 +153,10 @@ thread_local! {
 /// Parses a template.
 pub(super) fn parse(template: &str) -> Result<Rc<[Item]>> {
     if template.len() > TEMPLATE_BYTES_MAX {
-        return Err(Error::new("54000", format!("the format is longer than {TEMPLATE_BYTES_MAX} bytes")));
+        return Err(Error::new(
+            sqlstate::PROGRAM_LIMIT_EXCEEDED,
+            format!("the format is longer than {TEMPLATE_BYTES_MAX} bytes"),
+        ));
     }
     Ok(TEMPLATES.with(|cache| cache.get((), template, || items(template).into())))
 }

@@ -8,7 +8,7 @@ use super::{
     output::push_number,
     template::{self, Case, Field, Item, Pattern, ROMAN_MONTHS},
 };
-use crate::{Error, Interval, Result, Value, Zone};
+use crate::{Error, Interval, Result, Value, Zone, sqlstate};
 
 /// The value to format.
 struct Source<'a> {
@@ -52,7 +52,7 @@ impl Source<'_> {
     /// Returns the day number, for a pattern that does not apply to intervals.
     fn days(&self) -> Result<i64> {
         self.days.ok_or_else(|| {
-            Error::new("22007", "invalid format specification for an interval value")
+            Error::new(sqlstate::INVALID_DATETIME_FORMAT, "invalid format specification for an interval value")
                 .with_hint("Intervals are not tied to specific calendar dates.")
         })
     }

@@ -1,7 +1,7 @@
 //! The names of units and fields.
 
 use super::errors::quoted;
-use crate::{Error, Result, Type};
+use crate::{Error, Result, Type, sqlstate};
 
 /// A unit of time, or a field that `extract` returns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -114,11 +114,17 @@ impl Unit {
 /// Fails if the lookup of `name` found no unit.
 pub(super) fn recognized(unit: Option<Unit>, name: &str, of: Type) -> Result<Unit> {
     unit.ok_or_else(|| {
-        Error::new("22023", format!("unit {} not recognized for type {of}", quoted(&name.to_lowercase())))
+        Error::new(
+            sqlstate::INVALID_PARAMETER_VALUE,
+            format!("unit {} not recognized for type {of}", quoted(&name.to_lowercase())),
+        )
     })
 }
 
 /// Reports a unit that does not apply to a type.
 pub(super) fn unsupported(name: &str, of: Type) -> Error {
-    Error::new("0A000", format!("unit {} not supported for type {of}", quoted(&name.to_lowercase())))
+    Error::new(
+        sqlstate::FEATURE_NOT_SUPPORTED,
+        format!("unit {} not supported for type {of}", quoted(&name.to_lowercase())),
+    )
 }

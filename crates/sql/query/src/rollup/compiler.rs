@@ -21,6 +21,7 @@ use datafusion::{
     physical_expr::{PhysicalExpr, expressions},
 };
 use futures::FutureExt;
+use galoo_pgtypes::sqlstate;
 use galoo_storage::{
     rollup::expression::{self, Compiler, DATA_EXCEPTION, Program},
     scan::Column,
@@ -129,17 +130,17 @@ impl Program for Stages {
 
     fn evaluate(&self, inputs: &RecordBatch) -> Result<ArrayRef, &'static str> {
         let result = self.stages.iter().try_fold(inputs.clone(), |batch, stage| stage.evaluate(&batch));
-        result.map_err(|error| sqlstate(&error))?.columns().first().cloned().ok_or(DATA_EXCEPTION)
+        result.map_err(|error| sqlstate_of(&error))?.columns().first().cloned().ok_or(DATA_EXCEPTION)
     }
 }
 
-fn sqlstate(error: &DataFusionError) -> &'static str {
+fn sqlstate_of(error: &DataFusionError) -> &'static str {
     let first: &(dyn Error + 'static) = error;
     let mut causes = std::iter::successors(Some(first), |&cause| cause.source());
     let code = causes.find_map(|cause| match cause.downcast_ref::<ArrowError>() {
-        Some(ArrowError::CastError(_) | ArrowError::ParseError(_)) => Some("22P02"),
-        Some(ArrowError::DivideByZero) => Some("22012"),
-        Some(ArrowError::ArithmeticOverflow(_)) => Some("22003"),
+        Some(ArrowError::CastError(_) | ArrowError::ParseError(_)) => Some(sqlstate::INVALID_TEXT_REPRESENTATION),
+        Some(ArrowError::DivideByZero) => Some(sqlstate::DIVISION_BY_ZERO),
+        Some(ArrowError::ArithmeticOverflow(_)) => Some(sqlstate::NUMERIC_VALUE_OUT_OF_RANGE),
         _ => cause.downcast_ref::<galoo_pgtypes::Error>().map(|error| error.code),
     });
     code.unwrap_or(DATA_EXCEPTION)

@@ -11,7 +11,7 @@ use datafusion::{
         type_coercion::functions::fields_with_udf,
     },
 };
-use galoo_pgtypes::{Type, arrow::Operation};
+use galoo_pgtypes::{Type, arrow::Operation, sqlstate};
 
 use super::{
     Typer,
@@ -174,7 +174,10 @@ impl Typer<'_> {
                 let fraction =
                     self.coerce(fraction.clone(), if is_list { Type::Array(&Type::Float8) } else { Type::Float8 })?;
                 if !fraction.is_constant() {
-                    return Err(failure("0A000", format!("the fraction of {name} must be a constant")));
+                    return Err(failure(
+                        sqlstate::FEATURE_NOT_SUPPORTED,
+                        format!("the fraction of {name} must be a constant"),
+                    ));
                 }
                 let value = match value.ty.known() {
                     _ if name == "percentile_disc" => self.settle(value.clone())?,
@@ -186,9 +189,10 @@ impl Typer<'_> {
                 let result = call(&format!("pg_{name}"), vec![value, fraction, is_descending.clone()])?;
                 Ok(Typed::new(result.expr, ty.represented_as(&result.ty.arrow)))
             }
-            _ if is_ordered_set(name) => {
-                Err(failure("42809", format!("WITHIN GROUP is required for ordered-set aggregate {name}")))
-            }
+            _ if is_ordered_set(name) => Err(failure(
+                sqlstate::WRONG_OBJECT_TYPE,
+                format!("WITHIN GROUP is required for ordered-set aggregate {name}"),
+            )),
             _ => call(name, args),
         }
     }

@@ -12,7 +12,7 @@ use datafusion::{
 use galoo_pgtypes::{
     Type, Zone,
     arrow::{Operation, Routine},
-    can_cast,
+    can_cast, sqlstate,
 };
 
 use super::{
@@ -158,7 +158,7 @@ impl Typer<'_> {
             return Ok(Typed::new(value.expr, to));
         }
         if !can_cast_types(&value.ty.arrow, &to.arrow) {
-            return Err(failure("42846", format!("cannot cast type {} to {to}", value.ty)));
+            return Err(failure(sqlstate::CANNOT_COERCE, format!("cannot cast type {} to {to}", value.ty)));
         }
         let expr = match &to.arrow {
             // A number is a count of seconds.
@@ -228,7 +228,8 @@ pub(super) fn common_or_fail(construct: &str, types: &[&SqlType]) -> Result<SqlT
     }
     let mut found = SqlType::of_arrow(DataType::Null);
     for ty in types {
-        let mismatch = || failure("42804", format!("{construct} types {found} and {ty} cannot be matched"));
+        let mismatch =
+            || failure(sqlstate::DATATYPE_MISMATCH, format!("{construct} types {found} and {ty} cannot be matched"));
         found = SqlType::of_arrow(type_union_coercion(&found.arrow, &ty.arrow).ok_or_else(mismatch)?);
     }
     Ok(found)

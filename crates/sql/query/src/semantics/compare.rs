@@ -6,7 +6,7 @@ use datafusion::{
     error::Result,
     logical_expr::{Expr, Operator, binary::comparison_coercion, binary_expr, lit, utils::conjunction},
 };
-use galoo_pgtypes::{Type, arrow::Operation};
+use galoo_pgtypes::{Type, arrow::Operation, sqlstate};
 
 use super::{
     Typer,
@@ -74,7 +74,10 @@ impl Typer<'_> {
         let Some(ty) = self.comparison_type(&values) else {
             for value in values.iter().skip(1) {
                 if comparison_coercion(&values[0].ty.arrow, &value.ty.arrow).is_none() {
-                    return Err(failure("42883", format!("cannot compare {} with {}", values[0].ty, value.ty)));
+                    return Err(failure(
+                        sqlstate::UNDEFINED_FUNCTION,
+                        format!("cannot compare {} with {}", values[0].ty, value.ty),
+                    ));
                 }
             }
             return Ok(values);
@@ -171,9 +174,16 @@ impl Typer<'_> {
         let element = match array.ty.element() {
             Some(element) => element,
             None if array.ty.is_unknown => SqlType::of_arrow(DataType::Null),
-            None => return Err(failure("42809", "op ANY/ALL (array) requires an array on the right side")),
+            None => {
+                return Err(failure(
+                    sqlstate::WRONG_OBJECT_TYPE,
+                    "op ANY/ALL (array) requires an array on the right side",
+                ));
+            }
         };
-        let no_operator = || failure("42883", format!("operator does not exist: {} {symbol} {element}", value.ty));
+        let no_operator = || {
+            failure(sqlstate::UNDEFINED_FUNCTION, format!("operator does not exist: {} {symbol} {element}", value.ty))
+        };
         let ty = common(&[&value.ty, &element]).filter(|_| comparison(symbol).is_some()).ok_or_else(no_operator)?;
         let ty = if ty.is_milliseconds() { SqlType::of(Type::Timestamp) } else { ty };
         let (sql, arrays) = ty.sql.zip(ty.array().sql).ok_or_else(no_operator)?;

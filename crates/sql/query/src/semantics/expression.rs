@@ -14,7 +14,7 @@ use datafusion::{
         expr::{Exists, InSubquery, SetComparison},
     },
 };
-use galoo_pgtypes::Type;
+use galoo_pgtypes::{Type, sqlstate};
 
 use super::{
     Typer,
@@ -112,8 +112,11 @@ impl Typer<'_> {
             Expr::WindowFunction(call) => self.window(call, scope)?,
             Expr::ScalarSubquery(query) => {
                 let rows = self.nested(&query.subquery, scope)?;
-                let ty =
-                    rows.types.first().cloned().ok_or_else(|| failure("42601", "subquery must return one column"))?;
+                let ty = rows
+                    .types
+                    .first()
+                    .cloned()
+                    .ok_or_else(|| failure(sqlstate::SYNTAX_ERROR, "subquery must return one column"))?;
                 Typed::new(Expr::ScalarSubquery(subquery(rows, query)), ty)
             }
             Expr::Exists(exists) => {
@@ -142,7 +145,7 @@ impl Typer<'_> {
         let value = self.expression(expr, scope)?;
         if !value.ty.is_unknown && !value.ty.is(Type::Bool) {
             return Err(failure(
-                "42804",
+                sqlstate::DATATYPE_MISMATCH,
                 format!("argument of {construct} must be type boolean, not type {}", value.ty),
             ));
         }
@@ -187,7 +190,7 @@ impl Typer<'_> {
     fn against_subquery(&self, value: Typed, query: &Subquery, scope: &Scope) -> Result<(Box<Expr>, Subquery)> {
         let rows = self.nested(&query.subquery, scope)?;
         let [column] = <[Typed; 1]>::try_from(rows.scope().columns())
-            .map_err(|_| failure("42601", "subquery has too many columns"))?;
+            .map_err(|_| failure(sqlstate::SYNTAX_ERROR, "subquery has too many columns"))?;
         let [value, key] = exactly("IN", self.comparable(vec![value, column])?)?;
         Ok((Box::new(value.expr), subquery(rows.replacing(vec![key])?, query)))
     }

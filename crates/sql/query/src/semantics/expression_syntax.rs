@@ -12,7 +12,7 @@ use datafusion::{
         Value, VisitMut, VisitorMut, WindowFrame, WindowFrameBound, WindowSpec, WindowType,
     },
 };
-use galoo_pgtypes::Type;
+use galoo_pgtypes::{Type, sqlstate};
 
 use super::{failure, overloads::unsupported, type_names};
 
@@ -233,7 +233,10 @@ fn lower_function(mut function: Function) -> Result<Function> {
             FunctionArg::ExprNamed { arg, .. } => (None, arg),
         };
         let Some(slot @ None) = index.and_then(|index| given.get_mut(index)) else {
-            return Err(failure("42883", format!("function {name} takes the arguments {}", parameters.join(", "))));
+            return Err(failure(
+                sqlstate::UNDEFINED_FUNCTION,
+                format!("function {name} takes the arguments {}", parameters.join(", ")),
+            ));
         };
         *slot = Some(arg);
     }

@@ -10,7 +10,7 @@ use datafusion::{
     error::{DataFusionError, Result},
     logical_expr::{Expr, ReturnFieldArgs, ScalarUDF, type_coercion::functions::fields_with_udf},
 };
-use galoo_pgtypes::{Function, Type, arrow::Operation, overloads};
+use galoo_pgtypes::{Function, Type, arrow::Operation, overloads, sqlstate};
 
 use super::{
     Typer,
@@ -71,7 +71,10 @@ pub(super) fn no_function(name: &str, args: &[Typed]) -> DataFusionError {
         [left, right] => format!("operator does not exist: {left} {name} {right}"),
         _ => format!("operator does not exist: {name} {}", types.join(" ")),
     };
-    raised(galoo_pgtypes::Error::new("42883", message).with_hint("you might need to add explicit type casts"))
+    raised(
+        galoo_pgtypes::Error::new(sqlstate::UNDEFINED_FUNCTION, message)
+            .with_hint("you might need to add explicit type casts"),
+    )
 }
 
 /// Returns the fields of a call's arguments.
@@ -186,5 +189,5 @@ pub(super) fn exactly<const N: usize>(name: &str, args: Vec<Typed>) -> Result<[T
 
 /// Returns the error for a construct that PostgreSQL has and Galoo lacks.
 pub(super) fn unsupported(feature: impl std::fmt::Display) -> DataFusionError {
-    failure("0A000", format!("{feature} is not supported"))
+    failure(sqlstate::FEATURE_NOT_SUPPORTED, format!("{feature} is not supported"))
 }

@@ -37,6 +37,7 @@ use datafusion::{
         SetQuantifier, Statement, VisitMut, VisitorMut,
     },
 };
+use galoo_pgtypes::sqlstate;
 
 pub use self::default_name::default_name;
 use self::{
@@ -102,7 +103,7 @@ impl Rewriter<'_> {
             }
         };
         if rank_max.is_some() && keys.is_empty() {
-            return Err(error("42601", "WITH TIES cannot be specified without ORDER BY clause"));
+            return Err(error(sqlstate::SYNTAX_ERROR, "WITH TIES cannot be specified without ORDER BY clause"));
         }
         let order = if order == Order::Ignored && query.limit_clause.is_some() { Order::Shown } else { order };
         let request = Request { naming, order, rank_max };
@@ -127,7 +128,7 @@ impl Rewriter<'_> {
         let empty = LimitClause::LimitOffset { limit: None, offset: None, limit_by: Vec::new() };
         let LimitClause::LimitOffset { limit: limit @ None, offset, .. } = query.limit_clause.get_or_insert(empty)
         else {
-            return Err(error("42601", "multiple LIMIT clauses not allowed"));
+            return Err(error(sqlstate::SYNTAX_ERROR, "multiple LIMIT clauses not allowed"));
         };
         if !fetch.with_ties {
             *limit = Some(count);

@@ -12,7 +12,7 @@ use datafusion::{
         RecursiveQuery, Sort, SubqueryAlias, TableScan, Union, Unnest, Values, build_join_schema,
     },
 };
-use galoo_pgtypes::Type;
+use galoo_pgtypes::{Type, sqlstate};
 
 use super::{
     Typer,
@@ -286,7 +286,7 @@ impl Typer<'_> {
                 "recursive query \"{}\" column {number} has type {ty} in non-recursive term but type {later} overall",
                 node.name
             );
-            return Err(failure("42804", message));
+            return Err(failure(sqlstate::DATATYPE_MISMATCH, message));
         }
         let (first, rest) = (Arc::new(first.plan), Arc::new(self.widened(rest, &types)?.plan));
         Ok(Relation::new(

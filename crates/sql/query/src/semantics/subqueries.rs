@@ -32,6 +32,7 @@ use datafusion::{
     logical_expr::{Aggregate, Distinct, Expr, Limit, LogicalPlan, Sort, Subquery, utils::split_conjunction_owned},
     optimizer::{AnalyzerRule, analyzer::type_coercion::TypeCoercion},
 };
+use galoo_pgtypes::sqlstate;
 
 use self::{
     build::{Context, any_expr, contains, failure, has_column, unsupported},
@@ -58,7 +59,10 @@ impl AnalyzerRule for Decorrelate {
         let plan = rewrite(&Context::default(), plan, false)?;
         limits::check_plan(&plan)?;
         if let Some(Expr::OuterReferenceColumn(_, column)) = plan.all_out_ref_exprs().first() {
-            return Err(failure("42803", format!("subquery uses ungrouped column \"{column}\" from outer query")));
+            return Err(failure(
+                sqlstate::GROUPING_ERROR,
+                format!("subquery uses ungrouped column \"{column}\" from outer query"),
+            ));
         }
         // This also recomputes every schema, because outer joins make columns nullable.
         TypeCoercion::new().analyze(plan, config)

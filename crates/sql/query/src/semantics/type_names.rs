@@ -5,7 +5,7 @@ use datafusion::{
     error::Result,
     sql::sqlparser::ast::{ArrayElemTypeDef, DataType},
 };
-use galoo_pgtypes::Type;
+use galoo_pgtypes::{Type, sqlstate};
 
 use super::{
     Typer, failure,
@@ -54,7 +54,7 @@ impl Typer<'_> {
     /// Types a cast to the type named `target`. The arguments are the value and the type's modifiers.
     pub(super) fn explicit_cast(&self, target: &str, mut args: Vec<Typed>) -> Result<Typed> {
         let (Some(sql), false) = (Type::named(target), args.is_empty()) else {
-            return Err(failure("42704", format!("type \"{target}\" does not exist")));
+            return Err(failure(sqlstate::UNDEFINED_OBJECT, format!("type \"{target}\" does not exist")));
         };
         let (value, mut modifiers) = (args.remove(0), args);
         let to = match sql {
@@ -86,7 +86,9 @@ impl Typer<'_> {
                 };
                 ("numeric.modify", SqlType::of_arrow(ty))
             }
-            (Type::Numeric, [_, ..]) => return Err(failure("22023", "NUMERIC precision must be between 1 and 1000")),
+            (Type::Numeric, [_, ..]) => {
+                return Err(failure(sqlstate::INVALID_PARAMETER_VALUE, "NUMERIC precision must be between 1 and 1000"));
+            }
             (Type::Text, [_]) => ("varchar.modify", to),
             (Type::Time | Type::Timestamp | Type::TimestampTz, [_]) => ("time.modify", to),
             (Type::Interval, [_]) => return Err(unsupported("a precision for the type interval")),

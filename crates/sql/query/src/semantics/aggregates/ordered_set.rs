@@ -21,7 +21,7 @@ use datafusion::{
 use galoo_pgtypes::{
     Interval, Value,
     arrow::{Builder, value_at},
-    time,
+    sqlstate, time,
 };
 
 use super::interval::intervals;
@@ -71,7 +71,10 @@ impl AggregateUDFImpl for OrderedSet {
         let no_rows = RecordBatch::new_empty(Arc::new(Schema::empty()));
         let constants = args.exprs.iter().skip(1).map(|expr| match expr.evaluate(&no_rows) {
             Ok(ColumnarValue::Scalar(value)) if !args.is_distinct => Ok(value),
-            _ => Err(failure("0A000", "an ordered-set aggregate takes a constant fraction, and no DISTINCT")),
+            _ => Err(failure(
+                sqlstate::FEATURE_NOT_SUPPORTED,
+                "an ordered-set aggregate takes a constant fraction, and no DISTINCT",
+            )),
         });
         let mut constants = constants.collect::<Result<Vec<_>>>()?;
         let is_descending = constants.pop() == Some(ScalarValue::from(true));
@@ -167,7 +170,10 @@ impl Accumulator for Values {
             if let ScalarValue::List(list) = &self.fractions { list.value(0) } else { self.fractions.to_array()? };
         let fractions = fractions.as_primitive::<Float64Type>();
         if let Some(outside) = fractions.iter().flatten().find(|fraction| !(0.0..=1.0).contains(fraction)) {
-            return Err(failure("22003", format!("percentile value {outside} is not between 0 and 1")));
+            return Err(failure(
+                sqlstate::NUMERIC_VALUE_OUT_OF_RANGE,
+                format!("percentile value {outside} is not between 0 and 1"),
+            ));
         }
         let results = if self.kind == Kind::Discrete {
             let index = |fraction: f64| ((fraction * sorted.len() as f64).ceil() as u32).saturating_sub(1);

@@ -4,6 +4,7 @@ use datafusion::{
     error::Result,
     sql::sqlparser::ast::{BinaryOperator, Expr, FunctionArguments, Query, visit_expressions_mut},
 };
+use galoo_pgtypes::sqlstate;
 
 use super::{
     build::{self, Builder},
@@ -33,10 +34,10 @@ fn replace(expr: &mut Expr, build: &Builder) -> Result<()> {
         }
         Expr::BinaryOp { left, op: BinaryOperator::Overlaps, right } => {
             let (Some(left), Some(right)) = (rows::fields(left), rows::fields(right)) else {
-                return Err(error("42601", "OVERLAPS needs a pair of values on each side"));
+                return Err(error(sqlstate::SYNTAX_ERROR, "OVERLAPS needs a pair of values on each side"));
             };
             let ([start, end], [other_start, other_end]) = (left.as_slice(), right.as_slice()) else {
-                return Err(error("42601", "OVERLAPS needs a pair of values on each side"));
+                return Err(error(sqlstate::SYNTAX_ERROR, "OVERLAPS needs a pair of values on each side"));
             };
             build::call("overlaps", [*start, *end, *other_start, *other_end].map(Expr::clone).into())
         }

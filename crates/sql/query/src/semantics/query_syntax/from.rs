@@ -9,6 +9,7 @@ use datafusion::{
         visit_expressions, visit_relations,
     },
 };
+use galoo_pgtypes::sqlstate;
 
 use super::{
     Rewriter, build,
@@ -40,7 +41,10 @@ impl Rewriter<'_> {
             let name = spelled(&cte.alias.name);
             let planned_name = match self.with.iter().rposition(|known| known.name == name) {
                 Some(index) if index >= outer => {
-                    return Err(error("42712", format!("WITH query name \"{name}\" specified more than once")));
+                    return Err(error(
+                        sqlstate::DUPLICATE_ALIAS,
+                        format!("WITH query name \"{name}\" specified more than once"),
+                    ));
                 }
                 Some(_) => self.build.fresh_name(),
                 None => name.clone(),
@@ -117,9 +121,10 @@ impl Rewriter<'_> {
 
     fn table(&mut self, table: &mut TableFactor, place: Place, order: Order) -> Result<Scope> {
         match table {
-            TableFactor::Table { sample: Some(_), .. } | TableFactor::Derived { sample: Some(_), .. } => {
-                Err(error("0A000", "TABLESAMPLE is not supported; filter with random() instead"))
-            }
+            TableFactor::Table { sample: Some(_), .. } | TableFactor::Derived { sample: Some(_), .. } => Err(error(
+                sqlstate::FEATURE_NOT_SUPPORTED,
+                "TABLESAMPLE is not supported; filter with random() instead",
+            )),
             TableFactor::Table { name, alias, args: None, .. } => {
                 let columns = self.named_table(name, alias)?;
                 Ok(Scope::of(path(alias.as_ref()).or_else(|| Some(name.clone())), rename(columns, alias.as_mut())))

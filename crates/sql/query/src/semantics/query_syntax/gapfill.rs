@@ -12,6 +12,7 @@ use datafusion::{
         Select, SelectItem, Value,
     },
 };
+use galoo_pgtypes::sqlstate;
 
 use super::{
     build::{self, ASCENDING, Builder},
@@ -33,13 +34,19 @@ fn is_fill(expr: &Expr) -> bool {
 pub(super) fn rewrite(select: &mut Select, order_by: &mut Vec<OrderByExpr>, build: &Builder) -> Result<()> {
     if !tree::contains(&select.projection, is_gapfill) && !tree::contains(&select.group_by, is_gapfill) {
         if tree::contains(&select.projection, is_fill) {
-            return Err(error("0A000", "locf and interpolate need time_bucket_gapfill in GROUP BY"));
+            return Err(error(
+                sqlstate::FEATURE_NOT_SUPPORTED,
+                "locf and interpolate need time_bucket_gapfill in GROUP BY",
+            ));
         }
         return Ok(());
     }
     let (calls, groups): (Vec<Expr>, Vec<Expr>) = group_keys(select, build)?.into_iter().partition(is_gapfill);
     let [Expr::Function(call)] = calls.as_slice() else {
-        return Err(error("0A000", "time_bucket_gapfill must be exactly one of the GROUP BY keys"));
+        return Err(error(
+            sqlstate::FEATURE_NOT_SUPPORTED,
+            "time_bucket_gapfill must be exactly one of the GROUP BY keys",
+        ));
     };
     let (bucket, series) = buckets(call, select.selection.as_ref(), build)?;
 
@@ -150,7 +157,10 @@ fn bind<'a, const N: usize>(call: &'a Function, names: [&str; N]) -> Result<[Opt
         };
         let index = names.iter().position(|known| Some(*known) == name.as_deref());
         let (Some(index), FunctionArgExpr::Expr(value)) = (index, value) else {
-            return Err(error("42883", format!("{} takes the arguments {}", call.name, names.join(", "))));
+            return Err(error(
+                sqlstate::UNDEFINED_FUNCTION,
+                format!("{} takes the arguments {}", call.name, names.join(", ")),
+            ));
         };
         values[index] = Some(value).filter(|value| **value != build::null());
     }
@@ -167,7 +177,7 @@ fn buckets(call: &Function, filter: Option<&Expr>, build: &Builder) -> Result<(E
         [width, time, zone, start, finish]
     };
     let (Some(width), Some(time)) = (width, time) else {
-        return Err(error("22023", "time_bucket_gapfill needs a bucket width and a time"));
+        return Err(error(sqlstate::INVALID_PARAMETER_VALUE, "time_bucket_gapfill needs a bucket width and a time"));
     };
     if tree::ordinal(width).is_some() {
         return Err(unsupported("time_bucket_gapfill of integers"));
@@ -181,7 +191,7 @@ fn buckets(call: &Function, filter: Option<&Expr>, build: &Builder) -> Result<(E
     if starts.is_empty() || ends.is_empty() {
         let message =
             "time_bucket_gapfill needs a start and a finish: pass them, or bound the time in the WHERE clause";
-        return Err(error("22023", message));
+        return Err(error(sqlstate::INVALID_PARAMETER_VALUE, message));
     }
 
     // The series is generated in local time, so that buckets of days follow daylight saving time.
@@ -296,7 +306,7 @@ impl Lifted<'_> {
             return self.build.expr(&template, &[&value, &time]);
         }
         let [Some(value), previous, skips_nulls] = bind(call, ["value", "prev", "treat_null_as_missing"])? else {
-            return Err(error("22023", "locf needs a value"));
+            return Err(error(sqlstate::INVALID_PARAMETER_VALUE, "locf needs a value"));
         };
         let is_literal = |expr: &Expr, truth: bool| *expr == Expr::value(Value::Boolean(truth));
         let template = match skips_nulls {
@@ -304,7 +314,7 @@ impl Lifted<'_> {
                 format!("coalesce(last_value($1) IGNORE NULLS {}, $2)", window(groups, None, "ASC"))
             }
             Some(option) if !is_literal(option, false) => {
-                return Err(error("22023", "treat_null_as_missing must be true or false"));
+                return Err(error(sqlstate::INVALID_PARAMETER_VALUE, "treat_null_as_missing must be true or false"));
             }
             _ => format!(r#"CASE WHEN "~before" = 0 THEN $2 ELSE first_value($1) {before} END"#),
         };

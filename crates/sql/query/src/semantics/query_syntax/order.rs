@@ -18,6 +18,7 @@ use datafusion::{
         WindowType,
     },
 };
+use galoo_pgtypes::sqlstate;
 
 use super::{
     Request,
@@ -307,7 +308,7 @@ fn by_name(items: &[SelectItem], names: &[Option<String>], name: &str, inputs: &
     if let Some(first) = exprs.next()
         && !exprs.all(|other| tree::same(first, other))
     {
-        return Err(error("42702", format!("ORDER BY \"{name}\" is ambiguous")));
+        return Err(error(sqlstate::AMBIGUOUS_COLUMN, format!("ORDER BY \"{name}\" is ambiguous")));
     }
     Ok(matching.first().copied())
 }

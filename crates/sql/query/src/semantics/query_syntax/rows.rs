@@ -8,6 +8,7 @@ use datafusion::{
     error::{DataFusionError, Result},
     sql::sqlparser::ast::{BinaryOperator, Expr, Query, Select, SelectItem, UnaryOperator, VisitMut, VisitorMut},
 };
+use galoo_pgtypes::sqlstate;
 
 use super::{
     build::{self, Builder},
@@ -131,7 +132,7 @@ impl Rows<'_> {
 
     fn pairs(&self, left: &[&Expr], right: &[&Expr], join: impl Fn(Expr, Expr) -> Expr) -> Result<Vec<Expr>> {
         if left.len() != right.len() {
-            return Err(error("42601", "unequal number of entries in row expressions"));
+            return Err(error(sqlstate::SYNTAX_ERROR, "unequal number of entries in row expressions"));
         }
         let copy = |field: &Expr| self.build.copy(field);
         left.iter().zip(right).map(|(left, right)| Ok(join(copy(left)?, copy(right)?))).collect()

@@ -10,6 +10,7 @@ use datafusion::{
         TableAlias, TableFactor, UnaryOperator, VisitMut, visit_expressions,
     },
 };
+use galoo_pgtypes::sqlstate;
 
 use super::{
     build::{self, Builder},
@@ -101,7 +102,12 @@ fn expand_call(expr: &mut Expr) -> Result<bool> {
         let column = match (columns, field.as_deref()) {
             ([column], None) => *column,
             (_, Some(field)) if columns.contains(&Some(field)) => Some(field),
-            _ => return Err(error("0A000", format!("{name} returns records; call it in the FROM clause"))),
+            _ => {
+                return Err(error(
+                    sqlstate::FEATURE_NOT_SUPPORTED,
+                    format!("{name} returns records; call it in the FROM clause"),
+                ));
+            }
         };
         let mut arguments = tree::arguments(function).to_vec();
         expand(&mut arguments)?;
@@ -184,7 +190,8 @@ impl Call {
             "jsonb_to_recordset" => "unnest(jsonb_array_elements($1))",
             _ => return Ok(None),
         };
-        let needs_types = || error("42601", format!("a column definition list is required for {}", self.name));
+        let needs_types =
+            || error(sqlstate::SYNTAX_ERROR, format!("a column definition list is required for {}", self.name));
         let (Some(argument), 1, false) =
             (self.arguments.first().and_then(tree::positional), self.arguments.len(), self.has_ordinality)
         else {
@@ -251,7 +258,7 @@ pub(super) fn in_from(
         let (available, specified) = (names.len(), listed.len());
         let message =
             format!("table \"{relation}\" has {available} columns available but {specified} columns specified");
-        return Err(error("42P10", message));
+        return Err(error(sqlstate::INVALID_COLUMN_REFERENCE, message));
     }
     names[..listed.len()].clone_from_slice(&listed);
 

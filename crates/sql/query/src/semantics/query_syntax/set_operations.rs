@@ -6,6 +6,7 @@ use datafusion::{
     error::Result,
     sql::sqlparser::ast::{SetExpr, SetOperator},
 };
+use galoo_pgtypes::sqlstate;
 
 use super::{
     build::{self, Builder},
@@ -19,7 +20,10 @@ pub(super) fn count_duplicates(body: &mut SetExpr, left_columns: &Columns, build
     let SetExpr::SetOperation { left, op, right, .. } = body else { return Ok(left_columns.clone()) };
     let op = if *op == SetOperator::Intersect { "INTERSECT" } else { "EXCEPT" };
     if !left_columns.is_complete || left_columns.names.is_empty() {
-        return Err(error("0A000", format!("{op} ALL is not supported with SELECT * from a table; list the columns")));
+        return Err(error(
+            sqlstate::FEATURE_NOT_SUPPORTED,
+            format!("{op} ALL is not supported with SELECT * from a table; list the columns"),
+        ));
     }
     let inner: Vec<String> = left_columns.names.iter().map(|_| build.fresh_name()).collect();
     let list = inner.iter().map(|name| format!("\"{name}\"")).collect::<Vec<_>>().join(", ");

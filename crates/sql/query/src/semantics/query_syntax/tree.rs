@@ -9,6 +9,7 @@ use datafusion::{
         SelectItem, Value, Visit, VisitMut, Visitor, VisitorMut,
     },
 };
+use galoo_pgtypes::sqlstate;
 
 use super::default_name;
 use crate::{limits::TOO_COMPLEX, syntax::spelled};
@@ -29,7 +30,11 @@ pub(super) fn unsupported(feature: impl Display) -> DataFusionError {
 
 /// Fails if `count` exceeds `max`. `what` is a plural noun phrase.
 pub(super) fn at_most(count: usize, max: usize, what: &str) -> Result<()> {
-    if count <= max { Ok(()) } else { Err(error("54001", format!("{TOO_COMPLEX}: it has more than {max} {what}"))) }
+    if count <= max {
+        Ok(())
+    } else {
+        Err(error(sqlstate::STATEMENT_TOO_COMPLEX, format!("{TOO_COMPLEX}: it has more than {max} {what}")))
+    }
 }
 
 pub(super) fn flow(result: Result<()>) -> ControlFlow<DataFusionError> {

@@ -9,6 +9,7 @@ use datafusion::{
         Expr, Ident, NamedWindowDefinition, NamedWindowExpr, OrderByExpr, Select, WindowSpec, WindowType,
     },
 };
+use galoo_pgtypes::sqlstate;
 
 use super::{
     build::Builder,
@@ -24,7 +25,7 @@ pub(super) fn inline(select: &mut Select, keys: &mut Vec<OrderByExpr>, build: &B
             NamedWindowExpr::WindowSpec(mut window) => windows.complete(&mut window).map(|()| window)?,
         };
         if windows.named.insert(spelled(&name), window).is_some() {
-            return Err(error("42P20", format!("window \"{}\" is already defined", spelled(&name))));
+            return Err(error(sqlstate::WINDOWING_ERROR, format!("window \"{}\" is already defined", spelled(&name))));
         }
     }
     tree::walk(&mut select.projection, |expr| windows.resolve(expr))?;
@@ -41,8 +42,10 @@ struct Windows<'a> {
 impl Windows<'_> {
     fn get(&self, name: &Ident) -> Result<WindowSpec> {
         let name = spelled(name);
-        let window =
-            self.named.get(&name).ok_or_else(|| error("42704", format!("window \"{name}\" does not exist")))?;
+        let window = self
+            .named
+            .get(&name)
+            .ok_or_else(|| error(sqlstate::UNDEFINED_OBJECT, format!("window \"{name}\" does not exist")))?;
         self.build.copy(window)
     }
 
@@ -53,7 +56,7 @@ impl Windows<'_> {
         let overrides_order = !window.order_by.is_empty() && !base.order_by.is_empty();
         if !window.partition_by.is_empty() || overrides_order || base.window_frame.is_some() {
             let message = format!("cannot override the partitioning, order or frame of window \"{}\"", spelled(&name));
-            return Err(error("42P20", message));
+            return Err(error(sqlstate::WINDOWING_ERROR, message));
         }
         window.partition_by = base.partition_by;
         window.order_by.extend(base.order_by);

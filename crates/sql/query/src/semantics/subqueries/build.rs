@@ -20,6 +20,7 @@ use datafusion::{
         utils::{conjunction, split_conjunction_owned},
     },
 };
+use galoo_pgtypes::sqlstate;
 
 use super::checked;
 use crate::limits::TOO_COMPLEX;
@@ -177,7 +178,7 @@ pub(super) fn push_down(expr: Expr, scope: &DFSchema) -> Result<Expr> {
 
 /// Returns one of a subquery's values.
 pub(super) fn nth(values: &[Expr], index: usize) -> Result<Expr> {
-    values.get(index).cloned().ok_or_else(|| failure("42601", "subquery has too few columns"))
+    values.get(index).cloned().ok_or_else(|| failure(sqlstate::SYNTAX_ERROR, "subquery has too few columns"))
 }
 
 /// Returns references to all columns of a plan.

@@ -24,6 +24,7 @@ use datafusion::{
         SubqueryAlias, Union, Window, cast, lit, utils::split_conjunction_owned,
     },
 };
+use galoo_pgtypes::sqlstate;
 
 use super::{
     build::{self, Context, any_expr, any_operator, contains, depends_on, has_column, refers_to, unsupported},
@@ -348,8 +349,18 @@ impl<'a> Unnester<'a> {
             let (field, is_negative) = (Field::new("count", DataType::Int64, true), count.clone().lt(lit(0_i64)));
             build::or_default(checked(count.clone(), &field, is_negative, code, message), lit(default))
         };
-        let skip = count(limit.skip.as_deref(), 0, "2201X", "OFFSET must not be negative");
-        let fetch = count(limit.fetch.as_deref(), i64::MAX, "2201W", "LIMIT must not be negative");
+        let skip = count(
+            limit.skip.as_deref(),
+            0,
+            sqlstate::INVALID_ROW_COUNT_IN_RESULT_OFFSET_CLAUSE,
+            "OFFSET must not be negative",
+        );
+        let fetch = count(
+            limit.fetch.as_deref(),
+            i64::MAX,
+            sqlstate::INVALID_ROW_COUNT_IN_LIMIT_CLAUSE,
+            "LIMIT must not be negative",
+        );
         let input = self.input(&limit.input, &[skip.clone(), fetch.clone()])?;
         let input = self.in_element_order(input, &limit.input)?;
         let partition = input.key_values();

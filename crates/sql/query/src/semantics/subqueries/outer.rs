@@ -18,6 +18,7 @@ use datafusion::{
         expr::SetQuantifier, lit,
     },
 };
+use galoo_pgtypes::sqlstate;
 
 use super::{
     build::{self, Context, case, columns, contains, depends_on, nth, pull_up, unsupported},
@@ -72,7 +73,7 @@ pub(super) fn single_row(context: &Context, plan: LogicalPlan) -> Result<Logical
     let rows = Expr::Column(rows);
     let value = case(vec![(rows.clone().eq(lit(1_i64)), value.data)], None);
     let message = "more than one row returned by a subquery used as an expression";
-    let value = checked(value, &field, rows.gt(lit(1_i64)), "21000", message);
+    let value = checked(value, &field, rows.gt(lit(1_i64)), sqlstate::CARDINALITY_VIOLATION, message);
     let value = build::named(value, &Column::new(qualifier, field.name()));
     build::project(build::aggregate(input, Vec::new(), calls)?, vec![value])
 }
