@@ -15,6 +15,8 @@
 //! [`share`] limits the CPU time of long queries to protect writes. [`limits`] bounds the complexity of statements
 //! and the size of the values that they compute.
 //!
+//! [`visit`] traverses syntax trees.
+//!
 //! This crate knows nothing about Raft or node transport: it reads [`View`]s. If a snapshot includes remote shards,
 //! their scans and partial aggregates run on the nodes that hold them ([`distributed`]).
 
@@ -44,6 +46,7 @@ mod syntax;
 mod time_bucket;
 pub mod type_warnings;
 pub mod views;
+pub mod visit;
 
 use std::{
     num::NonZeroUsize,

@@ -7,14 +7,18 @@ use datafusion::{
     execution::SessionState,
     logical_expr::LogicalPlan,
     sql::sqlparser::{
-        ast::{Ident, Statement, Value, ValueWithSpan, VisitMut, VisitorMut},
+        ast::{Ident, Statement, Value, ValueWithSpan, VisitorMut},
         keywords::Keyword,
         parser::Parser,
         tokenizer::Token,
     },
 };
 
-use crate::{rollup::define::DefineError, semantics};
+use crate::{
+    rollup::define::DefineError,
+    semantics,
+    visit::{SyntaxNode, visit_tree_mut},
+};
 
 /// Creates a parser for `sql` in the PostgreSQL dialect.
 pub(crate) fn parser(sql: &str) -> Result<Parser<'_>, DefineError> {
@@ -79,7 +83,7 @@ pub(crate) fn end(parser: &mut Parser<'_>) -> Result<(), DefineError> {
 ///
 /// sqlparser's formatter treats a quote next to another quote, or after a backslash, as already escaped, which is wrong
 /// for parsed PostgreSQL strings. All quotes are therefore doubled before formatting.
-pub(crate) fn text_of<T: Clone + VisitMut + ToString>(query: &T) -> String {
+pub(crate) fn text_of<T: Clone + SyntaxNode + ToString>(query: &T) -> String {
     struct Quotes;
 
     impl VisitorMut for Quotes {
@@ -94,7 +98,7 @@ pub(crate) fn text_of<T: Clone + VisitMut + ToString>(query: &T) -> String {
     }
 
     let mut query = query.clone();
-    let _all = query.visit(&mut Quotes);
+    let _all = visit_tree_mut(&mut query, &mut Quotes);
     query.to_string()
 }
 

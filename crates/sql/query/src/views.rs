@@ -10,7 +10,7 @@ use datafusion::{
         sqlparser::{
             ast::{
                 CreateView, Expr, ObjectName, ObjectType, Query, SelectItem, SetExpr, Statement as Parsed, TableFactor,
-                Visit, Visitor, visit_relations,
+                Visitor,
             },
             keywords::Keyword,
         },
@@ -24,6 +24,7 @@ use crate::{
     limits,
     rollup::define::{DefineError, check_name},
     syntax::{self, spelled, text_of},
+    visit::{visit_relations, visit_tree},
 };
 
 /// A statement about views.
@@ -196,7 +197,7 @@ pub fn is_changed_by(view: &ViewDefinition, added: &[&str]) -> Result<bool, Defi
     }
 
     let query = syntax::parser(&view.query)?.parse_query()?;
-    Ok(query.visit(&mut Changed(added)).is_break())
+    Ok(visit_tree(&query, &mut Changed(added)).is_break())
 }
 
 /// Returns the rollup tables and views that a query references, once per reference.

@@ -12,7 +12,7 @@ mod tokens;
 use std::{any::TypeId, cell::Cell, ops::ControlFlow};
 
 use datafusion::sql::sqlparser::{
-    ast::{BinaryOperator, Expr, UnaryOperator, visit_expressions},
+    ast::{BinaryOperator, Expr, UnaryOperator},
     dialect::{Dialect, PostgreSqlDialect, Precedence},
     keywords::Keyword,
     parser::{Parser, ParserError},
@@ -21,6 +21,7 @@ use datafusion::sql::sqlparser::{
 
 pub(crate) use self::tokens::GROUP_BY_DISTINCT;
 use super::CHAIN_MAX;
+use crate::visit::visit_expressions;
 
 /// A parser may start to parse this many expressions, plus [`ATTEMPTS_PER_BYTE`] for each byte of its text.
 const ATTEMPTS_BASE: usize = 20_000;

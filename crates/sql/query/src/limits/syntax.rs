@@ -5,17 +5,17 @@ use std::{collections::HashMap, ops::ControlFlow, ptr};
 use datafusion::{
     error::{DataFusionError, Result},
     sql::sqlparser::{
-        ast::{
-            ArrayElemTypeDef, BinaryOperator, DataType, Expr, ObjectName, Query, Select, TableFactor, Visit, Visitor,
-            visit_expressions,
-        },
+        ast::{ArrayElemTypeDef, BinaryOperator, DataType, Expr, ObjectName, Query, Select, TableFactor, Visitor},
         keywords::Keyword,
         tokenizer::Token,
     },
 };
 
 use super::{CHAIN_MAX, at_most};
-use crate::syntax::spelled;
+use crate::{
+    syntax::spelled,
+    visit::{SyntaxNode, visit_expressions, visit_tree},
+};
 
 /// Maximum number of tokens. Each takes up to a kilobyte in the copies of the syntax tree and the plan.
 const TOKENS_MAX: usize = 1_000_000;
@@ -126,8 +126,8 @@ fn depth_bound(tokens: &[Token]) -> Result<usize> {
 ///
 /// # Errors
 /// The statement exceeds a limit.
-pub fn check_syntax(tree: &impl Visit) -> Result<()> {
-    tree.visit(&mut Counts::default()).break_value().map_or(Ok(()), Err)
+pub fn check_syntax(tree: &impl SyntaxNode) -> Result<()> {
+    visit_tree(tree, &mut Counts::default()).break_value().map_or(Ok(()), Err)
 }
 
 #[derive(Default)]

@@ -2,12 +2,9 @@
 
 use std::ops::ControlFlow;
 
-use datafusion::sql::sqlparser::{
-    ast::{Expr, visit_expressions_mut},
-    tokenizer::Token,
-};
+use datafusion::sql::sqlparser::{ast::Expr, tokenizer::Token};
 
-use crate::{EventsTable, PROPERTY_PREFIX, limits, rollup::define::DefineError, syntax};
+use crate::{EventsTable, PROPERTY_PREFIX, limits, rollup::define::DefineError, syntax, visit::visit_expressions_mut};
 
 /// Text that marks a value as an expression. A path such as `data.item-id` has none of it.
 const OPERATORS: [&str; 8] = ["*", "/", "+", " - ", "(", "::", "||", "->"];

@@ -20,7 +20,7 @@ use datafusion::{
     catalog::{SchemaProvider, TableProvider},
     error::Result,
     logical_expr::LogicalPlan,
-    sql::sqlparser::ast::{Expr, Value, ValueWithSpan, visit_expressions},
+    sql::sqlparser::ast::{Expr, Value, ValueWithSpan},
 };
 use galoo_proto::{
     meta::ViewDefinition,
@@ -30,7 +30,7 @@ use galoo_storage::rollup::{definition::versions::RollupVersions, read::activity
 
 use self::scan::MetricTable;
 pub(crate) use self::scan::read;
-use crate::{external, game::GameTables, syntax};
+use crate::{external, game::GameTables, syntax, visit::visit_expressions};
 
 const METRIC_ROWS: &str = "metric_rows";
 

@@ -9,12 +9,13 @@ use datafusion::{
     sql::sqlparser::ast::{
         AccessExpr, BinaryOperator, CastKind, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArgumentList,
         FunctionArguments, Ident, Interval, NamedWindowExpr, ObjectName, Select, Statement, Subscript, UnaryOperator,
-        Value, VisitMut, VisitorMut, WindowFrame, WindowFrameBound, WindowSpec, WindowType,
+        Value, VisitorMut, WindowFrame, WindowFrameBound, WindowSpec, WindowType,
     },
 };
 use galoo_pgtypes::{Type, sqlstate};
 
 use super::{failure, overloads::unsupported, type_names};
+use crate::visit::visit_tree_mut;
 
 /// Marks a cast that DataFusion performs. Any other cast in its plan was inserted by its planner.
 pub(super) const NATIVE_CAST: &str = "native.cast";
@@ -24,7 +25,7 @@ const INTERVAL_FIELDS: [&str; 7] = ["years", "months", "weeks", "days", "hours",
 const BUCKET_PARAMETERS: [&str; 5] = ["bucket_width", "ts", "timezone", "origin", "offset"];
 
 pub(super) fn rewrite(statement: &mut Statement) -> Result<()> {
-    statement.visit(&mut Rewriter::default()).break_value().map_or(Ok(()), Err)
+    visit_tree_mut(statement, &mut Rewriter::default()).break_value().map_or(Ok(()), Err)
 }
 
 #[derive(Default)]

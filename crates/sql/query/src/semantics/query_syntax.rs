@@ -34,7 +34,7 @@ use datafusion::{
     error::{DataFusionError, Result},
     sql::sqlparser::ast::{
         Expr, LimitClause, ObjectName, OrderBy, OrderByExpr, OrderByKind, Query, Select, SetExpr, SetOperator,
-        SetQuantifier, Statement, VisitMut, VisitorMut,
+        SetQuantifier, Statement, VisitorMut,
     },
 };
 use galoo_pgtypes::sqlstate;
@@ -49,7 +49,10 @@ use self::{
     scope::{Columns, Scope},
     tree::{error, unsupported},
 };
-use crate::limits;
+use crate::{
+    limits,
+    visit::{SyntaxNode, visit_tree_mut},
+};
 
 /// Rewrites a query, or the `EXPLAIN` of one, and ignores other statements. `columns_of` returns the column names of a
 /// table or view, in order.
@@ -245,8 +248,8 @@ impl Rewriter<'_> {
     }
 
     /// Rewrites the outermost queries in `node`.
-    fn subqueries(&mut self, node: &mut impl VisitMut) -> Result<()> {
-        tree::result(VisitMut::visit(node, &mut Subqueries { rewriter: self, depth: 0 }))
+    fn subqueries(&mut self, node: &mut impl SyntaxNode) -> Result<()> {
+        tree::result(visit_tree_mut(node, &mut Subqueries { rewriter: self, depth: 0 }))
     }
 }
 

@@ -10,7 +10,6 @@ use datafusion::{
     logical_expr::{Expr as Planned, LogicalPlan, utils::split_conjunction},
     sql::sqlparser::ast::{
         BinaryOperator, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments, Select, SelectItem, SetExpr,
-        Visit, visit_expressions, visit_expressions_mut,
     },
 };
 use galoo_proto::rollup::{
@@ -27,6 +26,7 @@ use crate::{
     EventsTable, number_bucket, pushdown,
     rollup::analyze::{ExprAnalyzer, GroupExpr, unaliased},
     syntax::{self, spelled},
+    visit::{SyntaxNode, visit_expressions, visit_expressions_mut},
 };
 
 /// The maximum size of an expression's text.
@@ -60,7 +60,7 @@ pub(super) fn select(sql: &str) -> Result<Select, DefineError> {
 }
 
 /// Returns the first expression in `tree` that is `wanted`, as text.
-fn find(tree: &impl Visit, wanted: impl Fn(&Expr) -> bool) -> Option<String> {
+fn find(tree: &impl SyntaxNode, wanted: impl Fn(&Expr) -> bool) -> Option<String> {
     let visit =
         |expr: &Expr| if wanted(expr) { ControlFlow::Break(expr.to_string()) } else { ControlFlow::Continue(()) };
     visit_expressions(tree, visit).break_value()

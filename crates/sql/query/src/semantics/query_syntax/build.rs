@@ -11,7 +11,7 @@ use datafusion::{
             BinaryOperator, ExceptSelectItem, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArgumentList,
             FunctionArguments, GroupByExpr, Ident, OrderBy, OrderByExpr, OrderByKind, OrderByOptions, Query, Select,
             SelectFlavor, SelectItem, SetExpr, TableAlias, TableAliasColumnDef, TableFactor, TableWithJoins, Value,
-            Values, VisitMut, VisitorMut, WildcardAdditionalOptions, helpers::attached_token::AttachedToken,
+            Values, VisitorMut, WildcardAdditionalOptions, helpers::attached_token::AttachedToken,
         },
         dialect::PostgreSqlDialect,
         parser::Parser,
@@ -19,6 +19,7 @@ use datafusion::{
 };
 
 use super::tree::{self, at_most};
+use crate::visit::visit_tree_mut;
 
 /// Maximum size of all copies that the rewrites of one statement make, measured as SQL text.
 const COPIED_BYTES_MAX: usize = 1 << 20;
@@ -54,14 +55,14 @@ impl Builder {
     /// Parses an expression template. `$1` stands for the first argument.
     pub(super) fn expr(&self, template: &str, arguments: &[&Expr]) -> Result<Expr> {
         let mut expr = Parser::new(&PostgreSqlDialect {}).try_with_sql(template)?.parse_expr()?;
-        tree::result(VisitMut::visit(&mut expr, &mut Substitution { build: self, arguments, tables: Vec::new() }))?;
+        tree::result(visit_tree_mut(&mut expr, &mut Substitution { build: self, arguments, tables: Vec::new() }))?;
         Ok(expr)
     }
 
     /// Parses a query template. Each of `tables` replaces the first table of that name, under its alias.
     pub(super) fn query(&self, template: &str, arguments: &[&Expr], tables: Vec<(&str, Query)>) -> Result<Query> {
         let mut query = *Parser::new(&PostgreSqlDialect {}).try_with_sql(template)?.parse_query()?;
-        tree::result(VisitMut::visit(&mut query, &mut Substitution { build: self, arguments, tables }))?;
+        tree::result(visit_tree_mut(&mut query, &mut Substitution { build: self, arguments, tables }))?;
         Ok(query)
     }
 }

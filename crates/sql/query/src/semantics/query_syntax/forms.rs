@@ -2,7 +2,7 @@
 
 use datafusion::{
     error::Result,
-    sql::sqlparser::ast::{BinaryOperator, Expr, FunctionArguments, Query, visit_expressions_mut},
+    sql::sqlparser::ast::{BinaryOperator, Expr, FunctionArguments, Query},
 };
 use galoo_pgtypes::sqlstate;
 
@@ -11,6 +11,7 @@ use super::{
     rows,
     tree::{self, error, unsupported},
 };
+use crate::visit::visit_expressions_mut;
 
 /// The collations that order text by code point, as Galoo does.
 const COLLATIONS: [&str; 7] = ["c", "c.utf-8", "c.utf8", "default", "pg_c_utf8", "posix", "ucs_basic"];

@@ -6,7 +6,6 @@ use datafusion::{
     error::Result,
     sql::sqlparser::ast::{
         JoinConstraint, JoinOperator, ObjectName, SetExpr, TableAlias, TableFactor, TableWithJoins, With,
-        visit_expressions, visit_relations,
     },
 };
 use galoo_pgtypes::sqlstate;
@@ -20,7 +19,10 @@ use super::{
     set_functions::{self, Place},
     tree::{self, error, unsupported},
 };
-use crate::syntax::spelled;
+use crate::{
+    syntax::spelled,
+    visit::{visit_expressions, visit_relations},
+};
 
 /// A `WITH` query that is in scope.
 pub(super) struct WithQuery {

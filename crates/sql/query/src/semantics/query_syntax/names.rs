@@ -11,9 +11,7 @@ use std::{
 
 use datafusion::{
     error::Result,
-    sql::sqlparser::ast::{
-        DataType, Expr, GroupByExpr, Select, SelectItem, WildcardAdditionalOptions, visit_expressions_mut,
-    },
+    sql::sqlparser::ast::{DataType, Expr, GroupByExpr, Select, SelectItem, WildcardAdditionalOptions},
 };
 
 use super::{
@@ -23,6 +21,7 @@ use super::{
     scope::{self, Scope},
     set_functions, tree,
 };
+use crate::visit::visit_expressions_mut;
 
 /// Maximum number of types in the casts of a `SELECT` that [`separate_casts`] rewrites.
 const CAST_TYPES_MAX: usize = 64;

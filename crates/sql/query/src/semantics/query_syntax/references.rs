@@ -9,11 +9,14 @@ use std::{
 };
 
 use datafusion::sql::sqlparser::ast::{
-    Expr, Join, JoinConstraint, JoinOperator, OrderByExpr, Select, TableFactor, Visit, Visitor,
+    Expr, Join, JoinConstraint, JoinOperator, OrderByExpr, Select, TableFactor, Visitor,
 };
 
 use super::{scope, tree};
-use crate::syntax::spelled;
+use crate::{
+    syntax::spelled,
+    visit::{SyntaxNode, visit_tree},
+};
 
 #[derive(Default)]
 pub(super) struct References {
@@ -30,9 +33,9 @@ pub(super) struct References {
 }
 
 impl References {
-    pub(super) fn of(node: &impl Visit) -> Self {
+    pub(super) fn of(node: &impl SyntaxNode) -> Self {
         let mut references = Self::default();
-        let _ = node.visit(&mut references);
+        let _ = visit_tree(node, &mut references);
         references
     }
 
@@ -64,7 +67,7 @@ impl References {
         if !names.is_empty() {
             let mut inside = Self::of(select);
             for key in keys {
-                let _ = key.visit(&mut inside);
+                let _ = visit_tree(key, &mut inside);
             }
             names.retain(|name| self.counts.get(name) > inside.counts.get(name));
         }

@@ -6,7 +6,7 @@ use std::ops::ControlFlow;
 
 use datafusion::{
     error::{DataFusionError, Result},
-    sql::sqlparser::ast::{BinaryOperator, Expr, Query, Select, SelectItem, UnaryOperator, VisitMut, VisitorMut},
+    sql::sqlparser::ast::{BinaryOperator, Expr, Query, Select, SelectItem, UnaryOperator, VisitorMut},
 };
 use galoo_pgtypes::sqlstate;
 
@@ -14,12 +14,13 @@ use super::{
     build::{self, Builder},
     tree::{self, error, unsupported},
 };
+use crate::visit::visit_tree_mut;
 
 /// Maximum number of fields in rows that are compared with `<` or `>`. Each adds two levels to the expression.
 const ORDERED_FIELDS_MAX: usize = 64;
 
 pub(super) fn rewrite(query: &mut Query, build: &Builder) -> Result<()> {
-    tree::result(VisitMut::visit(query, &mut Rows { build }))
+    tree::result(visit_tree_mut(query, &mut Rows { build }))
 }
 
 /// Returns the fields of `(a, b)` or `ROW(a, b)`.

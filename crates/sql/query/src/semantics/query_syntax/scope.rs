@@ -10,7 +10,7 @@ use datafusion::{
     error::Result,
     sql::sqlparser::ast::{
         BinaryOperator, Distinct, Expr, FunctionArg, FunctionArgExpr, FunctionArguments, JoinConstraint, JoinOperator,
-        ObjectName, OrderByExpr, OrderByOptions, Select, SelectItem, SelectItemQualifiedWildcardKind, VisitMut,
+        ObjectName, OrderByExpr, OrderByOptions, Select, SelectItem, SelectItemQualifiedWildcardKind,
         WildcardAdditionalOptions,
     },
 };
@@ -20,6 +20,7 @@ use super::{
     names::Taken,
     tree::{self, unsupported},
 };
+use crate::visit::SyntaxNode;
 
 /// The columns of a wider result are treated as unknown. `SELECT *, *` doubles their number at each level.
 const COLUMNS_MAX: usize = 8_192;
@@ -237,7 +238,7 @@ impl Scope {
         }
     }
 
-    fn replace_merged(&self, node: &mut impl VisitMut, build: &Builder) -> Result<()> {
+    fn replace_merged(&self, node: &mut impl SyntaxNode, build: &Builder) -> Result<()> {
         if !self.has_merged() && self.unresolved.is_empty() {
             return Ok(());
         }

@@ -7,7 +7,7 @@ use datafusion::{
     error::Result,
     sql::sqlparser::ast::{
         AccessExpr, BinaryOperator, CastKind, DataType, Expr, FunctionArg, FunctionArgExpr, FunctionArguments, Ident,
-        TableAlias, TableFactor, UnaryOperator, VisitMut, visit_expressions,
+        TableAlias, TableFactor, UnaryOperator,
     },
 };
 use galoo_pgtypes::sqlstate;
@@ -20,7 +20,10 @@ use super::{
     scope::{Columns, Scope},
     tree::{self, error, unsupported},
 };
-use crate::syntax::spelled;
+use crate::{
+    syntax::spelled,
+    visit::{SyntaxNode, visit_expressions},
+};
 
 const SERIES: &str = "generate_series";
 
@@ -81,7 +84,7 @@ pub(super) fn is_expanded(expr: &Expr) -> Result<bool> {
 }
 
 /// Rewrites the calls in a select list, `GROUP BY` or sort key.
-pub(super) fn expand(node: &mut impl VisitMut) -> Result<()> {
+pub(super) fn expand(node: &mut impl SyntaxNode) -> Result<()> {
     tree::walk(node, expand_call)
 }
 

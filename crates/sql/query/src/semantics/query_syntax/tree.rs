@@ -6,13 +6,17 @@ use datafusion::{
     error::{DataFusionError, Result},
     sql::sqlparser::ast::{
         Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments, GroupByExpr, ObjectName, Query, Select,
-        SelectItem, Value, Visit, VisitMut, Visitor, VisitorMut,
+        SelectItem, Value, Visitor, VisitorMut,
     },
 };
 use galoo_pgtypes::sqlstate;
 
 use super::default_name;
-use crate::{limits::TOO_COMPLEX, syntax::spelled};
+use crate::{
+    limits::TOO_COMPLEX,
+    syntax::spelled,
+    visit::{SyntaxNode, visit_tree, visit_tree_mut},
+};
 
 /// The aggregate functions, apart from the families that [`is_aggregate`] recognizes by prefix or suffix.
 const AGGREGATES: &str = "any_value arbitrary avg bit_and bit_or bit_xor bool_and bool_or corr count count_if every \
@@ -46,16 +50,16 @@ pub(super) fn result(flow: ControlFlow<DataFusionError>) -> Result<()> {
 }
 
 /// Calls `visit` on each expression, parents first. `visit` returns whether to continue with the children.
-pub(super) fn walk(node: &mut impl VisitMut, visit: impl FnMut(&mut Expr) -> Result<bool>) -> Result<()> {
-    result(VisitMut::visit(node, &mut Walk { visit, skipped: 0 }))
+pub(super) fn walk(node: &mut impl SyntaxNode, visit: impl FnMut(&mut Expr) -> Result<bool>) -> Result<()> {
+    result(visit_tree_mut(node, &mut Walk { visit, skipped: 0 }))
 }
 
 /// Calls `visit` on each expression.
-pub(super) fn inspect(node: &impl Visit, visit: impl FnMut(&Expr)) {
-    let _ = Visit::visit(node, &mut Walk { visit, skipped: 0 });
+pub(super) fn inspect(node: &impl SyntaxNode, visit: impl FnMut(&Expr)) {
+    let _ = visit_tree(node, &mut Walk { visit, skipped: 0 });
 }
 
-pub(super) fn contains(node: &impl Visit, test: impl Fn(&Expr) -> bool) -> bool {
+pub(super) fn contains(node: &impl SyntaxNode, test: impl Fn(&Expr) -> bool) -> bool {
     let mut is_found = false;
     inspect(node, |expr| is_found = is_found || test(expr));
     is_found
