@@ -15,7 +15,7 @@
 //! [`share`] limits the CPU time of long queries to protect writes. [`limits`] bounds the complexity of statements
 //! and the size of the values that they compute.
 //!
-//! [`visit`] traverses syntax trees.
+//! [`visit`] traverses syntax trees, and [`pass_through`] wraps physical operators.
 //!
 //! This crate knows nothing about Raft or node transport: it reads [`View`]s. If a snapshot includes remote shards,
 //! their scans and partial aggregates run on the nodes that hold them ([`distributed`]).
@@ -34,6 +34,7 @@ pub mod limits;
 mod memory;
 pub mod metrics;
 mod number_bucket;
+pub mod pass_through;
 mod player_slices;
 mod pushdown;
 pub mod rollup;

@@ -16,11 +16,11 @@ use std::{fmt, sync::Arc};
 
 use arrow::array::RecordBatch;
 use datafusion::{
-    common::tree_node::{TreeNode, TreeNodeRecursion},
-    error::{DataFusionError, Result},
+    common::tree_node::TreeNode,
+    error::Result,
     execution::{SendableRecordBatchStream, TaskContext},
     physical_plan::{
-        DisplayAs, DisplayFormatType, ExecutionPlan, PhysicalExpr, PlanProperties,
+        ExecutionPlan,
         execution_plan::{ChildrenPropertiesMode, ReplaceChildrenOptions},
         stream::RecordBatchStreamAdapter,
     },
@@ -29,6 +29,7 @@ use datafusion_distributed::NetworkBoundaryExt;
 use futures::{StreamExt, stream};
 
 use super::{Budget, coalesce, columns, join, unnest, window};
+use crate::pass_through::{PassThrough, PassThroughExec};
 
 /// A check of the batches that pass between two operators.
 pub(super) trait Guard: fmt::Debug + Send + Sync {
@@ -85,68 +86,40 @@ fn guard(plan: Arc<dyn ExecutionPlan>, budget: &Budget) -> Result<(Arc<dyn Execu
         coalesce::add_guards(&plan, &mut guards);
     }
     for (index, guard) in guards.inputs {
-        children[index] = GuardExec::over(Arc::clone(&children[index]), guard);
+        children[index] = with_guard(Arc::clone(&children[index]), guard);
     }
     let computes = computed_inputs.contains(&true) || columns::computes(&plan);
     let is_same = plan.children().into_iter().zip(&children).all(|(before, after)| Arc::ptr_eq(before, after));
     let options = ReplaceChildrenOptions::new(ChildrenPropertiesMode::Keep);
     let plan = if is_same { plan } else { plan.replace_children(children, options)? };
-    Ok((guards.outputs.into_iter().fold(plan, GuardExec::over), computes))
+    Ok((guards.outputs.into_iter().fold(plan, with_guard), computes))
 }
 
-/// Passes its input through a [`Guard`].
+fn with_guard(input: Arc<dyn ExecutionPlan>, guard: Arc<dyn Guard>) -> Arc<dyn ExecutionPlan> {
+    PassThroughExec::wrap(input, SizeGuard(guard))
+}
+
+/// Passes the batches of an operator through a [`Guard`].
 #[derive(Debug)]
-struct GuardExec {
-    input: Arc<dyn ExecutionPlan>,
-    guard: Arc<dyn Guard>,
-}
+struct SizeGuard(Arc<dyn Guard>);
 
-impl GuardExec {
-    fn over(input: Arc<dyn ExecutionPlan>, guard: Arc<dyn Guard>) -> Arc<dyn ExecutionPlan> {
-        Arc::new(Self { input, guard })
-    }
-}
+impl PassThrough for SizeGuard {
+    const NAME: &'static str = "SizeGuard";
 
-impl DisplayAs for GuardExec {
-    fn fmt_as(&self, _: DisplayFormatType, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.write_str("SizeGuard")
-    }
-}
-
-impl ExecutionPlan for GuardExec {
-    fn name(&self) -> &str {
-        "SizeGuard"
+    fn for_new_input(&self) -> Self {
+        Self(Arc::clone(&self.0))
     }
 
-    fn properties(&self) -> &Arc<PlanProperties> {
-        self.input.properties()
-    }
-
-    fn maintains_input_order(&self) -> Vec<bool> {
-        vec![true]
-    }
-
-    fn children(&self) -> Vec<&Arc<dyn ExecutionPlan>> {
-        vec![&self.input]
-    }
-
-    fn apply_expressions(
+    fn execute(
         &self,
-        _: &mut dyn FnMut(&Arc<dyn PhysicalExpr>) -> Result<TreeNodeRecursion>,
-    ) -> Result<TreeNodeRecursion> {
-        Ok(TreeNodeRecursion::Continue)
-    }
+        input: &Arc<dyn ExecutionPlan>,
+        partition: usize,
+        context: Arc<TaskContext>,
+    ) -> Result<SendableRecordBatchStream> {
+        let guard = Arc::clone(&self.0);
+        guard.start(partition, &context);
 
-    fn with_new_children(self: Arc<Self>, children: Vec<Arc<dyn ExecutionPlan>>) -> Result<Arc<dyn ExecutionPlan>> {
-        match <[_; 1]>::try_from(children) {
-            Ok([input]) => Ok(Self::over(input, Arc::clone(&self.guard))),
-            Err(children) => Err(DataFusionError::Internal(format!("SizeGuard has {} children", children.len()))),
-        }
-    }
-
-    fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
-        self.guard.start(partition, &context);
-        let (input, guard) = (self.input.execute(partition, context)?, Arc::clone(&self.guard));
+        let input = input.execute(partition, context)?;
         let schema = input.schema();
         let batches = input.flat_map(move |batch| {
             let passed = match batch {
