@@ -1,7 +1,8 @@
 # Builds, tests and packages Galoo. `make help` lists the targets. Each target installs the tools that it needs.
 #
 # The demo and the tests use cargo's dev profile. `build`, `bench` and `dist` use the release profile. Build output and
-# tools are kept in GALOO_CACHE, outside the checkout, so that other checkouts reuse the compiled dependencies.
+# tools are kept in GALOO_CACHE, and cargo runs in a copy of the checkout there (.ci/mirror), so that all checkouts share
+# what has been compiled.
 SHELL := /bin/bash
 .SHELLFLAGS := -eu -o pipefail -c
 .DEFAULT_GOAL := help
@@ -32,24 +33,24 @@ endif
 
 # --workspace gives every command the same dependency features, so that no dependency is compiled twice.
 CARGO_FLAGS := --workspace --locked
-NEXTEST := $(GALOO_CACHE)/bin/cargo-nextest nextest
+CARGO := .ci/mirror cargo
+NEXTEST := .ci/mirror .ci/nextest
 DEV_DIR := $(CARGO_TARGET_DIR)/debug
+TUNING_DIR := $(CARGO_TARGET_DIR)/tuning
 RELEASE_DIR := $(CARGO_TARGET_DIR)/release
 
 # Expands to a non-empty string if the variable named $(1) is set and is not 0.
 enabled = $(filter-out 0,$($(1)))
 
-.PHONY: help setup dev-binary demo build dist sdks check lint unit doctest test test-full bench clean
+.PHONY: help setup dev-binary demo tuning build dist sdks check lint rustdoc unit doctest test test-full bench clean
 .PHONY: console jepsen chaos crash-points sim fuzz
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  make %-13s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
 
-# Installs the tools of one level of .ci/setup, compiles RocksDB and prepares the shared target directory.
+# Installs the tools of one level of .ci/setup and compiles RocksDB.
 prepare-%:
-	@.ci/setup $*
-	@.ci/rocksdb
-	@.ci/claim-target
+	@$(if $(GALOO_PHASE_LOG),.ci/phase 'setup: $*') $(SHELL) -c '.ci/setup $* && .ci/rocksdb'
 
 setup: prepare-$(or $(LEVEL),test) ## install tools ahead of time; LEVEL=build, chaos, sdks, check, test (default), full, bench or dist
 
@@ -60,7 +61,7 @@ link_binary = mkdir -p bin && rm -f bin/galoo && \
 
 dev-binary: prepare-build
 	@echo 'Building bin/galoo (a development build; `make build` produces an optimised one)'
-	@.ci/quiet-cargo build $(CARGO_FLAGS) --bin galoo
+	@.ci/mirror .ci/quiet-cargo build $(CARGO_FLAGS) --bin galoo
 	@$(call link_binary,$(DEV_DIR))
 
 demo: dev-binary ## run three nodes through a load and a crash; DATA=file or EVENTS=1000000; ONCE=1 exits at the end
@@ -86,46 +87,55 @@ $(ANALYTICS:%=example-%): example-%: $(if $(GALOO_BIN),,dev-binary)
 	@$(GALOO_PYTHON) examples/analytics/$*.py
 
 console: ## regenerate console/dist, which the binary embeds
-	@.ci/setup sdks
+	@.ci/setup node
 	console/build
 
+tuning: prepare-build ## build bin/galoo for profiling: an optimised request path that rebuilds incrementally
+	$(CARGO) build $(CARGO_FLAGS) --profile tuning --bin galoo
+	@$(call link_binary,$(TUNING_DIR))
+
+# `galoo --version` prints the commit of an optimised build. Other builds leave it out, or each commit would relink them.
+build bench dist: export GALOO_COMMIT ?= $(shell git describe --always --dirty --abbrev=7 --exclude '*' 2>/dev/null)
 build: prepare-build ## build the optimised binary at bin/galoo
-	cargo build $(CARGO_FLAGS) --release --bin galoo
+	$(CARGO) build $(CARGO_FLAGS) --release --bin galoo
 	@mkdir -p bin && rm -f bin/galoo && install -m 755 "$(RELEASE_DIR)/galoo" bin/galoo && bin/galoo --version
 
 dist: prepare-dist build ## write a tarball, a Debian package and their checksums to dist/
 	deploy/packaging/build bin/galoo dist
 
-sdks: prepare-sdks ## write the packages of the Python, TypeScript, Go and Rust SDKs to dist/sdk/
+sdks: ## write the packages of the Python, TypeScript, Go and Rust SDKs to dist/sdk/
+	@.ci/setup package
 	cargo fetch --locked --quiet
 	for sdk in python typescript go rust; do sdk/$$sdk/package dist/sdk/$$sdk; done
 
-check: prepare-check ## check formatting, lints and documentation, and run the SDKs' unit tests; warnings are errors
-	cargo fmt --all --check
-	.ci/lint-scripts
-	sdk/python/check
-	sdk/typescript/check
-	sdk/go/check
-	console/check
-	jepsen/porcupine/check
-	tools/bench/loadgen/check
-	cargo clippy $(CARGO_FLAGS) --all-targets -- -D warnings
-	RUSTDOCFLAGS="-D warnings" cargo doc $(CARGO_FLAGS) --no-deps --document-private-items
+check: prepare-check ## check formatting, names and lints, and run the SDKs' unit tests; warnings are errors
+	@.ci/phase rustfmt cargo fmt --all --check
+	@.ci/phase 'retired words' tools/tidy/retired_words.py
+	@.ci/phase 'ruff, mypy and shellcheck' .ci/lint-scripts
+	@for part in sdk/python sdk/typescript sdk/go console jepsen/porcupine tools/bench/loadgen; do \
+		.ci/phase $$part $$part/check; \
+	done
+	@.ci/phase clippy $(CARGO) clippy $(CARGO_FLAGS) --all-targets -- -D warnings
+
+rustdoc: prepare-build ## build the API documentation; warnings are errors
+	RUSTDOCFLAGS="-D warnings" $(CARGO) doc $(CARGO_FLAGS) --no-deps --document-private-items
 
 lint: check
 
 # The fault-injection tests load the galoo binary and two preload libraries, and the SDK tests run the Rust conformance
 # driver. nextest does not build these for them.
-BUILD_TEST_PROGRAMS := cargo build $(CARGO_FLAGS) --bins --examples
+BUILD_TEST_PROGRAMS := .ci/phase 'build the programs' $(CARGO) build $(CARGO_FLAGS) --bins --examples
+TEST_PACKAGES = $(if $(P),-p $(P) --locked,$(CARGO_FLAGS))
 
 unit: prepare-test ## run the tests without the lints; P=galoo-storage selects a crate, T=text filters test names
-	$(if $(filter galoo-jepsen galoo-server,$(or $(P),galoo-jepsen)),$(BUILD_TEST_PROGRAMS))
-	PROPTEST_RNG_SEED=$${PROPTEST_RNG_SEED:-$(or $(SEED),1)} \
-		$(NEXTEST) run $(if $(P),-p $(P) --locked,$(CARGO_FLAGS)) $(if $(T),--final-status-level slow '$(T)')
+	@$(if $(filter galoo-jepsen galoo-server,$(or $(P),galoo-jepsen)),$(BUILD_TEST_PROGRAMS))
+	@.ci/phase 'build the tests' $(CARGO) test $(TEST_PACKAGES) --no-run
+	@PROPTEST_RNG_SEED=$${PROPTEST_RNG_SEED:-$(or $(SEED),1)} \
+		.ci/phase 'run the tests' $(NEXTEST) default $(TEST_PACKAGES) $(if $(T),--final-status-level slow '$(T)')
 
 # Only the client library has documentation examples.
 doctest: prepare-build
-	cargo test -p galoo-client --locked --doc
+	@.ci/phase doctests $(CARGO) test -p galoo-client --locked --doc
 
 # The gate always runs every test.
 test: override P :=
@@ -133,26 +143,27 @@ test: override T :=
 test: unit doctest check ## the gate: every kind of test with small case counts, then `make check`
 	@echo "make test: all checks passed"
 
-# The rolling upgrade test runs this release. It is built once, before the tests, so that it does not starve them.
-PREVIOUS_RELEASE := d188639
+# The upgrade tests run the releases 0.1.0 and 0.2.0. They are built once, before the tests, so as not to starve them.
+PREVIOUS_RELEASE := 9544a2f
+RELEASES := d188639 $(PREVIOUS_RELEASE)
 
 # In CI, a test may skip a missing program only if GALOO_UNAVAILABLE names it.
 test-full: export GALOO_WEED ?= $(GALOO_CACHE)/seaweedfs/bin/weed
 test-full: export GALOO_ICEBERG_JAR ?= $(GALOO_CACHE)/jars/iceberg-spark-runtime.jar
-test-full: prepare-full ## run all tests with large case counts, Spark, an object store and real data; SEED=n replays a run
+test-full: prepare-full rustdoc ## run all tests with large case counts, Spark, an object store and real data; SEED=n replays a run
 	$(BUILD_TEST_PROGRAMS)
-	tools/release/build $(PREVIOUS_RELEASE)
+	for release in $(RELEASES); do tools/release/build $$release; done
 	export GALOO_SEED=$${GALOO_SEED:-$$((RANDOM * 32768 + RANDOM))}; \
 	trap 'echo "replay with: make test-full SEED=$$GALOO_SEED"' EXIT; \
 	GALOO_TEST_TIER=full PROPTEST_RNG_SEED=$$GALOO_SEED \
 		GALOO_UNAVAILABLE="$${GALOO_UNAVAILABLE-$$(cat "$(GALOO_CACHE)/unavailable")}" \
-		$(NEXTEST) run $(CARGO_FLAGS) --profile full --run-ignored all
+		$(NEXTEST) full $(CARGO_FLAGS) --run-ignored all
 	@echo "make test-full: all tests passed"
 
 # OPTIONS="--quick" passes options to the benchmarks stores, growth and soak. OPTIONS=--help lists them.
 bench: export GALOO_BENCH_OPTIONS := $(OPTIONS)
 bench: prepare-bench build ## run the benchmarks of docs/benchmarks.md; ONLY=name selects some of them
-	cargo build $(CARGO_FLAGS) --release --bins --examples
+	$(CARGO) build $(CARGO_FLAGS) --release --bins --examples
 	$(GALOO_PYTHON) tools/bench/run.py bin/galoo $(RELEASE_DIR)/galoo-bench $(RELEASE_DIR)/galoo-workload \
 		$(or $(DATA),$(or $(GALOO_SHARED),../shared)/data/sc2.ndjson.zst) $(ONLY)
 
@@ -164,7 +175,7 @@ CHAOS_SECONDS = $$(($(or $(MINUTES),10) * 60))
 JEPSEN_FILES := galoo galoo-jepsen examples/libgaloo_faults.so examples/libgaloo_disk_recorder.so
 
 jepsen: prepare-chaos ## build the chaos runner at bin/galoo-jepsen, with bin/galoo and the preload libraries
-	cargo build $(SOAK_FLAGS) --bin galoo --bin galoo-jepsen --example galoo-faults --example galoo-disk-recorder
+	$(CARGO) build $(SOAK_FLAGS) --bin galoo --bin galoo-jepsen --example galoo-faults --example galoo-disk-recorder
 	@mkdir -p bin && install -m 755 $(addprefix "$(SOAK_DIR)"/,$(JEPSEN_FILES)) bin
 
 chaos: jepsen ## run every workload and fault on real clusters, in about 45 minutes; SEED=1 TIME=60s OUT=directory
@@ -174,19 +185,19 @@ chaos: jepsen ## run every workload and fault on real clusters, in about 45 minu
 
 crash-points: export GALOO_TEST_TIER := full
 crash-points: prepare-build ## crash nodes at each kind of write; MINUTES=10 CUTS=40 (or all) FLIPS=20000 SEED=1
-	cargo build $(SOAK_FLAGS) --bins --examples
+	$(CARGO) build $(SOAK_FLAGS) --bins --examples
 	GALOO_CHAOS_SECONDS=$(CHAOS_SECONDS) \
-		cargo test $(SOAK_FLAGS) --test suite process:: -- --nocapture
+		$(CARGO) test $(SOAK_FLAGS) --test suite process:: -- --nocapture
 	GALOO_DISK_SECONDS=$(CHAOS_SECONDS) GALOO_DISK_CUTS=$(or $(CUTS),40) GALOO_DISK_SEED=$(or $(SEED),1) \
-		cargo test $(SOAK_FLAGS) --test suite disk:: -- --nocapture
+		$(CARGO) test $(SOAK_FLAGS) --test suite disk:: -- --nocapture
 	GALOO_FLIPS=$(or $(FLIPS),20000) GALOO_FLIPS_SEED=$(or $(SEED),1) \
-		cargo test $(SOAK_FLAGS) --test model a_flipped_byte -- --nocapture
+		$(CARGO) test $(SOAK_FLAGS) --test model a_flipped_byte -- --nocapture
 
 SIM_ARGS = sim --seeds $(or $(SEEDS),1000) --from $(or $(FROM),0) \
 	$(if $(SCENARIO),--scenario $(SCENARIO)) $(if $(BUG),--bug $(BUG))
 
 sim: prepare-build ## run the deterministic simulator; SEEDS=1000 FROM=0, SCENARIO=name or BUG=name (SCENARIO=list)
-	cargo build $(SOAK_FLAGS) --bin galoo-jepsen
+	$(CARGO) build $(SOAK_FLAGS) --bin galoo-jepsen
 	$(SOAK_DIR)/galoo-jepsen $(if $(filter list,$(SCENARIO)),list,$(SIM_ARGS))
 
 # The fuzzer's working corpus and crash inputs. Copy a crash input to tools/fuzz/corpus to make it a regression test.
@@ -194,7 +205,7 @@ FUZZ_DIR := $(GALOO_CACHE)/fuzz
 
 fuzz: prepare-build ## fuzz the decoders; SECONDS_EACH=60, ONLY=name selects targets (see docs/contributing/testing.md)
 	RUSTC_WORKSPACE_WRAPPER=$(CURDIR)/tools/fuzz/instrument \
-		cargo build $(SOAK_FLAGS) --features galoo-fuzz/libfuzzer --bin galoo-fuzz
+		$(CARGO) build $(SOAK_FLAGS) --features galoo-fuzz/libfuzzer --bin galoo-fuzz
 	@for target in $(or $(ONLY),rows blocks log properties lines kafka records redis postgres scram raft); do \
 		mkdir -p $(FUZZ_DIR)/$$target && echo "fuzz: $$target" && \
 		GALOO_FUZZ=$$target $(SOAK_DIR)/galoo-fuzz -max_total_time=$(or $(SECONDS_EACH),60) -timeout=10 \
@@ -203,4 +214,4 @@ fuzz: prepare-build ## fuzz the decoders; SECONDS_EACH=60, ONLY=name selects tar
 	done
 
 clean: ## remove all build output, including the compiled dependencies and RocksDB
-	rm -rf bin dist "$(CARGO_TARGET_DIR)" "$(GALOO_CACHE)/rocksdb"
+	rm -rf bin dist "$(CARGO_TARGET_DIR)" "$(GALOO_CACHE)/source" "$(GALOO_CACHE)/rocksdb"
