@@ -64,7 +64,7 @@ fn kind_text(kind: &Kind) -> Option<String> {
         Kind::Float(value) if value.is_finite() => float_text(*value),
         Kind::Float(value) => value.to_string(),
         Kind::String(text) | Kind::Json(text) => text.clone(),
-        Kind::Bytes(bytes) => bytes.iter().fold("\\x".to_owned(), |text, byte| format!("{text}{byte:02x}")),
+        Kind::Bytes(bytes) => format!("\\x{}", hex::encode(bytes)),
     })
 }
 
@@ -251,5 +251,22 @@ impl TableProvider for StateTable {
         };
         let views = scan::of_players(&self.views, scan.players.as_ref());
         Ok(Arc::new(scan::read(&Arc::new(Table::State(scan)), &views, self.partitions, limit)?))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A formatter that copies its output for each byte would copy about 10^12 bytes here.
+    #[test]
+    fn a_bytes_value_of_one_mebibyte_is_formatted_as_hex() {
+        const REPEATS: usize = (1 << 20) / 4;
+        let value = Kind::Bytes([0x00_u8, 0x0f, 0xa0, 0xff].repeat(REPEATS).into_iter().collect());
+
+        let text = kind_text(&value).expect("not null");
+
+        // `assert_eq!` would print megabytes on failure.
+        assert!(text == format!("\\x{}", "000fa0ff".repeat(REPEATS)));
     }
 }
