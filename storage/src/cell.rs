@@ -122,7 +122,7 @@ impl CurrentCell {
     pub fn encode(&self) -> Vec<u8> {
         match self.values.as_slice() {
             [] => stamped(DELETED, self.version, 0),
-            [one] if one.expires == NEVER => with_value(one.at, &one.value),
+            [only] if only.expires == NEVER => with_value(only.at, &only.value),
             several => {
                 let mut row = vec![VALUES];
                 for Version { at, expires, value } in several {
@@ -225,15 +225,15 @@ fn take(tag: u8, row: &[u8]) -> Option<(Hlc, &[u8])> {
     Some((Hlc(u64::from_be_bytes(*at)), rest))
 }
 
-fn timed_value(what: &'static str, row: &[u8]) -> Result<(Hlc, Value)> {
-    let (at, value) = take(VALUE, row).ok_or_else(|| Error::row(what, "malformed"))?;
-    Ok((at, decode_value(what, value)?))
+fn timed_value(subject: &'static str, row: &[u8]) -> Result<(Hlc, Value)> {
+    let (at, value) = take(VALUE, row).ok_or_else(|| Error::row(subject, "malformed"))?;
+    Ok((at, decode_value(subject, value)?))
 }
 
-fn decode_value(what: &'static str, bytes: &[u8]) -> Result<Value> {
-    let value = Value::decode(bytes).map_err(|error| Error::row(what, error))?;
+fn decode_value(subject: &'static str, bytes: &[u8]) -> Result<Value> {
+    let value = Value::decode(bytes).map_err(|error| Error::row(subject, error))?;
     if value.kind.is_none() {
-        return Err(Error::row(what, "value has no kind"));
+        return Err(Error::row(subject, "value has no kind"));
     }
     Ok(value)
 }
@@ -270,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn rows_are_these_bytes() {
+    fn rows_match_their_golden_bytes() {
         let (at, stamp) = (Hlc(0x0102), [0, 0, 0, 0, 0, 0, 1, 2]);
         let mut header = Header { version: at, ..Header::default() };
         let never = [0xff; 8];
@@ -281,10 +281,10 @@ mod tests {
         assert_eq!(header.encode(), [&[0][..], &stamp, &counted, &times].concat());
         assert_eq!(Header::decode(&header.encode()).expect("decodes"), header);
 
-        let one = CurrentCell { version: at, values: vec![version(at.0, NEVER, -1)] };
-        assert_eq!(one.encode(), [&[1][..], &stamp, &[0x18, 1]].concat());
+        let single = CurrentCell { version: at, values: vec![version(at.0, NEVER, -1)] };
+        assert_eq!(single.encode(), [&[1][..], &stamp, &[0x18, 1]].concat());
         let past = PastVersion { until: at, value: int(-1), expiry: NEVER };
-        assert_eq!(past.encode(), one.encode());
+        assert_eq!(past.encode(), single.encode());
         assert_eq!(PastVersion::decode(&past.encode()).expect("decodes"), past);
         let past = PastVersion { expiry: Hlc(3), ..past };
         assert_eq!(past.encode(), [&[4][..], &stamp, &[0, 0, 0, 0, 0, 0, 0, 3], &[0x18, 1]].concat());
@@ -295,7 +295,7 @@ mod tests {
         let newest = [&stamp[..], &[0, 0, 0, 0, 0, 0, 0, 3], &[0, 0, 0, 2, 0x18, 1]].concat();
         let older = [&[0, 0, 0, 0, 0, 0, 0, 1][..], &never, &[0, 0, 0, 2, 0x18, 2]].concat();
         assert_eq!(several.encode(), [&[3][..], &newest, &older].concat());
-        for row in [one, deleted, several] {
+        for row in [single, deleted, several] {
             assert_eq!(CurrentCell::decode(&row.encode()).expect("decodes"), row);
         }
         for row in [
@@ -315,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn what_ended_at_or_before_a_time_is_not_read_at_it() {
+    fn rows_that_ended_by_the_gc_time_are_unreadable() {
         for (gc, ended_later) in [(4, true), (5, false), (6, false)] {
             let readable = |family, row: Vec<u8>| is_readable(family, &row, Hlc(gc));
             let at = Hlc(5);

@@ -146,14 +146,14 @@ mod tests {
 
     proptest! {
         #[test]
-        fn events_come_back(events in prop::collection::vec((event(), any::<u64>()), 1..5), first in 1u64..1 << 60) {
+        fn events_round_trip(events in prop::collection::vec((event(), any::<u64>()), 1..5), first in 1u64..1 << 60) {
             let mut value = Vec::new();
             events.iter().for_each(|(event, hlc)| push(&mut value, Hlc(*hlc), event));
             let key = key::run(Keyspace(7), ChunkId(3), Seq(first));
             let found: Vec<_> = Run::of(&key, &value).expect("a run").map(|event| event.expect("parses")).collect();
             prop_assert_eq!(found.len(), events.len());
-            for (place, (found, (event, hlc))) in found.iter().zip(&events).enumerate() {
-                prop_assert_eq!((found.seq, found.ingest, found.time_ms), (Seq(first + place as u64), Hlc(*hlc), event.event_time_ms));
+            for (position, (found, (event, hlc))) in found.iter().zip(&events).enumerate() {
+                prop_assert_eq!((found.seq, found.ingest, found.time_ms), (Seq(first + position as u64), Hlc(*hlc), event.event_time_ms));
                 let Event { player_id, event_type, properties, .. } = event;
                 prop_assert_eq!((found.player, found.event_type, found.properties), (&**player_id, &**event_type, &**properties));
             }
@@ -165,8 +165,8 @@ mod tests {
             }
             prop_assert!(run.event_at(Seq(first), offset).is_err() && run.event_at(Seq(first), offset + 1).is_err());
             for end in 0..value.len() {
-                let cut = Run::of(&key, &value[..end]).and_then(|run| run.collect::<Result<Vec<_>>>());
-                prop_assert!(cut.is_err() || cut.is_ok_and(|cut| cut.len() < events.len()), "cut at {}", end);
+                let truncated = Run::of(&key, &value[..end]).and_then(|run| run.collect::<Result<Vec<_>>>());
+                prop_assert!(truncated.is_err() || truncated.is_ok_and(|truncated| truncated.len() < events.len()), "truncated at {}", end);
             }
         }
     }

@@ -19,7 +19,7 @@ pub(crate) use self::retention::step_ms;
 pub use self::{
     erasure::{choose_erasure, clean, commit_clean, rewrite_rows},
     merge::{MergeMode, RetiredFiles, choose_merge, commit_merge, merge_segments},
-    retention::{ExpiryAction, choose_expired, commit_drop, covered_seq, events_from, kept},
+    retention::{ExpiryAction, choose_expired, commit_drop, events_from, materialized_seq, retain_filter},
 };
 use crate::{
     Error, Result,
@@ -51,7 +51,7 @@ pub struct Policy {
     /// of a segment in memory.
     pub merged_bytes_max: u64,
     /// The time without new events after which a shard counts as idle and merges even a few segments.
-    pub merge_rest_ms: u64,
+    pub merge_idle_ms: u64,
     /// The backlog of sealed chunks, in bytes, above which segment building stops yielding to other work.
     pub backlog_bytes_max: u64,
     /// How long past versions of player state remain readable.
@@ -68,7 +68,7 @@ impl Default for Policy {
             segment_age_ms: 600_000,
             segment_bytes_max: 32 << 20,
             merged_bytes_max: 256 << 20,
-            merge_rest_ms: 600_000,
+            merge_idle_ms: 600_000,
             backlog_bytes_max: 256 << 20,
             history_ms: 600_000,
         }
@@ -87,7 +87,7 @@ pub enum Choice {
         /// The last chunk.
         last: ChunkId,
         /// Whether the build yields to foreground work.
-        gives_way: bool,
+        is_throttled: bool,
     },
 }
 
@@ -114,8 +114,8 @@ pub fn choose(policy: &Policy, open: &record::Chunk, chunks: &[record::Chunk], n
             && (bytes >= policy.segment_bytes_min || age_ms(first.sealed_hlc) >= policy.segment_age_ms)
         {
             let backlog: u64 = chunks.iter().map(|chunk| chunk.bytes).sum();
-            let gives_way = backlog <= policy.backlog_bytes_max;
-            choices.push(Choice::Build { first: ChunkId(first.id), last: ChunkId(last.id), gives_way });
+            let is_throttled = backlog <= policy.backlog_bytes_max;
+            choices.push(Choice::Build { first: ChunkId(first.id), last: ChunkId(last.id), is_throttled });
         }
     }
     choices
@@ -174,7 +174,7 @@ pub fn build_segment(
         let range = key::chunk_rows(keyspace, chunk);
         let mut rows = view.reader().rows(Family::Chunks, &range.start..&range.end, Direction::Forward)?;
         while let Some((key, value)) = rows.next()? {
-            view.ask()?;
+            view.check_cancelled()?;
             runs.push((key.to_vec(), value.to_vec()));
         }
     }
@@ -184,10 +184,10 @@ pub fn build_segment(
             events.push(event?);
         }
     }
-    view.ask()?;
+    view.check_cancelled()?;
     let mut writer = SegmentWriter::new(&view.declared()?);
     in_order(&events, Token::of, |token, event| writer.push(token, event))?;
-    view.ask()?;
+    view.check_cancelled()?;
     // The file is named after the first chunk, so a retry overwrites any partial file left by a crash.
     let id = SegmentId(first.0);
     let record = writer.finish(&files.path(keyspace, id), id)?;
@@ -203,16 +203,16 @@ fn in_order<'e>(
     token: impl Fn(&str) -> Token,
     mut take: impl FnMut(Token, &EventRow<'e>) -> Result<()>,
 ) -> Result<()> {
-    let order = |(place, event): (usize, &EventRow<'_>)| (token(event.player), event.time_ms, place);
+    let order = |(position, event): (usize, &EventRow<'_>)| (token(event.player), event.time_ms, position);
     let mut order: Vec<_> = events.iter().enumerate().map(order).collect();
     order.sort_unstable();
-    let player = |place: usize| events[place].player;
-    for alike in order.chunk_by_mut(|(one, ..), (other, ..)| one == other) {
-        let (token, _, first) = alike[0];
-        if alike.iter().any(|(.., place)| player(*place) != player(first)) {
-            alike.sort_unstable_by_key(|(_, time_ms, place)| (player(*place), *time_ms, *place));
+    let player = |position: usize| events[position].player;
+    for same_token in order.chunk_by_mut(|(left, ..), (right, ..)| left == right) {
+        let (token, _, first) = same_token[0];
+        if same_token.iter().any(|(.., position)| player(*position) != player(first)) {
+            same_token.sort_unstable_by_key(|(_, time_ms, position)| (player(*position), *time_ms, *position));
         }
-        alike.iter().try_for_each(|(.., place)| take(token, &events[*place]))?;
+        same_token.iter().try_for_each(|(.., position)| take(token, &events[*position]))?;
     }
     Ok(())
 }
@@ -267,11 +267,11 @@ pub fn free_keyspace(engine: &dyn Engine, keyspace: Keyspace) -> Result<()> {
 
 /// Returns every non-empty keyspace. Costs one seek per keyspace and column family.
 pub fn keyspaces(engine: &dyn Engine) -> Result<BTreeSet<Keyspace>> {
-    keyspaces_but(engine, &BTreeSet::new())
+    keyspaces_except(engine, &BTreeSet::new())
 }
 
-/// Returns every non-empty keyspace that is not in `known`. One seek skips a run of consecutive known keyspaces.
-pub fn keyspaces_but(engine: &dyn Engine, known: &BTreeSet<Keyspace>) -> Result<BTreeSet<Keyspace>> {
+/// Returns every non-empty keyspace that is not in `excluded`. One seek skips a run of consecutive known keyspaces.
+pub fn keyspaces_except(engine: &dyn Engine, excluded: &BTreeSet<Keyspace>) -> Result<BTreeSet<Keyspace>> {
     let mut found = BTreeSet::new();
     for family in Family::ALL {
         let mut from = Some(0);
@@ -280,24 +280,27 @@ pub fn keyspaces_but(engine: &dyn Engine, known: &BTreeSet<Keyspace>) -> Result<
                 (key::keyspace_range(Keyspace(start)).start, key::keyspace_range(Keyspace(u64::MAX)).end);
             let mut rows = engine.rows(family, &start..&end, Direction::Forward)?;
             let first = rows.next()?.and_then(|(key, _)| key::keyspace_of(key));
-            found.extend(first.filter(|first| !known.contains(first)));
-            from = first.and_then(|first| (first.0..=u64::MAX).skip(1).find(|next| !known.contains(&Keyspace(*next))));
+            found.extend(first.filter(|first| !excluded.contains(first)));
+            from =
+                first.and_then(|first| (first.0..=u64::MAX).skip(1).find(|next| !excluded.contains(&Keyspace(*next))));
         }
     }
     Ok(found)
 }
 
 /// Returns the segments in `keyspaces` whose records reference a file.
-pub fn known_segments(
+pub fn referenced_segments(
     engine: &dyn Engine,
     keyspaces: impl IntoIterator<Item = Keyspace>,
 ) -> Result<std::collections::HashSet<(Keyspace, SegmentId)>> {
-    let mut known = std::collections::HashSet::new();
+    let mut referenced = std::collections::HashSet::new();
     for keyspace in keyspaces {
         let segments = crate::view::read_segments(engine, keyspace)?;
-        known.extend(segments.iter().filter(|one| has_file(one)).map(|one| (keyspace, SegmentId(one.id))));
+        referenced.extend(
+            segments.iter().filter(|segment| has_file(segment)).map(|segment| (keyspace, SegmentId(segment.id))),
+        );
     }
-    Ok(known)
+    Ok(referenced)
 }
 
 #[cfg(test)]
@@ -327,7 +330,7 @@ mod tests {
             segment_age_ms: 600,
             segment_bytes_max: 150,
             merged_bytes_max: 1_000,
-            merge_rest_ms: 1_000,
+            merge_idle_ms: 1_000,
             backlog_bytes_max: 1_000,
             history_ms: 0,
         };
@@ -344,7 +347,7 @@ mod tests {
 
     #[test]
     fn chunks_are_sealed_by_size_or_age_and_built_in_batches() {
-        let build = |first, last| Choice::Build { first: ChunkId(first), last: ChunkId(last), gives_way: true };
+        let build = |first, last| Choice::Build { first: ChunkId(first), last: ChunkId(last), is_throttled: true };
         let seal = Choice::Seal(ChunkId(9));
         assert_eq!(choices(99, 0, &[], 59), vec![]);
         assert_eq!(choices(100, 0, &[], 59), vec![seal.clone()]);
@@ -354,12 +357,12 @@ mod tests {
         assert_eq!(choices(1, 0, &[chunk(1, 100, 0), chunk(2, 60, 0)], 1), vec![build(1, 1)], "two would be too large");
         assert_eq!(choices(1, 0, &[chunk(1, 900, 0)], 1), vec![build(1, 1)], "one is taken whatever its size");
         assert_eq!(choices(1, 599, &[chunk(1, 1, 0)], 600), vec![build(1, 1)], "old");
-        let behind = Choice::Build { first: ChunkId(1), last: ChunkId(1), gives_way: false };
-        assert_eq!(choices(1, 0, &[chunk(1, 900, 0), chunk(2, 101, 0)], 1), vec![behind], "too much waits");
+        let urgent = Choice::Build { first: ChunkId(1), last: ChunkId(1), is_throttled: false };
+        assert_eq!(choices(1, 0, &[chunk(1, 900, 0), chunk(2, 101, 0)], 1), vec![urgent], "too much waits");
     }
 
     #[test]
-    fn garbage_collection_follows_in_steps_and_rests_where_nothing_changes() {
+    fn gc_time_advances_in_steps_and_stops_on_idle_shards() {
         let policy = Policy { history_ms: 80_000, ..Policy::default() };
         let next = |gc_ms, changed_ms, now_ms| {
             let (gc_hlc, state_hlc) = (Hlc::from_millis(gc_ms).0, Hlc::from_millis(changed_ms).0);
@@ -414,7 +417,7 @@ mod tests {
     proptest! {
         /// Players that share a token are adjacent, and each player's events are ordered by time.
         #[test]
-        fn events_are_put_in_a_segments_order(events in prop::collection::vec((0u8..6, 0i64..4), 0..40)) {
+        fn events_are_sorted_into_segment_order(events in prop::collection::vec((0u8..6, 0i64..4), 0..40)) {
             let names: Vec<_> = events.iter().map(|(player, _)| format!("p{player}")).collect();
             let rows: Vec<_> = (1..).zip(&names).zip(&events).map(|((seq, player), (_, time_ms))| EventRow {
                 player, time_ms: *time_ms, seq: Seq(seq), ingest: Hlc(0), event_type: "t", properties: "",

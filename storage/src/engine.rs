@@ -329,7 +329,7 @@ mod tests {
 
     /// Shutdown does not wait for a compaction to finish, and a cancelled compaction does not report success.
     #[test]
-    fn rewriting_ends_when_it_is_cancelled() {
+    fn cancellation_stops_a_manual_compaction() {
         let dir = tempfile::tempdir().expect("a directory");
         let engine = RocksEngine::open(dir.path(), &rocks::Options::default()).expect("open");
         let mut batch = WriteBatch::default();
@@ -352,7 +352,7 @@ mod tests {
 
     /// An expired snapshot fails new reads and releases its resources, but open scans continue.
     #[test]
-    fn a_snapshot_that_is_too_old_is_let_go() {
+    fn expired_snapshots_are_released() {
         let dir = tempfile::tempdir().expect("a directory");
         let engine = RocksEngine::open(dir.path(), &rocks::Options::default()).expect("open");
         let put = |key: &[u8]| {
@@ -376,20 +376,23 @@ mod tests {
         drop(rows);
         assert_eq!(engine.release_expired(Duration::ZERO), None);
         assert!(!engine.has_snapshot_before(mark));
-        let told = [
+        let results = [
             old.pin().map(drop),
             old.get(Family::Cells, b"a").map(drop),
             old.get_many(Family::Cells, &[b"a".to_vec()]).map(drop),
             old.rows(Family::Cells, b"a"..b"z", Direction::Forward).map(drop),
         ];
-        assert!(told.iter().all(|told| matches!(told, Err(crate::Error::SnapshotTooOld { .. }))), "{told:?}");
-        let (young, kept) = (engine.snapshot(), engine.snapshot_pinned());
+        assert!(
+            results.iter().all(|results| matches!(results, Err(crate::Error::SnapshotTooOld { .. }))),
+            "{results:?}"
+        );
+        let (young, pinned) = (engine.snapshot(), engine.snapshot_pinned());
         let pin = young.pin().expect("is young");
         assert!(engine.release_expired(Duration::ZERO).is_some(), "the pin holds it");
         assert!(engine.has_snapshot_before(engine.snapshot_mark()));
         assert!(young.pin().is_err());
         drop(pin);
         assert_eq!(engine.release_expired(Duration::ZERO), None);
-        assert!(kept.get(Family::Cells, b"c").expect("reads").is_some());
+        assert!(pinned.get(Family::Cells, b"c").expect("reads").is_some());
     }
 }

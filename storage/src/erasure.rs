@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn events_up_to_the_command_are_hidden() {
+    fn events_up_to_the_erasure_are_hidden() {
         let all = of([erasure("a", &[(10, 5), (20, 9)]), erasure("b", &[(15, 7)])]);
         let hides = |erasures: &Erasures, player, seq| erasures.hide(player, Seq(seq), 0);
         assert!(hides(&all, "a", 9) && !hides(&all, "a", 10) && hides(&all, "b", 7) && !hides(&all, "b", 8));
@@ -191,17 +191,17 @@ mod tests {
     }
 
     #[test]
-    fn commands_are_found_in_their_order() {
+    fn erasures_are_found_in_hlc_order() {
         let all = of([erasure("a", &[(10, 5), (20, 9)]), erasure("b", &[(15, 7)])]);
-        let behind = |hlc| all.first_after(Hlc(hlc)).map(|(player, time)| (player, time.hlc));
+        let next_after = |hlc| all.first_after(Hlc(hlc)).map(|(player, time)| (player, time.hlc));
         assert_eq!(
-            [behind(0), behind(10), behind(15), behind(20)],
+            [next_after(0), next_after(10), next_after(15), next_after(20)],
             [Some(("a", 10)), Some(("b", 15)), Some(("a", 20)), None]
         );
     }
 
     #[test]
-    fn a_segment_is_clean_of_those_that_were_forgotten_before_it_was_written() {
+    fn a_segment_is_clean_of_players_erased_before_it_was_written() {
         let all = of([erasure("a", &[(10, 5)]), erasure("b", &[(15, 7)])]);
         let segment = |first_seq, clean_hlc| record::Segment {
             first_seq,
@@ -218,9 +218,9 @@ mod tests {
         assert_eq!((found(1, 0), found(6, 0), found(8, 0)), ("ab".into(), "b".into(), String::new()));
         assert_eq!((found(1, 10), found(1, 15)), ("b".into(), String::new()));
         let token = Token::of("a").0;
-        let elsewhere = record::Segment { token_min: token + 1, ..segment(1, 10) };
+        let other_tokens = record::Segment { token_min: token + 1, ..segment(1, 10) };
         let here = record::Segment { token_max: token, ..segment(1, 0) };
         assert!(all.in_segment(&here).contains(&"a".to_owned()));
-        assert!(!all.in_segment(&elsewhere).contains(&"a".to_owned()));
+        assert!(!all.in_segment(&other_tokens).contains(&"a".to_owned()));
     }
 }

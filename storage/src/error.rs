@@ -28,10 +28,10 @@ pub enum Error {
         source: std::io::Error,
     },
     /// A file is corrupt. Corrupt bytes are never returned as data.
-    #[error("corrupt {what} at offset {offset} of {path}: {reason}", path = path.display())]
+    #[error("corrupt {subject} at offset {offset} of {path}: {reason}", path = path.display())]
     CorruptFile {
         /// The kind of file.
-        what: &'static str,
+        subject: &'static str,
         /// The file.
         path: PathBuf,
         /// The byte offset of the corruption.
@@ -43,10 +43,10 @@ pub enum Error {
     #[error(transparent)]
     CorruptSegment(Box<crate::segment::QuarantinedSegment>),
     /// An engine row cannot be decoded.
-    #[error("corrupt {what}: {reason}")]
+    #[error("corrupt {subject}: {reason}")]
     CorruptRow {
         /// The kind of row.
-        what: &'static str,
+        subject: &'static str,
         /// A description of the corruption.
         reason: String,
     },
@@ -57,24 +57,24 @@ pub enum Error {
     #[error("columns: {0}")]
     Columns(#[source] ArrowError),
     /// A command or record has a format that is too new for this binary.
-    #[error("{what} has format version {found}; the newest supported version is {known}: upgrade this binary")]
+    #[error("{subject} has format version {found}; the newest supported version is {supported}: upgrade this binary")]
     NewerFormat {
         /// The kind of command or record.
-        what: &'static str,
+        subject: &'static str,
         /// Its format version.
         found: u32,
         /// The newest supported version.
-        known: u32,
+        supported: u32,
     },
     /// A record has a format that this binary no longer supports.
-    #[error("{what} has format version {found}; the oldest supported version is {known}: import the data again")]
+    #[error("{subject} has format version {found}; the oldest supported version is {supported}: import the data again")]
     OlderFormat {
         /// The kind of record.
-        what: &'static str,
+        subject: &'static str,
         /// Its format version.
         found: u32,
         /// The oldest supported version.
-        known: u32,
+        supported: u32,
     },
     /// The data directory is of the wrong kind or is in use.
     #[error("data directory {path}: {reason}", path = path.display())]
@@ -153,8 +153,8 @@ pub enum Error {
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
 impl Error {
-    pub(crate) fn row(what: &'static str, reason: impl ToString) -> Self {
-        Self::CorruptRow { what, reason: reason.to_string() }
+    pub(crate) fn row(subject: &'static str, reason: impl ToString) -> Self {
+        Self::CorruptRow { subject, reason: reason.to_string() }
     }
 
     /// Recovers an [`Error::Remote`] that has passed through the Parquet reader, which keeps only an error's text.

@@ -84,7 +84,8 @@ impl Inspector {
             let mut rows = inspector.engine.rows(Family::Meta, &range.start..&range.end, Direction::Forward)?;
             while let Some((_, value)) = rows.next()? {
                 // An invalid definition is reported later, when its row is checked.
-                if let Some(definition) = Rollup::decode(value).ok().and_then(|one| Definition::parse(&one).ok()) {
+                if let Some(definition) = Rollup::decode(value).ok().and_then(|rollup| Definition::parse(&rollup).ok())
+                {
                     inspector.rollups.insert((keyspace, definition.id), definition);
                 }
             }
@@ -139,28 +140,30 @@ impl Inspector {
         if tag == key::WATERMARK {
             return Ok(("rollup mark", vec![rollup], message::<record::RollupMark>(value)?));
         }
-        let known = self.rollups.get(&(keyspace, RollupId(id)));
-        let definition = known.ok_or_else(|| Error::row("rollup cell", "unknown rollup"))?;
+        let registered = self.rollups.get(&(keyspace, RollupId(id)));
+        let definition = registered.ok_or_else(|| Error::row("rollup cell", "unknown rollup"))?;
         let tier = self::tag(rest)?;
         if usize::from(tier) >= definition.tiers.len() {
             return Err(Error::row("rollup cell", format!("no tier {tier}; tier count is {}", definition.tiers.len())));
         }
-        let place = std::mem::take(rest);
+        let cell_key = std::mem::take(rest);
         let fields = vec![rollup, ("tier", tier.to_string())];
         if tag == key::PACKED {
             let cells = packed::decode(definition, value)?;
-            if cells.last().is_none_or(|(last, _)| last != place) {
+            if cells.last().is_none_or(|(last, _)| last != cell_key) {
                 return Err(Error::row("packed cells", "last cell does not match the row key"));
             }
-            let said = cells.iter().map(|(place, cell)| cell::describe(definition, place, cell));
-            let said = said.map(|said| said.map(|(fields, value)| format!("{fields:?} {value}")));
-            return Ok(("packed cells", fields, said.collect::<Result<Vec<_>>>()?.join(", ")));
+            let descriptions = cells.iter().map(|(cell_key, cell)| cell::describe(definition, cell_key, cell));
+            let descriptions =
+                descriptions.map(|descriptions| descriptions.map(|(fields, value)| format!("{fields:?} {value}")));
+            return Ok(("packed cells", fields, descriptions.collect::<Result<Vec<_>>>()?.join(", ")));
         }
         if tag != key::ROLLUP_CELL {
             return Err(Error::row("rollup key", format!("unknown tag {tag}")));
         }
-        let said = cell::describe(definition, place, &cell::Cell::decode(definition.parts_at(place), value)?)?;
-        Ok(("rollup cell", [fields, said.0].concat(), said.1))
+        let described =
+            cell::describe(definition, cell_key, &cell::Cell::decode(definition.parts_at(cell_key), value)?)?;
+        Ok(("rollup cell", [fields, described.0].concat(), described.1))
     }
 
     /// Checks every row and segment file of all shards, and calls `finding` with a description of each problem.
@@ -170,9 +173,9 @@ impl Inspector {
     pub fn check(&self, files: &SegmentFiles, finding: &mut dyn FnMut(String)) -> Result<CheckReport> {
         let mut checked = CheckReport::default();
         let mut findings = 0;
-        let mut found = |keyspace: Keyspace, what: String| {
+        let mut found = |keyspace: Keyspace, problem: String| {
             findings += 1;
-            finding(format!("{keyspace}: {what}"));
+            finding(format!("{keyspace}: {problem}"));
         };
         for (keyspace, error) in &self.unreadable {
             found(*keyspace, error.to_string());
@@ -182,7 +185,7 @@ impl Inspector {
                 let read = self.rows(*keyspace, family, &mut |key, row| {
                     checked.rows += 1;
                     if let Err(error) = row {
-                        let key: String = key.iter().map(|byte| format!("{byte:02x}")).collect();
+                        let key = hex::encode(key);
                         found(*keyspace, format!("{error} (family {}, key {key})", family.name()));
                     }
                     true
@@ -196,8 +199,10 @@ impl Inspector {
                 Ok(Some(gap)) => found(*keyspace, gap),
                 Err(error) => found(*keyspace, error.to_string()),
             }
-            for segment in
-                read_segments(self.engine.as_ref(), *keyspace).unwrap_or_default().iter().filter(|one| has_file(one))
+            for segment in read_segments(self.engine.as_ref(), *keyspace)
+                .unwrap_or_default()
+                .iter()
+                .filter(|record| has_file(record))
             {
                 checked.files += 1;
                 if let Err(error) = files.scrub(ShardId(state.shard), *keyspace, segment, &mut |_| Step::Continue) {
@@ -216,7 +221,11 @@ impl Inspector {
             .map(|chunk| (chunk.first_seq, chunk.last_seq, (chunk.last_seq - chunk.first_seq).saturating_add(1)))
             .collect();
         let segments = read_segments(self.engine.as_ref(), keyspace)?;
-        spans.extend(segments.iter().map(|one| (one.first_seq, one.last_seq, one.rows.saturating_add(one.gone))));
+        spans.extend(
+            segments
+                .iter()
+                .map(|segment| (segment.first_seq, segment.last_seq, segment.rows.saturating_add(segment.gone))),
+        );
         spans.sort_unstable();
         let mut before = 0;
         for (first, last, events) in spans {
@@ -237,8 +246,8 @@ pub fn segment_events(
     segment: SegmentId,
 ) -> Result<Option<impl Iterator<Item = Result<StoredEvent>> + use<>>> {
     let view = view.reading(i64::MIN..i64::MAX, TokenRange::FULL, Arc::default());
-    let is_asked = |source: &&Source| matches!(source, Source::Segment(record) if record.id == segment.0);
-    let Some(source) = view.sources()?.iter().find(is_asked) else { return Ok(None) };
+    let is_requested = |source: &&Source| matches!(source, Source::Segment(record) if record.id == segment.0);
+    let Some(source) = view.sources()?.iter().find(is_requested) else { return Ok(None) };
     let batches = view.source_batches(source, &Column::event(None), &Arc::new(EventFilter::default()))?;
     let shard = view.shard();
     let events = batches.flat_map(move |batch| match batch {
@@ -352,7 +361,7 @@ fn producers(rest: &mut &[u8], value: &[u8]) -> Result<RowDescription> {
         key::OUTCOME => {
             let fields = vec![("producer", text(rest)?), ("number", number(rest)?.to_string())];
             let outcome = record::BatchOutcome::decode(value).map_err(|error| Error::row("outcome", error))?;
-            let _known: Option<command::Outcome> = outcome.outcome.clone();
+            let _outcome: Option<command::Outcome> = outcome.outcome.clone();
             ("outcome", fields, format!("{outcome:?}"))
         }
         key::OUTCOME_RUN => {
@@ -363,8 +372,8 @@ fn producers(rest: &mut &[u8], value: &[u8]) -> Result<RowDescription> {
         }
         key::LEADERBOARD => layout::describe(rest, value)?,
         key::PACKED_PRODUCERS => {
-            let said = |(id, row)| Ok(format!("{id:?}: {}", message::<record::Producer>(row)?));
-            let all = shard::unpack_producers(value)?.into_iter().map(said).collect::<Result<Vec<_>>>()?;
+            let describe_producer = |(id, row)| Ok(format!("{id:?}: {}", message::<record::Producer>(row)?));
+            let all = shard::unpack_producers(value)?.into_iter().map(describe_producer).collect::<Result<Vec<_>>>()?;
             ("packed producers", Vec::new(), all.join(", "))
         }
         key::EVICTION => {
@@ -385,7 +394,7 @@ fn producers(rest: &mut &[u8], value: &[u8]) -> Result<RowDescription> {
             let mut fields = vec![("token", format!("{:016x}", number(rest)?))];
             let mut field = |name| Ok::<_, Error>((name, number(rest)?.to_string()));
             fields.extend([field("topic")?, field("partition")?]);
-            let (kind, last, said) = match tag {
+            let (kind, last, description) = match tag {
                 key::PARTITION => ("partition", None, message::<record::Partition>(value)?),
                 key::PARTITION_BATCH => ("record batch", Some("last offset"), message::<record::StoredBatch>(value)?),
                 key::PARTITION_PRODUCER => {
@@ -394,7 +403,7 @@ fn producers(rest: &mut &[u8], value: &[u8]) -> Result<RowDescription> {
                 _ => ("pipe mark", Some("pipe"), message::<u64>(value)?),
             };
             fields.extend(last.map(field).transpose()?);
-            (kind, fields, said)
+            (kind, fields, description)
         }
         key::LOCKS => ("locks", vec![], message::<record::Locks>(value)?),
         key::INTENT => {

@@ -133,11 +133,11 @@ pub(crate) fn push_text(key: &mut Vec<u8>, text: &[u8]) {
 
 /// Consumes an escaped text from the front of `bytes`.
 pub(crate) fn take_text(bytes: &mut &[u8]) -> Option<String> {
-    take_text_in_place(bytes).map(Cow::into_owned)
+    take_text_borrowed(bytes).map(Cow::into_owned)
 }
 
 /// Consumes an escaped text from the front of `bytes`. Borrows it unless it contains a zero byte.
-pub(crate) fn take_text_in_place<'a>(bytes: &mut &'a [u8]) -> Option<Cow<'a, str>> {
+pub(crate) fn take_text_borrowed<'a>(bytes: &mut &'a [u8]) -> Option<Cow<'a, str>> {
     let (all, mut at) = (*bytes, 0);
     let mut text = Vec::new();
     loop {
@@ -678,7 +678,7 @@ mod tests {
 
     /// If a keyspace id ends in 0xff bytes, the end of its range is shorter than the keyspace prefix.
     #[test]
-    fn a_keyspace_moves_with_its_end() {
+    fn moving_a_keyspace_range_preserves_its_end_bound() {
         for (from, to) in [(7, 8), (255, 7), (7, 0xffff)].map(|(from, to)| (Keyspace(from), Keyspace(to))) {
             let Range { start, end } = keyspace_range(from);
             assert_eq!(moved(&start, from, to)..moved(&end, from, to), keyspace_range(to));
@@ -689,7 +689,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn texts_keep_their_order_and_come_back(a in "[\0-\u{2}a]{0,6}", b in "[\0-\u{2}a]{0,6}") {
+        fn text_encoding_preserves_order_and_round_trips(a in "[\0-\u{2}a]{0,6}", b in "[\0-\u{2}a]{0,6}") {
             let escaped = |text: &str| {
                 let mut bytes = Vec::new();
                 push_text(&mut bytes, text.as_bytes());
@@ -704,7 +704,7 @@ mod tests {
         }
 
         #[test]
-        fn a_cell_comes_back_and_newer_versions_come_first(player in ".{1,9}", family in ".{1,9}", qualifier in ".{1,9}", a: u64, b: u64) {
+        fn cell_keys_round_trip_and_sort_newest_version_first(player in ".{1,9}", family in ".{1,9}", qualifier in ".{1,9}", a: u64, b: u64) {
             let key = cell(K, &player, &family, &qualifier);
             let parsed = parse_cell(&key).expect("parses");
             prop_assert_eq!(parsed, CellKey::Cell { player: player.clone(), family: family.clone(), qualifier: qualifier.clone() });
@@ -715,7 +715,7 @@ mod tests {
         }
 
         #[test]
-        fn selections_hold_their_cells_and_no_others(
+        fn selection_ranges_contain_exactly_their_cells(
             (family, other) in ("[\0\u{1}a]{1,2}", "[\0\u{1}a]{1,2}"), qualifier in "[\0-\u{2}a]{1,4}",
             part in "[\0-\u{2}a]{0,2}", end in "[\0-\u{2}a]{0,2}",
         ) {

@@ -84,7 +84,7 @@ pub(crate) struct SecondHitCache<K, V> {
 /// The number of keys that are remembered after their first lookup.
 const ONCE_MAX: usize = 4_096;
 /// A value can be replaced after it goes unused for this many cache operations per resident value.
-const TURNS_MAX: u64 = 32;
+const IDLE_OPERATIONS_MAX: u64 = 32;
 
 /// The result of a cache lookup.
 #[derive(Debug, PartialEq)]
@@ -114,7 +114,7 @@ impl<K: Clone + Eq + Hash, V: Clone> SecondHitCache<K, V> {
         }
         let Lru { entries, uses, size: all, size_max } = &self.values;
         let size = size.unwrap_or(all / entries.len().max(1));
-        let is_unused = |used: &u64| *used < uses.saturating_sub(TURNS_MAX * entries.len() as u64);
+        let is_unused = |used: &u64| *used < uses.saturating_sub(IDLE_OPERATIONS_MAX * entries.len() as u64);
         let has_capacity =
             all + size <= *size_max || entries.peek_lru().is_some_and(|(_, oldest)| is_unused(&oldest.used));
         if has_capacity && size <= *size_max { Lookup::Admit } else { Lookup::Bypass }
@@ -143,7 +143,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_used_longest_ago_goes() {
+    fn the_least_recently_used_entry_is_evicted() {
         let mut lru = Lru::new(10);
         (0..5).for_each(|key| lru.put(key, key, 2));
         assert_eq!((lru.get(&0).copied(), lru.size()), (Some(0), 10));
@@ -158,9 +158,9 @@ mod tests {
     }
 
     #[test]
-    fn what_has_room_keeps_it_while_it_is_used() {
+    fn resident_values_are_not_replaced_while_in_use() {
         let mut regulars = SecondHitCache::new(5);
-        let mut ask = |key: u64| {
+        let mut look_up = |key: u64| {
             let found = regulars.find(&key, Some(2));
             if found == Lookup::Admit {
                 regulars.keep(key, key, 2);
@@ -168,15 +168,15 @@ mod tests {
             matches!(found, Lookup::Hit(_))
         };
         assert_eq!(
-            [1, 1, 1, 2, 2, 2, 3, 3, 3, 1].map(&mut ask),
+            [1, 1, 1, 2, 2, 2, 3, 3, 3, 1].map(&mut look_up),
             [false, false, true, false, false, true, false, false, false, true]
         );
         // Key 2 is no longer requested, so key 3 eventually replaces it.
-        let turns = (0..200).position(|_| ask(1) && ask(3));
-        assert!(turns.is_some_and(|turns| turns > 10), "{turns:?}");
+        let lookups = (0..200).position(|_| look_up(1) && look_up(3));
+        assert!(lookups.is_some_and(|lookups| lookups > 10), "{lookups:?}");
         // One-off lookups evict no values, but they do push older keys out of the first-lookup list.
-        (10..10 + ONCE_MAX as u64).for_each(|key| assert!(!ask(key)));
-        assert!(ask(1) && !ask(2) && ask(3));
+        (10..10 + ONCE_MAX as u64).for_each(|key| assert!(!look_up(key)));
+        assert!(look_up(1) && !look_up(2) && look_up(3));
         regulars.retain(|key| *key != 1);
         assert_eq!((regulars.find(&3, None), regulars.sizes()), (Lookup::Hit(3), (2, 5)));
         assert_eq!(

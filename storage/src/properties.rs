@@ -398,10 +398,11 @@ fn decimal(text: &str) -> (bool, String, i64) {
     let (mantissa, exponent) = text.split_once(['e', 'E']).unwrap_or((text, "0"));
     let negative = mantissa.starts_with('-');
     let mantissa = mantissa.trim_start_matches('-');
-    let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
-    let digits = format!("{whole}{fraction}");
+    let (integer_part, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
+    let digits = format!("{integer_part}{fraction}");
     let leading = digits.len() - digits.trim_start_matches('0').len();
-    let point = exponent.parse::<i64>().unwrap_or(i64::MAX / 2).saturating_add(whole.len() as i64 - leading as i64);
+    let point =
+        exponent.parse::<i64>().unwrap_or(i64::MAX / 2).saturating_add(integer_part.len() as i64 - leading as i64);
     let digits = digits.trim_matches('0').to_owned();
     let point = if digits.is_empty() { 0 } else { point };
     (negative, digits, point)
@@ -468,7 +469,7 @@ mod tests {
     }
 
     #[test]
-    fn rubbish_is_refused_with_a_reason() {
+    fn invalid_properties_are_rejected_with_a_reason() {
         let refused = |json: &str| check(json).expect_err(json);
         assert!(matches!(refused("[1]"), InvalidProperties::Json(_)));
         assert!(matches!(refused("{"), InvalidProperties::Json(_)));
@@ -484,7 +485,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn floats_and_integers_survive(float in prop::num::f64::NORMAL | prop::num::f64::ZERO, int: i64) {
+        fn floats_and_integers_round_trip(float in prop::num::f64::NORMAL | prop::num::f64::ZERO, int: i64) {
             let text = float_text(float);
             prop_assert_eq!(Property::parse(&text), Some(Property::Float(float)), "{}", text);
             let text = int.to_string();
@@ -492,13 +493,13 @@ mod tests {
         }
 
         #[test]
-        fn decimals_are_kept_as_text_exactly_when_a_float_would_change_them(text in "-?[1-9][0-9]{0,20}\\.[0-9]{1,20}") {
+        fn decimals_stay_text_exactly_when_a_float_would_change_them(text in "-?[1-9][0-9]{0,20}\\.[0-9]{1,20}") {
             let property = Property::parse(&text).expect("a number");
             prop_assert_eq!(decimal(&property.text()), decimal(&text));
         }
 
         #[test]
-        fn strings_survive(text in ".{0,20}") {
+        fn strings_round_trip(text in ".{0,20}") {
             let json = json_string(&text);
             let property = Property::parse(&json).expect("a string");
             let mut back = String::new();

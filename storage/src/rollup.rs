@@ -83,7 +83,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn buckets_start_where_a_person_expects() {
+    fn buckets_align_to_calendar_boundaries() {
         let hour = 3_600_000;
         assert_eq!(bucket_start(0, hour), 0);
         assert_eq!(bucket_start(hour - 1, hour), 0);

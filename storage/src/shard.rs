@@ -113,7 +113,7 @@ pub struct Shard {
     children: Vec<Child>,
     /// The group's primary shard, if this shard is co-located. A co-located shard receives only the commands addressed
     /// to it.
-    first: Option<ShardId>,
+    primary: Option<ShardId>,
     invited: JoiningShards,
 }
 
@@ -159,8 +159,8 @@ impl Shard {
         game: galoo_proto::GameId,
         range: TokenRange,
     ) -> Result<Self> {
-        let known = read_state(engine.as_ref(), keyspace)?;
-        Self::of_state(engine, files, ColocatedShard { shard, keyspace, range }, game, known)
+        let stored = read_state(engine.as_ref(), keyspace)?;
+        Self::of_state(engine, files, ColocatedShard { shard, keyspace, range }, game, stored)
     }
 
     /// Like [`Shard::open`], but takes the state that the caller has already read from the keyspace.
@@ -169,11 +169,11 @@ impl Shard {
         files: Arc<SegmentFiles>,
         ColocatedShard { shard, keyspace, range }: ColocatedShard,
         game: galoo_proto::GameId,
-        known: Option<record::ShardState>,
+        stored: Option<record::ShardState>,
     ) -> Result<Self> {
-        let was_split = known.is_some_and(|state| state.split.is_some());
+        let was_split = stored.is_some_and(|state| state.split.is_some());
         let children = if was_split { split::read_children(engine.as_ref(), keyspace)? } else { Vec::new() };
-        let state = match known {
+        let state = match stored {
             Some(state) if state.shard == shard.0 => state,
             Some(state) => {
                 let reason = format!("{keyspace} contains {}, expected {shard}", ShardId(state.shard));
@@ -204,7 +204,7 @@ impl Shard {
             files,
             copying: None,
             children,
-            first: None,
+            primary: None,
             invited: JoiningShards::default(),
         })
     }
@@ -271,18 +271,21 @@ impl Shard {
     pub fn persisted(&self) -> Result<u64> {
         let state = self.engine.get_persisted(Family::Meta, &key::state(self.keyspace))?;
         let Some(state) = decode_state(state.as_deref())? else { return Ok(0) };
-        let (may_go, passed) = (Hlc(state.gc_hlc), Hlc(self.state.gc_hlc));
-        assert!(may_go <= passed, "INV-S7: the persisted GC time {may_go} is after the applied GC time {passed}");
-        if may_go > Hlc(0) {
-            self.engine.set_gc_time(self.keyspace, may_go);
+        let (durable_gc, applied_gc) = (Hlc(state.gc_hlc), Hlc(self.state.gc_hlc));
+        assert!(
+            durable_gc <= applied_gc,
+            "INV-S7: the persisted GC time {durable_gc} is after the applied GC time {applied_gc}"
+        );
+        if durable_gc > Hlc(0) {
+            self.engine.set_gc_time(self.keyspace, durable_gc);
         }
         let mut persisted = state.applied;
         let colocated_shards = read_colocated(self.engine.as_ref(), self.keyspace)?
             .into_iter()
             .map(|colocated_shard| colocated_shard.keyspace);
         for keyspace in colocated_shards.chain([self.keyspace]) {
-            let kept = split::kept_before(self.engine.as_ref(), keyspace)?;
-            persisted = kept.map_or(persisted, |index| index.min(persisted));
+            let retained_after = split::log_retained_after(self.engine.as_ref(), keyspace)?;
+            persisted = retained_after.map_or(persisted, |index| index.min(persisted));
         }
         Ok(persisted)
     }
@@ -331,10 +334,10 @@ impl Shard {
     }
 
     /// Evaluates the next command of the entry that the apply batch has entered.
-    fn take(&mut self, header: CommandHeader, order: ApplyItem<'_>) -> Result<Outcome> {
-        self.pending_batch.as_mut().expect("an apply batch has entered the current entry").take(
+    fn apply_command(&mut self, header: CommandHeader, item: ApplyItem<'_>) -> Result<Outcome> {
+        self.pending_batch.as_mut().expect("an apply batch has entered the current entry").apply_command(
             header,
-            order,
+            item,
             &self.invited,
         )
     }
@@ -348,10 +351,10 @@ impl Shard {
         if let Some((split, index)) = split {
             self.split_off(&split, index, &state, &mut changes)?;
         } else if let Some(copying) = &self.copying {
-            copying.follow(self.keyspace, &mut changes);
+            copying.mirror(self.keyspace, &mut changes);
         }
         self.state = state;
-        self.show_frozen();
+        self.publish_frozen();
         batch.append(changes);
         Ok(())
     }
@@ -370,10 +373,10 @@ pub(crate) fn decode_state(bytes: Option<&[u8]>) -> Result<Option<record::ShardS
     let Some(bytes) = bytes else { return Ok(None) };
     let state = record::ShardState::decode(bytes).map_err(|error| Error::row("shard state", error))?;
     if state.version > FORMAT_VERSION {
-        return Err(Error::NewerFormat { what: "shard state", found: state.version, known: FORMAT_VERSION });
+        return Err(Error::NewerFormat { subject: "shard state", found: state.version, supported: FORMAT_VERSION });
     }
     if state.version < FORMAT_VERSION_MIN {
-        return Err(Error::OlderFormat { what: "shard state", found: state.version, known: FORMAT_VERSION_MIN });
+        return Err(Error::OlderFormat { subject: "shard state", found: state.version, supported: FORMAT_VERSION_MIN });
     }
     Ok(Some(state))
 }
@@ -408,8 +411,8 @@ fn done(changed: bool) -> Outcome {
 }
 
 /// Decodes a row that holds a protobuf message.
-pub(crate) fn decoded<M: Message + Default>(what: &'static str, row: Option<Vec<u8>>) -> Result<Option<M>> {
-    row.map(|row| M::decode(row.as_slice()).map_err(|error| Error::row(what, error))).transpose()
+pub(crate) fn decoded<M: Message + Default>(subject: &'static str, row: Option<Vec<u8>>) -> Result<Option<M>> {
+    row.map(|row| M::decode(row.as_slice()).map_err(|error| Error::row(subject, error))).transpose()
 }
 
 fn registered(at: Hlc) -> Outcome {

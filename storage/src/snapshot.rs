@@ -84,7 +84,7 @@ fn take_u64(bytes: &mut &[u8]) -> Result<u64> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Cursor {
     /// The shard's index in the group. The primary shard has index 0.
-    place: u16,
+    keyspace_index: u16,
     at: CursorPosition,
 }
 
@@ -97,23 +97,23 @@ enum CursorPosition {
 impl Cursor {
     fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
-        if self.place > 0 {
+        if self.keyspace_index > 0 {
             bytes.push(AT_COLOCATED);
-            bytes.extend_from_slice(&self.place.to_le_bytes());
+            bytes.extend_from_slice(&self.keyspace_index.to_le_bytes());
         }
         self.at.encode(&mut bytes);
         bytes
     }
 
     fn decode(bytes: &[u8]) -> Option<Self> {
-        let (place, at) = match bytes.split_first()? {
+        let (keyspace_index, at) = match bytes.split_first()? {
             (&AT_COLOCATED, rest) => {
-                let (place, at) = rest.split_first_chunk::<2>()?;
-                (u16::from_le_bytes(*place), at)
+                let (keyspace_index, at) = rest.split_first_chunk::<2>()?;
+                (u16::from_le_bytes(*keyspace_index), at)
             }
             _ => (0, bytes),
         };
-        Some(Self { place, at: CursorPosition::decode(at)? })
+        Some(Self { keyspace_index, at: CursorPosition::decode(at)? })
     }
 }
 
@@ -148,8 +148,8 @@ impl CursorPosition {
 }
 
 fn after(family: Family) -> Option<Family> {
-    let place = Family::ALL.iter().position(|other| *other == family)?;
-    Family::ALL.get(place + 1).copied()
+    let position = Family::ALL.iter().position(|other| *other == family)?;
+    Family::ALL.get(position + 1).copied()
 }
 
 /// A snapshot of one or more keyspaces, which a receiver fetches block by block.
@@ -212,15 +212,17 @@ impl Export {
     /// # Errors
     /// [`Error::Cursor`] if the cursor is invalid, or any error from reading the engine or a segment file.
     pub fn block(&self, cursor: &[u8]) -> Result<Bytes> {
-        let start = |place: u16| Some(Cursor { place, at: self.keyspaces.get(usize::from(place))?.start() });
-        let Cursor { place, at } =
-            if cursor.is_empty() { start(0) } else { Cursor::decode(cursor) }.ok_or(Error::Cursor)?;
-        let frozen = self.keyspaces.get(usize::from(place)).ok_or(Error::Cursor)?;
-        let (kind, next, body) = match &at {
-            CursorPosition::File { segment, offset } => Self::piece(frozen, *segment, *offset)?,
-            CursorPosition::Rows { family, key } => self.rows(frozen.keyspace, *family, key)?,
+        let start = |keyspace_index: u16| {
+            Some(Cursor { keyspace_index, at: self.keyspaces.get(usize::from(keyspace_index))?.start() })
         };
-        let next = next.map(|at| Cursor { place, at }).or_else(|| start(place + 1));
+        let Cursor { keyspace_index, at } =
+            if cursor.is_empty() { start(0) } else { Cursor::decode(cursor) }.ok_or(Error::Cursor)?;
+        let exported = self.keyspaces.get(usize::from(keyspace_index)).ok_or(Error::Cursor)?;
+        let (kind, next, body) = match &at {
+            CursorPosition::File { segment, offset } => Self::piece(exported, *segment, *offset)?,
+            CursorPosition::Rows { family, key } => self.rows(exported.keyspace, *family, key)?,
+        };
+        let next = next.map(|at| Cursor { keyspace_index, at }).or_else(|| start(keyspace_index + 1));
         let mut block = vec![VERSION, kind];
         push_text(&mut block, cursor);
         push_text(&mut block, &next.map(|next| next.encode()).unwrap_or_default());
@@ -230,9 +232,9 @@ impl Export {
         Ok(block.into())
     }
 
-    fn piece(frozen: &ExportedKeyspace, segment: u64, offset: u64) -> Result<(u8, Option<CursorPosition>, Vec<u8>)> {
-        let place = frozen.files.iter().position(|(record, _)| record.id == segment).ok_or(Error::Cursor)?;
-        let (record, file) = &frozen.files[place];
+    fn piece(exported: &ExportedKeyspace, segment: u64, offset: u64) -> Result<(u8, Option<CursorPosition>, Vec<u8>)> {
+        let position = exported.files.iter().position(|(record, _)| record.id == segment).ok_or(Error::Cursor)?;
+        let (record, file) = &exported.files[position];
         let left = record.file_bytes.checked_sub(offset).ok_or(Error::Cursor)?;
         let length = PIECE_BYTES.min(usize::try_from(left).unwrap_or(PIECE_BYTES));
         let bytes = file.bytes(offset, length)?;
@@ -243,7 +245,7 @@ impl Export {
         let end = offset + length as u64;
         let next = if end < record.file_bytes {
             CursorPosition::File { segment, offset: end }
-        } else if let Some((record, _)) = frozen.files.get(place + 1) {
+        } else if let Some((record, _)) = exported.files.get(position + 1) {
             CursorPosition::File { segment: record.id, offset: 0 }
         } else {
             CursorPosition::Rows { family: Family::ALL[0], key: Vec::new() }

@@ -150,7 +150,7 @@ pub struct RemoteLocation {
     /// The node that holds the read snapshot.
     pub node: NodeId,
     /// The read snapshot's id on that node.
-    pub cut: u64,
+    pub snapshot_id: u64,
     /// The shard's keyspace on that node.
     pub keyspace: Keyspace,
 }
@@ -187,7 +187,7 @@ pub struct View {
     files: Arc<SegmentFiles>,
     indexes: Arc<ChunkIndexes>,
     sparse: Arc<SparseRanges>,
-    asked: Option<CancelCheck>,
+    cancel_check: Option<CancelCheck>,
     reads: Option<Arc<ReadStats>>,
     remote_location: Option<RemoteLocation>,
     remote_folds: Option<Arc<dyn RemoteFolds>>,
@@ -202,7 +202,8 @@ impl View {
         let (now, tokens) = (Hlc(state.hlc), state.range.unwrap_or_default().into());
         let times_ms = state.events_from_ms..i64::MAX;
         let state = Arc::new(state);
-        let (hidden, erasures, sources, rollups, indexes, sparse, asked, reads, remote_location) = Default::default();
+        let (hidden, erasures, sources, rollups, indexes, sparse, cancel_check, reads, remote_location) =
+            Default::default();
         Ok(Some(Self {
             reader,
             keyspace,
@@ -217,7 +218,7 @@ impl View {
             files,
             indexes,
             sparse,
-            asked,
+            cancel_check,
             reads,
             remote_location,
             remote_folds: None,
@@ -228,8 +229,8 @@ impl View {
     ///
     /// When it cancels, event reads through this view and its clones fail with [`Error::Cancelled`].
     #[must_use]
-    pub fn with_cancel_check(self, asked: CancelCheck) -> Self {
-        Self { asked: Some(asked), ..self }
+    pub fn with_cancel_check(self, cancel_check: CancelCheck) -> Self {
+        Self { cancel_check: Some(cancel_check), ..self }
     }
 
     /// Counts the event reads of this view and its clones in `reads`.
@@ -238,16 +239,16 @@ impl View {
         Self { reads: Some(reads), ..self }
     }
 
-    pub(crate) fn count(&self, what: ReadKind, more: usize) {
+    pub(crate) fn count(&self, kind: ReadKind, more: usize) {
         if let Some(reads) = &self.reads {
-            reads.count(what, more);
+            reads.count(kind, more);
         }
     }
 
     /// Runs the cancellation check, and returns [`Error::Cancelled`] if it cancels.
-    pub(crate) fn ask(&self) -> Result<()> {
-        match &self.asked {
-            Some(asked) if asked() == Step::Cancel => Err(Error::Cancelled),
+    pub(crate) fn check_cancelled(&self) -> Result<()> {
+        match &self.cancel_check {
+            Some(cancel_check) if cancel_check() == Step::Cancel => Err(Error::Cancelled),
             _ => Ok(()),
         }
     }
@@ -276,8 +277,8 @@ impl View {
 
     /// Makes rollup reads fold unmaterialized events on the node that has the shard.
     #[must_use]
-    pub fn folded_by(self, there: Arc<dyn RemoteFolds>) -> Self {
-        Self { remote_folds: Some(there), ..self }
+    pub fn folded_by(self, folds: Arc<dyn RemoteFolds>) -> Self {
+        Self { remote_folds: Some(folds), ..self }
     }
 
     pub(crate) fn remote_folds(&self) -> Option<&dyn RemoteFolds> {
@@ -356,8 +357,8 @@ impl View {
 
     /// Returns the erased players whose events the shard may still store.
     pub fn erasures(&self) -> Result<Arc<Erasures>> {
-        if let Some(known) = self.erasures.get() {
-            return Ok(known.clone());
+        if let Some(cached) = self.erasures.get() {
+            return Ok(cached.clone());
         }
         // Most shards have never erased a player.
         let none = self.state.erased_hlc == 0;
@@ -393,8 +394,8 @@ impl View {
 
     /// Returns the shard's chunks and segments in sequence order.
     pub fn sources(&self) -> Result<&[Source]> {
-        if let Some(known) = self.sources.get() {
-            return Ok(known);
+        if let Some(cached) = self.sources.get() {
+            return Ok(cached);
         }
         let mut sources = Vec::new();
         for segment in read_segments(self.reader.as_ref(), self.keyspace)? {
@@ -443,8 +444,8 @@ impl View {
         if self.rollups.all.get().is_some() || self.remote_location.is_some() {
             return Ok(self.rollups()?.iter().find(|rollup| rollup.id == id.0).cloned());
         }
-        if let Some(known) = self.rollups.first.get().filter(|known| known.id == id.0) {
-            return Ok(Some(Rollup::clone(known)));
+        if let Some(cached) = self.rollups.first.get().filter(|cached| cached.id == id.0) {
+            return Ok(Some(Rollup::clone(cached)));
         }
         let Some(row) = self.reader.get(Family::Meta, &key::rollup(self.keyspace, id))? else { return Ok(None) };
         let rollup = Rollup::decode(row.as_slice()).map_err(|error| Error::row("rollup", error))?;
@@ -454,8 +455,8 @@ impl View {
 
     /// Returns the definitions of the shard's rollups, ordered by id.
     pub fn rollups(&self) -> Result<Arc<[Rollup]>> {
-        if let Some(known) = self.rollups.all.get() {
-            return Ok(known.clone());
+        if let Some(cached) = self.rollups.all.get() {
+            return Ok(cached.clone());
         }
         let range = key::rollups(self.keyspace);
         let mut rows = self.reader.rows(Family::Meta, &range.start..&range.end, Direction::Forward)?;
@@ -512,8 +513,8 @@ pub(crate) fn read_segments(reader: &dyn Reader, keyspace: Keyspace) -> Result<V
     while let Some((_, value)) = rows.next()? {
         let segment = record::Segment::decode(value).map_err(|error| Error::row("segment", error))?;
         if segment.version > crate::segment::FORMAT_VERSION {
-            let known = crate::segment::FORMAT_VERSION;
-            return Err(Error::NewerFormat { what: "segment", found: segment.version, known });
+            let supported = crate::segment::FORMAT_VERSION;
+            return Err(Error::NewerFormat { subject: "segment", found: segment.version, supported });
         }
         segments.push(segment);
     }

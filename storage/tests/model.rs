@@ -81,7 +81,7 @@ use galoo_proto::{
 };
 use galoo_storage::{
     chunk::index::ChunkIndexes,
-    compaction::{RetiredFiles, build_segment, commit_segment, known_segments},
+    compaction::{RetiredFiles, build_segment, commit_segment, referenced_segments},
     engine::{Direction, Engine, Family, memory::MemoryEngine, rocks, rocks::RocksEngine},
     key,
     key::Selection,
@@ -131,7 +131,7 @@ enum Step {
     /// Drops the rollup at this index.
     Drop(usize),
     /// Drops buckets of a tier of a rollup.
-    DropBuckets { place: usize, tier: u32, before_ms: i64 },
+    DropBuckets { position: usize, tier: u32, before_ms: i64 },
     /// Runs one materialization step for every rollup.
     Materialize,
     /// Packs every rollup's buckets that end before this time.
@@ -166,7 +166,7 @@ fn step() -> impl Strategy<Value = Step> {
         1 => (0usize..3).prop_map(Step::Drop),
         3 => Just(Step::Materialize),
         2 => (0i64..60).prop_map(Step::Pack),
-        1 => (0usize..3, 0u32..4, 0i64..40).prop_map(|(place, tier, before_ms)| Step::DropBuckets { place, tier, before_ms }),
+        1 => (0usize..3, 0u32..4, 0i64..40).prop_map(|(position, tier, before_ms)| Step::DropBuckets { position, tier, before_ms }),
         1 => Just(Step::Flush),
         1 => Just(Step::Crash),
     ]
@@ -196,8 +196,8 @@ fn append(number: Option<u64>, events: Vec<Event>) -> Body {
     let mut kinds: BTreeMap<String, properties::Kinds> = BTreeMap::new();
     for event in &events {
         for (name, kind) in properties::check(&event.properties).expect("valid") {
-            let known = kinds.entry(name.into_owned()).or_default();
-            *known = known.with(kind);
+            let previous = kinds.entry(name.into_owned()).or_default();
+            *previous = previous.with(kind);
         }
     }
     let batch = number.map(|number| BatchId {
@@ -254,7 +254,7 @@ impl Model {
     /// The events that are read, with their sequence numbers.
     fn readable(&self) -> Vec<(u64, Event)> {
         let all = (1..).zip(self.events.iter().cloned());
-        let is_hidden = |seq: u64, event: &Event| self.forgotten.iter().any(|one| one.hides(seq, event));
+        let is_hidden = |seq: u64, event: &Event| self.forgotten.iter().any(|erasure| erasure.hides(seq, event));
         all.filter(|(seq, event)| event.event_time_ms >= self.from_ms && !is_hidden(*seq, event)).collect()
     }
 }
@@ -323,7 +323,7 @@ impl World {
     fn apply(&mut self, body: Body) -> Outcome {
         let hlc = Hlc::from_millis(1_000 + self.log.len() as u64).0;
         let command = Command { version: galoo_storage::shard::FORMAT_VERSION, hlc, body: Some(body) }.encode_to_vec();
-        let outcome = one(self.shard.apply(self.log.len() as u64 + 1, &[&command]).expect("applies"));
+        let outcome = only_outcome(self.shard.apply(self.log.len() as u64 + 1, &[&command]).expect("applies"));
         self.log.push(command);
         self.outcomes.push(outcome.clone());
         outcome
@@ -398,25 +398,26 @@ impl World {
         // A restarted process has no chunk indexes or open files, and it removes orphan segment files.
         self.indexes = Arc::default();
         self.files = Arc::new(SegmentFiles::new(&self.dir).expect("directory"));
-        let known = known_segments(self.engine.as_ref(), self.files.keyspaces().expect("lists")).expect("reads");
-        self.files.remove_unknown(&known).expect("removes");
+        let referenced =
+            referenced_segments(self.engine.as_ref(), self.files.keyspaces().expect("lists")).expect("reads");
+        self.files.remove_unknown(&referenced).expect("removes");
         self.shard = open(&self.engine, &self.files, self.keyspace);
         let from = usize::try_from(self.shard.applied()).expect("small");
         for (at, command) in self.log.iter().enumerate().skip(from) {
-            let outcome = one(self.shard.apply(at as u64 + 1, &[command]).expect("applies"));
+            let outcome = only_outcome(self.shard.apply(at as u64 + 1, &[command]).expect("applies"));
             assert_eq!(outcome, self.outcomes[at], "command {} answers otherwise after a crash", at + 1);
         }
     }
 }
 
 /// The outcome of an entry's only command.
-fn one(mut outcomes: Vec<Outcome>) -> Outcome {
+fn only_outcome(mut outcomes: Vec<Outcome>) -> Outcome {
     assert_eq!(outcomes.len(), 1);
     outcomes.remove(0)
 }
 
 /// Returns an event's content in a form that ignores the order of its properties.
-fn said(event: &Event) -> (String, i64, String, serde_json::Value) {
+fn event_content(event: &Event) -> (String, i64, String, serde_json::Value) {
     let text = if event.properties.is_empty() { "{}" } else { &event.properties };
     let properties = serde_json::from_str(text).expect("JSON");
     (event.player_id.clone(), event.event_time_ms, event.event_type.clone(), properties)
@@ -428,12 +429,13 @@ fn check(world: &World, model: &Model) {
     }
     let view = world.view();
     let stored: Vec<_> = view.events_after(Seq(0), EventFilter::default()).collect::<Result<_, _>>().expect("reads");
-    let found: Vec<_> = stored.iter().map(|stored| (stored.seq, said(stored.event.as_ref().expect("event")))).collect();
+    let found: Vec<_> =
+        stored.iter().map(|stored| (stored.seq, event_content(stored.event.as_ref().expect("event")))).collect();
     let readable = model.readable();
-    assert_eq!(found, readable.iter().map(|(seq, event)| (*seq, said(event))).collect::<Vec<_>>());
+    assert_eq!(found, readable.iter().map(|(seq, event)| (*seq, event_content(event))).collect::<Vec<_>>());
     let kinds: Vec<_> = stored
         .iter()
-        .map(|one| one.event.clone().expect("event"))
+        .map(|stored| stored.event.clone().expect("event"))
         .flat_map(|event| {
             properties::check(&event.properties)
                 .expect("valid")
@@ -443,8 +445,8 @@ fn check(world: &World, model: &Model) {
         })
         .collect();
     let catalog = view.properties().expect("reads");
-    let known = |name: &String| properties::Kinds(u8::try_from(catalog[name].kinds).expect("eight kinds"));
-    assert!(kinds.iter().all(|(name, kind)| kind.within(known(name))), "a value's kind is missing in the catalog");
+    let cataloged = |name: &String| properties::Kinds(u8::try_from(catalog[name].kinds).expect("eight kinds"));
+    assert!(kinds.iter().all(|(name, kind)| kind.within(cataloged(name))), "a value's kind is missing in the catalog");
     rollups::check(std::slice::from_ref(&view), &model.rollups, &model.events, &model.forgotten, &world.caches);
     check_reads(&view, &readable);
     catalog::check(&view, model, &readable);
@@ -529,10 +531,10 @@ fn run_on(mut model: Model, steps: &[Step], world: &mut World) -> Model {
     let store = |world: &mut World, model: &mut Model, number: Option<u64>, events: Vec<Event>| {
         let outcome = world.apply(append(number, events.clone()));
         match (number.and_then(|number| model.numbers.get(&number)), outcome.result) {
-            (Some(known), Some(outcome::Result::Appended(appended))) => {
-                assert!(appended.duplicate && *known == events, "a used number took other content");
+            (Some(previous), Some(outcome::Result::Appended(appended))) => {
+                assert!(appended.duplicate && *previous == events, "a used number took other content");
             }
-            (Some(known), Some(outcome::Result::Rejected(_))) => assert_ne!(*known, events),
+            (Some(previous), Some(outcome::Result::Rejected(_))) => assert_ne!(*previous, events),
             (None, Some(outcome::Result::Appended(appended))) => {
                 assert_eq!(
                     (appended.first_seq, appended.count as usize),
@@ -543,7 +545,7 @@ fn run_on(mut model: Model, steps: &[Step], world: &mut World) -> Model {
                     model.numbers.insert(number, events);
                 }
             }
-            (known, other) => panic!("{known:?} answered with {other:?}"),
+            (previous, other) => panic!("{previous:?} answered with {other:?}"),
         }
     };
     // An older view with its model, which simulates a long-running read.
@@ -564,14 +566,14 @@ fn run_on(mut model: Model, steps: &[Step], world: &mut World) -> Model {
                 let now = world.log.len() as u64;
                 let mut events = Vec::new();
                 let mut stored = Vec::new();
-                for (said, id) in named {
+                for (fields, id) in named {
                     let event_id = if *id == 0 { String::new() } else { format!("id{id}") };
-                    let event = Event { event_id, ..event(*said) };
+                    let event = Event { event_id, ..event(*fields) };
                     events.push(event.clone());
-                    let known =
-                        model.ids.get(&(said.0, *id)).is_some_and(|at| now - at < model.window.unwrap_or(u64::MAX));
-                    if *id == 0 || !known {
-                        model.ids.insert((said.0, *id), now);
+                    let is_duplicate =
+                        model.ids.get(&(fields.0, *id)).is_some_and(|at| now - at < model.window.unwrap_or(u64::MAX));
+                    if *id == 0 || !is_duplicate {
+                        model.ids.insert((fields.0, *id), now);
                         stored.push(event);
                     }
                 }
@@ -594,7 +596,7 @@ fn run_on(mut model: Model, steps: &[Step], world: &mut World) -> Model {
                 let precondition = Precondition { family: cell.0.clone(), qualifier: cell.1.clone(), test };
                 let change = Some(Change::Increment(*by));
                 let mutation = Mutation { family: cell.0, qualifier: cell.1, change, ..Mutation::default() };
-                let known = model.counters.get(&player_id).copied();
+                let previous = model.counters.get(&player_id).copied();
                 let mutate = MutatePlayer {
                     range: Some(TokenRange::FULL.into()),
                     player_id: player_id.clone(),
@@ -604,14 +606,14 @@ fn run_on(mut model: Model, steps: &[Step], world: &mut World) -> Model {
                 };
                 match world.apply(Body::Mutate(mutate)).result {
                     Some(outcome::Result::Mutated(mutated)) => {
-                        assert_eq!(known, *expected);
-                        let new = known.unwrap_or(0) + by;
+                        assert_eq!(previous, *expected);
+                        let new = previous.unwrap_or(0) + by;
                         assert_eq!(mutated.values, vec![int(new)]);
                         model.counters.insert(player_id, new);
                     }
                     Some(outcome::Result::Rejected(rejection)) => {
-                        assert_ne!(known, *expected);
-                        assert_eq!(rejection.found, known.map(int));
+                        assert_ne!(previous, *expected);
+                        assert_eq!(rejection.found, previous.map(int));
                     }
                     other => panic!("{other:?}"),
                 }
@@ -664,22 +666,22 @@ fn run_on(mut model: Model, steps: &[Step], world: &mut World) -> Model {
                 let id = model.defined * rollups::KINDS + kind;
                 define(world, &mut model, id);
             }
-            Step::Drop(place) => {
-                let id = model.rollups.keys().nth(*place).copied().unwrap_or(rollups::KINDS);
+            Step::Drop(position) => {
+                let id = model.rollups.keys().nth(*position).copied().unwrap_or(rollups::KINDS);
                 world.apply(Body::DropRollup(DropRollup { id }));
                 model.rollups.remove(&id);
             }
-            Step::DropBuckets { place, tier, before_ms } => {
-                let Some((rollup, counts)) = model.rollups.iter_mut().nth(*place) else { continue };
+            Step::DropBuckets { position, tier, before_ms } => {
+                let Some((rollup, counts)) = model.rollups.iter_mut().nth(*position) else { continue };
                 let (rollup, tier, before_ms) = (*rollup, *tier, *before_ms);
                 let outcome = world.apply(Body::DropBuckets(DropBuckets { rollup, tier, before_ms })).result;
                 let width = rollups::definition(rollup).tiers.get(tier as usize).map(|tier| tier.bucket_ms);
                 let from_ms = width.map(|width| before_ms / width * width);
-                let known = &mut counts.kept_from[tier as usize];
-                let changed = from_ms.is_some_and(|from_ms| known.is_none_or(|known| known < from_ms));
+                let previous = &mut counts.retained_from[tier as usize];
+                let changed = from_ms.is_some_and(|from_ms| previous.is_none_or(|previous| previous < from_ms));
                 assert_eq!(outcome, Some(outcome::Result::RollupChanged(RollupChanged { changed })));
                 if changed {
-                    *known = from_ms;
+                    *previous = from_ms;
                 }
             }
             Step::Materialize if world.log.is_empty() => {}
@@ -719,9 +721,9 @@ fn run_on(mut model: Model, steps: &[Step], world: &mut World) -> Model {
 fn content(view: &View) -> (Vec<StoredEvent>, Vec<Vec<Cell>>) {
     let events = view.events_after(Seq(0), EventFilter::default()).map(|event| {
         let event = event.expect("reads");
-        let said = event.event.as_ref().map(|event| said(event).3.to_string());
-        let whole = event.event.map(|event| Event { properties: said.unwrap_or_default(), ..event });
-        StoredEvent { event: whole, ..event }
+        let json = event.event.as_ref().map(|event| event_content(event).3.to_string());
+        let normalized = event.event.map(|event| Event { properties: json.unwrap_or_default(), ..event });
+        StoredEvent { event: normalized, ..event }
     });
     let cells = (0..4).map(|player| view.cells(&format!("p{player}"), &Selection::Row.into()).expect("reads"));
     (events.collect(), cells.collect())
@@ -732,7 +734,7 @@ fn content(view: &View) -> (Vec<StoredEvent>, Vec<Vec<Cell>>) {
 fn replay_on_replica(world: &World, dir: &Path) {
     let mut other = World::new(&dir.join("one-tier"), Arc::new(MemoryEngine::default()), None);
     for (at, command) in world.log.iter().enumerate() {
-        let outcome = one(other.shard.apply(at as u64 + 1, &[command]).expect("applies"));
+        let outcome = only_outcome(other.shard.apply(at as u64 + 1, &[command]).expect("applies"));
         assert_eq!(outcome, world.outcomes[at]);
     }
     assert_eq!(Checksum::of(&other.view()).expect("sums"), Checksum::of(&world.view()).expect("sums"));
@@ -742,14 +744,14 @@ fn replay_on_replica(world: &World, dir: &Path) {
     let mut outcomes = Vec::new();
     let mut rest = world.log.as_slice();
     for (round, size) in [3, 1, 5, 2].into_iter().cycle().enumerate() {
-        let (entry, behind) = rest.split_at(size.min(rest.len()));
+        let (entry, remaining) = rest.split_at(size.min(rest.len()));
         let commands: Vec<_> = entry.iter().map(Vec::as_slice).collect();
         // Alternates between one entry and two entries in the same apply batch.
         let (left, right) = commands.split_at(if round % 2 == 0 { commands.len() } else { commands.len() / 2 });
         let entries = [left, right].into_iter().filter(|commands| !commands.is_empty());
         let index = packed.shard.applied() + 1;
         outcomes.extend(packed.shard.apply_all((index..).zip(entries)).expect("applies"));
-        rest = behind;
+        rest = remaining;
         if rest.is_empty() {
             break;
         }
@@ -761,7 +763,7 @@ fn replay_on_replica(world: &World, dir: &Path) {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(tier::pick(200, 10_000)))]
     #[test]
-    fn any_run_leaves_what_the_model_holds(steps in steps()) {
+    fn random_operations_match_the_model(steps in steps()) {
         let dir = tempfile::tempdir().expect("directory");
         let memory = MemoryEngine::default();
         let mut world = World::new(&dir.path().join("segments"), Arc::new(memory.clone()), Some(memory));
@@ -775,7 +777,7 @@ proptest! {
 /// Runs the model test on RocksDB, where a crash closes the database and reopens it at its last flush. The final
 /// content must match the in-memory engine's (P5, replicas agree).
 #[test]
-fn any_run_on_rocksdb_leaves_what_the_model_holds() {
+fn random_operations_on_rocksdb_match_the_model() {
     let dir = tempfile::tempdir().expect("directory");
     // Creating a RocksDB database takes longer than a run, so all runs share one, each in its own keyspace.
     let (left, runs) = (RefCell::new(None), AtomicU64::new(1));
@@ -797,7 +799,7 @@ fn any_run_on_rocksdb_leaves_what_the_model_holds() {
 /// A flipped bit in a segment is reported with its file and offset and never returned as data (P7, never silently
 /// wrong).
 #[test]
-fn a_flipped_bit_is_an_error_wherever_it_is() {
+fn a_flipped_bit_at_any_offset_is_an_error() {
     let dir = tempfile::tempdir().expect("directory");
     let memory = MemoryEngine::default();
     let mut world = World::new(dir.path(), Arc::new(memory.clone()), Some(memory));
@@ -820,8 +822,9 @@ fn a_flipped_bit_is_an_error_wherever_it_is() {
         assert!(error.contains("corrupt segment at offset 0 of") && error.contains(".parquet"), "{error}");
         assert!(error.ends_with("it holds events #1 to #200 of s5"), "{error}");
         // The read that detects the corruption also quarantines the file.
-        let damaged: Vec<_> = files.damaged().iter().map(|one| (one.keyspace, one.seqs.clone())).collect();
-        assert_eq!(damaged, [(KEYSPACE, 1..=200)]);
+        let quarantined: Vec<_> =
+            files.quarantined().iter().map(|segment| (segment.keyspace, segment.seqs.clone())).collect();
+        assert_eq!(quarantined, [(KEYSPACE, 1..=200)]);
     }
     // The scrubber detects corruption in a file that has already been read. The file is then quarantined.
     let mut bad = good.clone();
@@ -831,12 +834,12 @@ fn a_flipped_bit_is_an_error_wherever_it_is() {
     let view = View::open(world.engine.snapshot(), KEYSPACE, files.clone()).expect("opens").expect("there");
     let scrub = || files.scrub(SHARD, KEYSPACE, &record, &mut |_| galoo_storage::scan::Step::Continue);
     assert_eq!(Checksum::of(&view).expect("sums"), before);
-    assert!(scrub().expect("is whole") && files.damaged().is_empty());
+    assert!(scrub().expect("is whole") && files.quarantined().is_empty());
     std::fs::write(&path, &bad).expect("writes");
     let error = scrub().expect_err("a flipped bit").to_string();
     assert!(error.contains("corrupt segment at offset 0 of"), "{error}");
     assert_eq!(Checksum::of(&view).expect_err("is quarantined").to_string(), error);
-    assert_eq!(files.damaged().len(), 1);
+    assert_eq!(files.quarantined().len(), 1);
 
     std::fs::write(&path, &good[..good.len() - 1]).expect("writes");
     let files = Arc::new(SegmentFiles::new(dir.path()).expect("directory"));
@@ -850,7 +853,7 @@ fn a_flipped_bit_is_an_error_wherever_it_is() {
 
 /// If a segment spans a rollup's watermark, only its events after the watermark are added (INV-S6).
 #[test]
-fn a_segment_across_the_mark_counts_every_event_once() {
+fn a_segment_spanning_the_watermark_counts_every_event_once() {
     let dir = tempfile::tempdir().expect("directory");
     let memory = MemoryEngine::default();
     let mut world = World::new(dir.path(), Arc::new(memory.clone()), Some(memory));

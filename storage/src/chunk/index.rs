@@ -75,15 +75,15 @@ impl ChunkIndex {
             }
             // Add only complete runs, so that indexing can resume after an error.
             let events: Vec<_> = run.collect::<Result<_>>()?;
-            let place = |place: usize| u32::try_from(place).map_err(|_| missing(next));
-            place(self.events.len() + events.len())?;
-            place(value.len())?;
-            self.runs.push(place(self.events.len())?);
+            let position = |position: usize| u32::try_from(position).map_err(|_| missing(next));
+            position(self.events.len() + events.len())?;
+            position(value.len())?;
+            self.runs.push(position(self.events.len())?);
             let mut offset = 0;
             for event in events {
-                let this = place(self.events.len() + 1)?;
+                let this = position(self.events.len() + 1)?;
                 let before = self.last.insert(Token::of(event.player), this).unwrap_or(0);
-                self.events.push(IndexEntry { time_ms: event.time_ms, before, offset: place(offset)? });
+                self.events.push(IndexEntry { time_ms: event.time_ms, before, offset: position(offset)? });
                 offset += event.bytes();
             }
         }
@@ -99,17 +99,18 @@ impl ChunkIndex {
         token: Token,
         time_ms: &Range<i64>,
     ) -> impl Iterator<Item = (u32, &IndexEntry)> {
-        let entry = |link: u32| link.checked_sub(1).and_then(|place| Some((place, self.events.get(place as usize)?)));
+        let entry =
+            |link: u32| link.checked_sub(1).and_then(|position| Some((position, self.events.get(position as usize)?)));
         let last = self.last.get(&token).and_then(|link| entry(*link));
-        iter::successors(last, move |(_, event)| entry(event.before)).filter(|(place, event)| {
-            chunk.first_seq + u64::from(*place) <= chunk.last_seq && time_ms.contains(&event.time_ms)
+        iter::successors(last, move |(_, event)| entry(event.before)).filter(|(position, event)| {
+            chunk.first_seq + u64::from(*position) <= chunk.last_seq && time_ms.contains(&event.time_ms)
         })
     }
 
-    fn location(&self, chunk: &record::Chunk, place: u32, event: &IndexEntry) -> EventLocation {
-        let run = self.runs[..self.runs.partition_point(|first| *first <= place)].last().copied().unwrap_or(0);
-        let seq = |place: u32| Seq(chunk.first_seq + u64::from(place));
-        EventLocation { seq: seq(place), run: seq(run), offset: event.offset }
+    fn location(&self, chunk: &record::Chunk, position: u32, event: &IndexEntry) -> EventLocation {
+        let run = self.runs[..self.runs.partition_point(|first| *first <= position)].last().copied().unwrap_or(0);
+        let seq = |position: u32| Seq(chunk.first_seq + u64::from(position));
+        EventLocation { seq: seq(position), run: seq(run), offset: event.offset }
     }
 
     fn bytes(&self) -> usize {
@@ -125,7 +126,7 @@ type ChunkKey = (Keyspace, ChunkId);
 
 /// A node's least-recently-used cache of chunk indexes.
 pub struct ChunkIndexes {
-    kept: Mutex<Lru<ChunkKey, Arc<Mutex<ChunkIndex>>>>,
+    cache: Mutex<Lru<ChunkKey, Arc<Mutex<ChunkIndex>>>>,
 }
 
 impl Default for ChunkIndexes {
@@ -137,27 +138,27 @@ impl Default for ChunkIndexes {
 impl ChunkIndexes {
     /// Creates a cache with a limit of `bytes_max` bytes.
     pub fn new(bytes_max: usize) -> Self {
-        Self { kept: Mutex::new(Lru::new(bytes_max)) }
+        Self { cache: Mutex::new(Lru::new(bytes_max)) }
     }
 
     /// Returns the approximate memory use and the limit, in bytes.
     pub fn memory(&self) -> (usize, usize) {
-        let kept = self.lock();
-        (kept.size(), kept.size_max())
+        let cache = self.lock();
+        (cache.size(), cache.size_max())
     }
 
     fn lock(&self) -> MutexGuard<'_, Lru<ChunkKey, Arc<Mutex<ChunkIndex>>>> {
-        self.kept.lock().expect("chunk index cache lock is poisoned")
+        self.cache.lock().expect("chunk index cache lock is poisoned")
     }
 
     /// Returns a chunk's index, creating an empty one if needed. All readers of the chunk share it.
     fn open(&self, chunk: ChunkKey) -> Arc<Mutex<ChunkIndex>> {
-        let mut kept = self.lock();
-        if let Some(index) = kept.get(&chunk) {
+        let mut cache = self.lock();
+        if let Some(index) = cache.get(&chunk) {
             return index.clone();
         }
         let index = Arc::default();
-        kept.put(chunk, Arc::clone(&index), INDEX_BYTES);
+        cache.put(chunk, Arc::clone(&index), INDEX_BYTES);
         index
     }
 
@@ -174,7 +175,7 @@ impl ChunkIndexes {
     ) -> Result<Vec<EventLocation>> {
         let mut found: Vec<_> = self.read(reader, keyspace, chunk, |index| {
             let events = players.iter().flat_map(|player| index.events_of(chunk, Token::of(player), time_ms));
-            events.map(|(place, event)| index.location(chunk, place, event)).collect()
+            events.map(|(position, event)| index.location(chunk, position, event)).collect()
         })?;
         found.sort_unstable();
         found.dedup();

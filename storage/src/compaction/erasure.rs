@@ -17,17 +17,19 @@ use crate::{
 };
 
 /// Returns a segment to rewrite: one that may hold hidden events or other shards' players, and that ends at or before
-/// `covered_seq`, so that every rollup has materialized it.
+/// `materialized_seq`, so that every rollup has materialized it.
 ///
 /// Opens candidate segment files to check their bloom filters.
-pub fn choose_erasure(view: &View, covered_seq: u64) -> Result<Option<Arc<record::Segment>>> {
+pub fn choose_erasure(view: &View, materialized_seq: u64) -> Result<Option<Arc<record::Segment>>> {
     let hidden = view.erasures()?;
     for source in view.sources()? {
         if let Source::Segment(segment) = source
-            && segment.last_seq <= covered_seq
+            && segment.last_seq <= materialized_seq
         {
             let players = hidden.in_segment(segment);
-            if view.holds_others(source) || (!players.is_empty() && !view.file(segment)?.held(&players)?.is_empty()) {
+            if view.holds_others(source)
+                || (!players.is_empty() && !view.file(segment)?.stored_players(&players)?.is_empty())
+            {
                 return Ok(Some(segment.clone()));
             }
         }
@@ -40,21 +42,26 @@ pub fn choose_erasure(view: &View, covered_seq: u64) -> Result<Option<Arc<record
 /// No segment is rewritten while a rollup has pending erasures, so rollups have applied these players' erasures.
 pub fn clean(view: &View) -> Result<Vec<String>> {
     let hidden = view.erasures()?;
-    let mut held: HashSet<String> = HashSet::new();
+    let mut still_stored: HashSet<String> = HashSet::new();
     // Chunks are not searched. An erasure that reaches the first chunk is assumed to still hide events.
     let is_chunk = |source: &&Source| matches!(source, Source::Chunk(_));
     let unbuilt = view.sources()?.iter().find(is_chunk).map_or(u64::MAX, |chunk| chunk.first_seq().0);
-    held.extend(hidden.reaching(unbuilt).map(str::to_owned));
+    still_stored.extend(hidden.reaching(unbuilt).map(str::to_owned));
     for source in view.sources()? {
         if let Source::Segment(segment) = source {
             let mut players = hidden.in_segment(segment);
-            players.retain(|player| !held.contains(player));
+            players.retain(|player| !still_stored.contains(player));
             if !players.is_empty() {
-                held.extend(view.file(segment)?.held(&players)?.into_iter().cloned());
+                still_stored.extend(view.file(segment)?.stored_players(&players)?.into_iter().cloned());
             }
         }
     }
-    Ok(hidden.players().map(|(player, _)| player).filter(|player| !held.contains(*player)).map(str::to_owned).collect())
+    Ok(hidden
+        .players()
+        .map(|(player, _)| player)
+        .filter(|player| !still_stored.contains(*player))
+        .map(str::to_owned)
+        .collect())
 }
 
 /// Compacts the engine ranges that may still hold deleted rows of the players returned by [`clean`]: player state,

@@ -43,18 +43,18 @@ pub enum MergeMode {
 /// Returns the index range of the segments to merge next, if any. `segments` are one shard's, in sequence order.
 pub fn choose_merge(policy: &Policy, segments: &[record::Segment], eagerness: MergeMode) -> Option<Range<usize>> {
     let most = policy.merged_bytes_max;
-    // The longest run from `start` that fits the limits and whose segments are each smaller than `below`. Segments
-    // without a file are included.
-    let run = |start: usize, below: u64| {
+    // The longest run from `start` that fits the limits and whose segments are each smaller than `bytes_limit`.
+    // Segments without a file are included.
+    let run = |start: usize, bytes_limit: u64| {
         let mut bytes = 0;
         let fits = segments[start..].iter().take(INPUTS_MAX).take_while(|segment| {
             bytes += segment.event_bytes;
-            segment.event_bytes < below && bytes <= most
+            segment.event_bytes < bytes_limit && bytes <= most
         });
         start..start + fits.count()
     };
     let files = |run: &Range<usize>| segments[run.clone()].iter().filter(|segment| has_file(segment)).count();
-    let runs = |below: u64| (0..segments.len()).map(move |start| run(start, below));
+    let runs = |bytes_limit: u64| (0..segments.len()).map(move |start| run(start, bytes_limit));
     let doubles = |run: &Range<usize>| {
         let bytes = || segments[run.clone()].iter().map(|segment| segment.event_bytes);
         bytes().sum::<u64>() >= bytes().max().unwrap_or_default().saturating_mul(2)
@@ -81,7 +81,7 @@ fn merged_id(segments: &[record::Segment]) -> Option<SegmentId> {
     (merges < 1 << (u64::BITS - CHUNK_BITS)).then_some(SegmentId(merges << CHUNK_BITS | first))
 }
 
-/// Merges the events that `kept` retains from adjacent segments into a new file, and returns its record.
+/// Merges the events that `retain` retains from adjacent segments into a new file, and returns its record.
 ///
 /// Calls `throttle` before each batch with the size that its events had in chunks, and returns `None` if `throttle`
 /// cancels. No record references the file until [`commit_merge`]. No file is left if no event is retained.
@@ -90,7 +90,7 @@ pub fn merge_segments(
     shard: ShardId,
     keyspace: Keyspace,
     segments: &[record::Segment],
-    kept: &RetainFilter,
+    retain: &RetainFilter,
     throttle: &mut dyn FnMut(usize) -> Step,
 ) -> Result<Option<record::Segment>> {
     let Some(id) = merged_id(segments) else { return Ok(None) };
@@ -100,7 +100,7 @@ pub fn merge_segments(
         let file = has_file(segment).then(|| files.open_uncached(shard, keyspace, segment)).transpose()?;
         inputs.push((segment.clone(), file));
     }
-    merge(&inputs, &files.path(keyspace, id), id, kept, throttle)
+    merge(&inputs, &files.path(keyspace, id), id, retain, throttle)
 }
 
 /// Atomically replaces the input segments with the merged segment.
@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn eight_neighbours_of_a_size_are_merged() {
+    fn eight_adjacent_segments_of_one_size_tier_are_merged() {
         let when_many = |bytes: &[u64]| chosen(bytes, MergeMode::WhenMany);
         assert_eq!(when_many(&[]), None);
         assert_eq!(when_many(&[1; 7]), None);
@@ -249,19 +249,19 @@ mod tests {
     }
 
     #[test]
-    fn at_rest_segments_double() {
-        let at_rest = |bytes: &[u64]| chosen(bytes, MergeMode::WhenIdle);
-        assert_eq!(at_rest(&[40; 5]), Some(0..5));
-        assert_eq!(at_rest(&[100, 50, 49]), None, "the large one would be written again for little");
-        assert_eq!(at_rest(&[100, 50, 50]), Some(0..3));
-        assert_eq!(at_rest(&[100, 1, 1, 3]), Some(1..3), "small ones, and not the larger one beside them");
-        assert_eq!(at_rest(&[100, 0, 20]), None);
-        assert_eq!(at_rest(&[200, 60, 60, 200]), Some(1..3), "what fits together");
+    fn idle_merges_at_least_double_the_segment_size() {
+        let idle = |bytes: &[u64]| chosen(bytes, MergeMode::WhenIdle);
+        assert_eq!(idle(&[40; 5]), Some(0..5));
+        assert_eq!(idle(&[100, 50, 49]), None, "the large one would be written again for little");
+        assert_eq!(idle(&[100, 50, 50]), Some(0..3));
+        assert_eq!(idle(&[100, 1, 1, 3]), Some(1..3), "small ones, and not the larger one beside them");
+        assert_eq!(idle(&[100, 0, 20]), None);
+        assert_eq!(idle(&[200, 60, 60, 200]), Some(1..3), "what fits together");
         // An event is rewritten at most once per doubling of its segment.
         let mut segments: Vec<(u64, u32)> = Vec::new();
         for _ in 0..256 {
             segments.push((1, 0));
-            while let Some(run) = at_rest(&segments.iter().map(|(bytes, _)| *bytes).collect::<Vec<_>>()) {
+            while let Some(run) = idle(&segments.iter().map(|(bytes, _)| *bytes).collect::<Vec<_>>()) {
                 let merged: Vec<_> = segments.drain(run.clone()).collect();
                 let bytes = merged.iter().map(|(bytes, _)| bytes).sum();
                 let times = merged.iter().map(|(_, times)| times + 1).max().unwrap_or_default();
@@ -273,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn always_merges_whatever_fits_together() {
+    fn mode_always_merges_any_segments_within_the_size_limit() {
         let always = |bytes: &[u64]| chosen(bytes, MergeMode::Always);
         assert_eq!(always(&[100]), None);
         assert_eq!(always(&[100, 156]), Some(0..2));
@@ -284,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn a_merged_segment_has_an_id_of_its_own() {
+    fn a_merged_segment_gets_a_distinct_id() {
         let segment = |id, first_chunk| record::Segment { id, first_chunk, ..Default::default() };
         let once = merged_id(&[segment(3, 3), segment(7, 7)]).expect("fits");
         let twice = merged_id(&[segment(once.0, 3), segment(9, 9)]).expect("fits");

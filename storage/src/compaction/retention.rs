@@ -51,22 +51,22 @@ fn next_from(retention_ms: u64, from_ms: i64, oldest_ms: Option<i64>, now: Hlc) 
 /// Returns the sequence number up to which all of the shard's rollups are materialized.
 ///
 /// Returns 0 while a rollup has pending erasures, because applying them needs the events.
-pub fn covered_seq(view: &View) -> Result<u64> {
+pub fn materialized_seq(view: &View) -> Result<u64> {
     if pending_erasure::has_pending_erasures(view)? {
         return Ok(0);
     }
-    let mut covered = u64::MAX;
-    for one in view.rollups()?.iter() {
-        covered = covered.min(watermark::of(view, RollupId(one.id))?.seq);
+    let mut materialized = u64::MAX;
+    for rollup in view.rollups()?.iter() {
+        materialized = materialized.min(watermark::of(view, RollupId(rollup.id))?.seq);
     }
-    Ok(covered)
+    Ok(materialized)
 }
 
 /// Returns the filter for rewriting a shard's segments up to `through`.
 ///
 /// It retains only visible events, unless a rollup still needs events in that range, in which case it retains all.
-pub fn kept(view: &View, through: Seq) -> Result<RetainFilter> {
-    if through.0 > covered_seq(view)? {
+pub fn retain_filter(view: &View, through: Seq) -> Result<RetainFilter> {
+    if through.0 > materialized_seq(view)? {
         return Ok(RetainFilter::ALL);
     }
     let hidden = Some((view.erased(), view.erasures()?));
@@ -84,17 +84,17 @@ pub enum ExpiryAction {
 
 /// Returns the next step to reclaim events before `from_ms`, if any.
 ///
-/// `sources` are the shard's sources in sequence order, without the open chunk. Events after `covered_seq` are kept
-/// because a rollup has not materialized them. `now_ms` is the shard's time and caps event times, so that an event
+/// `sources` are the shard's sources in sequence order, without the open chunk. Events after `materialized_seq` are
+/// kept because a rollup has not materialized them. `now_ms` is the shard's time and caps event times, so that an event
 /// dated in the future does not delay the rewrite of its segment.
 ///
 /// An expired chunk that follows a live chunk stays until both are in a segment. Segments are built from adjacent
 /// chunks and merged with adjacent segments, so a dropped range must never lie between chunks.
-pub fn choose_expired(sources: &[Source], from_ms: i64, covered_seq: u64, now_ms: i64) -> Option<ExpiryAction> {
-    let is_read = |source: &Source| source.last_seq().0 > covered_seq || source.times().1 >= from_ms;
+pub fn choose_expired(sources: &[Source], from_ms: i64, materialized_seq: u64, now_ms: i64) -> Option<ExpiryAction> {
+    let is_read = |source: &Source| source.last_seq().0 > materialized_seq || source.times().1 >= from_ms;
     let first_read = sources.iter().position(|source| matches!(source, Source::Chunk(_)) && is_read(source));
     let sources = &sources[..first_read.unwrap_or(sources.len())];
-    let is_counted = |source: &Source| source.last_seq().0 <= covered_seq;
+    let is_counted = |source: &Source| source.last_seq().0 <= materialized_seq;
     let is_gone = |source: &Source| source.rows() == 0;
     let is_old = |source: &Source| is_counted(source) && source.times().1 < from_ms;
     if let Some(first) = sources.iter().position(|source| is_old(source) && !is_gone(source)) {
@@ -164,7 +164,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn events_are_dropped_in_steps_and_only_while_there_are_some() {
+    fn retention_advances_in_steps_and_only_while_events_remain() {
         let next = |from_ms, oldest_ms, now_ms| next_from(1_000_000, from_ms, oldest_ms, Hlc::from_millis(now_ms));
         assert_eq!(next(0, Some(5), 999_999), None, "younger than its retention");
         assert_eq!(next(0, Some(5), 1_009_999), None, "less than a hundredth of it");
@@ -189,11 +189,11 @@ mod tests {
     }
 
     #[test]
-    fn what_is_too_old_goes_with_its_neighbours_once_rollups_hold_it() {
+    fn adjacent_expired_sources_are_dropped_once_materialized() {
         let gone = segment(1..5, 0, 0, 9);
         let sources = [gone.clone(), segment(5..7, 2, 3, 9), segment(7..9, 2, 0, 8), segment(9..11, 2, 5, 20), gone];
-        let choose = |from_ms, covered| choose_expired(&sources, from_ms, covered, i64::MAX);
-        let rewrite = |place: usize| match &sources[place] {
+        let choose = |from_ms, materialized| choose_expired(&sources, from_ms, materialized, i64::MAX);
+        let rewrite = |position: usize| match &sources[position] {
             Source::Segment(segment) => Some(ExpiryAction::Rewrite(segment.clone())),
             Source::Chunk(_) => None,
         };
@@ -210,7 +210,7 @@ mod tests {
 
     /// One event from a skewed clock must not keep the rest of its segment forever.
     #[test]
-    fn an_event_of_the_future_makes_nothing_younger() {
+    fn a_future_event_does_not_block_expiry_of_its_segment() {
         let sources = [segment(1..9, 8, 0, 1_000_000)];
         assert_eq!(choose_expired(&sources, 50, u64::MAX, i64::MAX), None);
         assert!(matches!(choose_expired(&sources, 51, u64::MAX, 100), Some(ExpiryAction::Rewrite(_))));
@@ -219,7 +219,7 @@ mod tests {
 
     /// A dropped chunk between two live chunks would prevent them from being built or merged into one segment.
     #[test]
-    fn nothing_goes_from_between_chunks() {
+    fn a_chunk_between_live_chunks_is_not_dropped() {
         let chunk = |id: u64, time_max_ms| {
             Source::Chunk(record::Chunk { id, first_seq: id, last_seq: id, time_max_ms, ..Default::default() })
         };

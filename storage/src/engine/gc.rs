@@ -109,7 +109,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_mark_tells_older_snapshots_from_newer_ones() {
+    fn a_mark_separates_older_snapshots_from_newer_ones() {
         let times = Arc::new(GcTimes::default());
         let older = times.hold();
         let mark = times.mark();
@@ -122,28 +122,28 @@ mod tests {
     }
 
     #[test]
-    fn a_time_counts_once_no_older_snapshot_lives() {
+    fn a_gc_time_takes_effect_once_older_snapshots_are_dropped() {
         let times = Arc::new(GcTimes::default());
-        let (one, other) = (Keyspace(1), Keyspace(2));
+        let (first_keyspace, other) = (Keyspace(1), Keyspace(2));
         let allowed = |keyspace| times.allowed().get(&keyspace).map(|gc| gc.0);
-        times.set(one, Hlc(10));
-        assert_eq!((allowed(one), allowed(other)), (Some(10), None));
+        times.set(first_keyspace, Hlc(10));
+        assert_eq!((allowed(first_keyspace), allowed(other)), (Some(10), None));
         let first = times.hold();
-        times.set(one, Hlc(20));
+        times.set(first_keyspace, Hlc(20));
         times.set(other, Hlc(5));
         let second = times.hold();
-        times.set(one, Hlc(30));
-        times.set(one, Hlc(25));
-        assert_eq!((allowed(one), allowed(other)), (Some(10), None), "the first snapshot lives");
+        times.set(first_keyspace, Hlc(30));
+        times.set(first_keyspace, Hlc(25));
+        assert_eq!((allowed(first_keyspace), allowed(other)), (Some(10), None), "the first snapshot lives");
         drop(first);
-        assert_eq!((allowed(one), allowed(other)), (Some(20), Some(5)), "the second one knows of these");
+        assert_eq!((allowed(first_keyspace), allowed(other)), (Some(20), Some(5)), "the second one knows of these");
         let third = times.hold();
         drop(second);
-        assert_eq!(allowed(one), Some(30));
+        assert_eq!(allowed(first_keyspace), Some(30));
         drop(third);
-        times.set(one, Hlc(40));
-        assert_eq!(allowed(one), Some(40));
-        assert_eq!(times.lock().times[&one].len(), 1, "what counts no more is forgotten");
+        times.set(first_keyspace, Hlc(40));
+        assert_eq!(allowed(first_keyspace), Some(40));
+        assert_eq!(times.lock().times[&first_keyspace].len(), 1, "what counts no more is forgotten");
         assert!(times.lock().snapshots.is_empty());
     }
 }

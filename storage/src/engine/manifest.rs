@@ -40,16 +40,16 @@ pub(super) struct TornManifest {
 
 impl TornManifest {
     /// Truncates the torn write. RocksDB ignores a short final record, but rejects one with a lost sector inside.
-    pub(super) fn cut(self) -> Result<()> {
+    pub(super) fn truncate(self) -> Result<()> {
         let file = fs::File::options().write(true).open(&self.path);
         file.and_then(|file| file.set_len(self.at as u64).and_then(|()| file.sync_all()))
             .map_err(|source| Error::File { action: "truncate", path: self.path, source })
     }
 
     /// Returns the error for a read-only open, which cannot truncate the file.
-    pub(super) fn refused(self) -> Error {
+    pub(super) fn into_read_only_error(self) -> Error {
         let reason = "the last write is torn; start the node to truncate it".to_owned();
-        Error::CorruptFile { what: "manifest", path: self.path, offset: self.at as u64, reason }
+        Error::CorruptFile { subject: "manifest", path: self.path, offset: self.at as u64, reason }
     }
 }
 
@@ -67,7 +67,7 @@ pub(super) fn check(dir: &Path) -> Result<Option<TornManifest>> {
         name => name?,
     };
     let corrupt = |path: &Path, offset: usize, reason: &str| Error::CorruptFile {
-        what: "manifest",
+        subject: "manifest",
         path: path.to_owned(),
         offset: offset as u64,
         reason: reason.to_owned(),
@@ -76,7 +76,7 @@ pub(super) fn check(dir: &Path) -> Result<Option<TornManifest>> {
     let named = named.filter(|name| name.starts_with("MANIFEST-") && !name.contains('/'));
     let path: PathBuf = dir.join(named.ok_or_else(|| corrupt(&current, 0, "invalid manifest file name"))?);
     let bytes = read(&path)?;
-    let (at, reason) = whole(&bytes);
+    let (at, reason) = valid_prefix(&bytes);
     match reason {
         _ if at == bytes.len() => Ok(None),
         Some(reason) if !is_torn(&bytes, at) => Err(corrupt(&path, at, reason)),
@@ -86,7 +86,7 @@ pub(super) fn check(dir: &Path) -> Result<Option<TornManifest>> {
 
 /// Returns the length of the manifest's valid prefix and the defect of the next record. The defect is `None` if the
 /// file simply ends, even within a record.
-fn whole(bytes: &[u8]) -> (usize, Option<&'static str>) {
+fn valid_prefix(bytes: &[u8]) -> (usize, Option<&'static str>) {
     let mut at = 0;
     while at < bytes.len() {
         let block_end = (at / BLOCK_BYTES + 1) * BLOCK_BYTES;
@@ -143,8 +143,8 @@ mod tests {
     use crate::engine::{Engine, Family, Reader, WriteBatch, rocks, rocks::RocksEngine};
 
     /// Returns the offset and description of a defect that a power loss cannot explain.
-    fn damage(bytes: &[u8]) -> Option<(usize, &'static str)> {
-        let (at, reason) = whole(bytes);
+    fn corruption(bytes: &[u8]) -> Option<(usize, &'static str)> {
+        let (at, reason) = valid_prefix(bytes);
         reason.filter(|_| !is_torn(bytes, at)).map(|reason| (at, reason))
     }
 
@@ -179,18 +179,18 @@ mod tests {
     }
 
     #[test]
-    fn every_flipped_bit_of_a_manifest_is_found() {
+    fn every_flipped_bit_of_a_manifest_is_detected() {
         let (dir, path) = database();
         assert!(check(dir.path()).expect("is whole").is_none());
         let good = fs::read(&path).expect("reads");
-        assert_eq!(damage(&good), None);
+        assert_eq!(corruption(&good), None);
         for at in 0..good.len() {
             for bit in 0..8 {
                 let mut bad = good.clone();
                 bad[at] ^= 1 << bit;
-                assert!(damage(&bad).is_some(), "bit {bit} of byte {at}");
+                assert!(corruption(&bad).is_some(), "bit {bit} of byte {at}");
             }
-            assert_eq!(damage(&good[..at]), None, "cut at {at}");
+            assert_eq!(corruption(&good[..at]), None, "truncated at {at}");
         }
         fs::write(&path, [&good[..40], &[good[40] ^ 1], &good[41..]].concat()).expect("writes");
         let error = RocksEngine::open(dir.path(), &rocks::Options::default()).err().expect("is refused").to_string();
@@ -201,9 +201,9 @@ mod tests {
 
     /// The database opens with its earlier content, for any alignment of the last write and any set of lost sectors.
     #[test]
-    fn a_last_write_that_a_power_cut_tore_is_cut_off() {
+    fn a_torn_last_write_is_truncated() {
         let last = [filling(600), filling(900)].concat();
-        let mut refused = 0;
+        let mut into_read_only_error = 0;
         for before_end in 0..=HEADER_BYTES + 1 {
             let (dir, path) = database();
             let good = fs::read(&path).expect("reads");
@@ -213,7 +213,7 @@ mod tests {
             let sectors: Vec<_> = (begin / SECTOR_BYTES..file.len() / SECTOR_BYTES).collect();
             for lost in 1..1 << sectors.len() {
                 let mut torn = file.clone();
-                for (_, sector) in sectors.iter().enumerate().filter(|(place, _)| lost >> place & 1 == 1) {
+                for (_, sector) in sectors.iter().enumerate().filter(|(position, _)| lost >> position & 1 == 1) {
                     torn[begin.max(sector * SECTOR_BYTES)..(sector + 1) * SECTOR_BYTES].fill(0);
                 }
                 if torn == file {
@@ -223,22 +223,22 @@ mod tests {
                 let found = check(dir.path()).unwrap_or_else(|error| panic!("{before_end}, {lost:b}: {error}"));
                 if let Err(error) = RocksEngine::open_read_only(dir.path()) {
                     assert!(error.to_string().contains("last write is torn"), "{error}");
-                    refused += 1;
+                    into_read_only_error += 1;
                 }
                 assert!(found.is_some_and(|torn| torn.at >= begin), "{before_end}, {lost:b}");
             }
             let engine = RocksEngine::open(dir.path(), &rocks::Options::default()).expect("opens");
             assert_eq!(engine.get(Family::Meta, &[2; 8]).expect("reads"), Some(vec![2]));
         }
-        assert!(refused > 0, "who only reads cuts nothing off");
+        assert!(into_read_only_error > 0, "who only reads cuts nothing off");
         // Zeros that end before a sector boundary are not a lost sector, and data far from the end was synced.
         let begin = SECTOR_BYTES;
         let mut bad = [filling(begin + 100), last].concat();
         bad[begin + 100..begin + SECTOR_BYTES - 2].fill(0);
-        assert!(damage(&bad).is_some());
+        assert!(corruption(&bad).is_some());
         bad[begin + SECTOR_BYTES - 2..begin + SECTOR_BYTES].fill(0);
-        assert_eq!(damage(&bad), None);
+        assert_eq!(corruption(&bad), None);
         bad.extend([9; WRITE_BYTES_MAX]);
-        assert!(damage(&bad).is_some());
+        assert!(corruption(&bad).is_some());
     }
 }

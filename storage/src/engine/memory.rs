@@ -67,7 +67,7 @@ impl MemoryEngine {
 
 struct View {
     tables: [Arc<Table>; FAMILIES],
-    _held: GcGuard,
+    _gc_guard: GcGuard,
 }
 
 /// A scan over a snapshot.
@@ -149,8 +149,8 @@ impl Engine for MemoryEngine {
     }
 
     fn snapshot(&self) -> Arc<dyn Reader> {
-        let held = self.snapshots.hold();
-        Arc::new(View { tables: self.lock().live.clone(), _held: held })
+        let gc_guard = self.snapshots.hold();
+        Arc::new(View { tables: self.lock().live.clone(), _gc_guard: gc_guard })
     }
 
     fn flush(&self) -> Result<()> {

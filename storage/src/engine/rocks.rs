@@ -196,7 +196,7 @@ impl RocksEngine {
     /// Dropping the engine does not flush, so it leaves the same state as a crash.
     pub fn open(dir: &Path, options: &Options) -> Result<Self> {
         if let Some(torn) = manifest::check(dir)? {
-            torn.cut()?;
+            torn.truncate()?;
         }
         let mut database = rocksdb::Options::default().get_options_from_string("avoid_flush_during_shutdown=true")?;
         database.create_if_missing(true);
@@ -228,10 +228,12 @@ impl RocksEngine {
 }
 
 impl RocksEngine {
-    fn see(&self) -> SnapshotSlot {
-        let held = self.gc_times.hold();
-        let seen =
-            Arc::new(PinnedSnapshot { snapshot: OwnedSnapshot::new(self.db.clone(), |db| db.snapshot()), _held: held });
+    fn new_slot(&self) -> SnapshotSlot {
+        let gc_guard = self.gc_times.hold();
+        let seen = Arc::new(PinnedSnapshot {
+            snapshot: OwnedSnapshot::new(self.db.clone(), |db| db.snapshot()),
+            _gc_guard: gc_guard,
+        });
         SnapshotSlot { taken: Instant::now(), holds: Arc::downgrade(&seen), seen: RwLock::new(Some(seen)) }
     }
 
@@ -378,26 +380,26 @@ impl Engine for RocksEngine {
     }
 
     fn snapshot(&self) -> Arc<dyn Reader> {
-        let kept = Arc::new(self.see());
+        let slot = Arc::new(self.new_slot());
         let mut all = lock(&self.snapshots);
         let number = all.next;
         all.next += 1;
-        all.living.insert(number, Arc::downgrade(&kept));
-        Arc::new(SnapshotReader { kept, listed: Some((number, self.snapshots.clone())) })
+        all.live.insert(number, Arc::downgrade(&slot));
+        Arc::new(SnapshotReader { slot, listed: Some((number, self.snapshots.clone())) })
     }
 
     fn snapshot_pinned(&self) -> Arc<dyn Reader> {
-        Arc::new(SnapshotReader { kept: Arc::new(self.see()), listed: None })
+        Arc::new(SnapshotReader { slot: Arc::new(self.new_slot()), listed: None })
     }
 
     fn release_expired(&self, age_max: Duration) -> Option<Duration> {
         // Collect first, so that snapshots are dropped after the list's lock is released.
-        let living: Vec<_> = lock(&self.snapshots).living.values().filter_map(Weak::upgrade).collect();
-        for old in living.iter().filter(|kept| kept.taken.elapsed() >= age_max) {
+        let live: Vec<_> = lock(&self.snapshots).live.values().filter_map(Weak::upgrade).collect();
+        for old in live.iter().filter(|slot| slot.taken.elapsed() >= age_max) {
             drop(old.seen.write().unwrap_or_else(PoisonError::into_inner).take());
         }
-        let holding = living.iter().filter(|kept| kept.holds.strong_count() > 0);
-        holding.map(|kept| kept.taken.elapsed()).max()
+        let holding = live.iter().filter(|slot| slot.holds.strong_count() > 0);
+        holding.map(|slot| slot.taken.elapsed()).max()
     }
 
     fn flush(&self) -> Result<()> {
@@ -509,7 +511,7 @@ self_cell!(
 #[derive(Default)]
 struct Snapshots {
     next: u64,
-    living: HashMap<u64, Weak<SnapshotSlot>>,
+    live: HashMap<u64, Weak<SnapshotSlot>>,
 }
 
 fn lock(snapshots: &Mutex<Snapshots>) -> MutexGuard<'_, Snapshots> {
@@ -519,7 +521,7 @@ fn lock(snapshots: &Mutex<Snapshots>) -> MutexGuard<'_, Snapshots> {
 /// A RocksDB snapshot, with the guard that delays garbage collection for it.
 struct PinnedSnapshot {
     snapshot: OwnedSnapshot,
-    _held: GcGuard,
+    _gc_guard: GcGuard,
 }
 
 /// Holds a snapshot until it is released. Reads in progress keep their own reference.
@@ -532,7 +534,7 @@ struct SnapshotSlot {
 
 /// A [`Reader`] over a snapshot.
 struct SnapshotReader {
-    kept: Arc<SnapshotSlot>,
+    slot: Arc<SnapshotSlot>,
     /// The snapshot's id and the list of snapshots that can expire. `None` if it never expires.
     listed: Option<(u64, Arc<Mutex<Snapshots>>)>,
 }
@@ -540,15 +542,15 @@ struct SnapshotReader {
 impl Drop for SnapshotReader {
     fn drop(&mut self) {
         if let Some((number, all)) = &self.listed {
-            lock(all).living.remove(number);
+            lock(all).live.remove(number);
         }
     }
 }
 
 impl SnapshotReader {
     fn seen(&self) -> Result<Arc<PinnedSnapshot>> {
-        let seen = self.kept.seen.read().unwrap_or_else(PoisonError::into_inner);
-        seen.clone().ok_or_else(|| Error::SnapshotTooOld { age: self.kept.taken.elapsed() })
+        let seen = self.slot.seen.read().unwrap_or_else(PoisonError::into_inner);
+        seen.clone().ok_or_else(|| Error::SnapshotTooOld { age: self.slot.taken.elapsed() })
     }
 }
 
@@ -628,7 +630,7 @@ mod tests {
     /// Per-player rollup cells are deleted individually. Scans must skip each tombstone until a compaction removes it,
     /// which by default happens only when more files are written.
     #[test]
-    fn scans_do_not_pass_what_went_one_by_one_for_ever() {
+    fn point_tombstones_trigger_a_compaction() {
         const ROWS: u32 = 20_000;
         let dir = tempfile::tempdir().expect("a directory");
         let engine = RocksEngine::open(dir.path(), &Options::default()).expect("opens");

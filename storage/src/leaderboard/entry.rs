@@ -53,8 +53,8 @@ impl Score {
 
     /// Adds two scores. A sum of integers that overflows becomes a float, and a sum of floats saturates.
     pub(crate) fn plus(self, other: Self) -> Self {
-        if let (Self::Int(one), Self::Int(other)) = (self, other)
-            && let Some(sum) = one.checked_add(other)
+        if let (Self::Int(left), Self::Int(right)) = (self, other)
+            && let Some(sum) = left.checked_add(right)
         {
             return Self::Int(sum);
         }

@@ -83,7 +83,7 @@ impl Forest {
             let nodes = self.nodes(&level)?;
             for ((tree, _), node) in std::mem::take(&mut level).into_iter().zip(nodes) {
                 if tree::is_leaf(&node) {
-                    positions[tree] += node.keys.partition_point(|known| known.as_slice() < key) as u64;
+                    positions[tree] += node.keys.partition_point(|stored| stored.as_slice() < key) as u64;
                 } else {
                     let slot = tree::slot_of(&node, key);
                     positions[tree] += node.counts[..slot].iter().sum::<u64>();

@@ -53,8 +53,8 @@ pub(crate) fn partition_rows(keyspace: Keyspace, partition: u8) -> Range<Vec<u8>
 
 /// The range of the partitions that have no token below `start`, which must not be 0.
 pub(crate) fn partitions_from(keyspace: Keyspace, start: Token) -> Range<Vec<u8>> {
-    let last_kept = partition_of(Token(start.0.wrapping_sub(1)));
-    partition_rows(keyspace, last_kept).end..prefix_end(&tagged(keyspace, &[]))
+    let last_retained = partition_of(Token(start.0.wrapping_sub(1)));
+    partition_rows(keyspace, last_retained).end..prefix_end(&tagged(keyspace, &[]))
 }
 
 /// Returns whether the partition of a row has a token at or above `start`.
@@ -104,10 +104,10 @@ impl Index {
     /// The ranges of the rows of players outside `range`. There are none unless the range ends within the partition.
     pub(crate) fn players_outside(&self, range: TokenRange) -> Vec<Range<Vec<u8>>> {
         let is_inside = |bound: u64| bound << PARTITION_BITS != 0 && partition_of(Token(bound)) == self.partition;
-        let below = is_inside(range.start).then(|| self.token_prefix(0)..self.token_prefix(range.start));
-        let above =
+        let before_range = is_inside(range.start).then(|| self.token_prefix(0)..self.token_prefix(range.start));
+        let after_range =
             is_inside(range.end).then(|| self.token_prefix(range.end)..prefix_end(&self.token_prefix(u64::MAX)));
-        below.into_iter().chain(above).collect()
+        before_range.into_iter().chain(after_range).collect()
     }
 
     /// The tree of all sort keys.

@@ -245,15 +245,15 @@ impl Merge {
     /// Merges the fetched keys that no unread key can precede.
     fn advance(&mut self, stale: &[Vec<Vec<u8>>]) {
         let is_forward = self.direction == Direction::Forward;
-        let compare = |one: &[u8], other: &[u8]| if is_forward { one.cmp(other) } else { other.cmp(one) };
+        let compare = |left: &[u8], right: &[u8]| if is_forward { left.cmp(right) } else { right.cmp(left) };
         let unfinished = self.fetched.iter().zip(&self.unread).filter(|(_, unread)| !unread.is_empty());
-        let bound = unfinished.filter_map(|(keys, _)| keys.back()).min_by(|one, other| compare(one, other)).cloned();
+        let bound = unfinished.filter_map(|(keys, _)| keys.back()).min_by(|left, right| compare(left, right)).cloned();
         let is_next = |key: &Vec<u8>| bound.as_ref().is_none_or(|bound| compare(key, bound) != Ordering::Greater);
-        let known = self.merged.len();
+        let sorted_len = self.merged.len();
         for (fetched, stale) in self.fetched.iter_mut().zip(stale) {
             let count = fetched.partition_point(is_next);
             self.merged.extend(fetched.drain(..count).filter(|key| stale.binary_search(key).is_err()));
         }
-        self.merged[known..].sort_unstable_by(|one, other| compare(one, other));
+        self.merged[sorted_len..].sort_unstable_by(|left, right| compare(left, right));
     }
 }

@@ -94,7 +94,7 @@ impl Leaderboards {
     /// # Errors
     /// The same as [`Self::ranking`].
     pub fn read(&self, request: &ReadLeaderboardRequest) -> Result<Option<ReadLeaderboardResponse>> {
-        let Some(definition) = self.definitions().find(|known| known.name == request.leaderboard) else {
+        let Some(definition) = self.definitions().find(|declared| declared.name == request.leaderboard) else {
             return Ok(None);
         };
         let period = match request.at_ms.map(|at_ms| definition.period_at(at_ms)) {
@@ -107,7 +107,9 @@ impl Leaderboards {
         let entries = match &request.query {
             None => Vec::new(),
             Some(Query::Top(top)) => ranking.top(top.offset as usize, top.limit as usize)?,
-            Some(Query::Around(one)) => ranking.around(&one.player_id, one.before as usize, one.after as usize)?,
+            Some(Query::Around(window)) => {
+                ranking.around(&window.player_id, window.before as usize, window.after as usize)?
+            }
             Some(Query::Among(among)) => ranking.among(&among.player_ids)?,
         };
         let (period_start_ms, period_end_ms) = definition.period_ms(period).map(|ms| (ms.start, ms.end)).unzip();

@@ -75,7 +75,7 @@ impl ChangedNodes {
         let mut edit = Edit { nodes: &mut self.0, read, tree };
         let (path, leaf) = edit.descend(key)?;
         let keys = &mut edit.node(leaf)?.keys;
-        let at = keys.binary_search_by(|known| known.as_slice().cmp(key));
+        let at = keys.binary_search_by(|stored| stored.as_slice().cmp(key));
         keys.remove(at.map_err(|_| corrupt("a player's key is missing"))?);
         edit.update_ancestors(path, leaf)?;
         edit.shrink_root()
@@ -100,7 +100,7 @@ struct Edit<'a> {
 impl Edit<'_> {
     fn node(&mut self, id: u64) -> Result<&mut Node> {
         Ok(match self.nodes.entry(self.tree.node_key(id)) {
-            Entry::Occupied(known) => known.into_mut(),
+            Entry::Occupied(stored) => stored.into_mut(),
             Entry::Vacant(vacant) => {
                 let node = decode(id, (self.read)(vacant.key())?.as_deref())?;
                 vacant.insert(node)

@@ -183,7 +183,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn members_are_those_that_a_reader_of_json_finds(
+        fn members_match_a_json_parser(
             object in prop::collection::btree_map(r#"[a"\\{},:é]{0,6}"#, value(), 0..6),
             pretty in any::<bool>(),
         ) {
@@ -199,7 +199,7 @@ mod tests {
         }
 
         #[test]
-        fn what_is_no_object_does_no_harm(text in r#"[{}\[\]",:\\a1 é]{0,24}"#) {
+        fn malformed_objects_do_not_panic(text in r#"[{}\[\]",:\\a1 é]{0,24}"#) {
             let read: Result<Vec<_>> = members(&text).collect();
             if check(&text).is_ok() {
                 read.expect("it was checked");

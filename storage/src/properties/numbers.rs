@@ -75,8 +75,8 @@ impl Profile {
         let bit = |holds: bool, bit: u8| if holds { bit } else { 0 };
         let (is_int, is_float) = (value.as_int().is_some(), value.as_float().is_some());
         let is_decimal = value.as_decimal().is_some() && is_integer(digits);
-        let (whole, fraction) = digits.split_once('.').unwrap_or((digits, "0"));
-        let looks_numeric = is_float || is_integer(whole) && is_digits(fraction);
+        let (integer_part, fraction) = digits.split_once('.').unwrap_or((digits, "0"));
+        let looks_numeric = is_float || is_integer(integer_part) && is_digits(fraction);
         let more = bit(is_int, FITS_INT) | bit(is_decimal, FITS_DECIMAL) | bit(is_float, FITS_FLOAT);
         Self {
             kinds,
@@ -157,9 +157,9 @@ fn is_integer(text: &str) -> bool {
 fn number_in(text: &str) -> Option<Property<'_>> {
     let unsigned = text.strip_prefix('-').unwrap_or(text);
     let (mantissa, exponent) = unsigned.split_once(['e', 'E']).unwrap_or((unsigned, "0"));
-    let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, "0"));
-    let is_number = is_digits(whole)
-        && (whole == "0" || !whole.starts_with('0'))
+    let (integer_part, fraction) = mantissa.split_once('.').unwrap_or((mantissa, "0"));
+    let is_number = is_digits(integer_part)
+        && (integer_part == "0" || !integer_part.starts_with('0'))
         && is_digits(fraction)
         && is_digits(exponent.strip_prefix(['+', '-']).unwrap_or(exponent));
     is_number.then(|| Property::number(text))
@@ -228,7 +228,7 @@ mod tests {
 
     fn profile(values: &str) -> Profile {
         let of = |raw| Profile::of(&Property::parse(raw).expect("a value"), raw);
-        values.split(' ').map(of).fold(Profile::default(), |all, one| Profile::from_bits(all.with(one).bits()))
+        values.split(' ').map(of).fold(Profile::default(), |all, profile| Profile::from_bits(all.with(profile).bits()))
     }
 
     #[test]

@@ -199,7 +199,8 @@ pub struct Predicate {
 
 impl PartialEq for Predicate {
     fn eq(&self, other: &Self) -> bool {
-        let literals = || self.literals.iter().zip(&other.literals).all(|(one, other)| one.as_ref() == other.as_ref());
+        let literals =
+            || self.literals.iter().zip(&other.literals).all(|(left, right)| left.as_ref() == right.as_ref());
         self.operand == other.operand
             && self.test == other.test
             && self.literals.len() == other.literals.len()
@@ -387,8 +388,8 @@ impl Definition {
         if groups_max.is_some() {
             columns.push((IS_OTHER.to_owned(), OutputColumn::IsOther));
         }
-        for (place, (name, _)) in columns.iter().enumerate() {
-            if columns[..place].iter().any(|(before, _)| before == name) {
+        for (position, (name, _)) in columns.iter().enumerate() {
+            if columns[..position].iter().any(|(before, _)| before == name) {
                 return Err(InvalidRollup::Name(name.clone()));
             }
         }
@@ -398,13 +399,13 @@ impl Definition {
         let predicates = rollup.predicates.iter().map(Predicate::parse).collect::<Result<_, _>>()?;
         let event_types = Some(rollup.event_types.clone()).filter(|types| !types.is_empty());
         let mut parts = Vec::new();
-        let mut place = |part: Part| {
-            parts.iter().position(|known| *known == part).unwrap_or_else(|| {
+        let mut part_index = |part: Part| {
+            parts.iter().position(|stored| *stored == part).unwrap_or_else(|| {
                 parts.push(part);
                 parts.len() - 1
             })
         };
-        let part_indexes = aggregate_parts.into_iter().map(|part| part.map(&mut place)).collect();
+        let part_indexes = aggregate_parts.into_iter().map(|part| part.map(&mut part_index)).collect();
         let (id, name, erasure) = (RollupId(rollup.id), rollup.name.clone(), rollup.erasure());
         let (replaces, ends_ms) = (Some(rollup.replaces).filter(|id| *id > 0).map(RollupId), rollup.ends_ms);
         let mut definition = Self {
@@ -448,7 +449,9 @@ impl Definition {
             return Err(InvalidRollup::Subtract("max_groups".to_owned()));
         }
         let stays = |shown: &OutputColumn| match shown {
-            OutputColumn::Aggregate(place) => self.aggregates[*place].part().is_some_and(|part| !part.subtracts()),
+            OutputColumn::Aggregate(position) => {
+                self.aggregates[*position].part().is_some_and(|part| !part.subtracts())
+            }
             _ => false,
         };
         match self.columns.iter().find(|(_, shown)| stays(shown)) {
@@ -467,9 +470,9 @@ impl Definition {
         self.groups.iter().any(|group| group.operand == Operand::PlayerId)
     }
 
-    /// Returns the parts stored in the cell with the key `place`.
-    pub(crate) fn parts_at(&self, place: &[u8]) -> &[Part] {
-        if cell::is_sum(place) { &[Part::Hash] } else { &self.parts }
+    /// Returns the parts stored in the cell with the key `cell_key`.
+    pub(crate) fn parts_at(&self, cell_key: &[u8]) -> &[Part] {
+        if cell::is_sum(cell_key) { &[Part::Hash] } else { &self.parts }
     }
 
     /// Returns the key range of a tier's cells.
@@ -495,14 +498,14 @@ impl Definition {
 
     /// Returns the same rollup with different aggregates and columns, or `None` if it does not store the parts that
     /// they need.
-    pub fn showing(&self, aggregates: Vec<Aggregate>, columns: Vec<(String, OutputColumn)>) -> Option<Self> {
-        let place = |aggregate: &Aggregate| {
+    pub fn with_outputs(&self, aggregates: Vec<Aggregate>, columns: Vec<(String, OutputColumn)>) -> Option<Self> {
+        let part_index = |aggregate: &Aggregate| {
             let Some(part) = aggregate.part() else { return Some(None) };
             // A sum also stores the count of its values.
             let sums = if let Part::Count(operand) = &part { Some(Part::Sum(operand.clone())) } else { None };
-            self.parts.iter().position(|known| *known == part || Some(known) == sums.as_ref()).map(Some)
+            self.parts.iter().position(|stored| *stored == part || Some(stored) == sums.as_ref()).map(Some)
         };
-        let part_indexes = aggregates.iter().map(place).collect::<Option<_>>()?;
+        let part_indexes = aggregates.iter().map(part_index).collect::<Option<_>>()?;
         Some(Self { aggregates, columns, part_indexes, ..self.clone() })
     }
 
@@ -551,7 +554,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_kept_is_refused_with_a_reason() {
+    fn invalid_definitions_are_rejected_with_a_reason() {
         let parse = |bucket_ms, columns| Definition::parse(&rollup(&[bucket_ms], columns));
         assert!(parse(3_600_000, vec![bucket(), of(Function::Count, None)]).is_ok());
         assert_eq!(parse(0, vec![bucket(), of(Function::Count, None)]), Err(InvalidRollup::Bucket(0)));
@@ -616,7 +619,7 @@ mod tests {
 
     /// A sum and an average share one part, as do all quantiles of one property.
     #[test]
-    fn what_aggregates_share_is_stored_once() {
+    fn parts_shared_by_aggregates_are_stored_once() {
         let x = || Some(property("x", rollup::PropertyType::Int));
         let named = |name: &str, column: rollup::Column| rollup::Column { name: name.to_owned(), ..column };
         let columns = vec![

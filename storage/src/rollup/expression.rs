@@ -98,7 +98,9 @@ impl Expression {
     pub(super) fn parse(found: &rollup::Expression) -> Self {
         let input = |input: &rollup::ExpressionInput| {
             let column = match (&input.property, input.name.as_str()) {
-                (Some(one), _) => Column::Property { name: one.name.clone(), column_type: column_type(one.r#type()) },
+                (Some(declared), _) => {
+                    Column::Property { name: declared.name.clone(), column_type: column_type(declared.r#type()) }
+                }
                 (None, "player_id") => Column::PlayerId,
                 (None, "event_time") => Column::EventTime,
                 (None, "event_type") => Column::EventType,
@@ -199,13 +201,13 @@ impl Definition {
 
     /// Iterates over the operands that decide in which row an event is counted.
     fn row_operands(&self) -> impl Iterator<Item = &Operand> {
-        self.predicates.iter().map(|one| &one.operand).chain(self.groups.iter().map(|group| &group.operand))
+        self.predicates.iter().map(|predicate| &predicate.operand).chain(self.groups.iter().map(|group| &group.operand))
     }
 
     /// Iterates over the expressions, each with the index of the part that records its failures.
     pub(super) fn failure_parts(&self) -> impl Iterator<Item = (usize, &Arc<Expression>)> {
-        self.parts.iter().enumerate().filter_map(|(place, part)| match part {
-            Part::Sum(Operand::Computed(Computed::Failure(expression))) => Some((place, expression)),
+        self.parts.iter().enumerate().filter_map(|(position, part)| match part {
+            Part::Sum(Operand::Computed(Computed::Failure(expression))) => Some((position, expression)),
             _ => None,
         })
     }
@@ -213,8 +215,8 @@ impl Definition {
     /// Fails if a cell has an event for which a predicate, a group or one of `aggregates` failed. `None` stands for all
     /// aggregates.
     pub(super) fn check_cell(&self, cell: &Cell, aggregates: Option<&[usize]>) -> Result<()> {
-        for (place, expression) in self.failure_parts() {
-            let Some(Accumulator::IntSum(count @ 1.., sum)) = cell.parts.get(place) else { continue };
+        for (position, expression) in self.failure_parts() {
+            let Some(Accumulator::IntSum(count @ 1.., sum)) = cell.parts.get(position) else { continue };
             let is_it = |operand: &Operand| operand.expression() == Some(expression);
             let uses = |aggregate: &usize| {
                 self.part_indexes[*aggregate].and_then(|part| self.parts[part].operand()).is_some_and(is_it)

@@ -73,8 +73,9 @@ impl Parts {
     pub fn of(definition: &Definition, aggregates: impl Iterator<Item = usize>) -> Self {
         let is_small =
             |part: &Part| matches!(part, Part::Count(_) | Part::Sum(_) | Part::Min(_) | Part::Max(_) | Part::Hash);
-        let small = definition.parts.iter().enumerate().filter(|(_, part)| is_small(part)).map(|(place, _)| place);
-        let wanted = aggregates.filter_map(|place| definition.part_indexes[place]);
+        let small =
+            definition.parts.iter().enumerate().filter(|(_, part)| is_small(part)).map(|(position, _)| position);
+        let wanted = aggregates.filter_map(|position| definition.part_indexes[position]);
         Self::at(small.chain(wanted))
     }
 
@@ -83,8 +84,8 @@ impl Parts {
         Self::at(definition.part_indexes.iter().flatten().copied())
     }
 
-    fn at(places: impl Iterator<Item = usize>) -> Self {
-        Self(places.fold(0, |parts, part| parts | 1 << part))
+    fn at(positions: impl Iterator<Item = usize>) -> Self {
+        Self(positions.fold(0, |parts, part| parts | 1 << part))
     }
 
     /// Returns whether the part with this index is in the set.
@@ -93,12 +94,12 @@ impl Parts {
     }
 
     /// Returns the cell with unneeded parts replaced by placeholders. A sum cell is unchanged.
-    fn of_cell(self, place: &[u8], cell: Cow<'_, Cell>) -> Cell {
-        if self == Self::ALL || is_sum(place) {
+    fn of_cell(self, cell_key: &[u8], cell: Cow<'_, Cell>) -> Cell {
+        if self == Self::ALL || is_sum(cell_key) {
             return cell.into_owned();
         }
         let parts = cell.parts.iter().enumerate();
-        let parts = parts.map(|(place, part)| if self.has(place) { part.clone() } else { Accumulator::Count(0) });
+        let parts = parts.map(|(position, part)| if self.has(position) { part.clone() } else { Accumulator::Count(0) });
         Cell { events: cell.events, parts: parts.collect() }
     }
 }
@@ -118,34 +119,34 @@ pub struct Slice {
 
 impl Slice {
     /// Narrows the slice to the buckets that all shards retain.
-    pub(super) fn kept(&self, shards: &[ScopedView]) -> Self {
-        let kept_from = shards.iter().filter_map(|shard| shard.kept_from[self.tier]).max().unwrap_or(i64::MIN);
-        let start_ms = self.buckets_ms.start.max(kept_from);
+    pub(super) fn retained(&self, shards: &[ScopedView]) -> Self {
+        let retained_from = shards.iter().filter_map(|shard| shard.retained_from[self.tier]).max().unwrap_or(i64::MIN);
+        let start_ms = self.buckets_ms.start.max(retained_from);
         Self { buckets_ms: start_ms..self.buckets_ms.end.max(start_ms), ..self.clone() }
     }
 
     /// Drops the parts of a cell that the slice does not need.
-    pub(super) fn keep_parts(&self, place: &[u8], cell: Cell) -> Cell {
-        self.parts.of_cell(place, Cow::Owned(cell))
+    pub(super) fn keep_parts(&self, cell_key: &[u8], cell: Cell) -> Cell {
+        self.parts.of_cell(cell_key, Cow::Owned(cell))
     }
 
     /// Adds the cells of `partial` that fall within the slice to `cells`, widened to the slice's tier.
     pub(super) fn add(&self, cells: &mut Partial, partial: &Partial) {
-        for (place, cell) in partial.cells() {
-            let place = match self.tier {
-                0 => Cow::Borrowed(place),
-                _ => Cow::Owned(widened(place, &self.definition.tiers[self.tier])),
+        for (cell_key, cell) in partial.cells() {
+            let cell_key = match self.tier {
+                0 => Cow::Borrowed(cell_key),
+                _ => Cow::Owned(widened(cell_key, &self.definition.tiers[self.tier])),
             };
-            if self.holds(&place) {
-                let cell = self.parts.of_cell(&place, Cow::Borrowed(cell));
-                add(&mut cells.cells, place.into_owned(), cell);
+            if self.holds(&cell_key) {
+                let cell = self.parts.of_cell(&cell_key, Cow::Borrowed(cell));
+                add(&mut cells.cells, cell_key.into_owned(), cell);
             }
         }
     }
 
     /// Returns whether a cell key is within the slice.
-    pub(super) fn holds(&self, place: &[u8]) -> bool {
-        bucket_of(place).is_some_and(|bucket| self.buckets_ms.contains(&bucket))
+    pub(super) fn holds(&self, cell_key: &[u8]) -> bool {
+        bucket_of(cell_key).is_some_and(|bucket| self.buckets_ms.contains(&bucket))
     }
 
     /// Returns a key range that contains all of a shard's cells in the slice, and possibly others.
@@ -188,24 +189,24 @@ pub enum NotReady {
 ///
 /// A read must fold all unmaterialized events, of any time, that are not already cached. The rollup is used only if
 /// those number at most half of the events that the query would otherwise read.
-pub fn answers_from(
+pub fn servable_from(
     views: &[View],
     definition: &Definition,
     time_ms: &Range<i64>,
     cache: &RollupCache,
 ) -> Result<Result<Vec<i64>, NotReady>> {
     let shards = ScopedView::all(views, definition)?;
-    let (mut asked, mut behind) = (0, 0);
+    let (mut queried, mut unmaterialized) = (0, 0);
     for shard in &shards {
         for source in shard.view.sources()?.iter() {
             let (first_ms, last_ms) = source.times();
             if first_ms < time_ms.end && last_ms >= time_ms.start {
-                asked += source.rows();
+                queried += source.rows();
             }
         }
-        behind += cache.behind(definition, shard, shard.watermark.seq)?;
+        unmaterialized += cache.unmaterialized(definition, shard, shard.watermark.seq)?;
     }
-    if behind > asked / 2 {
+    if unmaterialized > queried / 2 {
         return Ok(Err(NotReady::Lagging));
     }
     Ok(equal_from(&shards, definition)?.ok_or(NotReady::Erased))
@@ -216,20 +217,20 @@ pub fn answers_from(
 pub struct RollupRow<'a> {
     definition: &'a Definition,
     tier: usize,
-    place: &'a [u8],
+    cell_key: &'a [u8],
     cell: &'a Cell,
 }
 
 impl<'a> RollupRow<'a> {
     /// Returns the value of the bucket column in Unix milliseconds.
     pub fn bucket_ms(&self) -> Result<i64> {
-        let start_ms = bucket_of(self.place).ok_or_else(|| Error::row("rollup cell key", "malformed"))?;
+        let start_ms = bucket_of(self.cell_key).ok_or_else(|| Error::row("rollup cell key", "malformed"))?;
         Ok(self.definition.tiers[self.tier].label(start_ms))
     }
 
     /// Returns the group values, in the order of the definition.
     pub fn groups(&self) -> Result<Vec<Value<'a>>> {
-        groups_of(self.definition, self.place)
+        groups_of(self.definition, self.cell_key)
     }
 
     /// Returns the value of the aggregate with this index in the definition.
@@ -256,7 +257,7 @@ impl<'a> RollupRow<'a> {
 
     /// Returns whether the row is its bucket's overflow group.
     pub fn is_other(&self) -> bool {
-        is_other(self.place)
+        is_other(self.cell_key)
     }
 }
 
@@ -314,9 +315,9 @@ impl RollupRows {
             }
             None => self.cells.next_group(&mut self.made)?,
         };
-        let Some((place, cell)) = row else { return Ok(None) };
+        let Some((cell_key, cell)) = row else { return Ok(None) };
         self.definition.check_cell(cell, self.aggregates.as_deref())?;
-        Ok(Some(RollupRow { definition: &self.definition, tier: self.tier, place, cell }))
+        Ok(Some(RollupRow { definition: &self.definition, tier: self.tier, cell_key, cell }))
     }
 }
 
@@ -332,7 +333,7 @@ impl CellRows {
     /// Opens the cells of a slice, merged with `more`.
     pub(super) fn open(views: &[View], slice: &Slice, more: Partial, cache: &RollupCache) -> Result<Self> {
         let shards = ScopedView::all(views, &slice.definition)?;
-        let slice = &slice.kept(&shards);
+        let slice = &slice.retained(&shards);
         Ok(match cache.merged(slice, &shards)? {
             Some(merged) => Self::Cached(CachedCells::open(merged, &shards, slice, more, cache)?),
             None => Self::Streamed(StreamedCells::open(&shards, slice, more, cache)?),
@@ -342,7 +343,7 @@ impl CellRows {
     /// Returns the next cell, borrowed either from the cache or from the buffer `made`.
     pub(super) fn next<'a>(&'a mut self, made: &'a mut (Vec<u8>, Cell)) -> Result<Option<(&'a [u8], &'a Cell)>> {
         match self {
-            Self::Cached(kept) => Ok(kept.next(made)),
+            Self::Cached(cached) => Ok(cached.next(made)),
             Self::Streamed(streamed) => {
                 let Some(next) = streamed.next()? else { return Ok(None) };
                 *made = next;
@@ -354,7 +355,7 @@ impl CellRows {
     /// Returns the next cell that is not a sum cell.
     fn next_group<'a>(&'a mut self, made: &'a mut (Vec<u8>, Cell)) -> Result<Option<(&'a [u8], &'a Cell)>> {
         match self {
-            Self::Cached(kept) => Ok(kept.next_group(made)),
+            Self::Cached(cached) => Ok(cached.next_group(made)),
             Self::Streamed(streamed) => {
                 while let Some(next) = streamed.next()? {
                     if !is_sum(&next.0) {
@@ -371,11 +372,11 @@ impl CellRows {
     fn next_bucket(&mut self, definition: &Definition) -> Result<Vec<(Vec<u8>, Cell)>> {
         let (mut cells, mut made) = (Partial::default(), (Vec::new(), Cell::new(&[])));
         // Every bucket ends with its sum cell.
-        while let Some((place, cell)) = self.next(&mut made)? {
-            if is_sum(place) {
+        while let Some((cell_key, cell)) = self.next(&mut made)? {
+            if is_sum(cell_key) {
                 break;
             }
-            cells.insert(place.to_vec(), cell.clone());
+            cells.insert(cell_key.to_vec(), cell.clone());
             if cells.len() > 2 * definition.groups_max.unwrap_or(usize::MAX / 2) {
                 cells.bound(definition);
             }
@@ -392,7 +393,7 @@ pub(super) struct CachedCells {
     merged: Arc<Merged>,
     positions: Range<usize>,
     slice: Slice,
-    behind: std::iter::Peekable<Folded>,
+    unmaterialized: std::iter::Peekable<Folded>,
 }
 
 impl CachedCells {
@@ -403,17 +404,17 @@ impl CachedCells {
         more: Partial,
         cache: &RollupCache,
     ) -> Result<Self> {
-        let mut behind = more;
+        let mut unmaterialized = more;
         for (watermark, shard) in merged.watermarks().iter().zip(shards) {
-            slice.fold_unmaterialized(&mut behind, shard, *watermark, cache)?;
+            slice.fold_unmaterialized(&mut unmaterialized, shard, *watermark, cache)?;
         }
         let positions = merged.positions(slice);
-        let behind = behind.into_sorted().into_iter().peekable();
-        Ok(Self { merged, positions, slice: slice.clone(), behind })
+        let unmaterialized = unmaterialized.into_sorted().into_iter().peekable();
+        Ok(Self { merged, positions, slice: slice.clone(), unmaterialized })
     }
 
     fn next_group<'a>(&'a mut self, made: &'a mut (Vec<u8>, Cell)) -> Option<(&'a [u8], &'a Cell)> {
-        while self.next_place().is_some_and(is_sum) {
+        while self.peek_key().is_some_and(is_sum) {
             self.next(made);
         }
         self.next(made)
@@ -431,19 +432,19 @@ impl CachedCells {
     }
 
     /// Returns the key of the next cell.
-    fn next_place(&mut self) -> Option<&[u8]> {
-        let kept = self.next_position().map(|position| self.merged.cell(position).0);
-        let behind = self.behind.peek().map(|(place, _)| place.as_slice());
-        kept.into_iter().chain(behind).min()
+    fn peek_key(&mut self) -> Option<&[u8]> {
+        let cached = self.next_position().map(|position| self.merged.cell(position).0);
+        let unmaterialized = self.unmaterialized.peek().map(|(cell_key, _)| cell_key.as_slice());
+        cached.into_iter().chain(unmaterialized).min()
     }
 
     fn next<'a>(&'a mut self, made: &'a mut (Vec<u8>, Cell)) -> Option<(&'a [u8], &'a Cell)> {
         let position = self.next_position();
-        let order = match (position, self.behind.peek()) {
+        let order = match (position, self.unmaterialized.peek()) {
             (None, None) => return None,
             (Some(_), None) => Ordering::Less,
             (None, Some(_)) => Ordering::Greater,
-            (Some(position), Some((place, _))) => self.merged.cell(position).0.cmp(place),
+            (Some(position), Some((cell_key, _))) => self.merged.cell(position).0.cmp(cell_key),
         };
         if order.is_le() {
             self.positions.start += 1;
@@ -451,7 +452,7 @@ impl CachedCells {
         if order == Ordering::Less {
             return position.map(|position| self.merged.cell(position));
         }
-        *made = self.behind.next()?;
+        *made = self.unmaterialized.next()?;
         if let Some(position) = position.filter(|_| order == Ordering::Equal) {
             made.1.merge(self.merged.cell(position).1);
         }
@@ -474,9 +475,9 @@ impl StreamedCells {
         for shard in shards {
             streamed.add(InputCells::Stored(CellPages::new(&shard.view, slice)))?;
             streamed.add(InputCells::Packed(PackedCells::new(&shard.view, slice)))?;
-            let mut behind = Partial::default();
-            slice.fold_unmaterialized(&mut behind, shard, shard.watermark.seq, cache)?;
-            streamed.add(InputCells::Folded(behind.into_sorted().into_iter()))?;
+            let mut unmaterialized = Partial::default();
+            slice.fold_unmaterialized(&mut unmaterialized, shard, shard.watermark.seq, cache)?;
+            streamed.add(InputCells::Folded(unmaterialized.into_sorted().into_iter()))?;
         }
         Ok(streamed)
     }
@@ -488,28 +489,28 @@ impl StreamedCells {
     }
 
     /// Advances an input and returns its previous cell.
-    fn advance(&mut self, place: usize) -> Result<Option<Cell>> {
-        let input = &mut self.inputs[place];
+    fn advance(&mut self, input_index: usize) -> Result<Option<Cell>> {
+        let input = &mut self.inputs[input_index];
         let next = match &mut input.cells {
             InputCells::Stored(pages) => pages.next(&self.slice.definition)?,
             InputCells::Packed(cells) => cells.next()?,
             InputCells::Folded(cells) => cells.next(),
             InputCells::Sliced(cells) => cells.next()?,
         };
-        let next = next.map(|(place, cell)| {
-            let cell = self.slice.keep_parts(&place, cell);
-            (place, cell)
+        let next = next.map(|(cell_key, cell)| {
+            let cell = self.slice.keep_parts(&cell_key, cell);
+            (cell_key, cell)
         });
         let (at, next) = next.unzip();
-        self.heads.extend(at.map(|at| Reverse((at, place))));
+        self.heads.extend(at.map(|at| Reverse((at, input_index))));
         Ok(std::mem::replace(&mut input.current, next))
     }
 
     fn next(&mut self) -> Result<Option<(Vec<u8>, Cell)>> {
-        let Some(Reverse((place, input))) = self.heads.pop() else { return Ok(None) };
+        let Some(Reverse((cell_key, input))) = self.heads.pop() else { return Ok(None) };
         let mut merged = self.advance(input)?;
         while let Some(Reverse((next, _))) = self.heads.peek() {
-            if *next != place {
+            if *next != cell_key {
                 break;
             }
             let Some(Reverse((_, input))) = self.heads.pop() else { break };
@@ -519,7 +520,7 @@ impl StreamedCells {
                 (merged, more) => *merged = more,
             }
         }
-        Ok(merged.map(|cell| (place, cell)))
+        Ok(merged.map(|cell| (cell_key, cell)))
     }
 }
 
@@ -560,13 +561,13 @@ impl CellPages {
             let reader = self.view.reader();
             let mut rows = reader.rows(Family::Rollups, &range.start..&range.end, Direction::Forward)?;
             while let Some((key, value)) = rows.next()? {
-                let place = &key[key::ROLLUP_CELL_PREFIX_BYTES..];
-                if self.slice.holds(place) {
-                    self.page.push_back((place.to_vec(), Cell::decode(definition.parts_at(place), value)?));
+                let cell_key = &key[key::ROLLUP_CELL_PREFIX_BYTES..];
+                if self.slice.holds(cell_key) {
+                    self.page.push_back((cell_key.to_vec(), Cell::decode(definition.parts_at(cell_key), value)?));
                 }
                 if self.page.len() >= PAGE_CELLS {
-                    let behind = [key, &[0]].concat();
-                    self.left = Some(behind..range.end);
+                    let next_key = [key, &[0]].concat();
+                    self.left = Some(next_key..range.end);
                     break;
                 }
             }

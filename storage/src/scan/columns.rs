@@ -455,16 +455,17 @@ impl<'a> Members<'a> {
         let mut columns = Vec::new();
         for (field, column) in found.schema_ref().fields().iter().zip(found.columns()) {
             if let Some(name) = PropertyTag::property(field.name()).filter(|name| takes(name)) {
-                let place = properties.iter().position(|(known, ..)| *known == name).unwrap_or(properties.len());
-                if place == properties.len() {
+                let position =
+                    properties.iter().position(|(existing, ..)| *existing == name).unwrap_or(properties.len());
+                if position == properties.len() {
                     properties.push((name, format!("{}:", json_string(name)), Shredded::of(name, found)));
                 }
-                columns.push((place, column));
+                columns.push((position, column));
             }
         }
         let mut present = vec![0; (found.num_rows() * properties.len()).div_ceil(8)];
-        for (place, column) in columns {
-            let set = |row: usize| set_bit(&mut present, row * properties.len() + place);
+        for (position, column) in columns {
+            let set = |row: usize| set_bit(&mut present, row * properties.len() + position);
             match column.nulls() {
                 Some(nulls) => nulls.valid_indices().for_each(set),
                 None => (0..column.len()).for_each(set),
@@ -477,8 +478,8 @@ impl<'a> Members<'a> {
     /// Appends a row's members without the braces. `wanted` filters the members in `extra`, and `None` keeps all.
     fn write(&self, row: usize, wanted: Option<&[String]>, json: &mut String) -> Result<()> {
         let begin = json.len();
-        for place in BitIndexIterator::new(&self.present, row * self.properties.len(), self.properties.len()) {
-            let (_, label, shredded) = &self.properties[place];
+        for position in BitIndexIterator::new(&self.present, row * self.properties.len(), self.properties.len()) {
+            let (_, label, shredded) = &self.properties[position];
             if let Some(value) = shredded.value(row) {
                 if json.len() > begin {
                     json.push(',');

@@ -51,7 +51,9 @@ impl Test {
     pub(crate) fn may_pass_between(&self, least: &Property<'_>, most: &Property<'_>) -> bool {
         let is = |bound, scalar, takes: fn(Ordering) -> bool| compared(bound, scalar).is_some_and(takes);
         match self {
-            Self::Is(any) => any.iter().any(|one| is(least, one, Ordering::is_le) && is(most, one, Ordering::is_ge)),
+            Self::Is(any) => any
+                .iter()
+                .any(|candidate| is(least, candidate, Ordering::is_le) && is(most, candidate, Ordering::is_ge)),
             Self::Less(scalar) => is(least, scalar, Ordering::is_lt),
             Self::AtMost(scalar) => is(least, scalar, Ordering::is_le),
             Self::Greater(scalar) => is(most, scalar, Ordering::is_gt),
@@ -133,8 +135,8 @@ fn int_to_float(int: i64, float: f64) -> Option<Ordering> {
     } else if float < -END {
         Some(Ordering::Greater)
     } else {
-        let whole = float.trunc();
-        Some(int.cmp(&(whole as i64)).then(0.0.partial_cmp(&(float - whole))?))
+        let integer_part = float.trunc();
+        Some(int.cmp(&(integer_part as i64)).then(0.0.partial_cmp(&(float - integer_part))?))
     }
 }
 

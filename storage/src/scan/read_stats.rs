@@ -23,8 +23,8 @@ const NAMES: [&str; 8] =
 pub struct ReadStats([AtomicU64; NAMES.len()]);
 
 impl ReadStats {
-    pub(crate) fn count(&self, what: ReadKind, more: usize) {
-        self.0[what as usize].fetch_add(more as u64, Ordering::Relaxed);
+    pub(crate) fn count(&self, kind: ReadKind, more: usize) {
+        self.0[kind as usize].fetch_add(more as u64, Ordering::Relaxed);
     }
 
     /// Returns each counter's name and value.

@@ -139,14 +139,14 @@ impl Origin {
         failed("read", &self.path, source)
     }
 
-    fn damaged(&self, offset: u64, reason: String) -> QuarantinedSegment {
+    fn quarantined(&self, offset: u64, reason: String) -> QuarantinedSegment {
         let Self { path, shard, keyspace, segment, seqs, .. } = self.clone();
         QuarantinedSegment { shard, keyspace, segment, seqs, path, offset, reason }
     }
 
     /// Quarantines the file and returns the corruption error.
     pub(super) fn corrupt(&self, offset: u64, reason: String) -> Error {
-        self.quarantine.put(self.damaged(offset, reason))
+        self.quarantine.put(self.quarantined(offset, reason))
     }
 
     /// Opens the file and checks its length against the record. For a remote file, creates the temporary copy.
@@ -302,7 +302,7 @@ impl Blocks {
         let Inner { origin, backing, file_bytes, .. } = &*self.0;
         let outside = || {
             let reason = format!("read of {length} bytes is out of bounds: the file has {file_bytes} bytes");
-            Error::from(origin.damaged(start, reason))
+            Error::from(origin.quarantined(start, reason))
         };
         let start = usize::try_from(start).map_err(|_| outside())?;
         let end = start.checked_add(length).filter(|end| end <= file_bytes).ok_or_else(outside)?;
@@ -381,8 +381,8 @@ impl Blocks {
         let bytes = remote.fetch(origin.keyspace, origin.segment, offset as u64, length)?;
         let found = bytes.chunks(BLOCK_BYTES).map(crc32fast::hash);
         if bytes.len() != length || !found.eq(crcs[blocks.clone()].iter().copied()) {
-            let came = format!("received {} corrupt bytes at offset {offset} of a remote segment", bytes.len());
-            return Err(Error::Remote(came));
+            let message = format!("received {} corrupt bytes at offset {offset} of a remote segment", bytes.len());
+            return Err(Error::Remote(message));
         }
         file.write_all_at(&bytes, offset as u64).map_err(|source| failed("write to", &origin.path, source))?;
         blocks.zip(bytes.chunks(BLOCK_BYTES)).for_each(|(block, bytes)| self.set_verified(block, bytes));

@@ -152,7 +152,9 @@ impl ColdTier {
     pub(super) fn open(dir: &Path, store: Arc<dyn ColdStore>, options: ColdOptions) -> Result<Self> {
         let mut registry = Registry::default();
         for (key, marker) in marker::read_all(dir)? {
-            if let Some(Marker { location, .. }) = marker.as_ref().ok().filter(|one| one.location != options.location) {
+            if let Some(Marker { location, .. }) =
+                marker.as_ref().ok().filter(|found| found.location != options.location)
+            {
                 let reason = format!(
                     "it has segments in cold storage at {location}, but cold.location is {}; set it to {location}",
                     options.location
@@ -305,9 +307,9 @@ impl ColdTier {
         self.lock().markers.remove(&key);
     }
 
-    /// Forgets the markers of the segments that `kept` rejects.
-    pub(super) fn retain(&self, kept: impl Fn(&SegmentKey) -> bool) {
-        self.lock().markers.retain(|key, _| kept(key));
+    /// Forgets the markers of the segments that `keep` rejects.
+    pub(super) fn retain(&self, keep: impl Fn(&SegmentKey) -> bool) {
+        self.lock().markers.retain(|key, _| keep(key));
     }
 
     /// Forgets a keyspace's markers, and adds none while `remove` removes its directory.

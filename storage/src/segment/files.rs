@@ -81,7 +81,7 @@ impl SegmentFiles {
 
     /// Returns a verified byte range of a segment file to serve a remote read, or `None` if `reader` sees no such
     /// segment.
-    pub fn lend(
+    pub fn serve_range(
         &self,
         reader: &dyn Reader,
         keyspace: Keyspace,
@@ -199,13 +199,13 @@ impl SegmentFiles {
     }
 
     /// Returns the segments that a read or a scrub has found to be corrupt.
-    pub fn damaged(&self) -> Vec<QuarantinedSegment> {
+    pub fn quarantined(&self) -> Vec<QuarantinedSegment> {
         self.quarantine.all()
     }
 
     /// Removes a segment from the quarantine once no record references it.
     pub fn forget(&self, keyspace: Keyspace, segment: SegmentId) {
-        self.quarantine.retain(|of, one| (of, one) != (keyspace, segment));
+        self.quarantine.retain(|of, id| (of, id) != (keyspace, segment));
     }
 
     fn origin(&self, shard: ShardId, keyspace: Keyspace, record: &record::Segment) -> Origin {
@@ -222,23 +222,24 @@ impl SegmentFiles {
         Ok(list(&self.dir)?.iter().filter_map(number).map(Keyspace).collect())
     }
 
-    /// Deletes the files that are not in `known`, and returns their number.
+    /// Deletes the files that are not in `referenced`, and returns their number.
     ///
     /// A crash leaves such a file if it happens before the file's record is durable.
-    pub fn remove_unknown(&self, known: &HashSet<(Keyspace, SegmentId)>) -> Result<usize> {
+    pub fn remove_unknown(&self, referenced: &HashSet<(Keyspace, SegmentId)>) -> Result<usize> {
         if let Some(cold) = &self.cold {
-            cold.retain(|key| known.contains(key));
+            cold.retain(|key| referenced.contains(key));
         }
-        let known: HashSet<PathBuf> = known.iter().map(|(keyspace, segment)| self.path(*keyspace, *segment)).collect();
+        let referenced: HashSet<PathBuf> =
+            referenced.iter().map(|(keyspace, segment)| self.path(*keyspace, *segment)).collect();
         // A marker is in use only if its segment's file is gone.
         let is_marker_in_use = |path: &Path| {
             let file = path.with_extension("parquet");
-            marker::path(&file) == path && known.contains(&file) && !file.exists()
+            marker::path(&file) == path && referenced.contains(&file) && !file.exists()
         };
         let mut removed = 0;
         for keyspace in list(&self.dir)?.into_iter().filter(|path| path.is_dir()) {
             for path in list(&keyspace)? {
-                if !known.contains(&path) && !is_marker_in_use(&path) {
+                if !referenced.contains(&path) && !is_marker_in_use(&path) {
                     fs::remove_file(&path).map_err(|source| failed("remove", &path, source))?;
                     removed += 1;
                 }
@@ -255,8 +256,8 @@ impl SegmentFiles {
             cold.release((keyspace, segment));
         }
         self.lock().retain(|open| *open != (keyspace, segment));
-        self.decoded.retain(|of, one| (of, one) != (keyspace, segment));
-        self.quarantine.retain(|of, one| (of, one) != (keyspace, segment));
+        self.decoded.retain(|of, id| (of, id) != (keyspace, segment));
+        self.quarantine.retain(|of, id| (of, id) != (keyspace, segment));
         removed?;
         remove_if_present(&marker::path(&path), |path| fs::remove_file(path))
     }

@@ -24,16 +24,16 @@ impl SegmentFile {
         let (blocks, metadata) = self.reader();
         let schema = metadata.schema().clone();
         let mut read = Vec::new();
-        for (place, field) in schema.fields().iter().enumerate() {
+        for (position, field) in schema.fields().iter().enumerate() {
             let property = PropertyTag::property(field.name());
             if property.is_none() && field.name() != names::EXTRA {
                 continue;
             }
-            let (mut known, mut small) = (Some(0), true);
+            let (mut non_null, mut small) = (Some(0), true);
             for group in metadata.metadata().row_groups() {
-                let statistics = group.column(place).statistics();
+                let statistics = group.column(position).statistics();
                 let nulls = statistics.and_then(Statistics::null_count_opt);
-                known = known.zip(nulls).map(|(all, nulls)| all + group.num_rows().cast_unsigned() - nulls);
+                non_null = non_null.zip(nulls).map(|(all, nulls)| all + group.num_rows().cast_unsigned() - nulls);
                 small &= match statistics {
                     Some(Statistics::Int64(bounds)) => [bounds.min_opt(), bounds.max_opt()]
                         .into_iter()
@@ -49,10 +49,10 @@ impl SegmentFile {
                 Some(PropertyTag::Int) if small => Some(Kinds::INT),
                 Some(PropertyTag::Int | PropertyTag::Json) | None => None,
             };
-            match (property, known, kind) {
+            match (property, non_null, kind) {
                 (_, Some(0), _) => {}
                 (Some(property), Some(values), Some(kind)) => add(property, kind, values),
-                _ => read.push(place),
+                _ => read.push(position),
             }
         }
         if read.is_empty() {

@@ -54,7 +54,7 @@ impl Columns {
                     properties.push(property);
                 }
             }
-            if field.name() != names::EXTRA && !fields.iter().any(|known| known.name() == field.name()) {
+            if field.name() != names::EXTRA && !fields.iter().any(|existing| existing.name() == field.name()) {
                 fields.push(field.as_ref().clone());
             }
         }
@@ -126,14 +126,14 @@ impl RetainFilter {
 
     /// Returns the retained rows of a batch.
     fn of(&self, batch: RecordBatch, Order { tokens, times, .. }: &Order) -> Result<RecordBatch> {
-        let is_kept = |row: usize| {
+        let is_retained = |row: usize| {
             times.value(row) >= self.from_ms && self.tokens.contains(Token(tokens.value(row).cast_unsigned()))
         };
         let rows = 0..batch.num_rows();
-        let here = if rows.clone().all(is_kept) {
+        let here = if rows.clone().all(is_retained) {
             batch
         } else {
-            filter_record_batch(&batch, &rows.map(|row| Some(is_kept(row))).collect::<BooleanArray>())?
+            filter_record_batch(&batch, &rows.map(|row| Some(is_retained(row))).collect::<BooleanArray>())?
         };
         match &self.hidden {
             Some((_, hidden)) if !hidden.is_empty() => Ok(filter_record_batch(&here, &visible(hidden, &here)?)?),
@@ -153,14 +153,14 @@ impl RetainFilter {
 /// Reads the retained rows of a segment in batches.
 struct Batches<'k> {
     batches: ParquetRecordBatchReader,
-    kept: &'k RetainFilter,
+    retain: &'k RetainFilter,
 }
 
 impl<'k> Batches<'k> {
-    fn open(file: &SegmentFile, rows: usize, kept: &'k RetainFilter) -> Result<Self> {
+    fn open(file: &SegmentFile, rows: usize, retain: &'k RetainFilter) -> Result<Self> {
         let (blocks, metadata) = file.reader();
         let builder = ParquetRecordBatchReaderBuilder::new_with_metadata(blocks, metadata);
-        Ok(Self { batches: builder.with_batch_size(rows).build()?, kept })
+        Ok(Self { batches: builder.with_batch_size(rows).build()?, retain })
     }
 
     /// Returns the next non-empty batch, or `None` at the end.
@@ -169,7 +169,7 @@ impl<'k> Batches<'k> {
             let Some(batch) = self.batches.next().transpose()? else { return Ok(None) };
             let batch = columns.align(&batch)?;
             let order = Order::of(&batch)?;
-            let batch = self.kept.of(batch, &order)?;
+            let batch = self.retain.of(batch, &order)?;
             if batch.num_rows() > 0 {
                 let order = Order::of(&batch)?;
                 return Ok(Some((batch, order)));
@@ -214,7 +214,7 @@ pub(crate) fn merge(
     inputs: &[(record::Segment, Option<Arc<SegmentFile>>)],
     path: &Path,
     id: SegmentId,
-    kept: &RetainFilter,
+    retain: &RetainFilter,
     throttle: &mut dyn FnMut(usize) -> Step,
 ) -> Result<Option<record::Segment>> {
     let files: Vec<_> = inputs.iter().filter_map(|(_, file)| file.clone()).collect();
@@ -227,7 +227,7 @@ pub(crate) fn merge(
     let event_bytes: u64 = records().map(|record| record.event_bytes).sum();
     let event_bytes_mean = usize::try_from(event_bytes / before.max(1)).unwrap_or(usize::MAX);
     let mut throttle = |rows: usize| throttle(rows.saturating_mul(event_bytes_mean));
-    let rows = match write_all(&mut writer, &files, &columns, kept, &mut throttle) {
+    let rows = match write_all(&mut writer, &files, &columns, retain, &mut throttle) {
         Ok(Some(rows)) => rows,
         ended => {
             writer.cancel()?;
@@ -236,7 +236,7 @@ pub(crate) fn merge(
     };
     let (file_bytes, block_crcs) =
         if rows > 0 { writer.finish()? } else { writer.cancel().map(|()| (0, Vec::new()))? };
-    let keeps_all = live().all(|record| kept.keeps(record));
+    let keeps_all = live().all(|record| retain.keeps(record));
     assert!(rows == before || (rows < before && !keeps_all), "INV-S5: merge wrote {rows} of {before} rows");
     let left_bytes = u128::from(event_bytes) * u128::from(rows) / u128::from(before.max(1));
     Ok(Some(record::Segment {
@@ -247,16 +247,19 @@ pub(crate) fn merge(
         first_seq: records().map(|record| record.first_seq).min().unwrap_or_default(),
         last_seq: records().map(|record| record.last_seq).max().unwrap_or_default(),
         rows,
-        time_min_ms: live().map(|record| record.time_min_ms.max(kept.from_ms)).min().unwrap_or_default(),
+        time_min_ms: live().map(|record| record.time_min_ms.max(retain.from_ms)).min().unwrap_or_default(),
         time_max_ms: live().map(|record| record.time_max_ms).max().unwrap_or_default(),
-        token_min: live().map(|record| record.token_min.max(kept.tokens.start)).min().unwrap_or_default(),
-        token_max: live().map(|record| record.token_max.min(kept.tokens.end.wrapping_sub(1))).max().unwrap_or_default(),
+        token_min: live().map(|record| record.token_min.max(retain.tokens.start)).min().unwrap_or_default(),
+        token_max: live()
+            .map(|record| record.token_max.min(retain.tokens.end.wrapping_sub(1)))
+            .max()
+            .unwrap_or_default(),
         file_bytes,
         block_crcs,
         players,
         event_bytes: u64::try_from(left_bytes).unwrap_or(u64::MAX),
         gone: records().map(|record| record.gone).sum::<u64>() + before - rows,
-        clean_hlc: match &kept.hidden {
+        clean_hlc: match &retain.hidden {
             Some((hlc, _)) => hlc.0,
             None => live().map(|record| record.clean_hlc).min().unwrap_or_default(),
         },
@@ -269,14 +272,14 @@ fn write_all(
     writer: &mut FileWriter,
     files: &[Arc<SegmentFile>],
     columns: &Columns,
-    kept: &RetainFilter,
+    retain: &RetainFilter,
     throttle: &mut dyn FnMut(usize) -> Step,
 ) -> Result<Option<u64>> {
     let values = columns.schema.fields().len() * files.len();
     let batch_rows = (BATCH_VALUES_MAX / values.max(1)).clamp(1, BATCH_ROWS_MAX);
     let mut open = Vec::with_capacity(files.len());
     for file in files {
-        open.extend(Input::open(Batches::open(file, batch_rows, kept)?, columns)?);
+        open.extend(Input::open(Batches::open(file, batch_rows, retain)?, columns)?);
     }
     let mut rows = 0;
     while !open.is_empty() {
@@ -286,21 +289,21 @@ fn write_all(
         }
         rows += batch.num_rows() as u64;
         writer.write(&batch)?;
-        let mut kept = Vec::with_capacity(open.len());
+        let mut remaining = Vec::with_capacity(open.len());
         for mut input in open {
             if input.row < input.batch.num_rows() || input.refill(columns)? {
-                kept.push(input);
+                remaining.push(input);
             }
         }
-        open = kept;
+        open = remaining;
     }
     Ok(Some(rows))
 }
 
 /// Takes the next rows in sort order, until there are `batch_rows` or an input's batch is exhausted.
 fn next_batch(open: &mut [Input<'_>], batch_rows: usize) -> Result<RecordBatch> {
-    let mut places: Vec<(usize, usize)> = Vec::with_capacity(batch_rows);
-    while places.len() < batch_rows {
+    let mut positions: Vec<(usize, usize)> = Vec::with_capacity(batch_rows);
+    while positions.len() < batch_rows {
         let (mut least, mut next) = (0, None);
         for at in 1..open.len() {
             if open[at].head() < open[least].head() {
@@ -313,19 +316,19 @@ fn next_batch(open: &mut [Input<'_>], batch_rows: usize) -> Result<RecordBatch> 
         let (from, rows) = (open[least].row, open[least].batch.num_rows());
         let mut row = from + 1;
         while row < rows
-            && row - from + places.len() < batch_rows
+            && row - from + positions.len() < batch_rows
             && next.is_none_or(|next| open[least].order.at(row) < open[next].head())
         {
             row += 1;
         }
-        places.extend((from..row).map(|row| (least, row)));
+        positions.extend((from..row).map(|row| (least, row)));
         open[least].row = row;
         if row == rows {
             break;
         }
     }
     let order = |(input, row): &(usize, usize)| open[*input].order.at(*row);
-    assert!(places.is_sorted_by_key(order), "INV-S5: segment rows are not sorted");
+    assert!(positions.is_sorted_by_key(order), "INV-S5: segment rows are not sorted");
     let batches: Vec<_> = open.iter().map(|input| &input.batch).collect();
-    Ok(interleave_record_batch(&batches, &places)?)
+    Ok(interleave_record_batch(&batches, &positions)?)
 }

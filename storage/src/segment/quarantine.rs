@@ -42,8 +42,8 @@ pub struct QuarantinedSegment {
 }
 
 impl From<QuarantinedSegment> for Error {
-    fn from(damaged: QuarantinedSegment) -> Self {
-        Self::CorruptSegment(Box::new(damaged))
+    fn from(quarantined: QuarantinedSegment) -> Self {
+        Self::CorruptSegment(Box::new(quarantined))
     }
 }
 
@@ -53,8 +53,8 @@ impl Quarantine {
     }
 
     /// Quarantines a segment and returns its error. If it is already quarantined, returns the original error.
-    pub(super) fn put(&self, damaged: QuarantinedSegment) -> Error {
-        self.lock().entry((damaged.keyspace, damaged.segment)).or_insert(damaged).clone().into()
+    pub(super) fn put(&self, quarantined: QuarantinedSegment) -> Error {
+        self.lock().entry((quarantined.keyspace, quarantined.segment)).or_insert(quarantined).clone().into()
     }
 
     /// Returns a segment's error if it is quarantined.
@@ -67,8 +67,8 @@ impl Quarantine {
         self.lock().values().cloned().collect()
     }
 
-    /// Removes the segments that `kept` rejects, after their files have been deleted.
-    pub(super) fn retain(&self, kept: impl Fn(Keyspace, SegmentId) -> bool) {
-        self.lock().retain(|(keyspace, segment), _| kept(*keyspace, *segment));
+    /// Removes the segments that `keep` rejects, after their files have been deleted.
+    pub(super) fn retain(&self, keep: impl Fn(Keyspace, SegmentId) -> bool) {
+        self.lock().retain(|(keyspace, segment), _| keep(*keyspace, *segment));
     }
 }

@@ -60,7 +60,7 @@ pub(crate) struct SegmentFile {
     blocks: Blocks,
     metadata: ArrowReaderMetadata,
     id: (Keyspace, SegmentId),
-    kept: Decoded,
+    cache: Decoded,
     /// The page bounds of the token column, in token order. `times` holds those of the event time column.
     tokens: Vec<Bounds<u64>>,
     times: Vec<Bounds<i64>>,
@@ -76,7 +76,7 @@ impl SegmentFile {
     pub(super) fn open(
         origin: Origin,
         record: &record::Segment,
-        kept: Decoded,
+        cache: Decoded,
         on_read: Option<OnRead>,
     ) -> Result<Self> {
         let id = (origin.keyspace, origin.segment);
@@ -97,7 +97,7 @@ impl SegmentFile {
                 .saturating_add(64),
             metadata,
             id,
-            kept,
+            cache,
             seqs: (record.first_seq, record.last_seq),
             times_ms: (record.time_min_ms, record.time_max_ms),
         })
@@ -132,7 +132,7 @@ impl SegmentFile {
     /// Returns false when the bloom filters show that none of the players is in the file.
     fn may_hold(&self, players: &[String]) -> Result<bool> {
         let (Ok(column), [player]) = (self.metadata.schema().index_of(names::PLAYER_ID), players) else {
-            return Ok(!self.held(players)?.is_empty());
+            return Ok(!self.stored_players(players)?.is_empty());
         };
         for group in self.metadata.metadata().row_groups() {
             if bloom::may_contain(&self.blocks, group.column(column), player)? {
@@ -143,7 +143,7 @@ impl SegmentFile {
     }
 
     /// Returns the players that may be in the file according to its bloom filters.
-    pub(crate) fn held<'p>(&self, players: &'p [String]) -> Result<Vec<&'p String>> {
+    pub(crate) fn stored_players<'p>(&self, players: &'p [String]) -> Result<Vec<&'p String>> {
         let Some(column) = self.metadata.schema().index_of(names::PLAYER_ID).ok() else {
             return Ok(players.iter().collect());
         };
@@ -201,8 +201,8 @@ impl SegmentFile {
 
     fn mask(&self, names: &[String]) -> ProjectionMask {
         let schema = self.metadata.schema();
-        let places = names.iter().filter_map(|name| schema.index_of(name).ok());
-        ProjectionMask::roots(self.metadata.metadata().file_metadata().schema_descr(), places)
+        let positions = names.iter().filter_map(|name| schema.index_of(name).ok());
+        ProjectionMask::roots(self.metadata.metadata().file_metadata().schema_descr(), positions)
     }
 
     /// Returns the names of the stored columns needed to build a scan's output columns.
@@ -248,7 +248,7 @@ fn bounds(metadata: &ArrowReaderMetadata, column: &str) -> Result<Vec<Bounds<i64
     let mut pages = Vec::new();
     let mut next = 0;
     for (group, row_group) in metadata.row_groups().iter().enumerate() {
-        let known = match (metadata.column_index(), metadata.offset_index()) {
+        let statistics = match (metadata.column_index(), metadata.offset_index()) {
             (Some(columns), Some(offsets)) => {
                 let mins = converter.data_page_mins(columns, offsets, &[group])?;
                 let maxes = converter.data_page_maxes(columns, offsets, &[group])?;
@@ -262,7 +262,7 @@ fn bounds(metadata: &ArrowReaderMetadata, column: &str) -> Result<Vec<Bounds<i64
             next = rows.end;
             pages.push(Bounds { rows, values });
         };
-        let Some((mins, maxes, counts)) = known else {
+        let Some((mins, maxes, counts)) = statistics else {
             push(row_group.num_rows().cast_unsigned(), i64::MIN..=i64::MAX);
             continue;
         };
@@ -280,7 +280,7 @@ fn bounds(metadata: &ArrowReaderMetadata, column: &str) -> Result<Vec<Bounds<i64
 /// Tokens are `u64` values stored as `i64`, and Parquet's bounds are signed. If the sign changes within a page, its
 /// bounds are meaningless and the bounds of the neighbouring pages are used instead.
 fn in_order(pages: Vec<Bounds<i64>>) -> Vec<Bounds<u64>> {
-    let known = |page: &Bounds<i64>| {
+    let exact_bounds = |page: &Bounds<i64>| {
         let (first, last) = (page.values.start().cast_unsigned(), page.values.end().cast_unsigned());
         (first <= last).then_some((first, last))
     };
@@ -289,15 +289,15 @@ fn in_order(pages: Vec<Bounds<i64>>) -> Vec<Bounds<u64>> {
         .rev()
         .scan(u64::MAX, |next, page| {
             let end = *next;
-            *next = known(page).map_or(end, |(first, _)| first);
+            *next = exact_bounds(page).map_or(end, |(first, _)| first);
             Some(end)
         })
         .collect();
     after.reverse();
     let mut before = 0;
     let each = pages.into_iter().zip(after).map(|(page, after)| {
-        let (first, last) = known(&page).unwrap_or((before, after));
-        before = known(&page).map_or(before, |(_, last)| last);
+        let (first, last) = exact_bounds(&page).unwrap_or((before, after));
+        before = exact_bounds(&page).map_or(before, |(_, last)| last);
         Bounds { rows: page.rows, values: first..=last }
     });
     each.collect()
@@ -555,7 +555,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_page_in_which_the_sign_changes_lies_between_its_neighbours() {
+    fn a_page_spanning_the_sign_bit_is_bounded_by_its_neighbours() {
         let high = |token: u64| ((1 << 63) + token).cast_signed();
         let of = |pages: &[RangeInclusive<i64>]| {
             let pages = pages.iter().cloned().enumerate();

@@ -42,7 +42,7 @@ impl TimeIndex {
         let starts = vec![0_u32; buckets + 1];
         let mut order = Self { times_ms, bucket_ms, starts, rows: vec![0; times.len()], row_bits, part_ms };
         for time in times {
-            let (bucket, _) = order.place(*time);
+            let (bucket, _) = order.position(*time);
             order.starts[bucket + 1] += 1;
         }
         for at in 1..=buckets {
@@ -50,7 +50,7 @@ impl TimeIndex {
         }
         let mut next = order.starts.clone();
         for (row, time) in (0..).zip(times) {
-            let (bucket, part) = order.place(*time);
+            let (bucket, part) = order.position(*time);
             let next = &mut next[bucket];
             order.rows[*next as usize] = (part << row_bits) as u32 | row;
             *next += 1;
@@ -59,7 +59,7 @@ impl TimeIndex {
     }
 
     /// Returns a time's position, clamped to the segment's time range.
-    fn place(&self, time_ms: i64) -> BucketPosition {
+    fn position(&self, time_ms: i64) -> BucketPosition {
         let (first, last) = self.times_ms;
         let since = time_ms.clamp(first, last).abs_diff(first);
         let (bucket, part) = (since / self.bucket_ms, since % self.bucket_ms / self.part_ms);
@@ -68,13 +68,13 @@ impl TimeIndex {
 
     /// Returns a sorted superset of the rows in `times_ms`, or `None` if too many match for the index to help.
     pub(super) fn rows_in(&self, times_ms: &Range<i64>) -> Option<Vec<usize>> {
-        let (first, last) = (self.place(times_ms.start), self.place(times_ms.end.saturating_sub(1)));
+        let (first, last) = (self.position(times_ms.start), self.position(times_ms.end.saturating_sub(1)));
         let rows_max = self.rows.len() / SHARE_MIN + BUCKET_ROWS;
         let mut found = Vec::new();
         for bucket in first.0..=last.0 {
             let rows = self.rows.get(self.starts[bucket] as usize..self.starts[bucket + 1] as usize)?;
             let parts = rows.iter().map(|row| (u64::from(*row), (bucket, u64::from(*row) >> self.row_bits)));
-            let wanted = parts.filter(|(_, place)| (first..=last).contains(place));
+            let wanted = parts.filter(|(_, position)| (first..=last).contains(position));
             found.extend(wanted.map(|(row, _)| (row & ((1 << self.row_bits) - 1)) as usize));
             if found.len() > rows_max {
                 return None;
@@ -98,7 +98,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn all_rows_of_a_time_are_found(
+        fn the_time_index_finds_all_rows_in_a_range(
             times in proptest::collection::vec(prop_oneof![-50_000..50_000_i64, any::<i64>()], 0..3_000),
             from in -60_000..60_000_i64,
             length in 0..300_i64,

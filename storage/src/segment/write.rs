@@ -125,7 +125,7 @@ pub struct SegmentWriter {
     seqs: Int64Builder,
     hlcs: Int64Builder,
     /// Each property's index in `columns`, assigned in order of first appearance.
-    places: HashMap<String, usize>,
+    positions: HashMap<String, usize>,
     columns: Vec<(String, Vec<(PropertyTag, Column)>)>,
     extra: StringBuilder,
     player_count: u64,
@@ -137,7 +137,10 @@ pub struct SegmentWriter {
 impl SegmentWriter {
     /// Creates a writer. Values that do not fit their property's declared type are stored in `extra`.
     pub fn new(declared: &PropertyDeclarations) -> Self {
-        let types = declared.properties.iter().map(|one| Some((one.name.clone(), ColumnType::of_kind(one.kind())?)));
+        let types = declared
+            .properties
+            .iter()
+            .map(|property| Some((property.name.clone(), ColumnType::of_kind(property.kind())?)));
         Self { declared: types.flatten().collect(), ..Self::default() }
     }
 
@@ -184,7 +187,7 @@ impl SegmentWriter {
 
     fn push_properties(&mut self, json: &str, before: usize) -> Result<()> {
         let mut extra = String::new();
-        let (places, columns, declared) = (&mut self.places, &mut self.columns, &self.declared);
+        let (positions, columns, declared) = (&mut self.positions, &mut self.columns, &self.declared);
         for member in properties::members(json) {
             let (name, raw) = member?;
             let Some(value) = Property::parse(raw) else { continue };
@@ -196,20 +199,20 @@ impl SegmentWriter {
                 keep_beside();
                 continue;
             }
-            let place = match places.get(name.as_ref()) {
-                Some(place) => *place,
+            let position = match positions.get(name.as_ref()) {
+                Some(position) => *position,
                 None if columns.len() as u64 >= PROPERTIES_MAX => {
                     keep_beside();
                     continue;
                 }
                 None => {
-                    places.insert(name.clone().into_owned(), columns.len());
+                    positions.insert(name.clone().into_owned(), columns.len());
                     columns.push((name.into_owned(), Vec::new()));
                     columns.len() - 1
                 }
             };
-            let (tag, kinds) = (tag(&value), &mut columns[place].1);
-            let at = kinds.iter().position(|(known, _)| *known == tag).unwrap_or_else(|| {
+            let (tag, kinds) = (tag(&value), &mut columns[position].1);
+            let at = kinds.iter().position(|(existing, _)| *existing == tag).unwrap_or_else(|| {
                 kinds.push((tag, Column::new(tag)));
                 kinds.len() - 1
             });

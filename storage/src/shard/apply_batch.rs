@@ -42,9 +42,9 @@ pub(super) struct ApplyBatch {
     /// The index of the current entry.
     entered: u64,
     /// The number of commands received from the current entry.
-    came: u32,
+    commands_received: u32,
     /// The number of commands of the current entry that already took effect before a crash.
-    done_before: u32,
+    commands_to_skip: u32,
     /// The index of the last entry that the shard began. Entries received while frozen, or already applied before a
     /// crash, do not advance it.
     pub(super) index: u64,
@@ -75,7 +75,7 @@ pub(super) struct ApplyBatch {
     /// Whether the batch must be written before the next command is evaluated.
     write_now: bool,
     /// Whether any command has been evaluated in this batch.
-    taken: bool,
+    has_commands: bool,
     /// A split that takes effect after the last command, and the index of its entry.
     pub(super) split: Option<(Split, u64)>,
 }
@@ -131,8 +131,8 @@ impl ApplyBatch {
             is_colocated: shard.is_colocated(),
             state,
             entered: 0,
-            came: 0,
-            done_before: 0,
+            commands_received: 0,
+            commands_to_skip: 0,
             index: state.applied,
             begun: false,
             hlc: shard.hlc(),
@@ -149,7 +149,7 @@ impl ApplyBatch {
             invariants,
             locks,
             write_now: false,
-            taken: false,
+            has_commands: false,
             split: None,
         })
     }
@@ -161,10 +161,10 @@ impl ApplyBatch {
 
     /// Advances to the entry at `index`.
     pub(super) fn enter(&mut self, index: u64) {
-        (self.entered, self.came, self.done_before) = (index, 0, 0);
+        (self.entered, self.commands_received, self.commands_to_skip) = (index, 0, 0);
         if self.is_colocated && index <= self.index {
             // This shard was ahead of its group when the node stopped, so skip the entire entry.
-            self.done_before = u32::MAX;
+            self.commands_to_skip = u32::MAX;
         } else if !self.is_frozen() {
             self.begin();
         }
@@ -177,7 +177,7 @@ impl ApplyBatch {
         let follows = index == self.index + 1 || (may_jump && index > self.index);
         assert!(follows, "INV-S2: entry {index} applied after entry {}", self.index);
         (self.index, self.begun) = (index, true);
-        self.done_before = std::mem::take(&mut self.state.applied_commands);
+        self.commands_to_skip = std::mem::take(&mut self.state.applied_commands);
         if self.run_bytes() >= RUN_BYTES_MAX {
             self.end_run();
         }
@@ -203,10 +203,10 @@ impl ApplyBatch {
         self.write_now = true;
     }
 
-    /// Returns whether the batch must be written before `order` is evaluated: a command required it, `order` is a split
+    /// Returns whether the batch must be written before `item` is evaluated: a command required it, `item` is a split
     /// that follows other commands, or the batch exceeds `bytes_max`.
-    pub(super) fn is_to_be_written_before(&self, order: &ApplyItem<'_>, bytes_max: usize) -> bool {
-        let splits = self.taken && matches!(order, ApplyItem::Command(Some(Body::Split(_))));
+    pub(super) fn needs_write_before(&self, item: &ApplyItem<'_>, bytes_max: usize) -> bool {
+        let splits = self.has_commands && matches!(item, ApplyItem::Command(Some(Body::Split(_))));
         !self.is_frozen() && (self.write_now || splits || self.batch.bytes() + self.run_bytes() > bytes_max)
     }
 
@@ -222,11 +222,12 @@ impl ApplyBatch {
         (self.state.version, self.state.applied) = (self.state.version.max(FORMAT_VERSION_INITIAL), self.index);
         let mut state = self.state;
         if self.begun {
-            (state.applied, state.applied_commands) = (self.index - 1, self.came.max(self.done_before));
+            (state.applied, state.applied_commands) =
+                (self.index - 1, self.commands_received.max(self.commands_to_skip));
         }
         self.batch.put(Family::Meta, key::state(self.keyspace), state.encode_to_vec());
         self.producers.stage(self.keyspace, &mut self.batch);
-        (self.rows, self.event_ids, self.write_now, self.taken) = Default::default();
+        (self.rows, self.event_ids, self.write_now, self.has_commands) = Default::default();
         Some(StagedWrite { state, batch: std::mem::take(&mut self.batch), split: self.split.take() })
     }
 }
@@ -310,18 +311,18 @@ impl ApplyBatch {
     }
 
     /// Evaluates the next command of the current entry and returns its outcome.
-    pub(super) fn take(
+    pub(super) fn apply_command(
         &mut self,
         header: CommandHeader,
-        order: ApplyItem<'_>,
+        item: ApplyItem<'_>,
         invited: &JoiningShards,
     ) -> Result<Outcome> {
-        self.came += 1;
-        if self.came <= self.done_before {
+        self.commands_received += 1;
+        if self.commands_received <= self.commands_to_skip {
             return Ok(Outcome::default());
         }
         if self.is_frozen() {
-            if !self.is_thawed_by(&order) {
+            if !self.is_thawed_by(&item) {
                 return Ok(merge::frozen());
             }
             if self.index != self.entered {
@@ -334,8 +335,8 @@ impl ApplyBatch {
         self.format = header.format;
         self.state.version = self.state.version.max(self.format);
         self.state.hlc = self.hlc.0;
-        self.taken = true;
-        match order {
+        self.has_commands = true;
+        match item {
             ApplyItem::Part(append) => self.append(append),
             ApplyItem::Command(body) => self.run(body, invited),
         }

@@ -25,21 +25,21 @@ pub(super) fn changed(value: Option<&Value>, mutation: &Mutation) -> Result<Opti
             let new = element(new.as_ref())?;
             let mut list = elements(value)?;
             list.push(&new);
-            let kept = usize::try_from(*elements_max).ok().filter(|max| *max > 0).unwrap_or(usize::MAX);
-            Some(array(&list[list.len().saturating_sub(kept)..])?)
+            let len_max = usize::try_from(*elements_max).ok().filter(|max| *max > 0).unwrap_or(usize::MAX);
+            Some(array(&list[list.len().saturating_sub(len_max)..])?)
         }
         Some(Change::SetAdd(new)) => {
             let new = element(Some(new))?;
-            let (mut set, said) = (elements(value)?, Property::parse(&new));
-            if !set.iter().any(|one| is_same(one, &new, said.as_ref())) {
+            let (mut set, parsed) = (elements(value)?, Property::parse(&new));
+            if !set.iter().any(|member| is_same(member, &new, parsed.as_ref())) {
                 set.push(&new);
             }
             Some(array(&set)?)
         }
-        Some(Change::SetRemove(gone)) => {
-            let gone = element(Some(gone))?;
-            let (mut set, said) = (elements(value)?, Property::parse(&gone));
-            set.retain(|one| !is_same(one, &gone, said.as_ref()));
+        Some(Change::SetRemove(removed)) => {
+            let removed = element(Some(removed))?;
+            let (mut set, parsed) = (elements(value)?, Property::parse(&removed));
+            set.retain(|member| !is_same(member, &removed, parsed.as_ref()));
             Some(array(&set)?)
         }
         Some(Change::Delete(_) | Change::DeleteFamily(_) | Change::DeleteRow(_)) | None => None,
@@ -88,9 +88,10 @@ fn element(value: Option<&Value>) -> Result<Cow<'_, str>, String> {
     })
 }
 
-/// Returns whether two elements are equal. `said` is the parsed value of `other`, or `None` if it is not valid Unicode.
-fn is_same(one: &str, other: &str, said: Option<&Property<'_>>) -> bool {
-    one == other || (said.is_some() && Property::parse(one).as_ref() == said)
+/// Returns whether two elements are equal. `parsed` is the parsed value of `other`, or `None` if it is not valid
+/// Unicode.
+fn is_same(member: &str, other: &str, parsed: Option<&Property<'_>>) -> bool {
+    member == other || (parsed.is_some() && Property::parse(member).as_ref() == parsed)
 }
 
 fn array(elements: &[&str]) -> Result<Value, String> {
@@ -140,19 +141,19 @@ mod tests {
         assert_eq!(add(None, 3, None, None), Ok(int(3)));
         assert_eq!(add(Some(int(5)), -5, Some(0), Some(9)), Ok(int(0)));
         assert_eq!(add(Some(int(5)), 4, Some(0), Some(9)), Ok(int(9)));
-        for (value, by, floor, ceiling, said) in [
+        for (value, by, floor, ceiling, message) in [
             (int(5), -6, Some(0), None, "below the floor 0"),
             (int(5), 5, None, Some(9), "above the ceiling 9"),
             (int(i64::MAX), 1, None, None, "overflows 64 bits"),
             (text("5"), 1, None, None, "is no integer"),
         ] {
             let error = add(Some(value), by, floor, ceiling).expect_err("refused");
-            assert!(error.contains(said), "{error}");
+            assert!(error.contains(message), "{error}");
         }
     }
 
     #[test]
-    fn lists_keep_the_newest_and_sets_hold_nothing_twice() {
+    fn lists_keep_the_newest_elements_and_sets_deduplicate() {
         let append = |value: &str, element, elements_max| {
             let change = mutation(Change::Append(ListAppend { value: Some(element), elements_max }));
             changed(Some(json_of(value)).filter(|_| !value.is_empty()).as_ref(), &change)
@@ -178,12 +179,12 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_list_and_what_json_cannot_say_is_refused() {
+    fn non_arrays_and_non_json_elements_are_rejected() {
         let add = |value: Value, element: Value| changed(Some(&value), &mutation(Change::SetAdd(element)));
         let bytes = Value { kind: Some(Kind::Bytes(vec![1])) };
         let nan = Value { kind: Some(Kind::Float(f64::NAN)) };
         let large = text(&"x".repeat(LIST_BYTES_MAX));
-        for (value, element, said) in [
+        for (value, element, message) in [
             (text("[]"), int(1), "is no JSON array"),
             (json_of("{}"), int(1), "is no JSON array"),
             (json_of("[]"), bytes, "what JSON can say"),
@@ -192,12 +193,12 @@ mod tests {
             (json_of("[]"), large, "the limit of a list or set is 65536"),
         ] {
             let error = add(value, element).expect_err("refused");
-            assert!(error.contains(said), "{error}");
+            assert!(error.contains(message), "{error}");
         }
     }
 
     #[test]
-    fn ranges_hold_both_their_ends() {
+    fn integer_ranges_are_inclusive() {
         let range = |min, max| IntRange { min, max };
         assert!(is_within(Some(&int(3)), &range(Some(3), Some(3))));
         assert!(is_within(Some(&int(3)), &range(None, None)));

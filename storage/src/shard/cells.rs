@@ -39,7 +39,7 @@ struct Draft {
     /// The value after this command's mutations so far.
     value: Option<Value>,
     /// The retention of the new value, or `None` if the command has not changed the cell.
-    keeping: Option<CellRetention>,
+    retention: Option<CellRetention>,
     /// Whether the command deleted the cell, even if it wrote a new value afterwards.
     deleted: bool,
 }
@@ -53,7 +53,7 @@ struct ChangedCell {
     /// The cell's size before the change, or 0 if it was absent.
     stored_bytes: u64,
     /// Versions that move from the row to the history.
-    fallen: Vec<(Hlc, PastVersion)>,
+    superseded: Vec<(Hlc, PastVersion)>,
 }
 
 impl Draft {
@@ -66,42 +66,42 @@ impl Draft {
         Ok(Self { stored, stored_bytes, value, ..Self::default() })
     }
 
-    fn is_there(&self) -> bool {
+    fn exists(&self) -> bool {
         self.stored_bytes > 0
     }
 
     /// Returns the HLC timestamp of the last change, or 0 if the cell is absent.
     fn version(&self) -> u64 {
-        self.stored.first().filter(|_| self.is_there()).map_or(0, |newest| newest.at.0)
+        self.stored.first().filter(|_| self.exists()).map_or(0, |newest| newest.at.0)
     }
 
-    fn set(&mut self, value: Option<Value>, keeping: CellRetention) {
+    fn set(&mut self, value: Option<Value>, retention: CellRetention) {
         self.deleted |= value.is_none();
         self.value = value;
-        self.keeping = Some(keeping);
+        self.retention = Some(retention);
     }
 
     /// Returns the change to write, if any. Deleting an absent cell changes nothing.
     fn changed(self, cell: Vec<u8>, now: Hlc) -> Option<ChangedCell> {
-        let CellRetention { versions_max, expires } = self.keeping?;
-        if self.value.is_none() && !self.is_there() {
+        let CellRetention { versions_max, expires } = self.retention?;
+        if self.value.is_none() && !self.exists() {
             return None;
         }
         let mut row = CurrentCell { version: now, values: Vec::new() };
         row.values.extend(self.value.map(|value| Version { at: now, expires, value }));
-        let mut fallen = Vec::new();
+        let mut superseded = Vec::new();
         let mut ends = NEVER;
         for older in self.stored {
             ends = ends.min(older.expires);
             if !self.deleted && row.values.len() < versions_max && ends > now {
                 row.values.push(older);
             } else {
-                fallen
+                superseded
                     .push((older.at, PastVersion { until: ends.min(now), value: older.value, expiry: older.expires }));
             }
         }
         let expires = row.values.first().map(|newest| newest.expires);
-        Some(ChangedCell { cell, row: row.encode(), expires, stored_bytes: self.stored_bytes, fallen })
+        Some(ChangedCell { cell, row: row.encode(), expires, stored_bytes: self.stored_bytes, superseded })
     }
 }
 
@@ -175,8 +175,9 @@ impl ApplyBatch {
         }
         let outcome = self.change(mutate)?;
         if let Some(batch) = &batch {
-            let kept = record::BatchOutcome { content_hash, outcome: Some(outcome.clone()), ..Default::default() };
-            self.remember(batch, record::BatchOutcome { may_grow: batch.may_grow, ..kept })?;
+            let remembered =
+                record::BatchOutcome { content_hash, outcome: Some(outcome.clone()), ..Default::default() };
+            self.remember(batch, record::BatchOutcome { may_grow: batch.may_grow, ..remembered })?;
         }
         Ok(outcome)
     }
@@ -210,41 +211,41 @@ impl ApplyBatch {
         let mut drafts = Drafts::new();
         for (index, condition) in write.preconditions.iter().enumerate() {
             if is_of_row(condition) {
-                let counted = self.counted(player, header)?;
-                if counted != header {
+                let recounted = self.recounted(player, header)?;
+                if recounted != header {
                     // Store the recount even if the command is rejected, so that the next command need not repeat it.
-                    self.set(Family::Cells, row_key.clone(), counted.encode());
-                    header = counted;
+                    self.set(Family::Cells, row_key.clone(), recounted.encode());
+                    header = recounted;
                 }
             }
-            if let Some(failed) = self.failed(&mut drafts, player, header, condition)? {
-                return Ok(Err(refused(Reason::PreconditionFailed, index, failed)));
+            if let Some(check_precondition) = self.check_precondition(&mut drafts, player, header, condition)? {
+                return Ok(Err(conflict_rejection(Reason::PreconditionFailed, index, check_precondition)));
             }
         }
         let (sums, mut prepared) = match evaluation {
             Evaluation::Checked(sums) => (Some(sums), [].iter()),
             Evaluation::Prepared(computed) => (None, computed.iter()),
         };
-        let (mut values, mut answer_bytes) = (Vec::with_capacity(write.mutations.len()), 0);
+        let (mut values, mut response_bytes) = (Vec::with_capacity(write.mutations.len()), 0);
         for (index, mutation) in write.mutations.iter().enumerate() {
-            let known = if is_computed(mutation) { prepared.next() } else { None };
-            match self.draft_change(&mut drafts, player, mutation, known)? {
+            let prepared_value = if is_computed(mutation) { prepared.next() } else { None };
+            match self.draft_change(&mut drafts, player, mutation, prepared_value)? {
                 Ok(value) => {
                     let value = value.unwrap_or(Value { kind: Some(Kind::Null(Null::Null.into())) });
-                    answer_bytes += value.encoded_len();
+                    response_bytes += value.encoded_len();
                     values.push(value);
                     // Only a transaction has more mutations, and evaluating all of them could take minutes.
-                    if answer_bytes > CELLS_READ_BYTES_MAX && index >= MUTATIONS_MAX {
+                    if response_bytes > CELLS_READ_BYTES_MAX && index >= MUTATIONS_MAX {
                         break;
                     }
                 }
-                Err(misfit) => return Ok(Err(refused(Reason::CellConflict, index, misfit))),
+                Err(conflict) => return Ok(Err(conflict_rejection(Reason::CellConflict, index, conflict))),
             }
         }
         // The response contains entire lists and sets, so it can be much larger than the request.
-        if answer_bytes > CELLS_READ_BYTES_MAX {
+        if response_bytes > CELLS_READ_BYTES_MAX {
             let limit = CELLS_READ_BYTES_MAX as u64;
-            let detail = format!("the new values have {answer_bytes} bytes; an answer takes {limit}");
+            let detail = format!("the new values have {response_bytes} bytes; an answer takes {limit}");
             return Ok(Err(rejected(Reason::CellConflict, limit, detail)));
         }
         let is_checked = sums.is_some();
@@ -263,7 +264,7 @@ impl ApplyBatch {
         let mut after = grown(header, &changed, now);
         if too_large(header, after).is_some() {
             // The header may still count cells that have expired, so recount before rejecting.
-            header = self.counted(player, header)?;
+            header = self.recounted(player, header)?;
             after = grown(header, &changed, now);
             if let Some(too_large) = too_large(header, after).filter(|_| is_checked) {
                 return Ok(Err(too_large));
@@ -277,9 +278,9 @@ impl ApplyBatch {
         if self.invariants.invariants.is_empty() {
             return Ok(None);
         }
-        for (cell, draft) in drafts.iter().filter(|(_, draft)| draft.keeping.is_some()) {
+        for (cell, draft) in drafts.iter().filter(|(_, draft)| draft.retention.is_some()) {
             let CellKey::Cell { family, qualifier, .. } = key::parse_cell(cell)? else { continue };
-            let old = draft.stored.first().filter(|_| draft.is_there()).map(|newest| &newest.value);
+            let old = draft.stored.first().filter(|_| draft.exists()).map(|newest| &newest.value);
             if let Some(violated) = self.check_cell(player, (family, qualifier), old, draft.value.as_ref(), sums) {
                 return Ok(Some(violated));
             }
@@ -303,7 +304,7 @@ impl ApplyBatch {
         let writes = write.mutations.iter().zip(&values).map(|(mutation, value)| CellWrite {
             mutation,
             value: (!is_delete(mutation)).then_some(value),
-            expires: self.keeping(&mutation.family, mutation.ttl_ms).expires,
+            expires: self.retention(&mutation.family, mutation.ttl_ms).expires,
         });
         self.update_leaderboards(&write.player_id, &writes.collect::<Vec<_>>())?;
         write.events.iter().for_each(|event| self.store(event));
@@ -311,7 +312,7 @@ impl ApplyBatch {
     }
 
     /// Evaluates a precondition, and returns the details if it fails.
-    fn failed(
+    fn check_precondition(
         &self,
         drafts: &mut Drafts,
         player: &str,
@@ -325,7 +326,7 @@ impl ApplyBatch {
             let draft = self.draft(drafts, player, &condition.family, &condition.qualifier)?;
             (format!("{}:{}", condition.family, condition.qualifier), draft.version(), draft.value.clone())
         };
-        let (holds, said) = match &condition.test {
+        let (holds, problem) = match &condition.test {
             Some(Test::Equals(equals)) => (value.as_ref() == Some(equals), "is not as expected".to_owned()),
             None | Some(Test::Absent(_)) => (version == 0, "is there".to_owned()),
             Some(Test::Exists(_)) => (version != 0, "is not there".to_owned()),
@@ -336,36 +337,37 @@ impl ApplyBatch {
                 (cell_ops::is_within(value.as_ref(), range), "is no integer in the range".to_owned())
             }
         };
-        Ok((!holds).then(|| ConflictDetail { found: value, version, detail: format!("{name} {said}") }))
+        Ok((!holds).then(|| ConflictDetail { found: value, version, detail: format!("{name} {problem}") }))
     }
 
-    /// Applies a mutation to the drafts and returns the new value, or the conflict. `known` overrides the new value.
+    /// Applies a mutation to the drafts and returns the new value, or the conflict. `prepared_value` overrides the new
+    /// value.
     fn draft_change(
         &self,
         drafts: &mut Drafts,
         player: &str,
         mutation: &Mutation,
-        known: Option<&Value>,
+        prepared_value: Option<&Value>,
     ) -> Result<Result<Option<Value>, ConflictDetail>> {
-        let keeping = self.keeping(&mutation.family, mutation.ttl_ms);
+        let retention = self.retention(&mutation.family, mutation.ttl_ms);
         let selection = match &mutation.change {
             Some(Change::DeleteRow(_)) => Selection::Row,
             Some(Change::DeleteFamily(_)) => Selection::Family(&mutation.family),
             _ => {
                 let draft = self.draft(drafts, player, &mutation.family, &mutation.qualifier)?;
-                let changed = match known {
-                    Some(known) => Ok(Some(known.clone())),
+                let changed = match prepared_value {
+                    Some(prepared_value) => Ok(Some(prepared_value.clone())),
                     None => cell_ops::changed(draft.value.as_ref(), mutation),
                 };
                 return Ok(match changed {
                     Ok(value) => {
-                        draft.set(value.clone(), keeping);
+                        draft.set(value.clone(), retention);
                         Ok(value)
                     }
-                    Err(said) => Err(ConflictDetail {
+                    Err(problem) => Err(ConflictDetail {
                         found: draft.value.clone(),
                         version: draft.version(),
-                        detail: format!("{}:{} {said}", mutation.family, mutation.qualifier),
+                        detail: format!("{}:{} {problem}", mutation.family, mutation.qualifier),
                     }),
                 });
             }
@@ -373,11 +375,11 @@ impl ApplyBatch {
         let range = key::cells(self.keyspace, player, &selection);
         for (cell, row) in self.rows_of(Family::Cells, &range)? {
             let draft = Draft::new(&cell, Some(&row), self.hlc)?;
-            if let (Entry::Vacant(place), true) = (drafts.entry(cell), draft.is_there()) {
-                place.insert(draft);
+            if let (Entry::Vacant(vacant), true) = (drafts.entry(cell), draft.exists()) {
+                vacant.insert(draft);
             }
         }
-        drafts.range_mut(range).for_each(|(_, draft)| draft.set(None, keeping));
+        drafts.range_mut(range).for_each(|(_, draft)| draft.set(None, retention));
         Ok(Ok(None))
     }
 
@@ -385,10 +387,10 @@ impl ApplyBatch {
         let cell = key::cell(self.keyspace, player, family, qualifier);
         Ok(match drafts.entry(cell) {
             Entry::Occupied(draft) => draft.into_mut(),
-            Entry::Vacant(place) => {
-                let row = self.get(Family::Cells, place.key())?;
-                let draft = Draft::new(place.key(), row.as_deref(), self.hlc)?;
-                place.insert(draft)
+            Entry::Vacant(vacant) => {
+                let row = self.get(Family::Cells, vacant.key())?;
+                let draft = Draft::new(vacant.key(), row.as_deref(), self.hlc)?;
+                vacant.insert(draft)
             }
         })
     }
@@ -402,19 +404,19 @@ impl ApplyBatch {
     /// Returns the number of live cells of a player.
     pub(super) fn count_cells(&self, player: &str) -> Result<u32> {
         let header = self.header(&key::row(self.keyspace, player))?;
-        Ok(self.counted(player, header)?.cells)
+        Ok(self.recounted(player, header)?.cells)
     }
 
     /// Returns the header with expired cells excluded from its counts. Scans the row if any cell may have expired.
-    fn counted(&self, player: &str, header: Header) -> Result<Header> {
+    fn recounted(&self, player: &str, header: Header) -> Result<Header> {
         if header.expires_first > self.hlc {
             return Ok(header);
         }
-        let (mut counted, mut expired) = (Header { version: header.version, ..Header::default() }, Hlc(0));
+        let (mut recounted, mut expired) = (Header { version: header.version, ..Header::default() }, Hlc(0));
         for (cell, row) in self.rows_of(Family::Cells, &key::cells(self.keyspace, player, &Selection::Row))? {
             let expires = CurrentCell::decode(&row)?.expires();
             if expires > self.hlc {
-                counted.add((cell.len() + row.len()) as u64, expires);
+                recounted.add((cell.len() + row.len()) as u64, expires);
             } else {
                 expired = expired.max(expires);
             }
@@ -422,14 +424,14 @@ impl ApplyBatch {
         // Historical reads must find the row for as long as its cells are readable. Cells that expired before the GC
         // time may already be gone on some replicas, so they must not affect the header.
         if expired.0 > self.state.gc_hlc {
-            counted.expires_last = counted.expires_last.max(expired);
+            recounted.expires_last = recounted.expires_last.max(expired);
         }
-        Ok(counted)
+        Ok(recounted)
     }
 
     /// Writes a changed cell and moves its replaced versions to the history.
-    fn store_cell(&mut self, ChangedCell { cell, row, expires, fallen, .. }: ChangedCell) {
-        for (version, past) in fallen {
+    fn store_cell(&mut self, ChangedCell { cell, row, expires, superseded, .. }: ChangedCell) {
+        for (version, past) in superseded {
             let past = if self.format >= 11 { past } else { PastVersion { expiry: NEVER, ..past } };
             self.put(Family::History, key::past(&cell, version), past.encode());
         }
@@ -445,9 +447,9 @@ impl ApplyBatch {
             return Ok(());
         }
         let catalog = key::qualifier(self.keyspace, family, qualifier);
-        let known = self.get(Family::Meta, &catalog)?.and_then(|kinds| kinds.first().copied()).unwrap_or(0);
-        let all = known | kind;
-        if all != known {
+        let stored_kinds = self.get(Family::Meta, &catalog)?.and_then(|kinds| kinds.first().copied()).unwrap_or(0);
+        let all = stored_kinds | kind;
+        if all != stored_kinds {
             self.set(Family::Meta, catalog, vec![all]);
         }
         Ok(())
@@ -470,12 +472,12 @@ fn grown(header: Header, changed: &[ChangedCell], now: Hlc) -> Header {
 
 /// Returns a rejection if a row grows beyond a limit. A change that shrinks a row is never rejected.
 fn too_large(header: Header, grown: Header) -> Option<Outcome> {
-    for (what, before, after, limit) in [
+    for (unit, before, after, limit) in [
         ("cells", u64::from(header.cells), u64::from(grown.cells), ROW_CELLS_MAX),
         ("bytes", header.bytes, grown.bytes, ROW_BYTES_MAX),
     ] {
         if after > before && after > limit {
-            let detail = format!("the row would have {after} {what}; the limit is {limit}");
+            let detail = format!("the row would have {after} {unit}; the limit is {limit}");
             return Some(rejected(Reason::RowTooLarge, limit, detail));
         }
     }
@@ -494,13 +496,13 @@ struct ConflictDetail {
     detail: String,
 }
 
-fn refused(reason: Reason, index: usize, misfit: ConflictDetail) -> Outcome {
+fn conflict_rejection(reason: Reason, index: usize, conflict: ConflictDetail) -> Outcome {
     let rejection = Rejection {
         reason: reason.into(),
         index: u32::try_from(index).unwrap_or(u32::MAX),
-        found: misfit.found,
-        found_version: misfit.version,
-        detail: misfit.detail,
+        found: conflict.found,
+        found_version: conflict.version,
+        detail: conflict.detail,
         ..Default::default()
     };
     Outcome { result: Some(outcome::Result::Rejected(rejection)) }

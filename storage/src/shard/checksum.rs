@@ -58,8 +58,8 @@ impl Checksum {
             // An object never changes, so a cold segment without hidden events is downloaded only once.
             let object = view.cold_object(source);
             let object = if object.is_some() && view.reads_all_of(source)? { object } else { None };
-            if let Some(known) = object.as_ref().and_then(|object| object.events_hash.get()) {
-                (events, sum) = (events + source.rows(), sum.wrapping_add(*known));
+            if let Some(cached) = object.as_ref().and_then(|object| object.events_hash.get()) {
+                (events, sum) = (events + source.rows(), sum.wrapping_add(*cached));
                 continue;
             }
             let (before, sum_before) = (events, sum);

@@ -97,7 +97,7 @@ impl Shard {
             if row.is_none() {
                 first_states.put(Family::Meta, key::state(colocated_shard.keyspace), shard.state.encode_to_vec());
             }
-            opened.push(Self { first: Some(ShardId(self.state.shard)), ..shard });
+            opened.push(Self { primary: Some(ShardId(self.state.shard)), ..shard });
         }
         if !first_states.is_empty() {
             self.engine.write(first_states)?;
@@ -113,7 +113,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_command_names_its_shard_behind_the_rest() {
+    fn the_target_shard_is_the_last_field_of_a_command() {
         let command = Command { version: 1, hlc: 7, body: Some(Body::Seal(Seal { chunk: 9 })) };
         let mut encoded = command.encode_to_vec();
         assert_eq!(addressee(&encoded), None);

@@ -28,9 +28,9 @@ impl ApplyBatch {
         }
         // Each replica deletes this row once its own files are purged, so no outcome may depend on the row's content.
         let key = key::erasure(keyspace, player);
-        let known = self.get(Family::Meta, &key)?;
-        let known = known.map(|row| record::Erasure::decode(row.as_slice())).transpose();
-        let mut erasure = known.map_err(|error| Error::row("erasure", error))?.unwrap_or_default();
+        let stored = self.get(Family::Meta, &key)?;
+        let stored = stored.map(|row| record::Erasure::decode(row.as_slice())).transpose();
+        let mut erasure = stored.map_err(|error| Error::row("erasure", error))?.unwrap_or_default();
         let cells = self.count_cells(player)?;
         for family in [Family::Cells, Family::History] {
             self.delete_range(family, key::player(keyspace, player));

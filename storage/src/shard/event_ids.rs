@@ -52,25 +52,25 @@ impl ApplyBatch {
     ///
     /// Returns one flag per event, true if it must not be stored. The result is empty if no event has an id.
     pub(super) fn repeated(&mut self, events: &[Event]) -> Result<Vec<bool>> {
-        let named: Vec<_> = (0..events.len()).filter(|place| !events[*place].event_id.is_empty()).collect();
+        let named: Vec<_> = (0..events.len()).filter(|position| !events[*position].event_id.is_empty()).collect();
         if named.is_empty() {
             return Ok(Vec::new());
         }
         let (keyspace, slice) = (self.keyspace, self.slice());
         let ids: Vec<_> =
-            named.iter().map(|place| (Token::of(&events[*place].player_id), hash(&events[*place]))).collect();
+            named.iter().map(|position| (Token::of(&events[*position].player_id), hash(&events[*position]))).collect();
         let keys = |slice| ids.iter().map(move |(token, id)| key::event_id(keyspace, slice, *token, *id));
         let found = self.engine.get_many(Family::Producers, &keys(slice).chain(keys(slice - 1)).collect::<Vec<_>>())?;
         let (newest, before) = found.split_at(ids.len());
         let window_ms = window_ms(&self.state.event_ids.unwrap_or_default());
         let mut repeated = vec![false; events.len()];
-        for (at, place) in named.iter().enumerate() {
+        for (at, position) in named.iter().enumerate() {
             let stored = match self.event_ids.get(&ids[at].1) {
                 Some(stored) => Some(*stored),
                 None => newest[at].as_ref().or(before[at].as_ref()).map(|row| stored_at(row)).transpose()?,
             };
             if stored.is_some_and(|stored| self.hlc.millis().saturating_sub(stored.millis()) < window_ms) {
-                repeated[*place] = true;
+                repeated[*position] = true;
                 continue;
             }
             self.event_ids.insert(ids[at].1, self.hlc);
@@ -91,8 +91,8 @@ impl ApplyBatch {
         if begins {
             // Also drop the buffered ids of deleted slices, so that the result does not depend on how commands are
             // batched.
-            let kept_from = ids.began_hlc;
-            self.event_ids.retain(|_, stored| stored.0 >= kept_from);
+            let retained_from = ids.began_hlc;
+            self.event_ids.retain(|_, stored| stored.0 >= retained_from);
             (ids.slice, ids.began_hlc) = (ids.slice + 1, hlc.0);
         }
         let slice = ids.slice;

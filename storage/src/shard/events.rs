@@ -29,7 +29,7 @@ pub(super) struct Append<'a> {
     batch: Option<&'a BatchId>,
     pub(super) events: &'a [Event],
     properties: &'a [PropertyKinds],
-    pub(super) places: &'a [u32],
+    pub(super) positions: &'a [u32],
     batch_events: u32,
     after: Option<u64>,
     idempotency: Option<Idempotency>,
@@ -37,27 +37,28 @@ pub(super) struct Append<'a> {
 
 impl<'a> Append<'a> {
     pub(super) fn alone(append: &'a AppendEvents) -> Self {
-        let AppendEvents { range, batch, events, properties, places, batch_events, after, idempotency } = append;
+        let AppendEvents { range, batch, events, properties, places: positions, batch_events, after, idempotency } =
+            append;
         Self {
             range: *range,
             batch: batch.as_ref(),
             events,
             properties,
-            places,
+            positions,
             batch_events: *batch_events,
             after: *after,
             idempotency: *idempotency,
         }
     }
 
-    pub(super) fn part(all: &'a AppendParts, Part { range, events, places, after, .. }: &'a Part) -> Self {
+    pub(super) fn part(all: &'a AppendParts, Part { range, events, places: positions, after, .. }: &'a Part) -> Self {
         let AppendParts { batch, properties, batch_events, idempotency, .. } = all;
         Self {
             range: *range,
             batch: batch.as_ref(),
             events,
             properties,
-            places,
+            positions,
             batch_events: *batch_events,
             after: *after,
             idempotency: *idempotency,
@@ -98,8 +99,8 @@ impl ApplyBatch {
         let next_seq = self.state.last_seq + 1;
         let new = &append.events[stored_before..];
         let repeated = self.repeated(new)?;
-        for (place, event) in new.iter().enumerate() {
-            if !repeated.get(place).is_some_and(|repeated| *repeated) {
+        for (position, event) in new.iter().enumerate() {
+            if !repeated.get(position).is_some_and(|repeated| *repeated) {
                 self.store(event);
             }
         }
@@ -114,14 +115,14 @@ impl ApplyBatch {
         let outcome = Outcome { result: Some(outcome::Result::Appended(appended)) };
         self.remember_outcome(append.idempotency, &outcome);
         if let Some(batch) = append.batch {
-            let kept = record::BatchOutcome {
+            let remembered = record::BatchOutcome {
                 content_hash: content_hash(append.events),
                 count: u32::try_from(append.events.len()).unwrap_or(u32::MAX),
                 may_grow: batch.may_grow,
                 outcome: Some(outcome.clone()),
                 batch_events: append.batch_events,
             };
-            self.remember(batch, kept)?;
+            self.remember(batch, remembered)?;
         }
         Ok(outcome)
     }
@@ -141,8 +142,8 @@ impl ApplyBatch {
         open.bytes += (event_bytes(event) - event.event_id.len()) as u64;
         open.time_min_ms = open.time_min_ms.min(event.event_time_ms);
         open.time_max_ms = open.time_max_ms.max(event.event_time_ms);
-        let (chunk, room) = (ChunkId(open.id), self.run_capacity);
-        let run = self.run.get_or_insert_with(|| Run { chunk, first: seq, bytes: Vec::with_capacity(room) });
+        let (chunk, capacity) = (ChunkId(open.id), self.run_capacity);
+        let run = self.run.get_or_insert_with(|| Run { chunk, first: seq, bytes: Vec::with_capacity(capacity) });
         chunk::push(&mut run.bytes, self.hlc, event);
     }
 }

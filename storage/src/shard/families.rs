@@ -44,8 +44,8 @@ pub(super) struct CellRetention {
 
 impl ApplyBatch {
     pub(super) fn define_family(&mut self, family: FamilyDefinition) -> Outcome {
-        let known = self.families.get(&family.name).map_or(0, |known| known.revision);
-        let changed = known < family.revision;
+        let stored = self.families.get(&family.name).map_or(0, |stored| stored.revision);
+        let changed = stored < family.revision;
         if changed {
             self.put(Family::Meta, key::family(self.keyspace, &family.name), family.encode_to_vec());
             self.families.insert(family.name.clone(), family);
@@ -54,7 +54,7 @@ impl ApplyBatch {
     }
 
     pub(super) fn drop_family(&mut self, DropFamily { name, revision }: &DropFamily) -> Outcome {
-        let changed = self.families.get(name).is_some_and(|known| known.revision <= *revision);
+        let changed = self.families.get(name).is_some_and(|stored| stored.revision <= *revision);
         if changed {
             self.delete(Family::Meta, key::family(self.keyspace, name));
             self.families.remove(name);
@@ -63,7 +63,7 @@ impl ApplyBatch {
     }
 
     /// Returns the retention of a value written by the current command. `ttl_ms` overrides the family's TTL.
-    pub(super) fn keeping(&self, family: &str, ttl_ms: Option<u64>) -> CellRetention {
+    pub(super) fn retention(&self, family: &str, ttl_ms: Option<u64>) -> CellRetention {
         let declared = self.families.get(family);
         let ttl_ms = ttl_ms.or(declared.map(|declared| declared.ttl_ms)).filter(|ttl_ms| *ttl_ms > 0);
         let expires = ttl_ms.map_or(NEVER, |ttl_ms| Hlc::from_millis(self.hlc.millis().saturating_add(ttl_ms)));

@@ -35,16 +35,16 @@ impl Shards for &mut Shard {
 
 /// The shards that share a log.
 pub struct Group<S> {
-    first: ShardId,
+    primary: ShardId,
     shards: S,
-    /// Shards other than `first` that have received a command during the current call to [`Self::stage`].
+    /// Shards other than `primary` that have received a command during the current call to [`Self::stage`].
     touched: BTreeSet<ShardId>,
 }
 
 impl<S: Shards> Group<S> {
-    /// Creates the group whose primary shard is `first`, which must be open in `shards`.
-    pub fn new(first: ShardId, shards: S) -> Self {
-        Self { first, shards, touched: BTreeSet::new() }
+    /// Creates the group whose primary shard is `primary`, which must be open in `shards`.
+    pub fn new(primary: ShardId, shards: S) -> Self {
+        Self { primary, shards, touched: BTreeSet::new() }
     }
 
     /// Evaluates the next committed entries and appends their changes to `batch`, which the caller must write before it
@@ -68,13 +68,13 @@ impl<S: Shards> Group<S> {
         self.touched.clear();
         let mut outcomes = Vec::new();
         for (index, commands) in entries {
-            self.open(self.first).pending_batch()?.enter(index);
+            self.open(self.primary).pending_batch()?.enter(index);
             for command in commands {
-                outcomes.push(self.take(index, command, batch)?);
+                outcomes.push(self.apply_command(index, command, batch)?);
             }
         }
-        self.open(self.first).invited.clear();
-        Ok((outcomes, self.end_turns(None, batch)?))
+        self.open(self.primary).invited.clear();
+        Ok((outcomes, self.finish_batches(None, batch)?))
     }
 
     fn open(&mut self, shard: ShardId) -> &mut Shard {
@@ -85,40 +85,40 @@ impl<S: Shards> Group<S> {
 
     /// Appends the pending changes of the touched shards and of the primary shard to `batch`, and returns those shards.
     /// `within` is the index of the current entry if only some of its commands have been evaluated.
-    fn end_turns(&mut self, within: Option<u64>, batch: &mut WriteBatch) -> Result<Vec<ShardId>> {
-        let all: Vec<_> = self.touched.iter().copied().chain([self.first]).collect();
+    fn finish_batches(&mut self, within: Option<u64>, batch: &mut WriteBatch) -> Result<Vec<ShardId>> {
+        let all: Vec<_> = self.touched.iter().copied().chain([self.primary]).collect();
         all.iter().try_for_each(|shard| self.open(*shard).finish_batch(within, batch))?;
         Ok(all)
     }
 
-    fn take(&mut self, index: u64, command: &[u8], batch: &mut WriteBatch) -> Result<Outcome> {
+    fn apply_command(&mut self, index: u64, command: &[u8], batch: &mut WriteBatch) -> Result<Outcome> {
         let Command { version, hlc, body } = decode(command)?;
         let header = CommandHeader { format: version, hlc: Hlc(hlc) };
         let Some(Body::AppendParts(all)) = body else {
-            let to = addressee(command).unwrap_or(self.first);
-            return self.hand_to(to, index, header, ApplyItem::Command(body), batch);
+            let to = addressee(command).unwrap_or(self.primary);
+            return self.dispatch(to, index, header, ApplyItem::Command(body), batch);
         };
         let mut outcomes = Vec::with_capacity(all.parts.len());
         for part in &all.parts {
-            let order = ApplyItem::Part(Append::part(&all, part));
-            outcomes.push(self.hand_to(ShardId(part.shard), index, header, order, batch)?);
+            let item = ApplyItem::Part(Append::part(&all, part));
+            outcomes.push(self.dispatch(ShardId(part.shard), index, header, item, batch)?);
         }
         Ok(Outcome { result: Some(outcome::Result::PartsAnswered(PartsAnswered { outcomes })) })
     }
 
-    fn hand_to(
+    fn dispatch(
         &mut self,
         to: ShardId,
         index: u64,
         header: CommandHeader,
-        order: ApplyItem<'_>,
+        item: ApplyItem<'_>,
         batch: &mut WriteBatch,
     ) -> Result<Outcome> {
-        let first = self.first;
-        let Some(shard) = self.shards.shard(to).filter(|shard| to == first || shard.first == Some(first)) else {
-            return Ok(wrong_shard(format!("{to} is not in the group of {first}")));
+        let primary = self.primary;
+        let Some(shard) = self.shards.shard(to).filter(|shard| to == primary || shard.primary == Some(primary)) else {
+            return Ok(wrong_shard(format!("{to} is not in the group of {primary}")));
         };
-        if to != first {
+        if to != primary {
             self.touched.insert(to);
         }
         let bytes_max = shard.staged_bytes_max;
@@ -126,19 +126,19 @@ impl<S: Shards> Group<S> {
         if pending_batch.entered() != index {
             pending_batch.enter(index);
         }
-        if pending_batch.is_to_be_written_before(&order, bytes_max) {
-            self.end_turns(Some(index), batch)?;
-            self.open(first).engine.write(std::mem::take(batch))?;
-            return self.open(to).take(header, order);
+        if pending_batch.needs_write_before(&item, bytes_max) {
+            self.finish_batches(Some(index), batch)?;
+            self.open(primary).engine.write(std::mem::take(batch))?;
+            return self.open(to).apply_command(header, item);
         }
-        shard.take(header, order)
+        shard.apply_command(header, item)
     }
 }
 
 pub(super) fn decode(bytes: &[u8]) -> Result<Command> {
     let command = Command::decode(bytes).map_err(|error| Error::row("command", error))?;
     if command.version > FORMAT_VERSION {
-        return Err(Error::NewerFormat { what: "command", found: command.version, known: FORMAT_VERSION });
+        return Err(Error::NewerFormat { subject: "command", found: command.version, supported: FORMAT_VERSION });
     }
     Ok(command)
 }

@@ -91,9 +91,9 @@ impl ApplyBatch {
             };
             let mut expires = NEVER;
             for write in writes.iter().filter(|write| affects(write.mutation, definition)) {
-                standing = next_score(definition, mode, standing.map(|known| known.score), write).map(|score| {
-                    let same = standing.filter(|known| known.score.position(order) == score.position(order));
-                    Standing { score, achieved_ms: same.map_or(self.hlc.millis(), |known| known.achieved_ms) }
+                standing = next_score(definition, mode, standing.map(|previous| previous.score), write).map(|score| {
+                    let same = standing.filter(|previous| previous.score.position(order) == score.position(order));
+                    Standing { score, achieved_ms: same.map_or(self.hlc.millis(), |previous| previous.achieved_ms) }
                 });
                 expires = entry_expiry(definition, target.period, write.expires);
             }
@@ -127,7 +127,7 @@ impl ApplyBatch {
         let mut former = std::mem::take(&mut self.leaderboards.boards);
         for definition in declared.leaderboards {
             let board = match former.iter().position(|board| board.definition.id == definition.id) {
-                Some(known) => former.swap_remove(known),
+                Some(position) => former.swap_remove(position),
                 None => self.new_leaderboard(definition)?,
             };
             self.leaderboards.boards.push(board);
@@ -194,8 +194,9 @@ impl ApplyBatch {
 
     fn remove_stale_entries(&mut self, board: usize, step: &RemoveStale) -> Result<bool> {
         let (target, range) = (Target { board, period: step.period }, self.range());
-        let known = self.leaderboards.boards[board].periods.iter().position(|known| known.number == step.period);
-        let Some(known) = known else { return Ok(false) };
+        let position =
+            self.leaderboards.boards[board].periods.iter().position(|position| position.number == step.period);
+        let Some(position) = position else { return Ok(false) };
         let (mut nodes, mut changed) = (ChangedNodes::default(), false);
         for player in &step.player_ids {
             let token = Token::of(player);
@@ -210,7 +211,7 @@ impl ApplyBatch {
         }
         self.store_leaderboard_nodes(nodes);
         if step.pruned.map(TokenRange::from) == Some(range) {
-            self.leaderboards.boards[board].periods[known].pruned = step.pruned;
+            self.leaderboards.boards[board].periods[position].pruned = step.pruned;
             self.store_leaderboards();
             changed = true;
         }

@@ -52,8 +52,8 @@ pub fn joiner(command: &[u8]) -> Option<ShardId> {
 /// Returns whether the shard in `keyspace` is durably frozen for `merge`, and no other node needs its log any more.
 pub fn is_frozen_for_merge(engine: &dyn Engine, keyspace: Keyspace, merge: u64) -> Result<bool> {
     let state = decode_state(engine.get_persisted(Family::Meta, &key::state(keyspace))?.as_deref())?;
-    let known = state.and_then(|state| state.merge).unwrap_or_default();
-    Ok(known.frozen && known.number == merge && split::kept_before(engine, keyspace)?.is_none())
+    let current = state.and_then(|state| state.merge).unwrap_or_default();
+    Ok(current.frozen && current.number == merge && split::log_retained_after(engine, keyspace)?.is_none())
 }
 
 /// Returns whether the snapshot in `keyspace` may replace the shard state in `here`, which may be further ahead.
@@ -62,9 +62,10 @@ pub fn is_frozen_for_merge(engine: &dyn Engine, keyspace: Keyspace, merge: u64) 
 /// replaying the log cannot restore those.
 pub fn may_replace(reader: &dyn Reader, keyspace: Keyspace, here: Keyspace) -> Result<bool> {
     let theirs = read_colocated(reader, keyspace)?;
-    let is_there = |colocated_shard: ColocatedShard| theirs.iter().any(|other| other.shard == colocated_shard.shard);
+    let is_in_snapshot =
+        |colocated_shard: ColocatedShard| theirs.iter().any(|other| other.shard == colocated_shard.shard);
     let is_frozen = read_state(reader, here)?.is_some_and(|state| merge_of(&state).frozen);
-    Ok(!is_frozen && read_colocated(reader, here)?.into_iter().all(is_there))
+    Ok(!is_frozen && read_colocated(reader, here)?.into_iter().all(is_in_snapshot))
 }
 
 fn merge_of(state: &ShardState) -> Merge {
@@ -76,7 +77,7 @@ pub(super) fn has_joined(state: &ShardState) -> bool {
     merge_of(state).joined != 0
 }
 
-fn stepped(changed: bool) -> Outcome {
+fn merge_outcome(changed: bool) -> Outcome {
     Outcome { result: Some(outcome::Result::MergeStepped(MergeStepped { changed })) }
 }
 
@@ -98,7 +99,7 @@ impl Shard {
 
     /// Returns whether the shard belongs to another shard's group.
     pub fn is_colocated(&self) -> bool {
-        self.first.is_some()
+        self.primary.is_some()
     }
 
     /// Records the local keyspace of a shard that the next entry adds to the group.
@@ -107,7 +108,7 @@ impl Shard {
     }
 
     /// Publishes the frozen flag to readers that run concurrently with the apply thread.
-    pub(super) fn show_frozen(&self) {
+    pub(super) fn publish_frozen(&self) {
         self.shared_range.frozen.store(self.is_frozen(), Ordering::Release);
     }
 }
@@ -118,8 +119,8 @@ impl ApplyBatch {
     }
 
     /// Returns whether a command unfreezes the shard.
-    pub(super) fn is_thawed_by(&self, order: &ApplyItem<'_>) -> bool {
-        matches!(order, ApplyItem::Command(Some(Body::Thaw(thaw))) if thaw.merge >= merge_of(&self.state).number)
+    pub(super) fn is_thawed_by(&self, item: &ApplyItem<'_>) -> bool {
+        matches!(item, ApplyItem::Command(Some(Body::Thaw(thaw))) if thaw.merge >= merge_of(&self.state).number)
     }
 
     pub(super) fn freeze(&mut self, merge: u64) -> Outcome {
@@ -127,15 +128,15 @@ impl ApplyBatch {
         if is_new {
             self.state.merge = Some(Merge { number: merge, frozen: true, joined: 0 });
         }
-        stepped(is_new)
+        merge_outcome(is_new)
     }
 
     pub(super) fn thaw(&mut self, merge: u64) -> Outcome {
-        let known = merge_of(&self.state);
-        if merge >= known.number {
-            self.state.merge = Some(Merge { number: merge, frozen: false, ..known });
+        let current = merge_of(&self.state);
+        if merge >= current.number {
+            self.state.merge = Some(Merge { number: merge, frozen: false, ..current });
         }
-        stepped(known.frozen && merge >= known.number)
+        merge_outcome(current.frozen && merge >= current.number)
     }
 
     /// Adds a frozen shard to this shard's group.
@@ -143,7 +144,7 @@ impl ApplyBatch {
         let (shard, first) = (ShardId(join.shard), self.keyspace);
         let colocated_shard = key::colocated_shard(first, shard);
         if self.get(Family::Meta, &colocated_shard)?.is_some() {
-            return Ok(stepped(false));
+            return Ok(merge_outcome(false));
         }
         let missing =
             || Error::row("joining shard", format!("{shard} is not frozen on this node for merge {}", join.merge));
@@ -161,7 +162,7 @@ impl ApplyBatch {
         self.put(Family::Meta, key::state(keyspace), theirs.encode_to_vec());
         // The child records hold indexes into the log that the shard is leaving.
         self.delete_range(Family::Meta, key::children(keyspace));
-        Ok(stepped(true))
+        Ok(merge_outcome(true))
     }
 }
 
@@ -171,7 +172,7 @@ mod tests {
 
     use galoo_proto::{
         GameId, TokenRange,
-        command::{Command, DropEventsBefore, Freeze, Thaw, outcome::Result as Answer, rejection::Reason},
+        command::{Command, DropEventsBefore, Freeze, Thaw, outcome::Result as OutcomeKind, rejection::Reason},
     };
 
     use super::*;
@@ -211,19 +212,19 @@ mod tests {
     fn apply(shard: &mut Shard, entries: &[(u64, &[Vec<u8>])]) -> Vec<Option<bool>> {
         let entries: Vec<(u64, Vec<&[u8]>)> =
             entries.iter().map(|(index, all)| (*index, all.iter().map(Vec::as_slice).collect())).collect();
-        let answer = |outcome: Outcome| match outcome.result {
-            Some(Answer::MergeStepped(stepped)) => Some(stepped.changed),
-            Some(Answer::EventsDropped(_)) => Some(true),
-            Some(Answer::Rejected(why)) if why.reason() == Reason::Reroute => None,
+        let took_effect = |outcome: Outcome| match outcome.result {
+            Some(OutcomeKind::MergeStepped(merge_outcome)) => Some(merge_outcome.changed),
+            Some(OutcomeKind::EventsDropped(_)) => Some(true),
+            Some(OutcomeKind::Rejected(why)) if why.reason() == Reason::Reroute => None,
             other => panic!("{other:?}"),
         };
         let outcomes = shard.apply_all(entries.iter().map(|(index, all)| (*index, all.as_slice())));
-        outcomes.expect("applies").into_iter().map(answer).collect()
+        outcomes.expect("applies").into_iter().map(took_effect).collect()
     }
 
     /// The result does not depend on how entries are batched or on when the node restarts.
     #[test]
-    fn a_shard_stands_still_until_it_is_thawed() {
+    fn a_frozen_shard_rejects_commands_until_it_is_thawed() {
         let (freeze, thaw) =
             (|merge| encoded(Body::Freeze(Freeze { merge })), |merge| encoded(Body::Thaw(Thaw { merge })));
         let entries = [
@@ -256,11 +257,11 @@ mod tests {
         }
         assert!(states.windows(2).all(|pair| pair[0] == pair[1]), "{states:?}");
         let state = states[0].expect("written");
-        assert_eq!((state.applied, state.events_from_ms), (5, 6), "it stands where it was frozen");
+        assert_eq!((state.applied, state.events_from_ms), (5, 6), "the state is that of the last freeze");
     }
 
     #[test]
-    fn a_frozen_shard_goes_on_in_another_groups_log() {
+    fn a_frozen_shard_continues_in_another_groups_log() {
         let disk = Disk::new();
         let (mut first, mut other) = (disk.open(FIRST), disk.open(OTHER));
         apply(&mut other, &[(1, &[write(1)]), (2, &[write(10)])]);
@@ -281,9 +282,11 @@ mod tests {
         // The handle held by the old group no longer changes the shard.
         assert_eq!(apply(&mut other, &[(4, &[write(99)])]), [None]);
         let mut colocated_shards = first.open_colocated(|_| false).expect("opens");
-        let [colocated_shard] = colocated_shards.as_mut_slice() else { panic!("{} fellows", colocated_shards.len()) };
+        let [colocated_shard] = colocated_shards.as_mut_slice() else {
+            panic!("{} co-located shards", colocated_shards.len())
+        };
         assert_eq!((colocated_shard.state().events_from_ms, colocated_shard.applied()), (10, 2));
         assert_eq!(apply(colocated_shard, &[(5, &[write(20)])]), [Some(true)]);
-        assert_eq!(apply(&mut first, &[(3, &[join])]), [Some(false)], "told again");
+        assert_eq!(apply(&mut first, &[(3, &[join])]), [Some(false)], "a repeated join changes nothing");
     }
 }

@@ -26,15 +26,19 @@ fn result(status: Status, base_offset: u64) -> BatchResult {
 }
 
 /// Returns the result of a batch that must not be stored, given what the partition knows about its producer.
-fn refusal(known: Option<&PartitionProducer>, sequence: ProducerSequence, count: u32) -> Option<BatchResult> {
-    let expected = match known {
-        Some(known) if sequence.epoch < known.epoch => return Some(result(Status::Fenced, 0)),
-        Some(known) if sequence.epoch == known.epoch => {
+fn sequence_rejection(
+    stored: Option<&PartitionProducer>,
+    sequence: ProducerSequence,
+    count: u32,
+) -> Option<BatchResult> {
+    let expected = match stored {
+        Some(stored) if sequence.epoch < stored.epoch => return Some(result(Status::Fenced, 0)),
+        Some(stored) if sequence.epoch == stored.epoch => {
             let is_same = |recent: &&Recent| (recent.first, recent.count) == (sequence.first, count);
-            if let Some(first) = known.recent.iter().find(is_same) {
+            if let Some(first) = stored.recent.iter().find(is_same) {
                 return Some(result(Status::Duplicate, first.base_offset));
             }
-            known.recent.last().map_or(0, |last| (u64::from(last.first) + u64::from(last.count)) % SEQUENCE_END)
+            stored.recent.last().map_or(0, |last| (u64::from(last.first) + u64::from(last.count)) % SEQUENCE_END)
         }
         _ => 0,
     };
@@ -92,21 +96,21 @@ impl ApplyBatch {
     ) -> Result<Option<BatchResult>> {
         let id = partition.id.unwrap_or_default();
         let key = key::partition_row(self.keyspace, key::PARTITION_PRODUCER, id, sequence.producer);
-        let known: Option<PartitionProducer> = decoded("partition producer", self.get(Family::Producers, &key)?)?;
+        let stored: Option<PartitionProducer> = decoded("partition producer", self.get(Family::Producers, &key)?)?;
         // Producer ids are timestamps. A producer that the partition may have forgotten, or that wrote to an earlier
         // topic with the same name, continues at any sequence number. Any other starts at 0, so that its second batch
         // cannot overtake its first.
-        let may_continue = known.is_none() && sequence.producer <= partition.forgotten_through.max(created_hlc);
-        if !may_continue && let Some(refused) = refusal(known.as_ref(), sequence, count) {
+        let may_continue = stored.is_none() && sequence.producer <= partition.forgotten_through.max(created_hlc);
+        if !may_continue && let Some(refused) = sequence_rejection(stored.as_ref(), sequence, count) {
             return Ok(Some(refused));
         }
-        if known.is_none() {
+        if stored.is_none() {
             if partition.producers >= PARTITION_PRODUCERS_MAX {
                 return Ok(Some(result(Status::TooManyProducers, 0)));
             }
             partition.producers += 1;
         }
-        let mut recent = known.filter(|known| known.epoch == sequence.epoch).unwrap_or_default().recent;
+        let mut recent = stored.filter(|stored| stored.epoch == sequence.epoch).unwrap_or_default().recent;
         recent.push(Recent { first: sequence.first, count, base_offset: partition.end_offset });
         recent.drain(..recent.len().saturating_sub(RECENT_BATCHES));
         let producer = PartitionProducer { id: sequence.producer, epoch: sequence.epoch, recent, hlc: self.hlc.0 };
@@ -161,9 +165,9 @@ impl ApplyBatch {
             Action::Forget(forget) => {
                 for producer in forget.producers {
                     let key = key::partition_row(keyspace, key::PARTITION_PRODUCER, id, producer);
-                    let known: Option<PartitionProducer> =
+                    let stored: Option<PartitionProducer> =
                         decoded("partition producer", self.get(Family::Producers, &key)?)?;
-                    if known.is_some_and(|known| known.hlc <= forget.idle_since) {
+                    if stored.is_some_and(|stored| stored.hlc <= forget.idle_since) {
                         self.unset(Family::Producers, key);
                         partition.producers -= 1;
                         // A client may invent its id, which must not make every later producer look forgotten.

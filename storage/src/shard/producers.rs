@@ -61,14 +61,14 @@ impl ApplyBatch {
     pub(super) fn repeat_of_events(&mut self, batch: &BatchId, append: Append<'_>) -> Result<DedupStatus> {
         let events = append.events;
         let first = match self.admit(batch)? {
-            Admission::Refused(outcome) => return Ok(DedupStatus::Duplicate(outcome)),
+            Admission::Rejected(outcome) => return Ok(DedupStatus::Duplicate(outcome)),
             Admission::BelowFloor => {
                 return Ok(DedupStatus::Duplicate(duplicate(Outcome {
                     result: Some(outcome::Result::Appended(Appended::default())),
                 })));
             }
             Admission::New => return Ok(DedupStatus::New),
-            Admission::Known(first) => first,
+            Admission::Repeated(first) => first,
         };
         let (grows, outcome) = (first.may_grow, first.outcome.unwrap_or_default());
         let count = first.count as usize;
@@ -96,8 +96,8 @@ impl ApplyBatch {
     /// rejection is not recorded, so `batch` can be retried.
     pub(super) fn check_predecessor(&mut self, batch: &BatchId, after: u64) -> Result<Option<Outcome>> {
         let id = batch.producer_id.as_str();
-        let place = self.producer(id)?;
-        let is_stored = match self.producers.get(place) {
+        let slot = self.producer(id)?;
+        let is_stored = match self.producers.get(slot) {
             None => false,
             Some(producer) if after < producer.floor => true,
             // The outcome of a batch that may grow can belong to a shorter version than the one in flight.
@@ -118,36 +118,36 @@ impl ApplyBatch {
 
     pub(super) fn repeat_of_mutation(&mut self, batch: &BatchId, content_hash: u64) -> Result<Option<Outcome>> {
         Ok(match self.admit(batch)? {
-            Admission::Refused(outcome) => Some(outcome),
+            Admission::Rejected(outcome) => Some(outcome),
             Admission::BelowFloor => {
                 Some(duplicate(Outcome { result: Some(outcome::Result::Mutated(Mutated::default())) }))
             }
             Admission::New => None,
-            Admission::Known(first) if first.content_hash == content_hash => {
+            Admission::Repeated(first) if first.content_hash == content_hash => {
                 Some(duplicate(first.outcome.unwrap_or_default()))
             }
-            Admission::Known(_) => Some(conflict(batch)),
+            Admission::Repeated(_) => Some(conflict(batch)),
         })
     }
 
     fn admit(&mut self, batch: &BatchId) -> Result<Admission> {
-        let place = self.producer(&batch.producer_id)?;
-        let known = self.producers.get(place);
-        let forgotten = known.map_or(self.state.producers_watermark, |producer| producer.registered_above);
+        let slot = self.producer(&batch.producer_id)?;
+        let existing = self.producers.get(slot);
+        let forgotten = existing.map_or(self.state.producers_watermark, |producer| producer.registered_above);
         if batch.registered_at <= forgotten {
             let detail = format!("the registration of producer {:?} has expired; register it again", batch.producer_id);
-            return Ok(Admission::Refused(rejected(Reason::ProducerExpired, 0, detail)));
+            return Ok(Admission::Rejected(rejected(Reason::ProducerExpired, 0, detail)));
         }
-        if known.is_some_and(|known| batch.registered_at > known.registered_at || batch.epoch > known.epoch)
-            && let Some(heard) = self.producers.change(place)
+        if existing.is_some_and(|existing| batch.registered_at > existing.registered_at || batch.epoch > existing.epoch)
+            && let Some(heard) = self.producers.change(slot)
         {
             // Record this even for a duplicate or rejected batch, which may be retried after the producer is evicted.
             heard.registered_at = heard.registered_at.max(batch.registered_at);
             heard.epoch = heard.epoch.max(batch.epoch);
         }
-        let Some(producer) = self.producers.get(place) else {
+        let Some(producer) = self.producers.get(slot) else {
             if batch.number >= batch.acked_below.saturating_add(PRODUCER_WINDOW) {
-                return Ok(Admission::Refused(too_far(batch, batch.acked_below)));
+                return Ok(Admission::Rejected(too_far(batch, batch.acked_below)));
             }
             return Ok(Admission::New);
         };
@@ -156,17 +156,17 @@ impl ApplyBatch {
                 "producer {:?} is fenced: its current epoch is {}, but the batch has epoch {}",
                 batch.producer_id, producer.epoch, batch.epoch
             );
-            return Ok(Admission::Refused(rejected(Reason::ProducerFenced, producer.epoch, detail)));
+            return Ok(Admission::Rejected(rejected(Reason::ProducerFenced, producer.epoch, detail)));
         }
         if batch.number < producer.floor {
             return Ok(Admission::BelowFloor);
         }
         let floor = producer.floor.max(batch.acked_below.min(batch.number));
         if batch.number >= floor.saturating_add(PRODUCER_WINDOW) {
-            return Ok(Admission::Refused(too_far(batch, floor)));
+            return Ok(Admission::Rejected(too_far(batch, floor)));
         }
         if let Some(first) = self.first_outcome(&batch.producer_id, producer, batch.number)? {
-            return Ok(Admission::Known(first));
+            return Ok(Admission::Repeated(first));
         }
         // Always admit the number at the floor. Otherwise the producer could never acknowledge the later outcomes.
         if producer.outcome_bytes < PRODUCER_OUTCOME_BYTES_MAX || batch.number == floor {
@@ -176,7 +176,7 @@ impl ApplyBatch {
         let mut producer = producer.clone();
         self.forget_outcomes(&batch.producer_id, &mut producer, floor)?;
         let (bytes, limit) = (producer.outcome_bytes, PRODUCER_OUTCOME_BYTES_MAX);
-        *self.producers.change(place) = Some(producer);
+        *self.producers.change(slot) = Some(producer);
         if bytes < limit {
             return Ok(Admission::New);
         }
@@ -185,7 +185,7 @@ impl ApplyBatch {
              the limit is {limit}: acknowledge earlier batches first",
             batch.producer_id
         );
-        Ok(Admission::Refused(rejected(Reason::OutcomesFull, limit, detail)))
+        Ok(Admission::Rejected(rejected(Reason::OutcomesFull, limit, detail)))
     }
 
     /// Finds a producer, including the changes of earlier commands in this apply batch.
@@ -195,24 +195,24 @@ impl ApplyBatch {
 
     /// Records the outcome of an admitted batch, advances the producer's floor and updates its position in the eviction
     /// order.
-    pub(super) fn remember(&mut self, batch: &BatchId, kept: record::BatchOutcome) -> Result<()> {
+    pub(super) fn remember(&mut self, batch: &BatchId, outcome: record::BatchOutcome) -> Result<()> {
         let keyspace = self.keyspace;
         let id = batch.producer_id.as_str();
-        let place = self.producer(id)?;
-        let known = self.producers.change(place).take();
-        let is_new = known.is_none();
+        let slot = self.producer(id)?;
+        let existing = self.producers.change(slot).take();
+        let is_new = existing.is_none();
         let new = || record::Producer {
             epoch: batch.epoch,
             registered_at: batch.registered_at,
             registered_above: self.state.producers_watermark,
             ..Default::default()
         };
-        let mut producer = known.unwrap_or_else(new);
+        let mut producer = existing.unwrap_or_else(new);
         for _ in 0..EVICTIONS_MAX {
             let is_full = is_new && self.state.producers >= PRODUCERS_MAX;
             let evicts = is_full || self.state.outcome_bytes >= OUTCOME_BYTES_MAX;
-            let its_place = || (!is_new).then(|| key::eviction(keyspace, producer.used_index, id));
-            if !evicts || !self.evict_producer(its_place())? {
+            let own_key = || (!is_new).then(|| key::eviction(keyspace, producer.used_index, id));
+            if !evicts || !self.evict_producer(own_key())? {
                 break;
             }
         }
@@ -229,30 +229,30 @@ impl ApplyBatch {
         }
         let floor = producer.floor.max(batch.acked_below.min(batch.number));
         self.forget_outcomes(id, &mut producer, floor)?;
-        self.keep_outcome(id, &mut producer, batch.number, kept)?;
-        *self.producers.change(place) = Some(producer);
+        self.keep_outcome(id, &mut producer, batch.number, outcome)?;
+        *self.producers.change(slot) = Some(producer);
         Ok(())
     }
 
-    /// Evicts the least recently used producer, except the current one, whose eviction key is `its_place`. Returns
+    /// Evicts the least recently used producer, except the current one, whose eviction key is `own_key`. Returns
     /// false if there is none.
-    fn evict_producer(&mut self, its_place: Option<Vec<u8>>) -> Result<bool> {
+    fn evict_producer(&mut self, own_key: Option<Vec<u8>>) -> Result<bool> {
         let range = key::evictions(self.keyspace);
-        let mut places = self.engine.rows(Family::Producers, &range.start..&range.end, Direction::Forward)?;
+        let mut queue = self.engine.rows(Family::Producers, &range.start..&range.end, Direction::Forward)?;
         let mut first = None;
         while first.is_none()
-            && let Some((place, _)) = places.next()?
+            && let Some((eviction_key, _)) = queue.next()?
         {
             // Skip producers that earlier commands in this apply batch have repositioned or evicted.
-            let stays = self.is_unset(Family::Producers, place) || its_place.as_deref() == Some(place);
-            first = (!stays).then(|| place.to_vec());
+            let stays = self.is_unset(Family::Producers, eviction_key) || own_key.as_deref() == Some(eviction_key);
+            first = (!stays).then(|| eviction_key.to_vec());
         }
-        drop(places);
-        let set = self.set_rows(Family::Producers, &range).map(|(place, _)| place);
-        let set = set.filter(|place| its_place.as_ref() != Some(*place)).cloned();
-        let Some(place) = first.into_iter().chain(set).min() else { return Ok(false) };
-        let id = key::evicted_producer(&place)?;
-        self.unset(Family::Producers, place);
+        drop(queue);
+        let set = self.set_rows(Family::Producers, &range).map(|(eviction_key, _)| eviction_key);
+        let set = set.filter(|eviction_key| own_key.as_ref() != Some(*eviction_key)).cloned();
+        let Some(eviction_key) = first.into_iter().chain(set).min() else { return Ok(false) };
+        let id = key::evicted_producer(&eviction_key)?;
+        self.unset(Family::Producers, eviction_key);
         let evicted = self.producer(&id)?;
         if let Some(producer) = self.producers.change(evicted).take() {
             self.state.producers_watermark = self.state.producers_watermark.max(producer.registered_at);
@@ -286,10 +286,10 @@ impl ApplyBatch {
 }
 
 enum Admission {
-    Refused(Outcome),
+    Rejected(Outcome),
     BelowFloor,
     New,
-    Known(record::BatchOutcome),
+    Repeated(record::BatchOutcome),
 }
 
 fn too_far(batch: &BatchId, floor: u64) -> Outcome {
@@ -313,8 +313,8 @@ fn conflict(batch: &BatchId) -> Outcome {
 /// Returns how many of a part's events are among the first `batch_events` events of the entire batch, or `None` if the
 /// command lacks that information.
 fn stored_of_batch(append: Append<'_>, batch_events: u32) -> Option<usize> {
-    let is_said = batch_events > 0 && append.places.len() == append.events.len();
-    is_said.then(|| append.places.partition_point(|place| *place < batch_events))
+    let has_positions = batch_events > 0 && append.positions.len() == append.events.len();
+    has_positions.then(|| append.positions.partition_point(|position| *position < batch_events))
 }
 
 /// Returns the outcome for events stored before a split. It omits their sequence numbers, which are not contiguous for

@@ -32,20 +32,20 @@ impl ApplyBatch {
     pub(super) fn learn_properties(&mut self, properties: &[PropertyKinds]) {
         let now_ms = self.hlc.millis();
         for PropertyKinds { name, kinds } in properties {
-            let known = self.properties.get(name).copied();
-            if known.is_none() && self.state.properties >= PROPERTIES_MAX {
+            let stored = self.properties.get(name).copied();
+            if stored.is_none() && self.state.properties >= PROPERTIES_MAX {
                 continue;
             }
-            let before = known.unwrap_or(record::Property { first_seen_ms: now_ms, ..Default::default() });
+            let before = stored.unwrap_or(record::Property { first_seen_ms: now_ms, ..Default::default() });
             let added = Profile::from_bits(if self.format >= PROFILES_SINCE_FORMAT { *kinds } else { *kinds & 0xff });
             let kinds = Profile::from_bits(before.kinds).with(added).bits();
             let last_seen_ms = before.last_seen_ms.max(now_ms / SEEN_MS * SEEN_MS);
             let seen = record::Property { kinds, last_seen_ms, ..before };
-            if known == Some(seen) {
+            if stored == Some(seen) {
                 continue;
             }
-            self.state.properties += u64::from(known.is_none());
-            self.state.properties_revision += u64::from(known.is_none_or(|known| known.kinds != seen.kinds));
+            self.state.properties += u64::from(stored.is_none());
+            self.state.properties_revision += u64::from(stored.is_none_or(|stored| stored.kinds != seen.kinds));
             self.put(Family::Meta, key::property(self.keyspace, name), seen.encode_to_vec());
             self.properties.insert(name.clone(), seen);
         }
@@ -54,8 +54,8 @@ impl ApplyBatch {
     /// Replaces the game's property declarations if `declared` has a newer revision.
     pub(super) fn declare_properties(&mut self, declared: &PropertyDeclarations) -> Result<Outcome> {
         let key = key::declared(self.keyspace);
-        let known = self.get(Family::Meta, &key)?.map(|row| decode_declared(&row)).transpose()?;
-        let changed = known.is_none_or(|known| known.revision < declared.revision);
+        let stored = self.get(Family::Meta, &key)?.map(|row| decode_declared(&row)).transpose()?;
+        let changed = stored.is_none_or(|stored| stored.revision < declared.revision);
         if changed {
             self.state.properties_revision += 1;
             self.set(Family::Meta, key, declared.encode_to_vec());

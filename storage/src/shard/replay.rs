@@ -1,8 +1,10 @@
-//! Rebuilds a game's shards as of a past time, the *cut*, from snapshots and the committed entries of their Raft groups.
+//! Rebuilds a game's shards as of a past time, the *cutoff*, from snapshots and the committed entries of their Raft
+//! groups.
 //!
-//! The cut is taken per shard, by the timestamp that the shard gives a command. That can be later than the timestamp in
-//! the log, because a shard's timestamps only grow and a commit is raised above its prepares (INV-T1). A shard applies
-//! the commands up to the cut and *stops* at the first later one. The result is the state that `AS OF` reads show.
+//! The cutoff is taken per shard, by the timestamp that the shard gives a command. That can be later than the timestamp
+//! in the log, because a shard's timestamps only grow and a commit is raised above its prepares (INV-T1). A shard
+//! applies the commands up to the cutoff and *stops* at the first later one. The result is the state that `AS OF` reads
+//! show.
 //!
 //! Shards of one group may stop at different entries, so commands go to each shard directly, not through
 //! [`super::Group`]. Use a scratch engine: the shards have the ids of the original cluster until [`super::relabel`].
@@ -64,11 +66,11 @@ pub struct Replay {
     pub(super) engine: Arc<dyn Engine>,
     pub(super) files: Arc<SegmentFiles>,
     game: GameId,
-    cut: Hlc,
+    cutoff: Hlc,
     pub(super) shards: BTreeMap<ShardId, ReplayedShard>,
     /// The shards with changes that have not been written, and the number and size of the commands behind them.
     staged: (BTreeSet<ShardId>, usize, usize),
-    /// The players whose erasure was found after the cut.
+    /// The players whose erasure was found after the cutoff.
     erased_later: BTreeSet<String>,
 }
 
@@ -82,8 +84,8 @@ pub(super) struct ReplayedShard {
 }
 
 impl ApplyBatch {
-    /// Returns whether the shard would give a command a timestamp after `cut`.
-    fn is_after(&self, cut: Hlc, header: CommandHeader, item: &ApplyItem<'_>) -> bool {
+    /// Returns whether the shard would give a command a timestamp after `cutoff`.
+    fn is_after(&self, cutoff: Hlc, header: CommandHeader, item: &ApplyItem<'_>) -> bool {
         if self.is_frozen() && !self.is_thawed_by(item) {
             return false;
         }
@@ -98,21 +100,21 @@ impl ApplyBatch {
             }
             _ => None,
         };
-        header.hlc.0.max(self.state.hlc.saturating_add(1)).max(raised_to.unwrap_or(0)) > cut.0
+        header.hlc.0.max(self.state.hlc.saturating_add(1)).max(raised_to.unwrap_or(0)) > cutoff.0
     }
 }
 
 impl Replay {
-    /// Starts a replay of `game`, which applies every command until [`Self::set_cut`]. Replays of different games can
-    /// share an engine.
+    /// Starts a replay of `game`, which applies every command until [`Self::set_cutoff`]. Replays of different games
+    /// can share an engine.
     pub fn new(engine: Arc<dyn Engine>, files: Arc<SegmentFiles>, game: GameId) -> Self {
         let (shards, staged, erased_later) = Default::default();
-        Self { engine, files, game, cut: Hlc(u64::MAX), shards, staged, erased_later }
+        Self { engine, files, game, cutoff: Hlc(u64::MAX), shards, staged, erased_later }
     }
 
-    /// From now on, applies only commands up to and including `cut`.
-    pub fn set_cut(&mut self, cut: Hlc) {
-        self.cut = cut;
+    /// From now on, applies only commands up to and including `cutoff`.
+    pub fn set_cutoff(&mut self, cutoff: Hlc) {
+        self.cutoff = cutoff;
     }
 
     /// Starts the import of a group's snapshot. Call [`Self::add_group`] after it has finished.
@@ -136,21 +138,21 @@ impl Replay {
                 .map(|&(shard, range)| ColocatedShard { shard, keyspace: keyspace_of(shard), range })
                 .collect()
         };
-        for place in shards {
-            let shard = self.open(place)?;
-            if shard.state.game != self.game.0 || self.shards.contains_key(&place.shard) {
-                return Err(inconsistent(format!("{} is in the snapshot of another game or group", place.shard)));
+        for location in shards {
+            let shard = self.open(location)?;
+            if shard.state.game != self.game.0 || self.shards.contains_key(&location.shard) {
+                return Err(inconsistent(format!("{} is in the snapshot of another game or group", location.shard)));
             }
             self.insert(shard, group);
         }
         Ok(())
     }
 
-    fn open(&self, place: ColocatedShard) -> Result<Shard> {
+    fn open(&self, location: ColocatedShard) -> Result<Shard> {
         let (engine, files) = (self.engine.clone(), self.files.clone());
-        let shard = Shard::open(engine, files, place.keyspace, place.shard, self.game, place.range)?;
+        let shard = Shard::open(engine, files, location.keyspace, location.shard, self.game, location.range)?;
         // Like a co-located shard, it receives only its own commands.
-        Ok(Shard { first: Some(place.shard), children: Vec::new(), ..shard })
+        Ok(Shard { primary: Some(location.shard), children: Vec::new(), ..shard })
     }
 
     fn insert(&mut self, shard: Shard, group: ShardId) {
@@ -199,7 +201,7 @@ impl Replay {
                     self.join(group, index, header.hlc, join)?;
                     Some(Body::Seal(Seal { chunk: 0 }))
                 }
-                // Records are kept, because the resolution that made one obsolete may be after the cut.
+                // Records are kept, because the resolution that made one obsolete may be after the cutoff.
                 Some(Body::CollectTransactions(collect)) => {
                     Some(Body::CollectTransactions(CollectTransactions { before: 0, ..collect }))
                 }
@@ -226,7 +228,7 @@ impl Replay {
         // The group rejected commands for other shards.
         let Some(replayed) = self.shards.get_mut(&to).filter(|replayed| replayed.group == group) else { return Ok(()) };
         let batch = replayed.shard.pending_batch()?;
-        replayed.is_stopped = replayed.is_stopped || batch.is_after(self.cut, header, &item);
+        replayed.is_stopped = replayed.is_stopped || batch.is_after(self.cutoff, header, &item);
         if !replayed.is_stopped {
             self.staged.0.insert(to);
             return take(&mut replayed.shard, index, header, item).map(drop);
@@ -240,14 +242,14 @@ impl Replay {
     /// Moves a frozen shard into `group`, as [`ApplyBatch::join`] does.
     fn join(&mut self, group: ShardId, index: u64, at: Hlc, join: Join) -> Result<()> {
         self.write_all()?;
-        // A shard that is missing was split off after the cut.
+        // A shard that is missing was split off after the cutoff.
         let Some(replayed) = self.shards.get_mut(&ShardId(join.shard)) else { return Ok(()) };
         if replayed.group == group {
             return Ok(());
         }
         let (shard, id) = (&mut replayed.shard, ShardId(join.shard));
         let Some(merge) = frozen_for(shard, join).filter(|_| !replayed.is_stopped) else {
-            if !replayed.is_stopped && at <= self.cut {
+            if !replayed.is_stopped && at <= self.cutoff {
                 return Err(inconsistent(format!("the log of {id} ends before its merge into {group}")));
             }
             replayed.is_stopped = true;
@@ -271,15 +273,15 @@ impl Replay {
             let Some(replayed) = self.shards.get_mut(&id) else { continue };
             write(&mut replayed.shard, None)?;
             for child in replayed.shard.take_children() {
-                let place = ColocatedShard { shard: child.shard, keyspace: child.keyspace, range: TokenRange::FULL };
-                self.insert(self.open(place)?, child.shard);
+                let location = ColocatedShard { shard: child.shard, keyspace: child.keyspace, range: TokenRange::FULL };
+                self.insert(self.open(location)?, child.shard);
             }
         }
         Ok(())
     }
 
-    /// Ends the replay of the logs. Cancels unfinished merges, applies the intents of the transactions that committed up
-    /// to the cut, and discards all others.
+    /// Ends the replay of the logs. Cancels unfinished merges, applies the intents of the transactions that committed
+    /// up to the cutoff, and discards all others.
     ///
     /// Only the home shard's record decides. The logs end at different instants, so a participant's log can have the
     /// resolution of a commit that the home shard's log lacks.
@@ -327,7 +329,7 @@ impl Replay {
 
     /// After [`Self::finish`], repeats the erasures that the shards have not replayed, and returns their number.
     ///
-    /// These are the erasures in the logs after the cut, and those of `journal` that are later than their shard. Its
+    /// These are the erasures in the logs after the cutoff, and those of `journal` that are later than their shard. Its
     /// entries are a player's token and the time of the erasure. `is_player` tells whether an entry, given by its
     /// index, is of the player with an id.
     pub fn forget(&mut self, journal: &[(Token, Hlc)], is_player: impl Fn(usize, &str) -> bool) -> Result<usize> {
@@ -373,10 +375,10 @@ fn take(shard: &mut Shard, index: u64, header: CommandHeader, item: ApplyItem<'_
     if batch.entered() != index {
         batch.enter(index);
     }
-    if batch.is_to_be_written_before(&item, bytes_max) {
+    if batch.needs_write_before(&item, bytes_max) {
         write(shard, Some(index))?;
     }
-    shard.take(header, item)
+    shard.apply_command(header, item)
 }
 
 fn write(shard: &mut Shard, within: Option<u64>) -> Result<()> {

@@ -18,31 +18,32 @@ use crate::{Error, Result, engine::Family, key, rollup};
 impl ApplyBatch {
     pub(super) fn define_rollup(&mut self, rollup: &Rollup) -> Result<Outcome> {
         if rollup.version > rollup::COMPUTED_VERSION {
-            let known = rollup::COMPUTED_VERSION;
-            return Err(Error::NewerFormat { what: "rollup", found: rollup.version, known });
+            let supported = rollup::COMPUTED_VERSION;
+            return Err(Error::NewerFormat { subject: "rollup", found: rollup.version, supported });
         }
         let definition = match rollup::Definition::parse(rollup) {
             Ok(definition) => definition,
             Err(reason) => return Ok(rejected(Reason::InvalidRollup, 0, reason.to_string())),
         };
         let key = key::rollup(self.keyspace, RollupId(rollup.id));
-        let known = self.get(Family::Meta, &key)?;
-        if let Some(row) = &known
+        let stored = self.get(Family::Meta, &key)?;
+        if let Some(row) = &stored
             && let Some(ends_ms) = rollup.ends_ms
         {
-            let known = Rollup::decode(row.as_slice()).map_err(|error| Error::row("rollup", error))?;
-            return self.end_rollup(key, Rollup { version: rollup.version, ..known }, ends_ms);
+            let stored = Rollup::decode(row.as_slice()).map_err(|error| Error::row("rollup", error))?;
+            return self.end_rollup(key, Rollup { version: rollup.version, ..stored }, ends_ms);
         }
-        let changed = known.is_none();
+        let changed = stored.is_none();
         if changed {
             // Events dropped from now on are materialized first. Events dropped earlier are never counted.
             let (events_from_ms, defined_hlc) = (self.state.events_from_ms, self.hlc.0);
-            let mut kept = Rollup { events_from_ms, defined_hlc, ..rollup.clone() };
-            for (tier, parsed) in kept.tiers.iter_mut().zip(&definition.tiers).filter(|(tier, _)| tier.retention_ms > 0)
+            let mut defined = Rollup { events_from_ms, defined_hlc, ..rollup.clone() };
+            for (tier, parsed) in
+                defined.tiers.iter_mut().zip(&definition.tiers).filter(|(tier, _)| tier.retention_ms > 0)
             {
-                tier.from_ms = rollup::maintain::expiry::kept_from(self.hlc, tier.retention_ms, parsed);
+                tier.from_ms = rollup::maintain::expiry::retained_from(self.hlc, tier.retention_ms, parsed);
             }
-            self.set(Family::Meta, key, kept.encode_to_vec());
+            self.set(Family::Meta, key, defined.encode_to_vec());
         }
         Ok(rollup_changed(changed))
     }
@@ -69,11 +70,11 @@ impl ApplyBatch {
         let key = key::rollup(keyspace, id);
         let Some(row) = self.get(Family::Meta, &key)? else { return Ok(rollup_changed(false)) };
         let mut rollup = Rollup::decode(row.as_slice()).map_err(|error| Error::row("rollup", error))?;
-        let Some(tier) = usize::try_from(drop.tier).ok().and_then(|place| rollup.tiers.get_mut(place)) else {
+        let Some(tier) = usize::try_from(drop.tier).ok().and_then(|position| rollup.tiers.get_mut(position)) else {
             return Ok(rollup_changed(false));
         };
         let from_ms = rollup::Tier::parse_buckets(tier)?.start(drop.before_ms);
-        let changed = tier.from_ms.is_none_or(|known| known < from_ms);
+        let changed = tier.from_ms.is_none_or(|stored| stored < from_ms);
         if changed {
             tier.from_ms = Some(from_ms);
             // Cells keyed by player are swept later.

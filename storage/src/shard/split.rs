@@ -1,6 +1,6 @@
 //! Shard splits: the players from a given token on move to a new child shard, with all their data.
 //!
-//! The child is filled in its own keyspace while the parent keeps serving ([`Shard::copy_on`]). Rows are copied
+//! The child is filled in its own keyspace while the parent keeps serving ([`Shard::advance_copy`]). Rows are copied
 //! incrementally between commands, and from the start of the copy every command's changes are written to both
 //! keyspaces. The split command therefore has little left to do. Without a prior copy it does all the work itself, with
 //! the same result.
@@ -82,13 +82,13 @@ pub(super) struct SplitCopy {
     /// ends here however fast events arrive.
     runs_end: Vec<u8>,
     /// The watermarks of rollups grouped by player when the copy began. Materialization writes only to the parent.
-    marks: HashMap<RollupId, RollupMark>,
+    watermarks: HashMap<RollupId, RollupMark>,
 }
 
-/// Estimates how many of `events` belong to the tokens from `start` on, assuming a uniform distribution over `whole`.
-fn share(events: u64, whole: TokenRange, start: Token) -> u64 {
-    let length = |from: u64| u128::from(whole.end.wrapping_sub(from)) + if whole.end == from { 1 << 64 } else { 0 };
-    u64::try_from(u128::from(events) * length(start.0) / length(whole.start)).unwrap_or(events)
+/// Estimates how many of `events` belong to the tokens from `start` on, assuming a uniform distribution over `range`.
+fn estimate_child_events(events: u64, range: TokenRange, start: Token) -> u64 {
+    let length = |from: u64| u128::from(range.end.wrapping_sub(from)) + if range.end == from { 1 << 64 } else { 0 };
+    u64::try_from(u128::from(events) * length(start.0) / length(range.start)).unwrap_or(events)
 }
 
 impl SplitCopy {
@@ -117,22 +117,22 @@ impl SplitCopy {
     }
 
     /// Mirrors the parent's changes in `batch` to the child's keyspace.
-    pub(super) fn follow(&self, from: Keyspace, batch: &mut WriteBatch) {
+    pub(super) fn mirror(&self, from: Keyspace, batch: &mut WriteBatch) {
         let moved = |key: &[u8]| moved(key, from, self.to);
-        let mut also = WriteBatch::default();
+        let mut mirrored = WriteBatch::default();
         for change in batch.changes() {
             match change {
                 Change::Put(family, key, value) if self.takes(*family, key) => {
-                    also.put(*family, moved(key), value.clone());
+                    mirrored.put(*family, moved(key), value.clone());
                 }
-                Change::Delete(family, key) if self.takes(*family, key) => also.delete(*family, moved(key)),
+                Change::Delete(family, key) if self.takes(*family, key) => mirrored.delete(*family, moved(key)),
                 Change::DeleteRange(family, range) => {
-                    also.delete_range(*family, moved(&range.start)..moved(&range.end));
+                    mirrored.delete_range(*family, moved(&range.start)..moved(&range.end));
                 }
                 Change::Put(..) | Change::Delete(..) => {}
             }
         }
-        batch.append(also);
+        batch.append(mirrored);
     }
 }
 
@@ -141,7 +141,7 @@ impl Shard {
     /// complete.
     ///
     /// Reads approximately `bytes_max` bytes.
-    pub fn copy_on(&mut self, child: ShardId, start: Token, bytes_max: usize) -> Result<bool> {
+    pub fn advance_copy(&mut self, child: ShardId, start: Token, bytes_max: usize) -> Result<bool> {
         if self.copying.as_ref().is_none_or(|copying| (copying.shard, copying.start) != (child, start)) {
             self.stop_copying()?;
             let to = keyspace_of_child(child);
@@ -151,11 +151,11 @@ impl Shard {
             }
             // Remove the leftovers of an earlier attempt.
             self.clear(to)?;
-            let marks = self.marks()?.into_iter().collect();
+            let watermarks = self.watermarks()?.into_iter().collect();
             let next = Some((COPIED[0], key::players_from(self.keyspace, start).start));
             let open = ChunkId(self.state.open.unwrap_or_default().id);
             let runs_end = key::run(self.keyspace, open, Seq(self.state.last_seq + 1));
-            self.copying = Some(SplitCopy { shard: child, start, to, next, runs_end, marks });
+            self.copying = Some(SplitCopy { shard: child, start, to, next, runs_end, watermarks });
         }
         let (keyspace, engine) = (self.keyspace, self.engine.clone());
         let Some(copying) = &mut self.copying else { return Ok(false) };
@@ -207,9 +207,13 @@ impl Shard {
     }
 
     /// Returns the watermarks of all rollups that are grouped by player.
-    fn marks(&self) -> Result<Vec<(RollupId, RollupMark)>> {
+    fn watermarks(&self) -> Result<Vec<(RollupId, RollupMark)>> {
         let named = self.rollups()?.into_iter().filter(|(definition, _)| definition.groups_by_player());
-        named.map(|(one, _)| Ok((one.id, watermark::read(self.engine.as_ref(), self.keyspace, one.id)?))).collect()
+        named
+            .map(|(definition, _)| {
+                Ok((definition.id, watermark::read(self.engine.as_ref(), self.keyspace, definition.id)?))
+            })
+            .collect()
     }
 
     fn rollups(&self) -> Result<Vec<(Definition, rollup::Rollup)>> {
@@ -239,7 +243,7 @@ impl Shard {
         // If an older snapshot replaced the parent's state, the split is replayed. The child may have advanced since
         // then and must not be overwritten.
         if super::read_state(self.engine.as_ref(), to)?.is_none() {
-            self.make(split, index, state, batch)?;
+            self.create_child(split, index, state, batch)?;
         } else {
             // Any copy in progress is for a different child, and contains players that leave with this split.
             self.stop_copying()?;
@@ -270,9 +274,15 @@ impl Shard {
     }
 
     /// Finishes the copy and stages the child's metadata and initial state.
-    fn make(&mut self, split: &Split, index: u64, state: &record::ShardState, batch: &mut WriteBatch) -> Result<()> {
+    fn create_child(
+        &mut self,
+        split: &Split,
+        index: u64,
+        state: &record::ShardState,
+        batch: &mut WriteBatch,
+    ) -> Result<()> {
         let (child, start, from) = (ShardId(split.shard), Token(split.start), self.keyspace);
-        while self.copy_on(child, start, STAGED_BYTES_MAX)? {}
+        while self.advance_copy(child, start, STAGED_BYTES_MAX)? {}
         let Some(copying) = self.copying.take() else { return Ok(()) };
         let to = copying.to;
         let (chunks, segments) = (read_chunks(self.engine.as_ref(), from)?, read_segments(self.engine.as_ref(), from)?);
@@ -280,23 +290,23 @@ impl Shard {
             batch.put(Family::Meta, key::chunk(to, ChunkId(chunk.id)), chunk.encode_to_vec());
         }
         // Delete copied chunks that have since become segments or been dropped.
-        let mut gone_from = 0;
+        let mut deleted_from = 0;
         for chunk in chunks.iter().chain(&state.open) {
-            if gone_from < chunk.id {
-                let [start, end] = [gone_from, chunk.id].map(|id| key::chunk_rows(to, ChunkId(id)).start);
+            if deleted_from < chunk.id {
+                let [start, end] = [deleted_from, chunk.id].map(|id| key::chunk_rows(to, ChunkId(id)).start);
                 batch.delete_range(Family::Chunks, start..end);
             }
-            gone_from = chunk.id + 1;
+            deleted_from = chunk.id + 1;
         }
         self.files.share(from, to, &segments)?;
         for segment in &segments {
             batch.put(Family::Meta, key::segment(to, SegmentId(segment.id)), segment.encode_to_vec());
         }
         for (definition, rollup) in self.rollups()? {
-            self.make_rollup(&copying, &definition, &rollup, batch)?;
+            self.create_child_rollup(&copying, &definition, &rollup, batch)?;
         }
         let (parent, parent_seq) = (state.shard, state.last_seq);
-        let mut theirs = record::ShardState {
+        let mut child_state = record::ShardState {
             shard: child.0,
             range: Some(TokenRange { start: start.0, end: self.range().end }.into()),
             applied: index,
@@ -308,15 +318,15 @@ impl Shard {
         };
         let mut locks = LockTable::read(self.engine.as_ref(), from, &self.state)?;
         locks.retain(TokenRange { start: start.0, end: self.range().end });
-        locks.stage(to, &mut theirs, batch);
-        batch.put(Family::Meta, key::state(to), theirs.encode_to_vec());
+        locks.stage(to, &mut child_state, batch);
+        batch.put(Family::Meta, key::state(to), child_state.encode_to_vec());
         self.children.push(Child { shard: child, keyspace: to, index, nodes: split.nodes.clone() });
         Ok(())
     }
 
     /// Stages the child's part of a rollup: the cells of its players if the rollup is grouped by player, and otherwise
     /// an empty rollup that counts only events after the split.
-    fn make_rollup(
+    fn create_child_rollup(
         &self,
         copying: &SplitCopy,
         definition: &Definition,
@@ -324,21 +334,21 @@ impl Shard {
         batch: &mut WriteBatch,
     ) -> Result<()> {
         let (from, to, id, start) = (self.keyspace, copying.to, definition.id, copying.start);
-        let (mut rollup, mut mark) = (rollup.clone(), watermark::read(self.engine.as_ref(), from, id)?);
+        let (mut rollup, mut rollup_watermark) = (rollup.clone(), watermark::read(self.engine.as_ref(), from, id)?);
         if !definition.groups_by_player() {
             let (range, seq) = (self.range(), self.state.last_seq);
             let counts = rollup::Split { start: start.0, end: range.end, from_seq: seq + 1, ..Default::default() };
             rollup.split = Some(counts);
             // The parent applies the pending erasures of players forgotten before the split.
-            mark = RollupMark { seq, erased_hlc: self.state.erased_hlc, ..RollupMark::default() };
-        } else if copying.marks.get(&id) != Some(&mark) {
+            rollup_watermark = RollupMark { seq, erased_hlc: self.state.erased_hlc, ..RollupMark::default() };
+        } else if copying.watermarks.get(&id) != Some(&rollup_watermark) {
             // The parent has changed these cells since they were copied, so copy them again.
             for tier in 0..definition.tiers.len() {
                 self.copy_rows(Family::Rollups, &definition.cells_from(from, tier, start), to)?;
             }
         }
         batch.put(Family::Meta, key::rollup(to, id), rollup.encode_to_vec());
-        batch.put(Family::Rollups, key::rollup_watermark(to, id), mark.encode_to_vec());
+        batch.put(Family::Rollups, key::rollup_watermark(to, id), rollup_watermark.encode_to_vec());
         Ok(())
     }
 
@@ -419,13 +429,13 @@ fn read_states(reader: &dyn Reader, keyspace: Keyspace) -> Result<Vec<(Child, u6
         children.push(Child { shard, keyspace: keyspace_of_child(shard), index, nodes });
     }
     drop(rows);
-    let mut there = Vec::new();
+    let mut present = Vec::new();
     for child in children {
         // A child that has joined another group is managed by that group.
         let state = super::read_state(reader, child.keyspace)?.filter(|state| !merge::has_joined(state));
-        there.extend(state.map(|state| (child, state.applied)));
+        present.extend(state.map(|state| (child, state.applied)));
     }
-    Ok(there)
+    Ok(present)
 }
 
 /// Returns the log index before the earliest split whose child is not known to exist on a quorum of its nodes, because
@@ -433,7 +443,7 @@ fn read_states(reader: &dyn Reader, keyspace: Keyspace) -> Result<Vec<(Child, u6
 ///
 /// The log must be retained after this index. A replica that applies the split entry creates the child, whereas one
 /// that skips it with a snapshot loses its copy of the child's players.
-pub(super) fn kept_before(reader: &dyn Reader, keyspace: Keyspace) -> Result<Option<u64>> {
+pub(super) fn log_retained_after(reader: &dyn Reader, keyspace: Keyspace) -> Result<Option<u64>> {
     let states = read_states(reader, keyspace)?;
     Ok(states.iter().filter(|(child, applied)| *applied == child.index).map(|(child, _)| child.index - 1).min())
 }
@@ -446,19 +456,19 @@ impl ApplyBatch {
         if self.get(Family::Meta, &key::child(keyspace, ShardId(split.shard)))?.is_some() {
             return Ok(done(false));
         }
-        let theirs = TokenRange { start: start.0, end: split.end };
+        let child_range = TokenRange { start: start.0, end: split.end };
         if !range.contains(start) || start.0 == range.start || split.end != range.end {
             return Ok(rejected(
                 Reason::Reroute,
                 0,
-                format!("cannot split off {theirs}: it is not a proper suffix of the shard's token range {range}"),
+                format!("cannot split off {child_range}: it is not a proper suffix of the shard's token range {range}"),
             ));
         }
         self.state.range = Some(TokenRange { end: start.0, ..range }.into());
         self.locks.retain(self.range());
-        self.state.events -= share(self.state.events, range, start);
-        let known = self.state.split.unwrap_or_default();
-        self.state.split = Some(record::Split { seq: self.state.last_seq, hlc: self.hlc.0, ..known });
+        self.state.events -= estimate_child_events(self.state.events, range, start);
+        let previous = self.state.split.unwrap_or_default();
+        self.state.split = Some(record::Split { seq: self.state.last_seq, hlc: self.hlc.0, ..previous });
         self.split = Some((split, self.index));
         self.write_now();
         Ok(done(true))

@@ -175,24 +175,24 @@ impl ApplyBatch {
 
     /// Returns the outcome of an attempt that can no longer commit.
     fn decision(&self, id: TransactionId) -> Result<Outcome> {
-        let known = self.state.transactions.unwrap_or_default();
+        let transactions = self.state.transactions.unwrap_or_default();
         // The range delete of a collection is not visible within its apply batch.
-        let may_have_committed = id.started < known.collected_before;
+        let may_have_committed = id.started < transactions.collected_before;
         let key = key::transaction(self.keyspace, id);
         let row = if may_have_committed { None } else { self.get(Family::Producers, &key)? };
         Ok(match decoded("transaction", row)? {
             Some(record) => committed(record),
-            None => {
-                Outcome { result: Some(outcome::Result::Aborted(Aborted { fence: known.fence, may_have_committed })) }
-            }
+            None => Outcome {
+                result: Some(outcome::Result::Aborted(Aborted { fence: transactions.fence, may_have_committed })),
+            },
         })
     }
 
     pub(super) fn collect_transactions(&mut self, collect: CollectTransactions) -> Outcome {
-        let known = self.state.transactions.get_or_insert_default();
-        let collected = known.collected_before..collect.before.min(known.fence.saturating_add(1));
-        known.collected_before = known.collected_before.max(collected.end);
-        known.fence = known.fence.max(collect.fence);
+        let transactions = self.state.transactions.get_or_insert_default();
+        let collected = transactions.collected_before..collect.before.min(transactions.fence.saturating_add(1));
+        transactions.collected_before = transactions.collected_before.max(collected.end);
+        transactions.fence = transactions.fence.max(collect.fence);
         let changed = !collected.is_empty();
         if changed {
             self.delete_range(Family::Producers, key::transactions(self.keyspace, collected));

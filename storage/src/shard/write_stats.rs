@@ -30,8 +30,8 @@ impl WriteStats {
 
     /// Returns the tokens of the most recently sampled players.
     pub fn tokens(&self) -> Vec<Token> {
-        let known = usize::try_from(self.players.load(Relaxed)).unwrap_or(PLAYERS);
-        self.tokens.get().into_iter().flatten().take(known).map(|token| Token(token.load(Relaxed))).collect()
+        let recorded = usize::try_from(self.players.load(Relaxed)).unwrap_or(PLAYERS);
+        self.tokens.get().into_iter().flatten().take(recorded).map(|token| Token(token.load(Relaxed))).collect()
     }
 
     /// Records the writes of one command. Calls `token` for one of its players if a sample is due.
@@ -41,9 +41,9 @@ impl WriteStats {
         self.writes.store(before + writes as u64, Relaxed);
         if (before + writes as u64) / EVERY > before / EVERY {
             let player = self.players.fetch_add(1, Relaxed);
-            let place = usize::try_from(player % PLAYERS as u64).unwrap_or_default();
+            let slot = usize::try_from(player % PLAYERS as u64).unwrap_or_default();
             let tokens = self.tokens.get_or_init(|| (0..PLAYERS).map(|_| AtomicU64::new(0)).collect());
-            tokens[place].store(token().0, Relaxed);
+            tokens[slot].store(token().0, Relaxed);
         }
     }
 }
@@ -53,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_last_players_are_known() {
+    fn write_stats_sample_the_most_recent_players() {
         let recent = WriteStats::default();
         assert_eq!((recent.writes(), recent.tokens()), (0, vec![]));
         for write in 0..EVERY * 3 {

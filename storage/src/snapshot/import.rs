@@ -25,7 +25,7 @@ pub struct Import {
     engine: Arc<dyn Engine>,
     first: Keyspace,
     /// The offset from `first` of the keyspace that is being filled.
-    place: u16,
+    keyspace_index: u16,
     /// The number of co-located shards that the primary shard's rows have listed so far.
     colocated_shards: u16,
     files: Option<Arc<SegmentFiles>>,
@@ -52,7 +52,7 @@ impl Import {
         let new = Self {
             engine,
             first: keyspace,
-            place: 0,
+            keyspace_index: 0,
             colocated_shards: 0,
             files,
             next: Some(Vec::new()),
@@ -65,7 +65,7 @@ impl Import {
 
     /// The keyspace that is being filled.
     fn keyspace(&self) -> Keyspace {
-        Keyspace(self.first.0 + u64::from(self.place))
+        Keyspace(self.first.0 + u64::from(self.keyspace_index))
     }
 
     fn expect_fresh(&self) -> Result<()> {
@@ -100,16 +100,16 @@ impl Import {
         }
         let header = take(&mut body, 2)?;
         if header[0] > VERSION {
-            return Err(Error::NewerFormat { what: "snapshot", found: header[0].into(), known: VERSION.into() });
+            return Err(Error::NewerFormat { subject: "snapshot", found: header[0].into(), supported: VERSION.into() });
         }
         let (cursor, next) = (take_text(&mut body)?, take_text(&mut body)?.to_vec());
         if self.next.as_deref() != Some(cursor) {
             return Err(corrupt("received out of order"));
         }
         // The previous shard is complete, and this block starts the next one.
-        if Cursor::decode(cursor).is_some_and(|cursor| cursor.place > self.place) {
+        if Cursor::decode(cursor).is_some_and(|cursor| cursor.keyspace_index > self.keyspace_index) {
             self.expect_files()?;
-            self.place += 1;
+            self.keyspace_index += 1;
             self.expect_fresh()?;
         }
         match header[1] {
@@ -196,7 +196,7 @@ impl Import {
     /// # Errors
     /// Fails if blocks are missing, or if the segment records do not match the received files.
     pub fn finish(mut self) -> Result<()> {
-        if self.next.is_some() || self.place < self.colocated_shards {
+        if self.next.is_some() || self.keyspace_index < self.colocated_shards {
             return Err(corrupt("the snapshot is incomplete"));
         }
         self.expect_files()?;
@@ -221,18 +221,18 @@ impl PartialFile {
     /// Checks that `bytes` continue the file and match the record's CRCs.
     fn fits(&self, offset: u64, bytes: &[u8]) -> Result<(), String> {
         let end = offset.saturating_add(bytes.len() as u64);
-        let whole = end == self.record.file_bytes || bytes.len().is_multiple_of(BLOCK_BYTES);
-        if offset != self.bytes || end > self.record.file_bytes || !whole || bytes.is_empty() {
+        let is_aligned = end == self.record.file_bytes || bytes.len().is_multiple_of(BLOCK_BYTES);
+        if offset != self.bytes || end > self.record.file_bytes || !is_aligned || bytes.is_empty() {
             return Err(format!(
                 "invalid range {offset}..{end} of a {}-byte file: expected whole blocks from offset {}",
                 self.record.file_bytes, self.bytes
             ));
         }
         let first = usize::try_from(offset).unwrap_or(usize::MAX) / BLOCK_BYTES;
-        for (place, block) in bytes.chunks(BLOCK_BYTES).enumerate() {
-            let recorded = self.record.block_crcs.get(first + place).copied();
+        for (position, block) in bytes.chunks(BLOCK_BYTES).enumerate() {
+            let recorded = self.record.block_crcs.get(first + position).copied();
             if recorded != Some(crc32fast::hash(block)) {
-                return Err(format!("CRC mismatch in block {} of {}", first + place, self.path.display()));
+                return Err(format!("CRC mismatch in block {} of {}", first + position, self.path.display()));
             }
         }
         Ok(())

@@ -43,8 +43,8 @@ impl View {
         filter: &Arc<EventFilter>,
     ) -> Result<Batches> {
         let (read_ms, time_ms) = (&self.times_ms, &filter.time_ms);
-        let asks_for_others = time_ms.start < read_ms.start || read_ms.end < time_ms.end;
-        let (drops, holds_others) = (asks_for_others && !self.is_in_time(source), self.holds_others(source));
+        let exceeds_view = time_ms.start < read_ms.start || read_ms.end < time_ms.end;
+        let (drops, holds_others) = (exceeds_view && !self.is_in_time(source), self.holds_others(source));
         let narrowed = (drops || holds_others).then(|| {
             let start_ms = time_ms.start.max(read_ms.start);
             let time_ms = if drops { start_ms..time_ms.end.min(read_ms.end).max(start_ms) } else { time_ms.clone() };
@@ -54,18 +54,18 @@ impl View {
         });
         let filter = narrowed.as_ref().unwrap_or(filter);
         let may_match = source.may_match(filter);
-        let what = match (source, may_match) {
+        let kind = match (source, may_match) {
             (Source::Segment(_), true) => ReadKind::Segment,
             (Source::Segment(_), false) => ReadKind::SegmentPruned,
             (Source::Chunk(_), true) => ReadKind::Chunk,
             (Source::Chunk(_), false) => ReadKind::ChunkPruned,
         };
-        self.count(what, 1);
+        self.count(kind, 1);
         if !may_match {
             self.count(ReadKind::BytePruned, usize::try_from(source.bytes()).unwrap_or(usize::MAX));
             return Ok(Box::new(std::iter::empty()));
         }
-        if let Err(cancelled) = self.ask() {
+        if let Err(cancelled) = self.check_cancelled() {
             return Ok(Box::new(std::iter::once(Err(cancelled))));
         }
         let batches: Batches = match source {
@@ -83,11 +83,11 @@ impl View {
                 }
             }
         };
-        if self.asked.is_none() {
+        if self.cancel_check.is_none() {
             return Ok(batches);
         }
         let view = self.clone();
-        Ok(Box::new(batches.map(move |batch| view.ask().and(batch))))
+        Ok(Box::new(batches.map(move |batch| view.check_cancelled().and(batch))))
     }
 }
 
@@ -184,8 +184,8 @@ impl ChunkBatches {
         let id = Source::chunk_id(chunk);
         let left = match &filter.players {
             Some(players) => {
-                let places = view.indexes.find(view.reader(), view.keyspace, chunk, players, &filter.time_ms)?;
-                Remaining::Locations(places.into_iter().peekable())
+                let locations = view.indexes.find(view.reader(), view.keyspace, chunk, players, &filter.time_ms)?;
+                Remaining::Locations(locations.into_iter().peekable())
             }
             None => {
                 let next = Seq(chunk.first_seq.max(*filter.seqs.start()));
@@ -208,16 +208,16 @@ impl ChunkBatches {
                 view.read_runs(chunk, stretch, &mut page)?;
                 self.left = Remaining::All(*stretch);
             }
-            Remaining::Locations(places) => {
-                while let Some(EventLocation { run: begin, .. }) = places.peek().copied()
+            Remaining::Locations(locations) => {
+                while let Some(EventLocation { run: begin, .. }) = locations.peek().copied()
                     && !page.is_full()
                 {
                     let key = key::run(view.keyspace, chunk, begin);
                     let value = view.reader.get(Family::Chunks, &key)?.ok_or_else(|| missing(begin))?;
                     view.count(ReadKind::Byte, value.len());
                     let run = Run::of(&key, &value)?;
-                    while let Some(place) = places.next_if(|place| place.run == begin && !page.is_full()) {
-                        page.take(&run.event_at(place.seq, place.offset)?)?;
+                    while let Some(location) = locations.next_if(|location| location.run == begin && !page.is_full()) {
+                        page.take(&run.event_at(location.seq, location.offset)?)?;
                     }
                 }
             }

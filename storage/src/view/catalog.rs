@@ -72,28 +72,28 @@ impl Catalog {
             let is_full = view.state().properties >= PROPERTIES_MAX;
             full += usize::from(is_full);
             for (name, property) in view.properties()? {
-                let ListedProperty { property: known, in_full } =
+                let ListedProperty { property: total, in_full } =
                     all.entry(name).or_insert(ListedProperty { property, in_full: 0 });
-                known.kinds = Profile::from_bits(known.kinds).with(Profile::from_bits(property.kinds)).bits();
-                known.first_seen_ms = known.first_seen_ms.min(property.first_seen_ms);
-                known.last_seen_ms = known.last_seen_ms.max(property.last_seen_ms);
+                total.kinds = Profile::from_bits(total.kinds).with(Profile::from_bits(property.kinds)).bits();
+                total.first_seen_ms = total.first_seen_ms.min(property.first_seen_ms);
+                total.last_seen_ms = total.last_seen_ms.max(property.last_seen_ms);
                 *in_full += usize::from(is_full);
             }
-            let known = view.declared()?;
-            if known.revision > declared.revision {
-                declared = known;
+            let of_shard = view.declared()?;
+            if of_shard.revision > declared.revision {
+                declared = of_shard;
             }
         }
         let mut entries = BTreeMap::new();
-        for one in declared.properties {
-            let Some(column_type) = ColumnType::of_kind(one.kind()) else { continue };
+        for declaration in declared.properties {
+            let Some(column_type) = ColumnType::of_kind(declaration.kind()) else { continue };
             let (mut property, in_full) =
-                all.remove(&one.name).map(|listed| (listed.property, listed.in_full)).unwrap_or_default();
+                all.remove(&declaration.name).map(|listed| (listed.property, listed.in_full)).unwrap_or_default();
             if in_full < full {
                 property.kinds = Kinds::ALL.0.into();
             }
-            let declared = one.kind();
-            entries.insert(one.name, CatalogEntry { property, declared, column_type });
+            let declared = declaration.kind();
+            entries.insert(declaration.name, CatalogEntry { property, declared, column_type });
         }
         let mut others: Vec<_> = all.into_iter().collect();
         // The sort is stable, so ties stay ordered by name.
@@ -168,7 +168,7 @@ impl View {
     /// Uses segment footers where possible, and reads pages only for columns that can hold several kinds.
     pub fn count_properties(&self, counts: &mut BTreeMap<String, KindCounts>) -> Result<()> {
         let mut add = |name: &str, kind: Kinds, count: u64| match counts.get_mut(name) {
-            Some(known) => known.add(kind, count),
+            Some(total) => total.add(kind, count),
             None => counts.entry(name.to_owned()).or_default().add(kind, count),
         };
         for source in self.sources()?.iter().filter(|source| source.rows() > 0) {

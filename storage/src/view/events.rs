@@ -101,7 +101,7 @@ impl Events {
     /// Reads the next part into `page`. Returns false at the end.
     fn read_on(&mut self) -> Result<bool> {
         // Check here too, because a scan that matches nothing produces no batches to check on.
-        self.view.ask()?;
+        self.view.check_cancelled()?;
         let Some((source, here)) = self.next_source()? else { return Ok(false) };
         let columns = self.columns.clone();
         let mut rows = (part_bytes(&source) / source.event_bytes_mean()).clamp(1, here.end - here.start);

@@ -50,13 +50,13 @@ struct PageBuilder {
 
 impl PageBuilder {
     fn take(&mut self, found: RecordBatch) -> Result<()> {
-        let held: usize = self.batches.iter().map(RecordBatch::num_rows).sum();
-        if held > self.limit.saturating_mul(2).max(1_024) {
+        let buffered: usize = self.batches.iter().map(RecordBatch::num_rows).sum();
+        if buffered > self.limit.saturating_mul(2).max(1_024) {
             let page = self.page()?.as_ref().map(with_own_texts).transpose()?;
             self.batches = page.into_iter().collect();
-            self.events.iter_mut().enumerate().for_each(|(row, (_, place))| *place = (0, row));
+            self.events.iter_mut().enumerate().for_each(|(row, (_, location))| *location = (0, row));
         }
-        let [times, seqs] = self.position.map(|place| found.column(place));
+        let [times, seqs] = self.position.map(|index| found.column(index));
         let times = times.as_primitive::<TimestampMillisecondType>().values().iter().copied();
         let seqs = seqs.as_primitive::<Int64Type>().values().iter().map(|seq| Seq(seq.cast_unsigned()));
         let events = times.zip(seqs).zip((0..).map(|row| (self.batches.len(), row)));
@@ -91,12 +91,12 @@ impl PageBuilder {
     /// Returns the page so far, or `None` if it is empty.
     fn page(&mut self) -> Result<Option<RecordBatch>> {
         self.keep();
-        let places: Vec<_> = self.events.iter().map(|(_, place)| *place).collect();
-        let Some(&(batch, first)) = places.first() else { return Ok(None) };
-        if places.iter().zip(first..).all(|(place, row)| *place == (batch, row)) {
-            return Ok(Some(self.batches[batch].slice(first, places.len())));
+        let locations: Vec<_> = self.events.iter().map(|(_, location)| *location).collect();
+        let Some(&(batch, first)) = locations.first() else { return Ok(None) };
+        if locations.iter().zip(first..).all(|(location, row)| *location == (batch, row)) {
+            return Ok(Some(self.batches[batch].slice(first, locations.len())));
         }
-        Ok(Some(interleave_record_batch(&self.batches.iter().collect::<Vec<_>>(), &places)?))
+        Ok(Some(interleave_record_batch(&self.batches.iter().collect::<Vec<_>>(), &locations)?))
     }
 }
 

@@ -38,14 +38,14 @@ pub struct RollbackPlan {
 /// A value and its expiry time.
 type Content = (Value, Hlc);
 
-fn is_same(one: Option<&Content>, other: Option<&Content>) -> bool {
-    match (one, other) {
+fn is_same(left: Option<&Content>, right: Option<&Content>) -> bool {
+    match (left, right) {
         // The encodings are compared, because NaN does not equal itself and 0.0 equals -0.0.
-        (Some(one), Some(other)) => {
-            one.1.millis().abs_diff(other.1.millis()) <= EXPIRY_TOLERANCE_MS
-                && one.0.encode_to_vec() == other.0.encode_to_vec()
+        (Some(left), Some(right)) => {
+            left.1.millis().abs_diff(right.1.millis()) <= EXPIRY_TOLERANCE_MS
+                && left.0.encode_to_vec() == right.0.encode_to_vec()
         }
-        (one, other) => one.is_none() && other.is_none(),
+        (left, right) => left.is_none() && right.is_none(),
     }
 }
 

@@ -94,7 +94,7 @@ impl View {
                     CellKey::Row { player } => (player, None),
                     CellKey::Cell { player, family, qualifier } => (player, Some((family, qualifier))),
                 };
-                if current.as_ref().is_none_or(|(_, known)| *known != player) {
+                if current.as_ref().is_none_or(|(_, previous)| *previous != player) {
                     let token = Token::of(&player);
                     let is_full = players >= players_max || page.cells.len() >= PAGE_CELLS_MAX;
                     if is_full && current.is_some_and(|(last, _)| last != token) {

@@ -66,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_range_has_a_middle() {
+    fn token_ranges_are_split_at_their_midpoint() {
         let of = |start, end| halfway(TokenRange { start, end }).0;
         assert_eq!([of(0, 0), of(4, 8), of(1 << 63, 0), of(7, 9)], [1 << 63, 6, 3 << 62, 8]);
     }

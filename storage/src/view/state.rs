@@ -82,7 +82,7 @@ impl View {
             Selection::Cell(family, qualifier) => {
                 let key = key::cell(self.keyspace, player, family, qualifier);
                 let row = self.reader.get(Family::Cells, &key)?;
-                self.one(family, qualifier, &key, row, when)
+                self.read_cell(family, qualifier, &key, row, when)
             }
             selection => self.several(player, selection, when),
         }
@@ -99,7 +99,7 @@ impl View {
         };
         let keys: Vec<_> = players.iter().map(|player| key::cell(self.keyspace, player, family, qualifier)).collect();
         let rows = self.reader.get_many(Family::Cells, &keys)?;
-        keys.iter().zip(rows).map(|(key, row)| self.one(family, qualifier, key, row, when)).collect()
+        keys.iter().zip(rows).map(|(key, row)| self.read_cell(family, qualifier, key, row, when)).collect()
     }
 
     /// Returns a number that differs between two views of this shard if the players' selected cells changed in between,
@@ -142,7 +142,7 @@ impl View {
         }
     }
 
-    fn one(
+    fn read_cell(
         &self,
         family: &str,
         qualifier: &str,
@@ -215,7 +215,7 @@ impl View {
             None => vec![key::keyspace_range(self.keyspace)],
             Some(players) => players.iter().map(|player| key::player(self.keyspace, player)).collect(),
         };
-        ranges.sort_unstable_by(|one, other| other.start.cmp(&one.start));
+        ranges.sort_unstable_by(|left, right| right.start.cmp(&left.start));
         ranges.dedup();
         Ok(StateScan { view: self.clone(), when, ranges })
     }

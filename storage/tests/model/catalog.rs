@@ -16,12 +16,15 @@ use super::*;
 /// Builds declarations for four properties. Two bits of `choice` select the kind of each.
 pub(super) fn declaration(choice: u8, revision: u64) -> PropertyDeclarations {
     let kinds = [ValueKind::Any, ValueKind::Int, ValueKind::Float, ValueKind::String];
-    let property = |(place, name): (usize, &str)| PropertyDefinition {
+    let property = |(position, name): (usize, &str)| PropertyDefinition {
         name: name.to_owned(),
-        kind: kinds[usize::from(choice >> (2 * place)) % 4].into(),
+        kind: kinds[usize::from(choice >> (2 * position)) % 4].into(),
     };
     let all = ["name", "never", "ok", "x"].into_iter().enumerate().map(property);
-    PropertyDeclarations { properties: all.filter(|one| one.kind() != ValueKind::Any).collect(), revision }
+    PropertyDeclarations {
+        properties: all.filter(|definition| definition.kind() != ValueKind::Any).collect(),
+        revision,
+    }
 }
 
 pub(super) fn declare(world: &mut World, choice: u8) {
@@ -60,8 +63,8 @@ pub(super) fn check(view: &View, model: &Model, readable: &[(u64, Event)]) {
         for batch in view.source_batches(source, &columns, &filter).expect("reads") {
             let batch = batch.expect("reads");
             for row in 0..batch.num_rows() {
-                let text = |(place, (_, column_type)): (usize, &(String, ColumnType))| {
-                    let column = batch.column(place + 1);
+                let text = |(position, (_, column_type)): (usize, &(String, ColumnType))| {
+                    let column = batch.column(position + 1);
                     column.is_valid(row).then(|| match column_type {
                         ColumnType::Bool => column.as_boolean().value(row).to_string(),
                         ColumnType::Int => column.as_primitive::<arrow::datatypes::Int64Type>().value(row).to_string(),
@@ -84,8 +87,8 @@ pub(super) fn check(view: &View, model: &Model, readable: &[(u64, Event)]) {
         for member in properties::members(&event.properties) {
             let (name, raw) = member.expect("JSON");
             let value = Property::parse(raw).expect("a value");
-            let place = named.iter().position(|(known, _)| *known == name).expect("in the catalog");
-            row[place] = shown(named[place].1, &value);
+            let position = named.iter().position(|(listed, _)| *listed == name).expect("in the catalog");
+            row[position] = shown(named[position].1, &value);
             *counts.entry((name.into_owned(), value.kind().0)).or_default() += 1;
         }
         expected.insert(*seq, row);
@@ -107,7 +110,7 @@ pub(super) fn check(view: &View, model: &Model, readable: &[(u64, Event)]) {
 /// A declared type also applies to events that are already stored. A mismatched value stays in its event, and new
 /// segments store it outside the typed columns.
 #[test]
-fn what_does_not_fit_its_declaration_is_kept_and_counted() {
+fn values_that_violate_their_declaration_are_stored_and_counted() {
     let dir = tempfile::tempdir().expect("directory");
     let memory = MemoryEngine::default();
     let mut world = World::new(dir.path(), Arc::new(memory.clone()), Some(memory));
@@ -160,8 +163,8 @@ fn what_does_not_fit_its_declaration_is_kept_and_counted() {
         assert_eq!(counts["y"].of(Kinds::INT), x.of(Kinds(0xff)));
         (x.of(fits), x.of(Kinds(!fits.0)))
     };
-    let columns = |world: &World, place: usize| {
-        let segment = &merges::segments(world)[place];
+    let columns = |world: &World, position: usize| {
+        let segment = &merges::segments(world)[position];
         let file = std::fs::File::open(world.files.path(KEYSPACE, galoo_proto::SegmentId(segment.id))).expect("opens");
         let reader = parquet::arrow::arrow_reader::ParquetRecordBatchReaderBuilder::try_new(file).expect("reads");
         let names = reader.schema().fields().iter().map(|field| field.name().clone()).skip(6);
@@ -210,7 +213,7 @@ fn a_full_catalog_hides_no_value() {
     let columns = [Column::Property { name: "level".into(), column_type: ColumnType::Text }, Column::Properties].into();
     let (mut levels, mut last) = (Vec::new(), Vec::new());
     for (view, source) in
-        views.iter().flat_map(|view| view.sources().expect("reads").iter().map(move |one| (view, one)))
+        views.iter().flat_map(|view| view.sources().expect("reads").iter().map(move |source| (view, source)))
     {
         for batch in view.source_batches(source, &columns, &Arc::default()).expect("reads") {
             let batch = batch.expect("reads");

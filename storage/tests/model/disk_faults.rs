@@ -29,7 +29,8 @@ fn verified_segment(dir: &Path) -> (World, Arc<record::Segment>, fs::File) {
 }
 
 fn read(world: &World, record: &record::Segment, offset: u64, length: usize) -> Result<Vec<u8>, Error> {
-    let found = world.files.lend(world.engine.snapshot().as_ref(), KEYSPACE, SegmentId(record.id), offset, length)?;
+    let found =
+        world.files.serve_range(world.engine.snapshot().as_ref(), KEYSPACE, SegmentId(record.id), offset, length)?;
     Ok(found.expect("the segment exists").to_vec())
 }
 
@@ -40,7 +41,7 @@ fn flip_bit(file: &fs::File, offset: u64) {
 }
 
 #[test]
-fn a_block_that_rots_after_its_first_check_is_an_error() {
+fn a_block_corrupted_after_its_first_check_is_an_error() {
     let dir = tempfile::tempdir().expect("directory");
     let (world, record, file) = verified_segment(dir.path());
     let offset = record.file_bytes / 2;

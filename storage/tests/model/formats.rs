@@ -89,13 +89,8 @@ pub fn rows(engine: &dyn Engine) -> Vec<(Family, Vec<u8>, Vec<u8>)> {
     all
 }
 
-pub fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
-fn bytes(hex: &str) -> Vec<u8> {
-    let digits = |at: usize| u8::from_str_radix(&hex[at..at + 2], 16).expect("hexadecimal digits");
-    (0..hex.len()).step_by(2).map(digits).collect()
+fn bytes(digits: &str) -> Vec<u8> {
+    hex::decode(digits).expect("hexadecimal digits")
 }
 
 /// Returns an engine that contains the rows of a golden directory.
@@ -103,7 +98,7 @@ fn engine_of(golden: &Path) -> Arc<dyn Engine> {
     let (engine, mut batch) = (MemoryEngine::default(), WriteBatch::default());
     for line in fs::read_to_string(golden.join("rows.txt")).expect("reads").lines() {
         let [family, key, value] = line.split(' ').collect::<Vec<_>>()[..] else { panic!("{line}") };
-        let family = Family::ALL.into_iter().find(|one| one.name() == family).expect("a family");
+        let family = Family::ALL.into_iter().find(|candidate| candidate.name() == family).expect("a family");
         batch.put(family, bytes(key), bytes(value));
     }
     assert!(batch.changes().iter().all(|change| matches!(change, EngineChange::Put(..))));
@@ -112,7 +107,7 @@ fn engine_of(golden: &Path) -> Arc<dyn Engine> {
 }
 
 /// Copies a golden segment to the path at which its shard expects it.
-fn place_segment(golden: &Path, files: &SegmentFiles, segment: &record::Segment) {
+fn install_segment(golden: &Path, files: &SegmentFiles, segment: &record::Segment) {
     let to = files.path(KEYSPACE, SegmentId(segment.id));
     fs::create_dir_all(to.parent().expect("a directory")).expect("makes");
     fs::copy(golden.join(to.file_name().expect("a name")), to).expect("copies");
@@ -171,16 +166,17 @@ pub fn expect_lines(name: &str, found: &[String]) {
 /// Every key, value, command and outcome of the current version matches its golden bytes, and data from older versions
 /// is readable.
 #[test]
-fn every_format_is_as_it_was() {
+fn every_format_matches_its_golden_bytes() {
     let dir = tempfile::tempdir().expect("directory");
     let world = populated(dir.path(), Arc::new(MemoryEngine::default()));
     let found: Vec<_> = rows(world.engine.as_ref())
         .iter()
-        .map(|(family, key, value)| format!("{} {} {}", family.name(), hex(key), hex(value)))
+        .map(|(family, key, value)| format!("{} {} {}", family.name(), hex::encode(key), hex::encode(value)))
         .collect();
-    let answered =
-        |(command, outcome): (&Vec<u8>, &Outcome)| format!("{} {}", hex(command), hex(&outcome.encode_to_vec()));
-    let commands: Vec<_> = world.log.iter().zip(&world.outcomes).map(answered).collect();
+    let describe = |(command, outcome): (&Vec<u8>, &Outcome)| {
+        format!("{} {}", hex::encode(command), hex::encode(outcome.encode_to_vec()))
+    };
+    let commands: Vec<_> = world.log.iter().zip(&world.outcomes).map(describe).collect();
     let golden = Path::new(GOLDEN).join(format!("v{FORMAT_VERSION}"));
     let segments = merges::segments(&world);
     let path = |id: u64| world.files.path(KEYSPACE, SegmentId(id));
@@ -197,14 +193,19 @@ fn every_format_is_as_it_was() {
         let golden = version.expect("lists").path();
         let (engine, dir) = (engine_of(&golden), tempfile::tempdir().expect("directory"));
         let files = Arc::new(SegmentFiles::new(dir.path()).expect("directory"));
-        segments.iter().for_each(|segment| place_segment(&golden, &files, segment));
+        segments.iter().for_each(|segment| install_segment(&golden, &files, segment));
         assert_eq!(content(&engine, &files).expect("reads"), now, "{}", golden.display());
         // Replaying each version's log gives that version's outcomes.
         let mut shard = open(&(Arc::new(MemoryEngine::default()) as Arc<dyn Engine>), &files, KEYSPACE);
         for (index, line) in (1..).zip(fs::read_to_string(golden.join("commands.txt")).expect("reads").lines()) {
             let (command, outcome) = line.split_once(' ').expect("two words");
             let outcome = Outcome::decode(bytes(outcome).as_slice()).expect("decodes");
-            assert_eq!(one(shard.apply(index, &[&bytes(command)]).expect("applies")), outcome, "{}", golden.display());
+            assert_eq!(
+                only_outcome(shard.apply(index, &[&bytes(command)]).expect("applies")),
+                outcome,
+                "{}",
+                golden.display()
+            );
         }
     }
 }
@@ -212,19 +213,19 @@ fn every_format_is_as_it_was() {
 /// A merged segment is encoded differently from a newly built one. Its record must match the golden bytes, which covers
 /// each block of the file through its CRC. Merged segments from older versions must be readable.
 #[test]
-fn a_merged_segment_is_as_it_was() {
+fn a_merged_segment_matches_its_golden_bytes() {
     let dir = tempfile::tempdir().expect("directory");
     let mut world = populated(dir.path(), Arc::new(MemoryEngine::default()));
     let events = |view: &View| -> Vec<_> {
         let all = view.events_after(Seq(0), EventFilter::default()).map(|event| event.expect("reads"));
         // A merge may reorder an event's properties.
-        all.map(|event| (event.seq, event.ingest_hlc, said(event.event.as_ref().expect("event")))).collect()
+        all.map(|event| (event.seq, event.ingest_hlc, event_content(event.event.as_ref().expect("event")))).collect()
     };
     let now = events(&world.view());
     let inputs = merges::segments(&world);
     assert!(inputs.len() > 1 && merges::merge(&mut world, &inputs));
     let [merged] = &merges::segments(&world)[..] else { panic!("all are one") };
-    let found = hex(&merged.encode_to_vec()) + "\n";
+    let found = hex::encode(merged.encode_to_vec()) + "\n";
     let golden = Path::new(GOLDEN).join(format!("v{FORMAT_VERSION}"));
     if std::env::var_os("GALOO_BLESS").is_some() {
         let path = world.files.path(KEYSPACE, SegmentId(merged.id));
@@ -240,7 +241,7 @@ fn a_merged_segment_is_as_it_was() {
         let files = Arc::new(SegmentFiles::new(dir.path()).expect("directory"));
         let record = bytes(fs::read_to_string(golden.join("merged.txt")).expect("reads").trim_end());
         let merged = record::Segment::decode(record.as_slice()).expect("decodes");
-        place_segment(&golden, &files, &merged);
+        install_segment(&golden, &files, &merged);
         let view = || View::open(engine.snapshot(), KEYSPACE, files.clone()).expect("opens").expect("is there");
         assert!(commit_merge(&engine, KEYSPACE, &merges::segments_in(&view()), &merged).expect("commits"));
         assert_eq!(events(&view()), now, "{}", golden.display());
@@ -287,7 +288,7 @@ fn decoders_survive_any_byte() {
 /// After a bit flip in any RocksDB or segment file, opening fails, a read reports corruption, or the content is
 /// unchanged. `GALOO_FLIPS` sets the number of flips and `GALOO_FLIPS_SEED` the seed.
 #[test]
-fn a_flipped_byte_of_a_folder_is_found_or_harmless() {
+fn a_flipped_byte_in_a_data_directory_is_detected_or_harmless() {
     let dir = tempfile::tempdir().expect("directory");
     let (data, segments) = (dir.path().join("data"), dir.path().join("segments"));
     let engine = RocksEngine::open(&data, &rocks::Options::default()).expect("opens");
@@ -298,7 +299,7 @@ fn a_flipped_byte_of_a_folder_is_found_or_harmless() {
         let engine: Arc<dyn Engine> = Arc::new(RocksEngine::open_read_only(&data)?);
         content(&engine, &Arc::new(SegmentFiles::new(&segments)?))
     };
-    let whole = read().expect("reads");
+    let intact = read().expect("reads");
     let mut files: Vec<_> = [data.clone(), segments.join(KEYSPACE.to_string())]
         .iter()
         .flat_map(|dir| fs::read_dir(dir).expect("lists"))
@@ -324,13 +325,13 @@ fn a_flipped_byte_of_a_folder_is_found_or_harmless() {
         match read() {
             Err(_) => *found.entry(name).or_default() += 1,
             Ok(content) => {
-                assert!(content == whole, "a wrong answer: bit {bit} of byte {at} of {name} ({} bytes)", good.len());
+                assert!(content == intact, "a wrong answer: bit {bit} of byte {at} of {name} ({} bytes)", good.len());
                 *harmless.entry(name).or_default() += 1;
             }
         }
         fs::write(path, &good).expect("writes");
     }
-    assert_eq!(read().expect("reads"), whole);
+    assert_eq!(read().expect("reads"), intact);
     let of = |counts: &BTreeMap<String, u64>, ending: &str| -> u64 {
         counts.iter().filter(|(name, _)| name.ends_with(ending)).map(|(_, count)| count).sum()
     };

@@ -19,9 +19,9 @@ const SHARDS: usize = 3;
 const PRODUCERS: u8 = 24;
 
 /// Returns the group's shards, starting with the primary shard.
-fn places() -> Vec<ColocatedShard> {
-    let place = |(n, range): (u64, _)| ColocatedShard { shard: ShardId(2 + n), keyspace: Keyspace(100 + n), range };
-    (0u64..).zip(TokenRange::cut(SHARDS as u32)).map(place).collect()
+fn locations() -> Vec<ColocatedShard> {
+    let location = |(n, range): (u64, _)| ColocatedShard { shard: ShardId(2 + n), keyspace: Keyspace(100 + n), range };
+    (0u64..).zip(TokenRange::cut(SHARDS as u32)).map(location).collect()
 }
 
 #[derive(Clone, Debug)]
@@ -40,7 +40,7 @@ enum Operation {
     Split(usize),
 }
 
-fn told() -> impl Strategy<Value = Operation> {
+fn operation() -> impl Strategy<Value = Operation> {
     let batch = (0..PRODUCERS, 0u8..6, any::<bool>(), prop::bool::weighted(0.1));
     prop_oneof![
         12 => batch.prop_map(|(producer, number, acked, odd)| Operation::Batch { producer, number, acked, odd }),
@@ -63,7 +63,7 @@ fn batch(producer: u8, number: u8, acked_below: u8, time_ms: i64) -> (ShardId, B
         let events = events.iter().filter(|event| range.contains(Token::of(&event.player_id))).cloned().collect();
         Part { shard: shard.0, range: Some(range.into()), events, places: Vec::new(), after: None }
     };
-    let parts = places().into_iter().map(part).filter(|part| !part.events.is_empty()).collect();
+    let parts = locations().into_iter().map(part).filter(|part| !part.events.is_empty()).collect();
     let batch = batch_id(producer, number, acked_below);
     (ShardId(2), Body::AppendParts(AppendParts { batch, properties, batch_events: 0, parts, idempotency: None }))
 }
@@ -71,23 +71,29 @@ fn batch(producer: u8, number: u8, acked_below: u8, time_ms: i64) -> (ShardId, B
 /// The commands of a log entry, each with its target shard.
 type Entry = Vec<(ShardId, Body)>;
 
-fn commands(told: &Operation) -> Entry {
-    match *told {
+fn commands(operation: &Operation) -> Entry {
+    match *operation {
         Operation::Batch { producer, number, acked, odd } => {
             vec![batch(producer, number, number * u8::from(acked), odd.into())]
         }
         Operation::Everybody(number) => (0..PRODUCERS).map(|producer| batch(producer, number, 0, 0)).collect(),
         Operation::Increment { producer, number } => {
             let player_id = format!("p{number}");
-            let place = places().into_iter().find(|place| place.range.contains(Token::of(&player_id))).expect("a ring");
+            let location = locations()
+                .into_iter()
+                .find(|location| location.range.contains(Token::of(&player_id)))
+                .expect("a ring");
             let change = Some(Change::Increment(1));
             let mutations = vec![Mutation { family: "s".into(), qualifier: "n".into(), change, ..Default::default() }];
-            let (range, batch) = (Some(place.range.into()), batch_id(producer, 6 + number, 0));
-            vec![(place.shard, Body::Mutate(MutatePlayer { range, batch, player_id, mutations, ..Default::default() }))]
+            let (range, batch) = (Some(location.range.into()), batch_id(producer, 6 + number, 0));
+            vec![(
+                location.shard,
+                Body::Mutate(MutatePlayer { range, batch, player_id, mutations, ..Default::default() }),
+            )]
         }
-        Operation::Seal(shard) => vec![(places()[shard].shard, Body::Seal(Seal { chunk: 1 }))],
+        Operation::Seal(shard) => vec![(locations()[shard].shard, Body::Seal(Seal { chunk: 1 }))],
         Operation::Split(shard) => {
-            let ColocatedShard { shard, range, .. } = places()[shard];
+            let ColocatedShard { shard, range, .. } = locations()[shard];
             let split =
                 Split { shard: 10 + shard.0, start: range.start + u64::MAX / 6, end: range.end, nodes: vec![1] };
             vec![(shard, Body::Split(split))]
@@ -105,10 +111,18 @@ fn encoded(index: u64, (shard, body): &(ShardId, Body)) -> Vec<u8> {
 /// Converts a multi-part append into one command per part.
 fn apart((shard, body): &(ShardId, Body)) -> Entry {
     let Body::AppendParts(all) = body else { return vec![(*shard, body.clone())] };
-    let alone = |Part { shard, range, events, places, after }| {
+    let alone = |Part { shard, range, events, places: positions, after }| {
         let (batch, properties) = (all.batch.clone(), all.properties.clone());
-        let append =
-            AppendEvents { range, batch, events, properties, places, batch_events: 0, after, idempotency: None };
+        let append = AppendEvents {
+            range,
+            batch,
+            events,
+            properties,
+            places: positions,
+            batch_events: 0,
+            after,
+            idempotency: None,
+        };
         (ShardId(shard), Body::Append(append))
     };
     all.parts.iter().cloned().map(alone).collect()
@@ -141,7 +155,7 @@ impl Node {
     /// Applies the log to each shard separately, one entry at a time. Returns the outcome of each part.
     fn apply_alone(&self, log: &[Entry]) -> Vec<Outcome> {
         let (mut shards, mut outcomes): (Vec<_>, _) =
-            (places().into_iter().map(|place| self.open(place)).collect(), Vec::new());
+            (locations().into_iter().map(|location| self.open(location)).collect(), Vec::new());
         for (index, entry) in (1..).zip(log) {
             let parts: Vec<_> = entry.iter().flat_map(apart).collect();
             let mut of_each = HashMap::new();
@@ -159,14 +173,14 @@ impl Node {
     /// Applies the unapplied suffix of the log as a group, with `per_write` entries per write. Returns the outcome of
     /// each part.
     fn apply_together(&self, log: &[Entry], per_write: usize, bytes_max: usize) -> Vec<Outcome> {
-        let (places, mut batch) = (places(), WriteBatch::default());
-        places[1..].iter().for_each(|colocated_shard| colocated_shard.put(places[0].keyspace, &mut batch));
+        let (locations, mut batch) = (locations(), WriteBatch::default());
+        locations[1..].iter().for_each(|colocated_shard| colocated_shard.put(locations[0].keyspace, &mut batch));
         self.engine.write(std::mem::take(&mut batch)).expect("writes");
-        let first = self.open(places[0]);
+        let first = self.open(locations[0]);
         let left: Vec<_> = (1..).zip(log).skip(first.applied() as usize).collect();
         let shards = first.open_colocated(|_| false).expect("opens").into_iter().chain([first]);
         let mut group =
-            Group::new(places[0].shard, Open(shards.map(|one| one.with_staged_bytes_max(bytes_max)).collect()));
+            Group::new(locations[0].shard, Open(shards.map(|shard| shard.with_staged_bytes_max(bytes_max)).collect()));
         let mut outcomes = Vec::new();
         for some in left.chunks(per_write) {
             let mut encodings: Vec<Vec<Vec<u8>>> = Vec::new();
@@ -188,7 +202,8 @@ impl Node {
 
     /// Returns the event count and checksum of each shard and of its split child, if any.
     fn sums(&self) -> Vec<Option<(u64, u64)>> {
-        let keyspaces = places().into_iter().flat_map(|at| [at.keyspace, keyspace_of_child(ShardId(10 + at.shard.0))]);
+        let keyspaces =
+            locations().into_iter().flat_map(|at| [at.keyspace, keyspace_of_child(ShardId(10 + at.shard.0))]);
         let view = |keyspace| View::open(self.engine.snapshot(), keyspace, self.files.clone()).expect("opens");
         let sum = |view: View| Checksum::of(&view).map(|sum| (sum.events, sum.sum)).expect("sums");
         keyspaces.map(|keyspace| view(keyspace).map(sum)).collect()
@@ -198,8 +213,8 @@ impl Node {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(tier::pick(16, 192)))]
     #[test]
-    fn shards_of_a_group_do_what_each_does_alone(
-        log in prop::collection::vec(prop::collection::vec(told(), 0..3), 1..16),
+    fn colocated_shards_match_standalone_shards(
+        log in prop::collection::vec(prop::collection::vec(operation(), 0..3), 1..16),
         per_write in 1usize..8,
         bytes_max in prop_oneof![0usize..4_000, Just(STAGED_BYTES_MAX)],
         flushed_at in prop_oneof![1usize..8, 8usize..60],
@@ -225,7 +240,7 @@ proptest! {
 /// A shard writes one event run and one packed producer row per write, regardless of the number of parts. Those
 /// producers still deduplicate after a restart.
 #[test]
-fn many_parts_are_few_rows() {
+fn many_parts_are_written_as_few_rows() {
     let memory = MemoryEngine::default();
     let node = Node::new(Arc::new(memory.clone()));
     let mut log: Vec<Entry> = (0..PRODUCERS).map(|producer| vec![batch(producer, 0, 0, 0)]).collect();
@@ -245,7 +260,7 @@ fn many_parts_are_few_rows() {
     let producers = || (count(Family::Producers, "packed producers"), count(Family::Producers, "producer"));
     assert_eq!((count(Family::Chunks, "run"), producers()), (1, (1, 0)));
     let packed = memory.get(Family::Producers, &key::packed_producers(keyspace)).expect("reads").unwrap_or_default();
-    formats::expect_lines("parts.txt", &[formats::hex(&encoded(1, &log[0][0])), formats::hex(&packed)]);
+    formats::expect_lines("parts.txt", &[hex::encode(encoded(1, &log[0][0])), hex::encode(&packed)]);
 
     let next = (ShardId(2), Body::AppendParts(AppendParts { batch: batch_id(2, 1, 1), ..all.clone() }));
     log.extend([log[0].clone(), vec![batch(1, 0, 0, 1)], vec![next]]);

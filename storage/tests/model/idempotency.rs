@@ -12,10 +12,7 @@ use galoo_proto::{
 };
 use galoo_storage::inspect::Inspector;
 
-use super::{
-    formats::{expect_lines, hex},
-    *,
-};
+use super::{formats::expect_lines, *};
 
 fn key_of(key_low: u64, content_hash: u64) -> Option<Idempotency> {
     Some(Idempotency { key_high: 1, key_low, content_hash })
@@ -24,7 +21,8 @@ fn key_of(key_low: u64, content_hash: u64) -> Option<Idempotency> {
 /// Sends the shard's part of a batch with one event for each of four players.
 fn send(world: &mut World, idempotency: Option<Idempotency>) -> Result<Appended, Reason> {
     let range = splits::range(world);
-    let events = (0..4).map(|player| event((player, 1, 0))).filter(|one| range.contains(Token::of(&one.player_id)));
+    let events =
+        (0..4).map(|player| event((player, 1, 0))).filter(|candidate| range.contains(Token::of(&candidate.player_id)));
     let Body::Append(part) = append(None, events.collect()) else { unreachable!() };
     match world.apply(Body::Append(AppendEvents { range: Some(range.into()), idempotency, ..part })).result {
         Some(outcome::Result::Appended(appended)) => Ok(appended),
@@ -109,13 +107,13 @@ fn described_rows(world: &World) -> Vec<(&'static str, String)> {
     let inspector = Inspector::open(world.engine.clone(), [KEYSPACE]).expect("opens");
     let rows = formats::rows(world.engine.as_ref()).into_iter().map(|(family, key, value)| {
         let kind = inspector.row(family, &key, &value).expect("decodes").kind;
-        (kind, format!("{} {} {}", family.name(), hex(&key), hex(&value)))
+        (kind, format!("{} {} {}", family.name(), hex::encode(&key), hex::encode(value)))
     });
     rows.collect()
 }
 
 #[test]
-fn the_formats_of_keys_and_transactions_are_as_they_were() {
+fn key_and_transaction_formats_match_their_golden_bytes() {
     let dir = tempfile::tempdir().expect("directory");
     let mut world = World::new(dir.path(), Arc::new(MemoryEngine::default()), None);
     let range = Some(TokenRange::FULL.into());
@@ -154,6 +152,8 @@ fn the_formats_of_keys_and_transactions_are_as_they_were() {
         assert!(kinds.contains(&kind), "no row of kind {kind}");
     }
     let applied = world.log.iter().zip(&world.outcomes);
-    lines.extend(applied.map(|(command, outcome)| format!("{} {}", hex(command), hex(&outcome.encode_to_vec()))));
+    lines.extend(
+        applied.map(|(command, outcome)| format!("{} {}", hex::encode(command), hex::encode(outcome.encode_to_vec()))),
+    );
     expect_lines("transactions.txt", &lines);
 }

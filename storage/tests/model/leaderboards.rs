@@ -35,7 +35,7 @@ use galoo_storage::{
 use proptest::prelude::*;
 use prost::Message;
 
-use super::formats::{self, expect_lines, hex};
+use super::formats::{self, expect_lines};
 
 const FIRST: ShardId = ShardId(2);
 const SEASON_MS: u64 = 40;
@@ -121,7 +121,7 @@ impl Game {
 
     /// Applies the commands that the shards lack, in the largest possible apply batches.
     fn replay(&mut self, log: &[Logged], shards: &[ShardId]) {
-        for run in log.chunk_by(|one, next| one.shard == next.shard) {
+        for run in log.chunk_by(|previous, next| previous.shard == next.shard) {
             let shard = self.shard(run[0].shard);
             let missing = run.iter().filter(|logged| logged.index > shard.applied());
             let entries: Vec<_> = missing.map(|logged| (logged.index, [logged.command.as_slice()])).collect();
@@ -187,7 +187,7 @@ impl Game {
         let ((parent, range), child) = (self.owner(start), self.next_child());
         if range.start != start.0 {
             for _ in 0..steps {
-                self.shard(parent).copy_on(child, start, 4_000).expect("copies");
+                self.shard(parent).advance_copy(child, start, 4_000).expect("copies");
             }
         }
     }
@@ -253,7 +253,8 @@ impl Game {
     /// Returns each player and score of a leaderboard's current period, best first.
     fn scores(&self, id: u64) -> Result<Vec<(String, Kind)>, Error> {
         let response = read(&self.views(), id, None, Query::Top(Top { limit: 1_000, offset: 0 }))?;
-        let score = |entry: LeaderboardEntry| (entry.player_id, entry.score.and_then(|one| one.kind).expect("a score"));
+        let score =
+            |entry: LeaderboardEntry| (entry.player_id, entry.score.and_then(|value| value.kind).expect("a score"));
         Ok(response.entries.into_iter().map(score).collect())
     }
 }
@@ -280,8 +281,8 @@ fn number(kind: &Kind) -> Option<f64> {
 }
 
 /// Compares two scores. The better one is less.
-fn compare(board: &Leaderboard, one: &Kind, other: &Kind) -> Ordering {
-    let ascending = number(one).partial_cmp(&number(other)).expect("scores are finite");
+fn compare(board: &Leaderboard, left: &Kind, right: &Kind) -> Ordering {
+    let ascending = number(left).partial_cmp(&number(right)).expect("scores are finite");
     if board.order() == Order::Ascending { ascending } else { ascending.reverse() }
 }
 
@@ -300,8 +301,8 @@ impl Expected {
 
     /// Applies a change after which the cell holds `cell`.
     fn write(&mut self, player: &str, change: &Change, cell: Option<&Timed>, now_ms: u64) {
-        let place = (self.period(now_ms), player.to_owned());
-        let old = self.entries.remove(&place).filter(|old| old.expires_ms > now_ms);
+        let entry_key = (self.period(now_ms), player.to_owned());
+        let old = self.entries.remove(&entry_key).filter(|old| old.expires_ms > now_ms);
         let Some(cell) = cell else { return };
         let written = if let (Mode::Sum, Change::Increment(by)) = (self.board.mode(), change) {
             Kind::Int(*by)
@@ -319,21 +320,21 @@ impl Expected {
             _ => written,
         };
         let at_ms = old.filter(|old| number(&old.value) == number(&value)).map_or(cell.at_ms, |old| old.at_ms);
-        let expires = self.board.mode() == Mode::Latest && self.period(cell.expires_ms) == place.0;
+        let expires = self.board.mode() == Mode::Latest && self.period(cell.expires_ms) == entry_key.0;
         self.entries
-            .insert(place, Timed { value, at_ms, expires_ms: if expires { cell.expires_ms } else { u64::MAX } });
+            .insert(entry_key, Timed { value, at_ms, expires_ms: if expires { cell.expires_ms } else { u64::MAX } });
     }
 
     fn sorted(&self, period: u64, now_ms: u64) -> Vec<LeaderboardEntry> {
         let mut all: Vec<_> =
-            self.entries.iter().filter(|(at, one)| at.0 == period && one.expires_ms > now_ms).collect();
+            self.entries.iter().filter(|(at, timed)| at.0 == period && timed.expires_ms > now_ms).collect();
         // The sort is stable, and the map is ordered by player.
-        all.sort_by(|(_, one), (_, other)| {
-            compare(&self.board, &one.value, &other.value).then(one.at_ms.cmp(&other.at_ms))
+        all.sort_by(|(_, timed), (_, other)| {
+            compare(&self.board, &timed.value, &other.value).then(timed.at_ms.cmp(&other.at_ms))
         });
         let mut entries = Vec::new();
-        for (rank, ((_, player), one)) in (1..).zip(all) {
-            let (score, achieved_ms) = (Some(Value { kind: Some(one.value.clone()) }), one.at_ms.cast_signed());
+        for (rank, ((_, player), timed)) in (1..).zip(all) {
+            let (score, achieved_ms) = (Some(Value { kind: Some(timed.value.clone()) }), timed.at_ms.cast_signed());
             entries.push(LeaderboardEntry { rank, player_id: player.clone(), score, achieved_ms });
         }
         entries
@@ -345,8 +346,8 @@ impl Expected {
         let oldest = self.first_period.max(current.saturating_sub(RETAINED - 1));
         for period in oldest.saturating_sub(1)..=current {
             let at_ms = (period != current).then_some((period * SEASON_MS).cast_signed());
-            let ask = |query| read(views, self.board.id, at_ms, query);
-            let top = ask(Query::Top(Top { limit: 9, offset: 5 }));
+            let request = |query| read(views, self.board.id, at_ms, query);
+            let top = request(Query::Top(Top { limit: 9, offset: 5 }));
             if period < oldest {
                 assert!(matches!(top, Err(Error::PeriodNotRetained { .. })), "{top:?}");
                 continue;
@@ -357,14 +358,14 @@ impl Expected {
             let ranking = Leaderboards::open(views.into()).expect("opens").ranking(&self.board, period).expect("opens");
             assert_eq!(ranking.into_pages(u64::MAX).flat_map(|page| page.expect("reads")).collect::<Vec<_>>(), sorted);
             for (player, reach) in sample.iter().zip([0_u32, 3, 40].into_iter().cycle()) {
-                let around = ask(Query::Around(Around { player_id: player.clone(), before: reach, after: reach }));
+                let around = request(Query::Around(Around { player_id: player.clone(), before: reach, after: reach }));
                 let (at, reach) = (sorted.iter().position(|entry| entry.player_id == *player), reach as usize);
                 let window = at.map_or(0..0, |at| at.saturating_sub(reach)..sorted.len().min(at + reach + 1));
                 assert_eq!(around.expect("reads").entries, sorted[window], "around {player}");
             }
             let friends = sorted.into_iter().filter(|entry| sample.contains(&entry.player_id));
             let friends: Vec<_> = (1..).zip(friends).map(|(rank, entry)| LeaderboardEntry { rank, ..entry }).collect();
-            let among = ask(Query::Among(Among { player_ids: [sample, sample].concat() }));
+            let among = request(Query::Among(Among { player_ids: [sample, sample].concat() }));
             assert_eq!(among.expect("reads").entries, friends);
         }
     }
@@ -568,7 +569,7 @@ fn run_steps(kind: u8, mut next_split: Token, steps: Vec<Step>) {
 }
 
 #[test]
-fn a_deep_tree_grows_splits_and_shrinks_to_nothing() {
+fn a_deep_tree_grows_splits_and_shrinks_to_empty() {
     let (mut model, players) = (Model::new(), players(1_500, 1));
     let sample: Vec<_> = players.iter().step_by(100).cloned().collect();
     model.create(1, None);
@@ -592,7 +593,7 @@ fn a_deep_tree_grows_splits_and_shrinks_to_nothing() {
 }
 
 #[test]
-fn erasure_leaves_the_player_in_no_row_of_any_period() {
+fn erasure_removes_the_player_from_every_period() {
     let (mut model, players) = (Model::new(), players(80, 1));
     model.create(0, None);
     model.create(7, None);
@@ -634,7 +635,7 @@ fn a_backfill_is_never_read_in_part_and_misses_no_concurrent_write() {
 }
 
 #[test]
-fn the_formats_of_leaderboards_are_as_they_were() {
+fn leaderboard_formats_match_their_golden_bytes() {
     use maintain_leaderboard::{Backfill, RemoveStale};
     let (mut game, players) = (Game::new(), players(3, 1));
     let maintain = |game: &mut Game, id, step| {
@@ -658,8 +659,9 @@ fn the_formats_of_leaderboards_are_as_they_were() {
     maintain(&mut game, 2, maintain_leaderboard::Step::DropPeriodsBefore(period));
 
     let rows = formats::rows(game.engine.as_ref()).into_iter();
-    let mut lines: Vec<_> =
-        rows.map(|(family, key, value)| format!("{} {} {}", family.name(), hex(&key), hex(&value))).collect();
-    lines.extend(game.log.iter().map(|logged| hex(&logged.command)));
+    let mut lines: Vec<_> = rows
+        .map(|(family, key, value)| format!("{} {} {}", family.name(), hex::encode(key), hex::encode(value)))
+        .collect();
+    lines.extend(game.log.iter().map(|logged| hex::encode(&logged.command)));
     expect_lines("leaderboards.txt", &lines);
 }

@@ -5,7 +5,7 @@ use galoo_proto::{command::Seal, record, value::Event};
 use galoo_storage::{
     compaction::{
         ExpiryAction, MergeMode, Policy, choose_erasure, choose_expired, choose_merge, clean, commit_clean,
-        commit_drop, commit_merge, covered_seq, kept, merge_segments,
+        commit_drop, commit_merge, materialized_seq, merge_segments, retain_filter,
     },
     rollup::{Definition, maintain::materialize},
     scan::{Condition, Step, Test},
@@ -30,9 +30,9 @@ pub(super) fn segments_in(view: &View) -> Vec<record::Segment> {
 /// Merges segments, omitting unreadable events that no rollup still needs. Returns whether the merge was committed.
 pub(super) fn merge(world: &mut World, segments: &[record::Segment]) -> bool {
     let through = segments.last().map_or(0, |last| last.last_seq);
-    let kept = kept(&world.view(), Seq(through)).expect("reads");
-    let merged =
-        merge_segments(&world.files, SHARD, world.keyspace, segments, &kept, &mut |_| Step::Continue).expect("merges");
+    let retain_filter = retain_filter(&world.view(), Seq(through)).expect("reads");
+    let merged = merge_segments(&world.files, SHARD, world.keyspace, segments, &retain_filter, &mut |_| Step::Continue)
+        .expect("merges");
     let merged = merged.expect("is not cancelled");
     let committed = commit_merge(&world.engine, world.keyspace, segments, &merged).expect("commits");
     if committed {
@@ -47,7 +47,7 @@ pub(super) fn expire(world: &mut World) -> bool {
     let open = world.shard.state().open.unwrap_or_default().id;
     let is_closed = |source: &&Source| !matches!(source, Source::Chunk(chunk) if chunk.id == open);
     let sources: Vec<_> = view.sources().expect("reads").iter().filter(is_closed).cloned().collect();
-    let covered = covered_seq(&view).expect("reads");
+    let covered = materialized_seq(&view).expect("reads");
     match choose_expired(&sources, view.state().events_from_ms, covered, i64::MAX) {
         None => {
             let Some(segment) = choose_erasure(&view, covered).expect("reads") else { return false };
@@ -93,7 +93,7 @@ fn fill(world: &mut World, batches: &[Vec<Event>]) {
 
 fn stored(world: &World) -> Vec<(String, i64, String, serde_json::Value)> {
     let stored = world.view().events_after(Seq(0), EventFilter::default());
-    stored.map(|event| said(event.expect("reads").event.as_ref().expect("event"))).collect()
+    stored.map(|event| event_content(event.expect("reads").event.as_ref().expect("event"))).collect()
 }
 
 /// Properties beyond a segment's column limit are stored in the `extra` column and remain readable.
@@ -101,14 +101,14 @@ fn stored(world: &World) -> Vec<(String, i64, String, serde_json::Value)> {
 fn a_merge_of_more_properties_than_columns_loses_none() {
     let dir = tempfile::tempdir().expect("directory");
     let batch = |from: usize| -> Vec<Event> {
-        let one = |at: usize| {
+        let event_at = |at: usize| {
             let mut event = event((at as u8 % 4, at as i64, 0));
             let member = |name: usize| format!(r#""p{name}":{}"#, ["1", "1.5", "\"x\"", "true", "null"][name % 5]);
             let members: Vec<_> = (0..200).map(|name| member(from + (at * 100 + name) % 1_500)).collect();
             event.properties = format!("{{{}}}", members.join(","));
             event
         };
-        (0..15).map(one).collect()
+        (0..15).map(event_at).collect()
     };
     let mut world = world(dir.path(), &[batch(0), batch(1_000), batch(2_000), batch(0)]);
     let before = stored(&world);
@@ -134,7 +134,7 @@ fn a_merge_of_more_properties_than_columns_loses_none() {
     };
     let with = |name: &str| -> Vec<u64> {
         let all = (1..).zip(&before);
-        all.filter(|(_, said)| said.3.get(name).is_some()).map(|(seq, _)| seq).collect()
+        all.filter(|(_, content)| content.3.get(name).is_some()).map(|(seq, _)| seq).collect()
     };
     let read_before = names.map(|name| texts(&world, name));
     assert!(read_before.iter().all(|texts| texts.values().any(Option::is_some)));
@@ -157,7 +157,7 @@ fn a_merge_of_more_properties_than_columns_loses_none() {
 
 /// Inspecting a segment lists its physical content, including the events of a forgotten player.
 #[test]
-fn a_segment_is_listed_with_what_is_not_read_any_more() {
+fn inspecting_a_segment_lists_hidden_events() {
     let dir = tempfile::tempdir().expect("directory");
     let mut world = world(dir.path(), &[vec![event((1, 5, 1)), event((2, 3, 1)), event((1, 4, 2))]]);
     world.apply(Body::ForgetPlayer(ForgetPlayer { range: Some(TokenRange::FULL.into()), player_id: "p1".into() }));
@@ -165,8 +165,8 @@ fn a_segment_is_listed_with_what_is_not_read_any_more() {
     let id = galoo_proto::SegmentId(segments(&world)[0].id);
     let listed = |id| galoo_storage::inspect::segment_events(&world.view(), id).expect("opens");
     let mut seqs: Vec<_> = listed(id).expect("is there").map(|event| event.expect("reads").seq).collect();
-    let place = |seq: u64| seqs.iter().position(|one| *one == seq);
-    assert!(place(3) < place(1), "a player's events are in order of time: {seqs:?}");
+    let position = |seq: u64| seqs.iter().position(|candidate| *candidate == seq);
+    assert!(position(3) < position(1), "a player's events are in order of time: {seqs:?}");
     seqs.sort_unstable();
     assert_eq!(seqs, [1, 2, 3]);
     assert!(listed(galoo_proto::SegmentId(99)).is_none());
@@ -174,7 +174,7 @@ fn a_segment_is_listed_with_what_is_not_read_any_more() {
 
 /// The inputs of a merge stay readable while an older view exists, and a crash before the next flush restores them.
 #[test]
-fn files_stay_while_a_view_or_a_crash_leads_back_to_them() {
+fn retired_files_are_retained_for_open_views_and_crash_recovery() {
     let dir = tempfile::tempdir().expect("directory");
     let batches: Vec<_> = (0..4u8).map(|batch| vec![event((batch, 1, 1)), event((0, i64::from(batch), 2))]).collect();
     let mut world = world(dir.path(), &batches);
@@ -211,7 +211,7 @@ fn files_stay_while_a_view_or_a_crash_leads_back_to_them() {
 
 /// A read whose snapshot has expired fails with `SnapshotTooOld`. Its deleted files are not reported as corrupt.
 #[test]
-fn what_was_let_go_is_not_taken_for_damage() {
+fn a_released_snapshot_is_not_reported_as_corruption() {
     let dir = tempfile::tempdir().expect("directory");
     let engine = RocksEngine::open(&dir.path().join("rocks"), &rocks::Options::default()).expect("opens");
     let mut world = World::new(dir.path(), Arc::new(engine), None);
@@ -228,20 +228,20 @@ fn what_was_let_go_is_not_taken_for_damage() {
     assert_eq!(world.retired.sweep(world.engine.as_ref(), &world.files).expect("sweeps"), 2);
     let segments = sources.iter().filter(|source| matches!(source, Source::Segment(_)));
     for source in segments {
-        let told = old.source_batches(source, &columns, &Arc::default()).err();
-        assert!(matches!(told, Some(galoo_storage::Error::SnapshotTooOld { .. })), "{told:?}");
+        let error = old.source_batches(source, &columns, &Arc::default()).err();
+        assert!(matches!(error, Some(galoo_storage::Error::SnapshotTooOld { .. })), "{error:?}");
     }
     let player = EventFilter { players: Some(vec!["p0".to_owned()]), ..EventFilter::default() };
-    let told = old.player_page(&player, &columns, Direction::Forward, None, 10).err();
-    assert!(matches!(told, Some(galoo_storage::Error::SnapshotTooOld { .. })), "{told:?}");
-    let told = old.count_properties(&mut BTreeMap::new()).err();
-    assert!(matches!(told, Some(galoo_storage::Error::SnapshotTooOld { .. })), "{told:?}");
+    let error = old.player_page(&player, &columns, Direction::Forward, None, 10).err();
+    assert!(matches!(error, Some(galoo_storage::Error::SnapshotTooOld { .. })), "{error:?}");
+    let error = old.count_properties(&mut BTreeMap::new()).err();
+    assert!(matches!(error, Some(galoo_storage::Error::SnapshotTooOld { .. })), "{error:?}");
     assert_eq!(world.files.damaged().len(), 0);
     assert_eq!(stored(&world).len(), 4);
 }
 
 #[test]
-fn a_cancelled_merge_leaves_nothing() {
+fn a_cancelled_merge_leaves_no_file() {
     let dir = tempfile::tempdir().expect("directory");
     let mut world = world(dir.path(), &[vec![event((1, 1, 1))], vec![event((2, 2, 2))]]);
     let all = segments(&world);
@@ -259,7 +259,7 @@ fn a_cancelled_merge_leaves_nothing() {
 
 /// Building a segment and aggregating a chunk or segment are cancellable, so shutdown does not have to wait for them.
 #[test]
-fn cancelled_work_on_a_view_leaves_nothing() {
+fn cancelled_work_on_a_view_has_no_effect() {
     let dir = tempfile::tempdir().expect("directory");
     let mut world = world(dir.path(), &[vec![event((1, 1, 1))]]);
     world.apply(append(None, vec![event((2, 2, 2))]));

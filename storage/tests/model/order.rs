@@ -15,7 +15,7 @@ fn encoded(version: u32, batch: BatchId, after: Option<u64>) -> Vec<u8> {
 fn send(world: &mut World, version: u32, batch: BatchId, after: Option<u64>) -> Result<bool, Reason> {
     let command = encoded(version, batch, after);
     let index = world.shard.applied() + 1;
-    match one(world.shard.apply(index, &[&command]).expect("applies")).result {
+    match only_outcome(world.shard.apply(index, &[&command]).expect("applies")).result {
         Some(outcome::Result::Appended(appended)) => Ok(!appended.duplicate),
         Some(outcome::Result::Rejected(rejection)) => Err(rejection.reason()),
         other => panic!("{other:?}"),
@@ -60,8 +60,8 @@ fn an_ordered_part_and_its_rejection_match_their_golden_bytes() {
     let dir = tempfile::tempdir().expect("directory");
     let mut world = World::new(dir.path(), Arc::new(MemoryEngine::default()), None);
     let command = encoded(galoo_storage::shard::FORMAT_VERSION, id(1), Some(0));
-    let outcome = one(world.shard.apply(1, &[&command]).expect("applies"));
-    formats::expect_lines("order.txt", &[formats::hex(&command), formats::hex(&outcome.encode_to_vec())]);
+    let outcome = only_outcome(world.shard.apply(1, &[&command]).expect("applies"));
+    formats::expect_lines("order.txt", &[hex::encode(&command), hex::encode(outcome.encode_to_vec())]);
 }
 
 /// The first release must be able to open a shard until the cluster version is raised.

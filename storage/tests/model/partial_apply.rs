@@ -93,32 +93,32 @@ fn apply(world: &mut World, log: &[Vec<u8>], commands_max: usize) -> Vec<Outcome
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(tier::pick(12, 96)))]
     #[test]
-    fn an_entry_in_parts_takes_effect_once(
+    fn a_partly_written_entry_takes_effect_once(
         steps in prop::collection::vec(state::step(), 1..16), flushed_at in 1usize..24, bytes_max in 0usize..400,
     ) {
         let dir = tempfile::tempdir().expect("directory");
         let memory = MemoryEngine::default();
-        let mut whole = World::new(dir.path(), Arc::new(memory.clone()), Some(memory));
-        state::run(&steps, &mut whole);
-        if whole.log.is_empty() {
+        let mut reference = World::new(dir.path(), Arc::new(memory.clone()), Some(memory));
+        state::run(&steps, &mut reference);
+        if reference.log.is_empty() {
             return Ok(());
         }
         let memory = MemoryEngine::default();
         let engine: Arc<dyn Engine> = Arc::new(FlushingEngine { memory: memory.clone(), left: flushed_at.into() });
         let mut parts = World::new(&dir.path().join("parts"), engine.clone(), None);
         parts.shard = parts.shard.with_staged_bytes_max(bytes_max);
-        prop_assert_eq!(&apply(&mut parts, &whole.log, 3), &whole.outcomes);
+        prop_assert_eq!(&apply(&mut parts, &reference.log, 3), &reference.outcomes);
         let sum = |world: &World| Checksum::of(&world.view()).expect("sums").sum;
-        prop_assert_eq!(sum(&parts), sum(&whole));
+        prop_assert_eq!(sum(&parts), sum(&reference));
 
         memory.crash();
         parts.shard = open(&engine, &parts.files, parts.keyspace).with_staged_bytes_max(bytes_max);
         let (applied, done) = (parts.shard.applied() as usize, parts.shard.state().applied_commands as usize);
-        let again = apply(&mut parts, &whole.log, 3);
-        let first = (applied * 3 + done).min(whole.outcomes.len());
-        prop_assert_eq!(&again[done..], &whole.outcomes[first..]);
+        let again = apply(&mut parts, &reference.log, 3);
+        let first = (applied * 3 + done).min(reference.outcomes.len());
+        prop_assert_eq!(&again[done..], &reference.outcomes[first..]);
         prop_assert!(again[..done].iter().all(|outcome| *outcome == Outcome::default()), "no client waits for these");
-        prop_assert_eq!(sum(&parts), sum(&whole));
+        prop_assert_eq!(sum(&parts), sum(&reference));
         prop_assert_eq!(parts.shard.state().applied_commands, 0);
     }
 }

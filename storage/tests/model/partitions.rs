@@ -25,7 +25,7 @@ use galoo_storage::{
 use proptest::prelude::*;
 use prost::Message;
 
-use super::formats::{self, expect_lines, hex};
+use super::formats::{self, expect_lines};
 
 const FIRST: ShardId = ShardId(2);
 const ZERO: PartitionId = PartitionId { topic: 1, index: 0 };
@@ -87,7 +87,7 @@ impl Game {
 
     /// Applies the commands that the shards lack, in the largest possible apply batches.
     fn replay(&mut self, log: &[(ShardId, u64, Vec<u8>)], shards: Vec<ShardId>) {
-        for run in log.chunk_by(|one, next| one.0 == next.0) {
+        for run in log.chunk_by(|previous, next| previous.0 == next.0) {
             let shard = self.shard(run[0].0);
             let missing = run.iter().filter(|(_, index, _)| *index > shard.applied());
             let entries: Vec<_> = missing.map(|(_, index, command)| (*index, [command.as_slice()])).collect();
@@ -134,7 +134,7 @@ impl Game {
             return;
         }
         for _ in 0..steps {
-            self.shard(parent).copy_on(child, start, 200).expect("copies");
+            self.shard(parent).advance_copy(child, start, 200).expect("copies");
         }
         if complete {
             self.apply(parent, Body::Split(Split { shard: child.0, start: start.0, end: range.end, nodes: vec![1] }));
@@ -291,7 +291,7 @@ fn an_idempotent_producer_follows_kafkas_rules_across_a_split() {
 }
 
 #[test]
-fn producers_are_bounded_and_a_forgotten_one_continues() {
+fn producers_are_bounded_and_an_expired_one_continues() {
     let mut game = Game::new();
     let all = (0..=PARTITION_PRODUCERS_MAX).map(|producer| sequenced(200 + producer, 0, 0, 1)).collect();
     let results = game.append(ZERO, all, None);
@@ -367,7 +367,7 @@ fn a_family_scan_pages_by_token_and_skips_other_families() {
 }
 
 #[test]
-fn the_formats_of_partitions_are_as_they_were() {
+fn partition_formats_match_their_golden_bytes() {
     let mut game = Game::new();
     game.send(sequenced(200, 1, 0, 2));
     game.now_ms += 86_400_001;
@@ -381,8 +381,9 @@ fn the_formats_of_partitions_are_as_they_were() {
     game.trim(ZERO, idle.expect("the first producer is idle"));
 
     let rows = formats::rows(game.engine.as_ref()).into_iter();
-    let mut lines: Vec<_> =
-        rows.map(|(family, key, value)| format!("{} {} {}", family.name(), hex(&key), hex(&value))).collect();
-    lines.extend(game.log.iter().map(|(.., command)| hex(command)));
+    let mut lines: Vec<_> = rows
+        .map(|(family, key, value)| format!("{} {} {}", family.name(), hex::encode(key), hex::encode(value)))
+        .collect();
+    lines.extend(game.log.iter().map(|(.., command)| hex::encode(command)));
     expect_lines("partitions.txt", &lines);
 }

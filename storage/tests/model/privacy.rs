@@ -32,7 +32,7 @@ type Row = (i64, Vec<Shown<'static>>, Vec<Shown<'static>>);
 fn row(definition: &Definition, row: &RollupRow<'_>) -> Row {
     let groups = row.groups().expect("reads").into_iter().map(Shown::into_owned).collect();
     let values = 0..definition.aggregates.len();
-    let values = values.map(|place| row.value(place).expect("fits").into_owned()).collect();
+    let values = values.map(|position| row.value(position).expect("fits").into_owned()).collect();
     (row.bucket_ms().expect("reads"), groups, values)
 }
 
@@ -50,8 +50,8 @@ fn check_players(world: &World, definition: &Arc<Definition>) -> usize {
         for player in ["p0", "p1", "p2", "p3", "nobody"] {
             let mut rows = PlayerRows::open(&view, &slice, player).expect("opens");
             let mut found = Vec::new();
-            while let Some(one) = rows.next().expect("reads") {
-                found.push(row(definition, &one));
+            while let Some(stored) = rows.next().expect("reads") {
+                found.push(row(definition, &stored));
             }
             let (expected, others) =
                 all.into_iter().partition(|(_, groups, _)| groups[0] == Shown::Text(player.into()));
@@ -65,7 +65,7 @@ fn check_players(world: &World, definition: &Arc<Definition>) -> usize {
 
 /// A read of one player's rows matches the rollup's tables at every stage of materialization.
 #[test]
-fn a_players_rows_are_those_of_the_tables() {
+fn a_players_rows_match_the_rollup_tables() {
     let dir = tempfile::tempdir().expect("directory");
     let memory = MemoryEngine::default();
     let mut world = World::new(dir.path(), Arc::new(memory.clone()), Some(memory));
@@ -94,21 +94,21 @@ fn a_players_rows_are_those_of_the_tables() {
 /// The overflow count, which is read from one cell per bucket, matches the overflow rows and the counts that
 /// materialization reports.
 #[test]
-fn events_beyond_the_bound_of_groups_are_counted() {
+fn events_beyond_the_group_limit_are_counted() {
     let dir = tempfile::tempdir().expect("directory");
     let mut world = World::new(dir.path(), Arc::new(MemoryEngine::default()), None);
     world.apply(Body::DefineRollup(rollups::definition(BOUND)));
     let definition = Arc::new(Definition::parse(&rollups::definition(BOUND)).expect("valid"));
-    let mut told = 0;
+    let mut reported = 0;
     for (from, is_beyond) in [(0, false), (14, true), (7, true)] {
         world.apply(append(None, (from..from + 14).map(|at| event((0, at, 1))).collect()));
         seal(&mut world);
         let view = world.view();
-        let covered = materialize::prepare_one(&view, &definition, Priority::Materialize, &StepLimits::default())
+        let step = materialize::prepare_one(&view, &definition, Priority::Materialize, &StepLimits::default())
             .expect("prepares");
-        let covered = covered.expect("a chunk");
-        told += covered.other;
-        assert!(materialize::commit(&world.engine, world.keyspace, covered).expect("commits"));
+        let step = step.expect("a chunk");
+        reported += step.other;
+        assert!(materialize::commit(&world.engine, world.keyspace, step).expect("commits"));
         let (view, slice) = (world.view(), everything(&definition, definition.tiers.len() - 1));
         let mut rows = RollupRows::open(slice::from_ref(&view), &slice, &RollupCache::default()).expect("opens");
         let mut shown = 0;
@@ -117,7 +117,7 @@ fn events_beyond_the_bound_of_groups_are_counted() {
                 shown += events.cast_unsigned();
             }
         }
-        assert_eq!((overflow::count(&view, &definition).expect("reads"), told), (shown, shown));
+        assert_eq!((overflow::count(&view, &definition).expect("reads"), reported), (shown, shown));
         assert_eq!(shown > 0, is_beyond, "two ranges are kept of a bucket");
     }
 }
@@ -132,7 +132,7 @@ fn names(dir: &Path, text: &str) -> bool {
 /// Deleted rows stay in SST files until a compaction rewrites them. After an erasure completes, no file contains the
 /// player's state, events, rollup cells or erasure record.
 #[test]
-fn no_file_of_the_engine_names_a_player_who_was_forgotten() {
+fn no_engine_file_contains_an_erased_players_id() {
     let dir = tempfile::tempdir().expect("directory");
     let rocks = dir.path().join("rocks");
     let engine = RocksEngine::open(&rocks, &rocks::Options::default()).expect("opens");

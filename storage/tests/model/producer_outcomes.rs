@@ -11,7 +11,7 @@ use super::*;
 fn batch(number: u64, acked_below: u64, count: u8) -> Body {
     let producer_id = "p".to_owned();
     let batch = BatchId { producer_id, number, acked_below, registered_at: 1, may_grow: true, ..Default::default() };
-    let events = (0..count).map(|place| event((place % 4, number.cast_signed(), 0))).collect();
+    let events = (0..count).map(|position| event((position % 4, number.cast_signed(), 0))).collect();
     let range = Some(TokenRange::FULL.into());
     Body::Append(AppendEvents { range, batch: Some(batch), events, ..Default::default() })
 }
@@ -49,7 +49,7 @@ fn rows(world: &World) -> (usize, usize) {
 
 /// A thousand unacknowledged outcomes are packed into a few rows, which are deleted as the producer acknowledges them.
 #[test]
-fn many_answers_are_in_few_rows() {
+fn many_outcomes_are_packed_into_few_rows() {
     let dir = tempfile::tempdir().expect("directory");
     let memory = MemoryEngine::default();
     let mut world = World::new(dir.path(), Arc::new(memory.clone()), Some(memory));
@@ -74,13 +74,13 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(tier::pick(10, 100)))]
     /// Mixes skipped and late batch numbers, retries, growing batches, crashes and partial acknowledgements.
     #[test]
-    fn any_answer_is_the_first_one(steps in prop::collection::vec((0u8..32, any::<Index>()), 200..900)) {
+    fn a_retry_returns_the_first_outcome(steps in prop::collection::vec((0u8..32, any::<Index>()), 200..900)) {
         let dir = tempfile::tempdir().expect("directory");
         let memory = MemoryEngine::default();
         let mut world = World::new(&dir.path().join("one"), Arc::new(memory.clone()), Some(memory));
-        // `answers` has the event count and outcome of each batch. `next` and `acked_below` are the client's state, and
-        // `floor` is the highest acknowledgement that the shard has received.
-        let mut answers: BTreeMap<u64, (u8, Appended)> = BTreeMap::new();
+        // `first_outcomes` has the event count and outcome of each batch. `next` and `acked_below` are the client's
+        // state, and `floor` is the highest acknowledgement that the shard has received.
+        let mut first_outcomes: BTreeMap<u64, (u8, Appended)> = BTreeMap::new();
         let (mut next, mut acked_below, mut floor) = (0, 0, 0);
         for (kind, pick) in steps {
             let number = match kind {
@@ -101,17 +101,17 @@ proptest! {
                 _ => next,
             };
             next = next.max(number + 1);
-            let known = answers.get(&number).copied();
-            let count = known.map_or(1, |(count, _)| count + u8::from(kind == 2 && count < 9));
-            let answer = send(&mut world, number, acked_below.min(number), count);
-            match known {
-                _ if number < floor => prop_assert_eq!(answer, Appended { duplicate: true, ..Default::default() }),
+            let previous = first_outcomes.get(&number).copied();
+            let count = previous.map_or(1, |(count, _)| count + u8::from(kind == 2 && count < 9));
+            let appended = send(&mut world, number, acked_below.min(number), count);
+            match previous {
+                _ if number < floor => prop_assert_eq!(appended, Appended { duplicate: true, ..Default::default() }),
                 Some((before, first)) if before == count => {
-                    prop_assert_eq!(answer, Appended { duplicate: true, ..first });
+                    prop_assert_eq!(appended, Appended { duplicate: true, ..first });
                 }
                 _ => {
-                    prop_assert_eq!((answer.count, answer.duplicate), (1, false));
-                    answers.insert(number, (count, answer));
+                    prop_assert_eq!((appended.count, appended.duplicate), (1, false));
+                    first_outcomes.insert(number, (count, appended));
                     floor = floor.max(acked_below.min(number));
                 }
             }

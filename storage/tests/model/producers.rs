@@ -9,7 +9,7 @@ use super::*;
 
 /// When lines are appended to a file, its last batch is resent with additional events. Only the new events are stored.
 #[test]
-fn a_batch_that_may_grow_stores_what_is_new_once() {
+fn a_growing_batch_stores_each_new_event_once() {
     let dir = tempfile::tempdir().expect("directory");
     let memory = MemoryEngine::default();
     let mut world = World::new(dir.path(), Arc::new(memory.clone()), Some(memory));
@@ -70,7 +70,7 @@ fn fill_table(world: &mut World, first: u64) {
 /// A full table evicts the least recently used producer for each new one, even if an entry adds several. An evicted
 /// producer's batch is rejected, because the shard cannot know whether it is a duplicate.
 #[test]
-fn a_full_table_evicts_in_the_order_of_use() {
+fn a_full_table_evicts_the_least_recently_used_producer() {
     let dir = tempfile::tempdir().expect("directory");
     let mut world = World::new(dir.path(), Arc::new(MemoryEngine::default()), None);
     fill_table(&mut world, 0);
@@ -86,7 +86,7 @@ fn a_full_table_evicts_in_the_order_of_use() {
 /// One entry acknowledges a producer's outcomes, evicts it and adds it again. The producer must not see its old
 /// outcomes.
 #[test]
-fn an_evicted_producer_finds_nothing_that_it_had() {
+fn an_evicted_producer_loses_its_outcomes() {
     let dir = tempfile::tempdir().expect("directory");
     let mut world = World::new(dir.path(), Arc::new(MemoryEngine::default()), None);
     for number in 0..5 {
@@ -111,7 +111,7 @@ fn an_evicted_producer_finds_nothing_that_it_had() {
 /// A producer has two registrations and uses both in its batches. After its eviction, no batch with either registration
 /// is accepted as new, even once the producer has registered a third time.
 #[test]
-fn an_evicted_producer_is_refused_under_every_registration() {
+fn an_evicted_producer_is_rejected_under_every_registration() {
     let dir = tempfile::tempdir().expect("directory");
     let mut world = World::new(dir.path(), Arc::new(MemoryEngine::default()), None);
     let (first, third) = (1, 3 * PRODUCERS_MAX);
@@ -145,9 +145,9 @@ fn an_evicted_producer_is_refused_under_every_registration() {
         assert_eq!(stored(&mut world, &[numbered(PRODUCERS_MAX + evicted, 0, 0, third)]), [Some(true)]);
         assert_eq!(stored(&mut world, &repeats(evicted)), [None; 4], "p{evicted}");
     }
-    let answers = key::outcomes(KEYSPACE, "p00000", 0..u64::MAX);
+    let outcome_keys = key::outcomes(KEYSPACE, "p00000", 0..u64::MAX);
     let runs = key::outcome_runs(KEYSPACE, "p00000", 0..u64::MAX);
-    for range in [answers, runs] {
+    for range in [outcome_keys, runs] {
         let mut rows =
             world.engine.rows(Family::Producers, &range.start..&range.end, Direction::Forward).expect("reads");
         assert_eq!(rows.next().expect("reads"), None, "an answer outlived its producer");
@@ -191,7 +191,7 @@ fn a_higher_epoch_fences_the_lower_ones() {
 /// A part that was partitioned for a different token range is rejected entirely. It can be repartitioned and retried
 /// under the same batch number.
 #[test]
-fn a_part_that_was_cut_for_another_range_is_refused() {
+fn a_part_routed_for_another_range_is_rejected() {
     let dir = tempfile::tempdir().expect("directory");
     let mut world = World::new(dir.path(), Arc::new(MemoryEngine::default()), None);
     let halves = TokenRange::cut(2);
@@ -265,7 +265,7 @@ fn mutated(outcome: &Outcome) -> Result<bool, Reason> {
 
 /// A producer at its outcome byte limit must acknowledge outcomes before it can continue. No batch is applied twice.
 #[test]
-fn answers_that_are_kept_are_bounded_in_bytes() {
+fn stored_outcomes_are_bounded_in_bytes() {
     let dir = tempfile::tempdir().expect("directory");
     let mut world = World::new(dir.path(), Arc::new(MemoryEngine::default()), None);
     let apply = |world: &mut World, producer, number, acked_below| {
@@ -301,7 +301,7 @@ fn answers_that_are_kept_are_bounded_in_bytes() {
 /// A producer at its outcome byte limit can still send its lowest unacknowledged batch, because it needs that outcome
 /// to acknowledge the others.
 #[test]
-fn the_number_that_a_producer_waits_for_is_taken() {
+fn the_lowest_unacknowledged_batch_is_accepted_at_the_outcome_limit() {
     let dir = tempfile::tempdir().expect("directory");
     let mut world = World::new(dir.path(), Arc::new(MemoryEngine::default()), None);
     let apply = |world: &mut World, number, acked_below| {
@@ -319,7 +319,7 @@ fn the_number_that_a_producer_waits_for_is_taken() {
 
 /// Event id deduplication must not depend on the size of apply batches, which differs between replicas.
 #[test]
-fn an_id_counts_the_same_however_commands_come_together() {
+fn event_id_deduplication_does_not_depend_on_apply_batching() {
     let send = |at_ms: u64, id: &str| {
         let named = Event { event_id: id.to_owned(), ..event((0, 1, 1)) };
         Command { version: 1, hlc: Hlc::from_millis(at_ms).0, body: Some(append(None, vec![named])) }.encode_to_vec()
@@ -344,8 +344,8 @@ fn an_id_counts_the_same_however_commands_come_together() {
         let dir = tempfile::tempdir().expect("directory");
         let mut world = World::new(dir.path(), Arc::new(MemoryEngine::default()), None);
         let mut outcomes = Vec::new();
-        for (turn, commands) in commands.chunks(each).enumerate() {
-            let first = 1 + (turn * each) as u64;
+        for (batch_index, commands) in commands.chunks(each).enumerate() {
+            let first = 1 + (batch_index * each) as u64;
             let entries =
                 commands.iter().enumerate().map(|(at, command)| (first + at as u64, std::slice::from_ref(command)));
             outcomes.extend(world.shard.apply_all(entries).expect("applies"));
@@ -366,7 +366,7 @@ fn an_id_counts_the_same_however_commands_come_together() {
 /// An event id is scoped to its player, not its producer, and deduplicates for one window after its event was stored.
 /// Expired ids are deleted.
 #[test]
-fn an_events_id_is_known_for_the_window() {
+fn event_ids_are_deduplicated_within_the_window() {
     let dir = tempfile::tempdir().expect("directory");
     let memory = MemoryEngine::default();
     let mut world = World::new(dir.path(), Arc::new(memory.clone()), Some(memory));
@@ -385,7 +385,7 @@ fn an_events_id_is_known_for_the_window() {
         let command =
             Command { version: 1, hlc: Hlc::from_millis(at_ms).0, body: Some(append(number, named.collect())) };
         let command = command.encode_to_vec();
-        let outcome = one(world.shard.apply(world.log.len() as u64 + 1, &[&command]).expect("applies"));
+        let outcome = only_outcome(world.shard.apply(world.log.len() as u64 + 1, &[&command]).expect("applies"));
         world.log.push(command);
         world.outcomes.push(outcome.clone());
         match outcome.result {

@@ -16,7 +16,7 @@ use super::*;
 /// Views opened during sealing, materialization, segment builds, merges, packing and flushes contain every event once,
 /// as does each tier of their rollups (INV-S4; P4, rollup = raw).
 #[test]
-fn every_event_is_read_once_whatever_moves() {
+fn every_event_is_read_once_during_concurrent_compaction() {
     let dir = tempfile::tempdir().expect("directory");
     let engine = RocksEngine::open(&dir.path().join("data"), &rocks::Options::default()).expect("opens");
     let engine: Arc<dyn Engine> = Arc::new(engine);

@@ -25,7 +25,7 @@ struct FileServer {
 
 impl RemoteFiles for FileServer {
     fn fetch(&self, keyspace: Keyspace, segment: SegmentId, offset: u64, length: usize) -> Result<Bytes, Error> {
-        let served = self.files.lend(self.engine.snapshot().as_ref(), keyspace, segment, offset, length)?;
+        let served = self.files.serve_range(self.engine.snapshot().as_ref(), keyspace, segment, offset, length)?;
         let mut bytes = served.ok_or_else(|| Error::Remote("it is gone".to_owned()))?.to_vec();
         self.sent.fetch_add(length as u64, Ordering::Relaxed);
         if self.damages.load(Ordering::Relaxed) {
@@ -66,7 +66,7 @@ fn wide(number: u64) -> Event {
 /// Remote segments give the same results as local ones. Only the blocks that a read needs are transferred, and each
 /// only once.
 #[test]
-fn segments_are_read_from_elsewhere_as_far_as_they_are_touched() {
+fn remote_reads_fetch_only_the_needed_parts_of_segments() {
     let dir = tempfile::tempdir().expect("directory");
     let memory = MemoryEngine::default();
     let mut world = World::new(dir.path(), Arc::new(memory.clone()), Some(memory));
@@ -79,7 +79,7 @@ fn segments_are_read_from_elsewhere_as_far_as_they_are_touched() {
     let (sent, damages) = (AtomicU64::new(0), AtomicBool::new(false));
     let lender = Arc::new(FileServer { engine: world.engine.clone(), files: world.files.clone(), sent, damages });
     let sent = || lender.sent.load(Ordering::Relaxed);
-    let elsewhere = || {
+    let remote_view = || {
         let dir = dir.path().join("borrowed");
         let files = Arc::new(SegmentFiles::remote(&dir, lender.clone(), 1 << 30).expect("directory"));
         View::open(world.engine.snapshot(), KEYSPACE, files).expect("opens").expect("there")
@@ -88,7 +88,7 @@ fn segments_are_read_from_elsewhere_as_far_as_they_are_touched() {
         let (filter, columns) = (EventFilter::player("p7"), Column::event(None));
         view.player_page(&filter, &columns, Direction::Backward, None, 10).expect("reads")
     };
-    let view = elsewhere();
+    let view = remote_view();
     assert_eq!(last(&view), last(&world.view()));
     let touched = sent();
     assert!(0 < touched && touched < record.file_bytes / 2, "{touched} of {} bytes travelled", record.file_bytes);
@@ -100,7 +100,7 @@ fn segments_are_read_from_elsewhere_as_far_as_they_are_touched() {
     println!("{touched} of {} bytes travelled for ten events", record.file_bytes);
 
     // A corrupt response fails the read and is not cached, so the next read fetches it again.
-    let view = elsewhere();
+    let view = remote_view();
     lender.damages.store(true, Ordering::Relaxed);
     let refused = Checksum::of(&view).expect_err("damaged").to_string();
     assert!(refused.contains("corrupt bytes at offset"), "{refused}");

@@ -5,7 +5,7 @@ use std::ops::ControlFlow;
 
 use galoo_proto::rollup::Rollup;
 use galoo_storage::{
-    compaction::covered_seq,
+    compaction::materialized_seq,
     rollup::maintain::{materialize, materialize::StepLimits},
 };
 
@@ -41,7 +41,7 @@ fn contains(bytes: &[u8], text: &str) -> bool {
 }
 
 #[test]
-fn what_a_rollup_lacks_is_kept_until_it_has_it() {
+fn retention_waits_for_rollup_materialization() {
     let dir = tempfile::tempdir().expect("directory");
     let batches: Vec<_> =
         (0..3i64).map(|batch| (0..8u8).map(|i| event((i % 4, batch * 10 + 3, i % 6))).collect()).collect();
@@ -53,13 +53,13 @@ fn what_a_rollup_lacks_is_kept_until_it_has_it() {
     // A rollup that is created now never counts the dropped events.
     define(&mut world, &mut model, 3);
     check(&world, &model);
-    while covered_seq(&world.view()).expect("reads") < 24 {
+    while materialized_seq(&world.view()).expect("reads") < 24 {
         rollups::materialize_all(&world.view(), &world.engine, &model.rollups);
         check(&world, &model);
     }
     assert!(merges::expire(&mut world) && !merges::expire(&mut world));
     let segments = merges::segments(&world);
-    assert_eq!(segments.iter().map(|one| (one.rows, one.gone)).collect::<Vec<_>>(), [(0, 16), (8, 0)]);
+    assert_eq!(segments.iter().map(|segment| (segment.rows, segment.gone)).collect::<Vec<_>>(), [(0, 16), (8, 0)]);
     // The merged cells in the read cache were computed from events that have now been removed.
     check(&world, &model);
     world.crash();
@@ -68,11 +68,11 @@ fn what_a_rollup_lacks_is_kept_until_it_has_it() {
 
 /// Expired events are removed by a merge, or by rewriting a segment in which half of the events have expired.
 #[test]
-fn old_events_go_also_from_files_that_hold_newer_ones() {
+fn retention_rewrites_partly_expired_segments() {
     let dir = tempfile::tempdir().expect("directory");
     let batch = |from: i64| -> Vec<Event> { (0..10).map(|at| event((at as u8 % 4, from + at, 1))).collect() };
     let (mut world, mut model) = world(dir.path(), &[batch(0), batch(100)]);
-    while covered_seq(&world.view()).expect("reads") < 20 {
+    while materialized_seq(&world.view()).expect("reads") < 20 {
         rollups::materialize_all(&world.view(), &world.engine, &model.rollups);
     }
     let drop_before = |world: &mut World, model: &mut Model, time_ms| {
@@ -85,7 +85,8 @@ fn old_events_go_also_from_files_that_hold_newer_ones() {
     drop_before(&mut world, &mut model, 6);
     assert!(merges::expire(&mut world) && !merges::expire(&mut world));
     check(&world, &model);
-    let rows = |world: &World| merges::segments(world).iter().map(|one| (one.rows, one.gone)).collect::<Vec<_>>();
+    let rows =
+        |world: &World| merges::segments(world).iter().map(|segment| (segment.rows, segment.gone)).collect::<Vec<_>>();
     assert_eq!(rows(&world), [(4, 6), (10, 0)]);
     drop_before(&mut world, &mut model, 8);
     let all = merges::segments(&world);
@@ -97,7 +98,7 @@ fn old_events_go_also_from_files_that_hold_newer_ones() {
 /// A forgotten player's data is immediately unreadable, regardless of later writes. Once the segments are rewritten, no
 /// file contains the player id and the erasure record is removed.
 #[test]
-fn a_forgotten_player_is_gone_from_every_file() {
+fn an_erased_player_is_purged_from_every_file() {
     let dir = tempfile::tempdir().expect("directory");
     let of = |player: &str, at: i64| Event { player_id: player.to_owned(), ..event((0, at, 1)) };
     let batches =
@@ -117,18 +118,18 @@ fn a_forgotten_player_is_gone_from_every_file() {
     rollups::materialize_all(&world.view(), &world.engine, &model.rollups);
     let definitions =
         [1, 2].map(|id| galoo_storage::rollup::Definition::parse(&rollups::definition(id)).expect("valid"));
-    let names_players = |id| definitions.iter().any(|one| one.id == id && one.groups_by_player());
+    let names_players = |id| definitions.iter().any(|definition| definition.id == id && definition.groups_by_player());
     let mut stale = Vec::new();
-    materialize::prepare(&world.view(), &definitions, Priority::Erase, &StepLimits::default(), &mut |id, cover| {
-        stale.push((names_players(id), cover.expect("prepares")));
+    materialize::prepare(&world.view(), &definitions, Priority::Erase, &StepLimits::default(), &mut |id, step| {
+        stale.push((names_players(id), step.expect("prepares")));
         ControlFlow::Continue(())
     });
     assert_eq!(stale.len(), 2);
     forget(&mut world, &mut model, hero);
     assert_eq!(cells(&world), vec![]);
     check(&world, &model);
-    for (names_players, cover) in stale {
-        let committed = materialize::commit(&world.engine, world.keyspace, cover).expect("reads");
+    for (names_players, step) in stale {
+        let committed = materialize::commit(&world.engine, world.keyspace, step).expect("reads");
         assert!(committed != names_players, "cells that were worked out before would name the player again");
     }
     // New writes under the same id belong to a new player.
@@ -142,7 +143,7 @@ fn a_forgotten_player_is_gone_from_every_file() {
 
     assert!(!merges::expire(&mut world), "rollups lack it");
     assert!(contains(&stored_bytes(&world), hero));
-    while covered_seq(&world.view()).expect("reads") < 5 {
+    while materialized_seq(&world.view()).expect("reads") < 5 {
         rollups::materialize_all(&world.view(), &world.engine, &model.rollups);
         check(&world, &model);
     }
@@ -165,7 +166,7 @@ fn a_forgotten_player_is_gone_from_every_file() {
 
 /// The cached cells lag a few events behind the stored cells, and those events are removed before the next read.
 #[test]
-fn cells_in_memory_miss_nothing_that_went_behind_them() {
+fn cached_cells_include_events_dropped_after_their_watermark() {
     let dir = tempfile::tempdir().expect("directory");
     let (mut world, mut model) = world(dir.path(), &[(0..40).map(|at| event((at as u8 % 4, 100 + at, 1))).collect()]);
     rollups::materialize_all(&world.view(), &world.engine, &model.rollups);
@@ -184,17 +185,17 @@ fn cells_in_memory_miss_nothing_that_went_behind_them() {
 /// Rollups with an erasure policy apply pending erasures in steps, and resume after a crash between steps. The events
 /// that they need are retained until then. Afterwards, nothing of the player remains.
 #[test]
-fn what_rollups_owe_is_settled_before_the_events_go() {
+fn retention_waits_for_pending_rollup_erasures() {
     let dir = tempfile::tempdir().expect("directory");
     let batch = |from: i64| (0..30).map(|at| event((at as u8 % 3, from + at, 1 + at as u8 % 2))).collect();
     let (mut world, mut model) = world(dir.path(), &[batch(0), batch(30), batch(90)]);
     (4..8).for_each(|kind| define(&mut world, &mut model, kind));
-    let cover = |world: &World, model: &Model| {
+    let materialize_step = |world: &World, model: &Model| {
         rollups::materialize_all(&world.view(), &world.engine, &model.rollups);
         check(world, model);
     };
-    (0..3).for_each(|_| cover(&world, &model));
-    assert_eq!(covered_seq(&world.view()).expect("reads"), 90);
+    (0..3).for_each(|_| materialize_step(&world, &model));
+    assert_eq!(materialized_seq(&world.view()).expect("reads"), 90);
     // Buckets are at most 60 ms wide, so any bucket that starts before 60 ms may have lost events.
     world.apply(Body::DropEventsBefore(DropEventsBefore { time_ms: 35 }));
     model.from_ms = 35;
@@ -205,18 +206,18 @@ fn what_rollups_owe_is_settled_before_the_events_go() {
     check(&world, &model);
     forget(&mut world, &mut model, "p2");
     check(&world, &model);
-    assert_eq!(covered_seq(&world.view()).expect("reads"), 0);
+    assert_eq!(materialized_seq(&world.view()).expect("reads"), 0);
     assert!(!merges::expire(&mut world), "events are needed to take the players out");
     world.flush();
     let mut pieces = 0;
-    while covered_seq(&world.view()).expect("reads") == 0 {
-        cover(&world, &model);
+    while materialized_seq(&world.view()).expect("reads") == 0 {
+        materialize_step(&world, &model);
         pieces += 1;
         if pieces % 2 == 0 {
             world.crash();
             check(&world, &model);
             // Unflushed erasure steps are repeated.
-            cover(&world, &model);
+            materialize_step(&world, &model);
             world.flush();
         }
         assert!(pieces < 100);
@@ -226,7 +227,7 @@ fn what_rollups_owe_is_settled_before_the_events_go() {
     assert!(contains(&stored_bytes(&world), "p2"));
     world.seal();
     world.build();
-    (0..2).for_each(|_| cover(&world, &model));
+    (0..2).for_each(|_| materialize_step(&world, &model));
     while merges::expire(&mut world) {
         check(&world, &model);
     }
@@ -240,11 +241,11 @@ fn what_rollups_owe_is_settled_before_the_events_go() {
 /// A backlog of erasures, or repeated erasures of one player, does not block the materialization of new events.
 /// Erasures with nothing to subtract are applied together.
 #[test]
-fn covering_goes_on_while_much_is_owed() {
+fn materialization_continues_during_an_erasure_backlog() {
     let dir = tempfile::tempdir().expect("directory");
     let (mut world, mut model) = world(dir.path(), &[(0..30).map(|at| event((at as u8 % 3, at, 1))).collect()]);
     (4..8).for_each(|kind| define(&mut world, &mut model, kind));
-    let cover = |world: &World, model: &Model, first: Priority| {
+    let materialize_step = |world: &World, model: &Model, first: Priority| {
         rollups::materialize_steps(
             &world.view(),
             &world.engine,
@@ -254,13 +255,13 @@ fn covering_goes_on_while_much_is_owed() {
         );
         check(world, model);
     };
-    (0..2).for_each(|_| cover(&world, &model, Priority::Materialize));
-    let behind = |world: &World| {
+    (0..2).for_each(|_| materialize_step(&world, &model, Priority::Materialize));
+    let progress = |world: &World| {
         let (view, rollups) = (world.view(), world.view().rollups().expect("reads"));
-        let mark =
+        let watermark =
             |id| galoo_storage::rollup::maintain::watermark::of(&view, galoo_proto::RollupId(id)).expect("reads");
-        let marks = rollups.iter().map(|rollup| mark(rollup.id));
-        marks.map(|mark| (mark.seq, mark.erased_hlc)).collect::<Vec<_>>()
+        let watermarks = rollups.iter().map(|rollup| watermark(rollup.id));
+        watermarks.map(|watermark| (watermark.seq, watermark.erased_hlc)).collect::<Vec<_>>()
     };
     (0..3).for_each(|player| forget(&mut world, &mut model, &format!("p{player}")));
     (0..50).for_each(|player| forget(&mut world, &mut model, &format!("nobody{player}")));
@@ -268,15 +269,15 @@ fn covering_goes_on_while_much_is_owed() {
     model.events.extend(batch.clone());
     world.apply(append(None, batch));
     world.seal();
-    cover(&world, &model, Priority::Materialize);
-    assert!(behind(&world).iter().all(|(seq, _)| *seq == 39), "{:?}", behind(&world));
-    assert_eq!(covered_seq(&world.view()).expect("reads"), 0, "the players are in it");
-    let mut rounds = 0;
-    while covered_seq(&world.view()).expect("reads") == 0 {
-        cover(&world, &model, Priority::Erase);
-        rounds += 1;
+    materialize_step(&world, &model, Priority::Materialize);
+    assert!(progress(&world).iter().all(|(seq, _)| *seq == 39), "{:?}", progress(&world));
+    assert_eq!(materialized_seq(&world.view()).expect("reads"), 0, "the players are in it");
+    let mut passes = 0;
+    while materialized_seq(&world.view()).expect("reads") == 0 {
+        materialize_step(&world, &model, Priority::Erase);
+        passes += 1;
     }
-    assert!(rounds < 10, "{rounds} for three players who were there, and fifty who were not");
+    assert!(passes < 10, "{passes} for three players who were there, and fifty who were not");
 
     // Repeated erasures must all succeed. Each replica removes the erasure record independently, so no outcome may
     // depend on its content.
@@ -290,22 +291,22 @@ fn covering_goes_on_while_much_is_owed() {
 /// `DropBuckets` deletes a tier's cells immediately, except for per-player cells, which are swept a few players at a
 /// time. Late events do not recreate dropped buckets, and other tiers are unaffected.
 #[test]
-fn buckets_of_a_tier_are_dropped_for_good() {
+fn dropped_buckets_of_a_tier_are_never_recreated() {
     let dir = tempfile::tempdir().expect("directory");
     let batch = |from: i64| (0..40).map(|at| event((at as u8 % 4, from + at, at as u8 % 6))).collect();
     let (mut world, mut model) = world(dir.path(), &[batch(0), batch(20)]);
-    let cover = |world: &World, model: &Model| {
+    let materialize_step = |world: &World, model: &Model| {
         rollups::materialize_all(&world.view(), &world.engine, &model.rollups);
         check(world, model);
     };
-    (0..2).for_each(|_| cover(&world, &model));
+    (0..2).for_each(|_| materialize_step(&world, &model));
     let drop_buckets = |world: &mut World, model: &mut Model, rollup: u64, tier: u32, before_ms: i64| {
         let outcome = world.apply(Body::DropBuckets(DropBuckets { rollup, tier, before_ms }));
         let changed = Some(outcome::Result::RollupChanged(RollupChanged { changed: true }));
         assert_eq!(outcome.result, changed);
         let width = rollups::definition(rollup).tiers[tier as usize].bucket_ms;
         let counts = model.rollups.get_mut(&rollup).expect("is there");
-        counts.kept_from[tier as usize] = Some(before_ms / width * width);
+        counts.retained_from[tier as usize] = Some(before_ms / width * width);
         check(world, model);
     };
     let (older, before) = (world.view(), model.clone());
@@ -314,23 +315,23 @@ fn buckets_of_a_tier_are_dropped_for_good() {
     drop_buckets(&mut world, &mut model, 1, 0, 31);
     let holds = |world: &World, model: &Model| [1, 2].map(|id| rollups::holds_dropped(world, id, &model.rollups[&id]));
     assert_eq!(holds(&world, &model), [true, false], "cells of players are swept");
-    cover(&world, &model);
+    materialize_step(&world, &model);
     // The cutoff advances during a sweep.
     drop_buckets(&mut world, &mut model, 1, 0, 41);
-    let mut rounds = 1;
+    let mut passes = 1;
     while holds(&world, &model)[0] {
-        cover(&world, &model);
-        rounds += 1;
-        assert!(rounds < 20);
+        materialize_step(&world, &model);
+        passes += 1;
+        assert!(passes < 20);
     }
-    assert!(rounds > 2, "{rounds}");
+    assert!(passes > 2, "{passes}");
     // Late events for a dropped bucket.
     model.events.extend(batch(5));
     world.apply(append(None, batch(5)));
     check(&world, &model);
     world.seal();
-    (0..2).for_each(|_| cover(&world, &model));
-    assert_eq!(covered_seq(&world.view()).expect("reads"), 120);
+    (0..2).for_each(|_| materialize_step(&world, &model));
+    assert_eq!(materialized_seq(&world.view()).expect("reads"), 120);
     assert_eq!(holds(&world, &model), [false, false]);
     let again = Body::DropBuckets(DropBuckets { rollup: 2, tier: 1, before_ms: 24 });
     let unchanged = Some(outcome::Result::RollupChanged(RollupChanged { changed: false }));
@@ -342,7 +343,7 @@ fn buckets_of_a_tier_are_dropped_for_good() {
 /// The leader drops buckets in steps, and only while a tier has expired buckets. A new rollup starts at its retention
 /// cutoff.
 #[test]
-fn tiers_follow_the_time_at_the_distance_of_their_retention() {
+fn tier_cutoffs_trail_the_clock_by_their_retention() {
     let dir = tempfile::tempdir().expect("directory");
     let (mut world, mut model) = world(dir.path(), &[(0..30).map(|at| event((0, at * 1_000, 1))).collect()]);
     let mut rollup = rollups::definition(10);
@@ -352,23 +353,23 @@ fn tiers_follow_the_time_at_the_distance_of_their_retention() {
     let from_ms: Vec<_> = view.rollups().expect("reads")[2].tiers.iter().map(|tier| tier.from_ms).collect();
     assert_eq!(from_ms, [None; 4], "the shard's time is about a second");
     model.rollups.insert(10, Default::default());
-    let cuts = |world: &World, now_ms: u64| {
-        let cuts =
-            galoo_storage::rollup::maintain::expiry::cuts(&world.view(), Hlc::from_millis(now_ms)).expect("reads");
-        cuts.iter().map(|cut| (cut.rollup, cut.tier, cut.before_ms)).collect::<Vec<_>>()
+    let drops = |world: &World, now_ms: u64| {
+        let drops = galoo_storage::rollup::maintain::expiry::expired_buckets(&world.view(), Hlc::from_millis(now_ms))
+            .expect("reads");
+        drops.iter().map(|drop| (drop.rollup, drop.tier, drop.before_ms)).collect::<Vec<_>>()
     };
-    assert_eq!(cuts(&world, 20_000), [], "nothing is covered yet");
+    assert_eq!(drops(&world, 20_000), [], "nothing is covered yet");
     rollups::materialize_all(&world.view(), &world.engine, &model.rollups);
-    assert_eq!(cuts(&world, 9_999), []);
-    assert_eq!(cuts(&world, 20_004), [(10, 0, 10_000)]);
-    assert_eq!(cuts(&world, 120_000), [(10, 0, 110_000), (10, 2, 20_000)]);
+    assert_eq!(drops(&world, 9_999), []);
+    assert_eq!(drops(&world, 20_004), [(10, 0, 10_000)]);
+    assert_eq!(drops(&world, 120_000), [(10, 0, 110_000), (10, 2, 20_000)]);
     world.apply(Body::DropBuckets(DropBuckets { rollup: 10, tier: 0, before_ms: 10_000 }));
-    model.rollups.get_mut(&10).expect("is there").kept_from[0] = Some(10_000);
+    model.rollups.get_mut(&10).expect("is there").retained_from[0] = Some(10_000);
     check(&world, &model);
-    assert_eq!(cuts(&world, 20_995), [], "less than a step");
-    assert_eq!(cuts(&world, 21_000), [(10, 0, 11_000)]);
+    assert_eq!(drops(&world, 20_995), [], "less than a step");
+    assert_eq!(drops(&world, 21_000), [(10, 0, 11_000)]);
     world.apply(Body::DropBuckets(DropBuckets { rollup: 10, tier: 0, before_ms: 50_000 }));
-    assert_eq!(cuts(&world, 70_000), [], "no bucket is left");
+    assert_eq!(drops(&world, 70_000), [], "no bucket is left");
     // Defines the rollup at a later shard time.
     let hlc = Hlc::from_millis(30_000).0;
     let command = Command { version: 1, hlc, body: Some(Body::DefineRollup(Rollup { id: 18, ..rollup })) };
@@ -380,7 +381,7 @@ fn tiers_follow_the_time_at_the_distance_of_their_retention() {
 
 /// Commands that follow `ForgetPlayer` in the same entry do not see the erased state.
 #[test]
-fn nothing_of_a_forgotten_player_is_seen_by_the_next_command() {
+fn the_next_command_does_not_see_erased_state() {
     let dir = tempfile::tempdir().expect("directory");
     let mut world = World::new(dir.path(), Arc::new(MemoryEngine::default()), None);
     let range = Some(TokenRange::FULL.into());

@@ -64,7 +64,7 @@ fn group(name: &str, operand: Operand, width: Option<group::Width>) -> Column {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Shape {
     /// Grouped by the time bucket only.
-    Whole,
+    Ungrouped,
     /// Grouped by player and a property, and filtered to two event types.
     Player,
     /// Grouped by event type.
@@ -80,14 +80,14 @@ pub const KINDS: u64 = 8;
 
 fn kind(id: u64) -> (Shape, Erasure) {
     [
-        (Shape::Whole, Erasure::Keep),
+        (Shape::Ungrouped, Erasure::Keep),
         (Shape::Player, Erasure::Keep),
         (Shape::Type, Erasure::Keep),
         (Shape::Ranges, Erasure::Keep),
         (Shape::Sums, Erasure::Subtract),
         (Shape::Type, Erasure::Recompute),
         (Shape::Ranges, Erasure::Recompute),
-        (Shape::Whole, Erasure::Recompute),
+        (Shape::Ungrouped, Erasure::Recompute),
     ][(id % KINDS) as usize]
 }
 
@@ -114,7 +114,7 @@ pub fn definition(id: u64) -> Rollup {
     };
     let (mut event_types, mut predicates, mut groups_max) = (vec![], vec![], 0);
     let (columns, widths_ms): (_, &[i64]) = match shape(id) {
-        Shape::Whole => (
+        Shape::Ungrouped => (
             vec![
                 aggregate("first", Function::First, Some(property("name", PropertyType::Text))),
                 bucket,
@@ -211,13 +211,16 @@ fn rows(views: &[View], slice: &Slice, cache: &RollupCache) -> Rows {
         };
         let groups = row.groups().expect("reads").into_iter().map(text).collect();
         let groups = if row.is_other() { vec![OTHER.to_owned()] } else { groups };
-        let place = (row.bucket_ms().expect("reads"), groups);
-        let is_behind = |(last, _): (&CellKey, _)| last.0 <= place.0;
+        let cell_key = (row.bucket_ms().expect("reads"), groups);
+        let is_ordered = |(last, _): (&CellKey, _)| last.0 <= cell_key.0;
         // Per-player rollups return rows in token order instead of bucket order.
-        assert!(definition.groups_by_player() || rows.last_key_value().is_none_or(is_behind), "{place:?} comes late");
+        assert!(
+            definition.groups_by_player() || rows.last_key_value().is_none_or(is_ordered),
+            "{cell_key:?} comes late"
+        );
         let values = 0..definition.aggregates.len();
         let values = values.map(|aggregate| row.value(aggregate).expect("fits").into_owned()).collect();
-        let before = rows.insert(place, values);
+        let before = rows.insert(cell_key, values);
         assert!(before.is_none(), "a group has two rows");
     }
     rows
@@ -254,7 +257,7 @@ fn text(event: &Event, name: &str) -> Value<'static> {
 /// out.
 fn group_of(id: u64, event: &Event) -> Option<(Vec<String>, u64)> {
     match shape(id) {
-        Shape::Whole => Some((vec![], 0)),
+        Shape::Ungrouped => Some((vec![], 0)),
         Shape::Type | Shape::Sums => Some((vec![event.event_type.clone()], 0)),
         Shape::Player => {
             let ok = member(event, "ok").map_or_else(|| "null".to_owned(), |ok| ok.to_string());
@@ -286,7 +289,7 @@ fn aggregates(id: u64, events: &[&Event]) -> Vec<Value<'static>> {
     let named = events.iter().filter(|event| member(event, "name").is_some()).count();
     let median = ints.len().checked_sub(1).map(|last| Value::Float(ints[last / 2] as f64));
     match shape(id) {
-        Shape::Whole => {
+        Shape::Ungrouped => {
             let mut sorted = events.to_vec();
             // The sort is stable, so events with equal times stay in sequence order.
             sorted.sort_by_key(|event| event.event_time_ms);
@@ -338,8 +341,8 @@ fn expected(id: u64, bucket_ms: i64, events: &[Event]) -> Rows {
     let mut rows = Rows::new();
     for (bucket, groups) in buckets {
         let mut other = Vec::new();
-        for (place, ((_, group), events)) in groups.into_iter().enumerate() {
-            if shape(id) == Shape::Ranges && place >= RANGES_MAX {
+        for (position, ((_, group), events)) in groups.into_iter().enumerate() {
+            if shape(id) == Shape::Ranges && position >= RANGES_MAX {
                 other.extend(events);
             } else {
                 rows.insert((bucket, group), aggregates(id, &events));
@@ -377,28 +380,29 @@ pub struct ModelScope {
     /// The number of erasures that precede the rollup's creation. The rollup never counts their events.
     pub forgotten: usize,
     /// The first retained bucket of each tier.
-    pub kept_from: [Option<i64>; 4],
+    pub retained_from: [Option<i64>; 4],
 }
 
 impl ModelScope {
-    /// Returns whether the rollup counts an event at watermark `mark`. `forgotten` lists all erasures so far.
-    fn count(&self, id: u64, seq: u64, event: &Event, forgotten: &[Forgotten], mark: &RollupMark) -> bool {
+    /// Returns whether the rollup counts an event at `rollup_watermark`. `forgotten` lists all erasures so far.
+    fn count(&self, id: u64, seq: u64, event: &Event, forgotten: &[Forgotten], rollup_watermark: &RollupMark) -> bool {
         let widest_ms = definition(id).tiers.last().expect("a tier").bucket_ms;
-        let next = forgotten.iter().skip(self.forgotten).find(|one| one.hlc > mark.erased_hlc);
-        let is_out = |(place, one): (usize, &Forgotten)| {
+        let next = forgotten.iter().skip(self.forgotten).find(|erased| erased.hlc > rollup_watermark.erased_hlc);
+        let is_out = |(position, erased): (usize, &Forgotten)| {
             let from_ms = match erasure(id) {
                 // A per-player rollup always omits forgotten players.
-                _ if place < self.forgotten || shape(id) == Shape::Player => return true,
+                _ if position < self.forgotten || shape(id) == Shape::Player => return true,
                 Erasure::Keep => return false,
-                Erasure::Subtract => one.dropped_ms,
+                Erasure::Subtract => erased.dropped_ms,
                 // Only buckets that had lost no events to retention are recomputed.
-                Erasure::Recompute => (one.dropped_ms + widest_ms - 1) / widest_ms * widest_ms,
+                Erasure::Recompute => (erased.dropped_ms + widest_ms - 1) / widest_ms * widest_ms,
             };
-            let is_settled = one.hlc <= mark.erased_hlc
-                || Some(one) == next && mark.erased_to_ms.is_some_and(|to_ms| event.event_time_ms < to_ms);
-            is_settled && event.event_time_ms >= from_ms
+            let is_applied = erased.hlc <= rollup_watermark.erased_hlc
+                || Some(erased) == next
+                    && rollup_watermark.erased_to_ms.is_some_and(|to_ms| event.event_time_ms < to_ms);
+            is_applied && event.event_time_ms >= from_ms
         };
-        let hiding = forgotten.iter().enumerate().filter(|(_, one)| one.hides(seq, event));
+        let hiding = forgotten.iter().enumerate().filter(|(_, erased)| erased.hides(seq, event));
         event.event_time_ms >= self.from_ms && !hiding.into_iter().any(is_out)
     }
 }
@@ -408,19 +412,19 @@ impl ModelScope {
 pub fn check(views: &[View], live: &Live, events: &[Event], forgotten: &[Forgotten], caches: &Caches) {
     for view in views {
         let rollups = view.rollups().expect("reads");
-        let known: Vec<_> = rollups.iter().map(|rollup| (rollup.id, rollup.events_from_ms)).collect();
-        assert_eq!(known, live.iter().map(|(id, counts)| (*id, counts.from_ms)).collect::<Vec<_>>());
+        let stored: Vec<_> = rollups.iter().map(|rollup| (rollup.id, rollup.events_from_ms)).collect();
+        assert_eq!(stored, live.iter().map(|(id, counts)| (*id, counts.from_ms)).collect::<Vec<_>>());
     }
     for (id, counts) in live {
         let definition = Arc::new(Definition::parse(&definition(*id)).expect("valid"));
         // Tests with two shards erase no players, so the first shard's watermark is sufficient.
-        let mark = watermark::of(&views[0], definition.id).expect("reads");
-        let all = (1..).zip(events).filter(|(seq, event)| counts.count(*id, *seq, event, forgotten, &mark));
+        let rollup_watermark = watermark::of(&views[0], definition.id).expect("reads");
+        let all = (1..).zip(events).filter(|(seq, event)| counts.count(*id, *seq, event, forgotten, &rollup_watermark));
         let counted: Vec<_> = all.map(|(_, event)| event.clone()).collect();
         let streaming = RollupCache::new(Limits { merged_bytes_max: 0, ..Limits::default() });
         for (tier, width) in definition.tiers.iter().enumerate() {
             let mut all = expected(*id, width.bucket_ms, &counted);
-            all.retain(|(bucket, _), _| counts.kept_from[tier].is_none_or(|from_ms| *bucket >= from_ms));
+            all.retain(|(bucket, _), _| counts.retained_from[tier].is_none_or(|from_ms| *bucket >= from_ms));
             let everything =
                 Slice { definition: definition.clone(), tier, buckets_ms: i64::MIN..i64::MAX, parts: Parts::ALL };
             for (name, cache) in [
@@ -432,17 +436,18 @@ pub fn check(views: &[View], live: &Live, events: &[Event], forgotten: &[Forgott
                 let some = 10 * (events.len() as i64 % 3)..30;
                 for buckets_ms in [some, 20..50, i64::MIN..i64::MAX] {
                     let inside = all.iter().filter(|((bucket, _), _)| buckets_ms.contains(bucket));
-                    let expected: Rows = inside.map(|(place, values)| (place.clone(), values.clone())).collect();
+                    let expected: Rows = inside.map(|(cell_key, values)| (cell_key.clone(), values.clone())).collect();
                     let slice = Slice { buckets_ms, ..everything.clone() };
                     let found = rows(views, &slice, cache);
                     let at = (width.bucket_ms, &slice.buckets_ms);
                     assert!(alike(*id, &found, &expected), "r{id} of {at:?} with {name}: {found:?}, not {expected:?}");
                     // Reading one aggregate without the parts of the others gives the same values.
-                    let one = events.len() % definition.aggregates.len();
-                    let parts = Parts::of(&definition, std::iter::once(one));
-                    let column = |rows: Rows| rows.into_iter().map(|(place, values)| (place, values[one].clone()));
+                    let aggregate = events.len() % definition.aggregates.len();
+                    let parts = Parts::of(&definition, std::iter::once(aggregate));
+                    let column =
+                        |rows: Rows| rows.into_iter().map(|(cell_key, values)| (cell_key, values[aggregate].clone()));
                     let alone = column(rows(views, &Slice { parts, ..slice.clone() }, cache));
-                    assert!(alone.eq(column(found)), "r{id} of {at:?} with {name}: aggregate {one} alone");
+                    assert!(alone.eq(column(found)), "r{id} of {at:?} with {name}: aggregate {erased} alone");
                 }
             }
             // A rollup that keeps forgotten players legitimately differs from the remaining events.
@@ -527,9 +532,9 @@ fn buckets(world: &World, cells: &Range<Vec<u8>>) -> Vec<i64> {
 
 /// Returns whether a rollup still stores cells of dropped buckets.
 pub fn holds_dropped(world: &World, id: u64, counts: &ModelScope) -> bool {
-    counts.kept_from.iter().enumerate().any(|(tier, kept_from)| {
+    counts.retained_from.iter().enumerate().any(|(tier, retained_from)| {
         let cells = galoo_storage::key::rollup_tier(world.keyspace, galoo_proto::RollupId(id), tier as u8);
-        buckets(world, &cells).iter().any(|bucket| kept_from.is_some_and(|from_ms| *bucket < from_ms))
+        buckets(world, &cells).iter().any(|bucket| retained_from.is_some_and(|from_ms| *bucket < from_ms))
     })
 }
 
@@ -543,16 +548,16 @@ enum ShardStep {
     Pack(i64),
 }
 
-fn turn() -> impl Strategy<Value = (usize, ShardStep)> {
+fn shard_step() -> impl Strategy<Value = (usize, ShardStep)> {
     let events = prop::collection::vec((0u8..4, 0i64..40, 0u8..6), 1..6);
-    let turn = prop_oneof![
+    let action = prop_oneof![
         3 => events.prop_map(ShardStep::Append),
         2 => Just(ShardStep::Seal),
         1 => Just(ShardStep::Build),
         1 => Just(ShardStep::Materialize),
         1 => (0i64..60).prop_map(ShardStep::Pack),
     ];
-    (0usize..2, turn)
+    (0usize..2, action)
 }
 
 proptest! {
@@ -560,23 +565,23 @@ proptest! {
     /// A rollup over two shards is correct when the shards seal, materialize and build segments at different times.
     /// This includes a read that starts before other reads and ends after them.
     #[test]
-    fn a_rollup_over_two_shards_is_right_whatever_earlier_reads_left(turns in prop::collection::vec(turn(), 1..20)) {
+    fn a_rollup_over_two_shards_is_correct_in_any_cache_state(actions in prop::collection::vec(shard_step(), 1..20)) {
         let dir = tempfile::tempdir().expect("directory");
-        // Omits `Shape::Whole`, because `first` and `last` break ties between shards by sequence numbers that the model
-        // does not track.
+        // Omits `Shape::Ungrouped`, because `first` and `last` break ties between shards by sequence numbers that the
+        // model does not track.
         let live = Live::from([1, 2, 3].map(|id| (id, ModelScope::default())));
-        let mut shards = [1, 2].map(|place| {
+        let mut shards = [1, 2].map(|number| {
             let memory = MemoryEngine::default();
-            let dir = dir.path().join(place.to_string());
-            let mut world = World::in_keyspace(&dir, Arc::new(memory.clone()), Some(memory), Keyspace(place));
+            let dir = dir.path().join(number.to_string());
+            let mut world = World::in_keyspace(&dir, Arc::new(memory.clone()), Some(memory), Keyspace(number));
             live.keys().for_each(|id| drop(world.apply(Body::DefineRollup(definition(*id)))));
             world
         });
         let (mut events, caches) = (Vec::new(), Caches::default());
         let mut older: Option<([View; 2], Vec<Event>)> = None;
-        for (at, (shard, turn)) in turns.into_iter().enumerate() {
+        for (at, (shard, action)) in actions.into_iter().enumerate() {
             let world = &mut shards[shard];
-            match turn {
+            match action {
                 ShardStep::Append(new) => {
                     let new: Vec<Event> = new.into_iter().map(event).collect();
                     events.extend(new.clone());
@@ -603,7 +608,7 @@ proptest! {
 
 /// Materializing a group beyond the group limit into an existing bucket preserves the bucket's overflow group.
 #[test]
-fn what_was_folded_into_other_stays_when_the_bucket_is_covered_again() {
+fn the_overflow_group_survives_further_materialization() {
     let dir = tempfile::tempdir().expect("directory");
     let memory = MemoryEngine::default();
     let mut world = World::in_keyspace(dir.path(), Arc::new(memory.clone()), Some(memory), Keyspace(1));
@@ -628,31 +633,31 @@ fn what_was_folded_into_other_stays_when_the_bucket_is_covered_again() {
 /// A rollup with an end time keeps its earlier buckets and deletes its later cells. One packed row per tier may remain,
 /// because it can span the end time.
 #[test]
-fn an_ended_rollup_gives_up_its_later_cells() {
+fn an_ended_rollup_deletes_its_later_cells() {
     const ENDS_MS: i64 = 60;
     let dir = tempfile::tempdir().expect("directory");
     let memory = MemoryEngine::default();
     let mut world = World::in_keyspace(dir.path(), Arc::new(memory.clone()), Some(memory), Keyspace(1));
     let live = Live::from([(2, ModelScope::default())]);
-    let known = Definition::parse(&definition(2)).expect("valid");
+    let parsed = Definition::parse(&definition(2)).expect("valid");
     world.apply(Body::DefineRollup(definition(2)));
     let events: Vec<_> = (0..240).map(|time| event((time as u8 % 4, time, time as u8 % 6))).collect();
     world.apply(append(None, events.clone()));
     world.seal();
     materialize_all(&world.view(), &world.engine, &live);
     // The latest buckets stay unpacked.
-    (0..known.tiers.len()).for_each(|_| pack(&world.view(), &world.engine, &live, 180, 5));
+    (0..parsed.tiers.len()).for_each(|_| pack(&world.view(), &world.engine, &live, 180, 5));
     let later = |world: &World| {
         let rows = [galoo_storage::key::rollup_tier, galoo_storage::key::rollup_packed_tier];
         let count = |cells| buckets(world, &cells).iter().filter(|bucket| **bucket >= ENDS_MS).count();
-        let tiers = 0..known.tiers.len() as u8;
-        tiers.map(|tier| rows.map(|cells| count(cells(Keyspace(1), known.id, tier)))).collect::<Vec<_>>()
+        let tiers = 0..parsed.tiers.len() as u8;
+        tiers.map(|tier| rows.map(|cells| count(cells(Keyspace(1), parsed.id, tier)))).collect::<Vec<_>>()
     };
     assert!(later(&world).iter().all(|[loose, packed]| *loose > 0 && *packed > 1), "{:?}", later(&world));
     world.apply(Body::DefineRollup(Rollup { version: FORMAT_VERSION, ends_ms: Some(ENDS_MS), ..definition(2) }));
     assert!(later(&world).iter().all(|[loose, packed]| *loose == 0 && *packed <= 1), "{:?}", later(&world));
-    for (tier, width) in known.tiers.iter().enumerate() {
-        let definition = Arc::new(known.clone());
+    for (tier, width) in parsed.tiers.iter().enumerate() {
+        let definition = Arc::new(parsed.clone());
         let slice = Slice { definition, tier, buckets_ms: i64::MIN..ENDS_MS, parts: Parts::ALL };
         let expected = expected(2, width.bucket_ms, &events[..ENDS_MS as usize]);
         assert!(alike(2, &rows(&[world.view()], &slice, &RollupCache::default()), &expected), "{width:?}");
@@ -661,7 +666,7 @@ fn an_ended_rollup_gives_up_its_later_cells() {
 
 /// Late events are added to a packed bucket, both before and after their own cells are packed.
 #[test]
-fn packed_buckets_take_what_comes_late() {
+fn packed_buckets_accept_late_events() {
     let dir = tempfile::tempdir().expect("directory");
     let memory = MemoryEngine::default();
     let mut world = World::in_keyspace(dir.path(), Arc::new(memory.clone()), Some(memory), Keyspace(1));
@@ -710,7 +715,7 @@ fn packed_buckets_take_what_comes_late() {
 /// Verification finds a missing, wrong or extra cell and reports its bucket, even if query results are unaffected (P4,
 /// rollup = raw).
 #[test]
-fn a_wrong_cell_is_found() {
+fn verification_detects_an_incorrect_cell() {
     let dir = tempfile::tempdir().expect("directory");
     let memory = MemoryEngine::default();
     let mut world = World::in_keyspace(dir.path(), Arc::new(memory.clone()), Some(memory), Keyspace(1));

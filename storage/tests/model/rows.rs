@@ -11,7 +11,7 @@ use super::{state::dead_rows, *};
 
 /// A row has a byte limit, so that one command can delete it. A mutation that shrinks the row is never rejected.
 #[test]
-fn a_row_that_would_be_too_large_is_refused() {
+fn a_write_beyond_the_row_size_limit_is_rejected() {
     let dir = tempfile::tempdir().expect("directory");
     let mut world = World::new(dir.path(), Arc::new(MemoryEngine::default()), None);
     let mut apply = |qualifier: &str, change| {
@@ -33,8 +33,12 @@ fn a_row_that_would_be_too_large_is_refused() {
     // Keys and timestamps also count, so the last cell exceeds the limit.
     let refused = Some((Reason::RowTooLarge, ROW_BYTES_MAX));
     let full = usize::try_from(ROW_BYTES_MAX).expect("small") / CELL_BYTES_MAX;
-    for place in 0..full {
-        assert_eq!(apply(&place.to_string(), text(CELL_BYTES_MAX)), refused.filter(|_| place + 1 == full), "{place}");
+    for position in 0..full {
+        assert_eq!(
+            apply(&position.to_string(), text(CELL_BYTES_MAX)),
+            refused.filter(|_| position + 1 == full),
+            "{position}"
+        );
     }
     assert_eq!(apply("more", text(CELL_BYTES_MAX / 2)), None);
     assert_eq!(apply("more", text(CELL_BYTES_MAX)), refused);
@@ -68,7 +72,7 @@ fn a_row_that_would_be_too_large_is_refused() {
 
 /// A read reports a row with many dead cells as a sparse range, and compacting that range removes them.
 #[test]
-fn a_row_in_which_cells_come_and_go_is_swept() {
+fn a_row_with_many_deleted_cells_is_swept() {
     let dir = tempfile::tempdir().expect("directory");
     let engine = RocksEngine::open(&dir.path().join("rocks"), &rocks::Options::default()).expect("opens");
     let mut world = World::new(dir.path(), Arc::new(engine), None);
@@ -77,14 +81,14 @@ fn a_row_in_which_cells_come_and_go_is_swept() {
         let (range, player_id) = (Some(TokenRange::FULL.into()), "p0".to_owned());
         world.apply(Body::Mutate(MutatePlayer { range, player_id, mutations, ..MutatePlayer::default() }));
     };
-    let cell = |place: usize, change| Mutation {
+    let cell = |position: usize, change| Mutation {
         family: "s".to_owned(),
-        qualifier: place.to_string(),
+        qualifier: position.to_string(),
         change: Some(change),
         ..Mutation::default()
     };
-    apply(&|place| cell(place, Change::Put(int(1))), 1_200);
-    apply(&|place| cell(place, Change::Delete(Null::Null.into())), 1_100);
+    apply(&|position| cell(position, Change::Put(int(1))), 1_200);
+    apply(&|position| cell(position, Change::Delete(Null::Null.into())), 1_100);
     let read = |world: &World, sparse: &Arc<SparseRanges>| {
         let view = world.view().with_sparse(sparse.clone());
         assert_eq!(view.cells("p0", &Selection::Row.into()).expect("reads").len(), 100);

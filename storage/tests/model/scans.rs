@@ -44,7 +44,7 @@ fn conditions() -> Vec<(Condition, Holds)> {
 pub(super) fn check(view: &View, events: &[(u64, Event)]) {
     let names = ["x".to_owned(), "nested".to_owned()];
     let columns = Column::event(Some(&names));
-    let properties = |event: &Event| said(event).3;
+    let properties = |event: &Event| event_content(event).3;
     for (condition, holds) in conditions() {
         let filter = EventFilter { conditions: vec![condition.clone()], ..EventFilter::default() };
         let found = view.events_after(Seq(0), filter.clone()).with_columns(columns.clone());
@@ -68,14 +68,14 @@ pub(super) fn check(view: &View, events: &[(u64, Event)]) {
 /// Returns `count` events of the player `hero`, one per millisecond from `from_ms`, interleaved with other players'
 /// events.
 fn busy(from_ms: i64, count: i64) -> Vec<Event> {
-    let one = |at: i64, player: &str| Event {
+    let event_at = |at: i64, player: &str| Event {
         player_id: player.to_owned(),
         event_time_ms: from_ms + at,
         event_type: "hit".to_owned(),
         properties: format!(r#"{{"damage":{},"by":"p{}"}}"#, at % 97, at % 13),
         ..Default::default()
     };
-    (0..count).flat_map(|at| [one(at, "hero"), one(at, &format!("p{}", at % 50))]).collect()
+    (0..count).flat_map(|at| [event_at(at, "hero"), event_at(at, &format!("p{}", at % 50))]).collect()
 }
 
 /// File reads, as a path and a start offset.
@@ -193,7 +193,7 @@ fn a_page_reads_no_more_than_it_needs() {
 /// Pages through multi-page segments and a chunk that overlap in time, with many events per millisecond. Each page is
 /// read three times: from the files, on cache admission, and from the cache.
 #[test]
-fn pages_of_a_busy_player_are_the_same_whatever_is_kept() {
+fn pages_of_a_busy_player_do_not_depend_on_the_cache() {
     let dir = tempfile::tempdir().expect("directory");
     let memory = MemoryEngine::default();
     let mut world = World::new(dir.path(), Arc::new(memory.clone()), Some(memory));
@@ -213,7 +213,7 @@ fn pages_of_a_busy_player_are_the_same_whatever_is_kept() {
     let (view, columns, hero) = (world.view(), Column::event(None), EventFilter::player("hero"));
     let misses = EventFilter { event_types: Some(vec!["miss".to_owned()]), time_ms: 100..900, ..hero.clone() };
     for (filter, direction) in
-        [&hero, &misses].into_iter().flat_map(|one| [(one, Direction::Forward), (one, Direction::Backward)])
+        [&hero, &misses].into_iter().flat_map(|player| [(player, Direction::Forward), (player, Direction::Backward)])
     {
         let all = view.events_after(Seq(0), EventFilter { players: None, ..filter.clone() });
         let mut all: Vec<_> = all.map(|event| event.expect("reads")).collect();
@@ -275,7 +275,7 @@ fn a_page_of_a_chunk_reads_only_its_own_runs() {
 
 /// A player who is listed twice in a filter is read once, with or without cached pages.
 #[test]
-fn a_player_who_is_named_twice_is_read_once() {
+fn a_player_listed_twice_is_read_once() {
     let dir = tempfile::tempdir().expect("directory");
     let memory = MemoryEngine::default();
     let mut world = World::new(dir.path(), Arc::new(memory.clone()), Some(memory));

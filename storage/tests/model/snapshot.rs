@@ -69,9 +69,9 @@ fn body(step: &Step, at: u64, open: u64) -> Body {
         }
         Step::Increment(player) => {
             let change = Some(Change::Increment(1));
-            let one = Mutation { family: "s".into(), qualifier: "gold".into(), change, ..Mutation::default() };
+            let mutation = Mutation { family: "s".into(), qualifier: "gold".into(), change, ..Mutation::default() };
             let player_id = format!("p{player}");
-            Body::Mutate(MutatePlayer { range, batch, player_id, mutations: vec![one], ..MutatePlayer::default() })
+            Body::Mutate(MutatePlayer { range, batch, player_id, mutations: vec![mutation], ..MutatePlayer::default() })
         }
         Step::Seal | Step::Build => Body::Seal(Seal { chunk: open }),
     }
@@ -117,22 +117,22 @@ fn fill(engine: &Arc<dyn Engine>, files: &Arc<SegmentFiles>, at: (Keyspace, Shar
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(tier::pick(6, 24)))]
     #[test]
-    fn a_pulled_shard_is_the_same(steps in prop::collection::vec(step(), 1..30), rocks: bool, block_bytes in 200usize..20_000, flip: u64) {
+    fn a_transferred_snapshot_equals_its_source(steps in prop::collection::vec(step(), 1..30), rocks: bool, block_bytes in 200usize..20_000, flip: u64) {
         let dirs = [tempfile::tempdir().expect("directory"), tempfile::tempdir().expect("directory")];
         let engines = [engine(dirs[0].path(), rocks), engine(dirs[1].path(), !rocks)];
         let files = dirs.each_ref().map(|dir| Arc::new(SegmentFiles::new(&dir.path().join("segments")).expect("directory")));
         let applied = fill(&engines[0], &files[0], (FROM, SHARD), &steps);
         // In half of the cases, a co-located shard applies a suffix of the steps.
         let others = &steps[usize::try_from(flip).unwrap_or(0) % steps.len()..];
-        let has_fellow = flip.is_multiple_of(2);
-        if has_fellow {
+        let has_colocated = flip.is_multiple_of(2);
+        if has_colocated {
             fill(&engines[0], &files[0], (COLOCATED.keyspace, COLOCATED.shard), others);
             let mut batch = WriteBatch::default();
             COLOCATED.put(FROM, &mut batch);
             engines[0].write(batch).expect("writes");
         }
         let sums = |at: usize, keyspaces: [Keyspace; 2]| {
-            let some = keyspaces.into_iter().take(1 + usize::from(has_fellow));
+            let some = keyspaces.into_iter().take(1 + usize::from(has_colocated));
             some.map(|keyspace| Checksum::of(&view(&engines[at], keyspace, &files[at])).expect("reads")).collect::<Vec<_>>()
         };
         let expected = sums(0, [FROM, COLOCATED.keyspace]);
@@ -147,10 +147,10 @@ proptest! {
         while let Some(cursor) = import.cursor().map(<[u8]>::to_vec) {
             let block = export.block(&cursor).expect("a block");
             prop_assert_eq!(&block, &export.block(&cursor).expect("again"), "a block does not change");
-            let mut damaged = block.to_vec();
+            let mut corrupt = block.to_vec();
             let at = usize::try_from(flip % block.len() as u64).expect("small");
-            damaged[at] ^= 1 << (flip >> 61);
-            prop_assert!(import.take(&damaged).is_err(), "a flipped bit gets in");
+            corrupt[at] ^= 1 << (flip >> 61);
+            prop_assert!(import.take(&corrupt).is_err(), "a flipped bit gets in");
             prop_assert!(import.take(&block[..block.len() - 1]).is_err(), "a torn block gets in");
             if let Some(last) = &last {
                 prop_assert!(import.take(last).is_err(), "a block gets in twice");
@@ -167,7 +167,7 @@ proptest! {
 }
 
 #[test]
-fn rows_alone_are_pulled_and_an_unfinished_or_other_state_is_refused() {
+fn row_snapshots_transfer_and_incomplete_or_mismatched_imports_are_rejected() {
     let dir = tempfile::tempdir().expect("directory");
     let (from, to) = (engine(dir.path(), false), engine(dir.path(), false));
     let mut batch = galoo_storage::engine::WriteBatch::default();
@@ -178,7 +178,7 @@ fn rows_alone_are_pulled_and_an_unfinished_or_other_state_is_refused() {
     batch.put(Family::Meta, [(FROM.0 + 1).to_be_bytes().as_slice(), &[7]].concat(), vec![7]);
     from.write(batch).expect("writes");
     let export = Export::of_rows(from.snapshot(), FROM).with_block_bytes(500);
-    let pull = |blocks: usize| {
+    let transfer = |blocks: usize| {
         let mut import = Import::new(to.clone(), TO, None).expect("fresh");
         for _ in 0..blocks {
             let Some(cursor) = import.cursor().map(<[u8]>::to_vec) else { break };
@@ -186,21 +186,21 @@ fn rows_alone_are_pulled_and_an_unfinished_or_other_state_is_refused() {
         }
         import
     };
-    assert!(pull(3).finish().is_err(), "blocks are missing");
+    assert!(transfer(3).finish().is_err(), "blocks are missing");
     galoo_storage::compaction::destroy_keyspace(&to, TO).expect("destroys");
-    pull(usize::MAX).finish().expect("finished");
+    transfer(usize::MAX).finish().expect("finished");
     for row in 100..200u8 {
         let key = [TO.0.to_be_bytes().as_slice(), &[row]].concat();
         assert_eq!(to.get_persisted(Family::Meta, &key).expect("reads"), Some(vec![row; 50]));
     }
     galoo_storage::compaction::destroy_keyspace(&to, TO).expect("destroys");
-    assert!(pull(usize::MAX).finish_shard(SHARD, 1).is_err(), "there is no such shard in it");
+    assert!(transfer(usize::MAX).finish_shard(SHARD, 1).is_err(), "there is no such shard in it");
     assert!(export.block(&[9]).is_err(), "a cursor of no block");
 }
 
 /// Golden bytes of a snapshot block, which detect any change to the format.
 #[test]
-fn a_block_of_old_bytes_is_still_taken() {
+fn a_golden_snapshot_block_is_imported() {
     let golden: &[u8] = &[
         1, 1, 0, 0, 0, 0, 0, 0, 0, 0, // version, kind (rows), empty cursor, empty next cursor (last block)
         1, 2, 0, 0, 0, 0xaa, 0xbb, 1, 0, 0, 0, 0xcc, // cells: key aabb, value cc

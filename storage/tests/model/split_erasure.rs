@@ -120,8 +120,8 @@ impl Game {
     fn rebuild(&mut self) -> bool {
         let due: Vec<RollupId> = self.views().iter().flat_map(|view| rebuild::due(view).expect("reads")).collect();
         for RollupVersions { newest, earlier } in self.versions() {
-            if due.contains(&newest.id) && earlier.iter().all(|one| one.ends_ms.is_some()) {
-                let next = rebuild::successor(&rollups::definition(newest.id.0));
+            if due.contains(&newest.id) && earlier.iter().all(|version| version.ends_ms.is_some()) {
+                let next = rebuild::next_version(&rollups::definition(newest.id.0));
                 self.apply_everywhere(&Body::DefineRollup(Rollup { id: newest.id.0 + rollups::KINDS, ..next }));
             }
         }
@@ -143,7 +143,7 @@ impl Game {
     }
 
     /// Completes all background work, then compares every rollup with the remaining events.
-    fn settle(&mut self) {
+    fn converge(&mut self) {
         self.maintain();
         self.cut_over();
         self.rebuild();
@@ -177,8 +177,8 @@ fn step(world: &mut World) -> bool {
     world.seal();
     world.build();
     let (view, mut stepped) = (world.view(), false);
-    let known = view.rollups().expect("reads");
-    let definitions: Vec<_> = known.iter().map(|rollup| Definition::parse(rollup).expect("valid")).collect();
+    let stored = view.rollups().expect("reads");
+    let definitions: Vec<_> = stored.iter().map(|rollup| Definition::parse(rollup).expect("valid")).collect();
     let limits = StepLimits { cells: 3, ..StepLimits::default() };
     materialize::prepare(&view, &definitions, Priority::Erase, &limits, &mut |_, prepared| {
         assert!(materialize::commit(&world.engine, world.keyspace, prepared.expect("prepares")).expect("commits"));
@@ -212,7 +212,7 @@ fn verification_detects_a_missed_erasure_and_a_rebuild_repairs_it() {
         assert!(game.rebuild());
         // Reads omit the player even before the new version is backfilled.
         game.check();
-        game.settle();
+        game.converge();
         assert_eq!(game.verify(&game.versions()[0], 0).events, 100);
         assert!(game.versions()[0].earlier.is_empty(), "the old cells are deleted");
     }
@@ -229,7 +229,7 @@ fn erasures_that_one_shard_can_apply_need_no_rebuild() {
     assert_eq!((pending.buckets, pending.reason), (24, Some(SkipReason::Erasure)));
     game.forget(player(1));
     assert!(!game.rebuild());
-    game.settle();
+    game.converge();
 }
 
 #[test]
@@ -240,7 +240,7 @@ fn buckets_of_expired_events_survive_a_rebuild_and_are_reported() {
     game.apply_everywhere(&Body::DropEventsBefore(DropEventsBefore { time_ms: 20 }));
     game.maintain();
     game.forget(player(4));
-    game.settle();
+    game.converge();
     let (views, rollup) = (game.views(), game.versions().remove(0));
     assert_eq!(rebuild::correctable_from(&views, &rollup.newest), Some(30), "the widest buckets span 15 ms");
     let all = skipped(&views, &rollup, 0, &(i64::MIN..i64::MAX)).expect("reads");
@@ -261,7 +261,7 @@ enum GameStep {
     Rebuild,
     CutOver,
     Restart,
-    Settle,
+    Converge,
 }
 
 fn game_step() -> impl Strategy<Value = GameStep> {
@@ -275,7 +275,7 @@ fn game_step() -> impl Strategy<Value = GameStep> {
         2 => Just(GameStep::Rebuild),
         1 => Just(GameStep::CutOver),
         1 => Just(GameStep::Restart),
-        1 => Just(GameStep::Settle),
+        1 => Just(GameStep::Converge),
     ]
 }
 
@@ -304,9 +304,9 @@ proptest! {
                 }
                 GameStep::CutOver => game.cut_over(),
                 GameStep::Restart => game.restart(),
-                GameStep::Settle => game.settle(),
+                GameStep::Converge => game.converge(),
             }
         }
-        game.settle();
+        game.converge();
     }
 }

@@ -6,7 +6,7 @@ use galoo_proto::{
     command::{Appended, Split, SplitDone},
 };
 use galoo_storage::{
-    compaction::covered_seq,
+    compaction::materialized_seq,
     engine::{Direction, Family},
     key,
     shard::Child,
@@ -63,7 +63,7 @@ pub(super) fn open_child(world: &World, child: ShardId) -> World {
 
 /// The child's log starts at the index of the split command, regardless of the other entries in the apply batch.
 #[test]
-fn a_split_is_where_its_command_is() {
+fn a_childs_log_starts_at_the_split_command() {
     let dir = tempfile::tempdir().expect("directory");
     let mut world = World::new(dir.path(), Arc::new(MemoryEngine::default()), None);
     let split = Body::Split(Split { shard: NEW.0, start: start().0, end: 0, nodes: vec![1] });
@@ -109,8 +109,9 @@ fn check_halves(halves: [&World; 2], model: &Model, after: &[Vec<Event>; 2], sin
         let is_read = |event: &Event| event.event_time_ms >= model.from_ms;
         expected.extend((since + 1..).zip(after.iter().cloned()).filter(|(_, event)| is_read(event)));
         let found = view.events_after(Seq(0), EventFilter::default()).map(|event| event.expect("reads"));
-        let found: Vec<_> = found.map(|one| (one.seq, said(one.event.as_ref().expect("event")))).collect();
-        assert_eq!(found, expected.iter().map(|(seq, event)| (*seq, said(event))).collect::<Vec<_>>());
+        let found: Vec<_> =
+            found.map(|stored| (stored.seq, event_content(stored.event.as_ref().expect("event")))).collect();
+        assert_eq!(found, expected.iter().map(|(seq, event)| (*seq, event_content(event))).collect::<Vec<_>>());
         for player in (0..4u8).map(|player| format!("p{player}")) {
             let cells = view.cells(&player, &Selection::Row.into()).expect("reads");
             let found = cells.first().map(|cell| cell.value.clone().expect("value"));
@@ -137,7 +138,7 @@ fn checksums(halves: [&World; 2]) -> [Checksum; 2] {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(tier::pick(8, 60)))]
     #[test]
-    fn two_shards_hold_what_one_did(
+    fn a_split_preserves_the_shards_content(
         before in steps(), while_copying in steps(), pieces in 0usize..40, later in prop::collection::vec((0u8..4, 0u8..6), 1..12),
     ) {
         let dir = tempfile::tempdir().expect("directory");
@@ -148,7 +149,7 @@ proptest! {
             if name == "ahead" && !world.log.is_empty() {
                 // Copies rows ahead of the split. A later crash discards this progress.
                 for _ in 0..pieces {
-                    world.shard.copy_on(NEW, start(), 100).expect("copies");
+                    world.shard.advance_copy(NEW, start(), 100).expect("copies");
                 }
             }
             model = run_on(model, &while_copying, &mut world);
@@ -186,7 +187,7 @@ proptest! {
         let sums = checksums([&world, &other]);
         for half in [&mut world, &mut other] {
             // Each half removes the other half's events once its rollups have materialized them.
-            while covered_seq(&half.view()).expect("reads") < half.shard.state().last_seq {
+            while materialized_seq(&half.view()).expect("reads") < half.shard.state().last_seq {
                 rollups::materialize_all(&half.view(), &half.engine, &model.rollups);
             }
             while expire(half) {}

@@ -60,7 +60,7 @@ pub(super) enum Step {
     /// Mutates a player, with an optional precondition and event. A precondition without a cell applies to the row.
     Change {
         player: u8,
-        asked: Option<(Option<CellIndex>, ModelCondition)>,
+        precondition: Option<(Option<CellIndex>, ModelCondition)>,
         edits: Vec<CellEdit>,
         with_event: bool,
     },
@@ -82,7 +82,7 @@ pub(super) enum Step {
     Look,
 }
 
-fn place() -> impl Strategy<Value = CellIndex> {
+fn cell_index() -> impl Strategy<Value = CellIndex> {
     // Half of all picks use the same cell, to provoke conflicts.
     prop_oneof![Just((1, 0)), (0..FAMILIES.len() as u8, 0..QUALIFIERS.len() as u8)]
 }
@@ -100,7 +100,7 @@ fn edit() -> impl Strategy<Value = Edit> {
     ]
 }
 
-fn asked() -> impl Strategy<Value = (Option<CellIndex>, ModelCondition)> {
+fn precondition() -> impl Strategy<Value = (Option<CellIndex>, ModelCondition)> {
     let of_any = || {
         prop_oneof![
             Just(ModelCondition::Absent),
@@ -113,19 +113,19 @@ fn asked() -> impl Strategy<Value = (Option<CellIndex>, ModelCondition)> {
         (0i64..4).prop_map(ModelCondition::Equals),
         (0i64..3, 0i64..3).prop_map(|(min, width)| ModelCondition::Within(min, min + width)),
     ];
-    prop_oneof![1 => of_any().prop_map(|asked| (None, asked)), 3 => (place().prop_map(Some), of_cell)]
+    prop_oneof![1 => of_any().prop_map(|precondition| (None, precondition)), 3 => (cell_index().prop_map(Some), of_cell)]
 }
 
 pub(super) fn step() -> impl Strategy<Value = Step> {
     let ttl_ms = prop_oneof![4 => Just(None), 1 => (0u64..6).prop_map(Some)];
-    let edits = prop::collection::vec((place(), edit(), ttl_ms), 1..4);
-    let lives = prop_oneof![Just(0), 1u64..8];
+    let edits = prop::collection::vec((cell_index(), edit(), ttl_ms), 1..4);
+    let ttls_ms = prop_oneof![Just(0), 1u64..8];
     prop_oneof![
-        2 => (0..FAMILIES.len() as u8, 1u32..5, lives)
+        2 => (0..FAMILIES.len() as u8, 1u32..5, ttls_ms)
             .prop_map(|(family, versions_max, ttl_ms)| Step::Declare { family, versions_max, ttl_ms }),
         1 => (0..FAMILIES.len() as u8).prop_map(Step::Undeclare),
-        12 => (0..PLAYERS, prop::option::of(asked()), edits, any::<bool>())
-            .prop_map(|(player, asked, edits, with_event)| Step::Change { player, asked, edits, with_event }),
+        12 => (0..PLAYERS, prop::option::of(precondition()), edits, any::<bool>())
+            .prop_map(|(player, precondition, edits, with_event)| Step::Change { player, precondition, edits, with_event }),
         3 => (0u64..8).prop_map(Step::MoveGcTime),
         4 => Just(Step::Compact),
         1 => Just(Step::Flush),
@@ -152,13 +152,16 @@ struct ModelValue {
 type Row = BTreeMap<CellIndex, Vec<ModelValue>>;
 
 /// Returns a cell's newest version, unless it has expired at time `at`.
-fn newest(row: &Row, place: CellIndex, at: u64) -> Option<&ModelValue> {
-    row.get(&place)?.first().filter(|newest| newest.expires > at)
+fn newest(row: &Row, cell_index: CellIndex, at: u64) -> Option<&ModelValue> {
+    row.get(&cell_index)?.first().filter(|newest| newest.expires > at)
 }
 
 /// Returns a row without the cells that have expired at time `at`.
 fn living(row: &Row, at: u64) -> Row {
-    row.iter().filter(|(place, _)| newest(row, **place, at).is_some()).map(|(at, held)| (*at, held.clone())).collect()
+    row.iter()
+        .filter(|(cell_index, _)| newest(row, **cell_index, at).is_some())
+        .map(|(at, stored)| (*at, stored.clone()))
+        .collect()
 }
 
 /// The rows and row versions of all players after a command.
@@ -234,8 +237,8 @@ fn mutation(((family, qualifier), edit, ttl_ms): &CellEdit) -> Mutation {
 }
 
 /// Returns a cell's content after an edit, or `None` if the edit conflicts with the current content.
-fn edited(known: Option<&Content>, edit: &Edit) -> Option<Option<Content>> {
-    let list = || match known {
+fn edited(current: Option<&Content>, edit: &Edit) -> Option<Option<Content>> {
+    let list = || match current {
         None => Some(Vec::new()),
         Some(Content::List(elements)) => Some(elements.clone()),
         Some(Content::Int(_)) => None,
@@ -243,10 +246,10 @@ fn edited(known: Option<&Content>, edit: &Edit) -> Option<Option<Content>> {
     Some(match edit {
         Edit::Put(value) => Some(Content::Int(*value)),
         Edit::Delete | Edit::DeleteFamily | Edit::DeleteRow => None,
-        Edit::Increment { by, floor } => match known {
+        Edit::Increment { by, floor } => match current {
             Some(Content::List(_)) => return None,
-            known => {
-                let new = by + known.map_or(0, |known| if let Content::Int(value) = known { *value } else { 0 });
+            current => {
+                let new = by + current.map_or(0, |current| if let Content::Int(value) = current { *value } else { 0 });
                 if floor.is_some_and(|floor| new < floor) {
                     return None;
                 }
@@ -268,7 +271,7 @@ fn edited(known: Option<&Content>, edit: &Edit) -> Option<Option<Content>> {
         }
         Edit::SetRemove(element) => {
             let mut set = list()?;
-            set.retain(|one| one != element);
+            set.retain(|member| member != element);
             Some(Content::List(set))
         }
     })
@@ -286,21 +289,29 @@ impl Model {
     }
 
     /// Returns the version that a precondition expects, and whether the precondition holds now.
-    fn holds(&self, player: usize, hlc: u64, place: Option<CellIndex>, asked: &ModelCondition) -> (u64, bool) {
-        let of = |moment: &ModelSnapshot, at| match place {
+    fn holds(
+        &self,
+        player: usize,
+        hlc: u64,
+        cell_index: Option<CellIndex>,
+        precondition: &ModelCondition,
+    ) -> (u64, bool) {
+        let of = |moment: &ModelSnapshot, at| match cell_index {
             None => moment.row_version(player, at),
-            Some(place) => newest(&moment.rows[player], place, at).map_or(0, |held| held.version),
+            Some(cell_index) => newest(&moment.rows[player], cell_index, at).map_or(0, |stored| stored.version),
         };
-        let content = place.and_then(|place| newest(&self.now().rows[player], place, hlc)).map(|held| &held.content);
+        let content = cell_index
+            .and_then(|cell_index| newest(&self.now().rows[player], cell_index, hlc))
+            .map(|stored| &stored.content);
         let found = of(self.now(), hlc);
-        let expected = match asked {
+        let expected = match precondition {
             ModelCondition::Version(after) => {
                 let moment = &self.moments[(*after).min(self.moments.len() - 1)];
                 of(moment, moment.hlc)
             }
             _ => 0,
         };
-        let holds = match asked {
+        let holds = match precondition {
             ModelCondition::Absent => found == 0,
             ModelCondition::Exists => found != 0,
             ModelCondition::Equals(value) => content == Some(&Content::Int(*value)),
@@ -316,25 +327,25 @@ impl Model {
     fn edited(&self, player: usize, hlc: u64, edits: &[CellEdit]) -> Result<(Row, Vec<Value>), u32> {
         let mut row = living(&self.now().rows[player], hlc);
         let mut values = Vec::new();
-        for (at, (place, edit, ttl_ms)) in edits.iter().enumerate() {
-            let known = row.get(place).and_then(|held| held.first());
-            let content = edited(known.map(|held| &held.content), edit).ok_or(at as u32)?;
+        for (at, (cell_index, edit, ttl_ms)) in edits.iter().enumerate() {
+            let current = row.get(cell_index).and_then(|stored| stored.first());
+            let content = edited(current.map(|stored| &stored.content), edit).ok_or(at as u32)?;
             values.push(content.as_ref().map_or(Value { kind: Some(Kind::Null(Null::Null.into())) }, value));
             match (edit, content) {
                 (Edit::DeleteRow, _) => row.clear(),
-                (Edit::DeleteFamily, _) => row.retain(|(family, _), _| *family != place.0),
-                (_, None) => drop(row.remove(place)),
+                (Edit::DeleteFamily, _) => row.retain(|(family, _), _| *family != cell_index.0),
+                (_, None) => drop(row.remove(cell_index)),
                 (_, Some(content)) => {
-                    let (versions_max, of_family) = self.families[usize::from(place.0)].unwrap_or((1, 0));
+                    let (versions_max, of_family) = self.families[usize::from(cell_index.0)].unwrap_or((1, 0));
                     let expires = match ttl_ms.unwrap_or(of_family) {
                         0 => u64::MAX,
                         ttl_ms => Hlc::from_millis(Hlc(hlc).millis() + ttl_ms).0,
                     };
-                    let held = row.entry(*place).or_default();
-                    held.retain(|older| older.version != hlc);
-                    held.truncate(held.iter().take_while(|older| older.expires > hlc).count());
-                    held.insert(0, ModelValue { version: hlc, expires, content });
-                    held.truncate(versions_max);
+                    let stored = row.entry(*cell_index).or_default();
+                    stored.retain(|older| older.version != hlc);
+                    stored.truncate(stored.iter().take_while(|older| older.expires > hlc).count());
+                    stored.insert(0, ModelValue { version: hlc, expires, content });
+                    stored.truncate(versions_max);
                 }
             }
         }
@@ -347,24 +358,24 @@ fn player_id(player: usize) -> String {
 }
 
 fn change(world: &mut World, model: &mut Model, step: &Step) {
-    let Step::Change { player, asked, edits, with_event } = step else { return };
+    let Step::Change { player, precondition, edits, with_event } = step else { return };
     let player = usize::from(*player);
     let hlc = Hlc::from_millis(1_000 + world.log.len() as u64).0;
     let mut preconditions = Vec::new();
     let mut is_refused = false;
-    if let Some((place, asked)) = asked {
-        let (version, holds) = model.holds(player, hlc, *place, asked);
+    if let Some((cell_index, precondition)) = precondition {
+        let (version, holds) = model.holds(player, hlc, *cell_index, precondition);
         is_refused = !holds;
         let null = i32::from(Null::Null);
-        let test = match asked {
+        let test = match precondition {
             ModelCondition::Absent => Test::Absent(null),
             ModelCondition::Exists => Test::Exists(null),
             ModelCondition::Equals(value) => Test::Equals(int(*value)),
             ModelCondition::Version(_) => Test::Version(version),
             ModelCondition::Within(min, max) => Test::Within(IntRange { min: Some(*min), max: Some(*max) }),
         };
-        let name = |names: &[&str], place: u8| names[usize::from(place)].to_owned();
-        let (family, qualifier) = place.map_or_else(Default::default, |(family, qualifier)| {
+        let name = |names: &[&str], position: u8| names[usize::from(position)].to_owned();
+        let (family, qualifier) = cell_index.map_or_else(Default::default, |(family, qualifier)| {
             (name(&FAMILIES, family), name(&QUALIFIERS, qualifier))
         });
         preconditions.push(Precondition { family, qualifier, test: Some(test) });
@@ -391,14 +402,14 @@ fn change(world: &mut World, model: &mut Model, step: &Step) {
             assert_eq!((mutated.values, mutated.version, mutated.first_seq), (values, hlc, first_seq));
             model.events += u64::from(*with_event);
             // The row version does not change if the edits touch only cells that are absent both before and after.
-            let touches = |(place, edit, _): &CellEdit, cell: &CellIndex| match edit {
+            let touches = |(cell_index, edit, _): &CellEdit, cell: &CellIndex| match edit {
                 Edit::DeleteRow => true,
-                Edit::DeleteFamily => place.0 == cell.0,
-                _ => place == cell,
+                Edit::DeleteFamily => cell_index.0 == cell.0,
+                _ => cell_index == cell,
             };
             let before = living(&moment.rows[player], hlc);
-            let mut known = before.keys().chain(row.keys());
-            if known.any(|cell| edits.iter().any(|edit| touches(edit, cell))) {
+            let mut touched = before.keys().chain(row.keys());
+            if touched.any(|cell| edits.iter().any(|edit| touches(edit, cell))) {
                 moment.versions[player] = hlc;
             }
             moment.rows[player] = row;
@@ -411,14 +422,14 @@ fn change(world: &mut World, model: &mut Model, step: &Step) {
 /// Returns the cell versions of `row` that a read at time `at` should return.
 fn cells(row: &Row, at: u64, versions: usize, takes: impl Fn(&str, &str) -> bool) -> Vec<Cell> {
     let living = living(row, at);
-    let values = living.iter().flat_map(|(place, held)| {
-        let held = held.iter().take_while(|held| held.expires > at).take(versions);
-        held.map(|held| Cell {
-            family: FAMILIES[usize::from(place.0)].to_owned(),
-            qualifier: QUALIFIERS[usize::from(place.1)].to_owned(),
-            value: Some(value(&held.content)),
-            version: held.version,
-            expires_ms: if held.expires == u64::MAX { 0 } else { Hlc(held.expires).millis() },
+    let values = living.iter().flat_map(|(cell_index, stored)| {
+        let stored = stored.iter().take_while(|stored| stored.expires > at).take(versions);
+        stored.map(|stored| Cell {
+            family: FAMILIES[usize::from(cell_index.0)].to_owned(),
+            qualifier: QUALIFIERS[usize::from(cell_index.1)].to_owned(),
+            value: Some(value(&stored.content)),
+            version: stored.version,
+            expires_ms: if stored.expires == u64::MAX { 0 } else { Hlc(stored.expires).millis() },
         })
     });
     values.filter(|cell| takes(&cell.family, &cell.qualifier)).collect()
@@ -428,7 +439,7 @@ fn cells(row: &Row, at: u64, versions: usize, takes: impl Fn(&str, &str) -> bool
 fn scanned(view: &View, player: &str, as_of: Option<Hlc>, versions: usize) -> Vec<Cell> {
     let pages: Vec<_> =
         view.state_rows(None, as_of, versions).expect("opens").map(|page| page.expect("reads")).collect();
-    pages.concat().into_iter().filter(|one| one.player == player).flat_map(|one| one.cells).collect()
+    pages.concat().into_iter().filter(|row| row.player == player).flat_map(|row| row.cells).collect()
 }
 
 /// Checks current and `as_of` reads of a view against the model's snapshots.
@@ -453,8 +464,8 @@ fn check(view: &View, moments: &[ModelSnapshot], gc: u64) {
                 let from = expected(&|of, name| of == family && ("gold\0".."m").contains(&name));
                 assert_eq!(found(Selection::Range(family, "gold\0".."m")), from);
                 for qualifier in QUALIFIERS {
-                    let one = expected(&|of, name| of == family && name == qualifier);
-                    assert_eq!(found(Selection::Cell(family, qualifier)), one);
+                    let single = expected(&|of, name| of == family && name == qualifier);
+                    assert_eq!(found(Selection::Cell(family, qualifier)), single);
                 }
             }
             assert_eq!(scanned(&later, &id, None, 1), expected(&|_, _| true));
@@ -478,8 +489,8 @@ fn check(view: &View, moments: &[ModelSnapshot], gc: u64) {
             let scanned = scanned(view, &id, Some(Hlc(moment.hlc)), versions).into_iter();
             let scanned: Vec<_> = scanned.map(|cell| Cell { expires_ms: 0, ..cell }).collect();
             assert_eq!(scanned, expected(&|_, _| true), "{id} as of {} in a scan", moment.hlc);
-            let one = read(Selection::Cell("s", "gold")).expect("reads");
-            assert_eq!(one, expected(&|of, name| (of, name) == ("s", "gold")), "{id} as of {}", moment.hlc);
+            let single = read(Selection::Cell("s", "gold")).expect("reads");
+            assert_eq!(single, expected(&|of, name| (of, name) == ("s", "gold")), "{id} as of {}", moment.hlc);
         }
     }
 }
@@ -612,8 +623,8 @@ fn check_replica(world: &World, dir: &std::path::Path) {
 
 /// A row whose cells were recounted after all had expired is retained as long as an `as_of` read can see it.
 #[test]
-fn a_row_stays_as_long_as_its_last_cell_is_read() {
-    let change = |asked, edits| Step::Change { player: 0, asked, edits, with_event: false };
+fn a_row_is_retained_while_its_last_cell_is_readable() {
+    let change = |precondition, edits| Step::Change { player: 0, precondition, edits, with_event: false };
     let steps = [
         change(None, vec![((1, 0), Edit::Increment { by: 0, floor: None }, None), ((0, 0), Edit::Put(0), Some(2))]),
         change(None, vec![((1, 0), Edit::Delete, None)]),
@@ -639,9 +650,9 @@ fn a_row_of_ten_cells_is_read_in_one_seek() {
     let mut world = World::new(dir.path(), Arc::new(engine), None);
     for player in 0..50 {
         let cells = if player == 25 { 10 } else { 3 };
-        let put = |place: usize| Mutation {
+        let put = |position: usize| Mutation {
             family: "s".to_owned(),
-            qualifier: place.to_string(),
+            qualifier: position.to_string(),
             change: Some(Change::Put(int(1))),
             ..Mutation::default()
         };
@@ -665,13 +676,13 @@ fn a_row_of_ten_cells_is_read_in_one_seek() {
 /// A compaction filter ignores RocksDB snapshots, so the engine must retain the history that an open view needs. The
 /// history is removed after the view is dropped.
 #[test]
-fn what_a_lasting_read_sees_stays() {
+fn history_is_retained_for_an_open_view() {
     let dir = tempfile::tempdir().expect("directory");
     let engine = RocksEngine::open(&dir.path().join("rocks"), &rocks::Options::default()).expect("opens");
     let mut world = World::new(dir.path(), Arc::new(engine), None);
     let put = |value| Step::Change {
         player: 0,
-        asked: None,
+        precondition: None,
         edits: vec![((1, 0), Edit::Put(value), None)],
         with_event: false,
     };
@@ -679,7 +690,7 @@ fn what_a_lasting_read_sees_stays() {
     for value in 1..4 {
         change(&mut world, &mut model, &put(value));
     }
-    let (view, known) = (world.view(), model.moments.clone());
+    let (view, moments) = (world.view(), model.moments.clone());
     let to = Hlc::from_millis(1_003).0;
     world.apply(Body::MoveGcTime(MoveGcTime { to }));
     let collect = |world: &World| {
@@ -689,16 +700,16 @@ fn what_a_lasting_read_sees_stays() {
         dead_rows(world.engine.as_ref(), Family::History, to)
     };
     assert_eq!(collect(&world), 2);
-    check(&view, &known, 0);
+    check(&view, &moments, 0);
     drop(view);
     assert_eq!(collect(&world), 0);
-    check(&world.view(), &known[3..], to);
+    check(&world.view(), &moments[3..], to);
 }
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(tier::pick(200, 10_000)))]
     #[test]
-    fn any_run_of_changes_is_read_as_the_model_remembers_it(steps in prop::collection::vec(step(), 1..24)) {
+    fn state_reads_match_the_model(steps in prop::collection::vec(step(), 1..24)) {
         let dir = tempfile::tempdir().expect("directory");
         let memory = MemoryEngine::default();
         let mut world = World::new(dir.path(), Arc::new(memory.clone()), Some(memory));
@@ -711,7 +722,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(tier::pick(12, 300)))]
     /// RocksDB's compaction filter drops all unreadable rows and no readable ones.
     #[test]
-    fn what_the_compaction_filter_drops_nobody_can_read(steps in prop::collection::vec(step(), 8..32)) {
+    fn the_compaction_filter_drops_only_unreadable_rows(steps in prop::collection::vec(step(), 8..32)) {
         let dir = tempfile::tempdir().expect("directory");
         let mut world = World::on_rocks(dir.path(), super::open_rocks(dir.path()), super::KEYSPACE);
         run(&steps, &mut world);

@@ -6,14 +6,14 @@ use super::*;
 /// Returns an append of `count` events in time order, each with a payload of `bytes` bytes. Every other event belongs
 /// to the player `hero`.
 fn events(first: u64, count: u64, bytes: usize) -> Body {
-    let one = |seq: u64| Event {
+    let event_at = |seq: u64| Event {
         player_id: if seq.is_multiple_of(2) { "other" } else { "hero" }.to_owned(),
         event_time_ms: seq.cast_signed(),
         event_type: "hit".to_owned(),
         properties: format!(r#"{{"with":"{}"}}"#, "x".repeat(bytes)),
         ..Default::default()
     };
-    append(None, (first..first + count).map(one).collect())
+    append(None, (first..first + count).map(event_at).collect())
 }
 
 fn seal(world: &mut World) {
@@ -62,7 +62,7 @@ impl Scan {
 }
 
 #[test]
-fn pages_follow_each_other_behind_seals_segments_merges_and_restarts() {
+fn pages_are_contiguous_across_seals_builds_merges_and_restarts() {
     const BEFORE: u64 = 400;
     let dir = tempfile::tempdir().expect("directory");
     let memory = MemoryEngine::default();
@@ -126,7 +126,7 @@ fn pages_follow_each_other_behind_seals_segments_merges_and_restarts() {
 
 /// A segment is not stored in sequence order. If it exceeds a read's memory limit, it is sorted one part at a time.
 #[test]
-fn a_large_segment_is_read_in_parts_either_way() {
+fn a_large_segment_is_read_in_parts_in_both_directions() {
     let dir = tempfile::tempdir().expect("directory");
     let mut world = World::new(dir.path(), Arc::new(MemoryEngine::default()), None);
     world.apply(events(1, 70, 1 << 20));

@@ -152,8 +152,12 @@ impl Accumulator {
     /// Adds an event's value to a first or last accumulator.
     pub(in crate::rollup) fn add_moment(&mut self, moment: TimedValue) {
         match self {
-            Self::First(known) if known.as_ref().is_none_or(|known| moment.is_before(known)) => *known = Some(moment),
-            Self::Last(known) if known.as_ref().is_none_or(|known| known.is_before(&moment)) => *known = Some(moment),
+            Self::First(current) if current.as_ref().is_none_or(|current| moment.is_before(current)) => {
+                *current = Some(moment)
+            }
+            Self::Last(current) if current.as_ref().is_none_or(|current| current.is_before(&moment)) => {
+                *current = Some(moment)
+            }
             _ => {}
         }
     }
@@ -161,8 +165,8 @@ impl Accumulator {
     /// Returns whether an event with this time and sequence number could replace the current first or last value.
     pub(in crate::rollup) fn may_take(&self, time_ms: i64, seq: u64) -> bool {
         match self {
-            Self::First(Some(known)) => (time_ms, seq) <= (known.time_ms, known.seq),
-            Self::Last(Some(known)) => (time_ms, seq) >= (known.time_ms, known.seq),
+            Self::First(Some(current)) => (time_ms, seq) <= (current.time_ms, current.seq),
+            Self::Last(Some(current)) => (time_ms, seq) >= (current.time_ms, current.seq),
             _ => true,
         }
     }
@@ -175,8 +179,8 @@ impl Accumulator {
                 // 2^63 values of 63 bits stay below 2^127.
                 *sum += i128::from(value);
             }
-            Self::IntMin(least) => *least = Some(least.map_or(value, |known| known.min(value))),
-            Self::IntMax(greatest) => *greatest = Some(greatest.map_or(value, |known| known.max(value))),
+            Self::IntMin(least) => *least = Some(least.map_or(value, |current| current.min(value))),
+            Self::IntMax(greatest) => *greatest = Some(greatest.map_or(value, |current| current.max(value))),
             #[expect(clippy::cast_precision_loss, reason = "a quantile is within 1 %")]
             Self::Quantiles(quantiles) => quantiles.add(value as f64),
             _ => self.add_one(),
@@ -187,8 +191,8 @@ impl Accumulator {
     pub fn add_decimal(&mut self, value: i128) {
         match self {
             Self::IntSum(count, sum) => (*count, *sum) = (*count + 1, *sum + value),
-            Self::DecimalMin(least) => *least = Some(least.map_or(value, |known| known.min(value))),
-            Self::DecimalMax(greatest) => *greatest = Some(greatest.map_or(value, |known| known.max(value))),
+            Self::DecimalMin(least) => *least = Some(least.map_or(value, |current| current.min(value))),
+            Self::DecimalMax(greatest) => *greatest = Some(greatest.map_or(value, |current| current.max(value))),
             Self::Quantiles(quantiles) => quantiles.add(value as f64),
             _ => self.add_one(),
         }
@@ -201,8 +205,8 @@ impl Accumulator {
                 *count += 1;
                 sum.add(value);
             }
-            Self::FloatMin(least) => *least = Some(least.map_or(value, |known| known.min(value))),
-            Self::FloatMax(greatest) => *greatest = Some(greatest.map_or(value, |known| known.max(value))),
+            Self::FloatMin(least) => *least = Some(least.map_or(value, |current| current.min(value))),
+            Self::FloatMax(greatest) => *greatest = Some(greatest.map_or(value, |current| current.max(value))),
             Self::Quantiles(quantiles) => quantiles.add(value),
             _ => self.add_one(),
         }

@@ -1,7 +1,7 @@
 //! Rollup cells: their keys and values. A value holds one accumulator per *part*, a piece of state that several
 //! aggregates may share. For example, `sum(x)` and `avg(x)` use the same part.
 //!
-//! A **cell key** (`place` in the code) is the part of the engine key after the tier number: token, bucket and groups
+//! A **cell key** is the part of the engine key after the tier number: token, bucket and groups
 //! (see [`crate::key`]). It defines the order of the rollup's rows in every shard. Two keys in a bucket are not groups.
 //! The overflow cell combines all groups beyond the group limit (see `group_limit`). The sum cell holds the count and
 //! hash of all the bucket's events ([`crate::rollup::read::verify`]).
@@ -182,7 +182,7 @@ impl Cell {
         let malformed = || Error::row("rollup cell", "malformed");
         let (version, mut rest) = bytes.split_first().ok_or_else(malformed)?;
         if *version > CELL_VERSION {
-            return Err(Error::NewerFormat { what: "rollup cell", found: (*version).into(), known: 1 });
+            return Err(Error::NewerFormat { subject: "rollup cell", found: (*version).into(), supported: 1 });
         }
         let events = take_varint(&mut rest).ok_or_else(malformed)?;
         let parts = parts.iter().map(|part| Accumulator::decode(part, &mut rest));
@@ -192,52 +192,52 @@ impl Cell {
 }
 
 /// Returns the approximate memory usage of a cell and its key in a hash table, in bytes.
-pub(in crate::rollup) fn cell_bytes(place: &[u8], cell: &Cell) -> usize {
+pub(in crate::rollup) fn cell_bytes(cell_key: &[u8], cell: &Cell) -> usize {
     let heap = cell.parts.iter().map(Accumulator::heap_bytes).sum::<usize>();
-    size_of::<(Vec<u8>, Cell)>() + place.len() + cell.parts.len() * size_of::<Accumulator>() + heap
+    size_of::<(Vec<u8>, Cell)>() + cell_key.len() + cell.parts.len() * size_of::<Accumulator>() + heap
 }
 
 /// Returns whether a cell key belongs to a bucket's sum cell.
-pub(in crate::rollup) fn is_sum(place: &[u8]) -> bool {
-    place.get(BUCKET_BYTES) == Some(&SUM)
+pub(in crate::rollup) fn is_sum(cell_key: &[u8]) -> bool {
+    cell_key.get(BUCKET_BYTES) == Some(&SUM)
 }
 
 /// Returns whether a cell key belongs to a bucket's overflow group.
-pub(in crate::rollup) fn is_other(place: &[u8]) -> bool {
-    place.get(BUCKET_BYTES) == Some(&OTHER)
+pub(in crate::rollup) fn is_other(cell_key: &[u8]) -> bool {
+    cell_key.get(BUCKET_BYTES) == Some(&OTHER)
 }
 
 /// Returns whether a cell key belongs to an ordinary group.
-pub(in crate::rollup) fn is_group(place: &[u8]) -> bool {
-    !is_sum(place) && !is_other(place)
+pub(in crate::rollup) fn is_group(cell_key: &[u8]) -> bool {
+    !is_sum(cell_key) && !is_other(cell_key)
 }
 
 /// Returns the key of a bucket's sum cell. Its token is 0, even if the rollup is grouped by player.
 pub(in crate::rollup) fn sum_key(bucket_ms: i64) -> Vec<u8> {
-    let mut place = Vec::with_capacity(BUCKET_BYTES + 1);
-    start_key(&mut place, 0, bucket_ms);
-    place.push(SUM);
-    place
+    let mut cell_key = Vec::with_capacity(BUCKET_BYTES + 1);
+    start_key(&mut cell_key, 0, bucket_ms);
+    cell_key.push(SUM);
+    cell_key
 }
 
-/// Returns the key of the overflow cell in the same bucket as `place`.
-pub(in crate::rollup) fn overflow_key(place: &[u8]) -> Vec<u8> {
-    [&place[..BUCKET_BYTES], &[OTHER]].concat()
+/// Returns the key of the overflow cell in the same bucket as `cell_key`.
+pub(in crate::rollup) fn overflow_key(cell_key: &[u8]) -> Vec<u8> {
+    [&cell_key[..BUCKET_BYTES], &[OTHER]].concat()
 }
 
 /// Returns the cell key of the same group in the enclosing bucket of `tier`.
-pub(in crate::rollup) fn widened(place: &[u8], tier: &Tier) -> Vec<u8> {
-    let bucket_ms = tier.start(bucket_of(place).unwrap_or_default());
-    let mut place = place.to_vec();
-    place[8..BUCKET_BYTES].copy_from_slice(&bucket_bytes(bucket_ms));
-    place
+pub(in crate::rollup) fn widened(cell_key: &[u8], tier: &Tier) -> Vec<u8> {
+    let bucket_ms = tier.start(bucket_of(cell_key).unwrap_or_default());
+    let mut cell_key = cell_key.to_vec();
+    cell_key[8..BUCKET_BYTES].copy_from_slice(&bucket_bytes(bucket_ms));
+    cell_key
 }
 
-/// Resets `place` to the start of a cell key: the token (0 unless the rollup is grouped by player) and the bucket.
-pub(in crate::rollup) fn start_key(place: &mut Vec<u8>, token: u64, bucket_ms: i64) {
-    place.clear();
-    place.extend_from_slice(&token.to_be_bytes());
-    place.extend_from_slice(&bucket_bytes(bucket_ms));
+/// Resets `cell_key` to the start of a cell key: the token (0 unless the rollup is grouped by player) and the bucket.
+pub(in crate::rollup) fn start_key(cell_key: &mut Vec<u8>, token: u64, bucket_ms: i64) {
+    cell_key.clear();
+    cell_key.extend_from_slice(&token.to_be_bytes());
+    cell_key.extend_from_slice(&bucket_bytes(bucket_ms));
 }
 
 /// Encodes a bucket's start for a cell key, preserving order.
@@ -252,27 +252,27 @@ pub(in crate::rollup) fn bucket_key(tier: &[u8], bucket_ms: i64) -> Vec<u8> {
 }
 
 /// Returns the bucket start in a cell key.
-pub(in crate::rollup) fn bucket_of(place: &[u8]) -> Option<i64> {
-    let mut rest = place.get(8..)?;
+pub(in crate::rollup) fn bucket_of(cell_key: &[u8]) -> Option<i64> {
+    let mut rest = cell_key.get(8..)?;
     key::take_u64(&mut rest).map(|bucket| (bucket ^ SIGN).cast_signed())
 }
 
-pub(in crate::rollup) fn push_null(place: &mut Vec<u8>) {
-    place.push(0);
+pub(in crate::rollup) fn push_null(cell_key: &mut Vec<u8>) {
+    cell_key.push(0);
 }
 
-pub(in crate::rollup) fn push_bool(place: &mut Vec<u8>, value: bool) {
-    place.extend_from_slice(&[1, u8::from(value)]);
+pub(in crate::rollup) fn push_bool(cell_key: &mut Vec<u8>, value: bool) {
+    cell_key.extend_from_slice(&[1, u8::from(value)]);
 }
 
-pub(in crate::rollup) fn push_int(place: &mut Vec<u8>, value: i64) {
-    place.push(1);
-    place.extend_from_slice(&(value.cast_unsigned() ^ SIGN).to_be_bytes());
+pub(in crate::rollup) fn push_int(cell_key: &mut Vec<u8>, value: i64) {
+    cell_key.push(1);
+    cell_key.extend_from_slice(&(value.cast_unsigned() ^ SIGN).to_be_bytes());
 }
 
-pub(in crate::rollup) fn push_text(place: &mut Vec<u8>, value: &str) {
-    place.push(1);
-    key::push_text(place, value.as_bytes());
+pub(in crate::rollup) fn push_text(cell_key: &mut Vec<u8>, value: &str) {
+    cell_key.push(1);
+    key::push_text(cell_key, value.as_bytes());
 }
 
 /// Returns an integer that identifies a float and sorts like it. Both zeros have the same key.
@@ -282,7 +282,7 @@ pub(in crate::rollup) fn float_key(value: f64) -> i64 {
 }
 
 /// Decodes the groups of a cell key, in the order of the definition. All are null for the overflow group.
-pub(in crate::rollup) fn groups_of<'a>(definition: &Definition, place: &'a [u8]) -> Result<Vec<Value<'a>>> {
+pub(in crate::rollup) fn groups_of<'a>(definition: &Definition, cell_key: &'a [u8]) -> Result<Vec<Value<'a>>> {
     fn value<'a>(group: &Group, rest: &mut &'a [u8]) -> Option<Value<'a>> {
         let (there, tail) = rest.split_first()?;
         *rest = tail;
@@ -305,14 +305,14 @@ pub(in crate::rollup) fn groups_of<'a>(definition: &Definition, place: &'a [u8])
                     _ => Value::Int(number),
                 }
             }
-            _ => Value::Text(key::take_text_in_place(rest)?),
+            _ => Value::Text(key::take_text_borrowed(rest)?),
         })
     }
-    if is_other(place) {
+    if is_other(cell_key) {
         return Ok(definition.groups.iter().map(|_| Value::Null).collect());
     }
     let malformed = || Error::row("rollup cell key", "malformed");
-    let mut rest = place.get(BUCKET_BYTES..).ok_or_else(malformed)?;
+    let mut rest = cell_key.get(BUCKET_BYTES..).ok_or_else(malformed)?;
     let mut groups = Vec::with_capacity(definition.groups.len());
     for group in &definition.groups {
         groups.push(value(group, &mut rest).ok_or_else(malformed)?);
@@ -323,26 +323,26 @@ pub(in crate::rollup) fn groups_of<'a>(definition: &Definition, place: &'a [u8])
 /// Formats a cell's key fields and value for inspection.
 pub(crate) fn describe(
     definition: &Definition,
-    place: &[u8],
+    cell_key: &[u8],
     cell: &Cell,
 ) -> Result<(Vec<(&'static str, String)>, String)> {
     let malformed = || Error::row("rollup cell key", "malformed");
-    let bucket = bucket_of(place).ok_or_else(malformed)?;
+    let bucket = bucket_of(cell_key).ok_or_else(malformed)?;
     let mut fields = vec![("bucket_ms", bucket.to_string())];
-    match place.get(BUCKET_BYTES..) {
+    match cell_key.get(BUCKET_BYTES..) {
         Some([SUM]) => fields.push(("groups", "sum of the bucket".to_owned())),
         Some([OTHER]) => fields.push(("groups", "all others".to_owned())),
-        _ => fields.push(("groups", format!("{:?}", groups_of(definition, place)?))),
+        _ => fields.push(("groups", format!("{:?}", groups_of(definition, cell_key)?))),
     }
     Ok((fields, format!("{} events, {:?}", cell.events, cell.parts)))
 }
 
 /// Returns whether a cell key has `player` as one of its groups.
-pub(crate) fn names(definition: &Definition, place: &[u8], player: &str) -> Result<bool> {
-    if !is_group(place) {
+pub(crate) fn names(definition: &Definition, cell_key: &[u8], player: &str) -> Result<bool> {
+    if !is_group(cell_key) {
         return Ok(false);
     }
-    let groups = groups_of(definition, place)?;
+    let groups = groups_of(definition, cell_key)?;
     let mut named = definition.groups.iter().zip(groups);
     Ok(named.any(|(group, value)| {
         group.operand == Operand::PlayerId && matches!(value, Value::Text(named) if named == player)

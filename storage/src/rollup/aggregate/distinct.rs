@@ -81,8 +81,8 @@ impl Distinct {
     pub(in crate::rollup) fn add(&mut self, token: u64) {
         match self {
             Self::Exact(tokens) => {
-                if let Err(place) = tokens.binary_search(&token) {
-                    tokens.insert(place, token);
+                if let Err(position) = tokens.binary_search(&token) {
+                    tokens.insert(position, token);
                     self.bound();
                 }
             }
@@ -165,8 +165,8 @@ impl Distinct {
                 out.extend(registers.chunks_exact(2).map(|two| above(two[0]) | above(two[1]) << 4));
                 let far = || (0u16..).zip(registers.iter()).filter(|(_, register)| above(**register) == FAR);
                 push_varint(out, far().count() as u64);
-                for (place, register) in far() {
-                    out.extend_from_slice(&place.to_le_bytes());
+                for (position, register) in far() {
+                    out.extend_from_slice(&position.to_le_bytes());
                     out.push(*register);
                 }
             }
@@ -183,7 +183,7 @@ impl Distinct {
                 rest = tail;
                 let token = |bytes: &[u8]| bytes.try_into().ok().map(u64::from_le_bytes);
                 let tokens = tokens.chunks_exact(8).map(token).collect::<Option<Vec<_>>>()?;
-                tokens.is_sorted_by(|one, next| one < next).then_some(Self::Exact(tokens))?
+                tokens.is_sorted_by(|previous, next| previous < next).then_some(Self::Exact(tokens))?
             }
             1 => {
                 let (least, tail) = rest.split_first()?;
@@ -291,18 +291,18 @@ mod tests {
     }
 
     #[test]
-    fn a_union_is_the_same_in_any_order_and_through_bytes() {
+    fn union_is_commutative_and_round_trips() {
         for (left, right) in [(0..100, 50..300), (0..900, 800..1_500), (0..5_000, 10..20), (0..9_000, 4_000..12_000)] {
-            let mut one = of(left.clone());
-            one.merge(&of(right.clone()));
+            let mut merged = of(left.clone());
+            merged.merge(&of(right.clone()));
             let mut other = of(right.clone());
             other.merge(&of(left.clone()));
-            assert_eq!(one, other);
-            assert_eq!(one, of(left.start..left.end.max(right.end)));
+            assert_eq!(merged, other);
+            assert_eq!(merged, of(left.start..left.end.max(right.end)));
             let mut bytes = Vec::new();
-            one.encode(&mut bytes);
+            merged.encode(&mut bytes);
             let mut rest = bytes.as_slice();
-            assert_eq!(Distinct::decode(&mut rest), Some(one));
+            assert_eq!(Distinct::decode(&mut rest), Some(merged));
             assert!(rest.is_empty());
         }
         assert_eq!(of(0..1_024).count(), 1_024, "exact up to the bound");

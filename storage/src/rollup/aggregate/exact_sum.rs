@@ -53,8 +53,8 @@ impl ExactSum {
         let (mantissa, shift) = if exponent == 0 { (fraction, 0) } else { (fraction | 1 << 52, exponent - 1) };
         let wide = u128::from(mantissa) << (shift % LIMB_BITS);
         let first = shift / LIMB_BITS;
-        for (place, limb) in self.limbs[first..first + 3].iter_mut().enumerate() {
-            let piece = (wide >> (place * LIMB_BITS)) as i64 & LIMB_MASK;
+        for (position, limb) in self.limbs[first..first + 3].iter_mut().enumerate() {
+            let piece = (wide >> (position * LIMB_BITS)) as i64 & LIMB_MASK;
             *limb += if value.is_sign_negative() { -piece } else { piece };
         }
         self.count(1);
@@ -108,13 +108,13 @@ impl ExactSum {
             sum.limbs.iter_mut().for_each(|limb| *limb = -*limb);
             sum.carry();
         }
-        (negative, std::array::from_fn(|place| sum.limbs[place] as u32))
+        (negative, std::array::from_fn(|position| sum.limbs[position] as u32))
     }
 
     /// Returns the float nearest to the sum, ties to even.
     pub(in crate::rollup) fn round(&self) -> f64 {
         let (negative, limbs) = self.magnitude();
-        let Some(top) = (0..LIMBS).rev().find(|place| limbs[*place] != 0) else { return 0.0 };
+        let Some(top) = (0..LIMBS).rev().find(|position| limbs[*position] != 0) else { return 0.0 };
         let bit = |at: usize| limbs[at / LIMB_BITS] >> (at % LIMB_BITS) & 1 == 1;
         let high = top * LIMB_BITS + (31 - limbs[top].leading_zeros() as usize);
         let magnitude = if high <= 52 {
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn sums_that_floats_get_wrong_are_right() {
+    fn sums_are_exact_where_float_addition_rounds() {
         assert_eq!(sum(&[]).round().to_bits(), 0.0f64.to_bits());
         assert_eq!(sum(&[1e308, 1.0, -1e308]).round(), 1.0);
         assert_eq!(sum(&[0.1; 10]).round(), 1.0, "ten tenths, each a little above 0.1, round to 1");
@@ -193,7 +193,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn one_float_is_itself(value in any::<f64>().prop_filter("finite", |value| value.is_finite())) {
+        fn the_sum_of_one_float_equals_that_float(value in any::<f64>().prop_filter("finite", |value| value.is_finite())) {
             prop_assert_eq!(sum(&[value]).round(), value);
         }
 
@@ -201,13 +201,13 @@ mod tests {
         #[test]
         fn order_and_grouping_do_not_matter(
             mut values in prop::collection::vec(any::<f64>().prop_filter("finite", |v| v.is_finite()), 0..40),
-            cut in 0usize..40,
+            split_at in 0usize..40,
         ) {
             let (mut all, mut bytes) = (Vec::new(), Vec::new());
             sum(&values).encode(&mut all);
-            let cut = cut.min(values.len());
-            let mut merged = sum(&values[cut..]);
-            values.truncate(cut);
+            let split_at = split_at.min(values.len());
+            let mut merged = sum(&values[split_at..]);
+            values.truncate(split_at);
             values.reverse();
             merged.merge(&sum(&values));
             merged.encode(&mut bytes);

@@ -34,8 +34,8 @@ pub fn count(view: &View, definition: &Definition) -> Result<u64> {
 /// Counts the events that `changed` adds to the stored overflow cells of a tier.
 pub(in crate::rollup) fn count_new(stored: &StoredCells<'_>, changed: &Cells) -> Result<u64> {
     let mut events = 0;
-    for (place, cell) in changed.iter().filter(|(place, _)| is_other(place)) {
-        events += cell.events - stored.cell(place)?.map_or(0, |known| known.events);
+    for (cell_key, cell) in changed.iter().filter(|(cell_key, _)| is_other(cell_key)) {
+        events += cell.events - stored.cell(cell_key)?.map_or(0, |previous| previous.events);
     }
     Ok(events)
 }

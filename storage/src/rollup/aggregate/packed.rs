@@ -107,20 +107,20 @@ fn pack_tier(
         && bytes < BYTES_MAX
         && let Some((key, value)) = rows.next()?
     {
-        let place = &key[key::ROLLUP_CELL_PREFIX_BYTES..];
-        let cell = Cell::decode(definition.parts_at(place), value)?;
-        bytes += cell_bytes(place, &cell);
-        cells.push((place.to_vec(), cell));
+        let cell_key = &key[key::ROLLUP_CELL_PREFIX_BYTES..];
+        let cell = Cell::decode(definition.parts_at(cell_key), value)?;
+        bytes += cell_bytes(cell_key, &cell);
+        cells.push((cell_key.to_vec(), cell));
     }
     drop(rows);
     if cells.len() < packing.cells_min.max(1) {
         return Ok(None);
     }
     let (first, mut last) = (cells[0].0.clone(), cells[cells.len() - 1].0.clone());
-    let places: Vec<_> = cells.iter().map(|(place, _)| place.clone()).collect();
-    let key_of = |range: &Range<Vec<u8>>, place: &[u8]| [range.start.as_slice(), place].concat();
+    let loose_keys: Vec<_> = cells.iter().map(|(cell_key, _)| cell_key.clone()).collect();
+    let key_of = |range: &Range<Vec<u8>>, cell_key: &[u8]| [range.start.as_slice(), cell_key].concat();
     let mut merged = Partial::of(cells);
-    let (mut changes, mut cut, mut taken) = (Rows::new(), false, Vec::new());
+    let (mut changes, mut stops_early, mut taken) = (Rows::new(), false, Vec::new());
     let start = match row_before(reader, definition, &packed, &key_of(&packed, &first))? {
         // Extend the previous row if it is less than half full.
         Some((key, cells)) if cells.len() < packing.row_cells_max / 2 => key,
@@ -129,45 +129,46 @@ fn pack_tier(
     let mut rows = reader.rows(Family::Rollups, &start..&packed.end, Direction::Forward)?;
     while let Some((key, value)) = rows.next()? {
         let cells = decode(definition, value)?;
-        let place = &key[key::ROLLUP_CELL_PREFIX_BYTES..];
-        let before = cells.first().map_or(0, |(begin, _)| places.partition_point(|loose| loose < begin));
-        match places.get(before) {
+        let cell_key = &key[key::ROLLUP_CELL_PREFIX_BYTES..];
+        let before = cells.first().map_or(0, |(begin, _)| loose_keys.partition_point(|loose| loose < begin));
+        match loose_keys.get(before) {
             None => break,
             // No new cell belongs in this row. Leave the cells after it for the next step.
-            Some(next) if before > 0 && **next > *place => {
-                (last, cut) = (places[before - 1].clone().max(taken), true);
+            Some(next) if before > 0 && **next > *cell_key => {
+                (last, stops_early) = (loose_keys[before - 1].clone().max(taken), true);
                 break;
             }
             Some(_) => {}
         }
         changes.push((key.to_vec(), None));
-        taken = place.to_vec();
-        bytes += cells.iter().map(|(place, cell)| cell_bytes(place, cell)).sum::<usize>();
+        taken = cell_key.to_vec();
+        bytes += cells.iter().map(|(cell_key, cell)| cell_bytes(cell_key, cell)).sum::<usize>();
         merged.merge(&Partial::of(cells), |_| true);
-        if (merged.len() >= 2 * CELLS_MAX || bytes >= 2 * BYTES_MAX) && *first <= *place && *place < *last {
+        if (merged.len() >= 2 * CELLS_MAX || bytes >= 2 * BYTES_MAX) && *first <= *cell_key && *cell_key < *last {
             // The step is large enough. Leave the cells after this row for the next step.
-            (last, cut) = (place.to_vec(), true);
+            (last, stops_early) = (cell_key.to_vec(), true);
             break;
         }
     }
     drop(rows);
-    let kept = |(place, _): &(Vec<u8>, Cell)| (!cut || *place <= last) && shard.keeps(tier, place);
-    let mut cells = merged.into_sorted().into_iter().filter(kept).peekable();
+    let is_retained =
+        |(cell_key, _): &(Vec<u8>, Cell)| (!stops_early || *cell_key <= last) && shard.keeps(tier, cell_key);
+    let mut cells = merged.into_sorted().into_iter().filter(is_retained).peekable();
     while cells.peek().is_some() {
         let (mut row, mut bytes) = (Vec::new(), 0);
         while row.len() < packing.row_cells_max
             && bytes < ROW_BYTES_MAX
-            && let Some((place, cell)) = cells.next()
+            && let Some((cell_key, cell)) = cells.next()
         {
-            bytes += cell_bytes(&place, &cell);
-            row.push((place, cell));
+            bytes += cell_bytes(&cell_key, &cell);
+            row.push((cell_key, cell));
         }
-        if let Some((place, _)) = row.last() {
-            changes.push((key_of(&packed, place), Some(encode(&row))));
+        if let Some((cell_key, _)) = row.last() {
+            changes.push((key_of(&packed, cell_key), Some(encode(&row))));
         }
     }
-    let behind_last = [key_of(&loose, &last).as_slice(), &[0]].concat();
-    Ok(Some((key_of(&loose, &first)..behind_last, changes)))
+    let after_last = [key_of(&loose, &last).as_slice(), &[0]].concat();
+    Ok(Some((key_of(&loose, &first)..after_last, changes)))
 }
 
 /// Reads the last packed row before `key`.
@@ -186,12 +187,12 @@ fn encode(cells: &[(Vec<u8>, Cell)]) -> Vec<u8> {
     let mut out = vec![PACKED_VERSION];
     push_varint(&mut out, cells.len() as u64);
     let mut before: &[u8] = &[];
-    for (place, _) in cells {
-        let same = before.iter().zip(place).take_while(|(before, next)| before == next).count();
+    for (cell_key, _) in cells {
+        let same = before.iter().zip(cell_key).take_while(|(before, next)| before == next).count();
         push_varint(&mut out, same as u64);
-        push_varint(&mut out, (place.len() - same) as u64);
-        out.extend_from_slice(&place[same..]);
-        before = place;
+        push_varint(&mut out, (cell_key.len() - same) as u64);
+        out.extend_from_slice(&cell_key[same..]);
+        before = cell_key;
     }
     cells.iter().for_each(|(_, cell)| push_varint(&mut out, cell.events));
     let parts = cells.iter().map(|(_, cell)| cell.parts.len()).max().unwrap_or_default();
@@ -204,9 +205,11 @@ fn encode(cells: &[(Vec<u8>, Cell)]) -> Vec<u8> {
 /// Decodes the cells of a packed row, in key order.
 pub(crate) fn decode(definition: &Definition, row: &[u8]) -> Result<Cells> {
     match row.split_first() {
-        Some((version, _)) if *version > PACKED_VERSION => {
-            Err(Error::NewerFormat { what: "packed cells", found: (*version).into(), known: PACKED_VERSION.into() })
-        }
+        Some((version, _)) if *version > PACKED_VERSION => Err(Error::NewerFormat {
+            subject: "packed cells",
+            found: (*version).into(),
+            supported: PACKED_VERSION.into(),
+        }),
         Some((_, rest)) => cells_of(definition, rest).ok_or_else(|| Error::row("packed cells", "malformed")),
         None => Err(Error::row("packed cells", "empty")),
     }
@@ -222,21 +225,21 @@ fn cells_of(definition: &Definition, mut rest: &[u8]) -> Option<Cells> {
         let (same, more) = (length(&mut rest)?, length(&mut rest)?);
         let (more, tail) = rest.split_at_checked(more)?;
         rest = tail;
-        let before = cells.last().map_or(&[][..], |(place, _)| place);
-        let place = [before.get(..same)?, more].concat();
-        if bytes >= ROW_BYTES_MAX || !cells.is_empty() && *place <= *before {
+        let before = cells.last().map_or(&[][..], |(cell_key, _)| cell_key);
+        let cell_key = [before.get(..same)?, more].concat();
+        if bytes >= ROW_BYTES_MAX || !cells.is_empty() && *cell_key <= *before {
             return None;
         }
-        bytes += place.len();
-        cells.push((place, Cell { events: 0, parts: Vec::new() }));
+        bytes += cell_key.len();
+        cells.push((cell_key, Cell { events: 0, parts: Vec::new() }));
     }
     for (_, cell) in &mut cells {
         cell.events = take_varint(&mut rest)?;
     }
-    let parts = cells.iter().map(|(place, _)| definition.parts_at(place).len()).max().unwrap_or_default();
+    let parts = cells.iter().map(|(cell_key, _)| definition.parts_at(cell_key).len()).max().unwrap_or_default();
     for part in 0..parts {
-        for (place, cell) in &mut cells {
-            if let Some(part) = definition.parts_at(place).get(part) {
+        for (cell_key, cell) in &mut cells {
+            if let Some(part) = definition.parts_at(cell_key).get(part) {
                 cell.parts.push(Accumulator::decode(part, &mut rest)?);
             }
         }
@@ -267,14 +270,14 @@ impl PackedCells {
             let mut rows = self.view.reader().rows(Family::Rollups, &start..&end, Direction::Forward)?;
             let Some((key, value)) = rows.next()? else { return Ok(None) };
             let cells = decode(&self.slice.definition, value)?;
-            let first = cells.first().and_then(|(place, _)| bucket_of(place));
+            let first = cells.first().and_then(|(cell_key, _)| bucket_of(cell_key));
             if first.is_none_or(|first| first >= self.slice.buckets_ms.end) {
                 return Ok(None);
             }
-            let behind = [key, &[0]].concat();
+            let next_key = [key, &[0]].concat();
             drop(rows);
-            self.left = Some(behind..end);
-            self.row = cells.into_iter().filter(|(place, _)| self.slice.holds(place)).collect();
+            self.left = Some(next_key..end);
+            self.row = cells.into_iter().filter(|(cell_key, _)| self.slice.holds(cell_key)).collect();
         }
         Ok(self.row.pop_front())
     }

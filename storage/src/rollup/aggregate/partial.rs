@@ -47,8 +47,8 @@ impl Partial {
     /// Returns the cells merged into the buckets of `tier`. They may come from any narrower tier.
     pub(in crate::rollup) fn widened(&self, definition: &Definition, tier: usize) -> Self {
         let mut wider = Self::default();
-        for (place, cell) in &self.cells {
-            add_copy(&mut wider.cells, &widened(place, &definition.tiers[tier]), cell);
+        for (cell_key, cell) in &self.cells {
+            add_copy(&mut wider.cells, &widened(cell_key, &definition.tiers[tier]), cell);
         }
         wider.bound(definition);
         wider
@@ -56,8 +56,8 @@ impl Partial {
 
     /// Merges the cells of `other` whose key is `wanted`.
     pub(in crate::rollup) fn merge(&mut self, other: &Self, wanted: impl Fn(&[u8]) -> bool) {
-        let others = other.cells.iter().filter(|(place, _)| wanted(place));
-        others.for_each(|(place, cell)| add_copy(&mut self.cells, place, cell));
+        let others = other.cells.iter().filter(|(cell_key, _)| wanted(cell_key));
+        others.for_each(|(cell_key, cell)| add_copy(&mut self.cells, cell_key, cell));
     }
 
     /// Returns the cells sorted by key.
@@ -73,13 +73,13 @@ impl Partial {
     }
 
     /// Inserts a cell whose key is not yet present.
-    pub(in crate::rollup) fn insert(&mut self, place: Vec<u8>, cell: Cell) {
-        self.cells.insert(place, cell);
+    pub(in crate::rollup) fn insert(&mut self, cell_key: Vec<u8>, cell: Cell) {
+        self.cells.insert(cell_key, cell);
     }
 
-    /// Returns the cell with the key `place`.
-    pub(in crate::rollup) fn get(&self, place: &[u8]) -> Option<&Cell> {
-        self.cells.get(place)
+    /// Returns the cell with the key `cell_key`.
+    pub(in crate::rollup) fn get(&self, cell_key: &[u8]) -> Option<&Cell> {
+        self.cells.get(cell_key)
     }
 
     /// Returns the cells in arbitrary order.
@@ -89,7 +89,7 @@ impl Partial {
 
     /// Returns the approximate memory usage in bytes.
     pub(in crate::rollup) fn memory_bytes(&self) -> usize {
-        self.cells.iter().map(|(place, cell)| cell_bytes(place, cell)).sum()
+        self.cells.iter().map(|(cell_key, cell)| cell_bytes(cell_key, cell)).sum()
     }
 
     /// Returns the number of cells.

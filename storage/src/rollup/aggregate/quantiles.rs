@@ -70,10 +70,10 @@ impl Quantiles {
     pub fn subtract(&mut self, other: &Self) -> bool {
         let mut from_zero = 0;
         for (range, out) in &other.0 {
-            let known = self.0.get_mut(range).filter(|_| *range != ZERO);
-            from_zero += known.map_or(*out, |known| {
-                let taken = (*out).min(*known);
-                *known -= taken;
+            let stored = self.0.get_mut(range).filter(|_| *range != ZERO);
+            from_zero += stored.map_or(*out, |stored| {
+                let taken = (*out).min(*stored);
+                *stored -= taken;
                 out - taken
             });
         }
@@ -86,10 +86,10 @@ impl Quantiles {
 
     fn bound(&mut self) {
         while self.0.len() > RANGES_MAX {
-            let above = self.0.range(1..).next().map(|(range, _)| *range);
-            let below = self.0.range(..0).next_back().map(|(range, _)| *range);
-            let is_nearer = |below: &i32| above.is_none_or(|above| -(below + 1) <= above);
-            let Some(nearest) = below.filter(is_nearer).or(above) else { break };
+            let positive = self.0.range(1..).next().map(|(range, _)| *range);
+            let negative = self.0.range(..0).next_back().map(|(range, _)| *range);
+            let is_nearer = |negative: &i32| positive.is_none_or(|positive| -(negative + 1) <= positive);
+            let Some(nearest) = negative.filter(is_nearer).or(positive) else { break };
             let values = self.0.remove(&nearest).unwrap_or(0);
             *self.0.entry(ZERO).or_default() += values;
         }
@@ -105,10 +105,10 @@ impl Quantiles {
     pub fn value(&self, quantile: f64) -> Option<f64> {
         let count: u64 = self.0.values().sum();
         let rank = (quantile * count.checked_sub(1)? as f64) as u64;
-        let mut below = 0;
+        let mut cumulative = 0;
         let range = self.0.iter().find(|(_, values)| {
-            below += *values;
-            below > rank
+            cumulative += *values;
+            cumulative > rank
         });
         range.map(|(range, _)| middle(*range))
     }
@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn known_quantiles_are_within_their_error() {
+    fn reference_quantiles_are_within_the_error_bound() {
         let sketch = of((1..=1_000).map(f64::from));
         for (quantile, value) in [(0.0, 1.0), (0.5, 500.0), (0.95, 950.0), (0.999, 999.0), (1.0, 1_000.0)] {
             let found = sketch.value(quantile).expect("values");
@@ -182,8 +182,8 @@ mod tests {
         assert!(up == down && up == halves && up.0.len() == RANGES_MAX);
         let mut sorted = values.clone();
         sorted.sort_by(f64::total_cmp);
-        for (quantile, place) in [(0.0, 0), (0.05, values.len() / 20 - 1), (1.0, values.len() - 1)] {
-            let (found, value) = (up.value(quantile).expect("values"), sorted[place]);
+        for (quantile, position) in [(0.0, 0), (0.05, values.len() / 20 - 1), (1.0, values.len() - 1)] {
+            let (found, value) = (up.value(quantile).expect("values"), sorted[position]);
             assert!((found - value).abs() <= value.abs() * 0.01, "{found} for {value}");
         }
         assert_eq!(up.value(0.5), Some(0.0));
@@ -198,20 +198,20 @@ mod tests {
         #[test]
         fn quantiles_are_those_of_the_sorted_values(
             mut values in prop::collection::vec(prop_oneof![-1e6..1e6, -1e300..1e300, Just(0.0)], 1..60),
-            cut in 0usize..60, quantile in 0.0..=1.0,
+            split_at in 0usize..60, quantile in 0.0..=1.0,
         ) {
-            let cut = cut.min(values.len());
-            let mut merged = of(values[cut..].iter().copied());
-            merged.merge(&of(values[..cut].iter().copied()));
+            let split_at = split_at.min(values.len());
+            let mut merged = of(values[split_at..].iter().copied());
+            merged.merge(&of(values[..split_at].iter().copied()));
             prop_assert_eq!(&merged, &of(values.iter().copied()));
             let mut bytes = Vec::new();
             merged.encode(&mut bytes);
             let mut rest = bytes.as_slice();
             prop_assert_eq!(Quantiles::decode(&mut rest), Some(merged.clone()));
             prop_assert!(rest.is_empty());
-            let (mut rest, out) = (merged.clone(), of(values[..cut].iter().copied()));
+            let (mut rest, out) = (merged.clone(), of(values[..split_at].iter().copied()));
             prop_assert!(rest.subtract(&out));
-            prop_assert_eq!(&rest, &of(values[cut..].iter().copied()));
+            prop_assert_eq!(&rest, &of(values[split_at..].iter().copied()));
             prop_assert!(out.0.is_empty() || !rest.subtract(&merged));
             values.sort_by(f64::total_cmp);
             let exact = values[(quantile * (values.len() - 1) as f64) as usize];

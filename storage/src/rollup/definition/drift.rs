@@ -132,10 +132,12 @@ impl Drift {
             return Ok((rollup, drift));
         };
         let catalog = catalog()?;
-        let versions = iter::once(&newest).chain(&rollup.earlier).map(|one| (one.clone(), one.changes(&catalog)));
+        let versions = iter::once(&newest)
+            .chain(&rollup.earlier)
+            .map(|candidate| (candidate.clone(), candidate.changes(&catalog)));
         drift.outdated = versions.filter(|(_, changes)| !changes.is_empty()).collect();
         let Some(changes) = drift.changes_of(newest.id) else { return Ok((rollup, drift)) };
-        let next = view.rollup(newest.id)?.and_then(|stored| retype::successor(&stored, &catalog));
+        let next = view.rollup(newest.id)?.and_then(|stored| retype::next_version(&stored, &catalog));
         let Some(mut next) = next else {
             let changes = changes.iter().filter(|change| change.stored != change.current);
             let causes: Vec<_> = changes.clone().map(Change::to_string).collect();
@@ -156,7 +158,7 @@ impl Drift {
     }
 
     fn changes_of(&self, version: RollupId) -> Option<&[Change]> {
-        self.outdated.iter().find(|(one, _)| one.id == version).map(|(_, changes)| changes.as_slice())
+        self.outdated.iter().find(|(candidate, _)| candidate.id == version).map(|(_, changes)| changes.as_slice())
     }
 
     /// Returns whether no version is outdated.
@@ -180,11 +182,11 @@ impl Drift {
     ) -> Result<Vec<(Arc<Definition>, Range<i64>)>> {
         self.check()?;
         let mut buckets_ms = buckets_ms.clone();
-        // No shard expires the buckets of a transient version, so it takes the bounds of the version behind it.
+        // No shard expires the buckets of a transient version, so it takes the bounds of the version before it.
         if let Some(stored) = rollup.earlier.first().filter(|_| rollup.newest.is_transient()) {
             for view in views {
-                let kept_ms = view.rollup(stored.id)?.and_then(|stored| stored.tiers.get(tier)?.from_ms);
-                buckets_ms.start = buckets_ms.start.max(kept_ms.unwrap_or(i64::MIN));
+                let retained_ms = view.rollup(stored.id)?.and_then(|stored| stored.tiers.get(tier)?.from_ms);
+                buckets_ms.start = buckets_ms.start.max(retained_ms.unwrap_or(i64::MIN));
             }
         }
         let stretches = rollup.stretches(views, tier, aggregates, &buckets_ms)?;

@@ -17,8 +17,8 @@ pub const EACH_FLOAT: Width = Width::FloatWidth(0.0);
 
 /// Returns the definition that replaces `rollup` and reads each property with its current type. Returns `None` if the
 /// rollup cannot be computed with those types, for example because it sums a property that has become text.
-pub fn successor(rollup: &Rollup, catalog: &Catalog) -> Option<Rollup> {
-    let mut next = Rollup { converts_values: true, ..rebuild::successor(rollup) };
+pub fn next_version(rollup: &Rollup, catalog: &Catalog) -> Option<Rollup> {
+    let mut next = Rollup { converts_values: true, ..rebuild::next_version(rollup) };
     retype_expressions(&mut next, catalog)?;
     for column in &mut next.columns {
         match &mut column.kind {
@@ -39,7 +39,7 @@ pub fn successor(rollup: &Rollup, catalog: &Catalog) -> Option<Rollup> {
     Definition::parse(&next).is_ok().then_some(next)
 }
 
-/// Returns whether release 0.1.0 would reject a definition that [`successor`] returned at cluster version 1.
+/// Returns whether release 0.1.0 would reject a definition that [`next_version`] returned at cluster version 1.
 pub fn needs_upgrade(rollup: &Rollup) -> bool {
     let is_new = |kind: &column::Kind| matches!(kind, column::Kind::Group(group) if group.width == Some(EACH_FLOAT));
     rollup.columns.iter().filter_map(|column| column.kind.as_ref()).any(is_new)
@@ -96,7 +96,7 @@ fn retype_width(group: &mut Group, column_type: ColumnType) -> Option<()> {
         (None, ColumnType::Float) => Some(EACH_FLOAT),
         (None, _) => None,
         (Some(Width::IntWidth(width)), ColumnType::Float) => Some(Width::FloatWidth(exact_float(width)?)),
-        (Some(Width::FloatWidth(width)), ColumnType::Int) => Some(Width::IntWidth(whole(width)?)),
+        (Some(Width::FloatWidth(width)), ColumnType::Int) => Some(Width::IntWidth(exact_integer(width)?)),
         (Some(_), _) => return None,
     };
     Some(())
@@ -108,7 +108,7 @@ fn literal(kind: Kind, column_type: ColumnType) -> Option<Kind> {
     Some(match (kind, column_type) {
         (Kind::Int(int), Int | Decimal) => Kind::Int(int),
         (Kind::Int(int), Float) => Kind::Float(exact_float(int)?),
-        (Kind::Float(float), Int | Decimal) => Kind::Int(whole(float)?),
+        (Kind::Float(float), Int | Decimal) => Kind::Int(exact_integer(float)?),
         (Kind::Text(text), Int | Decimal) => Kind::Int(text.parse().ok()?),
         (Kind::Text(text), Float) => Kind::Float(Property::String(text.into()).as_float()?),
         (Kind::Text(text), Bool) => Kind::Bool(text.parse().ok()?),
@@ -117,6 +117,6 @@ fn literal(kind: Kind, column_type: ColumnType) -> Option<Kind> {
 }
 
 /// Converts a float to an integer if it is a whole number within ±2^53.
-pub fn whole(float: f64) -> Option<i64> {
+pub fn exact_integer(float: f64) -> Option<i64> {
     Some(float as i64).filter(|int| exact_float(*int) == Some(float))
 }

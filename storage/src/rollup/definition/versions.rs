@@ -18,7 +18,7 @@ use crate::{
     properties::ColumnType,
     rollup::{
         Definition,
-        maintain::{expiry::kept_from, rebuild, watermark},
+        maintain::{expiry::retained_from, rebuild, watermark},
     },
     view::View,
 };
@@ -57,9 +57,9 @@ impl RollupVersions {
         'rollups: for rollup in first.rollups()?.iter().filter(|rollup| is_wanted(rollup)) {
             let mut definition = Definition::of_row(rollup)?;
             for view in others {
-                let Some(told) = view.rollup(definition.id)? else { continue 'rollups };
+                let Some(stored) = view.rollup(definition.id)? else { continue 'rollups };
                 // A rollup has ended for all shards as soon as one of them has applied the end.
-                definition.ends_ms = definition.ends_ms.or(told.ends_ms);
+                definition.ends_ms = definition.ends_ms.or(stored.ends_ms);
             }
             rollups.push(Arc::new(definition));
         }
@@ -67,10 +67,11 @@ impl RollupVersions {
     }
 
     fn of(rollups: &[Arc<Definition>]) -> Vec<Self> {
-        let is_replaced = |one: &Arc<Definition>| rollups.iter().any(|other| other.replaces == Some(one.id));
+        let is_replaced = |version: &Arc<Definition>| rollups.iter().any(|other| other.replaces == Some(version.id));
         // An ended version is never served on its own, even while the drop of its replacement is still propagating.
-        let is_newest = |one: &&Arc<Definition>| one.ends_ms.is_none() && !is_replaced(one);
-        let before = |one: &Arc<Definition>| rollups.iter().find(|other| one.replaces == Some(other.id)).cloned();
+        let is_newest = |version: &&Arc<Definition>| version.ends_ms.is_none() && !is_replaced(version);
+        let before =
+            |version: &Arc<Definition>| rollups.iter().find(|other| version.replaces == Some(other.id)).cloned();
         let rollup_versions = |newest: &Arc<Definition>| Self {
             newest: newest.clone(),
             earlier: iter::successors(before(newest), before).collect(),
@@ -80,7 +81,7 @@ impl RollupVersions {
 
     /// Returns the versions that count every event: the newest one, and the previous one until it ends.
     pub fn counting(&self) -> impl Iterator<Item = &Arc<Definition>> {
-        iter::once(&self.newest).chain(self.earlier.iter().filter(|one| one.ends_ms.is_none()))
+        iter::once(&self.newest).chain(self.earlier.iter().filter(|version| version.ends_ms.is_none()))
     }
 
     /// Divides `buckets_ms` of a tier into ranges, each with the version that serves it, earliest first. The reader
@@ -94,16 +95,18 @@ impl RollupVersions {
     ) -> Result<Vec<(Arc<Definition>, Range<i64>)>> {
         let (mut stretches, mut later) = (Vec::new(), &self.newest);
         let mut end_ms = buckets_ms.end.max(buckets_ms.start);
-        for one in &self.earlier {
-            let answers_all = one.ends_ms.is_none() && aggregates <= one.aggregates.len() && reads_alike(later, one);
-            let stands_in = answers_all && is_behind(views, later, one)? && !rebuild::misses_erasures(views, one.id)?;
-            let from_ms = match stands_in {
+        for version in &self.earlier {
+            let serves_all =
+                version.ends_ms.is_none() && aggregates <= version.aggregates.len() && reads_alike(later, version);
+            let substitutes =
+                serves_all && lags(views, later, version)? && !rebuild::misses_erasures(views, version.id)?;
+            let from_ms = match substitutes {
                 true => end_ms,
                 false => complete_from(views, later, tier)?,
             };
             let from_ms = from_ms.clamp(buckets_ms.start, end_ms);
             stretches.push((later.clone(), from_ms..end_ms));
-            (later, end_ms) = (one, from_ms);
+            (later, end_ms) = (version, from_ms);
         }
         stretches.push((later.clone(), buckets_ms.start..end_ms));
         stretches.retain(|(_, buckets_ms)| !buckets_ms.is_empty());
@@ -115,19 +118,19 @@ impl RollupVersions {
     /// that bucket, and `None` drops it.
     pub fn endings(&self, views: &[View]) -> Result<Vec<(RollupId, Option<i64>)>> {
         let (mut endings, mut is_first) = (Vec::new(), true);
-        for (place, one) in self.earlier.iter().enumerate().rev() {
-            let later = if place == 0 { &self.newest } else { &self.earlier[place - 1] };
-            let ending = match one.ends_ms {
-                None if !is_behind(views, later, one)? => {
+        for (position, version) in self.earlier.iter().enumerate().rev() {
+            let later = if position == 0 { &self.newest } else { &self.earlier[position - 1] };
+            let ending = match version.ends_ms {
+                None if !lags(views, later, version)? => {
                     let ends_ms = complete_from(views, later, later.tiers.len() - 1)?;
                     Some(Some(ends_ms).filter(|ends_ms| *ends_ms > i64::MIN))
                 }
-                Some(ends_ms) if has_expired(views, one, ends_ms) => Some(None),
+                Some(ends_ms) if has_expired(views, version, ends_ms) => Some(None),
                 _ => None,
             };
             // Only the oldest version may be dropped. Otherwise older versions would lose the link to their
             // replacement.
-            endings.extend(ending.filter(|ends_ms| is_first || ends_ms.is_some()).map(|ends_ms| (one.id, ends_ms)));
+            endings.extend(ending.filter(|ends_ms| is_first || ends_ms.is_some()).map(|ends_ms| (version.id, ends_ms)));
             is_first &= ending == Some(None);
         }
         Ok(endings)
@@ -143,7 +146,7 @@ fn reads_alike(later: &Definition, before: &Definition) -> bool {
 }
 
 /// Returns whether the watermark of `later` is lower than that of `before` in any shard.
-fn is_behind(views: &[View], later: &Definition, before: &Definition) -> Result<bool> {
+fn lags(views: &[View], later: &Definition, before: &Definition) -> Result<bool> {
     for view in views {
         if watermark::of(view, later.id)?.seq < watermark::of(view, before.id)?.seq {
             return Ok(true);
@@ -157,7 +160,7 @@ fn is_behind(views: &[View], later: &Definition, before: &Definition) -> Result<
 fn complete_from(views: &[View], rollup: &Definition, tier: usize) -> Result<i64> {
     let mut from_ms = i64::MIN;
     for view in views {
-        let dropped_ms = view.rollup(rollup.id)?.map_or(view.state().events_from_ms, |told| told.events_from_ms);
+        let dropped_ms = view.rollup(rollup.id)?.map_or(view.state().events_from_ms, |stored| stored.events_from_ms);
         if dropped_ms > 0 {
             from_ms = from_ms.max(rollup.tiers[tier].first_from(dropped_ms));
         }
@@ -169,7 +172,7 @@ fn complete_from(views: &[View], rollup: &Definition, tier: usize) -> Result<i64
 fn has_expired(views: &[View], rollup: &Definition, ends_ms: i64) -> bool {
     let now = views.iter().map(View::hlc).max().unwrap_or(Hlc(0));
     rollup.tiers.iter().all(|tier| {
-        let kept_from = tier.retention_ms.and_then(|retention_ms| kept_from(now, retention_ms, tier));
-        kept_from.is_some_and(|from_ms| from_ms >= ends_ms)
+        let retained_from = tier.retention_ms.and_then(|retention_ms| retained_from(now, retention_ms, tier));
+        retained_from.is_some_and(|from_ms| from_ms >= ends_ms)
     })
 }

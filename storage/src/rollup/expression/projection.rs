@@ -41,13 +41,13 @@ struct Step {
 impl Projection {
     /// Compiles the expressions of a rollup that folds the columns `own`, and adds the columns that it needs to `scan`.
     pub(in crate::rollup) fn new(definition: &Definition, own: &[Column], scan: &mut Vec<Column>) -> Result<Self> {
-        let mut scan_place = |column: &Column| {
-            scan.iter().position(|known| known == column).unwrap_or_else(|| {
+        let mut scan_index = |column: &Column| {
+            scan.iter().position(|existing| existing == column).unwrap_or_else(|| {
                 scan.push(column.clone());
                 scan.len() - 1
             })
         };
-        let own_place = |computed: Computed| {
+        let own_index = |computed: Computed| {
             let wanted = computed.column();
             own.iter().position(|column| *column == wanted)
         };
@@ -56,16 +56,21 @@ impl Projection {
             let columns: Vec<_> = expression.inputs.iter().map(|(_, column)| column.clone()).collect();
             steps.push(Step {
                 program: compile(definition, expression)?,
-                inputs: columns.iter().map(&mut scan_place).collect(),
+                inputs: columns.iter().map(&mut scan_index).collect(),
                 columns,
                 data_type: Operand::Computed(Computed::Value(expression.clone())).data_type(),
-                is_predicate: definition.predicates.iter().any(|one| one.operand.expression() == Some(expression)),
-                value: own_place(Computed::Value(expression.clone())),
-                failure: own_place(Computed::Failure(expression.clone())),
+                is_predicate: definition
+                    .predicates
+                    .iter()
+                    .any(|predicate| predicate.operand.expression() == Some(expression)),
+                value: own_index(Computed::Value(expression.clone())),
+                failure: own_index(Computed::Failure(expression.clone())),
             });
         }
-        let is_computed = |place: usize| steps.iter().any(|step| [step.value, step.failure].contains(&Some(place)));
-        let scanned = own.iter().enumerate().map(|(place, column)| (!is_computed(place)).then(|| scan_place(column)));
+        let is_computed =
+            |position: usize| steps.iter().any(|step| [step.value, step.failure].contains(&Some(position)));
+        let scanned =
+            own.iter().enumerate().map(|(position, column)| (!is_computed(position)).then(|| scan_index(column)));
         let scanned = scanned.collect();
         Ok(Self { scanned, steps })
     }
@@ -78,7 +83,7 @@ impl Projection {
         mask: impl FnOnce(&[ArrayRef]) -> Result<Option<BooleanArray>>,
     ) -> Result<Vec<ArrayRef>> {
         let (count, nulls) = (batch.num_rows(), new_null_array(&DataType::Int64, batch.num_rows()));
-        let column = |place: &Option<usize>| place.map_or(&nulls, |place| batch.column(place)).clone();
+        let column = |position: &Option<usize>| position.map_or(&nulls, |position| batch.column(position)).clone();
         let mut columns: Vec<ArrayRef> = self.scanned.iter().map(column).collect();
         let mask = mask(&columns)?;
         // The events that are still to be evaluated, and those for which a predicate has failed.
@@ -94,9 +99,9 @@ impl Projection {
                 let counted: Vec<bool> = (0..count).map(|row| holds(row) || is_undecided[row]).collect();
                 values = Arc::new(BooleanArray::from(counted));
             }
-            for (place, array) in [(step.value, values), (step.failure, Arc::new(failures) as ArrayRef)] {
-                if let Some(place) = place {
-                    columns[place] = array;
+            for (position, array) in [(step.value, values), (step.failure, Arc::new(failures) as ArrayRef)] {
+                if let Some(position) = position {
+                    columns[position] = array;
                 }
             }
         }
@@ -115,12 +120,12 @@ impl Step {
     /// Returns the values and the failures of all events of a batch. Both are null except in `rows`.
     fn evaluate(&self, batch: &RecordBatch, rows: &[usize]) -> Result<(ArrayRef, Int64Array)> {
         let selected = UInt32Array::from_iter_values(rows.iter().map(|row| *row as u32));
-        let inputs = self.inputs.iter().map(|place| take(batch.column(*place).as_ref(), &selected, None));
+        let inputs = self.inputs.iter().map(|position| take(batch.column(*position).as_ref(), &selected, None));
         let inputs = inputs.collect::<Result<Vec<_>, _>>()?;
         let options = RecordBatchOptions::new().with_row_count(Some(rows.len()));
         let inputs = RecordBatch::try_new_with_options(Column::schema(&self.columns), inputs, &options)?;
         let (mut pieces, mut failures) = (Vec::new(), vec![None; batch.num_rows()]);
-        let mut places = vec![None; batch.num_rows()];
+        let mut positions = vec![None; batch.num_rows()];
         let mut taken = 0_u32;
         // A range that fails is halved until the failing events are isolated.
         let mut ranges: Vec<_> = Some(0..rows.len()).into_iter().filter(|range| !range.is_empty()).collect();
@@ -129,7 +134,7 @@ impl Step {
             match values.and_then(|values| converted(&values, &self.data_type)) {
                 Ok(values) => {
                     for row in &rows[range] {
-                        places[*row] = Some(taken);
+                        positions[*row] = Some(taken);
                         taken += 1;
                     }
                     pieces.push(values);
@@ -144,7 +149,7 @@ impl Step {
         let pieces: Vec<&dyn Array> = pieces.iter().map(|piece| piece.as_ref()).collect();
         let values = match pieces.is_empty() {
             true => new_null_array(&self.data_type, batch.num_rows()),
-            false => take(concat(&pieces)?.as_ref(), &UInt32Array::from(places), None)?,
+            false => take(concat(&pieces)?.as_ref(), &UInt32Array::from(positions), None)?,
         };
         Ok((values, Int64Array::from(failures)))
     }

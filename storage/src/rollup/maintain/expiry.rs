@@ -33,25 +33,25 @@ use crate::{
 ///
 /// The first retained bucket trails `now` by the tier's retention. It advances in steps of at least 1% of the
 /// retention, and only if older buckets exist.
-pub fn cuts(view: &View, now: Hlc) -> Result<Vec<DropBuckets>> {
-    let mut cuts = Vec::new();
+pub fn expired_buckets(view: &View, now: Hlc) -> Result<Vec<DropBuckets>> {
+    let mut drops = Vec::new();
     for rollup in view.rollups()?.iter().filter(|rollup| rollup.tiers.iter().any(|tier| tier.retention_ms > 0)) {
         let definition = Definition::of_row(rollup)?;
-        for (place, tier) in rollup.tiers.iter().enumerate().filter(|(_, tier)| tier.retention_ms > 0) {
-            let Some(to_ms) = kept_from(now, tier.retention_ms, &definition.tiers[place]) else { continue };
+        for (position, tier) in rollup.tiers.iter().enumerate().filter(|(_, tier)| tier.retention_ms > 0) {
+            let Some(to_ms) = retained_from(now, tier.retention_ms, &definition.tiers[position]) else { continue };
             let step_ms = step_ms(tier.retention_ms);
             if to_ms >= tier.from_ms.map_or(i64::MIN, |from_ms| from_ms.saturating_add(step_ms))
-                && oldest(view, &definition, place)?.is_some_and(|oldest| oldest < to_ms)
+                && oldest(view, &definition, position)?.is_some_and(|oldest| oldest < to_ms)
             {
-                cuts.push(DropBuckets { rollup: rollup.id, tier: place as u32, before_ms: to_ms });
+                drops.push(DropBuckets { rollup: rollup.id, tier: position as u32, before_ms: to_ms });
             }
         }
     }
-    Ok(cuts)
+    Ok(drops)
 }
 
 /// Returns the first bucket that a tier retains at time `now`.
-pub(crate) fn kept_from(now: Hlc, retention_ms: u64, tier: &Tier) -> Option<i64> {
+pub(crate) fn retained_from(now: Hlc, retention_ms: u64, tier: &Tier) -> Option<i64> {
     let from_ms = i64::try_from(now.millis().checked_sub(retention_ms)?).ok()?;
     Some(tier.start(from_ms))
 }
@@ -112,29 +112,30 @@ pub(in crate::rollup) fn sweep(
         return Ok(None);
     }
     let (view, watermark) = (&shard.view, &shard.watermark);
-    let tier_mark = |tier: usize| watermark.tiers.get(tier).copied().unwrap_or_default();
+    let tier_watermark = |tier: usize| watermark.tiers.get(tier).copied().unwrap_or_default();
     let is_behind = |tier: &usize| {
-        shard.kept_from[*tier].is_some_and(|from_ms| tier_mark(*tier).swept_to_ms.is_none_or(|swept| swept < from_ms))
+        shard.retained_from[*tier]
+            .is_some_and(|from_ms| tier_watermark(*tier).swept_to_ms.is_none_or(|swept| swept < from_ms))
     };
     let Some(tier) = (0..definition.tiers.len()).find(is_behind) else { return Ok(None) };
-    let Some(from_ms) = shard.kept_from[tier] else { return Ok(None) };
-    let begun = tier_mark(tier);
+    let Some(from_ms) = shard.retained_from[tier] else { return Ok(None) };
+    let begun = tier_watermark(tier);
     let to_ms = begun.sweeping_to_ms.unwrap_or(from_ms);
     let (stored, range) = (StoredCells::of(view, definition, tier), definition.cells(view.keyspace(), tier));
     let start = definition.cells_of(view.keyspace(), tier, Token(begun.sweep_token)).start;
     let mut rows = view.reader().rows(Family::Rollups, &start..&range.end, Direction::Forward)?;
     let (mut changes, mut seen, mut at, mut next) = (HashMap::new(), 0, begun.sweep_token, None);
     while let Some((key, _)) = rows.next()? {
-        let place = &key[key::ROLLUP_CELL_PREFIX_BYTES..];
+        let cell_key = &key[key::ROLLUP_CELL_PREFIX_BYTES..];
         let malformed = || Error::row("rollup cell key", "malformed");
-        let token = key::take_u64(&mut &*place).ok_or_else(malformed)?;
+        let token = key::take_u64(&mut &*cell_key).ok_or_else(malformed)?;
         if token != at && (seen >= SCAN_CELLS || changes.len() >= piece_cells) {
             next = Some(token);
             break;
         }
         (at, seen) = (token, seen + 1);
-        if bucket_of(place).ok_or_else(malformed)? < to_ms {
-            changes.insert(stored.key(place), None);
+        if bucket_of(cell_key).ok_or_else(malformed)? < to_ms {
+            changes.insert(stored.key(cell_key), None);
         }
     }
     let swept = match next {
@@ -143,7 +144,7 @@ pub(in crate::rollup) fn sweep(
         }
         None => rollup_mark::Tier { swept_to_ms: Some(to_ms), ..Default::default() },
     };
-    let mut tiers: Vec<_> = (0..definition.tiers.len()).map(tier_mark).collect();
+    let mut tiers: Vec<_> = (0..definition.tiers.len()).map(tier_watermark).collect();
     tiers[tier] = swept;
     Ok(Some(Materialization::new(
         definition,

@@ -170,24 +170,24 @@ impl<'a> Values<'a> {
         }
     }
 
-    /// Appends the row's group value to the cell key `place`.
-    fn push_group(&self, row: usize, width: Option<Width>, place: &mut Vec<u8>) {
+    /// Appends the row's group value to the cell key `cell_key`.
+    fn push_group(&self, row: usize, width: Option<Width>, cell_key: &mut Vec<u8>) {
         let number = match (self, width) {
             _ if self.is_null(row) => None,
-            (Self::Text(array), _) => return push_text(place, array.value(row)),
-            (Self::Bool(array), _) => return push_bool(place, array.value(row)),
+            (Self::Text(array), _) => return push_text(cell_key, array.value(row)),
+            (Self::Bool(array), _) => return push_bool(cell_key, array.value(row)),
             (Self::Int(array), Some(Width::Int(width))) => int_range_start(array.value(row), width),
             (Self::Int(array), _) => Some(array.value(row)),
             (Self::Float(array), Some(Width::Float(width))) => float_range(array.value(row), width),
             (Self::Float(array), Some(Width::EachFloat)) => Some(float_key(array.value(row))),
-            (Self::Decimal(array), _) => return push_text(place, &array.value(row).to_string()),
+            (Self::Decimal(array), _) => return push_text(cell_key, &array.value(row).to_string()),
             (Self::Float(_) | Self::Time(_), _) => {
                 unreachable!("INV-S6: a valid definition never groups by a raw float or a timestamp")
             }
         };
         match number {
-            Some(number) => push_int(place, number),
-            None => push_null(place),
+            Some(number) => push_int(cell_key, number),
+            None => push_null(cell_key),
         }
     }
 }
@@ -210,53 +210,55 @@ impl<'d> Fold<'d> {
     /// Adds the columns that the rollup needs to `columns`. `scanned` lists the event types that the scan returns.
     fn new(definition: &'d Definition, wanted: Parts, scanned: Option<&[String]>, columns: &mut Vec<Column>) -> Self {
         let mut operands = Vec::new();
-        let mut column_place = |column: Column| {
-            columns.iter().position(|known| *known == column).unwrap_or_else(|| {
+        let mut column_index = |column: Column| {
+            columns.iter().position(|existing| *existing == column).unwrap_or_else(|| {
                 columns.push(column);
                 columns.len() - 1
             })
         };
-        let counts_all = |types: &&[String]| scanned.is_some_and(|all| all.iter().all(|one| types.contains(one)));
+        let counts_all =
+            |types: &&[String]| scanned.is_some_and(|all| all.iter().all(|event_type| types.contains(event_type)));
         let types = definition.event_types.as_deref().filter(|types| !counts_all(types));
-        let types = types.map(|types| (column_place(Column::EventType), types));
-        let mut place = |operand: &Operand| {
-            let place = column_place(match operand.column() {
+        let types = types.map(|types| (column_index(Column::EventType), types));
+        let mut operand_index = |operand: &Operand| {
+            let position = column_index(match operand.column() {
                 Column::Property { name, column_type } if !definition.converts(column_type) => {
                     Column::Unconverted { name, column_type }
                 }
                 column => column,
             });
             // The event hash always includes the first two columns.
-            if place > 1 && !operands.contains(&place) {
-                operands.push(place);
+            if position > 1 && !operands.contains(&position) {
+                operands.push(position);
             }
-            place
+            position
         };
-        let groups = definition.groups.iter().map(|group| place(&group.operand)).collect();
-        let predicates = definition.predicates.iter().map(|one| place(&one.operand)).collect();
+        let groups = definition.groups.iter().map(|group| position(&group.operand)).collect();
+        let predicates = definition.predicates.iter().map(|predicate| operand_index(&predicate.operand)).collect();
         let parts = definition.parts.iter().enumerate().filter(|(part, _)| wanted.has(*part));
-        let operands_of: Vec<_> = parts.map(|(part, one)| (part, one.operand().map(&mut place))).collect();
+        let operands_of: Vec<_> =
+            parts.map(|(part, stored_part)| (part, stored_part.operand().map(&mut operand_index))).collect();
         if definition.parts.iter().any(|part| matches!(part, Part::PlayersWith(_))) {
-            place(&Operand::PlayerId);
+            position(&Operand::PlayerId);
         }
         let mut parts = vec![None; definition.parts.len()];
         operands_of.into_iter().for_each(|(part, operand)| parts[part] = operand);
-        let player = operands.iter().copied().find(|place| columns[*place] == Column::PlayerId);
+        let player = operands.iter().copied().find(|position| columns[*position] == Column::PlayerId);
         Self { definition, types, operands, groups, predicates, parts, player }
     }
 
     /// Returns the rows that have a counted type and satisfy the predicates on `tested` operands, or `None` for all
     /// rows.
     fn mask(&self, columns: &[ArrayRef], tested: impl Fn(&Operand) -> bool) -> Result<Option<BooleanArray>> {
-        let mut mask: Option<BooleanArray> = self.types.map(|(place, types)| {
-            let found = columns[place].as_string_view();
-            (0..found.len()).map(|row| Some(types.iter().any(|one| one == found.value(row)))).collect()
+        let mut mask: Option<BooleanArray> = self.types.map(|(position, types)| {
+            let found = columns[position].as_string_view();
+            (0..found.len()).map(|row| Some(types.iter().any(|event_type| event_type == found.value(row)))).collect()
         });
-        for (predicate, place) in self.definition.predicates.iter().zip(&self.predicates) {
+        for (predicate, position) in self.definition.predicates.iter().zip(&self.predicates) {
             if !tested(&predicate.operand) {
                 continue;
             }
-            let holds = predicate.holds(&columns[*place])?;
+            let holds = predicate.holds(&columns[*position])?;
             mask = Some(match mask {
                 None => holds,
                 Some(mask) => and(&mask, &holds)?,
@@ -275,10 +277,10 @@ impl<'d> Fold<'d> {
     ) -> Result<()> {
         let mask = self.mask(columns, |_| true)?;
         let [Values::Time(times), Values::Int(seqs), ..] = values else { return Ok(()) };
-        let operands: Vec<&[u64]> = self.operands.iter().map(|place| hashes[place - 2].as_slice()).collect();
-        let tokens = self.player.map(|place| hashes[place - 2].as_slice());
+        let operands: Vec<&[u64]> = self.operands.iter().map(|position| hashes[position - 2].as_slice()).collect();
+        let tokens = self.player.map(|position| hashes[position - 2].as_slice());
         let (by_player, tier, mut end_ms) = (self.definition.groups_by_player(), &self.definition.tiers[0], i64::MIN);
-        let mut place = Vec::new();
+        let mut cell_key = Vec::new();
         // The event count and hash sum per bucket. `current` avoids most lookups, because consecutive events usually
         // share a bucket.
         let (mut sums, mut current) = (HashMap::<i64, (u64, u64)>::new(), (i64::MIN, 0, 0));
@@ -303,12 +305,12 @@ impl<'d> Fold<'d> {
             let bucket = current.0;
             current = (bucket, current.1 + 1, current.2.wrapping_add(hash));
             let token = tokens.map_or(0, |tokens| tokens[row]);
-            start_key(&mut place, if by_player { token } else { 0 }, bucket);
+            start_key(&mut cell_key, if by_player { token } else { 0 }, bucket);
             let groups = self.definition.groups.iter().zip(&self.groups);
-            groups.for_each(|(group, column)| values[*column].push_group(row, group.width, &mut place));
-            let cell = match partial.cells.get_mut(place.as_slice()) {
+            groups.for_each(|(group, column)| values[*column].push_group(row, group.width, &mut cell_key));
+            let cell = match partial.cells.get_mut(cell_key.as_slice()) {
                 Some(cell) => cell,
-                None => partial.cells.entry(place.clone()).or_insert_with(|| Cell::new(&self.definition.parts)),
+                None => partial.cells.entry(cell_key.clone()).or_insert_with(|| Cell::new(&self.definition.parts)),
             };
             cell.events += 1;
             let parts = self.definition.parts.iter().zip(&self.parts).zip(&mut cell.parts);

@@ -68,7 +68,7 @@ impl Materialization {
     ) -> Self {
         let mut rows: Vec<_> = changes.into_iter().map(|(key, cell)| (key, cell.map(|cell| cell.encode()))).collect();
         // A memtable inserts sorted keys several times faster, and the shard's writes wait for this batch.
-        rows.sort_unstable_by(|(one, _), (other, _)| one.cmp(other));
+        rows.sort_unstable_by(|(left_key, _), (right_key, _)| left_key.cmp(right_key));
         let left = definition.groups_by_player().then(|| left(view.state()));
         Self { rollup: definition.id, watermark, left, to, replaced: Range::default(), rows, other: 0 }
     }
@@ -149,8 +149,8 @@ pub fn prepare_one(
     piece: &StepLimits,
 ) -> Result<Option<Materialization>> {
     let mut next = None;
-    prepare(view, std::slice::from_ref(definition), first, piece, &mut |_, cover| {
-        next = Some(cover);
+    prepare(view, std::slice::from_ref(definition), first, piece, &mut |_, step| {
+        next = Some(step);
         ControlFlow::Break(())
     });
     next.transpose()
@@ -181,18 +181,18 @@ fn prepare_each(
     }
     match first {
         Priority::Materialize => {
-            let idle = cover(rollups, piece, take)?;
-            take_out(idle, piece, take).map_continue(drop)
+            let idle = prepare_materializations(rollups, piece, take)?;
+            prepare_removals(idle, piece, take).map_continue(drop)
         }
         Priority::Erase => {
-            let idle = take_out(rollups, piece, take)?;
-            cover(idle, piece, take).map_continue(drop)
+            let idle = prepare_removals(rollups, piece, take)?;
+            prepare_materializations(idle, piece, take).map_continue(drop)
         }
     }
 }
 
 /// Prepares erasure and expiry steps, and returns the rollups that have neither to do.
-fn take_out<'d>(
+fn prepare_removals<'d>(
     rollups: Vec<RollupInput<'d>>,
     piece: &StepLimits,
     take: StepFn<'_>,
@@ -201,7 +201,7 @@ fn take_out<'d>(
         |RollupInput { definition, shard }: &RollupInput<'_>| match pending_erasure::prepare(shard, definition, piece)?
         {
             None => expiry::sweep(shard, definition, piece.cells),
-            settled => Ok(settled),
+            erasure => Ok(erasure),
         };
     each(rollups, next, take)
 }
@@ -216,33 +216,34 @@ fn each<'d>(
     for rollup in rollups {
         match next(&rollup).transpose() {
             None => idle.push(rollup),
-            Some(cover) => take(rollup.definition.id, cover)?,
+            Some(step) => take(rollup.definition.id, step)?,
         }
     }
     ControlFlow::Continue(idle)
 }
 
 /// Prepares materialization steps, and returns the rollups that have nothing to materialize.
-fn cover<'d>(
+fn prepare_materializations<'d>(
     mut rollups: Vec<RollupInput<'d>>,
     piece: &StepLimits,
     take: StepFn<'_>,
 ) -> ControlFlow<(), Vec<RollupInput<'d>>> {
     let mut idle = Vec::new();
     while let Some(next) = rollups.pop() {
-        let (mut alike, others): (Vec<_>, Vec<_>) = rollups.into_iter().partition(|one| one.shard.is_like(&next.shard));
+        let (mut same_scope, others): (Vec<_>, Vec<_>) =
+            rollups.into_iter().partition(|input| input.shard.is_like(&next.shard));
         rollups = others;
-        alike.push(next);
-        match materialize_alike(&alike, piece) {
-            Ok(covers) if covers.is_empty() => idle.append(&mut alike),
-            Ok(covers) => covers.into_iter().try_for_each(|cover| take(cover.rollup, Ok(cover)))?,
+        same_scope.push(next);
+        match materialize_together(&same_scope, piece) {
+            Ok(steps) if steps.is_empty() => idle.append(&mut same_scope),
+            Ok(steps) => steps.into_iter().try_for_each(|step| take(step.rollup, Ok(step)))?,
             // Retry individually, so that one failing rollup does not block the others.
-            Err(_) if alike.len() > 1 => {
+            Err(_) if same_scope.len() > 1 => {
                 let alone =
-                    |rollup: &RollupInput<'_>| Ok(materialize_alike(std::slice::from_ref(rollup), piece)?.pop());
-                idle.append(&mut each(alike, alone, take)?);
+                    |rollup: &RollupInput<'_>| Ok(materialize_together(std::slice::from_ref(rollup), piece)?.pop());
+                idle.append(&mut each(same_scope, alone, take)?);
             }
-            Err(error) => take(alike[0].definition.id, Err(error))?,
+            Err(error) => take(same_scope[0].definition.id, Err(error))?,
         }
     }
     ControlFlow::Continue(idle)
@@ -250,11 +251,11 @@ fn cover<'d>(
 
 /// Prepares the next materialization step for rollups with the same scope and watermark. The result is empty if there
 /// is nothing to do.
-fn materialize_alike(rollups: &[RollupInput<'_>], piece: &StepLimits) -> Result<Vec<Materialization>> {
+fn materialize_together(rollups: &[RollupInput<'_>], piece: &StepLimits) -> Result<Vec<Materialization>> {
     let Some(RollupInput { shard, .. }) = rollups.first() else { return Ok(Vec::new()) };
     let (view, first) = (&shard.view, shard.watermark.seq + 1);
-    let behind = view.sources_after(Seq(shard.watermark.seq))?;
-    let sealed = || behind.iter().filter(|source| !view.grows(source));
+    let unmaterialized = view.sources_after(Seq(shard.watermark.seq))?;
+    let sealed = || unmaterialized.iter().filter(|source| !view.grows(source));
     let Some(source) = sealed().next() else { return Ok(Vec::new()) };
     if let Source::Chunk(_) = source {
         let bytes = |source: &Source| if let Source::Chunk(chunk) = source { chunk.bytes } else { 0 };
@@ -267,8 +268,8 @@ fn materialize_alike(rollups: &[RollupInput<'_>], piece: &StepLimits) -> Result<
         // A single event cannot be divided further, so it has no memory limit.
         let bytes_max = if last == first { usize::MAX } else { piece.bytes };
         if let Some(partials) = fold_piece(rollups, source, first..=last, bytes_max)? {
-            let covers = rollups.iter().zip(partials);
-            return covers.map(|(rollup, partial)| rollup.cover(partial, last)).collect();
+            let steps = rollups.iter().zip(partials);
+            return steps.map(|(rollup, partial)| rollup.materialization(partial, last)).collect();
         }
         last = first + (last - first) / 2;
     }
@@ -293,14 +294,14 @@ fn fold_piece(
 impl RollupInput<'_> {
     /// Merges `partial`, which holds the events after the watermark up to and including `through`, with the stored
     /// cells.
-    fn cover(&self, mut partial: Partial, through: u64) -> Result<Materialization> {
+    fn materialization(&self, mut partial: Partial, through: u64) -> Result<Materialization> {
         let (Self { definition, shard }, mut changes, mut other) = (self, Vec::new(), 0);
         let to = self.watermark_after(&partial, through);
         for tier in 0..definition.tiers.len() {
             // Each tier's partial is derived from that of the previous tier.
             let wider = definition.tiers.get(tier + 1).map(|_| partial.widened(definition, tier + 1));
             let mut changed = std::mem::replace(&mut partial, wider.unwrap_or_default()).cells;
-            changed.retain(|place, _| shard.keeps(tier, place));
+            changed.retain(|cell_key, _| shard.keeps(tier, cell_key));
             let stored = StoredCells::of(&shard.view, definition, tier);
             stored.add_to(&mut changed)?;
             let gone = match definition.groups_max {
@@ -312,8 +313,8 @@ impl RollupInput<'_> {
                 }
                 None => Vec::new(),
             };
-            changes.extend(changed.into_iter().map(|(place, cell)| (stored.key(&place), Some(cell))));
-            changes.extend(gone.into_iter().map(|place| (stored.key(&place), None)));
+            changes.extend(changed.into_iter().map(|(cell_key, cell)| (stored.key(&cell_key), Some(cell))));
+            changes.extend(gone.into_iter().map(|cell_key| (stored.key(&cell_key), None)));
         }
         Ok(Materialization {
             other,
@@ -323,14 +324,14 @@ impl RollupInput<'_> {
 
     /// Returns the watermark after `partial` has been added to the cells.
     fn watermark_after(&self, partial: &Partial, through: u64) -> RollupMark {
-        let known = &self.shard.watermark;
-        let mut watermark = RollupMark { seq: through, ..known.clone() };
-        let sums = partial.cells().filter(|(place, _)| is_sum(place));
+        let previous = &self.shard.watermark;
+        let mut watermark = RollupMark { seq: through, ..previous.clone() };
+        let sums = partial.cells().filter(|(cell_key, _)| is_sum(cell_key));
         // Ignore future buckets, which would make events that are on time look late.
         let now_ms = self.shard.view.hlc().millis().cast_signed();
-        let buckets = sums.filter_map(|(place, cell)| Some((bucket_of(place)?, cell.events)));
+        let buckets = sums.filter_map(|(cell_key, cell)| Some((bucket_of(cell_key)?, cell.events)));
         for (bucket, events) in buckets.filter(|(bucket, _)| *bucket <= now_ms) {
-            watermark.late += if known.last_bucket_ms.is_some_and(|last| bucket < last) { events } else { 0 };
+            watermark.late += if previous.last_bucket_ms.is_some_and(|last| bucket < last) { events } else { 0 };
             watermark.last_bucket_ms = watermark.last_bucket_ms.max(Some(bucket));
         }
         watermark
@@ -350,13 +351,13 @@ impl<'a> StoredCells<'a> {
         Self { view, definition, prefix: definition.cells(view.keyspace(), tier).start }
     }
 
-    pub(in crate::rollup) fn key(&self, place: &[u8]) -> Vec<u8> {
-        [self.prefix.as_slice(), place].concat()
+    pub(in crate::rollup) fn key(&self, cell_key: &[u8]) -> Vec<u8> {
+        [self.prefix.as_slice(), cell_key].concat()
     }
 
-    pub(in crate::rollup) fn cell(&self, place: &[u8]) -> Result<Option<Cell>> {
-        let bytes = self.view.reader().get(Family::Rollups, &self.key(place))?;
-        bytes.map(|bytes| Cell::decode(self.definition.parts_at(place), &bytes)).transpose()
+    pub(in crate::rollup) fn cell(&self, cell_key: &[u8]) -> Result<Option<Cell>> {
+        let bytes = self.view.reader().get(Family::Rollups, &self.key(cell_key))?;
+        bytes.map(|bytes| Cell::decode(self.definition.parts_at(cell_key), &bytes)).transpose()
     }
 
     /// Merges the stored cells into `cells`. Most new cells sort after the last stored key and need no lookup.
@@ -365,17 +366,17 @@ impl<'a> StoredCells<'a> {
         let (start, end) = (self.key(first), [self.key(last), vec![0]].concat());
         let mut rows = self.view.reader().rows(Family::Rollups, &start..&end, Direction::Backward)?;
         let Some((last_key, _)) = rows.next()? else { return Ok(()) };
-        let last_known = &last_key[self.prefix.len()..];
-        for (place, cell) in cells.iter_mut().filter(|(place, _)| place.as_slice() <= last_known) {
-            if let Some(known) = self.cell(place)? {
-                cell.merge(&known);
+        let last_stored = &last_key[self.prefix.len()..];
+        for (cell_key, cell) in cells.iter_mut().filter(|(cell_key, _)| cell_key.as_slice() <= last_stored) {
+            if let Some(stored_cell) = self.cell(cell_key)? {
+                cell.merge(&stored_cell);
             }
         }
         Ok(())
     }
 
     /// Returns the cell keys of a bucket.
-    fn places(&self, bucket: &[u8]) -> Result<Vec<Vec<u8>>> {
+    fn cell_keys(&self, bucket: &[u8]) -> Result<Vec<Vec<u8>>> {
         self.keys_in(&key::prefix_range(self.key(bucket)))
     }
 
@@ -386,40 +387,40 @@ impl<'a> StoredCells<'a> {
 
     fn keys_in(&self, range: &Range<Vec<u8>>) -> Result<Vec<Vec<u8>>> {
         let mut rows = self.view.reader().rows(Family::Rollups, &range.start..&range.end, Direction::Forward)?;
-        let mut places = Vec::new();
+        let mut cell_keys = Vec::new();
         while let Some((key, _)) = rows.next()? {
-            places.push(key[self.prefix.len()..].to_vec());
+            cell_keys.push(key[self.prefix.len()..].to_vec());
         }
-        Ok(places)
+        Ok(cell_keys)
     }
 
     /// Applies the group limit to the changed and stored cells together, merging excess groups into the overflow group.
     /// Returns the keys of the stored cells to delete.
     fn bound(&self, changed: &mut Cells, groups_max: usize) -> Result<Vec<Vec<u8>>> {
         let mut buckets: HashMap<Vec<u8>, Vec<Vec<u8>>> = HashMap::new();
-        for place in changed.keys() {
-            buckets.entry(place[..BUCKET_BYTES].to_vec()).or_default().push(place.clone());
+        for cell_key in changed.keys() {
+            buckets.entry(cell_key[..BUCKET_BYTES].to_vec()).or_default().push(cell_key.clone());
         }
         let mut gone = Vec::new();
         for (bucket, mut new) in buckets {
-            let mut places = self.places(&bucket)?;
-            let known: HashSet<Vec<u8>> = places.iter().cloned().collect();
-            new.retain(|place| !known.contains(place));
-            places.extend(new);
+            let mut cell_keys = self.cell_keys(&bucket)?;
+            let stored_keys: HashSet<Vec<u8>> = cell_keys.iter().cloned().collect();
+            new.retain(|cell_key| !stored_keys.contains(cell_key));
+            cell_keys.extend(new);
             let other = overflow_key(&bucket);
-            for place in surplus(places.iter().map(Vec::as_slice), groups_max) {
-                let cell = match changed.remove(place) {
+            for cell_key in surplus(cell_keys.iter().map(Vec::as_slice), groups_max) {
+                let cell = match changed.remove(cell_key) {
                     Some(cell) => Some(cell),
-                    None => self.cell(place)?,
+                    None => self.cell(cell_key)?,
                 };
                 if !changed.contains_key(&other)
-                    && let Some(known) = self.cell(&other)?
+                    && let Some(stored_cell) = self.cell(&other)?
                 {
-                    changed.insert(other.clone(), known);
+                    changed.insert(other.clone(), stored_cell);
                 }
                 cell.into_iter().for_each(|cell| add(changed, other.clone(), cell));
-                if known.contains(place) {
-                    gone.push(place.to_vec());
+                if stored_keys.contains(cell_key) {
+                    gone.push(cell_key.to_vec());
                 }
             }
         }
@@ -432,11 +433,11 @@ impl<'a> StoredCells<'a> {
 /// Returns false and changes nothing if the step is stale: the rollup was dropped, its watermark moved, or it is
 /// grouped by player and players have left the shard. Must run on the apply thread, so that nothing else writes to the
 /// shard concurrently.
-pub fn commit(engine: &Arc<dyn Engine>, keyspace: Keyspace, cover: Materialization) -> Result<bool> {
-    let Materialization { rollup, watermark, left: known, to, replaced, rows, .. } = cover;
+pub fn commit(engine: &Arc<dyn Engine>, keyspace: Keyspace, step: Materialization) -> Result<bool> {
+    let Materialization { rollup, watermark, left: prepared_after, to, replaced, rows, .. } = step;
     let defined = engine.get(Family::Meta, &key::rollup(keyspace, rollup))?.is_some();
     let state = shard::read_state(engine.as_ref(), keyspace)?.unwrap_or_default();
-    let is_stale = known.is_some_and(|known| known != left(&state));
+    let is_stale = prepared_after.is_some_and(|prepared_after| prepared_after != left(&state));
     if !defined || watermark::read(engine.as_ref(), keyspace, rollup)? != watermark || is_stale {
         return Ok(false);
     }

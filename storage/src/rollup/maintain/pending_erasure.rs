@@ -65,27 +65,27 @@ pub(in crate::rollup) fn prepare(
     }
     let (view, watermark) = (&shard.view, &shard.watermark);
     let erasures = view.erasures()?;
-    let cover = |to, changes| Materialization::new(definition, view, watermark.clone(), to, changes);
-    let mut settled = watermark.clone();
-    let mut behind = shard.counts.erased();
+    let step_to = |to, changes| Materialization::new(definition, view, watermark.clone(), to, changes);
+    let mut advanced = watermark.clone();
+    let mut applied_hlc = shard.counts.erased();
     // Erasures that have no events to remove are applied together in one step.
     let (left, first_ms, time) = loop {
-        let Some((player, time)) = erasures.first_after(behind) else {
-            return Ok((settled != *watermark).then(|| cover(settled, HashMap::new())));
+        let Some((player, time)) = erasures.first_after(applied_hlc) else {
+            return Ok((advanced != *watermark).then(|| step_to(advanced, HashMap::new())));
         };
         let from_ms = shard.counts.erased_from(definition, &time);
         let left = EventFilter {
-            time_ms: from_ms.max(settled.erased_to_ms.unwrap_or(i64::MIN))..i64::MAX,
+            time_ms: from_ms.max(advanced.erased_to_ms.unwrap_or(i64::MIN))..i64::MAX,
             event_types: definition.event_types.clone(),
             seqs: shard.counts.from_seq..=watermark.seq.min(time.through_seq),
             ..EventFilter::player(player)
         };
         match first_of(shard, &left)? {
-            Some(_) if settled != *watermark => return Ok(Some(cover(settled, HashMap::new()))),
+            Some(_) if advanced != *watermark => return Ok(Some(step_to(advanced, HashMap::new()))),
             Some(first_ms) => break (left, first_ms, time),
-            None => settled = RollupMark { erased_hlc: time.hlc, erased_to_ms: None, ..settled },
+            None => advanced = RollupMark { erased_hlc: time.hlc, erased_to_ms: None, ..advanced },
         }
-        behind = Hlc(time.hlc);
+        applied_hlc = Hlc(time.hlc);
     };
     let unit = match definition.erasure {
         Erasure::Recompute => definition.widest().clone(),
@@ -125,32 +125,32 @@ pub(in crate::rollup) fn prepare(
         Erasure::Keep => {}
         Erasure::Subtract => {
             for (tier, stored, partial) in tiers(view, definition, &folded) {
-                for (place, out) in partial.cells().filter(|(place, _)| shard.keeps(tier, place)) {
-                    let known = stored.cell(place)?;
-                    let rest = known.map(|mut cell| cell.subtract(out).then_some(cell)).unwrap_or_default();
+                for (cell_key, out) in partial.cells().filter(|(cell_key, _)| shard.keeps(tier, cell_key)) {
+                    let stored_cell = stored.cell(cell_key)?;
+                    let rest = stored_cell.map(|mut cell| cell.subtract(out).then_some(cell)).unwrap_or_default();
                     let rest = rest
                         .ok_or_else(|| Error::row("rollup cell", "the cell does not contain the events to subtract"))?;
-                    cells.insert(stored.key(place), Some(rest).filter(|cell| cell.events > 0));
+                    cells.insert(stored.key(cell_key), Some(rest).filter(|cell| cell.events > 0));
                 }
             }
         }
         Erasure::Recompute => {
             for (tier, stored, partial) in tiers(view, definition, &folded) {
-                for place in stored.keys_between(start_ms, end_ms)? {
-                    cells.insert(stored.key(&place), None);
+                for cell_key in stored.keys_between(start_ms, end_ms)? {
+                    cells.insert(stored.key(&cell_key), None);
                 }
-                let kept = partial.cells().filter(|(place, _)| shard.keeps(tier, place));
-                cells.extend(kept.map(|(place, cell)| (stored.key(place), Some(cell.clone()))));
+                let retained = partial.cells().filter(|(cell_key, _)| shard.keeps(tier, cell_key));
+                cells.extend(retained.map(|(cell_key, cell)| (stored.key(cell_key), Some(cell.clone()))));
             }
         }
     }
-    let behind = EventFilter { time_ms: end_ms..i64::MAX, ..left };
-    let next_ms = if end_ms == i64::MAX { None } else { first_of(shard, &behind)? };
+    let later = EventFilter { time_ms: end_ms..i64::MAX, ..left };
+    let next_ms = if end_ms == i64::MAX { None } else { first_of(shard, &later)? };
     let to = match next_ms {
         Some(next_ms) => RollupMark { erased_to_ms: Some(unit.start(next_ms)), ..watermark.clone() },
         None => RollupMark { erased_hlc: time.hlc, erased_to_ms: None, ..watermark.clone() },
     };
-    Ok(Some(cover(to, cells)))
+    Ok(Some(step_to(to, cells)))
 }
 
 /// Returns the time of the first event that passes a single-player filter.
@@ -213,7 +213,7 @@ fn tiers<'a>(
 ///
 /// Cells are counted in the narrowest tier that retains them.
 fn piece_end(shard: &ScopedView, definition: &Definition, start_ms: i64, piece_cells: usize) -> Result<i64> {
-    let keeps = |tier: &usize| shard.kept_from[*tier].is_none_or(|from_ms| from_ms <= start_ms);
+    let keeps = |tier: &usize| shard.retained_from[*tier].is_none_or(|from_ms| from_ms <= start_ms);
     let tier = (0..definition.tiers.len()).find(keeps).unwrap_or(definition.tiers.len() - 1);
     let (view, range) = (&shard.view, definition.cells(shard.view.keyspace(), tier));
     let from = bucket_key(&range.start, start_ms);

@@ -60,7 +60,7 @@ pub fn due(view: &View) -> Result<Vec<RollupId>> {
 }
 
 /// Returns the definition that rebuilds `rollup`, which is the meta group's copy. The meta group assigns the new id.
-pub fn successor(rollup: &Rollup) -> Rollup {
+pub fn next_version(rollup: &Rollup) -> Rollup {
     Rollup { version: rollup.version.max(FORMAT_VERSION), id: 0, replaces: rollup.id, ..rollup.clone() }
 }
 

@@ -39,13 +39,13 @@ pub(in crate::rollup) struct RollupScope {
 }
 
 impl RollupScope {
-    fn of(view: &View, definition: &Definition, told: Option<&Rollup>, watermark: &RollupMark) -> Self {
-        let split = told.and_then(|rollup| rollup.split);
+    fn of(view: &View, definition: &Definition, stored: Option<&Rollup>, watermark: &RollupMark) -> Self {
+        let split = stored.and_then(|rollup| rollup.split);
         let tokens = split.map_or(view.range(), |split| TokenRange { start: split.start, end: split.end });
         let Split { from_seq, whole_from_ms, hlc, .. } = split.unwrap_or_default();
         let split = Hlc(hlc);
-        let to_ms = told.and_then(|rollup| rollup.ends_ms).unwrap_or(i64::MAX);
-        match told {
+        let to_ms = stored.and_then(|rollup| rollup.ends_ms).unwrap_or(i64::MAX);
+        match stored {
             Some(rollup) => {
                 let (from_ms, defined) = (rollup.events_from_ms, Hlc(rollup.defined_hlc));
                 let now = if definition.groups_by_player() { view.erased() } else { Hlc(watermark.erased_hlc) };
@@ -139,17 +139,17 @@ pub(in crate::rollup) struct ScopedView {
     /// The rollup's materialization progress.
     pub watermark: RollupMark,
     /// The first retained bucket of each tier.
-    pub kept_from: Vec<Option<i64>>,
+    pub retained_from: Vec<Option<i64>>,
 }
 
 impl ScopedView {
     pub(in crate::rollup) fn open(view: &View, definition: &Definition) -> Result<Self> {
-        let (watermark, told) = (watermark::of(view, definition.id)?, view.rollup(definition.id)?);
-        let counts = RollupScope::of(view, definition, told.as_ref(), &watermark);
+        let (watermark, stored) = (watermark::of(view, definition.id)?, view.rollup(definition.id)?);
+        let counts = RollupScope::of(view, definition, stored.as_ref(), &watermark);
         let events = Self::events(view, definition, &counts)?;
-        let tiers = told.as_ref().map_or(&[][..], |told| told.tiers.as_slice());
-        let kept_from = (0..definition.tiers.len()).map(|tier| tiers.get(tier)?.from_ms).collect();
-        Ok(Self { view: view.clone(), events, counts, watermark, kept_from })
+        let tiers = stored.as_ref().map_or(&[][..], |stored| stored.tiers.as_slice());
+        let retained_from = (0..definition.tiers.len()).map(|tier| tiers.get(tier)?.from_ms).collect();
+        Ok(Self { view: view.clone(), events, counts, watermark, retained_from })
     }
 
     /// Opens a scoped view of each shard.
@@ -162,9 +162,9 @@ impl ScopedView {
         self.watermark.seq == other.watermark.seq && self.events.reads_as(&other.events)
     }
 
-    /// Returns whether `tier` retains the bucket of the cell key `place`.
-    pub(in crate::rollup) fn keeps(&self, tier: usize, place: &[u8]) -> bool {
-        self.kept_from[tier].is_none_or(|from_ms| bucket_of(place).is_some_and(|bucket| bucket >= from_ms))
+    /// Returns whether `tier` retains the bucket of the cell key `cell_key`.
+    pub(in crate::rollup) fn keeps(&self, tier: usize, cell_key: &[u8]) -> bool {
+        self.retained_from[tier].is_none_or(|from_ms| bucket_of(cell_key).is_some_and(|bucket| bucket >= from_ms))
     }
 
     /// Returns a view of the events in scope `counts`.

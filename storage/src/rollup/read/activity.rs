@@ -57,11 +57,11 @@ pub fn can_index(definition: &Definition) -> bool {
 /// [`Error::Cancelled`] if the view's cancellation check or `reserve` cancels. The read also fails if the shard has no
 /// such rollup, or [`can_index`] rejects it.
 pub fn read(view: &View, rollup: RollupId, cache: &RollupCache, reserve: Reserve<'_>) -> Result<Counts> {
-    let definition = view.rollup(rollup)?.map(|told| Definition::of_row(&told)).transpose()?;
+    let definition = view.rollup(rollup)?.map(|stored| Definition::of_row(&stored)).transpose()?;
     let definition = definition.filter(can_index).ok_or_else(|| Error::row("rollup", "not one of player days"))?;
     let shard = ScopedView::open(view, &definition)?;
     let (key, indexes) = ((view.keyspace(), rollup), cache.activity());
-    let (slot, room) = indexes.slot(key);
+    let (slot, available_bytes) = indexes.slot(key);
     let mut cached = slot.lock().unwrap_or_else(PoisonError::into_inner);
     if let Some(index) = cached.as_ref() {
         if let Some(counts) = index.counts_at(&shard) {
@@ -77,10 +77,10 @@ pub fn read(view: &View, rollup: RollupId, cache: &RollupCache, reserve: Reserve
         Some(index) if index.can_advance_to(&shard)? => index.advance(&shard, reserve)?,
         stale => {
             drop(stale);
-            Index::build(&shard, &definition, room, reserve)?
+            Index::build(&shard, &definition, available_bytes, reserve)?
         }
     };
-    if index.memory_bytes() > room {
+    if index.memory_bytes() > available_bytes {
         index.release_players();
     }
     let (counts, bytes) = (index.counts().clone(), index.memory_bytes());
@@ -134,10 +134,10 @@ impl Indexes {
     fn slot(&self, key: Key) -> (Slot, usize) {
         let (mut entries, used) = (self.lock(), Instant::now());
         let protected = entries.iter().filter(|(other, entry)| **other != key && entry.used.elapsed() < PROTECTED);
-        let room = self.bytes_max.saturating_sub(protected.map(|(_, entry)| entry.bytes).sum());
+        let available_bytes = self.bytes_max.saturating_sub(protected.map(|(_, entry)| entry.bytes).sum());
         let entry = entries.entry(key).or_insert_with(|| Entry { slot: Slot::default(), bytes: 0, used });
         entry.used = used;
-        (entry.slot.clone(), room)
+        (entry.slot.clone(), available_bytes)
     }
 
     /// Records the size of an index, and evicts the least recently read ones down to the limit.

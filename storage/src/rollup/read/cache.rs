@@ -45,7 +45,7 @@ const RECENT_BYTES_MAX: usize = 512 << 10;
 const VERSION_EVENTS: u64 = 4_096;
 
 /// The number of lock stripes per kind of entry, which limits how many entries are built concurrently.
-const TURNS: usize = 64;
+const LOCK_STRIPES: usize = 64;
 
 /// One version of a rollup's merged cells may use at most `1 / MERGED_SHARE` of the cache.
 const MERGED_SHARE: usize = 4;
@@ -85,7 +85,7 @@ fn content(shard: &ScopedView) -> Content {
 }
 
 fn merged_key(slice: &Slice, shards: &[ScopedView]) -> MergedKey {
-    let of_shards = shards.iter().map(|shard| (content(shard), shard.kept_from[slice.tier])).collect();
+    let of_shards = shards.iter().map(|shard| (content(shard), shard.retained_from[slice.tier])).collect();
     (slice.definition.id, slice.tier, slice.parts, of_shards)
 }
 
@@ -155,13 +155,13 @@ enum MergedLookup {
 /// A cache of partials and merged cells, so that a refreshing dashboard folds only new events.
 pub struct RollupCache {
     merged_bytes_max: usize,
-    kept: Mutex<Lru<Key, Value>>,
+    entries: Mutex<Lru<Key, Value>>,
     /// Striped locks held while an entry is built. Partials and merged cells have separate sets, because building
     /// merged cells also builds partials.
-    turns: [Vec<Mutex<()>>; 2],
+    compute_locks: [Vec<Mutex<()>>; 2],
     hashes: foldhash::fast::RandomState,
     last_reads: LastReads,
-    /// The limit on `activity` and `kept` together.
+    /// The limit on `activity` and `entries` together.
     bytes_max: usize,
     activity: Indexes,
 }
@@ -181,11 +181,11 @@ impl std::fmt::Debug for RollupCache {
 impl RollupCache {
     /// Creates an empty cache.
     pub fn new(limits: Limits) -> Self {
-        let turns = || (0..TURNS).map(|_| Mutex::default()).collect();
+        let compute_locks = || (0..LOCK_STRIPES).map(|_| Mutex::default()).collect();
         Self {
             merged_bytes_max: limits.merged_bytes_max,
-            kept: Mutex::new(Lru::new(limits.bytes_max)),
-            turns: [turns(), turns()],
+            entries: Mutex::new(Lru::new(limits.bytes_max)),
+            compute_locks: [compute_locks(), compute_locks()],
             hashes: foldhash::fast::RandomState::default(),
             last_reads: LastReads::default(),
             bytes_max: limits.bytes_max,
@@ -215,7 +215,7 @@ impl RollupCache {
     }
 
     fn lock(&self) -> MutexGuard<'_, Lru<Key, Value>> {
-        self.kept.lock().expect("the rollup cache lock is not poisoned")
+        self.entries.lock().expect("the rollup cache lock is not poisoned")
     }
 
     fn get(&self, key: &Key) -> Option<Value> {
@@ -229,9 +229,9 @@ impl RollupCache {
     }
 
     /// Returns the lock to hold while building the entry for `key`.
-    fn turn(&self, key: &Key) -> &Mutex<()> {
-        let turns = &self.turns[usize::from(!matches!(key, Key::Partial(_)))];
-        &turns[self.hashes.hash_one(key) as usize % TURNS]
+    fn compute_lock(&self, key: &Key) -> &Mutex<()> {
+        let compute_locks = &self.compute_locks[usize::from(!matches!(key, Key::Partial(_)))];
+        &compute_locks[self.hashes.hash_one(key) as usize % LOCK_STRIPES]
     }
 
     /// Returns the newest version of a partial that has no event after `last`, and its last sequence number.
@@ -245,13 +245,18 @@ impl RollupCache {
     }
 
     /// Returns how many of a shard's events after `watermark` a reader would have to fold, given the cached partials.
-    pub(in crate::rollup) fn behind(&self, definition: &Definition, shard: &ScopedView, watermark: u64) -> Result<u64> {
-        let behind = shard.view.sources_after(Seq(watermark))?.into_iter().map(|source| {
+    pub(in crate::rollup) fn uncached_events(
+        &self,
+        definition: &Definition,
+        shard: &ScopedView,
+        watermark: u64,
+    ) -> Result<u64> {
+        let per_source = shard.view.sources_after(Seq(watermark))?.into_iter().map(|source| {
             let (from, last) = (source.first_seq().0.max(watermark + 1), source.last_seq().0);
-            let known = self.version(&Key::Partial((content(shard), definition.id, from)), last);
-            source.rows().min(known.map_or(last + 1 - from, |(through, _)| last - through))
+            let cached = self.version(&Key::Partial((content(shard), definition.id, from)), last);
+            source.rows().min(cached.map_or(last + 1 - from, |(through, _)| last - through))
         });
-        Ok(behind.sum())
+        Ok(per_source.sum())
     }
 
     /// Returns the partial of all of a source's events in the view, from sequence number `from` on.
@@ -263,16 +268,16 @@ impl RollupCache {
         from: u64,
     ) -> Result<Arc<Partial>> {
         let (key, last) = (Key::Partial((content(shard), definition.id, from)), source.last_seq().0);
-        let whole = |(through, known)| (through == last).then_some(known);
-        if let Some(known) = self.version(&key, last).and_then(whole) {
-            return Ok(known);
+        let if_complete = |(through, cached)| (through == last).then_some(cached);
+        if let Some(cached) = self.version(&key, last).and_then(if_complete) {
+            return Ok(cached);
         }
-        let _turn = self.turn(&key).lock().unwrap_or_else(PoisonError::into_inner);
-        let (through, known) = self.version(&key, last).unwrap_or((from - 1, Arc::default()));
+        let _guard = self.compute_lock(&key).lock().unwrap_or_else(PoisonError::into_inner);
+        let (through, cached) = self.version(&key, last).unwrap_or((from - 1, Arc::default()));
         if through == last {
-            return Ok(known);
+            return Ok(cached);
         }
-        let mut partial = Partial::clone(&known);
+        let mut partial = Partial::clone(&cached);
         partial.fold_from(definition, shard, source, through + 1)?;
         let partial = Arc::new(partial);
         let mut versions = match self.get(&key) {
@@ -285,8 +290,8 @@ impl RollupCache {
             let recent = (RECENT_BYTES_MAX / newest.bytes.max(1)).clamp(1, recent_max);
             // Drop the version that is no longer recent if it is only slightly newer than its predecessor.
             let older = (versions.len() + 1).saturating_sub(recent);
-            if let [.., before, one] = &versions[..older]
-                && one.value.0 - before.value.0 < VERSION_EVENTS
+            if let [.., before, middle] = &versions[..older]
+                && middle.value.0 - before.value.0 < VERSION_EVENTS
             {
                 versions.remove(older - 1);
             }
@@ -324,22 +329,24 @@ impl RollupCache {
         if is_too_large(&slice.buckets_ms) {
             return Ok(None);
         }
-        let turn = self.turn(&key);
+        let compute_lock = self.compute_lock(&key);
         let _turn = match self.find_merged(&key, slice, shards)? {
             MergedLookup::Current(merged) => return Ok(Some(merged)),
             MergedLookup::TooNew => return Ok(None),
             // One reader updates the entry. The others fold the few missing events themselves instead of waiting.
-            MergedLookup::Stale(merged) if !merged.is_far_behind(shards, self)? => match turn.try_lock() {
-                Ok(turn) => turn,
+            MergedLookup::Stale(merged) if !merged.lags_far(shards, self)? => match compute_lock.try_lock() {
+                Ok(guard) => guard,
                 Err(_) => return Ok(Some(merged)),
             },
-            MergedLookup::Stale(_) | MergedLookup::Missing(_) => turn.lock().unwrap_or_else(PoisonError::into_inner),
+            MergedLookup::Stale(_) | MergedLookup::Missing(_) => {
+                compute_lock.lock().unwrap_or_else(PoisonError::into_inner)
+            }
         };
         if is_too_large(&slice.buckets_ms) {
             return Ok(None);
         }
         // Another reader may have built the entry before this one got the lock.
-        let (mut buckets_ms, mut known) = match self.find_merged(&key, slice, shards)? {
+        let (mut buckets_ms, mut cached) = match self.find_merged(&key, slice, shards)? {
             MergedLookup::Current(merged) => return Ok(Some(merged)),
             MergedLookup::TooNew => return Ok(None),
             MergedLookup::Stale(merged) => (merged.buckets_ms().clone(), Some(merged)),
@@ -348,7 +355,7 @@ impl RollupCache {
         };
         let mut versions = self.merged_versions(&key);
         let merged = loop {
-            if let Some(merged) = self.make_merged(slice, &buckets_ms, known.as_deref(), shards)? {
+            if let Some(merged) = self.make_merged(slice, &buckets_ms, cached.as_deref(), shards)? {
                 break Arc::new(merged);
             }
             self.put(too_large.clone(), Value::TooLarge(buckets_ms.clone()));
@@ -357,7 +364,7 @@ impl RollupCache {
             }
             // The range that includes other readers' buckets is too large, so retry with only this slice.
             versions.retain(|version| !version.value.holds(&buckets_ms));
-            (buckets_ms, known) = (slice.buckets_ms.clone(), None);
+            (buckets_ms, cached) = (slice.buckets_ms.clone(), None);
         };
         if versions.last().is_none_or(|newest| !newest.value.is_ahead_of(&merged)) {
             let newest = Version { bytes: merged.memory_bytes(), value: merged.clone() };
@@ -369,7 +376,7 @@ impl RollupCache {
 
     /// Folds new events into the cache for a slice's merged cells. Does not restore evicted cells.
     pub(in crate::rollup) fn warm(&self, slice: &Slice, shards: &[ScopedView]) -> Result<()> {
-        let slice = slice.kept(shards);
+        let slice = slice.retained(shards);
         let versions = self.merged_versions(&Key::Merged(merged_key(&slice, shards)));
         if !versions.iter().any(|version| version.value.holds(&slice.buckets_ms)) {
             return Ok(());
@@ -381,17 +388,17 @@ impl RollupCache {
         Ok(())
     }
 
-    /// Builds the merged cells of `buckets_ms`, from `known` if that is cheaper than the store. Returns `None` if they
+    /// Builds the merged cells of `buckets_ms`, from `cached` if that is cheaper than the store. Returns `None` if they
     /// are too large.
     fn make_merged(
         &self,
         slice: &Slice,
         buckets_ms: &Range<i64>,
-        known: Option<&Merged>,
+        cached: Option<&Merged>,
         shards: &[ScopedView],
     ) -> Result<Option<Merged>> {
-        let merged = match known {
-            Some(known) if !known.is_far_behind(shards, self)? => Some(known.clone()),
+        let merged = match cached {
+            Some(cached) if !cached.lags_far(shards, self)? => Some(cached.clone()),
             _ => {
                 let wider = Slice { buckets_ms: buckets_ms.clone(), ..slice.clone() };
                 Merged::read(wider, shards, self.merged_bytes_max)?
@@ -411,12 +418,14 @@ impl RollupCache {
             return Ok(MergedLookup::Missing(wanted_ms.clone()));
         }
         let newest_first = versions.iter().rev().map(|version| &version.value);
-        let mut reached = newest_first.filter(|one| one.is_reached_by(shards)).peekable();
+        let mut reached = newest_first.filter(|candidate| candidate.is_reached_by(shards)).peekable();
         let Some(newest) = reached.peek().copied() else { return Ok(MergedLookup::TooNew) };
-        match reached.find(|one| one.holds(wanted_ms)) {
+        match reached.find(|candidate| candidate.holds(wanted_ms)) {
             // Also cover the buckets that are already cached, because their readers are likely to return.
             None => Ok(MergedLookup::Missing(newest.with_buckets(wanted_ms))),
-            Some(merged) if merged.is_cut_off(shards)? => Ok(MergedLookup::Missing(merged.buckets_ms().clone())),
+            Some(merged) if merged.misses_dropped_events(shards)? => {
+                Ok(MergedLookup::Missing(merged.buckets_ms().clone()))
+            }
             Some(merged) if merged.is_complete(shards)? => Ok(MergedLookup::Current(merged.clone())),
             Some(merged) => Ok(MergedLookup::Stale(merged.clone())),
         }

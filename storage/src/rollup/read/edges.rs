@@ -101,8 +101,8 @@ impl Edges {
             let mut rows = CellRows::open(views, &narrower, Partial::default(), cache)?;
             let mut made = (Vec::new(), Cell::new(&[]));
             let mut read = 0_usize;
-            while let Some((place, cell)) = rows.next(&mut made)? {
-                group_limit::add_copy(&mut cells.cells, &widened(place, wider), cell);
+            while let Some((cell_key, cell)) = rows.next(&mut made)? {
+                group_limit::add_copy(&mut cells.cells, &widened(cell_key, wider), cell);
                 read += 1;
                 if read.is_multiple_of(COUNTED_CELLS) && cells.memory_bytes() > CELL_BYTES_MAX {
                     return Err(Error::TooManyCells { bytes_max: CELL_BYTES_MAX });
@@ -159,7 +159,7 @@ mod tests {
     use crate::rollup::definition::Tier;
 
     #[test]
-    fn edges_are_of_narrower_buckets_and_little_is_in_none() {
+    fn edges_use_narrower_tiers_and_leave_few_raw_events() {
         let definition = galoo_proto::rollup::Rollup {
             columns: vec![
                 galoo_proto::rollup::Column { name: "t".into(), kind: None },
@@ -179,10 +179,10 @@ mod tests {
             let mut covered: Vec<_> = edges.buckets.iter().map(|(_, buckets_ms)| buckets_ms.clone()).collect();
             covered.extend(edges.times_ms.clone());
             covered.push(whole_ms);
-            covered.sort_by_key(|one| one.start);
+            covered.sort_by_key(|range| range.start);
             assert!(covered.windows(2).all(|two| two[0].end == two[1].start), "{covered:?}");
             assert_eq!(covered[0].start..covered[covered.len() - 1].end, time_ms);
-            (edges.buckets.len(), edges.times_ms.iter().map(|one| (one.start, one.end)).collect::<Vec<_>>())
+            (edges.buckets.len(), edges.times_ms.iter().map(|range| (range.start, range.end)).collect::<Vec<_>>())
         };
         let none = [i64::MIN; 3];
         assert_eq!(around(2_000..5_000, none), (0, vec![]));

@@ -49,33 +49,33 @@ impl Merged {
         let definition = &slice.definition;
         let mut cells: HashMap<Vec<u8>, Cell> = HashMap::new();
         let (mut watermarks, mut read, mut memory_bytes) = (Vec::with_capacity(shards.len()), 0, 0);
-        let mut add = |place: &[u8], cell: Cell| {
+        let mut add = |cell_key: &[u8], cell: Cell| {
             read += 1;
-            match cells.get_mut(place) {
-                Some(known) => known.merge(&cell),
+            match cells.get_mut(cell_key) {
+                Some(existing) => existing.merge(&cell),
                 None => {
-                    memory_bytes += cell_bytes(place, &cell);
-                    cells.insert(place.to_vec(), cell);
+                    memory_bytes += cell_bytes(cell_key, &cell);
+                    cells.insert(cell_key.to_vec(), cell);
                 }
             }
             memory_bytes <= bytes_max
         };
         for ScopedView { view, watermark, .. } in shards {
-            view.ask()?;
+            view.check_cancelled()?;
             watermarks.push(watermark.seq);
             let mut packed = PackedCells::new(view, &slice);
-            while let Some((place, cell)) = packed.next()? {
-                if !add(&place, slice.keep_parts(&place, cell)) {
+            while let Some((cell_key, cell)) = packed.next()? {
+                if !add(&cell_key, slice.keep_parts(&cell_key, cell)) {
                     return Ok(None);
                 }
             }
             let range = slice.keys(view);
             let mut rows = view.reader().rows(Family::Rollups, &range.start..&range.end, Direction::Forward)?;
             while let Some((key, value)) = rows.next()? {
-                let place = &key[key::ROLLUP_CELL_PREFIX_BYTES..];
-                if slice.holds(place) {
-                    let cell = Cell::decode(definition.parts_at(place), value)?;
-                    if !add(place, slice.keep_parts(place, cell)) {
+                let cell_key = &key[key::ROLLUP_CELL_PREFIX_BYTES..];
+                if slice.holds(cell_key) {
+                    let cell = Cell::decode(definition.parts_at(cell_key), value)?;
+                    if !add(cell_key, slice.keep_parts(cell_key, cell)) {
                         return Ok(None);
                     }
                 }
@@ -90,7 +90,7 @@ impl Merged {
     }
 
     fn count_bytes(&mut self) {
-        self.memory_bytes = self.cells.iter().map(|(place, cell)| cell_bytes(place, cell)).sum();
+        self.memory_bytes = self.cells.iter().map(|(cell_key, cell)| cell_bytes(cell_key, cell)).sum();
     }
 
     /// Returns the approximate memory usage in bytes.
@@ -141,7 +141,7 @@ impl Merged {
 
     /// Returns whether events between these watermarks and the stored ones have been dropped, so that only the stored
     /// cells contain them.
-    pub(in crate::rollup) fn is_cut_off(&self, shards: &[ScopedView]) -> Result<bool> {
+    pub(in crate::rollup) fn misses_dropped_events(&self, shards: &[ScopedView]) -> Result<bool> {
         for (mine, ScopedView { view, watermark, .. }) in self.watermarks.iter().zip(shards) {
             let is_materialized = |source: &Source| source.gone() > 0 && source.first_seq().0 <= watermark.seq;
             if *mine < watermark.seq && view.sources_after(Seq(*mine))?.iter().any(is_materialized) {
@@ -154,11 +154,11 @@ impl Merged {
     /// Returns whether rereading the stored cells is cheaper than folding the events by which they are ahead.
     ///
     /// Folding an event costs about as much as reading a cell, and nothing if the event is in a cached partial.
-    pub(in crate::rollup) fn is_far_behind(&self, shards: &[ScopedView], cache: &RollupCache) -> Result<bool> {
+    pub(in crate::rollup) fn lags_far(&self, shards: &[ScopedView], cache: &RollupCache) -> Result<bool> {
         let mut ahead = 0;
         for (mine, shard) in self.watermarks.iter().zip(shards).filter(|(mine, shard)| **mine < shard.watermark.seq) {
-            let behind = |watermark| cache.behind(&self.slice.definition, shard, watermark);
-            ahead += behind(*mine)?.saturating_sub(behind(shard.watermark.seq)?);
+            let uncached_events = |watermark| cache.uncached_events(&self.slice.definition, shard, watermark);
+            ahead += uncached_events(*mine)?.saturating_sub(uncached_events(shard.watermark.seq)?);
         }
         Ok(ahead > self.read.max(self.cells.len() as u64))
     }
@@ -174,8 +174,8 @@ impl Merged {
     ) -> Result<Option<Self>> {
         let mut more = Partial::default();
         for (watermark, shard) in self.watermarks.iter_mut().zip(shards) {
-            let (view, behind) = (&shard.view, shard.view.sources_after(Seq(*watermark))?);
-            for source in behind.iter().take_while(|source| !view.grows(source)) {
+            let (view, unmaterialized) = (&shard.view, shard.view.sources_after(Seq(*watermark))?);
+            for source in unmaterialized.iter().take_while(|source| !view.grows(source)) {
                 let from = source.first_seq().0.max(*watermark + 1);
                 assert!(from == *watermark + 1, "INV-S6: #{from} added to merged cells at watermark {watermark}");
                 self.slice.add(&mut more, &*cache.partial(&self.slice.definition, shard, source, from)?);
@@ -201,21 +201,21 @@ impl Merged {
 
     /// Merges `more` into the cells.
     fn add(&mut self, more: Partial) {
-        let mut known = std::mem::take(&mut self.cells).into_iter().peekable();
-        self.cells = Vec::with_capacity(known.len() + more.len());
-        for (place, cell) in more.into_sorted() {
-            while let Some(before) = known.next_if(|(before, _)| *before < place) {
+        let mut existing = std::mem::take(&mut self.cells).into_iter().peekable();
+        self.cells = Vec::with_capacity(existing.len() + more.len());
+        for (cell_key, cell) in more.into_sorted() {
+            while let Some(before) = existing.next_if(|(before, _)| *before < cell_key) {
                 self.cells.push(before);
             }
-            match known.next_if(|(same, _)| *same == place) {
-                Some((place, mut merged)) => {
+            match existing.next_if(|(same, _)| *same == cell_key) {
+                Some((cell_key, mut merged)) => {
                     merged.merge(&cell);
-                    self.cells.push((place, merged));
+                    self.cells.push((cell_key, merged));
                 }
-                None => self.cells.push((place, cell)),
+                None => self.cells.push((cell_key, cell)),
             }
         }
-        self.cells.extend(known);
+        self.cells.extend(existing);
         self.bound();
         self.count_bytes();
     }
@@ -225,14 +225,15 @@ impl Merged {
         if wanted.definition.groups_by_player() {
             return 0..self.cells.len();
         }
-        let first =
-            |from: i64| self.cells.partition_point(|(place, _)| bucket_of(place).is_some_and(|bucket| bucket < from));
+        let first = |from: i64| {
+            self.cells.partition_point(|(cell_key, _)| bucket_of(cell_key).is_some_and(|bucket| bucket < from))
+        };
         first(wanted.buckets_ms.start)..first(wanted.buckets_ms.end)
     }
 
     /// Returns the key and the cell at a position.
     pub(in crate::rollup) fn cell(&self, position: usize) -> (&[u8], &Cell) {
-        let (place, cell) = &self.cells[position];
-        (place, cell)
+        let (cell_key, cell) = &self.cells[position];
+        (cell_key, cell)
     }
 }

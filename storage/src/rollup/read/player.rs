@@ -32,18 +32,18 @@ impl PlayerRows {
     /// Opens a read on a view of the player's shard. A rollup that is not grouped by player yields no rows.
     pub fn open(view: &View, slice: &Slice, player: &str) -> Result<Self> {
         let (definition, shard) = (slice.definition.clone(), ScopedView::open(view, &slice.definition)?);
-        let slice = slice.kept(std::slice::from_ref(&shard));
-        let (mut folded, mut behind) = (Partial::default(), Partial::default());
+        let slice = slice.retained(std::slice::from_ref(&shard));
+        let (mut folded, mut unmaterialized) = (Partial::default(), Partial::default());
         for source in view.sources_after(Seq(shard.watermark.seq))? {
             let filter = EventFilter { seqs: shard.watermark.seq + 1..=u64::MAX, ..EventFilter::player(player) };
             folded.fold(&definition, &shard.events, &source, filter, usize::MAX)?;
         }
-        slice.add(&mut behind, &folded);
+        slice.add(&mut unmaterialized, &folded);
         let keys = definition.cells_of(view.keyspace(), slice.tier, Token::of(player));
         let stored = CellPages { left: Some(keys), ..CellPages::new(view, &slice) };
         let mut cells = StreamedCells { slice, inputs: Vec::new(), heads: BinaryHeap::new() };
         cells.add(InputCells::Stored(stored))?;
-        cells.add(InputCells::Folded(behind.into_sorted().into_iter()))?;
+        cells.add(InputCells::Folded(unmaterialized.into_sorted().into_iter()))?;
         Ok(Self { definition, player: player.to_owned(), cells, row: (Vec::new(), Cell::new(&[])) })
     }
 
@@ -55,8 +55,13 @@ impl PlayerRows {
             if names(&self.definition, &next.0, &self.player)? {
                 self.definition.check_cell(&next.1, None)?;
                 self.row = next;
-                let (place, cell) = (self.row.0.as_slice(), &self.row.1);
-                return Ok(Some(RollupRow { definition: &self.definition, tier: self.cells.slice.tier, place, cell }));
+                let (cell_key, cell) = (self.row.0.as_slice(), &self.row.1);
+                return Ok(Some(RollupRow {
+                    definition: &self.definition,
+                    tier: self.cells.slice.tier,
+                    cell_key,
+                    cell,
+                }));
             }
         }
         Ok(None)

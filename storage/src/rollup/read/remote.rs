@@ -43,8 +43,8 @@ pub trait RemoteFolds: Send + Sync {
 /// Folds the events in `seqs` into cells of a rollup's narrowest tier. Returns `None` if the requesting node must fold
 /// them itself.
 pub fn fold_for_peer(view: &View, rollup: RollupId, seqs: RangeInclusive<u64>) -> Result<Option<FoldedCells>> {
-    let Some(told) = view.rollup(rollup)? else { return Ok(None) };
-    let definition = Definition::of_row(&told)?;
+    let Some(stored) = view.rollup(rollup)? else { return Ok(None) };
+    let definition = Definition::of_row(&stored)?;
     let (shard, mut partial) = (ScopedView::open(view, &definition)?, Partial::default());
     let sources = view.sources_after(Seq(seqs.start().saturating_sub(1)))?;
     for source in sources.into_iter().take_while(|source| source.first_seq().0 <= *seqs.end()) {
@@ -67,13 +67,13 @@ impl Partial {
     ) -> Result<()> {
         let (view, last) = (&shard.view, source.last_seq().0);
         while let Some(there) = view.remote_folds().filter(|_| from <= last) {
-            view.ask()?;
+            view.check_cancelled()?;
             let through = last.min(from + EVENTS_MAX - 1);
             let Some(folded) = there.fold(view.keyspace(), definition.id, from..=through) else { break };
             view.count(ReadKind::Byte, folded.encoded_len());
-            for Row { key: place, value } in folded.cells {
-                let cell = Cell::decode(definition.parts_at(&place), &value)?;
-                add(&mut self.cells, place, cell);
+            for Row { key: cell_key, value } in folded.cells {
+                let cell = Cell::decode(definition.parts_at(&cell_key), &value)?;
+                add(&mut self.cells, cell_key, cell);
             }
             self.bound(definition);
             from = through + 1;

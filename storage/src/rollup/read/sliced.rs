@@ -30,8 +30,8 @@ pub fn token_slices(range: TokenRange, count: u64) -> Vec<TokenRange> {
     let length = end.saturating_sub(start);
     let count = u128::from(count).min(length).max(1);
     // The end of the ring wraps to 0, which is how a range represents it.
-    let bound = |place: u128| (start + length * place / count) as u64;
-    (0..count).map(|place| TokenRange { start: bound(place), end: bound(place + 1) }).collect()
+    let bound = |position: u128| (start + length * position / count) as u64;
+    (0..count).map(|position| TokenRange { start: bound(position), end: bound(position + 1) }).collect()
 }
 
 fn unmaterialized(shard: &ScopedView) -> u64 {
@@ -44,23 +44,23 @@ pub(super) fn open(views: &[View], slice: &Slice, more: Partial, cache: &RollupC
         return CellRows::open(views, slice, more, cache);
     }
     let mut shards = ScopedView::all(views, &slice.definition)?;
-    let kept = slice.kept(&shards);
-    if shards.iter().map(unmaterialized).sum::<u64>() <= SLICE_EVENTS || cache.merged(&kept, &shards)?.is_some() {
+    let retained = slice.retained(&shards);
+    if shards.iter().map(unmaterialized).sum::<u64>() <= SLICE_EVENTS || cache.merged(&retained, &shards)?.is_some() {
         return CellRows::open(views, slice, more, cache);
     }
-    let mut cells = StreamedCells { slice: kept.clone(), inputs: Vec::new(), heads: Default::default() };
+    let mut cells = StreamedCells { slice: retained.clone(), inputs: Vec::new(), heads: Default::default() };
     cells.add(InputCells::Folded(more.into_sorted().into_iter()))?;
     // A rollup that is grouped by player has no packed cells.
     for shard in &shards {
-        cells.add(InputCells::Stored(CellPages::new(&shard.view, &kept)))?;
+        cells.add(InputCells::Stored(CellPages::new(&shard.view, &retained)))?;
     }
     shards.sort_by_key(|shard| shard.view.range().start);
     let mut left = Vec::new();
-    for (place, shard) in shards.iter().enumerate() {
+    for (position, shard) in shards.iter().enumerate() {
         let slices = token_slices(shard.view.range(), unmaterialized(shard).div_ceil(SLICE_EVENTS));
-        left.extend(slices.into_iter().map(|tokens| (place, tokens)));
+        left.extend(slices.into_iter().map(|tokens| (position, tokens)));
     }
-    let sliced = SlicedCells { slice: kept, shards, left: left.into_iter(), folded: Vec::new().into_iter() };
+    let sliced = SlicedCells { slice: retained, shards, left: left.into_iter(), folded: Vec::new().into_iter() };
     cells.add(InputCells::Sliced(Box::new(sliced)))?;
     Ok(CellRows::Streamed(cells))
 }
@@ -77,11 +77,11 @@ pub(super) struct SlicedCells {
 impl SlicedCells {
     pub(super) fn next(&mut self) -> Result<Option<(Vec<u8>, Cell)>> {
         loop {
-            if let Some(cell) = self.folded.find(|(place, _)| !is_sum(place)) {
+            if let Some(cell) = self.folded.find(|(cell_key, _)| !is_sum(cell_key)) {
                 return Ok(Some(cell));
             }
-            let Some((place, tokens)) = self.left.next() else { return Ok(None) };
-            let (shard, mut cells) = (&self.shards[place], Partial::default());
+            let Some((position, tokens)) = self.left.next() else { return Ok(None) };
+            let (shard, mut cells) = (&self.shards[position], Partial::default());
             for source in shard.view.sources_after(Seq(shard.watermark.seq))? {
                 let filter = EventFilter { seqs: shard.watermark.seq + 1..=u64::MAX, tokens, ..EventFilter::default() };
                 let mut folded = Partial::default();

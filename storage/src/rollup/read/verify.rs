@@ -104,11 +104,11 @@ pub fn skipped(views: &[View], rollup: &RollupVersions, tier: usize, buckets_ms:
         let parts = Parts::of(&definition, std::iter::empty());
         let slice = Slice { definition, tier, buckets_ms, parts };
         let mut cells = CellRows::open(views, &slice, Partial::default(), &nothing)?;
-        while let Some((place, _)) = cells.next(&mut made)? {
+        while let Some((cell_key, _)) = cells.next(&mut made)? {
             // Every bucket has one sum cell, and those come in bucket order.
-            if is_sum(place) {
+            if is_sum(cell_key) {
                 found.buckets += 1;
-                found.first_ms = found.first_ms.or(bucket_of(place));
+                found.first_ms = found.first_ms.or(bucket_of(cell_key));
                 found.reason = Some(reason);
             }
         }
@@ -125,8 +125,9 @@ pub(in crate::rollup) fn equal_from(shards: &[ScopedView], definition: &Definiti
     // Earlier buckets may lack raw events, or may count forgotten players whose events are gone.
     let erasure_ms = ScopedView::pending_erasure_ms(shards, definition)?;
     let raw_from_ms = complete_from(definition, erasure_ms.max(dropped_ms(shards)));
-    let kept_from = |tier: usize| shards.iter().filter_map(|shard| shard.kept_from[tier]).fold(raw_from_ms, i64::max);
-    Ok(Some((0..definition.tiers.len()).map(kept_from).collect()))
+    let retained_from =
+        |tier: usize| shards.iter().filter_map(|shard| shard.retained_from[tier]).fold(raw_from_ms, i64::max);
+    Ok(Some((0..definition.tiers.len()).map(retained_from).collect()))
 }
 
 /// Compares a slice with its raw events, in one read snapshot of its shards.
@@ -139,15 +140,15 @@ pub(in crate::rollup) fn equal_from(shards: &[ScopedView], definition: &Definiti
 pub fn verify(views: &[View], slice: &Slice) -> Result<Verified> {
     let shards = ScopedView::all(views, &slice.definition)?;
     let from_ms = slice.buckets_ms.start.max(comparable_from(&shards, &slice.definition)?.0);
-    let slice = Slice { buckets_ms: from_ms..slice.buckets_ms.end.max(from_ms), ..slice.clone() }.kept(&shards);
+    let slice = Slice { buckets_ms: from_ms..slice.buckets_ms.end.max(from_ms), ..slice.clone() }.retained(&shards);
     let buckets_ms = slice.buckets_ms.clone();
     let too_many = Error::TooManyCells { bytes_max: CELL_BYTES_MAX };
     // The cells of a forgotten or moved player are deleted immediately, but the sum cells still count the player's
     // events.
     let moved = |view: &View| view.erased() > Hlc(0) || view.state().split.is_some();
     let has_sums = !(slice.definition.groups_by_player() && shards.iter().any(|shard| moved(&shard.view)));
-    let wanted = |place: &[u8]| slice.holds(place) && (has_sums || !is_sum(place));
-    let (mut raw, mut kept) = (Partial::default(), Partial::default());
+    let wanted = |cell_key: &[u8]| slice.holds(cell_key) && (has_sums || !is_sum(cell_key));
+    let (mut raw, mut stored) = (Partial::default(), Partial::default());
     for shard in &shards {
         let events = shard.own_events(&slice.definition)?;
         for source in events.sources()? {
@@ -165,29 +166,29 @@ pub fn verify(views: &[View], slice: &Slice) -> Result<Verified> {
     // Use an empty cache, so that the comparison sees the cells in the store.
     let nothing = RollupCache::new(Limits { bytes_max: 0, merged_bytes_max: 0 });
     let mut cells = CellRows::open(views, &slice, Partial::default(), &nothing)?;
-    let (mut made, mut kept_bytes) = ((Vec::new(), Cell::new(&[])), 0);
-    while let Some((place, cell)) = cells.next(&mut made)? {
-        if wanted(place) {
-            kept_bytes += cell_bytes(place, cell);
-            kept.insert(place.to_vec(), cell.clone());
+    let (mut made, mut stored_bytes) = ((Vec::new(), Cell::new(&[])), 0);
+    while let Some((cell_key, cell)) = cells.next(&mut made)? {
+        if wanted(cell_key) {
+            stored_bytes += cell_bytes(cell_key, cell);
+            stored.insert(cell_key.to_vec(), cell.clone());
         }
-        if kept_bytes > CELL_BYTES_MAX {
+        if stored_bytes > CELL_BYTES_MAX {
             return Err(too_many);
         }
     }
-    kept.bound(&slice.definition);
+    stored.bound(&slice.definition);
     let mut different = BTreeSet::new();
-    let places = |cells: &Partial, others: &Partial| {
-        let unlike = cells.cells().filter(|(place, cell)| others.get(place) != Some(cell));
-        unlike.filter_map(|(place, _)| bucket_of(place)).collect::<Vec<_>>()
+    let differing_buckets = |cells: &Partial, others: &Partial| {
+        let unlike = cells.cells().filter(|(cell_key, cell)| others.get(cell_key) != Some(cell));
+        unlike.filter_map(|(cell_key, _)| bucket_of(cell_key)).collect::<Vec<_>>()
     };
-    different.extend(places(&kept, &raw));
-    different.extend(places(&raw, &kept));
+    different.extend(differing_buckets(&stored, &raw));
+    different.extend(differing_buckets(&raw, &stored));
     let mut verified = Verified { buckets_ms, different: different.len() as u64, ..Verified::default() };
     verified.different_ms = different.into_iter().take(DIFFERENT_MAX).collect();
     let mut buckets = BTreeSet::new();
-    for (place, cell) in kept.cells().filter(|(place, _)| is_sum(place) == has_sums) {
-        buckets.extend(bucket_of(place));
+    for (cell_key, cell) in stored.cells().filter(|(cell_key, _)| is_sum(cell_key) == has_sums) {
+        buckets.extend(bucket_of(cell_key));
         verified.events += cell.events;
         if let ([Accumulator::Hash(hash)], true) = (cell.parts.as_slice(), has_sums) {
             verified.hash = verified.hash.wrapping_add(*hash);

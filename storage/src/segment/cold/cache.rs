@@ -82,9 +82,9 @@ impl ChunkCache {
         }
     }
 
-    /// Evicts the chunks of the objects that `kept` rejects.
-    pub(super) fn retain(&self, kept: impl Fn(&str) -> bool) {
-        self.lock().retain(|(name, _)| kept(name));
+    /// Evicts the chunks of the objects that `keep` rejects.
+    pub(super) fn retain(&self, keep: impl Fn(&str) -> bool) {
+        self.lock().retain(|(name, _)| keep(name));
     }
 
     /// Returns statistics in which only the cache's fields are set.

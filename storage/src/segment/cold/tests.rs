@@ -11,7 +11,7 @@ use prost::Message;
 
 use super::*;
 use crate::{
-    compaction::{build_segment, commit_segment, known_segments},
+    compaction::{build_segment, commit_segment, referenced_segments},
     engine::{Engine, memory::MemoryEngine},
     scan::{EventFilter, Step},
     segment::SegmentFiles,
@@ -141,7 +141,7 @@ impl World {
     fn restart(&mut self, prefix: &str) {
         self.runs += 1;
         self.files = Arc::new(self.open("/store", prefix).unwrap());
-        self.files.remove_unknown(&known_segments(self.engine.as_ref(), [KEYSPACE]).unwrap()).unwrap();
+        self.files.remove_unknown(&referenced_segments(self.engine.as_ref(), [KEYSPACE]).unwrap()).unwrap();
     }
 
     fn tier(&self) -> &ColdTier {
@@ -209,7 +209,7 @@ fn a_cold_segment_reads_like_a_local_one_through_a_bounded_cache() {
         drop(file);
         world.restart("own");
     }
-    assert_eq!(world.files.damaged(), []);
+    assert_eq!(world.files.quarantined(), []);
 }
 
 #[test]
@@ -218,7 +218,7 @@ fn a_mount_during_a_read_is_not_corruption() {
     world.restart("own");
     world.store.is_mounting.store(true, Ordering::Relaxed);
     world.events().unwrap_err();
-    assert_eq!(world.files.damaged(), []);
+    assert_eq!(world.files.quarantined(), []);
     assert_eq!(world.events().unwrap().len(), EVENTS);
 }
 
@@ -234,7 +234,7 @@ fn an_outage_is_retryable_and_is_not_corruption() {
         let Error::Remote(cause) = &failure else { panic!("{failure:?}") };
         assert!(cause.starts_with("cold storage at /store is unavailable") && cause.contains(text), "{cause}");
         assert!(matches!(world.files.probe(SHARD, KEYSPACE, &world.record), Err(Error::Remote(_))));
-        assert_eq!(world.files.damaged(), []);
+        assert_eq!(world.files.quarantined(), []);
     };
     // The first failure is in the footer, and the second in a page.
     for _ in 0..2 {
@@ -260,7 +260,7 @@ fn a_missing_or_corrupt_object_is_quarantined() {
         contents.map_or_else(|| fs::remove_file(&object), |contents| fs::write(&object, contents)).unwrap();
         world.restart("own");
         assert!(world.events().is_err());
-        assert!(world.files.damaged()[0].reason.contains(reason), "{:?}", world.files.damaged());
+        assert!(world.files.quarantined()[0].reason.contains(reason), "{:?}", world.files.quarantined());
         assert!(world.files.scrub(SHARD, KEYSPACE, &world.record, &mut |_| Step::Continue).is_err());
     }
 }
@@ -284,7 +284,7 @@ fn failed_and_interrupted_moves_lose_and_leak_nothing() {
 }
 
 #[test]
-fn an_object_lives_until_its_last_marker_and_reader_are_gone() {
+fn an_object_is_retained_while_a_marker_or_reader_references_it() {
     let world = World::cold();
     let copies = || world.tier().copies(&world.view(), &[Token::of("p7")]).unwrap().map(|copies| copies.len());
     assert_eq!(copies(), None, "a crash may have left objects");
@@ -335,7 +335,7 @@ fn a_snapshot_starts_without_the_store() {
 }
 
 #[test]
-fn markers_are_checked_at_the_start() {
+fn markers_are_checked_at_startup() {
     let mut world = World::cold();
     let refusal = world.open("/other", "own").err().unwrap().to_string();
     assert!(refusal.contains("cold storage at /store, but cold.location is /other"), "{refusal}");

@@ -38,7 +38,7 @@ mod tests {
 
     /// The sizes cover one block, and headers whose length field takes one, two and three bytes.
     #[test]
-    fn a_probe_agrees_with_the_whole_filter() {
+    fn a_block_probe_agrees_with_the_full_filter() {
         for players in [1, 40, 1_000, 30_000] {
             let ids = StringArray::from_iter_values((0..players).map(|player| format!("p{player}")));
             let batch = RecordBatch::try_from_iter([("id", Arc::new(ids) as ArrayRef)]).expect("a batch");
@@ -47,12 +47,12 @@ mod tests {
             writer.write(&batch).expect("writes");
             let metadata = writer.close().expect("closes");
             let (file, column) = (Bytes::from(file), metadata.row_group(0).column(0));
-            let whole = Sbbf::read_from_column_chunk(column, &file).expect("reads").expect("a filter");
+            let full_filter = Sbbf::read_from_column_chunk(column, &file).expect("reads").expect("a filter");
             let mut rejected = 0;
             for player in 0..players + 1_000 {
                 let id = format!("p{player}");
                 let found = may_contain(&file, column, &id).expect("reads");
-                assert_eq!(found, whole.check(id.as_str()), "{id} of {players}");
+                assert_eq!(found, full_filter.check(id.as_str()), "{id} of {players}");
                 assert!(found || player >= players, "{id} of {players}");
                 rejected += usize::from(!found);
             }

@@ -41,11 +41,11 @@ pub(in crate::segment) struct Decoded {
     orders: CachedBatch<(Keyspace, SegmentId), Arc<TimeIndex>>,
 }
 
-fn lock<T>(kept: &Mutex<T>) -> MutexGuard<'_, T> {
-    kept.lock().expect("decoded cache lock is poisoned")
+fn lock<T>(cache: &Mutex<T>) -> MutexGuard<'_, T> {
+    cache.lock().expect("decoded cache lock is poisoned")
 }
 
-fn kept<K: Clone + Eq + Hash, V: Clone>(bytes_max: usize) -> CachedBatch<K, V> {
+fn new_cache<K: Clone + Eq + Hash, V: Clone>(bytes_max: usize) -> CachedBatch<K, V> {
     Arc::new(Mutex::new(SecondHitCache::new(bytes_max)))
 }
 
@@ -53,7 +53,7 @@ impl Decoded {
     /// Creates the caches with a combined limit of `bytes_max` bytes.
     pub(in crate::segment) fn new(bytes_max: usize) -> Self {
         let (half, minutes) = (bytes_max / 2, bytes_max / 32);
-        Self { players: kept(half), minutes: kept(minutes), orders: kept(half - minutes) }
+        Self { players: new_cache(half), minutes: new_cache(minutes), orders: new_cache(half - minutes) }
     }
 
     /// Evicts the entries of the segments that `wanted` rejects.
@@ -72,7 +72,7 @@ impl Decoded {
 
 /// If a player spans at most this many pages, all of the player's events are read and cached. For larger players, most
 /// reads need only a small part, so only the requested part is cached.
-const WHOLE_PAGES_MAX: usize = 2;
+const FULL_READ_PAGES_MAX: usize = 2;
 /// The maximum number of pages in a cached read: the player's first and last pages, whose time bounds also cover other
 /// players, and two more.
 const CACHED_PAGES_MAX: usize = 4;
@@ -112,7 +112,7 @@ fn compact(columns: &[Column], found: &[RecordBatch]) -> Result<RecordBatch> {
 impl SegmentFile {
     /// Returns whether a player spans so few pages that reading all of them is faster than searching them.
     pub(crate) fn has_little_of(&self, player: &str) -> bool {
-        self.pages_of(player).nth(WHOLE_PAGES_MAX).is_none()
+        self.pages_of(player).nth(FULL_READ_PAGES_MAX).is_none()
     }
 
     fn cached_player(
@@ -130,11 +130,11 @@ impl SegmentFile {
             let is_plain = hidden.is_none() && filter.seqs == (0..=u64::MAX);
             return if is_plain { self.cached_read(player, columns, filter, reads) } else { Ok(None) };
         }
-        let places: Option<Vec<_>> =
-            columns.iter().map(|column| CACHED_COLUMNS.iter().position(|kept| kept == column)).collect();
-        let Some(places) = places.filter(|_| columns.contains(&Column::Properties)) else { return Ok(None) };
-        let whole = self.cached_read(player, &CACHED_COLUMNS, &EventFilter::default(), reads)?;
-        whole.map(|events| Ok(passing(&events, filter, hidden)?.project(&places)?)).transpose()
+        let positions: Option<Vec<_>> =
+            columns.iter().map(|column| CACHED_COLUMNS.iter().position(|cached| cached == column)).collect();
+        let Some(positions) = positions.filter(|_| columns.contains(&Column::Properties)) else { return Ok(None) };
+        let all_events = self.cached_read(player, &CACHED_COLUMNS, &EventFilter::default(), reads)?;
+        all_events.map(|events| Ok(filter_events(&events, filter, hidden)?.project(&positions)?)).transpose()
     }
 
     /// Returns a player's events for the filter's times and types, in time order, if this exact read is cached or
@@ -149,10 +149,10 @@ impl SegmentFile {
         if !self.is_worth_caching(player, time_ms) {
             return Ok(None);
         }
-        let mut what = Xxh3::new();
-        (columns, time_ms, event_types).hash(&mut what);
-        let id = (self.id.0, self.id.1, player.to_owned(), what.digest128());
-        match lock(&self.kept.players).find(&id, None) {
+        let mut hasher = Xxh3::new();
+        (columns, time_ms, event_types).hash(&mut hasher);
+        let id = (self.id.0, self.id.1, player.to_owned(), hasher.digest128());
+        match lock(&self.cache.players).find(&id, None) {
             Lookup::Hit(events) => return Ok(Some(events)),
             Lookup::Bypass => return Ok(None),
             Lookup::Admit => {}
@@ -164,7 +164,7 @@ impl SegmentFile {
         let events = compact(columns, &found)?;
         // Charge for the key as well.
         let bytes = events.get_array_memory_size() + player.len() + size_of::<PartId>();
-        lock(&self.kept.players).keep(id, events.clone(), bytes);
+        lock(&self.cache.players).keep(id, events.clone(), bytes);
         Ok(Some(events))
     }
 
@@ -172,13 +172,13 @@ impl SegmentFile {
         let pages = self.pages_of(player).filter(|page| overlaps(time_ms, &page.values));
         let (count, rows) = pages.fold((0, 0), |(count, rows), page| (count + 1, rows + page.rows.len()));
         // The estimate includes other players' rows, but a player who fills these pages must not evict all others.
-        let (_, bytes_max) = lock(&self.kept.players).sizes();
+        let (_, bytes_max) = lock(&self.cache.players).sizes();
         count <= CACHED_PAGES_MAX && rows.saturating_mul(self.row_bytes) <= bytes_max / PART_SHARE_MIN
     }
 }
 
 /// Filters a player's cached events and removes hidden ones.
-fn passing(events: &RecordBatch, filter: &EventFilter, hidden: Option<&Erasures>) -> Result<RecordBatch> {
+fn filter_events(events: &RecordBatch, filter: &EventFilter, hidden: Option<&Erasures>) -> Result<RecordBatch> {
     let times = events.column(1).as_primitive::<TimestampMillisecondType>().values();
     let first = times.partition_point(|time| *time < filter.time_ms.start);
     let count = times[first..].partition_point(|time| *time < filter.time_ms.end);
@@ -223,10 +223,10 @@ impl SegmentFile {
         let is_little = self.rows() as u64 / minutes < BATCH_ROWS as u64 / 2;
         let times = columns.iter().position(|column| *column == Column::EventTime);
         let Some(times) = times.filter(|_| is_part && is_little) else { return Ok(None) };
-        let mut what = Xxh3::new();
-        (columns, &minute.event_types).hash(&mut what);
-        let id = (self.id.0, self.id.1, start_ms, what.digest128());
-        let found = lock(&self.kept.minutes).find(&id, None);
+        let mut hasher = Xxh3::new();
+        (columns, &minute.event_types).hash(&mut hasher);
+        let id = (self.id.0, self.id.1, start_ms, hasher.digest128());
+        let found = lock(&self.cache.minutes).find(&id, None);
         let events = match found {
             Lookup::Hit(events) => events,
             Lookup::Bypass => return Ok(None),
@@ -235,7 +235,7 @@ impl SegmentFile {
                 let found = found.map(|found| from_segment(columns, &found?)).collect::<Result<Vec<_>>>()?;
                 let events = (found.len() < 2).then(|| compact(columns, &found)).transpose()?;
                 let bytes = events.as_ref().map_or(0, RecordBatch::get_array_memory_size) + size_of::<MinuteId>();
-                lock(&self.kept.minutes).keep(id, events.clone(), bytes);
+                lock(&self.cache.minutes).keep(id, events.clone(), bytes);
                 events
             }
         };
@@ -260,13 +260,13 @@ impl SegmentFile {
             return Ok(None);
         }
         let bytes = TimeIndex::bytes(self.rows());
-        let found = lock(&self.kept.orders).find(&self.id, Some(bytes));
+        let found = lock(&self.cache.orders).find(&self.id, Some(bytes));
         let order = match found {
             Lookup::Hit(order) => order,
             Lookup::Bypass => return Ok(None),
             Lookup::Admit => {
                 let order = Arc::new(self.time_order(reads)?);
-                lock(&self.kept.orders).keep(self.id, order.clone(), bytes);
+                lock(&self.cache.orders).keep(self.id, order.clone(), bytes);
                 order
             }
         };

@@ -17,21 +17,21 @@ use crate::{
 impl SegmentFile {
     /// Selects the rows of the pages that may have events of these types.
     pub(super) fn pages_of_types(&self, types: &[String]) -> Result<RowSelection> {
-        self.pages_passing(names::EVENT_TYPE, &Test::Is(types.iter().cloned().map(Scalar::String).collect()))
+        self.pages_matching(names::EVENT_TYPE, &Test::Is(types.iter().cloned().map(Scalar::String).collect()))
     }
 
     /// Selects the rows of the pages in which the property may be present and pass its test.
     pub(super) fn pages_with(&self, condition: &Condition) -> Result<RowSelection> {
         // The bounds of JSON text do not bound the values, so `extra` and JSON columns are tested only for presence.
-        let mut rows = self.pages_passing(names::EXTRA, &Test::Exists)?;
+        let mut rows = self.pages_matching(names::EXTRA, &Test::Exists)?;
         for column in property_columns(&condition.property) {
             let is_json = column == PropertyTag::Json.column(&condition.property);
-            rows = rows.union(&self.pages_passing(&column, if is_json { &Test::Exists } else { &condition.test })?);
+            rows = rows.union(&self.pages_matching(&column, if is_json { &Test::Exists } else { &condition.test })?);
         }
         Ok(rows)
     }
 
-    fn pages_passing(&self, column: &str, test: &Test) -> Result<RowSelection> {
+    fn pages_matching(&self, column: &str, test: &Test) -> Result<RowSelection> {
         let first = |rows: usize| RowSelection::from_consecutive_ranges(std::iter::once(0..rows), self.rows());
         if self.schema().index_of(column).is_err() {
             return Ok(first(0));

@@ -56,7 +56,7 @@ impl ApplyBatch {
         let stored = rows.next()?.map(|(key, run)| (key.to_vec(), run.to_vec()));
         let set = self.set_rows(Family::Producers, &runs);
         let Some((_, run)) = stored.iter().map(|(key, run)| (key, run)).chain(set).min() else { return Ok(None) };
-        Ok(unfold(run)?.into_iter().find(|(one, _)| *one == number).map(|(_, outcome)| outcome))
+        Ok(unfold(run)?.into_iter().find(|(batch_number, _)| *batch_number == number).map(|(_, outcome)| outcome))
     }
 
     /// Stores the outcome of batch `number` as the producer's latest outcome.
@@ -259,7 +259,7 @@ mod tests {
     proptest! {
         /// A run decodes to the same outcomes as the rows that it was built from.
         #[test]
-        fn a_run_says_what_its_rows_said(outcomes in prop::collection::btree_map(any::<u64>(), outcome(), 0..100)) {
+        fn outcome_runs_round_trip(outcomes in prop::collection::btree_map(any::<u64>(), outcome(), 0..100)) {
             let row = |(number, outcome): (&u64, &record::BatchOutcome)| {
                 (key::outcome(Keyspace(3), "p", *number), outcome.encode_to_vec())
             };
@@ -270,7 +270,7 @@ mod tests {
 
     /// If a producer's batches are similar, each outcome takes little more space than its hash.
     #[test]
-    fn answers_that_are_alike_are_said_once() {
+    fn similar_outcomes_are_encoded_once() {
         let row = |number: u64| {
             let appended = Appended {
                 first_seq: 9_000_000 + number * 100,
@@ -279,13 +279,13 @@ mod tests {
                 ..Default::default()
             };
             let outcome = Some(Outcome { result: Some(outcome::Result::Appended(appended)) });
-            let one = record::BatchOutcome {
+            let template = record::BatchOutcome {
                 content_hash: u64::MAX / (number + 1),
                 count: 100,
                 outcome,
                 ..Default::default()
             };
-            (key::outcome(Keyspace(3), "p", number), one.encode_to_vec())
+            (key::outcome(Keyspace(3), "p", number), template.encode_to_vec())
         };
         let singles: BTreeMap<_, _> = (1_000..1_000 + RUN_OUTCOMES).map(row).collect();
         let bytes: usize = singles.iter().map(|(key, single)| key.len() + single.len()).sum();

@@ -25,12 +25,12 @@ use crate::{
 
 /// The maximum number of producers cached between apply batches. Above it, the cache is cleared and producers are read
 /// again on use.
-const KNOWN_MAX: usize = 1_024;
+const CACHED_MAX: usize = 1_024;
 /// The maximum encoded size of a cached producer, most of which is its last outcome. A larger one is read again in each
 /// apply batch.
-const KNOWN_BYTES_MAX: usize = 4 << 10;
+const CACHED_BYTES_MAX: usize = 4 << 10;
 /// The number of producers in a packed row. Fewer are not worth packing, and any excess get their own rows.
-const PACKED: Range<usize> = 16..KNOWN_MAX / 2;
+const PACKED: Range<usize> = 16..CACHED_MAX / 2;
 
 /// The index of a producer in its [`Table`], valid until the apply batch ends.
 #[derive(Clone, Copy, Debug)]
@@ -39,15 +39,15 @@ pub(super) struct ProducerSlot(usize);
 /// A cache of recently used producers.
 #[derive(Default)]
 pub(in crate::shard) struct Table {
-    /// Indexes into `known`, by id. A node has one table per shard, so the tables do not stay in the CPU cache. To
+    /// Indexes into `entries`, by id. A node has one table per shard, so the tables do not stay in the CPU cache. To
     /// limit cache misses, this index is small and each id is stored inline with its producer.
-    places: HashTable<u32>,
+    slots: HashTable<u32>,
     hasher: foldhash::fast::RandomState,
-    known: Vec<ProducerEntry>,
+    entries: Vec<ProducerEntry>,
     /// The producers changed in the current apply batch.
     changed: Vec<ProducerSlot>,
-    /// The length of `known` at the start of the current apply batch.
-    known_before: usize,
+    /// The length of `entries` at the start of the current apply batch.
+    entries_before: usize,
     /// The producers in the packed row, or `None` until that row has been read.
     packed: Option<Vec<ProducerSlot>>,
 }
@@ -66,9 +66,9 @@ impl ProducerEntry {
 }
 
 impl Table {
-    fn place(&self, id: &str) -> Option<ProducerSlot> {
-        let is_it = |place: &u32| *self.known[*place as usize].id == *id.as_bytes();
-        self.places.find(self.hasher.hash_one(id.as_bytes()), is_it).map(|place| ProducerSlot(*place as usize))
+    fn slot(&self, id: &str) -> Option<ProducerSlot> {
+        let is_it = |slot: &u32| *self.entries[*slot as usize].id == *id.as_bytes();
+        self.slots.find(self.hasher.hash_one(id.as_bytes()), is_it).map(|slot| ProducerSlot(*slot as usize))
     }
 
     /// Returns a producer's slot, reading the producer from the engine if it is not cached.
@@ -78,32 +78,32 @@ impl Table {
             let packed = unpack(&row)?.into_iter().map(|(id, row)| self.add(id, Some(row)));
             self.packed = Some(packed.collect::<Result<_>>()?);
         }
-        match self.place(id) {
-            Some(place) => Ok(place),
+        match self.slot(id) {
+            Some(slot) => Ok(slot),
             None => self.add(id, reader.get(Family::Producers, &key::producer(keyspace, id))?.as_deref()),
         }
     }
 
     fn add(&mut self, id: &str, row: Option<&[u8]>) -> Result<ProducerSlot> {
         let producer = row.map(record::Producer::decode).transpose().map_err(|error| Error::row("producer", error))?;
-        let place = u32::try_from(self.known.len()).expect("the size of an apply batch is limited");
-        self.known.push(ProducerEntry { id: SmallVec::from_slice(id.as_bytes()), producer, is_changed: false });
-        let hash = |place: &u32| self.hasher.hash_one(&*self.known[*place as usize].id);
-        self.places.insert_unique(hash(&place), place, hash);
-        Ok(ProducerSlot(place as usize))
+        let slot = u32::try_from(self.entries.len()).expect("the size of an apply batch is limited");
+        self.entries.push(ProducerEntry { id: SmallVec::from_slice(id.as_bytes()), producer, is_changed: false });
+        let hash = |slot: &u32| self.hasher.hash_one(&*self.entries[*slot as usize].id);
+        self.slots.insert_unique(hash(&slot), slot, hash);
+        Ok(ProducerSlot(slot as usize))
     }
 
-    pub(super) fn get(&self, place: ProducerSlot) -> Option<&record::Producer> {
-        self.known[place.0].producer.as_ref()
+    pub(super) fn get(&self, slot: ProducerSlot) -> Option<&record::Producer> {
+        self.entries[slot.0].producer.as_ref()
     }
 
     /// Borrows a producer mutably and marks it to be written at the end of the apply batch.
-    pub(super) fn change(&mut self, place: ProducerSlot) -> &mut Option<record::Producer> {
-        let known = &mut self.known[place.0];
-        if !std::mem::replace(&mut known.is_changed, true) {
-            self.changed.push(place);
+    pub(super) fn change(&mut self, slot: ProducerSlot) -> &mut Option<record::Producer> {
+        let entry = &mut self.entries[slot.0];
+        if !std::mem::replace(&mut entry.is_changed, true) {
+            self.changed.push(slot);
         }
-        &mut known.producer
+        &mut entry.producer
     }
 
     /// Ends an apply batch by adding the changed producers to `batch`.
@@ -112,28 +112,29 @@ impl Table {
         if !changed.is_empty() {
             self.put_rows(keyspace, &changed, batch);
         }
-        for place in changed.iter().map(|place| place.0).chain(self.known_before..self.known.len()) {
-            let known = &mut self.known[place];
-            known.is_changed = false;
-            let is_large = |one: &mut record::Producer| !is_of_events(one) && one.encoded_len() > KNOWN_BYTES_MAX;
-            if known.producer.take_if(is_large).is_some()
-                && let Ok(entry) = self.places.find_entry(self.hasher.hash_one(&*known.id), |at| *at as usize == place)
+        for slot in changed.iter().map(|slot| slot.0).chain(self.entries_before..self.entries.len()) {
+            let cached = &mut self.entries[slot];
+            cached.is_changed = false;
+            let is_large =
+                |producer: &mut record::Producer| !is_of_events(producer) && producer.encoded_len() > CACHED_BYTES_MAX;
+            if cached.producer.take_if(is_large).is_some()
+                && let Ok(entry) = self.slots.find_entry(self.hasher.hash_one(&*cached.id), |at| *at as usize == slot)
             {
                 entry.remove();
             }
         }
-        self.known_before = self.known.len();
-        if self.known.len() > KNOWN_MAX {
+        self.entries_before = self.entries.len();
+        if self.entries.len() > CACHED_MAX {
             *self = Self::default();
         }
     }
 
     fn put_rows(&mut self, keyspace: Keyspace, changed: &[ProducerSlot], batch: &mut WriteBatch) {
         let before = self.packed.take().unwrap_or_default();
-        let mut own: Vec<_> = before.iter().copied().filter(|place| !self.known[place.0].is_changed).collect();
+        let mut own: Vec<_> = before.iter().copied().filter(|slot| !self.entries[slot.0].is_changed).collect();
         let (mut packed, mut row) = (Vec::new(), Vec::new());
-        for place in changed {
-            let ProducerEntry { id, producer, .. } = &self.known[place.0];
+        for slot in changed {
+            let ProducerEntry { id, producer, .. } = &self.entries[slot.0];
             match producer {
                 Some(producer)
                     if changed.len() >= PACKED.start && packed.len() < PACKED.end && is_of_events(producer) =>
@@ -142,14 +143,14 @@ impl Table {
                     row.extend_from_slice(id);
                     encoding::encode_varint(producer.encoded_len() as u64, &mut row);
                     producer.encode_raw(&mut row);
-                    packed.push(*place);
+                    packed.push(*slot);
                 }
-                _ => own.push(*place),
+                _ => own.push(*slot),
             }
         }
-        for known in own.iter().map(|place| &self.known[place.0]) {
-            let key = key::producer(keyspace, known.id());
-            match &known.producer {
+        for entry in own.iter().map(|slot| &self.entries[slot.0]) {
+            let key = key::producer(keyspace, entry.id());
+            match &entry.producer {
                 Some(producer) => batch.put(Family::Producers, key, producer.encode_to_vec()),
                 None => batch.delete(Family::Producers, key),
             }

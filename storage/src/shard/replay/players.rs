@@ -8,7 +8,7 @@ use galoo_proto::{RollupId, Token, TokenRange};
 use crate::{
     Result,
     engine::{Direction, Family},
-    key::{self, ROLLUP_CELL_PREFIX_BYTES, take_text_in_place, take_u64},
+    key::{self, ROLLUP_CELL_PREFIX_BYTES, take_text_borrowed, take_u64},
     leaderboard::layout,
     rollup::Definition,
     scan::{Column, EventFilter},
@@ -42,7 +42,7 @@ pub(super) fn find(view: &View, tokens: &BTreeSet<Token>) -> Result<BTreeSet<Str
             let mut rest = key.get(token_at..).unwrap_or_default();
             if let Some(token) = take_u64(&mut rest).map(Token).filter(|token| tokens.contains(token)) {
                 // In a rollup's key, the player follows the bucket and any other groups.
-                let mut texts = (0..rest.len()).filter_map(|at| take_text_in_place(&mut &rest[at..]));
+                let mut texts = (0..rest.len()).filter_map(|at| take_text_borrowed(&mut &rest[at..]));
                 found.extend(texts.find(|text| Token::of(text) == token).map(String::from));
             }
         }

@@ -46,11 +46,11 @@ fn part(shard: ShardId, gold: i64) -> Option<TransactionPart> {
 type Logged = (ShardId, ShardId, u64, Body);
 
 /// Replays `log` from the empty shards `initial`. Returns the gold of both players and the number of shards.
-fn replay(initial: &[(ShardId, TokenRange)], log: &[Logged], cut: u64) -> Result<([i64; 2], usize)> {
+fn replay(initial: &[(ShardId, TokenRange)], log: &[Logged], cutoff: u64) -> Result<([i64; 2], usize)> {
     let dir = tempfile::tempdir().unwrap();
     let (engine, files) = (Arc::new(MemoryEngine::default()), Arc::new(SegmentFiles::new(dir.path())?));
     let mut replay = Replay::new(engine, files, GameId(1));
-    replay.set_cut(Hlc(cut));
+    replay.set_cutoff(Hlc(cutoff));
     initial.iter().try_for_each(|shard| replay.add_group(shard.0, &[*shard]))?;
     for (index, (group, shard, hlc, body)) in (1..).zip(log) {
         let mut command = Command { version: FORMAT_VERSION, hlc: *hlc, body: Some(body.clone()) }.encode_to_vec();
@@ -69,8 +69,8 @@ fn replay(initial: &[(ShardId, TokenRange)], log: &[Logged], cut: u64) -> Result
     Ok(([LOW, HIGH].map(player).map(gold), views.len()))
 }
 
-fn halves(log: &[Logged], cut: u64) -> [i64; 2] {
-    replay(&[LOW, HIGH].map(|shard| (shard, half(shard))), log, cut).unwrap().0
+fn halves(log: &[Logged], cutoff: u64) -> [i64; 2] {
+    replay(&[LOW, HIGH].map(|shard| (shard, half(shard))), log, cutoff).unwrap().0
 }
 
 #[test]
@@ -90,8 +90,8 @@ fn a_transaction_is_restored_completely_or_not_at_all() {
         collect(12),
         (HIGH, HIGH, 200, Body::ResolveTransaction(resolve)),
     ];
-    for (cut, gold) in [(50, [0, 0]), (100, [0, 0]), (101, [-7, 7]), (150, [-7, 7]), (300, [-7, 7])] {
-        assert_eq!((halves(&log, cut), halves(&log[..4], cut)), (gold, gold), "cut {cut}");
+    for (cutoff, gold) in [(50, [0, 0]), (100, [0, 0]), (101, [-7, 7]), (150, [-7, 7]), (300, [-7, 7])] {
+        assert_eq!((halves(&log, cutoff), halves(&log[..4], cutoff)), (gold, gold), "cutoff {cutoff}");
     }
     // The archive read the home shard's log before the commit, and the participant's after the resolution.
     assert_eq!(halves(&[log[0].clone(), log[4].clone()], 150), [0, 0]);
@@ -121,17 +121,17 @@ fn a_merge_is_followed_whichever_side_stops_first() {
 fn a_child_exists_only_from_its_split_on() {
     let split = Split { shard: HIGH.0, start: half(HIGH).start, end: 0, nodes: vec![1] };
     let log = [(LOW, LOW, 20, Body::Split(split)), (HIGH, HIGH, 5, earn(HIGH, 3))];
-    for (cut, restored) in [(10, ([0, 0], 1)), (20, ([0, 0], 2)), (21, ([0, 3], 2))] {
-        assert_eq!(replay(&[(LOW, TokenRange::FULL)], &log, cut).unwrap(), restored, "cut {cut}");
+    for (cutoff, restored) in [(10, ([0, 0], 1)), (20, ([0, 0], 2)), (21, ([0, 3], 2))] {
+        assert_eq!(replay(&[(LOW, TokenRange::FULL)], &log, cutoff).unwrap(), restored, "cutoff {cutoff}");
     }
     assert!(replay(&[(LOW, half(LOW))], &[], 10).is_err(), "half of the ring is missing");
 }
 
 #[test]
-fn an_erasure_after_the_cut_applies_but_an_earlier_one_keeps_later_writes() {
+fn an_erasure_after_the_cutoff_applies_but_an_earlier_one_keeps_later_writes() {
     let forget = || Body::ForgetPlayer(ForgetPlayer { range: Some(half(LOW).into()), player_id: player(LOW) });
     let log = [(LOW, LOW, 10, earn(LOW, 1)), (LOW, LOW, 20, forget()), (LOW, LOW, 30, earn(LOW, 10))];
-    assert_eq!([15, 25, 35].map(|cut| halves(&log, cut)[0]), [0, 0, 10]);
+    assert_eq!([15, 25, 35].map(|cutoff| halves(&log, cutoff)[0]), [0, 0, 10]);
 }
 
 #[test]

@@ -80,11 +80,11 @@ impl Index {
         let mut stored = StoredPlayers::new(view, definition);
         while let Some(page) = stored.next_page()? {
             for (player, days) in page {
-                let known = players.find(&player);
-                if known.is_none() {
+                let existing = players.find(&player);
+                if existing.is_none() {
                     counts.add(&days);
                 }
-                if let Some(number) = known.or_else(|| is_complete.then(|| players.number(&player))) {
+                if let Some(number) = existing.or_else(|| is_complete.then(|| players.number(&player))) {
                     days.iter().for_each(|day| _ = players.insert(number, *day));
                 }
             }
@@ -93,7 +93,7 @@ impl Index {
         }
         for number in 0..unmaterialized {
             if (number as usize).is_multiple_of(PAGE_CELLS) {
-                view.ask()?;
+                view.check_cancelled()?;
             }
             counts.add(&players.days_of(number));
         }
@@ -129,7 +129,7 @@ impl Index {
                     }
                     let mut days = players.days_of(player);
                     self.counts.add(&days);
-                    days.retain(|known| *known != day);
+                    days.retain(|listed| *listed != day);
                     self.counts.remove(&days);
                     if self.undo.len() == UNDO_MAX
                         && let Some(oldest) = self.undo.pop_front()
@@ -231,7 +231,7 @@ impl<'a> StoredPlayers<'a> {
     /// Returns the next players, each with all of their days.
     fn next_page(&mut self) -> Result<Option<Vec<PlayerDays>>> {
         let Some(start) = self.next.take() else { return Ok(None) };
-        self.view.ask()?;
+        self.view.check_cancelled()?;
         let malformed = || Error::row("rollup cell key", "malformed");
         let end = self.definition.cells(self.view.keyspace(), 0).end;
         let mut rows = self.view.reader().rows(Family::Rollups, &start..&end, Direction::Forward)?;
@@ -240,12 +240,12 @@ impl<'a> StoredPlayers<'a> {
         // the encoded id of each such player, and the player's index in `page`.
         let (mut token, mut of_token) = (0, Vec::<(Vec<u8>, usize)>::new());
         while let Some((key, _)) = rows.next()? {
-            let place = &key[key::ROLLUP_CELL_PREFIX_BYTES..];
-            if is_sum(place) {
+            let cell_key = &key[key::ROLLUP_CELL_PREFIX_BYTES..];
+            if is_sum(cell_key) {
                 continue;
             }
-            let day = bucket_of(place).ok_or_else(malformed)?.div_euclid(DAY_MS);
-            let found = key::take_u64(&mut &*place).ok_or_else(malformed)?;
+            let day = bucket_of(cell_key).ok_or_else(malformed)?.div_euclid(DAY_MS);
+            let found = key::take_u64(&mut &*cell_key).ok_or_else(malformed)?;
             if found != token {
                 if cells >= PAGE_CELLS {
                     self.next = Some(key.to_vec());
@@ -255,12 +255,14 @@ impl<'a> StoredPlayers<'a> {
                 of_token.clear();
             }
             cells += 1;
-            let id = &place[BUCKET_BYTES..];
-            if let Some((_, at)) = of_token.iter().find(|(known, _)| known.as_slice() == id) {
+            let id = &cell_key[BUCKET_BYTES..];
+            if let Some((_, at)) = of_token.iter().find(|(listed, _)| listed.as_slice() == id) {
                 page[*at].1.push(day);
                 continue;
             }
-            let Some(Value::Text(player)) = groups_of(self.definition, place)?.pop() else { return Err(malformed()) };
+            let Some(Value::Text(player)) = groups_of(self.definition, cell_key)?.pop() else {
+                return Err(malformed());
+            };
             of_token.push((id.to_vec(), page.len()));
             page.push((player.into_owned(), vec![day]));
         }
