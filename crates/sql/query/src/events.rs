@@ -10,9 +10,8 @@ use arrow::{
     datatypes::{Field, Schema, SchemaRef},
     record_batch::RecordBatch,
 };
-use async_trait::async_trait;
 use datafusion::{
-    catalog::{Session, TableProvider},
+    catalog::TableProvider,
     common::tree_node::{Transformed, TreeNode},
     datasource::provider_as_source,
     error::Result,
@@ -37,6 +36,7 @@ use crate::{
     EVENT_COLUMNS, PROPERTY_PREFIX, external,
     game::Rollups,
     latest_events,
+    provider_methods::forward_scan,
     pushdown::{self, properties},
     rollup::analyze::ExprAnalyzer,
     scan::{self, TableExec},
@@ -221,25 +221,10 @@ impl EventsTable {
     pub fn column(&self, name: &str) -> Option<&Column> {
         self.layout.schema.index_of(name).ok().map(|place| &self.layout.columns[place])
     }
-}
 
-#[async_trait]
-impl TableProvider for EventsTable {
-    fn schema(&self) -> SchemaRef {
-        self.layout.schema.clone()
-    }
-
-    fn table_type(&self) -> TableType {
-        TableType::Base
-    }
-
-    fn supports_filters_pushdown(&self, filters: &[&Expr]) -> Result<Vec<TableProviderFilterPushDown>> {
-        Ok(pushdown::decide(filters, |filter| pushdown::is_useful(filter) || !self.predicates(filter).is_empty()))
-    }
-
-    async fn scan(
+    /// Implements [`TableProvider::scan`].
+    fn plan_scan(
         &self,
-        _: &dyn Session,
         projection: Option<&Vec<usize>>,
         filters: &[Expr],
         limit: Option<usize>,
@@ -268,6 +253,22 @@ impl TableProvider for EventsTable {
         ];
         Ok(Arc::new(notes.iter().flatten().fold(scan, |scan, note| scan.noting(note))))
     }
+}
+
+impl TableProvider for EventsTable {
+    fn schema(&self) -> SchemaRef {
+        self.layout.schema.clone()
+    }
+
+    fn table_type(&self) -> TableType {
+        TableType::Base
+    }
+
+    fn supports_filters_pushdown(&self, filters: &[&Expr]) -> Result<Vec<TableProviderFilterPushDown>> {
+        Ok(pushdown::decide(filters, |filter| pushdown::is_useful(filter) || !self.predicates(filter).is_empty()))
+    }
+
+    forward_scan!(plan_scan);
 }
 
 /// Returns the Arrow field of a table column.

@@ -9,7 +9,6 @@ use std::{
     sync::{Arc, OnceLock},
 };
 
-use async_trait::async_trait;
 use datafusion::{
     catalog::{SchemaProvider, TableProvider},
     common::{ScalarValue, plan_err},
@@ -19,6 +18,7 @@ use datafusion::{
     logical_expr::{LogicalPlanBuilder, TableType, ident, lit},
     prelude::SessionContext,
 };
+use futures::future::BoxFuture;
 use galoo_proto::{
     leaderboard::SQL_TABLE as LEADERBOARDS, limits::VIEW_PARTS_MAX, meta::ViewDefinition, rollup::Rollup,
 };
@@ -31,7 +31,11 @@ use galoo_storage::{
 };
 
 use crate::{
-    EventsTable, ReadSnapshot, RollupTable, StateTable, events::Layouts, external, leaderboards::LeaderboardsTable,
+    EventsTable, ReadSnapshot, RollupTable, StateTable,
+    events::Layouts,
+    external,
+    leaderboards::LeaderboardsTable,
+    provider_methods::{TableFuture, forward_table},
 };
 
 const EVENTS: &str = "events";
@@ -135,38 +139,14 @@ impl GameTables {
     fn is_tier(&self, name: &str) -> bool {
         matches!(self.find_tier(name), Ok(Some(_)))
     }
-}
 
-impl fmt::Debug for GameTables {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("GameTables").field("names", &self.table_names()).finish_non_exhaustive()
-    }
-}
-
-#[async_trait]
-impl SchemaProvider for GameTables {
-    fn table_names(&self) -> Vec<String> {
-        let Some(first) = self.cut.shards.first() else { return Vec::new() };
-        let rollups = first.rollups().unwrap_or_default();
-        let tiers: BTreeSet<_> = rollups.iter().flat_map(Rollup::tables).filter(|name| self.is_tier(name)).collect();
-        let own = OWN_TABLES.map(str::to_owned).into_iter().chain(tiers);
-        let own = own.chain(self.cut.lookups.iter().flat_map(|lookups| lookups.table_names()));
-        let mut names: Vec<String> = own.chain(self.cut.views.iter().map(|view| view.name.clone())).collect();
-        if !names.iter().any(|name| name == LEADERBOARDS) && self.is_leaderboards(LEADERBOARDS) {
-            names.push(LEADERBOARDS.to_owned());
-        }
-        names
+    /// Implements [`SchemaProvider::table`].
+    fn find_table<'a>(&'a self, name: &'a str) -> TableFuture<'a> {
+        Box::pin(self.create_table(name))
     }
 
-    fn table_exist(&self, name: &str) -> bool {
-        if self.cut.lookups.as_ref().is_some_and(|lookups| lookups.table_exist(name)) || self.is_leaderboards(name) {
-            return true;
-        }
-        !self.cut.shards.is_empty()
-            && (OWN_TABLES.contains(&name) || self.is_tier(name) || self.find_view(name).is_some())
-    }
-
-    async fn table(&self, name: &str) -> Result<Option<Arc<dyn TableProvider>>> {
+    /// Creates the table `name`, or returns `None` if the game has no such table.
+    async fn create_table(&self, name: &str) -> Result<Option<Arc<dyn TableProvider>>> {
         if self.cut.shards.is_empty() {
             return Ok(None);
         }
@@ -196,10 +176,45 @@ impl SchemaProvider for GameTables {
             None => Ok(None),
         }
     }
+}
 
-    async fn table_type(&self, name: &str) -> Result<Option<TableType>> {
+impl fmt::Debug for GameTables {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("GameTables").field("names", &self.table_names()).finish_non_exhaustive()
+    }
+}
+
+impl SchemaProvider for GameTables {
+    fn table_names(&self) -> Vec<String> {
+        let Some(first) = self.cut.shards.first() else { return Vec::new() };
+        let rollups = first.rollups().unwrap_or_default();
+        let tiers: BTreeSet<_> = rollups.iter().flat_map(Rollup::tables).filter(|name| self.is_tier(name)).collect();
+        let own = OWN_TABLES.map(str::to_owned).into_iter().chain(tiers);
+        let own = own.chain(self.cut.lookups.iter().flat_map(|lookups| lookups.table_names()));
+        let mut names: Vec<String> = own.chain(self.cut.views.iter().map(|view| view.name.clone())).collect();
+        if !names.iter().any(|name| name == LEADERBOARDS) && self.is_leaderboards(LEADERBOARDS) {
+            names.push(LEADERBOARDS.to_owned());
+        }
+        names
+    }
+
+    fn table_exist(&self, name: &str) -> bool {
+        if self.cut.lookups.as_ref().is_some_and(|lookups| lookups.table_exist(name)) || self.is_leaderboards(name) {
+            return true;
+        }
+        !self.cut.shards.is_empty()
+            && (OWN_TABLES.contains(&name) || self.is_tier(name) || self.find_view(name).is_some())
+    }
+
+    forward_table!(find_table);
+
+    // See `provider_methods` for the reason for this signature.
+    fn table_type<'schema: 'future, 'name: 'future, 'future>(
+        &'schema self,
+        name: &'name str,
+    ) -> BoxFuture<'future, Result<Option<TableType>>> {
         let kind = if self.find_view(name).is_some() { TableType::View } else { TableType::Base };
-        Ok(Some(kind).filter(|_| self.table_exist(name)))
+        Box::pin(std::future::ready(Ok(Some(kind).filter(|_| self.table_exist(name)))))
     }
 }
 

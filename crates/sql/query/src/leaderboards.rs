@@ -9,9 +9,8 @@ use arrow::{
     array::{ArrayRef, Float64Array, Int64Array, RecordBatch, StringViewArray, TimestampMillisecondArray},
     datatypes::{DataType, Field, Schema, SchemaRef, TimeUnit},
 };
-use async_trait::async_trait;
 use datafusion::{
-    catalog::{Session, TableProvider},
+    catalog::TableProvider,
     common::{ScalarValue, plan_err},
     error::Result,
     logical_expr::{BinaryExpr, Expr, Operator, TableProviderFilterPushDown, TableType},
@@ -28,7 +27,7 @@ use galoo_storage::{
     view::{Batches, CancelCheck, View},
 };
 
-use crate::{pushdown, scan::TableExec, stream::Partition};
+use crate::{provider_methods::forward_scan, pushdown, scan::TableExec, stream::Partition};
 
 const LEADERBOARD: &str = "leaderboard";
 const PERIOD_START: &str = "period_start";
@@ -61,6 +60,35 @@ impl LeaderboardsTable {
     /// the scan reports it.
     pub(crate) fn exists(views: &[View]) -> bool {
         views.iter().any(|view| !matches!(view.leaderboards_revision(), Ok(0)))
+    }
+
+    /// Implements [`TableProvider::scan`].
+    fn plan_scan(
+        &self,
+        projection: Option<&Vec<usize>>,
+        filters: &[Expr],
+        limit: Option<usize>,
+    ) -> Result<Arc<dyn ExecutionPlan>> {
+        if self.is_historical {
+            return plan_err!("leaderboards cannot be read AS OF a time; filter on period_start instead");
+        }
+        let columns = projection.cloned().unwrap_or_else(|| (0..self.schema.fields().len()).collect());
+        let projected = Arc::new(self.schema.project(&columns)?);
+        let (views, schema, selection) = (self.views.clone(), self.schema.clone(), Selection::of(filters));
+        let details = match (&selection.players, selection.rank_max) {
+            (Some(players), _) => format!("leaderboard ranks of {} players", players.len()),
+            (None, u64::MAX) => "all leaderboard ranks".to_owned(),
+            (None, rank_max) => format!("leaderboard ranks up to {rank_max}"),
+        };
+        let open = move |_: &CancelCheck| -> galoo_storage::Result<Batches> {
+            let columns = columns.clone();
+            let all = batches(views.clone(), schema.clone(), selection.clone())?;
+            Ok(Box::new(all.map(move |batch| -> galoo_storage::Result<RecordBatch> { Ok(batch?.project(&columns)?) })))
+        };
+        let partition: Arc<dyn PartitionStream> =
+            Arc::new(Partition::new(projected.clone(), "leaderboards".to_owned(), open));
+        let (details, reads) = (Arc::new(move || details.clone()), Arc::new(ReadStats::default()));
+        Ok(Arc::new(TableExec::new(projected, vec![partition], None, limit, details, reads)?))
     }
 }
 
@@ -166,7 +194,6 @@ fn batch(
     Ok(RecordBatch::try_new(schema.clone(), columns)?)
 }
 
-#[async_trait]
 impl TableProvider for LeaderboardsTable {
     fn schema(&self) -> SchemaRef {
         self.schema.clone()
@@ -180,34 +207,7 @@ impl TableProvider for LeaderboardsTable {
         Ok(pushdown::decide(filters, |filter| Selection::of(std::slice::from_ref(filter)) != Selection::of(&[])))
     }
 
-    async fn scan(
-        &self,
-        _: &dyn Session,
-        projection: Option<&Vec<usize>>,
-        filters: &[Expr],
-        limit: Option<usize>,
-    ) -> Result<Arc<dyn ExecutionPlan>> {
-        if self.is_historical {
-            return plan_err!("leaderboards cannot be read AS OF a time; filter on period_start instead");
-        }
-        let columns = projection.cloned().unwrap_or_else(|| (0..self.schema.fields().len()).collect());
-        let projected = Arc::new(self.schema.project(&columns)?);
-        let (views, schema, selection) = (self.views.clone(), self.schema.clone(), Selection::of(filters));
-        let details = match (&selection.players, selection.rank_max) {
-            (Some(players), _) => format!("leaderboard ranks of {} players", players.len()),
-            (None, u64::MAX) => "all leaderboard ranks".to_owned(),
-            (None, rank_max) => format!("leaderboard ranks up to {rank_max}"),
-        };
-        let open = move |_: &CancelCheck| -> galoo_storage::Result<Batches> {
-            let columns = columns.clone();
-            let all = batches(views.clone(), schema.clone(), selection.clone())?;
-            Ok(Box::new(all.map(move |batch| -> galoo_storage::Result<RecordBatch> { Ok(batch?.project(&columns)?) })))
-        };
-        let partition: Arc<dyn PartitionStream> =
-            Arc::new(Partition::new(projected.clone(), "leaderboards".to_owned(), open));
-        let (details, reads) = (Arc::new(move || details.clone()), Arc::new(ReadStats::default()));
-        Ok(Arc::new(TableExec::new(projected, vec![partition], None, limit, details, reads)?))
-    }
+    forward_scan!(plan_scan);
 }
 
 #[cfg(test)]

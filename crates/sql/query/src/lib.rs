@@ -36,6 +36,7 @@ pub mod metrics;
 mod number_bucket;
 pub mod pass_through;
 mod player_slices;
+mod provider_methods;
 mod pushdown;
 pub mod rollup;
 mod scan;

@@ -17,9 +17,8 @@ use arrow::{
     datatypes::{DataType, Field, Schema, SchemaRef},
     record_batch::{RecordBatch, RecordBatchOptions},
 };
-use async_trait::async_trait;
 use datafusion::{
-    catalog::{Session, TableProvider},
+    catalog::TableProvider,
     common::plan_err,
     error::Result,
     logical_expr::{Expr, TableProviderFilterPushDown, TableType},
@@ -39,7 +38,7 @@ use galoo_storage::{
     view::{CancelCheck, View},
 };
 
-use crate::{pushdown, scan::TableExec, stream::Partition};
+use crate::{provider_methods::forward_scan, pushdown, scan::TableExec, stream::Partition};
 
 /// Maximum number of rows in a batch.
 const BATCH_ROWS: usize = 8_192;
@@ -240,6 +239,26 @@ impl RollupTable {
         let shown = self.rollup.newest.columns.iter().find(|(_, shown)| *shown == OutputColumn::Bucket);
         shown.map_or("", |(name, _)| name)
     }
+
+    /// Implements [`TableProvider::scan`].
+    fn plan_scan(
+        &self,
+        projection: Option<&Vec<usize>>,
+        filters: &[Expr],
+        limit: Option<usize>,
+    ) -> Result<Arc<dyn ExecutionPlan>> {
+        let (buckets, edges) = match &self.time {
+            Some((buckets_ms, edges)) => (buckets_ms.clone(), edges.clone()),
+            None => (pushdown::time_range(filters, self.bucket_column()), Arc::default()),
+        };
+        let mut shown: Vec<OutputColumn> = self.rollup.newest.columns.iter().map(|(_, shown)| *shown).collect();
+        let mut schema = self.schema.clone();
+        if let Some(places) = projection {
+            shown = places.iter().map(|place| shown[*place]).collect();
+            schema = Arc::new(schema.project(places)?);
+        }
+        self.read(shown, schema, buckets, edges, limit)
+    }
 }
 
 /// An iterator that converts rollup rows to record batches.
@@ -408,7 +427,6 @@ impl Builder {
     }
 }
 
-#[async_trait]
 impl TableProvider for RollupTable {
     fn schema(&self) -> SchemaRef {
         self.schema.clone()
@@ -427,25 +445,7 @@ impl TableProvider for RollupTable {
         Ok(pushdown::decide(filters, |filter| pushdown::time_range(std::slice::from_ref(filter), bucket) != all))
     }
 
-    async fn scan(
-        &self,
-        _: &dyn Session,
-        projection: Option<&Vec<usize>>,
-        filters: &[Expr],
-        limit: Option<usize>,
-    ) -> Result<Arc<dyn ExecutionPlan>> {
-        let (buckets, edges) = match &self.time {
-            Some((buckets_ms, edges)) => (buckets_ms.clone(), edges.clone()),
-            None => (pushdown::time_range(filters, self.bucket_column()), Arc::default()),
-        };
-        let mut shown: Vec<OutputColumn> = self.rollup.newest.columns.iter().map(|(_, shown)| *shown).collect();
-        let mut schema = self.schema.clone();
-        if let Some(places) = projection {
-            shown = places.iter().map(|place| shown[*place]).collect();
-            schema = Arc::new(schema.project(places)?);
-        }
-        self.read(shown, schema, buckets, edges, limit)
-    }
+    forward_scan!(plan_scan);
 }
 
 #[cfg(test)]

@@ -11,9 +11,8 @@ use arrow::{
     datatypes::{DataType, Field, Schema, SchemaRef},
     record_batch::RecordBatch,
 };
-use async_trait::async_trait;
 use datafusion::{
-    catalog::{Session, TableProvider},
+    catalog::TableProvider,
     error::Result,
     logical_expr::{Expr, TableProviderFilterPushDown, TableType},
     physical_plan::{ExecutionPlan, streaming::PartitionStream},
@@ -30,7 +29,9 @@ use galoo_storage::{
 };
 
 use crate::{
-    external, pushdown,
+    external,
+    provider_methods::forward_scan,
+    pushdown,
     scan::{self, TableExec},
     stream::Partition,
 };
@@ -140,6 +141,25 @@ impl StateTable {
         }
         Ok(Self::new(views, as_of, partitions, true, columns))
     }
+
+    /// Implements [`TableProvider::scan`].
+    fn plan_scan(
+        &self,
+        projection: Option<&Vec<usize>>,
+        filters: &[Expr],
+        limit: Option<usize>,
+    ) -> Result<Arc<dyn ExecutionPlan>> {
+        let all: Vec<usize> = (0..self.columns.len()).collect();
+        let scan = StateScan {
+            by_player: self.by_player,
+            all_versions: self.all_versions,
+            columns: projection.unwrap_or(&all).iter().map(|place| self.columns[*place].clone()).collect(),
+            players: pushdown::event_filter(filters).players.map(|texts| Texts { texts }),
+            as_of: self.as_of.map(|as_of| as_of.0),
+        };
+        let views = scan::of_players(&self.views, scan.players.as_ref());
+        Ok(Arc::new(scan::read(&Arc::new(Table::State(scan)), &views, self.partitions, limit)?))
+    }
 }
 
 /// Builds the execution plan that scans the state of `shards`.
@@ -220,7 +240,6 @@ fn values<'a>(column: &StateColumn, values: impl Iterator<Item = Option<&'a Valu
     }
 }
 
-#[async_trait]
 impl TableProvider for StateTable {
     fn schema(&self) -> SchemaRef {
         self.schema.clone()
@@ -234,24 +253,7 @@ impl TableProvider for StateTable {
         Ok(pushdown::decide(filters, |filter| pushdown::event_filter(std::slice::from_ref(filter)).players.is_some()))
     }
 
-    async fn scan(
-        &self,
-        _: &dyn Session,
-        projection: Option<&Vec<usize>>,
-        filters: &[Expr],
-        limit: Option<usize>,
-    ) -> Result<Arc<dyn ExecutionPlan>> {
-        let all: Vec<usize> = (0..self.columns.len()).collect();
-        let scan = StateScan {
-            by_player: self.by_player,
-            all_versions: self.all_versions,
-            columns: projection.unwrap_or(&all).iter().map(|place| self.columns[*place].clone()).collect(),
-            players: pushdown::event_filter(filters).players.map(|texts| Texts { texts }),
-            as_of: self.as_of.map(|as_of| as_of.0),
-        };
-        let views = scan::of_players(&self.views, scan.players.as_ref());
-        Ok(Arc::new(scan::read(&Arc::new(Table::State(scan)), &views, self.partitions, limit)?))
-    }
+    forward_scan!(plan_scan);
 }
 
 #[cfg(test)]

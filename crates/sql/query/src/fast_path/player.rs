@@ -12,9 +12,8 @@
 use std::{fmt, iter, sync::Arc};
 
 use arrow::{datatypes::SchemaRef, record_batch::RecordBatch};
-use async_trait::async_trait;
 use datafusion::{
-    catalog::{Session, TableProvider},
+    catalog::TableProvider,
     common::DFSchemaRef,
     error::Result,
     execution::{SessionState, TaskContext, memory_pool::MemoryConsumer},
@@ -29,7 +28,7 @@ use galoo_storage::{
 };
 
 use super::{below_names, column_index_in, number, origin, simplified, table};
-use crate::{EventsTable, external, pushdown, scan::TableExec, stream::Partition};
+use crate::{EventsTable, external, provider_methods::forward_scan, pushdown, scan::TableExec, stream::Partition};
 
 /// A query that matched the player fast path.
 #[derive(Clone)]
@@ -102,6 +101,11 @@ impl PlayerEvents {
         let details = move || format!("the {end} {count} events of one player, {shards_pruned} shards pruned");
         Ok(Arc::new(TableExec::new(schema, vec![partition], None, None, Arc::new(details), reads)?))
     }
+
+    /// Implements [`TableProvider::scan`].
+    fn plan_scan(&self, _: Option<&Vec<usize>>, _: &[Expr], _: Option<usize>) -> Result<Arc<dyn ExecutionPlan>> {
+        self.clone().read()
+    }
 }
 
 /// Returns an event filter that is exactly equivalent to `predicate`, if there is one.
@@ -124,7 +128,6 @@ impl fmt::Debug for PlayerEvents {
 }
 
 /// Used only by EXPLAIN, which applies no projection, filter or limit.
-#[async_trait]
 impl TableProvider for PlayerEvents {
     fn schema(&self) -> SchemaRef {
         self.schema.clone()
@@ -134,13 +137,5 @@ impl TableProvider for PlayerEvents {
         TableType::Temporary
     }
 
-    async fn scan(
-        &self,
-        _: &dyn Session,
-        _: Option<&Vec<usize>>,
-        _: &[Expr],
-        _: Option<usize>,
-    ) -> Result<Arc<dyn ExecutionPlan>> {
-        self.clone().read()
-    }
+    forward_scan!(plan_scan);
 }

@@ -15,7 +15,6 @@ mod timelines;
 use std::{ops::ControlFlow, sync::Arc};
 
 use arrow::compute::kernels::cast_utils::parse_interval_month_day_nano;
-use async_trait::async_trait;
 use datafusion::{
     catalog::{SchemaProvider, TableProvider},
     error::Result,
@@ -30,7 +29,13 @@ use galoo_storage::rollup::{definition::versions::RollupVersions, read::activity
 
 use self::scan::MetricTable;
 pub(crate) use self::scan::read;
-use crate::{external, game::GameTables, syntax, visit::visit_expressions};
+use crate::{
+    external,
+    game::GameTables,
+    provider_methods::{TableFuture, forward_table},
+    syntax,
+    visit::visit_expressions,
+};
 
 const METRIC_ROWS: &str = "metric_rows";
 
@@ -117,7 +122,17 @@ struct WithMetricRows {
     rows: Arc<dyn TableProvider>,
 }
 
-#[async_trait]
+impl WithMetricRows {
+    /// Implements [`SchemaProvider::table`].
+    fn find_table<'a>(&'a self, name: &'a str) -> TableFuture<'a> {
+        if name != METRIC_ROWS {
+            return self.tables.table(name);
+        }
+        let rows: Arc<dyn TableProvider> = self.rows.clone();
+        Box::pin(std::future::ready(Ok(Some(rows))))
+    }
+}
+
 impl SchemaProvider for WithMetricRows {
     fn table_names(&self) -> Vec<String> {
         self.tables.table_names()
@@ -127,7 +142,5 @@ impl SchemaProvider for WithMetricRows {
         name == METRIC_ROWS || self.tables.table_exist(name)
     }
 
-    async fn table(&self, name: &str) -> Result<Option<Arc<dyn TableProvider>>> {
-        if name == METRIC_ROWS { Ok(Some(self.rows.clone())) } else { self.tables.table(name).await }
-    }
+    forward_table!(find_table);
 }

@@ -13,9 +13,8 @@ use arrow::{
     array::{ArrayRef, Int64Array, RecordBatch, RecordBatchOptions, TimestampMillisecondArray},
     datatypes::{DataType, Field, Schema, SchemaRef, TimeUnit},
 };
-use async_trait::async_trait;
 use datafusion::{
-    catalog::{Session, TableProvider},
+    catalog::TableProvider,
     error::Result,
     execution::{
         TaskContext,
@@ -39,7 +38,9 @@ use galoo_storage::{
 
 use super::timelines;
 use crate::{
-    external, pushdown,
+    external,
+    provider_methods::forward_scan,
+    pushdown,
     scan::{self, TableExec},
     stream::{Partition, Rows},
 };
@@ -74,23 +75,10 @@ impl fmt::Debug for MetricTable {
     }
 }
 
-#[async_trait]
-impl TableProvider for MetricTable {
-    fn schema(&self) -> SchemaRef {
-        Arc::new(schema(self.scan.kind()))
-    }
-
-    fn table_type(&self) -> TableType {
-        TableType::Base
-    }
-
-    fn supports_filters_pushdown(&self, filters: &[&Expr]) -> Result<Vec<TableProviderFilterPushDown>> {
-        Ok(pushdown::decide(filters, |filter| pushdown::event_filter(std::slice::from_ref(filter)).players.is_some()))
-    }
-
-    async fn scan(
+impl MetricTable {
+    /// Implements [`TableProvider::scan`].
+    fn plan_scan(
         &self,
-        _: &dyn Session,
         projection: Option<&Vec<usize>>,
         filters: &[Expr],
         limit: Option<usize>,
@@ -106,6 +94,22 @@ impl TableProvider for MetricTable {
         // A node of an earlier release cannot run the scan, so this node fetches the rows of the remote shards.
         Ok(Arc::new(read(&scan, &views, self.partitions, limit)?))
     }
+}
+
+impl TableProvider for MetricTable {
+    fn schema(&self) -> SchemaRef {
+        Arc::new(schema(self.scan.kind()))
+    }
+
+    fn table_type(&self) -> TableType {
+        TableType::Base
+    }
+
+    fn supports_filters_pushdown(&self, filters: &[&Expr]) -> Result<Vec<TableProviderFilterPushDown>> {
+        Ok(pushdown::decide(filters, |filter| pushdown::event_filter(std::slice::from_ref(filter)).players.is_some()))
+    }
+
+    forward_scan!(plan_scan);
 }
 
 /// Builds the execution plan that computes the rows of `shards` on this node.
