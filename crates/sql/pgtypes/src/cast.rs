@@ -1,6 +1,6 @@
 //! Input, output and casts of every type.
 
-use std::{borrow::Cow, fmt::Write};
+use std::borrow::Cow;
 
 use crate::{Error, Result, Type, Value, Zone, array, json, number, sqlstate, time};
 
@@ -42,20 +42,21 @@ fn parse_bool(text: &str) -> Result<bool> {
 /// Parses the hex format or the escape format of `bytea`.
 fn parse_bytes(text: &str) -> Result<Vec<u8>> {
     let invalid = || Error::invalid_input(sqlstate::INVALID_TEXT_REPRESENTATION, "bytea", text);
-    let byte = |digits: &[u8], radix: u32| {
-        let add = |sum: u32, digit: &u8| Some(sum * radix + char::from(*digit).to_digit(radix)?);
+    if let Some(digits) = text.strip_prefix("\\x") {
+        let digits: Vec<u8> = digits.bytes().filter(|digit| !digit.is_ascii_whitespace()).collect();
+        return hex::decode(digits).map_err(|_| invalid());
+    }
+
+    let octal_byte = |digits: &[u8]| {
+        let add = |sum: u32, digit: &u8| Some(sum * 8 + char::from(*digit).to_digit(8)?);
         digits.iter().try_fold(0, add).and_then(|sum| u8::try_from(sum).ok()).ok_or_else(invalid)
     };
-    if let Some(hex) = text.strip_prefix("\\x") {
-        let digits: Vec<u8> = hex.bytes().filter(|digit| !digit.is_ascii_whitespace()).collect();
-        return digits.chunks(2).map(|pair| if pair.len() == 2 { byte(pair, 16) } else { Err(invalid()) }).collect();
-    }
     let (mut bytes, mut rest) = (Vec::new(), text.as_bytes());
     loop {
         let (next, length) = match rest {
             [] => return Ok(bytes),
             [b'\\', b'\\', ..] => (b'\\', 2),
-            [b'\\', octal @ ..] => (byte(octal.get(..3).ok_or_else(invalid)?, 8)?, 4),
+            [b'\\', octal @ ..] => (octal_byte(octal.get(..3).ok_or_else(invalid)?)?, 4),
             [plain, ..] => (*plain, 1),
         };
         bytes.push(next);
@@ -72,10 +73,7 @@ pub fn format(value: &Value<'_>, of: Type, zone: &Zone) -> Result<String> {
         Value::Numeric(value) => value.to_plain_string(),
         Value::Float(value) => number::format_float(*value, of),
         Value::Text(text) => text.to_string(),
-        Value::Bytes(bytes) => bytes.iter().fold(String::from("\\x"), |mut out, byte| {
-            let _ = write!(out, "{byte:02x}");
-            out
-        }),
+        Value::Bytes(bytes) => format!("\\x{}", hex::encode(bytes)),
         Value::Date(days) => time::format_date(*days)?,
         Value::Time(micros) => time::format_time(*micros)?,
         Value::Timestamp(micros) if of == Type::TimestampTz => time::format_timestamptz(*micros, zone)?,

@@ -53,8 +53,9 @@ fn unknown_encoding() -> Error {
     Error::new(sqlstate::INVALID_PARAMETER_VALUE, "unrecognized encoding").with_hint("Use base64, escape or hex.")
 }
 
+/// Returns the octal digit of the three lowest bits of `value`.
 fn digit(value: u8) -> char {
-    char::from(b"0123456789abcdef"[usize::from(value & 15)])
+    char::from(b'0' + (value & 7))
 }
 
 fn encode(bytes: &[u8], encoding: &str) -> Result<Value<'static>> {
@@ -62,7 +63,7 @@ fn encode(bytes: &[u8], encoding: &str) -> Result<Value<'static>> {
     match encoding.to_ascii_lowercase().as_str() {
         "hex" => {
             check_size(bytes.len() * 2)?;
-            out.extend(bytes.iter().flat_map(|&byte| [digit(byte >> 4), digit(byte)]));
+            out = hex::encode(bytes);
         }
         // DataFusion's `base64pad` has no line breaks.
         name @ ("base64" | "base64pad") => {
@@ -80,7 +81,7 @@ fn encode(bytes: &[u8], encoding: &str) -> Result<Value<'static>> {
             for &byte in bytes {
                 match byte {
                     b'\\' => out.push_str(r"\\"),
-                    _ if is_octal(byte) => out.extend(['\\', digit(byte >> 6), digit(byte >> 3 & 7), digit(byte & 7)]),
+                    _ if is_octal(byte) => out.extend(['\\', digit(byte >> 6), digit(byte >> 3), digit(byte)]),
                     _ => out.push(byte.into()),
                 }
             }
@@ -94,12 +95,8 @@ fn decode<'a>(call: &Call<'a>) -> Result<Value<'a>> {
     let text = call.text(0)?;
     let compact = || text.bytes().filter(|byte| !byte.is_ascii_whitespace()).collect::<Vec<u8>>();
     let bytes = match call.text(1)?.to_ascii_lowercase().as_str() {
-        "hex" => {
-            let nibble = |byte: &u8| char::from(*byte).to_digit(16).map(|value| value as u8);
-            let byte = |pair: &[u8]| Some(nibble(pair.first()?)? << 4 | nibble(pair.get(1)?)?);
-            let bytes: Option<Vec<u8>> = compact().chunks(2).map(byte).collect();
-            bytes.ok_or_else(|| Error::new(sqlstate::INVALID_PARAMETER_VALUE, "invalid hexadecimal data"))
-        }
+        "hex" => hex::decode(compact())
+            .map_err(|_| Error::new(sqlstate::INVALID_PARAMETER_VALUE, "invalid hexadecimal data")),
         "base64" | "base64pad" => {
             BASE64.decode(compact()).map_err(|_| Error::new(sqlstate::INVALID_PARAMETER_VALUE, "invalid base64 data"))
         }
