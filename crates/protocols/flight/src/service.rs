@@ -140,7 +140,7 @@ fn sent(schema: SchemaRef, rows: SendableRecordBatchStream, access: Access) -> D
     });
     Box::pin(ReceiverStream::new(receiver).inspect(move |_| {
         // The stream owns the encoding task, so dropping the stream aborts the task.
-        let _held = &encoding;
+        let _alive = &encoding;
     }))
 }
 
@@ -251,7 +251,7 @@ impl FlightSqlServer {
         Ok(self.gate.threads()?.sql.games(&access_of(request)?))
     }
 
-    fn asker<T>(&self, request: &Request<T>) -> RpcResult<QueryCaller> {
+    fn caller<T>(&self, request: &Request<T>) -> RpcResult<QueryCaller> {
         let addr = request.remote_addr().unwrap_or_else(|| (Ipv4Addr::UNSPECIFIED, 0).into());
         let named = request.metadata().get(DATABASE).and_then(|game| game.to_str().ok()).map(str::to_owned);
         let games = named.map_or_else(|| self.games(request), |game| Ok(vec![game]))?;
@@ -269,30 +269,30 @@ impl FlightSqlServer {
         sql: String,
         values: Option<ParamValues>,
     ) -> RpcResult<galoo_sql::QueryDescription> {
-        let asker = self.asker(request)?;
-        self.run(request.remote_addr(), asker.access.clone(), |queries| async move {
-            queries.describe(&asker, &sql, values.as_ref()).await
+        let caller = self.caller(request)?;
+        self.run(request.remote_addr(), caller.access.clone(), |queries| async move {
+            queries.describe(&caller, &sql, values.as_ref()).await
         })
         .await
     }
 
-    async fn answer<T>(&self, request: &Request<T>, handle: &[u8]) -> RpcResult<Response<DataStream>> {
-        let asker = self.asker(request)?;
+    async fn execute<T>(&self, request: &Request<T>, handle: &[u8]) -> RpcResult<Response<DataStream>> {
+        let caller = self.caller(request)?;
         let handle = Handle::read(handle)?;
-        let (values, access) = (handle.values()?, asker.access.clone());
-        let answer = async move |queries: Arc<Queries>| {
-            let rows = queries.answer(&asker, &handle.sql, values).await?;
-            Ok(sent(rows.schema(), rows, asker.access))
+        let (values, access) = (handle.values()?, caller.access.clone());
+        let work = async move |queries: Arc<Queries>| {
+            let rows = queries.execute(&caller, &handle.sql, values).await?;
+            Ok(sent(rows.schema(), rows, caller.access))
         };
-        Ok(Response::new(self.run(request.remote_addr(), access, answer).await?))
+        Ok(Response::new(self.run(request.remote_addr(), access, work).await?))
     }
 
     /// Runs a statement such as `CREATE ROLLUP` and discards its rows. SQL never modifies rows, so the returned update
     /// count is always 0.
-    async fn update(&self, client: Option<SocketAddr>, asker: QueryCaller, handle: Handle) -> RpcResult<i64> {
-        let (values, access) = (handle.values()?, asker.access.clone());
+    async fn update(&self, client: Option<SocketAddr>, caller: QueryCaller, handle: Handle) -> RpcResult<i64> {
+        let (values, access) = (handle.values()?, caller.access.clone());
         let done = async move |queries: Arc<Queries>| {
-            let rows = queries.answer(&asker, &handle.sql, values).await?;
+            let rows = queries.execute(&caller, &handle.sql, values).await?;
             Ok(rows.try_for_each(|_| async { Ok(()) }).await?)
         };
         self.run(client, access, done).await?;
@@ -302,15 +302,15 @@ impl FlightSqlServer {
 
 /// The server metadata that `GetSqlInfo` returns.
 static SERVER: LazyLock<Result<SqlInfoData, FlightError>> = LazyLock::new(|| {
-    let mut known = SqlInfoDataBuilder::new();
-    known.append(SqlInfo::FlightSqlServerName, "Galoo");
-    known.append(SqlInfo::FlightSqlServerVersion, env!("CARGO_PKG_VERSION"));
-    known.append(SqlInfo::FlightSqlServerArrowVersion, "1.3");
-    known.append(SqlInfo::FlightSqlServerReadOnly, true);
-    known.append(SqlInfo::FlightSqlServerSql, true);
-    known.append(SqlInfo::FlightSqlServerSubstrait, false);
-    known.append(SqlInfo::SqlIdentifierQuoteChar, "\"");
-    known.build()
+    let mut builder = SqlInfoDataBuilder::new();
+    builder.append(SqlInfo::FlightSqlServerName, "Galoo");
+    builder.append(SqlInfo::FlightSqlServerVersion, env!("CARGO_PKG_VERSION"));
+    builder.append(SqlInfo::FlightSqlServerArrowVersion, "1.3");
+    builder.append(SqlInfo::FlightSqlServerReadOnly, true);
+    builder.append(SqlInfo::FlightSqlServerSql, true);
+    builder.append(SqlInfo::FlightSqlServerSubstrait, false);
+    builder.append(SqlInfo::SqlIdentifierQuoteChar, "\"");
+    builder.build()
 });
 
 fn server() -> RpcResult<&'static SqlInfoData> {
@@ -344,7 +344,7 @@ impl FlightSqlService for FlightSqlServer {
         ticket: TicketStatementQuery,
         request: Request<Ticket>,
     ) -> RpcResult<Response<DataStream>> {
-        self.answer(&request, &ticket.statement_handle).await
+        self.execute(&request, &ticket.statement_handle).await
     }
 
     async fn do_action_create_prepared_statement(
@@ -394,7 +394,7 @@ impl FlightSqlService for FlightSqlServer {
         query: CommandPreparedStatementQuery,
         request: Request<Ticket>,
     ) -> RpcResult<Response<DataStream>> {
-        self.answer(&request, &query.prepared_statement_handle).await
+        self.execute(&request, &query.prepared_statement_handle).await
     }
 
     async fn do_put_statement_update(
@@ -402,9 +402,9 @@ impl FlightSqlService for FlightSqlServer {
         update: CommandStatementUpdate,
         request: Request<PeekableFlightDataStream>,
     ) -> RpcResult<i64> {
-        let asker = self.asker(&request)?;
+        let caller = self.caller(&request)?;
         let client = request.remote_addr();
-        self.update(client, asker, Handle { sql: update.query, values: Vec::new() }).await
+        self.update(client, caller, Handle { sql: update.query, values: Vec::new() }).await
     }
 
     async fn do_put_prepared_statement_update(
@@ -413,10 +413,10 @@ impl FlightSqlService for FlightSqlServer {
         request: Request<PeekableFlightDataStream>,
     ) -> RpcResult<i64> {
         let client = request.remote_addr();
-        let asker = self.asker(&request)?;
+        let caller = self.caller(&request)?;
         let mut handle = Handle::read(&update.prepared_statement_handle)?;
         handle.bind_stream(request.into_inner()).await?;
-        self.update(client, asker, handle).await
+        self.update(client, caller, handle).await
     }
 
     async fn get_flight_info_catalogs(
@@ -475,11 +475,13 @@ impl FlightSqlService for FlightSqlServer {
         // caller's game.
         let game = match query.catalog.clone().filter(|game| !game.is_empty()) {
             Some(game) => game,
-            None => self.asker(&request)?.game,
+            None => self.caller(&request)?.game,
         };
-        let (asked, access) = (game.clone(), access_of(&request)?);
-        let listed = self
-            .run(request.remote_addr(), access.clone(), |queries| async move { queries.tables(&access, &asked).await })
+        let (listed_game, access) = (game.clone(), access_of(&request)?);
+        let listed =
+            self.run(request.remote_addr(), access.clone(), |queries| async move {
+                queries.tables(&access, &listed_game).await
+            })
             .await?;
         let mut tables = query.into_builder();
         for table in listed {

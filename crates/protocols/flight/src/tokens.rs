@@ -88,7 +88,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_is_valid_only_unchanged_on_its_node_and_in_time() {
+    fn a_token_is_rejected_if_truncated_expired_or_from_another_node() {
         let tokens = Tokens::new();
         for principal in [Principal::User { name: "ann".into(), verifier_hash: 0 }, Principal::Key("ann".into())] {
             let token = tokens.issue(&principal, 5, 10).unwrap();

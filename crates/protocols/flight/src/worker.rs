@@ -46,12 +46,12 @@ impl Service<http::Request<Body>> for QueryService {
         let threads = self.threads(request.headers());
         let node = request.extensions().get().and_then(TcpConnectInfo::remote_addr);
         Box::pin(async move {
-            let answer = match threads {
+            let response = match threads {
                 // Tasks that the call spawns inherit its runtime, so run the call itself on the query runtime.
                 Ok(threads) => threads.spawn(node, threads.parts.clone().oneshot(request)).await.ok(),
                 Err(status) => Some(Ok(status.into_http())),
             };
-            answer.unwrap_or_else(|| Ok(Status::unavailable("the node is stopping").into_http()))
+            response.unwrap_or_else(|| Ok(Status::unavailable("the node is stopping").into_http()))
         })
     }
 }
@@ -63,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn calls_are_found_under_the_name_that_they_are_sent_to() {
+    fn the_service_name_matches_that_of_the_worker_server() {
         fn name<S: NamedService>(_: &S) -> &'static str {
             S::NAME
         }

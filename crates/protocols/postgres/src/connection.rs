@@ -50,7 +50,7 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) struct Connection {
     pub(super) shared: Arc<Shared>,
     pub(super) identity: Identity,
-    seat: ConnectionSlot,
+    slot: ConnectionSlot,
     pub(super) settings: Arc<Mutex<Settings>>,
     pub(super) block: TransactionState,
     pub(super) link: ConnectionReader,
@@ -94,20 +94,21 @@ pub(super) async fn run(
     // Responses are already batched, so Nagle's algorithm would only add latency.
     let _ = socket.set_nodelay(true);
     let mut shutdown = stopped.clone();
-    let greeted = tokio::select! {
-        greeted = startup::greet(socket, peer, &shared) => greeted,
+    let accepted = tokio::select! {
+        accepted = startup::handshake(socket, peer, &shared) => accepted,
         _ = shutdown.wait_for(|stop| *stop) => None,
     };
     drop(waiting);
-    let Some((client, stream)) = greeted else { return };
-    let _room = client.room;
-    let (seat, cancels) = shared.sql.activity.enter(&client.access.principal(), &client.user, &client.database, peer);
+    let Some((client, stream)) = accepted else { return };
+    let _permit = client.permit;
+    let (slot, cancels) =
+        shared.sql.activity.register(&client.access.principal(), &client.user, &client.database, peer);
     let bytes_max = shared.sql.limits.statement_bytes_max;
     let (access, (revoke, revocation)) = (client.access.clone(), watch::channel(None));
     let (link, mut sender) =
         link::split(stream, client.inbox, bytes_max, cancels, stopped, revocation, shared.sessions.clone());
     sender.outbox = client.outbox;
-    sender.outbox.backend_key(seat.pid, seat.secret);
+    sender.outbox.backend_key(slot.pid, slot.secret);
     let reported = REPORTED_ON_CHANGE.iter().map(|name| client.settings.get(name).unwrap_or_default()).collect();
     tracing::debug!(%peer, user = client.user, database = client.database, "postgres client connected");
     let mut connection = Connection {
@@ -116,10 +117,10 @@ pub(super) async fn run(
             user: client.user,
             database: client.database,
             is_game: client.is_game,
-            pid: seat.pid,
+            pid: slot.pid,
             access: client.access,
         },
-        seat,
+        slot,
         settings: Arc::new(Mutex::new(client.settings)),
         block: TransactionState::None,
         link,
@@ -200,7 +201,7 @@ impl Connection {
                     other => other?,
                 },
             }
-            self.seat.ends();
+            self.slot.end_statement();
             self.end_executed_call();
         }
     }
@@ -310,13 +311,13 @@ impl Connection {
         }
         let statements = pieces.into_iter().map(classified).collect::<Result<Vec<_>, _>>()?;
         let last = statements.len() - 1;
-        for (index, mut one) in statements.into_iter().enumerate() {
-            self.begin_execution(&one.0, &one.1, false).await?;
-            if let Kind::Execute(execute) = &one.0 {
+        for (index, mut current) in statements.into_iter().enumerate() {
+            self.begin_execution(&current.0, &current.1, false).await?;
+            if let Kind::Execute(execute) = &current.0 {
                 let expanded = Box::pin(self.expand(execute)).await?;
-                one = classified(statement::one(&expanded)?)?;
+                current = classified(statement::single(&expanded)?)?;
             }
-            let (kind, text, parsed) = one;
+            let (kind, text, parsed) = current;
             match (&kind, parsed) {
                 (_, Some(parsed)) => self.run_query(&parsed).await?,
                 (Kind::Declare(declare), _) => Box::pin(self.run_declare(declare, last == 0)).await?,
@@ -364,7 +365,7 @@ impl Connection {
             let settings = self.settings();
             (settings.statement_timeout(), settings.get("application_name").unwrap_or_default())
         };
-        self.seat.begins(&kind.shown(text), application);
+        self.slot.begin_statement(&kind.shown(text), application);
         self.link.begin_statement(timeout);
         self.end_executed_call();
         let began = self.call.as_ref().map_or_else(Instant::now, |call| call.began);
@@ -457,8 +458,10 @@ impl Connection {
                     _ => "ROLLBACK",
                 };
                 if self.block == TransactionState::None {
-                    let what = if tag == "RELEASE" { "RELEASE SAVEPOINT" } else { "a savepoint" };
-                    return Err(SqlError::new("25P01", format!("{what} can only be used in transaction blocks")).into());
+                    let command = if tag == "RELEASE" { "RELEASE SAVEPOINT" } else { "a savepoint" };
+                    return Err(
+                        SqlError::new("25P01", format!("{command} can only be used in transaction blocks")).into()
+                    );
                 }
                 match kind {
                     Kind::Savepoint(_) => self.savepoint(name),
@@ -619,8 +622,8 @@ fn classified(piece: RawStatement) -> Result<(Kind, String, Option<Parsed>), Sql
 }
 
 /// Returns a query's command tag, which includes the row count for `SELECT` and `COPY`.
-pub(super) fn tag_of(word: &str, rows: usize) -> String {
-    if ["SELECT", "COPY"].contains(&word) { format!("{word} {rows}") } else { word.to_owned() }
+pub(super) fn tag_of(command: &str, rows: usize) -> String {
+    if ["SELECT", "COPY"].contains(&command) { format!("{command} {rows}") } else { command.to_owned() }
 }
 
 /// Returns the error (26000) for an unknown prepared statement.

@@ -68,8 +68,8 @@ impl CopyEncoder {
     fn line<'a>(&self, cells: impl Iterator<Item = Option<&'a [u8]>>, out: &mut BytesMut) {
         let mut utf8 = [0; 4];
         let delimiter = self.0.delimiter.encode_utf8(&mut utf8).as_bytes();
-        for (place, cell) in cells.enumerate() {
-            if place > 0 {
+        for (index, cell) in cells.enumerate() {
+            if index > 0 {
                 out.put_slice(delimiter);
             }
             match cell {
@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn rows_are_written_as_postgres_does() {
+    fn copy_rows_are_encoded_as_in_postgres() {
         let cells = [Some("a\tb\\"), None, Some("x,\"y\"\n"), Some("")];
         assert_eq!(written("COPY t TO STDOUT", &cells), "a\\tb\\\\\t\\N\tx,\"y\"\\n\t\n");
         let csv = "COPY (SELECT 1) TO STDOUT WITH (FORMAT csv, HEADER)";

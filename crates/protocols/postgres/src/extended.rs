@@ -30,7 +30,7 @@ use super::{
 
 /// A prepared statement.
 pub(super) struct Prepared {
-    what: PreparedKind,
+    body: PreparedKind,
     /// The cursor to open over the query, if the statement is `DECLARE`.
     declares: Option<Declare>,
     /// The parameter types that SQL's `PREPARE` declared.
@@ -72,7 +72,7 @@ impl Prepared {
     }
 
     fn text(&self) -> &str {
-        match &self.what {
+        match &self.body {
             PreparedKind::Empty => "",
             PreparedKind::Other(_, text) => text,
             PreparedKind::Query(parsed) => &parsed.text,
@@ -80,7 +80,7 @@ impl Prepared {
     }
 
     fn kind(&self) -> Kind {
-        match &self.what {
+        match &self.body {
             PreparedKind::Other(kind, _) => kind.clone(),
             PreparedKind::Empty | PreparedKind::Query(_) => Kind::Query,
         }
@@ -96,7 +96,7 @@ impl Connection {
             return Err(SqlError::new("42601", "cannot insert multiple commands into a prepared statement").into());
         }
         let mut parameter_count = 0;
-        let what = match piece {
+        let body = match piece {
             None => PreparedKind::Empty,
             Some(piece) => {
                 let numbers = piece.tokens.iter().filter_map(|token| match token {
@@ -128,7 +128,7 @@ impl Connection {
             }
         }
         Ok(Prepared {
-            what,
+            body,
             declares: None,
             argument_types: Vec::new(),
             oids,
@@ -163,7 +163,7 @@ impl Connection {
             params::named(&prepared.oids)
         } else if let Some((parameters, _)) = prepared.described() {
             parameters
-        } else if let PreparedKind::Query(parsed) = &prepared.what {
+        } else if let PreparedKind::Query(parsed) = &prepared.body {
             let fresh = self.plan(parsed, true).await?;
             let parameters = params::of_plan(&fresh.plan, &prepared.oids, &parsed.oid_lists)?;
             planned = Some(fresh);
@@ -176,7 +176,7 @@ impl Connection {
         if !parameters.is_empty() {
             portal.values = Some(values);
         }
-        if let (Some(planned), PreparedKind::Query(parsed)) = (planned, &prepared.what) {
+        if let (Some(planned), PreparedKind::Query(parsed)) = (planned, &prepared.body) {
             portal.ready(planned, parsed)?;
         }
         self.portals.insert(bind.portal, portal);
@@ -188,7 +188,7 @@ impl Connection {
         let prepared = self.statements.get(name).cloned().ok_or_else(|| no_statement(name))?;
         self.begin_statement(&prepared.kind(), prepared.text())?;
         let prepared = self.expanded(prepared).await?;
-        match &prepared.what {
+        match &prepared.body {
             PreparedKind::Empty => {
                 self.sender.outbox.parameter_description(&[]);
                 self.sender.outbox.no_data();
@@ -220,7 +220,7 @@ impl Connection {
         let mut portal = self.portals.remove(name).ok_or_else(|| no_portal(name))?;
         let prepared = portal.prepared.clone();
         self.begin_statement(&prepared.kind(), prepared.text())?;
-        match &prepared.what {
+        match &prepared.body {
             PreparedKind::Empty => self.sender.outbox.no_data(),
             PreparedKind::Other(kind, _) => self.describe_other(kind, &portal.formats)?,
             PreparedKind::Query(parsed) => {
@@ -242,7 +242,7 @@ impl Connection {
 
     /// Returns the parameters of a statement that is not a query. Only a write has any.
     async fn other_parameters(&mut self, prepared: &Prepared) -> Result<Vec<Parameter>, Failure> {
-        let PreparedKind::Other(Kind::Write(write), _) = &prepared.what else { return Ok(Vec::new()) };
+        let PreparedKind::Other(Kind::Write(write), _) = &prepared.body else { return Ok(Vec::new()) };
         if params::are_named(&prepared.oids, prepared.parameter_count) {
             return Ok(params::named(&prepared.oids));
         }
@@ -277,7 +277,7 @@ impl Connection {
         let kind = prepared.kind();
         let is_suspended = matches!(portal.state, State::Running(_));
         self.begin_execution(&kind, prepared.text(), is_suspended).await?;
-        match &prepared.what {
+        match &prepared.body {
             PreparedKind::Empty => self.sender.outbox.empty_query(),
             PreparedKind::Other(Kind::Write(write), _) => {
                 if matches!(std::mem::replace(&mut portal.state, State::Done), State::Done) {
@@ -339,11 +339,11 @@ impl Portal {
         }
         let own = Columns::of_query(&planned.plan, parsed);
         let columns = match self.prepared.described() {
-            Some((_, told)) if told.fields.len() == own.fields.len() => told,
-            Some((_, told)) => {
+            Some((_, described)) if described.fields.len() == own.fields.len() => described,
+            Some((_, described)) => {
                 return Err(violation(format!(
                     "cached plan must not change result type: {} columns were described, but the result has {}",
-                    told.fields.len(),
+                    described.fields.len(),
                     own.fields.len()
                 )));
             }

@@ -102,8 +102,8 @@ pub async fn serve(
             Some(ended) = tasks.join_next(), if !tasks.is_empty() => log_end(ended),
             accepted = listener.accept() => match accepted {
                 Ok((socket, peer)) => {
-                    if let Some(place) = shared.handshakes.acquire().await {
-                        let work = connection::run(socket, peer, shared.clone(), stopped.clone(), place);
+                    if let Some(permit) = shared.handshakes.acquire().await {
+                        let work = connection::run(socket, peer, shared.clone(), stopped.clone(), permit);
                         tasks.spawn(shared.sql.backend.for_client(peer, Box::pin(work)));
                         // A connection becomes evictable only when its task first runs.
                         tokio::task::yield_now().await;

@@ -38,13 +38,13 @@ pub(super) async fn admit(
         LoginMethod::Trust(access) => return trust(peer.ip(), shared.sql.limits.open_to_others).map(|()| access),
         LoginMethod::Key => {
             startup.outbox.authentication_password();
-            let body = answer(stream, startup).await?;
+            let body = await_response(stream, startup).await?;
             return logins.check_key(peer.ip(), messages::password(&body)?).await;
         }
         LoginMethod::Scram(login) => login,
     };
     startup.outbox.authentication_sasl(MECHANISM);
-    let body = answer(stream, startup).await?;
+    let body = await_response(stream, startup).await?;
     let (mechanism, first) = messages::sasl_initial(&body)?;
     if mechanism != MECHANISM {
         return Err(violation(format!("client selected invalid SASL mechanism {mechanism:?}; expected {MECHANISM}")));
@@ -52,7 +52,7 @@ pub(super) async fn admit(
     let nonce = STANDARD.encode(rand::random::<[u8; 18]>());
     let (exchange, challenge) = Exchange::begin(login.verifier.clone(), first, &nonce)?;
     startup.outbox.authentication_sasl_message(&challenge, false);
-    let last = answer(stream, startup).await?;
+    let last = await_response(stream, startup).await?;
     let proof = exchange.finish(messages::text(&last)?)?;
     let Some((access, proof)) = logins.finish(login, peer.ip(), proof.is_some())?.zip(proof) else {
         // With certificates, the audit log has the failure, and omits an unknown name, which may be a password.
@@ -76,11 +76,11 @@ fn trust(peer: IpAddr, open_to_others: bool) -> Result<(), SqlError> {
 }
 
 /// Flushes the outbox and reads the client's next authentication response.
-async fn answer(stream: &mut Stream, startup: &mut Startup) -> Result<Vec<u8>, SqlError> {
+async fn await_response(stream: &mut Stream, startup: &mut Startup) -> Result<Vec<u8>, SqlError> {
     // The client has disconnected, so it never sees this error.
-    let gone = || SqlError::new("08006", "connection to client lost");
-    stream.write_all_buf(&mut startup.outbox.bytes).await.map_err(|_| gone())?;
-    stream.flush().await.map_err(|_| gone())?;
+    let disconnected = || SqlError::new("08006", "connection to client lost");
+    stream.write_all_buf(&mut startup.outbox.bytes).await.map_err(|_| disconnected())?;
+    stream.flush().await.map_err(|_| disconnected())?;
     loop {
         if let Some((body, length)) = messages::response(&startup.inbox)? {
             let body = body.to_vec();
@@ -88,7 +88,7 @@ async fn answer(stream: &mut Stream, startup: &mut Startup) -> Result<Vec<u8>, S
             return Ok(body);
         }
         if matches!(stream.read_buf(&mut startup.inbox).await, Ok(0) | Err(_)) {
-            return Err(gone());
+            return Err(disconnected());
         }
     }
 }
@@ -98,7 +98,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn without_users_only_the_nodes_own_machine_is_trusted() {
+    fn without_users_only_local_clients_are_trusted() {
         for (peer, is_own) in [
             ("127.0.0.1", true),
             ("::1", true),

@@ -15,9 +15,9 @@ const MINUS: u16 = 0x4000;
 pub(super) fn put(out: &mut BytesMut, text: &str) -> Result<(), SqlError> {
     let count = |count: usize| i16::try_from(count).map_err(|_| SqlError::new("22003", "numeric out of range"));
     let (sign, digits) = text.strip_prefix('-').map_or((0, text), |digits| (MINUS, digits));
-    let (whole, fraction) = digits.split_once('.').unwrap_or((digits, ""));
+    let (integer, fraction) = digits.split_once('.').unwrap_or((digits, ""));
     let padding = |digits: &str| "0".repeat((4 - digits.len() % 4) % 4);
-    let padded = format!("{}{whole}{fraction}{}", padding(whole), padding(fraction));
+    let padded = format!("{}{integer}{fraction}{}", padding(integer), padding(fraction));
     let group = |digits: &[u8]| digits.iter().fold(0_u16, |sum, digit| sum * 10 + u16::from(digit & 0x0f));
     let mut groups: Vec<u16> = padded.as_bytes().chunks(4).map(group).collect();
     let zeros = groups.iter().take_while(|group| **group == 0).count();
@@ -25,7 +25,7 @@ pub(super) fn put(out: &mut BytesMut, text: &str) -> Result<(), SqlError> {
     while groups.last() == Some(&0) {
         groups.pop();
     }
-    let weight = count(whole.len().div_ceil(4))? - 1 - count(zeros)?;
+    let weight = count(integer.len().div_ceil(4))? - 1 - count(zeros)?;
     out.put_i16(count(groups.len())?);
     out.put_i16(if groups.is_empty() { 0 } else { weight });
     out.put_u16(if groups.is_empty() { 0 } else { sign });
@@ -41,7 +41,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_have_the_bytes_of_postgres() {
+    fn binary_numerics_match_postgres() {
         let cases: &[(&str, &[u16])] = &[
             ("0", &[0, 0, 0, 0]),
             ("0.00", &[0, 0, 0, 2]),

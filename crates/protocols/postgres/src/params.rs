@@ -127,11 +127,11 @@ fn used_as_oids(plan: &LogicalPlan) -> Result<HashSet<String>, SqlError> {
 
 /// Builds parameters from the client's type OIDs alone, without a plan.
 pub(super) fn named(oids: &[u32]) -> Vec<Parameter> {
-    let one = |oid: &u32| match Type::from_oid(*oid) {
+    let parameter_of = |oid: &u32| match Type::from_oid(*oid) {
         Some(kind) if *oid != UNKNOWN_OID => Parameter { kind, is_named: true, is_unsigned: false },
         _ => Parameter { kind: Type::TEXT, is_named: false, is_unsigned: false },
     };
-    oids.iter().map(one).collect()
+    oids.iter().map(parameter_of).collect()
 }
 
 /// Whether the client specified all `count` types, so that no plan is needed to find them.
@@ -259,8 +259,8 @@ fn uuid(bytes: &[u8]) -> Result<Value<'static>, SqlError> {
     if bytes.len() != 16 {
         return Err(SqlError::new("22P03", format!("invalid binary uuid: {} bytes, expected 16", bytes.len())));
     }
-    let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
-    Ok([&hex[..8], &hex[8..12], &hex[12..16], &hex[16..20], &hex[20..]].join("-").into())
+    let digits = hex::encode(bytes);
+    Ok([&digits[..8], &digits[8..12], &digits[12..16], &digits[16..20], &digits[20..]].join("-").into())
 }
 
 #[cfg(test)]

@@ -270,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn the_number_of_formats_must_fit() {
+    fn the_format_count_must_match_the_columns() {
         let columns = Columns::new(&Schema::new(vec![Field::new("c", DataType::Int64, true)]), &OutputNames::default());
         assert_eq!(columns.describe(&[0, 1]).unwrap_err().code, "08P01");
         assert_eq!(columns.describe(&[1]).unwrap()[0].format(), FieldFormat::Binary);

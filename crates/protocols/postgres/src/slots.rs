@@ -73,7 +73,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_new_connection_replaces_the_oldest_evictable_one() {
+    async fn a_new_connection_evicts_the_oldest_evictable_connection() {
         let slots = Slots::new(2);
         let (first, _second) = (slots.acquire().await.unwrap(), slots.acquire().await.unwrap());
         assert!(slots.evicted().now_or_never().is_none());

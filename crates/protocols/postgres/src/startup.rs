@@ -47,7 +47,7 @@ pub(super) struct Client {
     pub(super) is_game: bool,
     pub(super) settings: Settings,
     /// The permit that counts this connection against the connection limit.
-    pub(super) room: OwnedSemaphorePermit,
+    pub(super) permit: OwnedSemaphorePermit,
     /// Bytes received after the handshake.
     pub(super) inbox: BytesMut,
     /// Messages that must be sent before any others.
@@ -56,38 +56,38 @@ pub(super) struct Client {
 
 /// Runs the handshake, including authentication. Returns `None` after a cancel request, an eviction or a failure, in
 /// which case any error has already been sent to the client.
-pub(super) async fn greet(socket: TcpStream, peer: SocketAddr, shared: &Shared) -> Option<(Client, Stream)> {
-    let greeting = async {
-        let (mut stream, startup) = hear(socket, shared).await?;
-        let enter = async {
+pub(super) async fn handshake(socket: TcpStream, peer: SocketAddr, shared: &Shared) -> Option<(Client, Stream)> {
+    let exchange = async {
+        let (mut stream, startup) = read_startup(socket, shared).await?;
+        let log_in = async {
             let mut startup = startup?;
             let access = login::admit(&mut stream, &mut startup, peer, shared).await?;
             let (database, is_game) = select_database(&mut startup, &access, shared).await?;
-            let room = shared.sessions.acquire().await.ok_or_else(|| {
+            let permit = shared.sessions.acquire().await.ok_or_else(|| {
                 let max = shared.sql.limits.connections_max;
                 SqlError::new("53300", format!("sorry, too many clients already: the limit is {max}"))
             })?;
-            introduce(startup, access, database, is_game, room, shared)
+            start_session(startup, access, database, is_game, permit, shared)
         };
-        let (began, client) = (Instant::now(), enter.await);
+        let (began, client) = (Instant::now(), log_in.await);
         let outcome = client.as_ref().map_or_else(|error| error.status_code().into(), |_| CallOutcome::Ok);
         record_call(PROTOCOL, "login", outcome, began.elapsed());
         Some((client, stream))
     };
-    let greeted = tokio::select! {
-        greeted = tokio::time::timeout(STARTUP_TIMEOUT, greeting) => greeted.ok()??,
+    let attempt = tokio::select! {
+        attempt = tokio::time::timeout(STARTUP_TIMEOUT, exchange) => attempt.ok()??,
         () = shared.handshakes.evicted() => return None,
     };
-    match greeted {
+    match attempt {
         (Ok(client), stream) => Some((client, stream)),
         (Err(error), mut stream) => {
-            tell(&mut stream, &error).await;
+            send_fatal(&mut stream, &error).await;
             None
         }
     }
 }
 
-async fn tell(stream: &mut Stream, error: &SqlError) {
+async fn send_fatal(stream: &mut Stream, error: &SqlError) {
     let mut outbox = Outbox::default();
     outbox.error("FATAL", error);
     let _ = tokio::time::timeout(STARTUP_TIMEOUT, async {
@@ -134,7 +134,7 @@ impl Startup {
 
 /// Reads up to the startup message, switching to TLS if the client requests it. Returns `None` if the client
 /// disconnected or sent a cancel request.
-async fn hear(mut socket: TcpStream, shared: &Shared) -> Option<(Stream, Result<Startup, SqlError>)> {
+async fn read_startup(mut socket: TcpStream, shared: &Shared) -> Option<(Stream, Result<Startup, SqlError>)> {
     let (stream, wish) = match read_wish(&mut socket, shared, true).await {
         Ok(StartupRequest::Encryption(acceptor)) => {
             let mut channel = acceptor.accept(socket).await.ok()?;
@@ -227,12 +227,12 @@ async fn select_database(startup: &mut Startup, access: &Access, shared: &Shared
     Ok((database, true))
 }
 
-fn introduce(
+fn start_session(
     startup: Startup,
     access: Access,
     database: String,
     is_game: bool,
-    room: OwnedSemaphorePermit,
+    permit: OwnedSemaphorePermit,
     shared: &Shared,
 ) -> Result<Client, SqlError> {
     let user = access.user_name(startup.user()?);
@@ -254,5 +254,5 @@ fn introduce(
         outbox.parameter_status(name, &settings.get(name).unwrap_or_default());
     }
     outbox.parameter_status("session_authorization", &user);
-    Ok(Client { access, user, database, is_game, settings, room, inbox, outbox })
+    Ok(Client { access, user, database, is_game, settings, permit, inbox, outbox })
 }

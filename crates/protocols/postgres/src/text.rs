@@ -64,14 +64,14 @@ fn times<T: ArrowTimestampType, const SECOND: i64>(array: &ArrayRef) -> TextEnco
     let times = array.as_primitive::<T>().clone();
     let zone: &[u8] = if times.timezone().is_some() { b"+00" } else { b"" };
     // Cache the date and minute, because most timestamps share them with the previous row.
-    let (mut minute, mut known) = (i64::MIN, None);
+    let (mut minute, mut prefix) = (i64::MIN, None);
     Box::new(move |out, row| {
         let value = times.value(row);
         if minute != value.div_euclid(60 * SECOND) {
             minute = value.div_euclid(60 * SECOND);
-            known = minute_text(minute);
+            prefix = minute_text(minute);
         }
-        let Some(known) = known.filter(|_| times.is_valid(row)) else { return false };
+        let Some(prefix) = prefix.filter(|_| times.is_valid(row)) else { return false };
         // Truncate to microseconds.
         let micros = (value.rem_euclid(60 * SECOND) * 1_000_000 / SECOND) as u32;
         let mut seconds = *b":00.000000";
@@ -80,8 +80,8 @@ fn times<T: ArrowTimestampType, const SECOND: i64>(array: &ArrayRef) -> TextEnco
         }
         // Strip trailing zeros, and the decimal point too if the fraction is zero.
         let zeros = seconds[4..].iter().rev().position(|digit| *digit != b'0').unwrap_or(7);
-        out.extend_from_slice(&((known.len() + seconds.len() - zeros + zone.len()) as i32).to_be_bytes());
-        out.extend_from_slice(&known);
+        out.extend_from_slice(&((prefix.len() + seconds.len() - zeros + zone.len()) as i32).to_be_bytes());
+        out.extend_from_slice(&prefix);
         out.extend_from_slice(&seconds);
         out.truncate(out.len() - zeros);
         if !zone.is_empty() {
@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn what_has_another_form_is_left_alone() {
+    fn values_without_a_fast_encoding_are_declined() {
         let array: ArrayRef = Arc::new(Int64Array::from(vec![1]));
         let schema = Schema::new(vec![Field::new("c", DataType::Int64, true)]);
         let columns = Columns::new(&schema, &OutputNames::default());

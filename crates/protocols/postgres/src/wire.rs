@@ -440,17 +440,17 @@ mod tests {
     }
 
     #[test]
-    fn a_frame_waits_until_it_is_whole() {
-        let whole = frame(b'Q', b"select 1\0");
-        for cut in 0..whole.len() {
-            assert_eq!(next_frame(&mut BytesMut::from(&whole[..cut]), 100), Ok(None));
+    fn a_frame_is_returned_only_when_complete() {
+        let complete = frame(b'Q', b"select 1\0");
+        for length in 0..complete.len() {
+            assert_eq!(next_frame(&mut BytesMut::from(&complete[..length]), 100), Ok(None));
         }
-        let (tag, body) = next_frame(&mut whole.clone(), 100).unwrap().unwrap();
+        let (tag, body) = next_frame(&mut complete.clone(), 100).unwrap().unwrap();
         assert_eq!(parse(tag, body), Ok(Frontend::Query("select 1".to_owned())));
     }
 
     #[test]
-    fn broken_frames_are_errors_and_never_panics() {
+    fn malformed_frames_are_errors_and_never_panics() {
         assert_eq!(next_frame(&mut frame(b'Q', &[0; 200]), 100).unwrap_err().code, "54000");
         assert_eq!(next_frame(&mut BytesMut::from(&b"GET / HTTP/1.1\r\n"[..]), 100).unwrap_err().code, "08P01");
         for tag in *b"QPBDECHSX" {

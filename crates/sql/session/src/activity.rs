@@ -33,7 +33,7 @@ const SLOW_MAX: usize = 1_000;
 #[derive(Default)]
 pub struct Activity {
     last_pid: AtomicI32,
-    seats: Mutex<HashMap<i32, ConnectionEntry>>,
+    connections: Mutex<HashMap<i32, ConnectionEntry>>,
     slow: Mutex<VecDeque<Session>>,
 }
 
@@ -66,14 +66,14 @@ pub struct Statement {
     /// When the statement started.
     pub began_at: SystemTime,
     /// The total duration, or `None` while the statement is running.
-    pub took: Option<Duration>,
+    pub duration: Option<Duration>,
     began: Instant,
 }
 
 impl Statement {
     /// Returns the total duration, or the elapsed time if the statement is still running.
     pub fn age(&self) -> Duration {
-        self.took.unwrap_or_else(|| self.began.elapsed())
+        self.duration.unwrap_or_else(|| self.began.elapsed())
     }
 }
 
@@ -104,7 +104,7 @@ fn lock<T>(of: &Mutex<T>) -> MutexGuard<'_, T> {
 
 impl Activity {
     /// Registers a connection. Returns its slot and a counter that each cancel request increments.
-    pub fn enter(
+    pub fn register(
         self: &Arc<Self>,
         principal: &Principal,
         user: &str,
@@ -125,26 +125,26 @@ impl Activity {
             application: String::new(),
             statement: None,
         };
-        lock(&self.seats).insert(pid, ConnectionEntry { secret, requests, session });
+        lock(&self.connections).insert(pid, ConnectionEntry { secret, requests, session });
         (ConnectionSlot { pid, secret, activity: self.clone() }, receiver)
     }
 
     /// Cancels the running statement of connection `pid`. If `secret` is given, it must match. Returns whether a
     /// matching connection was found.
     pub fn stop(&self, pid: i32, secret: Option<i32>) -> bool {
-        let seats = lock(&self.seats);
-        let taken = seats.get(&pid).filter(|taken| secret.is_none_or(|secret| secret == taken.secret));
-        taken.map(|taken| taken.requests.send_modify(|count| *count = count.wrapping_add(1))).is_some()
+        let connections = lock(&self.connections);
+        let entry = connections.get(&pid).filter(|entry| secret.is_none_or(|secret| secret == entry.secret));
+        entry.map(|entry| entry.requests.send_modify(|count| *count = count.wrapping_add(1))).is_some()
     }
 
     /// Returns the principal of connection `pid`, as in [`Session::principal`].
     pub(crate) fn principal_of(&self, pid: i32) -> Option<String> {
-        lock(&self.seats).get(&pid).map(|taken| taken.session.principal.clone())
+        lock(&self.connections).get(&pid).map(|entry| entry.session.principal.clone())
     }
 
     /// Returns the open connections, oldest first.
     pub fn sessions(&self) -> Vec<Session> {
-        let mut sessions: Vec<Session> = lock(&self.seats).values().map(|taken| taken.session.clone()).collect();
+        let mut sessions: Vec<Session> = lock(&self.connections).values().map(|entry| entry.session.clone()).collect();
         sessions.sort_by_key(|session| session.connected_at);
         sessions
     }
@@ -157,23 +157,25 @@ impl Activity {
 
 impl ConnectionSlot {
     /// Records the start of a statement, and ends the previous one if it is still running.
-    pub fn begins(&self, text: &str, application: String) {
-        self.ends();
+    pub fn begin_statement(&self, text: &str, application: String) {
+        self.end_statement();
         let text = text[..text.floor_char_boundary(TEXT_BYTES_MAX)].to_owned();
-        let statement = Statement { text, began_at: SystemTime::now(), took: None, began: Instant::now() };
-        if let Some(ConnectionEntry { session, .. }) = lock(&self.activity.seats).get_mut(&self.pid) {
+        let statement = Statement { text, began_at: SystemTime::now(), duration: None, began: Instant::now() };
+        if let Some(ConnectionEntry { session, .. }) = lock(&self.activity.connections).get_mut(&self.pid) {
             (session.application, session.statement) = (application, Some(statement));
         }
     }
 
     /// Records the end of the running statement, if any, and logs it if it was slow.
-    pub fn ends(&self) {
-        let mut seats = lock(&self.activity.seats);
-        let Some(ConnectionEntry { session, .. }) = seats.get_mut(&self.pid) else { return };
-        let Some(statement) = session.statement.as_mut().filter(|statement| statement.took.is_none()) else { return };
-        let took = statement.began.elapsed();
-        statement.took = Some(took);
-        if took >= SLOW_AFTER {
+    pub fn end_statement(&self) {
+        let mut connections = lock(&self.activity.connections);
+        let Some(ConnectionEntry { session, .. }) = connections.get_mut(&self.pid) else { return };
+        let Some(statement) = session.statement.as_mut().filter(|statement| statement.duration.is_none()) else {
+            return;
+        };
+        let duration = statement.began.elapsed();
+        statement.duration = Some(duration);
+        if duration >= SLOW_AFTER {
             let mut slow = lock(&self.activity.slow);
             if slow.len() == SLOW_MAX {
                 slow.pop_front();
@@ -185,8 +187,8 @@ impl ConnectionSlot {
 
 impl Drop for ConnectionSlot {
     fn drop(&mut self) {
-        self.ends();
-        lock(&self.activity.seats).remove(&self.pid);
+        self.end_statement();
+        lock(&self.activity.connections).remove(&self.pid);
     }
 }
 
@@ -200,44 +202,46 @@ fn random_secret() -> i32 {
 mod tests {
     use super::*;
 
-    fn enter(activity: &Arc<Activity>) -> (ConnectionSlot, watch::Receiver<u64>) {
-        activity.enter(&Principal::Trusted, "ann", "game", ([127, 0, 0, 1], 9).into())
+    fn register(activity: &Arc<Activity>) -> (ConnectionSlot, watch::Receiver<u64>) {
+        activity.register(&Principal::Trusted, "ann", "game", ([127, 0, 0, 1], 9).into())
     }
 
     #[test]
-    fn only_the_right_secret_stops_a_statement_and_who_leaves_is_forgotten() {
+    fn cancellation_requires_the_secret_and_closed_connections_are_removed() {
         let activity = Arc::new(Activity::default());
-        let (seat, receiver) = enter(&activity);
-        assert!(!activity.stop(seat.pid, Some(seat.secret.wrapping_add(1))));
-        assert!(!activity.stop(seat.pid + 1, Some(seat.secret)));
+        let (slot, receiver) = register(&activity);
+        assert!(!activity.stop(slot.pid, Some(slot.secret.wrapping_add(1))));
+        assert!(!activity.stop(slot.pid + 1, Some(slot.secret)));
         assert!(!receiver.has_changed().unwrap());
-        assert!(activity.stop(seat.pid, Some(seat.secret)));
+        assert!(activity.stop(slot.pid, Some(slot.secret)));
         assert!(receiver.has_changed().unwrap());
-        drop(seat);
+        drop(slot);
         assert!(activity.sessions().is_empty());
     }
 
     #[test]
-    fn a_statement_is_seen_while_it_runs_and_remembered_if_it_was_slow() {
+    fn running_statements_are_listed_and_slow_statements_are_logged() {
         let activity = Arc::new(Activity::default());
-        let (seat, _receiver) = enter(&activity);
-        seat.begins(&"é".repeat(TEXT_BYTES_MAX), "psql".to_owned());
+        let (slot, _receiver) = register(&activity);
+        slot.begin_statement(&"é".repeat(TEXT_BYTES_MAX), "psql".to_owned());
         let running = activity.sessions().remove(0);
         let statement = running.statement.expect("a statement is running");
         assert_eq!(
-            (running.application.as_str(), statement.took, statement.text.len()),
+            (running.application.as_str(), statement.duration, statement.text.len()),
             ("psql", None, TEXT_BYTES_MAX)
         );
-        seat.ends();
-        assert!(activity.sessions()[0].statement.as_ref().is_some_and(|statement| statement.took.is_some()));
+        slot.end_statement();
+        assert!(activity.sessions()[0].statement.as_ref().is_some_and(|statement| statement.duration.is_some()));
         assert!(activity.slow().is_empty());
-        let mut seats = lock(&activity.seats);
-        let statement =
-            seats.get_mut(&seat.pid).and_then(|taken| taken.session.statement.as_mut()).expect("a statement was run");
-        (statement.took, statement.began) =
+        let mut connections = lock(&activity.connections);
+        let statement = connections
+            .get_mut(&slot.pid)
+            .and_then(|entry| entry.session.statement.as_mut())
+            .expect("a statement was run");
+        (statement.duration, statement.began) =
             (None, Instant::now().checked_sub(SLOW_AFTER).expect("uptime exceeds the threshold"));
-        drop(seats);
-        drop(seat);
+        drop(connections);
+        drop(slot);
         assert_eq!(activity.slow().len(), 1, "a slow statement is logged when its client disconnects");
     }
 }

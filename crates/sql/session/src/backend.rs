@@ -113,7 +113,7 @@ pub trait SqlBackend: Send + Sync + 'static {
     /// The catalog is named after the game. Its `public` schema has the tables `events`, `state` and `players`, and the
     /// rollup tables. Called at most twice per statement, to describe it and to run it. Dropping the context must
     /// release the read snapshot.
-    async fn context(&self, game: &str, wanted: SessionRequest) -> Result<SessionContext, SqlError>;
+    async fn context(&self, game: &str, request: SessionRequest) -> Result<SessionContext, SqlError>;
 
     /// Executes a DDL statement, such as `CREATE ROLLUP` or `DROP VIEW`, and returns its command tag.
     ///
@@ -172,7 +172,7 @@ pub trait SqlBackend: Send + Sync + 'static {
     }
 
     /// Converts a backend error raised during a table scan to a client error. Returns `None` for any other error.
-    fn told(&self, _error: &(dyn std::error::Error + 'static)) -> Option<SqlError> {
+    fn convert_scan_error(&self, _error: &(dyn std::error::Error + 'static)) -> Option<SqlError> {
         None
     }
 }

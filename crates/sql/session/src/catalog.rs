@@ -275,7 +275,7 @@ impl CatalogProvider for LayeredCatalog {
             INFORMATION_SCHEMA => Some(self.information.clone()),
             PUBLIC => {
                 let tables = self.inner.schema(PUBLIC)?;
-                Some(Arc::new(Public { tables, behind: self.pg_catalog.clone() }))
+                Some(Arc::new(Public { tables, fallback: self.pg_catalog.clone() }))
             }
             name => self.inner.schema(name),
         }
@@ -288,7 +288,7 @@ mod tests {
     use crate::statement::split;
 
     #[test]
-    fn only_statements_about_the_catalog_pay_for_it() {
+    fn only_catalog_statements_need_the_catalog() {
         let named = |sql: &str| is_named_in(&split(sql).unwrap()[0].tokens);
         assert!(named("select * from pg_catalog.pg_class"));
         assert!(named("SELECT VERSION()"));

@@ -71,13 +71,13 @@ impl Columns {
         let is_json = element.is_string() && !field.metadata().contains_key(TEXT_KEY);
         // Clients could not parse `32.00` as an integer.
         let is_numeric = element.is_decimal() || (element.is_integer() && scale.is_some_and(|scale| scale > 0));
-        let (one, many) = match sql.element() {
+        let (scalar_type, array_type) = match sql.element() {
             Type::Json if is_json => (WireType::JSON, WireType::JSON_ARRAY),
             Type::Jsonb if is_json => (WireType::JSONB, WireType::JSONB_ARRAY),
             _ if is_numeric => (WireType::NUMERIC, WireType::NUMERIC_ARRAY),
             _ => return field_into_pg_type(field).unwrap_or(WireType::TEXT),
         };
-        if is_list { many } else { one }
+        if is_list { array_type } else { scalar_type }
     }
 
     /// Casts a column to its wire type, and falls back to formatting it as text.
@@ -221,8 +221,8 @@ mod tests {
             let value = ScalarValue::Decimal256(i256::from_string(&format!("1{}", "0".repeat(38 + zeros))), 76, 38);
             conform(&schema, &[value.to_array().unwrap()], 1)
         };
-        let one = ScalarValue::try_from_array(narrowed(0).unwrap().column(0), 0).unwrap();
-        assert_eq!(one, ScalarValue::Decimal128(Some(10_000_000_000), 38, 10));
+        let unit = ScalarValue::try_from_array(narrowed(0).unwrap().column(0), 0).unwrap();
+        assert_eq!(unit, ScalarValue::Decimal128(Some(10_000_000_000), 38, 10));
         assert_eq!(narrowed(28).unwrap_err().code, "22003");
     }
 }

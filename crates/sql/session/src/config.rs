@@ -14,7 +14,7 @@ pub struct QueryConfig {
     /// The local directory below which `COPY` may write files.
     pub copies: PathBuf,
     /// The limits of connections and statements.
-    pub front: PgLimits,
+    pub limits: PgLimits,
 }
 
 /// The limits of SQL connections and statements.

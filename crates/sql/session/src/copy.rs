@@ -75,8 +75,8 @@ impl Copy {
                 CopyLegacyOption::Header => options.push(CopyOption::Header(true)),
                 CopyLegacyOption::Csv(more) => {
                     options.push(CopyOption::Format("csv".into()));
-                    for one in more {
-                        options.push(match one {
+                    for legacy in more {
+                        options.push(match legacy {
                             CopyLegacyCsvOption::Header => CopyOption::Header(true),
                             CopyLegacyCsvOption::Quote(quote) => CopyOption::Quote(quote),
                             CopyLegacyCsvOption::Escape(escape) => CopyOption::Escape(escape),
@@ -128,13 +128,13 @@ fn query_in(sql: &str) -> Result<Option<Range<usize>>, SqlError> {
     let tokens = Tokenizer::new(&PostgreSqlDialect {}, sql).tokenize_with_location()?;
     let mut offsets = Offsets::new(sql);
     let (mut start, mut depth) = (None, 0);
-    for (place, TokenWithSpan { token, span }) in
-        tokens.iter().filter(|one| !matches!(one.token, Token::Whitespace(_))).enumerate()
+    for (index, TokenWithSpan { token, span }) in
+        tokens.iter().filter(|spanned| !matches!(spanned.token, Token::Whitespace(_))).enumerate()
     {
         match token {
             Token::LParen => {
                 depth += 1;
-                if place == 1 {
+                if index == 1 {
                     start = Some(offsets.of(span.start) + 1);
                 }
             }
@@ -142,7 +142,7 @@ fn query_in(sql: &str) -> Result<Option<Range<usize>>, SqlError> {
             _ => {}
         }
         match start {
-            None if place > 0 => return Ok(None),
+            None if index > 0 => return Ok(None),
             Some(start) if depth == 0 => return Ok(Some(start..offsets.of(span.start))),
             _ => {}
         }
@@ -155,7 +155,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_copy_is_taken_apart() {
+    fn copy_is_parsed_into_a_query_and_options() {
         let query = |sql: &str| Copy::parse(sql).map(|(query, _)| query);
         assert_eq!(query("copy events (player_id, \"X\") to stdout").unwrap(), "SELECT player_id, \"X\" FROM events");
         assert_eq!(query("COPY (SELECT (1) AS one) TO STDOUT").unwrap(), "SELECT (1) AS one");

@@ -3,7 +3,7 @@
 //! DataFusion distinguishes many errors only by their text, which [`known`] matches. The text of any other error
 //! reaches the client only if [`wording`] can express it in SQL terms. An error that has a SQLSTATE keeps it.
 
-mod known;
+mod translations;
 mod wording;
 
 use datafusion::{
@@ -67,7 +67,7 @@ impl SqlError {
     /// Converts a query error, letting `backend` map the errors that its own tables raised.
     pub fn of_query(backend: &dyn SqlBackend, error: DataFusionError) -> Self {
         let DataFusionError::External(raised) = error.find_root() else { return error.into() };
-        backend.told(raised.as_ref()).unwrap_or_else(|| error.into())
+        backend.convert_scan_error(raised.as_ref()).unwrap_or_else(|| error.into())
     }
 }
 
@@ -132,7 +132,7 @@ fn of_datafusion(error: &DataFusionError) -> SqlError {
         DataFusionError::ResourcesExhausted(text) => of_exhaustion(text),
         DataFusionError::Context(_, inner) => match inner.find_root() {
             // The analyzer and the optimizers add context. They fail in this way on plans that they do not support.
-            DataFusionError::Internal(text) => known::find(text).unwrap_or_else(|| unsupported(text)),
+            DataFusionError::Internal(text) => translations::find(text).unwrap_or_else(|| unsupported(text)),
             _ => of_datafusion(inner),
         },
         DataFusionError::Diagnostic(_, error) => of_datafusion(error),
@@ -160,7 +160,7 @@ fn of_datafusion(error: &DataFusionError) -> SqlError {
 }
 
 fn of_exhaustion(text: &str) -> SqlError {
-    if let Some(spill) = known::find(text).filter(|error| error.code == "53400") {
+    if let Some(spill) = translations::find(text).filter(|error| error.code == "53400") {
         return spill;
     }
     // Most messages start with the name of an operator, which means nothing to the client.
@@ -186,7 +186,7 @@ fn of_arrow(error: &ArrowError) -> SqlError {
         ArrowError::DivideByZero => SqlError::new("22012", "division by zero"),
         ArrowError::ArithmeticOverflow(_) => SqlError::new("22003", "value out of range"),
         ArrowError::CastError(text) | ArrowError::ParseError(text) => {
-            known::find(text).unwrap_or_else(|| worded("22P02", text, "invalid input syntax"))
+            translations::find(text).unwrap_or_else(|| worded("22P02", text, "invalid input syntax"))
         }
         ArrowError::MemoryError(text) => worded("53200", text, "out of memory"),
         ArrowError::NotYetImplemented(text) => of_text(text, Stage::Unsupported),
@@ -269,38 +269,42 @@ fn of_text(text: &str, stage: Stage) -> SqlError {
     if text.starts_with(TOO_LARGE) {
         return SqlError::new("54000", text);
     }
-    if let Some(error) = of_missing(text).or_else(|| known::find(text)) {
+    if let Some(error) = of_missing(text).or_else(|| translations::find(text)) {
         return error;
     }
     let lower = text.to_ascii_lowercase();
-    let says = |phrases: &[&str]| phrases.iter().any(|phrase| lower.contains(phrase));
+    let mentions = |phrases: &[&str]| phrases.iter().any(|phrase| lower.contains(phrase));
     match stage {
         Stage::Internal => internal(text),
         Stage::Fault => presentable(text).map_or_else(|| internal(text), |message| SqlError::new("XX000", message)),
         Stage::Unsupported => match presentable(text) {
-            Some(message) if says(&["support"]) => SqlError::new("0A000", message),
+            Some(message) if mentions(&["support"]) => SqlError::new("0A000", message),
             Some(message) => SqlError::new("0A000", format!("unsupported feature: {message}")),
             None => unsupported(text),
         },
-        Stage::Execution if says(&["internal error", "panic"]) => internal(text),
-        _ if says(&["no function matches", "failed to coerce arguments"])
-            || (says(&["function"]) && says(&["expects"])) =>
+        Stage::Execution if mentions(&["internal error", "panic"]) => internal(text),
+        _ if mentions(&["no function matches", "failed to coerce arguments"])
+            || (mentions(&["function"]) && mentions(&["expects"])) =>
         {
             worded("42883", text, "no function matches the given name and argument types")
         }
         Stage::Planning
-            if says(&["coerc", "type mismatch", "cannot infer common", "cannot cast", "boolean", "compatible"]) =>
+            if mentions(&["coerc", "type mismatch", "cannot infer common", "cannot cast", "boolean", "compatible"]) =>
         {
             worded("42804", text, "the types in an expression cannot be matched")
         }
-        _ if says(&["cannot cast", "error parsing", "cast error", "failed to parse"]) => {
+        _ if mentions(&["cannot cast", "error parsing", "cast error", "failed to parse"]) => {
             worded("22P02", text, "invalid input syntax")
         }
-        _ if says(&["overflow", "out of range", "too large to store"]) => worded("22003", text, "value out of range"),
-        Stage::Execution if !says(&["support", "not implemented"]) => worded("22000", text, "invalid argument value"),
+        _ if mentions(&["overflow", "out of range", "too large to store"]) => {
+            worded("22003", text, "value out of range")
+        }
+        Stage::Execution if !mentions(&["support", "not implemented"]) => {
+            worded("22000", text, "invalid argument value")
+        }
         Stage::Planning | Stage::Execution => match presentable(text) {
             // Galoo's own messages need no rewording, and name an invalid statement.
-            Some(message) if message == text && !says(&["support"]) => SqlError::new("42000", message),
+            Some(message) if message == text && !mentions(&["support"]) => SqlError::new("42000", message),
             Some(message) => SqlError::new("0A000", message),
             None => unsupported(text),
         },
@@ -343,8 +347,8 @@ fn internal(cause: &str) -> SqlError {
 }
 
 /// Returns the error (25006) for a statement that would write.
-pub(crate) fn read_only(what: &str) -> SqlError {
-    SqlError::new("25006", format!("cannot execute {what} here: a query is read-only"))
+pub(crate) fn read_only(command: &str) -> SqlError {
+    SqlError::new("25006", format!("cannot execute {command} here: a query is read-only"))
         .with_hint("run the write as a statement of its own, over the Postgres protocol")
 }
 
@@ -363,7 +367,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn kinds_of_errors_have_the_codes_of_postgres() {
+    fn errors_map_to_postgres_sqlstates() {
         let plan = |text: &str| SqlError::from(DataFusionError::Plan(text.to_owned()));
         assert_eq!(
             plan("table 'space.public.nope' not found"),

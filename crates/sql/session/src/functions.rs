@@ -129,7 +129,7 @@ pub(crate) fn register(
         context.register_udf(function);
     }
     let text = |text: &str| ScalarValue::Utf8(Some(text.to_owned()));
-    let mut answers = vec![
+    let mut constants = vec![
         ("version", text(VERSION_TEXT)),
         ("current_database", text(&identity.database)),
         ("current_schema", text(PUBLIC)),
@@ -146,12 +146,12 @@ pub(crate) fn register(
         ("_pg_expandarray", no_element()),
         ("getdatabaseencoding", text("UTF8")),
     ];
-    answers.extend(TRUE.iter().map(|name| (*name, ScalarValue::Boolean(Some(true)))));
-    answers.extend(FALSE.iter().map(|name| (*name, ScalarValue::Boolean(Some(false)))));
-    answers.extend(NULL_TEXT.iter().map(|name| (*name, ScalarValue::Utf8(None))));
-    answers.extend(ZERO.iter().map(|name| (*name, ScalarValue::Int64(Some(0)))));
-    for (name, answer) in answers {
-        context.register_udf(ScalarUDF::new_from_impl(ConstantFunction { name, answer, signature: any() }));
+    constants.extend(TRUE.iter().map(|name| (*name, ScalarValue::Boolean(Some(true)))));
+    constants.extend(FALSE.iter().map(|name| (*name, ScalarValue::Boolean(Some(false)))));
+    constants.extend(NULL_TEXT.iter().map(|name| (*name, ScalarValue::Utf8(None))));
+    constants.extend(ZERO.iter().map(|name| (*name, ScalarValue::Int64(Some(0)))));
+    for (name, value) in constants {
+        context.register_udf(ScalarUDF::new_from_impl(ConstantFunction { name, value, signature: any() }));
     }
     context.register_udf(ScalarUDF::new_from_impl(ToChar::new()));
     let inner = datafusion::functions_nested::string::array_to_string_udf();
@@ -181,7 +181,7 @@ fn any() -> Signature {
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct ConstantFunction {
     name: &'static str,
-    answer: ScalarValue,
+    value: ScalarValue,
     signature: Signature,
 }
 
@@ -195,11 +195,11 @@ impl ScalarUDFImpl for ConstantFunction {
     }
 
     fn return_type(&self, _: &[DataType]) -> Result<DataType> {
-        Ok(self.answer.data_type())
+        Ok(self.value.data_type())
     }
 
     fn invoke_with_args(&self, _: ScalarFunctionArgs) -> Result<ColumnarValue> {
-        Ok(ColumnarValue::Scalar(self.answer.clone()))
+        Ok(ColumnarValue::Scalar(self.value.clone()))
     }
 }
 
@@ -320,7 +320,7 @@ impl Hash for Setting {
 }
 
 impl Setting {
-    fn answer(&self, name: &str, value: Option<&str>, flag: Option<bool>) -> Result<Option<String>> {
+    fn evaluate(&self, name: &str, value: Option<&str>, flag: Option<bool>) -> Result<Option<String>> {
         let mut settings = self.settings.lock().unwrap_or_else(PoisonError::into_inner);
         let error = |error: SqlError| DataFusionError::External(Box::new(error));
         if self.name == "set_config" {
@@ -362,7 +362,7 @@ impl ScalarUDFImpl for Setting {
         let is_set = self.name == "set_config";
         let values = if is_set { text(1)? } else { None };
         let flags = arrays.get(if is_set { 2 } else { 1 }).and_then(|array| array.as_boolean_opt());
-        let answers = names
+        let results = names
             .as_string::<i32>()
             .iter()
             .enumerate()
@@ -371,12 +371,12 @@ impl ScalarUDFImpl for Setting {
                 let value =
                     values.as_ref().map(|values| values.as_string::<i32>()).filter(|values| values.is_valid(row));
                 let flag = flags.filter(|flags| flags.is_valid(row)).map(|flags| flags.value(row));
-                self.answer(name, value.map(|values| values.value(row)), flag)
+                self.evaluate(name, value.map(|values| values.value(row)), flag)
             })
             .collect::<Result<StringArray>>()?;
         if args.args.iter().all(|arg| matches!(arg, ColumnarValue::Scalar(_))) {
-            return Ok(ColumnarValue::Scalar(ScalarValue::try_from_array(&answers, 0)?));
+            return Ok(ColumnarValue::Scalar(ScalarValue::try_from_array(&results, 0)?));
         }
-        Ok(ColumnarValue::Array(Arc::new(answers)))
+        Ok(ColumnarValue::Array(Arc::new(results)))
     }
 }

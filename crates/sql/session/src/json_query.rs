@@ -64,17 +64,17 @@ impl JsonQueries {
         if !shared.backend.games().contains(&caller.game) {
             return Err(SqlError::new("3D000", format!("game {:?} does not exist", caller.game)));
         }
-        let piece = statement::one(&request.text)?;
+        let piece = statement::single(&request.text)?;
         check_parameter_count(&piece, request.parameters.len())?;
         let kind = statement::classify(&piece);
-        let (seat, mut cancels) =
-            shared.activity.enter(&caller.access.principal(), &caller.user, &caller.game, caller.addr);
-        seat.begins(&kind.shown(&piece.text), "http".to_owned());
+        let (slot, mut cancels) =
+            shared.activity.register(&caller.access.principal(), &caller.user, &caller.game, caller.addr);
+        slot.begin_statement(&kind.shown(&piece.text), "http".to_owned());
         let identity = Identity {
             user: caller.user.clone(),
             database: caller.game.clone(),
             is_game: true,
-            pid: seat.pid,
+            pid: slot.pid,
             access: caller.access.clone(),
         };
         let (mut settings, timeout) = (Settings::default(), shared.limits.statement_timeout);

@@ -96,7 +96,7 @@ impl PipeChange {
 /// Plans an alert's query as it will be evaluated: in a new session, without temporary tables or settings.
 async fn check_alert_query(shared: &Shared, identity: &Identity, query: &str) -> Result<(), SqlError> {
     let not_a_query = || SqlError::new("42601", "the condition of an alert must be one SELECT query");
-    let piece = statement::one(query)?;
+    let piece = statement::single(query)?;
     if piece.tokens.iter().any(|token| matches!(token, Token::Placeholder(name) if name.starts_with('$'))) {
         return Err(SqlError::new("42P02", "the query of an alert cannot have parameters"));
     }

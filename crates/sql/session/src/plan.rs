@@ -77,7 +77,7 @@ use crate::{
 /// Maximum size of a result that coalesced queries share. For a larger result, the waiting queries run again.
 const SHARED_BYTES_MAX: usize = 1 << 20;
 /// A result is shared only if it completes within this time after its first batch.
-const REST_MAX: Duration = Duration::from_millis(100);
+const SHARED_WAIT_MAX: Duration = Duration::from_millis(100);
 
 /// The schema of the system tables.
 pub(crate) const SYSTEM: &str = "galoo";
@@ -101,9 +101,9 @@ pub struct Parsed {
     /// The output options, if the query is part of a `COPY ... TO STDOUT`.
     pub copy: Option<Copy>,
     /// Whether the text alone identifies the query: it has no parameters and does not refer to the catalog.
-    is_whole: bool,
+    is_self_contained: bool,
     /// The plan cache, if this is a named prepared statement.
-    kept: Option<PlanCache>,
+    cache: Option<PlanCache>,
     /// The parameter types that the client declared.
     parameter_types: Vec<Option<Type>>,
 }
@@ -111,7 +111,7 @@ pub struct Parsed {
 impl Parsed {
     /// Enables plan caching, if the query is a `SELECT`.
     pub fn prepared(self) -> Self {
-        Self { kept: (self.tag == "SELECT").then(PlanCache::default), ..self }
+        Self { cache: (self.tag == "SELECT").then(PlanCache::default), ..self }
     }
 
     /// Sets the types that the client declared for `$1`, `$2` and so on. Other parameters take their types from their use.
@@ -125,10 +125,11 @@ impl Parsed {
     }
 
     /// Returns the coalescing key, or `None` if concurrent executions of this query must not share a result.
-    fn question(&self, identity: &Identity, settings: &Arc<Mutex<Settings>>) -> Option<QueryKey> {
-        let is_whole = self.is_whole && self.copy.is_none() && self.as_of.is_none() && self.tag == "SELECT";
+    fn coalescing_key(&self, identity: &Identity, settings: &Arc<Mutex<Settings>>) -> Option<QueryKey> {
+        let is_self_contained =
+            self.is_self_contained && self.copy.is_none() && self.as_of.is_none() && self.tag == "SELECT";
         let settings = settings.lock().unwrap_or_else(PoisonError::into_inner);
-        (is_whole && identity.is_game).then(|| QueryKey {
+        (is_self_contained && identity.is_game).then(|| QueryKey {
             // Sessions with one user name can have different keys, and so see different rows of the system tables.
             user: format!("{}: {}", identity.access.principal(), identity.user),
             database: identity.database.clone(),
@@ -145,7 +146,7 @@ pub struct Planned {
     /// The logical plan, not yet optimized. The caller substitutes parameter values before [`execute`].
     pub plan: LogicalPlan,
     /// The outcome of query coalescing, or `None` if the query is not eligible.
-    turn: Option<CoalesceOutcome>,
+    coalescing: Option<CoalesceOutcome>,
 }
 
 impl Planned {
@@ -181,7 +182,7 @@ fn parse_query(piece: &RawStatement) -> Result<Parsed, SqlError> {
     let text = piece.text.clone();
     let as_of = piece.as_of.clone();
     as_of.as_deref().map(|text| time_of(text, 0)).transpose()?;
-    let written = one(statements_in(&text).map_err(SqlError::from));
+    let written = single(statements_in(&text).map_err(SqlError::from));
     match &written {
         Ok(statement) => limits::check_syntax(statement)?,
         // The catalog's parser may still accept the statement, and it rewrites the tree before it can be checked.
@@ -202,8 +203,8 @@ fn parse_query(piece: &RawStatement) -> Result<Parsed, SqlError> {
             tag,
             as_of,
             copy: None,
-            is_whole: !piece.tokens.iter().any(|token| matches!(token, Token::Placeholder(_))),
-            kept: None,
+            is_self_contained: !piece.tokens.iter().any(|token| matches!(token, Token::Placeholder(_))),
+            cache: None,
             parameter_types: Vec::new(),
         });
     }
@@ -230,8 +231,8 @@ fn parse_query(piece: &RawStatement) -> Result<Parsed, SqlError> {
         tag,
         as_of,
         copy: None,
-        is_whole: false,
-        kept: None,
+        is_self_contained: false,
+        cache: None,
         parameter_types: Vec::new(),
     })
 }
@@ -265,7 +266,7 @@ pub(crate) fn statements_in(sql: &str) -> Result<Vec<Statement>, ParserError> {
 }
 
 fn for_catalog(text: &str) -> Result<(Statement, OutputNames, &'static str), SqlError> {
-    let mut statement = one(compatible(text))?;
+    let mut statement = single(compatible(text))?;
     rewrite::apply(&mut statement);
     if let Some(name) = rewrite::function_of_a_query(&statement) {
         return Err(SqlError::new("0A000", format!("{name}(subquery) is not supported by galoo")));
@@ -303,12 +304,12 @@ fn compatible(sql: &str) -> Result<Vec<Statement>, SqlError> {
     static RULES: OnceLock<Vec<Box<dyn SqlStatementRewriteRule>>> = OnceLock::new();
     let parser = PARSER.get_or_init(PostgresCompatibilityParser::new);
     limits::check_parse_time(sql)?;
-    let theirs = parser.parse(sql)?;
-    let Ok(written) = statements_in(sql) else { return Ok(theirs) };
+    let substituted = parser.parse(sql)?;
+    let Ok(written) = statements_in(sql) else { return Ok(substituted) };
     let texts = |statements: &[Statement]| statements.iter().map(ToString::to_string).collect::<Vec<_>>();
     let by_rules: Vec<Statement> = written.iter().cloned().map(|statement| parser.rewrite(statement)).collect();
-    if texts(&by_rules) != texts(&theirs) {
-        return Ok(theirs);
+    if texts(&by_rules) != texts(&substituted) {
+        return Ok(substituted);
     }
     let rules = RULES.get_or_init(rules);
     let apply = |mut statement: Statement| {
@@ -336,7 +337,7 @@ fn rules() -> Vec<Box<dyn SqlStatementRewriteRule>> {
     ]
 }
 
-fn one(statements: Result<Vec<Statement>, SqlError>) -> Result<Statement, SqlError> {
+fn single(statements: Result<Vec<Statement>, SqlError>) -> Result<Statement, SqlError> {
     let mut statements = statements?;
     match (statements.pop(), statements.is_empty()) {
         (Some(statement), true) => Ok(statement),
@@ -441,18 +442,18 @@ async fn plan_visible(
     let tables = writes.visible(parsed.written.as_ref().or(parsed.rewritten.as_ref()), runs)?;
     let time_zone = settings.lock().unwrap_or_else(PoisonError::into_inner).time_zone().name().to_owned();
     let may_share = runs && reads_tables && !tables.is_private && !matches!(scope, SnapshotScope::Transaction(_));
-    let turn = match parsed.question(identity, settings).filter(|_| may_share && !hides_game) {
-        Some(question) => Some(shared.questions.ask(question).await),
+    let coalescing = match parsed.coalescing_key(identity, settings).filter(|_| may_share && !hides_game) {
+        Some(key) => Some(shared.coalescer.admit(key).await),
         None => None,
     };
-    if let Some(CoalesceOutcome::Shared(answer)) = &turn {
-        return Ok(Planned { session: answer.session.clone(), plan: answer.plan.clone(), turn });
+    if let Some(CoalesceOutcome::Shared(result)) = &coalescing {
+        return Ok(Planned { session: result.session.clone(), plan: result.plan.clone(), coalescing });
     }
     let context = if identity.is_game {
         let as_of_ms = parsed.as_of.as_deref().map(|text| time_of(text, shared.backend.now_ms())).transpose()?;
         let access = Some(identity.access.clone());
-        let wanted = SessionRequest { scope, as_of_ms, reads_tables, time_zone, tables, access, hides_game };
-        shared.backend.context(&identity.database, wanted).await?
+        let request = SessionRequest { scope, as_of_ms, reads_tables, time_zone, tables, access, hides_game };
+        shared.backend.context(&identity.database, request).await?
     } else {
         empty_context(&identity.database)?
     };
@@ -478,7 +479,7 @@ async fn plan_visible(
             },
             None => plan_in(&session, rewritten, parsed).await?,
         };
-        return Ok(Planned { session, plan, turn });
+        return Ok(Planned { session, plan, coalescing });
     }
     let Some(written) = &parsed.written else {
         return Err(SqlError::new("XX000", "a parsed statement is empty"));
@@ -486,18 +487,18 @@ async fn plan_visible(
     let session = begin(context);
     let planned = plan_once(&session, written, parsed).await;
     let error = match warnings::with_cause(&session, &parsed.text, planned).await {
-        Ok(plan) => return Ok(Planned { session, plan, turn }),
+        Ok(plan) => return Ok(Planned { session, plan, coalescing }),
         Err(error) if ["42883", "42704"].contains(&error.code) => error,
         Err(error) => return Err(error),
     };
     let context = SessionContext::new_with_state(Arc::unwrap_or_clone(session));
     let session = begin(shared.catalogs.install(context, identity, settings, shared).await?);
     if let Ok(plan) = plan_in(&session, written, parsed).await {
-        return Ok(Planned { session, plan, turn });
+        return Ok(Planned { session, plan, coalescing });
     }
     let Ok((rewritten, ..)) = for_catalog(&parsed.text) else { return Err(error) };
     let plan = plan_in(&session, &rewritten, parsed).await.map_err(|_| error)?;
-    Ok(Planned { session, plan, turn })
+    Ok(Planned { session, plan, coalescing })
 }
 
 /// Takes the session state out of `context` and sets the statement's start time. Avoids cloning the state, which is a
@@ -512,12 +513,12 @@ fn begin(context: SessionContext) -> Arc<SessionState> {
 
 /// Plans a statement, or reuses its cached plan if that is still valid.
 async fn plan_once(session: &SessionState, statement: &Statement, parsed: &Parsed) -> Result<LogicalPlan, SqlError> {
-    let Some(kept) = &parsed.kept else { return plan_in(session, statement, parsed).await };
-    if let Some(plan) = kept.over(session).await {
+    let Some(cache) = &parsed.cache else { return plan_in(session, statement, parsed).await };
+    if let Some(plan) = cache.load(session).await {
         return Ok(plan);
     }
     let plan = plan_in(session, statement, parsed).await?;
-    kept.keep(session, &PlannedStatement::Statement(Box::new(statement.clone())), &plan).await;
+    cache.store(session, &PlannedStatement::Statement(Box::new(statement.clone())), &plan).await;
     Ok(plan)
 }
 
@@ -529,34 +530,34 @@ async fn plan_in(session: &SessionState, statement: &Statement, parsed: &Parsed)
 
 /// Executes a plan and returns its rows as a stream.
 pub async fn execute(shared: &Shared, planned: Planned) -> Result<SendableRecordBatchStream, SqlError> {
-    let Planned { session, plan, turn } = planned;
-    let mut lead = match turn {
-        Some(CoalesceOutcome::Shared(answer)) => {
-            return Ok(Box::pin(RecordBatchStreamAdapter::new(answer.schema.clone(), rows_of(&answer.batches))));
+    let Planned { session, plan, coalescing } = planned;
+    let mut leader = match coalescing {
+        Some(CoalesceOutcome::Shared(result)) => {
+            return Ok(Box::pin(RecordBatchStreamAdapter::new(result.schema.clone(), rows_of(&result.batches))));
         }
         // A volatile query has a different result for each caller, so it must not be shared.
-        Some(CoalesceOutcome::Execute(lead)) if !is_volatile(&plan)? => Some(lead),
+        Some(CoalesceOutcome::Execute(leader)) if !is_volatile(&plan)? => Some(leader),
         _ => None,
     };
     let backend = shared.backend.clone();
-    let told = move |error| SqlError::of_query(backend.as_ref(), error);
-    let physical = shared.backend.physical_plan(&session, &plan).await.map_err(&told)?;
+    let convert_error = move |error| SqlError::of_query(backend.as_ref(), error);
+    let physical = shared.backend.physical_plan(&session, &plan).await.map_err(&convert_error)?;
     let task = shared.backend.task(&session);
-    let rows = cooperative::run(physical, task.clone()).map_err(&told)?;
+    let rows = cooperative::run(physical, task.clone()).map_err(&convert_error)?;
     let schema = rows.schema();
     let mut rows = Box::pin(rows.map_err(move |error| {
         // Keep the resources that the backend attached to the task context alive until the last row is read.
-        let _held = &task;
-        DataFusionError::External(Box::new(told(error)))
+        let _alive = &task;
+        DataFusionError::External(Box::new(convert_error(error)))
     }));
-    let Some(lead) = lead.take_if(|lead| lead.is_awaited()) else {
+    let Some(leader) = leader.take_if(|leader| leader.is_awaited()) else {
         // Most of the work is done by the first batch, so let the next flight start then.
-        let rows = rows.inspect(move |_| drop(lead.take()));
+        let rows = rows.inspect(move |_| drop(leader.take()));
         return Ok(Box::pin(RecordBatchStreamAdapter::new(schema, rows)));
     };
-    lead.run();
+    leader.run();
     let mut batches: Vec<_> = rows.try_next().await?.into_iter().collect();
-    let rest = async {
+    let collect_remaining = async {
         while batches.iter().map(RecordBatch::get_array_memory_size).sum::<usize>() <= SHARED_BYTES_MAX {
             match rows.try_next().await? {
                 Some(batch) => batches.push(batch),
@@ -566,12 +567,12 @@ pub async fn execute(shared: &Shared, planned: Planned) -> Result<SendableRecord
         Ok::<_, DataFusionError>(false)
     };
     // Bound the wait, so that a client that reads the first rows of a large result does not wait for all of them.
-    let is_whole = timeout(REST_MAX, rest).await.unwrap_or(Ok(false))?;
-    let known = rows_of(&batches);
-    if is_whole {
-        lead.answer(SharedResult { session, plan, schema: schema.clone(), batches });
+    let is_complete = timeout(SHARED_WAIT_MAX, collect_remaining).await.unwrap_or(Ok(false))?;
+    let buffered = rows_of(&batches);
+    if is_complete {
+        leader.share(SharedResult { session, plan, schema: schema.clone(), batches });
     }
-    Ok(Box::pin(RecordBatchStreamAdapter::new(schema, known.chain(rows))))
+    Ok(Box::pin(RecordBatchStreamAdapter::new(schema, buffered.chain(rows))))
 }
 
 fn rows_of(batches: &[RecordBatch]) -> impl Stream<Item = Result<RecordBatch, DataFusionError>> + Send + use<> {
@@ -644,7 +645,7 @@ mod tests {
     }
 
     /// Runs a query in an empty database, and returns each row with its cells joined by `|`.
-    async fn ask(sql: &str) -> Result<Vec<String>, SqlError> {
+    async fn query_rows(sql: &str) -> Result<Vec<String>, SqlError> {
         let shared = Shared::new(Arc::new(NoGames), Arc::default(), PgLimits::default());
         let identity = Identity {
             user: "galoo".to_owned(),
@@ -667,41 +668,41 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn subqueries_about_the_catalog_are_answered_rightly() {
+    async fn catalog_subqueries_return_correct_results() {
         let counted = "select relname, (select count(*) from pg_attribute a where a.attrelid = c.oid) from pg_class c
             where relname in ('pg_namespace', 'pg_class') order by 1";
         let joined = "select c.relname, count(*) from pg_class c join pg_attribute a on a.attrelid = c.oid
             where c.relname in ('pg_namespace', 'pg_class') group by 1 order by 1";
-        let counts = ask(counted).await.unwrap();
+        let counts = query_rows(counted).await.unwrap();
         assert_eq!(counts.len(), 2);
-        assert_eq!(counts, ask(joined).await.unwrap());
+        assert_eq!(counts, query_rows(joined).await.unwrap());
         let named = "select relname, (select nspname from pg_namespace n where n.oid = c.relnamespace) from pg_class c
             where relname in ('pg_class', 'tables') order by 1";
-        assert_eq!(ask(named).await.unwrap(), ["pg_class|pg_catalog", "tables|information_schema"]);
+        assert_eq!(query_rows(named).await.unwrap(), ["pg_class|pg_catalog", "tables|information_schema"]);
         for (condition, found) in [("true", "select count(*) > 0 from pg_tables"), ("false", "select false")] {
             let exists = format!("select exists(select 1 from pg_tables where {condition})");
-            assert_eq!(ask(&exists).await.unwrap(), ask(found).await.unwrap());
+            assert_eq!(query_rows(&exists).await.unwrap(), query_rows(found).await.unwrap());
         }
         let each = "select exists(select 1 from pg_attribute a where a.attrelid = c.oid),
             not exists(select 1 from pg_namespace n where n.oid = c.relnamespace) from pg_class c
             where relname = 'pg_class'";
-        assert_eq!(ask(each).await.unwrap(), ["true|false"]);
+        assert_eq!(query_rows(each).await.unwrap(), ["true|false"]);
     }
 
     #[tokio::test]
-    async fn a_subquery_that_has_no_right_answer_is_an_error_and_never_null() {
+    async fn correlated_subqueries_return_a_result_or_an_error_instead_of_null() {
         let of_class = |subquery: &str| format!("select ({subquery}) from pg_class c where relname = 'pg_class'");
         let many = of_class("select attname from pg_attribute a where a.attrelid = c.oid");
-        assert_eq!(ask(&many).await.unwrap_err().code, "21000");
+        assert_eq!(query_rows(&many).await.unwrap_err().code, "21000");
         let limited = of_class("select attname from pg_attribute a where a.attrelid = c.oid order by attnum limit 1");
-        assert_eq!(ask(&limited).await.unwrap(), ["oid"]);
+        assert_eq!(query_rows(&limited).await.unwrap(), ["oid"]);
         let unequal = of_class("select count(*) > 0 from pg_namespace n where n.oid < c.oid");
-        assert_eq!(ask(&unequal).await.unwrap(), ["true"]);
-        assert_eq!(ask("select array(select relname from pg_class)").await.unwrap().len(), 1);
+        assert_eq!(query_rows(&unequal).await.unwrap(), ["true"]);
+        assert_eq!(query_rows("select array(select relname from pg_class)").await.unwrap().len(), 1);
     }
 
     #[tokio::test]
-    async fn the_columns_that_psql_describes_are_answered() {
+    async fn the_column_query_of_psql_is_supported() {
         let columns = "SELECT a.attname, pg_catalog.format_type(a.atttypid, a.atttypmod),
               (SELECT pg_catalog.pg_get_expr(d.adbin, d.adrelid, true) FROM pg_catalog.pg_attrdef d
                WHERE d.adrelid = a.attrelid AND d.adnum = a.attnum AND a.atthasdef),
@@ -710,7 +711,7 @@ mod tests {
                WHERE c.oid = a.attcollation AND t.oid = a.atttypid AND a.attcollation <> t.typcollation) AS attcollation
             FROM pg_catalog.pg_attribute a JOIN pg_catalog.pg_class r ON a.attrelid = r.oid
             WHERE r.relname = 'pg_namespace' AND a.attnum > 0 AND NOT a.attisdropped ORDER BY a.attnum";
-        let rows = ask(columns).await.unwrap();
+        let rows = query_rows(columns).await.unwrap();
         assert!(rows.iter().any(|row| row.starts_with("nspname|")), "{rows:?}");
         assert!(rows.iter().all(|row| row.split('|').nth(2) == Some("null") && row.ends_with("|null")), "{rows:?}");
     }
@@ -720,7 +721,7 @@ mod tests {
     }
 
     #[test]
-    fn a_statement_that_reads_a_game_is_kept_as_it_is_written() {
+    fn a_statement_that_reads_a_game_retains_its_written_form() {
         assert!(parsed("select version() from events").unwrap().written.is_some());
         assert!(parsed("select current_user from space.public.events").unwrap().written.is_some());
         assert!(parsed("select * from pg_class c join pg_catalog.pg_namespace n on true").unwrap().written.is_none());
@@ -729,7 +730,7 @@ mod tests {
     }
 
     #[test]
-    fn only_queries_pass() {
+    fn only_queries_are_accepted() {
         for sql in ["select 1", "with a as (select 1) select * from a", "values (1)", "(select 1) union select 2"] {
             assert_eq!(parsed(sql).unwrap().tag, "SELECT", "{sql}");
         }

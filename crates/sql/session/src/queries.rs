@@ -83,8 +83,8 @@ impl Queries {
     /// The game cannot be read, or the client may not read it.
     pub async fn tables(&self, access: &Access, game: &str) -> Result<Vec<TableInfo>, SqlError> {
         access.require(Permission::Game(game, Action::Read)).await?;
-        let wanted = SessionRequest { access: Some(access.clone()), ..SessionRequest::default() };
-        let context = self.0.backend.context(game, wanted).await?;
+        let request = SessionRequest { access: Some(access.clone()), ..SessionRequest::default() };
+        let context = self.0.backend.context(game, request).await?;
         let mut tables = Vec::new();
         let Some(catalog) = context.catalog(game) else { return Ok(tables) };
         for schema in catalog.schema_names() {
@@ -108,18 +108,18 @@ impl Queries {
     /// `sql` is not exactly one valid statement, or refers to an object that does not exist.
     pub async fn describe(
         &self,
-        asker: &QueryCaller,
+        caller: &QueryCaller,
         sql: &str,
         values: Option<&ParamValues>,
     ) -> Result<QueryDescription, SqlError> {
-        asker.access.connect(&asker.game).await?;
-        let piece = statement::one(sql)?;
+        caller.access.connect(&caller.game).await?;
+        let piece = statement::single(sql)?;
         let none = Arc::new(Schema::empty());
         if statement::classify(&piece) != Kind::Query {
             return Ok(QueryDescription { columns: none.clone(), parameters: none });
         }
         let parsed = plan::parse(&piece)?.with_parameter_types(types_of(values));
-        let planned = self.plan(asker, &parsed, false).await?;
+        let planned = self.plan(caller, &parsed, false).await?;
         // The caller encodes the schemas recursively, possibly on a thread with a small stack.
         galoo_query::limits::check_plan(&planned.plan)?;
         let mut parameters: Vec<_> = planned.plan.get_parameter_types()?.into_iter().collect();
@@ -135,23 +135,23 @@ impl Queries {
     ///
     /// # Errors
     /// The errors of [`describe`](Self::describe), and any error from executing the statement.
-    pub async fn answer(
+    pub async fn execute(
         &self,
-        asker: &QueryCaller,
+        caller: &QueryCaller,
         sql: &str,
         values: Option<ParamValues>,
     ) -> Result<SendableRecordBatchStream, SqlError> {
-        asker.access.connect(&asker.game).await?;
-        let piece = statement::one(sql)?;
+        caller.access.connect(&caller.game).await?;
+        let piece = statement::single(sql)?;
         let kind = statement::classify(&piece);
-        let (seat, mut cancels) =
-            self.0.activity.enter(&asker.access.principal(), &asker.user, &asker.game, asker.addr);
-        seat.begins(&kind.shown(&piece.text), String::new());
+        let (slot, mut cancels) =
+            self.0.activity.register(&caller.access.principal(), &caller.user, &caller.game, caller.addr);
+        slot.begin_statement(&kind.shown(&piece.text), String::new());
         cancels.mark_unchanged();
         let timeout = self.0.limits.statement_timeout;
         let deadline = (!timeout.is_zero()).then(|| Instant::now() + timeout);
-        let mut running = RunningQuery { _seat: seat, cancels, deadline, rows_left: self.0.limits.rows_max };
-        let identity = self.identity(asker);
+        let mut running = RunningQuery { _slot: slot, cancels, deadline, rows_left: self.0.limits.rows_max };
+        let identity = self.identity(caller);
         running.guard(Access::admit(&self.0, &identity, &kind, &piece.text)).await?;
         match kind {
             Kind::Query => {}
@@ -162,7 +162,7 @@ impl Queries {
                     check_game(&identity)?;
                 }
                 running.guard(run_command(&self.0, &identity, &Arc::default(), &kind, &piece.text)).await?;
-                return Ok(nothing());
+                return Ok(empty_result());
             }
             // Without a session, no snapshot can be held across statements.
             Kind::Begin(_, Some(level)) | Kind::SetIsolation(level) if level.holds_snapshot() => {
@@ -170,7 +170,7 @@ impl Queries {
                 return Err(SqlError::new("0A000", message));
             }
             Kind::Nothing(_) | Kind::Begin(..) | Kind::SetIsolation(_) | Kind::Commit | Kind::Rollback => {
-                return Ok(nothing());
+                return Ok(empty_result());
             }
             _ => {
                 let message = "session settings, PREPARE and cursors require the Postgres protocol";
@@ -184,7 +184,7 @@ impl Queries {
                 "COPY TO STDOUT requires the Postgres protocol: run the query without COPY",
             ));
         }
-        let mut planned = running.guard(self.plan(asker, &parsed, true)).await?;
+        let mut planned = running.guard(self.plan(caller, &parsed, true)).await?;
         // As in `describe`, the schema is derived before the values are bound.
         let schema = columns(&planned, &parsed);
         if let Some(values) = values {
@@ -206,19 +206,19 @@ impl Queries {
         Ok(Box::pin(RecordBatchStreamAdapter::new(schema, rows)))
     }
 
-    fn identity(&self, asker: &QueryCaller) -> Identity {
-        let is_game = self.0.backend.games().contains(&asker.game);
+    fn identity(&self, caller: &QueryCaller) -> Identity {
+        let is_game = self.0.backend.games().contains(&caller.game);
         Identity {
-            user: asker.user.clone(),
-            database: asker.game.clone(),
+            user: caller.user.clone(),
+            database: caller.game.clone(),
             is_game,
             pid: 0,
-            access: asker.access.clone(),
+            access: caller.access.clone(),
         }
     }
 
-    async fn plan(&self, asker: &QueryCaller, parsed: &Parsed, runs: bool) -> Result<Planned, SqlError> {
-        let identity = self.identity(asker);
+    async fn plan(&self, caller: &QueryCaller, parsed: &Parsed, runs: bool) -> Result<Planned, SqlError> {
+        let identity = self.identity(caller);
         check_game(&identity)?;
         plan::plan(&self.0, &identity, &Arc::default(), parsed, runs).await
     }
@@ -230,7 +230,7 @@ fn check_game(identity: &Identity) -> Result<(), SqlError> {
 }
 
 /// Returns the empty result of a statement that produces no rows.
-fn nothing() -> SendableRecordBatchStream {
+fn empty_result() -> SendableRecordBatchStream {
     Box::pin(RecordBatchStreamAdapter::new(Arc::new(Schema::empty()), stream::empty()))
 }
 
@@ -264,7 +264,7 @@ pub(crate) fn types_of(values: Option<&ParamValues>) -> Vec<Option<Type>> {
 
 /// A running statement, with its cancel signal, deadline and remaining row limit.
 struct RunningQuery {
-    _seat: ConnectionSlot,
+    _slot: ConnectionSlot,
     cancels: watch::Receiver<u64>,
     deadline: Option<Instant>,
     rows_left: usize,

@@ -123,7 +123,7 @@ const fn fixed(name: &'static str, value: &'static str) -> BuiltinSetting {
     BuiltinSetting { name, value, kind: Kind::Fixed }
 }
 
-const KNOWN: &[BuiltinSetting] = &[
+const BUILTIN_SETTINGS: &[BuiltinSetting] = &[
     free("application_name", ""),
     pinned("array_nulls", "on"),
     pinned("bytea_output", "hex"),
@@ -205,8 +205,8 @@ pub struct Settings {
 #[derive(Debug, Clone)]
 pub struct SavedZone([Option<String>; 2]);
 
-fn known(name: &str) -> Option<&'static BuiltinSetting> {
-    KNOWN.iter().find(|known| known.name.eq_ignore_ascii_case(name))
+fn builtin(name: &str) -> Option<&'static BuiltinSetting> {
+    BUILTIN_SETTINGS.iter().find(|builtin| builtin.name.eq_ignore_ascii_case(name))
 }
 
 fn unknown(name: &str) -> SqlError {
@@ -244,7 +244,7 @@ impl Settings {
     /// Restores a setting to its startup value.
     pub fn reset(&mut self, scope: Scope, name: &str) -> Result<(), SqlError> {
         let key = name.to_ascii_lowercase();
-        let initial = self.startup.get(&key).cloned().or_else(|| known(name).map(|known| known.value.to_owned()));
+        let initial = self.startup.get(&key).cloned().or_else(|| builtin(name).map(|builtin| builtin.value.to_owned()));
         if scope == Scope::Local && self.session.contains_key(&key) {
             self.local.insert(key, initial.unwrap_or_default());
             return Ok(());
@@ -302,7 +302,7 @@ impl Settings {
             let BuiltinSetting { name, value, .. } = setting;
             SqlError::new("01000", format!("{name} remains \"{value}\": galoo supports no other value"))
         };
-        std::mem::take(&mut self.ignored).into_iter().filter_map(known).map(warning).collect()
+        std::mem::take(&mut self.ignored).into_iter().filter_map(builtin).map(warning).collect()
     }
 
     /// Starts a transaction block at the given isolation level, or else at the current one.
@@ -354,7 +354,7 @@ impl Settings {
         [&self.local, &self.session, &self.startup]
             .into_iter()
             .find_map(|level| level.get(&key).cloned())
-            .or_else(|| known(name).map(|known| known.value.to_owned()))
+            .or_else(|| builtin(name).map(|builtin| builtin.value.to_owned()))
     }
 
     /// Returns the value of a setting for `SHOW`, or error 42704 if it is unknown.
@@ -365,9 +365,9 @@ impl Settings {
     /// Returns all settings, sorted by name.
     pub fn all(&self) -> Vec<(String, String)> {
         let mut all: BTreeMap<String, String> =
-            KNOWN.iter().map(|known| (known.name.to_owned(), known.value.to_owned())).collect();
+            BUILTIN_SETTINGS.iter().map(|builtin| (builtin.name.to_owned(), builtin.value.to_owned())).collect();
         for (name, value) in self.startup.iter().chain(&self.session).chain(&self.local) {
-            let name = known(name).map_or(name.as_str(), |known| known.name);
+            let name = builtin(name).map_or(name.as_str(), |builtin| builtin.name);
             all.insert(name.to_owned(), value.clone());
         }
         all.insert(ISOLATION.to_owned(), self.isolation().name().to_owned());
@@ -422,38 +422,38 @@ impl Settings {
         if self.session.len() + self.local.len() + self.startup.len() >= SETTINGS_MAX {
             return Err(SqlError::new("54000", format!("a connection may set at most {SETTINGS_MAX} parameters")));
         }
-        match known(name) {
-            Some(known) if known.kind == Kind::Fixed => {
+        match builtin(name) {
+            Some(builtin) if builtin.kind == Kind::Fixed => {
                 return Err(SqlError::new("55P02", format!("parameter \"{name}\" cannot be changed")));
             }
-            Some(known) if known.name == "client_encoding" => {
+            Some(builtin) if builtin.name == "client_encoding" => {
                 let plain = value.replace(['-', '_', '\''], "");
                 if ["UTF8", "UNICODE", "SQLASCII", "AUTO"].iter().all(|good| !good.eq_ignore_ascii_case(&plain)) {
                     return Err(invalid().with_hint("galoo supports only the UTF8 encoding"));
                 }
                 return Ok("UTF8".to_owned());
             }
-            Some(known) if known.name == "standard_conforming_strings" && boolean(value) != Some(true) => {
+            Some(builtin) if builtin.name == "standard_conforming_strings" && boolean(value) != Some(true) => {
                 return Err(invalid().with_hint("galoo always treats backslashes in ordinary strings literally"));
             }
-            Some(known) if ["statement_timeout", IDLE_TIMEOUT].contains(&known.name) => {
+            Some(builtin) if ["statement_timeout", IDLE_TIMEOUT].contains(&builtin.name) => {
                 duration(value).map_err(|()| invalid())?;
             }
-            Some(known) if [ISOLATION, DEFAULT_ISOLATION].contains(&known.name) => {
+            Some(builtin) if [ISOLATION, DEFAULT_ISOLATION].contains(&builtin.name) => {
                 let hint = "valid values are serializable, repeatable read, read committed and read uncommitted";
                 return Ok(Isolation::parse(value).ok_or_else(|| invalid().with_hint(hint))?.name().to_owned());
             }
-            Some(known)
-                if [REWRITE, READ_ONLY, DEFAULT_READ_ONLY].contains(&known.name) && boolean(value).is_none() =>
+            Some(builtin)
+                if [REWRITE, READ_ONLY, DEFAULT_READ_ONLY].contains(&builtin.name) && boolean(value).is_none() =>
             {
                 return Err(invalid().with_hint("valid values are on and off"));
             }
-            Some(known) if known.name == "TimeZone" => return Ok(Zone::for_session(value)?.name().to_owned()),
-            Some(known) if known.kind == Kind::Pinned => {
-                if !means(value, known) {
-                    self.ignored.insert(known.name);
+            Some(builtin) if builtin.name == "TimeZone" => return Ok(Zone::for_session(value)?.name().to_owned()),
+            Some(builtin) if builtin.kind == Kind::Pinned => {
+                if !means(value, builtin) {
+                    self.ignored.insert(builtin.name);
                 }
-                return Ok(known.value.to_owned());
+                return Ok(builtin.value.to_owned());
             }
             _ => {}
         }
@@ -506,7 +506,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn durations_read_as_in_postgres() {
+    fn durations_are_parsed_as_in_postgres() {
         for (text, millis) in
             [("5s", 5_000), ("500ms", 500), ("250", 250), ("1min", 60_000), ("1.5 s", 1_500), ("0", 0)]
         {
@@ -518,7 +518,7 @@ mod tests {
     }
 
     #[test]
-    fn a_local_setting_ends_with_its_block_and_reset_goes_back_to_startup() {
+    fn set_local_ends_with_its_block_and_reset_restores_the_startup_value() {
         let mut settings = Settings::default();
         settings.set_at_startup("statement_timeout", "1s").unwrap();
         settings.set(Scope::Local, "STATEMENT_TIMEOUT", "2s").unwrap();
@@ -531,7 +531,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_kept_is_refused() {
+    fn invalid_settings_are_rejected() {
         let mut settings = Settings::default();
         assert_eq!(settings.show("nope").unwrap_err().code, "42704");
         assert_eq!(settings.set(Scope::Session, "client_encoding", "latin1").unwrap_err().code, "22023");

@@ -13,12 +13,12 @@ pub struct Shared {
     /// The registry of open connections and running statements.
     pub activity: Arc<Activity>,
     pub(crate) catalogs: Catalogs,
-    pub(crate) questions: Arc<QueryCoalescer>,
+    pub(crate) coalescer: Arc<QueryCoalescer>,
 }
 
 impl Shared {
     /// Creates the state with empty caches.
     pub fn new(backend: Arc<dyn SqlBackend>, activity: Arc<Activity>, limits: PgLimits) -> Self {
-        Self { backend, limits, activity, catalogs: Catalogs::default(), questions: Arc::default() }
+        Self { backend, limits, activity, catalogs: Catalogs::default(), coalescer: Arc::default() }
     }
 }

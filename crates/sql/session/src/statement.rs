@@ -227,7 +227,7 @@ fn tokenize(sql: &str) -> Result<Vec<TokenWithSpan>, SqlError> {
 }
 
 /// Returns the only statement in `sql`, or an error if there is not exactly one.
-pub fn one(sql: &str) -> Result<RawStatement, SqlError> {
+pub fn single(sql: &str) -> Result<RawStatement, SqlError> {
     let mut pieces = split(sql)?;
     match (pieces.pop(), pieces.is_empty()) {
         (Some(piece), true) => Ok(piece),
@@ -243,10 +243,10 @@ fn finish(pieces: &mut Vec<RawStatement>, text: &str, tokens: &mut Vec<(Token, u
     if pieces.len() == STATEMENTS_MAX {
         return Err(SqlError::new("54000", format!("a query may hold at most {STATEMENTS_MAX} statements")));
     }
-    let (mut tokens, places): (Vec<Token>, Vec<usize>) = std::mem::take(tokens).into_iter().unzip();
+    let (mut tokens, offsets): (Vec<Token>, Vec<usize>) = std::mem::take(tokens).into_iter().unzip();
     galoo_query::limits::check_tokens(&tokens)?;
     let (begins, as_of) = as_of(&tokens);
-    let text = places.get(begins).map_or(text, |place| &text[..*place]).trim();
+    let text = offsets.get(begins).map_or(text, |offset| &text[..*offset]).trim();
     tokens.truncate(begins);
     match long_form(&tokens)? {
         Some(text) => {
@@ -392,8 +392,8 @@ fn kind_of(piece: &RawStatement) -> Kind {
         "move" => cursors::fetch(&words).map_or_else(Kind::Refused, Kind::Move),
         "close" => name_or_all(&words, 1, Kind::Close),
         "create" | "alter" | "drop" => {
-            let what = format!("{} {}", words.at(0), words.at(1)).trim().to_ascii_uppercase();
-            Kind::Define(unsupported(&what))
+            let command = format!("{} {}", words.at(0), words.at(1)).trim().to_ascii_uppercase();
+            Kind::Define(unsupported(&command))
         }
         "grant" | "revoke" => Kind::User(grants::parse(&words)),
         word @ ("comment" | "vacuum" | "analyze" | "reindex" | "cluster" | "refresh" | "lock" | "listen" | "notify"
@@ -428,7 +428,7 @@ fn savepoint(words: &Keywords<'_>, kind: fn(String) -> Kind) -> Kind {
 
 /// Returns the setting that `READ ONLY` or `READ WRITE` among a statement's transaction modes changes, and its value.
 pub fn access_mode(text: &str) -> Option<(Scope, &'static str, &'static str)> {
-    let piece = one(text).ok()?;
+    let piece = single(text).ok()?;
     let words = Keywords(&piece.tokens);
     let at = (1..words.0.len()).rfind(|at| words.is(at - 1, "read") && matches!(&*words.at(*at), "only" | "write"))?;
     let value = if words.is(at, "only") { "on" } else { "off" };
@@ -436,12 +436,12 @@ pub fn access_mode(text: &str) -> Option<(Scope, &'static str, &'static str)> {
     Some(if is_default { (Scope::Session, DEFAULT_READ_ONLY, value) } else { (Scope::Local, READ_ONLY, value) })
 }
 
-fn unsupported(what: &str) -> SqlError {
-    SqlError::new("0A000", format!("{what} is not supported by galoo"))
+fn unsupported(command: &str) -> SqlError {
+    SqlError::new("0A000", format!("{command} is not supported by galoo"))
 }
 
-fn refused(what: &str) -> Kind {
-    Kind::Refused(unsupported(what))
+fn refused(command: &str) -> Kind {
+    Kind::Refused(unsupported(command))
 }
 
 const MISPLACED_AS_OF: &str = "AS OF is allowed only at the end of a query";
@@ -591,7 +591,7 @@ mod tests {
     }
 
     #[test]
-    fn text_is_cut_only_between_statements() {
+    fn text_is_split_only_between_statements() {
         let sql = "select ';' ; select \"a;b\" /* ; */ from t -- ;\n;;select $$ ; $$; é 'ü;';\n last";
         let texts: Vec<String> = split(sql).unwrap().into_iter().map(|piece| piece.text).collect();
         assert_eq!(texts, ["select ';'", "select \"a;b\" /* ; */ from t -- ;", "select $$ ; $$", "é 'ü;'", "last"]);
@@ -608,8 +608,9 @@ mod tests {
     }
 
     #[test]
-    fn a_closing_time_is_taken_off() {
-        let as_of = |sql: &str| split(sql).map(|mut pieces| pieces.remove(0)).map(|one| (one.text, one.as_of)).unwrap();
+    fn a_trailing_as_of_clause_is_extracted() {
+        let as_of =
+            |sql: &str| split(sql).map(|mut pieces| pieces.remove(0)).map(|piece| (piece.text, piece.as_of)).unwrap();
         let at = |text: &str, time: &str| (text.to_owned(), Some(time.to_owned()));
         assert_eq!(as_of("select 'é' from t as of '-5 minutes' -- then"), at("select 'é' from t", "-5 minutes"));
         assert_eq!(as_of("SELECT 1 AS OF SYSTEM TIME '2026-01-01'; select 2"), at("SELECT 1", "2026-01-01"));
@@ -622,7 +623,7 @@ mod tests {
     }
 
     #[test]
-    fn statements_about_rollups_stand_for_queries() {
+    fn rollup_statements_expand_to_queries() {
         let text = |sql: &str| split(sql).map(|pieces| pieces[0].text.clone());
         assert_eq!(text("show rollups;").unwrap(), "SELECT * FROM galoo.rollups");
         assert_eq!(kind("SHOW ROLLUPS"), Kind::Query);
@@ -633,7 +634,7 @@ mod tests {
     }
 
     #[test]
-    fn transactions_and_sessions_are_known_by_their_words() {
+    fn transaction_and_session_statements_are_classified_by_keyword() {
         assert_eq!(kind("BEGIN isolation level serializable"), Kind::Begin("BEGIN", Some(Isolation::Serializable)));
         assert_eq!(
             kind("set transaction read only, isolation level repeatable read"),
@@ -657,7 +658,7 @@ mod tests {
     }
 
     #[test]
-    fn set_is_read_in_all_its_forms() {
+    fn all_forms_of_set_are_parsed() {
         let set = |name: &str, value: Option<&str>| Kind::Set {
             scope: Scope::Session,
             name: name.to_owned(),

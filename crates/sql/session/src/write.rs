@@ -111,13 +111,13 @@ pub struct Writer<'a> {
     pub settings: &'a Arc<Mutex<Settings>>,
 }
 
-fn unsupported(what: &str) -> SqlError {
-    SqlError::new("0A000", format!("{what} is not supported by galoo"))
+fn unsupported(command: &str) -> SqlError {
+    SqlError::new("0A000", format!("{command} is not supported by galoo"))
 }
 
 /// Returns the error (25006) for a statement that a read-only transaction rejects.
-pub fn read_only_transaction(what: &str) -> SqlError {
-    SqlError::new("25006", format!("cannot execute {what} in a read-only transaction"))
+pub fn read_only_transaction(command: &str) -> SqlError {
+    SqlError::new("25006", format!("cannot execute {command} in a read-only transaction"))
 }
 
 /// Returns the error (0A000) for a query that would miss its transaction's uncommitted events.

@@ -147,7 +147,7 @@ impl Connection {
     /// Runs `DECLARE` in a simple query. A query of several statements counts as a transaction block.
     pub(crate) async fn run_declare(&mut self, declare: &Declare, is_alone: bool) -> Result<(), Failure> {
         self.check_declare(declare, is_alone)?;
-        let parsed = plan::parse(&statement::one(&declare.query)?)?;
+        let parsed = plan::parse(&statement::single(&declare.query)?)?;
         let planned = self.plan(&parsed, true).await?;
         let columns = Columns::of_query(&planned.plan, &parsed);
         self.open_cursor(declare, planned, columns).await
@@ -302,7 +302,7 @@ impl Connection {
             return Ok(());
         }
         let uses_cursor = self.portals.get(name).is_some_and(|portal| {
-            portal.prepared.declares.is_some() || matches!(portal.prepared.what, PreparedKind::Other(Kind::Fetch(_), _))
+            portal.prepared.declares.is_some() || matches!(portal.prepared.body, PreparedKind::Other(Kind::Fetch(_), _))
         });
         let Some(mut portal) = uses_cursor.then(|| self.portals.remove(name)).flatten() else {
             return self.execute(name, rows_max).await;
@@ -317,7 +317,7 @@ impl Connection {
         let prepared = portal.prepared.clone();
         let is_suspended = matches!(portal.state, State::Running(_));
         self.begin_execution(&prepared.kind(), prepared.text(), is_suspended).await?;
-        if let (Some(declare), PreparedKind::Query(parsed)) = (&prepared.declares, &prepared.what) {
+        if let (Some(declare), PreparedKind::Query(parsed)) = (&prepared.declares, &prepared.body) {
             self.check_declare(declare, true)?;
             if matches!(portal.state, State::Bound) {
                 let planned = self.plan(parsed, true).await?;
@@ -326,7 +326,7 @@ impl Connection {
             if let State::Planned(planned, columns, _) = std::mem::replace(&mut portal.state, State::Done) {
                 return self.open_cursor(declare, *planned, columns).await;
             }
-        } else if let PreparedKind::Other(Kind::Fetch(fetch), _) = &prepared.what {
+        } else if let PreparedKind::Other(Kind::Fetch(fetch), _) = &prepared.body {
             let mut result = match std::mem::replace(&mut portal.state, State::Done) {
                 State::Bound => self.begin_fetch(fetch, Some(portal.formats.as_slice())).await?,
                 State::Running(result) => result,

@@ -38,7 +38,7 @@ impl Connection {
     pub(crate) async fn run_prepare(&mut self, prepare: &Prepare) -> Result<(), Failure> {
         let text = prepare.typed_text(self.shared.sql.limits.statement_bytes_max)?;
         let mut prepared = self.prepare(&prepare.name, &text, Vec::new())?;
-        let failure = match &prepared.what {
+        let failure = match &prepared.body {
             PreparedKind::Query(parsed) => self.plan(parsed, false).await.err(),
             PreparedKind::Other(Kind::Write(write), _) => self.write_parameters(write, &[]).await.err(),
             PreparedKind::Other(Kind::Refused(error), _) => return Err(error.clone().into()),
@@ -79,7 +79,7 @@ impl Connection {
 
     /// Replaces an `EXECUTE` with the statement that it runs, and returns any other statement unchanged.
     pub(super) async fn expanded(&mut self, prepared: Arc<Prepared>) -> Result<Arc<Prepared>, Failure> {
-        if let PreparedKind::Other(Kind::Execute(execute), _) = &prepared.what {
+        if let PreparedKind::Other(Kind::Execute(execute), _) = &prepared.body {
             let text = Box::pin(self.expand(execute)).await?;
             return Ok(Arc::new(self.prepare("", &text, Vec::new())?));
         }
@@ -88,7 +88,7 @@ impl Connection {
 
     /// Runs a query and returns its first row as text.
     async fn first_row(&mut self, sql: &str) -> Result<Vec<Option<String>>, Failure> {
-        let parsed = plan::parse(&statement::one(sql)?)?;
+        let parsed = plan::parse(&statement::single(sql)?)?;
         let planned = self.plan(&parsed, true).await?;
         let shared = &self.shared.sql;
         let work = async {

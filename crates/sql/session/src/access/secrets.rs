@@ -47,7 +47,7 @@ mod tests {
     use super::*;
     use crate::{
         plan,
-        statement::{Kind, classify, one},
+        statement::{Kind, classify, single},
     };
 
     #[test]
@@ -63,7 +63,7 @@ mod tests {
             "SELECT 'SCRAM-SHA-256$4096:hunter2'",
             "GRANT analyst ON GAME g TO KEY 'gk_hunter2'",
         ] {
-            let piece = one(sql).unwrap();
+            let piece = single(sql).unwrap();
             let kind = classify(&piece);
             assert!(!kind.shown(sql).contains("hunter2"), "{sql}");
             let error = match kind {

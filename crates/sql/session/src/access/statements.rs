@@ -160,7 +160,7 @@ impl Requirements {
 /// Returns the audit action and detail of a statement about a view, a rollup or the game metrics. The detail ends before
 /// the statement's query, which may name players.
 fn analysis_definition(text: &str) -> Option<(String, String)> {
-    let piece = statement::one(text).ok()?;
+    let piece = statement::single(text).ok()?;
     let words = Keywords(&piece.tokens);
     let object = (1..=3).map(|at| words.at(at)).find(|word| !["or", "replace", "game"].contains(&word.as_str()))?;
     let object = match object.as_str() {

@@ -25,12 +25,13 @@ impl Cluster for NodeCluster {
         let peer = self.0.transport().peer(node);
         let channel = peer.and_then(|peer| peer.query_channel().ok());
         channel.ok_or_else(|| {
-            let gone = galoo_storage::Error::Remote(format!("cannot reach {node}, which serves shards of this query"));
-            DataFusionError::External(Box::new(gone))
+            let unreachable =
+                galoo_storage::Error::Remote(format!("cannot reach {node}, which serves shards of this query"));
+            DataFusionError::External(Box::new(unreachable))
         })
     }
 
-    fn served(&self, cut: u64, keyspaces: &[Keyspace]) -> galoo_storage::Result<Vec<View>> {
-        self.0.served_views(cut, keyspaces)
+    fn served(&self, snapshot_id: u64, keyspaces: &[Keyspace]) -> galoo_storage::Result<Vec<View>> {
+        self.0.served_views(snapshot_id, keyspaces)
     }
 }

@@ -118,15 +118,15 @@ impl NodeSql {
     async fn define_view(&self, game: &str, statement: views::Statement) -> Result<&'static str, SqlError> {
         match statement {
             views::Statement::Create { view, replace, if_not_exists } => {
-                if !if_not_exists || self.node.named_queries(game).iter().all(|known| known.name != view.name) {
+                if !if_not_exists || self.node.named_queries(game).iter().all(|existing| existing.name != view.name) {
                     self.create_view(game, view, replace, false).await?;
                 }
                 Ok("CREATE VIEW")
             }
             views::Statement::Drop { mut names, if_exists } => {
                 if if_exists {
-                    let known = self.node.named_queries(game);
-                    names.retain(|name| known.iter().any(|view| view.name == *name));
+                    let existing = self.node.named_queries(game);
+                    names.retain(|name| existing.iter().any(|view| view.name == *name));
                 }
                 self.node.drop_views(game, names).await.map_err(|error| sql_error(&error))?;
                 Ok("DROP VIEW")
@@ -135,27 +135,27 @@ impl NodeSql {
     }
 
     async fn create_view(&self, game: &str, new: NewView, replace: bool, is_metric: bool) -> Result<(), SqlError> {
-        let cut = self.read_snapshot(game, None).await?;
+        let snapshot = self.read_snapshot(game, None).await?;
         let new = NewView { query: crate::plain_form(new.query), ..new };
-        let view = views::plan(&self.context_of(game, cut.clone())?, &new).await.map_err(define_error)?;
+        let view = views::plan(&self.context_of(game, snapshot.clone())?, &new).await.map_err(define_error)?;
         let view = ViewDefinition { is_metric, ..view };
         if replace {
-            self.check_readers(game, cut, &view).await?;
+            self.check_readers(game, snapshot, &view).await?;
         }
         self.node.create_view(game, view, replace).await.map_err(|error| sql_error(&error))
     }
 
     /// Rejects a view replacement if any direct or indirect dependent view would no longer plan.
-    async fn check_readers(&self, game: &str, cut: ReadSnapshot, new: &ViewDefinition) -> Result<(), SqlError> {
-        let others = cut.views.iter().filter(|other| other.name != new.name).cloned();
+    async fn check_readers(&self, game: &str, snapshot: ReadSnapshot, new: &ViewDefinition) -> Result<(), SqlError> {
+        let others = snapshot.views.iter().filter(|other| other.name != new.name).cloned();
         let views: Vec<_> = others.chain([new.clone()]).collect();
-        let context = self.context_of(game, ReadSnapshot { views: views.clone().into(), ..cut })?;
+        let context = self.context_of(game, ReadSnapshot { views: views.clone().into(), ..snapshot })?;
         let mut changed = vec![&new.name];
         while let Some(name) = changed.pop() {
             for reader in views.iter().filter(|reader| reader.reads.contains(name) && reader.name != new.name) {
                 context.table_provider(reader.name.as_str()).await.map_err(|error| {
-                    let said = format!("dependent view {:?} would become invalid: {error}", reader.name);
-                    define_error(DefineError::View(said))
+                    let message = format!("dependent view {:?} would become invalid: {error}", reader.name);
+                    define_error(DefineError::View(message))
                 })?;
                 changed.push(&reader.name);
             }
@@ -175,7 +175,8 @@ impl NodeSql {
     /// has different options.
     async fn create_metrics(&self, game: &str, parts: Vec<MetricObject>) -> Result<&'static str, SqlError> {
         let (known_rollups, known_views) = (self.rollups(game), self.node.named_queries(game));
-        let taken = |name: &str, what: &str| SqlError::new("42P07", format!("relation {name:?} already exists {what}"));
+        let taken =
+            |name: &str, detail: &str| SqlError::new("42P07", format!("relation {name:?} already exists {detail}"));
         let (mut rollups, mut views) = (Vec::new(), Vec::new());
         for part in parts {
             let name = part.name();

@@ -7,31 +7,35 @@ use object_store::path::Path;
 
 use crate::SqlError;
 
-/// Returns the form of `target` that grants are compared with: a path relative to `below`, or `s3://bucket/prefix`.
-pub fn normalized(target: &str, below: &DiskPath) -> String {
-    let known = match target.strip_prefix("s3://") {
+/// Returns the form of `target` that grants are compared with: a path relative to `root`, or `s3://bucket/prefix`.
+pub fn normalized(target: &str, root: &DiskPath) -> String {
+    let location = match target.strip_prefix("s3://") {
         // A query or user information is no part of a location, and may be a secret.
-        Some(place) if place.contains('?') || place.split('/').next().is_some_and(|host| host.contains('@')) => None,
-        Some(place) => {
-            let (bucket, dir) = place.split_once('/').unwrap_or((place, ""));
+        Some(bucket_path)
+            if bucket_path.contains('?') || bucket_path.split('/').next().is_some_and(|host| host.contains('@')) =>
+        {
+            None
+        }
+        Some(bucket_path) => {
+            let (bucket, dir) = bucket_path.split_once('/').unwrap_or((bucket_path, ""));
             Path::parse(dir.trim_matches('/')).ok().map(|path| format!("s3://{bucket}/{path}"))
         }
-        None => inside(target, below).map(|path| path.to_string()),
+        None => inside(target, root).map(|path| path.to_string()),
     };
     // A valid local path is relative, so only a grant for every destination covers this one.
-    known.unwrap_or_else(|| "/(invalid location)".to_owned())
+    location.unwrap_or_else(|| "/(invalid location)".to_owned())
 }
 
-/// Returns the path of a local `target` relative to `below`, or `None` if it is not inside that directory.
-fn inside(target: &str, below: &DiskPath) -> Option<Path> {
-    let asked = DiskPath::new(target);
-    let inside = asked.strip_prefix(below).unwrap_or(asked);
+/// Returns the path of a local `target` relative to `root`, or `None` if it is not inside that directory.
+fn inside(target: &str, root: &DiskPath) -> Option<Path> {
+    let requested = DiskPath::new(target);
+    let inside = requested.strip_prefix(root).unwrap_or(requested);
     let inside = inside.to_str().filter(|_| inside.is_relative())?;
     Path::parse(inside.trim_end_matches('/')).ok().filter(|inside| !inside.as_ref().is_empty())
 }
 
-/// Opens `target`, which is either a subdirectory of `below` on this node's disk or `s3://bucket/prefix`.
-pub fn open(target: &str, below: &DiskPath) -> Result<ExportDir, SqlError> {
+/// Opens `target`, which is either a subdirectory of `root` on this node's disk or `s3://bucket/prefix`.
+pub fn open(target: &str, root: &DiskPath) -> Result<ExportDir, SqlError> {
     let invalid = |why: &str| SqlError::new("22023", format!("COPY TO {target:?}: {why}"));
     let failed = |error| match error {
         galoo_objects::Error::Invalid(why) => invalid(&why),
@@ -40,18 +44,18 @@ pub fn open(target: &str, below: &DiskPath) -> Result<ExportDir, SqlError> {
         }
         galoo_objects::Error::Store(error) => SqlError::new("58030", format!("COPY TO {target:?}: {error}")),
     };
-    if let Some(place) = target.strip_prefix("s3://") {
-        return ExportDir::in_bucket(place).map_err(failed);
+    if let Some(bucket_path) = target.strip_prefix("s3://") {
+        return ExportDir::in_bucket(bucket_path).map_err(failed);
     }
     if target.contains("://") {
         return Err(invalid("unsupported URL scheme; use a directory on the node or s3://bucket/prefix"));
     }
-    let inside = inside(target, below).ok_or_else(|| {
-        let hint = format!("specify a subdirectory of {}", below.display());
+    let inside = inside(target, root).ok_or_else(|| {
+        let hint = format!("specify a subdirectory of {}", root.display());
         invalid("the path is not inside the export directory").with_hint(hint)
     })?;
-    let (store, below) = galoo_objects::local(below).map_err(failed)?;
-    let uri = format!("file://{}/{inside}", below.display());
+    let (store, root) = galoo_objects::local(root).map_err(failed)?;
+    let uri = format!("file://{}/{inside}", root.display());
     Ok(ExportDir { store, path: inside, uri })
 }
 
@@ -60,7 +64,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_destination_has_one_form() {
+    fn destinations_are_normalized() {
         let normalized = |target| normalized(target, DiskPath::new("/exports"));
         assert_eq!(["a/b/", "/exports/a/b"].map(normalized), ["a/b"; 2]);
         assert_eq!(["s3://lake/a", "s3://lake//a/"].map(normalized), ["s3://lake/a"; 2]);
@@ -70,7 +74,7 @@ mod tests {
     }
 
     #[test]
-    fn a_folder_is_below_the_one_for_copies_or_in_a_bucket() {
+    fn a_destination_must_be_inside_the_export_directory_or_a_bucket() {
         let dir = tempfile::tempdir().unwrap();
         let opened =
             |target: &str| open(target, dir.path()).map(|dir| dir.path.to_string()).map_err(|error| error.code);

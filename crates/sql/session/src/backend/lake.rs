@@ -63,22 +63,22 @@ impl Published {
     fn next(&self, shards: &[View]) -> galoo_storage::Result<PublishBatch> {
         let (published, seqs) = (Self { seqs: BTreeMap::new(), ..self.clone() }, Vec::new());
         let mut part = PublishBatch { published, seqs, times_ms: None, is_last: true };
-        let mut room = EVENTS_ADDED;
+        let mut events_left = EVENTS_ADDED;
         for shard in shards {
             let first = shard.range().start;
             let after = self.seqs.range(..=first).next_back().map_or(0, |(_, seq)| *seq);
             let mut through = after;
             for source in shard.sources()?.iter().filter(|source| source.last_seq().0 > after) {
-                if room == 0 {
+                if events_left == 0 {
                     part.is_last = false;
                     break;
                 }
-                room = room.saturating_sub(source.last_seq().0 - through);
+                events_left = events_left.saturating_sub(source.last_seq().0 - through);
                 through = source.last_seq().0;
                 if source.rows() > 0 {
                     let (from_ms, to_ms) = source.times();
-                    let (known_from, known_to) = part.times_ms.unwrap_or((from_ms, to_ms));
-                    part.times_ms = Some((known_from.min(from_ms), known_to.max(to_ms)));
+                    let (min_ms, max_ms) = part.times_ms.unwrap_or((from_ms, to_ms));
+                    part.times_ms = Some((min_ms.min(from_ms), max_ms.max(to_ms)));
                 }
             }
             part.published.seqs.insert(first, through);
@@ -107,14 +107,14 @@ impl PublishBatch {
         let days = i64::try_from(days).unwrap_or(1).max((to_ms - from_ms) / DAY_MS / TIMES_MAX + 1);
         let width_ms = DAY_MS * days;
         let all = from_ms.div_euclid(width_ms)..=to_ms.div_euclid(width_ms);
-        all.map(move |place| place * width_ms..(place + 1) * width_ms)
+        all.map(move |index| index * width_ms..(index + 1) * width_ms)
     }
 }
 
 impl NodeSql {
     /// Appends the game's unpublished events to the Iceberg table at `target`, and returns their number.
     pub(super) async fn publish_events(&self, game: &str, target: &str) -> Result<u64, SqlError> {
-        let _seat = self.seat(game).await?;
+        let _permit = self.acquire_permit(game).await?;
         let dir = destinations::open(target, &self.copies)?;
         let table = Table::open(dir.store, dir.path, &dir.uri).await;
         let mut table = table.map_err(|error| self.of_table(target, error))?;
@@ -130,42 +130,42 @@ impl NodeSql {
 
     /// Publishes the next batch. Returns its number of events and whether it was the last batch.
     async fn publish_next(&self, game: &str, target: &str, table: &mut Table) -> Result<(u64, bool), SqlError> {
-        let cut = self.read_snapshot(game, None).await?;
-        let (shards, router) = (cut.shards.clone(), self.node.router());
+        let snapshot = self.read_snapshot(game, None).await?;
+        let (shards, router) = (snapshot.shards.clone(), self.node.router());
         let record = router.game(game).filter(|_| !shards.is_empty());
         let record = record.ok_or_else(|| sql_error(&NodeError::UnknownGame(game.to_owned())))?;
         let (cluster, game_id) = (self.node.identity().cluster_id.clone(), record.record.id);
         let new = Published { cluster, game: game_id, ..Published::default() };
-        let known = table.property(PUBLISHED).map(serde_json::from_str::<Published>).transpose();
-        let known = known
+        let progress = table.property(PUBLISHED).map(serde_json::from_str::<Published>).transpose();
+        let progress = progress
             .map_err(|error| SqlError::new("58030", format!("invalid property {PUBLISHED} in {target:?}: {error}")))?;
-        let known = match known {
-            Some(known) if (&known.cluster, known.game) == (&new.cluster, new.game) => known,
+        let progress = match progress {
+            Some(progress) if (&progress.cluster, progress.game) == (&new.cluster, new.game) => progress,
             None if table.is_new() => new,
             _ => {
                 let message = format!("Iceberg table {target:?} does not belong to game {game:?}");
                 return Err(SqlError::new("42P07", message).with_hint("specify a different directory"));
             }
         };
-        let part = known.next(&shards).map_err(|error| sql_error(&error.into()))?;
-        let is_complete = part.published == known;
+        let part = progress.next(&shards).map_err(|error| sql_error(&error.into()))?;
+        let is_complete = part.published == progress;
         // This also registers a new table, so that retention waits during its first commit.
-        self.record_progress(target, &known, is_complete).await;
+        self.record_progress(target, &progress, is_complete).await;
         if is_complete {
             return Ok((0, true));
         }
         let now_ms = self.node.cluster_time_ms().cast_signed();
         table.limit_expiry(self.node.expiry_time_ms().cast_signed());
-        let context = self.context_of(game, cut)?;
+        let context = self.context_of(game, snapshot)?;
         let events = context.table_provider("events").await?;
         let events = events.downcast_ref::<EventsTable>().map(|events| events.with_seqs(part.seqs.clone()));
         let events =
             Arc::new(events.ok_or_else(|| SqlError::new("XX000", "relation \"events\" is not an events table"))?);
         let schema = schema_of(&events);
         let times = part.times(days_at_once(schema.fields().len()));
-        let (node, is_here) = (self.node.clone(), !target.contains("://"));
+        let (node, is_local) = (self.node.clone(), !target.contains("://"));
         let rows = rows_of(context, events, times).map(move |rows: datafusion::error::Result<RecordBatch>| {
-            if is_here {
+            if is_local {
                 disk_capacity(&node).map_err(|error| Error::Rows(Box::new(error)))?;
             }
             rows.map_err(|error| Error::Rows(Box::new(error)))
@@ -218,8 +218,8 @@ fn rows_of(
         async move {
             let at = |time_ms| lit(ScalarValue::TimestampMillisecond(Some(time_ms), None));
             let time = || col("event_time");
-            let wanted = time().gt_eq(at(times_ms.start)).and(time().lt(at(times_ms.end)));
-            context.read_table(events)?.filter(wanted)?.execute_stream().await
+            let in_range = time().gt_eq(at(times_ms.start)).and(time().lt(at(times_ms.end)));
+            context.read_table(events)?.filter(in_range)?.execute_stream().await
         }
     };
     stream::iter(times).then(read).try_flatten().boxed()

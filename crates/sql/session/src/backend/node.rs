@@ -84,14 +84,14 @@ impl NodeSql {
     }
 
     /// Acquires one of the game's concurrency permits, waiting up to [`RUNNING_WAIT`].
-    pub(super) async fn seat(&self, game: &str) -> Result<OwnedSemaphorePermit, SqlError> {
-        let room = {
+    pub(super) async fn acquire_permit(&self, game: &str) -> Result<OwnedSemaphorePermit, SqlError> {
+        let semaphore = {
             let mut running = self.running.lock().expect("the per-game semaphore lock is not poisoned");
-            running.retain(|known, room| known == game || Arc::strong_count(room) > 1);
+            running.retain(|name, semaphore| name == game || Arc::strong_count(semaphore) > 1);
             running.entry(game.to_owned()).or_insert_with(|| Arc::new(Semaphore::new(self.running_max))).clone()
         };
-        let seat = tokio::time::timeout(RUNNING_WAIT, room.acquire_owned()).await;
-        seat.ok().and_then(Result::ok).ok_or_else(|| {
+        let permit = tokio::time::timeout(RUNNING_WAIT, semaphore.acquire_owned()).await;
+        permit.ok().and_then(Result::ok).ok_or_else(|| {
             let message = format!("too many concurrent statements on game {game:?}: the limit is {}", self.running_max);
             SqlError::new("53400", message).with_hint("close idle cursors or increase query.running_max")
         })
@@ -148,8 +148,11 @@ impl NodeSql {
     /// Opens a consistent read snapshot of a game's shards, current or as of `as_of_ms`. It has no shards if the game
     /// does not exist.
     pub(super) async fn read_snapshot(&self, game: &str, as_of_ms: Option<i64>) -> Result<ReadSnapshot, SqlError> {
-        let cut = self.scoped_snapshot(game, as_of_ms, &SnapshotScope::Statement).await?;
-        Ok(ReadSnapshot { lookups: VisibleTables::default().lookups(&self.node.lookup_tables(game).into()), ..cut })
+        let snapshot = self.scoped_snapshot(game, as_of_ms, &SnapshotScope::Statement).await?;
+        Ok(ReadSnapshot {
+            lookups: VisibleTables::default().lookups(&self.node.lookup_tables(game).into()),
+            ..snapshot
+        })
     }
 
     async fn scoped_snapshot(
@@ -165,8 +168,8 @@ impl NodeSql {
             (Some(time), _) => node.game_views_closed_at(game, time).await.map(Arc::from),
             (None, SnapshotScope::Shard) => node.resolved_game_views(game).await.map(Arc::from),
             (None, SnapshotScope::Statement) => node.game_snapshot(game).await.map(Arc::from),
-            (None, SnapshotScope::Transaction(held)) => {
-                held.0.get_or_try_init(|| async { node.game_snapshot(game).await.map(Arc::from) }).await.cloned()
+            (None, SnapshotScope::Transaction(transaction)) => {
+                transaction.0.get_or_try_init(|| async { node.game_snapshot(game).await.map(Arc::from) }).await.cloned()
             }
         };
         let shards = shards.map_err(|error| sql_error(&error))?;
@@ -183,8 +186,8 @@ impl NodeSql {
         game != SYSTEM_GAME && self.node.router().game(game).is_some()
     }
 
-    pub(super) fn context_of(&self, game: &str, cut: ReadSnapshot) -> Result<SessionContext, SqlError> {
-        self.engine.context(game, cut).map_err(|error| SqlError::of_query(self, error))
+    pub(super) fn context_of(&self, game: &str, snapshot: ReadSnapshot) -> Result<SessionContext, SqlError> {
+        self.engine.context(game, snapshot).map_err(|error| SqlError::of_query(self, error))
     }
 }
 
@@ -234,24 +237,24 @@ impl SqlBackend for NodeSql {
         self.apply_pipe_change(game, change).await
     }
 
-    async fn context(&self, game: &str, wanted: SessionRequest) -> Result<SessionContext, SqlError> {
+    async fn context(&self, game: &str, request: SessionRequest) -> Result<SessionContext, SqlError> {
         // System table queries need no permit, so that an operator can still inspect a saturated node.
-        let seat = if wanted.reads_tables { Some(self.seat(game).await?) } else { None };
-        let (mut lookups, mut cut) = (Arc::default(), ReadSnapshot::default());
-        if !wanted.hides_game {
-            lookups = self.lookups(game, &wanted.scope, &wanted.tables.relations).await?;
-            cut = self.scoped_snapshot(game, wanted.as_of_ms, &wanted.scope).await?;
-            cut.lookups = wanted.tables.lookups(&lookups);
+        let permit = if request.reads_tables { Some(self.acquire_permit(game).await?) } else { None };
+        let (mut lookups, mut snapshot) = (Arc::default(), ReadSnapshot::default());
+        if !request.hides_game {
+            lookups = self.lookups(game, &request.scope, &request.tables.relations).await?;
+            snapshot = self.scoped_snapshot(game, request.as_of_ms, &request.scope).await?;
+            snapshot.lookups = request.tables.lookups(&lookups);
         }
-        cut.time_zone.clone_from(&wanted.time_zone);
-        let (shards, is_past) = (cut.shards.clone(), cut.as_of.is_some());
-        let context = self.context_of(game, cut)?;
-        wanted.tables.install(&context, game, &lookups)?;
+        snapshot.time_zone.clone_from(&request.time_zone);
+        let (shards, is_past) = (snapshot.shards.clone(), snapshot.as_of.is_some());
+        let context = self.context_of(game, snapshot)?;
+        request.tables.install(&context, game, &lookups)?;
         // The permit is released when the last user of the context drops it.
-        context.state_ref().write().config_mut().set_extension(Arc::new(seat));
+        context.state_ref().write().config_mut().set_extension(Arc::new(permit));
         // System tables have no history, so `AS OF` queries do not get them.
         if let (Some(catalog), Some(access)) =
-            (context.catalog(game).filter(|_| !shards.is_empty() && !is_past), wanted.access)
+            (context.catalog(game).filter(|_| !shards.is_empty() && !is_past), request.access)
         {
             let tables = Arc::new(SystemTables::new(self.node.clone(), self.activity.clone(), access, game, shards));
             context.register_udtf(VERIFY_ROLLUP, tables.clone());
@@ -296,7 +299,7 @@ impl SqlBackend for NodeSql {
         disk_capacity(&self.node)
     }
 
-    fn told(&self, error: &(dyn std::error::Error + 'static)) -> Option<SqlError> {
+    fn convert_scan_error(&self, error: &(dyn std::error::Error + 'static)) -> Option<SqlError> {
         if error.is::<tonic::Status>() {
             let message = "lost the connection to a node that was running part of the query";
             return Some(SqlError::new("57P03", message).with_hint("retry the query: another replica will serve it"));

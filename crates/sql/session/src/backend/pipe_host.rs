@@ -93,15 +93,15 @@ async fn run(shared: &Shared, game: String, sql: &str, limits: QueryLimits) -> R
     if !shared.backend.games().contains(&game) {
         return Err(SqlError::new("3D000", format!("game {game:?} does not exist")));
     }
-    let (seat, mut cancels) =
-        shared.activity.enter(&Principal::Trusted, ALERT_USER, &game, SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0)));
-    seat.begins(&Kind::Query.shown(sql), ALERT_USER.to_owned());
+    let (slot, mut cancels) =
+        shared.activity.register(&Principal::Trusted, ALERT_USER, &game, SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0)));
+    slot.begin_statement(&Kind::Query.shown(sql), ALERT_USER.to_owned());
     // `CREATE ALERT` has checked that the query reads nothing that is hidden from its creator.
     let identity = Identity {
         user: ALERT_USER.to_owned(),
         database: game,
         is_game: true,
-        pid: seat.pid,
+        pid: slot.pid,
         access: Access::unchecked(),
     };
     tokio::select! {
@@ -113,7 +113,7 @@ async fn run(shared: &Shared, game: String, sql: &str, limits: QueryLimits) -> R
 /// Parses a statement, which must be a `SELECT`. The planner rejects any write that is nested in it.
 fn parse_select(sql: &str) -> Result<plan::Parsed, SqlError> {
     let not_a_select = || SqlError::new("25006", "the query of an alert must be a SELECT");
-    let piece = statement::one(sql)?;
+    let piece = statement::single(sql)?;
     if statement::classify(&piece) != Kind::Query {
         return Err(not_a_select());
     }
@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn only_one_boolean_is_a_value() {
+    fn sole_boolean_requires_a_single_boolean_cell() {
         let value = |kind: &str, rows: &str| {
             let text = format!(r#"{{"columns":[{{"name":"a","type":"{kind}"}}],"rows":[{rows}]}}"#);
             objects(&text, false, 100).unwrap().sole_boolean

@@ -78,8 +78,8 @@ impl NodeSql {
             destinations::open(&files.location, &self.copies).map_err(reworded)?;
         }
         if !sink.filter_text.is_empty() {
-            let known = self.node.properties(game).await.map_err(|error| sql_error(&error))?;
-            sink.filter = Some(filter::convert(&sink.filter_text, &known.properties)?);
+            let observed = self.node.properties(game).await.map_err(|error| sql_error(&error))?;
+            sink.filter = Some(filter::convert(&sink.filter_text, &observed.properties)?);
         }
         Ok(())
     }

@@ -66,12 +66,12 @@ fn time(at_ms: i64) -> ScalarValue {
 }
 
 /// Converts Unix milliseconds to a timestamp, with 0 as null.
-fn known_time(at_ms: u64) -> ScalarValue {
+fn optional_time(at_ms: u64) -> ScalarValue {
     ScalarValue::TimestampMillisecond(i64::try_from(at_ms).ok().filter(|at_ms| *at_ms > 0), None)
 }
 
 fn moment(at: SystemTime) -> ScalarValue {
-    known_time(at.duration_since(UNIX_EPOCH).map_or(0, |since| u64::try_from(since.as_millis()).unwrap_or(0)))
+    optional_time(at.duration_since(UNIX_EPOCH).map_or(0, |since| u64::try_from(since.as_millis()).unwrap_or(0)))
 }
 
 fn text(text: &str) -> ScalarValue {
@@ -163,7 +163,7 @@ fn rollups() -> Vec<Column<RollupTier>> {
         }),
         ("kept_for", DataType::Utf8, |tier| match tier.tier.retention_ms {
             0 => ScalarValue::Utf8(None),
-            kept_ms => text(&duration_text(kept_ms)),
+            retention_ms => text(&duration_text(retention_ms)),
         }),
         ("events", DataType::Int64, |tier| int(tier.status.events)),
         ("events_behind", DataType::Int64, |tier| int(tier.status.events.saturating_sub(tier.status.covered))),
@@ -171,7 +171,7 @@ fn rollups() -> Vec<Column<RollupTier>> {
         ("last_bucket", TIME, |tier| ScalarValue::TimestampMillisecond(tier.status.last_bucket_ms, None)),
         ("late_events", DataType::Int64, |tier| int(tier.status.late)),
         ("events_in_other", DataType::Int64, |tier| tier.status.other.map_or(ScalarValue::Int64(None), int)),
-        ("verified_at", TIME, |tier| known_time(tier.verified.map_or(0, |verified| verified.at_ms))),
+        ("verified_at", TIME, |tier| optional_time(tier.verified.map_or(0, |verified| verified.at_ms))),
         ("buckets_verified", DataType::Int64, |tier| {
             tier.verified.map_or(ScalarValue::Int64(None), |verified| int(verified.buckets))
         }),
@@ -205,42 +205,46 @@ fn properties() -> Vec<Column<PropertyCount>> {
             (1.0 - events_with(property) as f64 / (*all).max(1) as f64).into()
         }),
         ("misfits", DataType::Int64, |(property, _)| int(property.misfits)),
-        ("first_seen", TIME, |(property, _)| known_time(property.first_seen_ms)),
+        ("first_seen", TIME, |(property, _)| optional_time(property.first_seen_ms)),
         // The last-seen time has a resolution of one hour, so it can precede the first-seen time.
-        ("last_seen", TIME, |(property, _)| known_time(property.last_seen_ms.max(property.first_seen_ms))),
+        ("last_seen", TIME, |(property, _)| optional_time(property.last_seen_ms.max(property.first_seen_ms))),
     ]
 }
 
-fn seconds(took: Duration) -> ScalarValue {
-    took.as_secs_f64().into()
+fn seconds(duration: Duration) -> ScalarValue {
+    duration.as_secs_f64().into()
 }
 
 /// Returns the columns of `queries` and `slow_queries`: statements on this node, with their connections.
 fn queries() -> Vec<Column<Connection>> {
     vec![
-        ("pid", DataType::Int32, |one| one.pid.into()),
-        ("username", DataType::Utf8, |one| text(&one.user)),
-        ("application_name", DataType::Utf8, |one| text(&one.application)),
-        ("client", DataType::Utf8, |one| text(&one.client.to_string())),
-        ("began_at", TIME, |one| one.statement.as_ref().map_or(known_time(0), |ran| moment(ran.began_at))),
-        ("seconds", DataType::Float64, |one| {
-            one.statement.as_ref().map_or(ScalarValue::Float64(None), |ran| seconds(ran.age()))
+        ("pid", DataType::Int32, |session| session.pid.into()),
+        ("username", DataType::Utf8, |session| text(&session.user)),
+        ("application_name", DataType::Utf8, |session| text(&session.application)),
+        ("client", DataType::Utf8, |session| text(&session.client.to_string())),
+        ("began_at", TIME, |session| {
+            session.statement.as_ref().map_or(optional_time(0), |statement| moment(statement.began_at))
         }),
-        ("query", DataType::Utf8, |one| text(one.statement.as_ref().map_or("", |ran| &ran.text))),
+        ("seconds", DataType::Float64, |session| {
+            session.statement.as_ref().map_or(ScalarValue::Float64(None), |statement| seconds(statement.age()))
+        }),
+        ("query", DataType::Utf8, |session| text(session.statement.as_ref().map_or("", |statement| &statement.text))),
     ]
 }
 
 fn verified() -> Vec<Column<VerifyRollupResponse>> {
     vec![
-        ("buckets", DataType::Int64, |told| int(told.buckets)),
-        ("events", DataType::Int64, |told| int(told.events)),
-        ("hash", DataType::Utf8, |told| text(&format!("{:016x}", told.hash))),
-        ("different", DataType::Int64, |told| int(told.different)),
-        ("first_different", TIME, |told| told.different_ms.first().map_or(known_time(0), |bucket| time(*bucket))),
-        ("skipped", DataType::Int64, |told| int(told.skipped.unwrap_or(0))),
-        ("first_skipped", TIME, |told| told.first_skipped_ms.map_or(known_time(0), time)),
-        ("skipped_reason", DataType::Utf8, |told| {
-            ScalarValue::Utf8(told.first_skipped_ms.map(|_| told.skipped_reason.clone()))
+        ("buckets", DataType::Int64, |report| int(report.buckets)),
+        ("events", DataType::Int64, |report| int(report.events)),
+        ("hash", DataType::Utf8, |report| text(&format!("{:016x}", report.hash))),
+        ("different", DataType::Int64, |report| int(report.different)),
+        ("first_different", TIME, |report| {
+            report.different_ms.first().map_or(optional_time(0), |bucket| time(*bucket))
+        }),
+        ("skipped", DataType::Int64, |report| int(report.skipped.unwrap_or(0))),
+        ("first_skipped", TIME, |report| report.first_skipped_ms.map_or(optional_time(0), time)),
+        ("skipped_reason", DataType::Utf8, |report| {
+            ScalarValue::Utf8(report.first_skipped_ms.map(|_| report.skipped_reason.clone()))
         }),
     ]
 }
@@ -307,7 +311,7 @@ enum Audience {
 
 /// Returns whether every reader of a game sees the same rows in the system table `name`.
 pub(crate) fn is_of_game(name: &str) -> bool {
-    TABLES.iter().any(|(known, table)| *known == name && table.audience() == Audience::Game)
+    TABLES.iter().any(|(table_name, table)| *table_name == name && table.audience() == Audience::Game)
 }
 
 impl Table {
@@ -383,8 +387,8 @@ impl SystemTables {
             Table::Segments => batch_of(&segments(), &self.read(Self::segments).await.map_err(failed)?),
             Table::Rollups => batch_of(&rollups(), &self.read(Self::rollups).await.map_err(failed)?),
             Table::Properties => {
-                let told = self.node.properties(&self.game).await.map_err(failed)?;
-                let all = told.properties.into_iter().map(|property| (property, told.events));
+                let response = self.node.properties(&self.game).await.map_err(failed)?;
+                let all = response.properties.into_iter().map(|property| (property, response.events));
                 batch_of(&properties(), &all.collect::<Vec<_>>())
             }
             Table::Queries | Table::SlowQueries => {
@@ -392,8 +396,12 @@ impl SystemTables {
                     Table::Queries => self.activity.sessions(),
                     _ => self.activity.slow(),
                 };
-                let runs = |one: &Connection| one.statement.as_ref().is_some_and(|statement| statement.took.is_none());
-                sessions.retain(|one| one.database == self.game && (*table == Table::SlowQueries || runs(one)));
+                let is_running = |session: &Connection| {
+                    session.statement.as_ref().is_some_and(|statement| statement.duration.is_none())
+                };
+                sessions.retain(|session| {
+                    session.database == self.game && (*table == Table::SlowQueries || is_running(session))
+                });
                 batch_of(&queries(), &self.access.visible_sessions(sessions))
             }
             Table::Pipes(_) | Table::AuditLog => internal_err!("this table is read as a stream"),
@@ -402,8 +410,8 @@ impl SystemTables {
             }
             Table::Verified(request) => {
                 self.require(Permission::Game(&self.game, Action::Analyze)).await?;
-                let told = self.node.verify_rollup(request).await.map_err(failed)?;
-                batch_of(&verified(), &[told])
+                let report = self.node.verify_rollup(request).await.map_err(failed)?;
+                batch_of(&verified(), &[report])
             }
         }
     }
@@ -436,8 +444,8 @@ impl SystemTables {
         for rollup in rollups.iter().filter(|rollup| !rollup.is_replaced(rollups.iter())) {
             let mut status = rollup_status(rollup, &self.views)?;
             status.type_change = changes.remove(&rollup.name);
-            for (place, (table, tier)) in rollup.tables().zip(rollup.tiers.clone()).enumerate() {
-                let verified = self.node.verified(RollupId(rollup.id), place);
+            for (tier_index, (table, tier)) in rollup.tables().zip(rollup.tiers.clone()).enumerate() {
+                let verified = self.node.verified(RollupId(rollup.id), tier_index);
                 all.push(RollupTier { rollup: rollup.clone(), table, tier, status: status.clone(), verified });
             }
         }
@@ -454,11 +462,11 @@ impl SchemaProvider for SystemTables {
     }
 
     fn table_exist(&self, name: &str) -> bool {
-        self.tables().any(|(known, _)| known == name)
+        self.tables().any(|(table_name, _)| table_name == name)
     }
 
     async fn table(&self, name: &str) -> Result<Option<Arc<dyn TableProvider>>> {
-        let Some((_, table)) = self.tables().find(|(known, _)| *known == name) else { return Ok(None) };
+        let Some((_, table)) = self.tables().find(|(table_name, _)| *table_name == name) else { return Ok(None) };
         if table.audience() == Audience::Operators {
             self.require(Permission::Operate).await?;
         }

@@ -70,22 +70,22 @@ impl NodeSql {
         scope: &SnapshotScope,
         relations: &BTreeSet<String>,
     ) -> Result<Lookups, SqlError> {
-        let known = self.node.lookup_tables(game);
-        if let SnapshotScope::Transaction(held) = scope {
-            return held.1.get_or_try_init(|| self.synced_lookups(game, !known.is_empty())).await.cloned();
+        let cached = self.node.lookup_tables(game);
+        if let SnapshotScope::Transaction(transaction) = scope {
+            return transaction.1.get_or_try_init(|| self.synced_lookups(game, !cached.is_empty())).await.cloned();
         }
         let mut others: Vec<&str> = relations.iter().map(String::as_str).collect();
         others.retain(|name| !BUILT_IN.contains(name) && !self.is_rollup_table(game, name));
         if others.is_empty() {
-            return Ok(known.into());
+            return Ok(cached.into());
         }
         let views = self.node.named_queries(game);
-        let is_lookup = |name: &str| known.iter().any(|table| table.name == name);
+        let is_lookup = |name: &str| cached.iter().any(|table| table.name == name);
         let is_view = |name: &str| views.iter().any(|view| view.name == name);
         let has_reader = views.iter().any(|view| view.reads.iter().any(|name| is_lookup(name)));
         let is_needed = others.iter().any(|name| is_lookup(name) || (has_reader && is_view(name)));
         if !is_needed && others.iter().all(|name| is_view(name)) {
-            return Ok(known.into());
+            return Ok(cached.into());
         }
         self.synced_lookups(game, is_needed).await
     }

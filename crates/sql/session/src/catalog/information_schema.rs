@@ -197,7 +197,7 @@ impl InformationSchema {
     }
 
     fn rows(&self, relation: &str) -> Vec<Row> {
-        let place = |(schema, name): (&str, &str)| {
+        let name_columns = |(schema, name): (&str, &str)| {
             vec![
                 ("table_catalog", self.database.clone()),
                 ("table_schema", schema.to_owned()),
@@ -209,7 +209,7 @@ impl InformationSchema {
             "tables" => self
                 .all()
                 .map(|(name, (_, kind))| {
-                    let mut row = place(name);
+                    let mut row = name_columns(name);
                     let kind = if *kind == TableType::View { "VIEW" } else { "BASE TABLE" };
                     row.push(("table_type", kind.to_owned()));
                     row.extend([("is_insertable_into", yes_no(false)), ("is_typed", yes_no(false))]);
@@ -219,7 +219,7 @@ impl InformationSchema {
             "table_privileges" => self
                 .all()
                 .map(|(name, _)| {
-                    let mut row = place(name);
+                    let mut row = name_columns(name);
                     row.extend(
                         [("grantor", OWNER), ("grantee", "PUBLIC"), ("privilege_type", "SELECT")]
                             .map(|(column, value)| (column, value.to_owned())),
@@ -233,7 +233,7 @@ impl InformationSchema {
                 .flat_map(|(name, (schema, _))| {
                     schema.fields().iter().enumerate().map(move |(index, field)| {
                         let kind = crate::Columns::pg_type(field);
-                        let mut row = place(name);
+                        let mut row = name_columns(name);
                         row.extend([
                             ("column_name", field.name().clone()),
                             ("#ordinal_position", (index + 1).to_string()),

@@ -255,12 +255,12 @@ fn row_of(session: &Session) -> Row {
         ("backend_type", "client backend".to_owned()),
     ];
     let state = match &session.statement {
-        Some(statement) if statement.took.is_none() => "active",
+        Some(statement) if statement.duration.is_none() => "active",
         _ => "idle",
     };
     row.push(("state", state.to_owned()));
     if let Some(statement) = &session.statement {
-        let changed_at = statement.began_at + statement.took.unwrap_or_default();
+        let changed_at = statement.began_at + statement.duration.unwrap_or_default();
         row.extend([("query", statement.text.clone()), ("~query_start", micros(statement.began_at))]);
         row.push(("~state_change", micros(changed_at)));
     }
@@ -297,7 +297,7 @@ impl SchemaProvider for PgCatalog {
 #[derive(Debug)]
 pub(crate) struct Public {
     pub(crate) tables: Arc<dyn SchemaProvider>,
-    pub(crate) behind: Arc<PgCatalog>,
+    pub(crate) fallback: Arc<PgCatalog>,
 }
 
 #[async_trait]
@@ -308,12 +308,12 @@ impl SchemaProvider for Public {
 
     async fn table(&self, name: &str) -> Result<Option<Arc<dyn TableProvider>>> {
         match self.tables.table(name).await? {
-            None if name.starts_with("pg_") => self.behind.table(name).await,
+            None if name.starts_with("pg_") => self.fallback.table(name).await,
             table => Ok(table),
         }
     }
 
     fn table_exist(&self, name: &str) -> bool {
-        self.tables.table_exist(name) || (name.starts_with("pg_") && self.behind.table_exist(name))
+        self.tables.table_exist(name) || (name.starts_with("pg_") && self.fallback.table_exist(name))
     }
 }

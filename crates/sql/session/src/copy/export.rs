@@ -49,7 +49,7 @@ use crate::{
     columns::{Columns, conform, portable_type},
     plan::{self, Parsed, Planned},
     session::{Identity, Settings},
-    statement::{Offsets, one},
+    statement::{Offsets, single},
 };
 
 /// The file name of the manifest in the export directory.
@@ -113,7 +113,8 @@ struct Manifest {
     as_of: Option<String>,
     /// The row count of each completed file.
     files: BTreeMap<String, u64>,
-    is_whole: bool,
+    #[serde(rename = "is_whole")]
+    is_complete: bool,
 }
 
 impl Export {
@@ -130,7 +131,8 @@ impl Export {
     /// Parses a `COPY` whose target is a string literal. Returns `None` for any other statement.
     pub(crate) fn parse(sql: &str) -> Option<Result<Self, SqlError>> {
         let tokens = Tokenizer::new(&PostgreSqlDialect {}, sql).tokenize_with_location().ok()?;
-        let tokens: Vec<_> = tokens.into_iter().filter(|one| !matches!(one.token, Token::Whitespace(_))).collect();
+        let tokens: Vec<_> =
+            tokens.into_iter().filter(|spanned| !matches!(spanned.token, Token::Whitespace(_))).collect();
         let is = |at: usize, wanted: &str| matches!(&tokens[at].token, Token::Word(word) if word.quote_style.is_none() && word.value.eq_ignore_ascii_case(wanted));
         let mut depth = 0;
         let to = (1..tokens.len().saturating_sub(1)).find(|at| {
@@ -161,7 +163,8 @@ impl Export {
             let message = "syntax error: expected COPY (query) TO 'directory' [(FORMAT parquet | csv | ndjson | iceberg, PARTITION_BY column)]";
             SqlError::new("42601", message)
         };
-        let tokens: Vec<&Token> = tokens.iter().map(|one| &one.token).filter(|token| **token != Token::EOF).collect();
+        let tokens: Vec<&Token> =
+            tokens.iter().map(|spanned| &spanned.token).filter(|token| **token != Token::EOF).collect();
         let options = match tokens.as_slice() {
             [] => return Ok(self),
             [Token::LParen, options @ .., Token::RParen] => options,
@@ -234,7 +237,7 @@ pub(crate) async fn run(
         return shared.backend.publish(&identity.database, &export.target).await;
     }
     let (store, dir) = shared.backend.dir(&export.target)?;
-    let known = match store.get(&dir.clone().join(MANIFEST)).await {
+    let existing = match store.get(&dir.clone().join(MANIFEST)).await {
         Ok(found) => {
             let text = found.bytes().await.map_err(failed)?;
             let read = serde_json::from_slice::<Manifest>(&text);
@@ -245,57 +248,57 @@ pub(crate) async fn run(
         Err(object_store::Error::NotFound { .. }) => None,
         Err(error) => return Err(failed(error)),
     };
-    let wanted = Manifest {
+    let requested = Manifest {
         query: export.query.clone(),
         format: export.format,
         partition_by: export.partition_by.clone(),
         as_of: None,
         files: BTreeMap::new(),
-        is_whole: false,
+        is_complete: false,
     };
-    let other = |what: &str| {
-        let message = format!("directory {:?} already contains {what}", export.target);
+    let occupied = |contents: &str| {
+        let message = format!("directory {:?} already contains {contents}", export.target);
         Err(SqlError::new("42P07", message).with_hint("specify a different directory, or remove this one"))
     };
-    let is_known = known.is_some();
-    let manifest = match known {
-        Some(known) if known.is_whole => return other("a completed export"),
-        Some(known) if Manifest { as_of: None, files: BTreeMap::new(), ..known.clone() } != wanted => {
-            return other("an unfinished export with a different query or options");
+    let is_resumed = existing.is_some();
+    let manifest = match existing {
+        Some(existing) if existing.is_complete => return occupied("a completed export"),
+        Some(existing) if Manifest { as_of: None, files: BTreeMap::new(), ..existing.clone() } != requested => {
+            return occupied("an unfinished export with a different query or options");
         }
-        Some(known) => known,
+        Some(existing) => existing,
         None => match store.list(Some(&dir)).next().await {
-            Some(Ok(_)) => return other("other files"),
+            Some(Ok(_)) => return occupied("other files"),
             Some(Err(error)) => return Err(failed(error)),
-            None => wanted,
+            None => requested,
         },
     };
-    let mut copying =
+    let mut job =
         ExportJob { shared, identity, settings, target: &export.target, store, dir, manifest, fields: Vec::new() };
-    if copying.manifest.as_of.is_none() {
-        copying.manifest.files.clear();
+    if job.manifest.as_of.is_none() {
+        job.manifest.files.clear();
         // In a transaction that holds a snapshot, the export reads that snapshot and cannot be resumed.
-        let is_held = settings.lock().unwrap_or_else(PoisonError::into_inner).begin_query().is_some();
-        if !is_held || one(&export.query)?.as_of.is_some() {
-            copying.manifest.as_of = copying.moment().await?;
+        let holds_snapshot = settings.lock().unwrap_or_else(PoisonError::into_inner).begin_query().is_some();
+        if !holds_snapshot || single(&export.query)?.as_of.is_some() {
+            job.manifest.as_of = job.choose_as_of().await?;
         }
-        copying.note().await?;
+        job.write_manifest().await?;
     }
     // Without a time, the queries for the export's files must share one snapshot.
     let own_settings = Arc::new(Mutex::new(settings.lock().unwrap_or_else(PoisonError::into_inner).holding_snapshot()));
-    copying.settings = &own_settings;
-    tracing::info!(dir = export.target, as_of = copying.manifest.as_of, resumed = is_known, "export started");
-    copying.all().await?;
-    copying.manifest.is_whole = true;
-    copying.note().await?;
-    Ok(copying.manifest.files.values().sum())
+    job.settings = &own_settings;
+    tracing::info!(dir = export.target, as_of = job.manifest.as_of, resumed = is_resumed, "export started");
+    job.write_files().await?;
+    job.manifest.is_complete = true;
+    job.write_manifest().await?;
+    Ok(job.manifest.files.values().sum())
 }
 
 impl ExportJob<'_> {
     /// Chooses the `AS OF` time of the export: the query's own, or else the current time. Returns `None` if the query
     /// reads a table without history.
-    async fn moment(&self) -> Result<Option<String>, SqlError> {
-        let own = one(&self.manifest.query)?.as_of;
+    async fn choose_as_of(&self) -> Result<Option<String>, SqlError> {
+        let own = single(&self.manifest.query)?.as_of;
         let moment = match &own {
             Some(own) => Some(plan::time_of(own, self.shared.backend.now_ms())?),
             None => self.shared.backend.snapshot_time_ms(&self.identity.database).await?,
@@ -313,9 +316,9 @@ impl ExportJob<'_> {
     /// Plans the query at `as_of`. If `over` is given, plans that outer query instead, with the export's query in place
     /// of its `{}`.
     async fn plan(&self, over: Option<&str>, as_of: Option<&str>) -> Result<(Parsed, Planned), SqlError> {
-        let mut piece = one(&self.manifest.query)?;
+        let mut piece = single(&self.manifest.query)?;
         if let Some(over) = over {
-            piece = one(&over.replace("{}", &format!("({}) AS copied", piece.text)))?;
+            piece = single(&over.replace("{}", &format!("({}) AS copied", piece.text)))?;
         }
         piece.as_of = as_of.map(str::to_owned);
         let parsed = plan::parse(&piece)?;
@@ -329,14 +332,14 @@ impl ExportJob<'_> {
     }
 
     /// Writes the manifest.
-    async fn note(&self) -> Result<(), SqlError> {
+    async fn write_manifest(&self) -> Result<(), SqlError> {
         let text =
             serde_json::to_vec_pretty(&self.manifest).map_err(|error| SqlError::new("XX000", error.to_string()))?;
         let path = self.dir.clone().join(MANIFEST);
         self.store.put(&path, text.into()).await.map(|_| ()).map_err(failed)
     }
 
-    async fn all(&mut self) -> Result<(), SqlError> {
+    async fn write_files(&mut self) -> Result<(), SqlError> {
         let Some((column, sql)) = self.column().await? else {
             let rows = self.rows(None).await?;
             return self.file(format!("part-0.{}", self.manifest.format), rows).await;
@@ -367,15 +370,15 @@ impl ExportJob<'_> {
         let (parsed, planned) = self.plan(None, self.manifest.as_of.as_deref()).await?;
         self.fields = Columns::of_query(&planned.plan, &parsed).fields;
         let schema = planned.plan.schema().as_arrow();
-        let wanted = self.manifest.partition_by.as_deref().unwrap_or(EVENT_TIME);
-        match schema.field_with_name(wanted).map(|field| type_of_field(field).map_or(Type::Text, |(sql, _)| sql)) {
-            Ok(sql @ (Type::Date | Type::Timestamp | Type::TimestampTz)) => Ok(Some((wanted.to_owned(), sql))),
+        let name = self.manifest.partition_by.as_deref().unwrap_or(EVENT_TIME);
+        match schema.field_with_name(name).map(|field| type_of_field(field).map_or(Type::Text, |(sql, _)| sql)) {
+            Ok(sql @ (Type::Date | Type::Timestamp | Type::TimestampTz)) => Ok(Some((name.to_owned(), sql))),
             _ if self.manifest.partition_by.is_none() => Ok(None),
             Ok(sql) => {
-                let message = format!("PARTITION_BY column {wanted:?} must be a timestamp or date, not {sql}");
+                let message = format!("PARTITION_BY column {name:?} must be a timestamp or date, not {sql}");
                 Err(SqlError::new("42804", message))
             }
-            Err(_) => Err(SqlError::new("42703", format!("PARTITION_BY column {wanted:?} does not exist"))),
+            Err(_) => Err(SqlError::new("42703", format!("PARTITION_BY column {name:?} does not exist"))),
         }
     }
 
@@ -383,8 +386,8 @@ impl ExportJob<'_> {
     async fn days(&self, column: &str) -> Result<std::ops::Range<i64>, SqlError> {
         let mut rows = self.rows(Some(&format!("SELECT min({column}), max({column}) FROM {{}}"))).await?;
         let Some(batch) = rows.next().await.transpose()? else { return Ok(0..0) };
-        let day = |place: usize| -> Result<Option<i64>, SqlError> {
-            let times = cast(batch.column(place), &DataType::Timestamp(TimeUnit::Millisecond, None))?;
+        let day = |index: usize| -> Result<Option<i64>, SqlError> {
+            let times = cast(batch.column(index), &DataType::Timestamp(TimeUnit::Millisecond, None))?;
             let times = times.as_primitive::<TimestampMillisecondType>();
             Ok(times.iter().next().flatten().map(|time| time.div_euclid(DAY_MS)))
         };
@@ -406,28 +409,28 @@ impl ExportJob<'_> {
             }
         }
         let Some(first) = first else { return Ok(()) };
-        let stored = |(field, told): (&FieldRef, &FieldRef)| {
-            let is_text = self.manifest.format.needs_text(told);
+        let stored = |(field, described): (&FieldRef, &FieldRef)| {
+            let is_text = self.manifest.format.needs_text(described);
             let kind = if is_text { DataType::Utf8 } else { portable_type(field.data_type()) };
-            field.as_ref().clone().with_name(told.name()).with_data_type(kind)
+            field.as_ref().clone().with_name(described.name()).with_data_type(kind)
         };
         let fields: Vec<Field> = first.schema().fields().iter().zip(&self.fields).map(stored).collect();
         let schema = Arc::new(Schema::new(fields));
         let path = name.split('/').fold(self.dir.clone(), Path::join);
-        let is_here = !self.target.contains("://");
-        let room = || if is_here { self.shared.backend.check_capacity() } else { Ok(()) };
-        room()?;
+        let is_local = !self.target.contains("://");
+        let check_capacity = || if is_local { self.shared.backend.check_capacity() } else { Ok(()) };
+        check_capacity()?;
         let mut file = File::open(self.manifest.format, self.store.clone(), path, schema.clone())?;
         let mut count = first.num_rows() as u64;
         file.write(&self.stored(&schema, &first)?).await?;
         while let Some(batch) = rows.next().await.transpose()? {
-            room()?;
+            check_capacity()?;
             count += batch.num_rows() as u64;
             file.write(&self.stored(&schema, &batch)?).await?;
         }
         file.close().await?;
         self.manifest.files.insert(name, count);
-        self.note().await
+        self.write_manifest().await
     }
 
     /// Converts a batch to the schema of its file.
@@ -512,7 +515,7 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_to_a_folder_is_told_from_one_to_the_client() {
+    fn copy_to_a_directory_is_distinguished_from_copy_to_stdout() {
         for sql in ["copy (select 1) to stdout", "COPY events TO STDOUT (FORMAT csv)", "copy events from 'x'"] {
             assert_eq!(Export::parse(sql), None, "{sql}");
         }
@@ -525,7 +528,7 @@ mod tests {
     }
 
     #[test]
-    fn options_that_mean_nothing_are_refused() {
+    fn invalid_export_options_are_rejected() {
         for (options, code) in [
             ("(format iceberg, partition_by a)", "0A000"),
             ("(format xml)", "22023"),

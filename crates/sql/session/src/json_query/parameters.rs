@@ -43,13 +43,13 @@ pub(super) fn convert(values: &[Value], plan: Option<&LogicalPlan>) -> Result<Op
         return Ok(None);
     }
     let inferred = plan.map(LogicalPlan::get_parameter_types).transpose()?.unwrap_or_default();
-    let one = |(index, value): (usize, &Value)| {
+    let convert_value = |(index, value): (usize, &Value)| {
         let name = format!("${}", index + 1);
         let inferred = inferred.get(&name).and_then(Option::as_ref).and_then(type_of);
         scalar(value, declared_type(value).or(inferred).unwrap_or(Type::Text))
             .map_err(|error| SqlError { message: format!("{} (parameter {name})", error.message), ..error })
     };
-    let scalars = values.iter().enumerate().map(one).collect::<Result<Vec<ScalarValue>, SqlError>>()?;
+    let scalars = values.iter().enumerate().map(convert_value).collect::<Result<Vec<ScalarValue>, SqlError>>()?;
     Ok(Some(ParamValues::from(scalars)))
 }
 

@@ -39,8 +39,8 @@ pub(crate) fn convert(text: &str, properties: &[PropertyStatus]) -> Result<Event
     Ok(builder.filter)
 }
 
-fn unsupported(what: &str) -> SqlError {
-    SqlError::new("0A000", format!("the condition of a sink cannot have {what}")).with_hint(
+fn unsupported(construct: &str) -> SqlError {
+    SqlError::new("0A000", format!("the condition of a sink cannot have {construct}")).with_hint(
         "join conditions with AND, and compare event_type (=, IN) or a property (=, <>, <, <=, >, >=, BETWEEN, IN, \
          NOT IN, IS NOT NULL) with constants",
     )
@@ -130,8 +130,8 @@ impl<'a> Builder<'a> {
                 self.compare(expr, In, vec![Kind::Bool(false)])
             }
             Expr::IsNotNull(expr) => {
-                let (name, known) = self.property(expr)?;
-                if known.is_some_and(|known| known.misfits > 0) {
+                let (name, observed) = self.property(expr)?;
+                if observed.is_some_and(|observed| observed.misfits > 0) {
                     return Err(mixed(&name));
                 }
                 self.push(&name, not_null());
@@ -160,11 +160,12 @@ impl<'a> Builder<'a> {
             Some(name) if EVENT_COLUMNS.contains(&name.trim_start_matches("prop.")) => name,
             _ => &column,
         };
-        if let Some(known) = self.properties.iter().find(|known| known.name == name) {
-            return Ok((name.to_owned(), Some(known)));
+        if let Some(observed) = self.properties.iter().find(|observed| observed.name == name) {
+            return Ok((name.to_owned(), Some(observed)));
         }
         // A sink may precede its events, but a name that differs only in case would silently match none of them.
-        let similar = self.properties.iter().map(|known| &known.name).find(|known| known.eq_ignore_ascii_case(name));
+        let similar =
+            self.properties.iter().map(|observed| &observed.name).find(|observed| observed.eq_ignore_ascii_case(name));
         match similar.or((written.value != column).then_some(&written.value)) {
             None => Ok((name.to_owned(), None)),
             Some(meant) => Err(SqlError::new("42703", format!("column {column:?} does not exist"))
@@ -176,13 +177,13 @@ impl<'a> Builder<'a> {
         if comparison == Comparison::In && column(expr).is_some_and(|name| folded(name) == "event_type") {
             return self.restrict_types(constants);
         }
-        let (name, known) = self.property(expr)?;
+        let (name, observed) = self.property(expr)?;
         let Some(first) = constants.first() else { return Err(syntax_error("IN needs at least one value")) };
         if constants.iter().any(|other| type_of(other) != type_of(first)) {
             return Err(SqlError::new("42804", format!("{name:?} is compared with constants of different types")));
         }
         for constant in &constants {
-            known.map_or(Ok(()), |known| check_values(known, comparison, constant))?;
+            observed.map_or(Ok(()), |observed| check_values(observed, comparison, constant))?;
         }
         if comparison == Comparison::In {
             self.push(&name, Test::AnyOf(Values { values: constants.into_iter().map(value).collect() }));
@@ -251,20 +252,21 @@ fn mixed(name: &str) -> SqlError {
 }
 
 /// Fails if the filter and SQL could disagree on a value that the property already has.
-fn check_values(known: &PropertyStatus, comparison: Comparison, constant: &Kind) -> Result<(), SqlError> {
-    let numbers = known.ints + known.floats + known.other_numbers;
-    let values = known.bools + numbers + known.strings + known.objects_and_arrays;
-    let (column, own) = match known.column_type.as_str() {
-        _ if values == 0 && known.declared() == ValueKind::Any => return Ok(()),
-        "boolean" => (Type::Bool, known.bools),
-        "text" => (Type::Text, known.strings),
+fn check_values(observed: &PropertyStatus, comparison: Comparison, constant: &Kind) -> Result<(), SqlError> {
+    let numbers = observed.ints + observed.floats + observed.other_numbers;
+    let values = observed.bools + numbers + observed.strings + observed.objects_and_arrays;
+    let (column, own) = match observed.column_type.as_str() {
+        _ if values == 0 && observed.declared() == ValueKind::Any => return Ok(()),
+        "boolean" => (Type::Bool, observed.bools),
+        "text" => (Type::Text, observed.strings),
         // A property beyond the limit on columns has no type.
         "" => return Ok(()),
         // A string in a numeric column is a quoted number or a misfit.
-        _ => (Type::Number, numbers + known.strings),
+        _ => (Type::Number, numbers + observed.strings),
     };
     if column != type_of(constant) {
-        let message = format!("column {:?} is of type {}, but its constant is not", known.name, known.column_type);
+        let message =
+            format!("column {:?} is of type {}, but its constant is not", observed.name, observed.column_type);
         return Err(SqlError::new("42804", message));
     }
     // The text of a number, a boolean, an array or an object cannot equal any other string.
@@ -273,7 +275,7 @@ fn check_values(known: &PropertyStatus, comparison: Comparison, constant: &Kind)
     };
     let ignores_other_types = matches!(comparison, Comparison::In | Comparison::NotIn)
         && matches!(constant, Kind::String(text) if is_only_a_string(text));
-    if ignores_other_types || (own == values && known.misfits == 0) { Ok(()) } else { Err(mixed(&known.name)) }
+    if ignores_other_types || (own == values && observed.misfits == 0) { Ok(()) } else { Err(mixed(&observed.name)) }
 }
 
 #[cfg(test)]
@@ -281,20 +283,20 @@ mod tests {
     use super::*;
 
     fn converted(text: &str) -> Result<EventFilter, SqlError> {
-        let known = |name: &str, column_type: &str, ints, strings| PropertyStatus {
+        let status = |name: &str, column_type: &str, ints, strings| PropertyStatus {
             name: name.to_owned(),
             column_type: column_type.to_owned(),
             ints,
             strings,
             ..PropertyStatus::default()
         };
-        let misfit = PropertyStatus { misfits: 1, floats: 1, ..known("misfit", "bigint", 1, 0) };
-        let (gold, host) = (known("gold", "bigint", 1, 0), known("Host", "text", 0, 1));
-        convert(text, &[gold, host, misfit, known("quoted", "bigint", 1, 1), known("mixed", "text", 1, 1)])
+        let misfit = PropertyStatus { misfits: 1, floats: 1, ..status("misfit", "bigint", 1, 0) };
+        let (gold, host) = (status("gold", "bigint", 1, 0), status("Host", "text", 0, 1));
+        convert(text, &[gold, host, misfit, status("quoted", "bigint", 1, 1), status("mixed", "text", 1, 1)])
     }
 
     #[test]
-    fn conditions_become_tests() {
+    fn sql_conditions_are_converted_to_sink_filters() {
         let (int, text) = (|int| value(Kind::Int(int)), |text: &str| value(Kind::String(text.to_owned())));
         let any = |values| Test::AnyOf(Values { values });
         let is_number = Test::AtLeast(value(Kind::Float(f64::MIN)));

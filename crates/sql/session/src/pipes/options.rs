@@ -38,7 +38,7 @@ pub(super) fn invalid(name: &str, expected: &str) -> SqlError {
 pub(super) struct Options {
     values: BTreeMap<String, String>,
     /// The names that the statement has asked for, which are the valid ones.
-    known: Vec<&'static str>,
+    accepted: Vec<&'static str>,
 }
 
 impl Options {
@@ -76,7 +76,7 @@ impl Options {
     }
 
     pub(super) fn text(&mut self, name: &'static str) -> Option<String> {
-        self.known.push(name);
+        self.accepted.push(name);
         self.values.remove(name)
     }
 
@@ -100,7 +100,7 @@ impl Options {
     /// Fails if an option has not been read.
     pub(super) fn finish(self) -> Result<(), SqlError> {
         let Some(name) = self.values.keys().next() else { return Ok(()) };
-        let hint = format!("the options of this statement are: {}", self.known.join(", "));
+        let hint = format!("the options of this statement are: {}", self.accepted.join(", "));
         Err(SqlError::new("42601", format!("option {name:?} is not recognized")).with_hint(hint))
     }
 }

@@ -56,8 +56,8 @@ impl PipeChange {
     }
 }
 
-fn expected(what: &str) -> SqlError {
-    syntax_error(&format!("expected {what}"))
+fn expected(description: &str) -> SqlError {
+    syntax_error(&format!("expected {description}"))
 }
 
 fn expect(rest: &mut Tokens<'_>, phrase: &str) -> Result<(), SqlError> {
@@ -222,10 +222,10 @@ fn alert(rest: &mut Tokens<'_>) -> Result<Alert, SqlError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::statement::{Kind, classify, one};
+    use crate::statement::{Kind, classify, single};
 
     fn change(sql: &str) -> Result<PipeChange, SqlError> {
-        match classify(&one(sql).unwrap()) {
+        match classify(&single(sql).unwrap()) {
             Kind::Pipe(change) => change,
             other => panic!("{sql}: {other:?}"),
         }
@@ -265,7 +265,7 @@ mod tests {
         ] {
             assert_eq!(change(sql), Ok(PipeChange { name: name.to_owned(), is_conditional, action }), "{sql}");
         }
-        assert_eq!(one("SHOW sinks").unwrap().text, "SELECT * FROM galoo.sinks");
+        assert_eq!(single("SHOW sinks").unwrap().text, "SELECT * FROM galoo.sinks");
     }
 
     #[test]
@@ -352,7 +352,7 @@ mod tests {
     fn activity_views_do_not_show_secrets() {
         for start in ["CREATE SINK s", "CREATE SINK", "CREATE SINKS s", "PREPARE p AS CREATE SINK s"] {
             let sql = format!("{start} TO WEBHOOK 'u' WITH (secret = 'hunter2')");
-            let shown = classify(&one(&sql).unwrap()).shown(&sql).into_owned();
+            let shown = classify(&single(&sql).unwrap()).shown(&sql).into_owned();
             assert!(!shown.contains("hunter2"), "{shown}");
         }
     }

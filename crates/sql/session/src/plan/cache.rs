@@ -38,31 +38,31 @@ struct CachedPlan {
 
 impl PlanCache {
     /// Returns the cached plan bound to the tables of `session`, or `None` if there is none or a schema has changed.
-    pub(crate) async fn over(&self, session: &SessionState) -> Option<LogicalPlan> {
-        let kept = self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()?;
-        if kept.time_zone != time_zone(session) {
+    pub(crate) async fn load(&self, session: &SessionState) -> Option<LogicalPlan> {
+        let cached = self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()?;
+        if cached.time_zone != time_zone(session) {
             return None;
         }
         let mut sources = Sources::new();
-        for (name, columns) in &kept.tables {
+        for (name, columns) in &cached.tables {
             sources.insert(name.clone(), table(session, name).await.filter(|table| table.schema() == *columns)?);
         }
-        reading(&kept.plan, &sources)
+        rebind_scans(&cached.plan, &sources)
     }
 
     /// Caches the plan of `statement` if other sessions can reuse it, and otherwise clears the cache.
-    pub(crate) async fn keep(&self, session: &SessionState, statement: &Statement, plan: &LogicalPlan) {
-        let kept = async {
+    pub(crate) async fn store(&self, session: &SessionState, statement: &Statement, plan: &LogicalPlan) {
+        let cached = async {
             let (mut tables, mut sources) = (Vec::new(), Sources::new());
             for name in session.resolve_table_references(statement).ok()? {
                 let columns = table(session, &name).await?.schema();
                 sources.insert(name.clone(), Arc::new(LogicalTableSource::new(columns.clone())));
                 tables.push((name, columns));
             }
-            Some(Arc::new(CachedPlan { plan: reading(plan, &sources)?, tables, time_zone: time_zone(session) }))
+            Some(Arc::new(CachedPlan { plan: rebind_scans(plan, &sources)?, tables, time_zone: time_zone(session) }))
         };
-        let kept = kept.await;
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = kept;
+        let cached = cached.await;
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = cached;
     }
 }
 
@@ -79,7 +79,7 @@ async fn table(session: &SessionState, name: &TableReference) -> Option<Arc<dyn 
 }
 
 /// Rebinds the plan's table scans to `sources` by name. Returns `None` if the plan reads anything else.
-fn reading(plan: &LogicalPlan, sources: &Sources) -> Option<LogicalPlan> {
+fn rebind_scans(plan: &LogicalPlan, sources: &Sources) -> Option<LogicalPlan> {
     let mut reads_more = false;
     let plan = plan.clone().transform_down_with_subqueries(|mut node| {
         match &mut node {
@@ -108,34 +108,35 @@ mod tests {
         context
     }
 
-    async fn kept(context: &SessionContext, sql: &str) -> PlanCache {
-        let (state, kept) = (context.state(), PlanCache::default());
+    async fn cache_for(context: &SessionContext, sql: &str) -> PlanCache {
+        let (state, cache) = (context.state(), PlanCache::default());
         let statement = state.sql_to_statement(sql, &Dialect::PostgreSQL).unwrap();
-        kept.keep(&state, &statement, &state.statement_to_plan(statement.clone()).await.unwrap()).await;
-        kept
+        cache.store(&state, &statement, &state.statement_to_plan(statement.clone()).await.unwrap()).await;
+        cache
     }
 
     #[tokio::test]
-    async fn a_plan_reads_the_tables_of_each_execution_and_holds_none() {
+    async fn a_cached_plan_is_rebound_per_execution_and_pins_no_table() {
         let first = session("create table t as select 1 as n").await;
         let table = Arc::downgrade(&first.table_provider("t").await.unwrap());
-        let kept = kept(&first, "select n + (select max(n) from public.t) from t where n in (select n from t)").await;
+        let cache =
+            cache_for(&first, "select n + (select max(n) from public.t) from t where n in (select n from t)").await;
         drop(first);
         assert!(table.upgrade().is_none());
         let later = session("create table t as select 20 as n").await;
-        let plan = kept.over(&later.state()).await.unwrap();
+        let plan = cache.load(&later.state()).await.unwrap();
         let rows = later.execute_logical_plan(plan).await.unwrap().collect().await.unwrap();
         assert_eq!(array_value_to_string(rows[0].column(0), 0).unwrap(), "40");
         for other in ["table t as select 1.5 as n", "view t as select 1 as n", "table u as select 1 as n"] {
-            assert!(kept.over(&session(&format!("create {other}")).await.state()).await.is_none(), "{other}");
+            assert!(cache.load(&session(&format!("create {other}")).await.state()).await.is_none(), "{other}");
         }
     }
 
     #[tokio::test]
-    async fn nothing_is_kept_of_views_and_functions() {
+    async fn plans_over_views_and_table_functions_are_not_cached() {
         let context = session("create view v as select 1 as n").await;
         for sql in ["select n from v", "select * from generate_series(1, 2)"] {
-            assert!(kept(&context, sql).await.over(&context.state()).await.is_none(), "{sql}");
+            assert!(cache_for(&context, sql).await.load(&context.state()).await.is_none(), "{sql}");
         }
     }
 }

@@ -46,7 +46,7 @@ pub(crate) struct SharedResult {
 
 /// Tracks the running and waiting queries of one protocol.
 pub(crate) struct QueryCoalescer {
-    asked: Mutex<HashMap<QueryKey, InFlightQuery>>,
+    in_flight: Mutex<HashMap<QueryKey, InFlightQuery>>,
     /// Number of queries that run concurrently before coalescing starts. Defaults to the number of CPUs.
     at_once: usize,
 }
@@ -84,9 +84,9 @@ pub(crate) enum CoalesceOutcome {
 /// The query that executes on behalf of its flight. If it is dropped without a result, the other members retry or
 /// execute on their own.
 pub(crate) struct FlightLeader {
-    questions: Arc<QueryCoalescer>,
-    question: QueryKey,
-    round: Arc<Flight>,
+    coalescer: Arc<QueryCoalescer>,
+    key: QueryKey,
+    flight: Arc<Flight>,
     has_begun: bool,
 }
 
@@ -100,87 +100,87 @@ enum FlightRole {
 impl Default for QueryCoalescer {
     fn default() -> Self {
         let at_once = thread::available_parallelism().map_or(1, usize::from);
-        Self { asked: Mutex::default(), at_once }
+        Self { in_flight: Mutex::default(), at_once }
     }
 }
 
 impl QueryCoalescer {
     fn lock(&self) -> MutexGuard<'_, HashMap<QueryKey, InFlightQuery>> {
-        self.asked.lock().unwrap_or_else(PoisonError::into_inner)
+        self.in_flight.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn place(&self, question: &QueryKey) -> FlightRole {
+    fn assign_role(&self, key: &QueryKey) -> FlightRole {
         let mut all = self.lock();
-        let is_busy = all.values().map(|asked| asked.running).sum::<usize>() >= self.at_once;
-        let asked = all.get_mut(question).filter(|asked| asked.running > 0 && asked.began.elapsed() < WAIT_MAX);
-        let Some(asked) = asked.filter(|_| is_busy) else { return FlightRole::First };
-        match &asked.next {
+        let is_busy = all.values().map(|in_flight| in_flight.running).sum::<usize>() >= self.at_once;
+        let in_flight =
+            all.get_mut(key).filter(|in_flight| in_flight.running > 0 && in_flight.began.elapsed() < WAIT_MAX);
+        let Some(in_flight) = in_flight.filter(|_| is_busy) else { return FlightRole::First };
+        match &in_flight.next {
             Some(next) => FlightRole::Joins(next.0.subscribe()),
             None => {
                 let next = Arc::new(Flight(watch::Sender::new(State::Waits)));
-                asked.next = Some(next.clone());
+                in_flight.next = Some(next.clone());
                 FlightRole::Next(next)
             }
         }
     }
 
     /// Admits a query. If all CPUs are busy and an identical query is running, waits to lead or join the next flight.
-    pub(crate) async fn ask(self: &Arc<Self>, question: QueryKey) -> CoalesceOutcome {
-        let lead =
-            |round| FlightLeader { questions: self.clone(), question: question.clone(), round, has_begun: false };
+    pub(crate) async fn admit(self: &Arc<Self>, key: QueryKey) -> CoalesceOutcome {
+        let leader = |flight| FlightLeader { coalescer: self.clone(), key: key.clone(), flight, has_begun: false };
         for _ in 0..TRIES {
-            match self.place(&question) {
+            match self.assign_role(&key) {
                 FlightRole::First => break,
-                FlightRole::Next(round) => {
-                    let (mut state, lead) = (round.0.subscribe(), lead(round));
+                FlightRole::Next(flight) => {
+                    let (mut state, leader) = (flight.0.subscribe(), leader(flight));
                     let _late = timeout(WAIT_MAX, state.wait_for(|state| !matches!(state, State::Waits))).await;
-                    return lead.begin();
+                    return leader.begin();
                 }
                 FlightRole::Joins(mut state) => {
                     let runs = state.wait_for(|state| matches!(state, State::Runs | State::Ended(_)));
                     if timeout(JOINED_MAX, runs).await.is_ok() {
                         let _closed = state.wait_for(|state| matches!(state, State::Ended(_))).await;
                     }
-                    if let State::Ended(Some(answer)) = &*state.borrow() {
-                        return CoalesceOutcome::Shared(answer.clone());
+                    if let State::Ended(Some(result)) = &*state.borrow() {
+                        return CoalesceOutcome::Shared(result.clone());
                     }
                 }
             }
         }
-        lead(Arc::new(Flight(watch::Sender::new(State::Begins)))).begin()
+        leader(Arc::new(Flight(watch::Sender::new(State::Begins)))).begin()
     }
 }
 
 impl FlightLeader {
     fn begin(mut self) -> CoalesceOutcome {
-        let mut all = self.questions.lock();
+        let mut all = self.coalescer.lock();
         let now = Instant::now();
-        let asked = all.entry(self.question.clone()).or_insert(InFlightQuery { running: 0, began: now, next: None });
-        asked.leave(&self.round);
-        (asked.running, asked.began, self.has_begun) = (asked.running + 1, now, true);
+        let in_flight = all.entry(self.key.clone()).or_insert(InFlightQuery { running: 0, began: now, next: None });
+        in_flight.leave(&self.flight);
+        (in_flight.running, in_flight.began, self.has_begun) = (in_flight.running + 1, now, true);
         drop(all);
         CoalesceOutcome::Execute(self)
     }
 
     /// Notifies the flight's members that execution has started.
     pub(crate) fn run(&self) {
-        self.round.0.send_replace(State::Runs);
+        self.flight.0.send_replace(State::Runs);
     }
 
     /// Whether other queries are waiting for the result. The flight accepts no new members at this point.
     pub(crate) fn is_awaited(&self) -> bool {
-        self.round.0.receiver_count() > 0
+        self.flight.0.receiver_count() > 0
     }
 
-    pub(crate) fn answer(self, answer: SharedResult) {
-        self.round.0.send_replace(State::Ended(Some(Arc::new(answer))));
+    pub(crate) fn share(self, result: SharedResult) {
+        self.flight.0.send_replace(State::Ended(Some(Arc::new(result))));
     }
 }
 
 impl InFlightQuery {
-    /// Closes the flight `round` to new members.
-    fn leave(&mut self, round: &Arc<Flight>) {
-        self.next.take_if(|next| Arc::ptr_eq(next, round));
+    /// Closes the flight `flight` to new members.
+    fn leave(&mut self, flight: &Arc<Flight>) {
+        self.next.take_if(|next| Arc::ptr_eq(next, flight));
     }
 }
 
@@ -193,17 +193,17 @@ impl Drop for FlightLeader {
             }
             is_open
         };
-        self.round.0.send_if_modified(end);
-        let mut all = self.questions.lock();
-        let Some(asked) = all.get_mut(&self.question) else { return };
-        asked.leave(&self.round);
-        asked.running -= usize::from(self.has_begun);
-        if asked.running > 0 {
+        self.flight.0.send_if_modified(end);
+        let mut all = self.coalescer.lock();
+        let Some(in_flight) = all.get_mut(&self.key) else { return };
+        in_flight.leave(&self.flight);
+        in_flight.running -= usize::from(self.has_begun);
+        if in_flight.running > 0 {
             return;
         }
-        match &asked.next {
+        match &in_flight.next {
             Some(next) => drop(next.0.send_replace(State::Begins)),
-            None => drop(all.remove(&self.question)),
+            None => drop(all.remove(&self.key)),
         }
     }
 }
@@ -215,7 +215,7 @@ mod tests {
 
     use super::*;
 
-    fn question(text: &str) -> QueryKey {
+    fn key(text: &str) -> QueryKey {
         QueryKey {
             user: "u".to_owned(),
             database: "g".to_owned(),
@@ -225,7 +225,7 @@ mod tests {
         }
     }
 
-    fn answer() -> SharedResult {
+    fn empty_result() -> SharedResult {
         let plan =
             LogicalPlan::EmptyRelation(EmptyRelation { produce_one_row: false, schema: Arc::new(DFSchema::empty()) });
         SharedResult {
@@ -236,28 +236,28 @@ mod tests {
         }
     }
 
-    async fn asks(questions: &Arc<QueryCoalescer>, text: &str) -> FlightLeader {
-        match questions.ask(question(text)).await {
-            CoalesceOutcome::Execute(lead) => lead,
+    async fn admit_as_leader(coalescer: &Arc<QueryCoalescer>, text: &str) -> FlightLeader {
+        match coalescer.admit(key(text)).await {
+            CoalesceOutcome::Execute(leader) => leader,
             CoalesceOutcome::Shared(_) => panic!("unexpected shared result for {text}"),
         }
     }
 
     #[tokio::test]
-    async fn those_who_wait_get_one_answer_that_was_begun_behind_them() {
-        let questions = Arc::new(QueryCoalescer { at_once: 1, ..QueryCoalescer::default() });
-        let first = asks(&questions, "a").await;
-        let other = asks(&questions, "b").await;
+    async fn waiting_queries_share_an_execution_that_starts_after_their_arrival() {
+        let coalescer = Arc::new(QueryCoalescer { at_once: 1, ..QueryCoalescer::default() });
+        let first = admit_as_leader(&coalescer, "a").await;
+        let other = admit_as_leader(&coalescer, "b").await;
         let spawn = || {
-            let questions = questions.clone();
-            tokio::spawn(async move { questions.ask(question("a")).await })
+            let coalescer = coalescer.clone();
+            tokio::spawn(async move { coalescer.admit(key("a")).await })
         };
         let second = spawn();
         tokio::task::yield_now().await;
         let third = spawn();
         tokio::task::yield_now().await;
         assert!(!second.is_finished() && !third.is_finished() && !first.is_awaited());
-        first.answer(answer());
+        first.share(empty_result());
         let Ok(CoalesceOutcome::Execute(second)) = second.await else {
             panic!("a query must not share the result of an earlier execution")
         };
@@ -266,7 +266,7 @@ mod tests {
         // A query that arrives now waits for the next flight.
         let fourth = spawn();
         tokio::task::yield_now().await;
-        second.answer(answer());
+        second.share(empty_result());
         assert!(matches!(third.await, Ok(CoalesceOutcome::Shared(_))));
         let Ok(CoalesceOutcome::Execute(fourth)) = fourth.await else {
             panic!("no execution started after the fourth query arrived")
@@ -279,16 +279,16 @@ mod tests {
         fifth.abort();
         assert!(matches!(sixth.await, Ok(CoalesceOutcome::Execute(_))));
         drop((fourth, other));
-        assert!(questions.lock().is_empty());
+        assert!(coalescer.lock().is_empty());
     }
 
     #[tokio::test]
-    async fn nobody_waits_where_there_is_room_or_for_long() {
-        let questions = Arc::new(QueryCoalescer { at_once: 2, ..QueryCoalescer::default() });
-        let at_once = || asks(&questions, "a").now_or_never().expect("the query starts without waiting");
+    async fn queries_wait_only_at_capacity_and_for_a_bounded_time() {
+        let coalescer = Arc::new(QueryCoalescer { at_once: 2, ..QueryCoalescer::default() });
+        let at_once = || admit_as_leader(&coalescer, "a").now_or_never().expect("the query starts without waiting");
         let (_first, _second) = (at_once(), at_once());
         let began = Instant::now();
-        let _third = asks(&questions, "a").await;
+        let _third = admit_as_leader(&coalescer, "a").await;
         assert!(began.elapsed() >= WAIT_MAX / 2, "the third query waits for the running ones");
     }
 }

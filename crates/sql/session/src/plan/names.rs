@@ -26,8 +26,8 @@ impl OutputNames {
         if let Some(name) = self.first.get(index) {
             return name.as_deref();
         }
-        let place = self.last.len().checked_sub(from_end)?;
-        self.last.get(place)?.as_deref()
+        let position = self.last.len().checked_sub(from_end)?;
+        self.last.get(position)?.as_deref()
     }
 }
 
@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn unnamed_columns_are_called_as_in_postgres() {
+    fn unnamed_columns_are_named_as_in_postgres() {
         let some = |name: &str| Some(name.to_owned());
         assert_eq!(
             names(
@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn nested_casts_keep_released_names_and_are_otherwise_called_as_in_postgres() {
+    fn nested_casts_keep_released_names_and_are_otherwise_named_as_in_postgres() {
         for (expr, name) in [
             ("'1'::bigint::text", "int8"),
             ("(case when a then 1 end)::text", "case"),
@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn names_are_placed_around_a_star() {
+    fn column_names_align_around_a_wildcard() {
         let some = |name: &str| Some(name.to_owned());
         assert_eq!(names("select now(), *, upper(a) from t", 5), [some("now"), None, None, None, some("upper")]);
         assert_eq!(names("select *, * from t", 4), [None, None, None, None]);
@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn equal_columns_are_told_apart_for_the_plan_only() {
+    fn duplicate_columns_are_aliased_only_in_the_plan() {
         let mut statement = Parser::parse_sql(&PostgreSqlDialect {}, "select a, a, 1, 1 from t").unwrap().remove(0);
         let names = prepare(&mut statement);
         assert_eq!(names.get(1, 4), Some("a"));

@@ -62,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_required_equality_on_the_only_table_counts() {
+    fn a_single_player_read_needs_one_table_and_a_player_id_equality() {
         for (sql, expected) in [
             ("select * from events where player_id = 'a'", true),
             ("select count(*) from state s where family = 'x' and (s.player_id = $1)", true),

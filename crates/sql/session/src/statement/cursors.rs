@@ -2,7 +2,7 @@
 
 use datafusion::sql::sqlparser::tokenizer::Token;
 
-use super::{Keywords, Kind, RawStatement, classify, one, syntax_error};
+use super::{Keywords, Kind, RawStatement, classify, single, syntax_error};
 use crate::SqlError;
 
 /// A `DECLARE` statement.
@@ -61,7 +61,7 @@ pub(super) fn declare(piece: &RawStatement) -> Result<Kind, SqlError> {
         return Err(invalid());
     }
     let query = piece.text[piece.offsets()?[at + 1]..].to_owned();
-    if classify(&one(&query)?) != Kind::Query {
+    if classify(&single(&query)?) != Kind::Query {
         return Err(SqlError::new("0A000", "the query of a cursor cannot write"));
     }
     Ok(Kind::Declare(Declare { name, is_binary, is_held, query }))
@@ -101,7 +101,7 @@ mod tests {
     use super::*;
 
     fn kind(sql: &str) -> Kind {
-        classify(&one(sql).unwrap())
+        classify(&single(sql).unwrap())
     }
 
     #[test]

@@ -60,7 +60,7 @@ pub(super) fn parse(words: &Keywords<'_>) -> Result<UserChange, SqlError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::statement::one;
+    use crate::statement::single;
 
     #[test]
     fn every_form_is_parsed_or_rejected() {
@@ -79,7 +79,7 @@ mod tests {
             ("GRANT analyst TO ann", Err("22023")),
             ("GRANT operator ON GAME rpg TO ann", Err("22023")),
         ] {
-            let parsed = parse(&Keywords(&one(sql).unwrap().tokens));
+            let parsed = parse(&Keywords(&single(sql).unwrap().tokens));
             assert_eq!(
                 parsed.map(|change| change.to_string()).map_err(|error| error.code),
                 expected.map(str::to_owned)

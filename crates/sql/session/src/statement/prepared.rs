@@ -7,7 +7,7 @@ use std::ops::Range;
 
 use datafusion::sql::sqlparser::tokenizer::Token;
 
-use super::{Keywords, Kind, RawStatement, classify, one, syntax_error};
+use super::{Keywords, Kind, RawStatement, classify, single, syntax_error};
 use crate::SqlError;
 
 /// A `PREPARE` statement.
@@ -51,7 +51,7 @@ impl Execute {
     /// Returns the statement to run, given the prepared `text` and the result of [`Self::arguments_query`].
     pub fn expand(&self, text: &str, values: &[Option<String>], bytes_max: usize) -> Result<String, SqlError> {
         // A new property of an event has no type that could turn a string literal into a number.
-        let keeps_numbers = matches!(classify(&one(text)?), Kind::Write(_));
+        let keeps_numbers = matches!(classify(&single(text)?), Kind::Write(_));
         let literal = |(value, argument): (&Option<String>, &String)| match value {
             None => "NULL".to_owned(),
             Some(value) if keeps_numbers && argument.trim().parse::<f64>().is_ok() => value.clone(),
@@ -68,7 +68,7 @@ fn cast(expr: &str, to: Option<&String>) -> String {
 
 /// Replaces `$1`, `$2` and so on with `replacements`. Other parameters remain.
 fn substitute(text: &str, replacements: &[String], bytes_max: usize) -> Result<String, SqlError> {
-    let piece = one(text)?;
+    let piece = single(text)?;
     let (mut result, mut copied) = (String::new(), 0);
     for (token, offset) in piece.tokens.iter().zip(piece.offsets()?) {
         let Token::Placeholder(name) = token else { continue };
@@ -162,7 +162,7 @@ mod tests {
     use super::*;
 
     fn kind(sql: &str) -> Kind {
-        classify(&one(sql).unwrap())
+        classify(&single(sql).unwrap())
     }
 
     #[test]

@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn statements_are_read_as_postgres_clients_send_them() {
+    fn user_statements_of_postgres_clients_are_parsed() {
         let secret = || Password("secret".to_owned());
         let created = change("CREATE USER Ann PASSWORD 'secret'");
         assert_eq!(created, Ok(UserChange::Create("ann".to_owned(), secret())));
@@ -157,10 +157,10 @@ mod tests {
     }
 
     #[test]
-    fn a_password_is_hashed_unless_the_client_did() {
-        let kept = Verifier::of("secret");
-        assert_eq!(Password(kept.to_string()).verifier(), kept);
-        assert_ne!(Password("secret".to_owned()).verifier(), kept, "a new hash uses a different salt");
+    fn a_password_is_hashed_unless_it_is_a_verifier() {
+        let stored = Verifier::of("secret");
+        assert_eq!(Password(stored.to_string()).verifier(), stored);
+        assert_ne!(Password("secret".to_owned()).verifier(), stored, "a new hash uses a different salt");
     }
 
     #[test]

@@ -119,8 +119,8 @@ impl<'a> CopyIn<'a> {
 
     fn check_width(&self, found: usize) -> Result<(), SqlError> {
         match self.columns() {
-            wanted if wanted == found => Ok(()),
-            wanted => Err(malformed(format!("row has {found} fields, but {wanted} columns are expected"))),
+            expected if expected == found => Ok(()),
+            expected => Err(malformed(format!("row has {found} fields, but {expected} columns are expected"))),
         }
     }
 

@@ -226,7 +226,9 @@ impl Run<'_> {
             Source::Query(text) => vec![text.clone()],
         };
         let mut queries: Vec<_> = texts.into_iter().map(|text| (text, Entries::new())).collect();
-        if let (Sink::Table(handle, _), Some(change)) = (&loader.sink, conflict.and_then(|one| one.update.as_ref())) {
+        if let (Sink::Table(handle, _), Some(change)) =
+            (&loader.sink, conflict.and_then(|clause| clause.update.as_ref()))
+        {
             queries.push(handle.described(change, true)?);
         }
         Ok(queries)

@@ -138,7 +138,7 @@ impl<'a> Run<'a> {
 
     /// Plans a query that also sees the `scratch` tables. If it `runs`, its parameters are substituted.
     pub(super) async fn plan(&self, sql: &str, scratch: Entries, runs: bool) -> Result<(Planned, Columns), SqlError> {
-        let parsed = plan::parse(&statement::one(&format!("{} {sql}", self.with))?)?;
+        let parsed = plan::parse(&statement::single(&format!("{} {sql}", self.with))?)?;
         let parsed = parsed.with_parameter_types(crate::queries::types_of(self.values));
         if parsed.tag != "SELECT" {
             return Err(syntax_error("expected a query"));
@@ -184,18 +184,18 @@ impl<'a> Run<'a> {
             }
             None => Found::Missing,
         };
-        let known = self.writer.state(|state| match (schema, state.tables.temp.get(name)) {
+        let resolved = self.writer.state(|state| match (schema, state.tables.temp.get(name)) {
             (Some(TEMP_SCHEMA), temp) | (None, temp @ Some(_)) => Some(found(true, temp)),
             _ if name == EVENTS => Some(Found::Events),
             _ => state.tables.lookups.get(name).map(|opened| found(false, opened.table.as_ref())),
         });
         if !(schema == Some(TEMP_SCHEMA)
-            || matches!(known, Some(Found::Events | Found::Table(Handle { is_temp: true, .. }))))
+            || matches!(resolved, Some(Found::Events | Found::Table(Handle { is_temp: true, .. }))))
         {
             self.writer.authorize_table(name).await?;
         }
-        if let Some(known) = known {
-            return Ok(known);
+        if let Some(resolved) = resolved {
+            return Ok(resolved);
         }
         let scope = self.writer.scope();
         let (revision, table) = match backend.relation(&self.writer.identity.database, name, &scope).await? {

@@ -141,7 +141,7 @@ impl State {
     }
 
     fn savepoint(&self, name: &str) -> Result<usize, SqlError> {
-        let found = self.savepoints.iter().rposition(|(known, ..)| known == name);
+        let found = self.savepoints.iter().rposition(|(saved_name, ..)| saved_name == name);
         found.ok_or_else(|| SqlError::new("3B001", format!("savepoint \"{name}\" does not exist")))
     }
 }

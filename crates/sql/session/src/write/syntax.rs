@@ -115,11 +115,11 @@ impl Write {
 
 fn is_write(tokens: &[Token]) -> bool {
     let words = Keywords(tokens);
-    let has_outside = |wanted: &dyn Fn(usize) -> bool| {
+    let has_outside = |is_match: &dyn Fn(usize) -> bool| {
         let mut depth = 0;
         tokens.iter().enumerate().any(|(at, token)| {
             depth += tokens::nesting(token);
-            depth == 0 && at > 0 && matches!(token, Token::Word(_)) && wanted(at)
+            depth == 0 && at > 0 && matches!(token, Token::Word(_)) && is_match(at)
         })
     };
     match words.at(0).as_str() {

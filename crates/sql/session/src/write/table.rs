@@ -94,10 +94,12 @@ pub(super) fn batch_of(table: &str, schema: &SchemaRef, columns: Vec<ArrayRef>) 
 /// Returns the key of each row. A key with a null is `None`, because it equals no other key.
 fn keys_of(batch: &RecordBatch, key: &Key) -> Result<Vec<Option<KeyBytes>>, SqlError> {
     let columns: Vec<ArrayRef> = key.columns.iter().map(|at| batch.column(*at).clone()).collect();
-    let converter = RowConverter::new(columns.iter().map(|one| SortField::new(one.data_type().clone())).collect())?;
+    let converter =
+        RowConverter::new(columns.iter().map(|column| SortField::new(column.data_type().clone())).collect())?;
     let rows = converter.convert_columns(&columns)?;
-    let one = |row: usize| columns.iter().all(|one| one.is_valid(row)).then(|| KeyBytes::from(rows.row(row).data()));
-    Ok((0..batch.num_rows()).map(one).collect())
+    let key_at =
+        |row: usize| columns.iter().all(|column| column.is_valid(row)).then(|| KeyBytes::from(rows.row(row).data()));
+    Ok((0..batch.num_rows()).map(key_at).collect())
 }
 
 fn duplicate(batch: &RecordBatch, row: usize, key: &Key) -> SqlError {
@@ -160,10 +162,10 @@ impl Table {
     /// Removes the rows at some positions. Later rows move up.
     pub(super) fn remove(&mut self, positions: &[u64]) -> Result<(), SqlError> {
         let rows = self.rows()?;
-        let mut kept = vec![true; rows.num_rows()];
-        positions.iter().for_each(|at| kept[*at as usize] = false);
+        let mut retained = vec![true; rows.num_rows()];
+        positions.iter().for_each(|at| retained[*at as usize] = false);
         *self = self.emptied();
-        self.append(filter_record_batch(&rows, &BooleanArray::from(kept))?)
+        self.append(filter_record_batch(&rows, &BooleanArray::from(retained))?)
     }
 
     /// Adds a unique constraint, which the existing rows must satisfy.
@@ -184,7 +186,7 @@ impl Table {
             let own: Vec<(usize, &KeyBytes)> = own.collect();
             if let Some(at) = own.iter().find_map(|(key, value)| self.indexes[*key].get(*value)) {
                 Collision::Stored(*at)
-            } else if own.iter().any(|one| seen.contains(one)) {
+            } else if own.iter().any(|entry| seen.contains(entry)) {
                 Collision::New
             } else {
                 seen.extend(own);
@@ -233,7 +235,7 @@ mod tests {
     use super::{super::definition::Rule, *};
 
     #[test]
-    fn keys_hold_after_removal_and_encoding() {
+    fn unique_keys_are_enforced_after_removal_and_encoding() {
         let definition = Definition::new(vec![Field::new("k", DataType::Int64, true)], vec![Rule::default()]).unwrap();
         let schema = definition.schema.clone();
         let rows = |keys: &[Option<i64>]| {

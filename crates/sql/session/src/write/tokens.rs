@@ -76,8 +76,8 @@ impl<'a> Tokens<'a> {
     }
 
     fn has_at(&self, at: usize, phrase: &str) -> bool {
-        phrase.split(' ').enumerate().all(|(index, wanted)| match self.items.get(at + index) {
-            Some((Token::Word(word), _)) => word.quote_style.is_none() && word.value.eq_ignore_ascii_case(wanted),
+        phrase.split(' ').enumerate().all(|(index, keyword)| match self.items.get(at + index) {
+            Some((Token::Word(word), _)) => word.quote_style.is_none() && word.value.eq_ignore_ascii_case(keyword),
             _ => false,
         })
     }

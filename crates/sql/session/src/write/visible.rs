@@ -70,9 +70,9 @@ impl VisibleTables {
     /// Returns the game's lookup tables, with the transaction's changes.
     pub(crate) fn lookups(&self, committed: &Lookups) -> Option<Arc<dyn SchemaProvider>> {
         let stored = committed.iter().filter(|table| !self.lookups.contains_key(&table.name));
-        let mut front: Entries = stored.map(|table| (table.name.clone(), Entry::Stored(table.clone()))).collect();
-        front.extend(self.lookups.iter().filter_map(|(name, entry)| Some((name.clone(), entry.clone()?))));
-        (!front.is_empty()).then(|| Arc::new(Layer { front, behind: None }) as Arc<dyn SchemaProvider>)
+        let mut entries: Entries = stored.map(|table| (table.name.clone(), Entry::Stored(table.clone()))).collect();
+        entries.extend(self.lookups.iter().filter_map(|(name, entry)| Some((name.clone(), entry.clone()?))));
+        (!entries.is_empty()).then(|| Arc::new(Layer { entries, fallback: None }) as Arc<dyn SchemaProvider>)
     }
 
     /// Adds the temporary tables to a game's context. Fails if the statement would miss uncommitted events.
@@ -88,8 +88,8 @@ impl VisibleTables {
             return Err(uncommitted_events());
         }
         if !self.temp.is_empty() {
-            catalog.register_schema(PUBLIC, Arc::new(Layer { front: self.temp.clone(), behind: Some(public) }))?;
-            catalog.register_schema(TEMP_SCHEMA, Arc::new(Layer { front: self.temp.clone(), behind: None }))?;
+            catalog.register_schema(PUBLIC, Arc::new(Layer { entries: self.temp.clone(), fallback: Some(public) }))?;
+            catalog.register_schema(TEMP_SCHEMA, Arc::new(Layer { entries: self.temp.clone(), fallback: None }))?;
         }
         Ok(())
     }
@@ -98,30 +98,30 @@ impl VisibleTables {
 /// A schema of tables that hide those of another schema. It lists the other schema's names if there is one.
 #[derive(Debug)]
 struct Layer {
-    front: Entries,
-    behind: Option<Arc<dyn SchemaProvider>>,
+    entries: Entries,
+    fallback: Option<Arc<dyn SchemaProvider>>,
 }
 
 #[async_trait]
 impl SchemaProvider for Layer {
     fn table_names(&self) -> Vec<String> {
-        self.behind.as_ref().map_or_else(|| self.front.keys().cloned().collect(), |behind| behind.table_names())
+        self.fallback.as_ref().map_or_else(|| self.entries.keys().cloned().collect(), |fallback| fallback.table_names())
     }
 
     fn table_exist(&self, name: &str) -> bool {
-        self.front.contains_key(name) || self.behind.as_ref().is_some_and(|behind| behind.table_exist(name))
+        self.entries.contains_key(name) || self.fallback.as_ref().is_some_and(|fallback| fallback.table_exist(name))
     }
 
     async fn table(&self, name: &str) -> Result<Option<Arc<dyn TableProvider>>> {
-        match (self.front.get(name), &self.behind) {
-            (None, Some(behind)) => behind.table(name).await,
+        match (self.entries.get(name), &self.fallback) {
+            (None, Some(fallback)) => fallback.table(name).await,
             (entry, _) => entry.map(Entry::provider).transpose(),
         }
     }
 
     async fn table_type(&self, name: &str) -> Result<Option<TableType>> {
-        match (self.front.get(name), &self.behind) {
-            (None, Some(behind)) => behind.table_type(name).await,
+        match (self.entries.get(name), &self.fallback) {
+            (None, Some(fallback)) => fallback.table_type(name).await,
             (entry, _) => Ok(entry.map(|_| TableType::Base)),
         }
     }

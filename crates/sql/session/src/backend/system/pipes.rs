@@ -58,9 +58,9 @@ fn topics() -> Vec<Column<TopicRow>> {
         ("retention_bytes", DataType::Int64, |(topic, _)| limit(topic.retention_bytes)),
         ("batch_bytes_max", DataType::Int64, |(topic, _)| int(topic.batch_bytes_max.into())),
         ("records", DataType::Int64, |(_, partitions)| {
-            int(partitions.iter().map(|one| one.end_offset.saturating_sub(one.start_offset)).sum())
+            int(partitions.iter().map(|partition| partition.end_offset.saturating_sub(partition.start_offset)).sum())
         }),
-        ("bytes", DataType::Int64, |(_, partitions)| int(partitions.iter().map(|one| one.bytes).sum())),
+        ("bytes", DataType::Int64, |(_, partitions)| int(partitions.iter().map(|partition| partition.bytes).sum())),
         ("created", TIME, |(topic, _)| known_time(Hlc(topic.created_hlc).millis())),
     ]
 }
