@@ -51,13 +51,14 @@ pub fn commands(entry: &[u8]) -> Option<Vec<&[u8]>> {
     if *version != VERSION {
         return None;
     }
+
     let mut commands = Vec::new();
     while !rest.is_empty() {
-        let (length, behind) = rest.split_first_chunk::<LENGTH_BYTES>()?;
+        let (length, tail) = rest.split_first_chunk::<LENGTH_BYTES>()?;
         let length = usize::try_from(u32::from_le_bytes(*length)).ok()?;
-        let (command, behind) = behind.split_at_checked(length)?;
+        let (command, tail) = tail.split_at_checked(length)?;
         commands.push(command);
-        rest = behind;
+        rest = tail;
     }
     Some(commands)
 }
@@ -70,7 +71,9 @@ mod tests {
 
     proptest! {
         #[test]
-        fn commands_come_back_and_cut_entries_do_not(all in prop::collection::vec(prop::collection::vec(any::<u8>(), 0..20), 1..8)) {
+        fn commands_round_trip_unless_the_entry_is_truncated(
+            all in prop::collection::vec(prop::collection::vec(any::<u8>(), 0..20), 1..8),
+        ) {
             let all: Vec<&[u8]> = all.iter().map(Vec::as_slice).collect();
             let mut packer = EntryBuilder::default();
             all.iter().for_each(|command| packer.push(command));
@@ -83,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_entry_has_no_command_and_another_version_is_none() {
+    fn an_empty_entry_has_no_commands_and_an_invalid_one_is_rejected() {
         assert_eq!(commands(&[]), Some(vec![]));
         assert_eq!(commands(&[2, 0, 0, 0, 0]), None);
         assert_eq!(commands(&[VERSION, 9, 0, 0, 0, 1]), None, "longer than the entry");

@@ -31,7 +31,7 @@ pub(crate) struct GroupLog {
     group: GroupId,
     pub(crate) record: GroupRecord,
     hard_state: HardState,
-    pub(crate) standing: Option<ActiveOffer>,
+    pub(crate) active_offer: Option<ActiveOffer>,
     /// Nodes for which raft-rs requested a snapshot while none was offered. A `RefCell`, because `Storage::snapshot`
     /// takes `&self`.
     pub(crate) wanted: RefCell<BTreeSet<u64>>,
@@ -74,16 +74,22 @@ impl EntryCache {
 
     fn append(&mut self, entries: &[Entry]) {
         let Some(first) = entries.first().map(|entry| entry.index) else { return };
+
+        // A new leader's entries replace any conflicting suffix.
         while let Some(replaced) = self.entries.pop_back_if(|entry| entry.index >= first) {
             self.bytes -= replaced.data.len();
         }
+
+        // The cache must stay contiguous, so start over if the new entries do not follow the cached ones.
         if self.last().is_some_and(|last| last + 1 != first) {
             *self = Self { applied: self.applied, ..Self::default() };
         }
+
         for entry in entries {
             self.bytes += entry.data.len();
             self.entries.push_back(entry.clone());
         }
+
         while self.bytes > RECENT_BYTES_MAX {
             self.drop_first();
         }
@@ -111,7 +117,7 @@ impl GroupLog {
             group,
             record,
             hard_state,
-            standing: None,
+            active_offer: None,
             wanted: RefCell::default(),
             recent: EntryCache::default(),
         }
@@ -129,7 +135,7 @@ impl GroupLog {
     }
 
     /// Evicts all cached entries and frees their memory. They remain in the log.
-    pub(crate) fn rest(&mut self) {
+    pub(crate) fn free_cache(&mut self) {
         self.recent.drop_through(u64::MAX);
         self.recent.entries.shrink_to_fit();
     }
@@ -163,16 +169,19 @@ impl Storage for GroupLog {
         if low < self.first() {
             return Err(raft::Error::Store(StorageError::Compacted));
         }
+
         let bytes_max = bytes_max.into();
         if let Some(entries) = self.recent.range(low, high) {
             let mut bytes = 0;
             let fits = |entry: &&Entry| {
+                // The first entry is returned even if it exceeds the limit, or a large entry could never be read.
                 let first = bytes == 0;
                 bytes += u64::from(entry.compute_size());
                 first || bytes_max.is_none_or(|max| bytes <= max)
             };
             return Ok(entries.take_while(fits).cloned().collect());
         }
+
         self.store.entries(self.group, low, high, bytes_max).map_err(other)
     }
 
@@ -183,9 +192,11 @@ impl Storage for GroupLog {
         if index < self.record.truncated_index {
             return Err(raft::Error::Store(StorageError::Compacted));
         }
+
         if let Some(term) = self.recent.term(index) {
             return Ok(term);
         }
+
         if index > self.last_index()? {
             return Err(raft::Error::Store(StorageError::Unavailable));
         }
@@ -206,8 +217,9 @@ impl Storage for GroupLog {
     }
 
     fn snapshot(&self, request_index: u64, to: u64) -> raft::Result<Snapshot> {
-        match &self.standing {
-            Some(standing) if standing.offer.index >= request_index => Ok(standing.send(to)),
+        match &self.active_offer {
+            Some(active_offer) if active_offer.offer.index >= request_index => Ok(active_offer.send(to)),
+            // Only the caller can export a snapshot. raft-rs retries after this error.
             _ => {
                 self.wanted.borrow_mut().insert(to);
                 Err(raft::Error::Store(StorageError::SnapshotTemporarilyUnavailable))
@@ -221,7 +233,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_last_term_is_known_when_its_entry_is_gone() {
+    fn the_cache_keeps_the_term_of_the_last_evicted_entry() {
         let entries = |indexes: std::ops::Range<u64>, term| -> Vec<Entry> {
             indexes.map(|index| Entry { index, term, ..Default::default() }).collect()
         };
@@ -234,6 +246,6 @@ mod tests {
         assert_eq!(terms(&recent), [None, None, Some(1), Some(2), Some(2)]);
         recent.drop_through(4);
         recent.append(&entries(3..5, 3));
-        assert_eq!(terms(&recent), [None, None, Some(3), Some(3), None], "others took their place");
+        assert_eq!(terms(&recent), [None, None, Some(3), Some(3), None], "the entries were replaced");
     }
 }

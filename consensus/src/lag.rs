@@ -17,11 +17,12 @@ const SAMPLE_INTERVAL_BYTES: u64 = 1 << 20;
 
 #[derive(Default)]
 pub(crate) struct LagTracker {
-    /// Bytes appended since the process started. `marks` samples this count, with the log index, every
-    /// [`SAMPLE_INTERVAL_BYTES`].
+    /// Bytes appended since the process started.
     bytes: u64,
-    marks: VecDeque<(u64, u64)>,
-    waited_for: BTreeMap<u64, LaggingVoter>,
+    /// `(log index, bytes)`, recorded every [`SAMPLE_INTERVAL_BYTES`].
+    samples: VecDeque<(u64, u64)>,
+    /// The voters for which the lag limits are suspended.
+    exempt: BTreeMap<u64, LaggingVoter>,
 }
 
 struct LaggingVoter {
@@ -34,57 +35,59 @@ impl LagTracker {
     /// Records that `bytes` of entries were appended, ending at `index`.
     pub(crate) fn appended(&mut self, index: u64, bytes: u64) {
         self.bytes += bytes;
-        if self.marks.back().is_none_or(|(_, at)| self.bytes - at >= SAMPLE_INTERVAL_BYTES) {
-            self.marks.push_back((index, self.bytes));
+        if self.samples.back().is_none_or(|(_, at)| self.bytes - at >= SAMPLE_INTERVAL_BYTES) {
+            self.samples.push_back((index, self.bytes));
         }
     }
 
     /// Drops the samples that are obsolete once the log is truncated up to `index`.
     pub(crate) fn truncate_log(&mut self, index: u64) {
-        while self.marks.get(1).is_some_and(|(marked, _)| *marked <= index) {
-            self.marks.pop_front();
+        // Keep the last sample at or below `index`, because `bytes_after` measures from it.
+        while self.samples.get(1).is_some_and(|(sampled_index, _)| *sampled_index <= index) {
+            self.samples.pop_front();
         }
     }
 
     /// Returns the bytes appended after `index`, accurate to [`SAMPLE_INTERVAL_BYTES`].
     fn bytes_after(&self, index: u64) -> u64 {
-        let below = self.marks.partition_point(|(marked, _)| *marked <= index);
-        self.bytes - below.checked_sub(1).map_or(0, |mark| self.marks[mark].1)
+        let sample_count = self.samples.partition_point(|(sampled_index, _)| *sampled_index <= index);
+        self.bytes - sample_count.checked_sub(1).map_or(0, |sample| self.samples[sample].1)
     }
 
     /// Exempts a voter from the lag limits for as long as it makes progress.
-    pub(crate) fn wait_for(&mut self, voter: u64, matched: u64, now: u64) {
-        self.waited_for.insert(voter, LaggingVoter { since: now, matched, moved_at: now });
+    pub(crate) fn exempt_voter(&mut self, voter: u64, matched: u64, now: u64) {
+        self.exempt.insert(voter, LaggingVoter { since: now, matched, moved_at: now });
     }
 
     /// Updates the progress of exempt voters and ends the exemptions that are complete or expired. Called once per
     /// tick.
     pub(crate) fn observe(&mut self, matched: &[(u64, u64)], last: u64, now: u64, limits: &Limits) {
-        self.waited_for.retain(|voter, wait| {
+        self.exempt.retain(|voter, wait| {
             let Some((_, matched)) = matched.iter().find(|(other, _)| other == voter) else { return false };
             if *matched > wait.matched {
                 (wait.matched, wait.moved_at) = (*matched, now);
             }
+
             let idle = now - wait.moved_at > limits.idle_ticks_max || now - wait.since > limits.offer_ticks_max;
             *matched < last && !idle
         });
     }
 
     /// Ends all exemptions from the lag limits.
-    pub(crate) fn forget(&mut self) {
-        self.waited_for.clear();
+    pub(crate) fn clear_exemptions(&mut self) {
+        self.exempt.clear();
     }
 
     /// Returns the highest index that can be truncated without hurting a voter that is within the limits or exempt.
-    pub(crate) fn held(&self, matched: &[(u64, u64)], start: u64, last: u64, limits: &Limits) -> u64 {
-        let waited = matched.iter().filter(|(voter, matched)| {
+    pub(crate) fn truncation_limit(&self, matched: &[(u64, u64)], start: u64, last: u64, limits: &Limits) -> u64 {
+        let retained = matched.iter().filter(|(voter, matched)| {
             // A voter that has not responded yet has `matched` 0. Measure its lag from the start of the log.
             let matched = (*matched).max(start);
             let near =
                 last - matched.min(last) <= limits.lag_entries_max && self.bytes_after(matched) <= limits.lag_bytes_max;
-            near || self.waited_for.contains_key(voter)
+            near || self.exempt.contains_key(voter)
         });
-        waited.map(|(_, matched)| *matched).min().unwrap_or(last)
+        retained.map(|(_, matched)| *matched).min().unwrap_or(last)
     }
 }
 
@@ -102,39 +105,40 @@ mod tests {
     };
 
     #[test]
-    fn a_voter_is_waited_for_up_to_the_limits_of_entries_and_of_bytes() {
+    fn log_is_retained_for_a_voter_within_the_entry_and_byte_limits() {
         let mut lag = LagTracker::default();
-        assert_eq!(lag.held(&[(1, 100), (2, 90)], 50, 100, &LIMITS), 90);
-        assert_eq!(lag.held(&[(1, 100), (2, 89)], 50, 100, &LIMITS), 100);
+        assert_eq!(lag.truncation_limit(&[(1, 100), (2, 90)], 50, 100, &LIMITS), 90);
+        assert_eq!(lag.truncation_limit(&[(1, 100), (2, 89)], 50, 100, &LIMITS), 100);
         for index in 91..=100 {
             lag.appended(index, 1 << 20);
         }
-        assert_eq!(lag.held(&[(1, 100), (2, 96)], 50, 100, &LIMITS), 96);
-        assert_eq!(lag.held(&[(1, 100), (2, 95)], 50, 100, &LIMITS), 100);
+        assert_eq!(lag.truncation_limit(&[(1, 100), (2, 96)], 50, 100, &LIMITS), 96);
+        assert_eq!(lag.truncation_limit(&[(1, 100), (2, 95)], 50, 100, &LIMITS), 100);
         lag.truncate_log(95);
-        assert_eq!(lag.held(&[(1, 100), (2, 96)], 95, 100, &LIMITS), 96);
+        assert_eq!(lag.truncation_limit(&[(1, 100), (2, 96)], 95, 100, &LIMITS), 96);
     }
 
     #[test]
-    fn a_voter_that_never_answered_is_as_far_behind_as_the_log_is_long() {
+    fn a_voter_that_never_responded_lags_by_the_length_of_the_log() {
         let lag = LagTracker::default();
-        assert_eq!(lag.held(&[(1, 100), (2, 0)], 90, 100, &LIMITS), 0, "nothing is cut");
-        assert_eq!(lag.held(&[(1, 100), (2, 0)], 89, 100, &LIMITS), 100);
+        assert_eq!(lag.truncation_limit(&[(1, 100), (2, 0)], 90, 100, &LIMITS), 0, "nothing is truncated");
+        assert_eq!(lag.truncation_limit(&[(1, 100), (2, 0)], 89, 100, &LIMITS), 100);
     }
 
     #[test]
-    fn a_voter_that_catches_up_is_waited_for_while_it_moves_and_not_for_ever() {
+    fn a_lag_exemption_ends_when_the_voter_stalls_or_times_out() {
         let mut lag = LagTracker::default();
-        lag.wait_for(2, 10, 0);
-        let held = |lag: &LagTracker, matched| lag.held(&[(1, 1000), (2, matched)], 0, 1000, &LIMITS);
+        lag.exempt_voter(2, 10, 0);
+        let truncation_limit =
+            |lag: &LagTracker, matched| lag.truncation_limit(&[(1, 1000), (2, matched)], 0, 1000, &LIMITS);
         for now in 1..=20 {
             lag.observe(&[(1, 1000), (2, 10 + now)], 1000, now, &LIMITS);
-            assert_eq!(held(&lag, 10 + now), 10 + now);
+            assert_eq!(truncation_limit(&lag, 10 + now), 10 + now);
         }
         lag.observe(&[(1, 1000), (2, 31)], 1000, 21, &LIMITS);
-        assert_eq!(held(&lag, 31), 1000, "its time is over");
-        lag.wait_for(2, 31, 21);
+        assert_eq!(truncation_limit(&lag, 31), 1000, "the exemption has timed out");
+        lag.exempt_voter(2, 31, 21);
         lag.observe(&[(1, 1000), (2, 31)], 1000, 27, &LIMITS);
-        assert_eq!(held(&lag, 31), 1000, "it does not move");
+        assert_eq!(truncation_limit(&lag, 31), 1000, "the voter has stalled");
     }
 }

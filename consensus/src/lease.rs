@@ -71,7 +71,7 @@ impl LeasePromise {
     /// Returns the promise that lasts longer.
     pub(crate) fn later(self, other: Self) -> Self {
         match (self, other) {
-            (Self::Until(one), Self::Until(another)) => Self::Until(one.max(another)),
+            (Self::Until(left), Self::Until(right)) => Self::Until(left.max(right)),
             _ => Self::Heard,
         }
     }
@@ -90,7 +90,7 @@ impl LeasePromise {
 pub(crate) struct Lease {
     term: u64,
     /// For each member, the send time of the newest heartbeat that it has acknowledged.
-    answered: BTreeMap<u64, BootTime>,
+    acknowledged: BTreeMap<u64, BootTime>,
     /// Whether a leadership transfer was started in this term.
     is_transferring: bool,
 }
@@ -104,13 +104,13 @@ impl Lease {
     }
 
     /// Records that `member` acknowledged the heartbeat sent at `sent_at`.
-    pub(crate) fn answered(&mut self, term: u64, member: u64, sent_at: BootTime) {
-        let newest = self.in_term(term).answered.entry(member).or_default();
+    pub(crate) fn acknowledge(&mut self, term: u64, member: u64, sent_at: BootTime) {
+        let newest = self.in_term(term).acknowledged.entry(member).or_default();
         *newest = sent_at.max(*newest);
     }
 
     /// Gives up the lease for the rest of `term`, because a leadership transfer releases all promises.
-    pub(crate) fn hand_over(&mut self, term: u64) {
+    pub(crate) fn begin_transfer(&mut self, term: u64) {
         self.in_term(term).is_transferring = true;
     }
 
@@ -119,18 +119,22 @@ impl Lease {
         if members.voters.is_empty() || (self.is_transferring && self.term == term) {
             return BootTime::START;
         }
-        let of_member = |member: &u64| match self.answered.get(member) {
+
+        let member_end = |member: &u64| match self.acknowledged.get(member) {
             _ if *member == leader => BootTime::NEVER,
             Some(sent_at) if self.term == term => sent_at.after(LEASE_MS),
             _ => BootTime::START,
         };
-        let of_majority = |voters: &[u64]| {
-            let ends = || voters.iter().map(of_member);
-            let is_of_most = |end: &BootTime| 2 * ends().filter(|other| other >= end).count() > voters.len();
+
+        // The lease lasts until the latest time that a majority's promises still cover.
+        let quorum_end = |voters: &[u64]| {
+            let ends = || voters.iter().map(member_end);
+            let has_quorum = |end: &BootTime| 2 * ends().filter(|other| other >= end).count() > voters.len();
             // A configuration that is not joint has no outgoing voters, so that half does not limit the lease.
-            ends().filter(is_of_most).max().unwrap_or(BootTime::NEVER)
+            ends().filter(has_quorum).max().unwrap_or(BootTime::NEVER)
         };
-        of_majority(&members.voters).min(of_majority(&members.outgoing))
+
+        quorum_end(&members.voters).min(quorum_end(&members.outgoing))
     }
 }
 
@@ -173,34 +177,34 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_lease_runs_from_when_a_majority_was_sent_what_it_answered() {
+    fn a_lease_starts_at_the_send_time_that_a_majority_acknowledged() {
         let members = Members::voting(vec![1, 2, 3, 4, 5]);
         let mut lease = Lease::default();
         let holds = |lease: &Lease, members: &Members, now| BootTime(now) < lease.end(7, 1, members);
-        lease.answered(7, 2, BootTime(1_000));
+        lease.acknowledge(7, 2, BootTime(1_000));
         assert!(!holds(&lease, &members, 1_000), "two of five");
-        lease.answered(7, 3, BootTime(1_200));
-        lease.answered(7, 3, BootTime(1_100));
+        lease.acknowledge(7, 3, BootTime(1_200));
+        lease.acknowledge(7, 3, BootTime(1_100));
         assert!(holds(&lease, &members, 1_000 + LEASE_MS - 1));
         assert!(!holds(&lease, &members, 1_000 + LEASE_MS));
-        lease.answered(7, 2, BootTime(1_300));
-        assert!(holds(&lease, &members, 1_200 + LEASE_MS - 1), "the answer that came late is the older one");
+        lease.acknowledge(7, 2, BootTime(1_300));
+        assert!(holds(&lease, &members, 1_200 + LEASE_MS - 1), "the late acknowledgement is the older one");
         assert!(!holds(&lease, &members, 1_200 + LEASE_MS));
         let joint = Members { outgoing: vec![1, 6, 7], ..members.clone() };
         assert!(!holds(&lease, &joint, 1_300), "no quorum of the outgoing voters");
-        lease.answered(7, 7, BootTime(1_300));
+        lease.acknowledge(7, 7, BootTime(1_300));
         assert!(holds(&lease, &joint, 1_300));
         assert_eq!(lease.end(8, 1, &members), BootTime::START, "that was another term");
-        lease.hand_over(7);
-        lease.answered(7, 4, BootTime(1_400));
+        lease.begin_transfer(7);
+        lease.acknowledge(7, 4, BootTime(1_400));
         assert!(!holds(&lease, &members, 1_400), "another may lead by now");
-        lease.answered(8, 4, BootTime(1_400));
-        lease.answered(8, 5, BootTime(1_400));
+        lease.acknowledge(8, 4, BootTime(1_400));
+        lease.acknowledge(8, 5, BootTime(1_400));
         assert_eq!(lease.end(8, 1, &members), BootTime(1_400 + LEASE_MS));
     }
 
     #[test]
-    fn a_promise_begins_with_the_turn_that_tells_of_it() {
+    fn a_promise_starts_with_the_ready_batch_that_sends_the_response() {
         let mut promise = LeasePromise::Heard;
         assert!(promise.holds(BootTime(u64::MAX)));
         promise.begin(BootTime(5_000));

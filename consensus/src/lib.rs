@@ -88,7 +88,7 @@ pub struct Entry<'a> {
 /// caller discards the machine and calls [`RaftLoop::apply_failed`](raft_loop::RaftLoop::apply_failed).
 pub trait StateMachine: Send {
     /// The result of one command.
-    type Answer: Send;
+    type Output: Send;
     /// A set of changes that is written atomically.
     type Batch;
     /// A fatal error that stops the machine.
@@ -101,7 +101,7 @@ pub trait StateMachine: Send {
     ///
     /// The effects depend only on the state and the entries, not on how the entries are split across calls. An error
     /// leaves `batch` unchanged.
-    fn stage(&mut self, entries: &[Entry<'_>], batch: &mut Self::Batch) -> Result<Vec<Self::Answer>, Self::Error>;
+    fn stage(&mut self, entries: &[Entry<'_>], batch: &mut Self::Batch) -> Result<Vec<Self::Output>, Self::Error>;
 
     /// Makes the staged changes visible to readers and watchers. Called after the batch is written.
     fn publish(&mut self);

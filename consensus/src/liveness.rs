@@ -47,9 +47,9 @@ struct Peer {
     /// The lease support in the peer's latest message.
     support: LeaseSupport,
     /// The send time of that message, by the peer's clock.
-    heard: BootTime,
+    last_sent_at: BootTime,
     /// The send time of the newest message that the peer has acknowledged, by this node's clock.
-    answered: BootTime,
+    acknowledged: BootTime,
     silent_ticks: usize,
     /// This node's lease promise for all hibernating groups that the peer leads.
     promise: LeasePromise,
@@ -80,20 +80,21 @@ pub(crate) enum LivenessChange {
 impl NodeLiveness {
     pub(crate) fn new(node: u64, timing: &Timing) -> Self {
         let Timing { election_ticks, heartbeat_ticks, epoch, .. } = *timing;
-        let (silent_ticks_max, peers) = (election_ticks, BTreeMap::new());
+        let silent_ticks_max = election_ticks;
+        let peers = BTreeMap::new();
         Self { node, epoch, heartbeat_ticks, silent_ticks_max, ticks: 0, is_due: false, peers }
     }
 
     /// Starts a new node epoch, because this node has lost the hibernation state of a group.
-    pub(crate) fn forget(&mut self) {
+    pub(crate) fn start_new_epoch(&mut self) {
         self.epoch = self.epoch.wrapping_add(1);
     }
 
     fn peer(&mut self, node: u64) -> &mut Peer {
         self.peers.entry(node).or_insert_with(|| Peer {
             support: LeaseSupport::default(),
-            heard: BootTime(0),
-            answered: BootTime(0),
+            last_sent_at: BootTime(0),
+            acknowledged: BootTime(0),
             silent_ticks: 0,
             promise: LeasePromise::Until(BootTime(0)),
             withdrawn: 0,
@@ -107,38 +108,47 @@ impl NodeLiveness {
     }
 
     /// Records that a message with this node epoch arrived from `node`.
-    pub(crate) fn meet(&mut self, node: u64, epoch: u64) -> LivenessChange {
+    pub(crate) fn observe_epoch(&mut self, node: u64, epoch: u64) -> LivenessChange {
         let was_silent = self.is_silent(node);
         let peer = self.peer(node);
         peer.silent_ticks = 0;
+
         if peer.support.epoch == epoch {
             return if was_silent { LivenessChange::SupportReset } else { LivenessChange::Unchanged };
         }
+
         // The peer may have rebooted, which resets its clock.
-        (peer.support, peer.heard, peer.answered) = (LeaseSupport { epoch, withdrawn: 0 }, BootTime(0), BootTime(0));
+        (peer.support, peer.last_sent_at, peer.acknowledged) =
+            (LeaseSupport { epoch, withdrawn: 0 }, BootTime(0), BootTime(0));
         LivenessChange::SupportReset
     }
 
     /// Handles a peer's liveness message.
-    pub(crate) fn hear(&mut self, message: &Message) -> LivenessChange {
-        let fate = self.meet(message.from, message.term);
+    pub(crate) fn receive(&mut self, message: &Message) -> LivenessChange {
+        let change = self.observe_epoch(message.from, message.term);
         let epoch = self.epoch;
-        let Some(peer) = self.peers.get_mut(&message.from) else { return fate };
+        let Some(peer) = self.peers.get_mut(&message.from) else { return change };
+
+        // A message that was overtaken would roll the withdrawal count back.
         let sent_at = BootTime(message.log_term);
-        if sent_at < peer.heard {
-            return fate;
+        if sent_at < peer.last_sent_at {
+            return change;
         }
-        (peer.heard, peer.support.withdrawn, peer.promise) = (sent_at, message.index, LeasePromise::Heard);
+
+        (peer.last_sent_at, peer.support.withdrawn, peer.promise) = (sent_at, message.index, LeasePromise::Heard);
+
+        // An acknowledgement addressed to an earlier epoch of this node refers to hibernation state that is lost.
         if message.reject_hint == epoch {
-            peer.answered = peer.answered.max(BootTime(message.commit));
+            peer.acknowledged = peer.acknowledged.max(BootTime(message.commit));
         }
-        fate
+        change
     }
 
     /// Advances time by one tick and returns the nodes that have just become silent.
     pub(crate) fn tick(&mut self) -> Vec<u64> {
         self.ticks += 1;
         self.is_due |= self.ticks.is_multiple_of(self.heartbeat_ticks);
+
         let mut silent = Vec::new();
         for (node, peer) in &mut self.peers {
             peer.silent_ticks = peer.silent_ticks.saturating_add(1);
@@ -157,25 +167,26 @@ impl NodeLiveness {
         if !std::mem::take(&mut self.is_due) {
             return Vec::new();
         }
-        let tell = |(to, peer): (&u64, &Peer)| {
+
+        let heartbeat = |(to, peer): (&u64, &Peer)| {
             let mut message = Message {
                 from: self.node,
                 to: *to,
                 term: self.epoch,
                 index: peer.withdrawn,
                 log_term: now.0,
-                commit: peer.heard.0,
+                commit: peer.last_sent_at.0,
                 reject_hint: peer.support.epoch,
                 ..Default::default()
             };
             message.set_msg_type(MessageType::MsgHeartbeat);
             message
         };
-        self.peers.iter().map(tell).collect()
+        self.peers.iter().map(heartbeat).collect()
     }
 
     /// Stamps outgoing hibernation messages with this node's epoch and withdrawal count.
-    pub(crate) fn sign(&self, messages: &mut [(GroupId, Message)]) {
+    pub(crate) fn stamp_support(&self, messages: &mut [(GroupId, Message)]) {
         for (_, message) in messages.iter_mut().filter(|(_, message)| is_hibernation_message(message)) {
             message.log_term = self.epoch;
             message.reject_hint = self.peers.get(&message.to).map_or(0, |peer| peer.withdrawn);
@@ -188,15 +199,15 @@ impl NodeLiveness {
     }
 
     /// Withdraws lease support from `leader`, because a replica woke that `leader` may believe to be hibernating.
-    pub(crate) fn withdraw(&mut self, leader: u64) {
+    pub(crate) fn withdraw_support(&mut self, leader: u64) {
         if let Some(peer) = self.peers.get_mut(&leader) {
             peer.withdrawn += 1;
         }
     }
 
     /// Returns the send time of the newest message that `node` has acknowledged, if `support` is still current.
-    pub(crate) fn answered(&self, node: u64, support: LeaseSupport) -> Option<BootTime> {
-        self.peers.get(&node).filter(|peer| peer.support == support).map(|peer| peer.answered)
+    pub(crate) fn acknowledged_at(&self, node: u64, support: LeaseSupport) -> Option<BootTime> {
+        self.peers.get(&node).filter(|peer| peer.support == support).map(|peer| peer.acknowledged)
     }
 }
 

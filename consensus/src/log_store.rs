@@ -73,20 +73,27 @@ impl GroupRecord {
             *bytes = tail;
             (0..u32::from_le_bytes(*count)).map(|_| number(bytes)).collect()
         }
+
         let ([version, destroyed], rest) = bytes.split_first_chunk::<2>()?;
-        let (version, destroyed) = (*version, *destroyed != 0);
+        let version = *version;
+        let destroyed = *destroyed != 0;
         bytes = rest;
-        let (keyspace, truncated_index, truncated_term) =
-            (number(&mut bytes)?, number(&mut bytes)?, number(&mut bytes)?);
+
+        let keyspace = number(&mut bytes)?;
+        let truncated_index = number(&mut bytes)?;
+        let truncated_term = number(&mut bytes)?;
         if !(1..=RECORD_VERSION).contains(&version) {
             return None;
         }
+
         let members_index = if version >= 2 { number(&mut bytes)? } else { 0 };
         let incarnations = if version >= 3 { number(&mut bytes)? } else { 0 };
         let mut members = Members { voters: nodes(&mut bytes)?, ..Members::default() };
         if version >= 2 {
             (members.outgoing, members.learners) = (nodes(&mut bytes)?, nodes(&mut bytes)?);
         }
+
+        // Trailing bytes mean that the record does not have the layout of its version.
         bytes.is_empty().then_some(Self {
             destroyed,
             keyspace,
@@ -143,8 +150,9 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_record_comes_back(destroyed: bool, numbers: [u64; 5], nodes: [Vec<u64>; 3]) {
-            let ([keyspace, truncated_index, truncated_term, members_index, incarnations], [voters, outgoing, learners]) = (numbers, nodes);
+        fn a_record_round_trips(destroyed: bool, numbers: [u64; 5], nodes: [Vec<u64>; 3]) {
+            let [keyspace, truncated_index, truncated_term, members_index, incarnations] = numbers;
+            let [voters, outgoing, learners] = nodes;
             let members = Members { voters, outgoing, learners };
             let record = GroupRecord { destroyed, keyspace, truncated_index, truncated_term, members, members_index, incarnations };
             let bytes = record.encode();
@@ -179,9 +187,11 @@ mod tests {
     fn stores_agree() {
         let dir = tempfile::tempdir().expect("a directory");
         let memory = MemoryLog::default();
-        let (a, b, c) = (GroupId(1), GroupId(2), GroupId(3));
+        let a = GroupId(1);
+        let b = GroupId(2);
+        let c = GroupId(3);
         let record = GroupRecord { keyspace: 7, members: Members::voting(vec![1]), ..Default::default() };
-        let cut = GroupRecord { truncated_index: 2, truncated_term: 1, ..record.clone() };
+        let truncated = GroupRecord { truncated_index: 2, truncated_term: 1, ..record.clone() };
         let hard = HardState { term: 3, vote: 1, commit: 2, ..Default::default() };
         let gone = GroupRecord { destroyed: true, ..record.clone() };
         let made = GroupWrite { record: Some(record.clone()), ..Default::default() };
@@ -198,7 +208,7 @@ mod tests {
             vec![(a, made.clone()), (b, made)],
             vec![(a, entries((1..=5).map(|i| entry(i, 1)).collect())), (b, entries(vec![entry(1, 1)]))],
             vec![(a, GroupWrite { hard_state: Some(hard.clone()), ..entries(vec![entry(4, 2)]) })],
-            vec![(a, GroupWrite { record: Some(cut.clone()), truncate_to: Some(2), ..Default::default() })],
+            vec![(a, GroupWrite { record: Some(truncated.clone()), truncate_to: Some(2), ..Default::default() })],
             vec![(b, GroupWrite { record: Some(gone.clone()), clear: true, ..Default::default() })],
             // A snapshot is installed in the same write as the entries that follow it.
             vec![(c, GroupWrite { record: Some(record.clone()), ..entries(vec![entry(1, 1), entry(2, 1)]) })],
@@ -208,7 +218,7 @@ mod tests {
         let check = |log: &dyn LogStore| {
             let mut groups = log.groups().expect("groups");
             groups.sort_by_key(|(group, _)| *group);
-            assert_eq!(groups, vec![(a, cut.clone()), (b, gone.clone()), (c, other.clone())]);
+            assert_eq!(groups, vec![(a, truncated.clone()), (b, gone.clone()), (c, other.clone())]);
             assert_eq!(log.record(c).expect("record"), Some(other.clone()));
             assert_eq!(log.record(GroupId(4)).expect("record"), None);
             assert_eq!(terms(log, c), vec![(91, 3)]);

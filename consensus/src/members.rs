@@ -1,7 +1,7 @@
 //! Group membership and online membership changes.
 //!
-//! The caller gives the leader a target membership ([`crate::raft_loop::RaftLoop::want`]). The leader moves towards it
-//! one configuration change at a time, and any later leader can safely retry each step:
+//! The caller gives the leader a target membership ([`crate::raft_loop::RaftLoop::set_target_members`]). The leader
+//! moves towards it one configuration change at a time, and any later leader can safely retry each step:
 //!
 //! 1. A new node is added as a learner. It gets its state from a snapshot and never replays the log from before it
 //!    became a member.
@@ -65,26 +65,35 @@ impl Members {
         let without = |nodes: &[u64], others: &[u64]| -> Vec<u64> {
             nodes.iter().copied().filter(|node| !others.contains(node)).collect()
         };
+
+        // An empty change leaves the joint configuration, which must happen before any other change.
         if !self.outgoing.is_empty() {
             return MembershipStep::Change(ConfChangeV2::default());
         }
+
+        // New nodes start as learners, so that they do not count towards the quorum while they have no state.
         if let Some(unknown) = wanted.voters.iter().chain(&wanted.learners).find(|node| !self.contains(**node)) {
             return MembershipStep::Change(change(&[(*unknown, ConfChangeType::AddLearnerNode)]));
         }
-        let (new, leaving) = (without(&wanted.voters, &self.voters), without(&self.voters, &wanted.voters));
+
+        let new = without(&wanted.voters, &self.voters);
+        let leaving = without(&self.voters, &wanted.voters);
         if !new.iter().all(|node| is_near(*node)) {
             return MembershipStep::Wait;
         }
+
         let joins = new.iter().map(|node| (*node, ConfChangeType::AddNode));
         if leaving.contains(&leader) {
-            let heir = wanted.voters.iter().find(|node| self.voters.contains(node) && is_near(**node));
-            return match heir {
-                Some(heir) => MembershipStep::TransferLeader(*heir),
+            let transferee = wanted.voters.iter().find(|node| self.voters.contains(node) && is_near(**node));
+            return match transferee {
+                Some(transferee) => MembershipStep::TransferLeader(*transferee),
                 None if new.is_empty() => MembershipStep::Wait,
                 // No current voter can take over, so promote the new voters before removing the old ones.
                 None => MembershipStep::Change(change(&joins.collect::<Vec<_>>())),
             };
         }
+
+        // Promote and remove in one change, so that the group never passes through an unintended set of voters.
         let stays = |node| match wanted.learners.contains(node) {
             true => ConfChangeType::AddLearnerNode,
             false => ConfChangeType::RemoveNode,
@@ -128,7 +137,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_leader_works_towards_who_is_wanted() {
+    fn each_step_moves_towards_the_target_membership() {
         use ConfChangeType::{AddLearnerNode, AddNode, RemoveNode};
         let members = |voters: &[u64], outgoing: &[u64], learners: &[u64]| Members {
             voters: voters.to_vec(),

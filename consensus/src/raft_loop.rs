@@ -22,7 +22,7 @@ pub use crate::{
 
 /// The most pre-vote requests buffered for groups that are not open here. Beyond it the oldest is dropped, like a lost
 /// message.
-const EARLY_MAX: usize = 16;
+const EARLY_PRE_VOTES_MAX: usize = 16;
 
 /// Election and heartbeat timing, the random seed and the node epoch.
 #[derive(Clone, Copy, Debug)]
@@ -126,7 +126,8 @@ pub struct Effects {
     /// Offers that have ended, whose snapshots the caller can release. The offer of a group that is destroyed or
     /// reopened ends without being reported.
     pub released: Vec<(GroupId, SnapshotOffer)>,
-    /// Snapshots that local replicas need. Fetch each one, then call [`RaftLoop::install`] or [`RaftLoop::abandon`].
+    /// Snapshots that local replicas need. Fetch each one, then call [`RaftLoop::install`] or
+    /// [`RaftLoop::abandon_fetch`].
     pub fetch: Vec<(GroupId, SnapshotFetch)>,
     /// Installed snapshots, as `(group, keyspace, applied index)`. The caller must switch the state machine to the
     /// keyspace before applying `committed`, and can then delete the old keyspace.
@@ -153,12 +154,13 @@ pub struct RaftLoop {
     awake: BTreeSet<GroupId>,
     /// Pre-vote requests for groups that are not open yet. Nodes create a new group moments apart, and the first one
     /// campaigns immediately.
-    early: VecDeque<(GroupId, Message)>,
+    early_pre_votes: VecDeque<(GroupId, Message)>,
     nodes: NodeLiveness,
     leases: Leases,
     /// The start time of the last ready batch.
     clock: BootTime,
-    turning: Vec<(GroupId, ReplicaEffects)>,
+    /// The effects of each replica in the ready batch that is being written. Empty between batches.
+    in_progress: Vec<(GroupId, ReplicaEffects)>,
 }
 
 impl RaftLoop {
@@ -166,25 +168,22 @@ impl RaftLoop {
     pub fn new(node: u64, log: Arc<dyn LogStore>, timing: Timing) -> Result<Self> {
         let destroyed =
             log.groups()?.into_iter().filter(|(_, record)| record.destroyed).map(|(group, _)| group).collect();
-        let (limits, replicas, busy, awake, early, leases, clock, turning) = Default::default();
-        let nodes = NodeLiveness::new(node, &timing);
-        let (is_barred, failed) = (false, BTreeSet::new());
         Ok(Self {
             node,
             log,
             timing,
-            limits,
-            replicas,
+            limits: Limits::default(),
+            replicas: BTreeMap::new(),
             destroyed,
-            is_barred,
-            failed,
-            busy,
-            awake,
-            early,
-            nodes,
-            leases,
-            clock,
-            turning,
+            is_barred: false,
+            failed: BTreeSet::new(),
+            busy: Vec::new(),
+            awake: BTreeSet::new(),
+            early_pre_votes: VecDeque::new(),
+            nodes: NodeLiveness::new(node, &timing),
+            leases: Leases::default(),
+            clock: BootTime::default(),
+            in_progress: Vec::new(),
         })
     }
 
@@ -207,6 +206,8 @@ impl RaftLoop {
         if self.replicas.contains_key(&group) {
             return Ok(());
         }
+
+        // The record is written on its own, because it must be durable before any other data of the group.
         let record = match self.log.record(group)? {
             Some(record) => record,
             None => {
@@ -215,22 +216,31 @@ impl RaftLoop {
                 record
             }
         };
+
         let replica = Replica::open(self.node, group, record, self.log.clone(), applied, self.timing, self.limits)?;
         self.replicas.insert(group, replica);
         self.busy.push(group);
         self.restrict(group);
-        let asked = self.early.iter().rposition(|(of, _)| *of == group).and_then(|last| self.early.remove(last));
-        asked.map_or(Ok(()), |(_, message)| self.step(group, message))
+
+        // Replay only the newest buffered pre-vote, so that a new group need not wait for another campaign.
+        let pre_vote = self
+            .early_pre_votes
+            .iter()
+            .rposition(|(of, _)| *of == group)
+            .and_then(|last| self.early_pre_votes.remove(last));
+        pre_vote.map_or(Ok(()), |(_, message)| self.step(group, message))
     }
 
     /// Joins an existing group with an empty state in `keyspace`. The new replica waits for a snapshot from the leader.
     /// Does nothing if the group is already open.
     pub fn join(&mut self, group: GroupId, keyspace: u64) -> Result<()> {
         if self.destroyed.remove(&group) {
+            // Replace the tombstone, but keep its count: the leader uses it to tell this replica from the removed one.
             let incarnations = self.log.record(group)?.unwrap_or_default().incarnations;
             let record = GroupRecord { keyspace, incarnations, ..Default::default() };
             self.log.write(&[(group, GroupWrite { record: Some(record), ..Default::default() })])?;
         }
+
         self.open(group, GroupRecord { keyspace, ..Default::default() }, 0)
     }
 
@@ -248,7 +258,7 @@ impl RaftLoop {
         let replica = self.replicas.remove(&group)?;
         self.leases.set(group, None);
         if replica.is_hibernating() {
-            self.nodes.forget();
+            self.nodes.start_new_epoch();
         }
         Some(replica.close())
     }
@@ -258,10 +268,11 @@ impl RaftLoop {
         let tickets = self.close(group).map(|(_, tickets)| tickets);
         self.destroyed.insert(group);
         self.failed.remove(&group);
-        let known = self.log.record(group)?.unwrap_or_default();
-        let record = GroupRecord { destroyed: true, incarnations: known.incarnations + 1, ..known };
+
+        let stored = self.log.record(group)?.unwrap_or_default();
+        let record = GroupRecord { destroyed: true, incarnations: stored.incarnations + 1, ..stored };
         // Keep the term and vote. If the node rejoins, it must not vote twice in a term or disrupt the current leader.
-        let hard_state = self.log.hard_state(group)?.map(|known| HardState { commit: 0, ..known });
+        let hard_state = self.log.hard_state(group)?.map(|stored| HardState { commit: 0, ..stored });
         self.log
             .write(&[(group, GroupWrite { record: Some(record), hard_state, clear: true, ..Default::default() })])?;
         Ok(tickets.unwrap_or_default())
@@ -269,6 +280,7 @@ impl RaftLoop {
 
     /// Advances time by one tick for every group that is not hibernating.
     pub fn tick(&mut self) {
+        // A group that was closed or has begun to hibernate leaves the set.
         self.awake.retain(|group| {
             let Some(replica) = self.replicas.get_mut(group) else { return false };
             replica.clock = self.clock;
@@ -279,8 +291,10 @@ impl RaftLoop {
             }
             !replica.is_hibernating()
         });
+
+        // Hibernating followers have no election timer, so node liveness detects a dead leader for them.
         for node in self.nodes.tick() {
-            self.wake_under(node);
+            self.wake_followers_of(node);
         }
     }
 
@@ -290,7 +304,7 @@ impl RaftLoop {
     }
 
     /// Wakes the followers whose leader is on `node`, which has gone silent or restarted.
-    fn wake_under(&mut self, node: u64) {
+    fn wake_followers_of(&mut self, node: u64) {
         let promise = self.nodes.promise(node);
         for (group, replica) in &mut self.replicas {
             if replica.hibernating_leader() == Some(node) {
@@ -299,15 +313,18 @@ impl RaftLoop {
                 self.busy.push(*group);
             }
         }
-        self.nodes.withdraw(node);
+        self.nodes.withdraw_support(node);
     }
 
     /// Wakes all hibernating groups that depend on `node`, if it may have forgotten that they hibernate.
-    fn meet(&mut self, node: u64, fate: LivenessChange) {
-        if fate == LivenessChange::Unchanged {
+    fn handle_liveness_change(&mut self, node: u64, change: LivenessChange) {
+        if change == LivenessChange::Unchanged {
             return;
         }
-        self.wake_under(node);
+
+        self.wake_followers_of(node);
+
+        // As leader, this node can no longer rely on the peer's confirmations, so it starts a new hibernation round.
         for (group, replica) in &mut self.replicas {
             if replica.leads_hibernating(node) {
                 replica.clock = self.clock;
@@ -321,39 +338,45 @@ impl RaftLoop {
     /// are buffered.
     pub fn step(&mut self, group: GroupId, message: Message) -> Result<()> {
         if group == GroupId::NODES {
-            let fate = self.nodes.hear(&message);
-            self.meet(message.from, fate);
+            let change = self.nodes.receive(&message);
+            self.handle_liveness_change(message.from, change);
             return Ok(());
         }
+
+        // A hibernation message carries the sender's node epoch in `log_term`, and may be the first sign of a restart.
         if liveness::is_hibernation_message(&message) {
-            let fate = self.nodes.meet(message.from, message.log_term);
-            self.meet(message.from, fate);
+            let change = self.nodes.observe_epoch(message.from, message.log_term);
+            self.handle_liveness_change(message.from, change);
         }
+
         let Some(replica) = self.replica(group) else {
             if message.get_msg_type() == MessageType::MsgRequestPreVote {
-                self.early.push_back((group, message));
-                self.early.drain(..self.early.len().saturating_sub(EARLY_MAX));
+                self.early_pre_votes.push_back((group, message));
+                self.early_pre_votes.drain(..self.early_pre_votes.len().saturating_sub(EARLY_PRE_VOTES_MAX));
             }
             return Ok(());
         };
-        let note_activity = replica.wake_reason(&message);
-        if note_activity == WakeReason::Dropped {
+
+        let reason = replica.wake_reason(&message);
+        if reason == WakeReason::Dropped {
             return Ok(());
         }
-        if note_activity == WakeReason::Taken {
+        if reason == WakeReason::Taken {
             return replica.step(message);
         }
-        self.wake(group, note_activity);
+
+        self.wake(group, reason);
         self.replica(group).map_or(Ok(()), |replica| replica.step(message))
     }
 
     /// Wakes a hibernating replica that received a message from an active peer.
-    fn wake(&mut self, group: GroupId, by: WakeReason) {
+    fn wake(&mut self, group: GroupId, reason: WakeReason) {
         let Some(replica) = self.replicas.get_mut(&group) else { return };
         let Some(leader) = replica.hibernating_leader() else { return replica.note_activity() };
         replica.wake(self.nodes.promise(leader));
-        if by == WakeReason::Other {
-            self.nodes.withdraw(leader);
+        // The leader may still count this follower as hibernating, and must stop extending its lease on that basis.
+        if reason == WakeReason::Other {
+            self.nodes.withdraw_support(leader);
         }
     }
 
@@ -392,9 +415,9 @@ impl RaftLoop {
     ///
     /// `members` must be at least as recent as the start of `term`. With an older target, the leader would undo its
     /// predecessor's changes.
-    pub fn want(&mut self, group: GroupId, term: u64, members: &Members) {
+    pub fn set_target_members(&mut self, group: GroupId, term: u64, members: &Members) {
         if let Some(replica) = self.replica(group) {
-            replica.want(term, members.clone());
+            replica.set_target_members(term, members.clone());
         }
     }
 
@@ -403,8 +426,9 @@ impl RaftLoop {
         self.replicas.get(&group).map(Replica::members)
     }
 
-    /// Returns the membership of a group that this node leads, once it matches the [target](Self::want) and a quorum
-    /// knows that it is committed. Former members can then be removed, even if this node fails.
+    /// Returns the membership of a group that this node leads, once it matches the
+    /// [target](Self::set_target_members) and a quorum knows that it is committed. Former members can then be removed,
+    /// even if this node fails.
     pub fn converged_members(&self, group: GroupId) -> Option<&Members> {
         self.replicas.get(&group).and_then(Replica::converged_members)
     }
@@ -448,7 +472,8 @@ impl RaftLoop {
 
     /// Passes the reasons that keep this node from leading `group` to its replica.
     fn restrict(&mut self, group: GroupId) {
-        let (is_barred, has_failed) = (self.is_barred, self.failed.contains(&group));
+        let is_barred = self.is_barred;
+        let has_failed = self.failed.contains(&group);
         if let Some(replica) = self.replica(group) {
             replica.restrict(is_barred, has_failed);
         }
@@ -504,16 +529,16 @@ impl RaftLoop {
     }
 
     /// Reports that a follower is fetching the group's offered snapshot, which resets the offer's idle timeout.
-    pub fn renew(&mut self, group: GroupId) {
+    pub fn renew_offer(&mut self, group: GroupId) {
         if let Some(replica) = self.replica(group) {
-            replica.renew();
+            replica.renew_offer();
         }
     }
 
     /// Withdraws a group's snapshot offer. Followers that are waiting for it are probed again.
-    pub fn withdraw(&mut self, group: GroupId) {
+    pub fn withdraw_offer(&mut self, group: GroupId) {
         if let Some(replica) = self.replica(group) {
-            replica.withdraw();
+            replica.withdraw_offer();
         }
     }
 
@@ -528,17 +553,17 @@ impl RaftLoop {
 
     /// Reports that the snapshot requested by [`Effects::fetch`] could not be fetched. It is requested again if still
     /// needed.
-    pub fn abandon(&mut self, group: GroupId) {
+    pub fn abandon_fetch(&mut self, group: GroupId) {
         if let Some(replica) = self.replica(group) {
-            replica.abandon();
+            replica.abandon_fetch();
         }
     }
 
     /// Prevents truncation of a group's log above `index`, while a replacement state at that index is being fetched.
     /// `None` lifts the restriction.
-    pub fn keep_from(&mut self, group: GroupId, index: Option<u64>) {
+    pub fn retain_log_from(&mut self, group: GroupId, index: Option<u64>) {
         if let Some(replica) = self.replica(group) {
-            replica.kept_from = index;
+            replica.retained_from = index;
         }
     }
 
@@ -559,13 +584,16 @@ impl RaftLoop {
         index: u64,
         keyspace: u64,
     ) -> Result<Result<Option<Vec<Ticket>>, LogTruncated>> {
-        assert!(self.turning.is_empty(), "INV-C1: {group} relocated while a ready batch is being written");
+        assert!(self.in_progress.is_empty(), "INV-C1: {group} relocated while a ready batch is being written");
+
         let replica = self.replicas.get(&group).ok_or(Error::UnknownGroup(group))?;
-        match replica.leads_on_from(index) {
-            Err(cut) => return Ok(Err(cut)),
+        match replica.can_resume_from(index) {
+            Err(truncated) => return Ok(Err(truncated)),
             Ok(false) => return Ok(Ok(None)),
             Ok(true) => {}
         }
+
+        // This single write is the switch: a crash leaves the record with either the old keyspace or the new one.
         let (record, tickets) = self.close(group).ok_or(Error::UnknownGroup(group))?;
         let record = GroupRecord { keyspace, ..record };
         self.log.write(&[(group, GroupWrite { record: Some(record), ..Default::default() })])?;
@@ -594,47 +622,57 @@ impl RaftLoop {
     ///
     /// Leases depend on `now`, which must be read from the clock after all inputs of this batch were passed in.
     pub fn ready_batch(&mut self, now: BootTime) -> ReadyBatch {
-        assert!(self.turning.is_empty(), "INV-C1: ready batch started before the previous one was written");
+        assert!(self.in_progress.is_empty(), "INV-C1: ready batch started before the previous one was written");
         self.clock = now;
         let mut ready_batch = ReadyBatch::default();
+
         self.busy.sort_unstable();
         self.busy.dedup();
         for group in self.busy.drain(..) {
             let Some(replica) = self.replicas.get_mut(&group) else { continue };
             replica.clock = now;
             replica.try_install();
+
             if replica.has_work() {
-                let (messages, write, mut first) = replica.ready_batch();
+                let (messages, write, mut effects) = replica.ready_batch();
                 ready_batch.messages.extend(messages.into_iter().map(|message| (group, message)));
                 let read = |(ticket, index, grant)| Read { group, ticket, index, grant };
-                ready_batch.reads.extend(std::mem::take(&mut first.reads).into_iter().map(read));
+                ready_batch.reads.extend(std::mem::take(&mut effects.reads).into_iter().map(read));
                 // A new membership or keyspace must be durable before any later entry is applied.
-                if write.record.is_none() && !first.committed.is_empty() {
-                    ready_batch.committed.push((group, std::mem::take(&mut first.committed)));
+                if write.record.is_none() && !effects.committed.is_empty() {
+                    ready_batch.committed.push((group, std::mem::take(&mut effects.committed)));
                 }
                 ready_batch.writes.push((group, write));
-                self.turning.push((group, first));
+                self.in_progress.push((group, effects));
             }
-            replica.show_lease(&self.leases);
+
+            // Readers must see a new commit index or a lost lease before the batch's messages and entries leave the
+            // loop.
+            replica.publish_lease(&self.leases);
             if replica.is_hibernating() {
                 self.awake.remove(&group);
             } else {
                 self.awake.insert(group);
             }
         }
-        let word = self.nodes.ready_batch(now).into_iter().map(|message| (GroupId::NODES, message));
-        self.nodes.sign(&mut ready_batch.messages);
-        ready_batch.messages.extend(word);
+
+        // Liveness messages are added after the stamping. They use the same fields for other values, and one with a
+        // non-zero `index` would be mistaken for a hibernation message.
+        let liveness_messages = self.nodes.ready_batch(now).into_iter().map(|message| (GroupId::NODES, message));
+        self.nodes.stamp_support(&mut ready_batch.messages);
+        ready_batch.messages.extend(liveness_messages);
         ready_batch
     }
 
     /// Completes the ready batch. Call it once the batch's writes are durable.
     pub fn written(&mut self) -> Effects {
-        let (mut effects, leases) = (Effects::default(), self.leases.clone());
-        for (group, first) in std::mem::take(&mut self.turning) {
+        let mut effects = Effects::default();
+        let leases = self.leases.clone();
+        for (group, partial) in std::mem::take(&mut self.in_progress) {
             let Some(replica) = self.replica(group) else { continue };
-            let written = replica.written(first);
-            replica.show_lease(&leases);
+            let written = replica.written(partial);
+            replica.publish_lease(&leases);
+
             effects.messages.extend(written.messages.into_iter().map(|message| (group, message)));
             effects.reads_lost.extend(written.reads_lost);
             effects.lost.extend(written.lost);
@@ -649,7 +687,8 @@ impl RaftLoop {
                 effects.committed.push((group, written.committed));
             }
         }
-        self.nodes.sign(&mut effects.messages);
+
+        self.nodes.stamp_support(&mut effects.messages);
         effects
     }
 }

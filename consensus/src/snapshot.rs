@@ -8,7 +8,7 @@
 //!                               MsgSnapshot(index, data) ->
 //!                                                          holds it, fetch ->
 //!                     <........................ fetches the snapshot .......................
-//!  renew() for each part                                                              makes it durable in a
+//!  renew_offer() for each part                                                        makes it durable in a
 //!                                                                                     new keyspace,
 //!                                                          <- install(index, keyspace)
 //!                                                          one synced write: keyspace, truncation, clear, commit
@@ -52,9 +52,14 @@ pub struct Limits {
 
 impl Default for Limits {
     fn default() -> Self {
-        let (lag_entries_max, lag_bytes_max) = (100_000, 128 << 20);
-        let (idle_ticks_max, offer_ticks_max, resend_ticks, hibernate_ticks) = (600, 36_000, 20, 50);
-        Self { lag_entries_max, lag_bytes_max, idle_ticks_max, offer_ticks_max, resend_ticks, hibernate_ticks }
+        Self {
+            lag_entries_max: 100_000,
+            lag_bytes_max: 128 << 20,
+            idle_ticks_max: 600,
+            offer_ticks_max: 36_000,
+            resend_ticks: 20,
+            hibernate_ticks: 50,
+        }
     }
 }
 
@@ -135,14 +140,14 @@ impl ActiveOffer {
 pub(crate) struct PendingSnapshot {
     pub(crate) message: Message,
     /// Whether the fetch was reported to the caller.
-    pub(crate) told: bool,
+    pub(crate) is_reported: bool,
     /// The keyspace that holds the snapshot, once it is durable.
     pub(crate) keyspace: Option<u64>,
 }
 
 impl PendingSnapshot {
     pub(crate) fn new(message: Message) -> Self {
-        Self { message, told: false, keyspace: None }
+        Self { message, is_reported: false, keyspace: None }
     }
 
     pub(crate) fn index(&self) -> u64 {

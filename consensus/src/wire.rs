@@ -17,6 +17,7 @@ pub fn encode(message: &Message) -> Vec<u8> {
     bytes.extend_from_slice(&[0; CRC_BYTES]);
     // Encoding into a `Vec` cannot fail, because the message has no required fields.
     message.write_to_vec(&mut bytes).expect("encoding a Raft message into memory cannot fail");
+
     let crc = crc(&bytes[CRC_BYTES..]);
     bytes[..CRC_BYTES].copy_from_slice(&crc.to_le_bytes());
     bytes
@@ -47,7 +48,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_message_comes_back_and_a_damaged_one_does_not() {
+    fn a_message_round_trips_and_a_corrupt_one_is_rejected() {
         let message = Message { from: 1, to: 2, term: 7, context: vec![9; 100].into(), ..Default::default() };
         let mut bytes = encode(&message);
         let decode = |bytes: &[u8]| decode(&Bytes::copy_from_slice(bytes));

@@ -62,11 +62,12 @@ impl LogStore for MemoryLog {
                 state.hard_state = Some(hard_state.clone());
             }
             if let Some(first) = write.entries.first() {
+                // Drop the suffix that the new entries replace.
                 state.entries.split_off(&first.index);
                 state.entries.extend(write.entries.iter().map(|entry| (entry.index, entry.clone())));
             }
-            if let Some(cut) = write.truncate_to {
-                state.entries = state.entries.split_off(&(cut + 1));
+            if let Some(index) = write.truncate_to {
+                state.entries = state.entries.split_off(&(index + 1));
             }
         }
         Ok(())

@@ -65,7 +65,7 @@ pub struct SharedLog {
     batch: Mutex<LogBatch>,
     synced: Mutex<SyncMarker>,
     /// The corruption that the last scrub found, if any.
-    damaged: Mutex<Option<CorruptLogFile>>,
+    corruption: Mutex<Option<CorruptLogFile>>,
     /// The group that stores `write_count`, if writes are counted.
     counted_in: OnceLock<GroupId>,
     write_count: Arc<AtomicU64>,
@@ -87,15 +87,25 @@ impl SharedLog {
             purge_threshold: ReadableSize((bytes / 2).max(1)),
             ..Config::default()
         };
+
+        // Verify the files before the engine opens them, because its recovery silently truncates invalid data.
         let synced = SyncMarker::read(dir)?;
-        check::check(dir, synced.mark())?;
+        check::check(dir, synced.position())?;
         let engine = Engine::open(config)?;
-        let (batch, damaged, counted_in, write_count) = Default::default();
-        let log = Self { engine, batch, synced: Mutex::new(synced), damaged, counted_in, write_count };
+        let log = Self {
+            engine,
+            batch: Mutex::default(),
+            synced: Mutex::new(synced),
+            corruption: Mutex::default(),
+            counted_in: OnceLock::new(),
+            write_count: Arc::default(),
+        };
+
         // The engine syncs the directory after creating each file except the first.
         let synced = File::open(dir).and_then(|dir| dir.sync_all());
         synced.map_err(|error| Error::Log(format!("sync {}: {error}", dir.display())))?;
-        log.cut_again()?;
+
+        log.repeat_truncations()?;
         Ok(log)
     }
 
@@ -103,7 +113,7 @@ impl SharedLog {
     ///
     /// The engine can forget the truncation of entries that it had rewritten to another file. The group's record has
     /// the true truncated index.
-    fn cut_again(&self) -> Result<()> {
+    fn repeat_truncations(&self) -> Result<()> {
         let mut batch = self.batch.lock().expect("the log is not shared yet");
         for (group, record) in self.groups()? {
             if self.engine.first_index(group.0).is_some_and(|first| first <= record.truncated_index) {
@@ -153,21 +163,21 @@ impl SharedLog {
     /// [`Error::CorruptFile`] for the first corrupt record.
     pub fn scrub(&self, throttle: &mut dyn FnMut(usize) -> ControlFlow<()>) -> Result<ControlFlow<()>> {
         let scrubbed = check::scrub(Path::new(self.engine.path()), throttle);
-        let damaged = match &scrubbed {
+        let corruption = match &scrubbed {
             Ok(ControlFlow::Continue(())) => None,
-            Err(Error::CorruptFile(damaged)) => Some(damaged.clone()),
+            Err(Error::CorruptFile(corruption)) => Some(corruption.clone()),
             // The scrub is incomplete, so keep the previous result.
             _ => return scrubbed,
         };
-        *self.damaged.lock().expect("scrub result lock poisoned") = damaged;
+        *self.corruption.lock().expect("scrub result lock poisoned") = corruption;
         scrubbed
     }
 
     /// Returns the corruption that the last scrub found, if the file still exists. The log cannot be reopened while it
     /// does.
-    pub fn damaged(&self) -> Option<CorruptLogFile> {
-        let damaged = self.damaged.lock().expect("scrub result lock poisoned").clone();
-        damaged.filter(|damaged| damaged.path.exists())
+    pub fn corrupt_file(&self) -> Option<CorruptLogFile> {
+        let corruption = self.corruption.lock().expect("scrub result lock poisoned").clone();
+        corruption.filter(|corruption| corruption.path.exists())
     }
 
     /// Returns the approximate size of the log's files in bytes. Each file counts as its rotation size.
@@ -210,16 +220,19 @@ impl LogStore for SharedLog {
                 batch.put_message(group.0, HARD_STATE.to_vec(), hard_state)?;
             }
             batch.add_entries::<RaftEntry>(group.0, &write.entries)?;
-            if let Some(cut) = write.truncate_to {
-                batch.add_command(group.0, Command::Compact { index: cut + 1 });
+            if let Some(truncated) = write.truncate_to {
+                // `Compact` removes the entries before its index, whereas `truncate_to` is inclusive.
+                batch.add_command(group.0, Command::Compact { index: truncated + 1 });
             }
         }
+
         // The count comes last, so that it survives a `clear` of its group. A group without a record has no other keys.
         let mut count = self.write_count.load(Ordering::Acquire);
         if let Some(group) = self.counted_in.get().filter(|group| self.engine.get(group.0, RECORD).is_some()) {
             count += 1;
             batch.put(group.0, WRITE_COUNT.to_vec(), count.to_le_bytes().to_vec())?;
         }
+
         if !batch.is_empty() {
             self.engine.write(&mut batch, true)?;
         }

@@ -28,8 +28,8 @@ struct TestCluster {
     reads: Vec<(usize, Read)>,
     reads_lost: Vec<Ticket>,
     lost: Vec<Ticket>,
-    cut_off: BTreeSet<u64>,
-    told: SnapshotEvents,
+    partitioned: BTreeSet<u64>,
+    events: SnapshotEvents,
     /// The time on all nodes' clocks.
     now: BootTime,
     /// The group of each message sent, except for those from partitioned nodes.
@@ -79,8 +79,8 @@ impl TestCluster {
         let loops: Vec<_> = voters.iter().map(open).collect();
         let applied = vec![Vec::new(); loops.len()];
         let through = vec![0; loops.len()];
-        let (reads, reads_lost, lost, cut_off, told, now, sent) = Default::default();
-        Self { loops, applied, through, reads, reads_lost, lost, cut_off, told, now, sent }
+        let (reads, reads_lost, lost, partitioned, events, now, sent) = Default::default();
+        Self { loops, applied, through, reads, reads_lost, lost, partitioned, events, now, sent }
     }
 
     /// Starts a ready batch on one node.
@@ -94,7 +94,7 @@ impl TestCluster {
     }
 
     /// Runs ready batches and delivers messages until no work is left.
-    fn settle(&mut self) {
+    fn run_until_idle(&mut self) {
         loop {
             let mut messages = Vec::new();
             let mut moved = false;
@@ -105,7 +105,7 @@ impl TestCluster {
                 messages.extend(ready_batch.messages);
                 raft.log.write(&ready_batch.writes).expect("write");
                 let mut effects = raft.written();
-                self.told.take(at, &mut effects);
+                self.events.take(at, &mut effects);
                 messages.extend(effects.messages);
                 self.lost.extend(effects.lost);
                 self.reads_lost.extend(effects.reads_lost);
@@ -118,10 +118,10 @@ impl TestCluster {
                     }
                 }
             }
-            let is_there = |(_, message): &&(GroupId, Message)| !self.cut_off.contains(&message.from);
+            let is_there = |(_, message): &&(GroupId, Message)| !self.partitioned.contains(&message.from);
             self.sent.extend(messages.iter().filter(is_there).map(|(group, _)| *group));
             for (group, message) in messages {
-                if !self.cut_off.contains(&message.from) && !self.cut_off.contains(&message.to) {
+                if !self.partitioned.contains(&message.from) && !self.partitioned.contains(&message.to) {
                     let to = usize::try_from(message.to - 1).expect("small");
                     self.loops[to].step(group, message).expect("step");
                     moved = true;
@@ -134,26 +134,30 @@ impl TestCluster {
     }
 
     /// Starts a read on a node. Returns its read authority if the same ready batch confirms it.
-    fn ask(&mut self, at: usize) -> Option<ReadAuthority> {
-        let shown = self.loops[at].leases().read_index(GROUP, self.now);
+    fn start_read(&mut self, at: usize) -> Option<ReadAuthority> {
+        let published = self.loops[at].leases().read_index(GROUP, self.now);
         self.loops[at].read(GROUP, Ticket(77)).expect("it believes that it leads");
         let ready_batch = self.ready_batch(at);
         self.loops[at].log.write(&ready_batch.writes).expect("write");
         self.loops[at].written();
         let leased = ready_batch.reads.first().filter(|read| read.grant == ReadAuthority::Lease).map(|read| read.index);
-        assert!(shown.is_none() || shown == leased, "readers are shown {shown:?}, and the loop says {leased:?}");
+        assert!(
+            published.is_none() || published == leased,
+            "the published index is {published:?}, but the loop has {leased:?}"
+        );
         ready_batch.reads.first().map(|read| read.grant)
     }
 
     fn leader(&mut self) -> usize {
         for _ in 0..200 {
-            let leads =
-                |raft: &RaftLoop| !self.cut_off.contains(&raft.node) && raft.role(GROUP).is_some_and(|role| role.leads);
+            let leads = |raft: &RaftLoop| {
+                !self.partitioned.contains(&raft.node) && raft.role(GROUP).is_some_and(|role| role.leads)
+            };
             if let Some(leader) = self.loops.iter().position(leads) {
                 return leader;
             }
             self.tick();
-            self.settle();
+            self.run_until_idle();
         }
         panic!("no leader after 200 ticks");
     }
@@ -162,46 +166,47 @@ impl TestCluster {
 #[test]
 fn a_sole_voter_leads_at_once_and_serves_reads() {
     let mut nodes = TestCluster::new(1);
-    nodes.settle();
+    nodes.run_until_idle();
     assert!(nodes.loops[0].role(GROUP).expect("here").leads);
     nodes.loops[0].propose(GROUP, Ticket(1), b"a").expect("proposed");
-    nodes.settle();
+    nodes.run_until_idle();
     assert_eq!(nodes.applied[0], vec![(2, b"a".to_vec())]);
     nodes.loops[0].read(GROUP, Ticket(2)).expect("read");
-    nodes.settle();
+    nodes.run_until_idle();
     assert_eq!(nodes.reads, vec![(0, Read { group: GROUP, ticket: Ticket(2), index: 2, grant: ReadAuthority::Lease })]);
 }
 
 #[test]
-fn a_new_group_has_a_leader_as_soon_as_a_majority_has_made_it() {
-    let (mut nodes, new) = (TestCluster::new(3), GroupId(2));
+fn a_new_group_elects_a_leader_once_a_majority_has_created_it() {
+    let mut nodes = TestCluster::new(3);
+    let new = GroupId(2);
     let record = GroupRecord { members: Members::voting(vec![1, 2, 3]), ..Default::default() };
     nodes.loops[0].open(new, record.clone(), 0).expect("open");
     nodes.loops[0].campaign(new);
-    nodes.settle();
+    nodes.run_until_idle();
     assert!(!nodes.loops[0].role(new).expect("here").leads);
     nodes.loops[1].open(new, record, 0).expect("open");
-    nodes.settle();
+    nodes.run_until_idle();
     assert!(nodes.loops[0].role(new).expect("here").leads, "no tick has passed");
 }
 
 #[test]
-fn a_leader_cut_off_commits_nothing_and_its_proposal_is_lost_after_healing() {
+fn a_partitioned_leader_commits_nothing_and_loses_its_proposal_after_healing() {
     let mut nodes = TestCluster::new(3);
     let old = nodes.leader();
     nodes.loops[old].propose(GROUP, Ticket(1), b"kept").expect("proposed");
-    nodes.settle();
-    nodes.cut_off.insert(old as u64 + 1);
+    nodes.run_until_idle();
+    nodes.partitioned.insert(old as u64 + 1);
     nodes.loops[old].propose(GROUP, Ticket(2), b"lost").expect("proposed");
-    nodes.settle();
+    nodes.run_until_idle();
     let new = nodes.leader();
     assert_ne!(new, old);
     nodes.loops[new].propose(GROUP, Ticket(3), b"new").expect("proposed");
-    nodes.settle();
-    nodes.cut_off.clear();
+    nodes.run_until_idle();
+    nodes.partitioned.clear();
     for _ in 0..5 {
         nodes.tick();
-        nodes.settle();
+        nodes.run_until_idle();
     }
     let words = |at: usize| nodes.applied[at].iter().map(|(_, data)| data.clone()).collect::<Vec<_>>();
     assert_eq!(words(old), vec![b"kept".to_vec(), b"new".to_vec()]);
@@ -210,7 +215,7 @@ fn a_leader_cut_off_commits_nothing_and_its_proposal_is_lost_after_healing() {
 }
 
 #[test]
-fn followers_are_told_of_commits_once_a_tick() {
+fn the_commit_index_is_broadcast_once_per_tick() {
     let mut nodes = TestCluster::new(3);
     let leader = nodes.leader();
     let follower = (leader + 1) % 3;
@@ -218,35 +223,35 @@ fn followers_are_told_of_commits_once_a_tick() {
     for round in 1..=2 {
         for _ in 0..round {
             nodes.tick();
-            nodes.settle();
+            nodes.run_until_idle();
         }
         let mut seen = Vec::new();
         for offset in 0..3 {
             nodes.loops[leader].propose(GROUP, Ticket(10 * round + offset), b"word").expect("proposed");
-            nodes.settle();
+            nodes.run_until_idle();
             seen.push((nodes.applied[leader].len(), nodes.applied[follower].len()));
         }
         let before = nodes.applied[leader].len() - 3;
         // The first commit is broadcast at once, the second rides on the next append, and the third is still pending.
         assert_eq!(seen, [(before + 1, before + 1), (before + 2, before + 1), (before + 3, before + 2)]);
         nodes.tick();
-        nodes.settle();
+        nodes.run_until_idle();
         assert_eq!(nodes.applied[follower], nodes.applied[leader], "round {round}");
     }
 }
 
 #[test]
-fn a_follower_that_reads_is_told_of_a_commit_within_the_tick() {
+fn a_follower_read_gets_the_commit_index_within_the_tick() {
     let mut nodes = TestCluster::new(3);
     let leader = nodes.leader();
     let follower = (leader + 1) % 3;
     for ticket in 1..=3 {
         nodes.loops[leader].propose(GROUP, Ticket(ticket), b"word").expect("proposed");
-        nodes.settle();
+        nodes.run_until_idle();
     }
     assert_ne!(nodes.applied[follower], nodes.applied[leader]);
     nodes.loops[leader].announce_commit(GROUP);
-    nodes.settle();
+    nodes.run_until_idle();
     assert_eq!(nodes.applied[follower], nodes.applied[leader]);
     nodes.loops[leader].announce_commit(GROUP);
     assert!(nodes.ready_batch(leader).messages.is_empty(), "an index is announced once");
@@ -254,10 +259,10 @@ fn a_follower_that_reads_is_told_of_a_commit_within_the_tick() {
 
 /// All reads between two ready batches share one read index round.
 #[test]
-fn reads_of_a_turn_ask_together() {
+fn reads_of_one_ready_batch_share_a_read_index_round() {
     let mut nodes = TestCluster::new(3);
     let leader = nodes.leader();
-    nodes.settle();
+    nodes.run_until_idle();
     for ticket in 1..=50 {
         nodes.loops[leader].read(GROUP, Ticket(ticket)).expect("a leader");
     }
@@ -268,25 +273,25 @@ fn reads_of_a_turn_ask_together() {
     for (group, message) in ready_batch.messages {
         nodes.loops[usize::try_from(message.to - 1).expect("small")].step(group, message).expect("step");
     }
-    nodes.settle();
+    nodes.run_until_idle();
     let tickets: Vec<_> = nodes.reads.iter().map(|(_, read)| read.ticket.0).collect();
     assert_eq!(tickets, (1..=50).collect::<Vec<_>>());
     // The responses also granted a lease. Let it expire.
     nodes.now.0 += 10 * TICK_MS;
     // A read without a quorum is reported as lost once the leader notices that it is partitioned.
-    nodes.cut_off.insert(leader as u64 + 1);
+    nodes.partitioned.insert(leader as u64 + 1);
     nodes.loops[leader].read(GROUP, Ticket(51)).expect("it still leads");
     for _ in 0..30 {
         nodes.tick();
-        nodes.settle();
+        nodes.run_until_idle();
     }
     assert_eq!(nodes.reads_lost, [Ticket(51)]);
 }
 
 #[test]
-fn a_destroyed_group_does_not_come_back() {
+fn a_destroyed_group_cannot_be_reopened() {
     let mut nodes = TestCluster::new(1);
-    nodes.settle();
+    nodes.run_until_idle();
     nodes.loops[0].propose(GROUP, Ticket(9), b"waits").expect("proposed");
     assert_eq!(nodes.loops[0].destroy(GROUP).expect("destroyed"), [Ticket(9)]);
     let again = GroupRecord { members: Members::voting(vec![1]), ..Default::default() };
@@ -294,7 +299,7 @@ fn a_destroyed_group_does_not_come_back() {
 }
 
 #[test]
-fn a_log_that_ends_below_what_was_applied_is_damage() {
+fn a_log_that_ends_before_the_applied_index_is_corrupt() {
     let log = Arc::new(MemoryLog::default());
     let mut raft = RaftLoop::new(1, log, Timing::default()).expect("new");
     let record = GroupRecord { members: Members::voting(vec![1]), ..Default::default() };
@@ -302,7 +307,7 @@ fn a_log_that_ends_below_what_was_applied_is_damage() {
 }
 
 #[test]
-fn a_cut_log_opens_again_behind_the_cut() {
+fn a_truncated_log_reopens_after_the_truncated_index() {
     let log = Arc::new(MemoryLog::default());
     let record = GroupRecord { members: Members::voting(vec![1]), ..Default::default() };
     let mut raft = RaftLoop::new(1, log.clone(), Timing::default()).expect("new");
@@ -322,7 +327,7 @@ fn a_cut_log_opens_again_behind_the_cut() {
         raft.propose(GROUP, Ticket(i), &[1]).expect("proposed");
         run(&mut raft);
     }
-    raft.truncate_log(GROUP, 8, 1).expect("cut");
+    raft.truncate_log(GROUP, 8, 1).expect("truncates");
     run(&mut raft);
     assert_eq!(log.bounds(GROUP).expect("bounds"), Some((9, 11)));
     let mut raft = RaftLoop::new(1, log.clone(), Timing::default()).expect("new");

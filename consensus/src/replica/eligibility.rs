@@ -18,12 +18,12 @@ use raft::{
 
 use super::{Rejection, Replica};
 
-/// The ticks that a voter has to take over before the next one is asked.
+/// The ticks that a voter has to take over before the next one is tried.
 const TRANSFER_TICKS: u64 = 3;
-/// An ineligible leader steps down after this many ticks, even without a successor.
+/// An ineligible leader steps down after this many ticks, even if no voter has taken over.
 const HANDOVER_TICKS_MAX: u64 = 20;
 /// After this many ticks without another leader, a failed replica rejects requests as [`Rejection::ApplyFailed`]. It
-/// covers a handover that finds no successor and the election that follows.
+/// covers a handover that no voter accepts and the election that follows.
 const LEADERLESS_TICKS_MAX: u64 = 40;
 
 /// The reasons that keep a replica from leading, and its progress in giving up the leadership.
@@ -68,7 +68,7 @@ impl Replica {
 
     /// Returns the index up to which the state machine needs no more entries. A failed one discards all that it gets.
     pub(super) fn consumed(&self) -> u64 {
-        if self.eligibility.has_failed { self.handed_out } else { self.applied }
+        if self.eligibility.has_failed { self.delivered } else { self.applied }
     }
 
     /// Sets whether the node is barred from leading and whether the state machine has failed.
@@ -92,8 +92,12 @@ impl Replica {
                 self.wake_voters();
             }
         }
+
         let is_leaderless = !is_eligible && self.other_leader() == 0;
         self.eligibility.leaderless_ticks = if is_leaderless { self.eligibility.leaderless_ticks + 1 } else { 0 };
+
+        // Campaign as a last resort: the group has been leaderless for long, and a candidate lacks entries that only
+        // this replica can send.
         let is_stuck = self.eligibility.leaderless_ticks >= HANDOVER_TICKS_MAX;
         if std::mem::take(&mut self.eligibility.has_newer_log)
             && is_stuck
@@ -102,6 +106,7 @@ impl Replica {
         {
             self.eligibility.is_passing_on_log = self.campaign_if_voter();
         }
+
         self.resign();
     }
 
@@ -124,21 +129,23 @@ impl Replica {
             // The election timer ends a campaign that fails.
             return;
         }
+
         // The group must be awake to notice that it needs another leader.
         self.note_activity();
         let ticks = self.now - *self.eligibility.handover_at.get_or_insert(self.now);
-        let mut successors = self.other_voters();
+
+        let mut candidates = self.other_voters();
         let raft = &mut self.node.raft;
-        if state != StateRole::Leader || successors.is_empty() || ticks >= HANDOVER_TICKS_MAX {
+        if state != StateRole::Leader || candidates.is_empty() || ticks >= HANDOVER_TICKS_MAX {
             let term = raft.term;
             raft.become_follower(term, 0);
             self.eligibility.handover_at = None;
         } else if ticks.is_multiple_of(TRANSFER_TICKS) {
-            // A voter may be down or ineligible itself, so ask each in turn, starting with the most up-to-date.
-            successors.sort_by_key(|voter| Reverse(raft.prs().get(*voter).map(|of| (of.matched, of.recent_active))));
+            // A voter may be down or ineligible itself, so try each in turn, starting with the most up-to-date.
+            candidates.sort_by_key(|voter| Reverse(raft.prs().get(*voter).map(|of| (of.matched, of.recent_active))));
             let attempt = usize::try_from(ticks / TRANSFER_TICKS).unwrap_or_default();
             raft.abort_leader_transfer();
-            self.node.transfer_leader(successors[attempt % successors.len()]);
+            self.node.transfer_leader(candidates[attempt % candidates.len()]);
         }
     }
 
@@ -148,11 +155,12 @@ impl Replica {
         if !self.node.raft.promotable() {
             return;
         }
-        let (from, term) = (self.node.raft.id, self.node.raft.term + 1);
+        let from = self.node.raft.id;
+        let term = self.node.raft.term + 1;
         for to in self.other_voters() {
             let mut request = Message { from, to, term, ..Default::default() };
             request.set_msg_type(MessageType::MsgRequestPreVote);
-            self.answers.push(request);
+            self.outbox.push(request);
         }
     }
 

@@ -46,8 +46,8 @@ pub(super) enum Hibernation {
     Awake,
     /// A hibernating leader, with the lease support under which each follower confirmed.
     Leader(BTreeMap<u64, LeaseSupport>),
-    /// A hibernating follower. `called_at` is the send time of the leader's request, by the leader's clock.
-    Follower { leader: u64, called_at: BootTime },
+    /// A hibernating follower. `requested_at` is the send time of the leader's request, by the leader's clock.
+    Follower { leader: u64, requested_at: BootTime },
 }
 
 /// A leader's progress in putting its group into hibernation.
@@ -60,7 +60,7 @@ pub(super) struct HibernationRound {
     /// The log's last index, set once the group has been idle for long enough.
     index: Option<u64>,
     /// The followers that have confirmed, with their lease support.
-    asleep: BTreeMap<u64, LeaseSupport>,
+    confirmed: BTreeMap<u64, LeaseSupport>,
     /// The send time of the last heartbeat that wakes followers.
     woke_at: BootTime,
 }
@@ -109,17 +109,20 @@ impl HibernationMessage {
 /// Hibernation logic for both leaders and followers.
 impl Replica {
     pub(crate) fn is_hibernating(&self) -> bool {
-        !matches!(self.sleep, Hibernation::Awake)
+        !matches!(self.hibernation, Hibernation::Awake)
     }
 
     /// Returns the effect of `message` on this replica's hibernation.
     pub(crate) fn wake_reason(&self, message: &Message) -> WakeReason {
-        let (kind, term) = (message.get_msg_type(), self.node.raft.term);
-        match self.sleep {
+        let kind = message.get_msg_type();
+        let term = self.node.raft.term;
+        match self.hibernation {
             Hibernation::Awake => WakeReason::Taken,
             Hibernation::Leader(_) => match kind {
+                // A candidate has lost contact with this leader, whatever its term.
                 MessageType::MsgRequestVote | MessageType::MsgRequestPreVote => WakeReason::Other,
                 _ if message.term < term => WakeReason::Dropped,
+                // A late acknowledgement needs no action from the leader.
                 MessageType::MsgHeartbeatResponse | MessageType::MsgAppendResponse
                     if message.term == term && !message.reject =>
                 {
@@ -128,19 +131,21 @@ impl Replica {
                 _ => WakeReason::Other,
             },
             Hibernation::Follower { .. } if message.term > term => WakeReason::Other,
-            Hibernation::Follower { leader, called_at } if message.term == term && message.from == leader => match kind
-            {
-                MessageType::MsgHeartbeat if is_hibernation_message(message) => WakeReason::Taken,
-                MessageType::MsgHeartbeat if sent_at(message) > called_at => WakeReason::Leader,
-                MessageType::MsgAppend
-                    if message.entries.last().is_some_and(|entry| entry.index > self.last_index()) =>
-                {
-                    WakeReason::Leader
+            Hibernation::Follower { leader, requested_at } if message.term == term && message.from == leader => {
+                match kind {
+                    MessageType::MsgHeartbeat if is_hibernation_message(message) => WakeReason::Taken,
+                    // An older heartbeat was merely delayed, and says nothing about the leader's current state.
+                    MessageType::MsgHeartbeat if sent_at(message) > requested_at => WakeReason::Leader,
+                    MessageType::MsgAppend
+                        if message.entries.last().is_some_and(|entry| entry.index > self.last_index()) =>
+                    {
+                        WakeReason::Leader
+                    }
+                    MessageType::MsgSnapshot if self.needs_snapshot(message) => WakeReason::Leader,
+                    MessageType::MsgTimeoutNow => WakeReason::Leader,
+                    _ => WakeReason::Dropped,
                 }
-                MessageType::MsgSnapshot if self.needs(message) => WakeReason::Leader,
-                MessageType::MsgTimeoutNow => WakeReason::Leader,
-                _ => WakeReason::Dropped,
-            },
+            }
             Hibernation::Follower { .. } => WakeReason::Dropped,
         }
     }
@@ -151,34 +156,37 @@ impl Replica {
 
     /// Returns whether this replica has committed, persisted and applied its whole log, and has no pending work.
     fn is_quiescent(&self) -> bool {
-        let (log, last) = (&self.node.raft.raft_log, self.last_index());
+        let log = &self.node.raft.raft_log;
+        let last = self.last_index();
         let has_all =
-            [log.committed, log.persisted, self.handed_out, self.consumed()].iter().all(|index| *index == last);
+            [log.committed, log.persisted, self.delivered, self.consumed()].iter().all(|index| *index == last);
         has_all
             && self.ready.is_none()
-            && self.held.is_none()
+            && self.pending_snapshot.is_none()
             && self.installing.is_none()
-            && self.held_back.is_empty()
-            && self.answers.is_empty()
+            && self.deferred_entries.is_empty()
+            && self.outbox.is_empty()
             && self.fast_campaign_ticks == 0
     }
 
     /// Handles a hibernation request or confirmation. Called after raft-rs has processed the same message.
-    pub(super) fn handle_hibernation_message(&mut self, word: &HibernationMessage) {
-        if word.kind == MessageType::MsgHeartbeat {
-            self.hibernate_on_request(word);
-        } else if word.term == self.node.raft.term
-            && self.call.index == Some(word.index)
-            && word.sent_at > self.call.woke_at
+    pub(super) fn handle_hibernation_message(&mut self, message: &HibernationMessage) {
+        if message.kind == MessageType::MsgHeartbeat {
+            self.hibernate_on_request(message);
+        } else if message.term == self.node.raft.term
+            && self.hibernation_round.index == Some(message.index)
+            // The confirmation must be for a heartbeat sent after the last waking one, or the follower may be
+            // awake again.
+            && message.sent_at > self.hibernation_round.woke_at
         {
-            self.call.asleep.insert(word.from, word.support);
+            self.hibernation_round.confirmed.insert(message.from, message.support);
         }
     }
 
-    fn hibernate(&mut self, sleep: Hibernation) {
-        self.sleep = sleep;
+    fn hibernate(&mut self, hibernation: Hibernation) {
+        self.hibernation = hibernation;
         // Free caches and buffers, which will not be needed soon.
-        self.node.mut_store().rest();
+        self.node.mut_store().free_cache();
         self.pending.shrink_to_fit();
         let raft = &mut self.node.raft;
         raft.maybe_free_inflight_buffers();
@@ -190,38 +198,42 @@ impl Replica {
 impl Replica {
     /// Records activity in the group: restarts the idle timer and wakes a hibernating leader.
     pub(crate) fn note_activity(&mut self) {
-        (self.call.busy_at, self.call.index) = (self.now, None);
-        self.call.asleep.clear();
-        if matches!(self.sleep, Hibernation::Leader(_)) {
-            self.sleep = Hibernation::Awake;
+        (self.hibernation_round.busy_at, self.hibernation_round.index) = (self.now, None);
+        self.hibernation_round.confirmed.clear();
+        if matches!(self.hibernation, Hibernation::Leader(_)) {
+            self.hibernation = Hibernation::Awake;
             // The leader has sent no heartbeats for a long time, so give the quorum check a full timeout.
             self.node.raft.election_elapsed = 0;
             self.node.ping();
         }
     }
 
-    /// Returns whether the group has no pending work and every member outside `away` has the whole log.
-    fn is_idle(&self, away: &BTreeSet<u64>) -> bool {
-        let (raft, log, last) = (&self.node.raft, self.node.store(), self.last_index());
-        let is_wanted = |(term, wanted): &(u64, _)| {
+    /// Returns whether the group has no pending work and every member outside `silent` has the whole log.
+    fn is_idle(&self, silent: &BTreeSet<u64>) -> bool {
+        let raft = &self.node.raft;
+        let log = self.node.store();
+        let last = self.last_index();
+        // A target from another term is not acted on, so it cannot keep the group awake.
+        let has_converged = |(term, wanted): &(u64, _)| {
             *term != raft.term
                 || (self.members().next(wanted, raft.id, |_| false) == MembershipStep::Converged
                     && self.converged_members().is_some())
         };
+
         raft.state == StateRole::Leader
             && self.is_quiescent()
             && raft.commit_to_current_term()
             && raft.lead_transferee.is_none()
             && self.members().outgoing.is_empty()
-            && self.wanted_members.as_ref().is_none_or(is_wanted)
-            && self.waiting.tickets.is_empty()
+            && self.wanted_members.as_ref().is_none_or(has_converged)
+            && self.proposal_batch.tickets.is_empty()
             && self.reads.is_empty()
-            && self.rounds.is_empty()
-            && log.standing.is_none()
+            && self.read_rounds.is_empty()
+            && log.active_offer.is_none()
             && log.wanted.borrow().is_empty()
             && raft.prs().iter().all(|(member, progress)| {
                 let has_all = progress.matched == last && progress.pending_request_snapshot == INVALID_INDEX;
-                has_all || away.contains(member)
+                has_all || silent.contains(member)
             })
     }
 
@@ -232,55 +244,61 @@ impl Replica {
         if raft.state != StateRole::Leader {
             return;
         }
+
         let members = || raft.prs().iter().map(|(member, _)| *member);
-        let away: BTreeSet<u64> = members().filter(|member| *member != raft.id && nodes.is_silent(*member)).collect();
-        if self.call.term != raft.term || !self.is_idle(&away) {
-            self.call.term = raft.term;
+        let silent: BTreeSet<u64> = members().filter(|member| *member != raft.id && nodes.is_silent(*member)).collect();
+        // Confirmations are void after a change of term or any new work, so the round starts over.
+        if self.hibernation_round.term != raft.term || !self.is_idle(&silent) {
+            self.hibernation_round.term = raft.term;
             return self.note_activity();
         }
-        if self.now - self.call.busy_at < self.limits.hibernate_ticks {
+        if self.now - self.hibernation_round.busy_at < self.limits.hibernate_ticks {
             return;
         }
-        let is_hibernating = |member: &u64| *member == raft.id || self.call.asleep.contains_key(member);
+
+        let is_hibernating = |member: &u64| *member == raft.id || self.hibernation_round.confirmed.contains_key(member);
         let voters = &self.members().voters;
         let has_majority = 2 * voters.iter().filter(|voter| is_hibernating(voter)).count() > voters.len();
-        if has_majority && members().all(|member| is_hibernating(&member) || away.contains(&member)) {
-            self.call.index = None;
+        if has_majority && members().all(|member| is_hibernating(&member) || silent.contains(&member)) {
+            self.hibernation_round.index = None;
             // Any member that still lags is silent, and without ticks its exemption from the lag limits would never
             // expire.
-            self.lag.forget();
-            let asleep = std::mem::take(&mut self.call.asleep);
-            self.hibernate(Hibernation::Leader(asleep));
+            self.lag.clear_exemptions();
+            let confirmed = std::mem::take(&mut self.hibernation_round.confirmed);
+            self.hibernate(Hibernation::Leader(confirmed));
         } else {
-            self.call.index = Some(self.last_index());
+            // The next heartbeats carry this index as a request to hibernate.
+            self.hibernation_round.index = Some(self.last_index());
         }
     }
 
     /// Marks an outgoing heartbeat as a hibernation request if a round is in progress. Any other heartbeat wakes the
     /// followers.
     pub(super) fn request_hibernation(&mut self, heartbeat: &mut Message) {
-        match self.call.index {
-            Some(index) if self.call.term == heartbeat.term && self.clock > self.call.woke_at => {
+        match self.hibernation_round.index {
+            Some(index)
+                if self.hibernation_round.term == heartbeat.term && self.clock > self.hibernation_round.woke_at =>
+            {
                 heartbeat.index = index
             }
             _ => {
-                self.call.woke_at = self.clock;
-                self.call.asleep.clear();
+                self.hibernation_round.woke_at = self.clock;
+                self.hibernation_round.confirmed.clear();
             }
         }
     }
 
     /// Returns whether this replica is the hibernating leader of a group that has `node` as a member.
     pub(crate) fn leads_hibernating(&self, node: u64) -> bool {
-        matches!(self.sleep, Hibernation::Leader(_)) && self.members().contains(node)
+        matches!(self.hibernation, Hibernation::Leader(_)) && self.members().contains(node)
     }
 
     /// Extends a hibernating leader's lease using the liveness acknowledgements of its followers' nodes.
     pub(crate) fn renew_lease(&mut self, nodes: &NodeLiveness) {
-        let Hibernation::Leader(asleep) = &self.sleep else { return };
-        for (member, support) in asleep {
-            if let Some(sent_at) = nodes.answered(*member, *support) {
-                self.lease.answered(self.node.raft.term, *member, sent_at);
+        let Hibernation::Leader(confirmed) = &self.hibernation else { return };
+        for (member, support) in confirmed {
+            if let Some(sent_at) = nodes.acknowledged_at(*member, *support) {
+                self.lease.acknowledge(self.node.raft.term, *member, sent_at);
             }
         }
     }
@@ -290,45 +308,50 @@ impl Replica {
 impl Replica {
     /// Probes a silent leader, which wakes it if it is hibernating. Called once per tick.
     pub(super) fn probe_leader(&mut self) {
-        let (raft, patience) = (&self.node.raft, self.timing.election_ticks.div_ceil(2));
-        let is_silent = raft.election_elapsed > 0 && raft.election_elapsed.is_multiple_of(patience);
+        let raft = &self.node.raft;
+        let probe_ticks = self.timing.election_ticks.div_ceil(2);
+        let is_silent = raft.election_elapsed > 0 && raft.election_elapsed.is_multiple_of(probe_ticks);
         if raft.state == StateRole::Follower && raft.leader_id != 0 && is_silent {
-            let (from, to, term) = (raft.id, raft.leader_id, raft.term);
-            let mut question = Message { from, to, term, reject: true, ..Default::default() };
-            question.set_msg_type(MessageType::MsgHeartbeatResponse);
-            self.answers.push(question);
+            let from = raft.id;
+            let to = raft.leader_id;
+            let term = raft.term;
+            // A rejection is the kind of response that a hibernating leader does not drop.
+            let mut probe = Message { from, to, term, reject: true, ..Default::default() };
+            probe.set_msg_type(MessageType::MsgHeartbeatResponse);
+            self.outbox.push(probe);
         }
     }
 
     /// Hibernates at the leader's request, if this replica has the whole log and is quiescent.
-    fn hibernate_on_request(&mut self, call: &HibernationMessage) {
+    fn hibernate_on_request(&mut self, request: &HibernationMessage) {
         let raft = &self.node.raft;
-        let follows = (raft.state, raft.leader_id, raft.term) == (StateRole::Follower, call.from, call.term);
-        if !follows || call.index != self.last_index() || !self.is_quiescent() {
+        let follows = (raft.state, raft.leader_id, raft.term) == (StateRole::Follower, request.from, request.term);
+        if !follows || request.index != self.last_index() || !self.is_quiescent() {
             return;
         }
-        match &mut self.sleep {
-            Hibernation::Follower { called_at, .. } => *called_at = call.sent_at.max(*called_at),
-            _ => self.hibernate(Hibernation::Follower { leader: call.from, called_at: call.sent_at }),
+
+        match &mut self.hibernation {
+            Hibernation::Follower { requested_at, .. } => *requested_at = request.sent_at.max(*requested_at),
+            _ => self.hibernate(Hibernation::Follower { leader: request.from, requested_at: request.sent_at }),
         }
     }
 
     /// Marks a heartbeat response to the leader as a confirmation, if this replica is hibernating.
-    pub(super) fn report_hibernating(&self, answer: &mut Message) {
-        if matches!(self.sleep, Hibernation::Follower { leader, .. } if leader == answer.to) {
-            answer.index = self.last_index();
+    pub(super) fn report_hibernating(&self, response: &mut Message) {
+        if matches!(self.hibernation, Hibernation::Follower { leader, .. } if leader == response.to) {
+            response.index = self.last_index();
         }
     }
 
     /// Returns the leader, if this replica is a hibernating follower.
     pub(crate) fn hibernating_leader(&self) -> Option<u64> {
-        if let Hibernation::Follower { leader, .. } = self.sleep { Some(leader) } else { None }
+        if let Hibernation::Follower { leader, .. } = self.hibernation { Some(leader) } else { None }
     }
 
     /// Wakes the replica and takes over its node's lease `promise`. Once that has expired, the replica soon campaigns
     /// unless a leader contacts it.
     pub(crate) fn wake(&mut self, promise: LeasePromise) {
-        self.sleep = Hibernation::Awake;
+        self.hibernation = Hibernation::Awake;
         self.promise = self.promise.later(promise);
         self.node.raft.election_elapsed = if self.promise.holds(self.clock) { 0 } else { self.timing.election_ticks };
     }

@@ -31,8 +31,11 @@ impl Replica {
         {
             return false;
         }
-        let known = self.incarnations.get(&message.from).copied().unwrap_or_default();
-        if message.priority > known {
+
+        let latest = self.incarnations.get(&message.from).copied().unwrap_or_default();
+        if message.priority > latest {
+            // The new incarnation has an empty log, so the leader probes it from the end of its own log as after an
+            // election.
             self.incarnations.insert(message.from, message.priority);
             let last = raft.raft_log.last_index();
             if let Some(progress) = raft.mut_prs().get_mut(message.from) {
@@ -42,7 +45,8 @@ impl Replica {
                 progress.next_idx = last + 1;
             }
         }
-        message.priority < known
+
+        message.priority < latest
     }
 
     /// Caps a heartbeat's commit index at the last local index. The leader may still assume the longer log of an
@@ -56,7 +60,8 @@ impl Replica {
     /// Fails if a heartbeat commits entries beyond the local log, on which raft-rs would panic. A leader sends a
     /// follower no commit index above the one that the follower has acknowledged.
     pub(super) fn check_commit(&self, message: &Message) -> Result<()> {
-        let (term, last) = (self.node.raft.term, self.node.raft.raft_log.last_index());
+        let term = self.node.raft.term;
+        let last = self.node.raft.raft_log.last_index();
         if message.get_msg_type() == MessageType::MsgHeartbeat && message.term >= term && message.commit > last {
             return Err(Error::LogLost { group: self.group, last, acknowledged: message.commit });
         }

@@ -21,16 +21,18 @@ impl Replica {
 
     /// Updates the promise or the lease from an incoming message, and strips the send time from a heartbeat response.
     pub(super) fn update_lease(&mut self, message: &mut Message) {
-        let (term, leads) = (self.node.raft.term, self.node.raft.state == StateRole::Leader);
+        let term = self.node.raft.term;
+        let leads = self.node.raft.state == StateRole::Leader;
         match message.get_msg_type() {
             MessageType::MsgHeartbeat if message.term >= term => self.promise = LeasePromise::Heard,
             MessageType::MsgHeartbeatResponse => {
+                // raft-rs matches read index responses by context, so it must get back exactly the bytes that it sent.
                 let Some((context, sent_at)) = message.context.split_last_chunk::<8>() else { return };
                 let sent_at = BootTime(u64::from_le_bytes(*sent_at));
                 let context = message.context.slice_ref(context);
                 message.context = context;
                 if leads && message.term == term {
-                    self.lease.answered(term, message.from, sent_at);
+                    self.lease.acknowledge(term, message.from, sent_at);
                 }
             }
             _ => {}
@@ -38,7 +40,7 @@ impl Replica {
     }
 
     /// Adds the lease, hibernation and incarnation fields to outgoing messages.
-    pub(super) fn outgoing(&mut self, mut messages: Vec<Message>) -> Vec<Message> {
+    pub(super) fn stamp_outgoing(&mut self, mut messages: Vec<Message>) -> Vec<Message> {
         let incarnation = self.incarnation();
         for message in &mut messages {
             match message.get_msg_type() {
@@ -48,7 +50,7 @@ impl Replica {
                 }
                 MessageType::MsgHeartbeatResponse => self.report_hibernating(message),
                 MessageType::MsgAppendResponse => message.priority = incarnation,
-                MessageType::MsgTimeoutNow => self.lease.hand_over(message.term),
+                MessageType::MsgTimeoutNow => self.lease.begin_transfer(message.term),
                 _ => {}
             }
         }
@@ -56,19 +58,23 @@ impl Replica {
     }
 
     /// Returns the lease, if this replica is a leader with a valid lease and has committed an entry in its term.
-    pub(super) fn leased(&self) -> Option<LeaseState> {
+    pub(super) fn valid_lease(&self) -> Option<LeaseState> {
         let raft = Some(&self.node.raft).filter(|_| self.is_acting_leader())?;
-        let (term, committed) = (raft.term, raft.raft_log.committed);
+        let term = raft.term;
+        let committed = raft.raft_log.committed;
         let end = self.lease.end(term, raft.id, self.members());
         // This stays true for the whole term, and `commit_to_current_term` may have to read the log.
-        let knows_commit = || self.shown.is_some_and(|shown| shown.term == term) || raft.commit_to_current_term();
+        let knows_commit = || {
+            self.published_lease.is_some_and(|published_lease| published_lease.term == term)
+                || raft.commit_to_current_term()
+        };
         (self.clock < end && knows_commit()).then_some(LeaseState { term, committed, end })
     }
 
     /// Publishes the current lease, or its absence, to readers on other threads.
-    pub(crate) fn show_lease(&mut self, leases: &Leases) {
-        let leased = self.leased();
-        if std::mem::replace(&mut self.shown, leased) != leased {
+    pub(crate) fn publish_lease(&mut self, leases: &Leases) {
+        let leased = self.valid_lease();
+        if std::mem::replace(&mut self.published_lease, leased) != leased {
             leases.set(self.group, leased);
         }
     }

@@ -19,55 +19,63 @@ impl Replica {
             return Err(OfferRejected);
         }
         let (term, members) = (log.term(offer.index).map_err(|_| OfferRejected)?, log.record.members.clone());
-        self.withdraw();
+
+        self.withdraw_offer();
         self.note_activity();
-        self.node.mut_store().standing = Some(ActiveOffer::new(offer, term, members, self.now));
+        self.node.mut_store().active_offer = Some(ActiveOffer::new(offer, term, members, self.now));
         self.node.mut_store().wanted.get_mut().clear();
         Ok(())
     }
 
-    pub(crate) fn renew(&mut self) {
-        if let Some(standing) = &mut self.node.mut_store().standing {
-            standing.used(self.now);
+    pub(crate) fn renew_offer(&mut self) {
+        if let Some(active_offer) = &mut self.node.mut_store().active_offer {
+            active_offer.used(self.now);
         }
     }
 
-    pub(crate) fn withdraw(&mut self) {
-        if let Some(standing) = self.node.mut_store().standing.take() {
-            self.released.push(standing.offer);
+    pub(crate) fn withdraw_offer(&mut self) {
+        if let Some(active_offer) = self.node.mut_store().active_offer.take() {
+            self.released.push(active_offer.offer);
             self.probe_again(0);
         }
     }
 
     /// Maintains the snapshot offer and the followers that wait for it. Called once per tick.
     pub(super) fn tick_offer(&mut self) {
-        let (now, limits) = (self.now, self.limits);
+        let now = self.now;
+        let limits = self.limits;
         let leads = self.node.raft.state == StateRole::Leader;
         if leads {
-            let voters = self.voters();
+            let voters = self.matched_indexes();
             self.lag.observe(&voters, self.node.raft.raft_log.last_index(), now, &limits);
+
             // A follower that has a state needs no further snapshot. raft-rs would otherwise keep sending them.
             for (_, progress) in self.node.raft.mut_prs().iter_mut().filter(|(_, progress)| progress.matched > 0) {
                 progress.pending_request_snapshot = INVALID_INDEX;
             }
-            if let Some(standing) = &mut self.node.mut_store().standing {
-                let index = standing.offer.index;
+
+            // A recipient that has installed the snapshot gets time to catch up. The offer ends with the last
+            // recipient.
+            if let Some(active_offer) = &mut self.node.mut_store().active_offer {
+                let index = active_offer.offer.index;
                 let has: Vec<u64> = voters.iter().filter(|(_, at)| *at >= index).map(|(voter, _)| *voter).collect();
-                let (served, last) = standing.served(&has);
+                let (served, last) = active_offer.served(&has);
                 for voter in served {
-                    self.lag.wait_for(voter, index, now);
+                    self.lag.exempt_voter(voter, index, now);
                 }
                 if last {
-                    self.withdraw();
+                    self.withdraw_offer();
                 }
             }
+
             self.probe_again(limits.resend_ticks);
         } else {
-            self.lag.forget();
+            self.lag.clear_exemptions();
             self.sent_at.clear();
         }
-        if self.node.store().standing.as_ref().is_some_and(|standing| standing.expired(now, &limits)) {
-            self.withdraw();
+
+        if self.node.store().active_offer.as_ref().is_some_and(|active_offer| active_offer.expired(now, &limits)) {
+            self.withdraw_offer();
         }
     }
 
@@ -82,6 +90,7 @@ impl Replica {
                 waiting.push(*voter);
             }
         }
+
         self.sent_at.retain(|voter, _| waiting.contains(voter));
         for voter in waiting {
             if self.now - *self.sent_at.entry(voter).or_insert(self.now) >= after {
@@ -115,15 +124,16 @@ impl Replica {
     ///
     /// Such a replica cannot replay the log, which does not contain the initial membership, so it requests a snapshot.
     /// It also does not vote unless it is an initial member, because a candidate might count the vote.
-    pub(super) fn is_for_newcomer(&mut self, message: &Message) -> bool {
+    pub(super) fn intercept_while_stateless(&mut self, message: &Message) -> bool {
         if self.node.raft.prs().iter().next().is_some() {
             return false;
         }
+
         match message.get_msg_type() {
             // raft-rs itself responds to a leader from an older term.
             MessageType::MsgAppend if message.term < self.node.raft.term => false,
             MessageType::MsgAppend => {
-                let mut answer = Message {
+                let mut response = Message {
                     to: message.from,
                     from: self.node.raft.id,
                     term: message.term,
@@ -133,8 +143,8 @@ impl Replica {
                     priority: self.incarnation(),
                     ..Default::default()
                 };
-                answer.set_msg_type(MessageType::MsgAppendResponse);
-                self.answers.push(answer);
+                response.set_msg_type(MessageType::MsgAppendResponse);
+                self.outbox.push(response);
                 true
             }
             MessageType::MsgRequestVote | MessageType::MsgRequestPreVote => !self.members().contains(self.node.raft.id),
@@ -144,24 +154,28 @@ impl Replica {
     }
 
     /// Returns whether the snapshot in `message` must be fetched. raft-rs responds to all other snapshots immediately.
-    pub(super) fn needs(&self, message: &Message) -> bool {
-        let (raft, metadata) = (&self.node.raft, message.get_snapshot().get_metadata());
+    pub(super) fn needs_snapshot(&self, message: &Message) -> bool {
+        let raft = &self.node.raft;
+        let metadata = message.get_snapshot().get_metadata();
         message.term >= raft.term
             && metadata.index > raft.raft_log.committed
             && !raft.raft_log.match_term(metadata.index, metadata.term)
     }
 
     pub(crate) fn install(&mut self, index: u64, keyspace: u64) {
-        match &mut self.held {
-            Some(held) if held.index() == index && held.keyspace.is_none() => held.keyspace = Some(keyspace),
+        match &mut self.pending_snapshot {
+            Some(pending) if pending.index() == index && pending.keyspace.is_none() => {
+                pending.keyspace = Some(keyspace)
+            }
+            // The fetch was abandoned, or another keyspace has already completed it.
             _ => self.discarded.push(keyspace),
         }
         self.try_install();
     }
 
-    pub(crate) fn abandon(&mut self) {
-        if self.held.as_ref().is_some_and(|held| held.keyspace.is_none()) {
-            self.held = None;
+    pub(crate) fn abandon_fetch(&mut self) {
+        if self.pending_snapshot.as_ref().is_some_and(|pending| pending.keyspace.is_none()) {
+            self.pending_snapshot = None;
         }
     }
 
@@ -169,15 +183,20 @@ impl Replica {
     /// known.
     pub(crate) fn try_install(&mut self) {
         let raft = &self.node.raft;
-        let Some(keyspace) = self.held.as_ref().and_then(|held| held.keyspace) else { return };
-        let Some(mut held) = self.held.take_if(|held| held.message.term >= raft.term || raft.leader_id != 0) else {
+        let Some(keyspace) = self.pending_snapshot.as_ref().and_then(|pending| pending.keyspace) else { return };
+        let Some(mut pending) =
+            self.pending_snapshot.take_if(|pending| pending.message.term >= raft.term || raft.leader_id != 0)
+        else {
             return;
         };
-        if held.message.term < raft.term {
+
+        if pending.message.term < raft.term {
             // The snapshot holds only committed data, so the current leader could equally have sent it.
-            (held.message.term, held.message.from) = (raft.term, raft.leader_id);
+            (pending.message.term, pending.message.from) = (raft.term, raft.leader_id);
         }
-        let taken = raft.leader_id != raft.id && self.node.step(held.message).is_ok();
+
+        // raft-rs may ignore the snapshot, for example because the log has caught up in the meantime.
+        let taken = raft.leader_id != raft.id && self.node.step(pending.message).is_ok();
         if taken && self.node.snap().is_some() {
             self.installing = Some(keyspace);
         } else {

@@ -37,15 +37,15 @@ const RECORD_HEADER_BYTES: usize = 16;
 /// The most bytes to checksum while searching for a valid record after an invalid one. Takes about a second.
 const SCANNED_BYTES_MAX: usize = 4 << 30;
 /// The size of the chunks that a scrub reads.
-const PIECE_BYTES: u64 = 256 << 10;
+const CHUNK_BYTES: u64 = 256 << 10;
 /// The Linux error number for an I/O error.
 const EIO: i32 = 5;
 /// The number of digits in the file number that starts a file name.
 const NUMBER_DIGITS: usize = 16;
 /// The extension of append files, which receive new records.
-const APPENDED: &str = ".raftlog";
+const APPEND_EXTENSION: &str = ".raftlog";
 /// The extension of rewrite files, to which a purge moves old records.
-pub(super) const MOVED: &str = ".rewrite";
+pub(super) const REWRITE_EXTENSION: &str = ".rewrite";
 
 /// A corrupt file of the shared log.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -59,13 +59,13 @@ pub struct CorruptLogFile {
     pub reason: String,
 }
 
-/// Returns the log files with the extension `ending`, by file number.
-pub(super) fn files(dir: &Path, ending: &str) -> Result<BTreeMap<u64, PathBuf>> {
+/// Returns the log files with `extension`, by file number.
+pub(super) fn files(dir: &Path, extension: &str) -> Result<BTreeMap<u64, PathBuf>> {
     let failed = |error: std::io::Error| Error::Log(format!("list {}: {error}", dir.display()));
     let mut files = BTreeMap::new();
     for entry in fs::read_dir(dir).map_err(failed)? {
         let path = entry.map_err(failed)?.path();
-        let name = path.file_name().and_then(|name| name.to_str()).and_then(|name| name.strip_suffix(ending));
+        let name = path.file_name().and_then(|name| name.to_str()).and_then(|name| name.strip_suffix(extension));
         if let Some(number) = name.filter(|name| name.len() == NUMBER_DIGITS).and_then(|name| name.parse().ok()) {
             files.insert(number, path);
         }
@@ -79,27 +79,32 @@ pub(super) fn files(dir: &Path, ending: &str) -> Result<BTreeMap<u64, PathBuf>> 
 /// # Errors
 /// [`Error::CorruptFile`] for the first corrupt record.
 pub(super) fn check(dir: &Path, synced: SyncPosition) -> Result<()> {
-    for ending in [APPENDED, MOVED] {
-        let files = files(dir, ending)?;
+    for extension in [APPEND_EXTENSION, REWRITE_EXTENSION] {
+        let files = files(dir, extension)?;
         let last = files.keys().next_back().copied();
         // The marked file itself may be gone, but only if a later file has replaced it.
-        if ending == MOVED && last.unwrap_or(0) < synced.file {
+        if extension == REWRITE_EXTENSION && last.unwrap_or(0) < synced.file {
             let missing = format!("{}: rewrite file {} is missing", dir.display(), synced.file);
             return Err(Error::Log(missing));
         }
+
         for (number, path) in &files {
             let bytes = fs::read(path).map_err(|error| Error::Log(format!("read {}: {error}", path.display())))?;
             let is_last = last == Some(*number);
-            let mut found = damage(&bytes, *number, is_last);
-            if ending == MOVED && is_last {
-                let whole = valid_bytes(&bytes, *number);
-                let marked = if *number == synced.file { synced.bytes } else { 0 };
-                if (whole as u64) < marked {
-                    found = Some((whole, "invalid record in the synced part of the file"));
+            let mut found = find_corruption(&bytes, *number, is_last);
+
+            // In the last rewrite file the sync marker decides: invalid data is corruption before it and a torn write
+            // after it.
+            if extension == REWRITE_EXTENSION && is_last {
+                let valid_length = valid_bytes(&bytes, *number);
+                let synced_bytes = if *number == synced.file { synced.bytes } else { 0 };
+                if (valid_length as u64) < synced_bytes {
+                    found = Some((valid_length, "invalid record in the synced part of the file"));
                 } else if found.take().is_some() {
-                    cut_off(path, whole)?;
+                    truncate_file(path, valid_length)?;
                 }
             }
+
             if let Some((offset, reason)) = found {
                 return Err(
                     CorruptLogFile { path: path.clone(), offset: offset as u64, reason: reason.to_owned() }.into()
@@ -116,21 +121,22 @@ pub(super) fn check(dir: &Path, synced: SyncPosition) -> Result<()> {
 /// # Errors
 /// [`Error::CorruptFile`] for the first corrupt record.
 pub(super) fn scrub(dir: &Path, throttle: &mut dyn FnMut(usize) -> ControlFlow<()>) -> Result<ControlFlow<()>> {
-    for ending in [APPENDED, MOVED] {
-        let mut closed = files(dir, ending)?;
+    for extension in [APPEND_EXTENSION, REWRITE_EXTENSION] {
+        let mut closed = files(dir, extension)?;
         closed.pop_last();
         for (number, path) in closed {
             let mut bytes = Vec::new();
             let found = match read(&path, &mut bytes, throttle) {
                 Ok(ControlFlow::Break(())) => return Ok(ControlFlow::Break(())),
                 Ok(ControlFlow::Continue(())) => {
-                    damage(&bytes, number, false).map(|(offset, reason)| (offset, reason.to_owned()))
+                    find_corruption(&bytes, number, false).map(|(offset, reason)| (offset, reason.to_owned()))
                 }
                 Err(error) if error.kind() == ErrorKind::NotFound => None,
                 // The device cannot read a sector of the file.
                 Err(error) if error.raw_os_error() == Some(EIO) => Some((bytes.len(), error.to_string())),
                 Err(error) => return Err(Error::Log(format!("read {}: {error}", path.display()))),
             };
+
             // If the file still exists, it did not change during the read: the engine renames a file before recycling
             // it.
             if let Some((offset, reason)) = found
@@ -151,19 +157,19 @@ fn read(
 ) -> io::Result<ControlFlow<()>> {
     let mut file = fs::File::open(path)?;
     loop {
-        let piece = file.by_ref().take(PIECE_BYTES).read_to_end(bytes)?;
-        if piece == 0 {
+        let chunk_bytes = file.by_ref().take(CHUNK_BYTES).read_to_end(bytes)?;
+        if chunk_bytes == 0 {
             return Ok(ControlFlow::Continue(()));
         }
-        if throttle(piece).is_break() {
+        if throttle(chunk_bytes).is_break() {
             return Ok(ControlFlow::Break(()));
         }
     }
 }
 
 /// Truncates a file to a length of `bytes`. Deletes it if that is 0, which means that it has no valid header.
-fn cut_off(path: &Path, bytes: usize) -> Result<()> {
-    let cut = || {
+fn truncate_file(path: &Path, bytes: usize) -> Result<()> {
+    let truncate = || {
         if bytes == 0 {
             return fs::remove_file(path);
         }
@@ -171,16 +177,18 @@ fn cut_off(path: &Path, bytes: usize) -> Result<()> {
         file.set_len(bytes as u64)?;
         file.sync_all()
     };
-    cut().map_err(|error: std::io::Error| Error::Log(format!("truncate {}: {error}", path.display())))
+    truncate().map_err(|error: std::io::Error| Error::Log(format!("truncate {}: {error}", path.display())))
 }
 
 /// Returns the offset and description of a file's corruption, if any. The last file may have a torn tail.
-fn damage(bytes: &[u8], number: u64, is_last: bool) -> Option<(usize, &'static str)> {
+fn find_corruption(bytes: &[u8], number: u64, is_last: bool) -> Option<(usize, &'static str)> {
     let Some((start, signature)) = header(bytes, number) else {
         // Try both signatures, because the corrupt header does not give the version.
         let holds = [0, number as u32].into_iter().any(|signature| next_valid(bytes, 0, signature).is_some());
         return (holds || !is_last).then_some((0, "invalid file header"));
     };
+
+    // A file may end in zeros. Other data after the valid records is tolerated only as the last file's torn tail.
     let at = end_of_valid(bytes, start, signature);
     let rest = &bytes[at..];
     if rest.iter().all(|byte| *byte == 0) {
@@ -199,7 +207,7 @@ pub(super) fn valid_bytes(bytes: &[u8], number: u64) -> usize {
 
 fn end_of_valid(bytes: &[u8], start: usize, signature: u32) -> usize {
     let mut at = start;
-    while let Some(length) = whole(&bytes[at..], signature) {
+    while let Some(length) = valid_record_bytes(&bytes[at..], signature) {
         at += length;
     }
     at
@@ -231,23 +239,26 @@ fn next_valid(bytes: &[u8], from: usize, signature: u32) -> Option<usize> {
     (from..bytes.len()).find(|at| {
         let Some((length, _)) = lengths(&bytes[*at..]) else { return false };
         left = left.saturating_sub(length);
-        left == 0 || whole(&bytes[*at..], signature).is_some()
+        left == 0 || valid_record_bytes(&bytes[*at..], signature).is_some()
     })
 }
 
 /// Returns the length and footer offset of the record at the start of `bytes`, if its header is plausible.
 fn lengths(bytes: &[u8]) -> Option<(usize, usize)> {
     let mut rest = bytes;
-    let (packed, footer) = (take_u64(&mut rest)?, take_u64(&mut rest)?);
-    let (length, footer) = (usize::try_from(packed >> 8).ok()?, usize::try_from(footer).ok()?);
+    let packed = take_u64(&mut rest)?;
+    let footer = take_u64(&mut rest)?;
+    let length = usize::try_from(packed >> 8).ok()?;
+    let footer = usize::try_from(footer).ok()?;
     let fits = packed & 0xff <= 1 && (RECORD_HEADER_BYTES..length).contains(&footer) && length <= bytes.len();
     fits.then_some((length, footer))
 }
 
 /// Returns the length of the record at the start of `bytes`, if the record is valid.
-fn whole(bytes: &[u8], signature: u32) -> Option<usize> {
+fn valid_record_bytes(bytes: &[u8], signature: u32) -> Option<usize> {
     let (length, footer) = lengths(bytes)?;
-    let (entries, footer) = (&bytes[RECORD_HEADER_BYTES..footer], &bytes[footer..length]);
+    let entries = &bytes[RECORD_HEADER_BYTES..footer];
+    let footer = &bytes[footer..length];
     let holds = has_crc(footer, signature) && (entries.is_empty() || has_crc(entries, 0));
     holds.then_some(length)
 }
@@ -276,15 +287,15 @@ mod tests {
 
     /// Returns the log's entire contents as text.
     fn content(log: &SharedLog) -> Result<Vec<String>> {
-        let mut said = Vec::new();
+        let mut lines = Vec::new();
         for (group, record) in log.groups()? {
-            said.push(format!("{group} is {record:?} {:?}", log.hard_state(group)?));
+            lines.push(format!("{group} is {record:?} {:?}", log.hard_state(group)?));
             let Some((first, last)) = log.bounds(group)? else { continue };
-            said.extend(
+            lines.extend(
                 log.entries(group, first, last + 1, None)?.iter().map(|entry| format!("{group} has {entry:?}")),
             );
         }
-        Ok(said)
+        Ok(lines)
     }
 
     fn read(dir: &Path) -> Result<Vec<String>> {
@@ -303,8 +314,9 @@ mod tests {
     /// A flipped bit or a truncated file is detected, is harmless, or looks like a torn tail. A flipped bit never
     /// silently loses a write before the last one.
     #[test]
-    fn nothing_but_the_last_write_is_ever_missing() {
-        let (dir, work) = (tempfile::tempdir().expect("a directory"), tempfile::tempdir().expect("a directory"));
+    fn a_bit_flip_silently_loses_at_most_the_last_write() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let work = tempfile::tempdir().expect("a directory");
         let log = SharedLog::open(dir.path(), LOG_BYTES).expect("opens");
         let mut seed = 3;
         let mut without_last = Vec::new();
@@ -330,13 +342,16 @@ mod tests {
         copy(dir.path(), work.path());
         assert_eq!(read(work.path()).expect("opens"), all);
         let files: Vec<_> = fs::read_dir(dir.path()).expect("lists").map(|file| file.expect("lists").path()).collect();
-        let files: Vec<_> = files.iter().filter(|path| path.extension().is_some_and(|one| one == "raftlog")).collect();
+        let files: Vec<_> =
+            files.iter().filter(|path| path.extension().is_some_and(|extension| extension == "raftlog")).collect();
         assert!(files.len() > 3, "{files:?}");
-        let (mut found, mut harmless, mut cut) = (0_usize, 0_usize, 0_usize);
+        let mut found = 0_usize;
+        let mut harmless = 0_usize;
+        let mut truncated = 0_usize;
         let rounds_min = galoo_harness::tier::pick(200, 1_500);
         for round in 0..1_500 {
             // Truncations that go unreported are rare, so the gate continues until it has seen one.
-            if round >= rounds_min && found > round * 2 / 3 && cut > 0 {
+            if round >= rounds_min && found > round * 2 / 3 && truncated > 0 {
                 break;
             }
             let path = files[round % files.len()];
@@ -352,20 +367,23 @@ mod tests {
             fs::write(work.path().join(path.file_name().expect("a name")), bad).expect("writes");
             match read(work.path()) {
                 Err(_) => found += 1,
-                Ok(said) if said == all => harmless += 1,
-                Ok(said) if round % 16 == 0 => {
+                Ok(lines) if lines == all => harmless += 1,
+                Ok(lines) if round % 16 == 0 => {
                     // A truncation goes unreported only in the last file, and it leaves a prefix of the log.
-                    assert!(said.iter().all(|one| all.contains(one) || one.contains(" is ")), "byte {at} of {path:?}");
-                    cut += 1;
+                    assert!(
+                        lines.iter().all(|line| all.contains(line) || line.contains(" is ")),
+                        "byte {at} of {path:?}"
+                    );
+                    truncated += 1;
                 }
-                Ok(said) => {
-                    assert_eq!(said, without_last, "byte {at} of {path:?} ({} bytes)", good.len());
-                    cut += 1;
+                Ok(lines) => {
+                    assert_eq!(lines, without_last, "byte {at} of {path:?} ({} bytes)", good.len());
+                    truncated += 1;
                 }
             }
         }
-        let rounds = found + harmless + cut;
-        assert!(found > rounds * 2 / 3 && cut > 0, "{found} found, {harmless} harmless, {cut} cut");
+        let rounds = found + harmless + truncated;
+        assert!(found > rounds * 2 / 3 && truncated > 0, "{found} found, {harmless} harmless, {truncated} truncated");
     }
 
     /// A scrub of an open log finds corruption in closed files. A file that is recycled during the read is not
@@ -374,8 +392,9 @@ mod tests {
     fn closed_files_are_scrubbed_while_the_log_is_written() {
         let dir = tempfile::tempdir().expect("a directory");
         // Each file spans two scrub chunks.
-        let log = SharedLog::open(dir.path(), 16 * PIECE_BYTES).expect("opens");
-        let (mut seed, mut last) = (1, 0);
+        let log = SharedLog::open(dir.path(), 16 * CHUNK_BYTES).expect("opens");
+        let mut seed = 1;
+        let mut last = 0;
         let mut fill = |count| {
             for index in last + 1..=last + count {
                 let data: Vec<u8> = (0..2_000).flat_map(|_| splitmix64(&mut seed).to_le_bytes()).collect();
@@ -388,7 +407,7 @@ mod tests {
             last
         };
         let end = fill(200);
-        let mut closed = files(dir.path(), APPENDED).expect("lists");
+        let mut closed = files(dir.path(), APPEND_EXTENSION).expect("lists");
         let (_, open) = closed.pop_last().expect("a file");
         assert!(closed.len() > 3, "{closed:?}");
         let read = || {
@@ -400,7 +419,7 @@ mod tests {
             scrubbed.map(|_| read)
         };
         let bytes: u64 = closed.values().map(|path| fs::metadata(path).expect("looks").len()).sum();
-        assert_eq!(read().expect("is whole"), bytes);
+        assert_eq!(read().expect("is intact"), bytes);
         assert_eq!(log.scrub(&mut |_| ControlFlow::Break(())).expect("ends"), ControlFlow::Break(()));
         for path in closed.values().chain([&open]) {
             let good = fs::read(path).expect("reads");
@@ -410,45 +429,45 @@ mod tests {
             match read() {
                 Ok(_) => assert_eq!(path, &open, "what is written yet is checked when it is opened"),
                 Err(error) => {
-                    assert!(matches!(&error, Error::CorruptFile(damaged) if damaged.path == *path), "{error}");
-                    assert_eq!(log.damaged().map(|damaged| damaged.path).as_ref(), Some(path));
+                    assert!(matches!(&error, Error::CorruptFile(corruption) if corruption.path == *path), "{error}");
+                    assert_eq!(log.corrupt_file().map(|corruption| corruption.path).as_ref(), Some(path));
                 }
             }
             fs::write(path, good).expect("writes");
         }
-        assert_eq!(read().expect("is whole"), bytes);
-        assert_eq!(log.damaged(), None);
+        assert_eq!(read().expect("is intact"), bytes);
+        assert_eq!(log.corrupt_file(), None);
 
         // The first file is purged and recycled under a new name when half of it has been read.
         let first = closed.values().next().expect("a file");
-        let mut pieces = 0;
+        let mut chunks = 0;
         let scrubbed = log.scrub(&mut |_| {
-            pieces += 1;
-            if pieces == 1 {
+            chunks += 1;
+            if chunks == 1 {
                 let record = Some(GroupRecord { truncated_index: end, ..Default::default() });
-                let cut = GroupWrite { record, truncate_to: Some(end), ..Default::default() };
-                log.write(&[(GroupId(1), cut)]).expect("cuts");
+                let truncation = GroupWrite { record, truncate_to: Some(end), ..Default::default() };
+                log.write(&[(GroupId(1), truncation)]).expect("truncates");
                 log.purge().expect("purges");
-                assert!(first.exists(), "it is kept to be used again");
+                assert!(first.exists(), "the file is retained for recycling");
                 fill(100);
                 assert!(!first.exists());
             }
             ControlFlow::Continue(())
         });
-        assert_eq!(scrubbed.expect("nothing is damaged"), ControlFlow::Continue(()));
-        assert!(pieces > 1);
+        assert_eq!(scrubbed.expect("nothing is corrupt"), ControlFlow::Continue(()));
+        assert!(chunks > 1);
     }
 
     /// A power loss during a rewrite may tear any rewritten record without losing data. Once the records are synced and
     /// marked, corruption is data loss and is detected.
     #[test]
-    fn what_was_moved_may_be_torn_until_it_is_marked() {
+    fn rewritten_records_may_be_torn_only_after_the_sync_marker() {
         // First several records in one rewrite file, then one record in the second of two files.
-        check_moved(20, 0);
-        check_moved(30, 1);
+        check_rewrite(20, 0);
+        check_rewrite(30, 1);
     }
 
-    fn check_moved(quiet_entries: u64, closed_files: usize) {
+    fn check_rewrite(quiet_entries: u64, closed_files: usize) {
         let [dir, before, work] = [(); 3].map(|()| tempfile::tempdir().expect("a directory"));
         let bytes = 1 << 22;
         let log = SharedLog::open(dir.path(), bytes).expect("opens");
@@ -460,8 +479,11 @@ mod tests {
                 let record =
                     Some(GroupRecord { truncated_index: if group == 2 { index - 1 } else { 0 }, ..Default::default() });
                 let entry = Entry { index, term: 1, data: data.into(), ..Default::default() };
-                let cut = (group == 2 && index > 1).then(|| index - 1);
-                (GroupId(group), GroupWrite { record, entries: vec![entry], truncate_to: cut, ..Default::default() })
+                let truncate_index = (group == 2 && index > 1).then(|| index - 1);
+                (
+                    GroupId(group),
+                    GroupWrite { record, entries: vec![entry], truncate_to: truncate_index, ..Default::default() },
+                )
             };
             let first = if index <= quiet_entries { 1 } else { 2 };
             log.write(&(first..=2).map(write).collect::<Vec<_>>()).expect("writes");
@@ -471,12 +493,12 @@ mod tests {
         log.purge().expect("purges");
         assert_eq!(content(&log).expect("reads"), all);
         drop(log);
-        let mut moved_files = files(dir.path(), MOVED).expect("lists");
+        let mut moved_files = files(dir.path(), REWRITE_EXTENSION).expect("lists");
         let (number, moved) = moved_files.pop_last().expect("a file");
         let good = fs::read(&moved).expect("reads");
         let (start, signature) = header(&good, number).expect("a header");
         let end = valid_bytes(&good, number);
-        let first_end = start + whole(&good[start..], signature).expect("a record");
+        let first_end = start + valid_record_bytes(&good[start..], signature).expect("a record");
         assert_eq!((moved_files.len(), first_end < end), (closed_files, closed_files == 0));
         let mut found = 0;
         for round in 0..200 {
@@ -485,19 +507,19 @@ mod tests {
             bad[at] ^= 1 << (round % 8);
             // The purge was interrupted.
             copy(before.path(), work.path());
-            for (_, path) in files(dir.path(), MOVED).expect("lists") {
+            for (_, path) in files(dir.path(), REWRITE_EXTENSION).expect("lists") {
                 fs::copy(&path, work.path().join(path.file_name().expect("a name"))).expect("copies");
             }
             let torn = work.path().join(moved.file_name().expect("a name"));
             fs::write(&torn, &bad).expect("writes");
-            let said = SharedLog::open(work.path(), bytes).and_then(|log| content(&log));
-            assert_eq!(said.expect("opens"), all, "byte {at} of {}", good.len());
+            let lines = SharedLog::open(work.path(), bytes).and_then(|log| content(&log));
+            assert_eq!(lines.expect("opens"), all, "byte {at} of {}", good.len());
             // The purge completed.
             copy(dir.path(), work.path());
             fs::write(&torn, &bad).expect("writes");
             match SharedLog::open(work.path(), bytes).and_then(|log| content(&log)) {
                 // No CRC covers a record's compression byte.
-                Ok(said) => assert_eq!(said, all, "byte {at} of {}", good.len()),
+                Ok(lines) => assert_eq!(lines, all, "byte {at} of {}", good.len()),
                 Err(_) => found += 1,
             }
         }
@@ -517,8 +539,8 @@ mod tests {
                 }
                 copy(dir.path(), work.path());
                 fs::write(work.path().join(path.file_name().expect("a name")), &bad).expect("writes");
-                if let Ok(said) = SharedLog::open(work.path(), bytes).and_then(|log| content(&log)) {
-                    assert_eq!(said, all, "byte {at} of {path:?}");
+                if let Ok(lines) = SharedLog::open(work.path(), bytes).and_then(|log| content(&log)) {
+                    assert_eq!(lines, all, "byte {at} of {path:?}");
                     harmless += 1;
                 }
             }

@@ -33,27 +33,27 @@ const PURGE_WRITES: u64 = 5;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct GroupState {
     last: u64,
-    cut: u64,
+    truncated: u64,
     commit: u64,
 }
 
-fn held(log: &SharedLog, group: u64) -> GroupState {
+fn stored_state(log: &SharedLog, group: u64) -> GroupState {
     let group = GroupId(group);
-    let cut = log.record(group).expect("a record").map_or(0, |record| record.truncated_index);
+    let truncated = log.record(group).expect("a record").map_or(0, |record| record.truncated_index);
     let commit = log.hard_state(group).expect("a hard state").map_or(0, |hard| hard.commit);
     let last = match log.bounds(group).expect("bounds") {
-        None => cut,
+        None => truncated,
         Some((first, last)) => {
             let entries = log.entries(group, first, last + 1, None).expect("entries");
             assert!(
                 entries.iter().zip(first..).all(|(entry, index)| *entry == self::entry(index)),
                 "{group}: {first}..={last}"
             );
-            assert!(first == cut + 1, "{group} begins at {first}, and was cut at {cut}");
+            assert!(first == truncated + 1, "{group} begins at {first}, and was truncated at {truncated}");
             last
         }
     };
-    GroupState { last, cut, commit }
+    GroupState { last, truncated, commit }
 }
 
 fn entry(index: u64) -> Entry {
@@ -64,17 +64,17 @@ fn entry(index: u64) -> Entry {
     Entry { index, term: 1 + index / 7, data: data.into(), ..Default::default() }
 }
 
-fn random(state: &mut u64, below: u64) -> u64 {
-    splitmix64(state) % below
+fn random(state: &mut u64, end: u64) -> u64 {
+    splitmix64(state) % end
 }
 
 /// Reads succeed while a purge moves the entries being read and deletes their files.
 #[test]
-fn entries_are_read_while_they_are_moved() {
+fn entries_are_readable_while_a_purge_rewrites_them() {
     let dir = tempfile::tempdir().expect("a directory");
     let log = SharedLog::open(dir.path(), LOG_BYTES).expect("opens");
     // Each group's live index range. The read lock prevents truncation, but not rewriting by a purge.
-    let kept = RwLock::new([(1, 0); GROUPS as usize]);
+    let live_ranges = RwLock::new([(1, 0); GROUPS as usize]);
     let done = AtomicBool::new(false);
     std::thread::scope(|scope| {
         scope.spawn(|| {
@@ -85,15 +85,20 @@ fn entries_are_read_while_they_are_moved() {
         scope.spawn(|| {
             let mut seed = 1;
             for index in 1..=500 {
-                let mut kept = kept.write().expect("the lock is not poisoned");
-                let writes = (1..).zip(kept.iter_mut()).map(|(group, (first, last))| {
+                let mut live_ranges = live_ranges.write().expect("the lock is not poisoned");
+                let writes = (1..).zip(live_ranges.iter_mut()).map(|(group, (first, last))| {
                     *last = index;
-                    let cut = (random(&mut seed, 40) == 0).then_some(index - 1);
-                    *first = cut.map_or(*first, |cut| cut + 1);
-                    let record = cut.map(|truncated_index| GroupRecord { truncated_index, ..Default::default() });
+                    let truncated = (random(&mut seed, 40) == 0).then_some(index - 1);
+                    *first = truncated.map_or(*first, |truncated| truncated + 1);
+                    let record = truncated.map(|truncated_index| GroupRecord { truncated_index, ..Default::default() });
                     (
                         GroupId(group),
-                        GroupWrite { record, entries: vec![entry(index)], truncate_to: cut, ..Default::default() },
+                        GroupWrite {
+                            record,
+                            entries: vec![entry(index)],
+                            truncate_to: truncated,
+                            ..Default::default()
+                        },
                     )
                 });
                 log.write(&writes.collect::<Vec<_>>()).expect("writes");
@@ -103,8 +108,8 @@ fn entries_are_read_while_they_are_moved() {
         let mut seed = 2;
         while !done.load(Ordering::Relaxed) {
             let group = random(&mut seed, GROUPS);
-            let kept = kept.read().expect("the lock is not poisoned");
-            let (first, last) = kept[usize::try_from(group).expect("small")];
+            let live_ranges = live_ranges.read().expect("the lock is not poisoned");
+            let (first, last) = live_ranges[usize::try_from(group).expect("small")];
             let entries = log.entries(GroupId(group + 1), first, last + 1, None).expect("entries");
             assert!(entries.len() as u64 == last + 1 - first, "{first}..={last}");
         }
@@ -117,37 +122,37 @@ fn writer() {
     let Ok(dir) = std::env::var(DIR) else { return };
     let mut seed = std::env::var(SEED).expect("a seed").parse().expect("a number");
     let log = SharedLog::open(Path::new(&dir), LOG_BYTES).expect("opens");
-    let mut groups: BTreeMap<u64, GroupState> = (1..=GROUPS).map(|group| (group, held(&log, group))).collect();
+    let mut groups: BTreeMap<u64, GroupState> = (1..=GROUPS).map(|group| (group, stored_state(&log, group))).collect();
     std::thread::scope(|scope| {
         let (purge, wanted) = mpsc::sync_channel(1);
         let log = &log;
         scope.spawn(move || wanted.iter().for_each(|()| drop(log.purge().expect("purges"))));
-        let mut said = std::io::stdout();
+        let mut stdout = std::io::stdout();
         for round in 1.. {
             if round % PURGE_WRITES == 0 {
                 // Skipped if a purge is already pending.
                 let _ = purge.try_send(());
             }
             let mut writes = Vec::new();
-            for (group, held) in &mut groups {
+            for (group, state) in &mut groups {
                 if random(&mut seed, if *group == 1 { 100 } else { 3 }) > 0 {
                     continue;
                 }
                 let mut write = GroupWrite::default();
-                if held.last == 0 {
+                if state.last == 0 {
                     write.record = Some(GroupRecord::default());
                 }
                 let more = 1 + random(&mut seed, 3);
-                write.entries = (held.last + 1..=held.last + more).map(entry).collect();
+                write.entries = (state.last + 1..=state.last + more).map(entry).collect();
                 if random(&mut seed, 8) == 0 {
-                    held.commit = held.last;
-                    write.hard_state = Some(HardState { term: 1, commit: held.commit, ..Default::default() });
+                    state.commit = state.last;
+                    write.hard_state = Some(HardState { term: 1, commit: state.commit, ..Default::default() });
                 }
-                held.last += more;
-                if random(&mut seed, 20) == 0 && held.last > held.cut + 10 {
-                    held.cut = held.last - random(&mut seed, 10);
-                    write.record = Some(GroupRecord { truncated_index: held.cut, ..Default::default() });
-                    write.truncate_to = Some(held.cut);
+                state.last += more;
+                if random(&mut seed, 20) == 0 && state.last > state.truncated + 10 {
+                    state.truncated = state.last - random(&mut seed, 10);
+                    write.record = Some(GroupRecord { truncated_index: state.truncated, ..Default::default() });
+                    write.truncate_to = Some(state.truncated);
                 }
                 writes.push((GroupId(*group), write));
             }
@@ -155,10 +160,12 @@ fn writer() {
             let lines: String = writes
                 .iter()
                 .map(|(GroupId(group), _)| (group, groups[group]))
-                .map(|(group, GroupState { last, cut, commit })| format!("held {group} {last} {cut} {commit}\n"))
+                .map(|(group, GroupState { last, truncated, commit })| {
+                    format!("held {group} {last} {truncated} {commit}\n")
+                })
                 .collect();
             // The parent test has exited.
-            if said.write_all(lines.as_bytes()).and_then(|()| said.flush()).is_err() {
+            if stdout.write_all(lines.as_bytes()).and_then(|()| stdout.flush()).is_err() {
                 break;
             }
         }
@@ -166,9 +173,9 @@ fn writer() {
 }
 
 #[test]
-fn what_was_written_survives_the_death_of_its_process() {
+fn acknowledged_writes_survive_a_process_kill() {
     let dir = tempfile::tempdir().expect("a directory");
-    let mut told: BTreeMap<u64, GroupState> = BTreeMap::new();
+    let mut acknowledged: BTreeMap<u64, GroupState> = BTreeMap::new();
     let mut seed = 7;
     for kill in 0..galoo_harness::tier::pick(6_u64, 30) {
         let mut child = Command::new(std::env::current_exe().expect("this test"))
@@ -184,8 +191,8 @@ fn what_was_written_survives_the_death_of_its_process() {
         let mut take = |line: String| {
             let Some(line) = line.strip_prefix("held ") else { return };
             let numbers: Vec<u64> = line.split(' ').filter_map(|number| number.parse().ok()).collect();
-            if let [group, last, cut, commit] = numbers[..] {
-                told.insert(group, GroupState { last, cut, commit });
+            if let [group, last, truncated, commit] = numbers[..] {
+                acknowledged.insert(group, GroupState { last, truncated, commit });
             }
         };
         (&mut lines).take(usize::try_from(until).expect("small")).for_each(|line| take(line.expect("a line")));
@@ -194,22 +201,25 @@ fn what_was_written_survives_the_death_of_its_process() {
         let ended = child.wait_with_output().expect("ends");
         assert!(ended.stderr.is_empty(), "{}", String::from_utf8_lossy(&ended.stderr));
         let log = SharedLog::open(dir.path(), LOG_BYTES).expect("opens again");
-        for (group, told) in &told {
-            let found = held(&log, *group);
-            let holds = found.last >= told.last && found.cut >= told.cut && found.commit >= told.commit;
-            assert!(holds, "kill {kill}: group {group} was told {told:?}, and has {found:?}");
+        for (group, acknowledged) in &acknowledged {
+            let found = stored_state(&log, *group);
+            let holds = found.last >= acknowledged.last
+                && found.truncated >= acknowledged.truncated
+                && found.commit >= acknowledged.commit;
+            assert!(holds, "kill {kill}: group {group} acknowledged {acknowledged:?}, and has {found:?}");
         }
     }
 }
 
 /// Truncated entries stay gone, even if the engine had rewritten them and then deletes the file with the truncation.
 #[test]
-fn cut_entries_stay_gone() {
+fn truncated_entries_do_not_reappear() {
     let dir = tempfile::tempdir().expect("a directory");
-    let (quiet, busy) = (GroupId(1), GroupId(2));
+    let quiet = GroupId(1);
+    let busy = GroupId(2);
     let log = SharedLog::open(dir.path(), LOG_BYTES).expect("opens");
     let made = |entries| GroupWrite { record: Some(GroupRecord::default()), entries, ..Default::default() };
-    let cut = |at| {
+    let truncate = |at| {
         let record = Some(GroupRecord { truncated_index: at, ..Default::default() });
         GroupWrite { record, truncate_to: Some(at), ..Default::default() }
     };
@@ -220,16 +230,16 @@ fn cut_entries_stay_gone() {
             let entries: Vec<_> = (last + 1..=last + 50).map(entry).collect();
             last += 50;
             log.write(&[(busy, GroupWrite { entries, ..Default::default() })]).expect("writes");
-            log.write(&[(busy, cut(last))]).expect("cuts");
+            log.write(&[(busy, truncate(last))]).expect("truncates");
         }
         log.purge().expect("purges");
     };
     fill();
-    log.write(&[(quiet, cut(3))]).expect("cuts");
+    log.write(&[(quiet, truncate(3))]).expect("truncates");
     fill();
     drop(log);
     let log = SharedLog::open(dir.path(), LOG_BYTES).expect("opens again");
-    assert_eq!(held(&log, 1), GroupState { last: 3, cut: 3, commit: 0 });
+    assert_eq!(stored_state(&log, 1), GroupState { last: 3, truncated: 3, commit: 0 });
     assert_eq!(log.bounds(quiet).expect("bounds"), None);
     log.write(&[(quiet, GroupWrite { entries: vec![entry(4)], ..Default::default() })]).expect("goes on");
     assert_eq!(log.bounds(quiet).expect("bounds"), Some((4, 4)));

@@ -15,7 +15,7 @@ struct Scenario {
     now: u64,
     wanted: Members,
     /// Snapshot transfers in progress: the recipient, the snapshot and the tick at which it arrives.
-    pulls: Vec<(usize, SnapshotFetch, u64)>,
+    transfers: Vec<(usize, SnapshotFetch, u64)>,
 }
 
 impl Scenario {
@@ -30,10 +30,10 @@ impl Scenario {
             nodes.applied.push(Vec::new());
             nodes.through.push(0);
         }
-        Self { nodes, proposed: 0, now: 0, wanted: Members::voting(vec![1, 2, 3]), pulls: Vec::new() }
+        Self { nodes, proposed: 0, now: 0, wanted: Members::voting(vec![1, 2, 3]), transfers: Vec::new() }
     }
 
-    fn want(&mut self, voters: &[u64]) {
+    fn set_target_members(&mut self, voters: &[u64]) {
         self.wanted = Members::voting(voters.to_vec());
     }
 
@@ -48,34 +48,38 @@ impl Scenario {
         self.nodes.now.0 += TICK_MS;
         for raft in &mut self.nodes.loops {
             let term = raft.role(GROUP).unwrap_or_default().term;
-            raft.want(GROUP, term, &self.wanted);
+            raft.set_target_members(GROUP, term, &self.wanted);
             raft.tick();
         }
         if let Some(leader) = self.leader() {
             self.proposed += 1;
-            let (ticket, data) = (Ticket(self.proposed), self.proposed.to_le_bytes());
+            let ticket = Ticket(self.proposed);
+            let data = self.proposed.to_le_bytes();
             let _ = self.nodes.loops[leader].propose(GROUP, ticket, &data);
         }
-        self.nodes.settle();
-        for (at, _) in std::mem::take(&mut self.nodes.told.wanted) {
+        self.nodes.run_until_idle();
+        for (at, _) in std::mem::take(&mut self.nodes.events.wanted) {
             let offer = SnapshotOffer { index: self.nodes.through[at], data: Bytes::new() };
             let _ = self.nodes.loops[at].offer(GROUP, offer);
         }
         // A transfer takes longer than the leader's resend interval.
-        let (now, takes) = (self.now, LIMITS.resend_ticks + 5);
+        let now = self.now;
+        let takes = LIMITS.resend_ticks + 5;
         self.now += 1;
-        let begun = std::mem::take(&mut self.nodes.told.fetch).into_iter().map(|(at, fetch)| (at, fetch, now + takes));
-        self.pulls.extend(begun);
-        for (at, fetch, _) in self.pulls.extract_if(.., |(.., there_at)| *there_at <= now) {
+        let begun =
+            std::mem::take(&mut self.nodes.events.fetch).into_iter().map(|(at, fetch)| (at, fetch, now + takes));
+        self.transfers.extend(begun);
+        for (at, fetch, _) in self.transfers.extract_if(.., |(.., there_at)| *there_at <= now) {
             self.nodes.loops[at].install(GROUP, fetch.index, 1).expect("here");
-            self.nodes.loops[usize::try_from(fetch.from - 1).expect("small")].renew(GROUP);
+            self.nodes.loops[usize::try_from(fetch.from - 1).expect("small")].renew_offer(GROUP);
         }
-        self.nodes.settle();
-        for (at, _, index) in std::mem::take(&mut self.nodes.told.installed) {
+        self.nodes.run_until_idle();
+        for (at, _, index) in std::mem::take(&mut self.nodes.events.installed) {
             // Copy the state from any node that has applied as far, since an entry is the same on all nodes.
-            let whole = (0..self.nodes.loops.len()).filter(|other| *other != at && self.nodes.through[*other] >= index);
+            let sources =
+                (0..self.nodes.loops.len()).filter(|other| *other != at && self.nodes.through[*other] >= index);
             let from =
-                whole.max_by_key(|other| self.nodes.applied[*other].len()).expect("a replica offered the snapshot");
+                sources.max_by_key(|other| self.nodes.applied[*other].len()).expect("a replica offered the snapshot");
             let mut state: Vec<_> = self.nodes.applied[from].iter().filter(|(of, _)| *of <= index).cloned().collect();
             state.extend(self.nodes.applied[at].iter().filter(|(of, _)| *of > index).cloned());
             self.nodes.applied[at] = state;
@@ -84,7 +88,7 @@ impl Scenario {
     }
 
     /// Runs ticks until the membership is `voters`, then checks that all of them have applied the same commands.
-    fn settles(&mut self, voters: &[u64]) {
+    fn converge_to(&mut self, voters: &[u64]) {
         let members = Members::voting(voters.to_vec());
         for _ in 0..600 {
             self.tick();
@@ -95,7 +99,7 @@ impl Scenario {
                     self.tick();
                 }
                 self.nodes.tick();
-                self.nodes.settle();
+                self.nodes.run_until_idle();
                 let first = &self.nodes.applied[here(&voters[0])];
                 for node in voters {
                     assert_eq!(&self.nodes.applied[here(node)], first, "n{node}");
@@ -103,8 +107,8 @@ impl Scenario {
                 return;
             }
         }
-        let known: Vec<_> = self.nodes.loops.iter().map(|raft| (raft.members(GROUP), raft.role(GROUP))).collect();
-        panic!("{voters:?} do not become the members: {known:?}");
+        let views: Vec<_> = self.nodes.loops.iter().map(|raft| (raft.members(GROUP), raft.role(GROUP))).collect();
+        panic!("{voters:?} do not become the members: {views:?}");
     }
 
     fn restart(&mut self, at: usize) {
@@ -113,7 +117,7 @@ impl Scenario {
         let mut raft = raft.with_limits(LIMITS);
         raft.open(GROUP, GroupRecord::default(), self.nodes.through[at]).expect("open");
         self.nodes.loops[at] = raft;
-        self.pulls.retain(|(of, ..)| *of != at);
+        self.transfers.retain(|(of, ..)| *of != at);
     }
 
     fn knows_last_members(&self, at: usize) -> bool {
@@ -124,7 +128,7 @@ impl Scenario {
     /// Destroys the replica of a former member and joins the group again.
     fn join_again(&mut self, at: usize) {
         self.nodes.loops[at].destroy(GROUP).expect("destroyed");
-        self.pulls.retain(|(of, ..)| *of != at);
+        self.transfers.retain(|(of, ..)| *of != at);
         self.nodes.applied[at].clear();
         self.nodes.through[at] = 0;
         self.nodes.loops[at].join(GROUP, 2).expect("joins");
@@ -132,45 +136,45 @@ impl Scenario {
 
     /// Checks that all nodes applied the same commands at each index.
     fn check(&self) {
-        let mut known: BTreeMap<(u64, usize), &[u8]> = BTreeMap::new();
+        let mut commands: BTreeMap<(u64, usize), &[u8]> = BTreeMap::new();
         for applied in &self.nodes.applied {
             let mut position = (0, 0);
             for (index, data) in applied {
                 position = if position.0 == *index { (*index, position.1 + 1) } else { (*index, 0) };
-                assert_eq!(*known.entry(position).or_insert(data), data, "entry {index}");
+                assert_eq!(*commands.entry(position).or_insert(data), data, "entry {index}");
             }
         }
     }
 }
 
 #[test]
-fn a_newcomer_takes_the_place_of_a_voter_also_of_the_leader() {
+fn a_new_node_replaces_a_follower_or_the_leader() {
     let mut scenario = Scenario::new(4);
-    scenario.settles(&[1, 2, 3]);
+    scenario.converge_to(&[1, 2, 3]);
     let leader = scenario.leader().expect("a leader") as u64 + 1;
     let others: Vec<u64> = (1..=4).filter(|node| *node != leader).collect();
-    scenario.want(&others);
-    scenario.settles(&others);
+    scenario.set_target_members(&others);
+    scenario.converge_to(&others);
     scenario.check();
     assert!(scenario.nodes.applied[3].len() > 20, "the newcomer has all that was before");
     // The old leader rejoins and must not be credited with its earlier progress.
     scenario.join_again(usize::try_from(leader - 1).expect("small"));
-    scenario.want(&[1, 2, 3, 4]);
-    scenario.settles(&[1, 2, 3, 4]);
+    scenario.set_target_members(&[1, 2, 3, 4]);
+    scenario.converge_to(&[1, 2, 3, 4]);
     scenario.check();
 }
 
 /// The group survives if the former member disappears as soon as the leader reports convergence, and the leader then
 /// fails permanently.
 #[test]
-fn members_go_on_without_who_changed_them() {
+fn the_group_survives_losing_the_leader_that_changed_its_membership() {
     for lost in 0..20 {
         let mut scenario = Scenario::new(4);
-        scenario.settles(&[1, 2, 3]);
+        scenario.converge_to(&[1, 2, 3]);
         let leader = scenario.leader().expect("a leader");
         let old = if leader == 0 { 2 } else { 1 };
         let wanted: Vec<u64> = (1..=4).filter(|node| *node != old).collect();
-        scenario.want(&wanted);
+        scenario.set_target_members(&wanted);
         let expected = Members::voting(wanted.clone());
         let mut ticks = 0;
         while scenario.nodes.loops[leader].converged_members(GROUP) != Some(&expected) {
@@ -178,13 +182,13 @@ fn members_go_on_without_who_changed_them() {
             assert!(ticks < 600, "they are never settled");
             // Partition one member briefly, at a different moment in each run, so that it misses part of the change.
             match ticks % 20 {
-                at if at == lost => drop(scenario.nodes.cut_off.insert(if leader == 2 { 2 } else { 3 })),
-                at if at == (lost + 5) % 20 => scenario.nodes.cut_off.clear(),
+                at if at == lost => drop(scenario.nodes.partitioned.insert(if leader == 2 { 2 } else { 3 })),
+                at if at == (lost + 5) % 20 => scenario.nodes.partitioned.clear(),
                 _ => {}
             }
             scenario.tick();
         }
-        scenario.nodes.cut_off = [old, leader as u64 + 1].into();
+        scenario.nodes.partitioned = [old, leader as u64 + 1].into();
         let recovers = |scenario: &mut Scenario| {
             scenario.tick();
             let leads =
@@ -197,9 +201,9 @@ fn members_go_on_without_who_changed_them() {
 
 /// A late response from an earlier incarnation must not cause the empty, rejoined replica to be promoted.
 #[test]
-fn what_was_said_before_does_not_count_for_who_comes_back() {
+fn responses_from_an_earlier_incarnation_do_not_promote_a_rejoined_replica() {
     let mut scenario = Scenario::new(3);
-    scenario.settles(&[1, 2, 3]);
+    scenario.converge_to(&[1, 2, 3]);
     let leader = scenario.leader().expect("a leader");
     let [back, stays] = [1, 2].map(|next| (leader + next) % 3);
     let term = scenario.nodes.loops[leader].role(GROUP).expect("here").term;
@@ -209,11 +213,11 @@ fn what_was_said_before_does_not_count_for_who_comes_back() {
     late.set_msg_type(MessageType::MsgAppendResponse);
     let mut left = [number(leader), number(stays)];
     left.sort_unstable();
-    scenario.want(&left);
-    scenario.settles(&left);
+    scenario.set_target_members(&left);
+    scenario.converge_to(&left);
     scenario.join_again(back);
-    scenario.nodes.cut_off.insert(number(back));
-    scenario.want(&[1, 2, 3]);
+    scenario.nodes.partitioned.insert(number(back));
+    scenario.set_target_members(&[1, 2, 3]);
     for _ in 0..30 {
         scenario.tick();
         scenario.nodes.loops[leader].step(GROUP, late.clone()).expect("steps");
@@ -223,12 +227,12 @@ fn what_was_said_before_does_not_count_for_who_comes_back() {
     assert_eq!(matched(&scenario), late.index, "the leader cannot know better yet");
     // The new incarnation's first response, which requests a snapshot.
     let first = Message { priority: 1, reject: true, request_snapshot: 1, index: late.index, ..late.clone() };
-    for answer in [first, late] {
-        scenario.nodes.loops[leader].step(GROUP, answer).expect("steps");
+    for response in [first, late] {
+        scenario.nodes.loops[leader].step(GROUP, response).expect("steps");
         assert_eq!(matched(&scenario), 0, "what it had is forgotten for good");
     }
-    scenario.nodes.cut_off.clear();
-    scenario.settles(&[1, 2, 3]);
+    scenario.nodes.partitioned.clear();
+    scenario.converge_to(&[1, 2, 3]);
     assert_eq!(scenario.nodes.loops[leader].role(GROUP).expect("here").term, term, "it leads on");
     scenario.check();
 }
@@ -236,7 +240,7 @@ fn what_was_said_before_does_not_count_for_who_comes_back() {
 /// The old members committed the change and the record was written, but the commit index was not. The new members must
 /// not have to commit it again, because one of them may be waiting for a snapshot of this very state.
 #[test]
-fn a_change_of_members_is_known_to_be_committed_after_a_crash() {
+fn a_membership_change_stays_committed_after_a_crash() {
     let log = Arc::new(MemoryLog::default());
     let record = GroupRecord {
         truncated_index: 2,
@@ -259,23 +263,24 @@ fn a_change_of_members_is_known_to_be_committed_after_a_crash() {
 }
 
 #[test]
-fn a_group_moves_to_other_nodes_altogether() {
+fn a_group_moves_to_a_disjoint_set_of_nodes() {
     let mut scenario = Scenario::new(6);
-    scenario.settles(&[1, 2, 3]);
-    scenario.want(&[4, 5, 6]);
-    scenario.settles(&[4, 5, 6]);
+    scenario.converge_to(&[1, 2, 3]);
+    scenario.set_target_members(&[4, 5, 6]);
+    scenario.converge_to(&[4, 5, 6]);
     scenario.check();
 }
 
 /// A group created by a split starts from a state. A member that lacks the state votes for one that has it, does not
 /// become leader, and receives a snapshot.
 #[test]
-fn members_without_the_first_state_vote_and_do_not_lead() {
+fn members_without_the_initial_state_vote_but_do_not_lead() {
     for with_state in 0..3 {
         let mut scenario = Scenario::new(3);
         let all = vec![1, 2, 3];
         for (at, raft) in scenario.nodes.loops.iter_mut().enumerate() {
-            let (log, timing) = (Arc::new(MemoryLog::default()), Timing { seed: 9, ..Timing::default() });
+            let log = Arc::new(MemoryLog::default());
+            let timing = Timing { seed: 9, ..Timing::default() };
             *raft = RaftLoop::new(at as u64 + 1, log, timing).expect("new").with_limits(LIMITS);
             let (members, applied) = match at == with_state {
                 true => (Members::voting(all.clone()), 10),
@@ -291,7 +296,7 @@ fn members_without_the_first_state_vote_and_do_not_lead() {
             assert!(scenario.now < 600, "no leader");
         }
         assert_eq!(scenario.leader(), Some(with_state));
-        scenario.settles(&all);
+        scenario.converge_to(&all);
         scenario.check();
     }
 }
@@ -301,21 +306,22 @@ fn members_without_the_first_state_vote_and_do_not_lead() {
 #[test]
 fn members_change_under_faults() {
     for seed in 0..galoo_harness::tier::pick(20_u64, 100) {
-        let (mut scenario, mut state) = (Scenario::new(5), seed);
-        let mut below = |end: u64| crate::raft_loop::splitmix64(&mut state) % end;
+        let mut scenario = Scenario::new(5);
+        let mut state = seed;
+        let mut random = |end: u64| crate::raft_loop::splitmix64(&mut state) % end;
         for _ in 0..400 {
-            let some = usize::try_from(below(5)).expect("small");
-            match below(60) {
+            let some = usize::try_from(random(5)).expect("small");
+            match random(60) {
                 0..3 => {
-                    let mut wanted: Vec<u64> = (1..=5).filter(|_| below(2) == 0).collect();
+                    let mut wanted: Vec<u64> = (1..=5).filter(|_| random(2) == 0).collect();
                     wanted.truncate(4);
                     if wanted.len() >= 2 {
-                        scenario.want(&wanted);
+                        scenario.set_target_members(&wanted);
                     }
                 }
                 3 => scenario.restart(some),
-                4 => drop(scenario.nodes.cut_off.insert(some as u64 + 1)),
-                5..9 => scenario.nodes.cut_off.clear(),
+                4 => drop(scenario.nodes.partitioned.insert(some as u64 + 1)),
+                5..9 => scenario.nodes.partitioned.clear(),
                 _ => {}
             }
             scenario.tick();
@@ -333,9 +339,9 @@ fn members_change_under_faults() {
             }
         }
         scenario.check();
-        scenario.nodes.cut_off.clear();
-        scenario.want(&[1, 2, 3]);
-        scenario.settles(&[1, 2, 3]);
+        scenario.nodes.partitioned.clear();
+        scenario.set_target_members(&[1, 2, 3]);
+        scenario.converge_to(&[1, 2, 3]);
         scenario.check();
     }
 }
