@@ -135,7 +135,7 @@ impl ApplyState {
 pub struct ApplyRound<R> {
     batch: WriteBatch,
     entries: u64,
-    answers: Vec<(R, ApplyOutcome)>,
+    responses: Vec<(R, ApplyOutcome)>,
     staged: Vec<GroupId>,
     /// The shards that applied a command other than a client write.
     notable: BTreeSet<GroupId>,
@@ -145,8 +145,8 @@ pub struct ApplyRound<R> {
 
 impl<R> Default for ApplyRound<R> {
     fn default() -> Self {
-        let (batch, entries, answers, staged, notable, joined) = Default::default();
-        Self { batch, entries, answers, staged, notable, joined }
+        let (batch, entries, responses, staged, notable, joined) = Default::default();
+        Self { batch, entries, responses, staged, notable, joined }
     }
 }
 
@@ -270,7 +270,7 @@ impl Applier<'_> {
         if self.has_joined(group) {
             let refusal = || ApplyOutcome::Shard(wrong_shard("the shard has joined another group".to_owned()));
             let replies = entries.drain(..).flat_map(|(_, replies)| replies).flatten();
-            round.answers.extend(replies.map(|reply| (reply, refusal())));
+            round.responses.extend(replies.map(|reply| (reply, refusal())));
             return Ok(());
         }
         if !self.machines.contains_key(&group) {
@@ -316,18 +316,20 @@ impl Applier<'_> {
                 first.invite(*shard, Keyspace(record.keyspace));
             }
         }
-        let (answers, staged) = machine::stage(self.machines, group, &unpacked, &mut round.batch)?;
+        let (outcomes, staged) = machine::stage(self.machines, group, &unpacked, &mut round.batch)?;
         let counts: Vec<usize> = unpacked.iter().map(|entry| entry.commands.len()).collect();
         let commands = unpacked.iter().flat_map(|entry| &entry.commands);
-        let notable = commands.zip(&answers).filter(|(_, answer)| !is_of_write(answer));
+        let notable = commands.zip(&outcomes).filter(|(_, outcome)| !is_write_outcome(outcome));
         round.notable.extend(notable.map(|(command, _)| addressee(command).map_or(group, |to| GroupId(to.0))));
         round.staged.extend(staged);
         round.joined = (!joiners.is_empty()).then_some(group);
         round.entries += counts.len() as u64;
-        let mut answers = answers.into_iter();
+        let mut outcomes = outcomes.into_iter();
         for ((_, replies), count) in entries.drain(..counts.len()).zip(counts) {
             let mut replies = replies.into_iter();
-            round.answers.extend(answers.by_ref().take(count).filter_map(|answer| Some((replies.next()??, answer))));
+            round
+                .responses
+                .extend(outcomes.by_ref().take(count).filter_map(|outcome| Some((replies.next()??, outcome))));
         }
         Ok(())
     }
@@ -341,7 +343,7 @@ impl Applier<'_> {
         engine: &dyn Engine,
         round: ApplyRound<R>,
     ) -> galoo_storage::Result<Vec<(R, ApplyOutcome)>> {
-        let ApplyRound { batch, answers, staged, notable, joined, .. } = round;
+        let ApplyRound { batch, responses, staged, notable, joined, .. } = round;
         if !batch.is_empty() {
             engine.write(batch)?;
         }
@@ -352,7 +354,7 @@ impl Applier<'_> {
         if let Some(group) = joined {
             self.open_colocated(group);
         }
-        Ok(answers)
+        Ok(responses)
     }
 
     /// Returns whether a shard is co-located in another group. Entries and requests for its former group may still
@@ -406,10 +408,10 @@ impl Applier<'_> {
     }
 }
 
-/// Returns whether `answer` is the outcome of an append or a mutation.
-fn is_of_write(answer: &ApplyOutcome) -> bool {
+/// Returns whether `outcome` belongs to an append or a mutation.
+fn is_write_outcome(outcome: &ApplyOutcome) -> bool {
     use outcome::Result::{Appended, Mutated, PartsAnswered};
-    matches!(answer, ApplyOutcome::Shard(Outcome { result: Some(Appended(_) | PartsAnswered(_) | Mutated(_)) }))
+    matches!(outcome, ApplyOutcome::Shard(Outcome { result: Some(Appended(_) | PartsAnswered(_) | Mutated(_)) }))
 }
 
 #[cfg(test)]

@@ -34,7 +34,7 @@ mod status;
 #[cfg(test)]
 mod tests;
 
-pub use auto_split::{ShardStats, SplitPoint, cut};
+pub use auto_split::{ShardStats, SplitPoint, split_point};
 pub use forecast::{DrainError, Forecast, drain, join};
 pub use merge::{Neighbour, merges};
 pub use slow::slow;
@@ -187,8 +187,8 @@ pub fn without_majority(view: &View) -> impl Iterator<Item = ShardId> {
 }
 
 fn has_majority(view: &View, shard: &ShardLoad) -> bool {
-    let lives = |node: &&NodeId| view.nodes.get(node).is_some_and(|node| node.state.is_up());
-    shard.voters.iter().filter(lives).count() > shard.voters.len() / 2
+    let is_up = |node: &&NodeId| view.nodes.get(node).is_some_and(|node| node.state.is_up());
+    shard.voters.iter().filter(is_up).count() > shard.voters.len() / 2
 }
 
 impl View {

@@ -230,7 +230,7 @@ impl ClusterClock {
         let vouched = round.peers.iter().filter(agrees).filter_map(|peer| Some(peer.record?.merged(present, u64::min)));
         let is_checked = self.is_accepted() || self.agreement == Agreement::Skewed;
         if is_checked {
-            let newest = vouched.chain(self.record).reduce(|one, other| one.merged(other, u64::max));
+            let newest = vouched.chain(self.record).reduce(|newest, other| newest.merged(other, u64::max));
             self.record = newest.or(Some(present));
         }
         self.held_back_ms = self.jump_ms();
@@ -403,7 +403,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_kept_running_vouches_for_the_downtime() {
+    fn a_node_that_stayed_up_confirms_the_downtime_of_others() {
         let (mut clock, mut peers) = (restarted(YEAR), round(3, 1, &[YEAR, YEAR]));
         peers.peers[0].record = Some(ClockRecord::at(at(1, YEAR).wall_ms));
         clock.update(at(1, YEAR), &peers);

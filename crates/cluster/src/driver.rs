@@ -79,7 +79,7 @@ pub fn open_child(
 ) -> ChildOutcome {
     let (group, record) = (GroupId(child.shard.0), record_of(child));
     match raft.keyspace(group) {
-        Some(known) if known == child.keyspace.0 => return ChildOutcome::AlreadyOpen,
+        Some(keyspace) if keyspace == child.keyspace.0 => return ChildOutcome::AlreadyOpen,
         None if record.members.contains(raft.node()) => {}
         // This node is not a member, or it replayed the split after an older snapshot replaced the parent's state.
         _ => return ChildOutcome::Unneeded,

@@ -65,7 +65,7 @@ impl MachineError {
 }
 
 impl StateMachine for Machine {
-    type Answer = ApplyOutcome;
+    type Output = ApplyOutcome;
     type Batch = WriteBatch;
     type Error = MachineError;
 
@@ -125,7 +125,7 @@ impl Machine {
     }
 
     /// Exports a snapshot of the state, taken between two commands.
-    pub fn freeze(&self, engine: &dyn Engine, files: &SegmentFiles) -> Result<Export, MachineError> {
+    pub fn export_snapshot(&self, engine: &dyn Engine, files: &SegmentFiles) -> Result<Export, MachineError> {
         Ok(match self {
             Self::Shard(shard) => Export::of_shards(engine.snapshot_pinned(), shard.keyspace(), files)?,
             Self::Meta(meta) => Export::of_rows(engine.snapshot_pinned(), meta.keyspace),
@@ -170,9 +170,11 @@ pub fn stage(
     if let Some(meta @ Machine::Meta(_)) = machines.get_mut(&group) {
         return Ok((meta.stage(entries, batch)?, vec![group]));
     }
+
+    // A shard group may hold several shards, so `Group` dispatches each command to the shard that it addresses.
     let (outcomes, shards) = Group::new(ShardId(group.0), OpenShards(machines)).stage(unpacked(entries), batch)?;
-    let answers = outcomes.into_iter().map(ApplyOutcome::Shard).collect();
-    Ok((answers, shards.into_iter().map(|shard| GroupId(shard.0)).collect()))
+    let outcomes = outcomes.into_iter().map(ApplyOutcome::Shard).collect();
+    Ok((outcomes, shards.into_iter().map(|shard| GroupId(shard.0)).collect()))
 }
 
 /// The meta group's state machine: a [`MetaState`] and the engine that stores its records.
@@ -208,10 +210,12 @@ impl fmt::Debug for MetaMachine {
 
 impl MetaMachine {
     /// Durably writes the initial records of a cluster at bootstrap, replacing those of an earlier attempt.
-    pub fn form(engine: &dyn Engine, records: Vec<RecordChange>) -> Result<(), MachineError> {
+    pub fn bootstrap(engine: &dyn Engine, records: Vec<RecordChange>) -> Result<(), MachineError> {
         let mut batch = WriteBatch::default();
+        // An interrupted bootstrap may have left records, possibly of other nodes.
         batch.delete_range(Family::Meta, key(META_KEYSPACE, RECORD, &[])..key(META_KEYSPACE, RECORD + 1, &[]));
         put_records(&mut batch, META_KEYSPACE, records);
+
         engine.write(batch)?;
         Ok(engine.flush()?)
     }
@@ -229,7 +233,8 @@ impl MetaMachine {
     /// Reads the keys and values of the records in `keyspace`.
     pub fn stored_records(engine: &dyn Engine, keyspace: Keyspace) -> Result<Vec<StoredRecord>, MachineError> {
         let mut records = Vec::new();
-        let (start, end) = (key(keyspace, RECORD, &[]), key(keyspace, RECORD + 1, &[]));
+        let start = key(keyspace, RECORD, &[]);
+        let end = key(keyspace, RECORD + 1, &[]);
         let mut rows = engine.rows(Family::Meta, &start..&end, Direction::Forward)?;
         while let Some((key, value)) = rows.next()? {
             records.push((key[start.len()..].to_vec(), value.to_vec()));
@@ -252,6 +257,7 @@ impl MetaMachine {
 
     fn stage(&mut self, entries: &[Entry<'_>], batch: &mut WriteBatch) -> Result<Vec<MetaOutcome>, MachineError> {
         let mut outcomes = Vec::new();
+        // Collect the changes separately, because an error must leave the caller's batch unchanged.
         let mut changed = WriteBatch::default();
         for entry in entries {
             assert!(
@@ -261,18 +267,22 @@ impl MetaMachine {
                 self.applied
             );
             self.applied = entry.index;
+
             for command in &entry.commands {
                 let (outcome, changes) = self.state.apply(command)?;
                 put_records(&mut changed, self.keyspace, changes);
                 outcomes.push(outcome);
             }
         }
+
+        // The applied index goes into the same batch as the records, so a crash cannot separate them.
         changed.put(Family::Meta, key(self.keyspace, APPLIED, &[]), self.applied.to_be_bytes().to_vec());
         batch.append(changed);
         Ok(outcomes)
     }
 
     fn publish(&self) {
+        // Entries that change nothing should not wake the watchers or cost a copy of the state.
         if self.changed.borrow().version() != self.state.version() {
             self.changed.send_replace(Arc::new(self.state.clone()));
         }
@@ -312,7 +322,8 @@ mod tests {
 
     /// Opens the machines of a group of two shards, as a node would.
     fn open(engine: &Arc<dyn Engine>, files: &Arc<SegmentFiles>) -> BTreeMap<GroupId, Machine> {
-        let (keyspace, shard) = (Keyspace(100), ShardId(FIRST.0));
+        let keyspace = Keyspace(100);
+        let shard = ShardId(FIRST.0);
         let first = Shard::open(engine.clone(), files.clone(), keyspace, shard, GameId(1), TokenRange::FULL);
         let first = first.expect("opens");
         let colocated_shards = first.open_colocated(|_| false).expect("opens");
@@ -340,8 +351,8 @@ mod tests {
         super::stage(machines, FIRST, &[entry], batch).expect("stages").0
     }
 
-    fn dropped(answers: &[ApplyOutcome]) -> Vec<Option<i64>> {
-        let time = |answer: &ApplyOutcome| match answer {
+    fn dropped(outcomes: &[ApplyOutcome]) -> Vec<Option<i64>> {
+        let time = |applied: &ApplyOutcome| match applied {
             ApplyOutcome::Shard(Outcome { result: Some(outcome::Result::EventsDropped(dropped)) }) => {
                 Some(dropped.from_ms)
             }
@@ -351,14 +362,15 @@ mod tests {
             }
             other => panic!("{other:?}"),
         };
-        answers.iter().map(time).collect()
+        outcomes.iter().map(time).collect()
     }
 
     /// Each command reaches its shard in order. A shard whose stored state is ahead of its group's skips the entries
     /// that it has already applied.
     #[test]
     fn commands_of_a_group_reach_their_shards() {
-        let (engine, dir) = (MemoryEngine::default(), tempfile::tempdir().expect("a directory"));
+        let engine = MemoryEngine::default();
+        let dir = tempfile::tempdir().expect("a directory");
         let files = Arc::new(SegmentFiles::new(dir.path()).expect("a directory"));
         let engine: Arc<dyn Engine> = Arc::new(engine);
         let mut batch = WriteBatch::default();
@@ -371,8 +383,8 @@ mod tests {
         let mut batch = WriteBatch::default();
         let all = [(7, COLOCATED), (5, FIRST), (9, UNRELATED), (3, COLOCATED), (6, FIRST)]
             .map(|(ms, to)| drop_before(ms, to));
-        let answers = stage(&mut machines, 1, &all, &mut batch);
-        assert_eq!(dropped(&answers), [Some(7), Some(5), None, Some(7), Some(6)]);
+        let outcomes = stage(&mut machines, 1, &all, &mut batch);
+        assert_eq!(dropped(&outcomes), [Some(7), Some(5), None, Some(7), Some(6)]);
         // The next entry has no command for the co-located shard.
         assert_eq!(dropped(&stage(&mut machines, 2, &[drop_before(8, FIRST)], &mut batch)), [Some(8)]);
         engine.write(batch).expect("writes");
@@ -385,18 +397,19 @@ mod tests {
         let mut lost = WriteBatch::default();
         stage(&mut machines, 3, &third, &mut lost);
         let mut machines = open(&engine, &files);
-        let (mut written, entry) = (WriteBatch::default(), Entry { index: 3, commands: vec![&third[0]] });
+        let mut written = WriteBatch::default();
+        let entry = Entry { index: 3, commands: vec![&third[0]] };
         machines.get_mut(&COLOCATED).expect("open").stage(&[entry], &mut written).expect("stages");
         engine.write(written).expect("writes");
         let mut machines = open(&engine, &files);
         assert_eq!(applied(&machines), [2, 3]);
         let mut batch = WriteBatch::default();
-        let answers = stage(&mut machines, 3, &third, &mut batch);
+        let outcomes = stage(&mut machines, 3, &third, &mut batch);
         assert!(
-            matches!(&answers[0], ApplyOutcome::Shard(Outcome { result: None })),
+            matches!(&outcomes[0], ApplyOutcome::Shard(Outcome { result: None })),
             "no client waits for the outcome"
         );
-        assert_eq!(dropped(&answers[1..]), [Some(10)]);
+        assert_eq!(dropped(&outcomes[1..]), [Some(10)]);
         assert_eq!(dropped(&stage(&mut machines, 4, &[drop_before(1, COLOCATED)], &mut batch)), [Some(20)]);
     }
 }

@@ -88,10 +88,10 @@ pub type RecordChange = (Vec<u8>, Option<Vec<u8>>);
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MetaDecodeError {
     /// The bytes are malformed.
-    #[error("cannot decode {what}: {reason}")]
+    #[error("cannot decode {kind}: {reason}")]
     Malformed {
         /// The kind of record or command.
-        what: &'static str,
+        kind: &'static str,
         /// The decoder's error message.
         reason: String,
     },
@@ -123,8 +123,8 @@ fn key(prefix: &[u8], id: &[u8]) -> Vec<u8> {
     [prefix, id].concat()
 }
 
-fn decode<M: Message + Default>(what: &'static str, bytes: &[u8]) -> Result<M, MetaDecodeError> {
-    M::decode(bytes).map_err(|error| MetaDecodeError::Malformed { what, reason: error.to_string() })
+fn decode<M: Message + Default>(kind: &'static str, bytes: &[u8]) -> Result<M, MetaDecodeError> {
+    M::decode(bytes).map_err(|error| MetaDecodeError::Malformed { kind, reason: error.to_string() })
 }
 
 impl MetaState {
@@ -185,7 +185,7 @@ impl MetaState {
     }
 
     /// Returns the initial records of a cluster that is bootstrapped with `nodes`.
-    pub fn formed(nodes: impl IntoIterator<Item = NodeRecord>) -> Vec<RecordChange> {
+    pub fn initial_records(nodes: impl IntoIterator<Item = NodeRecord>) -> Vec<RecordChange> {
         let record = |node: NodeRecord| (key(NODE, &node.id.to_be_bytes()), Some(node.encode_to_vec()));
         nodes.into_iter().map(record).collect()
     }
@@ -320,7 +320,7 @@ impl MetaState {
             Some(Body::AdmitNode(admit)) => self.admit_node(admit),
             Some(Body::SetNodeState(set)) => self.set_node_state(&set),
             Some(Body::SetReplicas(set)) => self.set_replicas(set),
-            Some(Body::SettleReplicas(settle)) => self.settle_replicas(&settle, command.version),
+            Some(Body::SettleReplicas(request)) => self.finalize_replicas(&request, command.version),
             Some(Body::ReplicaGone(gone)) => self.replica_gone(&gone),
             Some(Body::PlanSplit(plan)) => self.plan_split(&plan),
             Some(Body::SplitShard(split)) => self.split_shard(&split),
@@ -328,7 +328,7 @@ impl MetaState {
             Some(Body::PlanMerge(plan)) => self.plan_merge(&plan),
             Some(Body::DecideMerge(decide)) => self.decide_merge(&decide),
             Some(Body::CancelMerge(cancel)) => self.cancel_merge(&cancel),
-            Some(Body::SettleMerge(settle)) => self.settle_merge(&settle),
+            Some(Body::SettleMerge(request)) => self.finalize_merge(&request),
             Some(Body::RaiseVersion(raise)) => self.raise_version(version::supported(raise.version)?, &raise.nodes),
         };
         self.version += u64::from(!changes.is_empty());
@@ -360,12 +360,12 @@ impl MetaState {
         // Adjacent shards share a group, and the groups are of roughly equal size.
         let groups = if create.groups == 0 { create.shards } else { create.groups.min(create.shards) }.max(1) as usize;
         let together = (create.shards as usize).div_ceil(groups);
-        for (place, range) in TokenRange::cut(create.shards).into_iter().enumerate() {
+        for (index, range) in TokenRange::cut(create.shards).into_iter().enumerate() {
             // Round robin gives each node an equal share of replicas and of first voters.
-            let voters = (0..replicas).map(|replica| nodes[(place / together + replica) % nodes.len()]).collect();
-            let id = first + place as u64;
+            let voters = (0..replicas).map(|replica| nodes[(index / together + replica) % nodes.len()]).collect();
+            let id = first + index as u64;
             let (start, end) = (range.start, range.end);
-            let group = if place % together == 0 { 0 } else { id - (place % together) as u64 };
+            let group = if index % together == 0 { 0 } else { id - (index % together) as u64 };
             let shard = ShardRecord { id, game: game.id, start, end, voters, group, ..Default::default() };
             changes.push((key(SHARD, &id.to_be_bytes()), Some(shard.encode_to_vec())));
             self.shards.insert(ShardId(id), shard);
@@ -387,17 +387,17 @@ impl MetaState {
     fn define_family(&mut self, define: DefineFamily) -> (MetaOutcome, Vec<RecordChange>) {
         let Some(game) = self.games.get(&define.game) else { return refused(Reason::GameUnknown, 0, 0) };
         let (game, mut family) = (GameId(game.id), define.family.unwrap_or_default());
-        let place = (game, family.name.clone());
+        let family_key = (game, family.name.clone());
         let found = self.families(game).count();
-        if found >= FAMILIES_MAX && !self.families.contains_key(&place) {
+        if found >= FAMILIES_MAX && !self.families.contains_key(&family_key) {
             return refused(Reason::TooManyFamilies, FAMILIES_MAX as u64, found as u64);
         }
         family.revision = self.next.family.max(1);
         self.next.family = family.revision + 1;
         let record = FamilyRecord { game: game.0, family: Some(family.clone()) };
-        self.families.insert(place.clone(), family);
+        self.families.insert(family_key.clone(), family);
         let changes = vec![
-            (named_key(FAMILY, &place), Some(record.encode_to_vec())),
+            (named_key(FAMILY, &family_key), Some(record.encode_to_vec())),
             (NEXT.to_vec(), Some(self.next.encode_to_vec())),
         ];
         (family_outcome(record), changes)
@@ -405,11 +405,11 @@ impl MetaState {
 
     fn drop_family(&mut self, drop: DropFamily) -> (MetaOutcome, Vec<RecordChange>) {
         let Some(game) = self.games.get(&drop.game) else { return refused(Reason::GameUnknown, 0, 0) };
-        let place = (GameId(game.id), drop.name);
-        let Some(family) = self.families.remove(&place) else { return refused(Reason::FamilyUnknown, 0, 0) };
+        let family_key = (GameId(game.id), drop.name);
+        let Some(family) = self.families.remove(&family_key) else { return refused(Reason::FamilyUnknown, 0, 0) };
         (
-            family_outcome(FamilyRecord { game: place.0.0, family: Some(family) }),
-            vec![(named_key(FAMILY, &place), None)],
+            family_outcome(FamilyRecord { game: family_key.0.0, family: Some(family) }),
+            vec![(named_key(FAMILY, &family_key), None)],
         )
     }
 
@@ -417,16 +417,16 @@ impl MetaState {
         let Some(game) = self.games.get(&declare.game) else { return refused(Reason::GameUnknown, 0, 0) };
         let (game, property) = (GameId(game.id), declare.property.unwrap_or_default());
         let mut declared = self.properties.get(&game).cloned().unwrap_or_default();
-        let place = declared.properties.binary_search_by(|known| known.name.cmp(&property.name));
+        let position = declared.properties.binary_search_by(|existing| existing.name.cmp(&property.name));
         let found = declared.properties.len();
-        match place {
-            Ok(place) if property.kind() == ValueKind::Any => drop(declared.properties.remove(place)),
-            Ok(place) => declared.properties[place] = property,
+        match position {
+            Ok(position) if property.kind() == ValueKind::Any => drop(declared.properties.remove(position)),
+            Ok(position) => declared.properties[position] = property,
             Err(_) if property.kind() == ValueKind::Any => return refused(Reason::PropertyUnknown, 0, 0),
             Err(_) if found >= DECLARED_PROPERTIES_MAX => {
                 return refused(Reason::TooManyProperties, DECLARED_PROPERTIES_MAX as u64, found as u64);
             }
-            Err(place) => declared.properties.insert(place, property),
+            Err(position) => declared.properties.insert(position, property),
         }
         declared.revision = self.next.family.max(1);
         self.next.family = declared.revision + 1;
@@ -449,13 +449,13 @@ impl MetaState {
         changes.extend(shards.map(|(id, _)| (key(SHARD, &id.0.to_be_bytes()), None)));
         let rollups = self.rollups.extract_if(.., |_, rollup| rollup.game == game.id);
         changes.extend(rollups.map(|(id, _)| (key(ROLLUP, &id.0.to_be_bytes()), None)));
-        let families = self.families.extract_if(.., |place, _| place.0.0 == game.id);
-        changes.extend(families.map(|(place, _)| (named_key(FAMILY, &place), None)));
+        let families = self.families.extract_if(.., |name_key, _| name_key.0.0 == game.id);
+        changes.extend(families.map(|(name_key, _)| (named_key(FAMILY, &name_key), None)));
         changes.extend(self.drop_leaderboards_of(GameId(game.id)));
-        let views = self.views.extract_if(.., |place, _| place.0.0 == game.id);
-        changes.extend(views.map(|(place, _)| (named_key(VIEW, &place), None)));
-        let lookups = self.lookups.extract_if(.., |place, _| place.0.0 == game.id);
-        changes.extend(lookups.map(|(place, _)| (named_key(LOOKUP, &place), None)));
+        let views = self.views.extract_if(.., |name_key, _| name_key.0.0 == game.id);
+        changes.extend(views.map(|(name_key, _)| (named_key(VIEW, &name_key), None)));
+        let lookups = self.lookups.extract_if(.., |name_key, _| name_key.0.0 == game.id);
+        changes.extend(lookups.map(|(name_key, _)| (named_key(LOOKUP, &name_key), None)));
         if self.properties.remove(&GameId(game.id)).is_some() {
             changes.push((key(PROPERTIES, &game.id.to_be_bytes()), None));
         }
@@ -525,7 +525,7 @@ mod tests {
     /// reload to the same state.
     pub(super) fn of_one_node() -> (MetaState, impl FnMut(&mut MetaState, Body) -> MetaOutcome) {
         let mut records = HashMap::new();
-        write(&mut records, MetaState::formed([node(1)]));
+        write(&mut records, MetaState::initial_records([node(1)]));
         let state = load(&records);
         let apply = move |state: &mut MetaState, body: Body| {
             let command = MetaCommand { version: 1, hlc: 0, body: Some(body) }.encode_to_vec();
@@ -541,26 +541,26 @@ mod tests {
         /// After any sequence of creates and drops, the records reload to the same state, no id is reused, and the
         /// shards of every game cover the token ring.
         #[test]
-        fn records_hold_the_state(steps in prop::collection::vec((0u8..4, 1u32..9, 1u32..5), 0..20)) {
+        fn records_reload_to_the_same_state(steps in prop::collection::vec((0u8..4, 1u32..9, 1u32..5), 0..20)) {
             let mut records = HashMap::new();
-            write(&mut records, MetaState::formed((1..=3).map(node)));
+            write(&mut records, MetaState::initial_records((1..=3).map(node)));
             let mut state = load(&records);
             let mut seen = std::collections::HashSet::new();
             for (name, shards, replicas) in steps {
                 let name = format!("game{name}");
                 let command = if state.game(&name).is_some() { drop_game(&name) } else { create(&name, shards, replicas) };
-                let known = state.clone();
+                let previous = state.clone();
                 let (outcome, changes) = state.apply(&command).expect("applies");
-                if replicas > 3 && known.game(&name).is_none() {
+                if replicas > 3 && previous.game(&name).is_none() {
                     prop_assert_eq!(reason(&outcome), Some(Reason::TooFewNodes));
-                    prop_assert_eq!(&known, &state);
+                    prop_assert_eq!(&previous, &state);
                 }
                 write(&mut records, changes);
                 let loaded = load(&records);
                 prop_assert_eq!(&loaded.games, &state.games);
                 prop_assert_eq!(&loaded.shards, &state.shards);
                 prop_assert_eq!(&loaded.next, &state.next);
-                for shard in state.shards().filter(|shard| !known.shards.contains_key(&ShardId(shard.id))) {
+                for shard in state.shards().filter(|shard| !previous.shards.contains_key(&ShardId(shard.id))) {
                     prop_assert!(seen.insert(shard.id), "shard {} is used again", shard.id);
                 }
                 for game in state.games() {
@@ -574,7 +574,7 @@ mod tests {
 
     /// A node that restarts with an old state must not destroy shards that were created later.
     #[test]
-    fn an_old_state_takes_no_newer_shard_for_dropped() {
+    fn a_stale_state_does_not_treat_newer_shards_as_dropped() {
         let mut state = MetaState::default();
         state.nodes.insert(NodeId(1), node(1));
         let old = state.clone();
@@ -587,7 +587,7 @@ mod tests {
 
     /// Each declaration gets a unique revision, even across dropped games, and reloads from its record.
     #[test]
-    fn families_are_declared_anew_and_go_with_their_game() {
+    fn families_can_be_redefined_and_are_dropped_with_their_game() {
         let (mut state, mut apply) = of_one_node();
         let define = |game: &str, name: &str, versions_max| {
             let family = Some(FamilyDefinition { name: name.into(), versions_max, ..Default::default() });
@@ -603,11 +603,11 @@ mod tests {
         apply(&mut state, define("rpg", "bag", 9));
         apply(&mut state, define("sc2", "bag", 3));
         apply(&mut state, define("sc2", "a", 2));
-        let known = |state: &MetaState, game| {
-            let one = |family: &FamilyDefinition| (family.name.clone(), family.versions_max, family.revision);
-            state.families(GameId(game)).map(one).collect::<Vec<_>>()
+        let families_of = |state: &MetaState, game| {
+            let summary = |family: &FamilyDefinition| (family.name.clone(), family.versions_max, family.revision);
+            state.families(GameId(game)).map(summary).collect::<Vec<_>>()
         };
-        assert_eq!(known(&state, 1), [("a".to_owned(), 2, 4), ("bag".to_owned(), 3, 3)]);
+        assert_eq!(families_of(&state, 1), [("a".to_owned(), 2, 4), ("bag".to_owned(), 3, 3)]);
         assert!(state.knows_family_revision(4) && !state.knows_family_revision(5));
         apply(&mut state, drop("bag"));
         assert_eq!(state.family(GameId(1), "bag"), None);
@@ -617,21 +617,22 @@ mod tests {
         assert_eq!(reason(&apply(&mut state, define("sc2", "bag", 1))), Some(Reason::TooManyFamilies));
         assert_eq!(reason(&apply(&mut state, define("sc2", "a", 1))), None, "redeclaring a family is allowed");
         apply(&mut state, Body::DropGame(DropGame { name: "sc2".into() }));
-        assert_eq!((known(&state, 1), known(&state, 2)), (vec![], vec![("bag".to_owned(), 9, 2)]));
+        assert_eq!((families_of(&state, 1), families_of(&state, 2)), (vec![], vec![("bag".to_owned(), 9, 2)]));
     }
 
     /// All property declarations of a game are one record, and each change gets a higher revision.
     #[test]
-    fn properties_are_declared_one_by_one_and_kept_together() {
+    fn property_declarations_share_one_revisioned_record() {
         let (mut state, mut apply) = of_one_node();
         let declare = |name: &str, kind: ValueKind| {
             let property = Some(PropertyDefinition { name: name.into(), kind: kind.into() });
             Body::DeclareProperty(DeclareProperty { game: "sc2".into(), property })
         };
-        let known = |state: &MetaState| {
-            let known = state.properties(GameId(1)).cloned().unwrap_or_default();
-            let names: Vec<_> = known.properties.iter().map(|one| (one.name.clone(), one.kind())).collect();
-            (known.revision, names)
+        let properties_of = |state: &MetaState| {
+            let declared = state.properties(GameId(1)).cloned().unwrap_or_default();
+            let names: Vec<_> =
+                declared.properties.iter().map(|definition| (definition.name.clone(), definition.kind())).collect();
+            (declared.revision, names)
         };
         assert_eq!(reason(&apply(&mut state, declare("x", ValueKind::Int))), Some(Reason::GameUnknown));
         apply(&mut state, Body::CreateGame(CreateGame { name: "sc2".into(), shards: 1, replicas: 1, groups: 0 }));
@@ -639,7 +640,10 @@ mod tests {
         apply(&mut state, declare("x", ValueKind::Int));
         apply(&mut state, declare("a", ValueKind::String));
         apply(&mut state, declare("x", ValueKind::Float));
-        assert_eq!(known(&state), (3, vec![("a".to_owned(), ValueKind::String), ("x".to_owned(), ValueKind::Float)]));
+        assert_eq!(
+            properties_of(&state),
+            (3, vec![("a".to_owned(), ValueKind::String), ("x".to_owned(), ValueKind::Float)])
+        );
         for more in 2..DECLARED_PROPERTIES_MAX {
             apply(&mut state, declare(&format!("y{more}"), ValueKind::Bool));
         }
@@ -647,7 +651,7 @@ mod tests {
         apply(&mut state, declare("x", ValueKind::Any));
         assert_eq!(reason(&apply(&mut state, declare("z", ValueKind::Int))), None);
         apply(&mut state, Body::DropGame(DropGame { name: "sc2".into() }));
-        assert_eq!(known(&state), (0, vec![]));
+        assert_eq!(properties_of(&state), (0, vec![]));
     }
 
     #[test]

@@ -6,7 +6,7 @@
 //! - **With a predecessor.** The part names the latest unfinished batch for the same tokens in `AppendEvents.after`.
 //!   The shard stores the part only if it has stored that batch, and otherwise rejects it with `OUT_OF_ORDER`. Any
 //!   number of such parts can be in flight, and they can be retried in any order.
-//! - **In its turn**, once every earlier batch for the same tokens has finished. This needs no help from the shard. It
+//! - **Deferred** until every earlier batch for the same tokens has finished. This needs no help from the shard. It
 //!   is used after `OUT_OF_ORDER` or `REROUTE`, and for batches that cannot name a predecessor.
 //!
 //! Either way, a shard that has stored a batch has also stored all earlier batches of the stream for its tokens, except
@@ -14,8 +14,8 @@
 //! resends it.
 //!
 //! ```text
-//! begin -> plan -+- Now:      propose with `after` -+- OUT_OF_ORDER, REROUTE: retry -> turn -> propose -+-> finish
-//!                +- InTurn:   turn -> propose ------+- any other outcome -------------------------------+
+//! begin -> plan -+- Now:      propose with `after` -+- OUT_OF_ORDER, REROUTE: retry -> wait -> propose -+-> finish
+//!                +- Deferred: wait -> propose ------+- any other outcome -------------------------------+
 //! ```
 
 use std::collections::BTreeMap;
@@ -35,13 +35,13 @@ pub struct Ticket(u64);
 pub enum Plan {
     /// Propose the batch at once. Holds the `after` field of each part, in the order of the ranges.
     Now(Vec<Option<u64>>),
-    /// Propose the batch without `after` once [`Pipeline::turn`] allows it. Begin no further batch until then.
-    InTurn,
+    /// Propose the batch without `after` once [`Pipeline::readiness`] allows it. Begin no further batch until then.
+    Deferred,
 }
 
 /// Whether a batch may be proposed without a predecessor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Turn {
+pub enum Readiness {
     /// All earlier batches for the same tokens have finished.
     Go,
     /// An earlier batch is still in flight. Check again after the next call of [`Pipeline::finish`].
@@ -62,7 +62,7 @@ pub enum Finished {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
     InFlight,
-    /// A part was rejected and is proposed again in its turn.
+    /// A part was rejected and is proposed again once the earlier batches have finished.
     Retrying,
     Failed,
 }
@@ -78,8 +78,8 @@ struct Batch {
 
 impl Batch {
     fn overlaps(&self, range: &TokenRange) -> bool {
-        let below = self.ranges.partition_point(|own| own.end != 0 && own.end <= range.start);
-        self.ranges.get(below).is_some_and(|own| own.start <= range.start || range.contains(Token(own.start)))
+        let position = self.ranges.partition_point(|own| own.end != 0 && own.end <= range.start);
+        self.ranges.get(position).is_some_and(|own| own.start <= range.start || range.contains(Token(own.start)))
     }
 
     fn conflicts_with(&self, other: &Self) -> bool {
@@ -117,6 +117,7 @@ impl Pipeline {
             resent =
                 self.batches.iter().find(|(_, earlier)| failed(earlier) == Some(id.number)).map(|(ticket, _)| *ticket);
         }
+
         self.tickets += 1;
         let ticket = resent.unwrap_or(Ticket(self.tickets));
         self.batches.insert(ticket, batch);
@@ -130,12 +131,14 @@ impl Pipeline {
         if let Some(batch) = self.batches.get_mut(&ticket) {
             batch.ranges = ranges.to_vec();
         }
-        let Some(batch) = self.batches.get(&ticket) else { return Plan::InTurn };
+        let Some(batch) = self.batches.get(&ticket) else { return Plan::Deferred };
         let earlier = || self.batches.range(..ticket).rev().map(|(_, earlier)| earlier);
+
         // The successor of a delayed batch would be rejected too, and so on. Draining the pipeline ends that chain.
         if earlier().any(|earlier| earlier.state != State::InFlight && earlier.conflicts_with(batch)) {
-            return Plan::InTurn;
+            return Plan::Deferred;
         }
+
         let mut after = Vec::with_capacity(ranges.len());
         for range in ranges {
             let Some(predecessor) = earlier().find(|earlier| earlier.game == batch.game && earlier.overlaps(range))
@@ -146,14 +149,14 @@ impl Pipeline {
             match predecessor.id_shared_with(batch) {
                 // A shard cannot tell whether it has the latest version of a batch that may grow.
                 Some(id) if shards_check_order && !id.may_grow => after.push(Some(id.number)),
-                _ => return Plan::InTurn,
+                _ => return Plan::Deferred,
             }
         }
         Plan::Now(after)
     }
 
     /// Records that a shard rejected a part with `OUT_OF_ORDER` or `REROUTE`. The caller proposes the part again,
-    /// without `after`, once [`Pipeline::turn`] allows it.
+    /// without `after`, once [`Pipeline::readiness`] allows it.
     pub fn retry(&mut self, ticket: Ticket) {
         if let Some(batch) = self.batches.get_mut(&ticket) {
             batch.state = State::Retrying;
@@ -161,16 +164,16 @@ impl Pipeline {
     }
 
     /// Returns whether a batch may be proposed without a predecessor.
-    pub fn turn(&self, ticket: Ticket) -> Turn {
-        let Some(batch) = self.batches.get(&ticket) else { return Turn::Blocked };
-        let mut turn = Turn::Go;
+    pub fn readiness(&self, ticket: Ticket) -> Readiness {
+        let Some(batch) = self.batches.get(&ticket) else { return Readiness::Blocked };
+        let mut readiness = Readiness::Go;
         for (_, earlier) in self.batches.range(..ticket).filter(|(_, earlier)| earlier.conflicts_with(batch)) {
             if earlier.state == State::Failed {
-                return Turn::Blocked;
+                return Readiness::Blocked;
             }
-            turn = Turn::Wait;
+            readiness = Readiness::Wait;
         }
-        turn
+        readiness
     }
 
     /// Records the result of a batch.
@@ -236,10 +239,10 @@ mod tests {
             let (first, _) = send(&mut pipeline, earlier, &[LOW]);
             assert_eq!(send(&mut pipeline, None, &[HIGH]).1, Plan::Now(vec![None]));
             let second = pipeline.begin("g", later.as_ref());
-            assert_eq!(pipeline.plan(second, &[LOW], shards_check_order), Plan::InTurn);
-            assert_eq!(pipeline.turn(second), Turn::Wait);
+            assert_eq!(pipeline.plan(second, &[LOW], shards_check_order), Plan::Deferred);
+            assert_eq!(pipeline.readiness(second), Readiness::Wait);
             pipeline.finish(first, Finished::Decided);
-            assert_eq!(pipeline.turn(second), Turn::Go);
+            assert_eq!(pipeline.readiness(second), Readiness::Go);
         }
     }
 
@@ -249,17 +252,20 @@ mod tests {
         let (first, _) = send(&mut pipeline, Some(id(0)), &[LOW]);
         pipeline.retry(first);
         let (second, plan) = send(&mut pipeline, Some(id(1)), &[LOW]);
-        assert_eq!((plan, pipeline.turn(first), pipeline.turn(second)), (Plan::InTurn, Turn::Go, Turn::Wait));
+        assert_eq!(
+            (plan, pipeline.readiness(first), pipeline.readiness(second)),
+            (Plan::Deferred, Readiness::Go, Readiness::Wait)
+        );
         pipeline.finish(first, Finished::Decided);
         assert_eq!(send(&mut pipeline, Some(id(2)), &[LOW]).1, Plan::Now(vec![Some(1)]));
     }
 
     #[test]
-    fn a_failed_batch_blocks_its_successors_until_it_is_resent_or_acknowledged() {
+    fn a_failed_batch_blocks_later_ones_until_it_is_resent_or_acknowledged() {
         let mut pipeline = Pipeline::default();
         let [first, second] = [0, 1].map(|number| send(&mut pipeline, Some(id(number)), &[LOW]).0);
         pipeline.finish(first, Finished::Failed);
-        assert_eq!(pipeline.turn(second), Turn::Blocked);
+        assert_eq!(pipeline.readiness(second), Readiness::Blocked);
         pipeline.finish(second, Finished::Failed);
         assert_eq!(send(&mut pipeline, Some(id(0)), &[LOW]), (first, Plan::Now(vec![None])));
         pipeline.finish(first, Finished::Decided);

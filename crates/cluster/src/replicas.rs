@@ -213,8 +213,8 @@ pub fn orphan_keyspaces(
 ) -> galoo_storage::Result<BTreeSet<Keyspace>> {
     let alive = records.iter().filter(|(_, record)| !record.destroyed);
     let mut named: BTreeSet<Keyspace> = alive.map(|(_, record)| Keyspace(record.keyspace)).collect();
-    for place in named.clone() {
-        named.extend(read_colocated(engine, place)?.iter().map(|colocated_shard| colocated_shard.keyspace));
+    for keyspace in named.clone() {
+        named.extend(read_colocated(engine, keyspace)?.iter().map(|colocated_shard| colocated_shard.keyspace));
     }
     // The meta group's initial state may have been written before its record.
     if !records.iter().any(|(group, _)| *group == GroupId(META_GROUP)) {
@@ -223,11 +223,11 @@ pub fn orphan_keyspaces(
     let mut orphan_keyspaces = keyspaces_but(engine, &named)?;
     // The log may not have records yet for the children of recent splits.
     let is_new = |child: &Child| records.iter().all(|(group, _)| *group != GroupId(child.shard.0));
-    for place in named {
+    for keyspace in named {
         if orphan_keyspaces.is_empty() {
             break;
         }
-        for child in children_in(engine, place)?.into_iter().filter(is_new) {
+        for child in children_in(engine, keyspace)?.into_iter().filter(is_new) {
             orphan_keyspaces.remove(&child.keyspace);
         }
     }
@@ -301,7 +301,7 @@ mod tests {
 
     fn of_nodes(count: u64) -> MetaState {
         let node = |id| NodeRecord { id, grpc_addr: format!("n{id}"), ..Default::default() };
-        let records = MetaState::formed((1..=count).map(node));
+        let records = MetaState::initial_records((1..=count).map(node));
         let records = records.iter().filter_map(|(key, value)| Some((key.as_slice(), value.as_deref()?)));
         MetaState::load(records).expect("loads")
     }
@@ -312,45 +312,47 @@ mod tests {
     }
 
     #[test]
-    fn a_node_opens_begins_joins_and_lets_go() {
+    fn a_node_opens_creates_joins_and_destroys_replicas() {
         const SHARD: ShardId = ShardId(2);
         let mut state = of_nodes(4);
         apply(&mut state, Body::CreateGame(CreateGame { name: "g".to_owned(), shards: 1, replicas: 3, groups: 0 }));
         let record = |destroyed| GroupRecord { keyspace: 7, destroyed, ..GroupRecord::default() };
-        let known = |record: GroupRecord| BTreeMap::from([(GroupId(SHARD.0), record)]);
-        let (none, alive, tombstone) = (BTreeMap::new(), known(record(false)), known(record(true)));
-        let one = |todo| vec![(SHARD, todo)];
+        let records_with = |record: GroupRecord| BTreeMap::from([(GroupId(SHARD.0), record)]);
+        let none = BTreeMap::new();
+        let alive = records_with(record(false));
+        let tombstone = records_with(record(true));
+        let only = |todo| vec![(SHARD, todo)];
         let first = Members::voting(vec![1, 2, 3]);
         let (engine, dir) = (MemoryEngine::default(), tempfile::tempdir().expect("a directory"));
         let of = |state: &MetaState, me, records, is_current| {
             todo(state, NodeId(me), records, &engine, is_current).expect("reads")
         };
 
-        assert_eq!(of(&state, 1, &none, true), one(ReplicaAction::Create(first.clone())));
+        assert_eq!(of(&state, 1, &none, true), only(ReplicaAction::Create(first.clone())));
         assert_eq!(of(&state, 1, &none, false), [], "it may have been moved since");
-        assert_eq!(of(&state, 1, &alive, false), one(ReplicaAction::Open(record(false))));
+        assert_eq!(of(&state, 1, &alive, false), only(ReplicaAction::Open(record(false))));
         assert_eq!(of(&state, 4, &none, true), []);
         assert_eq!(of(&state, 4, &alive, false), [], "it was let in since, perhaps");
 
         apply(&mut state, Body::SetReplicas(SetReplicas { shard: 2, nodes: vec![2, 3, 4], generation: 0 }));
-        assert_eq!(of(&state, 4, &none, true), one(ReplicaAction::Join));
-        assert_eq!(of(&state, 4, &tombstone, true), one(ReplicaAction::Join), "it was here before");
+        assert_eq!(of(&state, 4, &none, true), only(ReplicaAction::Join));
+        assert_eq!(of(&state, 4, &tombstone, true), only(ReplicaAction::Join), "it was here before");
         assert_eq!(
             of(&state, 2, &none, true),
-            one(ReplicaAction::Create(first)),
+            only(ReplicaAction::Create(first)),
             "the others may wait for it to begin"
         );
-        assert_eq!(of(&state, 2, &tombstone, true), one(ReplicaAction::Join));
+        assert_eq!(of(&state, 2, &tombstone, true), only(ReplicaAction::Join));
         assert_eq!(
             of(&state, 1, &alive, true),
-            one(ReplicaAction::Open(record(false))),
+            only(ReplicaAction::Open(record(false))),
             "until the others are settled"
         );
 
         apply(&mut state, Body::SettleReplicas(SettleReplicas { shard: 2, generation: 1 }));
-        assert_eq!(of(&state, 1, &alive, true), one(ReplicaAction::Destroy(record(false))));
+        assert_eq!(of(&state, 1, &alive, true), only(ReplicaAction::Destroy(record(false))));
         assert_eq!(of(&state, 1, &alive, false), [], "it may have come back since");
-        assert_eq!(of(&state, 1, &tombstone, true), one(ReplicaAction::ReportRemoved));
+        assert_eq!(of(&state, 1, &tombstone, true), only(ReplicaAction::ReportRemoved));
         apply(&mut state, Body::ReplicaGone(ReplicaGone { shard: 2, node: 1, generation: 1 }));
         assert_eq!(of(&state, 1, &tombstone, true), []);
 
@@ -384,7 +386,7 @@ mod tests {
         apply(&mut state, Body::DropGame(DropGame { name: "g".to_owned() }));
         assert_eq!(
             of(&state, 2, &alive, false),
-            one(ReplicaAction::Destroy(record(false))),
+            only(ReplicaAction::Destroy(record(false))),
             "what is dropped does not come back"
         );
     }
@@ -462,15 +464,15 @@ mod tests {
 
     #[test]
     fn only_a_new_replica_gets_a_new_keyspace() {
-        let (known, members) = (GroupRecord { keyspace: 7, ..GroupRecord::default() }, Members::voting(vec![1]));
+        let (stored, members) = (GroupRecord { keyspace: 7, ..GroupRecord::default() }, Members::voting(vec![1]));
         let created = GroupRecord { keyspace: 9, members: members.clone(), ..GroupRecord::default() };
-        assert_eq!(ReplicaAction::Open(known.clone()).into_opening(|| 9), (Keyspace(7), Some(known)));
+        assert_eq!(ReplicaAction::Open(stored.clone()).into_opening(|| 9), (Keyspace(7), Some(stored)));
         assert_eq!(ReplicaAction::Create(members).into_opening(|| 9), (Keyspace(9), Some(created)));
         assert_eq!(ReplicaAction::Join.into_opening(|| 9), (Keyspace(9), None));
     }
 
     #[test]
-    fn few_nodes_vote_in_the_meta_group() {
+    fn the_meta_group_has_a_limited_number_of_voters() {
         let of = |count, voters: &[u64]| {
             let members = meta_members(&of_nodes(count), &Members::voting(voters.to_vec()));
             (members.voters, members.learners)

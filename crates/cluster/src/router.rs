@@ -28,17 +28,23 @@ pub struct Router {
 
 impl Router {
     /// Builds the shard maps from `state`.
+    ///
+    /// A game whose shards do not cover the token ring exactly once is left out, so [`Router::game`] does not find it.
     pub fn new(state: &MetaState) -> Self {
         let mut games = HashMap::new();
         for record in state.games() {
-            let shards = state.shards().filter(|shard| shard.game == record.id);
-            let shards = shards.map(|shard| (range(shard), ShardId(shard.id)));
-            let all = || state.rollups(GameId(record.id));
-            let rollups = all().filter(|rollup| !rollup.is_replaced(all())).cloned().collect();
-            if let Some(shards) = ShardRanges::new(shards.collect()) {
-                let groups = shards.iter().map(|(shard, _)| state.group_of(shard)).collect();
-                games.insert(record.name.clone(), Arc::new(Game { record: record.clone(), shards, groups, rollups }));
-            }
+            let ranges = state.shards().filter(|shard| shard.game == record.id);
+            let ranges = ranges.map(|shard| (range(shard), ShardId(shard.id)));
+
+            // The meta state keeps every game's ring covered (INV-M1), so a gap or an overlap means a bug or corrupt
+            // records. Such a map could send a player to the wrong shard. Omitting the game fails its requests
+            // instead, and unlike a panic it leaves the other games available.
+            let Some(shards) = ShardRanges::new(ranges.collect()) else { continue };
+            let groups = shards.iter().map(|(shard, _)| state.group_of(shard)).collect();
+
+            let all_rollups = || state.rollups(GameId(record.id));
+            let rollups = all_rollups().filter(|rollup| !rollup.is_replaced(all_rollups())).cloned().collect();
+            games.insert(record.name.clone(), Arc::new(Game { record: record.clone(), shards, groups, rollups }));
         }
         Self { games, version: state.version() }
     }
@@ -88,23 +94,23 @@ pub struct ShardPart<'c> {
     pub group: ShardId,
     /// The shard's token range.
     pub range: TokenRange,
-    placed: &'c [PackedPosition],
+    packed: &'c [PackedPosition],
 }
 
 impl<'c> ShardPart<'c> {
     /// Returns the batch indexes of this part's elements, in ascending order.
-    pub fn places(&self) -> impl ExactSizeIterator<Item = usize> + use<'c> {
-        self.placed.iter().map(|placed| placed.0 as u32 as usize)
+    pub fn indexes(&self) -> impl ExactSizeIterator<Item = usize> + use<'c> {
+        self.packed.iter().map(|packed| packed.0 as u32 as usize)
     }
 }
 
 impl PartitionedBatch<'_> {
     /// Returns the parts in token order.
     pub fn parts(&self) -> impl Iterator<Item = ShardPart<'_>> {
-        self.sorted.chunk_by(|one, next| one.position() == next.position()).map(|placed| {
-            let position = placed[0].position();
+        self.sorted.chunk_by(|previous, next| previous.position() == next.position()).map(|packed| {
+            let position = packed[0].position();
             let (shard, range) = self.game.shards.at(position);
-            ShardPart { shard, group: self.game.groups[position], range, placed }
+            ShardPart { shard, group: self.game.groups[position], range, packed }
         })
     }
 }
@@ -113,8 +119,11 @@ impl Game {
     /// Partitions a batch by shard, given the player of each element. The batch must have fewer than 2^32 elements.
     pub fn partition<'p>(&self, players: impl Iterator<Item = &'p str>) -> PartitionedBatch<'_> {
         let position = |player| self.shards.position(Token::of(player)) as u64;
-        let placed = players.enumerate().map(|(place, player)| PackedPosition(position(player) << 32 | place as u64));
-        let mut sorted: Vec<_> = placed.collect();
+        let packed = players.enumerate().map(|(index, player)| PackedPosition(position(player) << 32 | index as u64));
+
+        // Sorting groups the elements by shard. The index in the low bits keeps each shard's elements in batch order.
+        let mut sorted: Vec<_> = packed.collect();
+        debug_assert!(u32::try_from(sorted.len()).is_ok(), "a batch index must fit in 32 bits");
         sorted.sort_unstable();
         PartitionedBatch { game: self, sorted }
     }

@@ -229,13 +229,8 @@ fn commands() -> Vec<Vec<u8>> {
     commands.map(|(at, body)| MetaCommand { version: FORMAT_VERSION, hlc: at << 16, body }.encode_to_vec()).collect()
 }
 
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
-fn bytes(hex: &str) -> Vec<u8> {
-    let digits = |at: usize| u8::from_str_radix(&hex[at..at + 2], 16).expect("hexadecimal digits");
-    (0..hex.len()).step_by(2).map(digits).collect()
+fn bytes(digits: &str) -> Vec<u8> {
+    hex::decode(digits).expect("hexadecimal digits")
 }
 
 fn state(engine: &Arc<dyn Engine>) -> MetaState {
@@ -246,25 +241,25 @@ fn state(engine: &Arc<dyn Engine>) -> MetaState {
 /// Applies commands to a newly bootstrapped cluster. Returns the engine that holds its state, and the outcomes.
 fn applied(commands: &[Vec<u8>]) -> (Arc<dyn Engine>, Vec<MetaOutcome>) {
     let engine: Arc<dyn Engine> = Arc::new(MemoryEngine::default());
-    MetaMachine::form(engine.as_ref(), MetaState::formed((1..=3).map(node))).expect("forms");
+    MetaMachine::bootstrap(engine.as_ref(), MetaState::initial_records((1..=3).map(node))).expect("forms");
     let (machine, _) = MetaMachine::open(engine.clone(), META_KEYSPACE).expect("opens");
     let mut machine = Machine::Meta(Box::new(machine));
     let entries: Vec<_> =
         (1..).zip(commands).map(|(index, command)| Entry { index, commands: vec![command] }).collect();
     let mut batch = WriteBatch::default();
-    let answers = machine.stage(&entries, &mut batch).expect("applies");
+    let outcomes = machine.stage(&entries, &mut batch).expect("applies");
     engine.write(batch).expect("writes");
-    let outcome = |answer| match answer {
+    let outcome = |applied| match applied {
         ApplyOutcome::Meta(outcome) => outcome,
-        ApplyOutcome::Shard(_) => panic!("no shard answers the meta group"),
+        ApplyOutcome::Shard(_) => panic!("the meta group returned a shard outcome"),
     };
-    (engine, answers.into_iter().map(outcome).collect())
+    (engine, outcomes.into_iter().map(outcome).collect())
 }
 
 /// Every row, command and outcome matches its golden bytes. The rows of older versions still load, and replaying their
 /// commands gives the original outcomes.
 #[test]
-fn every_record_and_command_is_as_it_was() {
+fn records_and_commands_match_their_golden_bytes() {
     let commands = commands();
     let (engine, outcomes) = applied(&commands);
     let range = key::keyspace_range(META_KEYSPACE);
@@ -273,17 +268,17 @@ fn every_record_and_command_is_as_it_was() {
     while let Some((key, value)) = stored.next().expect("reads") {
         let name = String::from_utf8_lossy(&key[size_of::<u64>()..]).into_owned();
         kinds.extend(name.split('/').next().map(str::to_owned));
-        rows.push(format!("{} {}", hex(key), hex(value)));
+        rows.push(format!("{} {}", hex::encode(key), hex::encode(value)));
     }
     drop(stored);
     assert_eq!(kinds.len(), 17, "the applied index and sixteen kinds of records: {kinds:?}");
-    let answered = |(command, outcome): (&Vec<u8>, &MetaOutcome)| {
+    let to_line = |(command, outcome): (&Vec<u8>, &MetaOutcome)| {
         let outcome = outcome.encode_to_vec();
-        format!("{} {}", hex(command), hex(&outcome))
+        format!("{} {}", hex::encode(command), hex::encode(outcome))
     };
-    let answered: Vec<_> = commands.iter().zip(&outcomes).map(answered).collect();
+    let command_lines: Vec<_> = commands.iter().zip(&outcomes).map(to_line).collect();
     let golden = Path::new(GOLDEN).join(format!("v{FORMAT_VERSION}"));
-    for (name, found) in [("rows.txt", rows), ("commands.txt", answered)] {
+    for (name, found) in [("rows.txt", rows), ("commands.txt", command_lines)] {
         let found = found.join("\n") + "\n";
         if std::env::var_os("GALOO_BLESS").is_some() {
             fs::create_dir_all(&golden).expect("makes");
@@ -299,14 +294,14 @@ fn every_record_and_command_is_as_it_was() {
             let pair = |line: &str| line.split_once(' ').map(|(left, right)| (bytes(left), bytes(right)));
             lines.lines().map(|line| pair(line).expect("two words")).collect()
         };
-        let (kept, mut batch) = (MemoryEngine::default(), WriteBatch::default());
+        let (restored, mut batch) = (MemoryEngine::default(), WriteBatch::default());
         pairs("rows.txt").into_iter().for_each(|(key, value)| batch.put(Family::Meta, key, value));
-        kept.write(batch).expect("writes");
-        let (commands, answers): (Vec<_>, Vec<_>) = pairs("commands.txt").into_iter().unzip();
+        restored.write(batch).expect("writes");
+        let (commands, encoded_outcomes): (Vec<_>, Vec<_>) = pairs("commands.txt").into_iter().unzip();
         let (engine, outcomes) = applied(&commands);
         let expected: Vec<_> =
-            answers.iter().map(|answer| MetaOutcome::decode(answer.as_slice()).expect("decodes")).collect();
+            encoded_outcomes.iter().map(|encoded| MetaOutcome::decode(encoded.as_slice()).expect("decodes")).collect();
         assert_eq!(outcomes, expected, "{}", golden.display());
-        assert_eq!(state(&(Arc::new(kept) as Arc<dyn Engine>)), state(&engine), "{}", golden.display());
+        assert_eq!(state(&(Arc::new(restored) as Arc<dyn Engine>)), state(&engine), "{}", golden.display());
     }
 }

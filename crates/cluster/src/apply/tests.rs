@@ -43,7 +43,9 @@ impl TestNode {
 
     /// Opens a group in the keyspace `100 * group`.
     fn open(&mut self, group: GroupId) {
-        let (engine, files, keyspace) = (self.engine.clone(), self.files.clone(), Keyspace(100 * group.0));
+        let engine = self.engine.clone();
+        let files = self.files.clone();
+        let keyspace = Keyspace(100 * group.0);
         let shard = Shard::open(engine, files, keyspace, ShardId(group.0), GameId(1), TokenRange::FULL);
         self.applier().open(group, Machine::Shard(Box::new(shard.expect("opens"))));
     }
@@ -57,7 +59,9 @@ impl TestNode {
 
     /// Applies one command of the given format version to each group, in one round. Returns the groups that responded.
     fn apply(&mut self, index: u64, commands: &[(GroupId, u32)]) -> Vec<GroupId> {
-        let (engine, log, mut round) = (self.engine.clone(), MemoryLog::default(), ApplyRound::default());
+        let engine = self.engine.clone();
+        let log = MemoryLog::default();
+        let mut round = ApplyRound::default();
         for (group, version) in commands.iter().copied() {
             let body = Some(Body::DropEventsBefore(DropEventsBefore { time_ms: 1 }));
             let command = Command { version, hlc: 0, body }.encode_to_vec();
@@ -66,8 +70,8 @@ impl TestNode {
             self.applier().stage(group, &mut entries, &log, &mut round).expect("the engine works");
             assert!(entries.is_empty());
         }
-        let answers = self.applier().write(engine.as_ref(), round).expect("the engine works");
-        answers.into_iter().map(|(group, _)| group).collect()
+        let responses = self.applier().write(engine.as_ref(), round).expect("the engine works");
+        responses.into_iter().map(|(group, _)| group).collect()
     }
 
     fn events(&mut self) -> Vec<ApplyEvent> {

@@ -34,7 +34,7 @@ pub enum SplitPoint {
 
 /// Returns the split point of a shard that exceeds `bytes_max` or `writes_max` writes per second. Returns `None` if it
 /// is within both limits or a split would not spread the load.
-pub fn cut(shard: &ShardStats, bytes_max: u64, writes_max: u64) -> Option<SplitPoint> {
+pub fn split_point(shard: &ShardStats, bytes_max: u64, writes_max: u64) -> Option<SplitPoint> {
     if shard.bytes > bytes_max {
         return Some(SplitPoint::Middle);
     }
@@ -61,14 +61,18 @@ mod tests {
 
     fn written_to(tokens: impl IntoIterator<Item = u64>) -> Option<SplitPoint> {
         let tokens = tokens.into_iter().map(Token).collect();
-        cut(&ShardStats { range: TokenRange { start: 100, end: 200 }, bytes: 10, writes: 11, tokens }, 10, 10)
+        split_point(&ShardStats { range: TokenRange { start: 100, end: 200 }, bytes: 10, writes: 11, tokens }, 10, 10)
     }
 
     #[test]
-    fn a_shard_is_cut_in_the_middle_of_what_it_holds_or_takes() {
+    fn a_shard_is_split_at_the_median_of_its_data_or_writes() {
         let shard = ShardStats { range: TokenRange::FULL, bytes: 11, writes: 0, tokens: Vec::new() };
-        assert_eq!(cut(&shard, 10, 10), Some(SplitPoint::Middle));
-        assert_eq!(cut(&ShardStats { bytes: 10, writes: 10, ..shard }, 10, 10), None, "neither is above its limit");
+        assert_eq!(split_point(&shard, 10, 10), Some(SplitPoint::Middle));
+        assert_eq!(
+            split_point(&ShardStats { bytes: 10, writes: 10, ..shard }, 10, 10),
+            None,
+            "neither is above its limit"
+        );
         assert_eq!(written_to(100..200), Some(SplitPoint::At(Token(150))));
         assert_eq!(written_to(100..110), None, "too few are known");
         assert_eq!(
@@ -80,11 +84,11 @@ mod tests {
 
     /// One player causes 70 of 100 writes. Two splits isolate that player, and no further split follows.
     #[test]
-    fn a_player_who_is_most_of_it_gets_a_shard_alone() {
+    fn a_player_with_most_of_the_writes_gets_its_own_shard() {
         let hot = |range: std::ops::Range<u64>| {
             let tokens = (0..70).map(|_| 150).chain(range.clone().filter(|token| *token != 150)).map(Token).collect();
             let range = TokenRange { start: range.start, end: range.end };
-            cut(&ShardStats { range, bytes: 0, writes: 11, tokens }, 10, 10)
+            split_point(&ShardStats { range, bytes: 0, writes: 11, tokens }, 10, 10)
         };
         assert_eq!(hot(135..165), Some(SplitPoint::At(Token(150))));
         assert_eq!(hot(150..165), Some(SplitPoint::At(Token(151))));

@@ -39,10 +39,10 @@ pub fn merges(shards: &[Neighbour], bytes_max: u64) -> Vec<(ShardId, ShardId)> {
         (*count, *bytes, *load) = (*count + 1, *bytes + shard.bytes, *load + shard.load);
         *is_busy |= shard.is_busy;
     }
-    let fits = |one: &Neighbour, other: &Neighbour| {
-        let ((count, bytes, load, is_busy), others) = (groups[&one.group], groups[&other.group]);
-        one.group != other.group
-            && (count == 1 && one.was_split_off)
+    let fits = |candidate: &Neighbour, other: &Neighbour| {
+        let ((count, bytes, load, is_busy), others) = (groups[&candidate.group], groups[&other.group]);
+        candidate.group != other.group
+            && (count == 1 && candidate.was_split_off)
             && !(is_busy || others.3)
             && others.0 < GROUP_SHARDS_MAX
             && bytes + others.1 <= bytes_max
@@ -75,7 +75,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_split_off_comes_back_when_it_is_small_and_cold() {
+    fn a_split_shard_is_merged_once_it_is_small_and_cold() {
         for (shards, expected, why) in [
             (&[(2, 40, 5, false), (3, 60, 5, true)][..], &[(3, 2)][..], "both together are small and cold"),
             (&[(2, 40, 5, false), (3, 61, 5, true)], &[], "they hold too much"),

@@ -76,7 +76,7 @@ struct Game {
 #[derive(Clone, Copy, Default)]
 struct GameUsage {
     /// The number of shards whose replica is on the node and is not moving away.
-    settled: usize,
+    resident: usize,
     /// The number of shards whose replica is on the node or incoming.
     shards: usize,
     /// The total size of those shards.
@@ -113,7 +113,7 @@ fn add(sum: &mut Weight, sign: f64, weight: Weight) {
     }
 }
 
-fn place(nodes: &[Node], id: NodeId) -> Option<NodeIndex> {
+fn node_index(nodes: &[Node], id: NodeId) -> Option<NodeIndex> {
     nodes.binary_search_by_key(&id, |node| node.id).ok()
 }
 
@@ -133,7 +133,7 @@ impl<'a> Planner<'a> {
             at_home: 0,
         };
         let nodes: Vec<Node> = view.nodes.iter().map(node).collect();
-        let mut board = Self {
+        let mut planner = Self {
             limits,
             nodes,
             zones: vec![Vec::new(); zones.len()],
@@ -142,10 +142,10 @@ impl<'a> Planner<'a> {
             least: [0.0; 2],
             emptiest: [0.0; 2],
         };
-        for (place, node) in board.nodes.iter().enumerate().filter(|(_, node)| node.view.state == NodeState::Live) {
-            board.zones[node.zone].push(place);
+        for (index, node) in planner.nodes.iter().enumerate().filter(|(_, node)| node.view.state == NodeState::Live) {
+            planner.zones[node.zone].push(index);
         }
-        let live = board.zones.iter().flatten().count();
+        let live = planner.zones.iter().flatten().count();
         let part = |sum: f64| live as f64 / sum.max(1.0);
         let replicas = || view.shards.values().map(|shard| shard.wanted.len() as f64);
         let bytes: f64 = view.shards.values().zip(replicas()).map(|(shard, count)| shard.bytes as f64 * count).sum();
@@ -155,23 +155,23 @@ impl<'a> Planner<'a> {
         let mut games = HashMap::new();
         for (id, shard) in &view.shards {
             let game = *games.entry(shard.game).or_insert_with(|| {
-                let parts = vec![GameUsage::default(); board.nodes.len()];
-                board.games.push(Game { id: shard.game, shards: 0, bytes: 0, parts, home: None });
-                board.games.len() - 1
+                let parts = vec![GameUsage::default(); planner.nodes.len()];
+                planner.games.push(Game { id: shard.game, shards: 0, bytes: 0, parts, home: None });
+                planner.games.len() - 1
             });
             let replica = [shard.bytes as f64 * bytes, replica];
             let leadership = [shard.load as f64 * load, leadership];
-            board.push(
+            planner.push(
                 Shard { id: *id, view: shard, game, replicas: Vec::new(), arriving: None, replica, leadership },
                 view,
             );
         }
-        let carried = || board.zones.iter().flatten().map(|place| board.nodes[*place].replicas);
+        let carried = || planner.zones.iter().flatten().map(|index| planner.nodes[*index].replicas);
         let least = carried().reduce(|a, b| [a[0].min(b[0]), a[1].min(b[1])]).unwrap_or_default();
         let emptiest = carried().min_by(|a, b| (a[0] + a[1]).total_cmp(&(b[0] + b[1]))).unwrap_or_default();
-        (board.least, board.emptiest) = (least, emptiest);
-        (0..board.games.len()).for_each(|game| board.find_home(game));
-        board
+        (planner.least, planner.emptiest) = (least, emptiest);
+        (0..planner.games.len()).for_each(|game| planner.find_home(game));
+        planner
     }
 
     fn push(&mut self, mut shard: Shard<'a>, view: &View) {
@@ -179,21 +179,21 @@ impl<'a> Planner<'a> {
         game.shards += 1;
         game.bytes = game.bytes.saturating_add(shard.view.bytes);
         for node in &shard.view.wanted {
-            let Some(place) = place(&self.nodes, *node) else { continue };
-            let is_settled = shard.view.voters.contains(node);
-            let (node, part) = (&mut self.nodes[place], &mut game.parts[place]);
+            let Some(index) = node_index(&self.nodes, *node) else { continue };
+            let is_resident = shard.view.voters.contains(node);
+            let (node, part) = (&mut self.nodes[index], &mut game.parts[index]);
             add(&mut node.replicas, 1.0, shard.replica);
-            part.settled += usize::from(is_settled);
+            part.resident += usize::from(is_resident);
             part.shards += 1;
             part.bytes = part.bytes.saturating_add(shard.view.bytes);
-            if !is_settled {
+            if !is_resident {
                 node.arriving += 1;
                 node.bytes_free = node.bytes_free.saturating_sub(shard.view.bytes);
-                shard.arriving = Some(place);
+                shard.arriving = Some(index);
             }
-            shard.replicas.push(place);
+            shard.replicas.push(index);
         }
-        if let Some(leader) = shard.view.leader.and_then(|leader| place(&self.nodes, leader)) {
+        if let Some(leader) = shard.view.leader.and_then(|leader| node_index(&self.nodes, leader)) {
             add(&mut self.nodes[leader].leaderships, 1.0, shard.leadership);
         }
         if !has_majority(view, shard.view) {
@@ -208,16 +208,16 @@ impl<'a> Planner<'a> {
         if let Some(home) = game.home.take() {
             self.nodes[home].at_home = self.nodes[home].at_home.saturating_sub(game.bytes);
         }
-        let is_whole = |part: &GameUsage| part.settled == game.shards;
-        let times = if game.parts.iter().any(is_whole) { 2 } else { 1 };
+        let is_complete = |part: &GameUsage| part.resident == game.shards;
+        let times = if game.parts.iter().any(is_complete) { 2 } else { 1 };
         if game.bytes > self.limits.home_bytes_max.saturating_mul(times) {
             return;
         }
         let fits =
-            |place: &NodeIndex| game.bytes.saturating_sub(game.parts[*place].bytes) <= self.nodes[*place].bytes_free;
-        let rank = |place: &NodeIndex| {
-            let part = &game.parts[*place];
-            (is_whole(part), part.shards, Reverse(self.nodes[*place].at_home))
+            |index: &NodeIndex| game.bytes.saturating_sub(game.parts[*index].bytes) <= self.nodes[*index].bytes_free;
+        let rank = |index: &NodeIndex| {
+            let part = &game.parts[*index];
+            (is_complete(part), part.shards, Reverse(self.nodes[*index].at_home))
         };
         game.home = self.zones.iter().flatten().copied().filter(fits).max_by_key(rank);
         if let Some(home) = game.home {
@@ -233,27 +233,27 @@ impl<'a> Planner<'a> {
 
     /// Returns the indexes of the shards that have a gain, largest gain first.
     fn ranked(&self, gain: impl Fn(&Shard) -> Option<Gain>) -> Vec<usize> {
-        let gains = self.shards.iter().enumerate().filter_map(|(place, shard)| Some((gain(shard)?, place)));
+        let gains = self.shards.iter().enumerate().filter_map(|(index, shard)| Some((gain(shard)?, index)));
         let mut gains: Vec<_> = gains.collect();
         gains.sort_by(|(a, _), (b, _)| b.partial_cmp(a).unwrap_or(Ordering::Equal));
-        gains.into_iter().map(|(_, place)| place).collect()
+        gains.into_iter().map(|(_, index)| index).collect()
     }
 
     pub(super) fn move_replicas(&mut self, is_under_way: &mut bool) -> Vec<Step> {
-        let goes_on = *is_under_way;
+        let was_under_way = *is_under_way;
         // A move to a node that is down makes no progress.
-        let arrives = |place: &NodeIndex| self.is_up(*place);
+        let arrives = |index: &NodeIndex| self.is_up(*index);
         let mut moving = self.shards.iter().filter(|shard| shard.arriving.as_ref().is_some_and(arrives)).count();
         *is_under_way &= moving > 0;
         let live = self.zones.iter().flatten().count();
         let moves_max = self.limits.moves_max.min(live.saturating_mul(self.limits.moves_to_node_max));
         let (mut steps, mut waiting) = (Vec::new(), 0);
-        for shard in self.ranked(|shard| self.promise(shard, goes_on)) {
+        for shard in self.ranked(|shard| self.estimate_gain(shard, was_under_way)) {
             // If this many rebalancing moves are waiting, the emptiest nodes are busy. Leave the rest to the next call.
             if moving >= moves_max || waiting > moves_max {
                 break;
             }
-            let Some(choice) = self.best_move(&self.shards[shard], goes_on) else { continue };
+            let Some(choice) = self.best_move(&self.shards[shard], was_under_way) else { continue };
             let is_only_even = choice.gain.is_only_even();
             if self.nodes[choice.to].arriving < self.limits.moves_to_node_max {
                 *is_under_way |= is_only_even;
@@ -269,36 +269,36 @@ impl<'a> Planner<'a> {
     /// Estimates the gain from moving a replica of `shard`. It is `None` for most shards of a balanced cluster.
     ///
     /// If only evenness can improve, the estimate uses the emptiest node instead of examining all nodes.
-    fn promise(&self, shard: &Shard, goes_on: bool) -> Option<Gain> {
-        let in_zone = |zone| shard.replicas.iter().filter(|place| self.nodes[**place].zone == zone).count();
+    fn estimate_gain(&self, shard: &Shard, was_under_way: bool) -> Option<Gain> {
+        let in_zone = |zone| shard.replicas.iter().filter(|index| self.nodes[**index].zone == zone).count();
         let zones = (0..self.zones.len()).filter(|zone| !self.zones[*zone].is_empty());
         let fewest = zones.map(in_zone).min().unwrap_or(0);
-        let is_in_place = |place: &NodeIndex| {
-            let node = &self.nodes[*place];
+        let is_well_located = |index: &NodeIndex| {
+            let node = &self.nodes[*index];
             node.view.state == NodeState::Live && in_zone(node.zone) <= fewest + 1
         };
         let home = self.games[shard.game].home;
-        if !shard.replicas.iter().all(is_in_place) || home.is_some_and(|home| !shard.replicas.contains(&home)) {
-            return self.best_move(shard, goes_on).map(|choice| choice.gain);
+        if !shard.replicas.iter().all(is_well_located) || home.is_some_and(|home| !shard.replicas.contains(&home)) {
+            return self.best_move(shard, was_under_way).map(|choice| choice.gain);
         }
         let free = || shard.replicas.iter().filter(|from| self.is_free(shard, **from)).map(|from| &self.nodes[*from]);
         let even = |to: Weight| free().map(|from| evened(shard.replica, from.replicas, to)).reduce(f64::max);
-        let is_worth_a_look = self.is_uneven(even(self.least)?, shard.replica, goes_on);
+        let is_worth_a_look = self.is_uneven(even(self.least)?, shard.replica, was_under_way);
         is_worth_a_look.then_some(Gain { even: even(self.emptiest)?, ..Gain::default() })
     }
 
-    fn is_up(&self, place: NodeIndex) -> bool {
-        self.nodes[place].view.state.is_up()
+    fn is_up(&self, index: NodeIndex) -> bool {
+        self.nodes[index].view.state.is_up()
     }
 
     /// Counts the shard's target replicas on nodes that are down.
     fn replicas_down(&self, shard: &Shard) -> usize {
-        shard.replicas.iter().filter(|place| !self.is_up(**place)).count()
+        shard.replicas.iter().filter(|index| !self.is_up(**index)).count()
     }
 
     /// Returns a running voter that the shard's move in progress would remove.
     fn departing(&self, shard: &Shard) -> Option<NodeIndex> {
-        let mut voters = shard.view.voters.iter().filter_map(|node| place(&self.nodes, *node));
+        let mut voters = shard.view.voters.iter().filter_map(|node| node_index(&self.nodes, *node));
         voters.find(|voter| !shard.replicas.contains(voter) && self.is_up(*voter))
     }
 
@@ -313,12 +313,12 @@ impl<'a> Planner<'a> {
     }
 
     /// Returns the best move of one of the shard's replicas, if any is worthwhile.
-    fn best_move(&self, shard: &Shard, goes_on: bool) -> Option<Candidate> {
+    fn best_move(&self, shard: &Shard, was_under_way: bool) -> Option<Candidate> {
         let takes = |to: &NodeIndex| !shard.replicas.contains(to) && self.nodes[*to].bytes_free >= shard.view.bytes;
         let lightest = |zone: &Vec<NodeIndex>| {
             let even = |to: NodeIndex| (evened(shard.replica, [0.0; 2], self.nodes[to].replicas), to);
             let evens = zone.iter().copied().filter(takes).map(even);
-            evens.reduce(|best, one| if one.0 > best.0 { one } else { best }).map(|(_, to)| to)
+            evens.reduce(|best, next| if next.0 > best.0 { next } else { best }).map(|(_, to)| to)
         };
         let home = self.games[shard.game].home.filter(takes);
         let targets: Vec<NodeIndex> = match self.departing(shard) {
@@ -330,7 +330,7 @@ impl<'a> Planner<'a> {
             targets.iter().map(|to| Candidate { gain: self.gain(shard, *from, *to), from: *from, to: *to })
         });
         let is_worth_it = |Candidate { gain, .. }: &Candidate| match gain.is_only_even() {
-            true => self.is_uneven(gain.even, shard.replica, goes_on),
+            true => self.is_uneven(gain.even, shard.replica, was_under_way),
             false => *gain > Gain::default(),
         };
         choices.filter(is_worth_it).reduce(|best, choice| if choice.gain > best.gain { choice } else { best })
@@ -338,8 +338,10 @@ impl<'a> Planner<'a> {
 
     fn gain(&self, shard: &Shard, from: NodeIndex, to: NodeIndex) -> Gain {
         let (source, target) = (&self.nodes[from], &self.nodes[to]);
-        let others_in =
-            |zone| shard.replicas.iter().filter(|one| **one != from && self.nodes[**one].zone == zone).count() as i32;
+        let others_in = |zone| {
+            shard.replicas.iter().filter(|replica| **replica != from && self.nodes[**replica].zone == zone).count()
+                as i32
+        };
         Gain {
             dead: i32::from(source.view.state == NodeState::Dead),
             draining: i32::from(source.view.state == NodeState::Draining),
@@ -353,14 +355,14 @@ impl<'a> Planner<'a> {
     fn take(&mut self, shard: usize, Candidate { gain, from, to }: Candidate) -> Step {
         let reason = self.reason(shard, gain, from, to);
         let shard = &mut self.shards[shard];
-        shard.replicas.iter_mut().filter(|place| **place == from).for_each(|place| *place = to);
+        shard.replicas.iter_mut().filter(|index| **index == from).for_each(|index| *index = to);
         shard.arriving = Some(to);
         add(&mut self.nodes[from].replicas, -1.0, shard.replica);
         add(&mut self.nodes[to].replicas, 1.0, shard.replica);
         self.nodes[to].arriving += 1;
         self.nodes[to].bytes_free = self.nodes[to].bytes_free.saturating_sub(shard.view.bytes);
         let parts = &mut self.games[shard.game].parts;
-        parts[from].settled -= usize::from(shard.view.voters.contains(&self.nodes[from].id));
+        parts[from].resident -= usize::from(shard.view.voters.contains(&self.nodes[from].id));
         parts[from].shards -= 1;
         parts[from].bytes = parts[from].bytes.saturating_sub(shard.view.bytes);
         parts[to].shards += 1;
@@ -371,7 +373,9 @@ impl<'a> Planner<'a> {
     }
 
     fn reason(&self, shard: usize, gain: Gain, from: NodeIndex, to: NodeIndex) -> String {
-        let (shard, source, target) = (&self.shards[shard], &self.nodes[from], &self.nodes[to]);
+        let shard = &self.shards[shard];
+        let source = &self.nodes[from];
+        let target = &self.nodes[to];
         if gain.dead > 0 {
             format!("{} is dead", source.id)
         } else if gain.draining > 0 {
@@ -386,15 +390,19 @@ impl<'a> Planner<'a> {
     }
 
     pub(super) fn move_leaders(&mut self, is_under_way: &mut bool) -> Vec<Step> {
-        let goes_on = std::mem::take(is_under_way);
+        let was_under_way = std::mem::take(is_under_way);
         let mut steps = Vec::new();
-        for shard in self.ranked(|shard| Some(self.best_leader(shard, goes_on)?.gain)) {
+        for shard in self.ranked(|shard| Some(self.best_leader(shard, was_under_way)?.gain)) {
             if steps.len() >= self.limits.leads_max {
                 break;
             }
-            let Some(Candidate { gain, from, to }) = self.best_leader(&self.shards[shard], goes_on) else { continue };
+            let Some(Candidate { gain, from, to }) = self.best_leader(&self.shards[shard], was_under_way) else {
+                continue;
+            };
             *is_under_way |= gain.is_only_even();
-            let (source, target, shard) = (&self.nodes[from], &self.nodes[to], &self.shards[shard]);
+            let source = &self.nodes[from];
+            let target = &self.nodes[to];
+            let shard = &self.shards[shard];
             let reason = match gain.is_only_even() {
                 true => compare(source, target, |node| node.leaderships, shard.leadership, ["load", "leaderships"]),
                 false if source.view.state == NodeState::Draining => format!("{} is draining", source.id),
@@ -409,18 +417,21 @@ impl<'a> Planner<'a> {
     }
 
     /// Returns the best leadership transfer for a shard, if any is worthwhile. There is none while a replica is moving.
-    fn best_leader(&self, shard: &Shard, goes_on: bool) -> Option<Candidate> {
-        let from =
-            shard.view.leader.filter(|_| shard.arriving.is_none()).and_then(|leader| place(&self.nodes, leader))?;
-        let state = |place: NodeIndex| self.nodes[place].view.state;
-        let leads_well = |place: &NodeIndex| state(*place) == NodeState::Live && !self.nodes[*place].view.slow;
+    fn best_leader(&self, shard: &Shard, was_under_way: bool) -> Option<Candidate> {
+        let from = shard
+            .view
+            .leader
+            .filter(|_| shard.arriving.is_none())
+            .and_then(|leader| node_index(&self.nodes, leader))?;
+        let state = |index: NodeIndex| self.nodes[index].view.state;
+        let leads_well = |index: &NodeIndex| state(*index) == NodeState::Live && !self.nodes[*index].view.slow;
         let others = shard.replicas.iter().copied().filter(|to| *to != from && leads_well(to));
         let even = |to: &NodeIndex| evened(shard.leadership, self.nodes[from].leaderships, self.nodes[*to].leaderships);
         let to = others.min_by(|a, b| even(b).total_cmp(&even(a)))?;
         let gain = Gain { draining: i32::from(!leads_well(&from)), even: even(&to), ..Gain::default() };
         // If the leader is down, the other replicas elect a new one themselves.
         let is_worth_it =
-            self.is_up(from) && (!leads_well(&from) || self.is_uneven(gain.even, shard.leadership, goes_on));
+            self.is_up(from) && (!leads_well(&from) || self.is_uneven(gain.even, shard.leadership, was_under_way));
         is_worth_it.then_some(Candidate { gain, from, to })
     }
 }

@@ -28,7 +28,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_is_slow_beside_the_others() {
+    fn a_node_is_slow_relative_to_its_peers() {
         let table: [(&str, &[u64], &[u64]); 8] = [
             ("no writes", &[], &[]),
             ("one node is like itself", &[900], &[]),

@@ -161,7 +161,7 @@ fn a_move_to_a_dead_node_is_reverted_if_another_replica_is_dead() {
 
 /// Two nodes have two replicas each, but one of them has all the bytes.
 #[test]
-fn few_bytes_are_no_reason_to_move() {
+fn a_small_difference_in_bytes_causes_no_move() {
     let mut view = view("n1 a, n2 a, s2 g1 1, s3 g2 1, s4 g3 2, s5 g4 2");
     let limits = Limits { home_bytes_max: 0, ..Limits::default() };
     let mut moves = |bytes| {
@@ -189,21 +189,21 @@ fn spread(home_bytes_max: u64) -> Vec<usize> {
             view.finish(step.shard);
         }
     }
-    let held = |node: &NodeId| view.shards.values().filter(|shard| shard.voters.contains(node)).count();
-    let mut held: Vec<_> = view.nodes.keys().map(held).collect();
-    held.sort_unstable();
-    held
+    let replica_counts = |node: &NodeId| view.shards.values().filter(|shard| shard.voters.contains(node)).count();
+    let mut replica_counts: Vec<_> = view.nodes.keys().map(replica_counts).collect();
+    replica_counts.sort_unstable();
+    replica_counts
 }
 
 #[test]
-fn a_large_game_is_whole_nowhere() {
+fn a_large_game_has_no_home_node() {
     assert_eq!(spread(12 * GIB), [8, 8, 8, 12]);
     assert_eq!(spread(6 * GIB), [8, 8, 8, 12], "it was whole before");
     assert_eq!(spread(5 * GIB), [9, 9, 9, 9]);
 }
 
 #[test]
-fn shards_without_a_majority_are_named() {
+fn shards_without_a_majority_are_reported() {
     let view = view("n1 a, n2 a dead, n3 a dead, s2 g1 1 2 3, s3 g1 1 2, s4 g1 1");
     assert_eq!(without_majority(&view).collect::<Vec<_>>(), [ShardId(2), ShardId(3)]);
 }
@@ -227,7 +227,7 @@ fn cost(view: &View) -> (usize, usize, usize, usize, f64) {
     let replicas = || view.shards.values().flat_map(|shard| shard.wanted.iter().map(|node| (node, shard.bytes as f64)));
     let (count, bytes) = (replicas().count() as f64, replicas().map(|(_, bytes)| bytes).sum::<f64>().max(1.0));
     let squares = |node| {
-        let here = || replicas().filter(|(place, _)| *place == node);
+        let here = || replicas().filter(|(host, _)| *host == node);
         (here().count() as f64 / count).powi(2) + (here().map(|(_, bytes)| bytes).sum::<f64>() / bytes).powi(2)
     };
     (
@@ -240,15 +240,15 @@ fn cost(view: &View) -> (usize, usize, usize, usize, f64) {
 }
 
 /// Returns the games that are complete on at least one live node.
-fn whole(view: &View) -> BTreeSet<GameId> {
+fn complete_games(view: &View) -> BTreeSet<GameId> {
     let has = |node, shard: &ShardLoad| shard.voters.contains(node) && shard.wanted.contains(node);
-    let is_whole = |game: &GameId| {
+    let is_complete = |game: &GameId| {
         view.nodes
             .iter()
             .filter(|(_, node)| node.state == NodeState::Live)
             .any(|(node, _)| view.shards.values().filter(|shard| shard.game == *game).all(|shard| has(node, shard)))
     };
-    view.shards.values().map(|shard| shard.game).filter(is_whole).collect()
+    view.shards.values().map(|shard| shard.game).filter(is_complete).collect()
 }
 
 prop_compose! {
@@ -256,18 +256,18 @@ prop_compose! {
         nodes in prop::collection::vec((0..4, 0..10), 1..9),
         shards in prop::collection::vec((0..4_u64, 1..6_usize, any::<u64>(), 0..30_u32, 0..1_000_u64), 1..40),
     ) -> View {
-        let node = |(place, (zone, state)): (usize, &(i32, i32))| {
+        let node = |(index, (zone, state)): (usize, &(i32, i32))| {
             let state = match state { 0 => NodeState::Dead, 1 => NodeState::Draining, _ => NodeState::Live };
-            (NodeId(place as u64 + 1), NodeLoad { zone: zone.to_string(), state, bytes_free: 1 << 50, slow: false })
+            (NodeId(index as u64 + 1), NodeLoad { zone: zone.to_string(), state, bytes_free: 1 << 50, slow: false })
         };
         let nodes: BTreeMap<_, _> = nodes.iter().enumerate().map(node).collect();
-        let shard = |(place, (game, replicas, order, size, load)): (usize, &(u64, usize, u64, u32, u64))| {
+        let shard = |(index, (game, replicas, order, size, load)): (usize, &(u64, usize, u64, u32, u64))| {
             let mut voters: Vec<NodeId> = nodes.keys().copied().collect();
             voters.sort_by_key(|node| order.rotate_left(node.0 as u32 * 7));
             voters.truncate(*replicas);
             let (wanted, leader) = (voters.clone(), voters.first().copied());
             let shard = ShardLoad { game: GameId(*game), voters, wanted, leader, bytes: (1 << size) - 1, load: *load };
-            (ShardId(place as u64 + 2), shard)
+            (ShardId(index as u64 + 2), shard)
         };
         let shards = shards.iter().enumerate().map(shard).collect();
         View { nodes, shards }
@@ -280,7 +280,7 @@ proptest! {
     /// For any cluster, even if a node dies midway: every move lowers the cost, no game loses its last complete copy,
     /// moves stay within the limits, no placement repeats, and balancing terminates.
     #[test]
-    fn steps_end(mut view in views(), slow in 1..5_usize, (death, dies) in (0..20, 1..9_u64)) {
+    fn balancing_terminates(mut view in views(), slow in 1..5_usize, (death, dies) in (0..20, 1..9_u64)) {
         let limits = Limits { moves_max: 5, bytes_min: 0, ..Limits::default() };
         let (mut hysteresis, mut seen) = (Hysteresis::default(), BTreeSet::new());
         for round in 0.. {
@@ -294,7 +294,7 @@ proptest! {
                 newcomer(shard).is_some_and(|node| view.nodes[&node].state != NodeState::Dead)
             };
             let steps = balance(&view, &limits, &mut hysteresis);
-            let before = whole(&view);
+            let before = complete_games(&view);
             for step in &steps {
                 let (cost_before, is_moving) = (cost(&view), arrives(&view, &view.shards[&step.shard]));
                 prop_assert!(!is_moving, "{}", print(&steps));
@@ -302,10 +302,11 @@ proptest! {
                 if step.change == Change::Replica {
                     prop_assert!(cost(&view) < cost_before, "{}: {:?} after {cost_before:?}", print(&steps), cost(&view));
                 }
-                let places: Vec<_> = view.shards.values().map(|shard| (shard.wanted.clone(), shard.leader)).collect();
-                prop_assert!(seen.insert(places), "again: {}", print(&steps));
+                let placement: Vec<_> =
+                    view.shards.values().map(|shard| (shard.wanted.clone(), shard.leader)).collect();
+                prop_assert!(seen.insert(placement), "again: {}", print(&steps));
             }
-            prop_assert!(before.is_subset(&whole(&view)), "{}", print(&steps));
+            prop_assert!(before.is_subset(&complete_games(&view)), "{}", print(&steps));
             let moving = view.shards.iter().filter(|(_, shard)| arrives(&view, shard)).map(|(id, _)| *id);
             let moving: Vec<_> = moving.collect();
             prop_assert!(moving.len() <= limits.moves_max);

@@ -109,7 +109,9 @@ mod tests {
     }
 
     fn create(game: &str, id: &str, scope: ApiKeyScope) -> Body {
-        let (game, id, scope) = (game.into(), id.into(), scope.into());
+        let game = game.into();
+        let id = id.into();
+        let scope = scope.into();
         Body::CreateApiKey(ApiKeyRecord { game, id, scope, enabled: true, ..ApiKeyRecord::default() })
     }
 

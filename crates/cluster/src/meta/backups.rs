@@ -56,9 +56,9 @@ impl Backups {
             Change::Register(RepositoryRecord { location, id, .. }) => {
                 let new = RepositoryRecord { location, id, erasures_through: state.last_erasure, erasures_missed: 0 };
                 let count = state.repositories.len();
-                match state.repositories.iter_mut().find(|known| known.location == new.location) {
-                    Some(known) if known.id == id => {}
-                    Some(known) => *known = new,
+                match state.repositories.iter_mut().find(|repository| repository.location == new.location) {
+                    Some(repository) if repository.id == id => {}
+                    Some(repository) => *repository = new,
                     None if count >= REPOSITORIES_MAX => {
                         return Err(format!(
                             "the cluster already has {REPOSITORIES_MAX} backup repositories; use one of them, or \
@@ -74,7 +74,7 @@ impl Backups {
                 {
                     return Err(format!("the schedule or the running backup uses {location}"));
                 }
-                if state.repositories.extract_if(.., |known| known.location == location).count() == 0 {
+                if state.repositories.extract_if(.., |repository| repository.location == location).count() == 0 {
                     return Err(format!("{location} is not one of the repositories that `galoo backup status` lists"));
                 }
             }
@@ -101,7 +101,8 @@ impl Backups {
                 return Ok(Some(job));
             }
             Change::SetSchedule(set) => {
-                let [old, new] = [&state.schedule, &set.schedule].map(|one| one.as_ref().map(|one| &one.location));
+                let [old, new] = [&state.schedule, &set.schedule]
+                    .map(|schedule| schedule.as_ref().map(|schedule| &schedule.location));
                 if old != new {
                     state.archive_since_ms = now.millis();
                 }
@@ -113,18 +114,21 @@ impl Backups {
                 records.push((key(ERASURE, &state.last_erasure.to_be_bytes()), Some(erasure.encode_to_vec())));
                 self.erasures.insert(state.last_erasure, Arc::new(erasure));
                 let discarded = state.last_erasure.saturating_sub(PENDING_ERASURES_MAX);
-                for repository in state.repositories.iter_mut().filter(|known| known.erasures_through < discarded) {
+                for repository in
+                    state.repositories.iter_mut().filter(|repository| repository.erasures_through < discarded)
+                {
                     repository.erasures_missed += discarded - repository.erasures_through;
                     repository.erasures_through = discarded;
                 }
             }
             Change::ErasuresWritten(written) => {
-                for repository in state.repositories.iter_mut().filter(|known| known.id == written.repository) {
+                for repository in state.repositories.iter_mut().filter(|repository| repository.id == written.repository)
+                {
                     repository.erasures_through = repository.erasures_through.max(written.through);
                 }
             }
         }
-        let written = state.repositories.iter().map(|known| known.erasures_through).min().unwrap_or(u64::MAX);
+        let written = state.repositories.iter().map(|repository| repository.erasures_through).min().unwrap_or(u64::MAX);
         let removed = self.erasures.extract_if(..=written, |_, _| true);
         records.extend(removed.map(|(number, _)| (key(ERASURE, &number.to_be_bytes()), None)));
         Ok(None)

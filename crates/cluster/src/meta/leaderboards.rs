@@ -25,7 +25,7 @@ impl MetaState {
         let Some(game) = self.games.get(&create.game) else { return refused(Reason::GameUnknown, 0, 0) };
         let (game, board) = (GameId(game.id), create.leaderboard.unwrap_or_default());
         let mut boards = self.leaderboards(game).cloned().unwrap_or_default().leaderboards;
-        let Err(at) = boards.binary_search_by(|known| known.name.cmp(&board.name)) else {
+        let Err(at) = boards.binary_search_by(|existing| existing.name.cmp(&board.name)) else {
             return refused(Reason::LeaderboardExists, 0, 0);
         };
         if boards.len() >= LEADERBOARDS_MAX {
@@ -40,7 +40,7 @@ impl MetaState {
         let Some(game) = self.games.get(&drop.game) else { return refused(Reason::GameUnknown, 0, 0) };
         let game = GameId(game.id);
         let mut boards = self.leaderboards(game).cloned().unwrap_or_default().leaderboards;
-        let Some(at) = boards.iter().position(|known| known.name == drop.name) else {
+        let Some(at) = boards.iter().position(|existing| existing.name == drop.name) else {
             return refused(Reason::LeaderboardUnknown, 0, 0);
         };
         boards.remove(at);

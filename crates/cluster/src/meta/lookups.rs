@@ -58,11 +58,11 @@ impl MetaState {
         let mut records = Vec::new();
         for LookupChange { name, table, .. } in command.changes {
             let table = table.map(|table| LookupTable { name: name.clone(), ..table });
-            let (place, record) = ((game, name), LookupRecord { game: game.0, table });
-            records.push((named_key(LOOKUP, &place), record.table.is_some().then(|| record.encode_to_vec())));
+            let (table_key, record) = ((game, name), LookupRecord { game: game.0, table });
+            records.push((named_key(LOOKUP, &table_key), record.table.is_some().then(|| record.encode_to_vec())));
             match record.table {
-                Some(table) => self.lookups.insert(place, Arc::new(table)),
-                None => self.lookups.remove(&place),
+                Some(table) => self.lookups.insert(table_key, Arc::new(table)),
+                None => self.lookups.remove(&table_key),
             };
         }
         (MetaOutcome::default(), records)
@@ -76,7 +76,7 @@ mod tests {
     use super::{super::tests::*, *};
 
     #[test]
-    fn a_table_is_replaced_only_at_its_revision_and_goes_with_its_game() {
+    fn a_table_is_replaced_only_at_its_revision_and_dropped_with_its_game() {
         let (mut state, mut apply) = of_one_node();
         let change = |name: &str, expected_revision, revision| {
             let table = (revision != 0).then(|| LookupTable { revision, ..LookupTable::default() });

@@ -73,25 +73,25 @@ impl MetaState {
     ///
     /// Removal is permanent and node ids are never reused, so `true` is reliable even in a lagging state.
     pub fn was_removed(&self, node: NodeId) -> bool {
-        self.nodes.get(&node).map_or(node.0 < self.next.node, |known| known.state() == NodeState::NodeRemoved)
+        self.nodes.get(&node).map_or(node.0 < self.next.node, |existing| existing.state() == NodeState::NodeRemoved)
     }
 
     /// Updates a node's address and zone. Rejects an unknown node, because an address update must not change the
     /// membership.
     pub(super) fn update_node(&mut self, node: &NodeRecord) -> (MetaOutcome, Vec<RecordChange>) {
-        let Some(known) = self.nodes.get_mut(&NodeId(node.id)) else {
+        let Some(existing) = self.nodes.get_mut(&NodeId(node.id)) else {
             return refused(Reason::NodeUnknown, 0, node.id);
         };
-        let before = known.clone();
-        (known.grpc_addr, known.zone) = (node.grpc_addr.clone(), node.zone.clone());
-        let node = known.clone();
-        let changes = if node == before { Vec::new() } else { Self::formed([node.clone()]) };
+        let before = existing.clone();
+        (existing.grpc_addr, existing.zone) = (node.grpc_addr.clone(), node.zone.clone());
+        let node = existing.clone();
+        let changes = if node == before { Vec::new() } else { Self::initial_records([node.clone()]) };
         (node_outcome(node), changes)
     }
 
     pub(super) fn admit_node(&mut self, admit: AdmitNode) -> (MetaOutcome, Vec<RecordChange>) {
-        if let Some(known) = self.nodes.values().find(|node| admit.instance > 0 && node.instance == admit.instance) {
-            return (node_outcome(known.clone()), Vec::new());
+        if let Some(existing) = self.nodes.values().find(|node| admit.instance > 0 && node.instance == admit.instance) {
+            return (node_outcome(existing.clone()), Vec::new());
         }
         let supported = ClusterVersion::from_number(admit.version_max);
         if supported < self.cluster_version {
@@ -106,7 +106,7 @@ impl MetaState {
         let AdmitNode { grpc_addr, zone, instance, .. } = admit;
         let node = NodeRecord { id, grpc_addr, zone, state: NodeState::NodeActive.into(), instance };
         self.nodes.insert(NodeId(id), node.clone());
-        let mut changes = Self::formed([node.clone()]);
+        let mut changes = Self::initial_records([node.clone()]);
         changes.push((NEXT.to_vec(), Some(self.next.encode_to_vec())));
         (node_outcome(node), changes)
     }
@@ -121,7 +121,7 @@ impl MetaState {
         let changed = node.state() != set.state();
         node.set_state(set.state());
         let node = node.clone();
-        let mut changes = if changed { Self::formed([node.clone()]) } else { Vec::new() };
+        let mut changes = if changed { Self::initial_records([node.clone()]) } else { Vec::new() };
         changes.extend(self.forget_removed());
         (node_outcome(node), changes)
     }
@@ -188,16 +188,16 @@ impl MetaState {
         changes
     }
 
-    pub(super) fn settle_replicas(
+    pub(super) fn finalize_replicas(
         &mut self,
-        settle: &SettleReplicas,
+        request: &SettleReplicas,
         version: u32,
     ) -> (MetaOutcome, Vec<RecordChange>) {
-        let Some(shard) = self.shards.get_mut(&ShardId(settle.shard)) else {
-            return refused(Reason::ShardUnknown, 0, settle.shard);
+        let Some(shard) = self.shards.get_mut(&ShardId(request.shard)) else {
+            return refused(Reason::ShardUnknown, 0, request.shard);
         };
-        if shard.generation != settle.generation {
-            return refused(Reason::ReplicasChanged, settle.generation, shard.generation);
+        if shard.generation != request.generation {
+            return refused(Reason::ReplicasChanged, request.generation, shard.generation);
         }
         if shard.wanted.is_empty() {
             return (shard_outcome(shard.clone()), Vec::new());
@@ -212,7 +212,7 @@ impl MetaState {
         let is_here = |node: &u64| nodes.get(&NodeId(*node)).is_some_and(|node| node.state() != NodeState::NodeRemoved);
         shard.leaving.retain(|node| !shard.voters.contains(node) && is_here(node));
         let outcome = shard_outcome(shard.clone());
-        let mut changes = self.sync_colocated_placement(ShardId(settle.shard));
+        let mut changes = self.sync_colocated_placement(ShardId(request.shard));
         changes.extend(self.forget_removed());
         (outcome, changes)
     }
@@ -235,8 +235,8 @@ impl MetaState {
         let mut gone: BTreeSet<u64> =
             self.nodes.values().filter(|node| node.state() == NodeState::NodeRemoved).map(|node| node.id).collect();
         if !gone.is_empty() {
-            let held: BTreeSet<u64> = self.shards.values().flat_map(hosts).copied().collect();
-            gone.retain(|node| !held.contains(node));
+            let hosting: BTreeSet<u64> = self.shards.values().flat_map(hosts).copied().collect();
+            gone.retain(|node| !hosting.contains(node));
         }
         let Some(last) = gone.last().copied() else { return Vec::new() };
         let forget = |node: u64| {
@@ -265,7 +265,7 @@ mod tests {
 
     /// Returns a state with `count` nodes and one game that has one shard with three replicas.
     fn of_nodes(count: u64) -> MetaState {
-        let records = MetaState::formed((1..=count).map(node));
+        let records = MetaState::initial_records((1..=count).map(node));
         let records = records.iter().filter_map(|(key, value)| Some((key.as_slice(), value.as_deref()?)));
         let mut state = MetaState::load(records).expect("loads");
         apply(&mut state, Body::CreateGame(CreateGame { name: "g".to_owned(), shards: 1, replicas: 3, groups: 0 }));
@@ -295,12 +295,12 @@ mod tests {
         Body::SetReplicas(SetReplicas { shard: 2, nodes: nodes.to_vec(), generation })
     }
 
-    fn settle(generation: u64) -> Body {
+    fn finalize(generation: u64) -> Body {
         Body::SettleReplicas(SettleReplicas { shard: 2, generation })
     }
 
     #[test]
-    fn replicas_are_wanted_and_settled() {
+    fn a_replica_move_is_requested_and_finalized() {
         let mut state = of_nodes(4);
         let of = |state: &MetaState| {
             let shard = state.shard(ShardId(2)).expect("there").clone();
@@ -316,10 +316,10 @@ mod tests {
         assert_eq!(of(&state), (vec![1, 2, 3], vec![2, 3, 4], vec![1, 2, 3, 4], 1));
         apply(&mut state, set(&[1, 2, 3], 1));
         assert_eq!(of(&state), (vec![1, 2, 3], vec![1, 2, 3], vec![1, 2, 3, 4], 2), "n4 may vote already");
-        assert_eq!(reason(apply(&mut state, settle(1))), Some(Reason::ReplicasChanged), "of what was taken back");
-        apply(&mut state, settle(2));
+        assert_eq!(reason(apply(&mut state, finalize(1))), Some(Reason::ReplicasChanged), "of what was taken back");
+        apply(&mut state, finalize(2));
         assert_eq!(of(&state), (vec![1, 2, 3], vec![], vec![], 2));
-        apply(&mut state, settle(2));
+        apply(&mut state, finalize(2));
         assert_eq!(of(&state), (vec![1, 2, 3], vec![], vec![], 2), "told twice");
 
         let gone = |node, generation| Body::ReplicaGone(ReplicaGone { shard: 2, node, generation });
@@ -340,7 +340,7 @@ mod tests {
         assert_eq!(reason(apply(&mut state, set(&[1, 2], 0))), Some(Reason::NodeIsRemoved));
         apply(&mut state, set(&[2, 3, 4], 0));
         assert!(state.node(NodeId(1)).is_some(), "it may vote still");
-        apply(&mut state, settle(1));
+        apply(&mut state, finalize(1));
         assert!(state.node(NodeId(1)).is_none());
         let create = Body::CreateGame(CreateGame { name: "h".to_owned(), shards: 1, replicas: 3, groups: 0 });
         apply(&mut state, to(4, NodeState::NodeDraining));
@@ -349,7 +349,7 @@ mod tests {
 
     /// A node id is never reused, even after the node is removed. A retried admission returns the same id.
     #[test]
-    fn nodes_are_admitted_under_numbers_of_their_own() {
+    fn admitted_nodes_get_unique_ids() {
         let mut state = of_nodes(3);
         let admit = |state: &mut MetaState, instance| {
             let admit = AdmitNode { grpc_addr: "new".to_owned(), zone: "a".to_owned(), instance, version_max: 0 };
@@ -369,7 +369,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_moves_and_a_stranger_does_not_join() {
+    fn a_member_can_change_its_address_but_an_unknown_node_cannot() {
         let mut state = of_nodes(3);
         let update = |node: &NodeRecord| Body::UpdateNode(UpdateNode { node: Some(node.clone()) });
         let moved = NodeRecord { grpc_addr: "elsewhere".into(), ..node(2) };

@@ -110,7 +110,7 @@ impl MetaState {
     /// Returns a shard and its merge, if that merge has the number `merge`.
     fn merged(&self, shard: u64, merge: u64) -> Option<(ShardRecord, Merge)> {
         let shard = self.shards.get(&ShardId(shard))?;
-        shard.merge.filter(|known| known.number == merge).map(|merge| (shard.clone(), merge))
+        shard.merge.filter(|existing| existing.number == merge).map(|merge| (shard.clone(), merge))
     }
 
     pub(super) fn decide_merge(&mut self, decide: &DecideMerge) -> (MetaOutcome, Vec<RecordChange>) {
@@ -145,16 +145,16 @@ impl MetaState {
         }
     }
 
-    pub(super) fn settle_merge(&mut self, settle: &SettleMerge) -> (MetaOutcome, Vec<RecordChange>) {
-        let unknown = refused(Reason::MergeUnknown, 0, settle.shard);
-        let Some((shard, merge)) = self.merged(settle.shard, settle.merge) else { return unknown };
-        let settled = match merge.step() {
+    pub(super) fn finalize_merge(&mut self, request: &SettleMerge) -> (MetaOutcome, Vec<RecordChange>) {
+        let unknown = refused(Reason::MergeUnknown, 0, request.shard);
+        let Some((shard, merge)) = self.merged(request.shard, request.merge) else { return unknown };
+        let finalized = match merge.step() {
             MergeStep::MergePlanned => return unknown,
             MergeStep::MergeDone => return (shard_outcome(shard), Vec::new()),
             MergeStep::MergeDecided => Some(Merge { step: MergeStep::MergeDone.into(), ..merge }),
             MergeStep::MergeCancelled => None,
         };
-        self.change(ShardId(shard.id), Vec::new(), |shard| shard.merge = settled)
+        self.change(ShardId(shard.id), Vec::new(), |shard| shard.merge = finalized)
     }
 }
 
@@ -167,7 +167,7 @@ mod tests {
     /// Returns two games on four nodes. One has shards on n1 n2 n3 and on n2 n3 n4, and the other has one on n1 n2 n3.
     fn state() -> MetaState {
         let node = |id| NodeRecord { id, grpc_addr: format!("n{id}"), ..NodeRecord::default() };
-        let records = MetaState::formed((1..=4).map(node));
+        let records = MetaState::initial_records((1..=4).map(node));
         let records = records.iter().filter_map(|(key, value)| Some((key.as_slice(), value.as_deref()?)));
         let mut state = MetaState::load(records).expect("loads");
         for (name, shards) in [("g", 2), ("h", 1)] {
@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn a_shard_joins_anothers_group_where_that_one_is() {
+    fn a_merged_shard_takes_the_placement_of_its_new_group() {
         let mut state = state();
         assert_eq!(apply(&mut state, plan(3, 3)), Err(Reason::MergeInvalid));
         assert_eq!(apply(&mut state, plan(3, 4)), Err(Reason::MergeInvalid), "of another game");
@@ -211,26 +211,26 @@ mod tests {
         );
         let merge = state.shard(ShardId(3)).and_then(|shard| shard.merge).expect("planned").number;
         let decide = || Body::DecideMerge(DecideMerge { shard: 3, merge });
-        let settle = || Body::SettleMerge(SettleMerge { shard: 3, merge });
+        let finalize = || Body::SettleMerge(SettleMerge { shard: 3, merge });
         assert_eq!(apply(&mut state, decide()), Err(Reason::ShardIsBusy), "it moves to the other one's nodes");
         assert_eq!(apply(&mut state, Body::SettleReplicas(SettleReplicas { shard: 3, generation: 1 })), Ok(()));
-        assert_eq!(apply(&mut state, settle()), Err(Reason::MergeUnknown), "nothing is decided");
+        assert_eq!(apply(&mut state, finalize()), Err(Reason::MergeUnknown), "nothing is decided");
         assert_eq!(apply(&mut state, decide()), Ok(()));
         assert_eq!(apply(&mut state, decide()), Ok(()), "told again");
         assert_eq!(state.group_of(ShardId(3)), ShardId(2));
         assert_eq!(apply(&mut state, Body::CancelMerge(CancelMerge { shard: 3 })), Err(Reason::MergeUnknown));
         assert_eq!(apply(&mut state, set(2, &[2, 3, 4], 0)), Err(Reason::ShardIsBusy), "its log is to say so first");
-        assert_eq!(apply(&mut state, settle()), Ok(()));
-        assert_eq!(apply(&mut state, settle()), Ok(()));
+        assert_eq!(apply(&mut state, finalize()), Ok(()));
+        assert_eq!(apply(&mut state, finalize()), Ok(()));
         assert_eq!(apply(&mut state, set(2, &[2, 3, 4], 0)), Ok(()));
-        let places: Vec<_> = state.shards().take(2).map(|shard| shard.wanted.clone()).collect();
-        assert_eq!(places, [[2, 3, 4], [2, 3, 4]], "they move together");
+        let voters: Vec<_> = state.shards().take(2).map(|shard| shard.wanted.clone()).collect();
+        assert_eq!(voters, [[2, 3, 4], [2, 3, 4]], "they move together");
         assert_eq!(apply(&mut state, plan(3, 2)), Ok(()), "it is so");
         assert_eq!(apply(&mut state, plan(2, 3)), Err(Reason::MergeInvalid), "they are one group");
     }
 
     #[test]
-    fn a_merge_is_given_up_until_it_is_decided() {
+    fn a_merge_can_be_cancelled_until_it_is_decided() {
         let mut state = state();
         assert_eq!(apply(&mut state, Body::CancelMerge(CancelMerge { shard: 3 })), Err(Reason::MergeUnknown));
         assert_eq!(apply(&mut state, plan(3, 2)), Ok(()));

@@ -15,11 +15,11 @@ impl MetaState {
             return refused(Reason::GameUnknown, 0, 0);
         };
         let (table, tables) = (record.table.unwrap_or_default(), &mut game.published_tables);
-        match tables.iter().position(|known| known.location == table.location) {
+        match tables.iter().position(|existing| existing.location == table.location) {
             Some(_) if record.if_absent => return (MetaOutcome::default(), Vec::new()),
             Some(index) => tables[index] = table,
             None => {
-                tables.sort_by_key(|known| std::cmp::Reverse(known.published_ms));
+                tables.sort_by_key(|existing| std::cmp::Reverse(existing.published_ms));
                 tables.truncate(PUBLISHED_TABLES_MAX - 1);
                 tables.push(table);
             }

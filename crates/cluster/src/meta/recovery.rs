@@ -20,7 +20,8 @@ const SKIPPED_IDS: u64 = 1 << 20;
 impl MetaState {
     /// Converts the `records` of the old cluster into those of a cluster whose only node is `node`.
     ///
-    /// `shards` need only their id, game, range and group. Each of `gaps`, a game id and a range, becomes an empty shard.
+    /// `shards` need only their id, game, range and group. Each of `gaps`, a game id and a range, becomes an empty
+    /// shard.
     /// `last_shard` is the highest shard id on any survivor.
     pub fn recovered(
         records: Vec<(Vec<u8>, Vec<u8>)>,
@@ -30,8 +31,9 @@ impl MetaState {
         last_shard: ShardId,
     ) -> Result<Vec<RecordChange>, MetaDecodeError> {
         let old = Self::load(records.iter().map(|(key, value)| (key.as_slice(), value.as_slice())))?;
-        let kept = records.into_iter().filter(|(key, _)| !OF_OLD_CLUSTER.iter().any(|prefix| key.starts_with(prefix)));
-        let mut changes: Vec<RecordChange> = kept.map(|(key, value)| (key, Some(value))).collect();
+        let retained =
+            records.into_iter().filter(|(key, _)| !OF_OLD_CLUSTER.iter().any(|prefix| key.starts_with(prefix)));
+        let mut changes: Vec<RecordChange> = retained.map(|(key, value)| (key, Some(value))).collect();
         // Shard ids also number merges, and a shard ignores a merge whose number it has seen.
         let mut next_shard = old.next.shard.max(last_shard.0 + 1) + 100;
         for (game, range) in gaps {
@@ -68,7 +70,7 @@ impl MetaState {
         };
         changes.push((NEXT.to_vec(), Some(next.encode_to_vec())));
         // The node records its address when it starts.
-        changes.extend(Self::formed([NodeRecord { id: node.0, ..NodeRecord::default() }]));
+        changes.extend(Self::initial_records([NodeRecord { id: node.0, ..NodeRecord::default() }]));
         Ok(changes)
     }
 }

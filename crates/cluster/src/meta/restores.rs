@@ -87,10 +87,10 @@ impl MetaState {
             self.rollups.insert(RollupId(rollup_id), record);
         }
         for family in stage.families {
-            let (place, record) =
+            let (family_key, record) =
                 ((id, family.name.clone()), FamilyRecord { game: id.0, family: Some(family.clone()) });
-            changes.push((named_key(FAMILY, &place), Some(record.encode_to_vec())));
-            self.families.insert(place, family);
+            changes.push((named_key(FAMILY, &family_key), Some(record.encode_to_vec())));
+            self.families.insert(family_key, family);
         }
         if let Some(declared) = stage.properties {
             let record = PropertiesRecord { game: id.0, declared: Some(declared.clone()) };

@@ -29,7 +29,7 @@ fn rollup_outcome(record: RollupRecord) -> MetaOutcome {
 impl MetaState {
     /// Returns a game's rollups in id order, including versions that have been replaced.
     pub fn rollups(&self, game: GameId) -> impl Iterator<Item = &Rollup> {
-        self.rollups.values().filter(move |one| one.game == game.0).filter_map(|one| one.rollup.as_ref())
+        self.rollups.values().filter(move |record| record.game == game.0).filter_map(|record| record.rollup.as_ref())
     }
 
     /// Returns whether `rollup` existed and has been dropped.
@@ -37,14 +37,15 @@ impl MetaState {
         rollup.0 < self.next.rollup && !self.rollups.contains_key(&rollup)
     }
 
-    /// Returns the commands that bring a shard with the `known` rollups up to date with its game.
-    pub fn missing_rollups(&self, game: GameId, known: &[Rollup]) -> Vec<ShardBody> {
-        let is_known =
-            |rollup: &Rollup, one: &Rollup| one.id == rollup.id && (one.ends_ms.is_some() || rollup.ends_ms.is_none());
-        let new = self.rollups(game).filter(|rollup| !known.iter().any(|one| is_known(rollup, one)));
+    /// Returns the commands that bring a shard with the `present` rollups up to date with its game.
+    pub fn missing_rollups(&self, game: GameId, present: &[Rollup]) -> Vec<ShardBody> {
+        let is_present = |rollup: &Rollup, other: &Rollup| {
+            other.id == rollup.id && (other.ends_ms.is_some() || rollup.ends_ms.is_none())
+        };
+        let new = self.rollups(game).filter(|rollup| !present.iter().any(|other| is_present(rollup, other)));
         let mut missing: Vec<_> = new.map(|rollup| ShardBody::DefineRollup(rollup.clone())).collect();
-        let dropped = known.iter().filter(|rollup| self.was_rollup_dropped(RollupId(rollup.id)));
-        missing.extend(dropped.map(|one| ShardBody::DropRollup(command::DropRollup { id: one.id })));
+        let dropped = present.iter().filter(|rollup| self.was_rollup_dropped(RollupId(rollup.id)));
+        missing.extend(dropped.map(|rollup| ShardBody::DropRollup(command::DropRollup { id: rollup.id })));
         missing
     }
 
@@ -57,12 +58,12 @@ impl MetaState {
             if let Some(reason) = self.replacement_error(GameId(game), &rollup) {
                 return refused(reason, 0, 0);
             }
-        } else if self.rollups(GameId(game)).any(|known| known.name == rollup.name) {
+        } else if self.rollups(GameId(game)).any(|existing| existing.name == rollup.name) {
             return refused(Reason::RollupExists, 0, 0);
         }
         let is_taken = |name: &String| {
-            let mut others = self.rollups(GameId(game)).filter(|known| known.name != rollup.name);
-            others.any(|known| known.tables().any(|one| one == *name))
+            let mut others = self.rollups(GameId(game)).filter(|existing| existing.name != rollup.name);
+            others.any(|existing| existing.tables().any(|table| table == *name))
         };
         let is_lookup = |name: &str| self.lookup_table(GameId(game), name).is_some();
         if rollup.tables().any(|name| is_taken(&name) || is_lookup(&name) || self.view(GameId(game), &name).is_some()) {
@@ -87,23 +88,23 @@ impl MetaState {
     /// Returns the reason why `rollup` cannot replace the version that it names, if any.
     fn replacement_error(&self, game: GameId, rollup: &Rollup) -> Option<Reason> {
         let mut all = self.rollups(game);
-        let Some(known) = all.find(|known| known.id == rollup.replaces && known.name == rollup.name) else {
+        let Some(existing) = all.find(|existing| existing.id == rollup.replaces && existing.name == rollup.name) else {
             return Some(Reason::RollupUnknown);
         };
-        let is_filled = self.rollups(game).all(|one| one.id != known.replaces || one.ends_ms.is_some());
-        (known.is_replaced(self.rollups(game)) || !is_filled).then_some(Reason::RollupIsChanging)
+        let is_filled = self.rollups(game).all(|other| other.id != existing.replaces || other.ends_ms.is_some());
+        (existing.is_replaced(self.rollups(game)) || !is_filled).then_some(Reason::RollupIsChanging)
     }
 
     /// Drops a rollup with all its versions.
     pub(super) fn drop_rollup(&mut self, drop: &DropRollup) -> (MetaOutcome, Vec<RecordChange>) {
         let Some(game) = self.games.get(&drop.game) else { return refused(Reason::GameUnknown, 0, 0) };
         let id = GameId(game.id);
-        let named: Vec<_> = self.rollups(id).filter(|known| known.name == drop.name).collect();
+        let named: Vec<_> = self.rollups(id).filter(|existing| existing.name == drop.name).collect();
         let Some(newest) = named.last() else { return refused(Reason::RollupUnknown, 0, 0) };
         if self.reader_of(id, &newest.tables().collect::<Vec<_>>()).is_some() {
             return refused(Reason::TableIsRead, 0, 0);
         }
-        let gone: Vec<_> = named.iter().map(|one| RollupId(one.id)).collect();
+        let gone: Vec<_> = named.iter().map(|rollup| RollupId(rollup.id)).collect();
         let records: Vec<_> = gone.iter().filter_map(|id| self.rollups.remove(id)).collect();
         let changes = gone.iter().map(|id| (key(ROLLUP, &id.0.to_be_bytes()), None)).collect();
         (rollup_outcome(records.into_iter().next_back().unwrap_or_default()), changes)
@@ -114,11 +115,11 @@ impl MetaState {
     pub(super) fn end_rollup(&mut self, end: &EndRollup) -> (MetaOutcome, Vec<RecordChange>) {
         let Some(game) = self.games.get(&end.game) else { return refused(Reason::GameUnknown, 0, 0) };
         let (game, id) = (GameId(game.id), RollupId(end.id));
-        let is_replaced = self.rollups(game).any(|one| one.id == end.id && one.is_replaced(self.rollups(game)));
+        let is_replaced = self.rollups(game).any(|other| other.id == end.id && other.is_replaced(self.rollups(game)));
         if !is_replaced {
             return refused(Reason::RollupUnknown, 0, 0);
         }
-        let place = key(ROLLUP, &id.0.to_be_bytes());
+        let record_key = key(ROLLUP, &id.0.to_be_bytes());
         let before =
             self.rollups.get(&id).and_then(|record| record.rollup.as_ref()).map_or(0, |rollup| rollup.replaces);
         if end.ends_ms.is_none() {
@@ -126,14 +127,14 @@ impl MetaState {
                 // Deleting this version would expose the one that it replaced.
                 return refused(Reason::RollupIsChanging, 0, 0);
             }
-            return (rollup_outcome(self.rollups.remove(&id).unwrap_or_default()), vec![(place, None)]);
+            return (rollup_outcome(self.rollups.remove(&id).unwrap_or_default()), vec![(record_key, None)]);
         }
         let Some(record) = self.rollups.get_mut(&id) else { return refused(Reason::RollupUnknown, 0, 0) };
         if let Some(rollup) = record.rollup.as_mut().filter(|rollup| rollup.ends_ms.is_none()) {
             (rollup.version, rollup.ends_ms) = (rollup.version.max(ENDS_VERSION), end.ends_ms);
         }
         let record = record.clone();
-        let changes = vec![(place, Some(record.encode_to_vec()))];
+        let changes = vec![(record_key, Some(record.encode_to_vec()))];
         (rollup_outcome(record), changes)
     }
 }
@@ -149,7 +150,7 @@ mod tests {
 
     /// A rollup id is never reused, even after its game is dropped, and rollups reload from their records.
     #[test]
-    fn rollups_come_and_go_with_their_game() {
+    fn rollups_are_created_and_dropped_with_their_game() {
         let (mut state, mut apply) = of_one_node();
         let game = || Body::CreateGame(CreateGame { name: "sc2".into(), shards: 1, replicas: 1, groups: 0 });
         let rollup = |name: &str| {
@@ -185,7 +186,7 @@ mod tests {
 
     /// A new version has the name of the version that it replaces, and dropping that name drops both.
     #[test]
-    fn a_rollup_takes_the_place_of_another() {
+    fn a_new_rollup_version_replaces_the_old_one() {
         let (mut state, mut apply) = of_one_node();
         apply(&mut state, Body::CreateGame(CreateGame { name: "sc2".into(), shards: 1, replicas: 1, groups: 0 }));
         let create = |replaces| {
@@ -203,7 +204,7 @@ mod tests {
         }
         apply(&mut state, end(1, Some(50)));
         apply(&mut state, end(1, Some(70)));
-        assert_eq!(state.rollups(GameId(1)).map(|one| (one.version, one.ends_ms)).next(), Some((2, Some(50))));
+        assert_eq!(state.rollups(GameId(1)).map(|rollup| (rollup.version, rollup.ends_ms)).next(), Some((2, Some(50))));
         apply(&mut state, create(2));
         assert_eq!(ids(&state), [1, 2, 3]);
         assert_eq!(reason(&apply(&mut state, end(2, None))), Some(Reason::RollupIsChanging), "it hides the first");

@@ -123,7 +123,7 @@ pub fn split_off(child: &ShardRecord) -> Split {
 #[cfg(test)]
 mod tests {
     use galoo_proto::meta::{
-        CreateGame, MetaCommand, NodeRecord, SetReplicas, meta_command::Body, meta_outcome::Result as Answer,
+        CreateGame, MetaCommand, NodeRecord, SetReplicas, meta_command::Body, meta_outcome::Result as OutcomeResult,
     };
 
     use super::*;
@@ -133,7 +133,7 @@ mod tests {
     /// Returns a state with one game, whose only shard is on three of four nodes.
     fn state() -> MetaState {
         let node = |id| NodeRecord { id, grpc_addr: format!("n{id}"), ..NodeRecord::default() };
-        let records = MetaState::formed((1..=4).map(node));
+        let records = MetaState::initial_records((1..=4).map(node));
         let records = records.iter().filter_map(|(key, value)| Some((key.as_slice(), value.as_deref()?)));
         let mut state = MetaState::load(records).expect("loads");
         apply(&mut state, Body::CreateGame(CreateGame { name: "g".to_owned(), shards: 1, replicas: 3, groups: 0 }))
@@ -144,7 +144,7 @@ mod tests {
     fn apply(state: &mut MetaState, body: Body) -> Result<(), Reason> {
         let command = MetaCommand { version: super::super::FORMAT_VERSION, hlc: 0, body: Some(body) };
         match state.apply(&command.encode_to_vec()).expect("applies").0.result {
-            Some(Answer::Rejected(rejection)) => Err(rejection.reason()),
+            Some(OutcomeResult::Rejected(rejection)) => Err(rejection.reason()),
             _ => Ok(()),
         }
     }
@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn a_split_is_planned_given_up_and_decided() {
+    fn a_split_is_planned_cancelled_and_decided() {
         let mut state = state();
         assert_eq!(apply(&mut state, plan(0)), Err(Reason::TokenInvalid), "nothing would stay");
         assert_eq!(apply(&mut state, plan(8)), Ok(()));
@@ -186,7 +186,7 @@ mod tests {
 
     /// A shard that lags by two splits receives them in order, each with the range that it creates.
     #[test]
-    fn a_shards_log_is_told_of_its_splits_in_order() {
+    fn a_lagging_shard_receives_its_splits_in_order() {
         let mut state = state();
         for start in [8, 4] {
             let child = state.next.shard;

@@ -16,14 +16,14 @@ use super::{GAME, MetaState, RecordChange, key, refused};
 impl MetaState {
     /// Looks up a game by id.
     pub fn game_with_id(&self, game: GameId) -> Option<&GameRecord> {
-        self.games.values().find(|known| known.id == game.0)
+        self.games.values().find(|existing| existing.id == game.0)
     }
 
     pub(super) fn set_invariant(&mut self, set: SetInvariant) -> (MetaOutcome, Vec<RecordChange>) {
         let Some(game) = self.games.get_mut(&set.game) else { return refused(Reason::GameUnknown, 0, 0) };
         let (declared, invariant) = (game.invariants.get_or_insert_default(), set.invariant.unwrap_or_default());
         let found = declared.invariants.len();
-        match declared.invariants.binary_search_by(|known| known.name.cmp(&invariant.name)) {
+        match declared.invariants.binary_search_by(|existing| existing.name.cmp(&invariant.name)) {
             Ok(index) => declared.invariants[index] = invariant,
             Err(_) if found >= INVARIANTS_MAX => {
                 return refused(Reason::TooManyInvariants, INVARIANTS_MAX as u64, found as u64);
@@ -38,7 +38,7 @@ impl MetaState {
     pub(super) fn drop_invariant(&mut self, drop: &DropInvariant) -> (MetaOutcome, Vec<RecordChange>) {
         let Some(game) = self.games.get_mut(&drop.game) else { return refused(Reason::GameUnknown, 0, 0) };
         let Some(declared) = &mut game.invariants else { return refused(Reason::InvariantUnknown, 0, 0) };
-        let Some(index) = declared.invariants.iter().position(|known| known.name == drop.name) else {
+        let Some(index) = declared.invariants.iter().position(|existing| existing.name == drop.name) else {
             return refused(Reason::InvariantUnknown, 0, 0);
         };
         declared.invariants.remove(index);

@@ -99,7 +99,7 @@ impl MetaState {
         if self.streaming.topics.len() >= TOPICS_MAX {
             return refused(Reason::TooManyTopics, TOPICS_MAX as u64, self.streaming.topics.len() as u64);
         }
-        let partitions: u64 = self.topics().map(|known| u64::from(known.partitions)).sum();
+        let partitions: u64 = self.topics().map(|existing| u64::from(existing.partitions)).sum();
         if partitions + u64::from(topic.partitions) > CLUSTER_PARTITIONS_MAX {
             return refused(Reason::TooManyPartitions, CLUSTER_PARTITIONS_MAX, partitions);
         }
@@ -108,10 +108,10 @@ impl MetaState {
     }
 
     pub(super) fn alter_topic(&mut self, alter: &AlterTopicRequest) -> Applied {
-        let Some(known) = self.topic(&alter.name) else { return refused(Reason::TopicUnknown, 0, 0) };
-        let altered = Topic::clone(known).with(&alter.settings.unwrap_or_default());
-        if altered.partitions != known.partitions {
-            return refused(Reason::PartitionsFixed, 0, known.partitions.into());
+        let Some(existing) = self.topic(&alter.name) else { return refused(Reason::TopicUnknown, 0, 0) };
+        let altered = Topic::clone(existing).with(&alter.settings.unwrap_or_default());
+        if altered.partitions != existing.partitions {
+            return refused(Reason::PartitionsFixed, 0, existing.partitions.into());
         }
         self.put_topic(altered, Vec::new())
     }
@@ -153,7 +153,7 @@ impl MetaState {
         if pipe.topic().is_some_and(|topic| self.topic(topic).is_none()) {
             return refused(Reason::TopicUnknown, 0, 0);
         }
-        let of_game = self.pipes().filter(|known| known.game == pipe.game).count();
+        let of_game = self.pipes().filter(|existing| existing.game == pipe.game).count();
         for (found, limit) in [(of_game, GAME_PIPES_MAX), (self.streaming.pipes.len(), PIPES_MAX)] {
             if found >= limit {
                 return refused(Reason::TooManyPipes, limit as u64, found as u64);
@@ -174,7 +174,7 @@ impl MetaState {
         let Some(pipe) = self.pipe(&drop.game, &drop.name).filter(|pipe| pipe.is(drop.kind())).cloned() else {
             return refused(Reason::PipeUnknown, 0, 0);
         };
-        let changes = self.drop_pipes(|known| known.id == pipe.id);
+        let changes = self.drop_pipes(|existing| existing.id == pipe.id);
         (outcome(meta_outcome::Result::Pipe(Arc::unwrap_or_clone(pipe))), changes)
     }
 

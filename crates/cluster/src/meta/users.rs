@@ -58,7 +58,7 @@ mod tests {
     use super::{super::tests::*, *};
 
     #[test]
-    fn a_user_is_made_once_and_changed_while_there() {
+    fn a_user_is_created_once_and_altered_only_while_it_exists() {
         let (mut state, mut apply) = of_one_node();
         let set = |name: &str, verifier: &str, exists| {
             let user = Some(UserRecord { name: name.into(), verifier: verifier.into() });

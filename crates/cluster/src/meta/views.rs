@@ -70,18 +70,18 @@ impl MetaState {
         if found >= VIEWS_MAX && !is_known {
             return refused(Reason::TooManyViews, VIEWS_MAX as u64, found as u64);
         }
-        let place = (game, view.name.clone());
-        let before = self.views.insert(place.clone(), view.clone());
+        let view_key = (game, view.name.clone());
+        let before = self.views.insert(view_key.clone(), view.clone());
         // Check all views, because others may depend on this one.
         if !self.views(game).all(|view| self.is_whole(game, view)) {
             match before {
-                Some(before) => self.views.insert(place, before),
-                None => self.views.remove(&place),
+                Some(before) => self.views.insert(view_key, before),
+                None => self.views.remove(&view_key),
             };
             return refused(Reason::ViewInvalid, VIEW_PARTS_MAX as u64, 0);
         }
         let record = ViewRecord { game: game.0, view: Some(view.clone()) };
-        (outcome(game, Some(view)), vec![(named_key(VIEW, &place), Some(record.encode_to_vec()))])
+        (outcome(game, Some(view)), vec![(named_key(VIEW, &view_key), Some(record.encode_to_vec()))])
     }
 
     pub(super) fn drop_views(&mut self, drop: &DropViews) -> (MetaOutcome, Vec<RecordChange>) {
@@ -93,9 +93,9 @@ impl MetaState {
         if self.reader_of(game, &drop.names).is_some() {
             return refused(Reason::TableIsRead, 0, 0);
         }
-        let places = drop.names.iter().map(|name| (game, name.clone()));
-        let gone = places.filter(|place| self.views.remove(place).is_some());
-        let changes = gone.map(|place| (named_key(VIEW, &place), None)).collect();
+        let view_keys = drop.names.iter().map(|name| (game, name.clone()));
+        let gone = view_keys.filter(|view_key| self.views.remove(view_key).is_some());
+        let changes = gone.map(|view_key| (named_key(VIEW, &view_key), None)).collect();
         (outcome(game, None), changes)
     }
 }
@@ -110,7 +110,7 @@ mod tests {
     use super::{super::tests::*, *};
 
     #[test]
-    fn nothing_is_dropped_that_a_view_reads() {
+    fn a_dependency_of_a_view_cannot_be_dropped() {
         let (mut state, mut apply) = of_one_node();
         let create = |name: &str, reads: &[&str], replace| {
             let reads = reads.iter().map(|read| (*read).to_owned()).collect();

@@ -6,9 +6,9 @@
 //!
 //! ```text
 //! step in the meta state    actions
-//! planned                   Flush, Freeze, PollFrozen (repeated), Decide, Join, Settle; or Cancel before Decide
-//! decided                   Join, Settle
-//! cancelled                 Thaw, Settle
+//! planned                   Flush, Freeze, PollFrozen (repeated), Decide, Join, Finalize; or Cancel before Decide
+//! decided                   Join, Finalize
+//! cancelled                 Thaw, Finalize
 //! ```
 //!
 //! Reads and writes of the frozen shard wait until the merge ends. A merge is therefore cancelled if any replica does
@@ -44,7 +44,7 @@ pub enum MergeAction {
     /// Commit this command in the shard's own log.
     Thaw(Thaw),
     /// Commit this command in the meta group.
-    Settle(SettleMerge),
+    Finalize(SettleMerge),
     /// Commit the cancellation of the merge in the meta group.
     Cancel(CancelReason),
 }
@@ -140,8 +140,8 @@ impl MergeAttempt {
             }
             MergeAction::Freeze(_) | MergeAction::PollFrozen => MergeAction::PollFrozen,
             MergeAction::Decide(_) => MergeAction::Join(Join { shard, merge }),
-            MergeAction::Join(_) | MergeAction::Thaw(_) => MergeAction::Settle(SettleMerge { shard, merge }),
-            MergeAction::Settle(_) | MergeAction::Cancel(_) => return None,
+            MergeAction::Join(_) | MergeAction::Thaw(_) => MergeAction::Finalize(SettleMerge { shard, merge }),
+            MergeAction::Finalize(_) | MergeAction::Cancel(_) => return None,
         };
         Some(self)
     }

@@ -27,7 +27,7 @@ const INSTANT: Duration = Duration::from_millis(1);
 /// Returns a cluster of four nodes, with s2 on n1 n2 n3 and s3 on n2 n3 n4.
 fn cluster() -> MetaState {
     let node = |id| NodeRecord { id, grpc_addr: format!("n{id}"), ..NodeRecord::default() };
-    let records = MetaState::formed((1..=4).map(node));
+    let records = MetaState::initial_records((1..=4).map(node));
     let records = records.iter().filter_map(|(key, value)| Some((key.as_slice(), value.as_deref()?)));
     let mut state = MetaState::load(records).expect("loads");
     apply(&mut state, Body::CreateGame(CreateGame { name: "g".to_owned(), shards: 2, replicas: 3, groups: 0 }));
@@ -155,26 +155,26 @@ fn actions(state: &MetaState) -> Vec<MergeAction> {
 
 #[test]
 fn a_merge_resumes_from_each_recorded_step() {
-    let (decide, settle) = (DecideMerge { shard: 3, merge: 4 }, SettleMerge { shard: 3, merge: 4 });
+    let (decide, finalize) = (DecideMerge { shard: 3, merge: 4 }, SettleMerge { shard: 3, merge: 4 });
     let all = [
         MergeAction::Flush,
         MergeAction::Freeze(Freeze { merge: 4 }),
         MergeAction::PollFrozen,
         MergeAction::Decide(decide),
         MergeAction::Join(Join { shard: 3, merge: 4 }),
-        MergeAction::Settle(settle),
+        MergeAction::Finalize(finalize),
     ];
     let next = |state: &MetaState| (driven_by(shard(state, 3)), actions(state));
     let mut state = ready_to_merge();
     assert_eq!(next(&state), (Some(ShardId(2)), all.to_vec()));
     apply(&mut state, Body::DecideMerge(decide));
     assert_eq!(next(&state), (Some(ShardId(2)), all[4..].to_vec()));
-    apply(&mut state, Body::SettleMerge(settle));
+    apply(&mut state, Body::SettleMerge(finalize));
     assert_eq!(next(&state), (None, Vec::new()));
 
     let mut state = ready_to_merge();
     apply(&mut state, Body::CancelMerge(CancelMerge { shard: 3 }));
-    let thaw = vec![MergeAction::Thaw(Thaw { merge: 4 }), MergeAction::Settle(settle)];
+    let thaw = vec![MergeAction::Thaw(Thaw { merge: 4 }), MergeAction::Finalize(finalize)];
     assert_eq!(next(&state), (Some(ShardId(3)), thaw));
 }
 

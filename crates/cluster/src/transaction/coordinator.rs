@@ -182,7 +182,10 @@ impl Coordinator {
 
     fn on_prepares(&mut self, responses: &[Response], is_expired: bool) -> Option<Step<Verdict>> {
         let first_token = self.plan.tokens()[0];
-        let (mut first_result, mut rejection, mut failure, mut blockers) = (None, None, None, Vec::new());
+        let mut first_result = None;
+        let mut rejection = None;
+        let mut failure = None;
+        let mut blockers = Vec::new();
         let unprepared = self.participants.iter_mut().filter(|participant| participant.prepared.is_none());
         for (participant, response) in unprepared.zip(responses) {
             match response.result() {

@@ -35,7 +35,8 @@ impl Plan {
     pub fn new(request: TransactRequest, properties: Vec<PropertyKinds>, idempotency: Option<Idempotency>) -> Self {
         let (mut writes, mut spans) = (Vec::<PlayerWrite>::new(), Vec::with_capacity(request.writes.len()));
         for write in request.writes {
-            let player = writes.iter().position(|known| known.player_id == write.player_id).unwrap_or(writes.len());
+            let player =
+                writes.iter().position(|existing| existing.player_id == write.player_id).unwrap_or(writes.len());
             spans.push(WriteSpan {
                 player,
                 preconditions: write.preconditions.len(),

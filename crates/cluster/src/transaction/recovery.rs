@@ -155,7 +155,9 @@ pub fn unresolved(views: &[View]) -> galoo_storage::Result<Option<Vec<(Lock, Com
 
 /// Returns whether a shard may have transaction records.
 pub fn has_records(state: &record::ShardState) -> bool {
-    state.transactions.is_some_and(|known| known.newest > 0 && known.newest >= known.collected_before)
+    state
+        .transactions
+        .is_some_and(|transactions| transactions.newest > 0 && transactions.newest >= transactions.collected_before)
 }
 
 /// Returns the command that deletes a shard's obsolete records, or `None` if it would have no effect yet.
@@ -163,10 +165,11 @@ pub fn has_records(state: &record::ShardState) -> bool {
 /// `locks` must be all locks of the game, from linearizable views that were opened *after* `state` was read. Attempts
 /// up to that state's fence had all been decided by then, so a committed one without a lock is fully resolved.
 pub fn collection(state: &record::ShardState, locks: &[Lock], now: Hlc) -> Option<CollectTransactions> {
-    let known = state.transactions.filter(|_| has_records(state))?;
+    let transactions = state.transactions.filter(|_| has_records(state))?;
     let retained = Hlc::from_millis(now.millis().saturating_sub(RECORD_RETENTION_MS)).0;
     let started = locks.iter().map(|lock| lock.id.unwrap_or_default().started);
-    let before = started.fold(known.fence.saturating_add(1).min(retained), u64::min);
-    let fence = retained.min(known.newest);
-    (before > known.collected_before || fence > known.fence).then_some(CollectTransactions { before, fence })
+    let before = started.fold(transactions.fence.saturating_add(1).min(retained), u64::min);
+    let fence = retained.min(transactions.newest);
+    (before > transactions.collected_before || fence > transactions.fence)
+        .then_some(CollectTransactions { before, fence })
 }

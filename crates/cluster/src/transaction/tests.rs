@@ -71,7 +71,8 @@ fn rejection(verdict: Verdict) -> Rejection {
 }
 
 impl Game {
-    /// Two shards, two players with 10 gold each, and an invariant that conserves gold and keeps it from going negative.
+    /// Two shards, two players with 10 gold each, and an invariant that conserves gold and keeps it from going
+    /// negative.
     fn new() -> Self {
         let (dir, engine) = (tempfile::tempdir().unwrap(), Arc::new(MemoryEngine::default()) as Arc<dyn Engine>);
         let files = Arc::new(SegmentFiles::new(dir.path()).unwrap());
@@ -260,7 +261,7 @@ fn a_key_returns_its_first_result_from_any_home_and_after_a_split() {
         let Verdict::Committed(repeated) = game.run(second) else { panic!("is not committed") };
         let result = plan.transacted(&repeated);
         assert!(result.duplicate);
-        assert_eq!(result.results.iter().map(|one| one.values.clone()).collect::<Vec<_>>(), [[int(2)], [int(18)]]);
+        assert_eq!(result.results.iter().map(|write| write.values.clone()).collect::<Vec<_>>(), [[int(2)], [int(18)]]);
         assert_eq!(rejection(game.run(game.payment(1, Some(1), second_home))).reason(), Reason::KeyConflict);
         game.locks().into_iter().for_each(|lock| game.recover(lock));
         assert_eq!(game.gold(), [2, 18]);
@@ -337,7 +338,7 @@ fn of_two_crossing_transactions_the_younger_releases_its_lock() {
     let Step::Send(release) = game.step(&mut younger, &younger_responses) else { panic!("keeps its lock") };
     let responses = game.send(release);
     assert!(matches!(game.step(&mut younger, &responses), Step::Blocked(_)));
-    assert!([older, younger].into_iter().all(|one| matches!(game.run(one), Verdict::Committed(_))));
+    assert!([older, younger].into_iter().all(|transaction| matches!(game.run(transaction), Verdict::Committed(_))));
     assert_eq!(game.gold(), [7, 13]);
 }
 
