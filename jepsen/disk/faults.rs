@@ -1,6 +1,7 @@
 //! An `LD_PRELOAD` library that makes a node's disk misbehave and routes its connections through proxies.
 //!
-//! While the file named by `GALOO_DISK_FAULT` contains `PART FAULT`, the fault applies to every file whose path contains
+//! While the file named by `GALOO_DISK_FAULT` contains `PART FAULT`, the fault applies to every file whose path
+//! contains
 //! `PART`:
 //!
 //! | `FAULT` | Effect |

@@ -57,7 +57,7 @@ static RECORDER: LazyLock<Option<Recorder>> = LazyLock::new(|| {
 });
 
 impl Recorder {
-    fn turn(&self) -> MutexGuard<'_, u64> {
+    fn lock_position(&self) -> MutexGuard<'_, u64> {
         self.position.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -130,7 +130,7 @@ fn on_file(
     fd: c_int,
     call: impl Fn() -> c_long,
     kind: Kind,
-    what: impl Fn(c_long) -> Option<(u64, Vec<u8>)>,
+    payload: impl Fn(c_long) -> Option<(u64, Vec<u8>)>,
 ) -> c_long {
     let Some(recorder) = &*RECORDER else { return call() };
     let inside = || recorder.inside(&path_of(fd)?);
@@ -139,12 +139,12 @@ fn on_file(
         Some(path) if kind == Kind::Write => recorder.wait(&path),
         Some(_) => {}
     }
-    let mut position = recorder.turn();
+    let mut position = recorder.lock_position();
     let path = inside();
     let done = call();
     if done >= 0
         && let Some(path) = path
-        && let Some((number, data)) = what(done)
+        && let Some((number, data)) = payload(done)
     {
         recorder.append(&mut position, kind, number, path, data);
     }
@@ -156,7 +156,7 @@ fn on_names(path: Option<PathBuf>, to: Option<PathBuf>, call: impl Fn() -> c_lon
     let Some(recorder) = &*RECORDER else { return call() as c_int };
     let inside = |path: &Option<PathBuf>| recorder.inside(path.as_ref()?);
     let (Some(path), to) = (inside(&path), inside(&to)) else { return call() as c_int };
-    let mut position = recorder.turn();
+    let mut position = recorder.lock_position();
     let done = call();
     if done >= 0 {
         recorder.append(&mut position, kind, 0, path, to.unwrap_or_default().into_bytes());
@@ -174,7 +174,7 @@ unsafe fn open_at(dir: c_int, name: *const c_char, flags: c_int, mode: mode_t) -
     let Some((recorder, path)) = RECORDER.as_ref().and_then(|recorder| Some((recorder, inside(recorder)?))) else {
         return call() as c_int;
     };
-    let mut position = recorder.turn();
+    let mut position = recorder.lock_position();
     // SAFETY: as above.
     let existed = unsafe { syscall(libc::SYS_faccessat, dir, name, libc::F_OK) } == 0;
     let opened = call();
@@ -191,8 +191,8 @@ unsafe fn open_at(dir: c_int, name: *const c_char, flags: c_int, mode: mode_t) -
 /// Returns the offset at which the write that just advanced the descriptor's file position began.
 fn began(fd: c_int, written: c_long) -> Option<u64> {
     // SAFETY: the call takes no pointers.
-    let place = unsafe { syscall(libc::SYS_lseek, fd, 0, libc::SEEK_CUR) };
-    u64::try_from(place - written).ok()
+    let file_position = unsafe { syscall(libc::SYS_lseek, fd, 0, libc::SEEK_CUR) };
+    u64::try_from(file_position - written).ok()
 }
 
 unsafe fn bytes_of(from: *const c_void, count: c_long) -> Vec<u8> {
@@ -200,7 +200,7 @@ unsafe fn bytes_of(from: *const c_void, count: c_long) -> Vec<u8> {
     unsafe { std::slice::from_raw_parts(from.cast(), count as usize) }.to_vec()
 }
 
-unsafe fn gathered(parts: *const iovec, count: c_int, bytes: c_long) -> Vec<u8> {
+unsafe fn concatenate(parts: *const iovec, count: c_int, bytes: c_long) -> Vec<u8> {
     // SAFETY: the kernel has just read these `count` elements.
     let parts = unsafe { std::slice::from_raw_parts(parts, count as usize) };
     let mut all = Vec::new();
@@ -237,19 +237,19 @@ fn allocate(fd: c_int, mode: c_int, offset: off64_t, length: off64_t) -> c_int {
                 let end = unsafe { syscall(libc::SYS_lseek, fd, 0, libc::SEEK_END) };
                 Some((u64::try_from(end).ok()?, Vec::new()))
             };
-            on_place_kept(fd, || on_file(fd, call, Kind::Resize, grown)) as c_int
+            preserving_position(fd, || on_file(fd, call, Kind::Resize, grown)) as c_int
         }
         _ => refused(libc::EOPNOTSUPP) as c_int,
     }
 }
 
 /// Runs `call` and then restores the descriptor's file position.
-fn on_place_kept(fd: c_int, call: impl Fn() -> c_long) -> c_long {
+fn preserving_position(fd: c_int, call: impl Fn() -> c_long) -> c_long {
     // SAFETY: the call takes no pointers.
-    let place = unsafe { syscall(libc::SYS_lseek, fd, 0, libc::SEEK_CUR) };
+    let file_position = unsafe { syscall(libc::SYS_lseek, fd, 0, libc::SEEK_CUR) };
     let done = call();
     // SAFETY: as above.
-    unsafe { syscall(libc::SYS_lseek, fd, place, libc::SEEK_SET) };
+    unsafe { syscall(libc::SYS_lseek, fd, file_position, libc::SEEK_SET) };
     done
 }
 
@@ -268,10 +268,10 @@ fn sync(number: c_long, fd: c_int) -> c_int {
     if inside().is_none() {
         return call() as c_int;
     }
-    let began = *recorder.turn();
+    let began = *recorder.lock_position();
     let done = call();
     if done >= 0 {
-        let mut position = recorder.turn();
+        let mut position = recorder.lock_position();
         if let Some(path) = inside() {
             recorder.append(&mut position, Kind::Sync, began, path, Vec::new());
         }
@@ -307,8 +307,8 @@ mod c {
         };
         fn writev(fd: c_int, parts: *const iovec, count: c_int) -> ssize_t = {
             let call = || syscall(libc::SYS_writev, fd, parts, count);
-            let what = |written| Some((began(fd, written)?, gathered(parts, count, written)));
-            on_file(fd, call, Kind::Write, what) as ssize_t
+            let payload = |written| Some((began(fd, written)?, concatenate(parts, count, written)));
+            on_file(fd, call, Kind::Write, payload) as ssize_t
         };
         fn pwrite(fd: c_int, from: *const c_void, count: size_t, offset: off64_t) -> ssize_t =
             pwrite_at(fd, from, count, offset);

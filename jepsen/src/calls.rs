@@ -37,9 +37,10 @@ pub fn id_of(event: &Event) -> Result<String> {
 /// Builds a request that increments a player's counter by one.
 pub fn increment(game: &str, player: &str, producer: Option<BatchId>) -> MutateRequest {
     let change = Some(Change::Increment(1));
-    let one = Mutation { family: FAMILY.to_owned(), qualifier: QUALIFIER.to_owned(), change, ..Default::default() };
+    let mutation =
+        Mutation { family: FAMILY.to_owned(), qualifier: QUALIFIER.to_owned(), change, ..Default::default() };
     let (game, player_id) = (game.to_owned(), player.to_owned());
-    MutateRequest { game, producer, player_id, mutations: vec![one], ..Default::default() }
+    MutateRequest { game, producer, player_id, mutations: vec![mutation], ..Default::default() }
 }
 
 /// Builds a request that reads a player's counter.

@@ -111,7 +111,7 @@ impl<'a> Run<'a> {
                 None
             }
             None => {
-                let nodes = Nodes::form(options, out, work).await?;
+                let nodes = Nodes::bootstrap(options, out, work).await?;
                 for node in nodes.members().into_iter().map(|node| nodes.settings(node)) {
                     target.nodes.push(Endpoint { grpc: node.grpc.to_string(), pg: node.pg.to_string() });
                     target.kafka.extend(node.kafka.map(|address| address.to_string()));
@@ -131,12 +131,16 @@ impl<'a> Run<'a> {
     /// Runs the clients and the nemesis, and then the final reads.
     async fn exercise(&mut self) -> Result<()> {
         let Self { options, workload, target, nodes, recorder, rounds, anomalies } = self;
-        let (seed, recovery, clients) = (options.shared.seed, options.shared.recovery, usize::from(options.clients));
+        let seed = options.shared.seed;
+        let recovery = options.shared.recovery;
+        let clients = usize::from(options.clients);
         let setup = timeout(recovery, workload.setup(target)).await.context("the workload's setup timed out")?;
         setup.context("the workload's setup failed")?;
         let mut tasks = JoinSet::new();
         for id in 0..clients {
-            let (workload, target, mut process) = (workload.clone(), target.clone(), recorder.process(id, seed));
+            let workload = workload.clone();
+            let target = target.clone();
+            let mut process = recorder.process(id, seed);
             tasks.spawn(async move { workload.client(&target, &mut process).await });
         }
         let mut recovered = Ok(());

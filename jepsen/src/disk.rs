@@ -33,9 +33,14 @@ fn decode(bytes: &mut &[u8]) -> Option<Record> {
     let mut rest = *bytes;
     let kind = *KINDS.get(usize::from(*rest.split_off_first()?))?;
     let mut integer = || Some(u64::from_le_bytes(rest.split_off(..8)?.try_into().ok()?));
-    let (number, path_bytes, data_bytes, worker_bytes) = (integer()?, integer()?, integer()?, integer()?);
+    let number = integer()?;
+    let path_bytes = integer()?;
+    let data_bytes = integer()?;
+    let worker_bytes = integer()?;
     let mut take = |length| Some(rest.split_off(..usize::try_from(length).ok()?)?.to_vec());
-    let (path, data, worker) = (take(path_bytes)?, take(data_bytes)?, take(worker_bytes)?);
+    let path = take(path_bytes)?;
+    let data = take(data_bytes)?;
+    let worker = take(worker_bytes)?;
     *bytes = rest;
     Some(Record { kind, number, path: String::from_utf8(path).ok()?, data, worker: String::from_utf8(worker).ok()? })
 }
@@ -56,14 +61,14 @@ pub enum Loss {
 
 impl Loss {
     /// Returns how many of `count` unsynced changes survive.
-    fn kept(&mut self, count: usize) -> usize {
+    fn surviving(&mut self, count: usize) -> usize {
         match self {
             Self::Nothing => count,
             Self::Unsynced => 0,
-            Self::Some(rng) => match rng.below(3) {
+            Self::Some(rng) => match rng.next_below(3) {
                 0 => 0,
                 1 => count,
-                _ => usize::try_from(rng.below(count as u64 + 1)).expect("the value is at most `count`"),
+                _ => usize::try_from(rng.next_below(count as u64 + 1)).expect("the value is at most `count`"),
             },
         }
     }
@@ -109,7 +114,9 @@ impl Journal {
     /// The file cannot be read.
     pub fn read(path: &Path) -> Result<Self> {
         let bytes = fs::read(path).with_context(|| format!("failed to read journal {}", path.display()))?;
-        let (mut records, mut positions, mut rest) = (Vec::new(), vec![0], &bytes[..]);
+        let mut records = Vec::new();
+        let mut positions = vec![0];
+        let mut rest = &bytes[..];
         while let Some(record) = decode(&mut rest) {
             records.push(record);
             positions.push((bytes.len() - rest.len()) as u64);
@@ -130,9 +137,9 @@ impl Journal {
     /// Returns the journal of a disk that acknowledges but ignores syncs of files whose paths start with `path`.
     pub fn with_ignored_syncs(&self, path: &str) -> Self {
         let true_ones = |(record, _): &(&Record, &u64)| record.kind != Kind::Sync || !record.path.starts_with(path);
-        let kept = self.records.iter().zip(&self.positions).filter(true_ones);
+        let retained = self.records.iter().zip(&self.positions).filter(true_ones);
         let (records, mut positions): (Vec<_>, Vec<_>) =
-            kept.map(|(record, position)| (record.clone(), *position)).unzip();
+            retained.map(|(record, position)| (record.clone(), *position)).unzip();
         positions.extend(self.positions.last());
         Self { records, positions }
     }
@@ -308,8 +315,8 @@ impl Disk {
         for (id, node) in self.nodes.iter().enumerate() {
             if let Content::Directory(all) = &node.content {
                 let synced = all.partition_point(|(position, _)| *position < node.synced);
-                let kept = synced + loss.kept(all.len() - synced);
-                changes.extend(all[..kept].iter().map(|(position, change)| (*position, id, change)));
+                let surviving = synced + loss.surviving(all.len() - synced);
+                changes.extend(all[..surviving].iter().map(|(position, change)| (*position, id, change)));
             }
         }
         changes.sort_by_key(|(position, ..)| *position);
@@ -354,17 +361,18 @@ fn content(pieces: &[(u64, FileChange)], synced: u64, loss: &mut Loss) -> Vec<u8
     // The number of unsynced changes that reached each sector. The kernel writes back a sector as of one instant.
     let mut seen: HashMap<usize, usize> = HashMap::new();
     let mut content = Vec::new();
-    let mut place = 0;
+    let mut unsynced_number = 0;
     for (position, piece) in pieces {
         let is_synced = *position < synced;
-        place += usize::from(!is_synced);
+        unsynced_number += usize::from(!is_synced);
         match piece {
-            FileChange::Length(length) if is_synced || loss.kept(1) == 1 => content.resize(*length, 0),
+            FileChange::Length(length) if is_synced || loss.surviving(1) == 1 => content.resize(*length, 0),
             FileChange::Length(_) => {}
             FileChange::Bytes { offset, bytes } => {
                 let end = offset + bytes.len();
                 for sector in offset / SECTOR_BYTES..end.div_ceil(SECTOR_BYTES) {
-                    let has_it = is_synced || place <= *seen.entry(sector).or_insert_with(|| loss.kept(unsynced));
+                    let has_it =
+                        is_synced || unsynced_number <= *seen.entry(sector).or_insert_with(|| loss.surviving(unsynced));
                     let range = (sector * SECTOR_BYTES).max(*offset)..((sector + 1) * SECTOR_BYTES).min(end);
                     if has_it {
                         overwrite(&mut content, range.clone(), &bytes[range.start - offset..range.end - offset]);
@@ -414,7 +422,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_synced_is_there_and_what_was_not_may_be() {
+    fn synced_data_survives_and_unsynced_data_may_be_lost() {
         let journal = journal(&[
             (Kind::Create, "a", 0, b""),
             (Kind::Write, "a", 0, b"one"),
@@ -432,7 +440,7 @@ mod tests {
     }
 
     #[test]
-    fn names_change_with_their_folder() {
+    fn directory_entries_are_durable_once_the_directory_is_synced() {
         let journal = journal(&[
             (Kind::MakeDir, "d", 0, b""),
             (Kind::Create, "d/new", 0, b""),
@@ -454,7 +462,7 @@ mod tests {
     }
 
     #[test]
-    fn each_sector_is_as_it_was_at_some_moment() {
+    fn each_sector_survives_in_one_of_its_written_versions() {
         let journal = journal(&[
             (Kind::Create, "a", 0, b""),
             (Kind::Sync, "", 1, b""),
@@ -464,7 +472,7 @@ mod tests {
         let mut seen = BTreeSet::new();
         for seed in 0..500 {
             let content = &left(&journal, 4, Loss::Some(Rng::new(seed)))["a"];
-            let at = |place: usize| content.get(place).copied();
+            let at = |index: usize| content.get(index).copied();
             // The second sector has nothing, the end of the first write, or that and the start of the second write.
             assert!(matches!((at(599), at(600)), (None | Some(0), None | Some(0)) | (Some(1), _)));
             seen.insert((at(0), at(599), at(600), at(1_199)));

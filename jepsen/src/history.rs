@@ -76,9 +76,9 @@ impl Counter {
     }
 
     /// Records that a client observed `value`.
-    fn told(&mut self, what: &str, value: u64) {
+    fn observe(&mut self, operation: &str, value: u64) {
         if value > self.sent {
-            self.wrong.push(format!("{what} returned {value}; only {} increments were sent", self.sent));
+            self.wrong.push(format!("{operation} returned {value}; only {} increments were sent", self.sent));
         }
         self.highest = self.highest.max(value);
     }
@@ -99,7 +99,7 @@ impl Counter {
         if value <= begun.0 {
             self.wrong.push(format!("an increment returned {value} after {} was observed", begun.0));
         }
-        self.told("an increment", value);
+        self.observe("an increment", value);
         *self.returned.entry(value).or_default() += 1;
     }
 
@@ -113,7 +113,7 @@ impl Counter {
         if value < begun.0 {
             self.wrong.push(format!("a read returned {value} after {} was observed", begun.0));
         }
-        self.told("a read", value);
+        self.observe("a read", value);
     }
 
     /// Returns the numbers of acknowledged increments and of increments with an unknown outcome.
@@ -145,7 +145,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lost_doubled_and_invented_events_are_found() {
+    fn lost_duplicated_and_phantom_events_are_detected() {
         let mut appends = Appends::default();
         for id in ["a", "b", "c"] {
             appends.sent(id);
@@ -176,13 +176,13 @@ mod tests {
     }
 
     #[test]
-    fn a_value_that_goes_back_is_found() {
+    fn a_decreasing_value_is_detected() {
         let mut counter = Counter::default();
         let first = counter.increment();
         counter.incremented(first, 1);
         // Concurrent increments can complete in any order.
-        let (one, other) = (counter.increment(), counter.increment());
-        counter.incremented(one, 3);
+        let (concurrent, other) = (counter.increment(), counter.increment());
+        counter.incremented(concurrent, 3);
         counter.incremented(other, 2);
         let read = counter.read();
         counter.was_read(read, 3);

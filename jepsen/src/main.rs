@@ -69,8 +69,8 @@ struct Sim {
 }
 
 fn scenario(name: &str) -> Result<&'static Scenario, String> {
-    let known = || SCENARIOS.iter().map(|scenario| scenario.name).collect::<Vec<_>>().join(", ");
-    Scenario::named(name).ok_or_else(|| format!("unknown scenario; expected one of {}", known()))
+    let expected = || SCENARIOS.iter().map(|scenario| scenario.name).collect::<Vec<_>>().join(", ");
+    Scenario::named(name).ok_or_else(|| format!("unknown scenario; expected one of {}", expected()))
 }
 
 fn bug_name(bug: Bug) -> String {
@@ -79,7 +79,7 @@ fn bug_name(bug: Bug) -> String {
 
 impl Sim {
     fn settings(&self) -> Settings {
-        Settings { bug: self.bug, clients: self.clients, calls: self.calls, scenario: self.scenario, tell: None }
+        Settings { bug: self.bug, clients: self.clients, calls: self.calls, scenario: self.scenario, trace_sink: None }
     }
 
     /// Runs the seeds on all cores, and passes each result to `take` as it completes.
@@ -112,31 +112,34 @@ impl Sim {
         let calls = self.calls.map(|calls| format!(" --calls {calls}")).unwrap_or_default();
         println!("  galoo-jepsen sim --from {seed} --seeds 1{scenario}{bug}{clients}{calls} --verbose");
         let last = Arc::new(Mutex::new(VecDeque::new()));
-        let kept = last.clone();
-        let tell = move |at: u64, what: &dyn Debug| {
-            let mut kept = kept.lock().unwrap_or_else(PoisonError::into_inner);
-            if kept.len() == SHOWN_MAX {
-                kept.pop_front();
+        let recent = last.clone();
+        let trace_sink = move |at: u64, event: &dyn Debug| {
+            let mut recent = recent.lock().unwrap_or_else(PoisonError::into_inner);
+            if recent.len() == SHOWN_MAX {
+                recent.pop_front();
             }
-            kept.push_back(format!("{at:>8} ms  {what:?}"));
+            recent.push_back(format!("{at:>8} ms  {event:?}"));
         };
         // Runs are deterministic, so a second run with tracing reproduces the failure.
-        let _ = run(seed, &Settings { tell: Some(Arc::new(tell)), ..self.settings() });
+        let _ = run(seed, &Settings { trace_sink: Some(Arc::new(trace_sink)), ..self.settings() });
         last.lock().unwrap_or_else(PoisonError::into_inner).iter().for_each(|line| println!("    {line}"));
     }
 }
 
 fn sim(args: &Sim) -> ExitCode {
     if args.verbose {
-        let tell = |at: u64, what: &dyn Debug| println!("{at:>8} ms  {what:?}");
+        let trace_sink = |at: u64, event: &dyn Debug| println!("{at:>8} ms  {event:?}");
         for seed in args.from..args.from.saturating_add(args.seeds) {
-            let settings = Settings { tell: Some(Arc::new(tell)), ..args.settings() };
+            let settings = Settings { trace_sink: Some(Arc::new(trace_sink)), ..args.settings() };
             println!("seed {seed}: {:?}", run(seed, &settings));
         }
         return ExitCode::SUCCESS;
     }
-    let (began, mut told, mut all, mut violations, mut seeds) =
-        (Instant::now(), Instant::now(), Report::default(), 0, 0);
+    let began = Instant::now();
+    let mut reported_at = Instant::now();
+    let mut all = Report::default();
+    let mut violations = 0;
+    let mut seeds = 0;
     args.run_all(|seed, result| {
         seeds += 1;
         match result {
@@ -148,13 +151,13 @@ fn sim(args: &Sim) -> ExitCode {
                 }
             }
         }
-        if told.elapsed() >= PROGRESS_EVERY {
-            told = Instant::now();
+        if reported_at.elapsed() >= PROGRESS_EVERY {
+            reported_at = Instant::now();
             eprintln!("{seeds} of {} seeds, {violations} violations", args.seeds);
         }
     });
     println!("{all}");
-    if args.scenario.is_some() && all.sprung == 0 && violations == 0 {
+    if args.scenario.is_some() && all.triggers == 0 && violations == 0 {
         println!("the scenario was never triggered: run more seeds");
         return ExitCode::FAILURE;
     }

@@ -99,11 +99,11 @@ pub struct Report {
     /// Reads authorized by a leader lease.
     pub leased: u64,
     /// Reads authorized by a quorum.
-    pub asked: u64,
+    pub quorum_reads: u64,
     /// Times that a group entered hibernation.
     pub hibernations: u64,
     /// Reads authorized by a lease while the group was hibernating.
-    pub asleep: u64,
+    pub hibernating_reads: u64,
     /// Games created.
     pub games: u64,
     /// Raft terms that had a leader, over all groups.
@@ -123,7 +123,7 @@ pub struct Report {
     /// Shards merged into another shard's group.
     pub merges: u64,
     /// Times that the scenario was triggered.
-    pub sprung: u64,
+    pub triggers: u64,
     /// Registers whose linearizability check reached a limit without a verdict.
     pub undecided: u64,
     /// Writes acknowledged to the scenario's workload.
@@ -155,17 +155,39 @@ pub struct Report {
 impl Report {
     /// Adds the counters of another run. `trace` is left unchanged.
     pub fn add(&mut self, other: &Self) {
-        let Self { trace: _, acknowledged, reads, leased, asked, games, terms, snapshots, rebuilds, crashes, .. } =
-            other;
-        let Self { hibernations, asleep, lost, changes, splits, merges, sprung, undecided, simulated_ms, .. } = other;
+        let Self {
+            trace: _,
+            acknowledged,
+            reads,
+            leased,
+            quorum_reads,
+            games,
+            terms,
+            snapshots,
+            rebuilds,
+            crashes,
+            ..
+        } = other;
+        let Self {
+            hibernations,
+            hibernating_reads,
+            lost,
+            changes,
+            splits,
+            merges,
+            triggers,
+            undecided,
+            simulated_ms,
+            ..
+        } = other;
         let Self { workload_writes, expired, snapshot_reads, paused_reads, rollup_rebuilds, out_of_order, .. } = other;
         let Self { transactions, duplicates, recoveries, past_reads, collections, .. } = other;
         self.acknowledged += acknowledged;
         self.reads += reads;
         self.leased += leased;
-        self.asked += asked;
+        self.quorum_reads += quorum_reads;
         self.hibernations += hibernations;
-        self.asleep += asleep;
+        self.hibernating_reads += hibernating_reads;
         self.games += games;
         self.terms += terms;
         self.snapshots += snapshots;
@@ -175,7 +197,7 @@ impl Report {
         self.changes += changes;
         self.splits += splits;
         self.merges += merges;
-        self.sprung += sprung;
+        self.triggers += triggers;
         self.undecided += undecided;
         self.workload_writes += workload_writes;
         self.expired += expired;
@@ -198,9 +220,9 @@ impl fmt::Display for Report {
             acknowledged,
             reads,
             leased,
-            asked,
+            quorum_reads,
             hibernations,
-            asleep,
+            hibernating_reads,
             games,
             terms,
             snapshots,
@@ -210,17 +232,18 @@ impl fmt::Display for Report {
             changes,
             splits,
             merges,
-            sprung,
+            triggers,
             undecided,
             ..
         } = self;
         write!(
             f,
             "{games} games, {acknowledged} commands, {reads} reads, {leased} by lease \
-             ({asleep} while hibernating), {asked} by quorum, {hibernations} hibernations, {terms} terms, \
+             ({hibernating_reads} while hibernating), {quorum_reads} by quorum, \
+             {hibernations} hibernations, {terms} terms, \
              {snapshots} snapshots, {rebuilds} rebuilds, {crashes} crashes, {lost} nodes lost, \
              {changes} membership changes, {splits} splits, {merges} merges, \
-             {sprung} scenario triggers, {undecided} registers undecided"
+             {triggers} scenario triggers, {undecided} registers undecided"
         )?;
         let Self { workload_writes, expired, snapshot_reads, paused_reads, rollup_rebuilds, out_of_order, .. } = self;
         if *workload_writes == 0 {
@@ -274,7 +297,7 @@ pub struct Settings {
     /// A scenario to run in addition to the random faults.
     pub scenario: Option<&'static Scenario>,
     /// The receiver of trace events.
-    pub tell: Option<TraceSink>,
+    pub trace_sink: Option<TraceSink>,
 }
 
 /// The event trace of a run: a hash for comparing runs, and the counters of the report.
@@ -282,15 +305,15 @@ pub struct Settings {
 struct Trace {
     hash: Xxh3,
     report: Report,
-    tell: Option<TraceSink>,
+    trace_sink: Option<TraceSink>,
 }
 
 impl Trace {
-    fn note(&mut self, at: u64, what: impl Hash + Debug) {
-        if let Some(tell) = &self.tell {
-            tell(at, &what);
+    fn note(&mut self, at: u64, event: impl Hash + Debug) {
+        if let Some(trace_sink) = &self.trace_sink {
+            trace_sink(at, &event);
         }
-        (at, what).hash(&mut self.hash);
+        (at, event).hash(&mut self.hash);
     }
 }
 
@@ -312,7 +335,7 @@ struct World {
     heard: u64,
     faults: bool,
     /// Mean number of steps between a node's crashes, and between its pauses. Other fault rates are scaled from it.
-    hardship: u64,
+    fault_interval: u64,
 }
 
 /// Runs one seed.
@@ -330,7 +353,7 @@ pub fn run(seed: u64, settings: &Settings) -> Result<Report, Failure> {
 }
 
 fn run_unguarded(seed: u64, settings: &Settings) -> Result<Report, Violation> {
-    let Settings { bug, clients, calls, scenario, tell } = settings.clone();
+    let Settings { bug, clients, calls, scenario, trace_sink } = settings.clone();
     let mut rng = SimRng::new(seed);
     // The simulator builds no segments, so nothing is written to this directory.
     let files = SegmentFiles::new(&std::env::temp_dir())
@@ -345,8 +368,8 @@ fn run_unguarded(seed: u64, settings: &Settings) -> Result<Report, Violation> {
     let calls = usize::try_from(calls).unwrap_or(usize::MAX);
     let clients = (0..clients).map(|client| Client::new(client, count, calls)).collect();
     let network = Network::new(count, &mut rng);
-    let trace = Trace { tell, ..Trace::default() };
-    let hardship = 500 + rng.below(3_500);
+    let trace = Trace { trace_sink, ..Trace::default() };
+    let fault_interval = 500 + rng.next_below(3_500);
     let mut world = World {
         rng,
         now: 0,
@@ -362,7 +385,7 @@ fn run_unguarded(seed: u64, settings: &Settings) -> Result<Report, Violation> {
         calls: Calls::default(),
         heard: 0,
         faults: true,
-        hardship,
+        fault_interval,
     };
     for _ in 0..STEPS {
         world.step()?;
@@ -377,7 +400,7 @@ impl World {
         self.now += STEP_MS;
         self.end_writes()?;
         if self.faults {
-            self.make_faults();
+            self.inject_faults();
             self.run_scenario()?;
         }
         // This precedes all proposals, because it gives restarted nodes their cluster time.
@@ -393,43 +416,43 @@ impl World {
         self.follow()
     }
 
-    fn make_faults(&mut self) {
+    fn inject_faults(&mut self) {
         let now = self.now;
         self.network.inject_partitions(now, &mut self.rng);
-        for place in 0..self.nodes.len() {
-            let node = &mut self.nodes[place];
+        for index in 0..self.nodes.len() {
+            let node = &mut self.nodes[index];
             if node.is_lost {
                 continue;
             } else if !node.is_up() {
                 if self.rng.one_in(150) && now >= node.disk.full_until {
-                    self.start(place);
+                    self.start(index);
                 }
-            } else if self.rng.one_in(self.hardship) {
-                self.crash(place);
-            } else if self.rng.one_in(self.hardship) {
-                let until = now + self.rng.below(4_000);
-                self.trace.note(now, ("pause", place, until));
-                self.nodes[place].pause(until);
-            } else if self.rng.one_in(4 * self.hardship) {
-                let node = &mut self.nodes[place];
+            } else if self.rng.one_in(self.fault_interval) {
+                self.crash(index);
+            } else if self.rng.one_in(self.fault_interval) {
+                let until = now + self.rng.next_below(4_000);
+                self.trace.note(now, ("pause", index, until));
+                self.nodes[index].pause(until);
+            } else if self.rng.one_in(4 * self.fault_interval) {
+                let node = &mut self.nodes[index];
                 let until = if self.rng.one_in(2) { &mut node.disk.slow_until } else { &mut node.disk.full_until };
-                *until = now + self.rng.below(6_000);
+                *until = now + self.rng.next_below(6_000);
             }
         }
-        if self.rng.one_in(5 * self.hardship) {
-            (0..self.nodes.len()).for_each(|place| self.crash(place));
+        if self.rng.one_in(5 * self.fault_interval) {
+            (0..self.nodes.len()).for_each(|index| self.crash(index));
         }
     }
 
     /// Returns a random node id.
     fn some_node(&mut self) -> u64 {
-        1 + self.rng.below(self.nodes.len() as u64)
+        1 + self.rng.next_below(self.nodes.len() as u64)
     }
 
-    fn crash(&mut self, place: usize) {
-        self.trace.note(self.now, ("crash", place));
-        self.trace.report.crashes += u64::from(self.nodes[place].is_up());
-        self.nodes[place].crash();
+    fn crash(&mut self, index: usize) {
+        self.trace.note(self.now, ("crash", index));
+        self.trace.report.crashes += u64::from(self.nodes[index].is_up());
+        self.nodes[index].crash();
     }
 
     /// Stops all faults, runs until all calls have completed and all replicas have converged, and checks the result.
@@ -457,19 +480,19 @@ impl World {
             let applied: Vec<_> = self.present().map(Node::applied).collect();
             let same = applied.iter().all(|groups| *groups == applied[0]);
             let is_quiet = || self.clients.iter().all(Client::is_done) && self.present().all(Node::is_idle);
-            if same && self.is_whole() && is_quiet() && self.is_workload_done() {
+            if same && self.is_fully_replicated() && is_quiet() && self.is_workload_done() {
                 return self.compare();
             }
         }
         let nodes: Vec<String> = self.nodes.iter().map(Node::describe).collect();
         let waiting = self.clients.iter().filter(|client| !client.is_done()).count();
-        let whole = match self.newest_state() {
-            Some(state) if !self.is_whole() => format!("replica placement has not converged: {state:?}, "),
+        let placement = match self.newest_state() {
+            Some(state) if !self.is_fully_replicated() => format!("replica placement has not converged: {state:?}, "),
             _ => String::new(),
         };
         let workload = if self.is_workload_done() { "" } else { "the workload has not finished, " };
         Err(Violation(format!(
-            "the cluster did not converge: {waiting} clients have pending calls, {workload}{whole}{}",
+            "the cluster did not converge: {waiting} clients have pending calls, {workload}{placement}{}",
             nodes.join("; ")
         )))
     }

@@ -34,7 +34,9 @@ fn check_counter(history: &[Operation], key: &str, positions: &[usize]) -> Resul
     results.sort_unstable();
     let mut unknown = unknown.into_iter();
     // `latest` is the operation with the latest start among those that are ordered so far.
-    let (mut current, mut latest, mut last_increment) = (0, 0, None::<usize>);
+    let mut current = 0;
+    let mut latest = 0;
+    let mut last_increment = None::<usize>;
     for (value, is_read, at) in results {
         let before = value.saturating_sub(i64::from(!is_read));
         if before < current {

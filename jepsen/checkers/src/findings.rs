@@ -67,7 +67,10 @@ pub(crate) mod testing {
         operations: &[usize],
     ) {
         let found = check(&sequential(calls));
-        assert_eq!(found.iter().map(|one| (one.kind, &one.operations[..])).collect::<Vec<_>>(), [(kind, operations)]);
+        assert_eq!(
+            found.iter().map(|anomaly| (anomaly.kind, &anomaly.operations[..])).collect::<Vec<_>>(),
+            [(kind, operations)]
+        );
     }
 
     /// Tries every order that respects real time. `step` returns `None` if an output contradicts the state.

@@ -47,8 +47,8 @@ fn try_check(history: &[Operation]) -> Result<Vec<Anomaly>, Anomaly> {
             let watermark = partitions.entry(partition).or_default();
             if offset > 0 && commits.get(&(partition, offset)).is_none_or(|commit| history[at].precedes(commit)) {
                 found.add("invented-offset", format!("no client committed {offset} for partition {partition}"), [at]);
-            } else if let Some((known, proof)) = watermark.before(history, at).filter(|known| known.0 > offset) {
-                let message = format!("the committed offset of partition {partition} went from {known} to {offset}");
+            } else if let Some((bound, proof)) = watermark.before(history, at).filter(|bound| bound.0 > offset) {
+                let message = format!("the committed offset of partition {partition} went from {bound} to {offset}");
                 found.add("offset-regression", message, [proof, at]);
             } else {
                 watermark.raise(offset, at);
@@ -75,7 +75,7 @@ mod tests {
     }
 
     #[test]
-    fn bad_offsets_are_convicted() {
+    fn bad_offsets_are_detected() {
         convicts(check, [commit(1), commit(2), committed(1)], "offset-regression", &[1, 2]);
         convicts(check, [commit(2), commit(1)], "offset-regression", &[0, 1]);
         convicts(check, [failed(commit(1)), committed(1)], "invented-offset", &[1]);

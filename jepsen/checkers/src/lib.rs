@@ -1,8 +1,8 @@
 //! Checks histories of client operations for consistency anomalies.
 //!
-//! Each module is a pure function from a [history](history::Operation) to a list of [`Anomaly`] values. The crate has no
-//! clock, I/O or dependency on Galoo. A checker must accept every history that a correct system can produce, whatever
-//! became of the operations with an unknown outcome.
+//! Each module is a pure function from a [history](history::Operation) to a list of [`Anomaly`] values. The crate has
+//! no clock, I/O or dependency on Galoo. A checker must accept every history that a correct system can produce,
+//! whatever became of the operations with an unknown outcome.
 
 pub mod bank;
 pub mod counter;

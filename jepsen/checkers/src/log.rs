@@ -103,9 +103,9 @@ fn reconstruct(history: &[Operation], found: &mut Findings) -> Result<BTreeMap<u
         };
         write.witness.get_or_insert(at);
         let Some(position) = position else { continue };
-        let (known, reporter) = *write.position.get_or_insert((position, at));
-        if known != position {
-            let message = format!("log {key} has value {value} at the positions {known} and {position}");
+        let (first_position, reporter) = *write.position.get_or_insert((position, at));
+        if first_position != position {
+            let message = format!("log {key} has value {value} at the positions {first_position} and {position}");
             found.add("duplicate", message, [write.attempt, reporter, at]);
         }
     }
@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn bad_logs_are_convicted() {
+    fn bad_logs_are_detected() {
         let scan = |entries: &[(u64, u64)]| read(0, entries, true);
         let at_zero = |value: u64| ok("append", json!([[0, value]]), json!(0));
         convicts(check, [append(1), append(2), scan(&[(5, 2)])], "lost-write", &[0, 2]);

@@ -27,14 +27,14 @@ pub enum Access {
         /// The new value.
         to: i64,
         /// `Ok` on a match, `Err` with the actual value on a mismatch, or `None` if there was no response.
-        answer: Option<Result<(), Value>>,
+        response: Option<Result<(), Value>>,
     },
     /// Adds to the value. An absent value counts as 0.
     Add {
         /// The amount to add.
         by: i64,
         /// The new value, or `None` if there was no response.
-        answer: Option<i64>,
+        response: Option<i64>,
     },
 }
 
@@ -46,21 +46,21 @@ impl Access {
             Self::Read(seen) => (seen == value).then_some(value),
             Self::Put(to) => Some(Some(to)),
             Self::Delete => Some(None),
-            Self::CompareAndSet { from, to, answer: None } => Some(if value == from { Some(to) } else { value }),
-            Self::CompareAndSet { from, to, answer: Some(Ok(())) } => (value == from).then_some(Some(to)),
-            Self::CompareAndSet { from, answer: Some(Err(found)), .. } => {
+            Self::CompareAndSet { from, to, response: None } => Some(if value == from { Some(to) } else { value }),
+            Self::CompareAndSet { from, to, response: Some(Ok(())) } => (value == from).then_some(Some(to)),
+            Self::CompareAndSet { from, response: Some(Err(found)), .. } => {
                 (value == found && found != from).then_some(value)
             }
-            Self::Add { by, answer } => {
+            Self::Add { by, response } => {
                 let sum = value.unwrap_or(0) + by;
-                answer.is_none_or(|answer| answer == sum).then_some(Some(sum))
+                response.is_none_or(|response| response == sum).then_some(Some(sum))
             }
         }
     }
 
     /// Returns whether the operation leaves the register unchanged wherever it is linearized.
     fn only_reads(self) -> bool {
-        matches!(self, Self::Read(_) | Self::CompareAndSet { answer: Some(Err(_)), .. })
+        matches!(self, Self::Read(_) | Self::CompareAndSet { response: Some(Err(_)), .. })
     }
 }
 
@@ -107,20 +107,20 @@ struct SearchState {
 /// Checks the history of an initially absent register, visiting at most `steps_max` states.
 pub fn check(calls: &[Call], steps_max: usize) -> Verdict {
     let Some(moments) = moments(calls) else { return Verdict::Undecided };
-    let mut ways = vec![SearchState { moment: 0, done: 0, value: None }];
-    let (mut known, mut furthest) = (HashSet::new(), 0);
-    while let Some(way) = ways.pop() {
-        let SearchState { moment, done, value } = way;
+    let mut stack = vec![SearchState { moment: 0, done: 0, value: None }];
+    let (mut visited, mut furthest) = (HashSet::new(), 0);
+    while let Some(state) = stack.pop() {
+        let SearchState { moment, done, value } = state;
         let Some(Completion { call, bit, open }) = moments.get(moment) else { return Verdict::Linearizable };
-        if known.len() == steps_max {
+        if visited.len() == steps_max {
             return Verdict::Undecided;
         }
-        if !known.insert(way) {
+        if !visited.insert(state) {
             continue;
         }
         furthest = furthest.max(moment);
         if done & bit != 0 {
-            ways.push(SearchState { moment: moment + 1, done: done & !bit, value });
+            stack.push(SearchState { moment: moment + 1, done: done & !bit, value });
             continue;
         }
         let rest = open.iter().filter(|(_, bit)| done & bit == 0);
@@ -129,11 +129,11 @@ pub fn check(calls: &[Call], steps_max: usize) -> Verdict {
         };
         // A read-only call that is valid here can be linearized immediately, without exploring alternatives.
         if let Some(read) = rest.clone().filter(|(call, _)| calls[*call].access.only_reads()).find_map(fits) {
-            ways.push(read);
+            stack.push(read);
             continue;
         }
-        ways.extend(rest.filter(|(other, _)| other != call).filter_map(fits));
-        ways.extend(fits(&(*call, *bit)));
+        stack.extend(rest.filter(|(other, _)| other != call).filter_map(fits));
+        stack.extend(fits(&(*call, *bit)));
     }
     Verdict::Broken(moments[furthest].call)
 }
@@ -150,9 +150,9 @@ fn moments(calls: &[Call]) -> Option<Vec<Completion>> {
             let taken = open.iter().fold(0, |taken, (_, bit)| taken | bit);
             open.push((call, 1u128.checked_shl(u128::trailing_ones(taken))?));
         } else {
-            let place = open.iter().position(|(other, _)| *other == call)?;
-            moments.push(Completion { call, bit: open[place].1, open: open.clone() });
-            open.remove(place);
+            let index = open.iter().position(|(other, _)| *other == call)?;
+            moments.push(Completion { call, bit: open[index].1, open: open.clone() });
+            open.remove(index);
         }
     }
     Some(moments)
@@ -170,16 +170,16 @@ mod tests {
         Call { access, began, ended: ended.into() }
     }
 
-    fn swap(from: Value, to: i64, answer: Result<(), Value>) -> Access {
-        CompareAndSet { from, to, answer: Some(answer) }
+    fn swap(from: Value, to: i64, response: Result<(), Value>) -> Access {
+        CompareAndSet { from, to, response: Some(response) }
     }
 
-    fn add(answer: i64) -> Access {
-        Add { by: 1, answer: Some(answer) }
+    fn add(response: i64) -> Access {
+        Add { by: 1, response: Some(response) }
     }
 
     #[test]
-    fn histories_are_told_apart() {
+    fn linearizable_and_invalid_histories_are_distinguished() {
         let (open, linearizable) = (None, Verdict::Linearizable);
         let histories: &[(&str, Vec<Call>, Verdict)] = &[
             ("empty history", vec![], linearizable),
@@ -238,14 +238,14 @@ mod tests {
             ("both increments apply", vec![call(add(2), 0, 5), call(add(1), 1, 4)], linearizable),
             ("lost increment", vec![call(add(1), 0, 5), call(add(1), 1, 4)], Verdict::Broken(0)),
         ];
-        for (what, calls, verdict) in histories {
-            assert_eq!(check(calls, STEPS_MAX), *verdict, "{what}");
+        for (description, calls, verdict) in histories {
+            assert_eq!(check(calls, STEPS_MAX), *verdict, "{description}");
         }
     }
 
     /// A history that exceeds a limit is undecided, not linearizable or broken.
     #[test]
-    fn a_search_gives_up() {
+    fn a_search_is_undecided_at_its_step_limit() {
         let begun =
             |count: i64| (0..count).map(|value| call(Put(value), value.unsigned_abs(), None)).collect::<Vec<_>>();
         let mut calls = begun(20);
@@ -256,7 +256,7 @@ mod tests {
     }
 
     /// Generates a history from a correct register. Each move advances one client's call: invoke, apply or respond.
-    fn played(moves: &[(usize, u8, i64)]) -> Vec<Call> {
+    fn generate_history(moves: &[(usize, u8, i64)]) -> Vec<Call> {
         let (mut value, mut calls, mut clients) = (None, Vec::<Call>::new(), vec![(None, false); 6]);
         for (time, (client, kind, to)) in (0..).zip(moves) {
             let (current, is_done) = &mut clients[*client];
@@ -265,28 +265,28 @@ mod tests {
                     let access = match kind {
                         0 => Read(None),
                         1 => Delete,
-                        2 => Add { by: *to, answer: None },
-                        3 => CompareAndSet { from: Some(*to), to: to + 1, answer: None },
+                        2 => Add { by: *to, response: None },
+                        3 => CompareAndSet { from: Some(*to), to: to + 1, response: None },
                         _ => Put(*to),
                     };
                     (*current, *is_done) = (Some(calls.len()), false);
                     calls.push(call(access, time, None));
                 }
-                Some(place) if !*is_done => {
-                    let access = &mut calls[*place].access;
+                Some(index) if !*is_done => {
+                    let access = &mut calls[*index].access;
                     match access {
                         Read(seen) => *seen = value,
-                        Add { by, answer } => *answer = Some(value.unwrap_or(0) + *by),
-                        CompareAndSet { from, answer, .. } => {
-                            *answer = Some(if *from == value { Ok(()) } else { Err(value) })
+                        Add { by, response } => *response = Some(value.unwrap_or(0) + *by),
+                        CompareAndSet { from, response, .. } => {
+                            *response = Some(if *from == value { Ok(()) } else { Err(value) })
                         }
                         Put(_) | Delete => {}
                     }
                     value = access.take(value).expect("the result matches the register");
                     *is_done = true;
                 }
-                Some(place) => {
-                    calls[*place].ended = Some(time);
+                Some(index) => {
+                    calls[*index].ended = Some(time);
                     *current = None;
                 }
             }
@@ -301,7 +301,7 @@ mod tests {
         /// value.
         #[test]
         fn a_register_is_linearizable(moves in prop::collection::vec((0..6usize, 0..6u8, 0..4i64), 0..300)) {
-            let mut calls = played(&moves);
+            let mut calls = generate_history(&moves);
             prop_assert_eq!(check(&calls, STEPS_MAX), Verdict::Linearizable);
             let read = calls.iter().position(|call| matches!(call.access, Read(_)));
             if let Some(read) = read {

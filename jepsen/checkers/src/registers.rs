@@ -48,8 +48,8 @@ fn calls_by_key(history: &[Operation]) -> Result<BTreeMap<u64, Vec<(usize, Call)
             (None, Some(found)) => Access::Read(found),
             (Some(to), _) if operation.f == "write" => Access::Put(to),
             (Some(to), _) => {
-                let answer = found.map(|found| if found == from { Ok(()) } else { Err(found) });
-                Access::CompareAndSet { from, to, answer }
+                let response = found.map(|found| if found == from { Ok(()) } else { Err(found) });
+                Access::CompareAndSet { from, to, response }
             }
         };
         // A response and an invocation in the same nanosecond are concurrent.
@@ -86,7 +86,7 @@ fn check_key(key: u64, mut calls: Vec<(usize, Call)>) -> Option<Anomaly> {
 /// Returns the value that the call found, or that it needs in order to take effect.
 fn observed(call: &Call) -> register::Value {
     match call.access {
-        Access::Read(found) | Access::CompareAndSet { answer: Some(Err(found)), .. } => found,
+        Access::Read(found) | Access::CompareAndSet { response: Some(Err(found)), .. } => found,
         Access::CompareAndSet { from, .. } => from,
         _ => None,
     }
@@ -95,7 +95,7 @@ fn observed(call: &Call) -> register::Value {
 /// Returns the value that the call may have stored.
 fn written(call: &Call) -> register::Value {
     match call.access {
-        Access::Put(to) | Access::CompareAndSet { to, answer: None | Some(Ok(())), .. } => Some(to),
+        Access::Put(to) | Access::CompareAndSet { to, response: None | Some(Ok(())), .. } => Some(to),
         _ => None,
     }
 }

@@ -104,7 +104,7 @@ impl Checker<'_> {
 
     /// Returns a number above `count` that a series had reached before operation `at`, and the proving operation.
     fn missed(&self, key: u64, count: u64, at: usize) -> Option<(u64, usize)> {
-        self.watermarks.get(&key)?.before(self.history, at).filter(|known| known.0 > count)
+        self.watermarks.get(&key)?.before(self.history, at).filter(|bound| bound.0 > count)
     }
 
     fn read(&mut self, at: usize, keys: Range<u64>, rows: Vec<Row>) {
@@ -117,8 +117,8 @@ impl Checker<'_> {
                 Some((ERASED, proof)) => {
                     self.found.add("reappeared", format!("erased series {key} has {count} writes"), [proof, at]);
                 }
-                Some((known, proof)) => {
-                    self.found.add("lost-write", format!("series {key} has {count} of {known} writes"), [proof, at]);
+                Some((bound, proof)) => {
+                    self.found.add("lost-write", format!("series {key} has {count} of {bound} writes"), [proof, at]);
                 }
             }
         }
@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn bad_reads_are_convicted() {
+    fn bad_reads_are_detected() {
         convicts(check, [write(0, 1), write(0, 2), read(1)], "lost-write", &[1, 2]);
         convicts(check, [unknown(write(0, 1)), read(1), read(0)], "lost-write", &[1, 2]);
         convicts(check, [unknown(write(0, 1)), write(0, 1), read(2)], "surplus-write", &[2]);
@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn bad_backups_are_convicted() {
+    fn bad_backups_are_detected() {
         let start = || backup("start-backup");
         convicts(check, [write(0, 1), start(), restore(&[0])], "lost-write", &[0, 1, 2]);
         convicts(check, [start(), write(0, 1), write(1, 1), restore(&[0, 1])], "inconsistent-cut", &[1, 2, 3]);

@@ -67,7 +67,9 @@ fn check_view(
     confirmed: &BTreeMap<u64, Vec<Confirmed>>,
     view: &View,
 ) -> Option<Anomaly> {
-    let (read, mut latest, mut seen) = (&history[view.at], view.at, BTreeMap::new());
+    let read = &history[view.at];
+    let mut latest = view.at;
+    let mut seen = BTreeMap::new();
     for &(player, value) in &view.values {
         let Some(&write) = first_writes.get(&(player, value)).filter(|write| !read.precedes(&history[**write])) else {
             let message = format!("player {player} has the value {value}, whose write failed or had not begun");

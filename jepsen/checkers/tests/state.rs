@@ -180,7 +180,7 @@ fn convicts(check: Checker, history: Value, kind: &str, operations: &[usize]) {
 }
 
 #[test]
-fn register_anomalies_are_convicted() {
+fn register_anomalies_are_detected() {
     let write = |time: i64| json!([time, time, "write", {"key": 0, "to": time}, null]);
     let stale = json!([write(0), write(1), write(2), [3, 3, "read", {"key": 0}, 1]]);
     convicts(registers::check, stale, "not-linearizable", &[1, 2, 3]);
@@ -193,7 +193,7 @@ fn register_anomalies_are_convicted() {
 }
 
 #[test]
-fn counter_anomalies_are_convicted() {
+fn counter_anomalies_are_detected() {
     for (f, value, kind) in
         [("increment", 1, "lost-increment"), ("read", 2, "extra-increment"), ("read", 0, "stale-value")]
     {
@@ -202,7 +202,7 @@ fn counter_anomalies_are_convicted() {
 }
 
 #[test]
-fn list_anomalies_are_convicted() {
+fn list_anomalies_are_detected() {
     let run = |time: u64, reads: &[u64], appends: &[(u64, i64)], output: Value| {
         let input = json!({"reads": reads, "appends": appends});
         json!([time, time, "transact", input, output])
@@ -230,7 +230,7 @@ fn list_anomalies_are_convicted() {
 }
 
 #[test]
-fn snapshot_anomalies_are_convicted() {
+fn snapshot_anomalies_are_detected() {
     let history = |seen: Value| {
         json!([
             [0, 0, "write", [0, 1], null],
@@ -248,7 +248,7 @@ fn snapshot_anomalies_are_convicted() {
 }
 
 #[test]
-fn leaderboard_anomalies_are_convicted() {
+fn leaderboard_anomalies_are_detected() {
     let history = |limit: u64, entries: Value| {
         let standings = json!({"entries": entries, "total": 2});
         json!([[0, 0, "write", [0, 5], null], [0, 0, "write", [1, 7], null], [1, 1, "top", limit, standings]])
@@ -260,7 +260,7 @@ fn leaderboard_anomalies_are_convicted() {
 }
 
 #[test]
-fn bank_anomalies_are_convicted() {
+fn bank_anomalies_are_detected() {
     let transfer = json!([0, 1, "transfer", {"id": 7, "from": 0, "to": 1, "amounts": [[0, 5]]}, null]);
     for (f, output, kind, operations) in [
         ("read", totals(195, 0, 2, 2), "not-conserved", vec![1]),

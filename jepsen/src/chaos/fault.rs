@@ -67,7 +67,8 @@ pub(super) enum Layer {
     Network,
     Clock,
     Placement,
-    /// The fault replaces a node's data or binary. The guarantees then need the other nodes, so it overlaps with nothing.
+    /// The fault replaces a node's data or binary. The guarantees then need the other nodes, so it overlaps with
+    /// nothing.
     Replacement,
 }
 
@@ -149,8 +150,9 @@ impl FromStr for Selection {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let fault = |name| {
-            let known = names(Fault::value_variants()).replace(',', ", ");
-            Fault::from_str(name, false).map_err(|_| format!("unknown fault {name:?}; expected none, mixed or {known}"))
+            let expected = names(Fault::value_variants()).replace(',', ", ");
+            Fault::from_str(name, false)
+                .map_err(|_| format!("unknown fault {name:?}; expected none, mixed or {expected}"))
         };
         match text {
             "none" => Ok(Self::Listed(Vec::new())),

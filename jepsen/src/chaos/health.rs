@@ -16,7 +16,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(250);
 
 /// Repeats `attempt` until it succeeds. After `limit`, returns its last error.
 pub(super) async fn eventually<T>(
-    what: &str,
+    description: &str,
     limit: Duration,
     mut attempt: impl AsyncFnMut() -> Result<T>,
 ) -> Result<T> {
@@ -29,11 +29,11 @@ pub(super) async fn eventually<T>(
         }
         sleep(RETRY_PAUSE).await;
     }
-    Err(last.context(format!("timed out after {limit:?} waiting for {what}")))
+    Err(last.context(format!("timed out after {limit:?} waiting for {description}")))
 }
 
 /// Waits until every node reports a cluster that can tolerate the next fault, and returns that status.
-pub(super) async fn settle(nodes: &Nodes) -> Result<StatusResponse> {
+pub(super) async fn wait_until_healthy(nodes: &Nodes) -> Result<StatusResponse> {
     let healthy = async || {
         let mut statuses = Vec::new();
         for node in nodes.members() {

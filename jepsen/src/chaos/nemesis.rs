@@ -96,7 +96,7 @@ impl Nemesis<'_> {
         if faults.contains(&Fault::Move) || faults.contains(&Fault::Membership) {
             self.nodes.add_spare().await?;
         }
-        let leaders = self.leaders(&health::settle(self.nodes).await?);
+        let leaders = self.leaders(&health::wait_until_healthy(self.nodes).await?);
         ensure!(!leaders.is_empty(), "the game has no shards");
         let injections = faults.iter().map(|fault| {
             let mut rng = Rng::new(rng.next_u64());
@@ -127,7 +127,7 @@ impl Nemesis<'_> {
 
     /// Waits until the cluster reports no problem and accepts the writes of all probes.
     async fn recover(&self) -> Result<()> {
-        health::settle(self.nodes).await?;
+        health::wait_until_healthy(self.nodes).await?;
         let since_ns = self.recorder.now_ns();
         let written = async || (self.probes.acknowledged_ns() > since_ns).then_some(()).context("a probe cannot write");
         eventually("writes to all shards", self.nodes.recovery, written).await

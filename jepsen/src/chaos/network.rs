@@ -1,7 +1,8 @@
-//! Loopback TCP proxies between the nodes: one for each ordered pair, so that the runner knows both ends of a connection.
+//! Loopback TCP proxies between the nodes: one for each ordered pair, so that the runner knows both ends of a
+//! connection.
 //!
-//! A proxy cannot drop packets, so it reproduces what TCP makes of that. A blocked link holds its bytes and delivers them
-//! when it heals. A lossy link stalls for a retransmission, and sometimes loses the connection.
+//! A proxy cannot drop packets, so it reproduces what TCP makes of that. A blocked link holds its bytes and delivers
+//! them when it heals. A lossy link stalls for a retransmission, and sometimes loses the connection.
 
 use std::{collections::BTreeMap, io, net::SocketAddr, time::Duration};
 
@@ -107,8 +108,10 @@ async fn forward(
         while let Ok(bytes @ 1..) = from.read(&mut buffer).await {
             let condition = conditions.borrow().get(&link).copied();
             let delay = match condition {
-                Some(Condition::Lossy) if rng.below(CLOSE_ONE_IN) == 0 => return Err(io::ErrorKind::TimedOut.into()),
-                Some(Condition::Lossy) if rng.below(STALL_ONE_IN) == 0 => Some(RETRANSMISSION),
+                Some(Condition::Lossy) if rng.next_below(CLOSE_ONE_IN) == 0 => {
+                    return Err(io::ErrorKind::TimedOut.into());
+                }
+                Some(Condition::Lossy) if rng.next_below(STALL_ONE_IN) == 0 => Some(RETRANSMISSION),
                 Some(Condition::Delayed(delay)) => Some(delay),
                 _ => None,
             };

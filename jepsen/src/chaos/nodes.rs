@@ -1,8 +1,8 @@
 //! The node processes of a run, and the controls of their disks, clocks and links.
 //!
 //! The binary under test has no hooks. A node loads only the preload libraries that the run's faults need, and those
-//! read control files beside its data directory. Nodes are addressed by index. The last one is a spare, which joins when
-//! a fault needs room for replicas.
+//! read control files beside its data directory. Nodes are addressed by index. The last one is a spare, which joins
+//! when a fault needs room for replicas.
 
 use std::{
     ffi::OsString,
@@ -89,7 +89,7 @@ pub(super) fn name(node: usize) -> String {
 
 impl Nodes {
     /// Starts and initializes a cluster, with logs in `out` and all other files in `work`.
-    pub(super) async fn form(options: &Options, out: &Path, work: &Path) -> Result<Self> {
+    pub(super) async fn bootstrap(options: &Options, out: &Path, work: &Path) -> Result<Self> {
         let (count, faults) = (usize::from(options.nodes), options.nemesis.possible());
         let binary = options.shared.binary.clone().map_or_else(process::binary, Ok)?;
         let galoo = Galoo::new(binary.canonicalize()?);
@@ -149,7 +149,7 @@ impl Nodes {
         }
         let initialize = async || Ok(nodes.client(0).await?.init_cluster().await?);
         nodes.while_running(eventually("the cluster's initialization", recovery, initialize)).await?;
-        health::settle(&nodes).await?;
+        health::wait_until_healthy(&nodes).await?;
         Ok(nodes)
     }
 

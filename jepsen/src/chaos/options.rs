@@ -77,8 +77,8 @@ fn duration(text: &str) -> Result<Duration> {
 }
 
 pub(super) fn workload(name: &str) -> Result<&'static Definition> {
-    let known = || WORKLOADS.iter().map(|workload| workload.name).collect::<Vec<_>>().join(", ");
-    WORKLOADS.iter().find(|workload| workload.name == name).with_context(|| format!("expected one of {}", known()))
+    let expected = || WORKLOADS.iter().map(|workload| workload.name).collect::<Vec<_>>().join(", ");
+    WORKLOADS.iter().find(|workload| workload.name == name).with_context(|| format!("expected one of {}", expected()))
 }
 
 impl Shared {

@@ -1,7 +1,8 @@
 //! Measures unavailability with one writer for each eighth of the token ring.
 //!
-//! A workload's own history would hide the outage of one shard behind the successes on the others. A probe always writes
-//! to the same player, and moves to the next node after an error or a timeout, like a client behind a load balancer.
+//! A workload's own history would hide the outage of one shard behind the successes on the others. A probe always
+//! writes to the same player, and moves to the next node after an error or a timeout, like a client behind a load
+//! balancer.
 
 use std::{
     sync::{

@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn text_from_the_cluster_and_the_command_line_stays_text() {
+    fn text_from_the_cluster_and_the_command_line_is_escaped() {
         let text = "</pre><script>'\"&\u{1b}";
         let options = parse("galoo-jepsen run --workload log --nemesis kill,pause --time 90s --binary 'a b;$(c)'");
         let outcome = Outcome::Fail(text.into());

@@ -62,7 +62,9 @@ impl Suite {
         );
         runs.iter().try_for_each(Options::validate)?;
 
-        let (out, count, mut results) = (self.shared.create_out()?, runs.len(), Vec::new());
+        let out = self.shared.create_out()?;
+        let count = runs.len();
+        let mut results = Vec::new();
         for (options, number) in runs.iter_mut().zip(1..) {
             let name = format!("{}-{}", options.workload.name, options.nemesis);
             eprintln!("run {number} of {count}: {name}");

@@ -54,7 +54,8 @@ pub enum Bug {
     RollupIsNotRebuilt,
 
     /// A leader serves reads without confirming its leadership.
-    ReadWithoutAsking,
+    #[value(name = "read-without-asking")]
+    ReadWithoutConfirmation,
     /// A leader's lease never expires.
     LeaseWithoutEnd,
     /// A leader keeps its lease during a leadership transfer.

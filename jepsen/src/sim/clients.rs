@@ -165,15 +165,16 @@ impl Operation {
 pub(crate) fn as_part(command: Vec<u8>, shard: GroupId) -> Vec<u8> {
     let decoded = Command::decode(command.as_slice());
     let Ok(Command { version, hlc, body: Some(Body::Append(append)) }) = decoded else { return command };
-    let AppendEvents { range, batch, events, properties, places, batch_events, after, idempotency } = append;
-    let parts = vec![Part { shard: shard.0, range, events, places, after }];
+    let AppendEvents { range, batch, events, properties, places: batch_indexes, batch_events, after, idempotency } =
+        append;
+    let parts = vec![Part { shard: shard.0, range, events, places: batch_indexes, after }];
     let body = Some(Body::AppendParts(AppendParts { batch, properties, batch_events, parts, idempotency }));
     Command { version, hlc, body }.encode_to_vec()
 }
 
 /// Extracts the outcome of the single part that [`as_part`] created. Other outcomes are returned unchanged.
-pub(crate) fn of_part(answer: machine::ApplyOutcome) -> machine::ApplyOutcome {
-    match answer {
+pub(crate) fn of_part(applied: machine::ApplyOutcome) -> machine::ApplyOutcome {
+    match applied {
         machine::ApplyOutcome::Shard(Outcome { result: Some(outcome::Result::PartsAnswered(mut all)) }) => {
             machine::ApplyOutcome::Shard(all.outcomes.pop().unwrap_or_default())
         }
@@ -181,8 +182,8 @@ pub(crate) fn of_part(answer: machine::ApplyOutcome) -> machine::ApplyOutcome {
     }
 }
 
-fn is_rerouted(answer: &machine::ApplyOutcome) -> bool {
-    let machine::ApplyOutcome::Shard(Outcome { result: Some(outcome::Result::Rejected(rejection)) }) = answer else {
+fn is_rerouted(applied: &machine::ApplyOutcome) -> bool {
+    let machine::ApplyOutcome::Shard(Outcome { result: Some(outcome::Result::Rejected(rejection)) }) = applied else {
         return false;
     };
     rejection.reason() == Reason::Reroute
@@ -243,7 +244,7 @@ impl Client {
     }
 
     /// Redirects all calls to `node`, and resends the pending ones immediately.
-    pub(crate) fn turn_to(&mut self, node: u64) {
+    pub(crate) fn redirect_to(&mut self, node: u64) {
         self.node = node;
         self.leaders.clear();
         self.calls.iter_mut().for_each(|call| (call.attempt, call.retry_at) = (0, 0));
@@ -261,32 +262,32 @@ impl Client {
 
 impl World {
     pub(crate) fn clients_act(&mut self) {
-        for place in 0..self.clients.len() {
-            let client = &self.clients[place];
+        for index in 0..self.clients.len() {
+            let client = &self.clients[index];
             let free = if client.finishing { 0 } else { client.calls_max - client.calls.len() };
             for _ in 0..free {
                 if self.rng.one_in(4) {
-                    self.begin(place);
+                    self.begin(index);
                 }
             }
             let mut call = 0;
-            while call < self.clients[place].calls.len() {
-                call += usize::from(self.clients[place].calls[call].retry_at > self.now || self.call(place, call));
+            while call < self.clients[index].calls.len() {
+                call += usize::from(self.clients[index].calls[call].retry_at > self.now || self.call(index, call));
             }
         }
     }
 
     /// Sends a call, to a random node if the previous attempt failed. Returns `false` if the client abandons it
     /// instead.
-    fn call(&mut self, place: usize, call: usize) -> bool {
-        let client = &mut self.clients[place];
+    fn call(&mut self, index: usize, call: usize) -> bool {
+        let client = &mut self.clients[index];
         let Call { operation, began, shard, attempt, retry_at, .. } = &mut client.calls[call];
         if *attempt > 0 {
             if self.bug == Bug::RetryHasNewNumber {
                 operation.renumber(client.next_number);
                 client.next_number += 1;
             }
-            client.leaders.insert(*shard, 1 + self.rng.below(self.nodes.len() as u64));
+            client.leaders.insert(*shard, 1 + self.rng.next_below(self.nodes.len() as u64));
             if let Operation::Access { player, access, .. } = *operation
                 && self.rng.one_in(ABANDON_ONE_IN)
             {
@@ -298,44 +299,44 @@ impl World {
         }
         client.attempts += 1;
         *attempt = client.attempts;
-        *retry_at = self.now + 300 + self.rng.below(700);
+        *retry_at = self.now + 300 + self.rng.next_below(700);
         let request = Request { number: *attempt, operation: operation.clone() };
-        let known = client.leaders.get(shard).copied().unwrap_or(client.node);
+        let cached_leader = client.leaders.get(shard).copied().unwrap_or(client.node);
         let node = match self.scenario_state.lure.filter(|(_, until)| self.now < *until) {
             Some((lure, _)) if matches!(operation, Operation::Read { .. }) && self.rng.one_in(2) => lure,
-            Some((lure, _)) if known == lure => 1 + lure % self.nodes.len() as u64,
-            _ => known,
+            Some((lure, _)) if cached_leader == lure => 1 + lure % self.nodes.len() as u64,
+            _ => cached_leader,
         };
         let (from, to) = (Endpoint::Client(client.id), Endpoint::Node(node));
         self.network.send(self.now, from, to, Packet::Request(request), &mut self.rng);
         true
     }
 
-    fn begin(&mut self, place: usize) {
+    fn begin(&mut self, index: usize) {
         // Skew the choice towards low player numbers.
-        let some = 1 + self.rng.below(self.oracle.players() as u64);
-        let player = usize::try_from(self.rng.below(some)).unwrap_or_default();
+        let some = 1 + self.rng.next_below(self.oracle.players() as u64);
+        let player = usize::try_from(self.rng.next_below(some)).unwrap_or_default();
         let game = game_of(player);
-        let client = &self.clients[place];
+        let client = &self.clients[index];
         if self.now < game as u64 * GAME_EVERY_MS
             || client.calls.iter().any(|call| call.operation.player() == Some(player))
         {
             return;
         }
-        let (kind, some_node) = (self.rng.below(KINDS), self.some_node());
+        let (kind, some_node) = (self.rng.next_below(KINDS), self.some_node());
         let replicas = u32::try_from(self.nodes.len()).unwrap_or(u32::MAX);
-        let client = &mut self.clients[place];
+        let client = &mut self.clients[index];
         let (producer, number) = (client.id, client.next_number);
         let acked_below = client.calls.iter().map(|call| call.number).min().unwrap_or(number);
         let operation = match kind {
             // The first client to create the game determines whether its shards share a group.
-            _ if !self.oracle.is_made(game) => {
+            _ if !self.oracle.game_exists(game) => {
                 Operation::CreateGame { game, replicas, groups: u32::from(producer.is_multiple_of(2)) }
             }
             _ if !self.oracle.has_rollup(player) => Operation::DefineRollup { player },
             0..=2 => {
                 let first = client.id * 1_000_000 + client.next_event;
-                let count = 1 + self.rng.below(4);
+                let count = 1 + self.rng.next_below(4);
                 client.next_event += count;
                 let events = (first..first + count).collect();
                 Operation::Append { producer, number, acked_below, player, events }
@@ -343,10 +344,10 @@ impl World {
             3 | 4 => Operation::Increment { producer, number, acked_below, player },
             5..=7 => {
                 let to = i64::try_from(producer * 1_000_000 + number * 10).unwrap_or_default();
-                let access = match self.rng.below(5) {
+                let access = match self.rng.next_below(5) {
                     0 => Access::Delete,
-                    1 => Access::Add { by: 1, answer: None },
-                    2 | 3 => Access::CompareAndSet { from: self.oracle.register(player), to, answer: None },
+                    1 => Access::Add { by: 1, response: None },
+                    2 | 3 => Access::CompareAndSet { from: self.oracle.register(player), to, response: None },
                     _ => Access::Put(to),
                 };
                 Operation::Access { producer, number, acked_below, player, access }
@@ -363,19 +364,19 @@ impl World {
         client.calls.push(Call { operation, number, began, shard, attempt: 0, retry_at: 0 });
     }
 
-    pub(crate) fn answered(&mut self, client: u64, number: u64, answer: Response) -> Result<(), Violation> {
+    pub(crate) fn handle_response(&mut self, client: u64, number: u64, response: Response) -> Result<(), Violation> {
         let client = &mut self.clients[usize::try_from(client).unwrap_or(usize::MAX)];
-        let Some(place) = client.calls.iter().position(|call| call.attempt == number) else { return Ok(()) };
-        let leader = match &answer {
+        let Some(index) = client.calls.iter().position(|call| call.attempt == number) else { return Ok(()) };
+        let leader = match &response {
             Response::Refused { leader } => Some(*leader),
             // The request was routed to a shard that has since split. It had no effect.
-            Response::Done(answer) if is_rerouted(answer) => Some(0),
+            Response::Done(response) if is_rerouted(response) => Some(0),
             Response::Done(_) | Response::Read(_) | Response::ReadIndex(_) => None,
         };
         if let Some(leader) = leader {
-            let call = &mut client.calls[place];
+            let call = &mut client.calls[index];
             if leader == 0 {
-                call.retry_at = self.now + 100 + self.rng.below(300);
+                call.retry_at = self.now + 100 + self.rng.next_below(300);
             } else {
                 // Follow the leader hint immediately.
                 (call.attempt, call.retry_at) = (0, self.now);
@@ -383,12 +384,12 @@ impl World {
             }
             return Ok(());
         }
-        let (client, Call { operation, began, .. }) = (client.id, client.calls.remove(place));
-        match answer {
+        let (client, Call { operation, began, .. }) = (client.id, client.calls.remove(index));
+        match response {
             Response::Refused { .. } | Response::ReadIndex(_) => Ok(()),
-            Response::Done(answer) => {
+            Response::Done(response) => {
                 self.trace.report.acknowledged += 1;
-                match *answer {
+                match *response {
                     machine::ApplyOutcome::Shard(outcome) => {
                         self.trace.note(self.now, ("done", client, number, outcome.encode_to_vec()));
                         self.oracle.acknowledged(&operation, began, &outcome)

@@ -55,10 +55,10 @@ pub(super) fn jump_clocks(world: &mut World) -> Result<(), Violation> {
         world.correct_clocks();
         return Ok(());
     }
-    let one = usize::try_from(world.some_node() - 1).unwrap_or_default();
-    let affected = if world.rng.one_in(2) { 0..world.nodes.len() } else { one..one + 1 };
+    let index = usize::try_from(world.some_node() - 1).unwrap_or_default();
+    let affected = if world.rng.one_in(2) { 0..world.nodes.len() } else { index..index + 1 };
     let (ahead_ms, restarts) = (*world.rng.of(&OFFSETS_DAYS) * DAY_MS, world.rng.one_in(3));
-    world.sprung(affected.start);
+    world.record_trigger(affected.start);
     for at in affected {
         world.trace.note(world.now, ("clock", at, ahead_ms));
         world.nodes[at].ahead_ms = ahead_ms;
@@ -91,7 +91,10 @@ impl World {
     pub(super) fn run_clock(&mut self, at: usize) {
         let (now, members) = (self.now, self.nodes.len());
         let node = &mut self.nodes[at];
-        let (id, local, runs, record) = (node.id, node.local_time(now), node.runs(now), node.disk.clock_record);
+        let id = node.id;
+        let local = node.local_time(now);
+        let runs = node.runs(now);
+        let record = node.disk.clock_record;
         let Some(process) = &mut node.process else { return };
         let clock = process.clock.get_or_insert_with(|| {
             let cluster = ClusterClock::new(ClockLimits::default(), record, local);

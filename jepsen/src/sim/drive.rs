@@ -49,9 +49,10 @@ fn hash_of(batch: &WriteBatch, keyspaces: &[Keyspace]) -> Option<u64> {
     };
     let begins = |key: &[u8]| keyspaces.iter().any(|keyspace| key.starts_with(&keyspace.0.to_be_bytes()));
     // The keyspace of a shard that was merged into the group is also node-local.
-    let is_place = |key: &Vec<u8>| keyspaces.iter().any(|keyspace| key::colocated_shards(*keyspace).contains(key));
+    let is_colocation_key =
+        |key: &Vec<u8>| keyspaces.iter().any(|keyspace| key::colocated_shards(*keyspace).contains(key));
     let is_here = |change: &&Change| match change {
-        Change::Put(_, key, _) | Change::Delete(_, key) => begins(key) && !is_place(key),
+        Change::Put(_, key, _) | Change::Delete(_, key) => begins(key) && !is_colocation_key(key),
         Change::DeleteRange(_, range) => begins(&range.start),
     };
     let own = |key: &[u8]| xxh3_64(key.get(8..).unwrap_or_default());
@@ -106,10 +107,10 @@ impl World {
             let node = match to {
                 Endpoint::Client(client) => {
                     match packet {
-                        Packet::Response { number, answer } if client == rpc::CLIENT => {
-                            self.calls.answered(self.now, number, answer);
+                        Packet::Response { number, response } if client == rpc::CLIENT => {
+                            self.calls.handle_response(self.now, number, response);
                         }
-                        Packet::Response { number, answer } => self.answered(client, number, answer)?,
+                        Packet::Response { number, response } => self.handle_response(client, number, response)?,
                         _ => {}
                     }
                     continue;
@@ -163,9 +164,11 @@ impl World {
 
     fn requested(&mut self, at: usize, from: Endpoint, request: &Request) {
         let Endpoint::Client(client) = from else { return };
-        let (asker, now, node) = ((client, request.number), self.now, &mut self.nodes[at]);
+        let requester = (client, request.number);
+        let now = self.now;
+        let node = &mut self.nodes[at];
         let Some((group, range)) = node.route(&request.operation) else {
-            self.answer(at, asker, Response::Refused { leader: 0 });
+            self.send_response(at, requester, Response::Refused { leader: 0 });
             return;
         };
         let (hlc, boot_time) = (node.clock(now), node.boot_time(now));
@@ -173,46 +176,46 @@ impl World {
         let (shard, group) = (group, process.group_of(group));
         // Most misdirected requests end here, which avoids the cost of encoding their commands.
         if let Some(role) = process.raft.role(group).filter(|role| !role.leads) {
-            self.answer(at, asker, Response::Refused { leader: role.leader });
+            self.send_response(at, requester, Response::Refused { leader: role.leader });
             return;
         }
         let ticket = process.ticket();
         let refused = match (&request.operation, request.operation.command(hlc, range)) {
-            (Operation::Read { player }, _) if self.bug == Bug::ReadWithoutAsking => {
+            (Operation::Read { player }, _) if self.bug == Bug::ReadWithoutConfirmation => {
                 if process.raft.role(group).is_some_and(|role| role.leads) {
                     let seen = node.read(shard, *player);
-                    self.answer(at, asker, Response::Read(seen));
+                    self.send_response(at, requester, Response::Read(seen));
                     return;
                 }
                 Err(Rejection::NotReady)
             }
             (Operation::Read { player }, _) => {
                 let leased = process.raft.leases().read_index(group, boot_time);
-                let asked = if leased.is_some() { Ok(()) } else { process.raft.read(group, ticket) };
-                if asked.is_ok() {
-                    process.reads.insert(ticket, (shard, asker, *player));
+                let started = if leased.is_some() { Ok(()) } else { process.raft.read(group, ticket) };
+                if started.is_ok() {
+                    process.reads.insert(ticket, (shard, requester, *player));
                 }
                 self.allow(at, leased.map(|index| Read { group, ticket, index, grant: ReadAuthority::Lease }));
-                asked
+                started
             }
             (_, Some(command)) => {
                 let is_part = matches!(request.operation, Operation::Append { .. }) && request.number.is_multiple_of(2);
                 let mut command = if is_part { as_part(command, shard) } else { command };
                 process.raft.propose(group, ticket, addressed(&mut command, shard, group)).map(|()| {
-                    process.proposals.insert(ticket, asker);
+                    process.proposals.insert(ticket, requester);
                 })
             }
             (_, None) => Ok(()),
         };
         if let Err(refused) = refused {
             let leader = if let Rejection::NotLeader { leader } = refused { leader } else { 0 };
-            self.answer(at, asker, Response::Refused { leader });
+            self.send_response(at, requester, Response::Refused { leader });
         }
     }
 
-    pub(crate) fn answer(&mut self, at: usize, (client, number): Requester, answer: Response) {
+    pub(crate) fn send_response(&mut self, at: usize, (client, number): Requester, response: Response) {
         let (from, to) = (Endpoint::Node(self.nodes[at].id), Endpoint::Client(client));
-        self.network.send(self.now, from, to, Packet::Response { number, answer }, &mut self.rng);
+        self.network.send(self.now, from, to, Packet::Response { number, response }, &mut self.rng);
     }
 
     fn send(&mut self, messages: Vec<(GroupId, Message)>) {
@@ -243,8 +246,8 @@ impl World {
             }
             self.send(ready_batch.messages);
             self.allow(at, ready_batch.reads);
-            self.hand_out(at, ready_batch.committed)?;
-            if self.is_held_up(at, &ready_batch.writes) {
+            self.deliver_committed(at, ready_batch.committed)?;
+            if self.inject_log_fault(at, &ready_batch.writes) {
                 return Ok(());
             }
             self.finish_ready_batch(at, &ready_batch.writes)?;
@@ -256,7 +259,7 @@ impl World {
             self.reconcile_merges(at);
         }
         self.apply(at)?;
-        self.pull_on(at);
+        self.continue_transfers(at);
         self.relocate(at);
         self.maintain(at);
         Ok(())
@@ -264,11 +267,11 @@ impl World {
 
     /// Counts the groups that have entered hibernation since the last call.
     fn count_hibernations(&mut self, at: usize) {
-        let Some(Process { raft, machines, asleep, .. }) = &mut self.nodes[at].process else { return };
+        let Some(Process { raft, machines, hibernating, .. }) = &mut self.nodes[at].process else { return };
         for group in machines.keys() {
             if !raft.is_hibernating(*group) {
-                asleep.remove(group);
-            } else if asleep.insert(*group) {
+                hibernating.remove(group);
+            } else if hibernating.insert(*group) {
                 let leads = raft.role(*group).is_some_and(|role| role.leads);
                 self.trace.note(self.now, ("hibernates", at, group.0, leads));
                 self.trace.report.hibernations += u64::from(leads);
@@ -296,24 +299,24 @@ impl World {
         if needs_log_write(writes) {
             self.nodes[at].disk.log.write(writes).expect("in-memory log write succeeds");
         }
-        if self.faults && self.rng.one_in(2 * self.hardship) {
+        if self.faults && self.rng.one_in(2 * self.fault_interval) {
             self.crash(at);
             return Ok(());
         }
         // A batch with only node liveness messages has no effects after the write.
         let Some(process) = self.nodes[at].process.as_mut().filter(|_| !writes.is_empty()) else { return Ok(()) };
         let effects = process.raft.written();
-        self.carry_out(at, effects)
+        self.handle_effects(at, effects)
     }
 
     /// Injects a power loss, full disk or slow disk before a log write. Returns whether the write is prevented or
     /// delayed.
-    fn is_held_up(&mut self, at: usize, writes: &[(GroupId, GroupWrite)]) -> bool {
+    fn inject_log_fault(&mut self, at: usize, writes: &[(GroupId, GroupWrite)]) -> bool {
         let (now, node) = (self.now, &mut self.nodes[at]);
         if !self.faults {
             return false;
         }
-        if self.rng.one_in(2 * self.hardship) {
+        if self.rng.one_in(2 * self.fault_interval) {
             node.disk.log.tear(writes);
             self.crash(at);
             return true;
@@ -330,7 +333,7 @@ impl World {
             && let Some(process) = &mut node.process
         {
             process.writing = writes.to_vec();
-            node.pause(now + 20 + self.rng.below(300));
+            node.pause(now + 20 + self.rng.next_below(300));
             return true;
         }
         false
@@ -339,54 +342,56 @@ impl World {
     /// Queues authorized reads until their read index is applied. Reads do not wait for log writes.
     fn allow(&mut self, at: usize, reads: impl IntoIterator<Item = Read>) {
         let Some(process) = &mut self.nodes[at].process else { return };
-        let (mut settled, mut indexes) = (Vec::new(), Vec::new());
+        let (mut converged, mut indexes) = (Vec::new(), Vec::new());
         for Read { group, ticket, index, grant } in reads {
             match grant {
                 ReadAuthority::Lease => {
                     self.trace.report.leased += 1;
-                    self.trace.report.asleep += u64::from(process.raft.is_hibernating(group));
+                    self.trace.report.hibernating_reads += u64::from(process.raft.is_hibernating(group));
                 }
-                ReadAuthority::Quorum => self.trace.report.asked += 1,
+                ReadAuthority::Quorum => self.trace.report.quorum_reads += 1,
             }
-            settled.extend(process.tended.asked.remove(&ticket));
+            converged.extend(process.reconcile_state.pending_reads.remove(&ticket));
             let index = if self.bug == Bug::ReadBeforeApplied { 0 } else { index };
             match process.reads.remove(&ticket) {
                 // A workload asks only for the index, and chooses the replica to read itself.
-                Some((_, asker @ (rpc::CLIENT, _), _)) => indexes.push((asker, index)),
-                Some((shard, asker, player)) => process.waiting.push((shard, index, asker, player)),
+                Some((_, requester @ (rpc::CLIENT, _), _)) => indexes.push((requester, index)),
+                Some((shard, requester, player)) => process.waiting.push((shard, index, requester, player)),
                 None => {}
             }
         }
-        indexes.into_iter().for_each(|(asker, index)| self.answer(at, asker, Response::ReadIndex(index)));
-        settled.iter().for_each(|shard| self.settle(at, shard));
+        indexes
+            .into_iter()
+            .for_each(|(requester, index)| self.send_response(at, requester, Response::ReadIndex(index)));
+        converged.iter().for_each(|shard| self.report_converged(at, shard));
     }
 
     /// Reports committed entries to the oracle and queues them for apply.
-    fn hand_out(&mut self, at: usize, committed: Vec<(GroupId, Vec<Committed>)>) -> Result<(), Violation> {
+    fn deliver_committed(&mut self, at: usize, committed: Vec<(GroupId, Vec<Committed>)>) -> Result<(), Violation> {
         let Node { id, process: Some(process), .. } = &mut self.nodes[at] else { return Ok(()) };
         for (group, entries) in committed {
             for entry in entries {
                 let hash = xxh3_64(&entry.data);
                 self.trace.note(self.now, ("committed", at, group.0, entry.index, hash));
-                self.oracle.handed_out(*id, group, entry.index, hash)?;
+                self.oracle.check_committed(*id, group, entry.index, hash)?;
                 process.queue.push_back((group, entry));
             }
         }
         Ok(())
     }
 
-    fn carry_out(&mut self, at: usize, effects: Effects) -> Result<(), Violation> {
+    fn handle_effects(&mut self, at: usize, effects: Effects) -> Result<(), Violation> {
         let now = self.now;
         let Some(process) = &mut self.nodes[at].process else { return Ok(()) };
         // A proposer whose outcome is unknown gets no response.
         let failed = driver::take_failed(&effects, &mut process.proposals, &mut process.reads);
         self.send(effects.messages);
-        for (group, place, index) in effects.installed {
+        for (group, keyspace, index) in effects.installed {
             let node = &mut self.nodes[at];
             let Some(process) = &mut node.process else { continue };
             // Entries included in the snapshot are not applied, and their proposers get no response.
             process.queue.retain(|(of, entry)| *of != group || entry.index > index);
-            process.applier().install(group, Keyspace(place), index);
+            process.applier().install(group, Keyspace(keyspace), index);
             node.handle_events();
             self.trace.report.snapshots += 1;
             self.trace.note(now, ("installed", at, group.0, index));
@@ -396,19 +401,19 @@ impl World {
             self.check(at, group)?;
         }
         let node = &mut self.nodes[at];
-        for (_, place) in effects.discarded {
+        for (_, keyspace) in effects.discarded {
             self.trace.note(now, ("discarded", at));
-            destroy_keyspace(&node.disk.engine, Keyspace(place)).expect("engine write succeeds");
+            destroy_keyspace(&node.disk.engine, Keyspace(keyspace)).expect("engine write succeeds");
         }
         let id = node.id;
-        self.hand_out(at, effects.committed)?;
+        self.deliver_committed(at, effects.committed)?;
         let Some(process) = &mut self.nodes[at].process else { return Ok(()) };
         for (_, offer) in effects.released {
             let number = offer.data.as_ref().try_into().map(u64::from_le_bytes).unwrap_or_default();
             process.exports.remove(&number);
         }
-        for asker in failed.lost.into_iter().chain(failed.reads.into_iter().map(|(_, asker, _)| asker)) {
-            self.answer(at, asker, Response::Refused { leader: 0 });
+        for requester in failed.lost.into_iter().chain(failed.reads.into_iter().map(|(_, requester, _)| requester)) {
+            self.send_response(at, requester, Response::Refused { leader: 0 });
         }
         for (group, role) in effects.roles {
             self.trace.note(now, ("role", at, group.0, role.term, role.leader, role.leads));
@@ -421,7 +426,7 @@ impl World {
             self.freeze(at, group)?;
         }
         for (group, fetch) in effects.fetch {
-            self.begin_pull(at, group, &fetch);
+            self.begin_transfer(at, group, &fetch);
         }
         Ok(())
     }
@@ -435,7 +440,7 @@ impl World {
         let count = if lags {
             0
         } else if self.faults {
-            self.rng.below(7 + waiting).saturating_sub(2)
+            self.rng.next_below(7 + waiting).saturating_sub(2)
         } else {
             u64::MAX
         };
@@ -451,16 +456,16 @@ impl World {
         };
         let ended = waiting.extract_if(.., |(shard, index, ..)| state_of(*shard, *index) != ReadState::Waiting);
         let ended: Vec<_> = ended.map(|read| (state_of(read.0, read.1), read)).collect();
-        for (state, (group, _, asker, player)) in ended {
+        for (state, (group, _, requester, player)) in ended {
             let node = &self.nodes[at];
             // The player may have moved to another shard while the read waited.
             let is_served = state == ReadState::Ready && node.has(group, player);
-            let answer = if is_served && (self.bug == Bug::FrozenIsRead || !node.is_frozen(group)) {
+            let response = if is_served && (self.bug == Bug::FrozenIsRead || !node.is_frozen(group)) {
                 Response::Read(node.read(group, player))
             } else {
                 Response::Refused { leader: 0 }
             };
-            self.answer(at, asker, answer);
+            self.send_response(at, requester, response);
         }
         Ok(())
     }
@@ -478,13 +483,13 @@ impl World {
         // merges a shard into the group is never batched with its successor.
         let alone = group != META && commands.iter().any(|command| joiner(command).is_some());
         let alone = alone || self.bug.acts_between_entries();
-        let behind = node.process.as_mut().filter(|_| !alone).and_then(|process| {
+        let follow_up = node.process.as_mut().filter(|_| !alone).and_then(|process| {
             let is_known = |index| group != META && self.oracle.knows_effect(group, index);
             let joins =
                 |(of, next): &mut (_, Committed)| *of == group && next.tickets.is_empty() && is_known(next.index);
             process.queue.pop_front_if(joins)
         });
-        if let Some((_, next)) = &behind {
+        if let Some((_, next)) = &follow_up {
             entries.push(node.prepare(group, next));
         }
         let Some(process) = &mut node.process else { return Ok(()) };
@@ -496,13 +501,14 @@ impl World {
         let hash = hash_of(round.batch(), &keyspaces);
         // Nothing is staged if the group has failed or its shard has joined another group.
         let is_applied = round.entries() > 0;
-        let answers = process.applier().write(node.disk.engine.as_ref(), round).expect("engine write succeeds");
-        let answers: Vec<_> = answers.into_iter().map(|(asker, outcome)| (asker, of_part(outcome))).collect();
+        let responses = process.applier().write(node.disk.engine.as_ref(), round).expect("engine write succeeds");
+        let responses: Vec<_> =
+            responses.into_iter().map(|(requester, outcome)| (requester, of_part(outcome))).collect();
         if let Some(locks) = hidden_locks {
             node.restore_locks(group, locks);
         }
-        if is_applied && behind.is_none() && self.oracle.changed(node.id, group, index, hash)? {
-            for (command, (_, outcome)) in commands.iter().zip(&answers) {
+        if is_applied && follow_up.is_none() && self.oracle.changed(node.id, group, index, hash)? {
+            for (command, (_, outcome)) in commands.iter().zip(&responses) {
                 let shard = addressee(command).map_or(group, |shard| GroupId(shard.0));
                 self.oracle.applied(shard, command, outcome)?;
             }
@@ -514,12 +520,12 @@ impl World {
         } else if is_applied && index >= CHECKSUMS_FROM && index.is_power_of_two() {
             self.check(at, group)?;
         }
-        for (asker, outcome) in answers {
-            if let Some(asker) = asker {
-                self.answer(at, asker, Response::Done(Box::new(outcome)));
+        for (requester, outcome) in responses {
+            if let Some(requester) = requester {
+                self.send_response(at, requester, Response::Done(Box::new(outcome)));
             }
         }
-        refused.into_iter().for_each(|asker| self.answer(at, asker, Response::Refused { leader: 0 }));
+        refused.into_iter().for_each(|requester| self.send_response(at, requester, Response::Refused { leader: 0 }));
         Ok(())
     }
 
@@ -534,15 +540,15 @@ impl World {
     /// replica rebuilds.
     fn maintain(&mut self, at: usize) {
         let (flush, compact) = (self.rng.one_in(40), self.rng.one_in(400));
-        let cover = self.rng.one_in(100);
-        let hand_over = self.faults && self.rng.one_in(1_500);
-        let damaged = self.faults && self.rng.one_in(600);
+        let materialize = self.rng.one_in(100);
+        let transfer_leaderships = self.faults && self.rng.one_in(1_500);
+        let is_corrupt = self.faults && self.rng.one_in(600);
         let to = self.some_node();
-        if cover {
+        if materialize {
             self.materialize(at);
         }
-        if hand_over {
-            self.hand_over(at, to);
+        if transfer_leaderships {
+            self.transfer_leaderships(at, to);
         }
         let node = &mut self.nodes[at];
         let Some(process) = &mut node.process else { return };
@@ -559,13 +565,13 @@ impl World {
                 node.disk.engine.compact(family, None).expect("in-memory compaction succeeds");
             }
         }
-        if damaged && to != node.id {
+        if is_corrupt && to != node.id {
             self.rebuild(at, usize::try_from(to - 1).unwrap_or_default());
         }
     }
 
     /// Transfers all leaderships of the node at index `at` to node `to`.
-    pub(crate) fn hand_over(&mut self, at: usize, to: u64) {
+    pub(crate) fn transfer_leaderships(&mut self, at: usize, to: u64) {
         let (now, node) = (self.now, &mut self.nodes[at]);
         let (from, led) = (node.id, node.terms_led());
         let Some(process) = node.process.as_mut().filter(|_| to != from) else { return };

@@ -88,7 +88,7 @@ fn maintain(world: &mut World, at: usize, game: GameId) -> Vec<Body> {
     for view in &views {
         let (shard, due) = (GroupId(view.shard().0), rebuilds_due(world.bug, view));
         let missed = meta.rollups(game).filter(|rollup| due.contains(&RollupId(rollup.id)));
-        changes.extend(missed.map(|rollup| create(rebuild::successor(rollup))));
+        changes.extend(missed.map(|rollup| create(rebuild::next_version(rollup))));
         if let Some(process) = &mut node.process {
             // Erasures and new rollup versions need materialization even if no chunk was sealed.
             process.uncovered.remove(&shard);
@@ -133,7 +133,7 @@ impl Erasure {
                 let candidates = if forgets_moved { moved } else { all };
                 let of = *world.rng.of(&candidates);
                 world.trace.note(world.now, ("forget", of));
-                world.trace.report.sprung += u64::from(forgets_moved);
+                world.trace.report.triggers += u64::from(forgets_moved);
                 self.players.remove(&of);
                 self.writer.forget(player(of));
                 return;
@@ -167,13 +167,13 @@ impl Workload for Erasure {
         let is_quiet = |node: &Node| {
             let Some(meta) = meta_of(node) else { return false };
             let Some(game) = meta.game(GAME).map(|game| GameId(game.id)) else { return false };
-            let is_settled = |view: &View| {
+            let has_converged = |view: &View| {
                 missing_rollups(&meta, game, view).is_empty()
                     && rebuilds_due(world.bug, view).is_empty()
                     && !has_pending_erasures(view).expect("erasures load")
             };
             let versions = meta.rollups(game).count();
-            versions == 1 && node.workload_views().iter().all(is_settled)
+            versions == 1 && node.workload_views().iter().all(has_converged)
         };
         self.writer.is_idle() && world.present().all(is_quiet)
     }

@@ -90,7 +90,7 @@ pub(super) fn bar_nodes(world: &mut World) -> Result<(), Violation> {
 /// Fails one leader in an otherwise healthy cluster. Another replica must take over, although no node restarts.
 pub(super) fn fail_one_leader(world: &mut World) -> Result<(), Violation> {
     const FAILS_FROM_MS: u64 = 8_000;
-    world.hardship = u64::MAX >> 4;
+    world.fault_interval = u64::MAX >> 4;
     world.network.stop_faults();
     let Some(at) = world.nodes.iter().position(Node::has_apply_failure) else {
         let is_everywhere = |group: GroupId| {
@@ -105,7 +105,7 @@ pub(super) fn fail_one_leader(world: &mut World) -> Result<(), Violation> {
             && let Some(process) = &mut world.nodes[at].process
         {
             process.ineligibility.failing.insert(group);
-            world.sprung(at);
+            world.record_trigger(at);
         }
         return Ok(());
     };

@@ -45,12 +45,12 @@ impl SimLog {
     }
 
     /// Corrupts a record, as a bad sector does.
-    pub(crate) fn damage(&self) {
+    pub(crate) fn corrupt_record(&self) {
         self.is_corrupt.store(true, Ordering::Relaxed);
     }
 
     /// Returns whether every record is readable. A node verifies this at startup and does not start on a corrupt log.
-    pub(crate) fn is_whole(&self) -> bool {
+    pub(crate) fn is_intact(&self) -> bool {
         !self.is_corrupt.load(Ordering::Relaxed)
     }
 
@@ -76,18 +76,18 @@ impl SimLog {
     }
 
     /// Returns one group's write as altered by the injected bug.
-    fn mistaken(&self, group: GroupId, mut write: GroupWrite) -> Result<GroupWrite> {
-        let known = self.live().record(group)?;
+    fn with_bug(&self, group: GroupId, mut write: GroupWrite) -> Result<GroupWrite> {
+        let stored = self.live().record(group)?;
         match (self.bug, &mut write.record, &mut write.hard_state) {
             (Bug::VoteIsNotWritten, _, Some(hard_state)) => hard_state.vote = 0,
             (Bug::MembersAreNotWritten, Some(record), _) => {
-                if let Some(known) = known.filter(|known| !known.destroyed && known.has_state()) {
-                    record.members = known.members;
+                if let Some(stored) = stored.filter(|stored| !stored.destroyed && stored.has_state()) {
+                    record.members = stored.members;
                 }
             }
             (Bug::MemberComesBackKnowing, Some(record), _) => {
-                if let Some(known) = known.filter(|known| known.destroyed && !record.destroyed) {
-                    record.members = known.members;
+                if let Some(stored) = stored.filter(|stored| stored.destroyed && !record.destroyed) {
+                    record.members = stored.members;
                 }
             }
             _ => {}
@@ -118,7 +118,7 @@ impl LogStore for SimLog {
         let mut writes = Cow::Borrowed(writes);
         if self.bug.is_in_what_is_logged() {
             for (group, write) in writes.to_mut() {
-                *write = self.mistaken(*group, std::mem::take(write))?;
+                *write = self.with_bug(*group, std::mem::take(write))?;
             }
         }
         if self.bug == Bug::LogForgetsLastWrite {

@@ -31,7 +31,7 @@ pub(crate) struct ReconcileState {
     /// placement. This stands in for the server's read barrier.
     since: BTreeMap<GroupId, (u64, u64)>,
     /// Pending reads that confirm leadership before the node reports that a shard's membership has converged.
-    pub(crate) asked: BTreeMap<Ticket, ShardRecord>,
+    pub(crate) pending_reads: BTreeMap<Ticket, ShardRecord>,
     pub(crate) splits: SplitCoordinator,
     /// Merge attempts that wait for all replicas to be frozen, by shard.
     pub(crate) merges: BTreeMap<u64, MergeAttempt>,
@@ -49,7 +49,7 @@ impl World {
     }
 
     /// Returns whether every remaining node is active and has a replica of every shard, with no change in progress.
-    pub(crate) fn is_whole(&self) -> bool {
+    pub(crate) fn is_fully_replicated(&self) -> bool {
         self.newest_state().is_some_and(|state| {
             let present: Vec<u64> = self.present().map(|node| node.id).collect();
             let is_everywhere = |shard: &ShardRecord| {
@@ -76,7 +76,7 @@ impl World {
         self.plan_merges(&state, PLANNED_ONE_IN);
         for shard in state.shards() {
             let is_left = wanted(shard).iter().any(|node| self.is_lost(*node));
-            if is_left || !self.faults || self.rng.one_in(self.hardship / 4) {
+            if is_left || !self.faults || self.rng.one_in(self.fault_interval / 4) {
                 self.move_replicas(&state, shard);
             }
         }
@@ -86,7 +86,7 @@ impl World {
         // Games are created with a replica on every node, so no node is drained until all games exist.
         let has_all_games = state.games().count() == self.game_count();
         for node in state.nodes().filter(|_| has_all_games) {
-            let to = match (node.state(), self.faults && self.rng.one_in(self.hardship)) {
+            let to = match (node.state(), self.faults && self.rng.one_in(self.fault_interval)) {
                 (NodeState::NodeActive, true) => NodeState::NodeDraining,
                 (NodeState::NodeDraining, true) => NodeState::NodeActive,
                 (NodeState::NodeDraining, false) if !self.faults => NodeState::NodeActive,
@@ -113,14 +113,14 @@ impl World {
         {
             self.trace.note(self.now, ("wanted", shard.id, &nodes));
             self.trace.report.changes += 1;
-            self.scenario_state.asked.insert(shard.id, shard.generation);
+            self.scenario_state.requested_moves.insert(shard.id, shard.generation);
             let set = SetReplicas { shard: shard.id, nodes, generation: shard.generation };
             self.propose_to_meta(&Body::SetReplicas(set));
         }
     }
 
     /// Requests the removal of one node from a shard's desired replicas, if at least two remain.
-    pub(crate) fn take_back(&mut self, shard: &ShardRecord, at: usize) {
+    pub(crate) fn request_replica_removal(&mut self, shard: &ShardRecord, at: usize) {
         let nodes: Vec<u64> = wanted(shard).iter().copied().filter(|node| *node != self.nodes[at].id).collect();
         if nodes.len() >= 2 {
             let set = SetReplicas { shard: shard.id, nodes, generation: shard.generation };
@@ -152,7 +152,7 @@ impl World {
         let (state, applied) = (process.meta.borrow().clone(), process.machines[&META].applied());
         let mut goes_by_current = |raft: &RaftLoop, group| {
             let role = raft.role(group).filter(|role| role.leads)?;
-            let since = process.tended.since.entry(group).or_default();
+            let since = process.reconcile_state.since.entry(group).or_default();
             if since.0 != role.term {
                 *since = (role.term, heard);
             }
@@ -162,12 +162,12 @@ impl World {
             let Some(term) = goes_by_current(&process.raft, group) else { continue };
             let Some(current) = membership(&process.raft, group) else { continue };
             let Some(step) = members::step(&state, group, &current) else { continue };
-            process.raft.want(group, term, &step.target);
+            process.raft.set_target_members(group, term, &step.target);
             if let Some(shard) = step.reached {
                 process.tickets += 1;
                 let ticket = Ticket(process.tickets);
                 if process.raft.read(group, ticket).is_ok() {
-                    process.tended.asked.insert(ticket, shard.clone());
+                    process.reconcile_state.pending_reads.insert(ticket, shard.clone());
                 }
             }
         }
@@ -180,11 +180,11 @@ impl World {
 
     /// Reports a shard's replica move as complete if its membership has converged. Called after leadership is
     /// confirmed.
-    pub(crate) fn settle(&mut self, at: usize, shard: &ShardRecord) {
+    pub(crate) fn report_converged(&mut self, at: usize, shard: &ShardRecord) {
         let Some(process) = &self.nodes[at].process else { return };
         let current = membership(&process.raft, GroupId(shard.id));
-        if let Some(settle) = current.and_then(|current| members::completion(shard, &current)) {
-            self.propose_to_meta(&Body::SettleReplicas(settle));
+        if let Some(completion) = current.and_then(|current| members::completion(shard, &current)) {
+            self.propose_to_meta(&Body::SettleReplicas(completion));
         }
     }
 }

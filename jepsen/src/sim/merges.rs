@@ -53,7 +53,7 @@ impl World {
     /// Advances the merges that this node drives. Runs once per tick.
     pub(crate) fn reconcile_merges(&mut self, at: usize) {
         let Some(process) = &mut self.nodes[at].process else { return };
-        let (state, mut polling) = (process.meta.borrow().clone(), std::mem::take(&mut process.tended.merges));
+        let (state, mut polling) = (process.meta.borrow().clone(), std::mem::take(&mut process.reconcile_state.merges));
         for shard in state.shards() {
             let (Some(driver), Some(process)) = (driven_by(shard), &self.nodes[at].process) else { continue };
             if !process.raft.role(GroupId(driver.0)).is_some_and(|role| role.leads) {
@@ -66,7 +66,7 @@ impl World {
             if let Some(attempt) = attempt.and_then(|attempt| self.run_merge(at, shard, attempt))
                 && let Some(process) = &mut self.nodes[at].process
             {
-                process.tended.merges.insert(shard.id, attempt);
+                process.reconcile_state.merges.insert(shard.id, attempt);
             }
         }
     }
@@ -76,7 +76,9 @@ impl World {
     /// Proposals get no response here. One that has not taken effect yet ends the attempt, as an unknown outcome does
     /// on the server, and the attempt of a later tick finds it applied.
     fn run_merge(&mut self, at: usize, shard: &ShardRecord, mut attempt: MergeAttempt) -> Option<MergeAttempt> {
-        let (id, into, number) = (GroupId(shard.id), GroupId(attempt.merge().into), attempt.merge().number);
+        let id = GroupId(shard.id);
+        let into = GroupId(attempt.merge().into);
+        let number = attempt.merge().number;
         let now = Duration::from_millis(self.now);
         let meta_command = loop {
             match attempt.action() {
@@ -87,7 +89,7 @@ impl World {
                         // The server forwards the command to the shard's leader.
                         for to in 0..self.nodes.len() {
                             if self.nodes[to].runs(self.now) {
-                                self.tell(to, id, command::Body::Freeze(freeze));
+                                self.propose_if_leader(to, id, command::Body::Freeze(freeze));
                             }
                         }
                         return None;
@@ -105,18 +107,18 @@ impl World {
                 }
                 MergeAction::Join(join) => {
                     if self.nodes[at].process.as_ref()?.colocated_shards.get(&id) != Some(&into) {
-                        self.tell(at, into, command::Body::Join(join));
+                        self.propose_if_leader(at, into, command::Body::Join(join));
                         return None;
                     }
                 }
                 MergeAction::Thaw(thaw) => {
                     if !self.nodes[at].has_applied_thaw(id, number) {
-                        self.tell(at, id, command::Body::Thaw(thaw));
+                        self.propose_if_leader(at, id, command::Body::Thaw(thaw));
                         return None;
                     }
                 }
                 MergeAction::Decide(decide) => break Body::DecideMerge(decide),
-                MergeAction::Settle(settle) => break Body::SettleMerge(settle),
+                MergeAction::Finalize(finalize) => break Body::SettleMerge(finalize),
                 MergeAction::Cancel(_) => break Body::CancelMerge(CancelMerge { shard: shard.id }),
             }
             attempt = attempt.succeeded(now)?;
@@ -126,7 +128,7 @@ impl World {
     }
 
     /// Proposes a command to a group if this node leads it.
-    fn tell(&mut self, at: usize, group: GroupId, body: command::Body) {
+    fn propose_if_leader(&mut self, at: usize, group: GroupId, body: command::Body) {
         let (now, node) = (self.now, &mut self.nodes[at]);
         let hlc = node.clock(now).0;
         let Some(process) = &mut node.process else { return };
@@ -154,13 +156,13 @@ impl Node {
 
     /// Returns whether this replica has applied the freeze for `merge`, or a later step.
     fn has_applied_freeze(&self, group: GroupId, merge: u64) -> bool {
-        self.shard(group).and_then(|shard| shard.state().merge).is_some_and(|known| known.number >= merge)
+        self.shard(group).and_then(|shard| shard.state().merge).is_some_and(|recorded| recorded.number >= merge)
     }
 
     /// Returns whether this replica has applied the cancellation of `merge`.
     fn has_applied_thaw(&self, group: GroupId, merge: u64) -> bool {
-        let known = self.shard(group).and_then(|shard| shard.state().merge);
-        known.is_some_and(|known| known.number >= merge && !known.frozen)
+        let recorded = self.shard(group).and_then(|shard| shard.state().merge);
+        recorded.is_some_and(|recorded| recorded.number >= merge && !recorded.frozen)
     }
 
     /// Returns whether this replica is frozen. It must not serve reads, because the shard may have advanced in its new
@@ -176,7 +178,9 @@ impl Node {
         let mut refused = Vec::new();
         for shard in process.open_colocated(group) {
             let record = self.disk.log.record(GroupId(shard.0)).expect("log read succeeds");
-            let Some(GroupRecord { keyspace: place, .. }) = record.filter(|record| !record.destroyed) else { continue };
+            let Some(GroupRecord { keyspace: stored, .. }) = record.filter(|record| !record.destroyed) else {
+                continue;
+            };
             let own = GroupId(shard.0);
             self.disk.engine.flush().expect("in-memory flush succeeds");
             let tickets = process.raft.destroy(own).expect("log write succeeds");
@@ -184,12 +188,13 @@ impl Node {
             process.queue.retain(|(of, _)| *of != own);
             process.waiting.retain(|(of, ..)| *of != own);
             process.exports.retain(|_, (of, _)| *of != own);
-            let pulled = process.pulls.remove(&own).map(|pull| pull.place);
-            let rebuilds = process.rebuilds.extract_if(.., |rebuild| rebuild.group == own).map(|rebuild| rebuild.place);
+            let fetched = process.transfers.remove(&own).map(|transfer| transfer.keyspace);
+            let rebuilds =
+                process.rebuilds.extract_if(.., |rebuild| rebuild.group == own).map(|rebuild| rebuild.keyspace);
             let here = process.machines[&own].keyspace();
-            let left = Some(Keyspace(place)).filter(|place| *place != here);
-            for place in rebuilds.chain(pulled).chain(left).collect::<Vec<_>>() {
-                destroy_keyspace(&self.disk.engine, place).expect("engine write succeeds");
+            let left = Some(Keyspace(stored)).filter(|keyspace| *keyspace != here);
+            for keyspace in rebuilds.chain(fetched).chain(left).collect::<Vec<_>>() {
+                destroy_keyspace(&self.disk.engine, keyspace).expect("engine write succeeds");
             }
         }
         refused

@@ -23,7 +23,7 @@ pub(crate) enum Packet {
     Request(Request),
     Response {
         number: u64,
-        answer: Response,
+        response: Response,
     },
     /// Requests a block of an offered snapshot.
     SnapshotRequest {
@@ -65,21 +65,23 @@ pub(crate) struct Network {
     double: u64,
     delay_ms_max: u64,
     /// Blocked links as `(from, to, until)`.
-    cuts: Vec<(u64, u64, u64)>,
+    blocked_links: Vec<(u64, u64, u64)>,
     /// A filter `(from, other, until)` that drops all Raft messages from `from` to `other`, and all of its messages
     /// that carry entries.
-    kept_from: Option<(u64, Option<u64>, u64)>,
+    withheld: Option<(u64, Option<u64>, u64)>,
     /// If set, collects the nodes that have granted a vote.
     pub(crate) votes: Option<BTreeSet<u64>>,
     /// If set, append responses and snapshots are delivered again after a delay. Counts the rejections among them.
-    pub(crate) late_answers: Option<u64>,
+    pub(crate) late_responses: Option<u64>,
 }
 
 impl Network {
     pub(crate) fn new(nodes: u64, rng: &mut SimRng) -> Self {
-        let (loss, double, delay_ms_max) = (10 + rng.below(400), 10 + rng.below(400), 5 + rng.below(100));
-        let (packets, spare, cuts, kept_from, votes, late_answers) = Default::default();
-        Self { nodes, packets, spare, loss, double, delay_ms_max, cuts, kept_from, votes, late_answers }
+        let loss = 10 + rng.next_below(400);
+        let double = 10 + rng.next_below(400);
+        let delay_ms_max = 5 + rng.next_below(100);
+        let (packets, spare, blocked_links, withheld, votes, late_responses) = Default::default();
+        Self { nodes, packets, spare, loss, double, delay_ms_max, blocked_links, withheld, votes, late_responses }
     }
 
     /// Adds a node. Its id must follow the highest existing id.
@@ -89,15 +91,15 @@ impl Network {
 
     /// Heals expired partitions and randomly starts new ones, which may be one-way.
     pub(crate) fn inject_partitions(&mut self, now: u64, rng: &mut SimRng) {
-        self.cuts.retain(|(_, _, until)| *until > now);
+        self.blocked_links.retain(|(_, _, until)| *until > now);
         if rng.one_in(500) {
-            let apart = BTreeSet::from([1 + rng.below(self.nodes)]);
-            let until = now + rng.below(6_000);
+            let apart = BTreeSet::from([1 + rng.next_below(self.nodes)]);
+            let until = now + rng.next_below(6_000);
             self.part(&apart, until, rng.one_in(4), rng.one_in(4));
         }
         if rng.one_in(2_000) {
             let apart = (1..=self.nodes).filter(|_| rng.one_in(2)).collect();
-            let until = now + rng.below(4_000);
+            let until = now + rng.next_below(4_000);
             self.part(&apart, until, false, false);
         }
     }
@@ -106,42 +108,42 @@ impl Network {
     /// links.
     pub(crate) fn part(&mut self, apart: &BTreeSet<u64>, until: u64, hear: bool, are_heard: bool) {
         for other in (1..=self.nodes).filter(|other| !apart.contains(other)) {
-            for one in apart {
+            for node in apart {
                 if !hear {
-                    self.cuts.push((other, *one, until));
+                    self.blocked_links.push((other, *node, until));
                 }
                 if !are_heard {
-                    self.cuts.push((*one, other, until));
+                    self.blocked_links.push((*node, other, until));
                 }
             }
         }
     }
 
     /// Drops all Raft messages from `from` to `other`, and those that carry entries to any node, until the given time.
-    pub(crate) fn keep_from(&mut self, from: u64, other: Option<u64>, until: u64) {
-        self.kept_from = Some((from, other, until));
+    pub(crate) fn withhold_from(&mut self, from: u64, other: Option<u64>, until: u64) {
+        self.withheld = Some((from, other, until));
     }
 
-    fn is_kept(&self, now: u64, message: &Message) -> bool {
-        self.kept_from.is_some_and(|(from, other, until)| {
+    fn is_withheld(&self, now: u64, message: &Message) -> bool {
+        self.withheld.is_some_and(|(from, other, until)| {
             now < until && message.from == from && (other == Some(message.to) || !message.entries.is_empty())
         })
     }
 
     pub(crate) fn stop_faults(&mut self) {
         (self.loss, self.double, self.delay_ms_max) = (u64::MAX, u64::MAX, 5);
-        self.cuts.clear();
-        (self.kept_from, self.votes, self.late_answers) = (None, None, None);
+        self.blocked_links.clear();
+        (self.withheld, self.votes, self.late_responses) = (None, None, None);
     }
 
     pub(crate) fn send(&mut self, now: u64, from: Endpoint, to: Endpoint, packet: Packet, rng: &mut SimRng) {
         if let (Endpoint::Node(from), Endpoint::Node(to)) = (from, to)
-            && self.cuts.iter().any(|(cut_from, cut_to, _)| (*cut_from, *cut_to) == (from, to))
+            && self.blocked_links.iter().any(|(blocked_from, blocked_to, _)| (*blocked_from, *blocked_to) == (from, to))
         {
             return;
         }
         if let Packet::Raft(_, message) = &packet {
-            if self.is_kept(now, message) {
+            if self.is_withheld(now, message) {
                 return;
             }
             if message.get_msg_type() == MessageType::MsgRequestVoteResponse
@@ -153,16 +155,16 @@ impl Network {
         }
         if let Packet::Raft(_, message) = &packet
             && matches!(message.get_msg_type(), MessageType::MsgAppendResponse | MessageType::MsgSnapshot)
-            && let Some(rejections) = &mut self.late_answers
+            && let Some(rejections) = &mut self.late_responses
         {
             *rejections += u64::from(message.reject);
-            self.hold(now + 200 + rng.below(3_000), from, to, packet.clone());
+            self.hold(now + 200 + rng.next_below(3_000), from, to, packet.clone());
         }
         let copies = u64::from(!rng.one_in(self.loss)) + u64::from(rng.one_in(self.double));
         let mut arrivals = (0..copies).map(|_| {
             // Most packets arrive quickly, but a few are delayed by seconds.
-            let late = if rng.one_in(500) { rng.below(5_000) } else { 0 };
-            now + 1 + rng.below(self.delay_ms_max) + if self.loss == u64::MAX { 0 } else { late }
+            let late = if rng.one_in(500) { rng.next_below(5_000) } else { 0 };
+            now + 1 + rng.next_below(self.delay_ms_max) + if self.loss == u64::MAX { 0 } else { late }
         });
         let (first, second) = (arrivals.next(), arrivals.next());
         if let Some(at) = second {

@@ -185,9 +185,9 @@ impl Disk {
     }
 
     /// Deletes the stored outcomes of a shard's producer batches.
-    fn forget_outcomes(&self, place: Keyspace) {
+    fn forget_outcomes(&self, keyspace: Keyspace) {
         let mut batch = WriteBatch::default();
-        batch.delete_range(Family::Producers, key::all_outcomes(place));
+        batch.delete_range(Family::Producers, key::all_outcomes(keyspace));
         self.engine.write(batch).expect("engine write succeeds");
     }
 }
@@ -209,7 +209,7 @@ pub(crate) struct Process {
     pub(crate) meta: watch::Receiver<Arc<MetaState>>,
     /// The meta group index that this node must apply before its metadata is at least as new as at its start.
     pub(crate) current_from: u64,
-    pub(crate) tended: ReconcileState,
+    pub(crate) reconcile_state: ReconcileState,
     /// Whether replica reconciliation must run again even if the metadata does not change.
     is_pending: bool,
     /// Removed replicas as `(shard, generation)` that the meta group has not recorded yet.
@@ -223,10 +223,10 @@ pub(crate) struct Process {
     /// Reads that wait for their shard's group to apply the read index.
     pub(crate) waiting: Vec<(GroupId, u64, Requester, usize)>,
     pub(crate) exports: BTreeMap<u64, (GroupId, Export)>,
-    pub(crate) pulls: BTreeMap<GroupId, SnapshotTransfer>,
+    pub(crate) transfers: BTreeMap<GroupId, SnapshotTransfer>,
     pub(crate) rebuilds: Vec<Rebuild>,
     pub(crate) rollups: RollupCache,
-    pub(crate) covering: Vec<PendingMaterialization>,
+    pub(crate) materializations: Vec<PendingMaterialization>,
     /// Number of materializations committed.
     pub(crate) covered: u64,
     /// Per shard, its keyspace and the chunk before which everything is materialized.
@@ -234,7 +234,7 @@ pub(crate) struct Process {
     /// Per shard, its keyspace, its last sequence number and `covered` when the subscriber last read it.
     pub(crate) followed: BTreeMap<GroupId, (Keyspace, u64, u64)>,
     /// Groups that are hibernating.
-    pub(crate) asleep: BTreeSet<GroupId>,
+    pub(crate) hibernating: BTreeSet<GroupId>,
     pub(crate) next_tick: u64,
     /// Whether a tick or message has arrived since the last ready batch. The server's Raft thread waits for the same.
     pub(crate) is_woken: bool,
@@ -268,8 +268,8 @@ impl Node {
     /// Creates and starts one of the cluster's initial nodes.
     pub(crate) fn new(id: u64, nodes: u64, seed: u64, files: Arc<SegmentFiles>, bug: Bug) -> Self {
         let mut node = Self::empty(id, seed, files, bug);
-        let records = MetaState::formed((1..=nodes).map(|node| node_record(node, 0)));
-        MetaMachine::form(node.disk.engine.as_ref(), records).expect("the meta group bootstraps");
+        let records = MetaState::initial_records((1..=nodes).map(|node| node_record(node, 0)));
+        MetaMachine::bootstrap(node.disk.engine.as_ref(), records).expect("the meta group bootstraps");
         node.start(0);
         node
     }
@@ -295,27 +295,30 @@ impl Node {
             clock_record: None,
         };
         let ahead_ms = (seed % (2 * SKEW_MS_MAX)).cast_signed() - SKEW_MS_MAX.cast_signed();
-        let (process, paused_until, lags_until, is_lost) = (None, 0, 0, false);
+        let process = None;
+        let paused_until = 0;
+        let lags_until = 0;
+        let is_lost = false;
         Self { id, seed, bug, disk, process, paused_until, lags_until, is_lost, ahead_ms }
     }
 
     /// Starts the process from the disk. `heard` is the highest meta group index that any node has applied.
     pub(crate) fn start(&mut self, heard: u64) {
         let records = self.disk.log.groups().expect("log read succeeds");
-        let meta_place = records.iter().find(|(group, _)| *group == META).map(|(_, record)| record.keyspace);
-        let meta_place = meta_place.unwrap_or(META_KEYSPACE.0);
-        for place in replicas::orphan_keyspaces(&records, self.disk.engine.as_ref()).expect("engine read succeeds") {
-            destroy_keyspace(&self.disk.engine, place).expect("engine write succeeds");
+        let meta_keyspace = records.iter().find(|(group, _)| *group == META).map(|(_, record)| record.keyspace);
+        let meta_keyspace = meta_keyspace.unwrap_or(META_KEYSPACE.0);
+        for keyspace in replicas::orphan_keyspaces(&records, self.disk.engine.as_ref()).expect("engine read succeeds") {
+            destroy_keyspace(&self.disk.engine, keyspace).expect("engine write succeeds");
         }
         let epoch = self.disk.number() << 32;
         let timing = Timing { seed: self.seed, epoch, ..Timing::default() };
         let raft = RaftLoop::new(self.id, self.disk.log.clone(), timing).expect("log read succeeds");
         let mut raft = raft.with_limits(LIMITS);
-        let opened = MetaMachine::open(self.disk.engine.clone(), Keyspace(meta_place));
+        let opened = MetaMachine::open(self.disk.engine.clone(), Keyspace(meta_keyspace));
         let (machine, meta) = opened.expect("the meta group's state opens");
         let machine = Machine::Meta(Box::new(machine));
         let voters = meta.borrow().nodes().map(|node| node.id).collect();
-        let record = GroupRecord { keyspace: meta_place, members: Members::voting(voters), ..Default::default() };
+        let record = GroupRecord { keyspace: meta_keyspace, members: Members::voting(voters), ..Default::default() };
         raft.open(META, record, machine.applied()).expect("the group opens");
         self.process = Some(Process {
             raft,
@@ -328,7 +331,7 @@ impl Node {
             pauses: WritePauses::default(),
             meta,
             current_from: heard,
-            tended: ReconcileState::default(),
+            reconcile_state: ReconcileState::default(),
             is_pending: false,
             gone: Vec::new(),
             router: Router::default(),
@@ -338,14 +341,14 @@ impl Node {
             reads: BTreeMap::new(),
             waiting: Vec::new(),
             exports: BTreeMap::new(),
-            pulls: BTreeMap::new(),
+            transfers: BTreeMap::new(),
             rebuilds: Vec::new(),
             rollups: RollupCache::default(),
-            covering: Vec::new(),
+            materializations: Vec::new(),
             covered: 0,
             uncovered: BTreeMap::new(),
             followed: BTreeMap::new(),
-            asleep: BTreeSet::new(),
+            hibernating: BTreeSet::new(),
             next_tick: 0,
             is_woken: false,
             writing: Vec::new(),
@@ -450,7 +453,7 @@ impl Node {
             Bug::FirstShardTakesAll => TokenRange::FULL,
             _ => first_range(shard),
         };
-        let (engine, place) = (self.disk.engine.clone(), keyspace.0);
+        let (engine, keyspace_id) = (self.disk.engine.clone(), keyspace.0);
         if self.bug == Bug::OutcomesAreForgotten {
             self.disk.forget_outcomes(keyspace);
         }
@@ -466,7 +469,7 @@ impl Node {
         }
         let opened = match record {
             Some(record) => process.raft.open(group, record, machine.applied()),
-            None => process.raft.join(group, place),
+            None => process.raft.join(group, keyspace_id),
         };
         opened.expect("the group opens");
         process.applier().open(group, Machine::Shard(Box::new(machine)));
@@ -484,10 +487,11 @@ impl Node {
         process.ineligibility.failing.remove(&group);
         process.exports.retain(|_, (of, _)| *of != group);
         process.applier().destroy(group);
-        let rebuilds = process.rebuilds.extract_if(.., |rebuild| rebuild.group == group).map(|rebuild| rebuild.place);
-        let pulled = process.pulls.remove(&group).map(|pull| pull.place);
-        for place in rebuilds.chain(pulled).chain(state).collect::<Vec<_>>() {
-            destroy_keyspace(&self.disk.engine, place).expect("engine write succeeds");
+        let rebuilds =
+            process.rebuilds.extract_if(.., |rebuild| rebuild.group == group).map(|rebuild| rebuild.keyspace);
+        let fetched = process.transfers.remove(&group).map(|transfer| transfer.keyspace);
+        for keyspace in rebuilds.chain(fetched).chain(state).collect::<Vec<_>>() {
+            destroy_keyspace(&self.disk.engine, keyspace).expect("engine write succeeds");
         }
         self.handle_events();
     }
@@ -578,7 +582,7 @@ impl Node {
     /// The leader is required because a restarted replica does not know its commit index without one.
     pub(crate) fn is_idle(&self) -> bool {
         let Some(process) = &self.process else { return false };
-        let is_whole = |(group, machine): (&GroupId, &Machine)| {
+        let is_caught_up = |(group, machine): (&GroupId, &Machine)| {
             let bounds = self.disk.log.bounds(*group).expect("log read succeeds");
             process.raft.is_hibernating(*group)
                 && process.raft.role(*group).is_some_and(|role| role.leader != 0)
@@ -586,8 +590,12 @@ impl Node {
         };
         process.writing.is_empty()
             && process.queue.is_empty()
-            && process.pulls.is_empty()
-            && process.machines.iter().filter(|(group, _)| !process.colocated_shards.contains_key(group)).all(is_whole)
+            && process.transfers.is_empty()
+            && process
+                .machines
+                .iter()
+                .filter(|(group, _)| !process.colocated_shards.contains_key(group))
+                .all(is_caught_up)
     }
 
     pub(crate) fn describe(&self) -> String {
@@ -604,9 +612,9 @@ impl Node {
             )
         };
         let groups: Vec<String> = process.machines.iter().map(of).collect();
-        let pulls: Vec<_> = process.pulls.keys().collect();
+        let transfers: Vec<_> = process.transfers.keys().collect();
         format!(
-            "node {}: {}, transfers {pulls:?}, {} entries to apply",
+            "node {}: {}, transfers {transfers:?}, {} entries to apply",
             self.id,
             groups.join(", "),
             process.queue.len()
@@ -623,13 +631,14 @@ impl Node {
         let keyspace = process.machines.get(&META).ok_or_else(nothing)?.keyspace();
         let opened = MetaMachine::open(self.disk.engine.clone(), keyspace);
         let stored = opened.expect("the meta group's state opens").1.borrow().clone();
-        let known = process.meta.borrow().clone();
-        let same =
-            stored.games().eq(known.games()) && stored.shards().eq(known.shards()) && stored.nodes().eq(known.nodes());
+        let published = process.meta.borrow().clone();
+        let same = stored.games().eq(published.games())
+            && stored.shards().eq(published.shards())
+            && stored.nodes().eq(published.nodes());
         if same {
             Ok(stored)
         } else {
-            Err(Violation(format!("P5: metadata in memory {known:?} differs from {stored:?}")))
+            Err(Violation(format!("P5: metadata in memory {published:?} differs from {stored:?}")))
         }
     }
 

@@ -38,7 +38,7 @@ impl World {
     /// Starts a node. A node with a corrupt log does not start and counts as lost, even though most of its data is
     /// intact.
     pub(crate) fn start(&mut self, at: usize) {
-        if self.nodes[at].disk.log.is_whole() {
+        if self.nodes[at].disk.log.is_intact() {
             self.trace.note(self.now, ("start", at));
             self.nodes[at].start(self.heard);
         } else {
@@ -52,8 +52,10 @@ impl World {
         let (Some(state), id) = (self.newest_state(), self.nodes[at].id) else { return false };
         let goes_on = |voters: &[u64]| !voters.contains(&id) || voters.len() > LEFT_MIN;
         let rests = |shard: &ShardRecord| {
-            let asked = self.scenario_state.asked.get(&shard.id);
-            shard.wanted.is_empty() && goes_on(&shard.voters) && asked.is_none_or(|asked| *asked < shard.generation)
+            let requested = self.scenario_state.requested_moves.get(&shard.id);
+            shard.wanted.is_empty()
+                && goes_on(&shard.voters)
+                && requested.is_none_or(|requested| *requested < shard.generation)
         };
         let takes_part = |node: &NodeRecord| node.state() == NodeState::NodeActive && !self.is_lost(node.id);
         let leads = |node: &&Node| node.terms_led().into_iter().find(|(group, _)| *group == META).map(|(_, term)| term);

@@ -1,8 +1,8 @@
 //! The oracle, which checks invariants using client requests and responses, elected leaders, the entries that nodes
 //! apply, and the replicas' states.
 //!
-//! Violations name the guarantee in `docs/concepts/guarantees.md`: P1 (durable), P2 (linearizable), P3 (exactly once), P4
-//! (rollup = raw), P5 (replicas agree) or P6 (ordered).
+//! Violations name the guarantee in `docs/concepts/guarantees.md`: P1 (durable), P2 (linearizable), P3 (exactly once),
+//! P4 (rollup = raw), P5 (replicas agree) or P6 (ordered).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -54,12 +54,12 @@ struct MonotonicBounds {
     /// The upper bound: increments sent, whether acknowledged or not.
     sent: u64,
     /// The lower bound: the highest value that any client has observed.
-    told: u64,
+    observed: u64,
 }
 
 impl MonotonicBounds {
-    fn tell(&mut self, seen: u64) {
-        self.told = seen.max(self.told);
+    fn observe(&mut self, seen: u64) {
+        self.observed = seen.max(self.observed);
     }
 }
 
@@ -101,19 +101,19 @@ struct AgreedHashes(BTreeMap<GroupId, Vec<u64>>);
 impl AgreedHashes {
     /// Records the first hash seen at an index, and returns whether `hash` equals it.
     fn is(&mut self, group: GroupId, index: u64, hash: u64) -> bool {
-        let (known, place) = (self.0.entry(group).or_default(), usize::try_from(index).unwrap_or_default());
-        if known.len() <= place {
-            known.resize(place + 1, 0);
+        let (hashes, position) = (self.0.entry(group).or_default(), usize::try_from(index).unwrap_or_default());
+        if hashes.len() <= position {
+            hashes.resize(position + 1, 0);
         }
-        if known[place] == 0 {
-            known[place] = hash;
+        if hashes[position] == 0 {
+            hashes[position] = hash;
         }
-        known[place] == hash
+        hashes[position] == hash
     }
 
     /// Returns the highest recorded index.
     fn last(&self, group: GroupId) -> u64 {
-        self.0.get(&group).map_or(0, |known| known.len() as u64 - 1)
+        self.0.get(&group).map_or(0, |hashes| hashes.len() as u64 - 1)
     }
 }
 
@@ -196,22 +196,22 @@ impl Player {
 
 /// Returns `access` with its result filled in, and the register's value after it. Returns `None` for an unexpected
 /// result.
-fn answered(access: Access, result: &outcome::Result) -> Option<(Access, register::Value)> {
+fn with_result(access: Access, result: &outcome::Result) -> Option<(Access, register::Value)> {
     Some(match (access, result) {
         (Access::Put(to), outcome::Result::Mutated(_)) => (access, Some(to)),
         (Access::Delete, outcome::Result::Mutated(_)) => (access, None),
         (Access::Add { by, .. }, outcome::Result::Mutated(mutated)) => {
-            let answer = int(mutated.values.first());
-            (Access::Add { by, answer: Some(answer?) }, answer)
+            let response = int(mutated.values.first());
+            (Access::Add { by, response: Some(response?) }, response)
         }
         (Access::CompareAndSet { from, to, .. }, outcome::Result::Mutated(_)) => {
-            (Access::CompareAndSet { from, to, answer: Some(Ok(())) }, Some(to))
+            (Access::CompareAndSet { from, to, response: Some(Ok(())) }, Some(to))
         }
         (Access::CompareAndSet { from, to, .. }, outcome::Result::Rejected(rejection))
             if rejection.reason() == command::rejection::Reason::PreconditionFailed =>
         {
             let found = int(rejection.found.as_ref());
-            (Access::CompareAndSet { from, to, answer: Some(Err(found)) }, found)
+            (Access::CompareAndSet { from, to, response: Some(Err(found)) }, found)
         }
         _ => return None,
     })
@@ -252,7 +252,13 @@ impl Oracle {
     }
 
     /// Checks that the entry committed on a node equals the entry at the same index on other nodes.
-    pub(crate) fn handed_out(&mut self, node: u64, group: GroupId, index: u64, hash: u64) -> Result<(), Violation> {
+    pub(crate) fn check_committed(
+        &mut self,
+        node: u64,
+        group: GroupId,
+        index: u64,
+        hash: u64,
+    ) -> Result<(), Violation> {
         if !self.entries.is(group, index, hash) {
             return broken(format!("node {node} committed a conflicting entry at index {index} of {group}"));
         }
@@ -285,9 +291,10 @@ impl Oracle {
         &mut self,
         group: GroupId,
         command: &[u8],
-        answer: &machine::ApplyOutcome,
+        applied: &machine::ApplyOutcome,
     ) -> Result<(), Violation> {
-        let machine::ApplyOutcome::Shard(Outcome { result: Some(outcome::Result::Appended(appended)) }) = answer else {
+        let machine::ApplyOutcome::Shard(Outcome { result: Some(outcome::Result::Appended(appended)) }) = applied
+        else {
             return Ok(());
         };
         let events = match Command::decode(command).ok().and_then(|command| command.body) {
@@ -297,8 +304,8 @@ impl Oracle {
         };
         // A duplicate of an already acknowledged batch has no sequence numbers in its outcome. A workload checks its
         // own events.
-        let known = events.iter().filter(|event| appended.count > 0 && event.event_type != workload::EVENT_TYPE);
-        for (event, seq) in known.zip(appended.first_seq..) {
+        let tracked = events.iter().filter(|event| appended.count > 0 && event.event_type != workload::EVENT_TYPE);
+        for (event, seq) in tracked.zip(appended.first_seq..) {
             let id = identity(event);
             let Some(sent) = self.events.get_mut(&id) else {
                 return broken(format!("P6: event {id} of {} was never sent", event.player_id));
@@ -420,7 +427,7 @@ impl Oracle {
     }
 
     /// Returns whether a game is known to exist.
-    pub(crate) fn is_made(&self, game: usize) -> bool {
+    pub(crate) fn game_exists(&self, game: usize) -> bool {
         self.games.contains_key(&game)
     }
 
@@ -447,21 +454,22 @@ impl Oracle {
         self.time += 1;
         let Some(player) = operation.player() else { return OperationStart::default() };
         let Player { counter, last_seq, .. } = &self.players[player];
-        OperationStart { time: self.time, counter: counter.told, last_seq: *last_seq }
+        OperationStart { time: self.time, counter: counter.observed, last_seq: *last_seq }
     }
 
-    /// Adds an operation to a register's history. `told` is the value after it, or `None` if the outcome is unknown.
+    /// Adds an operation to a register's history. `value_after` is the value after it, or `None` if the outcome is
+    /// unknown.
     pub(crate) fn accessed(
         &mut self,
         player: usize,
         began: OperationStart,
         access: Access,
-        told: Option<register::Value>,
+        value_after: Option<register::Value>,
     ) {
         self.time += 1;
         let player = &mut self.players[player];
-        player.register = told.unwrap_or(player.register);
-        player.calls.push(Call { access, began: began.time, ended: told.map(|_| self.time) });
+        player.register = value_after.unwrap_or(player.register);
+        player.calls.push(Call { access, began: began.time, ended: value_after.map(|_| self.time) });
     }
 
     pub(crate) fn acknowledged(
@@ -500,10 +508,10 @@ impl Oracle {
                 if !player.counters.insert(counter) {
                     return broken(format!("P3: two increments of p{of} returned {counter}"));
                 }
-                player.counter.tell(counter);
+                player.counter.observe(counter);
             }
             (Operation::Access { player, access, .. }, Some(result)) => {
-                let Some((access, holds)) = answered(*access, result) else {
+                let Some((access, holds)) = with_result(*access, result) else {
                     return broken(format!("{operation:?} returned unexpected outcome {outcome:?}"));
                 };
                 self.accessed(*player, began, access, Some(holds));
@@ -562,7 +570,7 @@ impl Oracle {
             ));
         }
         self.accessed(of, began, Access::Read(seen.register), Some(seen.register));
-        self.players[of].counter.tell(seen.counter);
+        self.players[of].counter.observe(seen.counter);
         self.players[of].sees(seen.last_seq);
         Ok(())
     }
@@ -575,12 +583,13 @@ impl Oracle {
             return broken(format!("P1: expected the games {names:?}, found {meta:?}"));
         }
         let mut shards = 0;
-        for (game, told) in &self.games {
+        for (game, created) in &self.games {
             let Some(record) = meta.game(&game_name(*game)) else { continue };
             // Splits add shards.
-            let has_told = |told: &GameRecord| *record == GameRecord { shards: record.shards, ..told.clone() };
-            if told.as_ref().is_some_and(|told| !has_told(told)) {
-                return broken(format!("P1: game was created as {told:?} but is stored as {record:?}"));
+            let matches_created =
+                |created: &GameRecord| *record == GameRecord { shards: record.shards, ..created.clone() };
+            if created.as_ref().is_some_and(|created| !matches_created(created)) {
+                return broken(format!("P1: game was created as {created:?} but is stored as {record:?}"));
             }
             let given = TokenRange::cut(GAME_SHARDS[*game]);
             let found = meta.shards().filter(|shard| shard.game == record.id);
@@ -598,10 +607,14 @@ impl Oracle {
         if meta.shards().filter(|shard| Some(shard.game) != workload_game).count() != shards {
             return broken(format!("P1: expected {shards} shards in total, found {meta:?}"));
         }
-        let says = |said: &NodeRecord, node: &NodeRecord| (said.id, &said.grpc_addr) == (node.id, &node.grpc_addr);
-        let is_said =
-            |node: &NodeRecord| says(&node_record(node.id, 0), node) || self.addrs.iter().any(|said| says(said, node));
-        if !meta.nodes().map(|node| node.id).eq(nodes) || !meta.nodes().all(is_said) {
+        let is_same_node = |announced: &NodeRecord, node: &NodeRecord| {
+            (announced.id, &announced.grpc_addr) == (node.id, &node.grpc_addr)
+        };
+        let is_announced = |node: &NodeRecord| {
+            is_same_node(&node_record(node.id, 0), node)
+                || self.addrs.iter().any(|announced| is_same_node(announced, node))
+        };
+        if !meta.nodes().map(|node| node.id).eq(nodes) || !meta.nodes().all(is_announced) {
             return broken(format!("node ids or addresses differ from those registered: {meta:?}"));
         }
         Ok(())
@@ -610,7 +623,7 @@ impl Oracle {
     /// Checks that every register's history is linearizable. Returns the number of undecided registers.
     pub(crate) fn registers(&self) -> Result<u64, Violation> {
         let mut undecided = 0;
-        for (place, Player { calls, .. }) in self.players.iter().enumerate() {
+        for (index, Player { calls, .. }) in self.players.iter().enumerate() {
             match register::check(calls, STEPS_MAX) {
                 Verdict::Linearizable => {}
                 Verdict::Undecided => undecided += 1,
@@ -619,7 +632,7 @@ impl Oracle {
                     let around = calls.iter().filter(|other| other.ended.is_none_or(|ended| ended > began));
                     let around: Vec<_> = around.filter(|other| Some(other.began) < ended).collect();
                     return broken(format!(
-                        "P2: the register of p{place} is not linearizable at {access:?}; concurrent calls: {around:?}"
+                        "P2: the register of p{index} is not linearizable at {access:?}; concurrent calls: {around:?}"
                     ));
                 }
             }
@@ -644,18 +657,18 @@ impl Oracle {
             {
                 return broken(format!("P3: {event:?} is stored twice"));
             }
-            for (place, player) in self.players.iter().enumerate() {
+            for (index, player) in self.players.iter().enumerate() {
                 let is_owner = player.game == game && range(shard).contains(player.token);
                 let sent = if is_owner { player.counter.sent } else { 0 };
-                let Observation { counter, register, .. } = node.read(group, place);
+                let Observation { counter, register, .. } = node.read(group, index);
                 if counter != sent || (register.is_some() && !is_owner) {
                     return broken(format!(
-                        "P3: {sent} increments of p{place} were acknowledged by {group}, but the counter is {counter} \
+                        "P3: {sent} increments of p{index} were acknowledged by {group}, but the counter is {counter} \
                          and the register is {register:?}"
                     ));
                 }
                 if is_owner {
-                    last.push((place, register));
+                    last.push((index, register));
                 }
             }
         }

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use galoo_cluster::{
-    pipeline::{Finished, Pipeline, Plan, Ticket, Turn},
+    pipeline::{Finished, Pipeline, Plan, Readiness, Ticket},
     router::Game,
 };
 use galoo_consensus::GroupId;
@@ -80,7 +80,7 @@ fn partition(game: &Game, events: &[Event]) -> Vec<Part> {
     let batch = game.partition(events.iter().map(|event| event.player_id.as_str()));
     let mut parts = Vec::new();
     for part in batch.parts() {
-        let events = part.places().map(|place| events[place].clone()).collect();
+        let events = part.indexes().map(|index| events[index].clone()).collect();
         parts.push(Part { shard: GroupId(part.shard.0), range: part.range, events });
     }
     parts
@@ -97,7 +97,7 @@ impl Attempt {
             Plan::Now(after) => {
                 parts.into_iter().zip(after).for_each(|(part, after)| attempt.propose(world, part, after));
             }
-            Plan::InTurn => {
+            Plan::Deferred => {
                 attempt.blocks_stream = true;
                 attempt.waiting.push(events.to_vec());
             }
@@ -138,8 +138,8 @@ impl Attempt {
                 Some(_) => return Err(Violation(format!("{:?} returned unexpected outcome {outcome:?}", self.id))),
             }
         }
-        let turn = pipeline.turn(self.ticket);
-        if turn == Turn::Go {
+        let readiness = pipeline.readiness(self.ticket);
+        if readiness == Readiness::Go {
             self.blocks_stream = false;
             for events in std::mem::take(&mut self.waiting) {
                 partition(game, &events).into_iter().for_each(|part| self.propose(world, part, None));
@@ -148,7 +148,7 @@ impl Attempt {
         if self.proposed.is_empty() && self.waiting.is_empty() {
             return Ok(Some(Finished::Decided));
         }
-        let has_failed = (turn == Turn::Blocked && self.proposed.is_empty()) || world.now >= self.deadline;
+        let has_failed = (readiness == Readiness::Blocked && self.proposed.is_empty()) || world.now >= self.deadline;
         if has_failed {
             self.proposed.keys().for_each(|call| world.calls.cancel(*call));
         }
@@ -159,7 +159,7 @@ impl Attempt {
 impl OrderedAppends {
     fn add_batch(&mut self, world: &mut World) {
         let first = self.sent.len() as u64;
-        let ids = first..=first + world.rng.below(BATCH_EVENTS_MAX);
+        let ids = first..=first + world.rng.next_below(BATCH_EVENTS_MAX);
         let events: Vec<Event> = ids.map(|id| random_event(&mut world.rng, id, 0)).collect();
         self.sent.extend_from_slice(&events);
         self.batches += 1;

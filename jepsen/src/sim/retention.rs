@@ -96,7 +96,7 @@ impl Workload for Retention {
             if world.rng.one_in(2) {
                 self.current.push(self.sent);
             } else {
-                time_ms -= RETENTION_MS - world.rng.below(REMAINING_MS_MAX);
+                time_ms -= RETENTION_MS - world.rng.next_below(REMAINING_MS_MAX);
             }
             self.writer.append(random_event(&mut world.rng, self.sent, time_ms.cast_signed()));
         }

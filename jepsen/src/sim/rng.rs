@@ -17,17 +17,17 @@ impl SimRng {
     }
 
     /// Returns a number in `0..end` without a division (Lemire 2019).
-    pub(crate) fn below(&mut self, end: u64) -> u64 {
+    pub(crate) fn next_below(&mut self, end: u64) -> u64 {
         let product = u128::from(self.next()) * u128::from(end);
         u64::try_from(product >> 64).unwrap_or_default()
     }
 
     /// Returns a random element of `values`.
     pub(crate) fn of<'a, T>(&mut self, values: &'a [T]) -> &'a T {
-        &values[usize::try_from(self.below(values.len() as u64)).unwrap_or_default()]
+        &values[usize::try_from(self.next_below(values.len() as u64)).unwrap_or_default()]
     }
 
     pub(crate) fn one_in(&mut self, times: u64) -> bool {
-        self.below(times) == 0
+        self.next_below(times) == 0
     }
 }

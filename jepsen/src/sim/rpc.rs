@@ -88,7 +88,7 @@ impl Calls {
     }
 
     /// Handles a node's response to any attempt of a call.
-    pub(super) fn answered(&mut self, now: u64, number: u64, response: Response) {
+    pub(super) fn handle_response(&mut self, now: u64, number: u64, response: Response) {
         if let Some(slot) = self.submitted.get_mut(&number) {
             *slot = Some(response);
             return;
@@ -122,7 +122,9 @@ impl Node {
         let command =
             Command { version: galoo_storage::shard::FORMAT_VERSION, hlc: self.clock(now).0, body: Some(body) };
         let Some(process) = &mut self.process else { return false };
-        let (group, ticket, mut command) = (process.group_of(shard), process.ticket(), command.encode_to_vec());
+        let group = process.group_of(shard);
+        let ticket = process.ticket();
+        let mut command = command.encode_to_vec();
         let is_accepted = process.raft.propose(group, ticket, addressed(&mut command, shard, group)).is_ok();
         if let Some(requester) = requester.filter(|_| is_accepted) {
             process.proposals.insert(ticket, requester);
@@ -143,7 +145,7 @@ impl World {
             };
             let leaders = self.leaders_of(target);
             let to = if leaders.is_empty() { self.some_node() } else { *self.rng.of(&leaders) };
-            *retry_at = now + TIMEOUT_MS + self.rng.below(TIMEOUT_MS);
+            *retry_at = now + TIMEOUT_MS + self.rng.next_below(TIMEOUT_MS);
             let packet = Packet::Call { number: *number, call: call.clone() };
             self.network.send(now, Endpoint::Client(CLIENT), Endpoint::Node(to), packet, &mut self.rng);
         }
@@ -192,11 +194,11 @@ impl World {
                 }
                 let (ticket, leased) = (process.ticket(), process.raft.leases().read_index(group, boot_time));
                 if let Some(index) = leased {
-                    self.answer(at, requester, Response::ReadIndex(index));
+                    self.send_response(at, requester, Response::ReadIndex(index));
                 } else if process.raft.read(group, ticket).is_ok() {
                     process.reads.insert(ticket, (group, requester, 0));
                 } else {
-                    self.answer(at, requester, Response::Refused { leader: 0 });
+                    self.send_response(at, requester, Response::Refused { leader: 0 });
                 }
             }
         }
@@ -204,7 +206,7 @@ impl World {
 
     fn propose_or_refuse(&mut self, at: usize, DeferredCommand { requester, shard, body }: DeferredCommand) {
         if !self.nodes[at].propose(self.now, shard, body, Some(requester)) {
-            self.answer(at, requester, Response::Refused { leader: 0 });
+            self.send_response(at, requester, Response::Refused { leader: 0 });
         }
     }
 

@@ -63,26 +63,26 @@ pub(crate) struct ScenarioState {
     /// block the clients.
     pub(crate) lure: Option<(u64, u64)>,
     /// Per shard, the generation on which the last requested replica move was based.
-    pub(crate) asked: BTreeMap<u64, u64>,
+    pub(crate) requested_moves: BTreeMap<u64, u64>,
 }
 
 /// All scenarios.
 pub const SCENARIOS: &[Scenario] = &[
     trigger("R1", "a membership change starts before the previous one is applied", |world| {
         world.each_at_random(300, Node::leads_any, |world, at| {
-            world.nodes[at].lags_until = world.now + 500 + world.rng.below(2_000);
+            world.nodes[at].lags_until = world.now + 500 + world.rng.next_below(2_000);
             let Some(state) = world.newest_state() else { return };
             state.shards().for_each(|shard| world.move_replicas(&state, shard));
         })
     }),
-    trigger("R2", "a node forgets its vote in a crash and votes again in the same term", ask_two_for_votes),
+    trigger("R2", "a node forgets its vote in a crash and votes again in the same term", start_competing_elections),
     trigger("R3", "a replica removed before its first snapshot restores stale state", |world| {
         world.move_some(200);
         world.each_at_random(10, Node::lacks_state, |world, at| {
             let Some(state) = world.newest_state() else { return };
             for group in world.nodes[at].groups_without_state() {
                 if let Some(shard) = state.shard(ShardId(group.0)) {
-                    world.take_back(shard, at);
+                    world.request_replica_removal(shard, at);
                 }
             }
             world.crash(at);
@@ -94,9 +94,9 @@ pub const SCENARIOS: &[Scenario] = &[
             state.shards().any(|shard| hosts(shard).contains(&node.id) && !wanted(shard).contains(&node.id))
         };
         world.each_at_random(50, leaves, |world, at| {
-            world.cut_off(at, 4_000);
+            world.isolate(at, 4_000);
             let node = world.nodes[at].id;
-            world.clients.iter_mut().for_each(|client| client.turn_to(node));
+            world.clients.iter_mut().for_each(|client| client.redirect_to(node));
         })
     }),
     trigger("R6", "a pause between the leadership check and the read causes a stale read", |world| {
@@ -104,10 +104,10 @@ pub const SCENARIOS: &[Scenario] = &[
         let now = world.now;
         for (at, _) in world.scenario_state.paused.extract_if(.., |(_, until)| *until <= now) {
             let node = world.nodes[at].id;
-            world.clients.iter_mut().for_each(|client| client.turn_to(node));
+            world.clients.iter_mut().for_each(|client| client.redirect_to(node));
         }
         world.each_at_random(100, Node::has_reads, |world, at| {
-            let until = world.now + 1_500 + world.rng.below(4_000);
+            let until = world.now + 1_500 + world.rng.next_below(4_000);
             world.nodes[at].pause(until);
             world.network.part(&BTreeSet::from([world.nodes[at].id]), until + 1_000, false, false);
             world.scenario_state.paused.push((at, until));
@@ -118,7 +118,7 @@ pub const SCENARIOS: &[Scenario] = &[
             return Ok(());
         }
         world.each_at_random(20, Node::leads_hibernating, |world, at| {
-            let (node, until) = (world.nodes[at].id, world.now + 4_000 + world.rng.below(4_000));
+            let (node, until) = (world.nodes[at].id, world.now + 4_000 + world.rng.next_below(4_000));
             world.network.part(&BTreeSet::from([node]), until, false, false);
             world.scenario_state.lure = Some((node, until));
         })
@@ -129,24 +129,24 @@ pub const SCENARIOS: &[Scenario] = &[
             |node| node.has_reads() && node.leads_any(),
             |world, at| {
                 let to = world.some_node();
-                world.hand_over(at, to);
+                world.transfer_leaderships(at, to);
             },
         )
     }),
     trigger("R9", "a partitioned node diverges after a restart", |world| {
         world.each_at_random(2_500, Node::is_up, |world, at| {
-            world.cut_off(at, 6_000);
+            world.isolate(at, 6_000);
             world.crash(at);
         })
     }),
     trigger("R10", "a new leader serves reads before committing an entry in its term", |world| {
         for at in 0..world.nodes.len() {
             for (group, term) in world.nodes[at].terms_led() {
-                let known = world.scenario_state.terms.insert(group, term);
-                if known.is_none_or(|known| known < term) {
+                let previous = world.scenario_state.terms.insert(group, term);
+                if previous.is_none_or(|previous| previous < term) {
                     let node = world.nodes[at].id;
-                    world.clients.iter_mut().for_each(|client| client.turn_to(node));
-                    world.sprung(at);
+                    world.clients.iter_mut().for_each(|client| client.redirect_to(node));
+                    world.record_trigger(at);
                 }
             }
         }
@@ -157,9 +157,9 @@ pub const SCENARIOS: &[Scenario] = &[
             40,
             |node| node.leads_any() && node.has_proposals(),
             |world, at| {
-                world.cut_off(at, 3_000);
+                world.isolate(at, 3_000);
                 let node = world.nodes[at].id;
-                world.clients.iter_mut().for_each(|client| client.turn_to(node));
+                world.clients.iter_mut().for_each(|client| client.redirect_to(node));
             },
         )
     }),
@@ -175,14 +175,14 @@ pub const SCENARIOS: &[Scenario] = &[
             && world.rng.one_in(60)
         {
             (0..world.nodes.len()).for_each(|at| world.crash(at));
-            world.sprung(0);
+            world.record_trigger(0);
         }
         Ok(())
     }),
     loss("R18", "a node skips a corrupt log record and continues", |world| {
         world.lose_at_random(400, |world, at| {
             world.crash(at);
-            world.nodes[at].disk.log.damage();
+            world.nodes[at].disk.log.corrupt_record();
             world.start(at);
         })
     }),
@@ -190,7 +190,7 @@ pub const SCENARIOS: &[Scenario] = &[
         for node in std::mem::take(world.network.votes.get_or_insert_default()) {
             let at = usize::try_from(node - 1).unwrap_or_default();
             if world.can_lose(at) {
-                world.sprung(at);
+                world.record_trigger(at);
                 world.lose(at);
             }
         }
@@ -199,24 +199,24 @@ pub const SCENARIOS: &[Scenario] = &[
     trigger(
         "R22",
         "a long-paused node never catches up: the log is truncated past each snapshot before it is installed",
-        |world| come_back_late(world, |node, until| node.pause(until)),
+        |world| impair_and_catch_up(world, |node, until| node.pause(until)),
     ),
     trigger("R24", "one full disk stops the whole cluster", |world| {
         world.each_at_random(600, Node::leads_any, |world, at| {
-            world.nodes[at].disk.full_until = world.now + 1_000 + world.rng.below(8_000);
+            world.nodes[at].disk.full_until = world.now + 1_000 + world.rng.next_below(8_000);
         })
     }),
     trigger("R26", "a node with a slow disk keeps its leaderships", |world| {
         world.each_at_random(600, Node::leads_any, |world, at| {
-            world.nodes[at].disk.slow_until = world.now + 1_000 + world.rng.below(8_000);
+            world.nodes[at].disk.slow_until = world.now + 1_000 + world.rng.next_below(8_000);
         })
     }),
     trigger("R28", "a replica that lags never catches up while clients write", |world| {
-        come_back_late(world, |node, until| node.lags_until = until)
+        impair_and_catch_up(world, |node, until| node.lags_until = until)
     }),
     trigger("R30", "a replica is rebuilt from a stale former leader", take_stale_state),
     trigger("R31", "a delayed rejection moves a follower's next index back to its match index", |world| {
-        world.trace.report.sprung = *world.network.late_answers.get_or_insert_default();
+        world.trace.report.triggers = *world.network.late_responses.get_or_insert_default();
         Ok(())
     }),
     trigger("R32", "a restarted node leaves a joint configuration that was not committed", |world| {
@@ -227,11 +227,11 @@ pub const SCENARIOS: &[Scenario] = &[
     }),
     trigger("R37", "clocks jump by an hour, forwards and backwards", |world| {
         world.each_at_random(400, Node::is_up, |world, at| {
-            world.nodes[at].ahead_ms = world.rng.below(7_200_000).cast_signed() - 3_600_000;
+            world.nodes[at].ahead_ms = world.rng.next_below(7_200_000).cast_signed() - 3_600_000;
         })
     }),
     trigger("back", "responses from a removed replica count after it rejoins empty", |world| {
-        world.network.late_answers.get_or_insert_default();
+        world.network.late_responses.get_or_insert_default();
         world.move_some(100);
         world.each_at_random(20, Node::lacks_state, |_, _| {})
     }),
@@ -261,7 +261,7 @@ pub const SCENARIOS: &[Scenario] = &[
     workload("order", "retries reorder the pipelined batches of a stream", ordered_appends::new, |world| {
         world.each_at_random(1_000, Node::leads_any, |world, at| {
             let to = world.some_node();
-            world.hand_over(at, to);
+            world.transfer_leaderships(at, to);
         })
     }),
     // These workloads inject their own faults, and count crashed coordinators and late commands as triggers.
@@ -272,12 +272,12 @@ pub const SCENARIOS: &[Scenario] = &[
 ];
 
 /// Transfers leadership to two nodes at once. A node that grants a vote crashes and restarts before the second request.
-fn ask_two_for_votes(world: &mut World) -> Result<(), Violation> {
+fn start_competing_elections(world: &mut World) -> Result<(), Violation> {
     for node in std::mem::take(world.network.votes.get_or_insert_default()) {
         let at = usize::try_from(node - 1).unwrap_or_default();
         world.crash(at);
         world.start(at);
-        world.sprung(at);
+        world.record_trigger(at);
     }
     world.each_at_random(300, Node::leads_any, |world, at| {
         let two = [world.some_node(), world.some_node()];
@@ -295,7 +295,7 @@ fn take_stale_state(world: &mut World) -> Result<(), Violation> {
             for to in (0..world.nodes.len()).filter(|to| *to != from) {
                 if world.nodes[to].runs(world.now) {
                     world.rebuild(to, from);
-                    world.sprung(to);
+                    world.record_trigger(to);
                 }
             }
             Ok(())
@@ -325,13 +325,13 @@ fn lose_mover(world: &mut World) -> Result<(), Violation> {
         let group = GroupId(shard.id);
         let leads = |node: &Node| node.terms_led().into_iter().find(|(of, _)| *of == group).map(|(_, term)| term);
         let leader = (0..world.nodes.len()).filter_map(|at| Some((leads(&world.nodes[at])?, at))).max();
-        let known = world.scenario_state.moved.get(&shard.id).copied();
-        match (known, leader) {
+        let previous = world.scenario_state.moved.get(&shard.id).copied();
+        match (previous, leader) {
             (Some(Some(mover)), _) if shard.wanted.is_empty() => {
                 world.scenario_state.moved.remove(&shard.id);
                 if world.can_lose(mover) {
                     world.lose(mover);
-                    world.sprung(mover);
+                    world.record_trigger(mover);
                 }
             }
             (_, _) if shard.wanted.is_empty() => drop(world.scenario_state.moved.remove(&shard.id)),
@@ -341,7 +341,7 @@ fn lose_mover(world: &mut World) -> Result<(), Violation> {
                 let knows = |other: &&Node| shard.wanted.contains(&other.id) && other.id != node;
                 let next =
                     world.nodes.iter().filter(knows).max_by_key(|other| other.last_index(group)).map(|next| next.id);
-                world.network.keep_from(node, next, world.now + 1_500);
+                world.network.withhold_from(node, next, world.now + 1_500);
             }
             (None, Some((_, at))) if world.nodes[at].changes_members(group) => {
                 world.scenario_state.moved.insert(shard.id, None);
@@ -353,32 +353,33 @@ fn lose_mover(world: &mut World) -> Result<(), Violation> {
 }
 
 /// Impairs a node for 12 seconds while clients write. It must catch up within another 10 seconds under the same load.
-fn come_back_late(world: &mut World, harm: fn(&mut Node, u64)) -> Result<(), Violation> {
+fn impair_and_catch_up(world: &mut World, harm: fn(&mut Node, u64)) -> Result<(), Violation> {
     const HANGS_AT_MS: u64 = 8_000;
     const HANGS_MS: u64 = 12_000;
     const CATCHES_UP_MS: u64 = 10_000;
     // Disable the other faults, since catching up cannot be required while they continue.
-    world.hardship = u64::MAX >> 4;
+    world.fault_interval = u64::MAX >> 4;
     world.network.stop_faults();
     if world.now == HANGS_AT_MS {
-        let at = usize::try_from(world.rng.below(world.nodes.len() as u64)).unwrap_or_default();
+        let at = usize::try_from(world.rng.next_below(world.nodes.len() as u64)).unwrap_or_default();
         harm(&mut world.nodes[at], world.now + HANGS_MS);
         world.scenario_state.late = Some((at, world.now + HANGS_MS + CATCHES_UP_MS, BTreeMap::new()));
-        world.sprung(at);
+        world.record_trigger(at);
     }
-    let Some((at, until, elsewhere)) = &mut world.scenario_state.late else { return Ok(()) };
+    let Some((at, until, applied_by_others)) = &mut world.scenario_state.late else { return Ok(()) };
     if world.now + CATCHES_UP_MS < *until {
         return Ok(());
     }
-    if elsewhere.is_empty() {
+    if applied_by_others.is_empty() {
         for (group, applied) in world.nodes.iter().flat_map(Node::entries_applied) {
-            let most = elsewhere.entry(group).or_default();
+            let most = applied_by_others.entry(group).or_default();
             *most = applied.max(*most);
         }
     }
     let (node, applied) = (&world.nodes[*at], world.nodes[*at].entries_applied());
-    let behind = elsewhere.iter().find(|(group, index)| applied.get(*group).is_none_or(|applied| applied < *index));
-    match behind {
+    let lagging =
+        applied_by_others.iter().find(|(group, index)| applied.get(*group).is_none_or(|applied| applied < *index));
+    match lagging {
         None => world.scenario_state.late = None,
         Some((group, index)) if world.now >= *until => {
             let node = node.describe();
@@ -423,15 +424,15 @@ impl World {
     fn lose_at_random(&mut self, one_in: u64, harm: fn(&mut Self, usize)) -> Result<(), Violation> {
         for at in 0..self.nodes.len() {
             if self.rng.one_in(one_in) && !self.nodes[at].is_lost && self.can_lose(at) {
-                self.sprung(at);
+                self.record_trigger(at);
                 harm(self, at);
             }
         }
         Ok(())
     }
 
-    pub(crate) fn sprung(&mut self, at: usize) {
-        self.trace.report.sprung += 1;
+    pub(crate) fn record_trigger(&mut self, at: usize) {
+        self.trace.report.triggers += 1;
         self.trace.note(self.now, ("triggered", at));
     }
 
@@ -444,7 +445,7 @@ impl World {
     ) -> Result<(), Violation> {
         for at in 0..self.nodes.len() {
             if self.nodes[at].runs(self.now) && holds(&self.nodes[at]) && self.rng.one_in(one_in) {
-                self.sprung(at);
+                self.record_trigger(at);
                 harm(self, at);
             }
         }
@@ -452,8 +453,8 @@ impl World {
     }
 
     /// Partitions a node from all others for 500 ms plus up to `ms_max`.
-    fn cut_off(&mut self, at: usize, ms_max: u64) {
-        let until = self.now + 500 + self.rng.below(ms_max);
+    fn isolate(&mut self, at: usize, ms_max: u64) {
+        let until = self.now + 500 + self.rng.next_below(ms_max);
         self.network.part(&BTreeSet::from([self.nodes[at].id]), until, false, false);
     }
 }

@@ -81,8 +81,8 @@ pub(super) fn new() -> Box<dyn Workload> {
 /// Skews the wall clocks of random nodes by up to an hour, and delays their apply.
 pub(super) fn skew_and_lag(world: &mut World) -> Result<(), Violation> {
     world.each_at_random(FAULT_ONE_IN, Node::is_up, |world, at| {
-        world.nodes[at].ahead_ms = world.rng.below(7_200_000).cast_signed() - 3_600_000;
-        world.nodes[at].lags_until = world.now + world.rng.below(1_000);
+        world.nodes[at].ahead_ms = world.rng.next_below(7_200_000).cast_signed() - 3_600_000;
+        world.nodes[at].lags_until = world.now + world.rng.next_below(1_000);
     })
 }
 
@@ -158,7 +158,7 @@ impl Read {
         self.views.push(view);
         if self.views.len() < self.shards.len() {
             if !self.is_pausing {
-                self.open_at = world.now + world.rng.below(VIEW_GAP_MS_MAX);
+                self.open_at = world.now + world.rng.next_below(VIEW_GAP_MS_MAX);
             }
             return false;
         }
@@ -189,13 +189,13 @@ impl SnapshotReads {
         let latest = writes().filter(|(id, _)| found.contains(id)).map(|(id, write)| (write.began, id)).max();
         for (id, write) in writes().filter(|(id, _)| !found.contains(id)) {
             let Some(acknowledged) = write.acknowledged else { continue };
-            let successor = match latest {
+            let later_operation = match latest {
                 _ if acknowledged < read.began => "the read".to_owned(),
                 Some((began, later)) if acknowledged < began => format!("its event {later}"),
                 _ => continue,
             };
             return Err(Violation(format!(
-                "P2: the snapshot at {:?} lacks event {id}, which was acknowledged before {successor} began",
+                "P2: the snapshot at {:?} lacks event {id}, which was acknowledged before {later_operation} began",
                 read.positions()
             )));
         }

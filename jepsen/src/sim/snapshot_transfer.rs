@@ -30,7 +30,7 @@ const TRIES_MAX: u64 = 6;
 pub(crate) struct Rebuild {
     pub(crate) group: GroupId,
     index: u64,
-    pub(crate) place: Keyspace,
+    pub(crate) keyspace: Keyspace,
     at: u64,
 }
 
@@ -39,9 +39,9 @@ pub(crate) struct SnapshotTransfer {
     from: u64,
     offer: u64,
     index: u64,
-    pub(crate) place: Keyspace,
+    pub(crate) keyspace: Keyspace,
     import: Import,
-    ask_at: u64,
+    request_at: u64,
     tries: u64,
 }
 
@@ -56,7 +56,8 @@ impl World {
         if process.exports.values().any(|(of, _)| *of == group) {
             return Ok(());
         }
-        let export = machine.freeze(node.disk.engine.as_ref(), &node.disk.files).expect("engine read succeeds");
+        let export =
+            machine.export_snapshot(node.disk.engine.as_ref(), &node.disk.files).expect("engine read succeeds");
         let offer = SnapshotOffer { index: machine.applied(), data: Bytes::copy_from_slice(&number.to_le_bytes()) };
         if process.raft.offer(group, offer).is_err() {
             return Ok(());
@@ -68,38 +69,38 @@ impl World {
     /// Rebuilds a random group's replica from another node, as after corruption. The snapshot is fetched immediately
     /// and installed after a random delay.
     pub(crate) fn rebuild(&mut self, at: usize, from: usize) {
-        let delay = self.rng.below(8);
+        let delay = self.rng.next_below(8);
         let Some(process) = &self.nodes[from].process else { return };
         let groups: Vec<GroupId> = process.machines.keys().copied().collect();
-        let group = groups[usize::try_from(self.rng.below(groups.len() as u64)).unwrap_or_default()];
+        let group = groups[usize::try_from(self.rng.next_below(groups.len() as u64)).unwrap_or_default()];
         let (machine, disk) = (&process.machines[&group], &self.nodes[from].disk);
         let (export, index) =
-            (machine.freeze(disk.engine.as_ref(), &disk.files).expect("export succeeds"), machine.applied());
+            (machine.export_snapshot(disk.engine.as_ref(), &disk.files).expect("export succeeds"), machine.applied());
         let node = &mut self.nodes[at];
-        let place = Keyspace(node.disk.number());
+        let keyspace = Keyspace(node.disk.number());
         let files = (group != META).then(|| node.disk.files.clone());
         let export = export.with_block_bytes(*self.rng.of(&BLOCK_BYTES));
-        let mut import = Import::new(node.disk.engine.clone(), place, files).expect("the keyspace is empty");
+        let mut import = Import::new(node.disk.engine.clone(), keyspace, files).expect("the keyspace is empty");
         while let Some(cursor) = import.cursor().map(<[u8]>::to_vec) {
             import.take(&export.block(&cursor).expect("block read succeeds")).expect("the next block imports");
         }
         import.finish().expect("the snapshot is complete");
         let Some(process) = &mut node.process else { return };
-        process.raft.keep_from(group, Some(index));
-        process.rebuilds.push(Rebuild { group, index, place, at: self.now + delay * 100 });
+        process.raft.retain_log_from(group, Some(index));
+        process.rebuilds.push(Rebuild { group, index, keyspace, at: self.now + delay * 100 });
     }
 
     /// Replaces a replica's state with a fetched snapshot whose delay has passed.
     pub(crate) fn relocate(&mut self, at: usize) {
         let (now, node) = (self.now, &mut self.nodes[at]);
         let Some(process) = &mut node.process else { return };
-        let Some(Rebuild { group, index, place, .. }) = process.rebuilds.pop_if(|rebuild| now >= rebuild.at) else {
+        let Some(Rebuild { group, index, keyspace, .. }) = process.rebuilds.pop_if(|rebuild| now >= rebuild.at) else {
             return;
         };
-        let relocated = driver::relocate(&mut process.raft, node.disk.engine.as_ref(), group, index, place);
-        process.raft.keep_from(group, None);
+        let relocated = driver::relocate(&mut process.raft, node.disk.engine.as_ref(), group, index, keyspace);
+        process.raft.retain_log_from(group, None);
         let Relocation::Done(unknown) = relocated.expect("log write succeeds") else {
-            destroy_keyspace(&node.disk.engine, place).expect("engine write succeeds");
+            destroy_keyspace(&node.disk.engine, keyspace).expect("engine write succeeds");
             return;
         };
         process.proposals.retain(|ticket, _| !unknown.contains(ticket));
@@ -110,7 +111,7 @@ impl World {
             // Metadata that is replayed after the rebuild must not be mistaken for current.
             process.current_from = process.current_from.max(process.machines[&META].applied());
         }
-        process.applier().install(group, place, index);
+        process.applier().install(group, keyspace, index);
         process.raft.open(group, GroupRecord::default(), index).expect("the group opens");
         node.handle_events();
         self.trace.report.rebuilds += 1;
@@ -118,47 +119,59 @@ impl World {
         node.reconcile();
     }
 
-    pub(crate) fn begin_pull(&mut self, at: usize, group: GroupId, fetch: &SnapshotFetch) {
+    pub(crate) fn begin_transfer(&mut self, at: usize, group: GroupId, fetch: &SnapshotFetch) {
         let node = &mut self.nodes[at];
-        let place = Keyspace(node.disk.number());
+        let keyspace = Keyspace(node.disk.number());
         let files = (group != META).then(|| node.disk.files.clone());
-        let import = Import::new(node.disk.engine.clone(), place, files).expect("the keyspace is empty");
+        let import = Import::new(node.disk.engine.clone(), keyspace, files).expect("the keyspace is empty");
         let offer = fetch.data.as_ref().try_into().map(u64::from_le_bytes).unwrap_or_default();
         let Some(process) = &mut node.process else { return };
-        let pull = SnapshotTransfer { from: fetch.from, offer, index: fetch.index, place, import, ask_at: 0, tries: 0 };
-        assert!(process.pulls.insert(group, pull).is_none(), "a snapshot transfer is already running for this group");
+        let transfer =
+            SnapshotTransfer { from: fetch.from, offer, index: fetch.index, keyspace, import, request_at: 0, tries: 0 };
+        assert!(
+            process.transfers.insert(group, transfer).is_none(),
+            "a snapshot transfer is already running for this group"
+        );
     }
 
     /// Requests the next block of each transfer, and retries after a timeout.
-    pub(crate) fn pull_on(&mut self, at: usize) {
+    pub(crate) fn continue_transfers(&mut self, at: usize) {
         let Some(process) = &self.nodes[at].process else { return };
-        let groups: Vec<GroupId> = process.pulls.keys().copied().collect();
+        let groups: Vec<GroupId> = process.transfers.keys().copied().collect();
         for group in groups {
-            self.ask(at, group);
+            self.request_block(at, group);
         }
     }
 
-    fn ask(&mut self, at: usize, group: GroupId) {
+    fn request_block(&mut self, at: usize, group: GroupId) {
         let (now, node) = (self.now, &mut self.nodes[at]);
         let Some(process) = &mut node.process else { return };
-        let Some(pull) = process.pulls.get_mut(&group).filter(|pull| now >= pull.ask_at) else { return };
-        pull.tries += 1;
-        if pull.tries > TRIES_MAX {
+        let Some(transfer) = process.transfers.get_mut(&group).filter(|transfer| now >= transfer.request_at) else {
+            return;
+        };
+        transfer.tries += 1;
+        if transfer.tries > TRIES_MAX {
             self.give_up(at, group);
             return;
         }
-        pull.ask_at = now + RETRY_MS;
-        let Some(cursor) = pull.import.cursor().map(<[u8]>::to_vec) else { return };
-        let (from, to) = (Endpoint::Node(node.id), Endpoint::Node(pull.from));
-        self.network.send(now, from, to, Packet::SnapshotRequest { group, offer: pull.offer, cursor }, &mut self.rng);
+        transfer.request_at = now + RETRY_MS;
+        let Some(cursor) = transfer.import.cursor().map(<[u8]>::to_vec) else { return };
+        let (from, to) = (Endpoint::Node(node.id), Endpoint::Node(transfer.from));
+        self.network.send(
+            now,
+            from,
+            to,
+            Packet::SnapshotRequest { group, offer: transfer.offer, cursor },
+            &mut self.rng,
+        );
     }
 
     fn give_up(&mut self, at: usize, group: GroupId) {
         let node = &mut self.nodes[at];
         let Some(process) = &mut node.process else { return };
-        if let Some(pull) = process.pulls.remove(&group) {
-            process.raft.abandon(group);
-            destroy_keyspace(&node.disk.engine, pull.place).expect("engine write succeeds");
+        if let Some(transfer) = process.transfers.remove(&group) {
+            process.raft.abandon_fetch(group);
+            destroy_keyspace(&node.disk.engine, transfer.keyspace).expect("engine write succeeds");
         }
     }
 
@@ -168,7 +181,7 @@ impl World {
         let Some(process) = &mut node.process else { return };
         let block = process.exports.get(&offer).map(|(_, export)| export.block(&cursor).expect("block read succeeds"));
         if block.is_some() {
-            process.raft.renew(group);
+            process.raft.renew_offer(group);
         }
         let packet = Packet::SnapshotBlock { group, offer, cursor, block };
         self.network.send(self.now, Endpoint::Node(node.id), to, packet, &mut self.rng);
@@ -183,39 +196,40 @@ impl World {
         cursor: &[u8],
         block: Option<Bytes>,
     ) {
-        let damage = self.faults && self.rng.one_in(30);
+        let is_corrupt = self.faults && self.rng.one_in(30);
         let bit = self.rng.next();
         let node = &mut self.nodes[at];
         let Some(process) = &mut node.process else { return };
-        let is_asked = |pull: &SnapshotTransfer| Endpoint::Node(pull.from) == from && pull.offer == offer;
-        let awaited = |pull: &SnapshotTransfer| is_asked(pull) && pull.import.cursor() == Some(cursor);
-        if !process.pulls.get(&group).is_some_and(awaited) {
+        let is_requested =
+            |transfer: &SnapshotTransfer| Endpoint::Node(transfer.from) == from && transfer.offer == offer;
+        let awaited = |transfer: &SnapshotTransfer| is_requested(transfer) && transfer.import.cursor() == Some(cursor);
+        if !process.transfers.get(&group).is_some_and(awaited) {
             return;
         }
-        let (Some(block), Some(pull)) = (block, process.pulls.get_mut(&group)) else {
+        let (Some(block), Some(transfer)) = (block, process.transfers.get_mut(&group)) else {
             self.give_up(at, group);
             return;
         };
-        if damage {
-            let mut damaged = block.to_vec();
-            let byte = usize::try_from(bit % damaged.len() as u64).unwrap_or_default();
-            damaged[byte] ^= 1 << (bit >> 61);
-            assert!(pull.import.take(&damaged).is_err(), "P7: a corrupt snapshot block was accepted");
+        if is_corrupt {
+            let mut corrupted = block.to_vec();
+            let byte = usize::try_from(bit % corrupted.len() as u64).unwrap_or_default();
+            corrupted[byte] ^= 1 << (bit >> 61);
+            assert!(transfer.import.take(&corrupted).is_err(), "P7: a corrupt snapshot block was accepted");
             return;
         }
-        pull.import.take(&block).expect("the next block imports");
-        (pull.ask_at, pull.tries) = (0, 0);
-        if pull.import.cursor().is_some() {
+        transfer.import.take(&block).expect("the next block imports");
+        (transfer.request_at, transfer.tries) = (0, 0);
+        if transfer.import.cursor().is_some() {
             return;
         }
-        let Some(pull) = process.pulls.remove(&group) else { return };
+        let Some(transfer) = process.transfers.remove(&group) else { return };
         if self.bug == Bug::SnapshotWithoutProducers {
             let mut batch = WriteBatch::default();
-            batch.delete_range(Family::Producers, key::keyspace_range(pull.place));
+            batch.delete_range(Family::Producers, key::keyspace_range(transfer.keyspace));
             node.disk.engine.write(batch).expect("engine write succeeds");
         }
         if self.bug == Bug::SnapshotWithoutTail {
-            let range = key::keyspace_range(pull.place);
+            let range = key::keyspace_range(transfer.keyspace);
             let mut rows = node.disk.engine.rows(Family::Cells, &range.start..&range.end, Direction::Backward);
             let last = rows.as_mut().ok().and_then(|rows| rows.next().ok().flatten().map(|(key, _)| key.to_vec()));
             drop(rows);
@@ -224,10 +238,10 @@ impl World {
             node.disk.engine.write(batch).expect("engine write succeeds");
         }
         let finished = match group {
-            META => pull.import.finish(),
-            GroupId(shard) => pull.import.finish_shard(ShardId(shard), pull.index),
+            META => transfer.import.finish(),
+            GroupId(shard) => transfer.import.finish_shard(ShardId(shard), transfer.index),
         };
         finished.expect("the snapshot is complete");
-        process.raft.install(group, pull.index, pull.place.0).expect("the group is open");
+        process.raft.install(group, transfer.index, transfer.keyspace.0).expect("the group is open");
     }
 }

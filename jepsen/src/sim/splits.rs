@@ -45,7 +45,7 @@ impl World {
                 if count >= SHARDS_MAX || !self.rng.one_in(PLANNED_ONE_IN) {
                     continue;
                 }
-                let some = self.rng.below(self.oracle.players() as u64);
+                let some = self.rng.next_below(self.oracle.players() as u64);
                 let start = Token::of(&player(usize::try_from(some).unwrap_or_default()));
                 // Split only after the rollup is defined. A rollup defined later on the child would count its players'
                 // earlier events, which the oracle attributes to the parent.
@@ -69,7 +69,7 @@ impl World {
         self.nodes[at].reconcile_again();
         let Some(process) = &mut self.nodes[at].process else { return };
         let state = process.meta.borrow().clone();
-        for ended in process.tended.splits.take_ended(&state) {
+        for ended in process.reconcile_state.splits.take_ended(&state) {
             if ended.was_cancelled
                 && let Some(Machine::Shard(shard)) = process.machines.get_mut(&GroupId(ended.parent.0))
             {
@@ -87,10 +87,10 @@ impl World {
     fn prepare_split(&mut self, at: usize, parent: &ShardRecord) {
         let Some(process) = &mut self.nodes[at].process else { return };
         let Some(Machine::Shard(shard)) = process.machines.get_mut(&GroupId(parent.id)) else { return };
-        let Some(planned) = process.tended.splits.pending_copy(parent) else { return };
+        let Some(planned) = process.reconcile_state.splits.pending_copy(parent) else { return };
         let (child, start) = (ShardId(planned.shard), Token(planned.start));
         if !shard.copy_on(child, start, *self.rng.of(&PIECE_BYTES)).expect("engine write succeeds") {
-            process.tended.splits.mark_prepared(ShardId(parent.id), Duration::from_millis(self.now));
+            process.reconcile_state.splits.mark_prepared(ShardId(parent.id), Duration::from_millis(self.now));
         }
     }
 
@@ -98,7 +98,7 @@ impl World {
     fn decide_split(&mut self, at: usize, parent: &ShardRecord) {
         let Some(process) = self.nodes[at].process.as_ref().filter(|_| parent.planned.is_some()) else { return };
         let leads = process.raft.role(process.group_of(GroupId(parent.id))).is_some_and(|role| role.leads);
-        let Some(child) = process.tended.splits.pending_poll(parent, leads) else { return };
+        let Some(child) = process.reconcile_state.splits.pending_poll(parent, leads) else { return };
         // A replica can lose its copy after it has responded. False responses make that rare case common, so that many
         // replicas finish the copy while they apply the split.
         let prepared = if self.rng.one_in(CLAIMED_ONE_IN) {
@@ -106,9 +106,9 @@ impl World {
         } else {
             let voters = self.nodes.iter().filter(|node| parent.voters.contains(&node.id) && node.runs(self.now));
             let running = voters.filter_map(|node| node.process.as_ref());
-            running.filter(|voter| voter.tended.splits.is_prepared(child)).count()
+            running.filter(|voter| voter.reconcile_state.splits.is_prepared(child)).count()
         };
-        if let Some(split) = process.tended.splits.decide(parent, prepared, Duration::from_millis(self.now)) {
+        if let Some(split) = process.reconcile_state.splits.decide(parent, prepared, Duration::from_millis(self.now)) {
             self.propose_to_meta(&Body::SplitShard(split));
         }
     }

@@ -99,7 +99,7 @@ pub(crate) fn counted(views: &[View], definition: Arc<Definition>, cache: &Rollu
 pub(crate) struct PendingMaterialization {
     group: GroupId,
     keyspace: Keyspace,
-    cover: Materialization,
+    materialization: Materialization,
 }
 
 impl World {
@@ -109,7 +109,7 @@ impl World {
         if !self.now.is_multiple_of(FOLLOW_EVERY_MS) {
             return Ok(());
         }
-        let (at, again) = (self.rng.below(self.nodes.len() as u64), self.rng.below(4));
+        let (at, again) = (self.rng.next_below(self.nodes.len() as u64), self.rng.next_below(4));
         let at = usize::try_from(at).unwrap_or_default();
         let node = &self.nodes[at];
         let Some(process) = node.process.as_ref().filter(|_| node.runs(self.now)) else { return Ok(()) };
@@ -154,16 +154,18 @@ impl World {
     pub(crate) fn materialize(&mut self, at: usize) {
         let node = &mut self.nodes[at];
         let Some(process) = &mut node.process else { return };
-        for PendingMaterialization { group, keyspace, cover } in std::mem::take(&mut process.covering) {
+        for PendingMaterialization { group, keyspace, materialization } in std::mem::take(&mut process.materializations)
+        {
             let is_here = process.machines.get(&group).is_some_and(|machine| machine.keyspace() == keyspace);
             if is_here {
                 process.covered += 1;
-                let (engine, mark) = (&node.disk.engine, key::rollup_watermark(keyspace, cover.rollup()));
-                let before = engine.get(Family::Rollups, &mark).expect("engine read succeeds");
-                materialize::commit(engine, keyspace, cover).expect("engine write succeeds");
+                let (engine, watermark_key) =
+                    (&node.disk.engine, key::rollup_watermark(keyspace, materialization.rollup()));
+                let before = engine.get(Family::Rollups, &watermark_key).expect("engine read succeeds");
+                materialize::commit(engine, keyspace, materialization).expect("engine write succeeds");
                 if self.bug == Bug::ChunkIsCoveredTwice {
                     let mut batch = WriteBatch::default();
-                    batch.put(Family::Rollups, mark, before.unwrap_or_default());
+                    batch.put(Family::Rollups, watermark_key, before.unwrap_or_default());
                     engine.write(batch).expect("engine write succeeds");
                 }
             }
@@ -183,11 +185,11 @@ impl World {
                 &definitions,
                 Priority::Materialize,
                 &StepLimits::default(),
-                &mut |_, cover| {
+                &mut |_, materialization| {
                     made.push(PendingMaterialization {
                         group: *group,
                         keyspace,
-                        cover: cover.expect("materialization succeeds"),
+                        materialization: materialization.expect("materialization succeeds"),
                     });
                     ControlFlow::Continue(())
                 },
@@ -197,7 +199,7 @@ impl World {
             }
         }
         if let Some(process) = &mut node.process {
-            (process.covering, process.uncovered) = (made, uncovered);
+            (process.materializations, process.uncovered) = (made, uncovered);
         }
     }
 }

@@ -158,8 +158,8 @@ impl Client {
     }
 
     fn begin(&mut self, cx: &mut Context<'_>) -> Box<dyn Task> {
-        let of = cx.world.rng.below(PLAYERS);
-        let scope = match cx.world.rng.below(16) {
+        let of = cx.world.rng.next_below(PLAYERS);
+        let scope = match cx.world.rng.next_below(16) {
             0..=6 => return Box::new(Transaction::begin(cx)),
             7 | 8 => {
                 self.batches += 1;
@@ -168,7 +168,7 @@ impl Client {
             9 => Scope::Snapshot,
             // Only the bank checks timestamps.
             10 | 11 if cx.model != Model::Lists => {
-                let age_ms = cx.world.rng.below(500);
+                let age_ms = cx.world.rng.next_below(500);
                 Scope::AsOf(Hlc::from_millis(cx.clock().millis() - age_ms))
             }
             _ => Scope::Player(of),
@@ -235,7 +235,9 @@ impl Workload for Transactions {
     fn step(&mut self, world: &mut World, game: &Game) -> Result<(), Violation> {
         // The nodes take turns to run the background work.
         let host = (world.now / 1_000) as usize % world.nodes.len();
-        let (model, history, faults) = (self.model, &mut self.history, &mut self.faults);
+        let model = self.model;
+        let history = &mut self.history;
+        let faults = &mut self.faults;
         let cx = &mut Context { world, game, model, history, faults, host };
         if let Some(batch) = &mut self.declaring {
             if declare(batch, cx) {

@@ -92,7 +92,7 @@ pub(super) fn event(of: u64, id: u64, event_time_ms: i64) -> Event {
 
 /// Returns an event of a random player.
 pub(super) fn random_event(rng: &mut SimRng, id: u64, event_time_ms: i64) -> Event {
-    event(rng.below(PLAYERS), id, event_time_ms)
+    event(rng.next_below(PLAYERS), id, event_time_ms)
 }
 
 pub(super) fn batch_id(producer: &str, number: u64, acked_below: u64) -> BatchId {
@@ -239,7 +239,7 @@ impl World {
         let is_filled = self.trace.report.workload_writes >= PLAYERS;
         let may_split = self.faults && is_filled && game.shards.iter().count() < SHARDS_MAX;
         if may_split && self.now.is_multiple_of(TICK_MS) && self.rng.one_in(SPLIT_ONE_IN) {
-            let start = Token::of(&player(self.rng.below(PLAYERS)));
+            let start = Token::of(&player(self.rng.next_below(PLAYERS)));
             let (shard, _) = game.shards.find(start);
             self.trace.note(self.now, ("split", shard.0, start.0));
             self.propose_to_meta(&meta_command::Body::PlanSplit(PlanSplit { shard: shard.0, start: start.0 }));

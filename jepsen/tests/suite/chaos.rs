@@ -103,20 +103,20 @@ async fn the_workloads_run_on_an_existing_cluster_and_clean_up() -> anyhow::Resu
 
 #[test]
 #[ignore = "full tier: starts another cluster"]
-fn ignored_syncs_are_convicted() {
+fn ignored_syncs_are_detected() {
     run("--workload log --nemesis power-loss --time 1s --recovery 30s --ignore-syncs", 1).assert_found("lost-write");
 }
 
 #[test]
 #[ignore = "full tier: builds and runs the previous release"]
-fn the_previous_release_is_convicted_of_deleting_data_after_a_clock_jump() {
+fn data_loss_after_a_clock_jump_is_detected_in_the_previous_release() {
     let arguments = format!("--workload log --nemesis clock-jump --time 1s --binary {:?}", previous_release());
     run(&arguments, 1).assert_found("lost-write");
 }
 
 #[test]
 #[ignore = "full tier: builds and runs the previous release"]
-fn the_previous_release_is_convicted_of_inconsistent_snapshots() {
+fn inconsistent_snapshots_are_detected_in_the_previous_release() {
     run(&format!("--workload snapshot --time 20s --binary {:?}", previous_release()), 1).assert_found("torn-snapshot");
 }
 

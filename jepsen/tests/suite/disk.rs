@@ -50,10 +50,10 @@ const SHARDS: u32 = 2;
 /// Small size limits, so that a short run creates many files of each kind.
 const CONFIG: &str = "[storage]\nseal_bytes = 16384\nsegment_bytes_min = 16384\nsegment_bytes_max = 131072\n\
      log_bytes = 1048576\n";
-/// The recording includes time-driven commands. After a crash, `CUT` disables them, since they would change checksums
-/// and look like a failure.
+/// The recording includes time-driven commands. After a crash, `AFTER_CRASH_CONFIG` disables them, since they would
+/// change checksums and look like a failure.
 const RECORDED: &str = "history_ms = 1000\nseal_age_ms = 500\n";
-const CUT: &str = "history_ms = 3600000\nseal_age_ms = 3600000\n";
+const AFTER_CRASH_CONFIG: &str = "history_ms = 3600000\nseal_age_ms = 3600000\n";
 const ROLLUP: &str = "CREATE ROLLUP per_minute AS SELECT time_bucket('1 minute', event_time) AS bucket, event_type, \
      count(*) AS events, sum(gold) AS gold FROM events GROUP BY 1, 2 WITH (erasure = 'subtract')";
 const TABLE: &str = "per_minute";
@@ -75,10 +75,10 @@ const WAIT_MAX: Duration = Duration::from_secs(30);
 /// Number of crash points that are checked concurrently.
 const AT_ONCE: usize = 2;
 
-async fn wait_until(what: &str, done: impl AsyncFn() -> Result<bool>) -> Result<()> {
+async fn wait_until(description: &str, done: impl AsyncFn() -> Result<bool>) -> Result<()> {
     let since = Instant::now();
     while !done().await? {
-        ensure!(since.elapsed() < WAIT_MAX, "timed out after {WAIT_MAX:?} waiting until {what}");
+        ensure!(since.elapsed() < WAIT_MAX, "timed out after {WAIT_MAX:?} waiting until {description}");
         tokio::time::sleep(PAUSE).await;
     }
     Ok(())
@@ -97,7 +97,7 @@ async fn compact(client: &Client, game: &str) -> Result<()> {
 
 /// Starts a node on the state after `count` records and `loss`, and checks it against the operations that were
 /// acknowledged by journal position `position`.
-async fn cut(
+async fn check_crash_point(
     dir: &Path,
     recorded: &Recording,
     journal: &Journal,
@@ -106,7 +106,7 @@ async fn cut(
     position: u64,
 ) -> Result<()> {
     fs::create_dir(dir)?;
-    let mut cluster = nodes(dir, CUT, 1)?;
+    let mut cluster = nodes(dir, AFTER_CRASH_CONFIG, 1)?;
     let data = cluster.nodes()[0].data.clone();
     fs::create_dir(&data)?;
     journal.leave(count, loss.clone(), &data)?;
@@ -200,10 +200,10 @@ async fn record(root: &Path, rng: &mut Rng) -> Result<Recording> {
     ensure!(cluster.stop(0).await?.success(), "the node did not shut down cleanly");
 
     // Replaying the full journal must reproduce the real directory.
-    let (journal, whole) = (Journal::read(&workload.journal)?, root.join("whole"));
+    let (journal, complete) = (Journal::read(&workload.journal)?, root.join("whole"));
     let stopped = journal.records().len();
-    journal.leave(stopped, Loss::Nothing, &whole)?;
-    let (left, real) = (disk::files(&whole)?, disk::files(&data)?);
+    journal.leave(stopped, Loss::Nothing, &complete)?;
+    let (left, real) = (disk::files(&complete)?, disk::files(&data)?);
     let differs: Vec<_> = real.iter().filter(|(path, content)| left.get(*path) != Some(content)).collect();
     let names: Vec<_> = differs.iter().map(|(path, _)| path).collect();
     ensure!(left.len() == real.len() && names.is_empty(), "replay differs from disk in {names:?} of {:?}", left.keys());
@@ -238,7 +238,7 @@ impl CrashCoverage {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nothing_acknowledged_is_lost_wherever_the_power_is_cut() {
+async fn nothing_acknowledged_is_lost_at_any_crash_point() {
     let dir = tempfile::tempdir().expect("a directory");
     let root = &fs::canonicalize(dir.path()).expect("a canonical path");
     let (seed, wanted) = (tier::number("GALOO_DISK_SEED").unwrap_or_else(|| tier::seed(1)), CrashCoverage::wanted());
@@ -247,7 +247,7 @@ async fn nothing_acknowledged_is_lost_wherever_the_power_is_cut() {
     let recorded = &record(root, &mut rng).await.expect("a recording");
     let Recording { journal, stopped, .. } = recorded;
     let steps = crash_points::of(journal, recorded.begin, &recorded.retention.stretches());
-    let cuts = match wanted {
+    let points = match wanted {
         CrashCoverage::Sample(count) => crash_points::sample(&steps, count, &mut rng),
         CrashCoverage::AtEachStep(power_cuts) => crash_points::at_each(&steps, power_cuts, &mut rng),
         CrashCoverage::AtEverySync => {
@@ -259,34 +259,45 @@ async fn nothing_acknowledged_is_lost_wherever_the_power_is_cut() {
 
     // Test the checker: it must detect writes that were acknowledged after the crash point, and a disk that ignores
     // syncs of the log.
-    let (half, told) = (stopped / 2, |count| journal.position(count));
-    let early = cut(&root.join("early"), recorded, journal, half, Loss::Nothing, told(*stopped)).await;
+    let (half, position_of) = (stopped / 2, |count| journal.position(count));
+    let early =
+        check_crash_point(&root.join("early"), recorded, journal, half, Loss::Nothing, position_of(*stopped)).await;
     let early = format!("{:#}", early.expect_err("later writes are missing"));
     assert!(early.contains("events are wrong"), "{early}");
     let lying = journal.with_ignored_syncs("log/0");
-    let lies = cut(&root.join("lies"), recorded, &lying, half, Loss::Unsynced, told(half)).await;
+    let lies = check_crash_point(&root.join("lies"), recorded, &lying, half, Loss::Unsynced, position_of(half)).await;
     println!("a disk that ignores syncs: {:#}", lies.expect_err("acknowledged writes are lost"));
 
     let since = Instant::now();
-    let in_time = cuts.iter().enumerate().take_while(|_| since.elapsed() < tried_max);
-    let tries = in_time.map(|(place, one)| async move {
-        let dir = root.join(format!("{place}-{}", one.end()));
-        let tried = cut(&dir, recorded, journal, one.before, one.loss.clone(), told(one.before)).await;
-        let what = || format!("before record {}, {}, {}: {}", one.before, one.step, one.end(), dir.display());
-        (one, tried.with_context(what))
+    let in_time = points.iter().enumerate().take_while(|_| since.elapsed() < tried_max);
+    let tries = in_time.map(|(index, point)| async move {
+        let dir = root.join(format!("{index}-{}", point.end()));
+        let tried =
+            check_crash_point(&dir, recorded, journal, point.before, point.loss.clone(), position_of(point.before))
+                .await;
+        let description =
+            || format!("before record {}, {}, {}: {}", point.before, point.step, point.end(), dir.display());
+        (point, tried.with_context(description))
     });
     let tried: Vec<_> = stream::iter(tries).buffer_unordered(AT_ONCE).collect().await;
     for (step, crash_points::Step { records, .. }) in &steps {
-        let of = |end: &str| tried.iter().filter(|(one, _)| one.step == *step && one.end().starts_with(end)).count();
-        let failed = tried.iter().filter(|(one, tried)| one.step == *step && tried.is_err()).count();
-        let (times, kills, power_cuts) = (records.len(), of("killed"), of("with"));
+        let of =
+            |end: &str| tried.iter().filter(|(point, _)| point.step == *step && point.end().starts_with(end)).count();
+        let failed = tried.iter().filter(|(point, tried)| point.step == *step && tried.is_err()).count();
+        let times = records.len();
+        let kills = of("killed");
+        let power_cuts = of("with");
         println!("{times:>6} times {step}: {kills} kills, {power_cuts} power cuts, {failed} failed");
     }
-    println!("{} of {} crash points tried in {:.0?}", tried.len(), cuts.len(), since.elapsed());
+    println!("{} of {} crash points tried in {:.0?}", tried.len(), points.len(), since.elapsed());
     let failed: Vec<_> =
         tried.into_iter().filter_map(|(_, tried)| tried.err()).map(|error| format!("{error:#}")).collect();
     if !failed.is_empty() {
-        let kept = dir.keep();
-        panic!("{} crash points failed; the disk contents are kept in {}: {failed:#?}", failed.len(), kept.display());
+        let retained = dir.keep();
+        panic!(
+            "{} crash points failed; the disk contents are kept in {}: {failed:#?}",
+            failed.len(),
+            retained.display()
+        );
     }
 }

@@ -108,7 +108,7 @@ impl Actor {
 
     /// Drops the connection after a failed call, so that the retry picks a node again. Panics if the error is not
     /// retryable.
-    async fn elsewhere(&mut self, error: &Error) {
+    async fn disconnect(&mut self, error: &Error) {
         assert!(error.is_retryable(), "non-retryable error: {error}");
         self.client = None;
         tokio::time::sleep(PAUSE).await;
@@ -121,7 +121,7 @@ impl Actor {
             let client = self.client().await;
             match Producer::register(&client, GAME, &id).await {
                 Ok(producer) => return producer,
-                Err(error) => self.elsewhere(&error).await,
+                Err(error) => self.disconnect(&error).await,
             }
         }
     }
@@ -129,12 +129,12 @@ impl Actor {
     /// Builds a batch of events with unique ids, and records them as sent.
     fn batch(&mut self, name: &str, number: u64) -> Vec<Event> {
         let mut events = Vec::new();
-        for place in 0..=self.rng.below(40) {
-            let id = format!("{name}-{number}-{place}");
+        for index in 0..=self.rng.next_below(40) {
+            let id = format!("{name}-{number}-{index}");
             lock(&self.shared.appends).sent(&id);
-            let (player, time) = (format!("player{}", self.rng.below(64)), self.rng.within(0, 3_600_000));
+            let (player, time) = (format!("player{}", self.rng.next_below(64)), self.rng.within(0, 3_600_000));
             let event_type = self.rng.pick(&["login", "kill", "loot"]);
-            events.push(calls::event(&id, &player, 1_767_225_600_000 + time, event_type, self.rng.below(100)));
+            events.push(calls::event(&id, &player, 1_767_225_600_000 + time, event_type, self.rng.next_below(100)));
         }
         events
     }
@@ -161,7 +161,7 @@ impl Actor {
                 let client = self.client().await;
                 match client.append(request.clone()).await {
                     Ok(_) => break self.acknowledge(&events),
-                    Err(error) => self.elsewhere(&error).await,
+                    Err(error) => self.disconnect(&error).await,
                 }
             }
             number += 1;
@@ -176,7 +176,7 @@ impl Actor {
             // A producer belongs to the connection that registered it.
             let producer = self.producer(&name).await;
             if let Err(error) = self.one_stream(&producer, &name, &mut number, &mut waiting).await {
-                self.elsewhere(&error).await;
+                self.disconnect(&error).await;
             }
         }
     }
@@ -190,8 +190,8 @@ impl Actor {
     ) -> Result<(), Error> {
         let mut stream = producer.stream(WINDOW).await?;
         for (number, events) in waiting.clone() {
-            let answers = stream.send(number, events, false).await?;
-            self.answered(answers, waiting);
+            let responses = stream.send(number, events, false).await?;
+            self.check_responses(responses, waiting);
         }
         for _ in 0..WINDOW * 8 {
             if self.shared.stopped() {
@@ -200,18 +200,21 @@ impl Actor {
             let events = self.batch(name, *number);
             waiting.push_back((*number, events.clone()));
             *number += 1;
-            let answers = stream.send(*number - 1, events, false).await?;
-            self.answered(answers, waiting);
+            let responses = stream.send(*number - 1, events, false).await?;
+            self.check_responses(responses, waiting);
         }
-        let answers = stream.finish().await?;
-        self.answered(answers, waiting);
+        let responses = stream.finish().await?;
+        self.check_responses(responses, waiting);
         Ok(())
     }
 
-    fn answered(&self, answers: Vec<Answer>, waiting: &mut VecDeque<(u64, Vec<Event>)>) {
-        for answer in answers {
+    fn check_responses(&self, responses: Vec<Answer>, waiting: &mut VecDeque<(u64, Vec<Event>)>) {
+        for response in responses {
             let (number, events) = waiting.pop_front().expect("an answer to a batch that was sent");
-            assert_eq!((number, events.len() as u64), (answer.number, answer.stored.stored + answer.stored.duplicates));
+            assert_eq!(
+                (number, events.len() as u64),
+                (response.number, response.stored.stored + response.stored.duplicates)
+            );
             self.acknowledge(&events);
         }
     }
@@ -219,40 +222,40 @@ impl Actor {
     /// Increments counters without batch numbers, so a failed call may have taken effect.
     async fn count(mut self, counters: usize) {
         while !self.shared.stopped() {
-            let place = usize::try_from(self.rng.below(counters as u64)).expect("small");
+            let index = usize::try_from(self.rng.next_below(counters as u64)).expect("small");
             let client = self.client().await;
-            let begun = lock(&self.shared.counters[place]).increment();
-            match client.mutate(increment(place, None)).await {
+            let begun = lock(&self.shared.counters[index]).increment();
+            match client.mutate(increment(index, None)).await {
                 Ok(mutated) => {
                     let value = int(mutated.expect("an increment fits").values.first());
-                    lock(&self.shared.counters[place]).incremented(begun, value);
+                    lock(&self.shared.counters[index]).incremented(begun, value);
                     self.shared.done(1);
                 }
                 Err(error) => {
-                    lock(&self.shared.counters[place]).unknown();
-                    self.elsewhere(&error).await;
+                    lock(&self.shared.counters[index]).unknown();
+                    self.disconnect(&error).await;
                 }
             }
         }
     }
 
     /// Increments a counter with batch numbers. Each increment is retried until acknowledged and takes effect once.
-    async fn count_exactly(mut self, place: usize) {
-        let producer = self.producer(&counter(place)).await;
+    async fn count_exactly(mut self, index: usize) {
+        let producer = self.producer(&counter(index)).await;
         let mut number = 0;
         while !self.shared.stopped() {
-            let begun = lock(&self.shared.counters[place]).increment();
+            let begun = lock(&self.shared.counters[index]).increment();
             loop {
                 let client = self.client().await;
                 let stamp = Some(producer.stamp(number, number));
-                match client.mutate(increment(place, stamp)).await {
+                match client.mutate(increment(index, stamp)).await {
                     Ok(mutated) => {
                         let value = int(mutated.expect("an increment fits").values.first());
-                        lock(&self.shared.counters[place]).incremented(begun, value);
+                        lock(&self.shared.counters[index]).incremented(begun, value);
                         self.shared.done(1);
                         break;
                     }
-                    Err(error) => self.elsewhere(&error).await,
+                    Err(error) => self.disconnect(&error).await,
                 }
             }
             number += 1;
@@ -262,7 +265,7 @@ impl Actor {
     /// Compacts random nodes, so that segment merges run throughout the test.
     async fn compact(mut self) {
         while !self.shared.stopped() {
-            let node = self.rng.below(self.shared.nodes.len() as u64) as usize;
+            let node = self.rng.next_below(self.shared.nodes.len() as u64) as usize;
             if let Ok(client) = Client::connect(&self.shared.nodes[node]).await {
                 // Ignore errors, since the node may have just been killed.
                 let _ = client.compact(GAME, true).await;
@@ -273,30 +276,30 @@ impl Actor {
 
     async fn read(mut self) {
         while !self.shared.stopped() {
-            let place = usize::try_from(self.rng.below(self.shared.counters.len() as u64)).expect("small");
+            let index = usize::try_from(self.rng.next_below(self.shared.counters.len() as u64)).expect("small");
             let client = self.client().await;
-            let begun = lock(&self.shared.counters[place]).read();
-            match client.get(count_of(place)).await {
+            let begun = lock(&self.shared.counters[index]).read();
+            match client.get(count_of(index)).await {
                 Ok(cells) => {
                     let value = cells.first().map_or(0, |cell| int(cell.value.as_ref()));
-                    lock(&self.shared.counters[place]).was_read(begun, value);
+                    lock(&self.shared.counters[index]).was_read(begun, value);
                 }
-                Err(error) => self.elsewhere(&error).await,
+                Err(error) => self.disconnect(&error).await,
             }
         }
     }
 }
 
-fn counter(place: usize) -> String {
-    format!("counter{place}")
+fn counter(index: usize) -> String {
+    format!("counter{index}")
 }
 
-fn increment(place: usize, producer: Option<BatchId>) -> MutateRequest {
-    calls::increment(GAME, &counter(place), producer)
+fn increment(index: usize, producer: Option<BatchId>) -> MutateRequest {
+    calls::increment(GAME, &counter(index), producer)
 }
 
-fn count_of(place: usize) -> GetRequest {
-    calls::count_of(GAME, &counter(place))
+fn count_of(index: usize) -> GetRequest {
+    calls::count_of(GAME, &counter(index))
 }
 
 fn int(value: Option<&Value>) -> u64 {
@@ -312,23 +315,30 @@ async fn progress(acknowledged: &mut watch::Receiver<u64>, when: &str) {
 
 /// Kills and restarts random nodes for `seconds`, and all nodes in at least one round. A running majority must make
 /// progress, and every node must restart. Returns the number of kills.
-async fn disasters(cluster: &mut Cluster, rng: &mut Rng, seconds: u64, mut acknowledged: watch::Receiver<u64>) -> u64 {
-    let (since, mut kills, mut round) = (Instant::now(), 0, 0);
+async fn kill_and_restart(
+    cluster: &mut Cluster,
+    rng: &mut Rng,
+    seconds: u64,
+    mut acknowledged: watch::Receiver<u64>,
+) -> u64 {
+    let since = Instant::now();
+    let mut kills = 0;
+    let mut round = 0;
     while round <= ROUND_OF_ALL || since.elapsed() < Duration::from_secs(seconds) {
         progress(&mut acknowledged, "with all nodes up").await;
         cluster.all_run().expect("every node runs");
         let drawn = [1, 1, 1, 2, NODES][rng.weighted(&[1; 5])];
         let count = if round == ROUND_OF_ALL { NODES } else { drawn };
         round += 1;
-        let first = usize::try_from(rng.below(NODES as u64)).expect("small");
+        let first = usize::try_from(rng.next_below(NODES as u64)).expect("small");
         let victims: Vec<_> = (first..first + count).map(|node| node % NODES).collect();
-        tokio::time::sleep(Duration::from_millis(rng.below(1_500))).await;
+        tokio::time::sleep(Duration::from_millis(rng.next_below(1_500))).await;
         cluster.kill(&victims).await.expect("kills");
         kills += victims.len() as u64;
         if count == 1 {
             progress(&mut acknowledged, &format!("with node {first} down")).await;
         }
-        tokio::time::sleep(Duration::from_millis(rng.below(1_500))).await;
+        tokio::time::sleep(Duration::from_millis(rng.next_below(1_500))).await;
         cluster.start_again(&victims).await.expect("starts again");
     }
     progress(&mut acknowledged, "after the last restart").await;
@@ -368,27 +378,27 @@ async fn replicas_that_agree(cluster: &Cluster) -> u64 {
 
 /// Compares the rollup with its aggregate over the raw events, on every node.
 async fn assert_rollup_is_raw(cluster: &Cluster, events: u64) {
-    let mut answers = Vec::new();
+    let mut responses = Vec::new();
     for node in 0..cluster.count() {
         let addr = cluster.grpc(node);
         for sql in [
             "SELECT bucket, event_type, events, players FROM per_minute ORDER BY 1, 2".to_owned(),
             format!("SET galoo.rewrite = off; {ROLLUP} ORDER BY 1, 2"),
         ] {
-            let asked = cluster.galoo().run(&["sql", "--json", "--addr", &addr, "--game", GAME, "-c", &sql]).await;
-            answers.push(asked.expect("an answer"));
+            let output = cluster.galoo().run(&["sql", "--json", "--addr", &addr, "--game", GAME, "-c", &sql]).await;
+            responses.push(output.expect("an answer"));
         }
     }
     let count = |line: &str| {
         let row: serde_json::Value = serde_json::from_str(line).expect("JSON");
         row["events"].as_u64().expect("a count")
     };
-    assert_eq!(answers[0].lines().map(count).sum::<u64>(), events);
-    assert!(answers.iter().all(|answer| *answer == answers[0]), "the rollup or a node differs");
+    assert_eq!(responses[0].lines().map(count).sum::<u64>(), events);
+    assert!(responses.iter().all(|response| *response == responses[0]), "the rollup or a node differs");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nothing_acknowledged_is_lost_or_doubled_whoever_is_killed() {
+async fn nothing_acknowledged_is_lost_or_duplicated_when_nodes_are_killed() {
     let seed = tier::number("GALOO_CHAOS_SEED").unwrap_or_else(|| tier::seed(1));
     let seconds = tier::number("GALOO_CHAOS_SECONDS").unwrap_or_else(|| tier::pick(5, 60));
     // Shown when the test fails.
@@ -417,8 +427,8 @@ async fn nothing_acknowledged_is_lost_or_doubled_whoever_is_killed() {
     for _ in 0..COUNTERS {
         clients.spawn(actor().count(COUNTERS));
     }
-    for place in COUNTERS..COUNTERS + EXACT_COUNTERS {
-        clients.spawn(actor().count_exactly(place));
+    for index in COUNTERS..COUNTERS + EXACT_COUNTERS {
+        clients.spawn(actor().count_exactly(index));
     }
     for _ in 0..READERS {
         clients.spawn(actor().read());
@@ -426,7 +436,7 @@ async fn nothing_acknowledged_is_lost_or_doubled_whoever_is_killed() {
 
     clients.spawn(actor().compact());
 
-    let kills = disasters(&mut cluster, &mut rng, seconds, seen).await;
+    let kills = kill_and_restart(&mut cluster, &mut rng, seconds, seen).await;
     stop.send(true).expect("clients run");
     let all_end = async {
         while let Some(ended) = clients.join_next().await {
@@ -436,10 +446,10 @@ async fn nothing_acknowledged_is_lost_or_doubled_whoever_is_killed() {
     tokio::time::timeout(END_MAX, all_end).await.expect("every client ends once all nodes are up");
 
     // This also waits for lagging nodes to catch up.
-    let held = replicas_that_agree(&cluster).await;
+    let replicated = replicas_that_agree(&cluster).await;
     let client = Client::connect(&shared.nodes.join(",")).await.expect("connects");
     let events = calls::stored(&client, GAME).await.expect("scans");
-    assert_eq!(events.len() as u64, held);
+    assert_eq!(events.len() as u64, replicated);
     let appends = lock(&shared.appends).clone();
     if let Err(wrong) = appends.check(events.values().map(String::as_str)) {
         panic!("{} events are wrong: {:#?}", wrong.len(), &wrong[..wrong.len().min(20)]);
@@ -449,11 +459,11 @@ async fn nothing_acknowledged_is_lost_or_doubled_whoever_is_killed() {
     events.keys().for_each(|(shard, seq)| _ = last.insert(*shard, *seq));
     assert_eq!(last.values().sum::<u64>(), events.len() as u64);
     let (mut counted, mut unknown) = (0, 0);
-    for (place, counter_of) in shared.counters.iter().enumerate() {
-        let cells = client.get(count_of(place)).await.expect("reads");
+    for (index, counter_of) in shared.counters.iter().enumerate() {
+        let cells = client.get(count_of(index)).await.expect("reads");
         let value = cells.first().map_or(0, |cell| int(cell.value.as_ref()));
         let history = lock(counter_of).clone();
-        assert_eq!(history.check(value), Ok(()), "counter {place}");
+        assert_eq!(history.check(value), Ok(()), "counter {index}");
         counted += history.counts().0;
         unknown += history.counts().1;
     }

@@ -34,7 +34,7 @@ const BUGS: &[(Bug, Option<&str>)] = &[
     (Bug::StampsByWallClock, Some("retention")),
     (Bug::ExpiryByWallClock, Some("retention")),
     (Bug::RollupIsNotRebuilt, Some("erasure")),
-    (Bug::ReadWithoutAsking, None),
+    (Bug::ReadWithoutConfirmation, None),
     (Bug::LeaseWithoutEnd, Some("R6")),
     (Bug::LeaseAfterTransfer, Some("R7")),
     (Bug::SleepWithoutEnd, Some("asleep")),
@@ -87,15 +87,18 @@ fn sum(reports: &[Report]) -> Report {
 }
 
 #[test]
-fn seeds_keep_all_promises() {
+fn seeds_violate_no_invariant() {
     let count = tier::pick(60, 2_000);
     let seeds: Vec<u64> = REGRESSIONS.iter().map(|(seed, _)| *seed).chain(0..count).collect();
     let all = sum(&run_all(&seeds, None));
     println!("{} seeds: {all}", seeds.len());
     // A simulation in which nothing happens proves nothing.
     assert!(all.acknowledged > 50 * count && all.reads > 10 * count && all.crashes > 3 * count, "too little happens");
-    assert!(all.leased > 10 * count && all.asked > count, "too few reads under a lease, or without one");
-    assert!(all.hibernations > 10 * count && all.asleep > count, "too few hibernations, or reads during one");
+    assert!(all.leased > 10 * count && all.quorum_reads > count, "too few reads under a lease, or without one");
+    assert!(
+        all.hibernations > 10 * count && all.hibernating_reads > count,
+        "too few hibernations, or reads during one"
+    );
     assert!(all.games > count, "too few games");
     assert!(all.terms > 3 * count && all.snapshots > count, "too few leaders or snapshots");
     assert!(all.rebuilds > count, "too few rebuilds");
@@ -105,17 +108,17 @@ fn seeds_keep_all_promises() {
 
 /// Every scenario triggers, and none violates an invariant.
 #[test]
-fn scars_of_other_stores_do_not_hurt() {
+fn scenarios_trigger_and_violate_no_invariant() {
     let count = tier::pick(2, SCENARIO_SEEDS_MAX);
     for scenario in SCENARIOS {
         // Not every seed triggers its scenario. The gate adds seeds until the trigger rate is that of the full tier.
         let (mut all, mut seeds) = (Report::default(), 0);
-        while seeds == 0 || (all.sprung < seeds / 2 && seeds < SCENARIO_SEEDS_MAX) {
+        while seeds == 0 || (all.triggers < seeds / 2 && seeds < SCENARIO_SEEDS_MAX) {
             all.add(&sum(&run_all(&(seeds..seeds + count).collect::<Vec<_>>(), Some(scenario))));
             seeds += count;
         }
         println!("{}, {seeds} seeds: {all}", scenario.name);
-        assert!(all.sprung >= seeds / 2, "{}: triggered {} times in {seeds} seeds", scenario.name, all.sprung);
+        assert!(all.triggers >= seeds / 2, "{}: triggered {} times in {seeds} seeds", scenario.name, all.triggers);
     }
 }
 
@@ -123,7 +126,7 @@ fn scars_of_other_stores_do_not_hurt() {
 #[test]
 fn a_removed_replica_does_not_campaign() {
     let barred = Scenario::named("barred").expect("a scenario of this name");
-    assert!(sum(&run_all(&[848_198_554], Some(barred))).sprung > 0, "no node is barred");
+    assert!(sum(&run_all(&[848_198_554], Some(barred))).triggers > 0, "no node is barred");
 }
 
 /// Runs a scenario that has a workload. Returns the number of seeds and the sum of their reports.
@@ -141,7 +144,7 @@ fn run_workload(name: &str) -> (u64, Report) {
 #[test]
 fn retention_follows_true_time_when_clocks_jump() {
     let (count, all) = run_workload("retention");
-    assert!(all.sprung > 2 * count && all.expired > 4 * count, "too few clock jumps or expired events");
+    assert!(all.triggers > 2 * count && all.expired > 4 * count, "too few clock jumps or expired events");
 }
 
 #[test]
@@ -185,7 +188,7 @@ fn list_appends_are_strictly_serializable() {
 
 #[test]
 #[ignore = "full tier: fresh seeds"]
-fn fresh_seeds_keep_all_promises() {
+fn fresh_seeds_violate_no_invariant() {
     let first = tier::seed(1 << 32);
     let seeds = |count: u64| (0..count).map(|step| first.wrapping_add(step)).collect::<Vec<_>>();
     run_all(&seeds(500), None);
@@ -195,7 +198,7 @@ fn fresh_seeds_keep_all_promises() {
 }
 
 #[test]
-fn a_seed_is_a_run() {
+fn a_seed_determines_the_run() {
     for seed in 1_000..tier::pick(1_003, 1_006) {
         let run = || run(seed, &Settings::default());
         assert_eq!(run(), run(), "seed {seed} is not deterministic");
@@ -208,7 +211,7 @@ fn a_seed_is_a_run() {
 
 /// The oracle detects each deliberate bug as an invariant violation. A panic does not count.
 #[test]
-fn bugs_are_found() {
+fn planted_bugs_are_detected() {
     let missed: Vec<_> = BUGS.iter().filter(|(bug, trigger)| !is_found(*bug, *trigger)).collect();
     assert!(missed.is_empty(), "not found in {SEEDS_TO_FIND_MAX} seeds: {missed:?}");
 }

@@ -53,7 +53,7 @@ fn location(target: &Target) -> String {
 impl Jobs {
     /// Waits for the running backup, or starts one if there is none.
     async fn advance(&mut self, target: &Target, process: &mut Process) -> Result<(), Failure> {
-        let node = process.rng.below(target.nodes.len() as u64) as usize;
+        let node = process.rng.next_below(target.nodes.len() as u64) as usize;
         let connect = async { anyhow::Ok(BackupClient::new(target.client(node).await?.channel()?)) };
         let Some(id) = self.running else {
             let request = CreateBackupRequest { location: location(target), ..Default::default() };

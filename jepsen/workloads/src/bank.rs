@@ -55,8 +55,8 @@ impl Bank {
 
     fn draw(&self, rng: &mut Rng) -> Transfer {
         let players = self.economy.players as u64;
-        let from = rng.below(players);
-        let to = (from + 1 + rng.below(players - 1)) % players;
+        let from = rng.next_below(players);
+        let to = (from + 1 + rng.next_below(players - 1)) % players;
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
         Transfer { id, from: from as usize, to: to as usize, amounts: (self.draw_amounts)(rng) }
     }

@@ -35,17 +35,19 @@ struct Erasure {
 impl Erasure {
     async fn run(&self, target: &Target, process: &mut Process) -> Option<()> {
         let mut writer = Writer::register(target, process).await?;
-        let (client, game, mut remaining) = (writer.client.clone(), &target.game, Vec::new());
+        let client = writer.client.clone();
+        let game = &target.game;
+        let mut remaining = Vec::new();
         loop {
             let newest = self.players.fetch_add(1, Ordering::Relaxed);
-            for number in 1..=1 + process.rng.below(8) {
+            for number in 1..=1 + process.rng.next_below(8) {
                 series::write(&mut writer, process, newest, number).await?;
             }
             remaining.push(newest);
-            let mut reads = vec![process.rng.below(newest + 1)];
+            let mut reads = vec![process.rng.next_below(newest + 1)];
             if process.rng.percent(50) {
                 // An older player's data may have been flushed, split or moved since it was written.
-                let key = remaining.swap_remove(process.rng.below(remaining.len() as u64) as usize);
+                let key = remaining.swap_remove(process.rng.next_below(remaining.len() as u64) as usize);
                 let forget =
                     async { client.forget_player(game, &player(key)).await.map(drop).map_err(Failure::of_client) };
                 let _ = process.call("forget", key, forget).await;

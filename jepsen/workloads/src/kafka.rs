@@ -36,7 +36,8 @@ async fn produce(target: &Target, process: &mut Process) -> Option<()> {
     };
     let (mut sequences, mut values) = ([0; PARTITIONS as usize], process.id as u64 * 1_000_000_000..);
     loop {
-        let (partition, count) = (process.rng.below(PARTITIONS.into()) as u8, 1 + process.rng.below(3) as usize);
+        let (partition, count) =
+            (process.rng.next_below(PARTITIONS.into()) as u8, 1 + process.rng.next_below(3) as usize);
         let batch: Vec<u64> = values.by_ref().take(count).collect();
         let input: Vec<_> = batch.iter().map(|value| (partition, *value)).collect();
         let sequence = &mut sequences[usize::from(partition)];
@@ -91,7 +92,7 @@ impl Workload for Kafka {
     }
 
     async fn finish(&self, target: &Target, process: &mut Process) -> Result<()> {
-        let node = process.rng.below(target.kafka.len() as u64) as usize;
+        let node = process.rng.next_below(target.kafka.len() as u64) as usize;
         let mut broker = Broker::new(target, node);
         for partition in 0..PARTITIONS {
             let (mut offset, mut complete) = (0, false);

@@ -48,7 +48,7 @@ impl Workload for Scores {
                 let limit = *process.rng.pick(&[1, 3, 5, PLAYERS]);
                 let _ = process.call("top", limit, top(&mut session, &target.game, limit)).await;
             } else {
-                let player = process.rng.below(PLAYERS.into());
+                let player = process.rng.next_below(PLAYERS.into());
                 let score = self.base.fetch_add(1, Ordering::Relaxed) + process.rng.within(0, SCORE_SPREAD);
                 let _ = process.call("write", (player, score), write(&mut session, &target.game, player, score)).await;
             }

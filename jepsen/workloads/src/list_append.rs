@@ -47,7 +47,7 @@ impl Lists {
         let mut keys = |count: usize| {
             let mut keys = Vec::new();
             while keys.len() < count {
-                let key = number / ROTATION_TRANSACTIONS + rng.below(KEYS);
+                let key = number / ROTATION_TRANSACTIONS + rng.next_below(KEYS);
                 if !keys.contains(&key) {
                     keys.push(key);
                 }

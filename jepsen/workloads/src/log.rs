@@ -101,8 +101,9 @@ async fn produce(target: &Target, process: &mut Process) -> Option<()> {
     let mut writer = Writer::register(target, process).await?;
     let mut values = process.id as u64 * 1_000_000_000..;
     loop {
-        let first = process.rng.below(PLAYERS);
-        let batch: Vec<_> = (first..=first + process.rng.below(3)).map(|key| key % PLAYERS).zip(&mut values).collect();
+        let first = process.rng.next_below(PLAYERS);
+        let batch: Vec<_> =
+            (first..=first + process.rng.next_below(3)).map(|key| key % PLAYERS).zip(&mut values).collect();
         let events = batch.iter().map(|&(key, value)| event(key, value)).collect();
         writer.append(process, "append", json!(batch), events).await?;
     }
@@ -127,8 +128,8 @@ impl Workload for Log {
         }
         let mut subscriber = self.subscriber.lock().await;
         while process.proceed().await {
-            let node = process.rng.below(target.nodes.len() as u64) as usize;
-            let period = Some(Duration::from_millis(20 + process.rng.below(400)));
+            let node = process.rng.next_below(target.nodes.len() as u64) as usize;
+            let period = Some(Duration::from_millis(20 + process.rng.next_below(400)));
             let input = json!({ "after": subscriber.positions });
             let tail = async { subscriber.tail(&target.client(node).await?, &target.game, period).await };
             let _ = process.call("poll", input, tail).await;

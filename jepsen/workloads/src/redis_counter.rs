@@ -30,13 +30,13 @@ impl Workload for Counters {
         let mut client = Client { target, next_listener: process.id, connection: None };
         while process.proceed().await {
             let (f, command) = *process.rng.pick(&[("increment", "INCR"), ("read", "GET")]);
-            let key = process.rng.below(KEYS);
+            let key = process.rng.next_below(KEYS);
             let _ = process.call(f, key, client.send(command, key)).await;
         }
     }
 
     async fn finish(&self, target: &Target, process: &mut Process) -> Result<()> {
-        let next_listener = process.rng.below(target.redis.len() as u64) as usize;
+        let next_listener = process.rng.next_below(target.redis.len() as u64) as usize;
         let mut client = Client { target, next_listener, connection: None };
         for key in 0..KEYS {
             process.call("read", key, client.send("GET", key)).await.map_err(Failure::into_error)?;

@@ -65,7 +65,7 @@ impl Workload for Registers {
             let f = *process.rng.pick(&["read", "read", "write", "cas"]);
             // A compare-and-set uses the previous operation's key and value, so that it often succeeds.
             if f != "cas" {
-                key = number / ROTATION_OPERATIONS * KEYS + process.rng.below(KEYS);
+                key = number / ROTATION_OPERATIONS * KEYS + process.rng.next_below(KEYS);
             }
             let input =
                 Input { key, from: last_value.filter(|_| f == "cas"), to: (f != "read").then_some(number as i64) };

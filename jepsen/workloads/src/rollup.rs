@@ -67,14 +67,14 @@ impl Rollup {
         let (first, filter) = (process.id as u64 * DAYS, format!("WHERE event_type = '{}'", process.id));
         loop {
             for (f, table) in READS {
-                for _ in 0..process.rng.below(60) {
-                    let age = process.rng.below(DAYS);
+                for _ in 0..process.rng.next_below(60) {
+                    let age = process.rng.next_below(DAYS);
                     counts[age as usize] += 1;
-                    let (number, times) = (counts[age as usize], [0, DAY_MS - 1, process.rng.below(DAY_MS)]);
+                    let (number, times) = (counts[age as usize], [0, DAY_MS - 1, process.rng.next_below(DAY_MS)]);
                     let event = Event {
                         event_type: process.id.to_string(),
                         event_time_ms: ((self.today - age) * DAY_MS + process.rng.pick(&times)).cast_signed(),
-                        ..event(process.rng.below(PLAYERS), number)
+                        ..event(process.rng.next_below(PLAYERS), number)
                     };
                     writer.append(process, "write", json!([first + age, number]), vec![event]).await?;
                 }
@@ -98,7 +98,7 @@ impl Workload for Rollup {
     }
 
     async fn finish(&self, target: &Target, process: &mut Process) -> Result<()> {
-        let mut session = Session::new(target, process.rng.below(target.nodes.len() as u64) as usize);
+        let mut session = Session::new(target, process.rng.next_below(target.nodes.len() as u64) as usize);
         // Each read bounds the next one from below, so two rounds compare the sources in both directions.
         for (f, table) in READS.repeat(2) {
             let read = self.read(&mut session, table, "");

@@ -24,7 +24,7 @@ impl Session {
 
     /// Creates a session for final reads, whose repeats must not all go to a node that has left the cluster.
     pub(crate) fn at_random_node(target: &Target, process: &mut Process) -> Self {
-        Self::new(target, process.rng.below(target.nodes.len() as u64) as usize)
+        Self::new(target, process.rng.next_below(target.nodes.len() as u64) as usize)
     }
 
     /// Returns the client library handle. A failure to connect is definite, because no request was sent.

@@ -48,7 +48,9 @@ pub fn plans(count: usize, faulty: bool) -> impl Strategy<Value = Vec<Plan>> {
 
 impl Model {
     pub fn history(&self, plans: &[Plan]) -> Vec<Operation> {
-        let (mut history, mut effects, mut began_ns) = (Vec::new(), Vec::new(), 10);
+        let mut history = Vec::new();
+        let mut effects = Vec::new();
+        let mut began_ns = 10;
         for (process, &(choices, [pause, request, response], outcome)) in plans.iter().enumerate() {
             began_ns += pause;
             let (now, ok) = (began_ns + request, Outcome::Ok(Value::Null));
@@ -65,14 +67,14 @@ impl Model {
                 15 => (ok, vec![(now + 7, true)]),
                 _ => (ok, vec![(now, true), (now + 2, true)]),
             };
-            effects.extend(executions.into_iter().map(|(time, is_kept)| (time, process, is_kept)));
+            effects.extend(executions.into_iter().map(|(time, takes_effect)| (time, process, takes_effect)));
             let (f, input) = (self.draw)(process as i64, choices);
             history.push(Operation { process, f: f.into(), input, began_ns, ended_ns: now + response, outcome });
         }
         effects.sort_unstable();
         let mut state = State::new();
-        for (_, at, is_kept) in effects {
-            let (operation, mut copy) = (&mut history[at], (!is_kept).then(|| state.clone()));
+        for (_, at, takes_effect) in effects {
+            let (operation, mut copy) = (&mut history[at], (!takes_effect).then(|| state.clone()));
             let result = (self.apply)(copy.as_mut().unwrap_or(&mut state), &operation.f, &operation.input);
             if let Outcome::Ok(output) = &mut operation.outcome {
                 *output = result;

@@ -22,7 +22,7 @@ const JUMPS_MS: [i64; 8] = [365 * DAY_MS, -1_500, -365 * DAY_MS, 1_500, 10 * DAY
 
 /// Returns the links in both directions between two sets of nodes.
 fn between(left: &[usize], right: &[usize]) -> Vec<Link> {
-    left.iter().flat_map(|one| right.iter().flat_map(|other| [(*one, *other), (*other, *one)])).collect()
+    left.iter().flat_map(|node| right.iter().flat_map(|other| [(*node, *other), (*other, *node)])).collect()
 }
 
 fn names(nodes: &[usize]) -> String {
@@ -60,7 +60,7 @@ impl Injection<'_> {
 
     /// Waits for up to a second, so that the fault can hit an overlapping split, merge or move halfway.
     async fn stagger(&mut self) {
-        sleep(Duration::from_millis(self.rng.below(1_000))).await;
+        sleep(Duration::from_millis(self.rng.next_below(1_000))).await;
     }
 
     /// Separates `size` nodes, including the victim, from the others. `bridges` nodes reach both sides.
@@ -85,7 +85,7 @@ impl Injection<'_> {
     }
 
     pub(super) async fn delay(&mut self) -> String {
-        let (links, delay) = (self.victim_links(), Duration::from_millis(20 + self.rng.below(281)));
+        let (links, delay) = (self.victim_links(), Duration::from_millis(20 + self.rng.next_below(281)));
         self.impair(links, Condition::Delayed(delay)).await;
         format!("delayed the traffic of {} by {delay:?}", name(self.victim))
     }

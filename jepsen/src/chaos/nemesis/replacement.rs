@@ -33,9 +33,9 @@ impl Injection<'_> {
             for node in nodes.members() {
                 current.push(nodes.status(node).await?.node_id);
             }
-            let known = nodes.status(victim).await?.nodes;
-            ensure!(current.iter().all(|id| known.iter().any(|node| node.id == *id)), "the node has not joined");
-            for former in known.iter().filter(|node| !current.contains(&node.id)) {
+            let members = nodes.status(victim).await?.nodes;
+            ensure!(current.iter().all(|id| members.iter().any(|node| node.id == *id)), "the node has not joined");
+            for former in members.iter().filter(|node| !current.contains(&node.id)) {
                 self.command(&format!("node remove n{} --dead --detach", former.id), nodes.recovery).await?;
             }
             Ok(())
@@ -50,7 +50,7 @@ impl Injection<'_> {
         nodes.kill(&[victim]).await?;
         ensure!(Command::new("cp").arg("-a").args([data, &copy]).status().await?.success(), "cp failed");
         nodes.start(victim).await?;
-        health::settle(nodes).await?;
+        health::wait_until_healthy(nodes).await?;
         sleep(QUIET).await;
         nodes.kill(&[victim]).await?;
         fs::remove_dir_all(data)?;
@@ -72,8 +72,8 @@ impl Injection<'_> {
         let mut bytes = fs::read(&file)?;
         // A log file ends with preallocated zeros.
         let last = bytes.iter().rposition(|byte| *byte != 0).unwrap_or_default();
-        let offset = self.rng.below(last as u64 + 1) as usize;
-        bytes[offset] ^= 1 << self.rng.below(8);
+        let offset = self.rng.next_below(last as u64 + 1) as usize;
+        bytes[offset] ^= 1 << self.rng.next_below(8);
         fs::write(&file, bytes)?;
         nodes.start(victim).await?;
         sleep(hold).await;
@@ -120,7 +120,7 @@ impl Injection<'_> {
             nodes.stop(node).await?;
             nodes.set_binary(node, binary).await;
             nodes.start(node).await?;
-            health::settle(nodes).await?;
+            health::wait_until_healthy(nodes).await?;
             sleep(QUIET).await;
         }
         self.command("cluster upgrade", nodes.recovery).await?;

@@ -1,4 +1,5 @@
-//! Renders a run as one HTML page without scripts or external resources, so that a CI server can show it as an artifact.
+//! Renders a run as one HTML page without scripts or external resources, so that a CI server can show it as an
+//! artifact.
 
 use galoo_checkers::{
     Anomaly,

@@ -6,7 +6,9 @@ use super::{Summary, escape, seconds};
 pub(in crate::chaos) type Case<'a> = (&'a str, String, Result<&'a Summary, &'a anyhow::Error>);
 
 pub(in crate::chaos) fn render(cases: &[Case<'_>]) -> String {
-    let (mut failures, mut errors, mut elements) = (0, 0, String::new());
+    let mut failures = 0;
+    let mut errors = 0;
+    let mut elements = String::new();
     for (workload, nemesis, result) in cases {
         let body = match result {
             Ok(summary) => match summary.anomalies.first() {

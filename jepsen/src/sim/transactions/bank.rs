@@ -56,7 +56,7 @@ pub(super) fn begin(
     rng: &mut SimRng,
 ) -> (usize, Vec<PlayerWrite>) {
     let is_invalid = has_invariant && players.len() > 1 && rng.one_in(INVALID_ONE_IN);
-    let amount = |_| rng.below(2 * AMOUNT_MAX + 1).cast_signed() - AMOUNT_MAX.cast_signed();
+    let amount = |_| rng.next_below(2 * AMOUNT_MAX + 1).cast_signed() - AMOUNT_MAX.cast_signed();
     let mut amounts: Vec<i64> = (1..players.len()).map(amount).collect();
     amounts.push(i64::from(is_invalid) - amounts.iter().sum::<i64>());
     let changes: Vec<(u64, i64)> = players.iter().copied().zip(amounts).collect();

@@ -46,7 +46,7 @@ impl Node {
     /// Returns the number of locks to pass to [`Self::restore_locks`] after the entry, if they were hidden.
     pub(crate) fn alter_transactions(&mut self, bug: Bug, group: GroupId, data: &[u8]) -> Option<u32> {
         let shard = self.shard(group).filter(|_| bug.acts_between_entries())?;
-        let (keyspace, known) = (shard.keyspace(), shard.state().transactions?);
+        let (keyspace, transactions) = (shard.keyspace(), shard.state().transactions?);
         match bug {
             Bug::HomeForgetsRecords if data.is_empty() => {
                 let mut prefix = keyspace.0.to_be_bytes().to_vec();
@@ -58,9 +58,9 @@ impl Node {
             Bug::HomeForgetsFence if data.is_empty() => {
                 self.edit_state(group, |state| state.transactions.get_or_insert_default().fence = 0);
             }
-            Bug::MutateIgnoresLocks if known.locks > 0 && has_only_mutates(data) => {
+            Bug::MutateIgnoresLocks if transactions.locks > 0 && has_only_mutates(data) => {
                 self.edit_state(group, |state| set_lock_count(state, 0));
-                return Some(known.locks);
+                return Some(transactions.locks);
             }
             _ => {}
         }

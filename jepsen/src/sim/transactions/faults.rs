@@ -13,8 +13,8 @@ use galoo_proto::{
 use super::{Context, commands::Submission};
 use crate::sim::{Bug, World, node::TICK_MS};
 
-/// The lowest [`World::hardship`], because a cluster that is mostly down completes too few transactions.
-const HARDSHIP_MIN: u64 = 2_000;
+/// The lowest [`World::fault_interval`], because a cluster that is mostly down completes too few transactions.
+const FAULT_INTERVAL_MIN: u64 = 2_000;
 /// Maximum offset of a node's wall clock, in either direction.
 const SKEW_MS_MAX: u64 = 1_200;
 /// Mean number of steps between two changes of a wall clock.
@@ -58,10 +58,11 @@ impl Faults {
 /// Skews the clocks, and releases the late commands that are due.
 pub(super) fn step(cx: &mut Context<'_>) {
     let now = cx.world.now;
-    cx.world.hardship = cx.world.hardship.max(HARDSHIP_MIN);
+    cx.world.fault_interval = cx.world.fault_interval.max(FAULT_INTERVAL_MIN);
     if cx.world.faults && cx.world.rng.one_in(SKEW_ONE_IN) {
         let at = (cx.world.some_node() - 1) as usize;
-        cx.world.nodes[at].ahead_ms = cx.world.rng.below(2 * SKEW_MS_MAX).cast_signed() - SKEW_MS_MAX.cast_signed();
+        cx.world.nodes[at].ahead_ms =
+            cx.world.rng.next_below(2 * SKEW_MS_MAX).cast_signed() - SKEW_MS_MAX.cast_signed();
     }
     for LateCommand { request, release_at } in &mut cx.faults.late {
         if now.is_multiple_of(TICK_MS / 2)
@@ -106,8 +107,8 @@ fn restart_leader(world: &mut World, shard: ShardId) {
 }
 
 fn delay(cx: &mut Context<'_>, request: Request, delay_ms_min: u64) {
-    cx.world.sprung(cx.host);
-    let release_at = cx.world.now + delay_ms_min + cx.world.rng.below(DELAY_MS_MAX - delay_ms_min);
+    cx.world.record_trigger(cx.host);
+    let release_at = cx.world.now + delay_ms_min + cx.world.rng.next_below(DELAY_MS_MAX - delay_ms_min);
     cx.faults.late.push(LateCommand { request, release_at });
 }
 
@@ -175,7 +176,7 @@ pub(super) fn crashes_coordinator(cx: &mut Context<'_>, home: Token, requests: &
     if !cx.world.rng.one_in(one_in) {
         return false;
     }
-    cx.world.sprung(cx.host);
+    cx.world.record_trigger(cx.host);
     if is_commit && cx.world.rng.one_in(4) {
         cx.faults.released.push(Submission::new(cx.world.now, request.clone()));
     } else if is_commit {

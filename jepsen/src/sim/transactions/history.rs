@@ -103,8 +103,8 @@ impl History {
     pub(super) fn ended(&mut self, index: usize, outcome: Outcome) -> Result<bool, Violation> {
         let now = self.tick();
         let operation = &mut self.operations[index];
-        if let Some(known) = operation.outcome.as_ref().filter(|known| **known != outcome) {
-            return broken(format!("P3: operation {index} returned {outcome:?}; expected {known:?}"));
+        if let Some(previous) = operation.outcome.as_ref().filter(|previous| **previous != outcome) {
+            return broken(format!("P3: operation {index} returned {outcome:?}; expected {previous:?}"));
         }
         if outcome != Outcome::Aborted {
             operation.visible.get_or_insert(now);
@@ -295,8 +295,8 @@ mod tests {
     #[test]
     fn concurrent_reads_agree_on_the_order_of_writes() {
         let mut history = concurrent(&[&[0], &[1]]);
-        let (one, other) = (history.tick(), history.tick());
-        history.observed(one, None, &rows(&[0], &[])).unwrap();
+        let (first, other) = (history.tick(), history.tick());
+        history.observed(first, None, &rows(&[0], &[])).unwrap();
         assert_eq!(history.check_final(&rows(&[0], &[4])), Ok(()));
         history.observed(other, None, &rows(&[], &[4])).unwrap();
         assert_broken(history.check_final(&rows(&[0], &[4])), "cycle");

@@ -27,7 +27,7 @@ pub(super) fn begin(history: &mut History, players: &[u64], rng: &mut SimRng) ->
     if is_invalid {
         let test = Some(Test::Exists(Null::Null.into()));
         let exists = Precondition { family: FAMILY.to_owned(), qualifier: "absent".to_owned(), test };
-        writes[rng.below(players.len() as u64) as usize].preconditions.push(exists);
+        writes[rng.next_below(players.len() as u64) as usize].preconditions.push(exists);
     }
     (operation, writes)
 }

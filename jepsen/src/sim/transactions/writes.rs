@@ -138,7 +138,7 @@ impl Transaction {
     pub(super) fn begin(cx: &mut Context<'_>) -> Self {
         let rng = &mut cx.world.rng;
         let count = 2 + u64::from(rng.one_in(3));
-        let mut players: Vec<u64> = (0..count).map(|_| rng.below(PLAYERS)).collect();
+        let mut players: Vec<u64> = (0..count).map(|_| rng.next_below(PLAYERS)).collect();
         if rng.one_in(5) {
             players.push(players[0]);
         }

@@ -112,15 +112,15 @@ fn name(record: &Record) -> String {
 /// Returns the steps from journal position `begin` on. Each named range in `stretches` forms an additional step.
 pub fn of(journal: &Journal, begin: u64, stretches: &[(&str, Range<u64>)]) -> Steps {
     let mut steps = Steps::new();
-    for (place, record) in journal.records().iter().enumerate() {
-        let position = journal.position(place);
+    for (index, record) in journal.records().iter().enumerate() {
+        let position = journal.position(index);
         if position < begin || record.path == INFO_LOG {
             continue;
         }
         let around = stretches.iter().filter(|(_, stretch)| stretch.contains(&position));
         let around = around.map(|(stretch, _)| ((*stretch).to_owned(), STRETCH_KILLS));
         for (step, kills) in around.chain([(name(record), 1)]) {
-            steps.entry(step).or_insert_with(|| Step { records: Vec::new(), kills }).records.push(place);
+            steps.entry(step).or_insert_with(|| Step { records: Vec::new(), kills }).records.push(index);
         }
     }
     let is_missing = |what_for: &&str| !steps.keys().any(|step| step.starts_with(&format!("{what_for} (")));
@@ -131,41 +131,41 @@ pub fn of(journal: &Journal, begin: u64, stretches: &[(&str, Range<u64>)]) -> St
 
 /// Returns a kill before the first occurrence of each step, and up to `power_cuts` power cuts at its later occurrences.
 pub fn at_each(steps: &Steps, power_cuts: usize, rng: &mut Rng) -> Vec<CrashPoint> {
-    let (mut kills, mut cuts) = (Vec::new(), Vec::new());
+    let (mut kills, mut points) = (Vec::new(), Vec::new());
     for (step, Step { records, kills: count }) in steps {
         let killed = (0..*count).map(|kill| records[kill * records.len() / count]);
         kills.extend(killed.map(|before| CrashPoint { before, loss: Loss::Nothing, step: step.clone() }));
         for _ in 0..power_cuts.min(records.len() - 1) {
             let loss = if rng.percent(30) { Loss::Unsynced } else { Loss::Some(Rng::new(rng.next_u64())) };
-            cuts.push(CrashPoint { before: *rng.pick(&records[1..]), loss, step: step.clone() });
+            points.push(CrashPoint { before: *rng.pick(&records[1..]), loss, step: step.clone() });
         }
     }
-    kills.extend(in_any_order(cuts, rng));
+    kills.extend(in_any_order(points, rng));
     kills
 }
 
 /// Returns `count` kills and `count` power cuts, chosen at random from those of [`at_each`].
 pub fn sample(steps: &Steps, count: usize, rng: &mut Rng) -> Vec<CrashPoint> {
     let all = in_any_order(at_each(steps, 1, rng), rng);
-    let (kills, power_cuts): (Vec<_>, Vec<_>) = all.into_iter().partition(|cut| matches!(cut.loss, Loss::Nothing));
+    let (kills, power_cuts): (Vec<_>, Vec<_>) = all.into_iter().partition(|point| matches!(point.loss, Loss::Nothing));
     kills.into_iter().take(count).chain(power_cuts.into_iter().take(count)).collect()
 }
 
 /// Returns two power cuts for every sync from journal position `begin` on: one loses all unsynced data, and the other a
 /// random part.
 pub fn at_every_sync(journal: &Journal, begin: u64, rng: &mut Rng) -> Vec<CrashPoint> {
-    let mut cuts = Vec::new();
+    let mut points = Vec::new();
     for (before, record) in journal.records().iter().enumerate() {
         if record.kind == Kind::Sync && journal.position(before) >= begin {
             let losses = [Loss::Unsynced, Loss::Some(Rng::new(rng.next_u64()))];
-            cuts.extend(losses.map(|loss| CrashPoint { before, loss, step: name(record) }));
+            points.extend(losses.map(|loss| CrashPoint { before, loss, step: name(record) }));
         }
     }
-    in_any_order(cuts, rng)
+    in_any_order(points, rng)
 }
 
 /// Shuffles the crash points, so that a run that reaches its time limit still samples the whole journal.
-fn in_any_order(mut cuts: Vec<CrashPoint>, rng: &mut Rng) -> Vec<CrashPoint> {
-    cuts.sort_by_cached_key(|_| rng.next_u64());
-    cuts
+fn in_any_order(mut points: Vec<CrashPoint>, rng: &mut Rng) -> Vec<CrashPoint> {
+    points.sort_by_cached_key(|_| rng.next_u64());
+    points
 }

@@ -21,11 +21,11 @@ const EVENTS: u64 = 100;
 const FILL_BYTES: usize = 8_000;
 const READ_MAX: Duration = Duration::from_secs(5);
 
-/// Builds the large event at index `place` of a batch.
-fn event(batch: u64, place: u64) -> galoo_proto::value::Event {
-    let id = format!("{batch}-{place}");
+/// Builds the large event at `index` of a batch.
+fn event(batch: u64, index: u64) -> galoo_proto::value::Event {
+    let id = format!("{batch}-{index}");
     let properties = format!(r#"{{"id":"{id}","fill":"{}"}}"#, "x".repeat(FILL_BYTES));
-    let event = calls::event(&id, &format!("player{place}"), 1_767_225_600_000, "login", 1);
+    let event = calls::event(&id, &format!("player{index}"), 1_767_225_600_000, "login", 1);
     galoo_proto::value::Event { properties, ..event }
 }
 
@@ -33,7 +33,7 @@ fn event(batch: u64, place: u64) -> galoo_proto::value::Event {
 async fn check(cluster: &Cluster) -> Result<()> {
     let stored = calls::stored(&Client::connect(&cluster.grpc(0)).await?, GAME).await?;
     let mut appends = Appends::default();
-    for id in (0..BATCHES).flat_map(|batch| (0..EVENTS).map(move |place| format!("{batch}-{place}"))) {
+    for id in (0..BATCHES).flat_map(|batch| (0..EVENTS).map(move |index| format!("{batch}-{index}"))) {
         appends.sent(&id);
         appends.acknowledged(&id);
     }
@@ -42,14 +42,14 @@ async fn check(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-/// Appends all batches, and counts the acknowledged ones in `told`.
-async fn write(client: &Client, told: &AtomicU64) -> Result<()> {
+/// Appends all batches, and counts the acknowledged ones in `acknowledged`.
+async fn write(client: &Client, acknowledged: &AtomicU64) -> Result<()> {
     let producer = Producer::register(client, GAME, "producer").await?;
     for batch in 0..BATCHES {
-        let events = (0..EVENTS).map(|place| event(batch, place)).collect();
+        let events = (0..EVENTS).map(|index| event(batch, index)).collect();
         let stamp = Some(producer.stamp(batch, batch));
         client.append(AppendRequest { game: GAME.to_owned(), producer: stamp, events }).await?;
-        told.fetch_add(1, Ordering::Relaxed);
+        acknowledged.fetch_add(1, Ordering::Relaxed);
     }
     Ok(())
 }
@@ -61,12 +61,12 @@ async fn hang(root: &Path) -> Result<()> {
     let client = Client::connect(&cluster.grpc(0)).await?;
     client.create_game(GAME, 1, 1).await?;
     fs::write(&hang, "")?;
-    let told = Arc::new(AtomicU64::new(0));
-    let (writer, count) = (client.clone(), told.clone());
+    let acknowledged = Arc::new(AtomicU64::new(0));
+    let (writer, count) = (client.clone(), acknowledged.clone());
     let writing = tokio::spawn(async move { write(&writer, &count).await });
     let refused = || cluster.metric(0, "galoo_refused_total{reason=\"memtables\"}");
     wait_until("writes are rejected", async || Ok(refused().await? > 0.0)).await?;
-    let at = told.load(Ordering::Relaxed);
+    let at = acknowledged.load(Ordering::Relaxed);
     ensure!((1..BATCHES).contains(&at), "rejected after batch {at}");
     // Rejections continue while the disk hangs, and reads are not blocked.
     let before = refused().await?;
@@ -75,10 +75,10 @@ async fn hang(root: &Path) -> Result<()> {
     ensure!(read.context("a read waits for the disk")??.is_empty());
     let stopped = cluster.metric(0, "galoo_engine_writes_stopped").await?;
     ensure!(stopped == 0.0, "RocksDB has stopped writes");
-    let held = cluster.metric(0, "galoo_memory_bytes{part=\"memtables\"}").await?;
+    let memtable_bytes = cluster.metric(0, "galoo_memory_bytes{part=\"memtables\"}").await?;
     let budget = cluster.metric(0, "galoo_memory_limit_bytes{part=\"memtables\"}").await?;
-    ensure!(held > 2.0 * budget, "memtables hold {held} of {budget}");
-    ensure!(told.load(Ordering::Relaxed) == at, "a batch was acknowledged during the stall");
+    ensure!(memtable_bytes > 2.0 * budget, "memtables hold {memtable_bytes} of {budget}");
+    ensure!(acknowledged.load(Ordering::Relaxed) == at, "a batch was acknowledged during the stall");
     fs::remove_file(&hang)?;
     tokio::time::timeout(WAIT_MAX, writing).await.context("writes did not resume")???;
     check(&cluster).await?;
@@ -88,7 +88,7 @@ async fn hang(root: &Path) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_disk_that_hangs_holds_up_nobody_but_writers() {
+async fn a_hanging_disk_blocks_only_writers() {
     let dir = tempfile::tempdir().expect("a directory");
     let root = fs::canonicalize(dir.path()).expect("a canonical path");
     hang(&root).await.expect("a disk that hangs");
@@ -114,9 +114,9 @@ async fn hang_follower(root: &Path) -> Result<()> {
         ensure!(refused == 0.0, "node {node} rejected {refused} writes because of another node's disk");
     }
     let events = |status: &StatusResponse| status.shards.iter().map(|shard| shard.events).sum::<u64>();
-    let behind = Client::connect(&cluster.grpc(HANGING)).await?.status().await?;
+    let lagging = Client::connect(&cluster.grpc(HANGING)).await?.status().await?;
     let ahead = client.status().await?;
-    ensure!(events(&behind) < events(&ahead), "the follower with the hanging disk does not lag");
+    ensure!(events(&lagging) < events(&ahead), "the follower with the hanging disk does not lag");
     fs::remove_file(&hang)?;
     let all_alike = async || {
         let mut replicas = Vec::new();
@@ -130,7 +130,7 @@ async fn hang_follower(root: &Path) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_followers_disk_that_hangs_holds_up_nobody_else() {
+async fn a_hanging_follower_disk_does_not_block_other_nodes() {
     let dir = tempfile::tempdir().expect("a directory");
     let root = fs::canonicalize(dir.path()).expect("a canonical path");
     hang_follower(&root).await.expect("a follower whose disk hangs");

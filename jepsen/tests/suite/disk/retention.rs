@@ -42,9 +42,9 @@ async fn append(client: &Client, name: &str, event_time_ms: i64) -> Result<Vec<S
     let mut ids = Vec::new();
     let producer = Producer::register(client, SEASON, name).await?;
     for batch in 0..BATCHES {
-        let event = |place| {
-            let id = format!("{name}{batch}-{place}");
-            calls::event(&id, &format!("player{}", place % PLAYERS), event_time_ms + batch as i64, "login", place)
+        let event = |index| {
+            let id = format!("{name}{batch}-{index}");
+            calls::event(&id, &format!("player{}", index % PLAYERS), event_time_ms + batch as i64, "login", index)
         };
         let events: Vec<_> = (0..EVENTS).map(event).collect();
         ids.extend(events.iter().map(calls::id_of).collect::<Result<Vec<_>>>()?);

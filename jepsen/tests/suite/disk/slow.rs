@@ -33,7 +33,7 @@ async fn slow(root: &Path) -> Result<()> {
         let mut longest = Duration::ZERO;
         for batch in 0.. {
             let events =
-                (0..20).map(|place| calls::event(&format!("{batch}-{place}"), &format!("p{place}"), 1, "login", 1));
+                (0..20).map(|index| calls::event(&format!("{batch}-{index}"), &format!("p{index}"), 1, "login", 1));
             let request = AppendRequest {
                 game: GAME.to_owned(),
                 producer: Some(producer.stamp(batch, batch)),
@@ -62,8 +62,8 @@ async fn slow(root: &Path) -> Result<()> {
         tokio::time::sleep(PAUSE).await;
     }
     println!("a slow node leads nothing after {:?}", since.elapsed());
-    let said = cluster.galoo().run(&["status", "--addr", &cluster.grpc(0)]).await?;
-    ensure!(said.lines().any(|line| line.trim_start().starts_with("n2 ") && line.contains(" slow ")), "{said}");
+    let output = cluster.galoo().run(&["status", "--addr", &cluster.grpc(0)]).await?;
+    ensure!(output.lines().any(|line| line.trim_start().starts_with("n2 ") && line.contains(" slow ")), "{output}");
     ensure!(!writing.is_finished(), "a write failed: {:?}", writing.await?);
     writing.abort();
     cluster.all_run()

@@ -19,7 +19,7 @@ pub struct Workload {
     /// The player of each sent event, by event id.
     sent: HashMap<String, String>,
     increments: u64,
-    told: Vec<(u64, Acknowledgement)>,
+    acknowledged: Vec<(u64, Acknowledgement)>,
     pub journal: PathBuf,
 }
 
@@ -29,9 +29,9 @@ impl Workload {
         Self { journal, ..Self::default() }
     }
 
-    fn tell(&mut self, fact: Acknowledgement) {
+    fn acknowledge(&mut self, fact: Acknowledgement) {
         let position = fs::metadata(&self.journal).expect("the journal").len();
-        self.told.push((position, fact));
+        self.acknowledged.push((position, fact));
     }
 
     /// Runs the given range of batches against a running node.
@@ -39,21 +39,21 @@ impl Workload {
         let producer = Producer::register(client, GAME, &format!("producer{}", batches.start)).await?;
         for batch in batches.clone() {
             let mut events = Vec::new();
-            for place in 0..EVENTS {
-                let (id, player) = (format!("{batch}-{place}"), format!("player{}", rng.below(PLAYERS)));
+            for index in 0..EVENTS {
+                let (id, player) = (format!("{batch}-{index}"), format!("player{}", rng.next_below(PLAYERS)));
                 let time = 1_767_225_600_000 + rng.within(0, 3_600_000);
                 let event_type = *rng.pick(&["login", "kill", "loot"]);
-                events.push(calls::event(&id, &player, time, event_type, rng.below(100)));
+                events.push(calls::event(&id, &player, time, event_type, rng.next_below(100)));
                 self.sent.insert(id, player);
             }
             let ids = events.iter().map(calls::id_of).collect::<Result<_>>()?;
             let number = batch - batches.start;
             let stamp = Some(producer.stamp(number, number));
             client.append(AppendRequest { game: GAME.to_owned(), producer: stamp, events }).await?;
-            self.tell(Acknowledgement::Stored(ids));
+            self.acknowledge(Acknowledgement::Stored(ids));
             self.increments += 1;
             let mutated = client.mutate(calls::increment(GAME, COUNTER, None)).await?.expect("an increment fits");
-            self.tell(Acknowledgement::Counted(calls::int(mutated.values.first())?));
+            self.acknowledge(Acknowledgement::Counted(calls::int(mutated.values.first())?));
             if batch % FORGET_EVERY == FORGET_EVERY - 1 {
                 // An erased player never writes again, so any stored event of that player is an error.
                 let player = format!("player{}", PLAYERS + batch);
@@ -62,7 +62,7 @@ impl Workload {
                 let events = vec![calls::event(&id, &player, time, "login", 1)];
                 client.append(AppendRequest { game: GAME.to_owned(), producer: None, events }).await?;
                 client.forget_player(GAME, &player).await?;
-                self.tell(Acknowledgement::Forgotten(player));
+                self.acknowledge(Acknowledgement::Forgotten(player));
             }
             if batch % COMPACT_EVERY == COMPACT_EVERY - 1 {
                 compact(client, GAME).await?;
@@ -73,14 +73,14 @@ impl Workload {
 
     /// Checks a node against the operations that were acknowledged by journal position `position`.
     pub async fn check(&self, client: &Client, position: u64) -> Result<()> {
-        let told = || self.told.iter().filter(|(at, _)| *at <= position).map(|(_, fact)| fact);
-        let forgotten: Vec<_> = told()
+        let acknowledged = || self.acknowledged.iter().filter(|(at, _)| *at <= position).map(|(_, fact)| fact);
+        let forgotten: Vec<_> = acknowledged()
             .filter_map(|fact| if let Acknowledgement::Forgotten(name) = fact { Some(name) } else { None })
             .collect();
         let mut appends = Appends::default();
         self.sent.iter().filter(|(_, player)| !forgotten.contains(player)).for_each(|(id, _)| appends.sent(id));
         let mut counted = 0;
-        for fact in told() {
+        for fact in acknowledged() {
             match fact {
                 Acknowledgement::Stored(ids) => ids.iter().for_each(|id| appends.acknowledged(id)),
                 Acknowledgement::Counted(count) => counted = *count,
@@ -105,8 +105,8 @@ impl Workload {
             "{} events in the rollup, {rows} raw",
             verified.events
         );
-        let damaged = client.status().await?.damaged;
-        ensure!(damaged.is_empty(), "corruption reported: {damaged:?}");
+        let corruption = client.status().await?.damaged;
+        ensure!(corruption.is_empty(), "corruption reported: {corruption:?}");
         Ok(())
     }
 }
