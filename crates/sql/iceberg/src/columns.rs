@@ -39,7 +39,7 @@ pub(crate) struct Columns {
     pub(crate) time: usize,
     /// The field ids and source column names recorded in the table. This includes fields that another writer has
     /// dropped, so that they are not added again.
-    known: BTreeMap<i32, String>,
+    known_sources: BTreeMap<i32, String>,
     /// Maps source column names to event property names.
     properties: HashMap<String, String>,
     /// Maps the id of each widened field to the id of its replacement.
@@ -67,9 +67,9 @@ fn arrow_type(field: &NestedField) -> DataType {
 }
 
 /// Returns a type that can hold the values of both types.
-fn wider(one: &PrimitiveType, other: PrimitiveType) -> PrimitiveType {
-    match (one, &other) {
-        _ if *one == other => other,
+fn wider(stored: &PrimitiveType, incoming: PrimitiveType) -> PrimitiveType {
+    match (stored, &incoming) {
+        _ if *stored == incoming => incoming,
         (PrimitiveType::Long, PrimitiveType::Double) | (PrimitiveType::Double, PrimitiveType::Long) => {
             PrimitiveType::Double
         }
@@ -91,14 +91,16 @@ impl Columns {
         };
         let sources = table.and_then(|table| table.properties().get(SOURCES)).map(|text| serde_json::from_str(text));
         let sources: BTreeMap<i32, String> = sources.transpose()?.unwrap_or_default();
-        let known = table.map(|table| table.current_schema().as_struct().fields()).unwrap_or_default();
+        let existing_fields = table.map(|table| table.current_schema().as_struct().fields()).unwrap_or_default();
         let (mut fields, mut own, mut widened) = (Vec::new(), Vec::new(), HashMap::new());
-        for field in known {
+        for field in existing_fields {
             let mut field = field.as_ref().clone();
             if let Some(source) = sources.get(&field.id) {
-                if let (Some(known), Ok(comes)) = (field.field_type.as_primitive_type(), rows.field_with_name(source)) {
-                    let wanted = wider(known, type_of(comes.data_type()));
-                    if wanted != *known {
+                if let (Some(stored_type), Ok(incoming_field)) =
+                    (field.field_type.as_primitive_type(), rows.field_with_name(source))
+                {
+                    let wanted = wider(stored_type, type_of(incoming_field.data_type()));
+                    if wanted != *stored_type {
                         let id = next_id();
                         widened.insert(field.id, id);
                         field = NestedField::optional(id, &field.name, Type::Primitive(wanted));
@@ -110,17 +112,22 @@ impl Columns {
         }
         let mut names: HashSet<String> = fields.iter().map(|field| field.name.to_lowercase()).collect();
         names.insert(DAY.to_owned());
-        for comes in rows.fields().iter().filter(|comes| !sources.values().any(|known| known == comes.name())) {
+        for incoming_field in rows
+            .fields()
+            .iter()
+            .filter(|incoming_field| !sources.values().any(|source| source == incoming_field.name()))
+        {
             // Some readers are case-insensitive, so names must differ by more than case.
-            let (mut name, mut others) = (comes.name().clone(), 1);
+            let (mut name, mut others) = (incoming_field.name().clone(), 1);
             while !names.insert(name.to_lowercase()) {
                 others += 1;
-                name = format!("{}_{others}", comes.name());
+                name = format!("{}_{others}", incoming_field.name());
             }
             // A field added to an existing table must be optional, because existing rows have no value for it.
-            let is_required = !comes.is_nullable() && table.is_none();
-            let field = NestedField::new(next_id(), name, Type::Primitive(type_of(comes.data_type())), is_required);
-            own.push((field.id, comes.name().clone()));
+            let is_required = !incoming_field.is_nullable() && table.is_none();
+            let field =
+                NestedField::new(next_id(), name, Type::Primitive(type_of(incoming_field.data_type())), is_required);
+            own.push((field.id, incoming_field.name().clone()));
             fields.push(field);
         }
         let time = own.iter().position(|(_, source)| source == EVENT_TIME).ok_or(Error::Days)?;
@@ -132,12 +139,12 @@ impl Columns {
         let schema = TableSchema::builder().with_fields(fields.into_iter().map(Arc::new)).build()?;
         let property = |field: &Arc<Field>| Some((field.name().clone(), field.metadata().get(PROPERTY)?.clone()));
         let properties = rows.fields().iter().filter_map(property).collect();
-        Ok(Self { schema, arrow, own, time, known: sources, properties, widened })
+        Ok(Self { schema, arrow, own, time, known_sources: sources, properties, widened })
     }
 
     /// Returns the new value of the [`SOURCES`] property.
     pub(crate) fn sources(&self) -> Result<String> {
-        let mut sources = self.known.clone();
+        let mut sources = self.known_sources.clone();
         sources.extend(self.own.iter().cloned());
         Ok(serde_json::to_string(&sources)?)
     }
@@ -154,7 +161,7 @@ impl Columns {
 
     /// Converts incoming rows to the schema of the data files.
     pub(crate) fn conform(&self, rows: &RecordBatch) -> Result<RecordBatch> {
-        self.make(rows.num_rows(), |place| rows.column_by_name(&self.own[place].1))
+        self.build_batch(rows.num_rows(), |index| rows.column_by_name(&self.own[index].1))
     }
 
     /// Converts rows from an existing data file to the current schema, omitting dropped fields. Returns `None` if the
@@ -166,28 +173,28 @@ impl Columns {
         let new_id = |field: &Arc<Field>| id_of(field).map(|id| self.widened.get(&id).copied().unwrap_or(id));
         let ids: Vec<_> = rows.schema_ref().fields().iter().map(new_id).collect();
         let is_named = |id: &Option<i32>| id.is_none_or(|id| self.schema.field_by_id(id).is_some());
-        let named: Vec<_> = (0..ids.len()).filter(|place| is_named(&ids[*place])).collect();
-        let (rows, ids) = (&rows.project(&named)?, named.iter().map(|place| ids[*place]).collect::<Vec<_>>());
-        let place_of = |wanted: Option<i32>| self.own.iter().position(|(id, _)| Some(*id) == wanted);
-        let Some(places) = ids.iter().map(|id| place_of(*id)).collect::<Option<Vec<_>>>() else { return Ok(None) };
+        let named: Vec<_> = (0..ids.len()).filter(|index| is_named(&ids[*index])).collect();
+        let (rows, ids) = (&rows.project(&named)?, named.iter().map(|index| ids[*index]).collect::<Vec<_>>());
+        let index_of = |wanted: Option<i32>| self.own.iter().position(|(id, _)| Some(*id) == wanted);
+        let Some(indices) = ids.iter().map(|id| index_of(*id)).collect::<Option<Vec<_>>>() else { return Ok(None) };
         let mut columns = rows.columns().to_vec();
-        let objects = places.iter().position(|place| self.own[*place].1 == PROPERTIES);
-        let objects = objects.map(|place| cast(rows.column(place), &DataType::Utf8View)).transpose()?;
-        for (place, column) in places.iter().zip(&mut columns) {
-            let (id, source) = &self.own[*place];
+        let objects = indices.iter().position(|index| self.own[*index].1 == PROPERTIES);
+        let objects = objects.map(|index| cast(rows.column(index), &DataType::Utf8View)).transpose()?;
+        for (index, column) in indices.iter().zip(&mut columns) {
+            let (id, source) = &self.own[*index];
             let is_wider = self.widened.values().any(|widened| widened == id);
             if let (true, Some(objects), Some(property)) = (is_wider, &objects, self.properties.get(source))
-                && self.arrow.field(*place).data_type() == &DataType::Utf8View
+                && self.arrow.field(*index).data_type() == &DataType::Utf8View
             {
                 *column = Arc::new(texts(objects.as_string_view(), property)?);
             }
         }
-        let column = |wanted: usize| places.iter().position(|place| *place == wanted).map(|found| &columns[found]);
-        self.make(rows.num_rows(), column).map(Some)
+        let column = |wanted: usize| indices.iter().position(|index| *index == wanted).map(|found| &columns[found]);
+        self.build_batch(rows.num_rows(), column).map(Some)
     }
 
-    fn make<'a>(&self, rows: usize, column: impl Fn(usize) -> Option<&'a ArrayRef>) -> Result<RecordBatch> {
-        let arrays = self.arrow.fields().iter().enumerate().map(|(place, field)| match column(place) {
+    fn build_batch<'a>(&self, rows: usize, column: impl Fn(usize) -> Option<&'a ArrayRef>) -> Result<RecordBatch> {
+        let arrays = self.arrow.fields().iter().enumerate().map(|(index, field)| match column(index) {
             Some(array) => cast(array, field.data_type()),
             None => Ok(new_null_array(field.data_type(), rows)),
         });
@@ -245,8 +252,8 @@ mod tests {
             (String, Long, String),
             (Boolean, Long, String),
         ];
-        for (one, other, wanted) in cases {
-            assert_eq!(wider(&one, other), wanted);
+        for (stored, incoming, wanted) in cases {
+            assert_eq!(wider(&stored, incoming), wanted);
         }
     }
 }

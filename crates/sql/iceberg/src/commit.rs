@@ -125,9 +125,9 @@ impl Table {
         let mut counts = Counts::of(parent);
         // The files are small, so build them in memory and upload them through the table's own object store.
         let memory = FileIO::new_with_memory();
-        let writer = |place: &str| -> Result<ManifestWriter> {
+        let writer = |suffix: &str| -> Result<ManifestWriter> {
             let (schema, spec) = (metadata.current_schema().clone(), days_of(metadata)?.as_ref().clone());
-            let output = memory.new_output(self.uri(&format!("metadata/{id}-{place}.avro")))?;
+            let output = memory.new_output(self.uri(&format!("metadata/{id}-{suffix}.avro")))?;
             Ok(ManifestWriterBuilder::new(output, Some(id), schema, spec).build_v2_data())
         };
         let (mut old, mut manifests) = (Vec::new(), Vec::new());
@@ -196,7 +196,7 @@ impl Table {
     /// Returns a manifest's entries, with the inherited snapshot ids and sequence numbers filled in.
     pub(crate) async fn entries(&self, manifest: &ManifestFile) -> Result<Vec<ManifestEntry>> {
         let (entries, _) = Manifest::parse_avro(&self.fetch(&manifest.manifest_path).await?)?.into_parts();
-        let whole = entries.into_iter().map(|entry| {
+        let completed = entries.into_iter().map(|entry| {
             let mut entry = ManifestEntry::clone(&entry);
             entry.snapshot_id.get_or_insert(manifest.added_snapshot_id);
             if entry.status == ManifestStatus::Added {
@@ -205,7 +205,7 @@ impl Table {
             }
             entry
         });
-        Ok(whole.collect())
+        Ok(completed.collect())
     }
 
     pub(crate) async fn fetch(&self, uri: &str) -> Result<bytes::Bytes> {
@@ -233,20 +233,20 @@ impl Table {
         for snapshot in &snapshots[..=old] {
             lists.push(self.manifests_of(snapshot).await?);
         }
-        let kept: HashSet<_> = lists[old].iter().map(|manifest| manifest.manifest_path.clone()).collect();
+        let retained: HashSet<_> = lists[old].iter().map(|manifest| manifest.manifest_path.clone()).collect();
         let mut expired = Expired::default();
-        for (place, (snapshot, manifests)) in snapshots.iter().zip(lists).enumerate() {
+        for (index, (snapshot, manifests)) in snapshots.iter().zip(lists).enumerate() {
             for manifest in manifests {
                 // Files that a snapshot deleted are referenced only by older snapshots.
                 if manifest.added_snapshot_id == snapshot.snapshot_id() && manifest.has_deleted_files() {
                     let files = self.entries(&manifest).await?.into_iter().filter(|entry| !entry.is_alive());
                     expired.files.extend(files.map(|entry| entry.data_file.file_path().to_owned()));
                 }
-                if !kept.contains(&manifest.manifest_path) {
+                if !retained.contains(&manifest.manifest_path) {
                     expired.files.push(manifest.manifest_path);
                 }
             }
-            if place < old {
+            if index < old {
                 expired.files.push(snapshot.manifest_list().to_owned());
                 expired.snapshots.push(snapshot.snapshot_id());
             }
@@ -321,9 +321,9 @@ impl Counts {
     fn summary(&self) -> Summary {
         let operation = if self.files[REPLACED] > 0 { Operation::Overwrite } else { Operation::Append };
         let names = [("total", TOTAL), ("added", ADDED), ("deleted", REPLACED)];
-        let counts = names.into_iter().flat_map(|(what, place)| {
-            let (files, rows) = (self.files[place].to_string(), self.rows[place].to_string());
-            [(format!("{what}-data-files"), files), (format!("{what}-records"), rows)]
+        let counts = names.into_iter().flat_map(|(prefix, index)| {
+            let (files, rows) = (self.files[index].to_string(), self.rows[index].to_string());
+            [(format!("{prefix}-data-files"), files), (format!("{prefix}-records"), rows)]
         });
         Summary { operation, additional_properties: counts.collect() }
     }

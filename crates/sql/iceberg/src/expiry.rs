@@ -34,12 +34,12 @@ pub(crate) fn deletes_metadata(properties: &Properties) -> bool {
 /// newest snapshot never expires.
 pub(crate) fn expired_snapshots(properties: &Properties, times_ms: &[i64], now_ms: i64) -> usize {
     let age_ms = properties.get(SNAPSHOT_AGE).map(|value| value.parse::<u64>()).transpose();
-    let kept_min = properties.get(SNAPSHOTS_MIN).map(|value| value.parse::<usize>()).transpose();
-    let (true, Ok(age_ms), Ok(kept_min)) = (is_enabled(properties, GC_ENABLED, true), age_ms, kept_min) else {
+    let retained_min = properties.get(SNAPSHOTS_MIN).map(|value| value.parse::<usize>()).transpose();
+    let (true, Ok(age_ms), Ok(retained_min)) = (is_enabled(properties, GC_ENABLED, true), age_ms, retained_min) else {
         return 0;
     };
     let since_ms = now_ms.saturating_sub_unsigned(age_ms.unwrap_or(SNAPSHOT_AGE_MS_DEFAULT));
     let excess = if age_ms.is_none() { times_ms.len().saturating_sub(SNAPSHOTS_MAX) } else { 0 };
-    let candidates = times_ms.len().saturating_sub(kept_min.unwrap_or(1).max(1));
+    let candidates = times_ms.len().saturating_sub(retained_min.unwrap_or(1).max(1));
     (0..candidates).take_while(|index| *index < excess || times_ms[*index] < since_ms).count()
 }

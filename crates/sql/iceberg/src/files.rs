@@ -35,7 +35,7 @@ const ROW_GROUP_BYTES_MAX: usize = 64 << 20;
 /// Size of one part of a multipart upload.
 const PART_BYTES: usize = 8 << 20;
 /// Memory limit for all open files. Above it, the file that buffers the most is closed.
-const HELD_BYTES_MAX: usize = 256 << 20;
+const BUFFERED_BYTES_MAX: usize = 256 << 20;
 const DAY_MICROS: i64 = 86_400_000_000;
 
 /// Writes data files, with at most one open file per day.
@@ -58,7 +58,7 @@ struct OpenFile {
 
 impl OpenFile {
     /// Returns the approximate number of bytes buffered in memory.
-    fn held(&self) -> usize {
+    fn buffered_bytes(&self) -> usize {
         self.writer.memory_size() + self.writer.bytes_written().min(PART_BYTES)
     }
 }
@@ -87,8 +87,8 @@ impl<'a> DataFileWriter<'a> {
             self.write_day(day, &rows.slice(first, count)).await?;
             first += count;
         }
-        while self.open.values().map(OpenFile::held).sum::<usize>() > HELD_BYTES_MAX {
-            let largest = self.open.iter().max_by_key(|(_, open)| open.held()).map(|(day, _)| *day);
+        while self.open.values().map(OpenFile::buffered_bytes).sum::<usize>() > BUFFERED_BYTES_MAX {
+            let largest = self.open.iter().max_by_key(|(_, open)| open.buffered_bytes()).map(|(day, _)| *day);
             self.end(largest.unwrap_or_default()).await?;
         }
         Ok(())
@@ -169,9 +169,9 @@ impl<'a> DataFileWriter<'a> {
                 if let (true, Some((low, high))) =
                     (field.required, bounds(field.field_type.as_primitive_type(), statistics))
                 {
-                    let low = least.remove(&field.id).filter(|known| *known < low).unwrap_or(low);
+                    let low = least.remove(&field.id).filter(|bound| *bound < low).unwrap_or(low);
                     least.insert(field.id, low);
-                    let high = most.remove(&field.id).filter(|known| *known > high).unwrap_or(high);
+                    let high = most.remove(&field.id).filter(|bound| *bound > high).unwrap_or(high);
                     most.insert(field.id, high);
                 }
             }

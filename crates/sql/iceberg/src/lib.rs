@@ -225,15 +225,15 @@ impl Table {
     }
 
     /// Returns the URI of a file, given its path relative to the table's directory.
-    fn uri(&self, place: &str) -> String {
-        format!("{}/{place}", self.location)
+    fn uri(&self, relative: &str) -> String {
+        format!("{}/{relative}", self.location)
     }
 
     /// Converts a URI from the table's metadata to an object store path. Other writers may use another scheme.
     fn path(&self, uri: &str) -> Result<Path> {
-        let place = bare(uri).strip_prefix(bare(&self.location)).and_then(|place| place.strip_prefix('/'));
-        let place = place.ok_or_else(|| Error::Outside(uri.to_owned()))?;
-        Ok(place.split('/').fold(self.dir.clone(), Path::join))
+        let relative = bare(uri).strip_prefix(bare(&self.location)).and_then(|relative| relative.strip_prefix('/'));
+        let relative = relative.ok_or_else(|| Error::Outside(uri.to_owned()))?;
+        Ok(relative.split('/').fold(self.dir.clone(), Path::join))
     }
 
     /// Deletes unreferenced files. A failure is only logged, because a leftover file is harmless.
@@ -343,7 +343,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn types_widen_with_all_rows_and_old_files_go_after_days() {
+    async fn widening_a_type_rewrites_all_rows_and_old_files_expire() {
         let mut world = Fixture { dir: tempfile::tempdir().expect("a directory"), now_ms: 100 * DAY_MS };
         assert_eq!(world.add(1..4, Int64Array::from_iter_values(1..4)).await.expect("added"), 3);
         assert_eq!(world.add(3..4, Int64Array::from_iter([None])).await.expect("added"), 1);
@@ -386,7 +386,7 @@ mod tests {
     }
 
     #[test]
-    fn a_place_has_many_names() {
+    fn equivalent_uris_have_the_same_bare_location() {
         for uri in ["file:///lake/x/a", "file:/lake/x/a", "/lake/x/a"] {
             assert_eq!(bare(uri), "lake/x/a");
         }
@@ -394,7 +394,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_table_that_grows_for_long_stays_small() {
+    async fn table_metadata_stays_bounded_over_many_commits() {
         let mut world = Fixture { dir: tempfile::tempdir().expect("a directory"), now_ms: 100 * DAY_MS };
         for _ in 0..230 {
             world.now_ms += DAY_MS / 12;
@@ -408,7 +408,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn one_of_two_who_change_it_at_once_is_refused_and_leaves_nothing() {
+    async fn a_conflicting_commit_fails_and_leaves_no_files() {
         let mut world = Fixture { dir: tempfile::tempdir().expect("a directory"), now_ms: 100 * DAY_MS };
         world.add(1..2, Int64Array::from(vec![1])).await.expect("added");
         let mut late = world.open().await;

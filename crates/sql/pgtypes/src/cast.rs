@@ -29,7 +29,7 @@ pub fn parse(text: &str, to: Type, zone: &Zone) -> Result<Value<'static>> {
 
 fn parse_bool(text: &str) -> Result<bool> {
     let word = text.trim_ascii().to_ascii_lowercase();
-    let abbreviates = |whole: &str| !word.is_empty() && whole.starts_with(&word);
+    let abbreviates = |full_word: &str| !word.is_empty() && full_word.starts_with(&word);
     match word.as_str() {
         "1" | "on" => Ok(true),
         "0" | "of" | "off" => Ok(false),

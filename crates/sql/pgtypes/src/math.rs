@@ -167,8 +167,11 @@ fn exponential(value: f64) -> Result<f64> {
 
 fn positive(value: f64) -> Result<f64> {
     if value <= 0.0 {
-        let what = if value == 0.0 { "zero" } else { "a negative number" };
-        return Err(Error::new(sqlstate::INVALID_ARGUMENT_FOR_LOGARITHM, format!("cannot take logarithm of {what}")));
+        let description = if value == 0.0 { "zero" } else { "a negative number" };
+        return Err(Error::new(
+            sqlstate::INVALID_ARGUMENT_FOR_LOGARITHM,
+            format!("cannot take logarithm of {description}"),
+        ));
     }
     Ok(value)
 }
@@ -256,8 +259,8 @@ fn threshold_bucket<'a>(call: &Call<'a>) -> Result<Value<'a>> {
     if thresholds.contains(&Value::Null) {
         return Err(Error::new(sqlstate::NULL_VALUE_NOT_ALLOWED, "thresholds array must not contain NULLs"));
     }
-    let below = thresholds.partition_point(|threshold| threshold.compare(&value).is_some_and(|order| order.is_le()));
-    Ok(Value::Int(below as i64))
+    let bucket = thresholds.partition_point(|threshold| threshold.compare(&value).is_some_and(|order| order.is_le()));
+    Ok(Value::Int(bucket as i64))
 }
 
 /// Returns the number of values in a series, given the number of whole steps between its ends.

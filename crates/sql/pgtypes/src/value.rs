@@ -73,13 +73,13 @@ static SCALARS: [Type; 16] = [
 impl Type {
     /// Returns the type that is displayed as `name`.
     pub fn named(name: &str) -> Option<Self> {
-        let scalar = |name: &str| SCALARS.iter().copied().find(|known| known.to_string() == name);
+        let scalar = |name: &str| SCALARS.iter().copied().find(|candidate| candidate.to_string() == name);
         name.strip_suffix("[]").map_or_else(|| scalar(name), |element| scalar(element)?.array())
     }
 
     /// Returns the type of an array of this type, or `None` if this is an array.
     pub fn array(self) -> Option<Self> {
-        SCALARS.iter().find(|known| **known == self).map(Self::Array)
+        SCALARS.iter().find(|candidate| **candidate == self).map(Self::Array)
     }
 
     /// Returns the element type of an array, or else this type.
@@ -179,18 +179,18 @@ impl Value<'_> {
     /// Compares two values of one type. Returns `None` if either is null. NaN is greater than every number.
     pub fn compare(&self, other: &Self) -> Option<Ordering> {
         Some(match (self, other) {
-            (Self::Bool(one), Self::Bool(other)) => one.cmp(other),
-            (Self::Int(one), Self::Int(other))
-            | (Self::Time(one), Self::Time(other))
-            | (Self::Timestamp(one), Self::Timestamp(other)) => one.cmp(other),
-            (Self::Numeric(one), Self::Numeric(other)) => one.cmp(other),
-            (Self::Float(one), Self::Float(other)) => {
-                one.partial_cmp(other).unwrap_or_else(|| one.is_nan().cmp(&other.is_nan()))
+            (Self::Bool(left), Self::Bool(right)) => left.cmp(right),
+            (Self::Int(left), Self::Int(right))
+            | (Self::Time(left), Self::Time(right))
+            | (Self::Timestamp(left), Self::Timestamp(right)) => left.cmp(right),
+            (Self::Numeric(left), Self::Numeric(right)) => left.cmp(right),
+            (Self::Float(left), Self::Float(right)) => {
+                left.partial_cmp(right).unwrap_or_else(|| left.is_nan().cmp(&right.is_nan()))
             }
-            (Self::Text(one), Self::Text(other)) => one.cmp(other),
-            (Self::Bytes(one), Self::Bytes(other)) => one.cmp(other),
-            (Self::Date(one), Self::Date(other)) => one.cmp(other),
-            (Self::Interval(one), Self::Interval(other)) => one.length_micros().cmp(&other.length_micros()),
+            (Self::Text(left), Self::Text(right)) => left.cmp(right),
+            (Self::Bytes(left), Self::Bytes(right)) => left.cmp(right),
+            (Self::Date(left), Self::Date(right)) => left.cmp(right),
+            (Self::Interval(left), Self::Interval(right)) => left.length_micros().cmp(&right.length_micros()),
             _ => return None,
         })
     }

@@ -60,7 +60,7 @@ impl AggregateUDFImpl for ApproxQuantile {
     }
 
     fn coerce_types(&self, types: &[DataType]) -> Result<Vec<DataType>> {
-        let is_number = |one: &DataType| one.is_numeric() || one.is_null();
+        let is_number = |data_type: &DataType| data_type.is_numeric() || data_type.is_null();
         match types {
             [values, quantile] if is_number(values) && is_number(quantile) => Ok(vec![DataType::Float64; 2]),
             [_, _] => Err(invalid("both arguments must be numbers")),
@@ -86,7 +86,7 @@ struct Sketch {
 }
 
 impl Sketch {
-    fn want(&mut self, wanted: &ArrayRef) -> Result<()> {
+    fn set_quantile(&mut self, wanted: &ArrayRef) -> Result<()> {
         if self.quantile.is_none() && !wanted.is_empty() {
             self.quantile = Some(quantile(&ScalarValue::try_from_array(wanted, 0)?)?);
         }
@@ -97,7 +97,7 @@ impl Sketch {
 impl Accumulator for Sketch {
     fn update_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
         let [values, wanted] = values else { return Err(invalid("takes a number and a quantile")) };
-        self.want(wanted)?;
+        self.set_quantile(wanted)?;
         values.as_primitive::<Float64Type>().iter().flatten().for_each(|value| self.values.add(value));
         Ok(())
     }

@@ -43,7 +43,7 @@ use crate::{
 };
 
 /// The interval between two [sweeps](sweep).
-const SWEEP: Duration = Duration::from_secs(1);
+const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The access to other nodes that distributed queries need.
 pub trait Cluster: Send + Sync + 'static {
@@ -59,11 +59,11 @@ pub trait Cluster: Send + Sync + 'static {
     /// No connection is currently available.
     fn channel(&self, node: NodeId) -> Result<BoxCloneSyncChannel>;
 
-    /// Returns the shards with the given keyspaces from snapshot `cut`, which this node serves to another node.
+    /// Returns the shards with the given keyspaces from a snapshot that this node serves to another node.
     ///
     /// # Errors
     /// The snapshot has been released.
-    fn served(&self, cut: u64, keyspaces: &[Keyspace]) -> galoo_storage::Result<Vec<View>>;
+    fn served(&self, snapshot_id: u64, keyspaces: &[Keyspace]) -> galoo_storage::Result<Vec<View>>;
 }
 
 /// Derives from the node's shared session a session that plans distributed queries, and a worker that runs other nodes'
@@ -98,7 +98,7 @@ pub(crate) fn open(
 /// an access by requesting a task that does not exist.
 pub async fn sweep(worker: Worker) {
     loop {
-        sleep(SWEEP).await;
+        sleep(SWEEP_INTERVAL).await;
         let request = ExecuteTaskRequest {
             task_key: TaskKey { query_id: Default::default(), stage_id: 0, task_number: 0 },
             target_partition_start: 0,
@@ -175,10 +175,10 @@ impl ChannelResolver for Channels {
 pub(crate) fn parts(shards: &Shards) -> Option<Vec<Arc<[View]>>> {
     let mut parts: Vec<(Option<u64>, Vec<View>)> = vec![(None, Vec::new())];
     for view in shards.views.iter() {
-        let cut = view.remote_location().map(|remote_location| remote_location.cut);
-        match parts.iter_mut().find(|(known, _)| *known == cut) {
+        let snapshot_id = view.remote_location().map(|remote_location| remote_location.cut);
+        match parts.iter_mut().find(|(part_snapshot, _)| *part_snapshot == snapshot_id) {
             Some((_, views)) => views.push(view.clone()),
-            None => parts.push((cut, vec![view.clone()])),
+            None => parts.push((snapshot_id, vec![view.clone()])),
         }
     }
     (parts.len() > 1).then(|| parts.into_iter().map(|(_, views)| views.into()).collect())

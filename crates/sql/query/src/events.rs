@@ -54,7 +54,7 @@ pub struct EventsTable {
     pub(crate) rollups: Arc<Rollups>,
     pub(crate) cache: Arc<RollupCache>,
     /// Why no rollup can answer the aggregate over this table, once the rewrite has tried. Shown in EXPLAIN.
-    pub(crate) unanswered: Option<Arc<str>>,
+    pub(crate) no_rollup_reason: Option<Arc<str>>,
     pub(crate) seqs: Vec<ShardSeqs>,
     /// If set, the query needs only this number of the newest events.
     newest: Option<u32>,
@@ -68,7 +68,7 @@ struct Layout {
     schema: SchemaRef,
     catalog: Arc<Catalog>,
     /// The name and the warning of each text column that holds numbers.
-    doubtful: Vec<(String, String)>,
+    type_warnings: Vec<(String, String)>,
 }
 
 /// A cache of table layouts by set of shards. An entry is valid while the shards' property revisions are unchanged.
@@ -96,8 +96,8 @@ impl Layouts {
     fn of(&self, views: &[View]) -> galoo_storage::Result<Arc<Layout>> {
         let shards: Vec<_> = views.iter().map(View::keyspace).collect();
         let revisions: Vec<_> = views.iter().map(|view| view.state().properties_revision).collect();
-        if let Some((known, layout)) = self.0.get(&shards)
-            && known == revisions
+        if let Some((cached_revisions, layout)) = self.0.get(&shards)
+            && cached_revisions == revisions
         {
             return Ok(layout);
         }
@@ -118,14 +118,15 @@ impl Layout {
         columns.push(Column::Properties);
         names.push("properties".to_owned());
         let schema = Arc::new(Schema::new(names.iter().zip(&columns).map(field).collect::<Vec<_>>()));
-        let doubtful = properties.iter().filter_map(|(name, entry)| Some((column_name(name), doubt(name, entry)?)));
-        let doubtful = doubtful.collect();
-        Self { columns, schema, catalog: Arc::new(properties), doubtful }
+        let type_warnings =
+            properties.iter().filter_map(|(name, entry)| Some((column_name(name), type_warning(name, entry)?)));
+        let type_warnings = type_warnings.collect();
+        Self { columns, schema, catalog: Arc::new(properties), type_warnings }
     }
 }
 
 /// Returns the warning for an undeclared property whose column is text although it holds numbers.
-fn doubt(name: &str, entry: &CatalogEntry) -> Option<String> {
+fn type_warning(name: &str, entry: &CatalogEntry) -> Option<String> {
     let profile = entry.profile();
     if entry.declared != ValueKind::Any || entry.column_type != ColumnType::Text || !profile.has_numbers() {
         return None;
@@ -169,12 +170,12 @@ impl EventsTable {
         partitions: usize,
     ) -> Result<Self> {
         let layout = layouts.of(&views).map_err(external)?;
-        Ok(Self { views, rollups, cache, unanswered: None, seqs: Vec::new(), newest: None, layout, partitions })
+        Ok(Self { views, rollups, cache, no_rollup_reason: None, seqs: Vec::new(), newest: None, layout, partitions })
     }
 
     /// Returns a copy that records why no rollup was used.
-    pub(crate) fn unanswered_for(&self, reason: &str) -> Self {
-        Self { unanswered: Some(reason.into()), ..self.clone() }
+    pub(crate) fn with_no_rollup_reason(&self, reason: &str) -> Self {
+        Self { no_rollup_reason: Some(reason.into()), ..self.clone() }
     }
 
     /// Returns a copy that may omit all but the newest `count` events that pass its filters.
@@ -183,7 +184,7 @@ impl EventsTable {
     }
 
     /// Substitutes this table for the single table that `plan` scans.
-    pub(crate) fn read_by(self, plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
+    pub(crate) fn substitute_in(self, plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
         let source = provider_as_source(Arc::new(self));
         plan.transform_down(|plan| {
             let LogicalPlan::TableScan(mut scan) = plan else { return Ok(Transformed::no(plan)) };
@@ -197,7 +198,9 @@ impl EventsTable {
         let mut predicates = ExprAnalyzer(self).predicates(filter).unwrap_or_default();
         // Shards test the stored value, which is not the column's value if the column converts it.
         let is_converted = |name: &str| self.layout.catalog.get(name).is_some_and(CatalogEntry::converts_values);
-        predicates.retain(|predicate| properties::condition(predicate).is_some_and(|one| !is_converted(&one.property)));
+        predicates.retain(|predicate| {
+            properties::condition(predicate).is_some_and(|condition| !is_converted(&condition.property))
+        });
         predicates
     }
 
@@ -207,8 +210,8 @@ impl EventsTable {
     }
 
     /// Returns the name and the warning of each text column that holds numbers.
-    pub(crate) fn doubtful(&self) -> &[(String, String)] {
-        &self.layout.doubtful
+    pub(crate) fn type_warnings(&self) -> &[(String, String)] {
+        &self.layout.type_warnings
     }
 
     /// Returns a copy that reads only the given sequence ranges of the listed shards, and all events of other shards.
@@ -219,7 +222,7 @@ impl EventsTable {
 
     /// Returns the storage column behind the table column `name`.
     pub fn column(&self, name: &str) -> Option<&Column> {
-        self.layout.schema.index_of(name).ok().map(|place| &self.layout.columns[place])
+        self.layout.schema.index_of(name).ok().map(|index| &self.layout.columns[index])
     }
 
     /// Implements [`TableProvider::scan`].
@@ -231,7 +234,7 @@ impl EventsTable {
     ) -> Result<Arc<dyn ExecutionPlan>> {
         let Layout { columns, schema, .. } = &*self.layout;
         let all: Vec<usize> = (0..columns.len()).collect();
-        let column = |place: &usize| message_of(schema.field(*place).name(), &columns[*place]);
+        let column = |index: &usize| message_of(schema.field(*index).name(), &columns[*index]);
         let filter = pushdown::event_filter(filters);
         let texts = |texts: Option<Vec<String>>| texts.map(|texts| Texts { texts });
         let scan = EventsScan {
@@ -249,9 +252,9 @@ impl EventsTable {
         let notes = [
             (views.len() < self.views.len()).then(|| format!("{} shards pruned", self.views.len() - views.len())),
             self.newest.map(|count| format!("the newest {count}")),
-            self.unanswered.as_ref().map(|reason| format!("no rollup ({reason})")),
+            self.no_rollup_reason.as_ref().map(|reason| format!("no rollup ({reason})")),
         ];
-        Ok(Arc::new(notes.iter().flatten().fold(scan, |scan, note| scan.noting(note))))
+        Ok(Arc::new(notes.iter().flatten().fold(scan, |scan, note| scan.with_note(note))))
     }
 }
 
@@ -319,7 +322,7 @@ pub(crate) type ScanSource = (View, Source, Arc<EventFilter>);
 
 /// Distributes the sources of all shards over the partitions, largest first, each to the partition with the fewest
 /// rows. Reads of the sources are counted in `reads`.
-fn deal(
+fn assign_sources(
     shards: &[View],
     partitions: usize,
     reads: &Arc<ReadStats>,
@@ -336,14 +339,14 @@ fn deal(
         parts.extend(sources.map(|source| (view.clone(), source.clone(), filter.clone())));
     }
     parts.sort_by_key(|(_, source, _)| std::cmp::Reverse(source.rows()));
-    let mut dealt: Vec<(u64, Vec<ScanSource>)> = vec![(0, Vec::new()); partitions.max(1)];
+    let mut assigned: Vec<(u64, Vec<ScanSource>)> = vec![(0, Vec::new()); partitions.max(1)];
     for part in parts {
-        if let Some(least) = dealt.iter_mut().min_by_key(|(rows, _)| *rows) {
+        if let Some(least) = assigned.iter_mut().min_by_key(|(rows, _)| *rows) {
             least.0 += part.1.rows();
             least.1.push(part);
         }
     }
-    Ok(dealt.into_iter().map(|(_, sources)| sources).collect())
+    Ok(assigned.into_iter().map(|(_, sources)| sources).collect())
 }
 
 /// Builds the execution plan that scans the events of `shards`.
@@ -354,30 +357,30 @@ pub(crate) fn read(
     rows_max: Option<usize>,
 ) -> Result<TableExec> {
     let details = format!("events of {} shards", shards.len());
-    read_dealt(scan, details, rows_max, |reads, filter_of| deal(shards, partitions, reads, filter_of))
+    read_assigned(scan, details, rows_max, |reads, filter_of| assign_sources(shards, partitions, reads, filter_of))
 }
 
 /// Builds a scan with one partition for each of `slices`: a shard and a part of its token range.
 pub(crate) fn read_slices(scan: &EventsScan, slices: &[(View, TokenRange)]) -> Result<TableExec> {
-    read_dealt(scan, format!("events of {} slices", slices.len()), None, |reads, filter_of| {
-        let mut dealt = Vec::new();
+    read_assigned(scan, format!("events of {} slices", slices.len()), None, |reads, filter_of| {
+        let mut assigned = Vec::new();
         for (view, tokens) in slices {
             // A filter on the shard's own range would reject nothing.
             let tokens = if *tokens == view.range() { TokenRange::FULL } else { *tokens };
             let of_slice = |view: &View| Arc::new(EventFilter { tokens, ..Arc::unwrap_or_clone(filter_of(view)) });
-            dealt.extend(deal(std::slice::from_ref(view), 1, reads, of_slice)?);
+            assigned.extend(assign_sources(std::slice::from_ref(view), 1, reads, of_slice)?);
         }
-        Ok(dealt)
+        Ok(assigned)
     })
 }
 
-/// Builds a scan. `deal` receives the scan's counters and each shard's filter, and returns the sources of each
+/// Builds a scan. `assign` receives the scan's counters and each shard's filter, and returns the sources of each
 /// partition.
-fn read_dealt(
+fn read_assigned(
     scan: &EventsScan,
     details: String,
     rows_max: Option<usize>,
-    deal: impl FnOnce(&Arc<ReadStats>, &dyn Fn(&View) -> Arc<EventFilter>) -> Result<Vec<Vec<ScanSource>>>,
+    assign: impl FnOnce(&Arc<ReadStats>, &dyn Fn(&View) -> Arc<EventFilter>) -> Result<Vec<Vec<ScanSource>>>,
 ) -> Result<TableExec> {
     let columns: Arc<[Column]> = scan.columns.iter().map(column_of).collect();
     let schema = Arc::new(Schema::new(
@@ -403,13 +406,13 @@ fn read_dealt(
         }
         None => filter.clone(),
     };
-    let dealt = deal(&reads, &filter_of)?;
-    let rows = dealt.iter().flatten().map(|(_, source, _)| source.rows()).sum();
-    let partitions = dealt.into_iter().enumerate().map(|(place, sources)| {
+    let assigned = assign(&reads, &filter_of)?;
+    let rows = assigned.iter().flatten().map(|(_, source, _)| source.rows()).sum();
+    let partitions = assigned.into_iter().enumerate().map(|(index, sources)| {
         let (columns, renamed, count) = (columns.clone(), schema.clone(), scan.newest);
-        let open = move |asked: &CancelCheck| -> galoo_storage::Result<_> {
+        let open = move |cancel_check: &CancelCheck| -> galoo_storage::Result<_> {
             let (columns, renamed, mut sources) = (columns.clone(), renamed.clone(), sources.clone());
-            sources.iter_mut().for_each(|(view, ..)| *view = view.clone().with_cancel_check(asked.clone()));
+            sources.iter_mut().for_each(|(view, ..)| *view = view.clone().with_cancel_check(cancel_check.clone()));
             if let Some(count) = count {
                 latest_events::narrow(&mut sources, count as usize)?;
             }
@@ -427,9 +430,9 @@ fn read_dealt(
             });
             Ok(Box::new(batches) as Box<dyn Iterator<Item = _> + Send>)
         };
-        Arc::new(Partition::new(schema.clone(), format!("events/{place}"), open)) as Arc<dyn PartitionStream>
+        Arc::new(Partition::new(schema.clone(), format!("events/{index}"), open)) as Arc<dyn PartitionStream>
     });
     let scan =
         TableExec::new(schema.clone(), partitions.collect(), None, rows_max, Arc::new(move || details.clone()), reads)?;
-    Ok(scan.holding(rows))
+    Ok(scan.with_row_count(rows))
 }

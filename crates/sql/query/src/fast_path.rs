@@ -79,9 +79,9 @@ fn table(plan: &LogicalPlan) -> Option<Arc<dyn TableProvider>> {
 }
 
 /// Returns the first node of `plan` that is not a projection.
-fn below_names(plan: &LogicalPlan) -> &LogicalPlan {
+fn skip_projections(plan: &LogicalPlan) -> &LogicalPlan {
     match plan {
-        LogicalPlan::Projection(projection) => below_names(&projection.input),
+        LogicalPlan::Projection(projection) => skip_projections(&projection.input),
         other => other,
     }
 }
@@ -94,12 +94,12 @@ pub(crate) fn column_index_in(plan: &LogicalPlan, expr: &Expr) -> Option<usize> 
     }
 }
 
-/// Returns the name in the scanned table of output column `place`, or `None` if the column is computed.
-fn origin(plan: &LogicalPlan, place: usize) -> Option<&str> {
+/// Returns the name in the scanned table of output column `index`, or `None` if the column is computed.
+fn origin(plan: &LogicalPlan, index: usize) -> Option<&str> {
     match plan {
-        LogicalPlan::TableScan(scan) => Some(scan.projected_schema.field(place).name()),
-        LogicalPlan::Projection(to) => origin(&to.input, column_index_in(&to.input, to.expr.get(place)?)?),
-        other => origin(other.inputs().pop()?, place),
+        LogicalPlan::TableScan(scan) => Some(scan.projected_schema.field(index).name()),
+        LogicalPlan::Projection(to) => origin(&to.input, column_index_in(&to.input, to.expr.get(index)?)?),
+        other => origin(other.inputs().pop()?, index),
     }
 }
 

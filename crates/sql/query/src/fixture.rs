@@ -100,8 +100,8 @@ impl Fixture {
         for (name, kind) in
             events.iter().flat_map(|event| properties::check_profiles(&event.properties).expect("valid"))
         {
-            let known = kinds.entry(name.into_owned()).or_default();
-            *known = known.with(kind);
+            let seen_kinds = kinds.entry(name.into_owned()).or_default();
+            *seen_kinds = seen_kinds.with(kind);
         }
         let properties = kinds.into_iter().map(|(name, kinds)| PropertyKinds { name, kinds: kinds.bits() });
         self.apply(Body::Append(AppendEvents {
@@ -135,8 +135,8 @@ impl Fixture {
     }
 
     pub(crate) fn context(&self) -> SessionContext {
-        let cut = ReadSnapshot { views: self.views.clone().into(), ..ReadSnapshot::of(&[self.view()]) };
-        self.queries.context("g", cut).expect("context")
+        let snapshot = ReadSnapshot { views: self.views.clone().into(), ..ReadSnapshot::of(&[self.view()]) };
+        self.queries.context("g", snapshot).expect("context")
     }
 
     pub(crate) async fn define(&mut self, id: u64, name: &str, select: &str) -> Result<(), DefineError> {
@@ -159,10 +159,10 @@ impl Fixture {
             panic!("{statement} alters none");
         };
         let rollups = self.view().rollups().expect("reads");
-        let known = rollups.iter().rfind(|rollup| rollup.name == name).expect("a rollup of that name");
+        let existing = rollups.iter().rfind(|rollup| rollup.name == name).expect("a rollup of that name");
         // Clear the fields that the shard fills in, to match the meta group's copy of the definition.
-        let known = Rollup { events_from_ms: 0, defined_hlc: 0, ..known.clone() };
-        let rollup = define::extend(&self.context(), &known, &added).await?;
+        let existing = Rollup { events_from_ms: 0, defined_hlc: 0, ..existing.clone() };
+        let rollup = define::extend(&self.context(), &existing, &added).await?;
         self.apply(Body::DefineRollup(Rollup { id, ..rollup }));
         Ok(())
     }
@@ -172,11 +172,11 @@ impl Fixture {
     pub(crate) fn end_rollups(&mut self) -> Vec<Option<i64>> {
         let views = [self.view()];
         let all = RollupVersions::all(&views).expect("reads");
-        let endings: Vec<_> = all.iter().flat_map(|one| one.endings(&views).expect("reads")).collect();
+        let endings: Vec<_> = all.iter().flat_map(|versions| versions.endings(&views).expect("reads")).collect();
         for (id, ends_ms) in &endings {
-            let known = views[0].rollup(*id).expect("reads").expect("a rollup");
+            let existing = views[0].rollup(*id).expect("reads").expect("a rollup");
             self.apply(match ends_ms {
-                Some(_) => Body::DefineRollup(Rollup { version: FORMAT_VERSION, ends_ms: *ends_ms, ..known }),
+                Some(_) => Body::DefineRollup(Rollup { version: FORMAT_VERSION, ends_ms: *ends_ms, ..existing }),
                 None => Body::DropRollup(DropRollup { id: id.0 }),
             });
         }
@@ -216,8 +216,8 @@ impl Fixture {
             let next = |view: &View| {
                 materialize::prepare_one(view, &definition, Priority::Materialize, &StepLimits::default())
             };
-            while let Some(cover) = next(&self.view()).expect("prepares") {
-                assert!(materialize::commit(&self.engine, KEYSPACE, cover).expect("commits"));
+            while let Some(materialization) = next(&self.view()).expect("prepares") {
+                assert!(materialize::commit(&self.engine, KEYSPACE, materialization).expect("commits"));
             }
         }
     }
@@ -233,15 +233,15 @@ impl Fixture {
     pub(crate) async fn with_setting(&self, name: &str, value: &str, sql: &str) -> Vec<String> {
         let context = self.context();
         context.state_ref().write().config_mut().options_mut().set(name, value).expect("a setting");
-        Self::ask(&context, sql).await
+        Self::run_query(&context, sql).await
     }
 
     /// Returns a query's rows as text, in result order.
     pub(crate) async fn ordered(&self, sql: &str) -> Vec<String> {
-        Self::ask(&self.context(), sql).await
+        Self::run_query(&self.context(), sql).await
     }
 
-    async fn ask(context: &SessionContext, sql: &str) -> Vec<String> {
+    async fn run_query(context: &SessionContext, sql: &str) -> Vec<String> {
         let session = context.state();
         let plan = Self::plan(&session, sql).await.expect("plans");
         let plan = crate::physical_plan(&session, &plan).await.expect("plans");

@@ -51,20 +51,20 @@ pub(crate) const OWN_TABLES: [&str; 4] = [EVENTS, STATE, STATE_VERSIONS, PLAYERS
 #[derive(Default)]
 pub(crate) struct Rollups {
     shards: Arc<[View]>,
-    known: OnceLock<Vec<RollupVersions>>,
+    cached: OnceLock<Vec<RollupVersions>>,
 }
 
 impl Rollups {
     pub(crate) fn of(shards: Arc<[View]>) -> Arc<Self> {
-        Arc::new(Self { shards, known: OnceLock::new() })
+        Arc::new(Self { shards, cached: OnceLock::new() })
     }
 
     pub(crate) fn all(&self) -> Result<&[RollupVersions]> {
-        if let Some(known) = self.known.get() {
-            return Ok(known);
+        if let Some(cached) = self.cached.get() {
+            return Ok(cached);
         }
         let read = RollupVersions::all(&self.shards).map_err(external)?;
-        Ok(self.known.get_or_init(|| read))
+        Ok(self.cached.get_or_init(|| read))
     }
 }
 
@@ -72,7 +72,7 @@ impl Rollups {
 #[derive(Clone)]
 pub(crate) struct GameTables {
     pub(crate) game: Arc<str>,
-    pub(crate) cut: ReadSnapshot,
+    pub(crate) snapshot: ReadSnapshot,
     pub(crate) rollups: Arc<Rollups>,
     /// The base session, without a catalog, from which query sessions are cloned.
     pub(crate) session: Arc<SessionState>,
@@ -86,7 +86,7 @@ pub(crate) struct GameTables {
 impl GameTables {
     /// Creates a session whose default schema contains these tables.
     pub(crate) fn context(self) -> Result<SessionContext> {
-        let (session, game, time_zone) = (self.session.clone(), self.game.clone(), self.cut.time_zone.clone());
+        let (session, game, time_zone) = (self.session.clone(), self.game.clone(), self.snapshot.time_zone.clone());
         let context = crate::context(&session, &game, Arc::new(self))?;
         context.state_ref().write().config_mut().options_mut().set("galoo.time_zone", &time_zone)?;
         Ok(context)
@@ -94,9 +94,9 @@ impl GameTables {
 
     /// Returns the `events` table. With `AS OF`, it contains only events ingested up to that time.
     fn events(&self) -> Result<Arc<dyn TableProvider>> {
-        let (shards, rollups, cache) = (self.cut.shards.clone(), self.rollups.clone(), self.cache.clone());
+        let (shards, rollups, cache) = (self.snapshot.shards.clone(), self.rollups.clone(), self.cache.clone());
         let events = Arc::new(EventsTable::new(shards, rollups, cache, &self.layouts, self.partitions)?);
-        let Some(as_of) = self.cut.as_of else { return Ok(events) };
+        let Some(as_of) = self.snapshot.as_of else { return Ok(events) };
         let as_of = ScalarValue::TimestampMillisecond(Some(as_of.millis().cast_signed()), None);
         let stored = ident("ingest_time").lt_eq(lit(as_of));
         let plan = LogicalPlanBuilder::scan(EVENTS, provider_as_source(events), None)?.filter(stored)?.build()?;
@@ -111,7 +111,7 @@ impl GameTables {
         let mut tables = Self { depth: self.depth + 1, ..self.clone() };
         if view.is_metric {
             // The days of the game metrics are UTC days in every session.
-            tables.cut.time_zone.clear();
+            tables.snapshot.time_zone.clear();
         }
         let plan = match crate::metrics::native::plan(&tables, view).await.transpose() {
             Some(plan) => plan,
@@ -122,16 +122,16 @@ impl GameTables {
     }
 
     fn is_leaderboards(&self, name: &str) -> bool {
-        name == LEADERBOARDS && LeaderboardsTable::exists(&self.cut.shards)
+        name == LEADERBOARDS && LeaderboardsTable::exists(&self.snapshot.shards)
     }
 
     fn find_view(&self, name: &str) -> Option<&ViewDefinition> {
-        self.cut.views.iter().find(|view| view.name == name)
+        self.snapshot.views.iter().find(|view| view.name == name)
     }
 
     /// Returns the rollup and the tier index of the table `name`.
     fn find_tier(&self, name: &str) -> Result<Option<(RollupVersions, usize)>> {
-        RollupVersions::of_table(&self.cut.shards, name).map_err(external)
+        RollupVersions::of_table(&self.snapshot.shards, name).map_err(external)
     }
 
     /// Returns whether `name` is a rollup table. DataFusion's table listings cannot fail, so they omit an unreadable
@@ -147,10 +147,10 @@ impl GameTables {
 
     /// Creates the table `name`, or returns `None` if the game has no such table.
     async fn create_table(&self, name: &str) -> Result<Option<Arc<dyn TableProvider>>> {
-        if self.cut.shards.is_empty() {
+        if self.snapshot.shards.is_empty() {
             return Ok(None);
         }
-        let (shards, as_of) = (self.cut.shards.clone(), self.cut.as_of);
+        let (shards, as_of) = (self.snapshot.shards.clone(), self.snapshot.as_of);
         // Rollups and views cannot be created under these names, so they never shadow a built-in table.
         match name {
             EVENTS => return Ok(Some(self.events()?)),
@@ -159,7 +159,7 @@ impl GameTables {
             PLAYERS => return Ok(Some(Arc::new(StateTable::players(shards, as_of, self.partitions)?))),
             _ => {}
         }
-        if let Some(lookups) = &self.cut.lookups
+        if let Some(lookups) = &self.snapshot.lookups
             && lookups.table_exist(name)
         {
             return lookups.table(name).await;
@@ -167,7 +167,7 @@ impl GameTables {
         if let Some((rollup, tier)) = self.find_tier(name)? {
             let (rollup, drift) = Drift::of(&shards, rollup, || self.layouts.catalog(&shards)).map_err(external)?;
             let table = RollupTable::new(shards, rollup, tier, self.cache.clone()).with_drift(drift);
-            return Ok(Some(Arc::new(if as_of.is_some() { table.of_the_past() } else { table })));
+            return Ok(Some(Arc::new(if as_of.is_some() { table.mark_historical() } else { table })));
         }
         match self.find_view(name) {
             Some(view) => Ok(Some(self.view(view).await?)),
@@ -186,12 +186,12 @@ impl fmt::Debug for GameTables {
 
 impl SchemaProvider for GameTables {
     fn table_names(&self) -> Vec<String> {
-        let Some(first) = self.cut.shards.first() else { return Vec::new() };
+        let Some(first) = self.snapshot.shards.first() else { return Vec::new() };
         let rollups = first.rollups().unwrap_or_default();
         let tiers: BTreeSet<_> = rollups.iter().flat_map(Rollup::tables).filter(|name| self.is_tier(name)).collect();
         let own = OWN_TABLES.map(str::to_owned).into_iter().chain(tiers);
-        let own = own.chain(self.cut.lookups.iter().flat_map(|lookups| lookups.table_names()));
-        let mut names: Vec<String> = own.chain(self.cut.views.iter().map(|view| view.name.clone())).collect();
+        let own = own.chain(self.snapshot.lookups.iter().flat_map(|lookups| lookups.table_names()));
+        let mut names: Vec<String> = own.chain(self.snapshot.views.iter().map(|view| view.name.clone())).collect();
         if !names.iter().any(|name| name == LEADERBOARDS) && self.is_leaderboards(LEADERBOARDS) {
             names.push(LEADERBOARDS.to_owned());
         }
@@ -199,10 +199,11 @@ impl SchemaProvider for GameTables {
     }
 
     fn table_exist(&self, name: &str) -> bool {
-        if self.cut.lookups.as_ref().is_some_and(|lookups| lookups.table_exist(name)) || self.is_leaderboards(name) {
+        if self.snapshot.lookups.as_ref().is_some_and(|lookups| lookups.table_exist(name)) || self.is_leaderboards(name)
+        {
             return true;
         }
-        !self.cut.shards.is_empty()
+        !self.snapshot.shards.is_empty()
             && (OWN_TABLES.contains(&name) || self.is_tier(name) || self.find_view(name).is_some())
     }
 
@@ -265,7 +266,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_cell_shows_the_versions_that_its_family_keeps() {
+    async fn state_versions_lists_the_retained_versions_of_a_cell() {
         let mut world = Fixture::empty();
         let family = FamilyDefinition { name: "s".into(), versions_max: 3, revision: 1, ..Default::default() };
         world.apply(Body::DefineFamily(family));
@@ -277,7 +278,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_rollup_that_cannot_be_read_hides_no_other() {
+    async fn an_unreadable_rollup_does_not_hide_other_rollups() {
         let mut world = Fixture::new();
         let select = "SELECT time_bucket('1 week', event_time) AS week, count(*) AS n FROM events GROUP BY 1";
         world.define(1, "broken", select).await.expect("defined");
@@ -295,7 +296,7 @@ mod tests {
 
     /// A corrupt row fails only the queries that read it.
     #[tokio::test]
-    async fn state_of_some_players_is_read_without_the_others() {
+    async fn a_player_filter_limits_the_state_scan() {
         let mut world = Fixture::empty();
         for player in ["ann", "bob", "cid"] {
             world.put(player, &[("s", "gold", 5)]);

@@ -62,8 +62,8 @@ impl ScalarUDFImpl for ExtractPath {
     }
 
     fn coerce_types(&self, types: &[DataType]) -> Result<Vec<DataType>> {
-        let is_text = |one: &DataType| one.is_string() || one.is_null();
-        let is_step = |one: &DataType| is_text(one) || one.is_integer();
+        let is_text = |data_type: &DataType| data_type.is_string() || data_type.is_null();
+        let is_step = |data_type: &DataType| is_text(data_type) || data_type.is_integer();
         if types.len() < 2 || !is_text(&types[0]) || !types.iter().all(is_step) {
             return plan_err!("{} takes a JSON text followed by keys or array indexes", self.name());
         }

@@ -38,17 +38,17 @@ impl OptimizerRule for LatestEventsRule {
     fn rewrite(&self, plan: LogicalPlan, _: &dyn OptimizerConfig) -> Result<Transformed<LogicalPlan>> {
         let newest = if let LogicalPlan::Sort(sort) = &plan { newest_for(sort) } else { None };
         let Some(newest) = newest else { return Ok(Transformed::no(plan)) };
-        newest.read_by(plan)
+        newest.substitute_in(plan)
     }
 }
 
 /// Returns the limited table if `sort` selects the newest events of a single scan.
 fn newest_for(sort: &Sort) -> Option<EventsTable> {
     let count = sort.fetch.filter(|count| *count <= NEWEST_MAX)?;
-    let (mut below, mut filters) = (sort.input.as_ref(), Vec::new());
-    let mut place = column_index_in(below, &sort.expr.first().filter(|first| !first.asc)?.expr)?;
+    let (mut input, mut filters) = (sort.input.as_ref(), Vec::new());
+    let mut index = column_index_in(input, &sort.expr.first().filter(|first| !first.asc)?.expr)?;
     let scan = loop {
-        below = match below {
+        input = match input {
             LogicalPlan::TableScan(scan) => break scan,
             LogicalPlan::Filter(filter) => {
                 filters.extend(split_conjunction(&filter.predicate));
@@ -57,7 +57,7 @@ fn newest_for(sort: &Sort) -> Option<EventsTable> {
             // Filters above an alias or a projection would refer to different columns than the scan's.
             LogicalPlan::SubqueryAlias(alias) if filters.is_empty() => &alias.input,
             LogicalPlan::Projection(projection) if filters.is_empty() => {
-                place = column_index_in(&projection.input, projection.expr.get(place)?)?;
+                index = column_index_in(&projection.input, projection.expr.get(index)?)?;
                 &projection.input
             }
             _ => return None,
@@ -65,7 +65,7 @@ fn newest_for(sort: &Sort) -> Option<EventsTable> {
     };
     let provider = source_as_provider(&scan.source).ok()?;
     let events = provider.downcast_ref::<EventsTable>()?;
-    let is_by_time = events.column(scan.projected_schema.field(place).name()) == Some(&Column::EventTime);
+    let is_by_time = events.column(scan.projected_schema.field(index).name()) == Some(&Column::EventTime);
     let is_exact = filters.iter().all(|filter| scan.filters.contains(filter) && pushdown::is_exact(filter));
     (is_by_time && is_exact && scan.fetch.is_none()).then(|| events.newest(count))
 }

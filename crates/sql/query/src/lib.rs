@@ -262,16 +262,16 @@ impl Engine {
     ///
     /// # Errors
     /// The snapshot includes remote shards, and the rollup definitions cannot be read.
-    pub fn context(&self, game: &str, cut: ReadSnapshot) -> Result<SessionContext> {
-        let rollups = Rollups::of(cut.shards.clone());
-        let is_spread = cut.shards.iter().any(|view| view.remote_location().is_some());
-        if is_spread {
+    pub fn context(&self, game: &str, snapshot: ReadSnapshot) -> Result<SessionContext> {
+        let rollups = Rollups::of(snapshot.shards.clone());
+        let has_remote_shards = snapshot.shards.iter().any(|view| view.remote_location().is_some());
+        if has_remote_shards {
             // Table listings ignore errors, so fail here. Otherwise a lost node would look like a game without rollups.
             rollups.all()?;
         }
-        let session = self.distributed.as_ref().filter(|_| is_spread).unwrap_or(&self.session).clone();
+        let session = self.distributed.as_ref().filter(|_| has_remote_shards).unwrap_or(&self.session).clone();
         let (cache, layouts, partitions) = (self.cache.clone(), self.layouts.clone(), self.options.partitions);
-        GameTables { game: game.into(), cut, rollups, session, cache, layouts, partitions, depth: 0 }.context()
+        GameTables { game: game.into(), snapshot, rollups, session, cache, layouts, partitions, depth: 0 }.context()
     }
 }
 

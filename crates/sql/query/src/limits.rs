@@ -112,19 +112,19 @@ pub(crate) fn primary_functions(session: &SessionState) -> impl Iterator<Item = 
     functions.filter(|(name, function)| name.as_str() == function.name()).map(|(_, function)| function)
 }
 
-/// Fails with [`TOO_COMPLEX`] if `count` exceeds `max`. `what` is a plural noun phrase.
-fn at_most(count: usize, max: usize, what: &str) -> Result<()> {
+/// Fails with [`TOO_COMPLEX`] if `count` exceeds `max`. `subject` is a plural noun phrase.
+fn at_most(count: usize, max: usize, subject: &str) -> Result<()> {
     if count <= max {
         return Ok(());
     }
-    Err(DataFusionError::Execution(format!("{TOO_COMPLEX}: it has more than {max} {what}")))
+    Err(DataFusionError::Execution(format!("{TOO_COMPLEX}: it has more than {max} {subject}")))
 }
 
 /// Fails with [`TOO_LARGE`] if `bytes` exceeds `bytes_max`.
-fn fits(bytes: usize, bytes_max: usize, what: &str) -> Result<()> {
+fn fits(bytes: usize, bytes_max: usize, subject: &str) -> Result<()> {
     if bytes <= bytes_max {
         return Ok(());
     }
-    let message = format!("{TOO_LARGE}: {what} would take up to {bytes} bytes, and the limit is {bytes_max} bytes");
+    let message = format!("{TOO_LARGE}: {subject} would take up to {bytes} bytes, and the limit is {bytes_max} bytes");
     Err(DataFusionError::Execution(message))
 }

@@ -65,15 +65,15 @@ impl MemoryPool for QueryMemoryPool {
         let quarter = self.bytes_max / 4;
         let has_much = reservation.consumer().can_spill() && reservation.size() > quarter / 2;
         let bytes_max = self.bytes_max - if has_much { quarter } else { 0 };
-        let fits = |held: usize| held.checked_add(bytes).filter(|held| *held <= bytes_max);
-        let held = self.bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, fits).map_err(|held| {
+        let fits = |used: usize| used.checked_add(bytes).filter(|used| *used <= bytes_max);
+        let reserved = self.bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, fits).map_err(|used| {
             let consumer = reservation.consumer().name();
             DataFusionError::ResourcesExhausted(format!(
-                "{consumer} cannot allocate {bytes} bytes: the query uses {held} of {} bytes (query.memory_bytes_each)",
+                "{consumer} cannot allocate {bytes} bytes: the query uses {used} of {} bytes (query.memory_bytes_each)",
                 self.bytes_max
             ))
         });
-        held.and_then(|_| {
+        reserved.and_then(|_| {
             self.of.try_grow(reservation, bytes).inspect_err(|_| {
                 self.bytes.fetch_sub(bytes, Ordering::Relaxed);
             })
@@ -96,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_has_much_to_spill_leaves_room_for_spilling() {
+    fn a_large_spillable_consumer_leaves_memory_for_spilling() {
         let query = part_of(&RuntimeEnv::default(), 100);
         let hold = |can_spill| MemoryConsumer::new("test").with_can_spill(can_spill).register(&query.memory_pool);
         let (sorts, merges) = (hold(true), hold(false));
@@ -109,15 +109,15 @@ mod tests {
     fn one_query_leaves_memory_to_others() {
         let pool: Arc<dyn MemoryPool> = Arc::new(GreedyMemoryPool::new(100));
         let all = RuntimeEnv { memory_pool: pool.clone(), ..RuntimeEnv::default() };
-        let (one, other) = (part_of(&all, 70), part_of(&all, 70));
+        let (query, other_query) = (part_of(&all, 70), part_of(&all, 70));
         let hold = |env: &RuntimeEnv| MemoryConsumer::new("test").register(&env.memory_pool);
-        let (first, second) = (hold(&one), hold(&other));
+        let (first, second) = (hold(&query), hold(&other_query));
         first.try_grow(60).unwrap();
         assert!(first.try_grow(11).unwrap_err().to_string().contains("memory_bytes_each"));
         second.try_grow(40).unwrap();
         assert!(second.try_grow(1).is_err(), "the pool is full");
-        assert_eq!((one.memory_pool.reserved(), other.memory_pool.reserved(), pool.reserved()), (60, 40, 100));
+        assert_eq!((query.memory_pool.reserved(), other_query.memory_pool.reserved(), pool.reserved()), (60, 40, 100));
         drop((first, second));
-        assert_eq!((one.memory_pool.reserved(), pool.reserved()), (0, 0));
+        assert_eq!((query.memory_pool.reserved(), pool.reserved()), (0, 0));
     }
 }

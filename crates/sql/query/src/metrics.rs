@@ -143,10 +143,10 @@ fn options(
     syntax::options(parser, |option, parser| {
         let value = parser.parse_literal_string()?;
         let Some((name, kind, _)) = OPTIONS.iter().find(|(name, ..)| *name == option) else {
-            let known: Vec<_> = OPTIONS.iter().map(|(name, ..)| *name).collect();
+            let valid_options: Vec<_> = OPTIONS.iter().map(|(name, ..)| *name).collect();
             return Err(DefineError::Syntax(format!(
                 "unrecognized option {option:?}: valid options are {}",
-                known.join(", ")
+                valid_options.join(", ")
             )));
         };
         let computed = match events.filter(|_| *kind == Kind::Column) {
@@ -162,8 +162,9 @@ fn options(
 /// Validates an option's value and quotes it as a SQL fragment.
 fn written(name: &str, kind: Kind, value: &str) -> Result<String, DefineError> {
     let quoted = |text: &str| format!("'{}'", text.replace('\'', "''"));
-    let invalid =
-        |what: &str| DefineError::Syntax(format!("invalid value {value:?} for option {name:?}: expected {what}"));
+    let invalid = |expected: &str| {
+        DefineError::Syntax(format!("invalid value {value:?} for option {name:?}: expected {expected}"))
+    };
     match kind {
         Kind::Column if value.is_empty() => Err(invalid("a column of events")),
         Kind::Column => Ok(format!("\"{}\"", value.replace('"', "\"\""))),
@@ -171,8 +172,8 @@ fn written(name: &str, kind: Kind, value: &str) -> Result<String, DefineError> {
         Kind::Span => Err(invalid("an interval such as '30 minutes'")),
         Kind::Types => {
             let types: Vec<_> = value.split(',').map(str::trim).map(quoted).collect();
-            let again = (1..types.len()).any(|place| types[..place].contains(&types[place]));
-            if again || types.iter().any(|one| one == "''") || types.len() > TYPES_MAX {
+            let has_duplicate = (1..types.len()).any(|position| types[..position].contains(&types[position]));
+            if has_duplicate || types.iter().any(|quoted| quoted == "''") || types.len() > TYPES_MAX {
                 return Err(invalid(&format!("1 to {TYPES_MAX} distinct event types, separated by commas")));
             }
             Ok(types.join(", "))
@@ -194,7 +195,7 @@ fn parts(values: &BTreeMap<&str, String>) -> Result<Vec<MetricObject>, DefineErr
 fn filled(sql: &str, values: &BTreeMap<&str, String>) -> String {
     let (mut text, mut rest) = (String::new(), sql);
     while let Some((before, (name, after))) =
-        rest.split_once('{').and_then(|(one, other)| Some((one, other.split_once('}')?)))
+        rest.split_once('{').and_then(|(prefix, suffix)| Some((prefix, suffix.split_once('}')?)))
     {
         text.push_str(before);
         text.push_str(values.get(name).map_or("", String::as_str));
@@ -217,17 +218,18 @@ fn part(sql: &str) -> Result<MetricObject, DefineError> {
 /// comma-separated list of quoted event types.
 fn funnel(steps: &str) -> String {
     let names: Vec<&str> = steps.split(", ").collect();
-    let places = 1..=names.len();
+    let positions = 1..=names.len();
     let mut taken = format!("SELECT player_id, event_type, event_time FROM events WHERE event_type IN ({steps})");
-    for (place, name) in places.clone().zip(&names) {
-        let after = if place == 1 { String::new() } else { format!(" AND event_time >= at_{}", place - 1) };
+    for (position, name) in positions.clone().zip(&names) {
+        let after = if position == 1 { String::new() } else { format!(" AND event_time >= at_{}", position - 1) };
         let first = format!("min(CASE WHEN event_type = {name}{after} THEN event_time END)");
-        taken =
-            format!("SELECT *, {first} OVER (PARTITION BY player_id) AS at_{place} FROM ({taken}) AS steps_{place}");
+        taken = format!(
+            "SELECT *, {first} OVER (PARTITION BY player_id) AS at_{position} FROM ({taken}) AS steps_{position}"
+        );
     }
-    let each = |write: &dyn Fn(usize) -> String| places.clone().map(write).collect::<Vec<_>>().join(", ");
-    let players = each(&|place| format!("max(at_{place}) AS at_{place}"));
-    let (numbers, counts) = (each(&|place| place.to_string()), each(&|place| format!("count(at_{place})")));
+    let each = |write: &dyn Fn(usize) -> String| positions.clone().map(write).collect::<Vec<_>>().join(", ");
+    let players = each(&|position| format!("max(at_{position}) AS at_{position}"));
+    let (numbers, counts) = (each(&|position| position.to_string()), each(&|position| format!("count(at_{position})")));
     format!(
         "SELECT unnest(make_array({numbers})) AS step, unnest(make_array({steps})) AS event_type, \
          unnest(make_array({counts})) AS players \
@@ -262,7 +264,7 @@ mod tests {
 
     /// There are 1,000 players over 30 days. Player p is active every (1 + p % 10) days.
     #[tokio::test]
-    async fn days_and_retention_are_those_of_the_players() {
+    async fn daily_players_and_retention_match_player_activity() {
         let mut world = Fixture::empty();
         // A shard cannot be read before its first write.
         world.put("p0", &[("s", "gold", 1)]);
@@ -422,7 +424,7 @@ mod tests {
 
         /// Compares daily activity and sessions with a model that iterates over each player's events.
         #[test]
-        fn days_and_sessions_are_what_walking_through_events_gives(
+        fn days_and_sessions_match_a_reference_model(
             steps in prop::collection::vec((0usize..5, prop::sample::select(vec![1i64, 29, 30, 31, 200, 2_000, 12_000, 50_000]), 0usize..5), 1..80),
         ) {
             let kinds = ["login", "logout", "a", "b", "c"];
@@ -445,12 +447,12 @@ mod tests {
             for player in 0..5 {
                 let mut before: Option<(i64, &str)> = None;
                 let mut is_in = false;
-                let mine: Vec<_> = events.iter().filter(|event| event.0 == player).collect();
-                for (place, (_, at, kind)) in mine.iter().enumerate() {
-                    let goes_out = mine[place..].iter().find(|(_, _, kind)| marks.contains(kind));
+                let player_events: Vec<_> = events.iter().filter(|event| event.0 == player).collect();
+                for (position, (_, at, kind)) in player_events.iter().enumerate() {
+                    let goes_out = player_events[position..].iter().find(|(_, _, kind)| marks.contains(kind));
                     let is_between = is_in && goes_out.is_some_and(|(_, _, kind)| *kind == "logout");
-                    let begins = before.is_none_or(|(then, what)| {
-                        *kind == "login" || what == "logout" || (!is_between && at - then > 30)
+                    let begins = before.is_none_or(|(then, previous_kind)| {
+                        *kind == "login" || previous_kind == "logout" || (!is_between && at - then > 30)
                     });
                     if begins {
                         sessions.push(vec![player as i64, *at, *at, 0]);

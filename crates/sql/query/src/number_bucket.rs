@@ -91,12 +91,16 @@ impl ScalarUDFImpl for NumberBucket {
         let starts: ArrayRef = match width(found)? {
             Width::IntWidth(width) => {
                 let numbers = numbers.as_primitive::<Int64Type>().iter();
-                Arc::new(numbers.map(|one| one.and_then(|one| int_range_start(one, width))).collect::<Int64Array>())
+                Arc::new(
+                    numbers
+                        .map(|number| number.and_then(|number| int_range_start(number, width)))
+                        .collect::<Int64Array>(),
+                )
             }
             Width::FloatWidth(width) => {
-                let start = |one| float_range(one, width).map(|range| float_range_start(range, width));
+                let start = |number| float_range(number, width).map(|range| float_range_start(range, width));
                 let numbers = numbers.as_primitive::<Float64Type>().iter();
-                Arc::new(numbers.map(|one| one.and_then(start)).collect::<Float64Array>())
+                Arc::new(numbers.map(|number| number.and_then(start)).collect::<Float64Array>())
             }
         };
         Ok(ColumnarValue::Array(starts))

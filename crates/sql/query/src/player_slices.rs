@@ -165,7 +165,7 @@ impl PlayerSlicesRule {
             return Ok(None);
         }
         let sliced = events::read_slices(&EventsScan { columns, ..scan.clone() }, &slices)?;
-        Ok(Some(Arc::new(sliced.described_as(plan))))
+        Ok(Some(Arc::new(sliced.with_description_of(plan))))
     }
 
     /// Returns the rows of a shard's sources that overlap `time_ms`, and the number of slices for them.

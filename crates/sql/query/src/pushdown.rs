@@ -53,7 +53,7 @@ pub(crate) fn event_times(filter: &Expr) -> Option<Range<i64>> {
 pub(crate) fn times(filter: &Expr, name: &str) -> Option<Range<i64>> {
     let is_time = |expr: &Expr| literal(expr).and_then(millis).is_some();
     let is_column = |expr: &Expr| matches!(expr, Expr::Column(column) if column.name == name);
-    let says_it_all = match filter {
+    let is_pure_range = match filter {
         Expr::BinaryExpr(BinaryExpr {
             left,
             op: Operator::Lt | Operator::LtEq | Operator::Gt | Operator::GtEq,
@@ -64,7 +64,7 @@ pub(crate) fn times(filter: &Expr, name: &str) -> Option<Range<i64>> {
         }
         _ => false,
     };
-    says_it_all.then(|| time_range(std::slice::from_ref(filter), name))
+    is_pure_range.then(|| time_range(std::slice::from_ref(filter), name))
 }
 
 /// Returns the range of a timestamp column, in milliseconds, that the conjunction of `filters` allows.
@@ -111,9 +111,9 @@ pub(crate) fn alternatives(filter: &Expr) -> Option<(&str, Vec<String>)> {
     let constant = |expr: &Expr| literal(expr).and_then(text);
     match filter {
         Expr::BinaryExpr(BinaryExpr { left, op: Operator::Or, right }) => {
-            let ((one, mut texts), (other, more)) = (alternatives(left)?, alternatives(right)?);
+            let ((left_column, mut texts), (right_column, more)) = (alternatives(left)?, alternatives(right)?);
             texts.extend(more);
-            (one == other).then_some((one, texts))
+            (left_column == right_column).then_some((left_column, texts))
         }
         Expr::BinaryExpr(BinaryExpr { left, op: Operator::Eq, right }) => {
             let (column, value) =
@@ -161,14 +161,14 @@ fn millis(value: &ScalarValue) -> Option<(i64, bool)> {
 
 fn compare(all: &mut EventFilter, column: &str, op: Operator, value: &ScalarValue, time: &str) {
     if column == time
-        && let Some((millis, behind)) = millis(value)
+        && let Some((millis, has_remainder)) = millis(value)
     {
         let next = millis.saturating_add(1);
         let range = &mut all.time_ms;
         match op {
             Operator::Gt => range.start = range.start.max(next),
-            Operator::GtEq => range.start = range.start.max(if behind { next } else { millis }),
-            Operator::Lt => range.end = range.end.min(if behind { next } else { millis }),
+            Operator::GtEq => range.start = range.start.max(if has_remainder { next } else { millis }),
+            Operator::Lt => range.end = range.end.min(if has_remainder { next } else { millis }),
             Operator::LtEq => range.end = range.end.min(next),
             Operator::Eq => {
                 range.start = range.start.max(millis);
@@ -181,16 +181,16 @@ fn compare(all: &mut EventFilter, column: &str, op: Operator, value: &ScalarValu
 
 /// Restricts the players or event types to `texts`, intersecting with any earlier restriction.
 fn one_of(all: &mut EventFilter, column: &str, texts: Vec<String>) {
-    let kept = match column {
+    let allowed = match column {
         "player_id" => &mut all.players,
         "event_type" => &mut all.event_types,
         _ => return,
     };
-    let both = match kept.take() {
+    let both = match allowed.take() {
         None => texts,
         Some(before) => before.into_iter().filter(|text| texts.contains(text)).collect(),
     };
-    *kept = Some(both);
+    *allowed = Some(both);
 }
 
 #[cfg(test)]
@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn conjunctions_narrow_and_anything_else_does_not() {
+    fn only_supported_conjuncts_narrow_the_scan() {
         let filter = event_filter(&[
             col("player_id").eq(lit("a")).and(col("event_time").gt_eq(at(5))),
             lit("login").eq(col("event_type")),
@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn lists_meet_and_finer_times_round_outwards() {
+    fn in_lists_intersect_and_sub_millisecond_bounds_round_up() {
         let players = event_filter(&[
             col("player_id").in_list(vec![lit("a"), lit("b")], false),
             col("player_id").in_list(vec![lit("b"), lit("c")], false),

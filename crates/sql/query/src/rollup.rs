@@ -88,19 +88,19 @@ impl RollupTable {
     pub fn new(views: Arc<[View]>, rollup: RollupVersions, tier: usize, cache: Arc<RollupCache>) -> Self {
         let definition = &rollup.newest;
         // Aggregates added by `ALTER ROLLUP` are null in the buckets of earlier versions.
-        let added_from = rollup.earlier.iter().map(|one| one.aggregates.len()).min().unwrap_or(usize::MAX);
+        let added_from = rollup.earlier.iter().map(|version| version.aggregates.len()).min().unwrap_or(usize::MAX);
         let field = |(name, shown): &(String, OutputColumn)| match shown {
             OutputColumn::Bucket => Field::new(name, definition.tiers[tier].bucket_type(), false),
-            OutputColumn::Group(place) => {
-                let operand = &definition.groups[*place].operand;
+            OutputColumn::Group(index) => {
+                let operand = &definition.groups[*index].operand;
                 let nullable = definition.groups_max.is_some()
                     || matches!(operand, Operand::Property { .. } | Operand::Computed(_));
                 Field::new(name, operand_type(operand), nullable)
             }
-            OutputColumn::Aggregate(place) => {
-                let aggregate = &definition.aggregates[*place];
+            OutputColumn::Aggregate(index) => {
+                let aggregate = &definition.aggregates[*index];
                 let counts = matches!(aggregate, Aggregate::Count(_) | Aggregate::DistinctPlayers);
-                Field::new(name, aggregate_type(aggregate), !counts || *place >= added_from)
+                Field::new(name, aggregate_type(aggregate), !counts || *index >= added_from)
             }
             OutputColumn::IsOther => Field::new(name, DataType::Boolean, false),
         };
@@ -119,7 +119,7 @@ impl RollupTable {
     }
 
     /// Marks the table as part of an `AS OF` query, so that reading it fails.
-    pub(crate) fn of_the_past(self) -> Self {
+    pub(crate) fn mark_historical(self) -> Self {
         Self { is_past: true, ..self }
     }
 
@@ -132,7 +132,7 @@ impl RollupTable {
     pub(crate) fn with_sketches(self) -> Self {
         let definition = &self.rollup.newest;
         let fields = self.schema.fields().iter().zip(&definition.columns).map(|(field, (name, shown))| match shown {
-            OutputColumn::Aggregate(place) if definition.aggregates[*place].has_sketch() => {
+            OutputColumn::Aggregate(index) if definition.aggregates[*index].has_sketch() => {
                 Field::new(name, DataType::Binary, false).into()
             }
             _ => field.clone(),
@@ -155,27 +155,33 @@ impl RollupTable {
 
     /// Returns the longest prefix of the sort order that the columns in `shown` contain.
     fn ordering(&self, shown: &[OutputColumn], schema: &Schema) -> Option<LexOrdering> {
-        let places = self.order().map_while(|wanted| shown.iter().position(|shown| *shown == wanted));
+        let indices = self.order().map_while(|wanted| shown.iter().position(|shown| *shown == wanted));
         let options = SortOptions { descending: false, nulls_first: true };
-        let column = |place: usize| Arc::new(Column::new(schema.field(place).name(), place));
-        LexOrdering::new(places.map(|place| PhysicalSortExpr::new(column(place), options)))
+        let column = |index: usize| Arc::new(Column::new(schema.field(index).name(), index));
+        LexOrdering::new(indices.map(|index| PhysicalSortExpr::new(column(index), options)))
     }
 
     /// Returns the number of unmaterialized events in the rollup version that serves the latest of `buckets_ms`.
-    fn behind(&self, aggregates: usize, buckets_ms: &Range<i64>) -> galoo_storage::Result<u64> {
+    fn unmaterialized_events(&self, aggregates: usize, buckets_ms: &Range<i64>) -> galoo_storage::Result<u64> {
         let stretches = self.rollup.stretches(&self.views, self.tier, aggregates, buckets_ms)?;
         let Some((latest, _)) = stretches.last() else { return Ok(0) };
-        let behind = |view: &View| Ok(view.state().last_seq.saturating_sub(watermark::of(view, latest.id)?.seq));
-        self.views.iter().map(behind).sum()
+        let unmaterialized_events =
+            |view: &View| Ok(view.state().last_seq.saturating_sub(watermark::of(view, latest.id)?.seq));
+        self.views.iter().map(unmaterialized_events).sum()
     }
 
     /// Describes the scan for EXPLAIN, including the number of unmaterialized events that the read adds.
     fn details(&self, aggregates: usize, buckets_ms: &Range<i64>) -> String {
-        let behind = self.behind(aggregates, buckets_ms);
-        let behind = behind.map_or_else(|error| error.to_string(), |events| format!("{events} unmaterialized events"));
+        let unmaterialized_events = self.unmaterialized_events(aggregates, buckets_ms);
+        let unmaterialized_events = unmaterialized_events
+            .map_or_else(|error| error.to_string(), |events| format!("{events} unmaterialized events"));
         let edges = self.time.as_ref().map_or(Ok(0), |(_, edges)| edges.events(&self.views)).unwrap_or_default();
         let edges = if edges > 0 { format!(", about {edges} events in partial buckets") } else { String::new() };
-        format!("rollup {} of {} shards, {behind}{edges}", self.rollup.newest.table(self.tier), self.views.len())
+        format!(
+            "rollup {} of {} shards, {unmaterialized_events}{edges}",
+            self.rollup.newest.table(self.tier),
+            self.views.len()
+        )
     }
 
     /// Builds the execution plan that reads the columns `shown` of `buckets`, plus the events in `edges`. `schema`
@@ -197,23 +203,24 @@ impl RollupTable {
         let views = self.views.iter().map(|view| view.clone().counting(reads.clone())).collect();
         let (table, wanted) = (Self { views, ..self.clone() }, schema.clone());
         let aggregates = shown.iter().filter_map(|shown| match shown {
-            OutputColumn::Aggregate(place) => Some(*place),
+            OutputColumn::Aggregate(index) => Some(*index),
             _ => None,
         });
         let aggregates: Vec<usize> = aggregates.collect();
         let needed = aggregates.iter().max().map_or(0, |last| last + 1);
         let (of_all, all_buckets) = (self.clone(), buckets.clone());
         let details = move || of_all.details(needed, &all_buckets);
-        let open = move |asked: &CancelCheck| -> galoo_storage::Result<_> {
-            let views: Vec<_> = table.views.iter().map(|view| view.clone().with_cancel_check(asked.clone())).collect();
+        let open = move |cancel_check: &CancelCheck| -> galoo_storage::Result<_> {
+            let views: Vec<_> =
+                table.views.iter().map(|view| view.clone().with_cancel_check(cancel_check.clone())).collect();
             let mut all = Vec::new();
             for (definition, buckets_ms) in
                 table.drift.stretches(&table.rollup, &views, table.tier, needed, &buckets)?
             {
-                let known = aggregates.iter().copied().filter(|place| *place < definition.aggregates.len());
-                let parts = Parts::of(&definition, known.clone());
+                let stored = aggregates.iter().copied().filter(|index| *index < definition.aggregates.len());
+                let parts = Parts::of(&definition, stored.clone());
                 let slice = Slice { definition: definition.clone(), tier: table.tier, buckets_ms, parts };
-                let rows = RollupRows::with_edges(&views, &slice, &edges, &table.cache)?.reading(known.collect());
+                let rows = RollupRows::with_edges(&views, &slice, &edges, &table.cache)?.reading(stored.collect());
                 all.push(Batches {
                     definition,
                     drift: table.drift.clone(),
@@ -253,9 +260,9 @@ impl RollupTable {
         };
         let mut shown: Vec<OutputColumn> = self.rollup.newest.columns.iter().map(|(_, shown)| *shown).collect();
         let mut schema = self.schema.clone();
-        if let Some(places) = projection {
-            shown = places.iter().map(|place| shown[*place]).collect();
-            schema = Arc::new(schema.project(places)?);
+        if let Some(indices) = projection {
+            shown = indices.iter().map(|index| shown[*index]).collect();
+            schema = Arc::new(schema.project(indices)?);
         }
         self.read(shown, schema, buckets, edges, limit)
     }
@@ -285,18 +292,18 @@ impl Batches {
             for (column, shown) in columns.iter_mut().zip(&self.shown) {
                 let fits = match shown {
                     OutputColumn::Bucket => column.append(&Value::Int(row.bucket_ms()?)),
-                    OutputColumn::Group(place) => column.append(&groups[*place]),
+                    OutputColumn::Group(index) => column.append(&groups[*index]),
                     OutputColumn::IsOther => column.append(&Value::Bool(row.is_other())),
                     // The aggregate was added in a later version of the rollup.
-                    OutputColumn::Aggregate(place) if *place >= self.definition.aggregates.len() => {
+                    OutputColumn::Aggregate(index) if *index >= self.definition.aggregates.len() => {
                         column.append(&Value::Null)
                     }
-                    OutputColumn::Aggregate(place) => match column {
+                    OutputColumn::Aggregate(index) => match column {
                         Builder::Sketch(column) => {
-                            column.append_value(row.sketch(*place));
+                            column.append_value(row.sketch(*index));
                             true
                         }
-                        _ => match row.value(*place) {
+                        _ => match row.value(*index) {
                             Ok(value) => column.append(&value),
                             Err(sum) => column.append_sum(sum).map(|()| true)?,
                         },

@@ -103,18 +103,18 @@ impl TableExec {
     }
 
     /// Sets the number of rows before filtering, for the optimizer's statistics.
-    pub(crate) fn holding(self, rows: u64) -> Self {
+    pub(crate) fn with_row_count(self, rows: u64) -> Self {
         Self { rows: Some(rows), ..self }
     }
 
     /// Appends a note to the description in EXPLAIN.
-    pub(crate) fn noting(self, note: &str) -> Self {
+    pub(crate) fn with_note(self, note: &str) -> Self {
         let (details, note) = (self.details.clone(), note.to_owned());
         Self { details: Arc::new(move || format!("{}, {note}", details())), ..self }
     }
 
     /// Adopts the description of the scan that this one replaces.
-    pub(crate) fn described_as(self, replaced: &Self) -> Self {
+    pub(crate) fn with_description_of(self, replaced: &Self) -> Self {
         Self { details: replaced.details.clone(), rows: replaced.rows, ..self }
     }
 
@@ -180,11 +180,11 @@ impl ExecutionPlan for TableExec {
 
     fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
         let batches = self.streams.execute(partition, context)?;
-        let (schema, mut turn) = (batches.schema(), Instant::now());
+        let (schema, mut slice_started) = (batches.schema(), Instant::now());
         let batches = batches.then(move |batch| {
-            let is_over = turn.elapsed() >= TIME_SLICE_MAX;
+            let is_over = slice_started.elapsed() >= TIME_SLICE_MAX;
             if is_over {
-                turn = Instant::now();
+                slice_started = Instant::now();
             }
             async move {
                 if is_over {

@@ -29,11 +29,11 @@ use tokio::time::{Sleep, sleep_until};
 /// A client's allowance is one CPU divided by this number, which is 4% of a CPU.
 const ALLOWANCE_PARTS: u32 = 25;
 /// The period over which unused allowance accumulates. It amounts to a burst of 100 ms of CPU time.
-const SAVED_MAX: Duration = Duration::from_millis(2_500);
+const BURST_WINDOW: Duration = Duration::from_millis(2_500);
 /// A client that has exhausted its allowance starts to accumulate it again after at most this much idle time.
 const PAUSE: Duration = Duration::from_millis(100);
 /// The longest sleep after one piece of work. It also bounds how late a sleeping statement notices cancellation.
-const REST_MAX: Duration = Duration::from_secs(1);
+const SLEEP_MAX: Duration = Duration::from_secs(1);
 /// Maximum number of clients tracked. An evicted client starts again with a full allowance.
 const CLIENTS_MAX: u64 = 4_096;
 
@@ -75,11 +75,11 @@ impl Share {
         let client = Client { share: self.clone(), allowance: Arc::new(Mutex::new(Instant::now())) };
         let work = move || {
             let pieces = client.pieces();
-            let asked: CancelCheck = Arc::new(move || {
+            let cancel_check: CancelCheck = Arc::new(move || {
                 pieces.count();
                 Step::Continue
             });
-            work(&asked);
+            work(&cancel_check);
         };
         let _stopping = tokio::task::spawn_blocking(work).await;
     }
@@ -106,13 +106,13 @@ impl Ledger {
     /// Charges a piece that took `took` of CPU time, under a limit of `cpus`. Returns until when its task sleeps.
     fn count(&mut self, allowance: &mut Instant, took: Duration, cpus: f64, now: Instant) -> Instant {
         *allowance = now.max(*allowance) + took * ALLOWANCE_PARTS;
-        if *allowance <= now + SAVED_MAX {
+        if *allowance <= now + BURST_WINDOW {
             return now;
         }
-        self.paid_at = (self.paid_at.max(now - took) + took.div_f64(cpus)).min(now + REST_MAX);
+        self.paid_at = (self.paid_at.max(now - took) + took.div_f64(cpus)).min(now + SLEEP_MAX);
         let until = self.paid_at.max(now);
         // Forced sleep does not count as idle time, so it does not refill the allowance.
-        *allowance = (*allowance).min(now + SAVED_MAX + PAUSE) + (until - now);
+        *allowance = (*allowance).min(now + BURST_WINDOW + PAUSE) + (until - now);
         until
     }
 }
@@ -133,15 +133,15 @@ impl Client {
 
     async fn run<F: Future>(self, work: F) -> F::Output {
         let mut work = pin!(CLIENT.scope(self.clone(), work));
-        let mut rest: Option<Pin<Box<Sleep>>> = None;
+        let mut delay: Option<Pin<Box<Sleep>>> = None;
         let pieces = poll_fn(|context| {
-            if let Some(rest) = rest.as_mut().filter(|rest| rest.deadline() > Instant::now().into()) {
-                ready!(rest.as_mut().poll(context));
+            if let Some(delay) = delay.as_mut().filter(|delay| delay.deadline() > Instant::now().into()) {
+                ready!(delay.as_mut().poll(context));
             }
             let began = thread_time();
             let polled = work.as_mut().poll(context);
             let until = self.count_since(began);
-            rest = (until > Instant::now()).then(|| Box::pin(sleep_until(until.into())));
+            delay = (until > Instant::now()).then(|| Box::pin(sleep_until(until.into())));
             polled
         });
         pieces.await
@@ -179,7 +179,7 @@ impl Pieces {
     }
 
     /// Charges the current piece and sleeps as required.
-    pub(crate) fn rest(&self) {
+    pub(crate) fn throttle(&self) {
         thread::sleep(self.count().saturating_duration_since(Instant::now()));
     }
 }
@@ -231,60 +231,60 @@ mod tests {
 
     /// Simulates clients that alternate (work, pause) in milliseconds for 100 seconds, under a limit of half a CPU.
     /// Returns for each client the seconds worked and whether it ever slept.
-    fn worked(clients: &[(u32, u32)]) -> Vec<(u64, bool)> {
+    fn simulate(clients: &[(u32, u32)]) -> Vec<(u64, bool)> {
         let start = Instant::now();
         let mut ledger = Ledger { paid_at: start };
         let mut all: Vec<_> =
             clients.iter().map(|(work, _)| (start + MS * *work, start, Duration::ZERO, false)).collect();
         loop {
-            let next = all.iter_mut().zip(clients).min_by_key(|(one, _)| one.0);
-            let ((now, allowance, worked, rested), (work, pause)) = next.unwrap();
+            let next = all.iter_mut().zip(clients).min_by_key(|(state, _)| state.0);
+            let ((now, allowance, worked, slept), (work, pause)) = next.unwrap();
             if *now > start + MS * 100_000 {
                 break;
             }
             let until = ledger.count(allowance, MS * *work, CPUS, *now);
-            assert!(until <= *now + REST_MAX);
-            (*worked, *rested) = (*worked + MS * *work, *rested || until > *now);
+            assert!(until <= *now + SLEEP_MAX);
+            (*worked, *slept) = (*worked + MS * *work, *slept || until > *now);
             *now = until + MS * (pause + work);
         }
-        all.into_iter().map(|(.., worked, rested)| (worked.as_secs(), rested)).collect()
+        all.into_iter().map(|(.., worked, slept)| (worked.as_secs(), slept)).collect()
     }
 
     #[test]
     fn long_queries_divide_the_share_and_a_dashboard_never_waits() {
         let (flood, dashboard) = ((1, 0), (15, 485));
-        assert_eq!(worked(&[flood]), [(50, true)]);
-        assert_eq!(worked(&[flood, flood, dashboard]), [(25, true), (25, true), (3, false)]);
-        assert_eq!(worked(&[flood; 50]), [(1, true); 50], "however many they are");
-        assert_eq!(worked(&[(9_000, 0)]), [(90, true)], "a rest has its bound");
+        assert_eq!(simulate(&[flood]), [(50, true)]);
+        assert_eq!(simulate(&[flood, flood, dashboard]), [(25, true), (25, true), (3, false)]);
+        assert_eq!(simulate(&[flood; 50]), [(1, true); 50], "however many they are");
+        assert_eq!(simulate(&[(9_000, 0)]), [(90, true)], "each sleep is bounded");
     }
 
     #[test]
-    fn who_asks_little_after_a_long_query_soon_waits_no_more() {
+    fn throttling_ends_soon_after_a_client_returns_to_light_queries() {
         let start = Instant::now();
         let (mut ledger, mut allowance) = (Ledger { paid_at: start }, start);
         let mut until = ledger.count(&mut allowance, MS * 500, CPUS, start + MS * 500);
-        let rested = [(); 6].map(|()| {
+        let slept = [(); 6].map(|()| {
             let now = until + MS * 55;
             until = ledger.count(&mut allowance, MS, CPUS, now);
             until > now
         });
-        assert_eq!(rested, [true, true, true, false, false, false]);
+        assert_eq!(slept, [true, true, true, false, false, false]);
     }
 
     #[test]
     fn a_long_query_sleeps_only_under_a_limit() {
-        for (percent, is_hibernating) in [(100, false), (1, true)] {
-            let exhausted = Arc::new(Mutex::new(Instant::now() + 100 * SAVED_MAX));
+        for (percent, is_sleeping) in [(100, false), (1, true)] {
+            let exhausted = Arc::new(Mutex::new(Instant::now() + 100 * BURST_WINDOW));
             let client = Client { share: Share::new(move || percent), allowance: exhausted };
-            lock(&client.share.ledger).paid_at += 100 * REST_MAX;
+            lock(&client.share.ledger).paid_at += 100 * SLEEP_MAX;
             let until = client.count_since(thread_time());
-            assert_eq!(until > Instant::now(), is_hibernating, "{percent} %");
+            assert_eq!(until > Instant::now(), is_sleeping, "{percent} %");
         }
     }
 
     #[tokio::test]
-    async fn what_a_query_spawns_is_counted_for_its_client() {
+    async fn spawned_tasks_are_charged_to_the_client_of_their_query() {
         let spawned = || async { SpawnedTask::spawn(async { Client::current() }).await.unwrap() };
         let share = Share::new(|| 100);
         let of = async |port| share.run(Some(([127, 0, 0, 1], port).into()), spawned()).await.unwrap().allowance;

@@ -117,20 +117,20 @@ impl StateTable {
     /// A qualifier that occurs in several families is named `family:qualifier`. If a name is already taken, the family
     /// is prefixed again until it is unique.
     pub fn players(views: Arc<[View]>, as_of: Option<Hlc>, partitions: usize) -> Result<Self> {
-        let mut known: BTreeMap<(String, String), Kinds> = BTreeMap::new();
+        let mut qualifier_kinds: BTreeMap<(String, String), Kinds> = BTreeMap::new();
         for view in views.iter() {
             for (family, qualifier, kinds) in view.qualifiers().map_err(external)? {
-                let all = known.entry((family, qualifier)).or_default();
+                let all = qualifier_kinds.entry((family, qualifier)).or_default();
                 *all = all.with(kinds);
             }
         }
         let mut families: BTreeMap<&str, usize> = BTreeMap::new();
-        for (_, qualifier) in known.keys() {
+        for (_, qualifier) in qualifier_kinds.keys() {
             *families.entry(qualifier).or_default() += 1;
         }
         let mut taken = BTreeSet::from([PLAYER_ID.to_owned()]);
         let mut columns = vec![column(PLAYER_ID, Source::PlayerId, ValueKind::String)];
-        for ((family, qualifier), kinds) in &known {
+        for ((family, qualifier), kinds) in &qualifier_kinds {
             let is_shared = families.get(qualifier.as_str()).is_some_and(|families| *families > 1);
             let mut name = if is_shared { format!("{family}:{qualifier}") } else { qualifier.clone() };
             while !taken.insert(name.clone()) {
@@ -153,7 +153,7 @@ impl StateTable {
         let scan = StateScan {
             by_player: self.by_player,
             all_versions: self.all_versions,
-            columns: projection.unwrap_or(&all).iter().map(|place| self.columns[*place].clone()).collect(),
+            columns: projection.unwrap_or(&all).iter().map(|index| self.columns[*index].clone()).collect(),
             players: pushdown::event_filter(filters).players.map(|texts| Texts { texts }),
             as_of: self.as_of.map(|as_of| as_of.0),
         };
@@ -168,9 +168,9 @@ pub(crate) fn read(scan: &StateScan, shards: &[View], partitions: usize, rows_ma
     let partitions = partitions.max(1);
     let streams = (0..partitions).map(|part| {
         let shards: Vec<View> = shards.iter().skip(part).step_by(partitions).cloned().collect();
-        let (scan, made) = (scan.clone(), schema.clone());
+        let (scan, stream_schema) = (scan.clone(), schema.clone());
         let open = move |_: &CancelCheck| -> galoo_storage::Result<_> {
-            let (scan, schema) = (scan.clone(), made.clone());
+            let (scan, schema) = (scan.clone(), stream_schema.clone());
             let players = scan.players.as_ref().map(|players| players.texts.as_slice());
             let versions = if scan.all_versions { usize::MAX } else { 1 };
             let open = |view: &View| view.state_rows(players, scan.as_of.map(Hlc), versions);

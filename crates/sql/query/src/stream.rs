@@ -39,7 +39,7 @@ impl Partition {
         name: String,
         open: impl Fn(&CancelCheck) -> galoo_storage::Result<Batches> + Send + Sync + 'static,
     ) -> Self {
-        Self::in_task(schema, name, move |asked, _| open(asked).map_err(external))
+        Self::in_task(schema, name, move |cancel_check, _| open(cancel_check).map_err(external))
     }
 
     /// Creates a partition whose reader gets the task context, so that it can reserve query memory.
@@ -48,8 +48,8 @@ impl Partition {
         name: String,
         open: impl Fn(&CancelCheck, &TaskContext) -> Result<Batches> + Send + Sync + 'static,
     ) -> Self {
-        Self::of_rows(schema, name, move |asked, task| {
-            Ok(Box::new(open(asked, task)?.map(|batch| batch.map_err(external))) as Rows)
+        Self::of_rows(schema, name, move |cancel_check, task| {
+            Ok(Box::new(open(cancel_check, task)?.map(|batch| batch.map_err(external))) as Rows)
         })
     }
 
@@ -85,17 +85,17 @@ impl PartitionStream for Partition {
         let pauses_within = self.pauses_within;
         let read = move || {
             let (pieces, taken) = (Arc::new(client.map(Client::pieces)), batches.clone());
-            let proceed = move |rests: bool| {
+            let proceed = move |throttles: bool| {
                 match pieces.as_ref() {
-                    Some(pieces) if rests => pieces.rest(),
+                    Some(pieces) if throttles => pieces.throttle(),
                     Some(pieces) => _ = pieces.count(),
                     None => {}
                 }
                 if taken.is_closed() { Step::Cancel } else { Step::Continue }
             };
             let within = proceed.clone();
-            let asked: CancelCheck = Arc::new(move || within(pauses_within));
-            for batch in open(&asked, &task)? {
+            let cancel_check: CancelCheck = Arc::new(move || within(pauses_within));
+            for batch in open(&cancel_check, &task)? {
                 // Stop if the query has ended and dropped the receiver.
                 if batches.blocking_send(Ok(batch?)).is_err() || proceed(true) == Step::Cancel {
                     break;

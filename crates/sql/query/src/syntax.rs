@@ -107,8 +107,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_written_is_read_as_it_was() {
-        let read = |sql: &str| parser(sql).expect("cut").parse_query().expect("parses");
+    fn formatted_queries_round_trip_through_the_parser() {
+        let read = |sql: &str| parser(sql).expect("tokenizes").parse_query().expect("parses");
         for literal in ["'it''s'", "'ab, \\ OR true --, \\, '", "'plain'"] {
             let query = read(&format!("SELECT * FROM events WHERE player_id = {literal} AND item LIKE {literal}"));
             assert_eq!(read(&text_of(&query)), query, "{literal}");

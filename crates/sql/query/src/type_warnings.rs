@@ -58,7 +58,7 @@ pub async fn of_text(session: &SessionState, sql: &str) -> Vec<String> {
     let is_separator = |char: char| !char.is_alphanumeric() && char != '_';
     let words: BTreeSet<String> = sql.split(is_separator).map(str::to_lowercase).collect();
     let is_named = |column: &str| words.contains(column) || sql.contains(&format!("\"{column}\""));
-    events.doubtful().iter().filter(|(column, _)| is_named(column)).map(|(_, warning)| warning.clone()).collect()
+    events.type_warnings().iter().filter(|(column, _)| is_named(column)).map(|(_, warning)| warning.clone()).collect()
 }
 
 /// Adds the warnings for `plan` and returns its traced output columns. [`crate::limits`] bounds the recursion.
@@ -91,30 +91,32 @@ fn trace(plan: &LogicalPlan, warnings: &mut BTreeSet<String>) -> Traced {
         })
     });
     let schema = plan.schema();
-    let output = |place: usize, warning: Rc<str>| {
-        (place < schema.fields().len()).then(|| (Column::from(schema.qualified_field(place)), warning))
+    let output = |index: usize, warning: Rc<str>| {
+        (index < schema.fields().len()).then(|| (Column::from(schema.qualified_field(index)), warning))
     };
     let computed = |first: usize, exprs: &[Expr]| -> Traced {
-        exprs.iter().enumerate().filter_map(|(place, expr)| output(first + place, origin(expr, &traced)?)).collect()
+        exprs.iter().enumerate().filter_map(|(index, expr)| output(first + index, origin(expr, &traced)?)).collect()
     };
     let last = |exprs: &[Expr]| computed(schema.fields().len().saturating_sub(exprs.len()), exprs);
-    let kept = || traced.iter().filter(|(column, _)| schema.has_column(column)).cloned();
+    let passed_through = || traced.iter().filter(|(column, _)| schema.has_column(column)).cloned();
     match plan {
         LogicalPlan::Projection(projection) => computed(0, &projection.expr),
         LogicalPlan::Distinct(Distinct::On(on)) => computed(0, &on.select_expr),
-        LogicalPlan::Aggregate(all) => kept().chain(computed(0, &all.group_expr)).chain(last(&all.aggr_expr)).collect(),
-        LogicalPlan::Window(window) => kept().chain(last(&window.window_expr)).collect(),
+        LogicalPlan::Aggregate(all) => {
+            passed_through().chain(computed(0, &all.group_expr)).chain(last(&all.aggr_expr)).collect()
+        }
+        LogicalPlan::Window(window) => passed_through().chain(last(&window.window_expr)).collect(),
         LogicalPlan::SubqueryAlias(_) | LogicalPlan::Union(_) | LogicalPlan::RecursiveQuery(_) => {
             let mut renamed = Traced::new();
             for (input, traced) in &inputs {
                 for (column, warning) in traced {
-                    let place = input.schema().maybe_index_of_column(column);
-                    renamed.extend(place.and_then(|place| output(place, warning.clone())));
+                    let index = input.schema().maybe_index_of_column(column);
+                    renamed.extend(index.and_then(|index| output(index, warning.clone())));
                 }
             }
             renamed
         }
-        _ => kept().collect(),
+        _ => passed_through().collect(),
     }
 }
 
@@ -125,8 +127,8 @@ fn of_scan(scan: &TableScan, warnings: &mut BTreeSet<String>) -> Traced {
     }
     let Ok(table) = source_as_provider(&scan.source) else { return Traced::new() };
     warnings.extend(table.downcast_ref::<RollupTable>().and_then(RollupTable::warning));
-    let doubtful = table.downcast_ref::<EventsTable>().map(EventsTable::doubtful).unwrap_or_default();
-    doubtful.iter().map(|(name, warning)| (column(name), Rc::from(warning.as_str()))).collect()
+    let type_warnings = table.downcast_ref::<EventsTable>().map(EventsTable::type_warnings).unwrap_or_default();
+    type_warnings.iter().map(|(name, warning)| (column(name), Rc::from(warning.as_str()))).collect()
 }
 
 fn keys(order: &[SortExpr]) -> impl Iterator<Item = &Expr> {
@@ -161,15 +163,15 @@ fn ordered(expr: &Expr) -> Vec<&Expr> {
 fn origin(expr: &Expr, traced: &Traced) -> Option<Rc<str>> {
     match expr {
         Expr::Column(column) => {
-            let is_same = |known: &Column| {
-                known.name == column.name
-                    && known
+            let is_same = |candidate: &Column| {
+                candidate.name == column.name
+                    && candidate
                         .relation
                         .as_ref()
                         .zip(column.relation.as_ref())
-                        .is_none_or(|(one, other)| one.resolved_eq(other))
+                        .is_none_or(|(left, right)| left.resolved_eq(right))
             };
-            traced.iter().find(|(known, _)| is_same(known)).map(|(_, warning)| warning.clone())
+            traced.iter().find(|(candidate, _)| is_same(candidate)).map(|(_, warning)| warning.clone())
         }
         Expr::Alias(alias) => origin(&alias.expr, traced),
         Expr::Cast(cast) if cast.field.data_type().is_string() => origin(&cast.expr, traced),

@@ -76,11 +76,11 @@ fn column_names(query: &Query, fields: &[&str]) -> Vec<String> {
         SetExpr::Select(select) if select.projection.len() == fields.len() => select.projection.as_slice(),
         _ => &[],
     };
-    let own = |place: usize| match items.get(place) {
+    let own = |index: usize| match items.get(index) {
         Some(SelectItem::UnnamedExpr(Expr::Function(function))) => function.name.0.last()?.as_ident().map(spelled),
         _ => None,
     };
-    fields.iter().enumerate().map(|(place, field)| own(place).unwrap_or_else(|| (*field).to_owned())).collect()
+    fields.iter().enumerate().map(|(index, field)| own(index).unwrap_or_else(|| (*field).to_owned())).collect()
 }
 
 impl Statement {
@@ -203,7 +203,7 @@ pub fn is_changed_by(view: &ViewDefinition, added: &[&str]) -> Result<bool, Defi
 /// Returns the rollup tables and views that a query references, once per reference.
 fn reads(context: &SessionContext, query: &Query) -> Result<Vec<String>, DefineError> {
     let catalogs = context.catalog_names().into_iter().filter_map(|name| context.catalog(&name));
-    let known: HashSet<String> =
+    let existing: HashSet<String> =
         catalogs.filter_map(|catalog| catalog.schema(PUBLIC)).flat_map(|schema| schema.table_names()).collect();
     // This list excludes the names of the query's own CTEs.
     let statement = PlannedStatement::Statement(Box::new(Parsed::Query(Box::new(query.clone()))));
@@ -211,7 +211,7 @@ fn reads(context: &SessionContext, query: &Query) -> Result<Vec<String>, DefineE
     let mut reads = Vec::new();
     let visited = visit_relations(query, |name| match table(name) {
         Some(name) => {
-            let is_read = tables.iter().any(|table| table.table() == name) && known.contains(&name);
+            let is_read = tables.iter().any(|table| table.table() == name) && existing.contains(&name);
             reads.extend(Some(name).filter(|name| is_read && !OWN_TABLES.contains(&name.as_str())));
             ControlFlow::Continue(())
         }
@@ -231,7 +231,7 @@ mod tests {
     use crate::{fixture::Fixture, rollup::define::DefineError};
 
     #[test]
-    fn statements_are_told_apart() {
+    fn statements_are_classified_and_parsed() {
         let parse = |sql: &str| Statement::parse(sql).expect("parses");
         let Some(Statement::Create { view: NewView { name, columns, query }, replace, if_not_exists }) =
             parse("create or replace view public.Days (A, \"B\") as select 1, 2")
@@ -267,7 +267,7 @@ mod tests {
 
     /// A view returns the rows of its query, including through other views, under its declared column names.
     #[tokio::test]
-    async fn a_view_is_read_as_its_query() {
+    async fn a_view_equals_its_query() {
         let mut world = Fixture::new();
         world
             .define(

@@ -23,8 +23,8 @@ macro_rules! for_each_element_type {
 pub(crate) static FUNCTIONS: &[Function] =
     for_each_element_type!(Bool Int8 Numeric Float8 Text Date Timestamp TimestampTz Interval);
 
-fn is_equal(one: &Value<'_>, other: &Value<'_>) -> bool {
-    one.compare(other).is_some_and(|order| order.is_eq())
+fn is_equal(left: &Value<'_>, right: &Value<'_>) -> bool {
+    left.compare(right).is_some_and(|order| order.is_eq())
 }
 
 /// Returns whether the first array has all elements of the second, or else any of them.

@@ -85,12 +85,13 @@ impl Builder {
     pub fn append(&mut self, value: &Value<'_>) -> Result<()> {
         let bytes = size_of_value(value);
         self.bytes += bytes;
-        for (bytes, bytes_max, what) in
+        for (bytes, bytes_max, subject) in
             [(bytes, VALUE_BYTES_MAX, "a result"), (self.bytes, ARRAY_BYTES_MAX, "the results for one batch of rows")]
         {
             if bytes > bytes_max {
-                let message =
-                    format!("value is too large: {what} would take {bytes} bytes, and the limit is {bytes_max} bytes");
+                let message = format!(
+                    "value is too large: {subject} would take {bytes} bytes, and the limit is {bytes_max} bytes"
+                );
                 return Err(Error::new(sqlstate::PROGRAM_LIMIT_EXCEEDED, message));
             }
         }
@@ -220,10 +221,10 @@ fn unscaled(value: &BigDecimal, digits: u8, scale: i8) -> Result<BigInt> {
 }
 
 fn overflow(digits: u8, scale: i8) -> Error {
-    let whole = i32::from(digits) - i32::from(scale);
+    let integer_digits = i32::from(digits) - i32::from(scale);
     Error::new(
         sqlstate::NUMERIC_VALUE_OUT_OF_RANGE,
-        format!("numeric value has more than {whole} digits before the decimal point"),
+        format!("numeric value has more than {integer_digits} digits before the decimal point"),
     )
     .with_hint("use double precision")
 }

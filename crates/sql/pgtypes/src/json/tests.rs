@@ -12,9 +12,9 @@ fn run(case: &str) -> String {
             _ if text == "NULL" => Value::Null,
             Type::Int8 => Value::Int(text.parse().unwrap()),
             Type::Bool => Value::Bool(text == "true"),
-            Type::Array(_) => {
-                Value::Array(text[1..text.len() - 1].split_terminator('|').map(|one| value(one, Type::Text)).collect())
-            }
+            Type::Array(_) => Value::Array(
+                text[1..text.len() - 1].split_terminator('|').map(|element| value(element, Type::Text)).collect(),
+            ),
             _ => Value::Text(text.into()),
         }
     }
@@ -30,8 +30,10 @@ fn run(case: &str) -> String {
     let parts: Vec<_> = case.split(" ; ").collect();
     let (head, texts): (Vec<_>, _) = (parts[0].split(' ').collect(), &parts[1..]);
     let function = functions()
-        .filter(|one| one.name == head[0] && (one.is_variadic || one.parameters.len() == texts.len()))
-        .find(|one| one.parameters.iter().zip(&head[1..]).all(|(of, name)| of.to_string() == *name))
+        .filter(|candidate| {
+            candidate.name == head[0] && (candidate.is_variadic || candidate.parameters.len() == texts.len())
+        })
+        .find(|candidate| candidate.parameters.iter().zip(&head[1..]).all(|(of, name)| of.to_string() == *name))
         .unwrap();
     let types = function.parameters.iter().chain(std::iter::repeat(&Type::Text));
     let args: Vec<_> = texts.iter().zip(types).map(|(text, of)| value(text, *of)).collect();

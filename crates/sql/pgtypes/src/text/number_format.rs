@@ -44,12 +44,12 @@ fn float_to_char(number: f64, pattern: &str) -> Result<Value<'static>> {
         let text = format!("{number:.*e}", pattern.fraction);
         return Ok(match text.split_once('e') {
             Some((mantissa, exponent)) => scientific(mantissa, exponent.parse().unwrap_or(0)).into(),
-            None => format!(" {}.{}", "#".repeat(pattern.whole), "#".repeat(pattern.fraction + 4)).into(),
+            None => format!(" {}.{}", "#".repeat(pattern.integer_digits), "#".repeat(pattern.fraction + 4)).into(),
         });
     }
     let number = if pattern.is_roman() { number.round_ties_even() } else { number * 10_f64.powi(pattern.shift as i32) };
-    let whole = format!("{:.0}", number.abs()).replace("inf", "Infinity");
-    let fraction = pattern.fraction.min(FLOAT_DIGITS.saturating_sub(whole.len()));
+    let integer_part = format!("{:.0}", number.abs()).replace("inf", "Infinity");
+    let fraction = pattern.fraction.min(FLOAT_DIGITS.saturating_sub(integer_part.len()));
     Ok(render(&pattern, &format!("{number:.fraction$}").replace("inf", "Infinity"), fraction).into())
 }
 
@@ -61,11 +61,11 @@ fn roman(number: &str) -> String {
     const DIGITS: [&str; 10] = ["", "a", "aa", "aaa", "ab", "b", "ba", "baa", "baaa", "ac"];
     const LETTERS: &[u8] = b"IVXLCDM";
     let Ok(number @ 1..=3999) = number.parse::<usize>() else { return "#".repeat(ROMAN_WIDTH) };
-    let place = |power: usize| {
+    let numeral = |power: usize| {
         let digit = number / 10_usize.pow(power as u32) % 10;
         DIGITS[digit].bytes().map(move |letter| char::from(LETTERS[2 * power + usize::from(letter - b'a')]))
     };
-    (0..4).rev().flat_map(place).collect()
+    (0..4).rev().flat_map(numeral).collect()
 }
 
 fn ordinal_suffix(digits: &str) -> &'static str {
@@ -80,23 +80,25 @@ fn ordinal_suffix(digits: &str) -> &'static str {
 
 /// Returns the character of each digit position and of the decimal point, and the position of a leading sign.
 /// A position that the number does not use is a space.
-fn positions(pattern: &Pattern, whole: &str, fraction: &str, scale: usize) -> (Vec<u8>, usize) {
+fn positions(pattern: &Pattern, integer_part: &str, fraction: &str, scale: usize) -> (Vec<u8>, usize) {
     let (is_filled, has_fraction) = (pattern.has(Token::Fill), !fraction.is_empty());
-    let (mut cells, fraction) = if whole.len() > pattern.whole && (whole != "0" || pattern.whole > 0 || scale > 0) {
-        (vec![b'#'; pattern.whole], "#".repeat(scale))
+    let (mut cells, fraction) = if integer_part.len() > pattern.integer_digits
+        && (integer_part != "0" || pattern.integer_digits > 0 || scale > 0)
+    {
+        (vec![b'#'; pattern.integer_digits], "#".repeat(scale))
     } else {
-        let kept = fraction.trim_end_matches('0').len().max(pattern.fraction_min).min(fraction.len());
-        let fraction = if is_filled { &fraction[..kept] } else { fraction };
+        let shown_digits = fraction.trim_end_matches('0').len().max(pattern.fraction_min).min(fraction.len());
+        let fraction = if is_filled { &fraction[..shown_digits] } else { fraction };
         // The zero of `0.5` is shown only if the pattern asks for it.
-        let whole = if whole == "0" && !fraction.is_empty() { "" } else { whole };
-        let mut cells = format!("{whole:>0$}", pattern.whole).into_bytes();
-        cells.truncate(pattern.whole);
+        let integer_part = if integer_part == "0" && !fraction.is_empty() { "" } else { integer_part };
+        let mut cells = format!("{integer_part:>0$}", pattern.integer_digits).into_bytes();
+        cells.truncate(pattern.integer_digits);
         let zeros = cells.iter_mut().skip(pattern.zeros_from.unwrap_or(usize::MAX));
         zeros.take_while(|cell| **cell == b' ').for_each(|cell| *cell = b'0');
         (cells, fraction.to_owned())
     };
     let first = cells.iter().take_while(|&&cell| cell == b' ').count();
-    if pattern.has(Token::Point) && (has_fraction || whole.len() > pattern.whole) {
+    if pattern.has(Token::Point) && (has_fraction || integer_part.len() > pattern.integer_digits) {
         cells.push(b'.');
         cells.extend(fraction.bytes());
     }
@@ -106,21 +108,22 @@ fn positions(pattern: &Pattern, whole: &str, fraction: &str, scale: usize) -> (V
 /// Lays out `number`, which is in plain notation and was rounded to `scale` fractional digits.
 fn render(pattern: &Pattern, number: &str, scale: usize) -> String {
     let (is_negative, digits) = (number.starts_with('-'), number.trim_start_matches('-'));
-    let (whole, fraction) = digits.split_once('.').unwrap_or((digits, ""));
-    let (cells, first) = positions(pattern, whole, fraction, scale);
+    let (integer_part, fraction) = digits.split_once('.').unwrap_or((digits, ""));
+    let (cells, first) = positions(pattern, integer_part, fraction, scale);
     let is_roman = pattern.is_roman();
     let blank = if pattern.has(Token::Fill) { "" } else { " " };
     let pick = |negative, other| if is_negative { negative } else { other };
     let (leading, trailing) = match () {
         () if pattern.has_any(&[Token::Minus, Token::PlusOrMinus]) => ("", ""),
-        () if pattern.sign_at.is_some_and(|at| at != pattern.whole) => (pick("-", "+"), ""),
+        () if pattern.sign_at.is_some_and(|at| at != pattern.integer_digits) => (pick("-", "+"), ""),
         () if pattern.has(Token::Sign) => ("", pick("-", "+")),
         () if pattern.has(Token::Brackets) => (pick("<", blank), pick(">", blank)),
         () => (pick("-", blank), ""),
     };
-    let last = (pattern.whole + scale + usize::from(pattern.has(Token::Point))).saturating_sub(1);
-    let has_ordinal = !(is_roman || is_negative || pattern.has(Token::Point) || whole.len() > pattern.whole)
-        && whole.bytes().all(|byte| byte.is_ascii_digit());
+    let last = (pattern.integer_digits + scale + usize::from(pattern.has(Token::Point))).saturating_sub(1);
+    let has_ordinal =
+        !(is_roman || is_negative || pattern.has(Token::Point) || integer_part.len() > pattern.integer_digits)
+            && integer_part.bytes().all(|byte| byte.is_ascii_digit());
     let (mut out, mut position, mut follows_digit) = (String::new(), 0, false);
     for &token in &pattern.tokens {
         let cased = |text: &str, is_upper| if is_upper { text.to_uppercase() } else { text.to_lowercase() };
@@ -144,7 +147,7 @@ fn render(pattern: &Pattern, number: &str, scale: usize) -> String {
             Token::Roman { is_upper } => {
                 out.push_str(&format!("{:>1$}", cased(&roman(number), is_upper), ROMAN_WIDTH * blank.len()));
             }
-            Token::Ordinal { is_upper } if has_ordinal => out.push_str(&cased(ordinal_suffix(whole), is_upper)),
+            Token::Ordinal { is_upper } if has_ordinal => out.push_str(&cased(ordinal_suffix(integer_part), is_upper)),
             Token::Literal(char) => out.push(char),
             _ => {}
         }
@@ -233,7 +236,7 @@ fn to_number<'a>(call: &Call<'a>) -> Result<Value<'a>> {
         .digits
         .parse()
         .map_err(|_| Error::invalid_input(sqlstate::INVALID_TEXT_REPRESENTATION, "numeric", text))?;
-    if reader.digits.trim_start_matches('0').len() > pattern.whole + reader.scale.unwrap_or(0) {
+    if reader.digits.trim_start_matches('0').len() > pattern.integer_digits + reader.scale.unwrap_or(0) {
         return Err(Error::new(sqlstate::NUMERIC_VALUE_OUT_OF_RANGE, "numeric field overflow"));
     }
     let number = BigDecimal::new(digits, (reader.scale.unwrap_or(0) + pattern.shift) as i64);

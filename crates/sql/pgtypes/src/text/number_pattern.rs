@@ -66,7 +66,7 @@ const KEYWORDS: [(&str, &str, Token); 22] = [
 pub(super) struct Pattern {
     pub(super) tokens: Vec<Token>,
     /// The number of digit positions before the decimal point, including those after `V`.
-    pub(super) whole: usize,
+    pub(super) integer_digits: usize,
     /// The number of digit positions after the decimal point.
     pub(super) fraction: usize,
     /// The number of digit positions after `V`.
@@ -142,7 +142,7 @@ impl Pattern {
             return Err(Error::new(sqlstate::SYNTAX_ERROR, message));
         }
         match token {
-            Token::Nine | Token::Zero if self.whole + self.fraction == DIGITS_MAX => {
+            Token::Nine | Token::Zero if self.integer_digits + self.fraction == DIGITS_MAX => {
                 let message = format!("value is too large: a number pattern is limited to {DIGITS_MAX} digits");
                 return Err(Error::new(sqlstate::PROGRAM_LIMIT_EXCEEDED, message));
             }
@@ -152,14 +152,14 @@ impl Pattern {
                 self.fraction_min = self.fraction;
             }
             Token::Nine => {
-                self.whole += 1;
+                self.integer_digits += 1;
                 self.shift += usize::from(self.has(Token::Shift));
             }
             Token::Zero => {
-                self.zeros_from.get_or_insert(self.whole);
-                self.whole += 1;
+                self.zeros_from.get_or_insert(self.integer_digits);
+                self.integer_digits += 1;
             }
-            Token::Sign if !self.has(Token::Point) => self.sign_at = Some(self.whole),
+            Token::Sign if !self.has(Token::Point) => self.sign_at = Some(self.integer_digits),
             _ => {}
         }
         if !self.has(token) {

@@ -83,7 +83,7 @@ const HISTORICAL: &[(Tz, &str)] = &[
 ];
 
 fn find<T: Copy>(table: &[(T, &str)], name: &str) -> Option<T> {
-    table.iter().find(|(_, names)| names.split(' ').any(|known| known == name)).map(|(meaning, _)| *meaning)
+    table.iter().find(|(_, names)| names.split(' ').any(|candidate| candidate == name)).map(|(meaning, _)| *meaning)
 }
 
 /// Returns the offset, in seconds east of UTC, of an upper-case abbreviation that always had the same meaning.

@@ -129,8 +129,8 @@ pub(super) fn justify_interval(interval: Interval) -> Result<Interval> {
 /// Returns whether two half-open periods overlap, or `None` if that depends on a null. Ends may come in any order.
 pub(super) fn overlaps(first: [Option<i64>; 2], second: [Option<i64>; 2]) -> Option<bool> {
     let ordered = |period: [Option<i64>; 2]| match period {
-        [Some(one), Some(other)] => Some((i64::min(one, other), Some(i64::max(one, other)))),
-        [one, other] => Some((one.or(other)?, None)),
+        [Some(start), Some(end)] => Some((i64::min(start, end), Some(i64::max(start, end)))),
+        [start, end] => Some((start.or(end)?, None)),
     };
     let (first, second) = (ordered(first)?, ordered(second)?);
     let (earlier, later) = if first.0 <= second.0 { (first, second) } else { (second, first) };

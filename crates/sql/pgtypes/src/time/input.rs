@@ -6,7 +6,7 @@
 use super::{
     calendar::{Date, SECOND, check_date, days_from_civil, join, time_of_day},
     errors::{Invalid, Parsed, quoted, require},
-    tokens::{Keyword, Kind, Token, clock, fraction_micros, keyword, split_digits, tokenize, utc_offset, whole},
+    tokens::{Keyword, Kind, Token, clock, fraction_micros, keyword, parse_digits, split_digits, tokenize, utc_offset},
 };
 use crate::{Error, Result, Zone};
 
@@ -197,16 +197,16 @@ impl Fields {
             false => {
                 let (year, rest) = text.split_at(text.len() - 4);
                 self.has_short_year = year.len() == 2;
-                set(&mut self.year, whole(year)?)?;
-                set(&mut self.month, whole(&rest[..2])?)?;
-                set(&mut self.day, whole(&rest[2..])?)
+                set(&mut self.year, parse_digits(year)?)?;
+                set(&mut self.month, parse_digits(&rest[..2])?)?;
+                set(&mut self.day, parse_digits(&rest[2..])?)
             }
         }
     }
 
     /// Reads a number as the next missing field of the date, or as a time if the date is complete.
     fn number(&mut self, digits: &str, has_month_name: bool) -> Parsed<()> {
-        let value = whole(digits)?;
+        let value = parse_digits(digits)?;
         require(i32::try_from(value).is_ok(), Invalid::Field)?;
         let is_long = digits.len() >= 3;
         let is_year = match (self.year, self.month, self.day) {
@@ -234,8 +234,8 @@ impl Fields {
     fn compact_time(&mut self, text: &str) -> Parsed<()> {
         let (digits, rest) = split_digits(text);
         require(matches!(digits.len(), 4 | 6), Invalid::Syntax)?;
-        let micros = whole(&digits[4..])? * SECOND + fraction_micros(rest)?;
-        set(&mut self.clock, (whole(&digits[..2])?, whole(&digits[2..4])?, micros))
+        let micros = parse_digits(&digits[4..])? * SECOND + fraction_micros(rest)?;
+        set(&mut self.clock, (parse_digits(&digits[..2])?, parse_digits(&digits[2..4])?, micros))
     }
 
     fn days(&self) -> Parsed<i64> {

@@ -4,7 +4,7 @@ use super::{
     arithmetic::interval_of,
     calendar::{DAY, HOUR, MINUTE},
     errors::{Invalid, Parsed, require},
-    tokens::{Kind, Token, clock, fraction, split_digits, tokenize, whole},
+    tokens::{Kind, Token, clock, fraction, parse_digits, split_digits, tokenize},
     truncate::truncate_interval,
     unit::Unit,
 };
@@ -121,15 +121,15 @@ fn words(text: &str, mut unit: Unit, clock_is_minutes: bool) -> Parsed<Sum> {
         } else if let Some(months) = rest.strip_prefix('-') {
             let (months, rest) = split_digits(months);
             require(!months.is_empty(), Invalid::Syntax)?;
-            require(whole(months)? < 12, Invalid::Field)?;
+            require(parse_digits(months)? < 12, Invalid::Field)?;
             require(rest.is_empty(), Invalid::Syntax)?;
             unit = Unit::Month;
-            sum.add(unit, sign * (i128::from(whole(digits)?) * 12 + i128::from(whole(months)?)), 0.0)?;
+            sum.add(unit, sign * (i128::from(parse_digits(digits)?) * 12 + i128::from(parse_digits(months)?)), 0.0)?;
             bit(unit)
         } else {
             require(has_unit, Invalid::Syntax)?;
             let fraction = sign as f64 * fraction(rest)?;
-            sum.add(unit, sign * i128::from(whole(digits)?), fraction)?;
+            sum.add(unit, sign * i128::from(parse_digits(digits)?), fraction)?;
             let fields = if unit == Unit::Second && fraction != 0.0 { seconds } else { bit(unit) };
             if unit == Unit::Hour {
                 unit = Unit::Day;
@@ -165,7 +165,7 @@ fn iso_part(sum: &mut Sum, text: &str, units: &[(char, Unit)], separator: char, 
         require(number.abs() <= 1e15, Invalid::Field)?;
         sum.add(unit, number as i128, number.fract())
     };
-    let designated = |letter: char| units.iter().find(|(known, _)| *known == letter).map(|(_, unit)| *unit);
+    let designated = |letter: char| units.iter().find(|(designator, _)| *designator == letter).map(|(_, unit)| *unit);
     if text.is_empty() || text.ends_with(|letter| designated(letter).is_some()) {
         for field in text.split_inclusive(|letter| designated(letter).is_some()) {
             let mut number = field.chars();

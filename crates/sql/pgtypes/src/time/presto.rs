@@ -10,7 +10,7 @@ use super::{
     construct::from_seconds,
     errors::quoted,
     input::parse_timestamptz,
-    tokens::{split_digits, whole},
+    tokens::{parse_digits, split_digits},
     unit::{self, Unit},
 };
 use crate::{Error, Result, Type, Zone, sqlstate};
@@ -70,7 +70,8 @@ pub(super) fn from_iso8601(text: &str, zone: &Zone) -> Result<i64> {
     let date = match date.split_once("-W") {
         Some((year, rest)) => {
             let (week, day) = rest.split_once('-').unwrap_or((rest, "1"));
-            let number = |text: &str, max| whole(text).ok().filter(|n| (1..=max).contains(n)).ok_or_else(invalid);
+            let number =
+                |text: &str, max| parse_digits(text).ok().filter(|n| (1..=max).contains(n)).ok_or_else(invalid);
             let year = number(year, 9999)?;
             let days = iso_year_start(year) + (number(week, 53)? - 1) * 7 + number(day, 7)? - 1;
             if days >= iso_year_start(year + 1) {

@@ -150,7 +150,7 @@ pub(super) fn split_digits(text: &str) -> (&str, &str) {
 }
 
 /// Parses a run of digits, which may be empty.
-pub(super) fn whole(digits: &str) -> Parsed<i64> {
+pub(super) fn parse_digits(digits: &str) -> Parsed<i64> {
     digits.bytes().try_fold(0_i64, |number, digit| {
         require(digit.is_ascii_digit(), Invalid::Syntax)?;
         number.checked_mul(10).and_then(|number| number.checked_add((digit - b'0').into())).ok_or(Invalid::Field)
@@ -175,9 +175,9 @@ pub(super) fn fraction_micros(text: &str) -> Parsed<i64> {
 pub(super) fn clock(text: &str, is_minutes: bool) -> Parsed<(i64, i64, i64)> {
     let (first, rest) = text.split_once(':').ok_or(Invalid::Syntax)?;
     let (second, rest) = split_digits(rest);
-    let (first, second) = (whole(first)?, whole(second)?);
+    let (first, second) = (parse_digits(first)?, parse_digits(second)?);
     let (hours, minutes, seconds, rest) = match rest.strip_prefix(':').map(split_digits) {
-        Some((third, rest)) => (first, second, whole(third)?, rest),
+        Some((third, rest)) => (first, second, parse_digits(third)?, rest),
         None if rest.is_empty() && !is_minutes => (first, second, 0, rest),
         None => (0, first, second, rest),
     };
@@ -192,7 +192,7 @@ pub(super) fn utc_offset(is_negative: bool, text: &str) -> Parsed<i32> {
     let (mut rest, mut count) = (text, 0);
     while let Some(next) = if count == 0 { Some(rest) } else { rest.strip_prefix(':').filter(|_| count < 3) } {
         let (digits, after) = split_digits(next);
-        fields[count] = whole(digits).map_err(|_| Invalid::Offset)?;
+        fields[count] = parse_digits(digits).map_err(|_| Invalid::Offset)?;
         (rest, count) = (after, count + 1);
     }
     if count == 1 && rest.is_empty() && text.len() > 2 {

@@ -59,10 +59,10 @@ impl PhysicalOptimizerRule for SendFragments {
     fn optimize(&self, plan: Arc<dyn ExecutionPlan>, _: &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>> {
         // EXPLAIN ANALYZE executes its input.
         if let Some(analyze) = plan.downcast_ref::<AnalyzeExec>() {
-            let input = self.whole(analyze.input().clone())?;
+            let input = self.distribute(analyze.input().clone())?;
             return with_children(plan, vec![input]);
         }
-        self.whole(plan)
+        self.distribute(plan)
     }
 
     fn name(&self) -> &'static str {
@@ -76,9 +76,9 @@ impl PhysicalOptimizerRule for SendFragments {
 
 impl SendFragments {
     /// Distributes a complete plan. If any fragment is sent to another node, the result has a single partition.
-    fn whole(&self, plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
+    fn distribute(&self, plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
         let before = plan.clone();
-        let plan = sent(self.place(plan)?)?;
+        let plan = add_network_boundary(self.place(plan)?)?;
         let is_one = Arc::ptr_eq(&before, &plan) || plan.output_partitioning().partition_count() == 1;
         Ok(if is_one { plan } else { Arc::new(CoalescePartitionsExec::new(plan)) })
     }
@@ -97,7 +97,7 @@ impl SendFragments {
             let child = child.clone();
             return Ok((with_children(plan, vec![child])?, Some(nodes)));
         }
-        let children = placed.into_iter().map(sent).collect::<Result<Vec<_>>>()?;
+        let children = placed.into_iter().map(add_network_boundary).collect::<Result<Vec<_>>>()?;
         let is_same = before.iter().zip(&children).all(|(before, child)| Arc::ptr_eq(before, child));
         Ok((if is_same { plan } else { with_children(plan, children)? }, None))
     }
@@ -140,10 +140,10 @@ impl SendFragments {
 
 /// Returns whether another node can decode an operator and bound its values. Otherwise it runs on the coordinator.
 fn is_within_limits(plan: &Arc<dyn ExecutionPlan>) -> Result<bool> {
-    let (mut operators, mut below) = (0, plan);
-    while let Some(child) = below.children().pop() {
+    let (mut operators, mut descendant) = (0, plan);
+    while let Some(child) = descendant.children().pop() {
         operators += 1;
-        below = child;
+        descendant = child;
     }
     let (mut levels, mut growing_calls) = (0, 0);
     for field in plan.schema().fields() {
@@ -159,15 +159,15 @@ fn is_within_limits(plan: &Arc<dyn ExecutionPlan>) -> Result<bool> {
 /// Returns an upper bound of the nesting of an expression's protobuf encoding, and adds its calls of functions that can
 /// build large values to `growing_calls`.
 fn message_levels(expression: &Arc<dyn PhysicalExpr>, growing_calls: &mut usize) -> Result<usize> {
-    let mut below = 0;
+    let mut child_levels = 0;
     if let Some(call) = expression.downcast_ref::<ScalarFunctionExpr>() {
         *growing_calls += usize::from(limits::can_grow(call.name()));
-        below = message_levels_of_type(call.return_type())?;
+        child_levels = message_levels_of_type(call.return_type())?;
     }
     for child in expression.children() {
-        below = message_levels(child, growing_calls)?.max(below);
+        child_levels = message_levels(child, growing_calls)?.max(child_levels);
     }
-    Ok(below + if expression.downcast_ref::<BinaryExpr>().is_some() { 2 } else { 3 })
+    Ok(child_levels + if expression.downcast_ref::<BinaryExpr>().is_some() { 2 } else { 3 })
 }
 
 fn message_levels_of_type(data_type: &DataType) -> Result<usize> {
@@ -182,7 +182,7 @@ fn with_children(
 }
 
 /// Puts a network boundary above a distributable plan, which runs it on its nodes and collects the results.
-fn sent((plan, nodes): PlacedPlan) -> Result<Arc<dyn ExecutionPlan>> {
+fn add_network_boundary((plan, nodes): PlacedPlan) -> Result<Arc<dyn ExecutionPlan>> {
     let Some(nodes) = nodes else { return Ok(plan) };
     Ok(Arc::new(NetworkCoalesceExec::try_new(plan, nodes, 1)?))
 }

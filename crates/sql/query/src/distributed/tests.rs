@@ -50,8 +50,8 @@ impl Cluster for Node {
         other.map(BoxCloneSyncChannel::new).ok_or_else(|| DataFusionError::Internal(format!("no way to {node}")))
     }
 
-    fn served(&self, cut: u64, keyspaces: &[Keyspace]) -> galoo_storage::Result<Vec<View>> {
-        assert_eq!((cut, keyspaces), (SNAPSHOT, [KEYSPACE].as_slice()));
+    fn served(&self, snapshot_id: u64, keyspaces: &[Keyspace]) -> galoo_storage::Result<Vec<View>> {
+        assert_eq!((snapshot_id, keyspaces), (SNAPSHOT, [KEYSPACE].as_slice()));
         Ok(self.served.lock().expect("the lock is not poisoned").clone())
     }
 }
@@ -66,8 +66,8 @@ fn engine(node: Node, partitions: usize) -> (Engine, Worker) {
 
 /// A game with two shards, with one session that has both locally and one that reads a shard remotely.
 struct TwoNodeFixture {
-    one: SessionContext,
-    two: SessionContext,
+    local: SessionContext,
+    distributed: SessionContext,
     engines: [Engine; 2],
 }
 
@@ -83,21 +83,21 @@ impl TwoNodeFixture {
         there.put("q1", &[("s", "gold", 5)]);
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let address = format!("http://{}", listener.local_addr().expect("an address"));
-        let (asked, worker) =
+        let (remote_engine, worker) =
             engine(Node { number: 2, other: None, served: Mutex::new(vec![there.view()]) }, partitions);
         let service = worker.into_worker_server();
         tokio::spawn(Server::builder().add_service(service).serve_with_incoming(TcpIncoming::from(listener)));
         let other = Some(Endpoint::from_shared(address).expect("an address").connect_lazy());
-        let (asks, _) = engine(Node { number: 1, other, served: Mutex::default() }, partitions);
+        let (coordinator, _) = engine(Node { number: 1, other, served: Mutex::default() }, partitions);
         let remote_location = RemoteLocation { node: NodeId(2), cut: SNAPSHOT, keyspace: KEYSPACE };
         let spread = [here.view(), there.view().of(remote_location)];
-        let two = asks.context("g", ReadSnapshot::of(&spread)).expect("context");
-        let one = asks.context("g", ReadSnapshot::of(&[here.view(), there.view()])).expect("context");
-        Self { one, two, engines: [asks, asked] }
+        let distributed = coordinator.context("g", ReadSnapshot::of(&spread)).expect("context");
+        let local = coordinator.context("g", ReadSnapshot::of(&[here.view(), there.view()])).expect("context");
+        Self { local, distributed, engines: [coordinator, remote_engine] }
     }
 }
 
-async fn ask(context: &SessionContext, sql: &str) -> Vec<String> {
+async fn run_query(context: &SessionContext, sql: &str) -> Vec<String> {
     let rows =
         async { context.execute_logical_plan(Fixture::plan(&context.state(), sql).await?).await?.collect().await }
             .await;
@@ -113,26 +113,27 @@ async fn ask(context: &SessionContext, sql: &str) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn two_nodes_answer_as_one() {
+async fn distributed_results_equal_local_results() {
     for partitions in [1, 2, 3] {
-        answer_as_one(TwoNodeFixture::new(partitions).await).await;
+        assert_same_results(TwoNodeFixture::new(partitions).await).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_query_that_has_ended_holds_no_view() {
-    let (two, world) = (TwoNodeFixture::new(2).await, Fixture::new());
-    let (held, released) = oneshot::channel::<()>();
-    let here =
-        world.view().with_cancel_check(Arc::new(move || if held.is_closed() { Step::Cancel } else { Step::Continue }));
+async fn a_finished_query_releases_its_views() {
+    let (distributed, world) = (TwoNodeFixture::new(2).await, Fixture::new());
+    let (sender, released) = oneshot::channel::<()>();
+    let here = world
+        .view()
+        .with_cancel_check(Arc::new(move || if sender.is_closed() { Step::Cancel } else { Step::Continue }));
     let there = world.view().of(RemoteLocation { node: NodeId(2), cut: SNAPSHOT, keyspace: KEYSPACE });
-    let context = two.engines[0].context("g", ReadSnapshot::of(&[here, there])).expect("context");
-    ask(&context, "SELECT sum(seq) FROM events").await;
+    let context = distributed.engines[0].context("g", ReadSnapshot::of(&[here, there])).expect("context");
+    run_query(&context, "SELECT sum(seq) FROM events").await;
     drop(context);
     assert!(timeout(Duration::from_secs(60), released).await.is_ok());
 }
 
-async fn answer_as_one(TwoNodeFixture { one, two, engines: _engines }: TwoNodeFixture) {
+async fn assert_same_results(TwoNodeFixture { local, distributed, engines: _engines }: TwoNodeFixture) {
     for sql in [
         "SELECT count(*) FROM events",
         "SELECT event_type, count(*), sum(price), avg(price), min(event_time) FROM events GROUP BY event_type",
@@ -153,7 +154,7 @@ async fn answer_as_one(TwoNodeFixture { one, two, engines: _engines }: TwoNodeFi
         "SELECT player_id, value FROM state",
         "SELECT upper(item), length(player_id) FROM events WHERE event_time >= '1970-01-01 05:00:00' AND item IS NOT NULL",
     ] {
-        assert_eq!(ask(&two, sql).await, ask(&one, sql).await, "{sql}");
+        assert_eq!(run_query(&distributed, sql).await, run_query(&local, sql).await, "{sql}");
     }
 }
 
@@ -161,13 +162,13 @@ async fn answer_as_one(TwoNodeFixture { one, two, engines: _engines }: TwoNodeFi
 #[test]
 fn long_and_deep_expressions_work_across_nodes() {
     let compare = async || {
-        let TwoNodeFixture { one, two, engines: _engines } = TwoNodeFixture::new(2).await;
+        let TwoNodeFixture { local, distributed, engines: _engines } = TwoNodeFixture::new(2).await;
         let terms: Vec<_> = (0..200).map(|n| format!("seq % 401 > {}", 400 - n)).collect();
         let long = format!("SELECT count(*) FROM events WHERE {}", terms.join(" OR "));
         let deep = format!("SELECT sum(seq{}) FROM events", "::int::bigint".repeat(30));
         let sum = format!("SELECT sum(seq{}) FROM events", " + price".repeat(100));
         for sql in [&long, &deep, &sum] {
-            assert_eq!(ask(&two, sql).await, ask(&one, sql).await, "{sql}");
+            assert_eq!(run_query(&distributed, sql).await, run_query(&local, sql).await, "{sql}");
         }
     };
     let run = move || tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(compare());
@@ -184,18 +185,18 @@ async fn no_plan_reads_files() {
 
 /// Only the aggregated groups cross the network, not the events.
 #[tokio::test]
-async fn aggregates_are_made_where_the_events_are() {
-    let TwoNodeFixture { one, two, engines: _engines } = TwoNodeFixture::new(2).await;
+async fn partial_aggregates_run_on_the_remote_node() {
+    let TwoNodeFixture { local, distributed, engines: _engines } = TwoNodeFixture::new(2).await;
     let counts = "SELECT event_type, count(*) FROM events WHERE price > 1 GROUP BY event_type";
-    let plan = ask(&two, &format!("EXPLAIN {counts}")).await.join("\n");
-    let (above, below) = plan.split_once("NetworkCoalesceExec").expect("a part is sent");
-    assert!(above.contains("mode=Final") && !above.contains("mode=Partial"), "{plan}");
-    assert!(below.contains("mode=Partial") && below.contains("FilterExec"), "{plan}");
-    assert!(!ask(&one, &format!("EXPLAIN {counts}")).await.join("\n").contains("Network"));
+    let plan = run_query(&distributed, &format!("EXPLAIN {counts}")).await.join("\n");
+    let (coordinator_part, fragment) = plan.split_once("NetworkCoalesceExec").expect("a part is sent");
+    assert!(coordinator_part.contains("mode=Final") && !coordinator_part.contains("mode=Partial"), "{plan}");
+    assert!(fragment.contains("mode=Partial") && fragment.contains("FilterExec"), "{plan}");
+    assert!(!run_query(&local, &format!("EXPLAIN {counts}")).await.join("\n").contains("Network"));
     let moved = async |sql: &str| {
-        let ran = ask(&two, &format!("EXPLAIN ANALYZE {sql}")).await.join("\n");
-        let (_, told) = ran.split_once("bytes_transferred=").expect("it is told");
-        let (number, unit) = told.trim_start_matches("{0:").split_once(' ').expect("a size");
+        let ran = run_query(&distributed, &format!("EXPLAIN ANALYZE {sql}")).await.join("\n");
+        let (_, transferred) = ran.split_once("bytes_transferred=").expect("the metric is reported");
+        let (number, unit) = transferred.trim_start_matches("{0:").split_once(' ').expect("a size");
         let number: f64 = number.parse().unwrap_or_else(|_| panic!("{ran}"));
         if unit.starts_with('K') { number * 1_024.0 } else { number }
     };
@@ -204,7 +205,7 @@ async fn aggregates_are_made_where_the_events_are() {
 }
 
 #[tokio::test]
-async fn events_that_make_too_many_cells_are_left_to_who_asks() {
+async fn a_peer_declines_to_fold_events_into_too_many_cells() {
     let mut world = Fixture::empty();
     world.append((0..60_000).map(|minute| event("ann", minute * 60_000, "login", "{}")).collect());
     let by_minute = "SELECT time_bucket('1 minute', event_time) AS minute, count(*) AS n FROM events GROUP BY 1";

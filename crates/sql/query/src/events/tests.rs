@@ -69,7 +69,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(galoo_harness::tier::pick(20, 200)))]
 
     #[test]
-    fn what_is_pushed_down_changes_no_answer(filters in subsequence(FILTERS.to_vec(), 0..3), limit in 1..400) {
+    fn pushdown_does_not_change_results(filters in subsequence(FILTERS.to_vec(), 0..3), limit in 1..400) {
         let (runtime, world) = &*WORLD;
         let filters: String = filters.iter().map(|filter| format!(" AND ({filter})")).collect();
         for sql in [
@@ -140,7 +140,7 @@ async fn a_players_events_count_towards_the_memory_of_their_query() {
 }
 
 #[test]
-fn explain_analyze_tells_what_was_pruned() {
+fn explain_analyze_reports_pruning() {
     let (runtime, world) = &*WORLD;
     let of_columns = |columns: &str, rest: &str, name: &str| -> u64 {
         let plan =
@@ -164,7 +164,7 @@ fn explain_analyze_tells_what_was_pruned() {
 }
 
 #[test]
-fn a_minute_of_which_parts_are_read_again_is_kept() {
+fn repeated_reads_within_one_minute_are_cached() {
     let (runtime, world) = &*WORLD;
     for second in [1, 10, 20, 33] {
         let sql = format!(

@@ -27,7 +27,7 @@ use galoo_storage::{
     view::{BATCH_ROWS_MAX, Batches, CancelCheck, View},
 };
 
-use super::{below_names, column_index_in, number, origin, simplified, table};
+use super::{column_index_in, number, origin, simplified, skip_projections, table};
 use crate::{EventsTable, external, provider_methods::forward_scan, pushdown, scan::TableExec, stream::Partition};
 
 /// A query that matched the player fast path.
@@ -49,11 +49,11 @@ impl PlayerEvents {
     /// regular planner reports the error.
     pub(super) fn of(session: &SessionState, plan: &LogicalPlan) -> Option<Self> {
         let LogicalPlan::Limit(limit) = plan else { return None };
-        let LogicalPlan::Sort(sort) = below_names(&limit.input) else { return None };
-        let LogicalPlan::Filter(filter) = below_names(&sort.input) else { return None };
+        let LogicalPlan::Sort(sort) = skip_projections(&limit.input) else { return None };
+        let LogicalPlan::Filter(filter) = skip_projections(&sort.input) else { return None };
         let provider = table(&filter.input)?;
         let events = provider.downcast_ref::<EventsTable>().filter(|events| events.seqs.is_empty())?;
-        let column = |plan, place| events.column(origin(plan, place)?).cloned();
+        let column = |plan, index| events.column(origin(plan, index)?).cloned();
 
         let ascends = sort.expr.first()?.asc;
         for (at, key) in sort.expr.iter().enumerate() {
@@ -70,7 +70,7 @@ impl PlayerEvents {
         let view =
             events.views.iter().find(|view| view.range().contains(token) && view.remote_location().is_none())?.clone();
         let schema = plan.schema().inner().clone();
-        let columns: Vec<_> = (0..schema.fields().len()).map(|place| column(plan, place)).collect::<Option<_>>()?;
+        let columns: Vec<_> = (0..schema.fields().len()).map(|index| column(plan, index)).collect::<Option<_>>()?;
         let direction = if ascends { Direction::Forward } else { Direction::Backward };
         let shards_pruned = events.views.len() - 1;
         let is_page = (1..=BATCH_ROWS_MAX).contains(&count) && !columns.is_empty();
@@ -81,7 +81,7 @@ impl PlayerEvents {
         let Self { view, filter, columns, schema, direction, skip, count, shards_pruned } = self;
         let reads = Arc::new(ReadStats::default());
         let (view, named) = (view.counting(reads.clone()), schema.clone());
-        let open = move |asked: &CancelCheck, task: &TaskContext| -> Result<Batches> {
+        let open = move |cancel_check: &CancelCheck, task: &TaskContext| -> Result<Batches> {
             let (memory, mut granted) = (MemoryConsumer::new("PlayerEvents").register(task.memory_pool()), Ok(()));
             let hold = |bytes| {
                 granted = memory.try_resize(bytes);
@@ -89,7 +89,7 @@ impl PlayerEvents {
             };
             let page = view
                 .clone()
-                .with_cancel_check(asked.clone())
+                .with_cancel_check(cancel_check.clone())
                 .player_batch(&filter, &columns, direction, None, count, hold);
             let events = granted.and(page.map_err(external))?.events;
             let skip = skip.min(events.num_rows());

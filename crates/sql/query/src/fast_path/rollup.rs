@@ -14,29 +14,29 @@ use datafusion::{
 };
 use galoo_storage::rollup::OutputColumn;
 
-use super::{below_names, column_index_in, number, origin, simplified, table};
+use super::{column_index_in, number, origin, simplified, skip_projections, table};
 use crate::{RollupTable, pushdown};
 
 /// Returns the execution plan if `plan` matches the fast path, and `None` otherwise.
 pub(super) fn read(session: &SessionState, plan: &LogicalPlan) -> Option<Result<Arc<dyn ExecutionPlan>>> {
-    let (limit, below) = match plan {
+    let (limit, input) = match plan {
         LogicalPlan::Limit(limit) if limit.skip.is_none() => (Some(number(limit.fetch.as_deref()?)?), &*limit.input),
         other => (None, other),
     };
-    let (sort, below) = match below_names(below) {
-        LogicalPlan::Sort(sort) => (Some(sort), below_names(&sort.input)),
+    let (sort, input) = match skip_projections(input) {
+        LogicalPlan::Sort(sort) => (Some(sort), skip_projections(&sort.input)),
         other => (None, other),
     };
-    let (filter, below) = match below {
+    let (filter, input) = match input {
         LogicalPlan::Filter(filter) => (Some(filter), &*filter.input),
         other => (None, other),
     };
-    let provider = table(below)?;
+    let provider = table(input)?;
     let rollup = provider.downcast_ref::<RollupTable>()?;
     let schema = plan.schema().inner().clone();
     let shown =
-        (0..schema.fields().len()).map(|place| rollup.shown(origin(plan, place)?)).collect::<Option<Vec<_>>>()?;
-    if sort.is_some_and(|sort| !is_sorted_so(rollup, sort)) {
+        (0..schema.fields().len()).map(|index| rollup.shown(origin(plan, index)?)).collect::<Option<Vec<_>>>()?;
+    if sort.is_some_and(|sort| !satisfies_sort(rollup, sort)) {
         return None;
     }
     let buckets_ms = filter.map_or(Some(i64::MIN..i64::MAX), |filter| buckets_ms(session, rollup, filter))?;
@@ -44,11 +44,11 @@ pub(super) fn read(session: &SessionState, plan: &LogicalPlan) -> Option<Result<
 }
 
 /// Returns whether the rollup's stored order satisfies `sort`.
-fn is_sorted_so(rollup: &RollupTable, sort: &Sort) -> bool {
+fn satisfies_sort(rollup: &RollupTable, sort: &Sort) -> bool {
     let keys = sort.expr.iter().map(|key| -> Option<OutputColumn> {
-        let place = column_index_in(&sort.input, &key.expr)?;
-        let has_nulls_alike = key.nulls_first || !sort.input.schema().field(place).is_nullable();
-        rollup.shown(origin(&sort.input, place)?).filter(|_| key.asc && has_nulls_alike)
+        let index = column_index_in(&sort.input, &key.expr)?;
+        let has_nulls_alike = key.nulls_first || !sort.input.schema().field(index).is_nullable();
+        rollup.shown(origin(&sort.input, index)?).filter(|_| key.asc && has_nulls_alike)
     });
     sort.fetch.is_none() && keys.eq(rollup.order().take(sort.expr.len()).map(Some))
 }
@@ -89,7 +89,7 @@ mod tests {
     ];
 
     #[tokio::test]
-    async fn rows_are_those_that_the_planner_gives() {
+    async fn fast_path_results_equal_planner_results() {
         for (at, (groups, options)) in ROLLUPS.into_iter().enumerate() {
             let mut world = Fixture::new();
             let select = format!(

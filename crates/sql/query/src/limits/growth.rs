@@ -99,7 +99,7 @@ impl Growth {
             Self::Repeat => length(0).saturating_mul(count(1)),
             Self::Pad => count(1).saturating_mul(char::MAX.len_utf8()),
             Self::Replace => match (text(0), text(1)) {
-                (Some(whole), Some(from)) => plus(whole.matches(from).count(), length(2)),
+                (Some(haystack), Some(from)) => plus(haystack.matches(from).count(), length(2)),
                 _ => plus(length(0) / length(1).max(1) + 1, length(2)),
             },
             // Without the flag `g` there is one match, which each back reference can copy.

@@ -116,9 +116,9 @@ impl Totals {
 }
 
 fn keep_largest(columns: &mut Computed, name: String, size: Size) {
-    let known = columns.entry(name).or_insert(size);
-    known.inlined_terms = known.inlined_terms.max(size.inlined_terms);
-    known.inlined_depth = known.inlined_depth.max(size.inlined_depth);
+    let largest = columns.entry(name).or_insert(size);
+    largest.inlined_terms = largest.inlined_terms.max(size.inlined_terms);
+    largest.inlined_depth = largest.inlined_depth.max(size.inlined_depth);
 }
 
 fn measure(expr: &Expr, computed: &Computed) -> Result<Size> {

@@ -98,8 +98,8 @@ pub(super) fn of_column(column: &ColumnarValue, rows: usize) -> usize {
 }
 
 /// Fails if the contents of any value of a column exceed `bytes_max`.
-pub(super) fn check_each(column: &ColumnarValue, bytes_max: usize, what: &str) -> Result<()> {
-    let check = |bytes: usize| fits(bytes.saturating_sub(OVERHEAD_BYTES), bytes_max, what);
+pub(super) fn check_each(column: &ColumnarValue, bytes_max: usize, subject: &str) -> Result<()> {
+    let check = |bytes: usize| fits(bytes.saturating_sub(OVERHEAD_BYTES), bytes_max, subject);
     match column {
         ColumnarValue::Scalar(value) => check(of_scalar(value)),
         ColumnarValue::Array(array) if of_rows(array.as_ref(), 0..array.len()) <= bytes_max => Ok(()),
@@ -153,7 +153,7 @@ pub(super) fn split(
     batch: RecordBatch,
     bytes_of: &dyn Fn(Range<usize>) -> usize,
     slice_bytes_max: usize,
-    what: &str,
+    subject: &str,
 ) -> Result<Vec<RecordBatch>> {
     let all = 0..batch.num_rows();
     if bytes_of(all.clone()) <= slice_bytes_max {
@@ -166,7 +166,7 @@ pub(super) fn split(
             let middle = rows.start + rows.len() / 2;
             pending.extend([middle..rows.end, rows.start..middle]);
         } else {
-            fits(bytes, BATCH_BYTES_MAX, what)?;
+            fits(bytes, BATCH_BYTES_MAX, subject)?;
             slices.push(batch.slice(rows.start, rows.len()));
         }
     }

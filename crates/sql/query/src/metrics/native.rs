@@ -54,8 +54,8 @@ pub(crate) async fn plan(tables: &GameTables, view: &ViewDefinition) -> Result<O
         _ => return Ok(None),
     };
     let Some(scan) = scan else { return Ok(None) };
-    let scan = MetricScan { ingested_to_ms: tables.cut.as_of.map(|as_of| as_of.millis().cast_signed()), ..scan };
-    let rows = Arc::new(MetricTable { scan, views: tables.cut.shards.clone(), partitions: tables.partitions });
+    let scan = MetricScan { ingested_to_ms: tables.snapshot.as_of.map(|as_of| as_of.millis().cast_signed()), ..scan };
+    let rows = Arc::new(MetricTable { scan, views: tables.snapshot.shards.clone(), partitions: tables.partitions });
     let schema = Arc::new(WithMetricRows { tables: tables.clone(), rows });
     let session = crate::context(&tables.session, &tables.game, schema)?.state();
     syntax::plan_with_types(&session, sql).await.map(Some)
@@ -63,16 +63,16 @@ pub(crate) async fn plan(tables: &GameTables, view: &ViewDefinition) -> Result<O
 
 /// Returns the scan of the activity index. With `AS OF`, the stored query reports that rollups have no history.
 fn days(tables: &GameTables) -> Result<Option<MetricScan>> {
-    let found = RollupVersions::of_table(&tables.cut.shards, "player_days").map_err(external)?;
+    let found = RollupVersions::of_table(&tables.snapshot.shards, "player_days").map_err(external)?;
     let rollup = found.map(|(rollup, _)| rollup).filter(|rollup| {
-        tables.cut.as_of.is_none() && rollup.earlier.is_empty() && activity::can_index(&rollup.newest)
+        tables.snapshot.as_of.is_none() && rollup.earlier.is_empty() && activity::can_index(&rollup.newest)
     });
     Ok(rollup.map(|rollup| MetricScan { kind: Kind::Days.into(), rollup: rollup.newest.id.0, ..MetricScan::default() }))
 }
 
 /// Returns a scan with the options of the view `sessions`, unless a user has replaced it or its gap contains months.
 fn sessions(tables: &GameTables, kind: Kind) -> Option<MetricScan> {
-    let view = tables.cut.views.iter().find(|view| view.name == "sessions" && view.is_metric)?;
+    let view = tables.snapshot.views.iter().find(|view| view.name == "sessions" && view.is_metric)?;
     let Literals { lists, interval } = Literals::of(view)?;
     let gap = parse_interval_month_day_nano(&interval?).ok().filter(|gap| gap.months == 0)?;
     let gap_ms = i64::from(gap.days) * activity::DAY_MS + gap.nanoseconds / 1_000_000;

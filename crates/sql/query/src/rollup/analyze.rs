@@ -13,7 +13,7 @@ use galoo_proto::rollup::{
 };
 use galoo_storage::{properties::ColumnType, scan};
 
-use super::define::{DefineError, unkept};
+use super::define::{DefineError, unmaintainable};
 use crate::{EventsTable, approx_quantile, number_bucket, time_bucket};
 
 /// The name of DataFusion's approximate distinct count.
@@ -38,7 +38,7 @@ impl ExprAnalyzer<'_> {
         let group = unaliased(expr);
         if let Some((width, time)) = time_bucket::of(group)? {
             if self.operand(time)?.column != Some(operand::Column::Field(Field::EventTime.into())) {
-                return Err(unkept("the time bucket must be computed from event_time"));
+                return Err(unmaintainable("the time bucket must be computed from event_time"));
             }
             return Ok(GroupExpr::Bucket(width));
         }
@@ -60,14 +60,14 @@ impl ExprAnalyzer<'_> {
     /// Translates one conjunct of a WHERE clause.
     pub(crate) fn predicates(&self, expr: &Expr) -> Result<Vec<Predicate>, DefineError> {
         let refused = || {
-            unkept(format!(
+            unmaintainable(format!(
                 "WHERE {expr} is not supported; compare columns with constants of their type using =, <>, <, <=, >, \
                  >=, IN, NOT IN, BETWEEN or IS [NOT] NULL, joined by AND"
             ))
         };
         let of = |column: &Expr, test: Test, constants: &[&Expr]| -> Result<Predicate, DefineError> {
             let (operand, data_type) = self.operand_type(column)?;
-            let literals = constants.iter().map(|one| constant(one).and_then(|one| literal(one, &data_type)));
+            let literals = constants.iter().map(|value| constant(value).and_then(|value| literal(value, &data_type)));
             let literals = literals.collect::<Option<Vec<_>>>().ok_or_else(refused)?;
             Ok(Predicate { operand: Some(operand), test: test.into(), literals })
         };
@@ -77,8 +77,10 @@ impl ExprAnalyzer<'_> {
             Expr::BinaryExpr(BinaryExpr { left, op: Operator::Or, right }) => {
                 let (mut left, right) = (self.predicates(left)?, self.predicates(right)?);
                 match (left.as_mut_slice(), right.as_slice()) {
-                    ([one], [other]) if one.operand == other.operand && [one.test(), other.test()] == [Test::Is; 2] => {
-                        one.literals.extend_from_slice(&other.literals);
+                    ([first], [other])
+                        if first.operand == other.operand && [first.test(), other.test()] == [Test::Is; 2] =>
+                    {
+                        first.literals.extend_from_slice(&other.literals);
                     }
                     _ => return Err(refused()),
                 }
@@ -119,7 +121,7 @@ impl ExprAnalyzer<'_> {
 
     fn operand(&self, expr: &Expr) -> Result<Operand, DefineError> {
         let Expr::Column(ColumnRef { name, .. }) = unaliased(expr) else {
-            return Err(unkept(format!("{expr} is computed; groups and arguments must be columns of events")));
+            return Err(unmaintainable(format!("{expr} is computed; groups and arguments must be columns of events")));
         };
         let field = |field: Field| Operand { column: Some(operand::Column::Field(field.into())) };
         match self.0.column(name) {
@@ -137,7 +139,7 @@ impl ExprAnalyzer<'_> {
                 let property = Property { name: name.clone(), r#type: kind.into() };
                 Ok(Operand { column: Some(operand::Column::Property(property)) })
             }
-            _ => Err(unkept(format!("column {name:?} is not supported in rollups"))),
+            _ => Err(unmaintainable(format!("column {name:?} is not supported in rollups"))),
         }
     }
 
@@ -148,17 +150,17 @@ impl ExprAnalyzer<'_> {
     /// Translates an aggregate. If `computed` is given, it replaces the first argument and the FILTER clause.
     pub(super) fn function_over(&self, expr: &Expr, computed: Option<Operand>) -> Result<Aggregate, DefineError> {
         let Expr::AggregateFunction(AggregateFunction { func, params }) = unaliased(expr) else {
-            return Err(unkept(format!("{expr} is not an aggregate")));
+            return Err(unmaintainable(format!("{expr} is not an aggregate")));
         };
         let in_order = matches!(func.name(), "first_value" | "last_value");
         if params.filter.is_some() && computed.is_none() {
-            return Err(unkept(format!("{expr} has a FILTER clause")));
+            return Err(unmaintainable(format!("{expr} has a FILTER clause")));
         }
         if !(in_order || params.order_by.is_empty()) {
-            return Err(unkept(format!("{expr}: ORDER BY in an aggregate is not supported")));
+            return Err(unmaintainable(format!("{expr}: ORDER BY in an aggregate is not supported")));
         }
         if in_order && !is_by_time(&params.order_by) {
-            return Err(unkept(format!("{expr} requires ORDER BY event_time or ORDER BY event_time, seq")));
+            return Err(unmaintainable(format!("{expr} requires ORDER BY event_time or ORDER BY event_time, seq")));
         }
         let mut quantile = 0.0;
         let function = match (func.name(), params.distinct) {
@@ -172,7 +174,7 @@ impl ExprAnalyzer<'_> {
             ("last_value", false) => Function::Last,
             (approx_quantile::NAME, false) => Function::Quantile,
             (name, _) => {
-                return Err(unkept(format!(
+                return Err(unmaintainable(format!(
                     "{name} is not supported; use count, sum, min, max, avg, approx_quantile, first_value, \
                      last_value or count(distinct player_id)"
                 )));
@@ -188,7 +190,7 @@ impl ExprAnalyzer<'_> {
             }
             [expr] if function == Function::Avg => Some(self.operand(before_float(expr))?),
             [expr] => Some(self.operand(expr)?),
-            _ => return Err(unkept(format!("{expr} must have exactly one argument"))),
+            _ => return Err(unmaintainable(format!("{expr} must have exactly one argument"))),
         };
         let skips_nulls = params.null_treatment == Some(NullTreatment::IgnoreNulls);
         Ok(Aggregate { function: function.into(), operand, quantile, skips_nulls })

@@ -75,25 +75,25 @@ impl SessionCompiler {
             return plan_err!("it must depend only on the event");
         };
         let plan = session.optimize(&plan?)?;
-        let (mut stages, mut below) = (Vec::new(), &plan);
+        let (mut stages, mut node) = (Vec::new(), &plan);
         loop {
             let fields =
-                below.schema().fields().iter().map(|one| Field::new(one.name(), one.data_type().clone(), true));
+                node.schema().fields().iter().map(|field| Field::new(field.name(), field.data_type().clone(), true));
             let schema = Arc::new(Schema::new(fields.collect::<Vec<_>>()));
-            match below {
-                LogicalPlan::SubqueryAlias(alias) => below = alias.input.as_ref(),
+            match node {
+                LogicalPlan::SubqueryAlias(alias) => node = alias.input.as_ref(),
                 LogicalPlan::Projection(projection) => {
-                    below = projection.input.as_ref();
+                    node = projection.input.as_ref();
                     let exprs =
-                        projection.expr.iter().map(|one| session.create_physical_expr(one.clone(), below.schema()));
+                        projection.expr.iter().map(|expr| session.create_physical_expr(expr.clone(), node.schema()));
                     stages.push(Stage { exprs: exprs.collect::<Result<_>>()?, schema });
                 }
                 LogicalPlan::TableScan(scan) => {
-                    let column = |place: usize| -> Arc<dyn PhysicalExpr> {
-                        Arc::new(expressions::Column::new(&inputs[place].0, place))
+                    let column = |index: usize| -> Arc<dyn PhysicalExpr> {
+                        Arc::new(expressions::Column::new(&inputs[index].0, index))
                     };
-                    let places = scan.projection.clone().unwrap_or_else(|| (0..inputs.len()).collect());
-                    stages.push(Stage { exprs: places.into_iter().map(column).collect(), schema });
+                    let indices = scan.projection.clone().unwrap_or_else(|| (0..inputs.len()).collect());
+                    stages.push(Stage { exprs: indices.into_iter().map(column).collect(), schema });
                     stages.reverse();
                     return Ok(Stages { stages, data_type: plan.schema().field(0).data_type().clone() });
                 }

@@ -65,7 +65,7 @@ impl From<ParserError> for DefineError {
     }
 }
 
-pub(super) fn unkept(reason: impl Into<String>) -> DefineError {
+pub(super) fn unmaintainable(reason: impl Into<String>) -> DefineError {
     DefineError::Unsupported(reason.into())
 }
 
@@ -95,19 +95,21 @@ pub async fn plan(context: &SessionContext, new: &NewRollup) -> Result<Rollup, D
             match input {
                 LogicalPlan::Aggregate(aggregate) => (projection.expr.as_slice(), rounding, aggregate),
                 LogicalPlan::Filter(_) => {
-                    return Err(unkept("HAVING is not supported; filter when you query the rollup"));
+                    return Err(unmaintainable("HAVING is not supported; filter when you query the rollup"));
                 }
-                _ => return Err(unkept("it must be a single SELECT with aggregates and GROUP BY")),
+                _ => return Err(unmaintainable("it must be a single SELECT with aggregates and GROUP BY")),
             }
         }
         LogicalPlan::Sort(_) | LogicalPlan::Limit(_) => {
-            return Err(unkept("ORDER BY and LIMIT are not supported; use them when you query the rollup"));
+            return Err(unmaintainable("ORDER BY and LIMIT are not supported; use them when you query the rollup"));
         }
-        LogicalPlan::Distinct(_) => return Err(unkept("DISTINCT is not supported")),
-        _ => return Err(unkept("it must be a single SELECT with aggregates and GROUP BY")),
+        LogicalPlan::Distinct(_) => return Err(unmaintainable("DISTINCT is not supported")),
+        _ => return Err(unmaintainable("it must be a single SELECT with aggregates and GROUP BY")),
     };
     if aggregate.group_expr.iter().any(|group| matches!(group, Expr::GroupingSet(_))) {
-        return Err(unkept("GROUP BY ROLLUP, CUBE and GROUPING SETS are not supported; create one rollup per set"));
+        return Err(unmaintainable(
+            "GROUP BY ROLLUP, CUBE and GROUPING SETS are not supported; create one rollup per set",
+        ));
     }
     let source = match aggregate.input.as_ref() {
         LogicalPlan::Filter(filter) => filter.input.as_ref(),
@@ -117,24 +119,24 @@ pub async fn plan(context: &SessionContext, new: &NewRollup) -> Result<Rollup, D
         LogicalPlan::SubqueryAlias(alias) => alias.input.as_ref(),
         other => other,
     };
-    let LogicalPlan::TableScan(scan) = source else { return Err(unkept("it must read only the events table")) };
+    let LogicalPlan::TableScan(scan) = source else { return Err(unmaintainable("it must read only the events table")) };
     if scan.table_name.table() != "events" {
-        return Err(unkept(format!("it must read events, not {}", scan.table_name.table())));
+        return Err(unmaintainable(format!("it must read events, not {}", scan.table_name.table())));
     }
     let provider = context.table_provider(scan.table_name.clone()).await?;
-    let events = provider.downcast_ref::<EventsTable>().ok_or_else(|| unkept("it must read events"))?;
+    let events = provider.downcast_ref::<EventsTable>().ok_or_else(|| unmaintainable("it must read events"))?;
     let translator = Translator { session: &session, events };
     let (event_types, predicates) = translator.filter(written.selection.as_ref()).await?;
     let (mut columns, mut first_tier, mut groups) = (Vec::new(), Tier::default(), Vec::new());
-    for (place, expr) in shown.iter().enumerate() {
-        let item = written.projection.get(place);
+    for (index, expr) in shown.iter().enumerate() {
+        let item = written.projection.get(index);
         let unrounded = unrounded(expr, rounding)?;
-        let (kind, place) = kind(&translator, aggregate, computed::item(item)?, &unrounded, &mut first_tier)?;
-        groups.extend(place);
+        let (kind, index) = kind(&translator, aggregate, computed::item(item)?, &unrounded, &mut first_tier)?;
+        groups.extend(index);
         columns.push(Column { name: output_name(expr, item), kind: Some(kind) });
     }
-    if let Some(hidden) = (0..aggregate.group_expr.len()).find(|place| !groups.contains(place)) {
-        return Err(unkept(format!(
+    if let Some(hidden) = (0..aggregate.group_expr.len()).find(|index| !groups.contains(index)) {
+        return Err(unmaintainable(format!(
             "GROUP BY expression {} must appear in the select list",
             aggregate.group_expr[hidden]
         )));
@@ -144,7 +146,7 @@ pub async fn plan(context: &SessionContext, new: &NewRollup) -> Result<Rollup, D
     let rest = Rollup { erasure: options.erasure.unwrap_or_default().into(), ..Rollup::default() };
     let rollup = Rollup { version, name, statement, event_types, predicates, columns, groups_max, ..rest };
     if !rollup.columns.iter().any(|column| matches!(column.kind, Some(Kind::Bucket(_)))) {
-        return Err(unkept("GROUP BY must include time_bucket('width', event_time)"));
+        return Err(unmaintainable("GROUP BY must include time_bucket('width', event_time)"));
     }
     let tiers = buckets::tiers(first_tier, options)?;
     checked(Rollup { tiers, ..rollup })
@@ -169,18 +171,18 @@ fn checked(mut rollup: Rollup) -> Result<Rollup, DefineError> {
     }
 }
 
-/// Builds the next version of the rollup `known`, with the aggregates `added` appended to its columns.
-pub async fn extend(context: &SessionContext, known: &Rollup, added: &[SelectItem]) -> Result<Rollup, DefineError> {
-    let new = NewRollup::known(known)?.with(added)?;
+/// Builds the next version of the rollup `existing`, with the aggregates `added` appended to its columns.
+pub async fn extend(context: &SessionContext, existing: &Rollup, added: &[SelectItem]) -> Result<Rollup, DefineError> {
+    let new = NewRollup::from_stored(existing)?.with(added)?;
     let planned = plan(context, &new).await?;
-    let added = planned.columns.get(known.columns.len()..).unwrap_or_default();
+    let added = planned.columns.get(existing.columns.len()..).unwrap_or_default();
     if let Some(other) = added.iter().find(|column| !matches!(column.kind, Some(Kind::Aggregate(_)))) {
-        return Err(unkept(format!("{:?} is not an aggregate; only aggregates can be added", other.name)));
+        return Err(unmaintainable(format!("{:?} is not an aggregate; only aggregates can be added", other.name)));
     }
     // Existing columns keep their original types, even if a property's type has changed since.
-    let columns = [known.columns.as_slice(), added].concat();
-    let (version, statement, replaces) = (FORMAT_VERSION, new.text(), known.id);
-    checked(Rollup { version, id: 0, statement, columns, replaces, ..known.clone() })
+    let columns = [existing.columns.as_slice(), added].concat();
+    let (version, statement, replaces) = (FORMAT_VERSION, new.text(), existing.id);
+    checked(Rollup { version, id: 0, statement, columns, replaces, ..existing.clone() })
 }
 
 /// Replaces a column of `rounding` with the aggregate's column from which it is computed.
@@ -201,20 +203,22 @@ fn kind(
     first_tier: &mut Tier,
 ) -> Result<(Kind, Option<usize>), DefineError> {
     let Expr::Column(column) = unaliased(expr) else {
-        return Err(unkept(format!("{written} is computed from aggregates; compute it when you query the rollup")));
+        return Err(unmaintainable(format!(
+            "{written} is computed from aggregates; compute it when you query the rollup"
+        )));
     };
-    let place = aggregate.schema.index_of_column(column)?;
-    let Some(group) = aggregate.group_expr.get(place) else {
-        let function = &aggregate.aggr_expr[place - aggregate.group_expr.len()];
+    let index = aggregate.schema.index_of_column(column)?;
+    let Some(group) = aggregate.group_expr.get(index) else {
+        let function = &aggregate.aggr_expr[index - aggregate.group_expr.len()];
         return Ok((Kind::Aggregate(translator.aggregate(written, function)?), None));
     };
     let tier = match ExprAnalyzer(translator.events).group(group) {
         Ok(GroupExpr::Bucket(bucket_ms)) => Some(Tier { bucket_ms, ..Tier::default() }),
         _ => translator.bucket(written)?,
     };
-    let Some(tier) = tier else { return Ok((Kind::Group(translator.group(written, group)?), Some(place))) };
+    let Some(tier) = tier else { return Ok((Kind::Group(translator.group(written, group)?), Some(index))) };
     *first_tier = tier;
-    Ok((Kind::Bucket(Bucket {}), Some(place)))
+    Ok((Kind::Bucket(Bucket {}), Some(index)))
 }
 
 /// Returns a column's alias, or the name that PostgreSQL would give it. `count(*)` keeps its name from release 0.1.0.
@@ -269,7 +273,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_cannot_be_subtracted_is_made_anew() {
+    async fn erasure_recomputes_aggregates_that_cannot_be_subtracted() {
         for (aggregate, options, erasure) in [
             ("sum(price)", "", Erasure::Subtract),
             ("max(price)", "", Erasure::Recompute),
@@ -307,7 +311,7 @@ mod tests {
     /// A rollup equals its SELECT before, during and after materialization (P4, rollup = raw). The comparison must fail
     /// once a cell is corrupt.
     #[tokio::test]
-    async fn a_rollup_shows_what_its_select_gives() {
+    async fn a_rollup_equals_its_raw_query() {
         let mut world = Fixture::new();
         for (id, select) in (1..).zip(SELECTS) {
             world.define(id, &format!("r{id}"), select).await.expect("defined");
@@ -315,9 +319,9 @@ mod tests {
         let more = event("late", 5, "buy", "");
         for step in 0..3 {
             for (id, select) in (1..).zip(SELECTS) {
-                let (kept, raw) = (world.rows(&format!("SELECT * FROM r{id}")).await, world.raw(select).await);
+                let (from_rollup, raw) = (world.rows(&format!("SELECT * FROM r{id}")).await, world.raw(select).await);
                 assert!(raw.len() > 1 || id == 4, "{raw:?}");
-                assert_eq!(kept, raw, "r{id} at step {step}");
+                assert_eq!(from_rollup, raw, "r{id} at step {step}");
             }
             world.materialize();
             world.append(vec![more.clone()]);
@@ -345,7 +349,7 @@ mod tests {
     /// An altered rollup equals its SELECT at every step (P4, rollup = raw). Buckets whose events were dropped keep
     /// their values.
     #[tokio::test]
-    async fn an_altered_rollup_shows_what_its_select_gives() {
+    async fn an_altered_rollup_equals_its_raw_query() {
         const HOUR_MS: i64 = 3_600_000;
         let select = |more: &str| {
             format!(
@@ -356,8 +360,8 @@ mod tests {
             let mut world = Fixture::new();
             world.define(1, "r", &select("")).await.expect("defined");
             world.materialize();
-            let kept_ms = (dropped_ms + HOUR_MS - 1) / HOUR_MS * HOUR_MS;
-            let of_time = |is: &str| format!("hour {is} to_timestamp_millis({kept_ms})");
+            let retained_from_ms = (dropped_ms + HOUR_MS - 1) / HOUR_MS * HOUR_MS;
+            let of_time = |is: &str| format!("hour {is} to_timestamp_millis({retained_from_ms})");
             let old = format!("SELECT hour, event_type, n FROM r WHERE {}", of_time("<"));
             let (gone, mut more, mut next) = (world.rows(&old).await, String::new(), 2);
             assert_eq!(gone.is_empty(), dropped_ms == 0);
@@ -372,16 +376,19 @@ mod tests {
                 for step in 0..4 {
                     for columns in ["*", "hour, event_type, n"] {
                         let rows = |of: &str| format!("SELECT {columns} FROM {of} WHERE {}", of_time(">="));
-                        let (kept, raw) = (rows("r"), rows(&format!("({}) AS raw", select(&more))));
-                        let (kept, raw) = (world.rows(&kept).await, world.raw(&raw).await);
+                        let (from_rollup, raw) = (rows("r"), rows(&format!("({}) AS raw", select(&more))));
+                        let (from_rollup, raw) = (world.rows(&from_rollup).await, world.raw(&raw).await);
                         assert!(raw.len() > 9);
-                        assert_eq!(kept, raw, "{columns} with {column} at step {step}, dropped before {dropped_ms}");
+                        assert_eq!(
+                            from_rollup, raw,
+                            "{columns} with {column} at step {step}, dropped before {dropped_ms}"
+                        );
                     }
                     assert_eq!(world.rows(&old).await, gone, "{column}, step {step}");
                     match step {
                         0 => world.append(vec![event("late", 9 * HOUR_MS, "buy", r#"{"price":7}"#)]),
                         1 => world.materialize(),
-                        2 => assert_eq!(world.end_rollups(), [Some(kept_ms).filter(|_| dropped_ms > 0)]),
+                        2 => assert_eq!(world.end_rollups(), [Some(retained_from_ms).filter(|_| dropped_ms > 0)]),
                         _ => {}
                     }
                 }
@@ -398,7 +405,7 @@ mod tests {
 
     /// Rows come ordered by bucket and groups, so that order needs no sort. Any other order must be correct too.
     #[tokio::test]
-    async fn rows_come_in_the_order_that_is_asked_for() {
+    async fn rollup_rows_follow_order_by() {
         let mut world = Fixture::new();
         for (id, select) in (1..).zip(SELECTS) {
             world.define(id, &format!("r{id}"), select).await.expect("defined");
@@ -419,9 +426,9 @@ mod tests {
                 assert_eq!(plan.contains("SortExec"), is_sorted, "{all}: {plan}");
                 let raw = format!("SELECT {order} FROM ({}) AS raw ORDER BY {order}", SELECTS[id - 1]);
                 let columns = |sql: String| sql.replacen(" DESC", "", 1).replacen(" NULLS FIRST", "", 1);
-                let kept = format!("SELECT {order} FROM r{id} ORDER BY {order}");
+                let from_rollup = format!("SELECT {order} FROM r{id} ORDER BY {order}");
                 assert_eq!(
-                    world.ordered(&columns(kept)).await,
+                    world.ordered(&columns(from_rollup)).await,
                     world.ordered(&columns(raw)).await,
                     "{all} at step {step}"
                 );
@@ -450,14 +457,14 @@ mod tests {
             for (table, width) in
                 [("kept", "1 minute"), ("tiered", "1 minute"), ("tiered_1h", "1 hour"), ("tiered_7d", "7 days")]
             {
-                let (kept, raw) =
+                let (from_rollup, raw) =
                     (world.rows(&format!("SELECT * FROM {table}")).await, world.raw(&select(width)).await);
-                assert_eq!(kept, raw, "{table} at step {step}");
+                assert_eq!(from_rollup, raw, "{table} at step {step}");
             }
             // Each hour has three event types. The same two keep their own rows in every bucket.
             let raw = format!("SELECT b, sum(n) AS n, sum(s) AS s FROM ({}) GROUP BY b", select("1 hour"));
-            let kept = "SELECT b, sum(n) AS n, sum(s) AS s FROM bound_1h GROUP BY b";
-            assert_eq!(world.rows(kept).await, world.raw(&raw).await, "at step {step}");
+            let from_rollup = "SELECT b, sum(n) AS n, sum(s) AS s FROM bound_1h GROUP BY b";
+            assert_eq!(world.rows(from_rollup).await, world.raw(&raw).await, "at step {step}");
             let types = world.rows("SELECT DISTINCT is_other, event_type IS NULL FROM bound_1h").await;
             assert_eq!(types.len(), 2, "{types:?}");
             let types = world.rows("SELECT DISTINCT event_type FROM bound_1h WHERE NOT is_other").await;
@@ -469,7 +476,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_cannot_be_kept_is_refused_with_the_reason() {
+    async fn unmaintainable_rollups_are_rejected_with_a_reason() {
         let mut world = Fixture::new();
         for (select, reason) in [
             ("SELECT count(*) AS n FROM events", "time_bucket"),

@@ -89,15 +89,15 @@ impl OptimizerRule for RollupRewriteRule {
     fn rewrite(&self, plan: LogicalPlan, config: &dyn OptimizerConfig) -> Result<Transformed<LogicalPlan>> {
         let settings = config.options();
         let settings = settings.extensions.get::<QuerySettings>().cloned().unwrap_or_default();
-        let answer = match &plan {
-            LogicalPlan::Aggregate(aggregate) if settings.rewrite => answer(aggregate, &settings)?,
+        let rewritten = match &plan {
+            LogicalPlan::Aggregate(aggregate) if settings.rewrite => rewrite_aggregate(aggregate, &settings)?,
             _ => None,
         };
-        Ok(answer.map_or_else(|| Transformed::no(plan), Transformed::yes))
+        Ok(rewritten.map_or_else(|| Transformed::no(plan), Transformed::yes))
     }
 }
 
-fn answer(aggregate: &AggregatePlan, settings: &QuerySettings) -> Result<Option<LogicalPlan>> {
+fn rewrite_aggregate(aggregate: &AggregatePlan, settings: &QuerySettings) -> Result<Option<LogicalPlan>> {
     let (mut filters, mut source) = (Vec::new(), aggregate.input.as_ref());
     while let LogicalPlan::Filter(filter) = source {
         filters.extend(split_conjunction(&filter.predicate));
@@ -109,47 +109,47 @@ fn answer(aggregate: &AggregatePlan, settings: &QuerySettings) -> Result<Option<
     let Some(events) = provider.downcast_ref::<EventsTable>() else { return Ok(None) };
     // A scan with a projection, filter or limit has been through an earlier pass, which found no match.
     let was_seen = scan.projection.is_some() || !scan.filters.is_empty() || scan.fetch.is_some();
-    if was_seen || events.unanswered.is_some() || events.rollups.all()?.is_empty() {
+    if was_seen || events.no_rollup_reason.is_some() || events.rollups.all()?.is_empty() {
         return Ok(None);
     }
-    match best_answer(aggregate, filters, events, settings)? {
+    match plan_best_match(aggregate, filters, events, settings)? {
         Ok(plan) => Ok(Some(plan)),
-        Err(reason) => {
-            Ok(Some(events.unanswered_for(&reason).read_by(LogicalPlan::Aggregate(aggregate.clone()))?.data))
-        }
+        Err(reason) => Ok(Some(
+            events.with_no_rollup_reason(&reason).substitute_in(LogicalPlan::Aggregate(aggregate.clone()))?.data,
+        )),
     }
 }
 
 /// Why a particular rollup, or any rollup, cannot answer the query.
 type Reason = Cow<'static, str>;
 
-fn best_answer(
+fn plan_best_match(
     aggregate: &AggregatePlan,
     filters: Vec<&Expr>,
     events: &EventsTable,
     settings: &QuerySettings,
 ) -> Result<Result<LogicalPlan, Reason>> {
-    let question = match AggregateQuery::read(aggregate, filters, events) {
-        Ok(question) => question,
+    let query = match AggregateQuery::read(aggregate, filters, events) {
+        Ok(query) => query,
         Err(reason) => return Ok(Err(reason)),
     };
-    let (mut answers, mut reasons) = (Vec::new(), Vec::new());
+    let (mut matches, mut reasons) = (Vec::new(), Vec::new());
     for definition in events.rollups.all()?.iter().flat_map(|rollup| rollup.counting()) {
         if let Some(change) = definition.changes(events.catalog()).first() {
             reasons.push(format!("{}: {change}", definition.name));
             continue;
         }
-        match question.answer(definition, settings.folded_events_max)? {
-            Ok(answer) => answers.push(answer),
+        match query.match_rollup(definition, settings.folded_events_max)? {
+            Ok(matched) => matches.push(matched),
             Err(reason) => reasons.push(format!("{}: {reason}", definition.name)),
         }
     }
-    answers.sort_by_key(|answer| Reverse(answer.rank()));
-    for answer in answers {
-        if question.takes_estimates || question.is_exact(&answer)? {
-            return question.plan(&answer).map(Ok);
+    matches.sort_by_key(|matched| Reverse(matched.rank()));
+    for matched in matches {
+        if query.accepts_estimates || query.is_exact(&matched)? {
+            return query.plan(&matched).map(Ok);
         }
-        reasons.push(format!("{}: its distinct player counts are approximate", answer.definition.name));
+        reasons.push(format!("{}: its distinct player counts are approximate", matched.definition.name));
     }
     Ok(Err(reasons.join("; ").into()))
 }
@@ -161,13 +161,13 @@ struct AggregateQuery<'a> {
     /// The range of event times, in Unix milliseconds.
     time_ms: Range<i64>,
     /// Whether the query has a filter on the event time.
-    is_of_some_time: bool,
+    has_time_filter: bool,
     /// The remaining conjuncts of the WHERE clause.
     conditions: Vec<Condition<'a>>,
     groups: Vec<GroupKey>,
     aggregates: Vec<Aggregate>,
     /// Whether the query accepts an estimate for its distinct player counts.
-    takes_estimates: bool,
+    accepts_estimates: bool,
 }
 
 struct Condition<'a> {
@@ -200,7 +200,7 @@ struct RollupMatch {
     /// Filters to apply to the rollup's group columns.
     filters: Vec<Expr>,
     /// Whether the tier has exactly the query's buckets and groups, so that no further aggregation is needed.
-    is_whole: bool,
+    has_same_grouping: bool,
 }
 
 impl RollupMatch {
@@ -213,15 +213,15 @@ impl RollupMatch {
 impl<'a> AggregateQuery<'a> {
     /// Analyzes the query, or returns why no rollup can answer it.
     fn read(aggregate: &'a AggregatePlan, filters: Vec<&'a Expr>, events: &'a EventsTable) -> Result<Self, Reason> {
-        let reading = ExprAnalyzer(events);
+        let analyzer = ExprAnalyzer(events);
         // Events before this time have been dropped.
         let from_ms = events.views.iter().map(|view| view.state().events_from_ms).min().filter(|from| *from > 0);
         let (mut time_ms, mut conditions) = (from_ms.unwrap_or(i64::MIN)..i64::MAX, Vec::new());
-        let mut is_of_some_time = false;
+        let mut has_time_filter = false;
         for expr in filters {
             if let Some(times) = pushdown::event_times(expr) {
                 time_ms = time_ms.start.max(times.start)..time_ms.end.min(times.end);
-                is_of_some_time = true;
+                has_time_filter = true;
                 continue;
             }
             let is_simple = |expr: &Expr| {
@@ -243,14 +243,14 @@ impl<'a> AggregateQuery<'a> {
                 return Err(format!("filter {expr} is volatile or depends on another query").into());
             }
             let event_types = texts.filter(|(column, _)| *column == "event_type").map(|(_, types)| types);
-            let found = reading.predicates(expr).unwrap_or_default();
+            let found = analyzer.predicates(expr).unwrap_or_default();
             let predicates = found.iter().map(Predicate::parse).collect::<Result<_, _>>().map_err(text)?;
             conditions.push(Condition { expr, predicates, event_types });
         }
         let time_ms = without_bounds(&events.views, time_ms).map_err(text)?;
         let mut groups = Vec::new();
         for expr in &aggregate.group_expr {
-            groups.push(match reading.group(expr) {
+            groups.push(match analyzer.group(expr) {
                 Ok(GroupExpr::Bucket(step_ms)) => GroupKey::Times { step_ms, is_bucket: true },
                 Ok(GroupExpr::Group(group)) => GroupKey::Group(Group::parse("", &group).map_err(text)?),
                 Err(reason) => match time_bucket::of_days(unaliased(expr)) {
@@ -261,13 +261,13 @@ impl<'a> AggregateQuery<'a> {
                 },
             });
         }
-        let mut takes_estimates = true;
+        let mut accepts_estimates = true;
         let mut aggregates = Vec::new();
         for expr in &aggregate.aggr_expr {
             let Expr::AggregateFunction(function) = unaliased(expr) else {
                 return Err(format!("{expr} is not an aggregate").into());
             };
-            let parse = |expr: &Expr| Aggregate::parse(&reading.function(expr).map_err(text)?).map_err(text);
+            let parse = |expr: &Expr| Aggregate::parse(&analyzer.function(expr).map_err(text)?).map_err(text);
             let read = match total(function) {
                 // The sum in an average of integers, which is computed as a float.
                 Some(of_integers) => match parse(&of_integers)? {
@@ -276,14 +276,14 @@ impl<'a> AggregateQuery<'a> {
                 },
                 None => parse(expr)?,
             };
-            takes_estimates &= read != Aggregate::DistinctPlayers || function.func.name() == APPROX_DISTINCT;
+            accepts_estimates &= read != Aggregate::DistinctPlayers || function.func.name() == APPROX_DISTINCT;
             aggregates.push(read);
         }
-        Ok(Self { aggregate, events, time_ms, is_of_some_time, conditions, groups, aggregates, takes_estimates })
+        Ok(Self { aggregate, events, time_ms, has_time_filter, conditions, groups, aggregates, accepts_estimates })
     }
 
     /// Matches the query against one rollup, or returns why the rollup cannot answer it.
-    fn answer(&self, definition: &Definition, folded_max: u64) -> Result<Result<RollupMatch, Reason>> {
+    fn match_rollup(&self, definition: &Definition, folded_max: u64) -> Result<Result<RollupMatch, Reason>> {
         let not = |reason: &'static str| Ok(Err(reason.into()));
         if definition.has_expressions() || definition.tiers[0].calendar.is_some() {
             return not("it has expressions or calendar buckets; query it by name");
@@ -294,24 +294,23 @@ impl<'a> AggregateQuery<'a> {
             GroupKey::Group(group) => definition.groups.contains(group),
         };
         let wants =
-            |group: &Group| self.groups.iter().any(|wanted| matches!(wanted, GroupKey::Group(one) if one == group));
-        let asks_for_groups =
-            self.groups.iter().any(|wanted| matches!(wanted, GroupKey::Group(_))) || !filters.is_empty();
+            |group: &Group| self.groups.iter().any(|wanted| matches!(wanted, GroupKey::Group(key) if key == group));
+        let needs_groups = self.groups.iter().any(|wanted| matches!(wanted, GroupKey::Group(_))) || !filters.is_empty();
         // Reject a rollup that lacks one of the query's groups, may have merged it into the overflow group, or is
         // grouped by player when the query is not.
         if !self.groups.iter().all(has)
-            || definition.groups_max.is_some() && asks_for_groups
+            || definition.groups_max.is_some() && needs_groups
             || definition.groups.iter().any(|group| group.operand == Operand::PlayerId && !wants(group))
         {
             return not("its groups do not match");
         }
         // Cells grouped by player are stored in player order, so a time filter would still read all of them.
-        if definition.groups_by_player() && self.is_of_some_time {
+        if definition.groups_by_player() && self.has_time_filter {
             return not("it is ordered by player, so a time filter would read all of it");
         }
-        let keeps = |aggregates| definition.showing(aggregates, Vec::new()).is_some();
-        let added_up = self.aggregates.iter().map(parts).collect::<Option<Vec<_>>>();
-        if !keeps(self.aggregates.clone()) && !added_up.is_some_and(|parts| keeps(parts.concat())) {
+        let provides = |aggregates| definition.showing(aggregates, Vec::new()).is_some();
+        let mergeable = self.aggregates.iter().map(parts).collect::<Option<Vec<_>>>();
+        if !provides(self.aggregates.clone()) && !mergeable.is_some_and(|parts| provides(parts.concat())) {
             return not("its aggregates do not match");
         }
         let (views, cache) = (&self.events.views, &self.events.cache);
@@ -329,45 +328,52 @@ impl<'a> AggregateQuery<'a> {
                 continue;
             }
             let is_bucket = |wanted: &GroupKey| matches!(wanted, GroupKey::Times { step_ms, is_bucket: true } if *step_ms == width_ms);
-            let is_whole = definition.groups_max.is_none()
+            let has_same_grouping = definition.groups_max.is_none()
                 && self.groups.iter().any(is_bucket)
                 && definition.groups.iter().all(wants);
-            let wanted = match is_whole {
+            let wanted = match has_same_grouping {
                 true => Some(self.aggregates.clone()),
-                false if !self.takes_estimates => None,
+                false if !self.accepts_estimates => None,
                 false => self.aggregates.iter().map(parts).collect::<Option<Vec<_>>>().map(|parts| parts.concat()),
             };
             let Some(wanted) = wanted else {
                 reason = "a non-additive aggregate requires exactly the rollup's buckets and groups";
                 continue;
             };
-            let groups = (0..definition.groups.len()).map(|place| (group_name(place), OutputColumn::Group(place)));
-            let shown = (0..wanted.len()).map(|place| (part_name(place), OutputColumn::Aggregate(place)));
+            let groups = (0..definition.groups.len()).map(|index| (group_name(index), OutputColumn::Group(index)));
+            let shown = (0..wanted.len()).map(|index| (part_name(index), OutputColumn::Aggregate(index)));
             let columns =
                 std::iter::once((BUCKET.to_owned(), OutputColumn::Bucket)).chain(groups).chain(shown).collect();
             let Some(definition) = definition.showing(wanted, columns) else {
                 return not("its aggregates do not match");
             };
             let edges = Edges::around(&definition, tier, &buckets_ms, &self.time_ms, &from_ms);
-            let merges = !is_whole && self.aggregates.iter().any(Aggregate::has_sketch);
-            let is_little =
+            let merges = !has_same_grouping && self.aggregates.iter().any(Aggregate::has_sketch);
+            let has_few_edge_events =
                 edges.events(views).map_err(external)? < if merges { SKETCHED_EVENTS_MAX } else { folded_max };
-            if merges && !is_little {
+            if merges && !has_few_edge_events {
                 reason = "too many events lie outside its complete buckets to merge sketches";
                 continue;
             }
-            let edges = is_little.then(|| Arc::new(edges));
-            return Ok(Ok(RollupMatch { definition: definition.into(), tier, buckets_ms, edges, filters, is_whole }));
+            let edges = has_few_edge_events.then(|| Arc::new(edges));
+            return Ok(Ok(RollupMatch {
+                definition: definition.into(),
+                tier,
+                buckets_ms,
+                edges,
+                filters,
+                has_same_grouping,
+            }));
         }
         not(reason)
     }
 
     /// Returns whether all matched buckets have exact distinct player counts rather than estimates.
-    fn is_exact(&self, answer: &RollupMatch) -> Result<bool> {
-        let (definition, buckets_ms) = (answer.definition.clone(), answer.buckets_ms.clone());
+    fn is_exact(&self, matched: &RollupMatch) -> Result<bool> {
+        let (definition, buckets_ms) = (matched.definition.clone(), matched.buckets_ms.clone());
         let parts = Parts::of(&definition, 0..definition.aggregates.len());
-        let slice = Slice { definition, tier: answer.tier, buckets_ms, parts };
-        let (edges, none) = (answer.edges.as_deref(), Edges::default());
+        let slice = Slice { definition, tier: matched.tier, buckets_ms, parts };
+        let (edges, none) = (matched.edges.as_deref(), Edges::default());
         let rows = RollupRows::with_edges(&self.events.views, &slice, edges.unwrap_or(&none), &self.events.cache);
         let mut rows = rows.map_err(external)?;
         while let Some(row) = rows.next().map_err(external)? {
@@ -382,39 +388,45 @@ impl<'a> AggregateQuery<'a> {
     /// filters exist.
     fn filters(&self, definition: &Definition) -> Option<Vec<Expr>> {
         let is_known = |condition: &Condition, predicate: &Predicate| condition.predicates.contains(predicate);
-        if !definition.predicates.iter().all(|one| self.conditions.iter().any(|condition| is_known(condition, one))) {
+        if !definition
+            .predicates
+            .iter()
+            .all(|required| self.conditions.iter().any(|condition| is_known(condition, required)))
+        {
             return None;
         }
-        let of_types = |condition: &&Condition| {
-            let (Some(types), Some(kept)) = (&condition.event_types, &definition.event_types) else { return false };
-            types.iter().all(|one| kept.contains(one))
+        let has_only_counted_types = |condition: &&Condition| {
+            let (Some(types), Some(counted)) = (&condition.event_types, &definition.event_types) else { return false };
+            types.iter().all(|name| counted.contains(name))
         };
-        if definition.event_types.is_some() && !self.conditions.iter().any(|condition| of_types(&condition)) {
+        if definition.event_types.is_some()
+            && !self.conditions.iter().any(|condition| has_only_counted_types(&condition))
+        {
             return None;
         }
-        let is_all = |condition: &&Condition| {
-            let has = |types: &Vec<String>| definition.event_types.iter().flatten().all(|one| types.contains(one));
-            of_types(condition) && condition.event_types.as_ref().is_some_and(has)
+        let is_implied = |condition: &&Condition| {
+            let has = |types: &Vec<String>| definition.event_types.iter().flatten().all(|name| types.contains(name));
+            has_only_counted_types(condition) && condition.event_types.as_ref().is_some_and(has)
                 || !condition.predicates.is_empty()
-                    && condition.predicates.iter().all(|one| definition.predicates.contains(one))
+                    && condition.predicates.iter().all(|required| definition.predicates.contains(required))
         };
-        let left = self.conditions.iter().filter(|condition| !is_all(condition));
-        left.map(|condition| self.of_groups(condition.expr, definition)).collect()
+        let left = self.conditions.iter().filter(|condition| !is_implied(condition));
+        left.map(|condition| self.rewrite_to_groups(condition.expr, definition)).collect()
     }
 
     /// Rewrites an expression over `events` to use the rollup's group columns. Returns `None` if one is missing.
-    fn of_groups(&self, expr: &Expr, definition: &Definition) -> Option<Expr> {
-        let mut is_kept = true;
+    fn rewrite_to_groups(&self, expr: &Expr, definition: &Definition) -> Option<Expr> {
+        let mut has_all_groups = true;
         let found = expr.clone().transform(|expr| {
             let Expr::Column(of_events) = &expr else { return Ok(Transformed::no(expr)) };
-            let is_it = |group: &Group| {
+            let is_same_column = |group: &Group| {
                 group.width.is_none() && Some(&group.operand.column()) == self.events.column(&of_events.name)
             };
-            let place = definition.groups.iter().position(is_it);
-            is_kept &= place.is_some();
-            Ok(place.map_or(Transformed::no(expr), |place| Transformed::yes(column(group_name(place)))))
+            let index = definition.groups.iter().position(is_same_column);
+            has_all_groups &= index.is_some();
+            Ok(index.map_or(Transformed::no(expr), |index| Transformed::yes(column(group_name(index)))))
         });
-        found.ok().map(|found| found.data).filter(|_| is_kept)
+        found.ok().map(|found| found.data).filter(|_| has_all_groups)
     }
 }
 

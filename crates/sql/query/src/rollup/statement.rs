@@ -10,7 +10,7 @@ use datafusion::sql::sqlparser::{
 };
 use galoo_proto::rollup::{Erasure, Rollup};
 
-use super::define::{DefineError, unkept};
+use super::define::{DefineError, unmaintainable};
 use crate::syntax::{self, spelled, text_of};
 
 /// A statement about rollups.
@@ -59,7 +59,7 @@ impl NewRollup {
     }
 
     /// Parses the stored statement of an existing rollup.
-    pub(super) fn known(rollup: &Rollup) -> Result<Self, DefineError> {
+    pub(super) fn from_stored(rollup: &Rollup) -> Result<Self, DefineError> {
         let (select, options) = definition(&mut syntax::parser(&rollup.statement)?)?;
         Ok(Self { name: rollup.name.clone(), select, options })
     }
@@ -67,7 +67,9 @@ impl NewRollup {
     /// Appends columns to the select list.
     pub(super) fn with(self, added: &[SelectItem]) -> Result<Self, DefineError> {
         let mut query = syntax::parser(&self.select)?.parse_query()?;
-        let SetExpr::Select(select) = query.body.as_mut() else { return Err(unkept("it must be a single SELECT")) };
+        let SetExpr::Select(select) = query.body.as_mut() else {
+            return Err(unmaintainable("it must be a single SELECT"));
+        };
         select.projection.extend_from_slice(added);
         Ok(Self { select: text_of(&*query), ..self })
     }
@@ -119,8 +121,10 @@ impl Options {
                 }
                 "max_groups" => options.max_groups = Some(parser.parse_literal_uint()?),
                 other => {
-                    let known = "valid options are tiers, max_groups, retention and erasure";
-                    return Err(ParserError::ParserError(format!("unrecognized option {other:?}: {known}")).into());
+                    let valid_options = "valid options are tiers, max_groups, retention and erasure";
+                    return Err(
+                        ParserError::ParserError(format!("unrecognized option {other:?}: {valid_options}")).into()
+                    );
                 }
             }
             Ok(())
@@ -189,7 +193,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn statements_are_told_apart() {
+    fn statements_are_classified_and_parsed() {
         let parse = |sql: &str| Statement::parse(sql).expect("parses");
         let create = |name: &str, if_not_exists| Statement::Create {
             rollup: NewRollup { name: name.into(), select: "SELECT 1".into(), options: Options::default() },

@@ -147,7 +147,7 @@ impl Typer<'_> {
             }
             (_, [value])
                 if STATISTICS.contains(&name)
-                    && (value.ty.is(Type::Numeric) || value.ty.known().is_some_and(Type::is_integer)) =>
+                    && (value.ty.is(Type::Numeric) || value.ty.known_type().is_some_and(Type::is_integer)) =>
             {
                 let (is_decimal, is_whole) = (value.ty.is_decimal(), value.ty.arrow.is_integer());
                 let value = if is_decimal { self.coerce(value.clone(), Type::Float8)? } else { value.clone() };
@@ -179,8 +179,8 @@ impl Typer<'_> {
                         format!("the fraction of {name} must be a constant"),
                     ));
                 }
-                let value = match value.ty.known() {
-                    _ if name == "percentile_disc" => self.settle(value.clone())?,
+                let value = match value.ty.known_type() {
+                    _ if name == "percentile_disc" => self.resolve_untyped(value.clone())?,
                     Some(Type::Interval) => self.convert(value.clone(), &intervals)?,
                     Some(sql) if sql.is_number() => self.convert(value.clone(), &SqlType::of(Type::Float8))?,
                     _ => return Err(no_function(name, &[fraction, value.clone()])),

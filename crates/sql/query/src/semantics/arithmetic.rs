@@ -23,11 +23,11 @@ const FLOAT_SCALE_MAX: u8 = 30;
 impl Typer<'_> {
     /// Types one of `+ - * / %`. At least one operand is a number, and the other is a number or has no type yet.
     pub(super) fn arithmetic(&self, symbol: &str, left: Typed, right: Typed) -> Result<Typed> {
-        let known = left.ty.known().or(right.ty.known()).unwrap_or(Type::Numeric);
-        let typed = |value: Typed| if value.ty.is_unknown { self.coerce(value, known) } else { Ok(value) };
+        let operand_type = left.ty.known_type().or(right.ty.known_type()).unwrap_or(Type::Numeric);
+        let typed = |value: Typed| if value.ty.is_unknown { self.coerce(value, operand_type) } else { Ok(value) };
         let (left, right) = (typed(left)?, typed(right)?);
         let ty = result_type(symbol, &left, &right);
-        let domain = ty.sql.unwrap_or(known);
+        let domain = ty.sql.unwrap_or(operand_type);
         // A long chain becomes one call, because DataFusion takes quadratic time on deep expressions.
         if let Some(Routine { operation: Operation::Arithmetic(before), arguments, zone }) =
             kernel::routine_of(&left.expr)
@@ -58,10 +58,10 @@ fn result_type(symbol: &str, left: &Typed, right: &Typed) -> SqlType {
         Type::Float4 if !either(|ty| !ty.is(Type::Float4)) => SqlType::of(Type::Float4),
         Type::Float4 | Type::Float8 => SqlType::of(Type::Float8),
         Type::Numeric => {
-            let scale = left.ty.digits().zip(right.ty.digits()).and_then(|(one, other)| match symbol {
-                "*" => one.checked_add(other),
+            let scale = left.ty.digits().zip(right.ty.digits()).and_then(|(left_scale, right_scale)| match symbol {
+                "*" => left_scale.checked_add(right_scale),
                 "/" => None,
-                _ => Some(one.max(other)),
+                _ => Some(left_scale.max(right_scale)),
             });
             if either(SqlType::is_decimal) {
                 SqlType::decimal(scale)

@@ -100,7 +100,7 @@ impl Typer<'_> {
     }
 
     fn text_operand(&self, symbol: &str, value: Typed) -> Result<Typed> {
-        match value.ty.known() {
+        match value.ty.known_type() {
             Some(sql) if sql != Type::Text && !sql.is_json() && sql != Type::Bytea => {
                 Err(no_function(symbol, &[value, Typed::constant("")]))
             }

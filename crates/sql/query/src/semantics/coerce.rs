@@ -34,7 +34,7 @@ pub(super) fn widens(from: Type, to: Type) -> bool {
     if let (Type::Array(from), Type::Array(to)) = (from, to) {
         return widens(*from, *to);
     }
-    WIDENINGS.iter().any(|group| group.iter().skip_while(|known| **known != from).skip(1).any(|known| *known == to))
+    WIDENINGS.iter().any(|group| group.iter().skip_while(|member| **member != from).skip(1).any(|member| *member == to))
 }
 
 impl Typer<'_> {
@@ -59,7 +59,7 @@ impl Typer<'_> {
 
     /// Converts a value to the type `sql`, in the representation that suits the value.
     pub(super) fn coerce(&self, value: Typed, sql: Type) -> Result<Typed> {
-        let from = value.ty.known();
+        let from = value.ty.known_type();
         let to = match sql {
             _ if from == Some(sql) => return Ok(value),
             Type::Numeric if from.is_some_and(Type::is_integer) => {
@@ -97,9 +97,9 @@ impl Typer<'_> {
         let Some(text) = value.as_text() else { return self.convert(value, &SqlType::inexact(None)) };
         let parsed = galoo_pgtypes::parse(text, Type::Numeric, self.zone).map_err(super::raised)?;
         let plain = galoo_pgtypes::format(&parsed, Type::Numeric, self.zone).map_err(super::raised)?;
-        let (whole, fraction) = plain.split_once('.').unwrap_or((&plain, ""));
-        let whole = whole.trim_start_matches('-');
-        let is_long_integer = !text.contains(['.', 'e', 'E']) && (FLOAT_DIGITS + 1..=38).contains(&whole.len());
+        let (integer_part, fraction) = plain.split_once('.').unwrap_or((&plain, ""));
+        let integer_part = integer_part.trim_start_matches('-');
+        let is_long_integer = !text.contains(['.', 'e', 'E']) && (FLOAT_DIGITS + 1..=38).contains(&integer_part.len());
         let scale = u8::try_from(fraction.len()).ok();
         self.convert(value, &if is_long_integer { SqlType::decimal(Some(0)) } else { SqlType::inexact(scale) })
     }
@@ -183,7 +183,7 @@ impl Typer<'_> {
     }
 
     /// Gives an untyped parameter the type `text`.
-    pub(super) fn settle(&self, value: Typed) -> Result<Typed> {
+    pub(super) fn resolve_untyped(&self, value: Typed) -> Result<Typed> {
         match value.expr {
             Expr::Placeholder(Placeholder { field: None, .. }) => self.coerce(value, Type::Text),
             _ => Ok(value),
@@ -246,9 +246,9 @@ pub(super) fn common(all: &[&SqlType]) -> Option<SqlType> {
     if !has_text && types.iter().all(|ty| ty == first) {
         return Some((*first).clone());
     }
-    let wider = |one: Type, other: &&SqlType| match other.sql? {
-        other if one == other || widens(other, one) => Some(one),
-        other => widens(one, other).then_some(other),
+    let wider = |widest: Type, other: &&SqlType| match other.sql? {
+        other if widest == other || widens(other, widest) => Some(widest),
+        other => widens(widest, other).then_some(other),
     };
     let sql = types.iter().try_fold(first.sql?, wider)?;
     let is_uniform = types.iter().all(|ty| ty.arrow == first.arrow);

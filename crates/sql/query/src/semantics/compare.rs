@@ -61,7 +61,7 @@ impl Typer<'_> {
     /// Returns a value that DataFusion sorts and compares as PostgreSQL does `value`.
     pub(super) fn sort_key(&self, value: Typed) -> Result<Typed> {
         if !needs_key(&value.ty) {
-            return self.settle(value);
+            return self.resolve_untyped(value);
         }
         if value.ty.is(Type::Jsonb) {
             return self.function("jsonb.key", vec![value]);
@@ -106,13 +106,14 @@ impl Typer<'_> {
                 || value.expr.as_literal().is_some() && again().is_some_and(|again| Some(again) == read(&ty))
         };
         let is_zoned = sql == Type::TimestampTz && !self.zone.is_utc();
-        let can_narrow = ty.arrow != first.ty.arrow && first.ty.known().is_some() && sql != Type::Interval && !is_zoned;
+        let can_narrow =
+            ty.arrow != first.ty.arrow && first.ty.known_type().is_some() && sql != Type::Interval && !is_zoned;
         Some(if can_narrow && values.iter().all(is_exact) { first.ty.clone() } else { ty })
     }
 
     pub(super) fn compare(&self, left: Typed, operator: Operator, right: Typed) -> Result<Expr> {
         for (column, operator, bound) in [(&left, Some(operator), &right), (&right, operator.swap(), &left)] {
-            let is_time = matches!(bound.ty.known(), Some(Type::Date | Type::Timestamp | Type::TimestampTz));
+            let is_time = matches!(bound.ty.known_type(), Some(Type::Date | Type::Timestamp | Type::TimestampTz));
             if let Some(operator @ (Operator::Lt | Operator::LtEq | Operator::Gt | Operator::GtEq)) = operator
                 && column.ty.is_milliseconds()
                 && (is_time || bound.ty.is_unknown)

@@ -76,8 +76,8 @@ impl Typer<'_> {
             | Expr::IsNotUnknown(_) => Typed::boolean(
                 expr.clone().map_children(|test| self.condition(&test, scope, "NOT or IS").map(Transformed::yes))?.data,
             ),
-            Expr::IsNull(value) => Typed::boolean(self.settle(typed(value)?)?.expr.is_null()),
-            Expr::IsNotNull(value) => Typed::boolean(self.settle(typed(value)?)?.expr.is_not_null()),
+            Expr::IsNull(value) => Typed::boolean(self.resolve_untyped(typed(value)?)?.expr.is_null()),
+            Expr::IsNotNull(value) => Typed::boolean(self.resolve_untyped(typed(value)?)?.expr.is_not_null()),
             Expr::Negative(value) => self.negate(typed(value)?)?,
             Expr::Like(like) => self.like(
                 like.negated,
@@ -103,8 +103,8 @@ impl Typer<'_> {
                     _ => &[],
                 };
                 for (index, minimum) in args.iter_mut().skip(1).zip(minimums) {
-                    let whole = self.convert(index.clone(), &SqlType::of(Type::Int8))?;
-                    *index = self.function("greatest", vec![whole, Typed::constant(*minimum)])?;
+                    let integer = self.convert(index.clone(), &SqlType::of(Type::Int8))?;
+                    *index = self.function("greatest", vec![integer, Typed::constant(*minimum)])?;
                 }
                 self.call_builtin(call.func.clone(), args)?
             }
@@ -132,7 +132,7 @@ impl Typer<'_> {
                 Typed::boolean(Expr::SetComparison(SetComparison { expr, subquery, ..test.clone() }))
             }
             _ => {
-                let child = |child: Expr| Ok(Transformed::yes(self.settle(typed(&child)?)?.expr));
+                let child = |child: Expr| Ok(Transformed::yes(self.resolve_untyped(typed(&child)?)?.expr));
                 let expr = expr.clone().map_children(child)?.data;
                 let ty = SqlType::of_arrow(expr.get_type(&scope.schema)?);
                 Typed::new(expr, ty)
@@ -192,7 +192,7 @@ impl Typer<'_> {
         let [column] = <[Typed; 1]>::try_from(rows.scope().columns())
             .map_err(|_| failure(sqlstate::SYNTAX_ERROR, "subquery has too many columns"))?;
         let [value, key] = exactly("IN", self.comparable(vec![value, column])?)?;
-        Ok((Box::new(value.expr), subquery(rows.replacing(vec![key])?, query)))
+        Ok((Box::new(value.expr), subquery(rows.replace_columns(vec![key])?, query)))
     }
 }
 

@@ -229,7 +229,7 @@ fn lower_function(mut function: Function) -> Result<Function> {
         let (index, arg) = match arg {
             FunctionArg::Unnamed(arg) => (Some(index), arg),
             FunctionArg::Named { name, arg, .. } | FunctionArg::ExprNamed { name: Expr::Identifier(name), arg, .. } => {
-                (parameters.iter().position(|known| name.value.eq_ignore_ascii_case(known)), arg)
+                (parameters.iter().position(|parameter| name.value.eq_ignore_ascii_case(parameter)), arg)
             }
             FunctionArg::ExprNamed { arg, .. } => (None, arg),
         };

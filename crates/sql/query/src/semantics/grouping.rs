@@ -46,7 +46,7 @@ impl Typer<'_> {
             members.into_iter().zip(&names).filter(|(member, _)| !matches!(member, Expr::Column(_))).collect();
         let (mut values, mut columns) = (scope.columns(), scope.schema.columns());
         for (member, name) in &computed {
-            values.push(self.settle(self.expression(member, &scope)?)?);
+            values.push(self.resolve_untyped(self.expression(member, &scope)?)?);
             columns.push((*name).clone());
         }
         let input = if computed.is_empty() { input } else { project(input.plan, values, &columns)? };
@@ -71,7 +71,7 @@ impl Typer<'_> {
         let plan = Aggregate::try_new(Arc::new(input.plan), vec![sets], calls)?;
         let rows = Relation::new(LogicalPlan::Aggregate(plan), []);
         if outputs.iter().all(|output| output.expr.try_as_col().is_some()) {
-            return rows.showing(outputs, &names);
+            return rows.project_columns(outputs, &names);
         }
         // DataFusion removes its own column when it resolves `grouping`.
         let shown = outputs.into_iter().zip(names).filter(|(_, name)| name.name != Aggregate::INTERNAL_GROUPING_ID);
@@ -89,7 +89,7 @@ impl Typer<'_> {
     ) -> Result<Relation> {
         let (mut keys, mut outputs) = (Vec::new(), Vec::new());
         for (group, name) in groups.into_iter().zip(names) {
-            let group = self.settle(group)?;
+            let group = self.resolve_untyped(group)?;
             if groups_by_key(&group) {
                 keys.push(self.sort_key(group.clone())?.expr.alias(format!("key of {}", name.flat_name())));
                 outputs.push(Typed::new(first_value_udaf().call(vec![group.expr]), group.ty));
@@ -104,7 +104,7 @@ impl Typer<'_> {
         }
         let (calls, outputs) = extract(outputs, names, |expr| find_aggregate_exprs([expr]))?;
         Relation::new(LogicalPlan::Aggregate(Aggregate::try_new(Arc::new(input.plan), keys, calls)?), [])
-            .showing(outputs, names)
+            .project_columns(outputs, names)
     }
 
     pub(super) fn windows(&self, node: &Window) -> Result<Relation> {
@@ -112,7 +112,8 @@ impl Typer<'_> {
         let scope = input.scope();
         let outputs = scope.columns().into_iter().chain(self.expressions(&node.window_expr, &scope)?).collect();
         let (calls, outputs) = extract(outputs, &names, |expr| find_window_exprs([expr]))?;
-        Relation::new(LogicalPlan::Window(Window::try_new(calls, Arc::new(input.plan))?), []).showing(outputs, &names)
+        Relation::new(LogicalPlan::Window(Window::try_new(calls, Arc::new(input.plan))?), [])
+            .project_columns(outputs, &names)
     }
 }
 

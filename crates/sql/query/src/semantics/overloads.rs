@@ -52,7 +52,7 @@ fn cost(arg: &SqlType, parameter: Type, other: Option<Type>) -> Option<u32> {
 /// Returns the best overload of `name`, with the parameter type of each argument.
 pub(super) fn choose(name: &str, args: &[Typed]) -> Option<(&'static Function, Vec<Type>)> {
     let is_operator = !name.starts_with(|first: char| first.is_ascii_alphabetic());
-    let other = args.iter().find_map(|arg| arg.ty.known()).filter(|sql| is_operator && !sql.is_json());
+    let other = args.iter().find_map(|arg| arg.ty.known_type()).filter(|sql| is_operator && !sql.is_json());
     let candidates = overloads(name).iter().filter_map(|function| {
         let parameters = function.parameters_for(args.len())?;
         let costs = args.iter().zip(&parameters).map(|(arg, parameter)| cost(&arg.ty, *parameter, other));
@@ -130,7 +130,7 @@ impl Typer<'_> {
             (Expr::Placeholder(_), true) if !field.data_type().is_null() => {
                 self.convert(arg, &SqlType::of_field(field))
             }
-            _ => self.settle(arg),
+            _ => self.resolve_untyped(arg),
         };
         args.into_iter().zip(fields).map(typed).collect()
     }

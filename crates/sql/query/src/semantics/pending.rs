@@ -101,9 +101,10 @@ fn any_arguments(volatility: Volatility) -> Signature {
 impl Pending {
     /// Creates a placeholder. `builtin` is the session's function of the same name.
     pub(super) fn udf(callee: Callee, environment: &Arc<Environment>, builtin: Option<Arc<ScalarUDF>>) -> ScalarUDF {
-        let known = builtin.as_ref().map(|builtin| builtin.signature());
-        let mut signature = any_arguments(known.map_or(Volatility::Immutable, |known| known.volatility));
-        signature.parameter_names = known.and_then(|known| known.parameter_names.clone());
+        let builtin_signature = builtin.as_ref().map(|builtin| builtin.signature());
+        let mut signature =
+            any_arguments(builtin_signature.map_or(Volatility::Immutable, |signature| signature.volatility));
+        signature.parameter_names = builtin_signature.and_then(|signature| signature.parameter_names.clone());
         ScalarUDF::new_from_impl(Self {
             callee,
             environment: environment.clone(),

@@ -68,7 +68,11 @@ pub(super) fn rewrite(
     let build = Builder::default();
     forms::rewrite(query, &build)?;
     let references = References::of(&*query);
-    Rewriter { build: &build, references, columns_of, with: Vec::new() }.query(query, Naming::Kept, Order::Shown)?;
+    Rewriter { build: &build, references, columns_of, with: Vec::new() }.query(
+        query,
+        Naming::Unchanged,
+        Order::Shown,
+    )?;
     rows::rewrite(query, &build)?;
     if build.is_used() { limits::check_syntax(&*query) } else { Ok(()) }
 }
@@ -196,7 +200,7 @@ impl Rewriter<'_> {
     fn select(&mut self, select: &mut Select, keys: &mut Vec<OrderByExpr>, request: Request) -> Result<Columns> {
         let referenced = match request.naming {
             Naming::Referenced => self.references.outside(select, keys),
-            Naming::Kept | Naming::All => HashSet::new(),
+            Naming::Unchanged | Naming::All => HashSet::new(),
         };
         windows::inline(select, keys, self.build)?;
         grouping::normalize(select, self.build)?;
@@ -271,6 +275,6 @@ impl VisitorMut for Subqueries<'_, '_> {
         if self.depth > 0 {
             return ControlFlow::Continue(());
         }
-        tree::flow(self.rewriter.query(query, Naming::Kept, Order::Ignored).map(drop))
+        tree::flow(self.rewriter.query(query, Naming::Unchanged, Order::Ignored).map(drop))
     }
 }

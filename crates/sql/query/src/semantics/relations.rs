@@ -48,7 +48,7 @@ pub(super) fn project(input: LogicalPlan, values: Vec<Typed>, names: &[Column]) 
 
 impl Relation {
     /// Returns a relation of `values`, without a projection if they are this relation's columns.
-    pub(super) fn showing(self, values: Vec<Typed>, names: &[Column]) -> Result<Self> {
+    pub(super) fn project_columns(self, values: Vec<Typed>, names: &[Column]) -> Result<Self> {
         let own = self.plan.schema().columns();
         if own == names && values.iter().map(|value| value.expr.try_as_col()).eq(own.iter().map(Some)) {
             return Ok(Self::new(self.plan, values.into_iter().map(|value| value.ty)));
@@ -57,13 +57,13 @@ impl Relation {
     }
 
     /// Replaces each column with a value of the same name.
-    pub(super) fn replacing(self, values: Vec<Typed>) -> Result<Self> {
+    pub(super) fn replace_columns(self, values: Vec<Typed>) -> Result<Self> {
         let names = self.plan.schema().columns();
-        self.showing(values, &names)
+        self.project_columns(values, &names)
     }
 
     /// Puts a node with the same columns above this relation.
-    fn below(self, node: impl FnOnce(Arc<LogicalPlan>) -> Result<LogicalPlan>) -> Result<Self> {
+    fn with_parent(self, node: impl FnOnce(Arc<LogicalPlan>) -> Result<LogicalPlan>) -> Result<Self> {
         Ok(Self { plan: node(Arc::new(self.plan))?, types: self.types })
     }
 }
@@ -74,18 +74,18 @@ impl Typer<'_> {
             LogicalPlan::TableScan(scan) => self.scan(scan),
             LogicalPlan::Projection(node) => {
                 let input = self.relation(&node.input)?;
-                let values = self.settled(&node.expr, &input.scope())?;
+                let values = self.resolve_expressions(&node.expr, &input.scope())?;
                 project(input.plan, values, &node.schema.columns())
             }
             LogicalPlan::Filter(node) => {
                 let input = self.relation(&node.input)?;
                 let predicate = self.condition(&node.predicate, &input.scope(), "WHERE")?;
-                input.below(|input| Filter::try_new(predicate, input).map(LogicalPlan::Filter))
+                input.with_parent(|input| Filter::try_new(predicate, input).map(LogicalPlan::Filter))
             }
             LogicalPlan::Sort(node) => {
                 let input = self.relation(&node.input)?;
                 let expr = self.sort_keys(&node.expr, &input.scope())?;
-                input.below(|input| Ok(LogicalPlan::Sort(Sort { expr, input, fetch: node.fetch })))
+                input.with_parent(|input| Ok(LogicalPlan::Sort(Sort { expr, input, fetch: node.fetch })))
             }
             LogicalPlan::Limit(node) => {
                 let count = |count: &Expr| {
@@ -93,11 +93,11 @@ impl Typer<'_> {
                 };
                 let count = |expr: &Option<Box<Expr>>| -> Result<_> { expr.as_deref().map(count).transpose() };
                 let (skip, fetch) = (count(&node.skip)?, count(&node.fetch)?);
-                self.relation(&node.input)?.below(|input| Ok(LogicalPlan::Limit(Limit { skip, fetch, input })))
+                self.relation(&node.input)?.with_parent(|input| Ok(LogicalPlan::Limit(Limit { skip, fetch, input })))
             }
             LogicalPlan::SubqueryAlias(node) => self
                 .relation(&node.input)?
-                .below(|input| SubqueryAlias::try_new(input, node.alias.clone()).map(LogicalPlan::SubqueryAlias)),
+                .with_parent(|input| SubqueryAlias::try_new(input, node.alias.clone()).map(LogicalPlan::SubqueryAlias)),
             LogicalPlan::Subquery(node) => {
                 let rows = self.relation(&node.subquery)?;
                 Ok(Relation { types: rows.types.clone(), plan: LogicalPlan::Subquery(subquery(rows, node)) })
@@ -108,7 +108,7 @@ impl Typer<'_> {
                 if columns.iter().any(groups_by_key) {
                     return self.group(input, columns, Vec::new(), &plan.schema().columns());
                 }
-                input.below(|input| Ok(LogicalPlan::Distinct(Distinct::All(input))))
+                input.with_parent(|input| Ok(LogicalPlan::Distinct(Distinct::All(input))))
             }
             LogicalPlan::Distinct(Distinct::On(node)) => self.distinct_on(node),
             LogicalPlan::Aggregate(node) => self.aggregation(node),
@@ -131,8 +131,8 @@ impl Typer<'_> {
         }
     }
 
-    fn settled(&self, exprs: &[Expr], scope: &Scope) -> Result<Vec<Typed>> {
-        exprs.iter().map(|expr| self.settle(self.expression(expr, scope)?)).collect()
+    fn resolve_expressions(&self, exprs: &[Expr], scope: &Scope) -> Result<Vec<Typed>> {
+        exprs.iter().map(|expr| self.resolve_untyped(self.expression(expr, scope)?)).collect()
     }
 
     fn scan(&self, scan: &TableScan) -> Result<Relation> {
@@ -172,7 +172,7 @@ impl Typer<'_> {
         let scope = input.scope();
         let keys = self.expressions(&node.on_expr, &scope)?.into_iter().map(|key| Ok(self.sort_key(key)?.expr));
         let order = node.sort_expr.as_ref().map(|keys| self.sort_keys(keys, &scope)).transpose()?;
-        let values = self.settled(&node.select_expr, &scope)?.into_iter().zip(node.schema.columns());
+        let values = self.resolve_expressions(&node.select_expr, &scope)?.into_iter().zip(node.schema.columns());
         let (exprs, types): (Vec<_>, Vec<_>) = values.map(|(value, name)| (named(value.expr, &name), value.ty)).unzip();
         let node = DistinctOn::try_new(keys.collect::<Result<_>>()?, exprs, order, Arc::new(input.plan))?;
         Ok(Relation::new(LogicalPlan::Distinct(Distinct::On(node)), types))
@@ -183,15 +183,15 @@ impl Typer<'_> {
         let right = self.nested(&node.right, &left.scope())?;
         // INTERSECT and EXCEPT return the common type of their inputs.
         if node.null_equality == NullEquality::NullEqualsNull && left.types.len() == right.types.len() {
-            let common = |(one, other)| common_or_fail("INTERSECT or EXCEPT", &[one, other]);
+            let common = |(left_type, right_type)| common_or_fail("INTERSECT or EXCEPT", &[left_type, right_type]);
             let types = left.types.iter().zip(right.types.iter()).map(common).collect::<Result<Vec<_>>>()?;
             left = self.widened(left, &types)?;
         }
         let mut on = Vec::new();
-        for (one, other) in &node.on {
-            let keys = vec![self.expression(one, &left.scope())?, self.expression(other, &right.scope())?];
-            let [one, other] = exactly("=", self.comparable(keys)?)?;
-            on.push((one.expr, other.expr));
+        for (left_key, right_key) in &node.on {
+            let keys = vec![self.expression(left_key, &left.scope())?, self.expression(right_key, &right.scope())?];
+            let [left_key, right_key] = exactly("=", self.comparable(keys)?)?;
+            on.push((left_key.expr, right_key.expr));
         }
         let (left_schema, right_schema) = (left.plan.schema(), right.plan.schema());
         let types: Arc<[SqlType]> = left.types.iter().chain(right.types.iter()).cloned().collect();
@@ -220,12 +220,12 @@ impl Typer<'_> {
         let union = Union::try_new_with_loose_types(inputs.collect::<Result<_>>()?)?;
         let rows = Relation::new(LogicalPlan::Union(union), types);
         let columns = rows.scope().columns();
-        rows.showing(columns, &node.schema.columns())
+        rows.project_columns(columns, &node.schema.columns())
     }
 
     fn widened(&self, rows: Relation, types: &[SqlType]) -> Result<Relation> {
         let values = rows.scope().columns().into_iter().zip(types).map(|(value, ty)| self.widen(value, ty));
-        rows.replacing(values.collect::<Result<_>>()?)
+        rows.replace_columns(values.collect::<Result<_>>()?)
     }
 
     fn values(&self, node: &Values) -> Result<Relation> {

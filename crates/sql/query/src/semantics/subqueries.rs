@@ -189,8 +189,8 @@ fn rewrite_operator(context: &Context, plan: LogicalPlan) -> Result<LogicalPlan>
 fn rewrite_sort(context: &Context, mut sort: Sort) -> Result<LogicalPlan> {
     let columns = sort.input.schema().columns();
     if let LogicalPlan::Projection(projection) = sort.input.as_ref() {
-        let (below, mut selected) = (projection.input.schema(), projection.expr.clone());
-        let is_computed = |column: &Column| has_column(&projection.schema, column) && !has_column(below, column);
+        let (input_schema, mut selected) = (projection.input.schema(), projection.expr.clone());
+        let is_computed = |column: &Column| has_column(&projection.schema, column) && !has_column(input_schema, column);
         for key in &mut sort.expr {
             let mut reads_computed = false;
             key.expr.apply(|expr| {

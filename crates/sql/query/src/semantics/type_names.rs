@@ -24,7 +24,7 @@ pub(super) fn resolve(name: &DataType) -> Option<(Type, Vec<i64>)> {
         match written.split_once('(').and_then(|(before, rest)| Some((before, rest.split_once(')')?))) {
             Some((before, (inside, after))) => (
                 format!("{before}{after}"),
-                inside.split(',').map(|one| one.trim().parse().ok()).collect::<Option<_>>()?,
+                inside.split(',').map(|modifier| modifier.trim().parse().ok()).collect::<Option<_>>()?,
             ),
             None => (written, Vec::new()),
         };

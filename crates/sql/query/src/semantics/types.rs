@@ -72,7 +72,7 @@ impl SqlType {
     }
 
     /// Returns the PostgreSQL type, unless it depends on the context.
-    pub(super) fn known(&self) -> Option<Type> {
+    pub(super) fn known_type(&self) -> Option<Type> {
         self.sql.filter(|_| !self.is_unknown)
     }
 
@@ -89,7 +89,7 @@ impl SqlType {
     pub(super) fn digits(&self) -> Option<u8> {
         match &self.arrow {
             DataType::Decimal128(_, scale) => Some(u8::try_from(*scale).unwrap_or(0)),
-            whole if whole.is_integer() => Some(0),
+            integer if integer.is_integer() => Some(0),
             _ => self.scale,
         }
     }
@@ -119,7 +119,7 @@ impl SqlType {
 
 impl fmt::Display for SqlType {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match (self.known(), &self.arrow) {
+        match (self.known_type(), &self.arrow) {
             (Some(sql), _) => sql.fmt(out),
             _ if self.is_unknown => out.write_str("unknown"),
             (None, DataType::Struct(_)) => out.write_str("record"),

@@ -27,7 +27,7 @@ impl Significant<'_> {
     /// Whether a token is one of the unquoted `words`.
     fn is(&self, at: usize, words: &[&str]) -> bool {
         matches!(self.token(at), Token::Word(word)
-            if word.quote_style.is_none() && words.iter().any(|known| word.value.eq_ignore_ascii_case(known)))
+            if word.quote_style.is_none() && words.iter().any(|candidate| word.value.eq_ignore_ascii_case(candidate)))
     }
 
     fn ends_clause(&self, at: usize) -> bool {

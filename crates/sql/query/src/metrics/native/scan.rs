@@ -84,7 +84,7 @@ impl MetricTable {
         limit: Option<usize>,
     ) -> Result<Arc<dyn ExecutionPlan>> {
         let all: Vec<usize> = (0..self.schema().fields().len()).collect();
-        let columns = projection.unwrap_or(&all).iter().map(|place| *place as u32).collect();
+        let columns = projection.unwrap_or(&all).iter().map(|index| *index as u32).collect();
         let players = pushdown::event_filter(filters).players.map(|texts| Texts { texts });
         let views = scan::of_players(&self.views, players.as_ref());
         let scan = MetricScan { columns, players, ..self.scan.clone() };
@@ -119,16 +119,16 @@ pub(crate) fn read(
     partitions: usize,
     rows_max: Option<usize>,
 ) -> Result<TableExec> {
-    let projection: Vec<usize> = scan.columns.iter().map(|place| *place as usize).collect();
+    let projection: Vec<usize> = scan.columns.iter().map(|index| *index as usize).collect();
     let projected = Arc::new(schema(scan.kind()).project(&projection)?);
     let (reads, partitions) = (Arc::new(ReadStats::default()), partitions.max(1));
     let reader = Arc::new(Reader { scan: scan.clone(), projection, schema: projected.clone() });
-    let partition = |place: usize| {
-        let views = shards.iter().skip(place).step_by(partitions);
+    let partition = |index: usize| {
+        let views = shards.iter().skip(index).step_by(partitions);
         let views: Vec<View> = views.map(|view| view.clone().counting(reads.clone())).collect();
         let reader = reader.clone();
-        let open = move |asked: &CancelCheck, task: &TaskContext| reader.open(&views, asked, task);
-        let partition = Partition::of_rows(projected.clone(), format!("metric/{place}"), open);
+        let open = move |cancel_check: &CancelCheck, task: &TaskContext| reader.open(&views, cancel_check, task);
+        let partition = Partition::of_rows(projected.clone(), format!("metric/{index}"), open);
         // Other queries wait while an activity index is updated.
         let partition = if scan.kind() == Kind::Days { partition.awaited_by_others() } else { partition };
         Arc::new(partition) as Arc<dyn PartitionStream>
@@ -147,9 +147,9 @@ struct Reader {
 }
 
 impl Reader {
-    fn open(self: &Arc<Self>, views: &[View], asked: &CancelCheck, task: &TaskContext) -> Result<Rows> {
+    fn open(self: &Arc<Self>, views: &[View], cancel_check: &CancelCheck, task: &TaskContext) -> Result<Rows> {
         let memory = MemoryConsumer::new("GameMetrics").register(task.memory_pool());
-        let views = views.iter().map(|view| view.clone().with_cancel_check(asked.clone()));
+        let views = views.iter().map(|view| view.clone().with_cancel_check(cancel_check.clone()));
         let reader = self.clone();
         if self.scan.kind() == Kind::Days {
             let cache = task.session_config().get_extension::<RollupCache>().unwrap_or_default();
@@ -175,7 +175,7 @@ impl Reader {
     /// Projects all columns of the scan's kind to a batch.
     fn batch(&self, all: &[ArrayRef]) -> Result<RecordBatch> {
         let options = RecordBatchOptions::new().with_row_count(all.first().map(|column| column.len()));
-        let columns = self.projection.iter().map(|place| all[*place].clone()).collect();
+        let columns = self.projection.iter().map(|index| all[*index].clone()).collect();
         Ok(RecordBatch::try_new_with_options(self.schema.clone(), columns, &options)?)
     }
 }
@@ -198,8 +198,8 @@ fn days(view: &View, rollup: RollupId, cache: &RollupCache, memory: &MemoryReser
             *counts;
         [active, new, week, month, on_1, on_3, on_7, on_14, on_28]
     };
-    let column = |place: usize| -> ArrayRef {
-        Arc::new(Int64Array::from_iter_values(counts.days().map(|(_, counts)| values(counts)[place])))
+    let column = |index: usize| -> ArrayRef {
+        Arc::new(Int64Array::from_iter_values(counts.days().map(|(_, counts)| values(counts)[index])))
     };
     let day: ArrayRef =
         Arc::new(TimestampMillisecondArray::from_iter_values(counts.days().map(|(day, _)| day * DAY_MS)));

@@ -50,7 +50,7 @@ impl Game {
         game
     }
 
-    fn below(&mut self, end: u64) -> i64 {
+    fn random_below(&mut self, end: u64) -> i64 {
         self.random = self.random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         ((self.random >> 33) % end).cast_signed()
     }
@@ -59,21 +59,25 @@ impl Game {
     fn play(&mut self, count: usize) {
         let mut events = Vec::new();
         while events.len() < count {
-            let player = format!("p{}", self.below(40));
-            let day = if self.below(30) == 0 { 80_000 } else { self.below(45) + 40 * self.below(2) * self.below(3) };
+            let player = format!("p{}", self.random_below(40));
+            let day = if self.random_below(30) == 0 {
+                80_000
+            } else {
+                self.random_below(45) + 40 * self.random_below(2) * self.random_below(3)
+            };
             for _ in 0..4 {
-                let kind = ["login", "it's over", "both", "play", "play", "purchase"][self.below(6) as usize];
-                events.push(event(&player, day * DAY_MS + self.below(8) * 600_000, kind, r#"{"price":3}"#));
+                let kind = ["login", "it's over", "both", "play", "play", "purchase"][self.random_below(6) as usize];
+                events.push(event(&player, day * DAY_MS + self.random_below(8) * 600_000, kind, r#"{"price":3}"#));
             }
         }
         self.world.append(events);
     }
 
     /// Returns the column types and the sorted rows of a query.
-    async fn ask(&self, view: &View, is_metric: bool, sql: &str) -> (Vec<DataType>, Vec<String>) {
+    async fn run_query(&self, view: &View, is_metric: bool, sql: &str) -> (Vec<DataType>, Vec<String>) {
         let views = self.world.views.iter().map(|view| ViewDefinition { is_metric, ..view.clone() }).collect();
-        let cut = ReadSnapshot { views, ..ReadSnapshot::of(std::slice::from_ref(view)) };
-        let session = self.world.queries.context("g", cut).expect("context").state();
+        let snapshot = ReadSnapshot { views, ..ReadSnapshot::of(std::slice::from_ref(view)) };
+        let session = self.world.queries.context("g", snapshot).expect("context").state();
         let plan = crate::syntax::plan(&session, sql).await.expect(sql);
         let plan = crate::physical_plan(&session, &plan).await.expect(sql);
         let shown = datafusion::physical_plan::displayable(plan.as_ref()).indent(false).to_string();
@@ -94,7 +98,11 @@ impl Game {
     async fn check_at(&self, view: &View, names: &[&str], step: &str) {
         for name in names {
             let sql = format!("SELECT * FROM {name}");
-            assert_eq!(self.ask(view, true, &sql).await, self.ask(view, false, &sql).await, "{name} {step}");
+            assert_eq!(
+                self.run_query(view, true, &sql).await,
+                self.run_query(view, false, &sql).await,
+                "{name} {step}"
+            );
         }
     }
 
@@ -122,7 +130,7 @@ async fn native_views_equal_their_stored_sql() {
     game.check(&VIEWS, "after events expired").await;
     let view = game.world.view();
     for sql in ["SELECT * FROM sessions WHERE player_id IN ('p1', 'p2')", "SELECT count(*) FROM sessions"] {
-        assert_eq!(game.ask(&view, true, sql).await, game.ask(&view, false, sql).await, "{sql}");
+        assert_eq!(game.run_query(&view, true, sql).await, game.run_query(&view, false, sql).await, "{sql}");
     }
 }
 

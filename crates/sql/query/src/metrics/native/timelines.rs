@@ -122,10 +122,10 @@ impl Timelines {
             ..EventFilter::default()
         });
         let role = |event_type: &str| {
-            let place = |types: &[String]| types.iter().position(|one| one == event_type);
+            let position = |types: &[String]| types.iter().position(|name| name == event_type);
             match is_funnel {
-                true => place(&scan.steps).map_or(u32::MAX, |step| step as u32),
-                false => place(&scan.login).map_or(0, |_| LOGIN) | place(&scan.logout).map_or(0, |_| LOGOUT),
+                true => position(&scan.steps).map_or(u32::MAX, |step| step as u32),
+                false => position(&scan.login).map_or(0, |_| LOGIN) | position(&scan.logout).map_or(0, |_| LOGOUT),
             }
         };
         let (mut numbers, mut events, mut player_bytes) = (HashMap::<String, u32>::new(), Vec::new(), 0);
@@ -161,7 +161,7 @@ impl Timelines {
 
     /// Returns the events of each player.
     fn each(&self) -> impl Iterator<Item = &[Event]> {
-        self.events.chunk_by(|one, next| one.player == next.player)
+        self.events.chunk_by(|previous, next| previous.player == next.player)
     }
 
     /// Counts the players who reached each step at or after the time at which they reached the previous one.
@@ -185,7 +185,7 @@ impl Timelines {
 /// Appends the sessions of one player, as `sessions.sql` defines them.
 fn add_sessions(events: &[Event], gap_ms: i64, sessions: &mut Vec<Session>) {
     let (mut number, mut is_logged_in, mut before) = (0, false, None::<Event>);
-    for (place, event) in events.iter().enumerate() {
+    for (position, event) in events.iter().enumerate() {
         let is_login = event.role & LOGIN != 0;
         let continues = before.is_some_and(|before| {
             !is_login && before.role != LOGOUT && (is_logged_in || event.time_ms - before.time_ms <= gap_ms)
@@ -200,7 +200,7 @@ fn add_sessions(events: &[Event], gap_ms: i64, sessions: &mut Vec<Session>) {
         }
         if is_login {
             // Only a login whose next login or logout is a logout bridges gaps.
-            let next = events[place + 1..].iter().find(|next| next.role != 0);
+            let next = events[position + 1..].iter().find(|next| next.role != 0);
             is_logged_in = next.map_or(is_logged_in, |next| next.role & LOGOUT != 0);
         } else if event.role == LOGOUT {
             is_logged_in = false;

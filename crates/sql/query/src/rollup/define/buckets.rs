@@ -22,7 +22,7 @@ use galoo_storage::{
 use super::{
     DefineError,
     computed::{Translator, arguments, bare, is_column, name_of},
-    unkept,
+    unmaintainable,
 };
 use crate::{rollup::statement::Options, syntax, time_bucket};
 
@@ -48,22 +48,26 @@ fn tier(width: Interval, calendar: Calendar) -> Result<Tier, DefineError> {
     let bucket_ms = match (width.months, fixed_ms(Interval { months: 0, ..width })?) {
         (0, fixed_ms) => fixed_ms,
         (_, 0) => calendar.nominal_ms(),
-        _ => return Err(unkept("a width in months cannot also have days or hours")),
+        _ => return Err(unmaintainable("a width in months cannot also have days or hours")),
     };
-    Ok(Tier { bucket_ms, calendar: Some(calendar).filter(|one| *one != Calendar::default()), ..Tier::default() })
+    Ok(Tier {
+        bucket_ms,
+        calendar: Some(calendar).filter(|calendar| *calendar != Calendar::default()),
+        ..Tier::default()
+    })
 }
 
 fn fixed_ms(interval: Interval) -> Result<i64, DefineError> {
     if interval.months != 0 {
-        return Err(unkept("the offset of a time bucket cannot have months; use an origin"));
+        return Err(unmaintainable("the offset of a time bucket cannot have months; use an origin"));
     }
-    Ok(i64::from(interval.days) * DAY_MS + whole_ms(interval.micros)?)
+    Ok(i64::from(interval.days) * DAY_MS + exact_millis(interval.micros)?)
 }
 
-fn whole_ms(micros: i64) -> Result<i64, DefineError> {
+fn exact_millis(micros: i64) -> Result<i64, DefineError> {
     match micros % 1_000 {
         0 => Ok(micros / 1_000),
-        _ => Err(unkept("the width, origin and offset of a time bucket must be whole milliseconds")),
+        _ => Err(unmaintainable("the width, origin and offset of a time bucket must be whole milliseconds")),
     }
 }
 
@@ -79,7 +83,7 @@ fn unit_width(unit: &str) -> Result<Interval, DefineError> {
         ("month", _) => months(1),
         ("quarter", _) => months(3),
         ("year", _) => months(12),
-        _ => Err(unkept(format!("date_trunc by {unit:?} is not supported; use a unit from second to year"))),
+        _ => Err(unmaintainable(format!("date_trunc by {unit:?} is not supported; use a unit from second to year"))),
     }
 }
 
@@ -93,13 +97,13 @@ impl Translator<'_> {
             arrays.push(Arc::new(TimestampMillisecondArray::from(times_ms.to_vec())));
         }
         if stored.inputs.len() != columns.len() {
-            return Err(unkept("the width, time zone, origin and offset of the time bucket must be constants"));
+            return Err(unmaintainable("the width, time zone, origin and offset of the time bucket must be constants"));
         }
         let options = RecordBatchOptions::new().with_row_count(Some(times_ms.len().max(1)));
         let inputs = RecordBatch::try_new_with_options(Column::schema(&columns), arrays, &options);
-        let program = expression::compile(&stored).map_err(|reason| unkept(format!("{expr}: {reason}")))?;
+        let program = expression::compile(&stored).map_err(|reason| unmaintainable(format!("{expr}: {reason}")))?;
         let values = program.evaluate(&inputs.map_err(DataFusionError::from)?);
-        values.map_err(|code| unkept(format!("{expr} is not a valid time bucket (SQLSTATE {code})")))
+        values.map_err(|code| unmaintainable(format!("{expr} is not a valid time bucket (SQLSTATE {code})")))
     }
 
     /// Returns the narrowest tier if `written` is a time bucket.
@@ -123,7 +127,7 @@ impl Translator<'_> {
         };
         match times_ms.iter().enumerate().all(agrees) {
             true => Ok(Some(tier)),
-            false => Err(unkept(format!("{written} is not supported as a time bucket; use time_bucket"))),
+            false => Err(unmaintainable(format!("{written} is not supported as a time bucket; use time_bucket"))),
         }
     }
 
@@ -142,16 +146,16 @@ impl Translator<'_> {
             ("date", [(_, time)]) if is_event_time(time) => return Ok(Some(day)),
             ("time_bucket" | "date_trunc", [(_, first), (_, time), others @ ..]) => match is_event_time(time) {
                 true => (*first, others),
-                false => return Err(unkept("the time bucket must be computed from event_time")),
+                false => return Err(unmaintainable("the time bucket must be computed from event_time")),
             },
             _ => return Ok(None),
         };
         let invalid = |error: galoo_pgtypes::Error| DefineError::Plan(DataFusionError::External(Box::new(error)));
-        let unsupported = |expr: &Expr| unkept(format!("{expr} is not supported as an argument of {name}"));
+        let unsupported = |expr: &Expr| unmaintainable(format!("{expr} is not supported as an argument of {name}"));
         let parse = |text: &str, to: Type| galoo_pgtypes::parse(text, to, &Zone::default()).map_err(invalid);
-        for (place, (argument, expr)) in others.iter().enumerate() {
+        for (position, (argument, expr)) in others.iter().enumerate() {
             let array = self.evaluate(expr, &[])?;
-            let value = match (value_at(array.as_ref(), 0).map_err(invalid)?, argument.as_deref(), place) {
+            let value = match (value_at(array.as_ref(), 0).map_err(invalid)?, argument.as_deref(), position) {
                 (Value::Text(text), Some("origin"), _) | (Value::Text(text), None, 1) => {
                     parse(&text, Type::TimestampTz)?
                 }
@@ -162,7 +166,7 @@ impl Translator<'_> {
                 Value::Null => {}
                 Value::Text(zone) => calendar.zone = zone.into_owned(),
                 Value::Interval(offset) => calendar.offset_ms = fixed_ms(offset)?,
-                Value::Timestamp(micros) => calendar.origin_ms = Some(whole_ms(micros)?),
+                Value::Timestamp(micros) => calendar.origin_ms = Some(exact_millis(micros)?),
                 Value::Date(days) => calendar.origin_ms = Some(i64::from(days) * DAY_MS),
                 _ => return Err(unsupported(expr)),
             }
@@ -187,7 +191,9 @@ pub(super) fn tiers(first: Tier, options: &Options) -> Result<Vec<Tier>, DefineE
         None => tiers.push(first),
         Some((narrowest, _)) if *narrowest == first => {}
         Some((_, written)) => {
-            return Err(unkept(format!("the first tier ({written:?}) must equal the width of the time bucket")));
+            return Err(unmaintainable(format!(
+                "the first tier ({written:?}) must equal the width of the time bucket"
+            )));
         }
     }
     let spans = options.retention.iter().flatten().map(|span| match span.as_str() {
@@ -196,7 +202,7 @@ pub(super) fn tiers(first: Tier, options: &Options) -> Result<Vec<Tier>, DefineE
     });
     let spans = spans.collect::<Result<Vec<_>, DataFusionError>>()?;
     if !spans.is_empty() && spans.len() != tiers.len() {
-        return Err(unkept(format!(
+        return Err(unmaintainable(format!(
             "{} retention periods for {} tiers; specify one period or 'none' for each tier",
             spans.len(),
             tiers.len()

@@ -21,7 +21,7 @@ use galoo_storage::{
     scan::Column,
 };
 
-use super::{DefineError, unkept};
+use super::{DefineError, unmaintainable};
 use crate::{
     EventsTable, number_bucket, pushdown,
     rollup::analyze::{ExprAnalyzer, GroupExpr, unaliased},
@@ -45,7 +45,7 @@ pub(super) fn select(sql: &str) -> Result<Select, DefineError> {
         match *query.body {
             SetExpr::Select(select) => break *select,
             SetExpr::Query(inner) => query = inner,
-            _ => return Err(unkept("it must be a single SELECT with aggregates and GROUP BY")),
+            _ => return Err(unmaintainable("it must be a single SELECT with aggregates and GROUP BY")),
         }
     };
     let _all = visit_expressions_mut(&mut select, |expr| {
@@ -70,7 +70,7 @@ fn find(tree: &impl SyntaxNode, wanted: impl Fn(&Expr) -> bool) -> Option<String
 pub(super) fn check_deterministic(select: &Select) -> Result<(), DefineError> {
     if find(select, |expr| matches!(expr, Expr::Subquery(_) | Expr::InSubquery { .. } | Expr::Exists { .. })).is_some()
     {
-        return Err(unkept("subqueries are not supported"));
+        return Err(unmaintainable("subqueries are not supported"));
     }
     let is_relative = |text: Option<String>| {
         text.is_some_and(|text| {
@@ -82,7 +82,7 @@ pub(super) fn check_deterministic(select: &Select) -> Result<(), DefineError> {
     let unstable = find(select, |expr| match expr {
         Expr::Function(call) => {
             let name = name_of(call);
-            UNSTABLE.split(' ').any(|one| one == name) || name == "age" && arguments(call).len() == 1
+            UNSTABLE.split(' ').any(|unstable| unstable == name) || name == "age" && arguments(call).len() == 1
         }
         Expr::TypedString(typed) => is_relative(typed.value.clone().into_string()),
         Expr::Cast { expr, .. } => names_now(expr),
@@ -90,8 +90,9 @@ pub(super) fn check_deterministic(select: &Select) -> Result<(), DefineError> {
         Expr::Between { expr, low, high, .. } => is_time(expr) && (names_now(low) || names_now(high)),
         _ => false,
     });
-    unstable
-        .map_or(Ok(()), |text| Err(unkept(format!("{text} is not deterministic; use it when you query the rollup"))))
+    unstable.map_or(Ok(()), |text| {
+        Err(unmaintainable(format!("{text} is not deterministic; use it when you query the rollup")))
+    })
 }
 
 /// Removes the parentheses around an expression.
@@ -129,7 +130,7 @@ pub(super) fn arguments(call: &Function) -> Vec<(Option<String>, &Expr)> {
 pub(super) fn item(item: Option<&SelectItem>) -> Result<&Expr, DefineError> {
     match item {
         Some(SelectItem::UnnamedExpr(expr) | SelectItem::ExprWithAlias { expr, .. }) => Ok(bare(expr)),
-        _ => Err(unkept("the select list must name each column")),
+        _ => Err(unmaintainable("the select list must name each column")),
     }
 }
 
@@ -153,7 +154,7 @@ impl Translator<'_> {
     /// Returns the stored form of the text `sql`, whose columns are those of `parts`. Its result type is not set.
     pub(super) fn untyped(&self, sql: String, parts: &[&Expr]) -> Result<Expression, DefineError> {
         if sql.len() > SQL_BYTES_MAX {
-            return Err(unkept(format!("an expression has {} bytes; the limit is {SQL_BYTES_MAX}", sql.len())));
+            return Err(unmaintainable(format!("an expression has {} bytes; the limit is {SQL_BYTES_MAX}", sql.len())));
         }
         let mut inputs: Vec<ExpressionInput> = Vec::new();
         for part in parts {
@@ -161,7 +162,7 @@ impl Translator<'_> {
                 if let Expr::Identifier(name) = expr
                     && let name = spelled(name)
                     && let Some(column) = self.events.column(&name)
-                    && inputs.iter().all(|known| known.name != name)
+                    && inputs.iter().all(|input| input.name != name)
                 {
                     let property = match column {
                         Column::Property { name, column_type } => {
@@ -179,7 +180,7 @@ impl Translator<'_> {
 
     fn typed(&self, sql: String, parts: &[&Expr]) -> Result<Expression, DefineError> {
         let mut stored = self.untyped(sql, parts)?;
-        expression::infer_type(&mut stored).map_err(|reason| unkept(format!("{}: {reason}", stored.sql)))?;
+        expression::infer_type(&mut stored).map_err(|reason| unmaintainable(format!("{}: {reason}", stored.sql)))?;
         Ok(stored)
     }
 
@@ -198,14 +199,14 @@ impl Translator<'_> {
                 Some(LogicalPlan::Filter(filter)) if !has_cast(conjunct) => split_conjunction(&filter.predicate),
                 _ => Vec::new(),
             };
-            if let [one] = planned.as_slice()
-                && let Some(("event_type", types)) = pushdown::alternatives(one)
+            if let [predicate] = planned.as_slice()
+                && let Some(("event_type", types)) = pushdown::alternatives(predicate)
                 && event_types.is_empty()
             {
                 event_types = types;
                 continue;
             }
-            let simple = planned.iter().map(|one| ExprAnalyzer(self.events).predicates(one));
+            let simple = planned.iter().map(|predicate| ExprAnalyzer(self.events).predicates(predicate));
             match simple.collect::<Result<Vec<_>, _>>() {
                 Ok(simple) if !simple.is_empty() => predicates.extend(simple.into_iter().flatten()),
                 _ => predicates.push(Predicate {
@@ -260,10 +261,10 @@ impl Translator<'_> {
         let value = match (function, argument) {
             (CountDistinct, Some(argument)) if is_column(argument, "player_id") && filter.is_some() => None,
             (CountDistinct, _) => {
-                return Err(unkept("the only supported distinct aggregate is count(distinct player_id)"));
+                return Err(unmaintainable("the only supported distinct aggregate is count(distinct player_id)"));
             }
             (First | Last, _) if filter.is_some() && !aggregate.skips_nulls => {
-                return Err(unkept(format!("{written}: FILTER requires IGNORE NULLS")));
+                return Err(unmaintainable(format!("{written}: FILTER requires IGNORE NULLS")));
             }
             (_, argument) => argument,
         };
@@ -303,7 +304,9 @@ fn without_player_ids(stored: Expression, value: &Expr) -> Result<Expression, De
         is_text && find(value, |expr| is_column(expr, "player_id")).is_some() || is_column(uncast, "player_id");
     // The argument of a count is stored as a boolean.
     if reveals && stored.r#type() != PropertyType::Bool {
-        return Err(unkept(format!("{value} would retain the ids of forgotten players; group by player_id instead")));
+        return Err(unmaintainable(format!(
+            "{value} would retain the ids of forgotten players; group by player_id instead"
+        )));
     }
     Ok(stored)
 }

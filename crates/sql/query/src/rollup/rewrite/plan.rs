@@ -21,12 +21,12 @@ use crate::rollup::{RollupTable, aggregate_type, analyze::unaliased};
 // Internal column names, chosen to be unlikely to collide with a property.
 pub(super) const BUCKET: &str = "bucket #";
 
-pub(super) fn group_name(place: usize) -> String {
-    format!("group #{}", place + 1)
+pub(super) fn group_name(index: usize) -> String {
+    format!("group #{}", index + 1)
 }
 
-pub(super) fn part_name(place: usize) -> String {
-    format!("part #{}", place + 1)
+pub(super) fn part_name(index: usize) -> String {
+    format!("part #{}", index + 1)
 }
 
 pub(super) fn column(name: impl Into<String>) -> Expr {
@@ -54,21 +54,21 @@ pub(super) fn parts(aggregate: &Aggregate) -> Option<Vec<Aggregate>> {
 
 impl AggregateQuery<'_> {
     /// Builds an equivalent plan that reads the rollup instead of the events that it contains.
-    pub(super) fn plan(&self, answer: &RollupMatch) -> Result<LogicalPlan> {
-        let mut all = self.kept_rows(answer)?;
-        let (asked, answered) = (&self.time_ms, &answer.buckets_ms);
-        for edge_ms in [asked.start..answered.start, answered.end..asked.end] {
-            if answer.edges.is_none() && !edge_ms.is_empty() {
-                all = all.union(self.raw_rows(answer, &edge_ms)?)?;
+    pub(super) fn plan(&self, matched: &RollupMatch) -> Result<LogicalPlan> {
+        let mut all = self.rollup_rows(matched)?;
+        let (queried, covered) = (&self.time_ms, &matched.buckets_ms);
+        for edge_ms in [queried.start..covered.start, covered.end..queried.end] {
+            if matched.edges.is_none() && !edge_ms.is_empty() {
+                all = all.union(self.raw_rows(matched, &edge_ms)?)?;
             }
         }
-        let groups: Vec<Expr> = (0..self.groups.len()).map(|place| column(group_name(place))).collect();
+        let groups: Vec<Expr> = (0..self.groups.len()).map(|index| column(group_name(index))).collect();
         let mut aggregates: Vec<Expr> = Vec::new();
-        if answer.is_whole {
-            aggregates.extend((0..self.aggregates.len()).map(|place| column(part_name(place))));
+        if matched.has_same_grouping {
+            aggregates.extend((0..self.aggregates.len()).map(|index| column(part_name(index))));
         } else {
-            let merged = answer.definition.aggregates.iter().enumerate().map(|(place, part)| {
-                let part_of = column(part_name(place));
+            let merged = matched.definition.aggregates.iter().enumerate().map(|(index, part)| {
+                let part_of = column(part_name(index));
                 match part {
                     Aggregate::Min(_) => min(part_of),
                     Aggregate::Max(_) => max(part_of),
@@ -102,12 +102,12 @@ impl AggregateQuery<'_> {
         all.project(shown.collect::<Vec<_>>())?.build()
     }
 
-    fn kept_rows(&self, answer: &RollupMatch) -> Result<LogicalPlanBuilder> {
-        let RollupMatch { definition, tier, buckets_ms, edges, filters, .. } = answer;
+    fn rollup_rows(&self, matched: &RollupMatch) -> Result<LogicalPlanBuilder> {
+        let RollupMatch { definition, tier, buckets_ms, edges, filters, .. } = matched;
         let (views, cache) = (self.events.views.clone(), self.events.cache.clone());
         let rollup = RollupVersions { newest: definition.clone(), earlier: Vec::new() };
         let table = RollupTable::new(views, rollup, *tier, cache);
-        let table = if answer.is_whole { table } else { table.with_sketches() };
+        let table = if matched.has_same_grouping { table } else { table.with_sketches() };
         let (table, buckets_ms) = match edges {
             Some(edges) => (table.of_time(buckets_ms.clone(), edges.clone()), &(i64::MIN..i64::MAX)),
             None => (table, buckets_ms),
@@ -115,7 +115,7 @@ impl AggregateQuery<'_> {
         let rows = LogicalPlanBuilder::scan(definition.table(*tier), provider_as_source(Arc::new(table)), None)?;
         let rows = within(rows, BUCKET, buckets_ms, filters)?;
         let mut shown = Vec::new();
-        for (place, (wanted, expr)) in self.groups.iter().zip(&self.aggregate.group_expr).enumerate() {
+        for (index, (wanted, expr)) in self.groups.iter().zip(&self.aggregate.group_expr).enumerate() {
             let group = match wanted {
                 GroupKey::Times { .. } => {
                     let of_bucket = unaliased(expr).clone().transform(|expr| {
@@ -125,35 +125,35 @@ impl AggregateQuery<'_> {
                     of_bucket?.data
                 }
                 GroupKey::Group(group) => {
-                    let place = definition.groups.iter().position(|known| known == group);
-                    column(group_name(place.unwrap_or_default()))
+                    let index = definition.groups.iter().position(|candidate| candidate == group);
+                    column(group_name(index.unwrap_or_default()))
                 }
             };
-            shown.push((group, group_name(place)));
+            shown.push((group, group_name(index)));
         }
-        shown.extend((0..definition.aggregates.len()).map(|place| (column(part_name(place)), part_name(place))));
+        shown.extend((0..definition.aggregates.len()).map(|index| (column(part_name(index)), part_name(index))));
         rows.project(shown.into_iter().map(|(expr, name)| expr.alias(name)).collect::<Vec<_>>())
     }
 
     /// Aggregates the raw events in `time_ms` into rows with the same columns as the rollup's rows.
-    fn raw_rows(&self, answer: &RollupMatch, time_ms: &Range<i64>) -> Result<LogicalPlan> {
+    fn raw_rows(&self, matched: &RollupMatch, time_ms: &Range<i64>) -> Result<LogicalPlan> {
         let input = within(LogicalPlanBuilder::from(self.aggregate.input.clone()), "event_time", time_ms, &[])?;
-        let aggregates = match answer.is_whole {
+        let aggregates = match matched.has_same_grouping {
             true => self.aggregate.aggr_expr.clone(),
             false => {
                 let parts = self.aggregate.aggr_expr.iter().zip(&self.aggregates);
                 let parts = parts.flat_map(|(expr, of)| raw_parts(expr, of)).enumerate();
-                parts.map(|(place, part)| part.alias(part_name(place))).collect()
+                parts.map(|(index, part)| part.alias(part_name(index))).collect()
             }
         };
         let all = input.aggregate(self.aggregate.group_expr.clone(), aggregates)?;
         let groups = self.groups.len();
-        let shown = all.schema().columns().into_iter().enumerate().map(|(place, column)| {
+        let shown = all.schema().columns().into_iter().enumerate().map(|(index, column)| {
             let column = Expr::Column(column);
-            match place.checked_sub(groups) {
-                None => column.alias(group_name(place)),
-                Some(place) => {
-                    cast(column, aggregate_type(&answer.definition.aggregates[place])).alias(part_name(place))
+            match index.checked_sub(groups) {
+                None => column.alias(group_name(index)),
+                Some(index) => {
+                    cast(column, aggregate_type(&matched.definition.aggregates[index])).alias(part_name(index))
                 }
             }
         });

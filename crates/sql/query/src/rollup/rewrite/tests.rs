@@ -100,14 +100,14 @@ const CONDITIONS: [&str; 13] = [
 
 fn select(groups: &[&str], aggregates: &[&str], conditions: &[&str]) -> String {
     let filter = if conditions.is_empty() { String::new() } else { format!(" WHERE {}", conditions.join(" AND ")) };
-    let by: Vec<_> = (1..=groups.len()).map(|place| place.to_string()).collect();
+    let by: Vec<_> = (1..=groups.len()).map(|index| index.to_string()).collect();
     let by = if by.is_empty() { String::new() } else { format!(" GROUP BY {}", by.join(", ")) };
-    let shown = groups.iter().chain(aggregates).enumerate().map(|(place, expr)| format!("{expr} AS c{place}"));
+    let shown = groups.iter().chain(aggregates).enumerate().map(|(index, expr)| format!("{expr} AS c{index}"));
     format!("SELECT {} FROM events{filter}{by}", shown.collect::<Vec<_>>().join(", "))
 }
 
 /// Returns the query's SQL and whether it is rewritten to use a rollup.
-async fn asked(world: &Fixture, groups: &[&str], aggregates: &[&str], conditions: &[&str]) -> (String, bool) {
+async fn build_query(world: &Fixture, groups: &[&str], aggregates: &[&str], conditions: &[&str]) -> (String, bool) {
     let sql = select(groups, aggregates, conditions);
     let plan = world.ordered(&format!("EXPLAIN {sql}")).await.concat();
     (sql, plan.contains("TableScan: r") || plan.contains("TableScan: hourly"))
@@ -118,14 +118,14 @@ proptest! {
 
     /// Any query returns the same result as over the raw events (P4, rollup = raw).
     #[test]
-    fn rollups_answer_as_the_events_do(
+    fn rewritten_queries_equal_raw_queries(
         groups in subsequence(GROUPS.to_vec(), 0..3),
         aggregates in subsequence(AGGREGATES.to_vec(), 1..4),
         conditions in subsequence(CONDITIONS.to_vec(), 0..3),
     ) {
         let (runtime, world) = &*WORLD;
         runtime.block_on(async {
-            let (sql, _) = asked(world, &groups, &aggregates, &conditions).await;
+            let (sql, _) = build_query(world, &groups, &aggregates, &conditions).await;
             let raw = world.raw(&sql).await;
             prop_assert_eq!(&world.rows(&sql).await, &raw, "{}", sql);
             // Force the edge events to be scanned, as happens when there are many.
@@ -143,7 +143,7 @@ proptest! {
     /// Any rollup returns the same result as the raw events (P4, rollup = raw), for a subset of its groups and
     /// aggregates and any bucket width.
     #[test]
-    fn any_rollup_answers_as_the_events_do(
+    fn rewrites_to_random_rollups_equal_raw_queries(
         tiers in subsequence(vec!["1 minute", "10 minutes", "1 hour", "1 day"], 1..4),
         (groups, some_groups) in with_some(&GROUPS[..3], 0),
         (aggregates, some_aggregates) in with_some(&AGGREGATES[..12], 1),
@@ -186,8 +186,8 @@ fn sketches_are_merged_over_buckets_and_groups() {
             (["approx_quantile(price, 0.9)", "avg(price)"], ["event_type IN ('buy', 'kill')", "price > 3"]),
         ] {
             runtime.block_on(async {
-                let (sql, is_answered) = asked(world, groups, &aggregates, &conditions).await;
-                assert!(is_answered, "{sql}");
+                let (sql, uses_rollup) = build_query(world, groups, &aggregates, &conditions).await;
+                assert!(uses_rollup, "{sql}");
                 // The sketches count this few players exactly.
                 let exact = sql.replace("approx_distinct(", "count(distinct ");
                 assert_eq!(world.rows(&sql).await, world.raw(&exact).await, "{sql}");
@@ -198,7 +198,7 @@ fn sketches_are_merged_over_buckets_and_groups() {
 
 /// Checks which rollup is chosen, that its widest usable tier is used, and when raw events are still scanned.
 #[test]
-fn the_widest_buckets_answer() {
+fn the_rewrite_prefers_the_widest_buckets() {
     let (runtime, world) = &*WORLD;
     // Returns the scanned tables twice: with the edge events folded, and with them scanned.
     let from = |groups: &[&str], aggregates: &[&str], conditions: &[&str]| {
@@ -207,7 +207,7 @@ fn the_widest_buckets_answer() {
             scans.map(str::to_owned).collect::<Vec<_>>().join(", ")
         };
         runtime.block_on(async {
-            let (sql, _) = asked(world, groups, aggregates, conditions).await;
+            let (sql, _) = build_query(world, groups, aggregates, conditions).await;
             let sql = format!("EXPLAIN {sql}");
             let few = world.ordered(&sql).await.concat();
             let many = world.with_setting("galoo.folded_events_max", "0", &sql).await.concat();
@@ -233,7 +233,7 @@ fn the_widest_buckets_answer() {
 
 /// EXPLAIN shows why events are scanned and how much was read, or how many events a rollup has not materialized.
 #[test]
-fn a_plan_says_why_no_rollup_answers() {
+fn explain_reports_why_no_rollup_matches() {
     let (runtime, world) = &*WORLD;
     let explain = |sql: &str| runtime.block_on(async { world.ordered(&format!("EXPLAIN {sql}")).await.concat() });
     let plan = explain("SELECT item, stddev(price) FROM events GROUP BY 1");
@@ -253,7 +253,7 @@ fn a_plan_says_why_no_rollup_answers() {
 
 /// Covers queries that the rule must skip, and rewritten aggregates nested in larger plans.
 #[test]
-fn other_queries_are_answered_as_before() {
+fn the_rewrite_preserves_results_of_other_queries() {
     let (runtime, world) = &*WORLD;
     for sql in [
         "SELECT DISTINCT event_type FROM events",
@@ -270,14 +270,14 @@ fn other_queries_are_answered_as_before() {
         "SELECT count(*) FROM events WHERE event_time > '2000-01-01'",
         "SELECT event_type, sum(count(*)) OVER (ORDER BY event_type) FROM events GROUP BY 1",
     ] {
-        let (answered, raw) = runtime.block_on(async { (world.rows(sql).await, world.raw(sql).await) });
-        assert_eq!(answered, raw, "{sql}");
+        let (rewritten, raw) = runtime.block_on(async { (world.rows(sql).await, world.raw(sql).await) });
+        assert_eq!(rewritten, raw, "{sql}");
     }
 }
 
 /// After cache warming, a repeated query sees new events without having to fold them.
 #[tokio::test]
-async fn a_rollup_that_is_read_again_is_kept_warm() {
+async fn repeated_rollup_reads_enable_cache_warming() {
     let mut world = world_with(&ROLLUPS[..1]).await;
     let (cache, sql) = (world.queries.cache.clone(), "SELECT sum(n) AS n FROM r1_1d");
     for expected in [0, 1] {
@@ -298,7 +298,7 @@ async fn a_rollup_that_is_read_again_is_kept_warm() {
 
 /// A bucket with too many players to count exactly has an estimate, which only `approx_distinct` may use.
 #[tokio::test]
-async fn an_estimate_answers_whoever_takes_one() {
+async fn only_approx_distinct_uses_estimated_player_counts() {
     let mut world = Fixture::empty();
     let players = 1_500;
     world.append((0..players).map(|player| event(&format!("p{player}"), player, "login", "")).collect());
@@ -306,11 +306,11 @@ async fn an_estimate_answers_whoever_takes_one() {
     world.define(1, "hourly", select).await.expect("defined");
     world.materialize();
     let hour = ["time_bucket('1 hour', event_time)"];
-    let (exact, is_answered) = asked(&world, &hour, &["count(distinct player_id)"], &[]).await;
-    assert!(!is_answered);
+    let (exact, uses_rollup) = build_query(&world, &hour, &["count(distinct player_id)"], &[]).await;
+    assert!(!uses_rollup);
     assert!(world.rows(&exact).await[0].contains(&format!(" {players} ")));
-    let (estimate, is_answered) = asked(&world, &hour, &["approx_distinct(player_id)"], &[]).await;
-    assert!(is_answered);
+    let (estimate, uses_rollup) = build_query(&world, &hour, &["approx_distinct(player_id)"], &[]).await;
+    assert!(uses_rollup);
     let row = world.rows(&estimate).await.concat();
     let found: i64 = row.split('|').nth(2).and_then(|cell| cell.trim().parse().ok()).expect("a number");
     assert!((found - players).abs() < players / 20, "{found}");

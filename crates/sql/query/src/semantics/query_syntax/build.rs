@@ -91,7 +91,7 @@ impl VisitorMut for Substitution<'_> {
     fn post_visit_table_factor(&mut self, table: &mut TableFactor) -> ControlFlow<Self::Break> {
         if let TableFactor::Table { name, alias, .. } = table
             && let Some(name) = tree::last_name(name)
-            && let Some(index) = self.tables.iter().position(|(known, _)| *known == name)
+            && let Some(index) = self.tables.iter().position(|(placeholder, _)| *placeholder == name)
         {
             let (subquery, alias) = (Box::new(self.tables.swap_remove(index).1), alias.take());
             *table = TableFactor::Derived { lateral: false, subquery, alias, sample: None };

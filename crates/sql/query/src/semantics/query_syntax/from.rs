@@ -16,7 +16,7 @@ use super::{
     order::Order,
     references::constraint,
     scope::{Columns, Scope},
-    set_functions::{self, Place},
+    set_functions::{self, FromPosition},
     tree::{self, error, unsupported},
 };
 use crate::{
@@ -41,7 +41,7 @@ impl Rewriter<'_> {
         let outer = self.with.len();
         for cte in &mut with.cte_tables {
             let name = spelled(&cte.alias.name);
-            let planned_name = match self.with.iter().rposition(|known| known.name == name) {
+            let planned_name = match self.with.iter().rposition(|enclosing| enclosing.name == name) {
                 Some(index) if index >= outer => {
                     return Err(error(
                         sqlstate::DUPLICATE_ALIAS,
@@ -60,14 +60,15 @@ impl Rewriter<'_> {
                 stop_if(tree::is_call(expr, &["random", "gen_random_uuid", "uuid"]))
             });
             let naming = self.naming(Some(&cte.alias), &name);
-            let mut known = WithQuery { name, planned_name, columns: Columns::default(), is_volatile: false, uses: 0 };
+            let mut with_query =
+                WithQuery { name, planned_name, columns: Columns::default(), is_volatile: false, uses: 0 };
             let columns = if is_recursive {
                 if cte.query.limit_clause.is_some() || cte.query.fetch.is_some() {
                     return Err(unsupported("LIMIT or OFFSET in a recursive query"));
                 }
                 let names = cte.alias.columns.iter().map(|column| spelled(&column.name));
                 let columns = Columns { is_complete: false, ..Columns::of(names) };
-                let (name, planned_name) = (known.name.clone(), known.planned_name.clone());
+                let (name, planned_name) = (with_query.name.clone(), with_query.planned_name.clone());
                 self.with.push(WithQuery { name, planned_name, columns, is_volatile: false, uses: 0 });
                 let columns = self.query(&mut cte.query, naming, Order::Ignored)?;
                 self.with.pop();
@@ -81,9 +82,9 @@ impl Rewriter<'_> {
                 }
                 columns
             };
-            known.columns = rename(columns, Some(&mut cte.alias));
-            known.is_volatile = is_volatile.is_break();
-            self.with.push(known);
+            with_query.columns = rename(columns, Some(&mut cte.alias));
+            with_query.is_volatile = is_volatile.is_break();
+            self.with.push(with_query);
         }
         Ok(())
     }
@@ -98,7 +99,7 @@ impl Rewriter<'_> {
         if let [TableWithJoins { relation, joins }] = &mut *tables
             && joins.is_empty()
         {
-            return self.table(relation, Place::Alone, order);
+            return self.table(relation, FromPosition::Alone, order);
         }
         let mut scope = Scope::default();
         for table in tables {
@@ -108,20 +109,22 @@ impl Rewriter<'_> {
     }
 
     fn joins(&mut self, table: &mut TableWithJoins) -> Result<Scope> {
-        let mut scope = self.table(&mut table.relation, Place::Lateral, Order::Ignored)?;
+        let mut scope = self.table(&mut table.relation, FromPosition::Lateral, Order::Ignored)?;
         for join in &mut table.joins {
-            let place = match join.join_operator {
-                JoinOperator::Right(_) | JoinOperator::RightOuter(_) | JoinOperator::FullOuter(_) => Place::Preserved,
-                _ => Place::Lateral,
+            let position = match join.join_operator {
+                JoinOperator::Right(_) | JoinOperator::RightOuter(_) | JoinOperator::FullOuter(_) => {
+                    FromPosition::Preserved
+                }
+                _ => FromPosition::Lateral,
             };
-            let right = self.table(&mut join.relation, place, Order::Ignored)?;
+            let right = self.table(&mut join.relation, position, Order::Ignored)?;
             self.subqueries(&mut join.join_operator)?;
             scope = scope.join(right, &mut join.join_operator, self.build)?;
         }
         Ok(scope)
     }
 
-    fn table(&mut self, table: &mut TableFactor, place: Place, order: Order) -> Result<Scope> {
+    fn table(&mut self, table: &mut TableFactor, position: FromPosition, order: Order) -> Result<Scope> {
         match table {
             TableFactor::Table { sample: Some(_), .. } | TableFactor::Derived { sample: Some(_), .. } => Err(error(
                 sqlstate::FEATURE_NOT_SUPPORTED,
@@ -149,11 +152,11 @@ impl Rewriter<'_> {
                 select.from[0].joins = mem::take(&mut table_with_joins.joins);
                 let (subquery, alias) = (Box::new(build::select_query(select)), alias.take());
                 *table = TableFactor::Derived { lateral: false, subquery, alias, sample: None };
-                self.table(table, place, Order::Ignored)
+                self.table(table, position, Order::Ignored)
             }
             _ => {
                 self.subqueries(table)?;
-                set_functions::in_from(table, place, &self.references, self.build)
+                set_functions::in_from(table, position, &self.references, self.build)
             }
         }
     }
@@ -200,7 +203,7 @@ fn rename(columns: Columns, alias: Option<&mut TableAlias>) -> Columns {
         if columns.extra.contains(name) {
             return Some(name.clone());
         }
-        let index = columns.names.iter().position(|known| known.as_ref() == Some(name))?;
+        let index = columns.names.iter().position(|column| column.as_ref() == Some(name))?;
         names.get(index).filter(|_| columns.is_complete).cloned()
     };
     let order: Option<Vec<_>> = columns.order.iter().map(|(name, options)| Some((renamed(name)?, *options))).collect();

@@ -155,7 +155,7 @@ fn bind<'a, const N: usize>(call: &'a Function, names: [&str; N]) -> Result<[Opt
             FunctionArg::Named { name, arg, .. } => (Some(spelled(name)), arg),
             FunctionArg::ExprNamed { name, arg, .. } => (tree::identifier(name), arg),
         };
-        let index = names.iter().position(|known| Some(*known) == name.as_deref());
+        let index = names.iter().position(|parameter| Some(*parameter) == name.as_deref());
         let (Some(index), FunctionArgExpr::Expr(value)) = (index, value) else {
             return Err(error(
                 sqlstate::UNDEFINED_FUNCTION,

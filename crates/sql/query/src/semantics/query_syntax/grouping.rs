@@ -99,7 +99,7 @@ impl Expansion<'_> {
             }
             _ => {
                 let key = tree::item_at(self.items, expr).unwrap_or(expr);
-                let index = self.keys.iter().position(|known| tree::same(known, key)).unwrap_or(self.keys.len());
+                let index = self.keys.iter().position(|existing| tree::same(existing, key)).unwrap_or(self.keys.len());
                 at_most(index + 1, KEYS_MAX, "expressions in grouping sets")?;
                 if index == self.keys.len() {
                     self.keys.push(key.clone());

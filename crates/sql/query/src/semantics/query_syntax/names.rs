@@ -30,7 +30,7 @@ const CAST_TYPES_MAX: usize = 64;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Naming {
     /// None, because no other query refers to the columns by name.
-    Kept,
+    Unchanged,
     /// Those whose name the statement uses.
     Referenced,
     All,
@@ -118,8 +118,9 @@ pub(super) fn name_columns(select: &mut Select, inputs: &Inputs, naming: Naming)
         let Some(name) = tree::item_name(item) else { continue };
         let table = tree::item_expr(item).and_then(tree::column).filter(|_| tree::is_plain(item)).and_then(|own| own.0);
         // A final result can have `a.x` and `b.x`.
-        let is_apart =
-            |other: &Option<String>| naming == Naming::Kept && table.is_some() && other.is_some() && *other != table;
+        let is_apart = |other: &Option<String>| {
+            naming == Naming::Unchanged && table.is_some() && other.is_some() && *other != table
+        };
         let earlier = seen.entry(name.clone()).or_default();
         if inputs.is_shown(table.as_ref(), &name) || !earlier.iter().all(is_apart) {
             build::set_alias(item, &taken.unique(&name));
@@ -231,7 +232,7 @@ fn cast_type(expr: &Expr) -> Option<&DataType> {
 
 fn mark_cast(expr: &mut Expr, types: &mut Vec<DataType>) -> Result<bool> {
     let Some(data_type) = cast_type(expr) else { return Ok(true) };
-    let index = types.iter().position(|known| known == data_type).unwrap_or(types.len());
+    let index = types.iter().position(|existing| existing == data_type).unwrap_or(types.len());
     tree::at_most(index + 1, CAST_TYPES_MAX, "types in the casts of a grouped query")?;
     if index == types.len() {
         types.push(data_type.clone());

@@ -334,7 +334,7 @@ fn align(mut rest: Vec<Expr>, order_by: &mut Vec<OrderByExpr>) -> Vec<Expr> {
 pub(super) fn by_outputs(keys: &[OrderByExpr], columns: &Columns) -> Option<Vec<(String, OrderByOptions)>> {
     let name = |key: &Expr| match tree::ordinal(key) {
         Some(position) => columns.names.get(position.checked_sub(1)?).filter(|_| columns.is_complete)?.clone(),
-        None => tree::identifier(key).filter(|name| columns.names.iter().flatten().any(|known| known == name)),
+        None => tree::identifier(key).filter(|name| columns.names.iter().flatten().any(|output| output == name)),
     };
     keys.iter().map(|key| Some((name(&key.expr)?, key.options))).collect()
 }

@@ -111,8 +111,9 @@ impl Rows<'_> {
             }
             Expr::Between { negated, low, high, .. } => {
                 let (Some(low), Some(high)) = (fields(low), fields(high)) else { return Ok(None) };
-                let (above, below) = (self.compare(&row, &GtEq, &low)?, self.compare(&row, &LtEq, &high)?);
-                negate_if(*negated, build::binary(above, And, below))
+                let lower_bound = self.compare(&row, &GtEq, &low)?;
+                let upper_bound = self.compare(&row, &LtEq, &high)?;
+                negate_if(*negated, build::binary(lower_bound, And, upper_bound))
             }
             Expr::InList { list, negated, .. } => {
                 let Some(list) = list.iter().map(fields).collect::<Option<Vec<_>>>() else { return Ok(None) };

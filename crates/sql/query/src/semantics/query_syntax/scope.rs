@@ -73,7 +73,7 @@ impl Relation {
     }
 
     fn has(&self, name: &str) -> bool {
-        self.columns.names.iter().flatten().chain(&self.columns.extra).any(|known| known == name)
+        self.columns.names.iter().flatten().chain(&self.columns.extra).any(|column| column == name)
     }
 
     /// Returns the item that stands for this relation's part of `*`.
@@ -221,7 +221,7 @@ impl Scope {
             let mut matching = self.parts.iter().enumerate().filter(|(_, part)| test(part)).map(|(index, _)| index);
             matching.next().filter(|_| matching.next().is_none())
         };
-        let index = position(&|part| matches!(part, Part::Merged(known, _) if known == name))
+        let index = position(&|part| matches!(part, Part::Merged(merged_name, _) if merged_name == name))
             .or_else(|| position(&|part| matches!(part, Part::Relation(relation) if relation.has(name))))
             .or_else(|| position(&|part| matches!(part, Part::Relation(relation) if !relation.columns.is_complete)))
             .filter(|_| !self.is_opaque)?;
@@ -248,8 +248,8 @@ impl Scope {
                 return Err(unsupported(UNKNOWN_MERGE));
             }
             for part in &self.parts {
-                if let Part::Merged(known, value) = part
-                    && *known == name
+                if let Part::Merged(merged_name, value) = part
+                    && *merged_name == name
                 {
                     *expr = build.copy::<Expr>(value)?;
                 }

@@ -29,7 +29,7 @@ const SERIES: &str = "generate_series";
 
 /// The position of a table in its `FROM` clause.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Place {
+pub(super) enum FromPosition {
     Alone,
     /// It may refer to the tables before it.
     Lateral,
@@ -229,7 +229,7 @@ impl Call {
 /// Rewrites a function call in `FROM`, and returns its columns.
 pub(super) fn in_from(
     table: &mut TableFactor,
-    place: Place,
+    position: FromPosition,
     references: &References,
     build: &Builder,
 ) -> Result<Scope> {
@@ -271,8 +271,8 @@ pub(super) fn in_from(
         if call.name == SERIES && !is_named {
             "value".clone_into(&mut names[0]);
         } else if call.name == SERIES {
-            let has_value =
-                references.has_qualified(&relation, "value") || (place == Place::Alone && references.has("value"));
+            let has_value = references.has_qualified(&relation, "value")
+                || (position == FromPosition::Alone && references.has("value"));
             extra.extend(has_value.then(|| "value".to_owned()));
         } else if is_named {
             extra.push(relation.clone());
@@ -298,7 +298,7 @@ pub(super) fn in_from(
     }
     let items = values.into_iter().zip(names.iter().chain(&extra)).map(|(value, name)| build::aliased(value, name));
     *table = TableFactor::Derived {
-        lateral: has_columns && place == Place::Lateral,
+        lateral: has_columns && position == FromPosition::Lateral,
         subquery: Box::new(build::select_query(build::select(items.collect(), tables))),
         alias: Some(build::table_alias(&relation, &[])),
         sample: None,

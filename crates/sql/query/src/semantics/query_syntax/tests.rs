@@ -256,7 +256,7 @@ fn the_columns_of_tables_are_used_if_known() {
 }
 
 #[test]
-fn an_ordinary_query_is_left_alone() {
+fn an_ordinary_query_is_not_rewritten() {
     let sql = "select item, count(*) from events e where price > 1 group by 1 having count(*) > 1 limit 3";
     let mut statement = parse(sql);
     rewrite(&mut statement, &|_| None).unwrap();

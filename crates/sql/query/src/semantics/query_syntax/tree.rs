@@ -32,12 +32,12 @@ pub(super) fn unsupported(feature: impl Display) -> DataFusionError {
     DataFusionError::External(Box::new(galoo_pgtypes::Error::unsupported(feature)))
 }
 
-/// Fails if `count` exceeds `max`. `what` is a plural noun phrase.
-pub(super) fn at_most(count: usize, max: usize, what: &str) -> Result<()> {
+/// Fails if `count` exceeds `max`. `subject` is a plural noun phrase.
+pub(super) fn at_most(count: usize, max: usize, subject: &str) -> Result<()> {
     if count <= max {
         Ok(())
     } else {
-        Err(error(sqlstate::STATEMENT_TOO_COMPLEX, format!("{TOO_COMPLEX}: it has more than {max} {what}")))
+        Err(error(sqlstate::STATEMENT_TOO_COMPLEX, format!("{TOO_COMPLEX}: it has more than {max} {subject}")))
     }
 }
 
@@ -190,7 +190,7 @@ pub(super) fn is_aggregate(expr: &Expr) -> bool {
             || !function.within_group.is_empty()
             || name.ends_with("_agg")
             || AGGREGATE_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
-            || AGGREGATES.split(' ').any(|known| known == name))
+            || AGGREGATES.split(' ').any(|aggregate| aggregate == name))
 }
 
 pub(super) fn is_grouped(select: &Select) -> bool {

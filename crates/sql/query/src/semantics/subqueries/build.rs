@@ -55,16 +55,16 @@ impl Context {
         .map(drop)
     }
 
-    /// Projects the columns `kept`, followed by `exprs` under new names. Returns references to the new columns.
+    /// Projects the columns `retained`, followed by `exprs` under new names. Returns references to the new columns.
     pub(super) fn select(
         &self,
         plan: LogicalPlan,
-        kept: Vec<Column>,
+        retained: Vec<Column>,
         exprs: Vec<Expr>,
     ) -> Result<(LogicalPlan, Vec<Expr>)> {
         let added: Vec<Column> = exprs.iter().map(|_| self.column()).collect();
         let exprs = exprs.into_iter().zip(&added).map(|(expr, column)| named(expr, column));
-        let plan = project(plan, kept.into_iter().map(Expr::Column).chain(exprs).collect())?;
+        let plan = project(plan, retained.into_iter().map(Expr::Column).chain(exprs).collect())?;
         Ok((plan, added.into_iter().map(Expr::Column).collect()))
     }
 
@@ -73,8 +73,8 @@ impl Context {
         if exprs.is_empty() {
             return Ok((plan, exprs));
         }
-        let kept = plan.schema().columns();
-        self.select(plan, kept, exprs)
+        let retained = plan.schema().columns();
+        self.select(plan, retained, exprs)
     }
 
     /// Adds a column that numbers the rows of each partition from 1, and returns a reference to it.
@@ -154,7 +154,7 @@ pub(super) fn depends_on(plan: &LogicalPlan, scope: &DFSchema) -> bool {
 
 /// Moves an expression from a subquery to the outer query: the columns of `input` become `values`, and outer references
 /// to `scope` become columns.
-pub(super) fn pull_up(expr: &Expr, input: &DFSchema, values: &[Expr], scope: &DFSchema) -> Result<Expr> {
+pub(super) fn inline_columns(expr: &Expr, input: &DFSchema, values: &[Expr], scope: &DFSchema) -> Result<Expr> {
     let moved = expr.clone().unalias().transform_up(|expr| match expr {
         Expr::Column(column) => Ok(Transformed::yes(nth(values, input.index_of_column(&column)?)?)),
         Expr::OuterReferenceColumn(_, column) if has_column(scope, &column) => {

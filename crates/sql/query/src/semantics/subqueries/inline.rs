@@ -11,7 +11,7 @@ use datafusion::{
 };
 
 use super::{
-    build::{self, nth, pull_up, unsupported},
+    build::{self, inline_columns, nth, unsupported},
     keyed::with_empty_results,
     outer::Outer,
 };
@@ -58,11 +58,11 @@ impl Outer<'_> {
             LogicalPlan::SubqueryAlias(alias) => self.inline(&alias.input, has_elements),
             LogicalPlan::Projection(projection) => {
                 let (input, values) = (projection.input.schema(), self.inline_stored(&projection.input, has_elements)?);
-                projection.expr.iter().map(|expr| pull_up(expr, input, &values, self.plan.schema())).collect()
+                projection.expr.iter().map(|expr| inline_columns(expr, input, &values, self.plan.schema())).collect()
             }
             LogicalPlan::Filter(filter) => {
                 let values = self.inline_stored(&filter.input, has_elements)?;
-                let predicate = pull_up(&filter.predicate, filter.input.schema(), &values, self.plan.schema())?;
+                let predicate = inline_columns(&filter.predicate, filter.input.schema(), &values, self.plan.schema())?;
                 self.plan = build::filter(self.plan.clone(), vec![predicate])?;
                 Ok(values)
             }
@@ -78,9 +78,9 @@ impl Outer<'_> {
     }
 
     fn inline_unnest(&mut self, unnest: &Unnest, has_elements: Option<&mut Option<Expr>>) -> Result<Vec<Expr>> {
-        let (below, here) =
+        let (input_elements, own_elements) =
             if unnest.list_type_columns.is_empty() { (has_elements, None) } else { (None, has_elements) };
-        let values = self.inline(&unnest.input, below)?;
+        let values = self.inline(&unnest.input, input_elements)?;
         let outer_width = self.plan.schema().fields().len();
         let values = self.append(values)?;
         let renamed = |column: &Column| -> Result<Column> {
@@ -93,7 +93,7 @@ impl Outer<'_> {
             recursion.input_column = renamed(&recursion.input_column)?;
             recursion.output_column = self.context.column();
         }
-        if let Some(has_elements) = here {
+        if let Some(has_elements) = own_elements {
             let lists = unnest.list_type_columns.iter().filter_map(|(index, _)| values.get(*index));
             let is_filled = lists.map(|list| array_length(list.clone()).gt(lit(0_u64))).reduce(Expr::or);
             *has_elements = is_filled.map(|is_filled| self.stored(is_filled)).transpose()?;

@@ -39,10 +39,10 @@ pub(super) fn filter_before_lateral(filter: Filter) -> Result<LogicalPlan> {
         Expr::Column(column) => !has_column(join.left.schema(), column),
         other => other.is_volatile_node() || subquery_of(other).is_some(),
     };
-    let (above, below): (Vec<_>, Vec<_>) =
+    let (after_join, before_join): (Vec<_>, Vec<_>) =
         split_conjunction_owned(filter.predicate).into_iter().partition(|conjunct| contains(conjunct, must_stay));
-    join.left = Arc::new(build::filter(join.left.as_ref().clone(), below)?);
-    build::filter(LogicalPlan::Join(join), above)
+    join.left = Arc::new(build::filter(join.left.as_ref().clone(), before_join)?);
+    build::filter(LogicalPlan::Join(join), after_join)
 }
 
 fn can_be_lateral(join: &Join) -> bool {
@@ -101,8 +101,8 @@ fn lateral(
     }
     let keyed = outer.unnest(|unnester| unnester.unnest(right))?;
     conditions.extend(keyed.matches_outer(outer.plan.schema())?);
-    let kept = names.into_iter().chain(keyed.key_columns()).collect();
-    build::join(outer.plan, build::keep(keyed.plan, kept)?, kind, conditions)
+    let retained = names.into_iter().chain(keyed.key_columns()).collect();
+    build::join(outer.plan, build::keep(keyed.plan, retained)?, kind, conditions)
 }
 
 /// Plans an outer join as `preserved LEFT JOIN LATERAL (SELECT * FROM other WHERE conditions) ON true`.

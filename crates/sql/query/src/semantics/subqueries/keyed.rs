@@ -120,7 +120,7 @@ fn substitute_all(exprs: Vec<Expr>, keys: &[Key]) -> Result<Vec<Expr>> {
 
 /// Returns a parameter as an expression of the outer query.
 fn outer_value(parameter: &Expr, scope: &DFSchema) -> Result<Expr> {
-    build::pull_up(parameter, &DFSchema::empty(), &[], scope)
+    build::inline_columns(parameter, &DFSchema::empty(), &[], scope)
 }
 
 /// Replaces the nulls that an outer join put in place of a missing group with each aggregate's result for no rows.
@@ -193,8 +193,8 @@ impl<'a> Unnester<'a> {
             LogicalPlan::Window(window) => self.window(window),
             LogicalPlan::Distinct(Distinct::All(rows)) => {
                 let input = self.unnest(rows)?;
-                let kept = rows.schema().columns().into_iter().chain(input.key_columns()).collect();
-                let distinct = Distinct::All(Arc::new(build::keep(input.plan, kept)?));
+                let retained = rows.schema().columns().into_iter().chain(input.key_columns()).collect();
+                let distinct = Distinct::All(Arc::new(build::keep(input.plan, retained)?));
                 Ok(Keyed::unordered(LogicalPlan::Distinct(distinct), input.keys))
             }
             LogicalPlan::Distinct(Distinct::On(distinct)) => self.unnest(&self.context.distinct_as_window(distinct)?),
@@ -264,12 +264,12 @@ impl<'a> Unnester<'a> {
                 all.push(parameter);
             }
         }
-        let known = input.keys.len();
-        if all.len() > known {
+        let existing_keys = input.keys.len();
+        if all.len() > existing_keys {
             let domain = self.domain(all)?;
             let conditions = domain.matches(&input)?;
             input.plan = build::join(domain.plan, input.plan, JoinType::Inner, conditions)?;
-            input.keys.extend(domain.keys.into_iter().skip(known));
+            input.keys.extend(domain.keys.into_iter().skip(existing_keys));
         }
         Ok(input)
     }

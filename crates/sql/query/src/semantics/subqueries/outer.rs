@@ -21,7 +21,7 @@ use datafusion::{
 use galoo_pgtypes::sqlstate;
 
 use super::{
-    build::{self, Context, case, columns, contains, depends_on, nth, pull_up, unsupported},
+    build::{self, Context, case, columns, contains, depends_on, inline_columns, nth, unsupported},
     checked::checked,
     keyed::{Keyed, Unnester},
     needs_join, repeatable,
@@ -39,14 +39,14 @@ pub(super) struct Outer<'a> {
 
 /// Keeps the rows of `input` that satisfy all `conjuncts`, which may have subqueries.
 pub(super) fn filter(context: &Context, input: LogicalPlan, conjuncts: Vec<Expr>) -> Result<LogicalPlan> {
-    let kept = input.schema().columns();
+    let retained = input.schema().columns();
     let (late, early): (Vec<_>, Vec<_>) =
         conjuncts.into_iter().partition(|conjunct| contains(conjunct, needs_join) || conjunct.is_volatile());
     let mut outer = Outer::new(context, build::filter(input, early)?);
     for conjunct in late {
         outer.require(conjunct)?;
     }
-    build::keep(outer.plan, kept)
+    build::keep(outer.plan, retained)
 }
 
 /// Converts a scalar subquery into a plan with exactly one row: null without rows, and an error with several.
@@ -61,7 +61,7 @@ pub(super) fn single_row(context: &Context, plan: LogicalPlan) -> Result<Logical
     let (rows, mut calls, mut picked) = (context.column(), Vec::new(), Vec::<(Column, Column)>::new());
     let value = value.transform_up(|expr| {
         let Expr::Column(column) = &expr else { return Ok(Transformed::no(expr)) };
-        if let Some((_, name)) = picked.iter().find(|(known, _)| known == column) {
+        if let Some((_, name)) = picked.iter().find(|(source, _)| source == column) {
             return Ok(Transformed::yes(Expr::Column(name.clone())));
         }
         let name = context.column();
@@ -114,7 +114,7 @@ impl<'a> Outer<'a> {
             if !needs_join(&expr) {
                 return Ok(Transformed::no(expr));
             }
-            if let Some((_, value)) = self.replaced.iter().find(|(known, _)| *known == expr) {
+            if let Some((_, value)) = self.replaced.iter().find(|(original, _)| *original == expr) {
                 return Ok(Transformed::yes(value.clone()));
             }
             let value = self.value(&expr)?;
@@ -237,17 +237,17 @@ impl<'a> Outer<'a> {
             self.plan = build::filter(self.plan.clone(), vec![predicate])?;
             return Ok(());
         }
-        let (selected, below) = match plan {
+        let (selected, inner_plan) = match plan {
             LogicalPlan::Projection(select) => (select.expr.clone(), select.input.as_ref()),
             other => (columns(other), other),
         };
-        let (right, element, mut conditions) = match below {
+        let (right, element, mut conditions) = match inner_plan {
             // A correlated filter at the top is the join condition, whatever its operators are.
             LogicalPlan::Filter(filter) if !depends_on(&filter.input, &scope) => {
                 let input = filter.input.as_ref();
                 let (right, values) = self.context.select(input.clone(), Vec::new(), columns(input))?;
-                let pull_up = |expr: &Expr| pull_up(expr, input.schema(), &values, &scope);
-                (right, selected.first().map(pull_up).transpose()?, vec![pull_up(&filter.predicate)?])
+                let inline_columns = |expr: &Expr| inline_columns(expr, input.schema(), &values, &scope);
+                (right, selected.first().map(inline_columns).transpose()?, vec![inline_columns(&filter.predicate)?])
             }
             _ => {
                 let keyed = self.unnest(|unnester| unnester.unnest(plan))?;
