@@ -71,7 +71,9 @@ impl Header {
         let parse = |row| {
             let (version, rest) = take(HEADER, row)?;
             let (cells, mut rest) = rest.split_first_chunk::<4>()?;
-            let (bytes, first, last) = (take_u64(&mut rest)?, take_u64(&mut rest)?, take_u64(&mut rest)?);
+            let bytes = take_u64(&mut rest)?;
+            let first = take_u64(&mut rest)?;
+            let last = take_u64(&mut rest)?;
             let cells = u32::from_be_bytes(*cells);
             let header = Self { version, cells, bytes, expires_first: Hlc(first), expires_last: Hlc(last) };
             rest.is_empty().then_some(header)

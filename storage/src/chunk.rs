@@ -96,7 +96,8 @@ impl<'a> Run<'a> {
             usize::try_from(u32::from_be_bytes(length)).ok()
         }
         let rest = &mut self.rest;
-        let (time_ms, ingest) = (key::take_u64(rest)?.cast_signed(), Hlc(key::take_u64(rest)?));
+        let time_ms = key::take_u64(rest)?.cast_signed();
+        let ingest = Hlc(key::take_u64(rest)?);
         let [player, event_type, properties] = [length(rest)?, length(rest)?, length(rest)?];
         // Validate the three strings in one call: UTF-8 validation is cheap per byte but has a high setup cost.
         let texts = rest.split_off(..player.checked_add(event_type)?.checked_add(properties)?)?;

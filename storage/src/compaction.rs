@@ -97,18 +97,22 @@ pub enum Choice {
 pub fn choose(policy: &Policy, open: &record::Chunk, chunks: &[record::Chunk], now: Hlc) -> Vec<Choice> {
     let age_ms = |since: u64| now.millis().saturating_sub(Hlc(since).millis());
     let mut choices = Vec::new();
+
     let events = (open.last_seq + 1).saturating_sub(open.first_seq);
     let is_full = open.bytes >= policy.seal_bytes || events >= policy.seal_events;
     if events > 0 && (is_full || age_ms(open.opened_hlc) >= policy.seal_age_ms) {
         choices.push(Choice::Seal(ChunkId(open.id)));
     }
+
     if let Some(first) = chunks.first() {
+        // Always take the first chunk, so that an oversized chunk cannot block the ones after it.
         let mut bytes = 0;
         let fits = chunks.iter().take_while(|chunk| {
             bytes += chunk.bytes;
             chunk.id == first.id || bytes <= policy.segment_bytes_max
         });
         let taken: Vec<_> = fits.collect();
+        debug_assert!(!taken.is_empty(), "the first chunk is always taken");
         let bytes: u64 = taken.iter().map(|chunk| chunk.bytes).sum();
         if let Some(last) = taken.last()
             && (bytes >= policy.segment_bytes_min || age_ms(first.sealed_hlc) >= policy.segment_age_ms)
@@ -169,6 +173,8 @@ pub fn build_segment(
         Source::Chunk(chunk) if range.contains(&chunk.id) => Some(ChunkId(chunk.id)),
         _ => None,
     });
+
+    // Copy the runs out of the engine first, because the decoded events borrow from them.
     let mut runs: Vec<(Vec<u8>, Vec<u8>)> = Vec::new();
     for chunk in chunks {
         let range = key::chunk_rows(keyspace, chunk);
@@ -178,6 +184,7 @@ pub fn build_segment(
             runs.push((key.to_vec(), value.to_vec()));
         }
     }
+
     let mut events = Vec::new();
     for (key, value) in &runs {
         for event in Run::of(key, value)? {
@@ -185,9 +192,11 @@ pub fn build_segment(
         }
     }
     view.check_cancelled()?;
+
     let mut writer = SegmentWriter::new(&view.declared()?);
     in_order(&events, Token::of, |token, event| writer.push(token, event))?;
     view.check_cancelled()?;
+
     // The file is named after the first chunk, so a retry overwrites any partial file left by a crash.
     let id = SegmentId(first.0);
     let record = writer.finish(&files.path(keyspace, id), id)?;
@@ -206,6 +215,7 @@ fn in_order<'e>(
     let order = |(position, event): (usize, &EventRow<'_>)| (token(event.player), event.time_ms, position);
     let mut order: Vec<_> = events.iter().enumerate().map(order).collect();
     order.sort_unstable();
+
     let player = |position: usize| events[position].player;
     for same_token in order.chunk_by_mut(|(left, ..), (right, ..)| left == right) {
         let (token, _, first) = same_token[0];
@@ -232,11 +242,14 @@ pub fn commit_segment(engine: &Arc<dyn Engine>, keyspace: Keyspace, segment: &re
         batch.delete(Family::Meta, key);
         batch.delete_range(Family::Chunks, key::chunk_rows(keyspace, id));
     }
+
     assert!(
         rows == segment.rows && segment.last_seq + 1 - segment.first_seq == rows,
         "INV-S5: segment has {} rows, but its chunks have {rows} events",
         segment.rows
     );
+
+    // One write removes the chunks and adds the segment, so a view sees each event exactly once (INV-S4).
     batch.put(Family::Meta, key::segment(keyspace, SegmentId(segment.id)), segment.encode_to_vec());
     engine.write(batch)?;
     Ok(true)
@@ -250,11 +263,14 @@ pub fn destroy_keyspace(engine: &Arc<dyn Engine>, keyspace: Keyspace) -> Result<
     let all: Vec<_> = std::iter::once(keyspace)
         .chain(colocated_shards.iter().map(|colocated_shard| colocated_shard.keyspace))
         .collect();
+
     let mut batch = WriteBatch::default();
     for keyspace in &all {
         Family::ALL.into_iter().for_each(|family| batch.delete_range(family, key::keyspace_range(*keyspace)));
     }
     engine.write(batch)?;
+    // The deletion must be durable before the caller removes the files. Otherwise a crash could restore records of
+    // missing segments.
     engine.flush()?;
     Ok(all)
 }
@@ -276,11 +292,12 @@ pub fn keyspaces_except(engine: &dyn Engine, excluded: &BTreeSet<Keyspace>) -> R
     for family in Family::ALL {
         let mut from = Some(0);
         while let Some(start) = from {
-            let (start, end) =
-                (key::keyspace_range(Keyspace(start)).start, key::keyspace_range(Keyspace(u64::MAX)).end);
+            let start = key::keyspace_range(Keyspace(start)).start;
+            let end = key::keyspace_range(Keyspace(u64::MAX)).end;
             let mut rows = engine.rows(family, &start..&end, Direction::Forward)?;
             let first = rows.next()?.and_then(|(key, _)| key::keyspace_of(key));
             found.extend(first.filter(|first| !excluded.contains(first)));
+            // Seek past the rest of this keyspace and past the excluded keyspaces that directly follow it.
             from =
                 first.and_then(|first| (first.0..=u64::MAX).skip(1).find(|next| !excluded.contains(&Keyspace(*next))));
         }

@@ -71,7 +71,8 @@ pub struct CheckReport {
 impl Inspector {
     /// Loads the shards in `keyspaces`. Skips keyspaces that have no shard state.
     pub fn open(engine: Arc<dyn Engine>, keyspaces: impl IntoIterator<Item = Keyspace>) -> Result<Self> {
-        let (mut shards, mut unreadable) = (BTreeMap::new(), Vec::new());
+        let mut shards = BTreeMap::new();
+        let mut unreadable = Vec::new();
         for keyspace in keyspaces {
             match shard::read_state(engine.as_ref(), keyspace) {
                 Ok(state) => shards.extend(state.map(|state| (keyspace, state))),
@@ -135,7 +136,8 @@ impl Inspector {
     }
 
     fn rollups(&self, keyspace: Keyspace, rest: &mut &[u8], value: &[u8]) -> Result<RowDescription> {
-        let (tag, id) = (tag(rest)?, number(rest)?);
+        let tag = tag(rest)?;
+        let id = number(rest)?;
         let rollup = ("rollup", id.to_string());
         if tag == key::WATERMARK {
             return Ok(("rollup mark", vec![rollup], message::<record::RollupMark>(value)?));
@@ -319,7 +321,8 @@ fn meta(rest: &mut &[u8], value: &[u8]) -> Result<RowDescription> {
 }
 
 fn cells(rest: &mut &[u8], value: &[u8]) -> Result<RowDescription> {
-    let (token, player) = (number(rest)?, text(rest)?);
+    let token = number(rest)?;
+    let player = text(rest)?;
     let mut fields = vec![("token", format!("{token:016x}")), ("player", player)];
     if tag(rest)? == key::ROW {
         return Ok(("row", fields, format!("{:?}", Header::decode(value)?)));
@@ -329,9 +332,12 @@ fn cells(rest: &mut &[u8], value: &[u8]) -> Result<RowDescription> {
 }
 
 fn history(rest: &mut &[u8], value: &[u8]) -> Result<RowDescription> {
-    let (token, player) = (number(rest)?, text(rest)?);
+    let token = number(rest)?;
+    let player = text(rest)?;
     tag(rest)?;
-    let (family, qualifier, version) = (text(rest)?, text(rest)?, !number(rest)?);
+    let family = text(rest)?;
+    let qualifier = text(rest)?;
+    let version = !number(rest)?;
     let fields = vec![
         ("token", format!("{token:016x}")),
         ("player", player),
@@ -343,7 +349,8 @@ fn history(rest: &mut &[u8], value: &[u8]) -> Result<RowDescription> {
 }
 
 fn run(key: &[u8], rest: &mut &[u8], value: &[u8]) -> Result<RowDescription> {
-    let (chunk, first) = (number(rest)?, number(rest)?);
+    let chunk = number(rest)?;
+    let first = number(rest)?;
     let mut run = Run::of(key, value)?;
     let mut events = Vec::new();
     for event in &mut run {
@@ -415,7 +422,8 @@ fn producers(rest: &mut &[u8], value: &[u8]) -> Result<RowDescription> {
             ("transaction", id.collect::<Result<_>>()?, message::<galoo_proto::command::Committed>(value)?)
         }
         key::EVENT_ID => {
-            let (slice, token) = (number(rest)?.to_string(), format!("{:016x}", number(rest)?));
+            let slice = number(rest)?.to_string();
+            let token = format!("{:016x}", number(rest)?);
             let hash = format!("{:016x}{:016x}", number(rest)?, number(rest)?);
             let stored = value.try_into().map(u64::from_be_bytes);
             let stored = stored.map_err(|_| Error::row("event id", "expected 8 bytes"))?.to_string();

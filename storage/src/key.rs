@@ -138,11 +138,13 @@ pub(crate) fn take_text(bytes: &mut &[u8]) -> Option<String> {
 
 /// Consumes an escaped text from the front of `bytes`. Borrows it unless it contains a zero byte.
 pub(crate) fn take_text_borrowed<'a>(bytes: &mut &'a [u8]) -> Option<Cow<'a, str>> {
-    let (all, mut at) = (*bytes, 0);
+    let all = *bytes;
+    let mut at = 0;
     let mut text = Vec::new();
     loop {
         let zero = at + all.get(at..)?.iter().position(|byte| *byte == 0)?;
-        let (piece, then) = (&all[at..zero], all.get(zero + 1)?);
+        let piece = &all[at..zero];
+        let then = all.get(zero + 1)?;
         at = zero + 2;
         match then {
             1 => {

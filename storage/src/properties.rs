@@ -274,7 +274,10 @@ pub fn check_profiles(json: &str) -> Result<Vec<(Cow<'_, str>, Profile)>, Invali
 
 /// Returns the maximum nesting depth of the arrays and objects in a JSON text.
 pub fn depth(raw: &str) -> usize {
-    let (mut depth, mut deepest, mut in_string, mut escaped) = (0usize, 0, false, false);
+    let mut depth = 0usize;
+    let mut deepest = 0;
+    let mut in_string = false;
+    let mut escaped = false;
     for byte in raw.bytes() {
         match byte {
             _ if escaped => escaped = false,

@@ -173,6 +173,7 @@ impl Shard {
     ) -> Result<Self> {
         let was_split = stored.is_some_and(|state| state.split.is_some());
         let children = if was_split { split::read_children(engine.as_ref(), keyspace)? } else { Vec::new() };
+
         let state = match stored {
             Some(state) if state.shard == shard.0 => state,
             Some(state) => {
@@ -188,6 +189,7 @@ impl Shard {
                 ..Default::default()
             },
         };
+
         let TokenRange { start, end } = state.range.unwrap_or_default().into();
         let frozen = state.merge.is_some_and(|merge| merge.frozen).into();
         let shared_range = Arc::new(SharedRange { start, end: end.into(), frozen });
@@ -212,7 +214,8 @@ impl Shard {
     /// Reopens the shard on the state in another keyspace. Deletes any data copied for an upcoming split.
     pub fn moved(&mut self, keyspace: Keyspace) -> Result<Self> {
         self.stop_copying()?;
-        let (shard, game) = (ShardId(self.state.shard), galoo_proto::GameId(self.state.game));
+        let shard = ShardId(self.state.shard);
+        let game = galoo_proto::GameId(self.state.game);
         Self::open(self.engine.clone(), self.files.clone(), keyspace, shard, game, self.first_range)
     }
 
@@ -271,7 +274,11 @@ impl Shard {
     pub fn persisted(&self) -> Result<u64> {
         let state = self.engine.get_persisted(Family::Meta, &key::state(self.keyspace))?;
         let Some(state) = decode_state(state.as_deref())? else { return Ok(0) };
-        let (durable_gc, applied_gc) = (Hlc(state.gc_hlc), Hlc(self.state.gc_hlc));
+
+        // Use the durable GC time, not the applied one: after a crash the log is replayed from the durable state, and
+        // the replayed commands must find the rows that they read the first time.
+        let durable_gc = Hlc(state.gc_hlc);
+        let applied_gc = Hlc(self.state.gc_hlc);
         assert!(
             durable_gc <= applied_gc,
             "INV-S7: the persisted GC time {durable_gc} is after the applied GC time {applied_gc}"
@@ -279,6 +286,8 @@ impl Shard {
         if durable_gc > Hlc(0) {
             self.engine.set_gc_time(self.keyspace, durable_gc);
         }
+
+        // Co-located shards share this log, so a split of any of them can hold back its truncation.
         let mut persisted = state.applied;
         let colocated_shards = read_colocated(self.engine.as_ref(), self.keyspace)?
             .into_iter()
@@ -323,9 +332,11 @@ impl Shard {
         batch: &mut WriteBatch,
     ) -> Result<Vec<Outcome>> {
         let staged = Group::new(ShardId(self.state.shard), &mut *self).stage(entries, batch);
+        // A failed apply batch holds partial changes. Discard it, so that they are never written.
         staged.map(|(outcomes, _)| outcomes).inspect_err(|_| self.pending_batch = None)
     }
 
+    /// Returns the shard's apply batch, creating it on first use.
     fn pending_batch(&mut self) -> Result<&mut ApplyBatch> {
         if self.pending_batch.is_none() {
             self.pending_batch = Some(Box::new(ApplyBatch::first(self)?));
@@ -347,12 +358,15 @@ impl Shard {
         let Some(written) = self.pending_batch.as_mut().and_then(|pending_batch| pending_batch.end(within)) else {
             return Ok(());
         };
+
         let StagedWrite { state, batch: mut changes, split } = written;
         if let Some((split, index)) = split {
             self.split_off(&split, index, &state, &mut changes)?;
         } else if let Some(copying) = &self.copying {
+            // The copy may already have passed these rows, so the child needs the changes too.
             copying.mirror(self.keyspace, &mut changes);
         }
+
         self.state = state;
         self.publish_frozen();
         batch.append(changes);
@@ -365,10 +379,12 @@ impl Shard {
     }
 }
 
+/// Returns an empty chunk whose first event will follow `last_seq`.
 fn new_chunk(id: u64, last_seq: u64) -> record::Chunk {
     record::Chunk { id, first_seq: last_seq + 1, last_seq, ..Default::default() }
 }
 
+/// Decodes a shard's state row. Fails if this binary does not support its format.
 pub(crate) fn decode_state(bytes: Option<&[u8]>) -> Result<Option<record::ShardState>> {
     let Some(bytes) = bytes else { return Ok(None) };
     let state = record::ShardState::decode(bytes).map_err(|error| Error::row("shard state", error))?;

@@ -135,7 +135,8 @@ impl CursorPosition {
     fn decode(mut bytes: &[u8]) -> Option<Self> {
         match *bytes.split_off_first()? {
             AT_FILE => {
-                let (segment, offset) = (take_u64(&mut bytes).ok()?, take_u64(&mut bytes).ok()?);
+                let segment = take_u64(&mut bytes).ok()?;
+                let offset = take_u64(&mut bytes).ok()?;
                 bytes.is_empty().then_some(Self::File { segment, offset })
             }
             AT_ROWS => {

@@ -126,10 +126,12 @@ impl Source {
         bytes / self.rows().max(1) + 64
     }
 
+    /// Returns whether the source's sequence, time and token bounds overlap `filter`.
     fn may_match(&self, filter: &EventFilter) -> bool {
         if self.rows() == 0 || self.last_seq().0 < *filter.seqs.start() || *filter.seqs.end() < self.first_seq().0 {
             return false;
         }
+
         let (first, last) = self.times();
         let may_hold = |segment: &record::Segment| {
             let tokens = segment.token_min..=segment.token_max;
@@ -138,6 +140,7 @@ impl Source {
         };
         filter.overlaps(first, last)
             && match self {
+                // A chunk's record has no token bounds.
                 Self::Chunk(_) => true,
                 Self::Segment(segment) => may_hold(segment),
             }
@@ -199,28 +202,23 @@ impl View {
     /// Returns `None` when the keyspace is empty.
     pub fn open(reader: Arc<dyn Reader>, keyspace: Keyspace, files: Arc<SegmentFiles>) -> Result<Option<Self>> {
         let Some(state) = shard::read_state(reader.as_ref(), keyspace)? else { return Ok(None) };
-        let (now, tokens) = (Hlc(state.hlc), state.range.unwrap_or_default().into());
-        let times_ms = state.events_from_ms..i64::MAX;
-        let state = Arc::new(state);
-        let (hidden, erasures, sources, rollups, indexes, sparse, cancel_check, reads, remote_location) =
-            Default::default();
         Ok(Some(Self {
             reader,
             keyspace,
-            state,
-            now,
-            times_ms,
-            tokens,
-            hidden,
-            erasures,
-            sources,
-            rollups,
+            now: Hlc(state.hlc),
+            times_ms: state.events_from_ms..i64::MAX,
+            tokens: state.range.unwrap_or_default().into(),
+            state: Arc::new(state),
+            hidden: None,
+            erasures: Arc::default(),
+            sources: Arc::default(),
+            rollups: Arc::default(),
             files,
-            indexes,
-            sparse,
-            cancel_check,
-            reads,
-            remote_location,
+            indexes: Arc::default(),
+            sparse: Arc::default(),
+            cancel_check: None,
+            reads: None,
+            remote_location: None,
             remote_folds: None,
         }))
     }
@@ -239,6 +237,7 @@ impl View {
         Self { reads: Some(reads), ..self }
     }
 
+    /// Adds `more` to a read counter, if the view has statistics.
     pub(crate) fn count(&self, kind: ReadKind, more: usize) {
         if let Some(reads) = &self.reads {
             reads.count(kind, more);
@@ -360,6 +359,7 @@ impl View {
         if let Some(cached) = self.erasures.get() {
             return Ok(cached.clone());
         }
+
         // Most shards have never erased a player.
         let none = self.state.erased_hlc == 0;
         let read = if none { Erasures::default() } else { Erasures::read(self.reader.as_ref(), self.keyspace)? };
@@ -397,6 +397,7 @@ impl View {
         if let Some(cached) = self.sources.get() {
             return Ok(cached);
         }
+
         let mut sources = Vec::new();
         for segment in read_segments(self.reader.as_ref(), self.keyspace)? {
             sources.push(Source::Segment(Arc::new(segment)));
@@ -404,8 +405,12 @@ impl View {
         for chunk in read_chunks(self.reader.as_ref(), self.keyspace)? {
             sources.push(Source::Chunk(chunk));
         }
+        // The open chunk has no record of its own. It is part of the shard's state.
         sources.extend(self.state.open.filter(|open| open.first_seq <= open.last_seq).map(Source::Chunk));
         sources.sort_by_key(Source::first_seq);
+
+        // The sources must cover every sequence number exactly once. A gap would silently lose events and an overlap
+        // would repeat them.
         let mut next = 1;
         for source in &sources {
             assert!(source.first_seq().0 == next, "INV-S4: source at {} follows #{}", source.first_seq(), next - 1);
@@ -419,6 +424,7 @@ impl View {
         }
         let last = self.state.last_seq;
         assert!(next == last + 1, "INV-S4: sources end at #{}, but the shard ends at #{last}", next - 1);
+
         Ok(self.sources.get_or_init(|| sources))
     }
 
@@ -444,6 +450,7 @@ impl View {
         if self.rollups.all.get().is_some() || self.remote_location.is_some() {
             return Ok(self.rollups()?.iter().find(|rollup| rollup.id == id.0).cloned());
         }
+
         if let Some(cached) = self.rollups.first.get().filter(|cached| cached.id == id.0) {
             return Ok(Some(Rollup::clone(cached)));
         }
@@ -458,6 +465,7 @@ impl View {
         if let Some(cached) = self.rollups.all.get() {
             return Ok(cached.clone());
         }
+
         let range = key::rollups(self.keyspace);
         let mut rows = self.reader.rows(Family::Meta, &range.start..&range.end, Direction::Forward)?;
         let mut rollups = Vec::new();

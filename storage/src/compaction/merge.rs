@@ -124,7 +124,8 @@ pub fn commit_merge(
         next = segment.last_seq + 1;
         batch.delete(Family::Meta, key);
     }
-    let (rows, span) = (merged.rows + merged.gone, next - merged.first_seq);
+    let rows = merged.rows + merged.gone;
+    let span = next - merged.first_seq;
     assert!(rows == span && next == merged.last_seq + 1, "INV-S5: merged {rows} events, expected {span}");
     batch.put(Family::Meta, key::segment(keyspace, SegmentId(merged.id)), merged.encode_to_vec());
     engine.write(batch)?;
@@ -208,7 +209,8 @@ impl RetiredFiles {
     /// # Errors
     /// The last failed deletion. Files that could not be deleted stay retired.
     pub fn sweep(&mut self, engine: &dyn Engine, files: &SegmentFiles) -> Result<usize> {
-        let (before, mut failed) = (self.files.len(), Ok(()));
+        let before = self.files.len();
+        let mut failed = Ok(());
         self.files.retain(|file| {
             let mut waits = !file.flushed || engine.has_snapshot_before(file.mark);
             if !waits && let Err(failure) = files.remove(file.keyspace, file.segment) {

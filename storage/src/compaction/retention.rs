@@ -125,7 +125,8 @@ pub fn choose_expired(sources: &[Source], from_ms: i64, materialized_seq: u64, n
 /// is the shard's only writer.
 pub fn commit_drop(engine: &Arc<dyn Engine>, view: &View, sources: &[Source]) -> Result<Option<Vec<record::Segment>>> {
     let keyspace = view.keyspace();
-    let (mut batch, mut segments) = (WriteBatch::default(), Vec::new());
+    let mut batch = WriteBatch::default();
+    let mut segments = Vec::new();
     let mut gone = record::Segment { version: FORMAT_VERSION, ..Default::default() };
     for source in sources {
         let (key, row, chunks) = match source {

@@ -160,7 +160,8 @@ impl Engine for MemoryEngine {
 
     fn compact(&self, family: Family, range: Option<Range<&[u8]>>) -> Result<()> {
         let Tables { live, flushed, gc_times } = &mut *self.lock();
-        let (live, flushed) = (&mut live[family as usize], &mut flushed[family as usize]);
+        let live = &mut live[family as usize];
+        let flushed = &mut flushed[family as usize];
         for (keyspace, gc) in gc_times {
             let of_keyspace = key::keyspace_range(*keyspace);
             let is_meant = |key: &Vec<u8>| {

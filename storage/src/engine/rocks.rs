@@ -210,7 +210,8 @@ impl RocksEngine {
         // The default preallocates 4 MiB, however small the manifest is.
         database.set_manifest_preallocation_size(256 << 10);
         database.set_paranoid_checks(true);
-        let (cache, gc_times) = (Cache::new_lru_cache(options.block_cache_bytes_max), Arc::default());
+        let cache = Cache::new_lru_cache(options.block_cache_bytes_max);
+        let gc_times = Arc::default();
         let db = Db::open_cf_descriptors(&database, dir, families(options, &cache, &gc_times))?;
         Ok(Self { db: Arc::new(db), cache, gc_times, snapshots: Arc::default(), ended: Arc::default() })
     }
@@ -219,7 +220,8 @@ impl RocksEngine {
     pub fn open_read_only(dir: &Path) -> Result<Self> {
         let torn = manifest::check(dir)?;
         let options = Options::default();
-        let (cache, gc_times) = (Cache::new_lru_cache(options.block_cache_bytes_max), Arc::default());
+        let cache = Cache::new_lru_cache(options.block_cache_bytes_max);
+        let gc_times = Arc::default();
         let families = families(&options, &cache, &gc_times);
         let opened = Db::open_cf_descriptors_read_only(&rocksdb::Options::default(), dir, families, false);
         let db = opened.map_err(|error| torn.map_or_else(|| error.into(), manifest::TornManifest::refused))?;

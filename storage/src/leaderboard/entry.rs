@@ -77,7 +77,8 @@ impl Score {
 
     fn at_position(position: u128, order: Order, is_float: bool) -> Self {
         let ascending = directed(position, order);
-        let (bits, remainder) = ((ascending >> 64) as u64, (ascending >> TIME_BITS) as u16 ^ REMAINDER_SIGN);
+        let bits = (ascending >> 64) as u64;
+        let remainder = (ascending >> TIME_BITS) as u16 ^ REMAINDER_SIGN;
         let nearest = f64::from_bits(if bits & SIGN == 0 { !bits } else { bits ^ SIGN });
         if is_float {
             return Self::Float(nearest);
@@ -113,7 +114,8 @@ impl Standing {
     pub(crate) fn parse(key: &[u8], order: Order) -> Result<(Self, String)> {
         let malformed = || Error::row("leaderboard sort key", "malformed");
         let (fixed, mut rest) = key.split_first_chunk::<FIXED_BYTES>().ok_or_else(malformed)?;
-        let (fixed, player) = (u128::from_be_bytes(*fixed), take_text(&mut rest).ok_or_else(malformed)?);
+        let fixed = u128::from_be_bytes(*fixed);
+        let player = take_text(&mut rest).ok_or_else(malformed)?;
         let &[kind @ (0 | 1)] = rest else { return Err(malformed()) };
         let score = Score::at_position(fixed, order, kind == 1);
         Ok((Self { score, achieved_ms: (fixed & TIME_MASK) as u64 }, player))

@@ -151,7 +151,9 @@ fn backfill_step(view: &View, definition: &Leaderboard, from: u64, players_max: 
     key::push_text(&mut suffix, definition.qualifier.as_bytes());
     let range = key::players_from(view.keyspace(), Token(from));
     let mut rows = view.reader().rows(Family::Cells, &range.start..&range.end, Direction::Forward)?;
-    let (mut player_ids, mut scanned, mut previous) = (Vec::new(), 0, None);
+    let mut player_ids = Vec::new();
+    let mut scanned = 0;
+    let mut previous = None;
     while let Some((row_key, _)) = rows.next()? {
         let token = key::take_u64(&mut row_key.get(8..).unwrap_or_default());
         // A step ends only between tokens, because the cursor is a token.

@@ -56,7 +56,8 @@ impl Ranking {
             ))
         };
         let (mut trees, mut stale, mut budget) = (Vec::new(), Vec::<Vec<Vec<u8>>>::new(), STALE_ENTRIES_MAX);
-        let (mut expiry_trees, mut expiry_owners) = (Vec::new(), Vec::new());
+        let mut expiry_trees = Vec::new();
+        let mut expiry_owners = Vec::new();
         for (shard, (view, state)) in views.iter().zip(states).enumerate() {
             let Some(state) = state else { continue };
             for partition in layout::partitions(view.range()) {
@@ -140,7 +141,8 @@ impl Ranking {
 
     /// Returns the entries up to the rank `rank_max` in pages, best first. Memory use does not depend on their number.
     pub fn into_pages(mut self, rank_max: u64) -> impl Iterator<Item = Result<Vec<LeaderboardEntry>>> + Send {
-        let (mut merge, last) = (self.merge_all(), rank_max.min(self.total()));
+        let mut merge = self.merge_all();
+        let last = rank_max.min(self.total());
         (0..last.div_ceil(PAGE_ENTRIES)).map(move |page| {
             let skipped = page * PAGE_ENTRIES;
             let keys = merge.take(&mut self, (last - skipped).min(PAGE_ENTRIES) as usize)?;

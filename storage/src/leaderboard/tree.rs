@@ -119,7 +119,8 @@ impl Edit<'_> {
 
     /// Returns the path to the leaf in which `key` belongs, and that leaf.
     fn descend(&mut self, key: &[u8]) -> Result<(Path, u64)> {
-        let (mut path, mut id) = (Path::new(), ROOT);
+        let mut path = Path::new();
+        let mut id = ROOT;
         while path.len() < DEPTH_MAX {
             let node = self.node(id)?;
             if is_leaf(node) {

@@ -58,7 +58,8 @@ impl<'a> Members<'a> {
 
     /// Skips a string and any whitespace after it, and returns the string with its quotes.
     fn string(&mut self) -> Option<&'a str> {
-        let (begin, bytes) = (self.at, self.json.as_bytes());
+        let begin = self.at;
+        let bytes = self.json.as_bytes();
         self.at += 1;
         // Names are short, and for short strings the setup of `memchr` costs more than a byte-by-byte scan.
         let near = bytes.get(self.at..)?.iter().take(NEAR_BYTES).take_while(|byte| !matches!(byte, b'"' | b'\\'));

@@ -73,7 +73,8 @@ impl Profile {
             return kinds.into();
         }
         let bit = |holds: bool, bit: u8| if holds { bit } else { 0 };
-        let (is_int, is_float) = (value.as_int().is_some(), value.as_float().is_some());
+        let is_int = value.as_int().is_some();
+        let is_float = value.as_float().is_some();
         let is_decimal = value.as_decimal().is_some() && is_integer(digits);
         let (integer_part, fraction) = digits.split_once('.').unwrap_or((digits, "0"));
         let looks_numeric = is_float || is_integer(integer_part) && is_digits(fraction);

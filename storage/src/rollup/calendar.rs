@@ -157,7 +157,7 @@ impl Tier {
 
 /// Checks that no transition of the tiers' time zone splits a bucket, or puts it into two buckets of a wider tier.
 ///
-/// Probes every five minutes around each transition, which takes milliseconds, so it runs only when a rollup is created.
+/// Probes every five minutes around each transition, which takes milliseconds, so it runs only at rollup creation.
 pub fn check_transitions(tiers: &[Tier]) -> Result<(), InvalidRollup> {
     let Some(zone) = tiers.first().and_then(|tier| tier.calendar.as_ref()?.zone.as_ref()) else { return Ok(()) };
     let offset = |day: i64| zone.to_local(day * DAY_MS * 1_000).ok().map(|local| local - day * DAY_MS * 1_000);

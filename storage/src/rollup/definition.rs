@@ -406,7 +406,9 @@ impl Definition {
             })
         };
         let part_indexes = aggregate_parts.into_iter().map(|part| part.map(&mut part_index)).collect();
-        let (id, name, erasure) = (RollupId(rollup.id), rollup.name.clone(), rollup.erasure());
+        let id = RollupId(rollup.id);
+        let name = rollup.name.clone();
+        let erasure = rollup.erasure();
         let (replaces, ends_ms) = (Some(rollup.replaces).filter(|id| *id > 0).map(RollupId), rollup.ends_ms);
         let mut definition = Self {
             id,

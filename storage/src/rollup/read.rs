@@ -196,7 +196,8 @@ pub fn servable_from(
     cache: &RollupCache,
 ) -> Result<Result<Vec<i64>, NotReady>> {
     let shards = ScopedView::all(views, definition)?;
-    let (mut queried, mut unmaterialized) = (0, 0);
+    let mut queried = 0;
+    let mut unmaterialized = 0;
     for shard in &shards {
         for source in shard.view.sources()?.iter() {
             let (first_ms, last_ms) = source.times();
@@ -287,7 +288,8 @@ impl RollupRows {
         cache.last_reads().note(views, slice, Instant::now());
         let cells = sliced::open(views, slice, edges.cells(views, slice, cache)?, cache)?;
         let made = (Vec::new(), Cell::new(&[]));
-        let (definition, tier) = (slice.definition.clone(), slice.tier);
+        let definition = slice.definition.clone();
+        let tier = slice.tier;
         Ok(Self { definition, cells, bucket: Vec::new().into_iter(), tier, aggregates: None, made })
     }
 
@@ -370,7 +372,8 @@ impl CellRows {
 
     /// Returns the cells of the next bucket with the group limit applied. The result is empty at the end.
     fn next_bucket(&mut self, definition: &Definition) -> Result<Vec<(Vec<u8>, Cell)>> {
-        let (mut cells, mut made) = (Partial::default(), (Vec::new(), Cell::new(&[])));
+        let mut cells = Partial::default();
+        let mut made = (Vec::new(), Cell::new(&[]));
         // Every bucket ends with its sum cell.
         while let Some((cell_key, cell)) = self.next(&mut made)? {
             if is_sum(cell_key) {

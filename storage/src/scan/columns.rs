@@ -213,7 +213,10 @@ impl<'c> RowColumns<'c> {
             return Ok(());
         }
         let json = if self.has_none(row.properties.as_bytes()) { "" } else { row.properties };
-        let (columns, builders, rows, mut left) = (self.columns, &mut self.builders, self.rows, self.properties);
+        let columns = self.columns;
+        let builders = &mut self.builders;
+        let rows = self.rows;
+        let mut left = self.properties;
         for member in properties::members(json) {
             let (name, raw) = member?;
             for (column, builder) in columns.iter().zip(builders.iter_mut()) {
@@ -322,7 +325,8 @@ pub(crate) fn from_segment(columns: &[Column], found: &RecordBatch) -> Result<Re
 }
 
 fn property(column: &Column, column_type: ColumnType, found: &RecordBatch) -> Result<ArrayRef> {
-    let (name, rows) = (column.name(), found.num_rows());
+    let name = column.name();
+    let rows = found.num_rows();
     let stored = |tag: PropertyTag| found.column_by_name(&tag.column(name));
     let has_values = |array: &&ArrayRef| array.null_count() < rows;
     let extra = found.column_by_name(names::EXTRA).filter(has_values);
@@ -379,7 +383,8 @@ fn property_by_row(
     found: &RecordBatch,
     extra: Option<&arrow::array::StringViewArray>,
 ) -> Result<ArrayRef> {
-    let (name, mut builder) = (column.name(), Builder::of(column));
+    let name = column.name();
+    let mut builder = Builder::of(column);
     let shredded = Shredded::of(name, found);
     for row in 0..found.num_rows() {
         if let Some(value) = shredded.value(row) {

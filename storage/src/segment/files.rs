@@ -212,7 +212,8 @@ impl SegmentFiles {
         let segment = SegmentId(record.id);
         let seqs = record.first_seq..=record.last_seq;
         let path = if self.remote.is_some() { self.dir.clone() } else { self.path(keyspace, segment) };
-        let (quarantine, remote) = (self.quarantine.clone(), self.remote.clone());
+        let quarantine = self.quarantine.clone();
+        let remote = self.remote.clone();
         Origin { path, shard, keyspace, segment, seqs, quarantine, remote, cold: self.cold.clone() }
     }
 
@@ -267,7 +268,8 @@ impl SegmentFiles {
     pub(crate) fn share(&self, from: Keyspace, to: Keyspace, segments: &[record::Segment]) -> Result<()> {
         let mut last = None;
         for segment in segments.iter().filter(|segment| has_file(segment)).map(|segment| SegmentId(segment.id)) {
-            let (file, name) = (self.path(from, segment), self.path(to, segment));
+            let file = self.path(from, segment);
+            let name = self.path(to, segment);
             if let Some(dir) = name.parent().filter(|_| last.is_none()) {
                 fs::create_dir_all(dir).map_err(|source| failed("create", dir, source))?;
             }

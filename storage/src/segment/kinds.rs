@@ -29,7 +29,8 @@ impl SegmentFile {
             if property.is_none() && field.name() != names::EXTRA {
                 continue;
             }
-            let (mut non_null, mut small) = (Some(0), true);
+            let mut non_null = Some(0);
+            let mut small = true;
             for group in metadata.metadata().row_groups() {
                 let statistics = group.column(position).statistics();
                 let nulls = statistics.and_then(Statistics::null_count_opt);

@@ -104,7 +104,8 @@ impl Order {
     }
 
     fn at(&self, row: usize) -> (u64, &str, i64, u64) {
-        let (token, seq) = (self.tokens.value(row).cast_unsigned(), self.seqs.value(row).cast_unsigned());
+        let token = self.tokens.value(row).cast_unsigned();
+        let seq = self.seqs.value(row).cast_unsigned();
         (token, self.players.value(row), self.times.value(row), seq)
     }
 }
@@ -304,7 +305,8 @@ fn write_all(
 fn next_batch(open: &mut [Input<'_>], batch_rows: usize) -> Result<RecordBatch> {
     let mut positions: Vec<(usize, usize)> = Vec::with_capacity(batch_rows);
     while positions.len() < batch_rows {
-        let (mut least, mut next) = (0, None);
+        let mut least = 0;
+        let mut next = None;
         for at in 1..open.len() {
             if open[at].head() < open[least].head() {
                 (least, next) = (at, Some(least));
@@ -313,7 +315,8 @@ fn next_batch(open: &mut [Input<'_>], batch_rows: usize) -> Result<RecordBatch> 
             }
         }
         // Take rows from the smallest input up to the head of the second smallest.
-        let (from, rows) = (open[least].row, open[least].batch.num_rows());
+        let from = open[least].row;
+        let rows = open[least].batch.num_rows();
         let mut row = from + 1;
         while row < rows
             && row - from + positions.len() < batch_rows

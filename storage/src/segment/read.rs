@@ -165,7 +165,9 @@ impl SegmentFile {
 
     /// Returns the number of pages with at least one selected row.
     fn pages_in(&self, selection: &RowSelection) -> usize {
-        let (mut left, mut row, mut count) = (self.times.iter().peekable(), 0, 0);
+        let mut left = self.times.iter().peekable();
+        let mut row = 0;
+        let mut count = 0;
         for part in selection.iter() {
             let end = row + part.row_count;
             while !part.skip
@@ -243,7 +245,8 @@ impl SegmentFile {
 
 /// Returns the page bounds of a fixed integer column. A page without statistics gets the full `i64` range.
 fn bounds(metadata: &ArrowReaderMetadata, column: &str) -> Result<Vec<Bounds<i64>>> {
-    let (schema, metadata) = (metadata.schema(), metadata.metadata());
+    let schema = metadata.schema();
+    let metadata = metadata.metadata();
     let converter = StatisticsConverter::try_new(column, schema, metadata.file_metadata().schema_descr())?;
     let mut pages = Vec::new();
     let mut next = 0;
@@ -281,7 +284,8 @@ fn bounds(metadata: &ArrowReaderMetadata, column: &str) -> Result<Vec<Bounds<i64
 /// bounds are meaningless and the bounds of the neighbouring pages are used instead.
 fn in_order(pages: Vec<Bounds<i64>>) -> Vec<Bounds<u64>> {
     let exact_bounds = |page: &Bounds<i64>| {
-        let (first, last) = (page.values.start().cast_unsigned(), page.values.end().cast_unsigned());
+        let first = page.values.start().cast_unsigned();
+        let last = page.values.end().cast_unsigned();
         (first <= last).then_some((first, last))
     };
     let mut after: Vec<u64> = pages

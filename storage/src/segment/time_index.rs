@@ -62,13 +62,15 @@ impl TimeIndex {
     fn position(&self, time_ms: i64) -> BucketPosition {
         let (first, last) = self.times_ms;
         let since = time_ms.clamp(first, last).abs_diff(first);
-        let (bucket, part) = (since / self.bucket_ms, since % self.bucket_ms / self.part_ms);
+        let bucket = since / self.bucket_ms;
+        let part = since % self.bucket_ms / self.part_ms;
         (usize::try_from(bucket).unwrap_or(0), part)
     }
 
     /// Returns a sorted superset of the rows in `times_ms`, or `None` if too many match for the index to help.
     pub(super) fn rows_in(&self, times_ms: &Range<i64>) -> Option<Vec<usize>> {
-        let (first, last) = (self.position(times_ms.start), self.position(times_ms.end.saturating_sub(1)));
+        let first = self.position(times_ms.start);
+        let last = self.position(times_ms.end.saturating_sub(1));
         let rows_max = self.rows.len() / SHARE_MIN + BUCKET_ROWS;
         let mut found = Vec::new();
         for bucket in first.0..=last.0 {

@@ -187,7 +187,9 @@ impl SegmentWriter {
 
     fn push_properties(&mut self, json: &str, before: usize) -> Result<()> {
         let mut extra = String::new();
-        let (positions, columns, declared) = (&mut self.positions, &mut self.columns, &self.declared);
+        let positions = &mut self.positions;
+        let columns = &mut self.columns;
+        let declared = &self.declared;
         for member in properties::members(json) {
             let (name, raw) = member?;
             let Some(value) = Property::parse(raw) else { continue };
@@ -211,7 +213,8 @@ impl SegmentWriter {
                     columns.len() - 1
                 }
             };
-            let (tag, kinds) = (tag(&value), &mut columns[position].1);
+            let tag = tag(&value);
+            let kinds = &mut columns[position].1;
             let at = kinds.iter().position(|(existing, _)| *existing == tag).unwrap_or_else(|| {
                 kinds.push((tag, Column::new(tag)));
                 kinds.len() - 1

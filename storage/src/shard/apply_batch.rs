@@ -112,18 +112,18 @@ pub(super) struct StagedWrite {
 impl ApplyBatch {
     /// Creates the first batch of a shard from its state in the engine.
     pub(super) fn first(shard: &Shard) -> Result<Self> {
-        let (engine, keyspace, state) = (shard.engine.clone(), shard.keyspace, shard.state);
+        let engine = shard.engine.clone();
+        let keyspace = shard.keyspace;
+        let state = shard.state;
+
         // A shard that has never applied a command has nothing to read.
-        let (properties, families) = match state.hlc {
-            0 => Default::default(),
-            _ => (read_properties(engine.as_ref(), keyspace)?, read_families(engine.as_ref(), keyspace)?),
-        };
-        let invariants = match state.hlc {
-            0 => Invariants::default(),
-            _ => read_invariants(engine.as_ref(), keyspace)?,
-        };
+        let is_new = state.hlc == 0;
+        let properties = if is_new { HashMap::default() } else { read_properties(engine.as_ref(), keyspace)? };
+        let families = if is_new { Families::default() } else { read_families(engine.as_ref(), keyspace)? };
+        let invariants = if is_new { Invariants::default() } else { read_invariants(engine.as_ref(), keyspace)? };
         let locks = LockTable::read(engine.as_ref(), keyspace, &state)?;
-        let leaderboards = if state.hlc == 0 { Boards::default() } else { Boards::read(engine.as_ref(), keyspace)? };
+        let leaderboards = if is_new { Boards::default() } else { Boards::read(engine.as_ref(), keyspace)? };
+
         Ok(Self {
             engine,
             keyspace,
@@ -161,7 +161,10 @@ impl ApplyBatch {
 
     /// Advances to the entry at `index`.
     pub(super) fn enter(&mut self, index: u64) {
-        (self.entered, self.commands_received, self.commands_to_skip) = (index, 0, 0);
+        self.entered = index;
+        self.commands_received = 0;
+        self.commands_to_skip = 0;
+
         if self.is_colocated && index <= self.index {
             // This shard was ahead of its group when the node stopped, so skip the entire entry.
             self.commands_to_skip = u32::MAX;
@@ -176,8 +179,12 @@ impl ApplyBatch {
         let (index, may_jump) = (self.entered, self.is_colocated || self.is_frozen());
         let follows = index == self.index + 1 || (may_jump && index > self.index);
         assert!(follows, "INV-S2: entry {index} applied after entry {}", self.index);
-        (self.index, self.begun) = (index, true);
+        self.index = index;
+        self.begun = true;
+
+        // Nonzero only if the node crashed after writing part of this entry.
         self.commands_to_skip = std::mem::take(&mut self.state.applied_commands);
+
         if self.run_bytes() >= RUN_BYTES_MAX {
             self.end_run();
         }
@@ -216,18 +223,29 @@ impl ApplyBatch {
         if !self.begun {
             return None;
         }
+
+        // If the batch ends in the middle of an entry, the next batch continues that entry.
         self.begun = within == Some(self.index);
         self.end_run();
         self.locks.stage(self.keyspace, &mut self.state, &mut self.batch);
-        (self.state.version, self.state.applied) = (self.state.version.max(FORMAT_VERSION_INITIAL), self.index);
+        self.state.version = self.state.version.max(FORMAT_VERSION_INITIAL);
+        self.state.applied = self.index;
+
+        // A partly applied entry is stored as the previous index plus a command count. A replay after a crash then
+        // starts at this entry and skips the commands that took effect (INV-S2).
         let mut state = self.state;
         if self.begun {
-            (state.applied, state.applied_commands) =
-                (self.index - 1, self.commands_received.max(self.commands_to_skip));
+            state.applied = self.index - 1;
+            state.applied_commands = self.commands_received.max(self.commands_to_skip);
         }
         self.batch.put(Family::Meta, key::state(self.keyspace), state.encode_to_vec());
         self.producers.stage(self.keyspace, &mut self.batch);
-        (self.rows, self.event_ids, self.write_now, self.has_commands) = Default::default();
+
+        // The caller writes these changes before the next command, which then reads them from the engine.
+        self.rows = HashMap::default();
+        self.event_ids = HashMap::default();
+        self.write_now = false;
+        self.has_commands = false;
         Some(StagedWrite { state, batch: std::mem::take(&mut self.batch), split: self.split.take() })
     }
 }
@@ -272,6 +290,8 @@ impl ApplyBatch {
         while let Some((key, row)) = rows.next()? {
             found.insert(key.to_vec(), row.to_vec());
         }
+
+        // Overlay the buffered changes on the stored rows.
         for ((of, key), changed) in &self.rows {
             if *of == family && range.contains(key) {
                 match changed {
@@ -321,6 +341,8 @@ impl ApplyBatch {
         if self.commands_received <= self.commands_to_skip {
             return Ok(Outcome::default());
         }
+
+        // A frozen shard begins no entries, so the entry that thaws it has to be begun here.
         if self.is_frozen() {
             if !self.is_thawed_by(&item) {
                 return Ok(merge::frozen());
@@ -329,6 +351,7 @@ impl ApplyBatch {
                 self.begin();
             }
         }
+
         // A leader assigns timestamps above everything in its log. If its clock went backwards, every replica raises
         // the timestamp in the same way.
         self.hlc = header.hlc.max(Hlc(self.state.hlc + 1));
@@ -336,12 +359,14 @@ impl ApplyBatch {
         self.state.version = self.state.version.max(self.format);
         self.state.hlc = self.hlc.0;
         self.has_commands = true;
+
         match item {
             ApplyItem::Part(append) => self.append(append),
             ApplyItem::Command(body) => self.run(body, invited),
         }
     }
 
+    /// Dispatches a command to its handler.
     fn run(&mut self, body: Option<Body>, invited: &JoiningShards) -> Result<Outcome> {
         match body {
             None | Some(Body::AppendParts(_)) => {
@@ -432,6 +457,8 @@ impl ApplyBatch {
         })
     }
 
+    /// Seals `chunk` and opens the next one. Does nothing if `chunk` is empty or is not the open chunk, so a repeated
+    /// command is harmless.
     fn seal(&mut self, chunk: u64) -> Outcome {
         let open = self.state.open.get_or_insert_default();
         let closed = open.id == chunk && open.last_seq >= open.first_seq;
@@ -441,11 +468,13 @@ impl ApplyBatch {
             sealed.sealed_hlc = self.hlc.0;
             let id = ChunkId(sealed.id);
             self.put(Family::Meta, key::chunk(self.keyspace, id), sealed.encode_to_vec());
+            // A run belongs to a single chunk.
             self.end_run();
         }
         Outcome { result: Some(outcome::Result::Sealed(Sealed { closed })) }
     }
 
+    /// Returns whether `token` is in the shard's range.
     pub(super) fn owns(&self, token: Token) -> bool {
         self.range().contains(token)
     }

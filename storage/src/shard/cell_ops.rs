@@ -30,7 +30,8 @@ pub(super) fn changed(value: Option<&Value>, mutation: &Mutation) -> Result<Opti
         }
         Some(Change::SetAdd(new)) => {
             let new = element(Some(new))?;
-            let (mut set, parsed) = (elements(value)?, Property::parse(&new));
+            let mut set = elements(value)?;
+            let parsed = Property::parse(&new);
             if !set.iter().any(|member| is_same(member, &new, parsed.as_ref())) {
                 set.push(&new);
             }
@@ -38,7 +39,8 @@ pub(super) fn changed(value: Option<&Value>, mutation: &Mutation) -> Result<Opti
         }
         Some(Change::SetRemove(removed)) => {
             let removed = element(Some(removed))?;
-            let (mut set, parsed) = (elements(value)?, Property::parse(&removed));
+            let mut set = elements(value)?;
+            let parsed = Property::parse(&removed);
             set.retain(|member| !is_same(member, &removed, parsed.as_ref()));
             Some(array(&set)?)
         }

@@ -87,8 +87,12 @@ impl Draft {
         if self.value.is_none() && !self.exists() {
             return None;
         }
+
         let mut row = CurrentCell { version: now, values: Vec::new() };
         row.values.extend(self.value.map(|value| Version { at: now, expires, value }));
+
+        // An older version stays in the row while the family's version limit allows. It moves to the history if the
+        // cell was deleted, or if it or a newer stored version has expired.
         let mut superseded = Vec::new();
         let mut ends = NEVER;
         for older in self.stored {
@@ -100,6 +104,7 @@ impl Draft {
                     .push((older.at, PastVersion { until: ends.min(now), value: older.value, expiry: older.expires }));
             }
         }
+
         let expires = row.values.first().map(|newest| newest.expires);
         Some(ChangedCell { cell, row: row.encode(), expires, stored_bytes: self.stored_bytes, superseded })
     }
@@ -152,12 +157,14 @@ fn is_delete(mutation: &Mutation) -> bool {
 }
 
 impl ApplyBatch {
+    /// Applies a mutate command, unless it is misrouted, a retry or blocked by a lock.
     pub(super) fn mutate(&mut self, mut mutate: MutatePlayer) -> Result<Outcome> {
         if !self.owns(Token::of(&mutate.player_id)) {
             let detail = format!("player {:?} is not in the shard's range", mutate.player_id);
             return Ok(rejected(Reason::Reroute, 0, detail));
         }
         self.recent.note(1, || Token::of(&mutate.player_id));
+
         let batch = mutate.batch.take();
         // Exclude the fields added by the receiving node from the hash, because another node may fill them differently
         // on a retry.
@@ -170,9 +177,12 @@ impl ApplyBatch {
         {
             return Ok(outcome);
         }
+
+        // A lock conflict is transient, so it is not recorded as the batch's outcome.
         if let Some(locked) = self.locks.conflict([mutate.player_id.as_str()]) {
             return Ok(locked);
         }
+
         let outcome = self.change(mutate)?;
         if let Some(batch) = &batch {
             let remembered =
@@ -182,9 +192,11 @@ impl ApplyBatch {
         Ok(outcome)
     }
 
+    /// Evaluates a mutate command and stages its write if all checks pass.
     fn change(&mut self, mutate: MutatePlayer) -> Result<Outcome> {
         let MutatePlayer { player_id, preconditions, mutations, events, properties, .. } = mutate;
-        let (write, mut sums) = (PlayerWrite { player_id, preconditions, mutations, events }, Sums::default());
+        let write = PlayerWrite { player_id, preconditions, mutations, events };
+        let mut sums = Sums::default();
         let evaluated = match self.evaluate(&write, Evaluation::Checked(&mut sums))? {
             Ok(evaluated) => evaluated,
             Err(rejected) => return Ok(rejected),
@@ -192,6 +204,7 @@ impl ApplyBatch {
         if let Some(violated) = self.check_sums(&sums, false, false) {
             return Ok(violated);
         }
+
         let first_seq = if write.events.is_empty() { 0 } else { self.state.last_seq + 1 };
         self.learn_properties(&properties);
         let values = self.stage_write(&write, evaluated)?;
@@ -209,6 +222,7 @@ impl ApplyBatch {
         let row_key = key::row(self.keyspace, player);
         let mut header = self.header(&row_key)?;
         let mut drafts = Drafts::new();
+
         for (index, condition) in write.preconditions.iter().enumerate() {
             if is_of_row(condition) {
                 let recounted = self.recounted(player, header)?;
@@ -222,11 +236,14 @@ impl ApplyBatch {
                 return Ok(Err(conflict_rejection(Reason::PreconditionFailed, index, check_precondition)));
             }
         }
+
+        // Apply the mutations to the drafts in order, so that each one sees the effects of the earlier ones.
         let (sums, mut prepared) = match evaluation {
             Evaluation::Checked(sums) => (Some(sums), [].iter()),
             Evaluation::Prepared(computed) => (None, computed.iter()),
         };
-        let (mut values, mut response_bytes) = (Vec::with_capacity(write.mutations.len()), 0);
+        let mut values = Vec::with_capacity(write.mutations.len());
+        let mut response_bytes = 0;
         for (index, mutation) in write.mutations.iter().enumerate() {
             let prepared_value = if is_computed(mutation) { prepared.next() } else { None };
             match self.draft_change(&mut drafts, player, mutation, prepared_value)? {
@@ -242,23 +259,30 @@ impl ApplyBatch {
                 Err(conflict) => return Ok(Err(conflict_rejection(Reason::CellConflict, index, conflict))),
             }
         }
+
         // The response contains entire lists and sets, so it can be much larger than the request.
         if response_bytes > CELLS_READ_BYTES_MAX {
             let limit = CELLS_READ_BYTES_MAX as u64;
             let detail = format!("the new values have {response_bytes} bytes; an answer takes {limit}");
             return Ok(Err(rejected(Reason::CellConflict, limit, detail)));
         }
+
+        debug_assert_eq!(values.len(), write.mutations.len(), "only an oversized response ends the loop early");
+
         let is_checked = sums.is_some();
         if let Some(sums) = sums
             && let Some(violated) = self.check_drafts(player, &drafts, sums)?
         {
             return Ok(Err(violated));
         }
+
         let kind = |mutation: &Mutation| {
             let cell = key::cell(self.keyspace, player, &mutation.family, &mutation.qualifier);
             drafts.get(&cell).and_then(|draft| draft.value.as_ref()).map(value_kind)
         };
         let kinds = write.mutations.iter().map(kind).collect();
+
+        // Check the row limits. A prepared write is exempt, because its transaction has already committed.
         let now = self.hlc;
         let changed: Vec<_> = drafts.into_iter().filter_map(|(cell, draft)| draft.changed(cell, now)).collect();
         let mut after = grown(header, &changed, now);
@@ -270,6 +294,7 @@ impl ApplyBatch {
                 return Ok(Err(too_large));
             }
         }
+
         Ok(Ok(EvaluatedWrite { values, header: after, changed, kinds }))
     }
 
@@ -296,11 +321,13 @@ impl ApplyBatch {
                 self.learn_qualifier(&mutation.family, &mutation.qualifier, kind)?;
             }
         }
+
         if !changed.is_empty() {
             self.set(Family::Cells, key::row(self.keyspace, &write.player_id), header.encode());
             self.state.state_hlc = self.state.state_hlc.max(self.hlc.0);
         }
         changed.into_iter().for_each(|changed| self.store_cell(changed));
+
         let writes = write.mutations.iter().zip(&values).map(|(mutation, value)| CellWrite {
             mutation,
             value: (!is_delete(mutation)).then_some(value),
@@ -372,6 +399,9 @@ impl ApplyBatch {
                 });
             }
         };
+
+        // Deleting a row or a family deletes each of its live cells. Existing drafts take precedence over stored rows,
+        // because they hold this command's earlier mutations.
         let range = key::cells(self.keyspace, player, &selection);
         for (cell, row) in self.rows_of(Family::Cells, &range)? {
             let draft = Draft::new(&cell, Some(&row), self.hlc)?;
@@ -412,7 +442,8 @@ impl ApplyBatch {
         if header.expires_first > self.hlc {
             return Ok(header);
         }
-        let (mut recounted, mut expired) = (Header { version: header.version, ..Header::default() }, Hlc(0));
+        let mut recounted = Header { version: header.version, ..Header::default() };
+        let mut expired = Hlc(0);
         for (cell, row) in self.rows_of(Family::Cells, &key::cells(self.keyspace, player, &Selection::Row))? {
             let expires = CurrentCell::decode(&row)?.expires();
             if expires > self.hlc {
@@ -421,6 +452,7 @@ impl ApplyBatch {
                 expired = expired.max(expires);
             }
         }
+
         // Historical reads must find the row for as long as its cells are readable. Cells that expired before the GC
         // time may already be gone on some replicas, so they must not affect the header.
         if expired.0 > self.state.gc_hlc {
@@ -432,6 +464,7 @@ impl ApplyBatch {
     /// Writes a changed cell and moves its replaced versions to the history.
     fn store_cell(&mut self, ChangedCell { cell, row, expires, superseded, .. }: ChangedCell) {
         for (version, past) in superseded {
+            // Older formats do not store the expiry, and replicas with different binaries must write the same bytes.
             let past = if self.format >= 11 { past } else { PastVersion { expiry: NEVER, ..past } };
             self.put(Family::History, key::past(&cell, version), past.encode());
         }

@@ -53,7 +53,8 @@ impl Checksum {
     pub fn throttled(view: &View, throttle: &mut dyn FnMut(usize) -> Step) -> Result<Self> {
         let columns = Column::event(None);
         let filter = Arc::new(EventFilter::default());
-        let (mut events, mut sum) = (0, 0u64);
+        let mut events = 0;
+        let mut sum = 0u64;
         for source in view.sources()? {
             // An object never changes, so a cold segment without hidden events is downloaded only once.
             let object = view.cold_object(source);
@@ -62,11 +63,14 @@ impl Checksum {
                 (events, sum) = (events + source.rows(), sum.wrapping_add(*cached));
                 continue;
             }
-            let (before, sum_before) = (events, sum);
+            let before = events;
+            let sum_before = sum;
             for batch in view.source_batches(source, &columns, &filter)? {
                 let batch = batch?;
                 let text = |column: usize| batch.column(column).as_string_view();
-                let (players, types, objects) = (text(0), text(2), text(5));
+                let players = text(0);
+                let types = text(2);
+                let objects = text(5);
                 let times = batch.column(1).as_primitive::<TimestampMillisecondType>();
                 let seqs = batch.column(3).as_primitive::<Int64Type>();
                 let hlcs = batch.column(4).as_primitive::<UInt64Type>();
@@ -85,7 +89,8 @@ impl Checksum {
                 let bytes = source.bytes().saturating_mul(batch.num_rows() as u64) / source.rows().max(1);
                 charge(throttle, usize::try_from(bytes).unwrap_or(usize::MAX))?;
             }
-            let (read, rows) = (events - before, source.rows());
+            let read = events - before;
+            let rows = source.rows();
             assert!(
                 read == rows || (read < rows && !view.reads_all_of(source)?),
                 "INV-S4: read {read} events from a source that has {rows}"
@@ -108,7 +113,9 @@ fn charge(throttle: &mut dyn FnMut(usize) -> Step, bytes: usize) -> Result<()> {
 
 /// Hashes player state and producers, row by row.
 fn rows_hash(view: &View, throttle: &mut dyn FnMut(usize) -> Step) -> Result<u64> {
-    let (keyspace, gc, mut hash) = (view.keyspace(), Hlc(view.state().gc_hlc), Xxh3::new());
+    let keyspace = view.keyspace();
+    let gc = Hlc(view.state().gc_hlc);
+    let mut hash = Xxh3::new();
     let mut add = |key: &[u8], value: &[u8]| {
         // Skip the keyspace prefix, which is local to the node.
         hash.update(&key[8..]);

@@ -75,7 +75,8 @@ pub fn read_colocated(reader: &dyn Reader, first: Keyspace) -> Result<Vec<Coloca
     let mut colocated_shards = Vec::new();
     while let Some((key, value)) = rows.next()? {
         let row = record::Fellow::decode(value).map_err(|error| Error::row("co-located shard", error))?;
-        let (keyspace, range) = (Keyspace(row.keyspace), row.range.unwrap_or_default().into());
+        let keyspace = Keyspace(row.keyspace);
+        let range = row.range.unwrap_or_default().into();
         colocated_shards.push(ColocatedShard { shard: key::named_shard(key)?, keyspace, range });
     }
     Ok(colocated_shards)
@@ -90,9 +91,12 @@ impl Shard {
         colocated_shards.retain(|colocated_shard| !is_open(colocated_shard.shard));
         let keys: Vec<_> =
             colocated_shards.iter().map(|colocated_shard| key::state(colocated_shard.keyspace)).collect();
-        let (mut opened, mut first_states) = (Vec::with_capacity(colocated_shards.len()), WriteBatch::default());
+        let mut opened = Vec::with_capacity(colocated_shards.len());
+        let mut first_states = WriteBatch::default();
         for (colocated_shard, row) in colocated_shards.into_iter().zip(self.engine.get_many(Family::Meta, &keys)?) {
-            let (engine, files, game) = (self.engine.clone(), self.files.clone(), GameId(self.state.game));
+            let engine = self.engine.clone();
+            let files = self.files.clone();
+            let game = GameId(self.state.game);
             let shard = Self::of_state(engine, files, colocated_shard, game, decode_state(row.as_deref())?)?;
             if row.is_none() {
                 first_states.put(Family::Meta, key::state(colocated_shard.keyspace), shard.state.encode_to_vec());

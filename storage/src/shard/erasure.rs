@@ -19,18 +19,21 @@ use crate::{
 
 impl ApplyBatch {
     pub(super) fn forget(&mut self, forget: &ForgetPlayer) -> Result<Outcome> {
-        let (keyspace, player) = (self.keyspace, forget.player_id.as_str());
+        let keyspace = self.keyspace;
+        let player = forget.player_id.as_str();
         if !self.owns(Token::of(player)) {
             return Ok(rejected(Reason::Reroute, 0, format!("player {player:?} is not in the shard's range")));
         }
         if let Some(locked) = self.locks.conflict([player]) {
             return Ok(locked);
         }
+
         // Each replica deletes this row once its own files are purged, so no outcome may depend on the row's content.
         let key = key::erasure(keyspace, player);
         let stored = self.get(Family::Meta, &key)?;
         let stored = stored.map(|row| record::Erasure::decode(row.as_slice())).transpose();
         let mut erasure = stored.map_err(|error| Error::row("erasure", error))?.unwrap_or_default();
+
         let cells = self.count_cells(player)?;
         for family in [Family::Cells, Family::History] {
             self.delete_range(family, key::player(keyspace, player));
@@ -39,13 +42,17 @@ impl ApplyBatch {
         for cell in self.rollup_cells_of(player)? {
             self.delete(Family::Rollups, cell);
         }
+
+        // Events are not deleted here. The erasure row hides them until compaction rewrites their files.
         erasure.player_id = player.to_owned();
-        let (through_seq, events_from_ms) = (self.state.last_seq, self.state.events_from_ms);
+        let through_seq = self.state.last_seq;
+        let events_from_ms = self.state.events_from_ms;
         let time = Time { hlc: self.hlc.0, through_seq, events_from_ms };
         erasure.times.push(time);
         self.set(Family::Meta, key, erasure.encode_to_vec());
         self.state.erased_hlc = time.hlc;
         self.expire_ids_when_idle();
+
         // Later commands must not see the deleted ranges.
         self.write_now();
         let forgotten = PlayerForgotten { hlc: time.hlc, through_seq: time.through_seq, cells };
@@ -55,7 +62,8 @@ impl ApplyBatch {
     /// Returns the keys of the rollup cells that are keyed by `player`. The result depends on how far this replica has
     /// materialized.
     fn rollup_cells_of(&self, player: &str) -> Result<Vec<Vec<u8>>> {
-        let (engine, keyspace) = (&self.engine, self.keyspace);
+        let engine = &self.engine;
+        let keyspace = self.keyspace;
         let range = key::rollups(keyspace);
         let mut rollups = Vec::new();
         let mut rows = engine.rows(Family::Meta, &range.start..&range.end, Direction::Forward)?;
@@ -64,6 +72,7 @@ impl ApplyBatch {
             rollups.push(Definition::of_row(&rollup)?);
         }
         drop(rows);
+
         let mut cells = Vec::new();
         for definition in rollups.iter().filter(|definition| definition.groups_by_player()) {
             for tier in 0..definition.tiers.len() {

@@ -56,7 +56,8 @@ impl ApplyBatch {
         if named.is_empty() {
             return Ok(Vec::new());
         }
-        let (keyspace, slice) = (self.keyspace, self.slice());
+        let keyspace = self.keyspace;
+        let slice = self.slice();
         let ids: Vec<_> =
             named.iter().map(|position| (Token::of(&events[*position].player_id), hash(&events[*position]))).collect();
         let keys = |slice| ids.iter().map(move |(token, id)| key::event_id(keyspace, slice, *token, *id));
@@ -85,7 +86,8 @@ impl ApplyBatch {
     /// Returns the slice for new ids. If the newest slice is one window old, starts a new one and deletes expired
     /// slices.
     pub(super) fn slice(&mut self) -> u64 {
-        let (hlc, keyspace) = (self.hlc, self.keyspace);
+        let hlc = self.hlc;
+        let keyspace = self.keyspace;
         let ids = self.state.event_ids.get_or_insert_default();
         let begins = ids.slice == 0 || hlc.millis() - Hlc(ids.began_hlc).millis() >= window_ms(ids);
         if begins {

@@ -67,6 +67,7 @@ impl<'a> Append<'a> {
 }
 
 impl ApplyBatch {
+    /// Stores the new events of an append, and returns the first outcome if the append is a retry.
     pub(super) fn append(&mut self, append: Append<'_>) -> Result<Outcome> {
         if let Some(rejected) = self.reroute(append.range) {
             return Ok(rejected);
@@ -78,6 +79,8 @@ impl ApplyBatch {
         if let Some(event) = append.events.first() {
             self.recent.note(append.events.len(), || Token::of(&event.player_id));
         }
+
+        // Deduplicate the request by idempotency key, then by producer batch number.
         if let Some(first) = self.first_outcome_of(append.idempotency)? {
             return Ok(first);
         }
@@ -95,6 +98,8 @@ impl ApplyBatch {
         {
             return Ok(rejected);
         }
+
+        // Store the events that an earlier attempt did not store, except those whose event id is a duplicate.
         self.learn_properties(append.properties);
         let next_seq = self.state.last_seq + 1;
         let new = &append.events[stored_before..];
@@ -104,6 +109,7 @@ impl ApplyBatch {
                 self.store(event);
             }
         }
+
         let count = u32::try_from(self.state.last_seq + 1 - next_seq).unwrap_or(u32::MAX);
         let appended = Appended {
             first_seq: if count == 0 { 0 } else { next_seq },
@@ -113,6 +119,8 @@ impl ApplyBatch {
             repeated: u32::try_from(new.len()).unwrap_or(u32::MAX) - count,
         };
         let outcome = Outcome { result: Some(outcome::Result::Appended(appended)) };
+
+        // Record the outcome for retries.
         self.remember_outcome(append.idempotency, &outcome);
         if let Some(batch) = append.batch {
             let remembered = record::BatchOutcome {
@@ -127,10 +135,12 @@ impl ApplyBatch {
         Ok(outcome)
     }
 
+    /// Appends an event to the open chunk under the next sequence number.
     pub(super) fn store(&mut self, event: &Event) {
         self.state.last_seq += 1;
         self.state.events += 1;
         let seq = Seq(self.state.last_seq);
+
         let open = self.state.open.get_or_insert_default();
         if open.last_seq < open.first_seq {
             open.opened_hlc = self.hlc.0;
@@ -142,7 +152,9 @@ impl ApplyBatch {
         open.bytes += (event_bytes(event) - event.event_id.len()) as u64;
         open.time_min_ms = open.time_min_ms.min(event.event_time_ms);
         open.time_max_ms = open.time_max_ms.max(event.event_time_ms);
-        let (chunk, capacity) = (ChunkId(open.id), self.run_capacity);
+
+        let chunk = ChunkId(open.id);
+        let capacity = self.run_capacity;
         let run = self.run.get_or_insert_with(|| Run { chunk, first: seq, bytes: Vec::with_capacity(capacity) });
         chunk::push(&mut run.bytes, self.hlc, event);
     }

@@ -67,12 +67,16 @@ impl<S: Shards> Group<S> {
     ) -> Result<(Vec<Outcome>, Vec<ShardId>)> {
         self.touched.clear();
         let mut outcomes = Vec::new();
+
         for (index, commands) in entries {
+            // The primary shard records the group's applied index, so it enters every entry. Other shards enter only
+            // the entries that address them.
             self.open(self.primary).pending_batch()?.enter(index);
             for command in commands {
                 outcomes.push(self.apply_command(index, command, batch)?);
             }
         }
+
         self.open(self.primary).invited.clear();
         Ok((outcomes, self.finish_batches(None, batch)?))
     }
@@ -91,6 +95,7 @@ impl<S: Shards> Group<S> {
         Ok(all)
     }
 
+    /// Decodes a command and evaluates it on its target shard, or each of its parts on the part's shard.
     fn apply_command(&mut self, index: u64, command: &[u8], batch: &mut WriteBatch) -> Result<Outcome> {
         let Command { version, hlc, body } = decode(command)?;
         let header = CommandHeader { format: version, hlc: Hlc(hlc) };
@@ -98,6 +103,7 @@ impl<S: Shards> Group<S> {
             let to = addressee(command).unwrap_or(self.primary);
             return self.dispatch(to, index, header, ApplyItem::Command(body), batch);
         };
+
         let mut outcomes = Vec::with_capacity(all.parts.len());
         for part in &all.parts {
             let item = ApplyItem::Part(Append::part(&all, part));
@@ -106,6 +112,7 @@ impl<S: Shards> Group<S> {
         Ok(Outcome { result: Some(outcome::Result::PartsAnswered(PartsAnswered { outcomes })) })
     }
 
+    /// Evaluates `item` on shard `to`, after writing the pending changes if the shard requires it.
     fn dispatch(
         &mut self,
         to: ShardId,
@@ -121,12 +128,15 @@ impl<S: Shards> Group<S> {
         if to != primary {
             self.touched.insert(to);
         }
+
         let bytes_max = shard.staged_bytes_max;
         let pending_batch = shard.pending_batch()?;
         if pending_batch.entered() != index {
             pending_batch.enter(index);
         }
+
         if pending_batch.needs_write_before(&item, bytes_max) {
+            // Write all touched shards together, so that the primary's applied index is never ahead of theirs.
             self.finish_batches(Some(index), batch)?;
             self.open(primary).engine.write(std::mem::take(batch))?;
             return self.open(to).apply_command(header, item);

@@ -24,11 +24,14 @@ impl ApplyBatch {
     /// Returns the outcome for a request whose key was used within the window: the first outcome, or a conflict.
     pub(super) fn first_outcome_of(&self, idempotency: Option<Idempotency>) -> Result<Option<Outcome>> {
         let (Some(idempotency), Some(ids)) = (idempotency, self.state.event_ids) else { return Ok(None) };
+
+        // A key within the window is in the current time slice or the previous one.
         let read = |slice| self.get(Family::Producers, &key::key_outcome(self.keyspace, slice, idempotency));
         let row = match read(ids.slice)? {
             None if ids.slice > 1 => read(ids.slice - 1)?,
             row => row,
         };
+
         let is_current =
             |first: &KeyOutcome| self.hlc.millis().saturating_sub(Hlc(first.stored_at).millis()) < window_ms(&ids);
         let Some(first) = decoded::<KeyOutcome>("idempotency key", row)?.filter(is_current) else { return Ok(None) };
@@ -36,6 +39,7 @@ impl ApplyBatch {
             let detail = "the idempotency key was already used for a different request".to_owned();
             return Ok(Some(rejected(Reason::KeyConflict, 0, detail)));
         }
+
         let mut outcome = first.outcome.unwrap_or_default();
         if let Some(outcome::Result::Rejected(rejection)) = &mut outcome.result {
             rejection.duplicate = true;

@@ -83,7 +83,8 @@ impl ApplyBatch {
             }
             let Some(target) = self.leaderboard_target(board, self.hlc) else { continue };
             let is_ahead = state.backfill_from.is_some_and(|from| Token::of(player).0 >= from);
-            let (mode, order) = (if is_ahead { Mode::Latest } else { definition.mode() }, definition.order());
+            let mode = if is_ahead { Mode::Latest } else { definition.mode() };
+            let order = definition.order();
             let old = self.leaderboard_entry(target, player)?;
             let mut standing = match &old {
                 Some(old) if old.expires > self.hlc => Some(Standing::parse(&old.sort_key, order)?.0),
@@ -169,7 +170,8 @@ impl ApplyBatch {
         if self.leaderboards.boards[board].backfill_from != Some(step.from) {
             return Ok(false);
         }
-        let (definition, range) = (self.leaderboards.boards[board].definition.clone(), self.range());
+        let definition = self.leaderboards.boards[board].definition.clone();
+        let range = self.range();
         let mut nodes = ChangedNodes::default();
         for player in step.player_ids.iter().filter(|player| range.contains(Token::of(player))) {
             let cell = key::cell(self.keyspace, player, &definition.family, &definition.qualifier);
@@ -193,11 +195,13 @@ impl ApplyBatch {
     }
 
     fn remove_stale_entries(&mut self, board: usize, step: &RemoveStale) -> Result<bool> {
-        let (target, range) = (Target { board, period: step.period }, self.range());
+        let target = Target { board, period: step.period };
+        let range = self.range();
         let position =
             self.leaderboards.boards[board].periods.iter().position(|position| position.number == step.period);
         let Some(position) = position else { return Ok(false) };
-        let (mut nodes, mut changed) = (ChangedNodes::default(), false);
+        let mut nodes = ChangedNodes::default();
+        let mut changed = false;
         for player in &step.player_ids {
             let token = Token::of(player);
             // A split since the step was planned may have deleted the whole partition.
@@ -279,7 +283,8 @@ impl ApplyBatch {
             self.unset(Family::Producers, index.player_key(player));
             return Ok(());
         };
-        let (row, has_expiry) = (new.encode(), new.expires != NEVER);
+        let row = new.encode();
+        let has_expiry = new.expires != NEVER;
         nodes.insert(&read, &index.ranks(), new.sort_key)?;
         if has_expiry {
             nodes.insert(&read, &index.expiries(), row.clone())?;

@@ -141,11 +141,15 @@ impl ApplyBatch {
 
     /// Adds a frozen shard to this shard's group.
     pub(super) fn join(&mut self, join: &Join, invited: &JoiningShards) -> Result<Outcome> {
-        let (shard, first) = (ShardId(join.shard), self.keyspace);
+        let shard = ShardId(join.shard);
+        let first = self.keyspace;
         let colocated_shard = key::colocated_shard(first, shard);
         if self.get(Family::Meta, &colocated_shard)?.is_some() {
             return Ok(merge_outcome(false));
         }
+
+        // A shard that is not frozen here is a local fault, so it is an error. A rejection would differ between
+        // replicas.
         let missing =
             || Error::row("joining shard", format!("{shard} is not frozen on this node for merge {}", join.merge));
         let keyspace = *invited.get(&shard).ok_or_else(missing)?;
@@ -154,12 +158,15 @@ impl ApplyBatch {
         if state.shard != shard.0 || !merge.frozen || merge.number != join.merge {
             return Err(missing());
         }
+
+        // From here on, the joining shard's applied index refers to this group's log.
         let merge = Some(Merge { frozen: false, joined: self.state.shard, ..merge });
         let entries_before = state.entries_before + state.applied;
-        let theirs = ShardState { applied: self.index, applied_commands: 0, merge, entries_before, ..state };
+        let joined_state = ShardState { applied: self.index, applied_commands: 0, merge, entries_before, ..state };
         let row = ColocatedShard { shard, keyspace, range: state.range.unwrap_or_default().into() }.row();
         self.set(Family::Meta, colocated_shard, row);
-        self.put(Family::Meta, key::state(keyspace), theirs.encode_to_vec());
+        self.put(Family::Meta, key::state(keyspace), joined_state.encode_to_vec());
+
         // The child records hold indexes into the log that the shard is leaving.
         self.delete_range(Family::Meta, key::children(keyspace));
         Ok(merge_outcome(true))

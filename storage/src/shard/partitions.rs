@@ -119,7 +119,9 @@ impl ApplyBatch {
     }
 
     fn store_batch(&mut self, partition: &mut Partition, batch: RecordBatch) -> BatchResult {
-        let (id, base_offset, count) = (partition.id.unwrap_or_default(), partition.end_offset, batch.count.max(1));
+        let id = partition.id.unwrap_or_default();
+        let base_offset = partition.end_offset;
+        let count = batch.count.max(1);
         self.recent.note(1, || id.token());
         partition.end_offset += u64::from(count);
         partition.timestamp_max = partition.timestamp_max.max(batch.timestamp_max);
@@ -140,7 +142,8 @@ impl ApplyBatch {
     }
 
     pub(super) fn trim_partition(&mut self, trim: TrimPartition) -> Result<Outcome> {
-        let (keyspace, id) = (self.keyspace, trim.partition.unwrap_or_default());
+        let keyspace = self.keyspace;
+        let id = trim.partition.unwrap_or_default();
         if let Some(rejected) = self.reroute_partition(id) {
             return Ok(rejected);
         }

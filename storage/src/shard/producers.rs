@@ -70,12 +70,16 @@ impl ApplyBatch {
             Admission::New => return Ok(DedupStatus::New),
             Admission::Repeated(first) => first,
         };
-        let (grows, outcome) = (first.may_grow, first.outcome.unwrap_or_default());
+
+        let grows = first.may_grow;
+        let outcome = first.outcome.unwrap_or_default();
         let count = first.count as usize;
         let same = count <= events.len() && content_hash(&events[..count]) == first.content_hash;
         if same && count == events.len() {
             return Ok(DedupStatus::Duplicate(duplicate(outcome)));
         }
+
+        // After a split, a retry holds only this shard's subset of the events, so the hashes differ.
         if self.is_from_before_split(&outcome) {
             return Ok(match stored_of_batch(append, first.batch_events) {
                 _ if !grows => DedupStatus::Duplicate(duplicate(stored_before_split(&outcome))),
@@ -86,6 +90,7 @@ impl ApplyBatch {
                 None => DedupStatus::Duplicate(conflict(batch)),
             });
         }
+
         if same && grows {
             return Ok(DedupStatus::Extended { count });
         }
@@ -130,6 +135,7 @@ impl ApplyBatch {
         })
     }
 
+    /// Classifies a batch by its producer's registration, epoch, window and stored outcomes.
     fn admit(&mut self, batch: &BatchId) -> Result<Admission> {
         let slot = self.producer(&batch.producer_id)?;
         let existing = self.producers.get(slot);
@@ -138,6 +144,7 @@ impl ApplyBatch {
             let detail = format!("the registration of producer {:?} has expired; register it again", batch.producer_id);
             return Ok(Admission::Rejected(rejected(Reason::ProducerExpired, 0, detail)));
         }
+
         if existing.is_some_and(|existing| batch.registered_at > existing.registered_at || batch.epoch > existing.epoch)
             && let Some(heard) = self.producers.change(slot)
         {
@@ -145,6 +152,7 @@ impl ApplyBatch {
             heard.registered_at = heard.registered_at.max(batch.registered_at);
             heard.epoch = heard.epoch.max(batch.epoch);
         }
+
         let Some(producer) = self.producers.get(slot) else {
             if batch.number >= batch.acked_below.saturating_add(PRODUCER_WINDOW) {
                 return Ok(Admission::Rejected(too_far(batch, batch.acked_below)));
@@ -168,14 +176,17 @@ impl ApplyBatch {
         if let Some(first) = self.first_outcome(&batch.producer_id, producer, batch.number)? {
             return Ok(Admission::Repeated(first));
         }
+
         // Always admit the number at the floor. Otherwise the producer could never acknowledge the later outcomes.
         if producer.outcome_bytes < PRODUCER_OUTCOME_BYTES_MAX || batch.number == floor {
             return Ok(Admission::New);
         }
+
         // Apply the batch's acknowledgement even if the batch itself is then rejected.
         let mut producer = producer.clone();
         self.forget_outcomes(&batch.producer_id, &mut producer, floor)?;
-        let (bytes, limit) = (producer.outcome_bytes, PRODUCER_OUTCOME_BYTES_MAX);
+        let bytes = producer.outcome_bytes;
+        let limit = PRODUCER_OUTCOME_BYTES_MAX;
         *self.producers.change(slot) = Some(producer);
         if bytes < limit {
             return Ok(Admission::New);
@@ -208,6 +219,8 @@ impl ApplyBatch {
             ..Default::default()
         };
         let mut producer = existing.unwrap_or_else(new);
+
+        // Evict other producers while the table is at its limit of producers or outcome bytes.
         for _ in 0..EVICTIONS_MAX {
             let is_full = is_new && self.state.producers >= PRODUCERS_MAX;
             let evicts = is_full || self.state.outcome_bytes >= OUTCOME_BYTES_MAX;
@@ -219,6 +232,7 @@ impl ApplyBatch {
         if is_new {
             self.state.producers += 1;
         }
+
         let entries = self.entries();
         if is_new || entries - producer.used_index > USED_INDEX_SLACK {
             if !is_new {
@@ -227,6 +241,7 @@ impl ApplyBatch {
             producer.used_index = entries;
             self.set(Family::Producers, key::eviction(keyspace, entries, id), Vec::new());
         }
+
         let floor = producer.floor.max(batch.acked_below.min(batch.number));
         self.forget_outcomes(id, &mut producer, floor)?;
         self.keep_outcome(id, &mut producer, batch.number, outcome)?;
@@ -244,13 +259,16 @@ impl ApplyBatch {
             && let Some((eviction_key, _)) = queue.next()?
         {
             // Skip producers that earlier commands in this apply batch have repositioned or evicted.
-            let stays = self.is_unset(Family::Producers, eviction_key) || own_key.as_deref() == Some(eviction_key);
-            first = (!stays).then(|| eviction_key.to_vec());
+            let is_skipped = self.is_unset(Family::Producers, eviction_key) || own_key.as_deref() == Some(eviction_key);
+            first = (!is_skipped).then(|| eviction_key.to_vec());
         }
         drop(queue);
+
+        // Keys that this apply batch has written are not in the engine yet.
         let set = self.set_rows(Family::Producers, &range).map(|(eviction_key, _)| eviction_key);
         let set = set.filter(|eviction_key| own_key.as_ref() != Some(*eviction_key)).cloned();
         let Some(eviction_key) = first.into_iter().chain(set).min() else { return Ok(false) };
+
         let id = key::evicted_producer(&eviction_key)?;
         self.unset(Family::Producers, eviction_key);
         let evicted = self.producer(&id)?;

@@ -55,7 +55,8 @@ impl Replay {
     /// After [`Self::finish`], relabels the shards of one group and returns their snapshot. Call it once per group.
     pub fn export(&self, group: ShardId, ids: &NewIds) -> Result<Export> {
         let primary = self.shards.get(&group).ok_or_else(|| Error::row("backup", format!("{group} is missing")))?;
-        let (primary, mut members) = (primary.shard.keyspace, WriteBatch::default());
+        let primary = primary.shard.keyspace;
+        let mut members = WriteBatch::default();
         for (id, replayed) in self.shards.iter().filter(|(_, replayed)| replayed.group == group) {
             let shard = &replayed.shard;
             relabel(shard, ids)?;
@@ -70,13 +71,17 @@ impl Replay {
 }
 
 fn relabel(shard: &Shard, ids: &NewIds) -> Result<()> {
-    let (engine, keyspace, old) = (shard.engine.as_ref(), shard.keyspace, shard.state);
+    let engine = shard.engine.as_ref();
+    let keyspace = shard.keyspace;
+    let old = shard.state;
     let mut batch = WriteBatch::default();
-    let (range, reader) = (key::rollups(keyspace), engine.snapshot_pinned());
+    let range = key::rollups(keyspace);
+    let reader = engine.snapshot_pinned();
     let mut rows = reader.rows(Family::Meta, &range.start..&range.end, Direction::Forward)?;
     while let Some((key, row)) = rows.next()? {
         let rollup = Rollup::decode(row).map_err(|error| Error::row("rollup", error))?;
-        let (from, rollup) = (RollupId(rollup.id), ids.rollup(rollup)?);
+        let from = RollupId(rollup.id);
+        let rollup = ids.rollup(rollup)?;
         move_cells(engine, keyspace, from, RollupId(rollup.id))?;
         batch.delete(Family::Meta, key.to_vec());
         batch.put(Family::Meta, key::rollup(keyspace, RollupId(rollup.id)), rollup.encode_to_vec());
@@ -104,7 +109,8 @@ fn move_cells(engine: &dyn Engine, keyspace: Keyspace, from: RollupId, to: Rollu
         let watermark = key::prefix_range(key::rollup_watermark(keyspace, id));
         [watermark, key::rollup_cells(keyspace, id), key::rollup_packed(keyspace, id)]
     };
-    let (reader, mut batch) = (engine.snapshot_pinned(), WriteBatch::default());
+    let reader = engine.snapshot_pinned();
+    let mut batch = WriteBatch::default();
     for (from, to) in ranges(from).into_iter().zip(ranges(to)) {
         let mut rows = reader.rows(Family::Rollups, &from.start..&from.end, Direction::Forward)?;
         while let Some((key, value)) = rows.next()? {

@@ -128,7 +128,8 @@ impl Replay {
     /// # Errors
     /// Fails if the snapshot belongs to another game.
     pub fn add_group(&mut self, group: ShardId, initial: &[(ShardId, TokenRange)]) -> Result<()> {
-        let (keyspace, range) = (keyspace_of(group), TokenRange::FULL);
+        let keyspace = keyspace_of(group);
+        let range = TokenRange::FULL;
         let shards: Vec<_> = if read_state(self.engine.as_ref(), keyspace)?.is_some() {
             let primary = ColocatedShard { shard: group, keyspace, range };
             read_colocated(self.engine.as_ref(), keyspace)?.into_iter().chain([primary]).collect()
@@ -149,7 +150,8 @@ impl Replay {
     }
 
     fn open(&self, location: ColocatedShard) -> Result<Shard> {
-        let (engine, files) = (self.engine.clone(), self.files.clone());
+        let engine = self.engine.clone();
+        let files = self.files.clone();
         let shard = Shard::open(engine, files, location.keyspace, location.shard, self.game, location.range)?;
         // Like a co-located shard, it receives only its own commands.
         Ok(Shard { primary: Some(location.shard), children: Vec::new(), ..shard })
@@ -247,7 +249,8 @@ impl Replay {
         if replayed.group == group {
             return Ok(());
         }
-        let (shard, id) = (&mut replayed.shard, ShardId(join.shard));
+        let shard = &mut replayed.shard;
+        let id = ShardId(join.shard);
         let Some(merge) = frozen_for(shard, join).filter(|_| !replayed.is_stopped) else {
             if !replayed.is_stopped && at <= self.cutoff {
                 return Err(inconsistent(format!("the log of {id} ends before its merge into {group}")));
@@ -321,8 +324,8 @@ impl Replay {
         let replayed = self.shards.get_mut(&id).ok_or_else(|| inconsistent(format!("{id} is missing")))?;
         let batch = replayed.shard.pending_batch()?;
         batch.state.applied_commands = 0;
-        let (index, header) =
-            (batch.index.max(batch.entered()) + 1, CommandHeader { format: FORMAT_VERSION, hlc: Hlc(0) });
+        let index = batch.index.max(batch.entered()) + 1;
+        let header = CommandHeader { format: FORMAT_VERSION, hlc: Hlc(0) };
         self.staged.0.insert(id);
         take(&mut replayed.shard, index, header, ApplyItem::Command(Some(body)))
     }
@@ -333,7 +336,8 @@ impl Replay {
     /// entries are a player's token and the time of the erasure. `is_player` tells whether an entry, given by its
     /// index, is of the player with an id.
     pub fn forget(&mut self, journal: &[(Token, Hlc)], is_player: impl Fn(usize, &str) -> bool) -> Result<usize> {
-        let (ranges, mut all) = (self.ranges()?, std::mem::take(&mut self.erased_later));
+        let ranges = self.ranges()?;
+        let mut all = std::mem::take(&mut self.erased_later);
         let mut later = BTreeMap::<ShardId, BTreeMap<Token, Vec<usize>>>::new();
         for (index, (token, at)) in journal.iter().enumerate() {
             let (id, _) = ranges.find(*token);

@@ -36,7 +36,8 @@ impl ApplyBatch {
         let changed = stored.is_none();
         if changed {
             // Events dropped from now on are materialized first. Events dropped earlier are never counted.
-            let (events_from_ms, defined_hlc) = (self.state.events_from_ms, self.hlc.0);
+            let events_from_ms = self.state.events_from_ms;
+            let defined_hlc = self.hlc.0;
             let mut defined = Rollup { events_from_ms, defined_hlc, ..rollup.clone() };
             for (tier, parsed) in
                 defined.tiers.iter_mut().zip(&definition.tiers).filter(|(tier, _)| tier.retention_ms > 0)
@@ -66,7 +67,8 @@ impl ApplyBatch {
 
     /// Advances the first bucket that a tier retains. It never moves backwards.
     pub(super) fn drop_buckets(&mut self, drop: &DropBuckets) -> Result<Outcome> {
-        let (keyspace, id) = (self.keyspace, RollupId(drop.rollup));
+        let keyspace = self.keyspace;
+        let id = RollupId(drop.rollup);
         let key = key::rollup(keyspace, id);
         let Some(row) = self.get(Family::Meta, &key)? else { return Ok(rollup_changed(false)) };
         let mut rollup = Rollup::decode(row.as_slice()).map_err(|error| Error::row("rollup", error))?;

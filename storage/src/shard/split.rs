@@ -157,9 +157,12 @@ impl Shard {
             let runs_end = key::run(self.keyspace, open, Seq(self.state.last_seq + 1));
             self.copying = Some(SplitCopy { shard: child, start, to, next, runs_end, watermarks });
         }
-        let (keyspace, engine) = (self.keyspace, self.engine.clone());
+
+        let keyspace = self.keyspace;
+        let engine = self.engine.clone();
         let Some(copying) = &mut self.copying else { return Ok(false) };
         let Some((family, from)) = copying.next.take() else { return Ok(false) };
+
         let mut batch = WriteBatch::default();
         let mut read = 0;
         let end = if family == Family::Chunks { copying.runs_end.clone() } else { keyspace_range(keyspace).end };
@@ -175,6 +178,8 @@ impl Shard {
             }
         }
         drop(rows);
+
+        // This column family is complete, so continue with the next one.
         if copying.next.is_none()
             && let Some(next) = COPIED.iter().skip_while(|copied| **copied != family).nth(1)
         {
@@ -182,6 +187,7 @@ impl Shard {
             let from = if of_players { key::players_from(keyspace, copying.start) } else { keyspace_range(keyspace) };
             copying.next = Some((*next, from.start));
         }
+
         engine.write(batch)?;
         Ok(copying.next.is_some())
     }
@@ -236,9 +242,12 @@ impl Shard {
         state: &record::ShardState,
         batch: &mut WriteBatch,
     ) -> Result<()> {
-        let (child, start, from) = (ShardId(split.shard), Token(split.start), self.keyspace);
+        let child = ShardId(split.shard);
+        let start = Token(split.start);
+        let from = self.keyspace;
         // Shrink the range first, so that concurrent readers do not mistake moved players for absent ones.
         self.shared_range.end.store(start.0, Ordering::Release);
+
         let to = keyspace_of_child(child);
         // If an older snapshot replaced the parent's state, the split is replayed. The child may have advanced since
         // then and must not be overwritten.
@@ -248,6 +257,8 @@ impl Shard {
             // Any copy in progress is for a different child, and contains players that leave with this split.
             self.stop_copying()?;
         }
+
+        // Remove the departing players from the parent, in the same write that creates the child.
         let time_max_ms = self.time_max_ms(state)?;
         for (definition, rollup) in self.rollups()? {
             self.split_rollup(&definition, rollup, start, (state.hlc, time_max_ms), batch);
@@ -260,6 +271,8 @@ impl Shard {
         for tag in key::PARTITION_TAGS {
             batch.delete_range(Family::Producers, key::partitions_from(from, tag, start));
         }
+
+        // The child record makes a repeated split command a no-op.
         let row = record::Child { nodes: split.nodes.clone(), index };
         batch.put(Family::Meta, key::child(from, child), row.encode_to_vec());
         Ok(())
@@ -267,8 +280,8 @@ impl Shard {
 
     /// Returns the latest event time of all stored events, in Unix milliseconds.
     fn time_max_ms(&self, state: &record::ShardState) -> Result<i64> {
-        let (chunks, segments) =
-            (read_chunks(self.engine.as_ref(), self.keyspace)?, read_segments(self.engine.as_ref(), self.keyspace)?);
+        let chunks = read_chunks(self.engine.as_ref(), self.keyspace)?;
+        let segments = read_segments(self.engine.as_ref(), self.keyspace)?;
         let times = chunks.iter().chain(&state.open).map(|chunk| chunk.time_max_ms);
         Ok(times.chain(segments.iter().map(|segment| segment.time_max_ms)).max().unwrap_or(0))
     }
@@ -281,14 +294,18 @@ impl Shard {
         state: &record::ShardState,
         batch: &mut WriteBatch,
     ) -> Result<()> {
-        let (child, start, from) = (ShardId(split.shard), Token(split.start), self.keyspace);
+        let child = ShardId(split.shard);
+        let start = Token(split.start);
+        let from = self.keyspace;
         while self.advance_copy(child, start, STAGED_BYTES_MAX)? {}
         let Some(copying) = self.copying.take() else { return Ok(()) };
         let to = copying.to;
-        let (chunks, segments) = (read_chunks(self.engine.as_ref(), from)?, read_segments(self.engine.as_ref(), from)?);
+        let chunks = read_chunks(self.engine.as_ref(), from)?;
+        let segments = read_segments(self.engine.as_ref(), from)?;
         for chunk in &chunks {
             batch.put(Family::Meta, key::chunk(to, ChunkId(chunk.id)), chunk.encode_to_vec());
         }
+
         // Delete copied chunks that have since become segments or been dropped.
         let mut deleted_from = 0;
         for chunk in chunks.iter().chain(&state.open) {
@@ -298,6 +315,7 @@ impl Shard {
             }
             deleted_from = chunk.id + 1;
         }
+
         self.files.share(from, to, &segments)?;
         for segment in &segments {
             batch.put(Family::Meta, key::segment(to, SegmentId(segment.id)), segment.encode_to_vec());
@@ -305,7 +323,9 @@ impl Shard {
         for (definition, rollup) in self.rollups()? {
             self.create_child_rollup(&copying, &definition, &rollup, batch)?;
         }
-        let (parent, parent_seq) = (state.shard, state.last_seq);
+
+        let parent = state.shard;
+        let parent_seq = state.last_seq;
         let mut child_state = record::ShardState {
             shard: child.0,
             range: Some(TokenRange { start: start.0, end: self.range().end }.into()),
@@ -316,6 +336,8 @@ impl Shard {
             merge: None,
             ..*state
         };
+
+        // The lock table is a single row, so the copy skipped it. The child takes the locks of its own players.
         let mut locks = LockTable::read(self.engine.as_ref(), from, &self.state)?;
         locks.retain(TokenRange { start: start.0, end: self.range().end });
         locks.stage(to, &mut child_state, batch);
@@ -333,10 +355,15 @@ impl Shard {
         rollup: &rollup::Rollup,
         batch: &mut WriteBatch,
     ) -> Result<()> {
-        let (from, to, id, start) = (self.keyspace, copying.to, definition.id, copying.start);
-        let (mut rollup, mut rollup_watermark) = (rollup.clone(), watermark::read(self.engine.as_ref(), from, id)?);
+        let from = self.keyspace;
+        let to = copying.to;
+        let id = definition.id;
+        let start = copying.start;
+        let mut rollup = rollup.clone();
+        let mut rollup_watermark = watermark::read(self.engine.as_ref(), from, id)?;
         if !definition.groups_by_player() {
-            let (range, seq) = (self.range(), self.state.last_seq);
+            let range = self.range();
+            let seq = self.state.last_seq;
             let counts = rollup::Split { start: start.0, end: range.end, from_seq: seq + 1, ..Default::default() };
             rollup.split = Some(counts);
             // The parent applies the pending erasures of players forgotten before the split.
@@ -362,7 +389,8 @@ impl Shard {
         (hlc, time_max_ms): (u64, i64),
         batch: &mut WriteBatch,
     ) {
-        let (keyspace, range) = (self.keyspace, self.range());
+        let keyspace = self.keyspace;
+        let range = self.range();
         if definition.groups_by_player() {
             for tier in 0..definition.tiers.len() {
                 batch.delete_range(Family::Rollups, definition.cells_from(keyspace, tier, start));
@@ -399,7 +427,8 @@ impl Shard {
         let state = super::read_state(engine.as_ref(), child.keyspace)?;
         let Some(state) = state.filter(|state| !merge::has_joined(state)) else { return Ok(None) };
         engine.flush()?;
-        let (game, range) = (galoo_proto::GameId(state.game), TokenRange::FULL);
+        let game = galoo_proto::GameId(state.game);
+        let range = TokenRange::FULL;
         Self::open(engine, files, child.keyspace, child.shard, game, range).map(Some)
     }
 
@@ -452,10 +481,13 @@ impl ApplyBatch {
     /// Shrinks the shard's range. The rest of the split happens when the apply batch is finished.
     pub(super) fn split(&mut self, split: Split) -> Result<Outcome> {
         let done = |changed| Outcome { result: Some(outcome::Result::SplitDone(SplitDone { changed })) };
-        let (keyspace, range, start) = (self.keyspace, self.range(), Token(split.start));
+        let keyspace = self.keyspace;
+        let range = self.range();
+        let start = Token(split.start);
         if self.get(Family::Meta, &key::child(keyspace, ShardId(split.shard)))?.is_some() {
             return Ok(done(false));
         }
+
         let child_range = TokenRange { start: start.0, end: split.end };
         if !range.contains(start) || start.0 == range.start || split.end != range.end {
             return Ok(rejected(
@@ -464,6 +496,7 @@ impl ApplyBatch {
                 format!("cannot split off {child_range}: it is not a proper suffix of the shard's token range {range}"),
             ));
         }
+
         self.state.range = Some(TokenRange { end: start.0, ..range }.into());
         self.locks.retain(self.range());
         self.state.events -= estimate_child_events(self.state.events, range, start);

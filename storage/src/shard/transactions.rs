@@ -56,24 +56,32 @@ fn committed(committed: Committed) -> Outcome {
 }
 
 impl ApplyBatch {
+    /// Evaluates a participant's part, locks its players and stores their writes as intents. Changes no cells.
     pub(super) fn prepare_transaction(&mut self, prepare: PrepareTransaction) -> Result<Outcome> {
         let part = prepare.part.unwrap_or_default();
         if let Some(outcome) = self.admit_part(&part)?.or_else(|| self.locks.overflow(part.writes.len())) {
             return Ok(outcome);
         }
+
+        // The evaluated writes are discarded, because the commit timestamp that they need is not known yet.
         let EvaluatedPart { results, sums, .. } = match self.evaluate_part(&part)? {
             Ok(evaluated) => evaluated,
             Err(rejection) => return Ok(self.reject(&part, rejection)),
         };
-        let (hlc, invariants_revision) = (self.hlc.0, self.invariants.revision);
+        let hlc = self.hlc.0;
+        let invariants_revision = self.invariants.revision;
         let prepared = Prepared { hlc, results, changes: sums.into_changes(), invariants_revision };
         if let Some(rejection) = check_result_bytes(prepared.encoded_len()) {
             return Ok(self.reject(&part, rejection));
         }
+
         let lock = Lock { prepared_at: hlc, ..prepare.lock.unwrap_or_default() };
         for (write, result) in part.writes.into_iter().zip(&prepared.results) {
             self.locks.acquire(&write.player_id, lock);
             let key = key::intent(self.keyspace, &write.player_id);
+
+            // The intent needs no preconditions, because they have passed and the player stays locked. Only the intent
+            // of the transaction's first player carries the idempotency key.
             let intent = Intent {
                 properties: if write.events.is_empty() { Vec::new() } else { part.properties.clone() },
                 write: Some(PlayerWrite { preconditions: Vec::new(), ..write }),
@@ -85,15 +93,21 @@ impl ApplyBatch {
         Ok(Outcome { result: Some(outcome::Result::Prepared(prepared)) })
     }
 
+    /// Evaluates the home shard's part and, if all checks pass, commits the transaction.
     pub(super) fn commit_transaction(&mut self, commit: CommitTransaction) -> Result<Outcome> {
         let CommitTransaction { id, part, prepared, source, sink, .. } = commit;
-        let (id, part, has_participants) = (id.unwrap_or_default(), part.unwrap_or_default(), !prepared.is_empty());
+        let id = id.unwrap_or_default();
+        let part = part.unwrap_or_default();
+        let has_participants = !prepared.is_empty();
+
         if has_participants {
             if self.is_fenced(id, &prepared) {
                 return self.decision(id);
             }
+            // INV-T1: the commit timestamp is above every prepare.
             self.advance_to(Hlc(prepared.iter().map(|other| other.hlc).max().unwrap_or(0) + 1));
         }
+
         if let Some(outcome) = self.admit_part(&part)? {
             return Ok(outcome);
         }
@@ -101,6 +115,8 @@ impl ApplyBatch {
             Ok(evaluated) => evaluated,
             Err(rejection) => return Ok(self.reject(&part, rejection)),
         };
+
+        // The result limit and the conserved sums apply to the entire transaction, so add the participants' shares.
         for other in prepared {
             sums.add(&other.changes);
             results.extend(other.results);
@@ -109,6 +125,8 @@ impl ApplyBatch {
         if let Some(rejection) = too_large.or_else(|| self.check_sums(&sums, source, sink)) {
             return Ok(self.reject(&part, rejection));
         }
+
+        // All checks have passed, so the transaction commits.
         let has_events = part.writes.iter().any(|write| !write.events.is_empty());
         let first_seq = if has_events { self.state.last_seq + 1 } else { 0 };
         if has_events {
@@ -117,13 +135,16 @@ impl ApplyBatch {
         for (write, evaluated) in part.writes.iter().zip(writes) {
             self.stage_write(write, evaluated)?;
         }
+
         results.sort_by_key(|result| result.player);
         let record = Committed { version: self.hlc.0, results, duplicate: false, first_seq };
         if has_participants {
+            // Recovery reads this record to resolve the participants' locks if the coordinator fails.
             self.set(Family::Producers, key::transaction(self.keyspace, id), record.encode_to_vec());
             let transactions = self.state.transactions.get_or_insert_default();
             transactions.newest = transactions.newest.max(id.started);
         }
+
         let outcome = committed(record);
         self.remember_outcome(part.idempotency, &outcome);
         Ok(outcome)
@@ -136,6 +157,8 @@ impl ApplyBatch {
         id.started <= self.state.transactions.unwrap_or_default().fence || has_other_rules
     }
 
+    /// Releases the locks of an attempt, and applies its intents if it committed. Does nothing if the attempt has no
+    /// locks.
     pub(super) fn resolve_transaction(&mut self, resolve: ResolveTransaction) -> Result<Outcome> {
         let released = self.locks.release(resolve.id.unwrap_or_default());
         for entry in &released {
@@ -151,12 +174,15 @@ impl ApplyBatch {
         Ok(done(!released.is_empty()))
     }
 
+    /// Applies a prepared write at the commit timestamp of its transaction.
     fn apply_intent(&mut self, intent: Intent, record: &Committed) -> Result<()> {
         self.advance_to(Hlc(record.version));
         self.learn_properties(&intent.properties);
         self.remember_outcome(intent.idempotency, &committed(record.clone()));
+
         // The lock has kept the garbage collection time below the commit, so replicas agree on the state at that time.
-        let (write, now) = (intent.write.unwrap_or_default(), self.hlc);
+        let write = intent.write.unwrap_or_default();
+        let now = self.hlc;
         self.hlc = Hlc(record.version);
         let evaluated = self.evaluate(&write, Evaluation::Prepared(&intent.computed))?;
         self.stage_write(&write, evaluated.map_err(|_| Error::row("intent", "rejected after its commit"))?)?;
@@ -164,6 +190,8 @@ impl ApplyBatch {
         Ok(())
     }
 
+    /// Returns the outcome of an attempt on its home shard. If the attempt has no commit record, raises the fence so
+    /// that it can never commit.
     pub(super) fn recover_transaction(&mut self, recover: RecoverTransaction) -> Result<Outcome> {
         let id = recover.id.unwrap_or_default();
         if self.get(Family::Producers, &key::transaction(self.keyspace, id))?.is_none() {
@@ -188,11 +216,14 @@ impl ApplyBatch {
         })
     }
 
+    /// Deletes the commit records of attempts that started before `collect.before`, and raises the fence.
     pub(super) fn collect_transactions(&mut self, collect: CollectTransactions) -> Outcome {
         let transactions = self.state.transactions.get_or_insert_default();
+        // Delete only records at or below the fence from before this command: those attempts cannot commit again.
         let collected = transactions.collected_before..collect.before.min(transactions.fence.saturating_add(1));
         transactions.collected_before = transactions.collected_before.max(collected.end);
         transactions.fence = transactions.fence.max(collect.fence);
+
         let changed = !collected.is_empty();
         if changed {
             self.delete_range(Family::Producers, key::transactions(self.keyspace, collected));
@@ -200,12 +231,14 @@ impl ApplyBatch {
         done(changed)
     }
 
+    /// Stores a rejection as the outcome of an idempotency key, unless the key already has an outcome.
     pub(super) fn record_rejection(&mut self, record: RecordRejection) -> Result<Outcome> {
         // A lock may belong to a committed attempt with the same key, whose result is not stored yet.
         let first = self.first_outcome_of(record.idempotency)?;
         if let Some(outcome) = first.or_else(|| self.locks.conflict([record.player_id.as_str()])) {
             return Ok(outcome);
         }
+
         let outcome = Outcome { result: Some(outcome::Result::Rejected(record.rejection.unwrap_or_default())) };
         self.remember_outcome(record.idempotency, &outcome);
         Ok(outcome)
@@ -229,8 +262,10 @@ impl ApplyBatch {
             let detail = "the shard has erased a player since the transaction was computed".to_owned();
             return Ok(Err(rejected(Reason::PreconditionFailed, 0, detail)));
         }
+
         let mut all = EvaluatedPart { writes: Vec::new(), results: Vec::new(), sums: Sums::default() };
-        let (mut replaced_bytes, mut result_bytes) = (0, 0);
+        let mut replaced_bytes = 0;
+        let mut result_bytes = 0;
         for (write, player) in part.writes.iter().zip(&part.players) {
             let evaluated = match self.evaluate(write, Evaluation::Checked(&mut all.sums))? {
                 Ok(evaluated) => evaluated,
@@ -241,6 +276,7 @@ impl ApplyBatch {
                     return Ok(Err(outcome));
                 }
             };
+
             replaced_bytes += evaluated.replaced_bytes();
             if replaced_bytes > TRANSACTION_REPLACED_BYTES_MAX {
                 let limit = TRANSACTION_REPLACED_BYTES_MAX;
@@ -249,12 +285,14 @@ impl ApplyBatch {
                 );
                 return Ok(Err(rejected(Reason::RowTooLarge, limit, detail)));
             }
+
             let computed = write.mutations.iter().zip(&evaluated.values).filter(|(mutation, _)| is_computed(mutation));
             let result = PlayerResult { player: *player, computed: computed.map(|(_, value)| value.clone()).collect() };
             result_bytes += result.encoded_len();
             if let Some(rejection) = check_result_bytes(result_bytes) {
                 return Ok(Err(rejection));
             }
+
             all.results.push(result);
             all.writes.push(evaluated);
         }

@@ -69,7 +69,8 @@ impl Import {
     }
 
     fn expect_fresh(&self) -> Result<()> {
-        let (keyspace, range) = (self.keyspace(), key::keyspace_range(self.keyspace()));
+        let keyspace = self.keyspace();
+        let range = key::keyspace_range(self.keyspace());
         for family in Family::ALL {
             if self.engine.rows(family, &range.start..&range.end, Direction::Forward)?.next()?.is_some() {
                 return Err(Error::row("snapshot target", format!("{keyspace} already has {} rows", family.name())));
@@ -94,7 +95,8 @@ impl Import {
     /// Fails if the block is corrupt, has a newer format or is out of order, or if a disk write fails.
     pub fn take(&mut self, block: &[u8]) -> Result<()> {
         let (mut body, crc) = block.split_last_chunk::<4>().ok_or_else(|| corrupt("too short"))?;
-        let (found, recorded) = (crc32fast::hash(body), u32::from_le_bytes(*crc));
+        let found = crc32fast::hash(body);
+        let recorded = u32::from_le_bytes(*crc);
         if found != recorded {
             return Err(corrupt(format!("CRC mismatch: computed {found:08x}, recorded {recorded:08x}")));
         }
@@ -102,7 +104,8 @@ impl Import {
         if header[0] > VERSION {
             return Err(Error::NewerFormat { subject: "snapshot", found: header[0].into(), supported: VERSION.into() });
         }
-        let (cursor, next) = (take_text(&mut body)?, take_text(&mut body)?.to_vec());
+        let cursor = take_text(&mut body)?;
+        let next = take_text(&mut body)?.to_vec();
         if self.next.as_deref() != Some(cursor) {
             return Err(corrupt("received out of order"));
         }
@@ -145,7 +148,8 @@ impl Import {
 
     fn piece(&mut self, mut body: &[u8]) -> Result<()> {
         let files = self.files.clone().ok_or_else(|| corrupt("unexpected file in a rows-only snapshot"))?;
-        let (record, offset) = (take_text(&mut body)?, take_u64(&mut body)?);
+        let record = take_text(&mut body)?;
+        let offset = take_u64(&mut body)?;
         let mut filling = match self.file.take() {
             Some(filling) => filling,
             None => {
@@ -205,12 +209,14 @@ impl Import {
 
     /// Makes the import durable, and checks that it holds shard `expected` at applied index `applied`.
     pub fn finish_shard(self, expected: ShardId, applied: u64) -> Result<()> {
-        let (engine, keyspace) = (self.engine.clone(), self.first);
+        let engine = self.engine.clone();
+        let keyspace = self.first;
         self.finish()?;
         let state = engine.get_persisted(Family::Meta, &key::state(keyspace))?;
         let found = shard::decode_state(state.as_deref())?.unwrap_or_default();
         if found.shard != expected.0 || found.applied != applied {
-            let (found_shard, found) = (ShardId(found.shard), found.applied);
+            let found_shard = ShardId(found.shard);
+            let found = found.applied;
             return Err(corrupt(format!("got {found_shard} at index {found}, expected {expected} at {applied}")));
         }
         Ok(())

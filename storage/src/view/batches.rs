@@ -42,9 +42,11 @@ impl View {
         columns: &Arc<[Column]>,
         filter: &Arc<EventFilter>,
     ) -> Result<Batches> {
-        let (read_ms, time_ms) = (&self.times_ms, &filter.time_ms);
+        let read_ms = &self.times_ms;
+        let time_ms = &filter.time_ms;
         let exceeds_view = time_ms.start < read_ms.start || read_ms.end < time_ms.end;
-        let (drops, holds_others) = (exceeds_view && !self.is_in_time(source), self.holds_others(source));
+        let drops = exceeds_view && !self.is_in_time(source);
+        let holds_others = self.holds_others(source);
         let narrowed = (drops || holds_others).then(|| {
             let start_ms = time_ms.start.max(read_ms.start);
             let time_ms = if drops { start_ms..time_ms.end.min(read_ms.end).max(start_ms) } else { time_ms.clone() };
@@ -74,7 +76,9 @@ impl View {
             }
             Source::Segment(record) => {
                 let file = self.file(record)?;
-                let (columns, hidden, reads) = (columns.clone(), self.hidden_in(source)?, self.reads.as_ref());
+                let columns = columns.clone();
+                let hidden = self.hidden_in(source)?;
+                let reads = self.reads.as_ref();
                 if let Some(events) = file.cached_events(&columns, filter, hidden.as_deref(), reads)? {
                     Box::new(Some(events).filter(|events| events.num_rows() > 0).map(Ok).into_iter())
                 } else {
@@ -198,8 +202,10 @@ impl ChunkBatches {
     }
 
     fn page(&mut self) -> Result<Option<RecordBatch>> {
-        let (view, chunk) = (&self.view, self.chunk);
-        let (filter, hidden) = (&*self.filter, self.hidden.as_deref());
+        let view = &self.view;
+        let chunk = self.chunk;
+        let filter = &*self.filter;
+        let hidden = self.hidden.as_deref();
         let mut page = Page { filter, hidden, columns: RowColumns::new(&self.columns), bytes: 0 };
         match &mut self.left {
             Remaining::All(stretch) => view.read_runs(chunk, stretch, &mut page)?,

@@ -104,7 +104,8 @@ impl Catalog {
             if in_full < full {
                 property.kinds = Kinds::ALL.0.into();
             }
-            let (declared, column_type) = (ValueKind::Any, Profile::from_bits(property.kinds).column_type());
+            let declared = ValueKind::Any;
+            let column_type = Profile::from_bits(property.kinds).column_type();
             (name, CatalogEntry { property, declared, column_type })
         }));
         Ok(Self(entries))
@@ -146,7 +147,8 @@ impl View {
     ) -> Result<u64> {
         filter.page_conditions.push(Condition { property: name.to_owned(), test: Test::Exists });
         let columns: Arc<[Column]> = [Column::Members(vec![name.to_owned()])].into();
-        let (filter, mut count) = (Arc::new(filter), 0);
+        let filter = Arc::new(filter);
+        let mut count = 0;
         for source in self.sources()?.iter() {
             let (first_ms, last_ms) = source.times();
             if source.rows() == 0 || !filter.overlaps(first_ms, last_ms) {

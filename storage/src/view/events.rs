@@ -34,7 +34,9 @@ impl View {
 
     fn events(&self, filter: EventFilter, direction: Direction) -> Events {
         let end = (*filter.seqs.end()).min(self.state.last_seq) + 1;
-        let (view, columns, left) = (self.clone(), Column::event(None), (*filter.seqs.start()).max(1)..end);
+        let view = self.clone();
+        let columns = Column::event(None);
+        let left = (*filter.seqs.start()).max(1)..end;
         Events { view, columns, filter, direction, left, sources: None, page: Vec::new().into_iter() }
     }
 }
@@ -139,7 +141,8 @@ impl Events {
         filter: &Arc<EventFilter>,
         may_be_fewer: bool,
     ) -> Result<Option<Vec<StoredEvent>>> {
-        let (mut page, mut bytes) = (Vec::new(), 0);
+        let mut page = Vec::new();
+        let mut bytes = 0;
         for batch in self.view.source_batches(source, columns, filter)? {
             for event in stored_events(self.view.shard(), &batch?) {
                 bytes += event.event.as_ref().map_or(0, galoo_proto::validate::event_bytes) as u64;
@@ -178,7 +181,9 @@ pub(crate) fn stored_events(shard: ShardId, batch: &RecordBatch) -> Vec<StoredEv
 /// Returns a function that converts one row of a batch with the columns of [`Column::event`] into an event.
 pub(super) fn stored_event(shard: ShardId, batch: &RecordBatch) -> impl Fn(usize) -> StoredEvent {
     let text = |column: usize| batch.column(column).as_string_view();
-    let (players, types, properties) = (text(0), text(2), text(5));
+    let players = text(0);
+    let types = text(2);
+    let properties = text(5);
     let times = batch.column(1).as_primitive::<TimestampMillisecondType>();
     let seqs = batch.column(3).as_primitive::<Int64Type>();
     let hlcs = batch.column(4).as_primitive::<UInt64Type>();

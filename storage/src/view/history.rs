@@ -92,7 +92,8 @@ struct CellWalk<'a> {
 
 impl CellWalk<'_> {
     fn change(&self, kind: Kind, time: Hlc, old_value: Option<Value>) -> CellChange {
-        let (family, qualifier) = (self.family.clone(), self.qualifier.clone());
+        let family = self.family.clone();
+        let qualifier = self.qualifier.clone();
         CellChange { family, qualifier, kind: kind.into(), version: time.0, old_value, new_value: None, expires_ms: 0 }
     }
 
@@ -101,7 +102,8 @@ impl CellWalk<'_> {
         // A version that lasts until exactly the next put was replaced, not deleted.
         self.end_if(|previous| previous.expiry <= at || previous.until < at);
         let old_value = self.previous.take().map(|previous| previous.value);
-        let (new_value, expires_ms) = (Some(version.value.clone()), expiry_ms(version.expiry));
+        let new_value = Some(version.value.clone());
+        let expires_ms = expiry_ms(version.expiry);
         let change = CellChange { new_value, expires_ms, ..self.change(Kind::Put, at, old_value) };
         self.page.add(change);
         self.previous = Some(version);
@@ -191,7 +193,8 @@ impl View {
     /// stored version proves that the player has not been erased since it was written.
     pub fn history_start(&self, player: &str) -> Result<(Hlc, Limit)> {
         let collected = Hlc(self.state.gc_hlc);
-        let (mut start, mut limit) = (self.erased(), Limit::PossibleErasure);
+        let mut start = self.erased();
+        let mut limit = Limit::PossibleErasure;
         if start > collected {
             let erased = self.erasures()?.players().find(|(erased, _)| *erased == player).map(|(_, time)| time);
             match erased {

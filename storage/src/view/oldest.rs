@@ -19,7 +19,8 @@ impl View {
         let columns: Arc<[Column]> = Arc::new([Column::EventTime]);
         let mut oldest_ms = before_ms;
         for source in self.sources_after(seq)? {
-            let (time_ms, seqs) = (self.state().events_from_ms..oldest_ms, seq.0 + 1..=u64::MAX);
+            let time_ms = self.state().events_from_ms..oldest_ms;
+            let seqs = seq.0 + 1..=u64::MAX;
             if time_ms.is_empty() {
                 break;
             }

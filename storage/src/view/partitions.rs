@@ -85,7 +85,8 @@ impl View {
     /// Returns the batches from the one that contains `offset`: the first, and as many more as fit in `bytes_max`.
     /// The result is empty if the partition does not hold the offset.
     pub fn record_batches(&self, partition: &Partition, offset: u64, bytes_max: usize) -> Result<Vec<StoredBatch>> {
-        let (mut batches, mut bytes) = (Vec::new(), 0);
+        let mut batches = Vec::new();
+        let mut bytes = 0;
         if !(partition.start_offset..partition.end_offset).contains(&offset) {
             return Ok(batches);
         }
@@ -112,7 +113,8 @@ impl View {
 
     /// Returns the first offset whose batch passes a test, or the end offset. All later batches must pass it too.
     fn first_offset_where(&self, partition: &Partition, passes: impl Fn(&StoredBatch) -> bool) -> Result<u64> {
-        let (mut low, mut high) = (partition.start_offset, partition.end_offset);
+        let mut low = partition.start_offset;
+        let mut high = partition.end_offset;
         while low < high {
             for batch in self.record_batches(partition, low + (high - low) / 2, 0)? {
                 if passes(&batch) {

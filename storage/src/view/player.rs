@@ -103,7 +103,8 @@ impl PageBuilder {
 impl View {
     /// Counts a player's visible events. Reads one column of the pages that may hold them.
     pub fn count_events(&self, player: &str) -> Result<u64> {
-        let (columns, filter) = (Arc::from([Column::Seq]), Arc::new(EventFilter::player(player)));
+        let columns = Arc::from([Column::Seq]);
+        let filter = Arc::new(EventFilter::player(player));
         let mut events = 0;
         for source in self.sources()? {
             for batch in self.source_batches(source, &columns, &filter)? {
@@ -165,7 +166,8 @@ impl View {
         }
         let stretch_of = |source| {
             let (first, last) = Source::times(source);
-            let (first, last) = (first.max(*times.start()), last.min(*times.end()));
+            let first = first.max(*times.start());
+            let last = last.min(*times.end());
             UnreadRange { view: self, source, filter, direction, first, last }
         };
         let mut left: Vec<_> = self.sources()?.iter().filter(|source| source.rows() > 0).map(stretch_of).collect();
@@ -274,7 +276,9 @@ impl UnreadRange<'_> {
         if file.has_little_of(player) {
             return Ok(None);
         }
-        let (pages, columns, mut step) = (file.player_times(player), Arc::from([Column::EventTime]), 1);
+        let pages = file.player_times(player);
+        let columns = Arc::from([Column::EventTime]);
+        let mut step = 1;
         while !self.is_empty() {
             let mut times = Vec::new();
             for batch in self.split_off(self.end_of(&pages, step)).read(&columns)? {

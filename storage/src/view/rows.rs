@@ -67,7 +67,8 @@ impl View {
     ) -> Result<Vec<Cell>> {
         let range = key::cells(self.keyspace, player, selection);
         let mut rows = self.reader.rows(Family::Cells, &range.start..&range.end, Direction::Forward)?;
-        let (mut cells, mut bytes) = (Vec::new(), 0);
+        let mut cells = Vec::new();
+        let mut bytes = 0;
         while cells.len() < count_max
             && bytes <= bytes_max
             && let Some((key, row)) = rows.next()?
@@ -87,7 +88,8 @@ impl View {
         let mut range = key::players_from(self.keyspace, from);
         let (mut page, mut players, mut current) = (FamilyPage::default(), 0, None::<(Token, String)>);
         'seek: loop {
-            let (start, mut skipped) = (range.start.clone(), 0);
+            let start = range.start.clone();
+            let mut skipped = 0;
             let mut rows = self.reader.rows(Family::Cells, &start..&range.end, Direction::Forward)?;
             while let Some((key, row)) = rows.next()? {
                 let (player, names) = match key::parse_cell(key)? {

@@ -23,7 +23,8 @@ impl View {
     /// Segments contribute through their page indexes, so their pages are not read.
     pub fn middle(&self) -> Result<Token> {
         let mut weights: Vec<(u64, u64)> = Vec::new();
-        let (columns, filter) = (Arc::from([Column::PlayerId]), Arc::new(EventFilter::default()));
+        let columns = Arc::from([Column::PlayerId]);
+        let filter = Arc::new(EventFilter::default());
         let mut looked = 0;
         for source in self.sources()?.iter().rev().filter(|source| source.rows() > 0) {
             match source {

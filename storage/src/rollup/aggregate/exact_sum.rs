@@ -150,7 +150,8 @@ impl ExactSum {
     /// Decodes a sum from the front of `bytes` and advances past it.
     pub(in crate::rollup) fn decode(bytes: &mut &[u8]) -> Option<Self> {
         let ([negative, first, count], mut rest) = bytes.split_first_chunk::<3>()?;
-        let (first, count) = (usize::from(*first), usize::from(*count));
+        let first = usize::from(*first);
+        let count = usize::from(*count);
         let mut sum = Self::default();
         for limb in sum.limbs.get_mut(first..first + count)? {
             let (head, tail) = rest.split_first_chunk::<4>()?;

@@ -20,8 +20,10 @@ use crate::{
 /// Events after the rollup's watermark are not included.
 pub fn count(view: &View, definition: &Definition) -> Result<u64> {
     let tier = definition.tiers.len() - 1;
-    let (stored, range) = (StoredCells::of(view, definition, tier), definition.cells(view.keyspace(), tier));
-    let (mut from, mut events) = (range.start, 0);
+    let stored = StoredCells::of(view, definition, tier);
+    let range = definition.cells(view.keyspace(), tier);
+    let mut from = range.start;
+    let mut events = 0;
     while let Some((key, _)) = view.reader().rows(Family::Rollups, &from..&range.end, Direction::Forward)?.next()? {
         let bucket = &key[..key::ROLLUP_CELL_PREFIX_BYTES + BUCKET_BYTES];
         let other = overflow_key(&bucket[key::ROLLUP_CELL_PREFIX_BYTES..]);

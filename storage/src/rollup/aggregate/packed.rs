@@ -97,8 +97,10 @@ fn pack_tier(
     tier: usize,
     packing: &Packing,
 ) -> Result<Option<(Range<Vec<u8>>, Rows)>> {
-    let (reader, keyspace) = (shard.view.reader(), shard.view.keyspace());
-    let (loose, packed) = (definition.cells(keyspace, tier), definition.packed(keyspace, tier));
+    let reader = shard.view.reader();
+    let keyspace = shard.view.keyspace();
+    let loose = definition.cells(keyspace, tier);
+    let packed = definition.packed(keyspace, tier);
     let end = definition.tiers[tier].start(packing.before_ms);
     let mut cells = Vec::new();
     let mut rows = reader.rows(Family::Rollups, &loose.start..&bucket_key(&loose.start, end), Direction::Forward)?;
@@ -116,11 +118,14 @@ fn pack_tier(
     if cells.len() < packing.cells_min.max(1) {
         return Ok(None);
     }
-    let (first, mut last) = (cells[0].0.clone(), cells[cells.len() - 1].0.clone());
+    let first = cells[0].0.clone();
+    let mut last = cells[cells.len() - 1].0.clone();
     let loose_keys: Vec<_> = cells.iter().map(|(cell_key, _)| cell_key.clone()).collect();
     let key_of = |range: &Range<Vec<u8>>, cell_key: &[u8]| [range.start.as_slice(), cell_key].concat();
     let mut merged = Partial::of(cells);
-    let (mut changes, mut stops_early, mut taken) = (Rows::new(), false, Vec::new());
+    let mut changes = Rows::new();
+    let mut stops_early = false;
+    let mut taken = Vec::new();
     let start = match row_before(reader, definition, &packed, &key_of(&packed, &first))? {
         // Extend the previous row if it is less than half full.
         Some((key, cells)) if cells.len() < packing.row_cells_max / 2 => key,
@@ -155,7 +160,8 @@ fn pack_tier(
         |(cell_key, _): &(Vec<u8>, Cell)| (!stops_early || *cell_key <= last) && shard.keeps(tier, cell_key);
     let mut cells = merged.into_sorted().into_iter().filter(is_retained).peekable();
     while cells.peek().is_some() {
-        let (mut row, mut bytes) = (Vec::new(), 0);
+        let mut row = Vec::new();
+        let mut bytes = 0;
         while row.len() < packing.row_cells_max
             && bytes < ROW_BYTES_MAX
             && let Some((cell_key, cell)) = cells.next()
@@ -222,7 +228,8 @@ fn cells_of(definition: &Definition, mut rest: &[u8]) -> Option<Cells> {
     let mut cells = Cells::with_capacity(count);
     let mut bytes = 0;
     for _ in 0..count {
-        let (same, more) = (length(&mut rest)?, length(&mut rest)?);
+        let same = length(&mut rest)?;
+        let more = length(&mut rest)?;
         let (more, tail) = rest.split_at_checked(more)?;
         rest = tail;
         let before = cells.last().map_or(&[][..], |(cell_key, _)| cell_key);

@@ -43,7 +43,8 @@ fn middle(range: i32) -> f64 {
         return 0.0;
     }
     let number = u64::from(number.unsigned_abs());
-    let (low, high) = (f64::from_bits(number << SHIFT), f64::from_bits((number + 1) << SHIFT));
+    let low = f64::from_bits(number << SHIFT);
+    let high = f64::from_bits((number + 1) << SHIFT);
     // The highest range has no finite upper bound.
     sign * if high.is_finite() { low / 2.0 + high / 2.0 } else { low }
 }
@@ -132,7 +133,8 @@ impl Quantiles {
     pub fn decode(bytes: &mut &[u8]) -> Option<Self> {
         let mut rest = *bytes;
         let count = take_varint(&mut rest).filter(|count| *count <= RANGES_MAX as u64)?;
-        let (mut ranges, mut before) = (BTreeMap::new(), None);
+        let mut ranges = BTreeMap::new();
+        let mut before = None;
         for _ in 0..count {
             let number = u32::try_from(take_varint(&mut rest)?).ok()?;
             let range = match before {

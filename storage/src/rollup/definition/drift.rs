@@ -43,7 +43,9 @@ pub struct Change {
 
 impl fmt::Display for Change {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (property, stored, current) = (&self.property, self.stored.sql_name(), self.current.sql_name());
+        let property = &self.property;
+        let stored = self.stored.sql_name();
+        let current = self.current.sql_name();
         match self.stored == self.current {
             true => write!(f, "property {property:?} has values that are not written as {stored}"),
             false => write!(f, "property {property:?} has changed from {stored} to {current}"),
@@ -127,7 +129,8 @@ impl Drift {
         mut rollup: RollupVersions,
         catalog: impl FnOnce() -> Result<Arc<Catalog>>,
     ) -> Result<(RollupVersions, Self)> {
-        let (newest, mut drift) = (rollup.newest.clone(), Self::default());
+        let newest = rollup.newest.clone();
+        let mut drift = Self::default();
         let Some(view) = views.first().filter(|_| newest.properties().next().is_some()) else {
             return Ok((rollup, drift));
         };

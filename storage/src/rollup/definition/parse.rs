@@ -79,7 +79,8 @@ impl Aggregate {
 impl Predicate {
     /// Parses a stored predicate.
     pub fn parse(found: &rollup::Predicate) -> Result<Self, InvalidRollup> {
-        let (operand, test) = (operand(found.operand.as_ref()), found.test());
+        let operand = operand(found.operand.as_ref());
+        let test = found.test();
         if found.literals.len() > ROLLUP_PREDICATES_MAX {
             return Err(InvalidRollup::Predicates(found.literals.len()));
         }
@@ -108,7 +109,9 @@ pub(super) fn tiers(found: &[rollup::Tier]) -> Result<Vec<Tier>, InvalidRollup> 
     }
     let mut tiers: Vec<Tier> = Vec::new();
     for stored in found {
-        let (tier, bucket_ms, retention_ms) = (Tier::parse_buckets(stored)?, stored.bucket_ms, stored.retention_ms);
+        let tier = Tier::parse_buckets(stored)?;
+        let bucket_ms = stored.bucket_ms;
+        let retention_ms = stored.retention_ms;
         if let Some(before) = tiers.last()
             && !tier.contains(before)
         {

@@ -93,7 +93,8 @@ impl RollupVersions {
         aggregates: usize,
         buckets_ms: &Range<i64>,
     ) -> Result<Vec<(Arc<Definition>, Range<i64>)>> {
-        let (mut stretches, mut later) = (Vec::new(), &self.newest);
+        let mut stretches = Vec::new();
+        let mut later = &self.newest;
         let mut end_ms = buckets_ms.end.max(buckets_ms.start);
         for version in &self.earlier {
             let serves_all =
@@ -117,7 +118,8 @@ impl RollupVersions {
     /// Returns the cutover actions that are due for replaced versions, oldest first. `Some(ms)` ends a version before
     /// that bucket, and `None` drops it.
     pub fn endings(&self, views: &[View]) -> Result<Vec<(RollupId, Option<i64>)>> {
-        let (mut endings, mut is_first) = (Vec::new(), true);
+        let mut endings = Vec::new();
+        let mut is_first = true;
         for (position, version) in self.earlier.iter().enumerate().rev() {
             let later = if position == 0 { &self.newest } else { &self.earlier[position - 1] };
             let ending = match version.ends_ms {

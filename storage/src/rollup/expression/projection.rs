@@ -82,7 +82,8 @@ impl Projection {
         batch: &RecordBatch,
         mask: impl FnOnce(&[ArrayRef]) -> Result<Option<BooleanArray>>,
     ) -> Result<Vec<ArrayRef>> {
-        let (count, nulls) = (batch.num_rows(), new_null_array(&DataType::Int64, batch.num_rows()));
+        let count = batch.num_rows();
+        let nulls = new_null_array(&DataType::Int64, batch.num_rows());
         let column = |position: &Option<usize>| position.map_or(&nulls, |position| batch.column(position)).clone();
         let mut columns: Vec<ArrayRef> = self.scanned.iter().map(column).collect();
         let mask = mask(&columns)?;

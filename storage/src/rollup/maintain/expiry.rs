@@ -111,7 +111,8 @@ pub(in crate::rollup) fn sweep(
     if !definition.groups_by_player() {
         return Ok(None);
     }
-    let (view, watermark) = (&shard.view, &shard.watermark);
+    let view = &shard.view;
+    let watermark = &shard.watermark;
     let tier_watermark = |tier: usize| watermark.tiers.get(tier).copied().unwrap_or_default();
     let is_behind = |tier: &usize| {
         shard.retained_from[*tier]
@@ -121,10 +122,14 @@ pub(in crate::rollup) fn sweep(
     let Some(from_ms) = shard.retained_from[tier] else { return Ok(None) };
     let begun = tier_watermark(tier);
     let to_ms = begun.sweeping_to_ms.unwrap_or(from_ms);
-    let (stored, range) = (StoredCells::of(view, definition, tier), definition.cells(view.keyspace(), tier));
+    let stored = StoredCells::of(view, definition, tier);
+    let range = definition.cells(view.keyspace(), tier);
     let start = definition.cells_of(view.keyspace(), tier, Token(begun.sweep_token)).start;
     let mut rows = view.reader().rows(Family::Rollups, &start..&range.end, Direction::Forward)?;
-    let (mut changes, mut seen, mut at, mut next) = (HashMap::new(), 0, begun.sweep_token, None);
+    let mut changes = HashMap::new();
+    let mut seen = 0;
+    let mut at = begun.sweep_token;
+    let mut next = None;
     while let Some((key, _)) = rows.next()? {
         let cell_key = &key[key::ROLLUP_CELL_PREFIX_BYTES..];
         let malformed = || Error::row("rollup cell key", "malformed");

@@ -51,7 +51,8 @@ pub(in crate::rollup) fn fold(
         let fold = Fold::new(definition, wanted, event_types.as_deref(), own.as_mut().unwrap_or(&mut columns));
         folds.push((fold, own.map(|own| Projection::new(definition, &own, &mut columns)).transpose()?));
     }
-    let (columns, filter) = (columns.into(), Arc::new(EventFilter { event_types, ..filter }));
+    let columns = columns.into();
+    let filter = Arc::new(EventFilter { event_types, ..filter });
     // Apply the group limit periodically, so that excess groups do not accumulate.
     let mut bound_at: Vec<_> = rollups.iter().map(|(_, partial)| partial.len()).collect();
     for batch in counted.source_batches(source, &columns, &filter)? {
@@ -279,7 +280,9 @@ impl<'d> Fold<'d> {
         let [Values::Time(times), Values::Int(seqs), ..] = values else { return Ok(()) };
         let operands: Vec<&[u64]> = self.operands.iter().map(|position| hashes[position - 2].as_slice()).collect();
         let tokens = self.player.map(|position| hashes[position - 2].as_slice());
-        let (by_player, tier, mut end_ms) = (self.definition.groups_by_player(), &self.definition.tiers[0], i64::MIN);
+        let by_player = self.definition.groups_by_player();
+        let tier = &self.definition.tiers[0];
+        let mut end_ms = i64::MIN;
         let mut cell_key = Vec::new();
         // The event count and hash sum per bucket. `current` avoids most lookups, because consecutive events usually
         // share a bucket.
@@ -292,7 +295,8 @@ impl<'d> Fold<'d> {
             if mask.as_ref().is_some_and(|mask| !mask.value(row)) {
                 continue;
             }
-            let (time_ms, seq) = (times.value(row), seqs.value(row));
+            let time_ms = times.value(row);
+            let seq = seqs.value(row);
             let own = [seq, time_ms].map(i64::cast_unsigned).into_iter();
             let hash = event_hash(own.chain(operands.iter().map(|hashes| hashes[row])));
             if !(current.0..end_ms).contains(&time_ms) {

@@ -253,7 +253,8 @@ fn prepare_materializations<'d>(
 /// is nothing to do.
 fn materialize_together(rollups: &[RollupInput<'_>], piece: &StepLimits) -> Result<Vec<Materialization>> {
     let Some(RollupInput { shard, .. }) = rollups.first() else { return Ok(Vec::new()) };
-    let (view, first) = (&shard.view, shard.watermark.seq + 1);
+    let view = &shard.view;
+    let first = shard.watermark.seq + 1;
     let unmaterialized = view.sources_after(Seq(shard.watermark.seq))?;
     let sealed = || unmaterialized.iter().filter(|source| !view.grows(source));
     let Some(source) = sealed().next() else { return Ok(Vec::new()) };
@@ -363,7 +364,8 @@ impl<'a> StoredCells<'a> {
     /// Merges the stored cells into `cells`. Most new cells sort after the last stored key and need no lookup.
     fn add_to(&self, cells: &mut Cells) -> Result<()> {
         let (Some(first), Some(last)) = (cells.keys().min(), cells.keys().max()) else { return Ok(()) };
-        let (start, end) = (self.key(first), [self.key(last), vec![0]].concat());
+        let start = self.key(first);
+        let end = [self.key(last), vec![0]].concat();
         let mut rows = self.view.reader().rows(Family::Rollups, &start..&end, Direction::Backward)?;
         let Some((last_key, _)) = rows.next()? else { return Ok(()) };
         let last_stored = &last_key[self.prefix.len()..];

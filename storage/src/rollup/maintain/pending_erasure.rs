@@ -63,7 +63,8 @@ pub(in crate::rollup) fn prepare(
     if definition.erasure == Erasure::Keep {
         return Ok(None);
     }
-    let (view, watermark) = (&shard.view, &shard.watermark);
+    let view = &shard.view;
+    let watermark = &shard.watermark;
     let erasures = view.erasures()?;
     let step_to = |to, changes| Materialization::new(definition, view, watermark.clone(), to, changes);
     let mut advanced = watermark.clone();
@@ -215,7 +216,8 @@ fn tiers<'a>(
 fn piece_end(shard: &ScopedView, definition: &Definition, start_ms: i64, piece_cells: usize) -> Result<i64> {
     let keeps = |tier: &usize| shard.retained_from[*tier].is_none_or(|from_ms| from_ms <= start_ms);
     let tier = (0..definition.tiers.len()).find(keeps).unwrap_or(definition.tiers.len() - 1);
-    let (view, range) = (&shard.view, definition.cells(shard.view.keyspace(), tier));
+    let view = &shard.view;
+    let range = definition.cells(shard.view.keyspace(), tier);
     let from = bucket_key(&range.start, start_ms);
     let mut rows = view.reader().rows(Family::Rollups, from.as_slice()..&range.end, Direction::Forward)?;
     let mut cells = 0;

@@ -28,7 +28,8 @@ use crate::{
 fn is_missed(view: &View, rollup: &Rollup) -> bool {
     // A rollup has no split scope if it is grouped by player or was defined after the shard's last split.
     let Some(scope) = rollup.split else { return false };
-    let (has_inherited_events, is_parent) = (scope.from_seq > 1, scope.hlc > 0);
+    let has_inherited_events = scope.from_seq > 1;
+    let is_parent = scope.hlc > 0;
     let is_affected = match rollup.erasure() {
         Erasure::Keep => false,
         Erasure::Subtract => has_inherited_events,

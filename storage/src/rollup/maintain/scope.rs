@@ -47,7 +47,8 @@ impl RollupScope {
         let to_ms = stored.and_then(|rollup| rollup.ends_ms).unwrap_or(i64::MAX);
         match stored {
             Some(rollup) => {
-                let (from_ms, defined) = (rollup.events_from_ms, Hlc(rollup.defined_hlc));
+                let from_ms = rollup.events_from_ms;
+                let defined = Hlc(rollup.defined_hlc);
                 let now = if definition.groups_by_player() { view.erased() } else { Hlc(watermark.erased_hlc) };
                 let erased_to_ms = watermark.erased_to_ms.unwrap_or(i64::MIN);
                 Self {
@@ -64,7 +65,8 @@ impl RollupScope {
             }
             // The shard may not have applied the definition yet. It will then count from its current state on.
             None => {
-                let (from_ms, now) = (view.state().events_from_ms, view.erased());
+                let from_ms = view.state().events_from_ms;
+                let now = view.erased();
                 let erased_to_ms = i64::MIN;
                 Self { from_ms, to_ms, defined: now, erased: now, erased_to_ms, tokens, from_seq, whole_from_ms, split }
             }
@@ -144,7 +146,8 @@ pub(in crate::rollup) struct ScopedView {
 
 impl ScopedView {
     pub(in crate::rollup) fn open(view: &View, definition: &Definition) -> Result<Self> {
-        let (watermark, stored) = (watermark::of(view, definition.id)?, view.rollup(definition.id)?);
+        let watermark = watermark::of(view, definition.id)?;
+        let stored = view.rollup(definition.id)?;
         let counts = RollupScope::of(view, definition, stored.as_ref(), &watermark);
         let events = Self::events(view, definition, &counts)?;
         let tiers = stored.as_ref().map_or(&[][..], |stored| stored.tiers.as_slice());

@@ -60,7 +60,8 @@ pub fn read(view: &View, rollup: RollupId, cache: &RollupCache, reserve: Reserve
     let definition = view.rollup(rollup)?.map(|stored| Definition::of_row(&stored)).transpose()?;
     let definition = definition.filter(can_index).ok_or_else(|| Error::row("rollup", "not one of player days"))?;
     let shard = ScopedView::open(view, &definition)?;
-    let (key, indexes) = ((view.keyspace(), rollup), cache.activity());
+    let key = (view.keyspace(), rollup);
+    let indexes = cache.activity();
     let (slot, available_bytes) = indexes.slot(key);
     let mut cached = slot.lock().unwrap_or_else(PoisonError::into_inner);
     if let Some(index) = cached.as_ref() {
@@ -83,7 +84,8 @@ pub fn read(view: &View, rollup: RollupId, cache: &RollupCache, reserve: Reserve
     if index.memory_bytes() > available_bytes {
         index.release_players();
     }
-    let (counts, bytes) = (index.counts().clone(), index.memory_bytes());
+    let counts = index.counts().clone();
+    let bytes = index.memory_bytes();
     *cached = Some(index);
     indexes.resize(key, bytes);
     cache.trim();
@@ -132,7 +134,8 @@ impl Indexes {
 
     /// Returns the slot of an index, and the bytes that the index may use.
     fn slot(&self, key: Key) -> (Slot, usize) {
-        let (mut entries, used) = (self.lock(), Instant::now());
+        let mut entries = self.lock();
+        let used = Instant::now();
         let protected = entries.iter().filter(|(other, entry)| **other != key && entry.used.elapsed() < PROTECTED);
         let available_bytes = self.bytes_max.saturating_sub(protected.map(|(_, entry)| entry.bytes).sum());
         let entry = entries.entry(key).or_insert_with(|| Entry { slot: Slot::default(), bytes: 0, used });

@@ -252,7 +252,8 @@ impl RollupCache {
         watermark: u64,
     ) -> Result<u64> {
         let per_source = shard.view.sources_after(Seq(watermark))?.into_iter().map(|source| {
-            let (from, last) = (source.first_seq().0.max(watermark + 1), source.last_seq().0);
+            let from = source.first_seq().0.max(watermark + 1);
+            let last = source.last_seq().0;
             let cached = self.version(&Key::Partial((content(shard), definition.id, from)), last);
             source.rows().min(cached.map_or(last + 1 - from, |(through, _)| last - through))
         });
@@ -267,7 +268,8 @@ impl RollupCache {
         source: &Source,
         from: u64,
     ) -> Result<Arc<Partial>> {
-        let (key, last) = (Key::Partial((content(shard), definition.id, from)), source.last_seq().0);
+        let key = Key::Partial((content(shard), definition.id, from));
+        let last = source.last_seq().0;
         let if_complete = |(through, cached)| (through == last).then_some(cached);
         if let Some(cached) = self.version(&key, last).and_then(if_complete) {
             return Ok(cached);
@@ -321,7 +323,8 @@ impl RollupCache {
     /// then streams the rollup from the store.
     pub(in crate::rollup) fn merged(&self, slice: &Slice, shards: &[ScopedView]) -> Result<Option<Arc<Merged>>> {
         let merged_key = merged_key(slice, shards);
-        let (key, too_large) = (Key::Merged(merged_key.clone()), Key::TooLarge(merged_key));
+        let key = Key::Merged(merged_key.clone());
+        let too_large = Key::TooLarge(merged_key);
         let is_too_large = |buckets_ms: &Range<i64>| match self.get(&too_large) {
             Some(Value::TooLarge(large)) => buckets_ms.start <= large.start && large.end <= buckets_ms.end,
             _ => false,
@@ -413,7 +416,8 @@ impl RollupCache {
 
     /// Looks for merged cells whose watermarks all views have reached.
     fn find_merged(&self, key: &Key, slice: &Slice, shards: &[ScopedView]) -> Result<MergedLookup> {
-        let (wanted_ms, versions) = (&slice.buckets_ms, self.merged_versions(key));
+        let wanted_ms = &slice.buckets_ms;
+        let versions = self.merged_versions(key);
         if versions.is_empty() {
             return Ok(MergedLookup::Missing(wanted_ms.clone()));
         }

@@ -79,7 +79,8 @@ impl Edges {
             for source in view.sources()? {
                 let (first_ms, last_ms) = source.times();
                 for time_ms in &self.times_ms {
-                    let (from_ms, to_ms) = (first_ms.max(time_ms.start), last_ms.min(time_ms.end.saturating_sub(1)));
+                    let from_ms = first_ms.max(time_ms.start);
+                    let to_ms = last_ms.min(time_ms.end.saturating_sub(1));
                     if from_ms <= to_ms {
                         let share = (to_ms.abs_diff(from_ms) + 1) as f64 / (last_ms.abs_diff(first_ms) + 1) as f64;
                         events += share * source.rows() as f64;
@@ -95,7 +96,8 @@ impl Edges {
     /// # Errors
     /// Fails if the cells use more than [`CELL_BYTES_MAX`].
     pub(super) fn cells(&self, views: &[View], slice: &Slice, cache: &RollupCache) -> Result<Partial> {
-        let (mut cells, wider) = (Partial::default(), &slice.definition.tiers[slice.tier]);
+        let mut cells = Partial::default();
+        let wider = &slice.definition.tiers[slice.tier];
         for (tier, buckets_ms) in &self.buckets {
             let narrower = Slice { tier: *tier, buckets_ms: buckets_ms.clone(), ..slice.clone() };
             let mut rows = CellRows::open(views, &narrower, Partial::default(), cache)?;
@@ -130,7 +132,8 @@ impl Edges {
 /// Removes each bound of `time_ms` that excludes no stored event. For example, a range that ends now becomes unbounded,
 /// so it has no partial bucket at its end.
 pub fn without_bounds(views: &[View], time_ms: Range<i64>) -> Result<Range<i64>> {
-    let (mut first_ms, mut last_ms) = (i64::MAX, i64::MIN);
+    let mut first_ms = i64::MAX;
+    let mut last_ms = i64::MIN;
     for view in views {
         for source in view.sources()?.iter().filter(|source| source.rows() > 0) {
             let (first, last) = source.times();

@@ -48,7 +48,9 @@ impl Merged {
     pub(in crate::rollup) fn read(slice: Slice, shards: &[ScopedView], bytes_max: usize) -> Result<Option<Self>> {
         let definition = &slice.definition;
         let mut cells: HashMap<Vec<u8>, Cell> = HashMap::new();
-        let (mut watermarks, mut read, mut memory_bytes) = (Vec::with_capacity(shards.len()), 0, 0);
+        let mut watermarks = Vec::with_capacity(shards.len());
+        let mut read = 0;
+        let mut memory_bytes = 0;
         let mut add = |cell_key: &[u8], cell: Cell| {
             read += 1;
             match cells.get_mut(cell_key) {
@@ -174,7 +176,8 @@ impl Merged {
     ) -> Result<Option<Self>> {
         let mut more = Partial::default();
         for (watermark, shard) in self.watermarks.iter_mut().zip(shards) {
-            let (view, unmaterialized) = (&shard.view, shard.view.sources_after(Seq(*watermark))?);
+            let view = &shard.view;
+            let unmaterialized = shard.view.sources_after(Seq(*watermark))?;
             for source in unmaterialized.iter().take_while(|source| !view.grows(source)) {
                 let from = source.first_seq().0.max(*watermark + 1);
                 assert!(from == *watermark + 1, "INV-S6: #{from} added to merged cells at watermark {watermark}");

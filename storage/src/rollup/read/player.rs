@@ -31,9 +31,11 @@ pub struct PlayerRows {
 impl PlayerRows {
     /// Opens a read on a view of the player's shard. A rollup that is not grouped by player yields no rows.
     pub fn open(view: &View, slice: &Slice, player: &str) -> Result<Self> {
-        let (definition, shard) = (slice.definition.clone(), ScopedView::open(view, &slice.definition)?);
+        let definition = slice.definition.clone();
+        let shard = ScopedView::open(view, &slice.definition)?;
         let slice = slice.retained(std::slice::from_ref(&shard));
-        let (mut folded, mut unmaterialized) = (Partial::default(), Partial::default());
+        let mut folded = Partial::default();
+        let mut unmaterialized = Partial::default();
         for source in view.sources_after(Seq(shard.watermark.seq))? {
             let filter = EventFilter { seqs: shard.watermark.seq + 1..=u64::MAX, ..EventFilter::player(player) };
             folded.fold(&definition, &shard.events, &source, filter, usize::MAX)?;
@@ -55,7 +57,8 @@ impl PlayerRows {
             if names(&self.definition, &next.0, &self.player)? {
                 self.definition.check_cell(&next.1, None)?;
                 self.row = next;
-                let (cell_key, cell) = (self.row.0.as_slice(), &self.row.1);
+                let cell_key = self.row.0.as_slice();
+                let cell = &self.row.1;
                 return Ok(Some(RollupRow {
                     definition: &self.definition,
                     tier: self.cells.slice.tier,

@@ -45,7 +45,8 @@ pub trait RemoteFolds: Send + Sync {
 pub fn fold_for_peer(view: &View, rollup: RollupId, seqs: RangeInclusive<u64>) -> Result<Option<FoldedCells>> {
     let Some(stored) = view.rollup(rollup)? else { return Ok(None) };
     let definition = Definition::of_row(&stored)?;
-    let (shard, mut partial) = (ScopedView::open(view, &definition)?, Partial::default());
+    let shard = ScopedView::open(view, &definition)?;
+    let mut partial = Partial::default();
     let sources = view.sources_after(Seq(seqs.start().saturating_sub(1)))?;
     for source in sources.into_iter().take_while(|source| source.first_seq().0 <= *seqs.end()) {
         if !partial.fold(&definition, &shard.events, &source, with_seqs(seqs.clone()), BYTES_MAX)? {
@@ -65,7 +66,8 @@ impl Partial {
         source: &Source,
         mut from: u64,
     ) -> Result<()> {
-        let (view, last) = (&shard.view, source.last_seq().0);
+        let view = &shard.view;
+        let last = source.last_seq().0;
         while let Some(there) = view.remote_folds().filter(|_| from <= last) {
             view.check_cancelled()?;
             let through = last.min(from + EVENTS_MAX - 1);

@@ -26,7 +26,8 @@ const SLICE_EVENTS: u64 = 200_000;
 
 /// Divides `range` into `count` adjacent ranges of about equal length, or into fewer if it has fewer tokens.
 pub fn token_slices(range: TokenRange, count: u64) -> Vec<TokenRange> {
-    let (start, end) = (u128::from(range.start), if range.end == 0 { 1 << 64 } else { u128::from(range.end) });
+    let start = u128::from(range.start);
+    let end = if range.end == 0 { 1 << 64 } else { u128::from(range.end) };
     let length = end.saturating_sub(start);
     let count = u128::from(count).min(length).max(1);
     // The end of the ring wraps to 0, which is how a range represents it.
@@ -81,7 +82,8 @@ impl SlicedCells {
                 return Ok(Some(cell));
             }
             let Some((position, tokens)) = self.left.next() else { return Ok(None) };
-            let (shard, mut cells) = (&self.shards[position], Partial::default());
+            let shard = &self.shards[position];
+            let mut cells = Partial::default();
             for source in shard.view.sources_after(Seq(shard.watermark.seq))? {
                 let filter = EventFilter { seqs: shard.watermark.seq + 1..=u64::MAX, tokens, ..EventFilter::default() };
                 let mut folded = Partial::default();

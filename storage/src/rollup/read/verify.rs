@@ -99,7 +99,8 @@ pub fn skipped(views: &[View], rollup: &RollupVersions, tier: usize, buckets_ms:
     let (from_ms, reason) = comparable_from(&ScopedView::all(views, &rollup.newest)?, &rollup.newest)?;
     let skipped_ms = buckets_ms.start..buckets_ms.end.min(from_ms);
     let nothing = RollupCache::new(Limits { bytes_max: 0, merged_bytes_max: 0 });
-    let (mut found, mut made) = (Skipped::default(), (Vec::new(), Cell::new(&[])));
+    let mut found = Skipped::default();
+    let mut made = (Vec::new(), Cell::new(&[]));
     for (definition, buckets_ms) in rollup.stretches(views, tier, usize::MAX, &skipped_ms)? {
         let parts = Parts::of(&definition, std::iter::empty());
         let slice = Slice { definition, tier, buckets_ms, parts };
@@ -148,7 +149,8 @@ pub fn verify(views: &[View], slice: &Slice) -> Result<Verified> {
     let moved = |view: &View| view.erased() > Hlc(0) || view.state().split.is_some();
     let has_sums = !(slice.definition.groups_by_player() && shards.iter().any(|shard| moved(&shard.view)));
     let wanted = |cell_key: &[u8]| slice.holds(cell_key) && (has_sums || !is_sum(cell_key));
-    let (mut raw, mut stored) = (Partial::default(), Partial::default());
+    let mut raw = Partial::default();
+    let mut stored = Partial::default();
     for shard in &shards {
         let events = shard.own_events(&slice.definition)?;
         for source in events.sources()? {
@@ -166,7 +168,8 @@ pub fn verify(views: &[View], slice: &Slice) -> Result<Verified> {
     // Use an empty cache, so that the comparison sees the cells in the store.
     let nothing = RollupCache::new(Limits { bytes_max: 0, merged_bytes_max: 0 });
     let mut cells = CellRows::open(views, &slice, Partial::default(), &nothing)?;
-    let (mut made, mut stored_bytes) = ((Vec::new(), Cell::new(&[])), 0);
+    let mut made = (Vec::new(), Cell::new(&[]));
+    let mut stored_bytes = 0;
     while let Some((cell_key, cell)) = cells.next(&mut made)? {
         if wanted(cell_key) {
             stored_bytes += cell_bytes(cell_key, cell);

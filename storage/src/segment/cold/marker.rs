@@ -44,7 +44,8 @@ impl Marker {
 
     pub(super) fn decode(text: &str) -> Option<Self> {
         let mut lines = text.lines().skip(1);
-        let (location, name) = (lines.next()?.to_owned(), lines.next()?.to_owned());
+        let location = lines.next()?.to_owned();
+        let name = lines.next()?.to_owned();
         let marker = Self { location, name, bytes: lines.next()?.parse().ok()? };
         // This checks the header and the CRC.
         (marker.encode() == text).then_some(marker)
@@ -85,7 +86,9 @@ pub(super) struct ObjectScope {
 impl ObjectScope {
     /// Returns the last component of an object's name.
     pub(super) fn file_name(&self, run: u64, count: u64) -> String {
-        let (game, first, last) = (self.game.0, self.tokens.start(), self.tokens.end());
+        let game = self.game.0;
+        let first = self.tokens.start();
+        let last = self.tokens.end();
         format!("g{game}-{first:016x}-{last:016x}-{run:016x}-{count}.parquet")
     }
 

@@ -100,7 +100,8 @@ impl ColdFile {
         match failure {
             FetchFailure::Unavailable(error) => error,
             FetchFailure::Corrupt { offset, reason } => {
-                let (location, name) = (&self.tier.options.location, &self.object.name);
+                let location = &self.tier.options.location;
+                let name = &self.object.name;
                 origin.corrupt(offset as u64, format!("cold object {location}/{name}: {reason}"))
             }
         }
@@ -131,7 +132,8 @@ impl ColdFile {
 
     /// Reads whole blocks of the chunk at `start`. On a miss, fetches and caches all of the chunk.
     fn read_chunk(&self, start: usize, blocks: Range<usize>) -> Result<Bytes, FetchFailure> {
-        let (key, within) = ((self.object.name.clone(), start), blocks.start - start..blocks.end - start);
+        let key = (self.object.name.clone(), start);
+        let within = blocks.start - start..blocks.end - start;
         let is_valid = |bytes: &[u8]| self.first_corrupt(blocks.start, bytes).is_none();
         if let Some(bytes) = self.tier.cache.get(&key, within.clone(), is_valid) {
             return Ok(bytes);

@@ -59,7 +59,8 @@ impl ColdTier {
     ///
     /// Returns `None` until [`ColdTier::find_leftovers`] has succeeded.
     pub fn copies(&self, view: &View, tokens: &[Token]) -> Result<Option<HashSet<Arc<str>>>> {
-        let (game, sources) = (GameId(view.state().game), view.sources()?);
+        let game = GameId(view.state().game);
+        let sources = view.sources()?;
         let may_hold = |name: &&Arc<str>| {
             let scope = ObjectScope::of(name).filter(|scope| scope.game == game);
             scope.is_some_and(|scope| tokens.iter().any(|token| scope.tokens.contains(&token.0)))

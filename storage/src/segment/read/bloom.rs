@@ -20,7 +20,8 @@ pub(super) fn may_contain(file: &impl ChunkReader, column: &ColumnChunkMetaData,
     let offset = column.bloom_filter_offset().and_then(|offset| u64::try_from(offset).ok());
     let length = column.bloom_filter_length().and_then(|length| u64::try_from(length).ok());
     let (Some(offset), Some(length @ BLOCK_BYTES..)) = (offset, length) else { return Ok(true) };
-    let (header_bytes, blocks) = (length % BLOCK_BYTES, length / BLOCK_BYTES);
+    let header_bytes = length % BLOCK_BYTES;
+    let blocks = length / BLOCK_BYTES;
     let block = ((XxHash64::oneshot(0, value.as_bytes()) >> 32) * blocks) >> 32;
     let block = file.get_bytes(offset + header_bytes + block * BLOCK_BYTES, BLOCK_BYTES as usize)?;
     Ok(Sbbf::new(&block).check(value))

@@ -52,7 +52,8 @@ fn new_cache<K: Clone + Eq + Hash, V: Clone>(bytes_max: usize) -> CachedBatch<K,
 impl Decoded {
     /// Creates the caches with a combined limit of `bytes_max` bytes.
     pub(in crate::segment) fn new(bytes_max: usize) -> Self {
-        let (half, minutes) = (bytes_max / 2, bytes_max / 32);
+        let half = bytes_max / 2;
+        let minutes = bytes_max / 32;
         Self { players: new_cache(half), minutes: new_cache(minutes), orders: new_cache(half - minutes) }
     }
 
@@ -157,7 +158,8 @@ impl SegmentFile {
             Lookup::Bypass => return Ok(None),
             Lookup::Admit => {}
         }
-        let (time_ms, event_types) = (time_ms.clone(), event_types.clone());
+        let time_ms = time_ms.clone();
+        let event_types = event_types.clone();
         let filter = Arc::new(EventFilter { time_ms, event_types, ..EventFilter::player(player) });
         let found = SegmentScan::open(self, columns, &filter, None, reads)?;
         let found = found.map(|found| from_segment(columns, &found?)).collect::<Result<Vec<_>>>()?;
@@ -186,11 +188,13 @@ fn filter_events(events: &RecordBatch, filter: &EventFilter, hidden: Option<&Era
     if filter.event_types.is_none() && filter.seqs == (0..=u64::MAX) && hidden.is_none() {
         return Ok(events);
     }
-    let (players, types) = (events.column(0).as_string_view(), events.column(2).as_string_view());
+    let players = events.column(0).as_string_view();
+    let types = events.column(2).as_string_view();
     let times = events.column(1).as_primitive::<TimestampMillisecondType>().values();
     let seqs = events.column(3).as_primitive::<Int64Type>().values();
     let passes = |row: usize| {
-        let (player, seq) = (players.value(row), seqs[row].cast_unsigned());
+        let player = players.value(row);
+        let seq = seqs[row].cast_unsigned();
         filter.takes_type(types.value(row))
             && filter.seqs.contains(&seq)
             && !hidden.is_some_and(|hidden| hidden.hide(player, Seq(seq), times[row]))
@@ -210,7 +214,8 @@ impl SegmentFile {
         filter: &EventFilter,
         reads: Option<&Arc<ReadStats>>,
     ) -> Result<Option<RecordBatch>> {
-        let (wanted_ms, event_types) = (&filter.time_ms, filter.event_types.clone());
+        let wanted_ms = &filter.time_ms;
+        let event_types = filter.event_types.clone();
         let start_ms = wanted_ms.start.saturating_sub(wanted_ms.start.rem_euclid(MINUTE_MS));
         let minute = EventFilter {
             time_ms: start_ms..start_ms.saturating_add(MINUTE_MS),

@@ -42,7 +42,8 @@ impl SegmentFile {
         };
         let of = StatisticsConverter::try_new(column, self.schema(), file.file_metadata().schema_descr())?;
         let groups: Vec<_> = (0..file.num_row_groups()).collect();
-        let (least, most) = (of.data_page_mins(index, offsets, &groups)?, of.data_page_maxes(index, offsets, &groups)?);
+        let least = of.data_page_mins(index, offsets, &groups)?;
+        let most = of.data_page_maxes(index, offsets, &groups)?;
         let nulls = of.data_page_null_counts(index, offsets, &groups)?;
         let counts = of.data_page_row_counts(offsets, file.row_groups(), &groups)?;
         let Some(counts) = counts.filter(|counts| [least.len(), most.len(), nulls.len()] == [counts.len(); 3]) else {

@@ -75,7 +75,8 @@ impl ApplyBatch {
             self.count_outcome(producer, 0, before.encoded_len());
             return Ok(());
         }
-        let (number, key) = (number_before, key::outcome(self.keyspace, id, number_before));
+        let number = number_before;
+        let key = key::outcome(self.keyspace, id, number_before);
         let rows = producer.rows_start..producer.rows_end;
         // A batch that was extended after other batches arrived already has a row for its shorter version.
         let replaced = if rows.contains(&number) { self.get(Family::Producers, &key)? } else { None };
@@ -181,12 +182,16 @@ fn moving(outcome: &mut record::BatchOutcome) -> Option<[&mut u64; 2]> {
 /// Builds a run from single-outcome rows, given by key.
 fn fold(singles: &BTreeMap<Vec<u8>, Vec<u8>>) -> Result<record::OutcomeRun> {
     let mut run = record::OutcomeRun::default();
-    let (mut number_before, mut hlc_before, mut seq_before) = (0, 0, 0);
+    let mut number_before = 0;
+    let mut hlc_before = 0;
+    let mut seq_before = 0;
     for (key, single) in singles {
-        let (number, mut outcome) = (key::outcome_number(key)?, decode(single)?);
+        let number = key::outcome_number(key)?;
+        let mut outcome = decode(single)?;
         run.numbers.push(number - std::mem::replace(&mut number_before, number));
         run.content_hashes.push(std::mem::take(&mut outcome.content_hash));
-        let (mut hlc_step, mut seq_step) = (0, 0);
+        let mut hlc_step = 0;
+        let mut seq_step = 0;
         if let Some([hlc, seq]) = moving(&mut outcome) {
             hlc_step = hlc.wrapping_sub(std::mem::replace(&mut hlc_before, *hlc));
             seq_step = seq.wrapping_sub(std::mem::replace(&mut seq_before, *seq));
@@ -210,7 +215,10 @@ pub(crate) fn unfold(run: &[u8]) -> Result<Vec<(u64, record::BatchOutcome)>> {
     let run = record::OutcomeRun::decode(run).map_err(|error| Error::row("outcome run", error))?;
     let alike = run.alike.iter().flat_map(|alike| iter::repeat_n(alike.outcome.as_ref(), alike.count as usize));
     let steps = run.numbers.iter().zip(&run.content_hashes).zip(run.hlcs.iter().zip(&run.first_seqs));
-    let (mut number, mut hlc, mut seq, mut bytes) = (0u64, 0u64, 0u64, 0);
+    let mut number = 0u64;
+    let mut hlc = 0u64;
+    let mut seq = 0u64;
+    let mut bytes = 0;
     let mut outcomes = Vec::new();
     for (((number_step, content_hash), (hlc_step, seq_step)), outcome) in steps.zip(alike) {
         let mut outcome = outcome.cloned().unwrap_or_default();

@@ -132,7 +132,8 @@ impl Table {
     fn put_rows(&mut self, keyspace: Keyspace, changed: &[ProducerSlot], batch: &mut WriteBatch) {
         let before = self.packed.take().unwrap_or_default();
         let mut own: Vec<_> = before.iter().copied().filter(|slot| !self.entries[slot.0].is_changed).collect();
-        let (mut packed, mut row) = (Vec::new(), Vec::new());
+        let mut packed = Vec::new();
+        let mut row = Vec::new();
         for slot in changed {
             let ProducerEntry { id, producer, .. } = &self.entries[slot.0];
             match producer {

@@ -22,7 +22,8 @@ const LEADERBOARD_TOKEN_AT: usize = 27;
 
 /// Returns the players with one of `tokens` that have state, history, leaderboard entries, rollup cells or events.
 pub(super) fn find(view: &View, tokens: &BTreeSet<Token>) -> Result<BTreeSet<String>> {
-    let (keyspace, mut found) = (view.keyspace(), BTreeSet::new());
+    let keyspace = view.keyspace();
+    let mut found = BTreeSet::new();
     let (Some(first), Some(last)) = (tokens.first(), tokens.last()) else { return Ok(found) };
     let mut ranges = Vec::new();
     for family in [Family::Cells, Family::History] {
@@ -48,8 +49,8 @@ pub(super) fn find(view: &View, tokens: &BTreeSet<Token>) -> Result<BTreeSet<Str
         }
     }
     let range = TokenRange { start: first.0, end: last.0.wrapping_add(1) };
-    let (columns, filter) =
-        (Arc::from([Column::PlayerId]), Arc::new(EventFilter { tokens: range, ..Default::default() }));
+    let columns = Arc::from([Column::PlayerId]);
+    let filter = Arc::new(EventFilter { tokens: range, ..Default::default() });
     for source in view.sources()? {
         for batch in view.source_batches(source, &columns, &filter)? {
             for player in batch?.column(0).as_string_view().iter().flatten() {

@@ -65,7 +65,9 @@ impl Index {
         bytes_max: usize,
         reserve: Reserve<'_>,
     ) -> Result<Self> {
-        let (view, mut players, mut counts) = (&shard.view, Players::new(), Counts::default());
+        let view = &shard.view;
+        let mut players = Players::new();
+        let mut counts = Counts::default();
         for source in view.sources_after(Seq(shard.watermark.seq))? {
             for batch in batches_after(shard, &source, shard.watermark.seq)? {
                 for (player, day, _) in events(&batch?) {
@@ -76,7 +78,8 @@ impl Index {
             }
         }
         // Players with unmaterialized events are counted last, when all their days are known.
-        let (unmaterialized, mut is_complete) = (players.count(), true);
+        let unmaterialized = players.count();
+        let mut is_complete = true;
         let mut stored = StoredPlayers::new(view, definition);
         while let Some(page) = stored.next_page()? {
             for (player, days) in page {
@@ -97,7 +100,8 @@ impl Index {
             }
             counts.add(&players.days_of(number));
         }
-        let (seq, players) = (view.state().last_seq, is_complete.then_some(players));
+        let seq = view.state().last_seq;
+        let players = is_complete.then_some(players);
         Ok(Self { scope: shard.counts, hlc: view.hlc(), seq, counts, players, undo: VecDeque::new(), undo_from: seq })
     }
 
