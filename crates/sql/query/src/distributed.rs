@@ -74,9 +74,14 @@ pub(crate) fn open(
     memory_bytes_each: usize,
 ) -> (Arc<SessionState>, Worker) {
     let shared = Arc::downgrade(session);
+
+    // The worker runs the fragments that coordinators send to this node.
     let tasks = Tasks { shared: shared.clone(), cluster: cluster.clone(), memory_bytes_each };
     let build = move |context| std::future::ready(tasks.session(context));
     let worker = Worker::from_session_builder(build).with_runtime_env(session.runtime_env().clone());
+
+    // The session coordinates this node's own queries. With the local worker context, its tasks for this node need no
+    // connection.
     let here = url(cluster.here());
     let local = Arc::new(worker.to_local_worker_context(here.clone()));
     let route_here = here.clone();
@@ -105,7 +110,7 @@ pub async fn sweep(worker: Worker) {
             target_partition_end: 0,
             producer_head: ProducerHead::None,
         };
-        let _never_there = timeout(Duration::ZERO, worker.execute_task(request)).await;
+        let _not_found = timeout(Duration::ZERO, worker.execute_task(request)).await;
     }
 }
 
@@ -125,12 +130,17 @@ impl Tasks {
     fn session(&self, context: WorkerQueryContext) -> Result<SessionState> {
         let stopping = || DataFusionError::Execution("the node is stopping".to_owned());
         let shared = self.shared.upgrade().ok_or_else(stopping)?;
+
+        // A fragment refers to functions by name, so it gets these guarded ones, which share one budget per task.
         let budget = limits::Budget::default();
         let functions = limits::primary_functions(&shared).map(|function| limits::guarded(function, Some(&budget)));
+
+        // Scans of the game metrics get the rollup cache from their task.
         let mut builder = context.builder;
         if let Some(cache) = shared.config().get_extension::<RollupCache>() {
             builder.config().get_or_insert_default().set_extension(cache);
         }
+
         Ok(builder
             .with_runtime_env(memory::part_of(shared.runtime_env(), self.memory_bytes_each))
             .with_scalar_functions(functions.collect())
@@ -175,12 +185,14 @@ impl ChannelResolver for Channels {
 pub(crate) fn parts(shards: &Shards) -> Option<Vec<Arc<[View]>>> {
     let mut parts: Vec<(Option<u64>, Vec<View>)> = vec![(None, Vec::new())];
     for view in shards.views.iter() {
+        // Each remote node serves its shards under one snapshot id. Local shards have none.
         let snapshot_id = view.remote_location().map(|remote_location| remote_location.cut);
         match parts.iter_mut().find(|(part_snapshot, _)| *part_snapshot == snapshot_id) {
             Some((_, views)) => views.push(view.clone()),
             None => parts.push((snapshot_id, vec![view.clone()])),
         }
     }
+
     (parts.len() > 1).then(|| parts.into_iter().map(|(_, views)| views.into()).collect())
 }
 
@@ -194,6 +206,8 @@ fn split(event: ScaleUpLeafNodeEvent<'_>) -> Option<Result<ScaleUpLeafNodeEventR
         let message = format!("expected one task for each of {} nodes, found {} tasks", parts.len(), event.task_count);
         return Some(Err(DataFusionError::Internal(message)));
     }
+
+    // The order of the variants is that of the tasks, on which `route` relies.
     let part = |views: &Arc<[View]>| -> Result<Arc<dyn ExecutionPlan>> {
         Ok(Arc::new(scan::read(&shards.table, views, shards.partitions, table.fetch())?))
     };
@@ -207,11 +221,14 @@ fn route(event: &RouteTasksEvent<'_>, here: &Url) -> Option<Result<RouteTasksEve
     let mut urls = None;
     let found = event.plan.apply(|plan| {
         let Some(leaf) = plan.downcast_ref::<DistributedLeafExec>() else { return Ok(TreeNodeRecursion::Continue) };
+
+        // All shards of a variant are on one node, so the first decides. Only the local variant can be empty.
         let of_part = |variant: &Arc<dyn ExecutionPlan>| {
             let shards = variant.downcast_ref::<TableExec>().and_then(TableExec::shards);
             let remote_location = shards.and_then(|shards| shards.views.first()?.remote_location());
             remote_location.map_or_else(|| here.clone(), |remote_location| url(remote_location.node))
         };
+
         urls = Some(leaf.variants().iter().map(of_part).collect());
         Ok(TreeNodeRecursion::Stop)
     });

@@ -39,9 +39,9 @@ pub(crate) fn decide(filters: &[&Expr], narrows: impl Fn(&Expr) -> bool) -> Vec<
 
 /// Converts the conjunction of `filters` to a storage filter.
 pub(crate) fn event_filter(filters: &[Expr]) -> EventFilter {
-    let mut all = EventFilter::default();
-    filters.iter().for_each(|filter| narrow(&mut all, filter, EVENT_TIME));
-    all
+    let mut scan_filter = EventFilter::default();
+    filters.iter().for_each(|filter| narrow(&mut scan_filter, filter, EVENT_TIME));
+    scan_filter
 }
 
 /// Returns the range of event times, in milliseconds, if `filter` is purely a range condition on `event_time`.
@@ -53,6 +53,8 @@ pub(crate) fn event_times(filter: &Expr) -> Option<Range<i64>> {
 pub(crate) fn times(filter: &Expr, name: &str) -> Option<Range<i64>> {
     let is_time = |expr: &Expr| literal(expr).and_then(millis).is_some();
     let is_column = |expr: &Expr| matches!(expr, Expr::Column(column) if column.name == name);
+
+    // The comparison must be with the bare column and a non-null timestamp, or the range would only approximate it.
     let is_pure_range = match filter {
         Expr::BinaryExpr(BinaryExpr {
             left,
@@ -69,37 +71,42 @@ pub(crate) fn times(filter: &Expr, name: &str) -> Option<Range<i64>> {
 
 /// Returns the range of a timestamp column, in milliseconds, that the conjunction of `filters` allows.
 pub(crate) fn time_range(filters: &[Expr], column: &str) -> Range<i64> {
-    let mut all = EventFilter::default();
-    filters.iter().for_each(|filter| narrow(&mut all, filter, column));
-    all.time_ms
+    let mut scan_filter = EventFilter::default();
+    filters.iter().for_each(|filter| narrow(&mut scan_filter, filter, column));
+    scan_filter.time_ms
 }
 
-fn narrow(all: &mut EventFilter, filter: &Expr, time: &str) {
+/// Restricts `scan_filter` by the conjuncts of `filter` that storage can test. `time_column` names the timestamp
+/// column.
+fn narrow(scan_filter: &mut EventFilter, filter: &Expr, time_column: &str) {
     if let Some((column, texts)) = alternatives(filter) {
-        return one_of(all, column, texts);
+        return one_of(scan_filter, column, texts);
     }
+
     match filter {
         Expr::BinaryExpr(BinaryExpr { left, op: Operator::And, right }) => {
-            narrow(all, left, time);
-            narrow(all, right, time);
+            narrow(scan_filter, left, time_column);
+            narrow(scan_filter, right, time_column);
         }
         Expr::BinaryExpr(BinaryExpr { left, op, right }) => {
             if let (Some(column), Some(value)) = (column(left), literal(right)) {
-                compare(all, column, *op, value, time);
+                compare(scan_filter, column, *op, value, time_column);
             } else if let (Some(value), Some(column)) = (literal(left), column(right))
                 && let Some(swapped) = op.swap()
             {
-                compare(all, column, swapped, value, time);
+                // `5 < x` is `x > 5`.
+                compare(scan_filter, column, swapped, value, time_column);
             }
         }
         Expr::Between(between) if !between.negated => {
             if let (Some(column), Some(low), Some(high)) =
                 (column(&between.expr), literal(&between.low), literal(&between.high))
             {
-                compare(all, column, Operator::GtEq, low, time);
-                compare(all, column, Operator::LtEq, high, time);
+                compare(scan_filter, column, Operator::GtEq, low, time_column);
+                compare(scan_filter, column, Operator::LtEq, high, time_column);
             }
         }
+        // Ignoring a conjunct is safe, because DataFusion applies it to the scanned rows.
         _ => {}
     }
 }
@@ -111,8 +118,11 @@ pub(crate) fn alternatives(filter: &Expr) -> Option<(&str, Vec<String>)> {
     let constant = |expr: &Expr| literal(expr).and_then(text);
     match filter {
         Expr::BinaryExpr(BinaryExpr { left, op: Operator::Or, right }) => {
-            let ((left_column, mut texts), (right_column, more)) = (alternatives(left)?, alternatives(right)?);
-            texts.extend(more);
+            let (left_column, mut texts) = alternatives(left)?;
+            let (right_column, right_texts) = alternatives(right)?;
+            texts.extend(right_texts);
+
+            // An `OR` over two columns restricts neither of them.
             (left_column == right_column).then_some((left_column, texts))
         }
         Expr::BinaryExpr(BinaryExpr { left, op: Operator::Eq, right }) => {
@@ -149,6 +159,7 @@ fn text(value: &ScalarValue) -> Option<String> {
 
 /// Returns a timestamp in milliseconds, rounded down, and whether it has a sub-millisecond remainder.
 fn millis(value: &ScalarValue) -> Option<(i64, bool)> {
+    // Euclidean division also rounds down before 1970.
     let divided = |value: i64, by: i64| (value.div_euclid(by), value.rem_euclid(by) != 0);
     match value {
         ScalarValue::TimestampSecond(Some(value), _) => Some((value.checked_mul(1_000)?, false)),
@@ -159,17 +170,23 @@ fn millis(value: &ScalarValue) -> Option<(i64, bool)> {
     }
 }
 
-fn compare(all: &mut EventFilter, column: &str, op: Operator, value: &ScalarValue, time: &str) {
-    if column == time
+/// Restricts the time range by the comparison `column op value`, if `column` is `time_column`.
+fn compare(scan_filter: &mut EventFilter, column: &str, op: Operator, value: &ScalarValue, time_column: &str) {
+    if column == time_column
         && let Some((millis, has_remainder)) = millis(value)
     {
+        // Stored times are whole milliseconds and the range excludes its end, so `t >= 5.5` starts at 6 and `t < 5.5`
+        // ends at 6.
         let next = millis.saturating_add(1);
-        let range = &mut all.time_ms;
+        let rounded_up = if has_remainder { next } else { millis };
+        let range = &mut scan_filter.time_ms;
+
         match op {
             Operator::Gt => range.start = range.start.max(next),
-            Operator::GtEq => range.start = range.start.max(if has_remainder { next } else { millis }),
-            Operator::Lt => range.end = range.end.min(if has_remainder { next } else { millis }),
+            Operator::GtEq => range.start = range.start.max(rounded_up),
+            Operator::Lt => range.end = range.end.min(rounded_up),
             Operator::LtEq => range.end = range.end.min(next),
+            // With a remainder no stored time is equal, so this range is only an over-approximation.
             Operator::Eq => {
                 range.start = range.start.max(millis);
                 range.end = range.end.min(next);
@@ -180,12 +197,14 @@ fn compare(all: &mut EventFilter, column: &str, op: Operator, value: &ScalarValu
 }
 
 /// Restricts the players or event types to `texts`, intersecting with any earlier restriction.
-fn one_of(all: &mut EventFilter, column: &str, texts: Vec<String>) {
+fn one_of(scan_filter: &mut EventFilter, column: &str, texts: Vec<String>) {
     let allowed = match column {
-        "player_id" => &mut all.players,
-        "event_type" => &mut all.event_types,
+        "player_id" => &mut scan_filter.players,
+        "event_type" => &mut scan_filter.event_types,
         _ => return,
     };
+
+    // An empty intersection stays `Some`, which matches no event. `None` would match all.
     let both = match allowed.take() {
         None => texts,
         Some(before) => before.into_iter().filter(|text| texts.contains(text)).collect(),

@@ -165,23 +165,18 @@ impl RollupTable {
     fn unmaterialized_events(&self, aggregates: usize, buckets_ms: &Range<i64>) -> galoo_storage::Result<u64> {
         let stretches = self.rollup.stretches(&self.views, self.tier, aggregates, buckets_ms)?;
         let Some((latest, _)) = stretches.last() else { return Ok(0) };
-        let unmaterialized_events =
-            |view: &View| Ok(view.state().last_seq.saturating_sub(watermark::of(view, latest.id)?.seq));
-        self.views.iter().map(unmaterialized_events).sum()
+        let lag = |view: &View| Ok(view.state().last_seq.saturating_sub(watermark::of(view, latest.id)?.seq));
+        self.views.iter().map(shard_lag).sum()
     }
 
     /// Describes the scan for EXPLAIN, including the number of unmaterialized events that the read adds.
     fn details(&self, aggregates: usize, buckets_ms: &Range<i64>) -> String {
-        let unmaterialized_events = self.unmaterialized_events(aggregates, buckets_ms);
-        let unmaterialized_events = unmaterialized_events
+        let lag = self.unmaterialized_events(aggregates, buckets_ms);
+        let lag = unmaterialized_events
             .map_or_else(|error| error.to_string(), |events| format!("{events} unmaterialized events"));
         let edges = self.time.as_ref().map_or(Ok(0), |(_, edges)| edges.events(&self.views)).unwrap_or_default();
         let edges = if edges > 0 { format!(", about {edges} events in partial buckets") } else { String::new() };
-        format!(
-            "rollup {} of {} shards, {unmaterialized_events}{edges}",
-            self.rollup.newest.table(self.tier),
-            self.views.len()
-        )
+        format!("rollup {} of {} shards, {lag}{edges}", self.rollup.newest.table(self.tier), self.views.len())
     }
 
     /// Builds the execution plan that reads the columns `shown` of `buckets`, plus the events in `edges`. `schema`

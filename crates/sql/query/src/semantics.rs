@@ -68,15 +68,21 @@ pub async fn plan_with_parameters(
     mut statement: Statement,
     declared: &[Option<Type>],
 ) -> Result<LogicalPlan> {
+    // Table lookups are async and planning is not, so the tables are loaded first.
     let mut tables = provider::Tables::new();
     provider::add_tables(session, &statement, &mut tables).await?;
+
     query_syntax::rewrite(&mut statement, &|name| provider::column_names(session, &tables, name))?;
     // The rewrite can reveal further names, such as that of `TABLE name`.
     provider::add_tables(session, &statement, &mut tables).await?;
     expression_syntax::rewrite(&mut statement)?;
+
+    // Operators and functions are pending calls in this plan, so that DataFusion does not apply its own type rules.
     let environment = Arc::new(Environment::of(session)?);
     let untyped = provider::plan(session, &environment, tables, statement)?;
     crate::limits::check_operators(&untyped)?;
+
+    // A parameter without a declared type gets the type that its first use implies.
     let declared = (1..).zip(declared).filter_map(|(number, sql)| Some((format!("${number}"), SqlType::of((*sql)?))));
     let typer = Typer::new(&environment, session, declared.collect());
     output::marked(typer.relation(&untyped)?)
@@ -118,8 +124,13 @@ impl<'a> Typer<'a> {
         functions: &'a dyn pending::Functions,
         parameters: HashMap<String, SqlType>,
     ) -> Self {
-        let (outer, recursive) = Default::default();
-        Self { zone: &environment.zone, functions, parameters: RefCell::new(parameters), outer, recursive }
+        Self {
+            zone: &environment.zone,
+            functions,
+            parameters: RefCell::new(parameters),
+            outer: RefCell::default(),
+            recursive: RefCell::default(),
+        }
     }
 }
 
@@ -128,6 +139,7 @@ pub(crate) fn raised(error: galoo_pgtypes::Error) -> DataFusionError {
     DataFusionError::External(Box::new(error))
 }
 
+/// Creates an error with the SQLSTATE `code`.
 fn failure(code: &'static str, message: impl Into<String>) -> DataFusionError {
     raised(galoo_pgtypes::Error::new(code, message))
 }

@@ -97,8 +97,11 @@ impl OptimizerRule for RollupRewriteRule {
     }
 }
 
+/// Returns the plan that replaces an aggregate directly over `events`, or `None` to leave the node unchanged.
 fn rewrite_aggregate(aggregate: &AggregatePlan, settings: &QuerySettings) -> Result<Option<LogicalPlan>> {
-    let (mut filters, mut source) = (Vec::new(), aggregate.input.as_ref());
+    // Only filters and an alias may lie between the aggregate and the scan.
+    let mut filters = Vec::new();
+    let mut source = aggregate.input.as_ref();
     while let LogicalPlan::Filter(filter) = source {
         filters.extend(split_conjunction(&filter.predicate));
         source = filter.input.as_ref();
@@ -107,22 +110,27 @@ fn rewrite_aggregate(aggregate: &AggregatePlan, settings: &QuerySettings) -> Res
     let LogicalPlan::TableScan(scan) = source else { return Ok(None) };
     let Ok(provider) = source_as_provider(&scan.source) else { return Ok(None) };
     let Some(events) = provider.downcast_ref::<EventsTable>() else { return Ok(None) };
+
     // A scan with a projection, filter or limit has been through an earlier pass, which found no match.
     let was_seen = scan.projection.is_some() || !scan.filters.is_empty() || scan.fetch.is_some();
     if was_seen || events.no_rollup_reason.is_some() || events.rollups.all()?.is_empty() {
         return Ok(None);
     }
+
     match plan_best_match(aggregate, filters, events, settings)? {
         Ok(plan) => Ok(Some(plan)),
-        Err(reason) => Ok(Some(
-            events.with_no_rollup_reason(&reason).substitute_in(LogicalPlan::Aggregate(aggregate.clone()))?.data,
-        )),
+        Err(reason) => {
+            // The scan shows the reason in EXPLAIN, and the reason stops later passes from matching again.
+            let annotated = events.with_no_rollup_reason(&reason);
+            Ok(Some(annotated.substitute_in(LogicalPlan::Aggregate(aggregate.clone()))?.data))
+        }
     }
 }
 
 /// Why a particular rollup, or any rollup, cannot answer the query.
 type Reason = Cow<'static, str>;
 
+/// Plans the query on the best matching rollup, or returns why each rollup was rejected.
 fn plan_best_match(
     aggregate: &AggregatePlan,
     filters: Vec<&Expr>,
@@ -133,8 +141,11 @@ fn plan_best_match(
         Ok(query) => query,
         Err(reason) => return Ok(Err(reason)),
     };
-    let (mut matches, mut reasons) = (Vec::new(), Vec::new());
+
+    let mut matches = Vec::new();
+    let mut reasons = Vec::new();
     for definition in events.rollups.all()?.iter().flat_map(|rollup| rollup.counting()) {
+        // A rollup that was defined for other property types could differ from the raw events.
         if let Some(change) = definition.changes(events.catalog()).first() {
             reasons.push(format!("{}: {change}", definition.name));
             continue;
@@ -144,6 +155,8 @@ fn plan_best_match(
             Err(reason) => reasons.push(format!("{}: {reason}", definition.name)),
         }
     }
+
+    // Checking for exact player counts reads the rollup, so it is done last and stops at the first usable match.
     matches.sort_by_key(|matched| Reverse(matched.rank()));
     for matched in matches {
         if query.accepts_estimates || query.is_exact(&matched)? {
@@ -151,6 +164,7 @@ fn plan_best_match(
         }
         reasons.push(format!("{}: its distinct player counts are approximate", matched.definition.name));
     }
+
     Ok(Err(reasons.join("; ").into()))
 }
 
@@ -214,9 +228,13 @@ impl<'a> AggregateQuery<'a> {
     /// Analyzes the query, or returns why no rollup can answer it.
     fn read(aggregate: &'a AggregatePlan, filters: Vec<&'a Expr>, events: &'a EventsTable) -> Result<Self, Reason> {
         let analyzer = ExprAnalyzer(events);
-        // Events before this time have been dropped.
+
+        // Events before this time have been dropped. A rollup may outlive them, but a scan would not count them.
         let from_ms = events.views.iter().map(|view| view.state().events_from_ms).min().filter(|from| *from > 0);
-        let (mut time_ms, mut conditions) = (from_ms.unwrap_or(i64::MIN)..i64::MAX, Vec::new());
+        let mut time_ms = from_ms.unwrap_or(i64::MIN)..i64::MAX;
+
+        // Time conditions select buckets. Each other condition must later match a filter or a group of the rollup.
+        let mut conditions = Vec::new();
         let mut has_time_filter = false;
         for expr in filters {
             if let Some(times) = pushdown::event_times(expr) {
@@ -224,6 +242,7 @@ impl<'a> AggregateQuery<'a> {
                 has_time_filter = true;
                 continue;
             }
+
             let is_simple = |expr: &Expr| {
                 !expr.is_volatile_node()
                     && !matches!(
@@ -242,17 +261,21 @@ impl<'a> AggregateQuery<'a> {
             if expr.exists(|expr| Ok(!is_simple(expr))).unwrap_or(true) {
                 return Err(format!("filter {expr} is volatile or depends on another query").into());
             }
+
             let event_types = texts.filter(|(column, _)| *column == "event_type").map(|(_, types)| types);
             let found = analyzer.predicates(expr).unwrap_or_default();
             let predicates = found.iter().map(Predicate::parse).collect::<Result<_, _>>().map_err(text)?;
             conditions.push(Condition { expr, predicates, event_types });
         }
         let time_ms = without_bounds(&events.views, time_ms).map_err(text)?;
+
         let mut groups = Vec::new();
         for expr in &aggregate.group_expr {
             groups.push(match analyzer.group(expr) {
                 Ok(GroupExpr::Bucket(step_ms)) => GroupKey::Times { step_ms, is_bucket: true },
                 Ok(GroupExpr::Group(group)) => GroupKey::Group(Group::parse("", &group).map_err(text)?),
+                // A key such as the month is constant within each day, so buckets that divide a day can be merged into
+                // it.
                 Err(reason) => match time_bucket::of_days(unaliased(expr)) {
                     Some(Expr::Column(time)) if time.name == "event_time" => {
                         GroupKey::Times { step_ms: DAY_MS, is_bucket: false }
@@ -261,6 +284,7 @@ impl<'a> AggregateQuery<'a> {
                 },
             });
         }
+
         let mut accepts_estimates = true;
         let mut aggregates = Vec::new();
         for expr in &aggregate.aggr_expr {
@@ -276,9 +300,13 @@ impl<'a> AggregateQuery<'a> {
                 },
                 None => parse(expr)?,
             };
+
+            // Both `count(distinct player_id)` and `approx_distinct(player_id)` parse to `DistinctPlayers`, and only
+            // the latter may return an estimate.
             accepts_estimates &= read != Aggregate::DistinctPlayers || function.func.name() == APPROX_DISTINCT;
             aggregates.push(read);
         }
+
         Ok(Self { aggregate, events, time_ms, has_time_filter, conditions, groups, aggregates, accepts_estimates })
     }
 
@@ -289,6 +317,7 @@ impl<'a> AggregateQuery<'a> {
             return not("it has expressions or calendar buckets; query it by name");
         }
         let Some(filters) = self.filters(definition) else { return not("its filter does not match") };
+
         let has = |wanted: &GroupKey| match wanted {
             GroupKey::Times { .. } => true,
             GroupKey::Group(group) => definition.groups.contains(group),
@@ -304,22 +333,31 @@ impl<'a> AggregateQuery<'a> {
         {
             return not("its groups do not match");
         }
+
         // Cells grouped by player are stored in player order, so a time filter would still read all of them.
         if definition.groups_by_player() && self.has_time_filter {
             return not("it is ordered by player, so a time filter would read all of it");
         }
+
+        // The rollup must have either the aggregates themselves or their mergeable parts, such as the sum and the count
+        // of an average.
         let provides = |aggregates| definition.showing(aggregates, Vec::new()).is_some();
         let mergeable = self.aggregates.iter().map(parts).collect::<Option<Vec<_>>>();
         if !provides(self.aggregates.clone()) && !mergeable.is_some_and(|parts| provides(parts.concat())) {
             return not("its aggregates do not match");
         }
-        let (views, cache) = (&self.events.views, &self.events.cache);
+
+        let views = &self.events.views;
+        let cache = &self.events.cache;
         let from_ms = match answers_from(views, definition, &self.time_ms, cache).map_err(external)? {
             Ok(from_ms) => from_ms,
             Err(unready) => return Ok(Err(unready.to_string().into())),
         };
+
+        // Wider tiers come later in the definition and have fewer rows, so they are tried first.
         let mut reason = "no bucket lies entirely within the time range and within one group of the query";
         for (tier, of_tier) in definition.tiers.iter().enumerate().rev().filter(|(_, tier)| tier.calendar.is_none()) {
+            // A bucket that spans two time groups of the query cannot be split between them.
             let width_ms = of_tier.bucket_ms;
             let divides =
                 |wanted: &GroupKey| !matches!(wanted, GroupKey::Times { step_ms, .. } if step_ms % width_ms != 0);
@@ -327,7 +365,13 @@ impl<'a> AggregateQuery<'a> {
             if buckets_ms.is_empty() || !self.groups.iter().all(divides) {
                 continue;
             }
-            let is_bucket = |wanted: &GroupKey| matches!(wanted, GroupKey::Times { step_ms, is_bucket: true } if *step_ms == width_ms);
+
+            // With the same grouping, each rollup row is a result row. Otherwise rows are merged, which needs mergeable
+            // parts and can only estimate distinct players.
+            let is_bucket = |wanted: &GroupKey| match wanted {
+                GroupKey::Times { step_ms, is_bucket } => *is_bucket && *step_ms == width_ms,
+                GroupKey::Group(_) => false,
+            };
             let has_same_grouping = definition.groups_max.is_none()
                 && self.groups.iter().any(is_bucket)
                 && definition.groups.iter().all(wants);
@@ -340,6 +384,8 @@ impl<'a> AggregateQuery<'a> {
                 reason = "a non-additive aggregate requires exactly the rollup's buckets and groups";
                 continue;
             };
+
+            // The plan refers to the columns by generated names, so it does not depend on the rollup's own.
             let groups = (0..definition.groups.len()).map(|index| (group_name(index), OutputColumn::Group(index)));
             let shown = (0..wanted.len()).map(|index| (part_name(index), OutputColumn::Aggregate(index)));
             let columns =
@@ -347,14 +393,18 @@ impl<'a> AggregateQuery<'a> {
             let Some(definition) = definition.showing(wanted, columns) else {
                 return not("its aggregates do not match");
             };
+
+            // Events outside the complete buckets are folded into the rollup read if they are few, and scanned
+            // otherwise. Sketches cannot be merged with scanned events.
             let edges = Edges::around(&definition, tier, &buckets_ms, &self.time_ms, &from_ms);
             let merges = !has_same_grouping && self.aggregates.iter().any(Aggregate::has_sketch);
-            let has_few_edge_events =
-                edges.events(views).map_err(external)? < if merges { SKETCHED_EVENTS_MAX } else { folded_max };
+            let edge_events_max = if merges { SKETCHED_EVENTS_MAX } else { folded_max };
+            let has_few_edge_events = edges.events(views).map_err(external)? < edge_events_max;
             if merges && !has_few_edge_events {
                 reason = "too many events lie outside its complete buckets to merge sketches";
                 continue;
             }
+
             let edges = has_few_edge_events.then(|| Arc::new(edges));
             return Ok(Ok(RollupMatch {
                 definition: definition.into(),
@@ -365,16 +415,20 @@ impl<'a> AggregateQuery<'a> {
                 has_same_grouping,
             }));
         }
+
         not(reason)
     }
 
     /// Returns whether all matched buckets have exact distinct player counts rather than estimates.
     fn is_exact(&self, matched: &RollupMatch) -> Result<bool> {
-        let (definition, buckets_ms) = (matched.definition.clone(), matched.buckets_ms.clone());
+        let definition = matched.definition.clone();
+        let buckets_ms = matched.buckets_ms.clone();
         let parts = Parts::of(&definition, 0..definition.aggregates.len());
         let slice = Slice { definition, tier: matched.tier, buckets_ms, parts };
-        let (edges, none) = (matched.edges.as_deref(), Edges::default());
-        let rows = RollupRows::with_edges(&self.events.views, &slice, edges.unwrap_or(&none), &self.events.cache);
+        let no_edges = Edges::default();
+        let edges = matched.edges.as_deref().unwrap_or(&no_edges);
+        let rows = RollupRows::with_edges(&self.events.views, &slice, edges, &self.events.cache);
+
         let mut rows = rows.map_err(external)?;
         while let Some(row) = rows.next().map_err(external)? {
             if !row.is_exact() {
@@ -387,11 +441,13 @@ impl<'a> AggregateQuery<'a> {
     /// Returns the filters on the rollup's groups that make it count the same events as the query, or `None` if no such
     /// filters exist.
     fn filters(&self, definition: &Definition) -> Option<Vec<Expr>> {
-        let is_known = |condition: &Condition, predicate: &Predicate| condition.predicates.contains(predicate);
+        // The rollup must count every event that the query does, so the query must have each of its predicates and no
+        // event type beyond its own.
+        let has_predicate = |condition: &Condition, predicate: &Predicate| condition.predicates.contains(predicate);
         if !definition
             .predicates
             .iter()
-            .all(|required| self.conditions.iter().any(|condition| is_known(condition, required)))
+            .all(|required| self.conditions.iter().any(|condition| has_predicate(condition, required)))
         {
             return None;
         }
@@ -404,14 +460,17 @@ impl<'a> AggregateQuery<'a> {
         {
             return None;
         }
+
+        // A condition that every counted event satisfies needs no filter. The others must be testable on the group
+        // columns.
         let is_implied = |condition: &&Condition| {
             let has = |types: &Vec<String>| definition.event_types.iter().flatten().all(|name| types.contains(name));
             has_only_counted_types(condition) && condition.event_types.as_ref().is_some_and(has)
                 || !condition.predicates.is_empty()
                     && condition.predicates.iter().all(|required| definition.predicates.contains(required))
         };
-        let left = self.conditions.iter().filter(|condition| !is_implied(condition));
-        left.map(|condition| self.rewrite_to_groups(condition.expr, definition)).collect()
+        let remaining = self.conditions.iter().filter(|condition| !is_implied(condition));
+        remaining.map(|condition| self.rewrite_to_groups(condition.expr, definition)).collect()
     }
 
     /// Rewrites an expression over `events` to use the rollup's group columns. Returns `None` if one is missing.
@@ -419,6 +478,7 @@ impl<'a> AggregateQuery<'a> {
         let mut has_all_groups = true;
         let found = expr.clone().transform(|expr| {
             let Expr::Column(of_events) = &expr else { return Ok(Transformed::no(expr)) };
+            // A group with a width stores ranges instead of values, so a condition cannot be tested on it.
             let is_same_column = |group: &Group| {
                 group.width.is_none() && Some(&group.operand.column()) == self.events.column(&of_events.name)
             };
