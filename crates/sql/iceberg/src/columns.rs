@@ -92,7 +92,9 @@ impl Columns {
         let sources = table.and_then(|table| table.properties().get(SOURCES)).map(|text| serde_json::from_str(text));
         let sources: BTreeMap<i32, String> = sources.transpose()?.unwrap_or_default();
         let existing_fields = table.map(|table| table.current_schema().as_struct().fields()).unwrap_or_default();
-        let (mut fields, mut own, mut widened) = (Vec::new(), Vec::new(), HashMap::new());
+        let mut fields = Vec::new();
+        let mut own = Vec::new();
+        let mut widened = HashMap::new();
         for field in existing_fields {
             let mut field = field.as_ref().clone();
             if let Some(source) = sources.get(&field.id) {

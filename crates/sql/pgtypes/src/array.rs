@@ -20,7 +20,9 @@ pub(crate) fn split(text: &str) -> Result<Vec<Option<String>>> {
         let is_quoted = rest.starts_with('"');
         let mut chars = rest[usize::from(is_quoted)..].chars();
         // Trailing white space of an unquoted element is dropped, unless it is escaped.
-        let (mut element, mut length, mut is_plain) = (String::new(), 0, !is_quoted);
+        let mut element = String::new();
+        let mut length = 0;
+        let mut is_plain = !is_quoted;
         rest = loop {
             let before = chars.as_str();
             match chars.next() {

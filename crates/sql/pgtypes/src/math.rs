@@ -237,7 +237,10 @@ fn bucket<'a, T: PartialOrd>(
 }
 
 fn float_bucket<'a>(call: &Call<'a>) -> Result<Value<'a>> {
-    let (value, low, high, count) = (call.float(0)?, call.float(1)?, call.float(2)?, call.int(3)?);
+    let value = call.float(0)?;
+    let low = call.float(1)?;
+    let high = call.float(2)?;
+    let count = call.int(3)?;
     if value.is_nan() || !low.is_finite() || !high.is_finite() {
         return Err(Error::new(
             sqlstate::INVALID_ARGUMENT_FOR_WIDTH_BUCKET_FUNCTION,
@@ -248,7 +251,10 @@ fn float_bucket<'a>(call: &Call<'a>) -> Result<Value<'a>> {
 }
 
 fn numeric_bucket<'a>(call: &Call<'a>) -> Result<Value<'a>> {
-    let (value, low, high, count) = (call.numeric(0)?, call.numeric(1)?, call.numeric(2)?, call.int(3)?);
+    let value = call.numeric(0)?;
+    let low = call.numeric(1)?;
+    let high = call.numeric(2)?;
+    let count = call.int(3)?;
     let inside =
         || crate::number::round_decimal(&quotient(&((value - low) * BigDecimal::from(count)), &(high - low), 0)?, Int8);
     bucket(value, low, high, count, inside)
@@ -280,8 +286,9 @@ fn zero_step() -> Error {
 }
 
 fn integer_series<'a>(call: &Call<'a>) -> Result<Value<'a>> {
-    let (start, stop, step) =
-        (i128::from(call.int(0)?), i128::from(call.int(1)?), i128::from(call.int(2).unwrap_or(1)));
+    let start = i128::from(call.int(0)?);
+    let stop = i128::from(call.int(1)?);
+    let step = i128::from(call.int(2).unwrap_or(1));
     let steps = (stop - start).checked_div(step).ok_or_else(zero_step)?;
     let length = series_length(steps, (stop - start).signum() == -step.signum())?;
     Ok(Value::Array((0..length).map(|index| Value::Int((start + i128::from(index) * step) as i64)).collect()))

@@ -409,9 +409,13 @@ fn read_assigned(
     let assigned = assign(&reads, &filter_of)?;
     let rows = assigned.iter().flatten().map(|(_, source, _)| source.rows()).sum();
     let partitions = assigned.into_iter().enumerate().map(|(index, sources)| {
-        let (columns, renamed, count) = (columns.clone(), schema.clone(), scan.newest);
+        let columns = columns.clone();
+        let renamed = schema.clone();
+        let count = scan.newest;
         let open = move |cancel_check: &CancelCheck| -> galoo_storage::Result<_> {
-            let (columns, renamed, mut sources) = (columns.clone(), renamed.clone(), sources.clone());
+            let columns = columns.clone();
+            let renamed = renamed.clone();
+            let mut sources = sources.clone();
             sources.iter_mut().for_each(|(view, ..)| *view = view.clone().with_cancel_check(cancel_check.clone()));
             if let Some(count) = count {
                 latest_events::narrow(&mut sources, count as usize)?;

@@ -86,7 +86,9 @@ pub(crate) struct GameTables {
 impl GameTables {
     /// Creates a session whose default schema contains these tables.
     pub(crate) fn context(self) -> Result<SessionContext> {
-        let (session, game, time_zone) = (self.session.clone(), self.game.clone(), self.snapshot.time_zone.clone());
+        let session = self.session.clone();
+        let game = self.game.clone();
+        let time_zone = self.snapshot.time_zone.clone();
         let context = crate::context(&session, &game, Arc::new(self))?;
         context.state_ref().write().config_mut().options_mut().set("galoo.time_zone", &time_zone)?;
         Ok(context)
@@ -94,7 +96,9 @@ impl GameTables {
 
     /// Returns the `events` table. With `AS OF`, it contains only events ingested up to that time.
     fn events(&self) -> Result<Arc<dyn TableProvider>> {
-        let (shards, rollups, cache) = (self.snapshot.shards.clone(), self.rollups.clone(), self.cache.clone());
+        let shards = self.snapshot.shards.clone();
+        let rollups = self.rollups.clone();
+        let cache = self.cache.clone();
         let events = Arc::new(EventsTable::new(shards, rollups, cache, &self.layouts, self.partitions)?);
         let Some(as_of) = self.snapshot.as_of else { return Ok(events) };
         let as_of = ScalarValue::TimestampMillisecond(Some(as_of.millis().cast_signed()), None);

@@ -75,7 +75,9 @@ pub(crate) fn narrow(parts: &mut [ScanSource], count: usize) -> galoo_storage::R
     let since = |filter: &EventFilter, from_ms: i64| {
         Arc::new(EventFilter { time_ms: filter.time_ms.start.max(from_ms)..filter.time_ms.end, ..filter.clone() })
     };
-    let (times, mut newest, mut from_ms) = ([Column::EventTime].into(), BinaryHeap::new(), i64::MIN);
+    let times = [Column::EventTime].into();
+    let mut newest = BinaryHeap::new();
+    let mut from_ms = i64::MIN;
     parts.sort_by_key(|(_, source, _)| Reverse(source.times().1));
     for (view, source, filter) in &*parts {
         if source.times().1 <= from_ms {

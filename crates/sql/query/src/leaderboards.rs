@@ -74,7 +74,9 @@ impl LeaderboardsTable {
         }
         let columns = projection.cloned().unwrap_or_else(|| (0..self.schema.fields().len()).collect());
         let projected = Arc::new(self.schema.project(&columns)?);
-        let (views, schema, selection) = (self.views.clone(), self.schema.clone(), Selection::of(filters));
+        let views = self.views.clone();
+        let schema = self.schema.clone();
+        let selection = Selection::of(filters);
         let details = match (&selection.players, selection.rank_max) {
             (Some(players), _) => format!("leaderboard ranks of {} players", players.len()),
             (None, u64::MAX) => "all leaderboard ranks".to_owned(),
@@ -220,7 +222,9 @@ mod tests {
 
     fn with_scores() -> Fixture {
         let mut world = Fixture::empty();
-        let (name, family, qualifier) = ("top".to_owned(), "s".to_owned(), "score".to_owned());
+        let name = "top".to_owned();
+        let family = "s".to_owned();
+        let qualifier = "score".to_owned();
         let board = Leaderboard { id: 1, name, family, qualifier, ..Leaderboard::default() };
         world.apply(Body::DeclareLeaderboards(value::Leaderboards { leaderboards: vec![board], revision: 1 }));
         for (player, score) in [("cid", 5), ("ann", 5), ("bob", 9), ("cid", 1), ("dan", 2)] {

@@ -270,7 +270,9 @@ impl Engine {
             rollups.all()?;
         }
         let session = self.distributed.as_ref().filter(|_| has_remote_shards).unwrap_or(&self.session).clone();
-        let (cache, layouts, partitions) = (self.cache.clone(), self.layouts.clone(), self.options.partitions);
+        let cache = self.cache.clone();
+        let layouts = self.layouts.clone();
+        let partitions = self.options.partitions;
         GameTables { game: game.into(), snapshot, rollups, session, cache, layouts, partitions, depth: 0 }.context()
     }
 }

@@ -165,15 +165,14 @@ impl RollupTable {
     fn unmaterialized_events(&self, aggregates: usize, buckets_ms: &Range<i64>) -> galoo_storage::Result<u64> {
         let stretches = self.rollup.stretches(&self.views, self.tier, aggregates, buckets_ms)?;
         let Some((latest, _)) = stretches.last() else { return Ok(0) };
-        let lag = |view: &View| Ok(view.state().last_seq.saturating_sub(watermark::of(view, latest.id)?.seq));
+        let shard_lag = |view: &View| Ok(view.state().last_seq.saturating_sub(watermark::of(view, latest.id)?.seq));
         self.views.iter().map(shard_lag).sum()
     }
 
     /// Describes the scan for EXPLAIN, including the number of unmaterialized events that the read adds.
     fn details(&self, aggregates: usize, buckets_ms: &Range<i64>) -> String {
         let lag = self.unmaterialized_events(aggregates, buckets_ms);
-        let lag = unmaterialized_events
-            .map_or_else(|error| error.to_string(), |events| format!("{events} unmaterialized events"));
+        let lag = lag.map_or_else(|error| error.to_string(), |events| format!("{events} unmaterialized events"));
         let edges = self.time.as_ref().map_or(Ok(0), |(_, edges)| edges.events(&self.views)).unwrap_or_default();
         let edges = if edges > 0 { format!(", about {edges} events in partial buckets") } else { String::new() };
         format!("rollup {} of {} shards, {lag}{edges}", self.rollup.newest.table(self.tier), self.views.len())

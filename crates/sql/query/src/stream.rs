@@ -81,7 +81,9 @@ impl PartitionStream for Partition {
 
     fn execute(&self, task: Arc<TaskContext>) -> SendableRecordBatchStream {
         let mut builder = RecordBatchReceiverStreamBuilder::new(self.schema.clone(), BATCHES_AHEAD_MAX);
-        let (batches, open, client) = (builder.tx(), self.open.clone(), Client::current());
+        let batches = builder.tx();
+        let open = self.open.clone();
+        let client = Client::current();
         let pauses_within = self.pauses_within;
         let read = move || {
             let (pieces, taken) = (Arc::new(client.map(Client::pieces)), batches.clone());

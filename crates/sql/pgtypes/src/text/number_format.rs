@@ -124,7 +124,9 @@ fn render(pattern: &Pattern, number: &str, scale: usize) -> String {
     let has_ordinal =
         !(is_roman || is_negative || pattern.has(Token::Point) || integer_part.len() > pattern.integer_digits)
             && integer_part.bytes().all(|byte| byte.is_ascii_digit());
-    let (mut out, mut position, mut follows_digit) = (String::new(), 0, false);
+    let mut out = String::new();
+    let mut position = 0;
+    let mut follows_digit = false;
     for &token in &pattern.tokens {
         let cased = |text: &str, is_upper| if is_upper { text.to_uppercase() } else { text.to_lowercase() };
         match token {

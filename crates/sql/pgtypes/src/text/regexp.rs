@@ -213,13 +213,17 @@ fn expand(mut replacement: &str, text: &str, groups: &[Option<Range<usize>>], ou
 }
 
 fn count<'a>(call: &Call<'a>) -> Result<Value<'a>> {
-    let (text, from, matcher) = (call.text(0)?, start(call, 2)?, matcher(call, 3)?);
+    let text = call.text(0)?;
+    let from = start(call, 2)?;
+    let matcher = matcher(call, 3)?;
     Ok(Value::Int(from.map_or(0, |from| matcher.matches(text, from).count() as i64)))
 }
 
 /// Finds the group that `regexp_substr` or `regexp_instr` selects. Its number is the argument after the flags.
 fn locate(call: &Call, flags_index: usize) -> Result<Option<Range<usize>>> {
-    let (text, from, nth) = (call.text(0)?, start(call, 2)?, at_least(call, 3, "n", 1)?);
+    let text = call.text(0)?;
+    let from = start(call, 2)?;
+    let nth = at_least(call, 3, "n", 1)?;
     let (group, matcher) = (at_least(call, flags_index + 1, "subexpr", 0)?, matcher(call, flags_index)?);
     let found = from.and_then(|from| matcher.matches(text, from).nth(nth - 1));
     Ok(if group == 0 { found } else { found.and_then(|found| reported(&matcher, text, found).nth(group - 1)?) })

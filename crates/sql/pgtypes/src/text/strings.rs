@@ -59,7 +59,9 @@ fn split<'a>(call: &Call<'a>) -> Result<Value<'a>> {
 }
 
 fn split_part<'a>(call: &Call<'a>) -> Result<Value<'a>> {
-    let (text, delimiter, position) = (call.text(0)?, call.text(1)?, call.int(2)?);
+    let text = call.text(0)?;
+    let delimiter = call.text(1)?;
+    let position = call.int(2)?;
     let distance = usize::try_from(position.unsigned_abs()).unwrap_or(usize::MAX);
     let part = match position {
         0 => return Err(Error::new(sqlstate::INVALID_PARAMETER_VALUE, "field position must not be zero")),

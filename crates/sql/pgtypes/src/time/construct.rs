@@ -13,7 +13,9 @@ use crate::{Call, Error, Interval, Result, sqlstate};
 
 /// Builds a date from the first three arguments. A negative year is BC.
 pub(super) fn date(call: &Call) -> Result<i32> {
-    let (year, month, day) = (call.int(0)?, call.int(1)?, call.int(2)?);
+    let year = call.int(0)?;
+    let month = call.int(1)?;
+    let day = call.int(2)?;
     let date = Date { year: year + i64::from(year < 0), month, day };
     if year == 0 || !date.is_valid() {
         return Err(Error::new(
@@ -26,7 +28,9 @@ pub(super) fn date(call: &Call) -> Result<i32> {
 
 /// Builds a time from three arguments, starting at `first`.
 pub(super) fn time(call: &Call, first: usize) -> Result<i64> {
-    let (hour, minute, second) = (call.int(first)?, call.int(first + 1)?, call.float(first + 2)?);
+    let hour = call.int(first)?;
+    let minute = call.int(first + 1)?;
+    let second = call.float(first + 2)?;
     let micros = (second * 1e6).round_ties_even();
     time_of_day(hour, minute, micros as i64).filter(|_| micros <= MINUTE as f64).ok_or_else(|| {
         Error::new(

@@ -97,7 +97,9 @@ fn words(text: &str, mut unit: Unit, clock_is_minutes: bool) -> Parsed<Sum> {
     let mut tokens = tokenize(text)?;
     let is_ago = tokens.pop_if(|token| token.kind == Kind::Word && token.text == "ago").is_some();
     let mut sum = Sum::default();
-    let (mut seen, mut needs_number, mut has_unit) = (0, false, !is_ago);
+    let mut seen = 0;
+    let mut needs_number = false;
+    let mut has_unit = !is_ago;
     for &Token { kind, text } in tokens.iter().rev() {
         if text == "infinity" {
             return Err(Error::unsupported("an infinite interval").into());

@@ -153,7 +153,9 @@ pub(crate) fn check_type(root: &DataType) -> Result<usize> {
     if !root.is_nested() && !matches!(root, DataType::FixedSizeBinary(_)) {
         return Ok(0);
     }
-    let (mut fields, mut bytes, mut deepest) = (0, 0_usize, 0);
+    let mut fields = 0;
+    let mut bytes = 0_usize;
+    let mut deepest = 0;
     let mut pending = vec![(root, 0_usize, 1_usize)];
     while let Some((data_type, depth, copies)) = pending.pop() {
         let times = |size: &i32| copies.saturating_mul(usize::try_from(*size).unwrap_or(0));

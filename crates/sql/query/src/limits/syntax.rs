@@ -84,7 +84,9 @@ fn depth_bound(tokens: &[Token]) -> Result<usize> {
         _ => Keyword::NoKeyword,
     };
     let (mut group, mut outer) = (Group::default(), Vec::<Group>::new());
-    let (mut set_operations, mut joins, mut prefixes) = (0, 0, 0);
+    let mut set_operations = 0;
+    let mut joins = 0;
+    let mut prefixes = 0;
     let mut previous = &Token::EOF;
     for token in tokens {
         match (keyword(previous), keyword(token)) {

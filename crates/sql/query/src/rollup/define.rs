@@ -127,7 +127,9 @@ pub async fn plan(context: &SessionContext, new: &NewRollup) -> Result<Rollup, D
     let events = provider.downcast_ref::<EventsTable>().ok_or_else(|| unmaintainable("it must read events"))?;
     let translator = Translator { session: &session, events };
     let (event_types, predicates) = translator.filter(written.selection.as_ref()).await?;
-    let (mut columns, mut first_tier, mut groups) = (Vec::new(), Tier::default(), Vec::new());
+    let mut columns = Vec::new();
+    let mut first_tier = Tier::default();
+    let mut groups = Vec::new();
     for (index, expr) in shown.iter().enumerate() {
         let item = written.projection.get(index);
         let unrounded = unrounded(expr, rounding)?;
@@ -141,7 +143,9 @@ pub async fn plan(context: &SessionContext, new: &NewRollup) -> Result<Rollup, D
             aggregate.group_expr[hidden]
         )));
     }
-    let (version, statement, name) = (PLAIN_VERSION, new.text(), name.clone());
+    let version = PLAIN_VERSION;
+    let statement = new.text();
+    let name = name.clone();
     let groups_max = options.max_groups.unwrap_or(0);
     let rest = Rollup { erasure: options.erasure.unwrap_or_default().into(), ..Rollup::default() };
     let rollup = Rollup { version, name, statement, event_types, predicates, columns, groups_max, ..rest };
@@ -181,7 +185,9 @@ pub async fn extend(context: &SessionContext, existing: &Rollup, added: &[Select
     }
     // Existing columns keep their original types, even if a property's type has changed since.
     let columns = [existing.columns.as_slice(), added].concat();
-    let (version, statement, replaces) = (FORMAT_VERSION, new.text(), existing.id);
+    let version = FORMAT_VERSION;
+    let statement = new.text();
+    let replaces = existing.id;
     checked(Rollup { version, id: 0, statement, columns, replaces, ..existing.clone() })
 }
 
@@ -363,7 +369,9 @@ mod tests {
             let retained_from_ms = (dropped_ms + HOUR_MS - 1) / HOUR_MS * HOUR_MS;
             let of_time = |is: &str| format!("hour {is} to_timestamp_millis({retained_from_ms})");
             let old = format!("SELECT hour, event_type, n FROM r WHERE {}", of_time("<"));
-            let (gone, mut more, mut next) = (world.rows(&old).await, String::new(), 2);
+            let gone = world.rows(&old).await;
+            let mut more = String::new();
+            let mut next = 2;
             assert_eq!(gone.is_empty(), dropped_ms == 0);
             if dropped_ms > 0 {
                 world.drop_before(dropped_ms);

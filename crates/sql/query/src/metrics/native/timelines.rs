@@ -184,7 +184,9 @@ impl Timelines {
 
 /// Appends the sessions of one player, as `sessions.sql` defines them.
 fn add_sessions(events: &[Event], gap_ms: i64, sessions: &mut Vec<Session>) {
-    let (mut number, mut is_logged_in, mut before) = (0, false, None::<Event>);
+    let mut number = 0;
+    let mut is_logged_in = false;
+    let mut before = None::<Event>;
     for (position, event) in events.iter().enumerate() {
         let is_login = event.role & LOGIN != 0;
         let continues = before.is_some_and(|before| {

@@ -256,7 +256,9 @@ impl Keys {
     ) -> Result<Vec<OrderByExpr>> {
         let table = build.fresh_name();
         let (mut taken, mut used) = (Taken::of(&select.projection), HashSet::new());
-        let (mut items, mut inner_names, mut wildcard_at) = (Vec::new(), Vec::new(), None);
+        let mut items = Vec::new();
+        let mut inner_names = Vec::new();
+        let mut wildcard_at = None;
         for (index, item) in select.projection.iter_mut().enumerate() {
             let Some(name) = tree::output_name(item) else {
                 wildcard_at.get_or_insert(items.len());

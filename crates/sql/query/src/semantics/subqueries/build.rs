@@ -297,7 +297,9 @@ pub(super) fn union(inputs: Vec<LogicalPlan>) -> Result<LogicalPlan> {
 /// Joins two plans. Without statistics, DataFusion builds the hash table from `left`.
 pub(super) fn join(left: LogicalPlan, right: LogicalPlan, kind: JoinType, conjuncts: Vec<Expr>) -> Result<LogicalPlan> {
     let filter = conjunction(conjuncts).or_else(|| (kind != JoinType::Inner).then(|| lit(true)));
-    let (left, right, nulls) = (Arc::new(left), Arc::new(right), NullEquality::NullEqualsNothing);
+    let left = Arc::new(left);
+    let right = Arc::new(right);
+    let nulls = NullEquality::NullEqualsNothing;
     Join::try_new(left, right, Vec::new(), filter, kind, JoinConstraint::On, nulls, false).map(LogicalPlan::Join)
 }
 

@@ -293,7 +293,9 @@ impl<'a> Unnester<'a> {
         if dependent.is_empty() {
             return Ok(input);
         }
-        let (mut parameters, mut values, mut rest) = (Vec::new(), Vec::new(), Vec::new());
+        let mut parameters = Vec::new();
+        let mut values = Vec::new();
+        let mut rest = Vec::new();
         for conjunct in &dependent {
             match self.equality(conjunct, input.plan.schema()) {
                 Some((parameter, value)) if !parameters.contains(parameter) => {

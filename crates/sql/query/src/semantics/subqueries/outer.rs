@@ -58,7 +58,9 @@ pub(super) fn single_row(context: &Context, plan: LogicalPlan) -> Result<Logical
         LogicalPlan::Projection(select) => (nth(&select.expr, 0)?.unalias(), Arc::unwrap_or_clone(select.input)),
         other => (column, other),
     };
-    let (rows, mut calls, mut picked) = (context.column(), Vec::new(), Vec::<(Column, Column)>::new());
+    let rows = context.column();
+    let mut calls = Vec::new();
+    let mut picked = Vec::<(Column, Column)>::new();
     let value = value.transform_up(|expr| {
         let Expr::Column(column) = &expr else { return Ok(Transformed::no(expr)) };
         if let Some((_, name)) = picked.iter().find(|(source, _)| source == column) {
