@@ -78,18 +78,18 @@ impl SendFragments {
     /// Distributes a complete plan. If any fragment is sent to another node, the result has a single partition.
     fn distribute(&self, plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
         let before = plan.clone();
-        let plan = add_network_boundary(self.place_operators(plan)?)?;
+        let plan = add_network_boundary(self.assign_nodes(plan)?)?;
         let is_one = Arc::ptr_eq(&before, &plan) || plan.output_partitioning().partition_count() == 1;
         Ok(if is_one { plan } else { Arc::new(CoalescePartitionsExec::new(plan)) })
     }
 
-    fn place_operators(&self, plan: Arc<dyn ExecutionPlan>) -> Result<PlacedPlan> {
+    fn assign_nodes(&self, plan: Arc<dyn ExecutionPlan>) -> Result<PlacedPlan> {
         if let Some(table) = plan.downcast_ref::<TableExec>() {
             let nodes = table.shards().and_then(parts).map(|parts| parts.len());
             return Ok((plan, nodes));
         }
         let before: Vec<_> = plan.children().into_iter().cloned().collect();
-        let placed = before.iter().cloned().map(|child| self.place_operators(child)).collect::<Result<Vec<_>>>()?;
+        let placed = before.iter().cloned().map(|child| self.assign_nodes(child)).collect::<Result<Vec<_>>>()?;
         if let [(child, Some(nodes))] = placed.as_slice()
             && self.is_distributable(&plan)?
         {
