@@ -65,7 +65,10 @@ macro_rules! accessors {
         pub fn $name(&self, index: usize) -> Result<$type> {
             match self.args.get(index) {
                 Some(Value::$variant($value)) => Ok($result),
-                _ => Err(Error::new(sqlstate::DATATYPE_MISMATCH, format!("argument {} has the wrong type or is null", index + 1))),
+                _ => Err(Error::new(
+                    sqlstate::DATATYPE_MISMATCH,
+                    format!("argument {} has the wrong type or is null", index + 1),
+                )),
             }
         })*
     };
