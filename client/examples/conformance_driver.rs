@@ -298,12 +298,7 @@ fn native(given: &Tree) -> Result<Value> {
         "float" => Value::Float(parsed(content)?),
         "string" => Value::from(text(content)?),
         "json" => Value::Json(Json::from_text(text(content)?)),
-        "bytes" => {
-            let digits = text(content)?;
-            let byte = |at: usize| -> Option<u8> { u8::from_str_radix(digits.get(at..at + 2)?, 16).ok() };
-            let bytes: Option<Vec<u8>> = (0..digits.len()).step_by(2).map(byte).collect();
-            Value::Bytes(bytes.ok_or_else(|| unexpected(given))?)
-        }
+        "bytes" => Value::Bytes(hex::decode(text(content)?).map_err(|_| unexpected(given))?),
         _ => return Err(unexpected(given)),
     })
 }
@@ -315,7 +310,7 @@ fn tagged(value: &Value) -> Tree {
         Value::Int(value) => json!(["int", value.to_string()]),
         Value::Float(value) => json!(["float", format!("{value:?}").replace("inf", "Infinity")]),
         Value::String(value) => json!(["string", value]),
-        Value::Bytes(bytes) => json!(["bytes", bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>()]),
+        Value::Bytes(bytes) => json!(["bytes", hex::encode(bytes)]),
         Value::Json(value) => json!(["json", value.as_str()]),
     }
 }

@@ -56,13 +56,13 @@ impl Calls {
 
     /// Sends a call and waits for its response.
     pub(crate) async fn call(&self, request: call::Request) -> Result<call_answer::Result> {
-        let (reply, answer) = oneshot::channel();
+        let (reply, receiver) = oneshot::channel();
         let waiting = Waiting { request: Some(request), reply: Some(reply) };
         // If the stream is closed, the call is dropped, which sends its error reply.
         let _ = self.waiting.send(waiting).await;
-        match answer.await.unwrap_or(Err(Error::StreamEnded))? {
+        match receiver.await.unwrap_or(Err(Error::StreamEnded))? {
             call_answer::Result::Error(error) => Err(Error::of_call(error)),
-            answer => Ok(answer),
+            result => Ok(result),
         }
     }
 }
@@ -113,11 +113,11 @@ impl Sent {
         Some(Call { id, request: waiting.request.take() })
     }
 
-    fn answer(&self, batch: AnswerBatch) {
+    fn deliver(&self, batch: AnswerBatch) {
         let mut replies = self.lock();
-        for answer in batch.answers {
-            let Some(reply) = replies.waiting.remove(&answer.id) else { continue };
-            let _ = reply.send(answer.result.ok_or(Error::Malformed("the call has no result")));
+        for response in batch.answers {
+            let Some(reply) = replies.waiting.remove(&response.id) else { continue };
+            let _ = reply.send(response.result.ok_or(Error::Malformed("the call has no result")));
         }
     }
 
@@ -180,10 +180,10 @@ async fn run(mut data: DataClient<NodeChannel>, outgoing: Outgoing, sent: Sent) 
         // transport error can have the same code, but leaves the outcome of the calls already sent unknown.
         Err(status) if status.source().is_none() => Error::from(status),
         Err(_) => Error::StreamEnded,
-        Ok(answers) => {
-            let mut answers = answers.into_inner();
-            while let Ok(Some(batch)) = answers.message().await {
-                sent.answer(batch);
+        Ok(responses) => {
+            let mut responses = responses.into_inner();
+            while let Ok(Some(batch)) = responses.message().await {
+                sent.deliver(batch);
             }
             Error::StreamEnded
         }
@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_call_to_where_nobody_listens_is_surely_not_done() {
+    async fn a_call_to_a_closed_port_definitely_fails() {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("binds");
         let addr = listener.local_addr().expect("bound");
         drop(listener);
@@ -230,7 +230,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_call_that_left_on_a_connection_that_broke_may_be_done() {
+    async fn a_call_sent_on_a_broken_connection_has_an_unknown_outcome() {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("binds");
         let addr = listener.local_addr().expect("bound");
         let breaks = async {

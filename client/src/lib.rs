@@ -195,16 +195,16 @@ impl Client {
     }
 
     /// Calls a method of the data service, retrying like [`Client::at`].
-    async fn ask<R: Clone, T, F: Future<Output = Result<Response<T>, Status>>>(
+    async fn call_data<R: Clone, T, F: Future<Output = Result<Response<T>, Status>>>(
         &self,
         to: To<'_>,
         repeat: Repeat,
         request: &R,
-        ask: impl Fn(DataClient<Pool>, R) -> F,
+        rpc: impl Fn(DataClient<Pool>, R) -> F,
     ) -> Result<T> {
         self.at(to, repeat, |addr| {
-            let asked = self.nodes.data(&addr).map(|data| ask(data, request.clone()));
-            async move { call(asked?).await }
+            let pending = self.nodes.data(&addr).map(|data| rpc(data, request.clone()));
+            async move { call(pending?).await }
         })
         .await
     }
@@ -213,9 +213,9 @@ impl Client {
     async fn admin<R: Clone, T, F: Future<Output = Result<Response<T>, Status>>>(
         &self,
         request: &R,
-        ask: impl Fn(AdminClient<NodeChannel>, R) -> F,
+        rpc: impl Fn(AdminClient<NodeChannel>, R) -> F,
     ) -> Result<T> {
-        self.at_seed(Nodes::admin, request, ask).await
+        self.at_seed(Nodes::admin, request, rpc).await
     }
 
     /// Calls a service of the current seed. Tries the next seed only if the request definitely had no effect.
@@ -223,14 +223,14 @@ impl Client {
         &self,
         service: fn(&Nodes, &str) -> Result<S>,
         request: &R,
-        ask: impl Fn(S, R) -> F,
+        rpc: impl Fn(S, R) -> F,
     ) -> Result<T> {
         let mut tries = self.nodes.given();
         loop {
             let addr = self.nodes.chosen();
             tries -= 1;
             let service = service(&self.nodes, &addr)?;
-            match call(ask(service, request.clone())).await {
+            match call(rpc(service, request.clone())).await {
                 Err(error) if tries > 0 && error.is_surely_not_done() => self.nodes.failed(&addr),
                 // This request cannot be repeated, but the next one must not go to the same dead node.
                 Err(error) if error.is_retryable() => {
@@ -543,8 +543,8 @@ impl Client {
 
     /// Reads the same cells of several players, in request order. The read sees all players at one instant.
     pub async fn get_many(&self, request: data::GetManyRequest) -> Result<Vec<data::PlayerCells>> {
-        let ask = |mut data: DataClient<Pool>, request| async move { data.get_many(request).await };
-        Ok(self.ask(To::Anyone, Repeat::Always, &request, ask).await?.players)
+        let rpc = |mut data: DataClient<Pool>, request| async move { data.get_many(request).await };
+        Ok(self.call_data(To::Anyone, Repeat::Always, &request, rpc).await?.players)
     }
 
     /// Reads a leaderboard at one instant.
@@ -552,8 +552,8 @@ impl Client {
         &self,
         request: data::ReadLeaderboardRequest,
     ) -> Result<data::ReadLeaderboardResponse> {
-        let ask = |mut data: DataClient<Pool>, request| async move { data.read_leaderboard(request).await };
-        self.ask(To::Anyone, Repeat::Always, &request, ask).await
+        let rpc = |mut data: DataClient<Pool>, request| async move { data.read_leaderboard(request).await };
+        self.call_data(To::Anyone, Repeat::Always, &request, rpc).await
     }
 
     /// Streams one player's events in time order.
@@ -561,9 +561,9 @@ impl Client {
         &self,
         request: data::ScanPlayerRequest,
     ) -> Result<impl Stream<Item = Result<data::ScanResponse>> + use<>> {
-        let ask = |mut data: DataClient<Pool>, request| async move { data.scan_player(request).await };
+        let rpc = |mut data: DataClient<Pool>, request| async move { data.scan_player(request).await };
         let to = To::LeaderOf { game: &request.game, player: &request.player_id };
-        Ok(self.ask(to, Repeat::Always, &request, ask).await?.map_err(Error::from))
+        Ok(self.call_data(to, Repeat::Always, &request, rpc).await?.map_err(Error::from))
     }
 
     /// Streams all data about one player: cells with their retained versions, then events in time order, then the
@@ -572,9 +572,9 @@ impl Client {
         &self,
         request: data::ExportPlayerRequest,
     ) -> Result<impl Stream<Item = Result<data::ScanResponse>> + use<>> {
-        let ask = |mut data: DataClient<Pool>, request| async move { data.export_player(request).await };
+        let rpc = |mut data: DataClient<Pool>, request| async move { data.export_player(request).await };
         let to = To::LeaderOf { game: &request.game, player: &request.player_id };
-        Ok(self.ask(to, Repeat::Always, &request, ask).await?.map_err(Error::from))
+        Ok(self.call_data(to, Repeat::Always, &request, rpc).await?.map_err(Error::from))
     }
 
     /// Streams a game's events shard by shard in sequence order, or in the reverse order.
@@ -582,8 +582,8 @@ impl Client {
         &self,
         request: data::ScanGameRequest,
     ) -> Result<impl Stream<Item = Result<data::ScanResponse>> + use<>> {
-        let ask = |mut data: DataClient<Pool>, request| async move { data.scan_game(request).await };
-        Ok(self.ask(To::Anyone, Repeat::Always, &request, ask).await?.map_err(Error::from))
+        let rpc = |mut data: DataClient<Pool>, request| async move { data.scan_game(request).await };
+        Ok(self.call_data(To::Anyone, Repeat::Always, &request, rpc).await?.map_err(Error::from))
     }
 
     /// Streams events as they are stored, in sequence order within each shard. The first response contains the start
@@ -592,8 +592,8 @@ impl Client {
         &self,
         request: data::TailRequest,
     ) -> Result<impl Stream<Item = Result<data::ScanResponse>> + use<>> {
-        let ask = |mut data: DataClient<Pool>, request| async move { data.tail(request).await };
-        Ok(self.ask(To::Anyone, Repeat::Always, &request, ask).await?.map_err(Error::from))
+        let rpc = |mut data: DataClient<Pool>, request| async move { data.tail(request).await };
+        Ok(self.call_data(To::Anyone, Repeat::Always, &request, rpc).await?.map_err(Error::from))
     }
 
     /// Streams a rollup table: first its current buckets, then each bucket again within a second of a change.
@@ -601,23 +601,23 @@ impl Client {
         &self,
         request: data::WatchRollupRequest,
     ) -> Result<impl Stream<Item = Result<data::RollupBucket>> + use<>> {
-        let ask = |mut data: DataClient<Pool>, request| async move { data.watch_rollup(request).await };
-        Ok(self.ask(To::Anyone, Repeat::Always, &request, ask).await?.map_err(Error::from))
+        let rpc = |mut data: DataClient<Pool>, request| async move { data.watch_rollup(request).await };
+        Ok(self.call_data(To::Anyone, Repeat::Always, &request, rpc).await?.map_err(Error::from))
     }
 
     /// Registers a producer and returns the registration timestamp. A named source always gets its first timestamp (see
     /// [`Producer::register`]).
     pub async fn register_producer(&self, game: &str, producer_id: &str) -> Result<Hlc> {
         let request = data::RegisterProducerRequest { game: game.to_owned(), producer_id: producer_id.to_owned() };
-        let ask = |mut data: DataClient<Pool>, request| async move { data.register_producer(request).await };
-        Ok(Hlc(self.ask(To::Anyone, Repeat::Always, &request, ask).await?.registered_at))
+        let rpc = |mut data: DataClient<Pool>, request| async move { data.register_producer(request).await };
+        Ok(Hlc(self.call_data(To::Anyone, Repeat::Always, &request, rpc).await?.registered_at))
     }
 
     /// Lists the ids of the registered producers in a group. The group of an imported file is `file:NAME`.
     pub async fn list_producers(&self, game: &str, group: &str) -> Result<Vec<String>> {
         let request = data::ListProducersRequest { game: game.to_owned(), group: group.to_owned() };
-        let ask = |mut data: DataClient<Pool>, request| async move { data.list_producers(request).await };
-        Ok(self.ask(To::Anyone, Repeat::Always, &request, ask).await?.producer_ids)
+        let rpc = |mut data: DataClient<Pool>, request| async move { data.list_producers(request).await };
+        Ok(self.call_data(To::Anyone, Repeat::Always, &request, rpc).await?.producer_ids)
     }
 }
 

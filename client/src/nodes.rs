@@ -53,9 +53,9 @@ struct State {
     pools: HashMap<String, ChannelPool>,
     calls: HashMap<String, Calls>,
     map: Map,
-    asked_at: Option<Instant>,
+    refreshed_at: Option<Instant>,
     /// Round-robin position of the current node. It advances when that node fails.
-    turn: usize,
+    cursor: usize,
     /// Index of the seed address that receives admin requests. It advances when that node fails.
     seed: usize,
 }
@@ -100,13 +100,13 @@ impl Nodes {
     /// Connects to the first reachable address in `given`.
     pub(crate) async fn connect(given: Vec<String>, connector: Arc<Connector>) -> Result<Self> {
         let mut failed = None;
-        for (turn, addr) in given.iter().enumerate() {
+        for (cursor, addr) in given.iter().enumerate() {
             // An invalid address is an error even if a later one is reachable.
             connector.endpoint(addr)?;
             match connector.connect(addr).await {
                 Ok(channel) => {
                     let channels = HashMap::from([(addr.clone(), channel)]);
-                    let state = State { channels, turn, seed: turn, ..State::default() };
+                    let state = State { channels, cursor, seed: cursor, ..State::default() };
                     return Ok(Self { given, connector, state: Mutex::new(state), has_keys: OnceCell::new() });
                 }
                 Err(error) => failed = Some(error),
@@ -132,30 +132,30 @@ impl Nodes {
     /// Returns the current address among all known nodes, both seeds and discovered ones.
     pub(crate) fn any(&self) -> String {
         let state = self.lock();
-        let mut known: Vec<_> = state.map.addrs.values().filter(|addr| !self.given.contains(addr)).collect();
-        known.sort();
-        let known: Vec<_> = self.given.iter().chain(known).collect();
-        known[state.turn % known.len()].clone()
+        let mut discovered: Vec<_> = state.map.addrs.values().filter(|addr| !self.given.contains(addr)).collect();
+        discovered.sort();
+        let candidates: Vec<_> = self.given.iter().chain(discovered).collect();
+        candidates[state.cursor % candidates.len()].clone()
     }
 
     /// Returns the cached leader of a player's shard, or any node if it is unknown. Refreshes a stale topology first.
     pub(crate) async fn leader_of(&self, game: &str, player: &str) -> String {
         let fresh = |state: &State| {
             let age_max = if state.map.games.contains_key(game) { TOPOLOGY_AGE_MAX } else { TOPOLOGY_AGE_MIN };
-            state.asked_at.is_some_and(|at| at.elapsed() < age_max)
+            state.refreshed_at.is_some_and(|at| at.elapsed() < age_max)
         };
         let stale = !fresh(&self.lock());
         if stale {
-            self.ask().await;
+            self.refresh_topology().await;
         }
-        let known = self.lock().map.addr_of(game, player).cloned();
-        known.unwrap_or_else(|| self.any())
+        let leader = self.lock().map.addr_of(game, player).cloned();
+        leader.unwrap_or_else(|| self.any())
     }
 
     /// Fetches the topology from a node. Keeps the cached one on failure.
-    async fn ask(&self) {
+    async fn refresh_topology(&self) {
         // Set before the response arrives, so that concurrent callers do not fetch it too.
-        self.lock().asked_at = Some(Instant::now());
+        self.lock().refreshed_at = Some(Instant::now());
         let addr = self.any();
         let Ok(mut admin) = self.admin(&addr) else { return };
         match tokio::time::timeout(TOPOLOGY_TIMEOUT, admin.topology(TopologyRequest {})).await {
@@ -172,14 +172,14 @@ impl Nodes {
     /// Records a failure: moves on from `addr` and marks the topology as stale.
     pub(crate) fn failed(&self, addr: &str) {
         self.skip(addr);
-        self.lock().asked_at = None;
+        self.lock().refreshed_at = None;
     }
 
     /// Moves on from `addr` if it is the current node or seed.
     pub(crate) fn skip(&self, addr: &str) {
-        let its_turn = self.any() == addr;
+        let is_current = self.any() == addr;
         let mut state = self.lock();
-        state.turn += usize::from(its_turn);
+        state.cursor += usize::from(is_current);
         if self.given[state.seed] == addr {
             state.seed = (state.seed + 1) % self.given.len();
         }

@@ -281,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn no_text_shows_a_secret() {
+    fn formatted_options_never_reveal_secrets() {
         let options = ConnectOptions::new().with_client_certificate("certificate", "secret");
         for options in [options.clone().with_api_key("secret\n"), options.with_password("ann", "secret")] {
             assert!(!format!("{options:?}").contains("secret"));

@@ -13,9 +13,9 @@ impl Client {
     async fn pipes<R: Clone, T, F: Future<Output = Result<Response<T>, Status>>>(
         &self,
         request: &R,
-        ask: impl Fn(PipesClient<crate::NodeChannel>, R) -> F,
+        rpc: impl Fn(PipesClient<crate::NodeChannel>, R) -> F,
     ) -> Result<T> {
-        self.at_seed(Nodes::pipes, request, ask).await
+        self.at_seed(Nodes::pipes, request, rpc).await
     }
 
     /// Creates a topic. Absent settings select the node's defaults.

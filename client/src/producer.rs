@@ -126,7 +126,7 @@ impl Producer {
 struct Lane {
     addr: String,
     requests: mpsc::Sender<AppendRequest>,
-    answers: Streaming<AppendResponse>,
+    responses: Streaming<AppendResponse>,
 }
 
 impl Lane {
@@ -134,8 +134,8 @@ impl Lane {
         let addr = client.nodes.any();
         let (requests, receiver) = mpsc::channel(window);
         let opened = client.nodes.data(&addr)?.append_stream(ReceiverStream::new(receiver)).await;
-        let answers = opened.inspect_err(|_| client.nodes.failed(&addr))?.into_inner();
-        Ok(Self { addr, requests, answers })
+        let responses = opened.inspect_err(|_| client.nodes.failed(&addr))?.into_inner();
+        Ok(Self { addr, requests, responses })
     }
 }
 
@@ -172,9 +172,9 @@ impl AppendStream {
     /// Returns the acknowledgements received while waiting. Set `may_grow` if a later run may resend this batch with
     /// more events appended.
     pub async fn send(&mut self, number: u64, events: Vec<Event>, may_grow: bool) -> Result<Vec<Answer>> {
-        let mut answers = Vec::new();
+        let mut responses = Vec::new();
         while self.waiting.len() >= self.window {
-            answers.push(self.answer().await?);
+            responses.push(self.next_response().await?);
         }
         if self.lane.is_none() {
             // A failure is reported when the response is awaited.
@@ -189,31 +189,31 @@ impl AppendStream {
             let _ = lane.requests.send(request.clone()).await;
         }
         self.waiting.push_back(request);
-        Ok(answers)
+        Ok(responses)
     }
 
     /// Waits for all outstanding acknowledgements and returns them.
     pub async fn finish(mut self) -> Result<Vec<Answer>> {
-        let mut answers = Vec::new();
+        let mut responses = Vec::new();
         while !self.waiting.is_empty() {
-            answers.push(self.answer().await?);
+            responses.push(self.next_response().await?);
         }
-        Ok(answers)
+        Ok(responses)
     }
 
     /// Waits for the oldest batch's acknowledgement, retrying after transient failures.
-    async fn answer(&mut self) -> Result<Answer> {
+    async fn next_response(&mut self) -> Result<Answer> {
         let mut backoff = Backoff::new(&self.producer.client);
         let response = loop {
             let opened = if self.lane.is_none() { self.reopen().await } else { Ok(()) };
-            let answered = match &mut self.lane {
-                Some(lane) => lane.answers.message().await.map_err(Error::from),
+            let received = match &mut self.lane {
+                Some(lane) => lane.responses.message().await.map_err(Error::from),
                 None => Err(opened
                     .err()
                     .filter(|error| error.is_denied() || error.retry_after().is_some())
                     .unwrap_or(Error::StreamEnded)),
             };
-            let error = match answered {
+            let error = match received {
                 Ok(Some(response)) => break response,
                 Ok(None) => Error::StreamEnded,
                 Err(error) => error,
@@ -282,7 +282,7 @@ mod tests {
 
     use super::*;
 
-    fn answer(parts: &[Option<Code>]) -> AppendResponse {
+    fn response_with(parts: &[Option<Code>]) -> AppendResponse {
         let part = |failed: &Option<Code>| {
             let result = match failed {
                 None => append_part::Result::Appended(Appended { count: 1, ..Default::default() }),
@@ -313,8 +313,9 @@ mod tests {
         let (game, producer_id) = ("g".to_owned(), "p".to_owned());
         let producer = Producer { client, game, producer_id, epoch: 0, registered_at: Hlc(1) };
         let (requests, _received) = mpsc::channel(1);
-        let answers = Streaming::new_response(NoResponses, Body::empty(), StatusCode::SERVICE_UNAVAILABLE, None, None);
-        let lane = Some(Lane { addr, requests, answers });
+        let responses =
+            Streaming::new_response(NoResponses, Body::empty(), StatusCode::SERVICE_UNAVAILABLE, None, None);
+        let lane = Some(Lane { addr, requests, responses });
         let mut stream = AppendStream { producer, lane, waiting: VecDeque::new(), window: 1 };
         stream.send(0, Vec::new(), false).await.expect("is sent");
         let error = stream.finish().await.expect_err("fails");
@@ -337,7 +338,7 @@ mod tests {
         ];
         for (parts, numbered, plain) in cases {
             for (repeat, again) in [(Repeat::Always, numbered), (Repeat::IfNotDone, plain)] {
-                let decided = decided(answer(parts), repeat);
+                let decided = decided(response_with(parts), repeat);
                 assert_eq!(decided.is_err_and(|error| repeat.allows(&error)), again, "{parts:?}, {again} expected");
             }
         }

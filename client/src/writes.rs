@@ -94,12 +94,12 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_write_that_reached_a_failing_node_is_not_reported_as_not_done() {
+    async fn a_write_that_reached_a_failing_node_is_not_a_definite_failure() {
         let producer = Some(BatchId { producer_id: PRODUCER.to_owned(), ..Default::default() });
         let append = AppendRequest { producer: producer.clone(), ..Default::default() };
         let mutate = MutateRequest { producer, ..Default::default() };
-        let (one, other) = (client_of_failing_node().await, client_of_failing_node().await);
-        let (appended, mutated) = tokio::join!(one.append(append), other.mutate(mutate));
+        let (first, second) = (client_of_failing_node().await, client_of_failing_node().await);
+        let (appended, mutated) = tokio::join!(first.append(append), second.mutate(mutate));
         for error in [appended.expect_err("fails"), mutated.expect_err("fails")] {
             assert!(error.is_uncertain(), "{error:?}");
         }

@@ -11,19 +11,19 @@ pub fn duration_ms(text: &str) -> Result<u64, String> {
     let (count, unit) = text.split_at(digits);
     let unit_ms = UNITS.iter().find(|(name, _)| *name == unit).map(|(_, unit_ms)| *unit_ms);
     let ms = count.parse::<u64>().ok().zip(unit_ms).and_then(|(count, unit_ms)| count.checked_mul(unit_ms));
-    let said = "expected an integer with the unit ms, s, m, h or d, from 1ms to 36500d";
-    ms.filter(|ms| (1..=TTL_MS_MAX).contains(ms)).ok_or_else(|| said.to_owned())
+    let expected = "expected an integer with the unit ms, s, m, h or d, from 1ms to 36500d";
+    ms.filter(|ms| (1..=TTL_MS_MAX).contains(ms)).ok_or_else(|| expected.to_owned())
 }
 
 /// Like [`duration_ms`], but also parses `never` as 0.
 pub fn duration_or_never_ms(text: &str) -> Result<u64, String> {
-    if text == "never" { Ok(0) } else { duration_ms(text).map_err(|said| format!("{said}, or never")) }
+    if text == "never" { Ok(0) } else { duration_ms(text).map_err(|expected| format!("{expected}, or never")) }
 }
 
 /// Formats milliseconds in the largest unit that divides them exactly. Formats 0 as `never`.
 pub fn duration_text(ms: u64) -> String {
-    let whole = UNITS.iter().rev().find(|(_, unit_ms)| ms.is_multiple_of(*unit_ms));
-    match whole {
+    let largest_unit = UNITS.iter().rev().find(|(_, unit_ms)| ms.is_multiple_of(*unit_ms));
+    match largest_unit {
         Some((unit, unit_ms)) if ms > 0 => format!("{}{unit}", ms / unit_ms),
         _ => "never".to_owned(),
     }
@@ -34,7 +34,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_are_read_and_written_with_their_unit() {
+    fn durations_parse_and_format_with_their_unit() {
         for (text, ms) in
             [("500ms", 500), ("90s", 90_000), ("15m", 900_000), ("12h", 43_200_000), ("36500d", TTL_MS_MAX)]
         {

@@ -16,7 +16,7 @@ pub fn value_json(value: &Value) -> serde_json::Value {
         Some(Kind::Float(value)) => json!(value),
         Some(Kind::String(text)) => json!(text),
         Some(Kind::Json(text)) => serde_json::from_str(text).unwrap_or_else(|_| json!(text)),
-        Some(Kind::Bytes(bytes)) => json!(bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>()),
+        Some(Kind::Bytes(bytes)) => json!(hex::encode(bytes)),
     }
 }
 

@@ -116,7 +116,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_cut_ring_holds_every_token_once(count in 1u32..200, token: u64) {
+        fn a_partitioned_ring_covers_every_token_once(count in 1u32..200, token: u64) {
             let ranges = TokenRange::cut(count);
             prop_assert_eq!(ranges.iter().filter(|range| range.contains(Token(token))).count(), 1);
             let shards = (0..).map(ShardId);

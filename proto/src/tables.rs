@@ -38,7 +38,8 @@ impl Rollup {
     /// Returns the names of the rollup's tables, from the narrowest tier to the widest.
     pub fn tables(&self) -> impl Iterator<Item = String> {
         let wider = self.tiers.iter().enumerate().skip(1);
-        let wider = wider.map(|(tier, one)| table_name(&self.name, tier, one.bucket_ms, one.months()));
+        let wider =
+            wider.map(|(tier, definition)| table_name(&self.name, tier, definition.bucket_ms, definition.months()));
         std::iter::once(self.name.clone()).chain(wider)
     }
 

@@ -278,10 +278,10 @@ fn player_write(
     count("preconditions", preconditions.len(), 0)?;
     preconditions.iter().try_for_each(precondition)?;
     mutations.iter().try_for_each(mutation)?;
-    let mut whole = HashSet::new();
+    let mut deleted_families = HashSet::new();
     for mutation in mutations {
         let deletes = matches!(mutation.change, Some(Change::DeleteFamily(_) | Change::DeleteRow(_)));
-        if deletes && !whole.insert(mutation.family.as_str()) {
+        if deletes && !deleted_families.insert(mutation.family.as_str()) {
             return Err(Invalid::Together {
                 fields: "two delete_row mutations, or two delete_family mutations of one family,",
             });
@@ -392,8 +392,8 @@ pub fn property(property: &value::PropertyDefinition) -> Result<(), Invalid> {
     text("property.name", &property.name, PROPERTY_NAME_BYTES_MAX)?;
     match value::ValueKind::try_from(property.kind) {
         Ok(Any | Bool | Int | Float | String) => Ok(()),
-        known => {
-            let value = known.map_or_else(|_| property.kind.to_string(), |kind| kind.as_str_name().to_owned());
+        parsed => {
+            let value = parsed.map_or_else(|_| property.kind.to_string(), |kind| kind.as_str_name().to_owned());
             Err(Invalid::Pattern { field: "property.kind", value, pattern: "ANY, BOOL, INT, FLOAT or STRING" })
         }
     }
@@ -550,11 +550,11 @@ mod tests {
     }
 
     #[test]
-    fn changes_name_what_they_change_and_no_more() {
+    fn mutations_accept_only_the_fields_of_their_kind() {
         use value::{IntRange, Mutation, Null, Precondition, Value, mutation::Change, precondition::Test, value::Kind};
         let int = Value { kind: Some(Kind::Int(1)) };
         let null = i32::from(Null::Null);
-        let one = |family: &str, qualifier: &str, change| Mutation {
+        let mutation_of = |family: &str, qualifier: &str, change| Mutation {
             family: family.to_owned(),
             qualifier: qualifier.to_owned(),
             change: Some(change),
@@ -562,12 +562,12 @@ mod tests {
         };
         let of =
             |mutation| MutateRequest { player_id: "p".into(), mutations: vec![mutation], ..MutateRequest::default() };
-        let put = || of(one("s", "x", Change::Put(int.clone())));
+        let put = || of(mutation_of("s", "x", Change::Put(int.clone())));
         for valid in [
             put(),
-            of(one("", "", Change::DeleteRow(null))),
-            of(one("s", "", Change::DeleteFamily(null))),
-            of(Mutation { ttl_ms: Some(TTL_MS_MAX), ..one("s", "x", Change::Put(int.clone())) }),
+            of(mutation_of("", "", Change::DeleteRow(null))),
+            of(mutation_of("s", "", Change::DeleteFamily(null))),
+            of(Mutation { ttl_ms: Some(TTL_MS_MAX), ..mutation_of("s", "x", Change::Put(int.clone())) }),
             MutateRequest { mutations: vec![], events: vec![sample()], ..put() },
         ] {
             assert_eq!(change(&valid), Ok(()), "{valid:?}");
@@ -580,19 +580,19 @@ mod tests {
         assert_eq!(change(&test("", Some(Test::Version(3)))), Ok(()));
         let range = |min, max| Some(Test::Within(IntRange { min: Some(min), max: Some(max) }));
         assert_eq!(change(&test("s", range(3, 3))), Ok(()));
-        let bounded = Mutation { floor: Some(1), ceiling: Some(0), ..one("s", "x", Change::Increment(1)) };
+        let bounded = Mutation { floor: Some(1), ceiling: Some(0), ..mutation_of("s", "x", Change::Increment(1)) };
         let other = value::Event { player_id: "q".into(), ..sample() };
         for invalid in [
-            of(one("s", "", Change::Put(int.clone()))),
-            of(one("s", "x", Change::DeleteFamily(null))),
-            of(one("s", "", Change::DeleteRow(null))),
-            of(Mutation { change: None, ..one("s", "x", Change::Delete(null)) }),
-            of(one("s", "x", Change::Append(value::ListAppend::default()))),
+            of(mutation_of("s", "", Change::Put(int.clone()))),
+            of(mutation_of("s", "x", Change::DeleteFamily(null))),
+            of(mutation_of("s", "", Change::DeleteRow(null))),
+            of(Mutation { change: None, ..mutation_of("s", "x", Change::Delete(null)) }),
+            of(mutation_of("s", "x", Change::Append(value::ListAppend::default()))),
             of(bounded),
-            of(Mutation { floor: Some(0), ..one("s", "x", Change::Put(int.clone())) }),
-            of(Mutation { ceiling: Some(0), ..one("s", "x", Change::Delete(null)) }),
-            of(Mutation { ttl_ms: Some(1), ..one("s", "x", Change::Delete(null)) }),
-            of(Mutation { ttl_ms: Some(TTL_MS_MAX + 1), ..one("s", "x", Change::Put(int.clone())) }),
+            of(Mutation { floor: Some(0), ..mutation_of("s", "x", Change::Put(int.clone())) }),
+            of(Mutation { ceiling: Some(0), ..mutation_of("s", "x", Change::Delete(null)) }),
+            of(Mutation { ttl_ms: Some(1), ..mutation_of("s", "x", Change::Delete(null)) }),
+            of(Mutation { ttl_ms: Some(TTL_MS_MAX + 1), ..mutation_of("s", "x", Change::Put(int.clone())) }),
             MutateRequest { mutations: vec![], ..put() },
             MutateRequest { events: vec![other], ..put() },
             test("", Some(Test::Equals(int.clone()))),
@@ -605,7 +605,7 @@ mod tests {
     }
 
     #[test]
-    fn events_are_kept_for_a_second_at_least() {
+    fn event_retention_is_at_least_one_second() {
         assert!([0, 1_000, TTL_MS_MAX].into_iter().all(|ms| events_retention(ms).is_ok()));
         assert!([1, 999, TTL_MS_MAX + 1].into_iter().all(|ms| events_retention(ms).is_err()));
         assert!([0, 1_000, EVENT_ID_WINDOW_MS_MAX].into_iter().all(|ms| event_id_window(ms).is_ok()));
@@ -613,7 +613,7 @@ mod tests {
     }
 
     #[test]
-    fn game_names_are_plain() {
+    fn game_names_are_lowercase_identifiers() {
         assert_eq!(game_name("sc2"), Ok(()));
         for wrong in ["", "2sc", "Sc2", "a-b", "a b", "é"] {
             assert!(game_name(wrong).is_err(), "{wrong:?} passed");

@@ -136,13 +136,15 @@ struct QueryFile {
     rows_max: Option<u64>,
     timeout_ms: Option<u64>,
     memory_bytes_each: Option<u64>,
-    copy_folder: Option<PathBuf>,
+    #[serde(rename = "copy_folder")]
+    copy_dir: Option<PathBuf>,
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 struct IcebergFile {
-    folder: Option<String>,
+    #[serde(rename = "folder")]
+    dir: Option<String>,
     every_ms: Option<u64>,
     hold_ms_max: Option<u64>,
 }
@@ -160,7 +162,7 @@ impl Iceberg {
     fn new(file: &IcebergFile) -> Result<Option<Self>, ConfigError> {
         let every_ms = within("iceberg.every_ms", file.every_ms, 600_000, 1_000, 1 << 40)?;
         let every = Duration::from_millis(every_ms);
-        Ok(file.folder.clone().map(|dir| Self { dir, every }))
+        Ok(file.dir.clone().map(|dir| Self { dir, every }))
     }
 }
 
@@ -182,7 +184,7 @@ fn queries(
         spill_bytes_max: within("query.spill_bytes", file.spill_bytes, 16 * GIB, 0, 1 << 50)?,
         running_max: usize::try_from(running_max).unwrap_or(usize::MAX),
         memory_bytes_each: usize::try_from(memory_bytes_each).unwrap_or(usize::MAX),
-        copies: file.copy_folder.clone().unwrap_or_else(|| data_dir.join("copies")),
+        copies: file.copy_dir.clone().unwrap_or_else(|| data_dir.join("copies")),
         front: PgLimits {
             rows_max: usize::try_from(rows_max).unwrap_or(usize::MAX),
             statement_timeout: Duration::from_millis(timeout_ms),
@@ -307,12 +309,12 @@ pub enum ConfigError {
     Tls(#[from] TlsError),
     /// The components need more memory than `memory_bytes` allows.
     #[error(
-        "memory_bytes is {whole}, which is too small: the configured limits and the minimums of the other \
+        "memory_bytes is {total}, which is too small: the configured limits and the minimums of the other \
          components need at least {needed} bytes"
     )]
     Memory {
         /// The configured `memory_bytes`.
-        whole: u64,
+        total: u64,
         /// The minimum that the components need, in bytes.
         needed: u64,
     },
@@ -351,12 +353,12 @@ const JOIN_MAX: usize = 9;
 
 fn join(addrs: Vec<String>) -> Result<Vec<String>, ConfigError> {
     let wrong = |value: &str, reason| Err(ConfigError::Join { value: value.to_owned(), reason });
-    for (place, addr) in addrs.iter().enumerate() {
+    for (index, addr) in addrs.iter().enumerate() {
         let port = addr.rsplit_once(':').filter(|(host, _)| !host.is_empty()).and_then(|(_, port)| port.parse().ok());
         match port {
             None => return wrong(addr, "expected HOST:PORT"),
             Some(0u16) => return wrong(addr, "the port must be the node's gRPC port, not 0"),
-            Some(_) if addrs[..place].contains(addr) => return wrong(addr, "the address is listed twice"),
+            Some(_) if addrs[..index].contains(addr) => return wrong(addr, "the address is listed twice"),
             Some(_) => {}
         }
     }
@@ -521,7 +523,7 @@ fn node(file: &File, given: &Overrides, default: galoo_node::Config) -> Result<g
         )?,
         log_bytes: within("storage.log_bytes", storage.log_bytes, default.log_bytes, MIB, VALUE_MAX)?,
         cold: file.cold.as_ref().map(cold::ColdFile::config).transpose()?,
-        iceberg_dir: file.iceberg.folder.clone(),
+        iceberg_dir: file.iceberg.dir.clone(),
         iceberg_hold_max: millis("iceberg.hold_ms_max", file.iceberg.hold_ms_max, default.iceberg_hold_max, 0)?,
         query_cpu_percent_min: u32::try_from(cpu_percent).unwrap_or(u32::MAX),
         write_p99_target: millis("query.write_p99_target_ms", query.write_p99_target_ms, default.write_p99_target, 1)?,
@@ -607,7 +609,7 @@ mod tests {
     }
 
     #[test]
-    fn sizes_that_do_not_fit_each_other_are_refused() {
+    fn inconsistent_sizes_are_rejected() {
         for (text, low) in [
             ("segment_bytes_min = 4096\nsegment_bytes_max = 2048\nseal_bytes = 1024", "segment_bytes_min is 4096"),
             ("segment_bytes_min = 1024\nsegment_bytes_max = 2048\nseal_bytes = 4096", "seal_bytes is 4096"),

@@ -87,7 +87,7 @@ pub(super) enum DebugCommand {
 pub(super) struct DataDirArgs {
     /// The node's data directory
     #[arg(value_name = "DATA_DIR")]
-    folder: PathBuf,
+    path: PathBuf,
     /// Print JSON
     #[arg(long)]
     json: bool,
@@ -96,15 +96,15 @@ pub(super) struct DataDirArgs {
 #[derive(Args)]
 pub(super) struct ShardArgs {
     #[command(flatten)]
-    folder: DataDirArgs,
+    data_dir: DataDirArgs,
     /// Shard id, such as 3
     #[arg(long)]
     shard: u64,
 }
 
 fn family(name: &str) -> Result<Family, String> {
-    let known = || Family::ALL.map(Family::name).join(", ");
-    Family::ALL.into_iter().find(|family| family.name() == name).ok_or_else(|| format!("expected one of {}", known()))
+    let names = || Family::ALL.map(Family::name).join(", ");
+    Family::ALL.into_iter().find(|family| family.name() == name).ok_or_else(|| format!("expected one of {}", names()))
 }
 
 pub(super) fn run(command: DebugCommand) -> Result<(), Failure> {
@@ -136,13 +136,14 @@ struct OfflineStore {
 
 impl OfflineStore {
     fn open(path: &Path) -> Result<Self, Failure> {
-        let folder = locked(path)?;
-        let engine: Arc<dyn Engine> = Arc::new(RocksEngine::open_read_only(&folder.join("data")).map_err(failed)?);
+        let data_dir = locked(path)?;
+        let engine: Arc<dyn Engine> = Arc::new(RocksEngine::open_read_only(&data_dir.join("data")).map_err(failed)?);
         let cache = tempfile::tempdir().context("cannot create a temporary directory")?;
-        let files = Arc::new(galoo_node::cold::open_offline(&folder.join("segments"), cache.path())?);
-        let shards = keyspaces(engine.as_ref()).map_err(failed)?.into_iter().filter(|one| *one != META_KEYSPACE);
+        let files = Arc::new(galoo_node::cold::open_offline(&data_dir.join("segments"), cache.path())?);
+        let shards =
+            keyspaces(engine.as_ref()).map_err(failed)?.into_iter().filter(|keyspace| *keyspace != META_KEYSPACE);
         let inspector = Inspector::open(engine.clone(), shards).map_err(failed)?;
-        Ok(Self { _dir: folder, engine, files, inspector, _cache: cache })
+        Ok(Self { _dir: data_dir, engine, files, inspector, _cache: cache })
     }
 
     fn view(&self, keyspace: Keyspace) -> Result<View, Failure> {
@@ -169,9 +170,9 @@ fn locked(path: &Path) -> Result<DataDir, Failure> {
             path.display()
         )));
     }
-    let folder = DataDir::open(path).map_err(|error| Failure::Refused(error.to_string()))?;
-    folder.identity().map_err(|error| Failure::Refused(error.to_string()))?;
-    Ok(folder)
+    let data_dir = DataDir::open(path).map_err(|error| Failure::Refused(error.to_string()))?;
+    data_dir.identity().map_err(|error| Failure::Refused(error.to_string()))?;
+    Ok(data_dir)
 }
 
 fn range_text(state: &ShardState) -> String {
@@ -179,8 +180,8 @@ fn range_text(state: &ShardState) -> String {
 }
 
 fn shards(args: &DataDirArgs) -> Result<(), Failure> {
-    let looked = OfflineStore::open(&args.folder)?;
-    let shards = looked.inspector.shards();
+    let store = OfflineStore::open(&args.path)?;
+    let shards = store.inspector.shards();
     if args.json {
         return shards.iter().try_for_each(|(keyspace, state)| {
             output::line(json!({
@@ -198,9 +199,9 @@ fn shards(args: &DataDirArgs) -> Result<(), Failure> {
 }
 
 fn sources(args: &ShardArgs) -> Result<(), Failure> {
-    let looked = OfflineStore::open(&args.folder.folder)?;
-    let keyspace = looked.keyspace(args.shard)?;
-    let view = looked.view(keyspace)?;
+    let store = OfflineStore::open(&args.data_dir.path)?;
+    let keyspace = store.keyspace(args.shard)?;
+    let view = store.view(keyspace)?;
     let mut rows = Vec::new();
     for source in view.sources().map_err(failed)? {
         let (kind, id, bytes, times) = match source {
@@ -211,7 +212,7 @@ fn sources(args: &ShardArgs) -> Result<(), Failure> {
         };
         rows.push((kind, id, source.first_seq().0, source.last_seq().0, source.rows(), bytes, times));
     }
-    if args.folder.json {
+    if args.data_dir.json {
         return rows.into_iter().try_for_each(|(kind, id, first, last, events, bytes, (from_ms, to_ms))| {
             output::line(json!({
                 "kind": kind, "id": id, "first_seq": first, "last_seq": last, "events": events, "bytes": bytes,
@@ -227,10 +228,10 @@ fn sources(args: &ShardArgs) -> Result<(), Failure> {
 }
 
 fn rows(args: &ShardArgs, family: Family, limit: usize) -> Result<(), Failure> {
-    let looked = OfflineStore::open(&args.folder.folder)?;
-    let keyspace = looked.keyspace(args.shard)?;
+    let store = OfflineStore::open(&args.data_dir.path)?;
+    let keyspace = store.keyspace(args.shard)?;
     let (mut shown, mut outcome) = (0, Ok(()));
-    let read = looked.inspector.rows(keyspace, family, &mut |key, row| {
+    let read = store.inspector.rows(keyspace, family, &mut |key, row| {
         if shown == limit {
             return false;
         }
@@ -238,11 +239,11 @@ fn rows(args: &ShardArgs, family: Family, limit: usize) -> Result<(), Failure> {
         let (kind, named, value) = match row {
             Ok(row) => (row.kind.to_owned(), row.key, row.value),
             Err(error) => {
-                let key: String = key.iter().map(|byte| format!("{byte:02x}")).collect();
+                let key = hex::encode(key);
                 ("unreadable".to_owned(), vec![("bytes", key)], error.to_string())
             }
         };
-        outcome = if args.folder.json {
+        outcome = if args.data_dir.json {
             let named: serde_json::Map<_, _> =
                 named.into_iter().map(|(name, value)| (name.to_owned(), value.into())).collect();
             output::line(json!({"kind": kind, "key": named, "value": value}))
@@ -257,14 +258,14 @@ fn rows(args: &ShardArgs, family: Family, limit: usize) -> Result<(), Failure> {
 }
 
 fn events(args: &ShardArgs, after: u64, limit: usize) -> Result<(), Failure> {
-    let looked = OfflineStore::open(&args.folder.folder)?;
-    let view = looked.view(looked.keyspace(args.shard)?)?;
+    let store = OfflineStore::open(&args.data_dir.path)?;
+    let view = store.view(store.keyspace(args.shard)?)?;
     print_events(view.events_after(Seq(after), EventFilter::default()).take(limit))
 }
 
 fn segment_events(args: &ShardArgs, segment: SegmentId, limit: usize) -> Result<(), Failure> {
-    let looked = OfflineStore::open(&args.folder.folder)?;
-    let view = looked.view(looked.keyspace(args.shard)?)?;
+    let store = OfflineStore::open(&args.data_dir.path)?;
+    let view = store.view(store.keyspace(args.shard)?)?;
     let events = inspect::segment_events(&view, segment).map_err(failed)?;
     let unknown = || Failure::Refused(format!("s{} has no segment {}: see galoo debug sources", args.shard, segment.0));
     print_events(events.ok_or_else(unknown)?.take(limit))
@@ -278,10 +279,10 @@ fn print_events(events: impl Iterator<Item = galoo_storage::Result<StoredEvent>>
 }
 
 fn checksum(args: &DataDirArgs) -> Result<(), Failure> {
-    let looked = OfflineStore::open(&args.folder)?;
+    let store = OfflineStore::open(&args.path)?;
     let mut rows = Vec::new();
-    for (keyspace, state) in looked.inspector.shards() {
-        rows.push((state.shard, Checksum::of(&looked.view(*keyspace)?).map_err(failed)?));
+    for (keyspace, state) in store.inspector.shards() {
+        rows.push((state.shard, Checksum::of(&store.view(*keyspace)?).map_err(failed)?));
     }
     if args.json {
         return rows.into_iter().try_for_each(|(shard, sum)| {
@@ -297,10 +298,10 @@ fn checksum(args: &DataDirArgs) -> Result<(), Failure> {
 }
 
 fn log(args: &DataDirArgs) -> Result<(), Failure> {
-    let folder = locked(&args.folder)?;
+    let data_dir = locked(&args.path)?;
     // Opening the log modifies it, so open a copy.
     let copy = tempfile::tempdir().context("cannot create a temporary directory for a copy of the log")?;
-    let log = folder.join("log");
+    let log = data_dir.join("log");
     for entry in std::fs::read_dir(&log).with_context(|| format!("cannot list {}", log.display()))? {
         let path = entry.context("cannot list the log")?.path();
         if path.is_file() && path.file_name().is_some_and(|name| name != "LOCK") {
@@ -334,14 +335,14 @@ fn log(args: &DataDirArgs) -> Result<(), Failure> {
 }
 
 fn check(args: &DataDirArgs) -> Result<(), Failure> {
-    let looked = OfflineStore::open(&args.folder)?;
+    let store = OfflineStore::open(&args.path)?;
     let mut outcome = Ok(());
-    let mut finding = |what: String| {
+    let mut finding = |description: String| {
         if outcome.is_ok() {
-            outcome = if args.json { output::line(json!({"finding": what})) } else { output::line(what) };
+            outcome = if args.json { output::line(json!({"finding": description})) } else { output::line(description) };
         }
     };
-    let checked = looked.inspector.check(&looked.files, &mut finding).map_err(failed)?;
+    let checked = store.inspector.check(&store.files, &mut finding).map_err(failed)?;
     outcome?;
     if args.json {
         output::line(json!({"rows": checked.rows, "files": checked.files, "findings": checked.findings}))?;

@@ -52,7 +52,7 @@ impl SqlRunner for HttpSql {
             let _ = respond.send(result);
         };
         engine.threads.spawn(engine.backend.for_client(client, work.boxed()));
-        let answer = async move {
+        let task = async move {
             let result =
                 response.await.unwrap_or_else(|_| Err(SqlError::new("XX000", "the statement ended abnormally")));
             result.map_err(|error| SqlFailure {
@@ -61,7 +61,7 @@ impl SqlRunner for HttpSql {
                 message: error.hint.map(|hint| format!("{}; {hint}", error.message)).unwrap_or(error.message),
             })
         };
-        answer.boxed()
+        task.boxed()
     }
 }
 

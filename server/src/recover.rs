@@ -88,12 +88,12 @@ fn to_json(report: &Report, new_cluster_id: Option<&str>) -> Value {
 
 /// Fails unless the operator has given or types the old cluster's id.
 fn confirm(given: Option<String>, cluster_id: &str) -> Result<(), Failure> {
-    let mut answer = given.unwrap_or_default();
-    if answer.is_empty() && io::stdin().is_terminal() {
-        output::say("The lost nodes must never be started again. To accept these losses, type the cluster id:");
-        io::stdin().read_line(&mut answer).map_err(anyhow::Error::from)?;
+    let mut confirmation = given.unwrap_or_default();
+    if confirmation.is_empty() && io::stdin().is_terminal() {
+        output::stderr_line("The lost nodes must never be started again. To accept these losses, type the cluster id:");
+        io::stdin().read_line(&mut confirmation).map_err(anyhow::Error::from)?;
     }
-    if answer.trim() == cluster_id {
+    if confirmation.trim() == cluster_id {
         return Ok(());
     }
     Err(Failure::Refused(format!("nothing was recovered; to accept these losses, pass --confirm {cluster_id}")))

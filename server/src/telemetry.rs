@@ -98,7 +98,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn levels_that_do_not_read_are_refused() {
+    fn invalid_log_levels_are_rejected() {
         for right in ["", "info", "warn,galoo=debug", "galoo::node=trace"] {
             check(right).expect(right);
         }

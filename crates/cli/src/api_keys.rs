@@ -155,7 +155,7 @@ pub(super) async fn run(command: KeyCommand) -> Result<(), Failure> {
             }
             // Standard output has only the secret, so that a script can capture it.
             let (scope, id, game) = (scope_name(&key), &key.id, owner(&key.game));
-            output::say(format_args!("created {scope} key {id} for {game}; its secret is shown only once"));
+            output::stderr_line(format_args!("created {scope} key {id} for {game}; its secret is shown only once"));
             output::line(created.secret)
         }
         KeyCommand::List { game, connection } => {

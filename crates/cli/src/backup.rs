@@ -197,7 +197,7 @@ impl Progress {
             Some(spinner) => spinner.set_message(crate::escape::terminal(&text).to_string()),
             None if self.printed.elapsed() >= LINE_INTERVAL => {
                 self.printed = Instant::now();
-                output::say(text);
+                output::stderr_line(text);
             }
             None => {}
         }
@@ -226,7 +226,7 @@ async fn start(connection: &Connection, request: CreateBackupRequest, detach: bo
             response => return message(response),
         }
         if let Some(running) = poll(connection, &mut None).await?.state.and_then(|state| state.job) {
-            output::say(format_args!("waiting for backup {}, which is running", running.id));
+            output::stderr_line(format_args!("waiting for backup {}, which is running", running.id));
             follow(connection, &running).await?;
         }
     }
@@ -247,7 +247,7 @@ async fn follow(connection: &Connection, job: &Job) -> Result<BackupState, Failu
             }
             Err(Failure::Unreachable(_) | Failure::Failed(_)) if heard.elapsed() < OUTAGE_MAX => client = None,
             Err(error) => {
-                output::say(format_args!("backup {} continues; see `galoo backup status`", job.id));
+                output::stderr_line(format_args!("backup {} continues; see `galoo backup status`", job.id));
                 return Err(error);
             }
         }
@@ -282,7 +282,7 @@ async fn verify(connection: &Connection, request: VerifyBackupsRequest) -> Resul
     };
     drop(progress);
     if !connection.json || ended.is_err() {
-        problems.iter().for_each(output::say);
+        problems.iter().for_each(output::stderr_line);
     }
     let VerifyBackupsResponse { backups, files, bytes, .. } = ended?;
     if connection.json {

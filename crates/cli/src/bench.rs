@@ -95,7 +95,7 @@ async fn append(args: AppendArgs) -> Result<Report, Failure> {
     let is_numbered = !args.without_producers;
     let report = closed_loop(args.load, move |worker, number| {
         let client = clients[worker % clients.len()].clone();
-        let events = (0..batch).map(|place| event(worker, number * batch + place, bytes)).collect();
+        let events = (0..batch).map(|index| event(worker, number * batch + index, bytes)).collect();
         let producer = Some(producers[worker].stamp(number, number)).filter(|_| is_numbered);
         let request = AppendRequest { game: game.clone(), producer, events };
         async move {

@@ -27,44 +27,45 @@ pub(super) async fn compact(args: CompactArgs) -> Result<(), Failure> {
     let seed = args.connection.connect().await?;
     let mut nodes = seed.topology().await?.nodes;
     nodes.sort_by_key(|node| node.id);
-    let mut told = Vec::with_capacity(nodes.len());
+    let mut statuses = Vec::with_capacity(nodes.len());
     let mut clients = Vec::with_capacity(nodes.len());
     for node in &nodes {
         let client = seed.connect_to_node(&node.addr).await?;
-        told.push(client.compact(&args.game, true).await?);
+        statuses.push(client.compact(&args.game, true).await?);
         clients.push(client);
     }
-    let left = |told: &[CompactResponse]| told.iter().map(|told| told.shards_left).sum::<u64>();
-    while !args.no_wait && left(&told) > 0 {
+    let left = |statuses: &[CompactResponse]| statuses.iter().map(|status| status.shards_left).sum::<u64>();
+    while !args.no_wait && left(&statuses) > 0 {
         if std::io::stderr().is_terminal() {
-            let segments: u64 = told.iter().map(|told| told.segments).sum();
-            output::say(format_args!("{} replicas remaining, {segments} segments", left(&told)));
+            let segments: u64 = statuses.iter().map(|status| status.segments).sum();
+            output::stderr_line(format_args!("{} replicas remaining, {segments} segments", left(&statuses)));
         }
         tokio::time::sleep(POLL_INTERVAL).await;
-        for (client, told) in clients.iter().zip(&mut told) {
-            *told = client.compact(&args.game, false).await?;
+        for (client, status) in clients.iter().zip(&mut statuses) {
+            *status = client.compact(&args.game, false).await?;
         }
     }
-    let failed: u64 = told.iter().map(|told| told.shards_failed).sum();
+    let failed: u64 = statuses.iter().map(|status| status.shards_failed).sum();
     if failed > 0 {
-        let said = "replicas could not be compacted; see the logs of their nodes";
-        return Err(Failure::Failed(anyhow::anyhow!("{failed} {said}")));
+        let message = "replicas could not be compacted; see the logs of their nodes";
+        return Err(Failure::Failed(anyhow::anyhow!("{failed} {message}")));
     }
     if args.connection.json {
-        let object = |(node, told): (&galoo_proto::admin::NodeAddr, &CompactResponse)| {
+        let object = |(node, status): (&galoo_proto::admin::NodeAddr, &CompactResponse)| {
             json!({
                 "node": node.id,
-                "shards_left": told.shards_left,
-                "segments": told.segments,
-                "segment_bytes": told.segment_bytes,
+                "shards_left": status.shards_left,
+                "segments": status.segments,
+                "segment_bytes": status.segment_bytes,
             })
         };
-        output::line(serde_json::Value::from(nodes.iter().zip(&told).map(object).collect::<Vec<_>>()))
+        output::line(serde_json::Value::from(nodes.iter().zip(&statuses).map(object).collect::<Vec<_>>()))
     } else {
-        let row = |(node, told): (&galoo_proto::admin::NodeAddr, &CompactResponse)| {
-            let counts = [told.shards_left, told.segments, told.segment_bytes].map(|count| count.to_string());
+        let row = |(node, statuses): (&galoo_proto::admin::NodeAddr, &CompactResponse)| {
+            let counts =
+                [statuses.shards_left, statuses.segments, statuses.segment_bytes].map(|count| count.to_string());
             [vec![format!("n{}", node.id)], counts.to_vec()].concat()
         };
-        output::table(&["node", "shards left", "segments", "segment bytes"], nodes.iter().zip(&told).map(row))
+        output::table(&["node", "shards left", "segments", "segment bytes"], nodes.iter().zip(&statuses).map(row))
     }
 }

@@ -19,7 +19,7 @@ use galoo_proto::{
     data::{
         AppendRequest, EventFilter, GetRequest, MutateRequest, Projection, PropertyCondition, QualifierRange,
         ScanGameRequest, ScanPlayerRequest, ShardPosition, TailRequest, TransactRequest,
-        property_condition::Test as Asked,
+        property_condition::Test as PropertyTest,
     },
     duration::duration_or_never_ms,
     limits::PLAYER_ID_BYTES_MAX,
@@ -36,8 +36,8 @@ use super::{Connection, Failure, output};
 /// Returns a parser for player ids. Unlike clap's own error for invalid UTF-8, its error names the argument.
 pub(super) fn player_id() -> impl TypedValueParser<Value = String> {
     let text = |id: OsString| {
-        let said = |id: OsString| format!("player_id is {id:?}; an id is 1 to {PLAYER_ID_BYTES_MAX} bytes of UTF-8");
-        id.into_string().map_err(said)
+        let invalid = |id: OsString| format!("player_id is {id:?}; an id is 1 to {PLAYER_ID_BYTES_MAX} bytes of UTF-8");
+        id.into_string().map_err(invalid)
     };
     OsStringValueParser::new().try_map(text)
 }
@@ -267,8 +267,8 @@ fn parse_value(text: &str, kind: ValueKind) -> Result<Value, Failure> {
         ValueKind::Bytes => "bytes (as hexadecimal digits)".to_owned(),
         kind => kind.as_str_name().to_lowercase(),
     };
-    let said = || Failure::Refused(format!("value is {text:?}, but its family is declared as {kind}"));
-    parsed.map(|kind| Value { kind: Some(kind) }).ok_or_else(said)
+    let wrong_kind = || Failure::Refused(format!("value is {text:?}, but its family is declared as {kind}"));
+    parsed.map(|kind| Value { kind: Some(kind) }).ok_or_else(wrong_kind)
 }
 
 fn bytes_of_hex(text: &str) -> Option<Vec<u8>> {
@@ -404,8 +404,8 @@ fn condition(text: &str) -> Result<PropertyCondition, String> {
     let found = text.find(['=', '!', '<', '>']).filter(|at| *at > 0);
     let Some(at) = found else {
         let (name, test) = match text.strip_prefix('!') {
-            Some(name) => (name, Asked::Absent(null)),
-            None => (text, Asked::Exists(null)),
+            Some(name) => (name, PropertyTest::Absent(null)),
+            None => (text, PropertyTest::Exists(null)),
         };
         return Ok(PropertyCondition { name: name.to_owned(), test: Some(test) });
     };
@@ -413,15 +413,15 @@ fn condition(text: &str) -> Result<PropertyCondition, String> {
     // Two-character operators come first, so that `<=` is not parsed as `<`.
     let signs = ["!=", "<=", ">=", "=", "<", ">"];
     let signed = signs.iter().find_map(|sign| Some((*sign, guessed_value(rest.strip_prefix(sign)?))));
-    let asked = signed.map(|(sign, value)| match sign {
-        "!=" => Asked::NotEquals(value),
-        "<=" => Asked::AtMost(value),
-        ">=" => Asked::AtLeast(value),
-        "<" => Asked::Less(value),
-        ">" => Asked::Greater(value),
-        _ => Asked::Equals(value),
+    let comparison = signed.map(|(sign, value)| match sign {
+        "!=" => PropertyTest::NotEquals(value),
+        "<=" => PropertyTest::AtMost(value),
+        ">=" => PropertyTest::AtLeast(value),
+        "<" => PropertyTest::Less(value),
+        ">" => PropertyTest::Greater(value),
+        _ => PropertyTest::Equals(value),
     });
-    let test = asked.ok_or_else(|| "expected NAME=VALUE (or !=, <, <=, >, >=), NAME or !NAME".to_owned())?;
+    let test = comparison.ok_or_else(|| "expected NAME=VALUE (or !=, <, <=, >, >=), NAME or !NAME".to_owned())?;
     Ok(PropertyCondition { name: name.to_owned(), test: Some(test) })
 }
 
@@ -516,7 +516,7 @@ pub(super) async fn tail(args: TailArgs) -> Result<(), Failure> {
     let ends = until_now || !request.through.is_empty();
     let mut pages = client.tail(request).await?.boxed();
     if !ends && std::io::stderr().is_terminal() {
-        output::say("waiting for events; press Ctrl-C to stop");
+        output::stderr_line("waiting for events; press Ctrl-C to stop");
     }
     let mut left = if args.limit == 0 { usize::MAX } else { args.limit };
     while let Some(page) = pages.next().await {
@@ -568,27 +568,27 @@ mod tests {
     }
 
     #[test]
-    fn places_in_a_shard_are_read_as_they_are_printed() {
-        for (written, place) in [("s3:120", Some((3, 120))), ("3:0", Some((3, 0))), ("s3", None), ("3:-1", None)] {
+    fn shard_positions_parse_as_they_are_printed() {
+        for (written, expected) in [("s3:120", Some((3, 120))), ("3:0", Some((3, 0))), ("s3", None), ("3:-1", None)] {
             let read = position(written).ok().map(|position| (position.shard, position.seq));
-            assert_eq!(read, place, "{written}");
+            assert_eq!(read, expected, "{written}");
         }
     }
 
     #[test]
-    fn conditions_are_read_as_people_write_them() {
+    fn where_conditions_parse_every_operator() {
         let int = |value| Value { kind: Some(Kind::Int(value)) };
         let text = |text: &str| Value { kind: Some(Kind::String(text.to_owned())) };
         let null = i32::from(Null::Null);
         for (written, name, test) in [
-            ("level=3", "level", Asked::Equals(int(3))),
-            ("level!=3", "level", Asked::NotEquals(int(3))),
-            ("level<=-3", "level", Asked::AtMost(int(-3))),
-            ("map>Dune", "map", Asked::Greater(text("Dune"))),
-            ("map=a=b", "map", Asked::Equals(text("a=b"))),
-            ("map=", "map", Asked::Equals(text(""))),
-            ("map", "map", Asked::Exists(null)),
-            ("!map", "map", Asked::Absent(null)),
+            ("level=3", "level", PropertyTest::Equals(int(3))),
+            ("level!=3", "level", PropertyTest::NotEquals(int(3))),
+            ("level<=-3", "level", PropertyTest::AtMost(int(-3))),
+            ("map>Dune", "map", PropertyTest::Greater(text("Dune"))),
+            ("map=a=b", "map", PropertyTest::Equals(text("a=b"))),
+            ("map=", "map", PropertyTest::Equals(text(""))),
+            ("map", "map", PropertyTest::Exists(null)),
+            ("!map", "map", PropertyTest::Absent(null)),
         ] {
             assert_eq!(condition(written), Ok(PropertyCondition { name: name.into(), test: Some(test) }), "{written}");
         }
@@ -596,7 +596,7 @@ mod tests {
     }
 
     #[test]
-    fn a_moment_ends_before_the_next_millisecond() {
+    fn a_read_timestamp_covers_its_entire_millisecond() {
         assert_eq!(end_of(7).ok(), Some(Hlc((7 << 16) + 0xffff)));
         assert!(end_of(u64::MAX).is_err() && end_of((1 << 48) - 1).is_err());
     }

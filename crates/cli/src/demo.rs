@@ -89,9 +89,9 @@ pub(super) async fn run(args: DemoArgs) -> Result<(), Failure> {
         None => builder.tempdir().context("cannot create a temporary directory"),
     }?;
     let mut cluster = Cluster::new(directory.path())?;
-    let mut tell = Reporter::new(args.json);
+    let mut reporter = Reporter::new(args.json);
     let done = tokio::select! {
-        done = story(&args, &mut cluster, &mut tell) => Some(done),
+        done = run_scenario(&args, &mut cluster, &mut reporter) => Some(done),
         () = signals.any() => None,
     };
     // A closed standard output is treated like a signal.
@@ -100,15 +100,15 @@ pub(super) async fn run(args: DemoArgs) -> Result<(), Failure> {
         tokio::select! {
             biased;
             () = signals.any() => {}
-            served = serve(&args, &cluster, &mut tell) => done = Some(served),
+            served = serve(&args, &cluster, &mut reporter) => done = Some(served),
         }
     }
-    tell.end();
+    reporter.end();
     cluster.stop();
     if args.keep || matches!(done, Some(Err(_))) {
-        let kept = directory.keep();
+        let path = directory.keep();
         // The directories are kept even if this line cannot be printed.
-        let _ = tell.line(&format!("The nodes' data directories and logs are kept in {}", kept.display()));
+        let _ = reporter.line(&format!("The nodes' data directories and logs are kept in {}", path.display()));
     } else {
         directory.close().context("cannot remove the data directories")?;
     }
@@ -116,10 +116,10 @@ pub(super) async fn run(args: DemoArgs) -> Result<(), Failure> {
 }
 
 /// Prints the console's address, and runs the live game until the future is dropped.
-async fn serve(args: &DemoArgs, cluster: &Cluster, tell: &mut Reporter) -> Result<(), Failure> {
+async fn serve(args: &DemoArgs, cluster: &Cluster, reporter: &mut Reporter) -> Result<(), Failure> {
     let load = live::start(cluster, args.seed).await?;
     let url = format!("http://{}/#/overview?game={}", cluster.http(), live::GAME);
-    if tell.line(&format!("The cluster is running. Press Ctrl-C to stop it. Watch a live game at {url}")).is_ok() {
+    if reporter.line(&format!("The cluster is running. Press Ctrl-C to stop it. Watch a live game at {url}")).is_ok() {
         load.await;
     }
     Ok(())
@@ -145,47 +145,47 @@ impl Signals {
     }
 }
 
-async fn story(args: &DemoArgs, cluster: &mut Cluster, tell: &mut Reporter) -> Result<(), Failure> {
+async fn run_scenario(args: &DemoArgs, cluster: &mut Cluster, reporter: &mut Reporter) -> Result<(), Failure> {
     let source = match &args.data {
         Some(file) => Source::File(file.clone()),
         None => Source::Game(Config::new(args.seed, args.events)),
     };
-    tell.line(&format!("Galoo demo: {}", source.title()))?;
-    let client = formed(cluster, tell).await?;
-    let (meter, progress) = loader::meter(&source, tell)?;
+    reporter.line(&format!("Galoo demo: {}", source.title()))?;
+    let client = start_cluster(cluster, reporter).await?;
+    let (meter, progress) = loader::meter(&source, reporter)?;
     let started = Instant::now();
     let mut load = JoinSet::new();
     load.spawn(loader::load(source, client, cluster.dir().to_owned(), meter));
-    let disaster = disaster(cluster, tell, progress).await;
+    let disaster = disaster(cluster, reporter, progress).await;
     if let Err(Failure::BrokenPipe) = disaster {
         return disaster;
     }
     let loaded = load.join_next().await.context("the load task is missing")?.context("the load task failed")??;
-    tell.end();
-    told(&loaded, started, tell)?;
+    reporter.end();
+    report_load(&loaded, started, reporter)?;
     disaster?;
     let mut sql = Sql::connect(cluster.pg()).await?;
-    queries::all(&mut sql, &cluster.last_started(), tell).await?;
-    tell.heading("Checks")?;
-    checks::rollup_is_raw(&mut sql, tell).await?;
-    checks::acknowledged_is_stored(&mut sql, &loaded, tell).await?;
-    checks::same_everywhere(cluster, &loaded, tell).await?;
-    trade::run(cluster, tell).await?;
-    connect(cluster, tell)?;
-    tell.verdict()
+    queries::all(&mut sql, &cluster.last_started(), reporter).await?;
+    reporter.heading("Checks")?;
+    checks::rollup_is_raw(&mut sql, reporter).await?;
+    checks::acknowledged_is_stored(&mut sql, &loaded, reporter).await?;
+    checks::same_everywhere(cluster, &loaded, reporter).await?;
+    trade::run(cluster, reporter).await?;
+    connect(cluster, reporter)?;
+    reporter.verdict()
 }
 
 /// Starts the nodes, initializes the cluster, and creates the game and its rollup.
-async fn formed(cluster: &mut Cluster, tell: &mut Reporter) -> Result<Client, Failure> {
+async fn start_cluster(cluster: &mut Cluster, reporter: &mut Reporter) -> Result<Client, Failure> {
     let started = Instant::now();
     cluster.start().await?;
     let client = Client::connect(&cluster.addresses()).await?;
     let game = client.create_game(GAME, 0, 0).await?;
     let mut sql = Sql::connect(cluster.pg()).await?;
     sql.rows(&format!("CREATE ROLLUP {ROLLUP} AS {ROLLUP_SELECT}")).await?;
-    tell.table("nodes", &["node", "gRPC", "Postgres", "HTTP", "process"], cluster.rows(), usize::MAX)?;
+    reporter.table("nodes", &["node", "gRPC", "Postgres", "HTTP", "process"], cluster.rows(), usize::MAX)?;
     let (shards, replicas) = (game.shards, game.replicas);
-    tell.line(&format!(
+    reporter.line(&format!(
         "Three nodes formed a cluster in {}: game {GAME}, {shards} shards with {replicas} replicas, rollup {ROLLUP}.\n",
         seconds(started.elapsed())
     ))?;
@@ -195,7 +195,7 @@ async fn formed(cluster: &mut Cluster, tell: &mut Reporter) -> Result<Client, Fa
 /// Kills a shard leader during the load, measures the outage, restarts the node and waits for it to catch up.
 async fn disaster(
     cluster: &mut Cluster,
-    tell: &mut Reporter,
+    reporter: &mut Reporter,
     mut progress: watch::Receiver<loader::Progress>,
 ) -> Result<(), Failure> {
     // A small load may finish first. The node is killed in that case too.
@@ -203,25 +203,25 @@ async fn disaster(
     let (victim, shard, leads, shards) = cluster.leader().await?;
     let process = cluster.kill(victim).await?;
     let before = *progress.borrow();
-    tell.line(&format!(
+    reporter.line(&format!(
         "Killed {} (kill -9 {process}) after {} events. It led {leads} of {shards} shards, including s{shard}.",
         cluster.name(victim),
         grouped(before.events),
     ))?;
     let pause = longest_pause(&mut progress, before.events + loader::ON_THE_WAY_MAX).await;
-    tell.line(&format!("The load continued. The longest wait for an acknowledgement was {}.", seconds(pause)))?;
+    reporter.line(&format!("The load continued. The longest wait for an acknowledgement was {}.", seconds(pause)))?;
     let target = cluster.applied().await?;
     cluster.start_again(victim).await?;
     let back = Instant::now();
-    let lag = cluster.behind(victim, &target).await?;
-    while cluster.behind(victim, &target).await? > 0 {
+    let lag = cluster.lag(victim, &target).await?;
+    while cluster.lag(victim, &target).await? > 0 {
         if back.elapsed() > CATCH_UP_MAX {
             return Err(anyhow::anyhow!("{} did not catch up within {CATCH_UP_MAX:?}", cluster.name(victim)).into());
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
     let index: u64 = target.values().sum();
-    tell.fact(
+    reporter.fact(
         "restart",
         json!({"killed": cluster.name(victim), "pause_s": pause.as_secs_f64(), "behind": lag,
                "caught_up_s": back.elapsed().as_secs_f64()}),
@@ -246,7 +246,7 @@ async fn longest_pause(progress: &mut watch::Receiver<loader::Progress>, events:
 }
 
 /// Reports the size and throughput of the load.
-fn told(loaded: &Loaded, started: Instant, tell: &mut Reporter) -> Result<(), Failure> {
+fn report_load(loaded: &Loaded, started: Instant, reporter: &mut Reporter) -> Result<(), Failure> {
     let elapsed = started.elapsed().as_secs_f64();
     #[expect(clippy::cast_precision_loss, clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "display")]
     let rate = (loaded.events as f64 / elapsed) as u64;
@@ -254,7 +254,7 @@ fn told(loaded: &Loaded, started: Instant, tell: &mut Reporter) -> Result<(), Fa
         0 => String::new(),
         changes => format!(" and {} state mutations", grouped(changes)),
     };
-    tell.fact(
+    reporter.fact(
         "load",
         json!({"events": loaded.events, "changes": loaded.changes, "seconds": elapsed, "events_per_s": rate}),
         &format!(
@@ -266,11 +266,11 @@ fn told(loaded: &Loaded, started: Instant, tell: &mut Reporter) -> Result<(), Fa
 }
 
 /// Prints commands that connect to the cluster.
-fn connect(cluster: &Cluster, tell: &mut Reporter) -> Result<(), Failure> {
+fn connect(cluster: &Cluster, reporter: &mut Reporter) -> Result<(), Failure> {
     let (grpc, pg) = (cluster.grpc(), cluster.pg());
     let galoo = cluster.binary().display();
-    tell.heading("Connect")?;
-    tell.line(&format!("  psql \"host={} port={} dbname={GAME} user=galoo\"", pg.ip(), pg.port()))?;
-    tell.line(&format!("  {galoo} sql --addr {grpc} --game {GAME}"))?;
-    tell.line(&format!("  {galoo} status --addr {grpc}"))
+    reporter.heading("Connect")?;
+    reporter.line(&format!("  psql \"host={} port={} dbname={GAME} user=galoo\"", pg.ip(), pg.port()))?;
+    reporter.line(&format!("  {galoo} sql --addr {grpc} --game {GAME}"))?;
+    reporter.line(&format!("  {galoo} status --addr {grpc}"))
 }

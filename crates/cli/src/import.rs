@@ -216,22 +216,22 @@ impl Import {
         Ok(Self { args, input })
     }
 
-    /// Sends all events to an existing game, and calls `tell` with the progress after each run.
-    pub(super) async fn send(self, client: &Client, tell: impl FnMut(Progress)) -> Result<Imported, Failure> {
+    /// Sends all events to an existing game, and calls `on_progress` with the progress after each run.
+    pub(super) async fn send(self, client: &Client, on_progress: impl FnMut(Progress)) -> Result<Imported, Failure> {
         let mut dead_letters = self.args.dead_letters(&self.input.name)?;
-        let imported = send(self.input, client, self.args.game(), &mut dead_letters, tell).await?;
+        let imported = send(self.input, client, self.args.game(), &mut dead_letters, on_progress).await?;
         dead_letters.finish().context(CANNOT_REJECT)?;
         Ok(imported)
     }
 }
 
-/// Sends the events of `input` to an existing game, and calls `tell` with the progress after each run.
+/// Sends the events of `input` to an existing game, and calls `on_progress` with the progress after each run.
 async fn send(
     input: Input,
     client: &Client,
     game: &str,
     dead_letters: &mut DeadLetters,
-    mut tell: impl FnMut(Progress),
+    mut on_progress: impl FnMut(Progress),
 ) -> Result<Imported, Failure> {
     let first_batch = |rules: Rules| -> Result<_, Failure> {
         let mut mapper = Mapper::new(&input.plan, rules).map_err(refused)?;
@@ -277,7 +277,7 @@ async fn send(
         }
         sender.send(batch).await?;
         let events = sender.results.counts.stored + sender.results.counts.duplicates;
-        tell(Progress { lines: report.lines, events, bytes: meter.bytes_read() });
+        on_progress(Progress { lines: report.lines, events, bytes: meter.bytes_read() });
     }
     let results = sender.finish().await?;
     recorder.await.context("the task that records runs failed")??;

@@ -86,8 +86,8 @@ where
             let mut micros: Vec<u32> = Vec::new();
             for number in 0.. {
                 if let Some(rate) = load.rate {
-                    let place = number * load.in_flight as u64 + worker as u64;
-                    tokio::time::sleep_until((start + Duration::from_secs_f64(place as f64 / rate)).into()).await;
+                    let sequence = number * load.in_flight as u64 + worker as u64;
+                    tokio::time::sleep_until((start + Duration::from_secs_f64(sequence as f64 / rate)).into()).await;
                 }
                 let started = Instant::now();
                 if started >= end {

@@ -38,13 +38,13 @@ pub(super) async fn merge(args: MergeArgs) -> Result<(), Failure> {
             false => output::line(format_args!("cancelled the merge of s{shard}")),
         };
     };
-    let (known, other) = (shard_of(&client, shard).await?, shard_of(&client, into).await?);
+    let (source, other) = (shard_of(&client, shard).await?, shard_of(&client, into).await?);
     let group = other.group;
-    let newcomers = other.voters.iter().filter(|node| !known.voters.contains(node)).count() as u64;
-    let bytes = (known.segment_bytes + known.chunk_bytes) * newcomers;
+    let newcomers = other.voters.iter().filter(|node| !source.voters.contains(node)).count() as u64;
+    let bytes = (source.segment_bytes + source.chunk_bytes) * newcomers;
     if !connection.json {
         let cost = if newcomers == 0 { "no data moves".to_owned() } else { cost(bytes) };
-        let (from, to) = (named(&known.voters), named(&other.voters));
+        let (from, to) = (named(&source.voters), named(&other.voters));
         output::line(format_args!("merge s{shard} into the group of s{group}: {from} -> {to}; {cost}"))?;
     }
     if !dry_run {
@@ -53,9 +53,9 @@ pub(super) async fn merge(args: MergeArgs) -> Result<(), Failure> {
     let mut merging = !dry_run;
     while merging && !detach {
         tokio::time::sleep(LOOK_EVERY).await;
-        let known = shard_of(&client, shard).await?;
-        merging = known.merging_into != 0;
-        if !merging && known.group != group {
+        let source = shard_of(&client, shard).await?;
+        merging = source.merging_into != 0;
+        if !merging && source.group != group {
             let why = "check that every node with a replica of it is up";
             return Err(Failure::Refused(format!("the merge of s{shard} was cancelled; {why}")));
         }

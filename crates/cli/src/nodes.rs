@@ -97,29 +97,29 @@ fn view(status: &StatusResponse) -> balance::View {
 }
 
 fn node_of(status: &StatusResponse, node: u64) -> Result<&NodeStatus, Failure> {
-    let known = status.nodes.iter().find(|known| known.id == node);
-    known.ok_or_else(|| Failure::Refused(format!("node n{node} does not exist in this cluster")))
+    let member = status.nodes.iter().find(|member| member.id == node);
+    member.ok_or_else(|| Failure::Refused(format!("node n{node} does not exist in this cluster")))
 }
 
 /// Prints the planned moves and their reasons, unless the output is JSON.
-fn tell(forecast: &Forecast, json: bool) -> Result<(), Failure> {
+fn print_forecast(forecast: &Forecast, json: bool) -> Result<(), Failure> {
     if json {
         return Ok(());
     }
     for balance::Step { change, shard, from, to, reason } in &forecast.steps {
-        let what = if *change == balance::Change::Replica { "replica" } else { "leader" };
-        output::line(format_args!("{shard} {what} {from} -> {to}: {reason}"))?;
+        let subject = if *change == balance::Change::Replica { "replica" } else { "leader" };
+        output::line(format_args!("{shard} {subject} {from} -> {to}: {reason}"))?;
     }
     output::line(format_args!("{} steps, {}", forecast.steps.len(), cost(forecast.bytes)))
 }
 
 /// Polls the status until `left` returns `None`. Prints its description of the remaining work whenever that changes.
 async fn wait(client: &Client, mut left: impl FnMut(&StatusResponse) -> Option<String>) -> Result<(), Failure> {
-    let mut told = String::new();
+    let mut last_printed = String::new();
     while let Some(left) = left(&client.status().await?) {
-        if left != told {
-            output::say(&left);
-            told = left;
+        if left != last_printed {
+            output::stderr_line(&left);
+            last_printed = left;
         }
         tokio::time::sleep(LOOK_EVERY).await;
     }
@@ -134,13 +134,13 @@ async fn add(args: AddArgs) -> Result<(), Failure> {
         let next = NodeId(status.nodes.iter().map(|node| node.id + 1).max().unwrap_or(1));
         let load = NodeLoad { zone: String::new(), state: balance::NodeState::Live, bytes_free: u64::MAX, slow: false };
         let forecast = balance::join(&view(&status), next, load, &Limits::default());
-        tell(&forecast, connection.json)?;
+        print_forecast(&forecast, connection.json)?;
         return end(&connection, json!({"addr": addr, "steps": forecast.steps.len(), "bytes": forecast.bytes}), None);
     }
     let mut node = None;
-    let is_it = |known: &&NodeStatus| known.grpc_addr == addr && known.reachable;
+    let is_added_node = |member: &&NodeStatus| member.grpc_addr == addr && member.reachable;
     wait(&client, |status| {
-        node = status.nodes.iter().find(is_it).map(|known| known.id);
+        node = status.nodes.iter().find(is_added_node).map(|member| member.id);
         node.is_none().then(|| format!("waiting for the node at {addr} to join"))
     })
     .await?;
@@ -171,7 +171,7 @@ async fn drain(args: DrainArgs) -> Result<(), Failure> {
     }
     let forecast = balance::drain(&view(&status), NodeId(node), &Limits::default());
     let forecast = forecast.map_err(|refusal| Failure::Refused(refusal.to_string()))?;
-    tell(&forecast, connection.json)?;
+    print_forecast(&forecast, connection.json)?;
     let plan = json!({"node": node, "steps": forecast.steps.len(), "bytes": forecast.bytes});
     if dry_run {
         return end(&connection, plan, None);
@@ -180,12 +180,12 @@ async fn drain(args: DrainArgs) -> Result<(), Failure> {
     if detach {
         return end(&connection, plan, None);
     }
-    wait(&client, |status| held(status, node)).await?;
+    wait(&client, |status| remaining_replicas(status, node)).await?;
     end(&connection, plan, Some(format!("n{node} has no replicas")))
 }
 
 /// Describes how many replicas a node has or is assigned, or returns `None` if there are none.
-fn held(status: &StatusResponse, node: u64) -> Option<String> {
+fn remaining_replicas(status: &StatusResponse, node: u64) -> Option<String> {
     let holds = status.shards.iter().filter(|shard| shard.voters.contains(&node) || shard.wanted.contains(&node));
     Some(holds.count()).filter(|count| *count > 0).map(|count| format!("n{node} still has {count} replicas"))
 }
@@ -194,9 +194,9 @@ async fn remove(args: RemoveArgs) -> Result<(), Failure> {
     let RemoveArgs { node, dead, way: OperationArgs { dry_run, detach, connection } } = args;
     let client = connection.connect().await?;
     let status = client.status().await?;
-    let known = node_of(&status, node)?;
-    let holds = held(&status, node);
-    match (&holds, known.reachable) {
+    let member = node_of(&status, node)?;
+    let holds = remaining_replicas(&status, node);
+    match (&holds, member.reachable) {
         (Some(holds), _) if !dead => {
             let refused = format!("{holds}: drain it first, or pass --dead if it is permanently down");
             return Err(Failure::Refused(refused));
@@ -218,10 +218,10 @@ async fn remove(args: RemoveArgs) -> Result<(), Failure> {
     if !detach {
         // The removed node receives no more metadata, so its own status may list it forever.
         let is_there = |status: &StatusResponse| {
-            let is_final = |known: &NodeStatus| status.node_id == node && known.state() == NodeState::NodeRemoved;
-            status.nodes.iter().any(|known| known.id == node && !is_final(known))
+            let is_final = |member: &NodeStatus| status.node_id == node && member.state() == NodeState::NodeRemoved;
+            status.nodes.iter().any(|member| member.id == node && !is_final(member))
         };
-        wait(&client, |status| is_there(status).then(|| held(status, node).unwrap_or_default())).await?;
+        wait(&client, |status| is_there(status).then(|| remaining_replicas(status, node).unwrap_or_default())).await?;
     }
     end(&connection, json!({"node": node}), Some(format!("removed n{node} from the cluster")))
 }

@@ -27,7 +27,7 @@ pub(crate) fn printed(written: std::io::Result<()>) -> Result<(), Failure> {
 
 /// Prints a line to standard error, ignoring write errors. Control characters are escaped, because messages quote
 /// stored text.
-pub fn say(text: impl Display) {
+pub fn stderr_line(text: impl Display) {
     let _ = writeln!(std::io::stderr(), "{}", escape::terminal(&text.to_string()));
 }
 

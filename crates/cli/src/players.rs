@@ -125,7 +125,8 @@ fn change_json(change: &CellChange) -> serde_json::Value {
 
 /// Returns the columns cell, change, old, new and expires.
 fn change_row(change: &CellChange) -> Vec<String> {
-    let text = |value: Option<&Value>| value.map_or_else(|| "-".to_owned(), |one| output::value_json(one).to_string());
+    let text =
+        |value: Option<&Value>| value.map_or_else(|| "-".to_owned(), |value| output::value_json(value).to_string());
     let expires = if change.expires_ms == 0 { String::new() } else { time_text(change.expires_ms) };
     let cell = format!("{}:{}", change.family, change.qualifier);
     vec![cell, kind(change), text(change.old_value.as_ref()), text(change.new_value.as_ref()), expires]
@@ -169,7 +170,7 @@ async fn history(args: HistoryArgs) -> Result<(), Failure> {
         left = left.saturating_sub(page.changes.len() as u64);
         let Some(next) = page.next else { return Ok(()) };
         if left == 0 {
-            output::say(format_args!("more changes follow, from {}", time_text(Hlc(next.version).millis())));
+            output::stderr_line(format_args!("more changes follow, from {}", time_text(Hlc(next.version).millis())));
             return Ok(());
         }
         request.cursor = Some(next);

@@ -78,9 +78,9 @@ pub(super) async fn forget(args: ForgetArgs) -> Result<(), Failure> {
     let receipt = client.forget_player(&args.game, &player).await?;
     let forgotten_at_ms = Hlc(receipt.hlc).millis();
     if args.connection.json {
-        let place = |ErasedPlace { place, count, done, clean, incomplete, remains_before_ms }| {
+        let location_json = |ErasedPlace { place: location, count, done, clean, incomplete, remains_before_ms }| {
             json!({
-                "place": place,
+                "place": location,
                 "count": count,
                 "done": done,
                 "clean": clean,
@@ -93,7 +93,7 @@ pub(super) async fn forget(args: ForgetArgs) -> Result<(), Failure> {
             "forgotten_at_ms": forgotten_at_ms,
             "shard": receipt.shard,
             "through_seq": receipt.through_seq,
-            "places": receipt.places.into_iter().map(place).collect::<Vec<_>>(),
+            "places": receipt.places.into_iter().map(location_json).collect::<Vec<_>>(),
         }));
     }
     let at = output::time_text(forgotten_at_ms.cast_signed());
@@ -103,16 +103,16 @@ pub(super) async fn forget(args: ForgetArgs) -> Result<(), Failure> {
         receipt.through_seq,
         receipt.shard
     ))?;
-    let warning = |place: &ErasedPlace| match place.remains_before_ms {
-        Some(at) => format!("warning: {} may still count the player before {}", place.place, output::time_text(at)),
-        None => format!("warning: {} may still count the player", place.place),
+    let warning = |location: &ErasedPlace| match location.remains_before_ms {
+        Some(at) => format!("warning: {} may still count the player before {}", location.place, output::time_text(at)),
+        None => format!("warning: {} may still count the player", location.place),
     };
-    let warnings: Vec<String> = receipt.places.iter().filter(|place| place.incomplete).map(warning).collect();
-    let row = |ErasedPlace { place, count, done, clean, .. }| {
-        vec![place, count.map_or_else(String::new, |count: u64| count.to_string()), with_date(done), clean]
+    let warnings: Vec<String> = receipt.places.iter().filter(|location| location.incomplete).map(warning).collect();
+    let row = |ErasedPlace { place: location, count, done, clean, .. }| {
+        vec![location, count.map_or_else(String::new, |count: u64| count.to_string()), with_date(done), clean]
     };
     output::table(&["location", "count", "action", "physically removed"], receipt.places.into_iter().map(row))?;
-    warnings.into_iter().for_each(output::say);
+    warnings.into_iter().for_each(output::stderr_line);
     Ok(())
 }
 
@@ -129,25 +129,26 @@ fn with_date(action: String) -> String {
 async fn pending(client: &Client, game: &str, player: Option<&str>, json: bool) -> Result<(), Failure> {
     let mut nodes = client.topology().await?.nodes;
     nodes.sort_by_key(|node| node.id);
-    let mut told = Vec::new();
+    let mut erasures = Vec::new();
     for node in nodes {
         let pending = client.connect_to_node(&node.addr).await?.list_erasures(game).await?;
-        let asked = pending.erasures.into_iter().filter(|one| player.is_none_or(|player| one.player_id == player));
-        told.extend(asked.map(|erasure| (node.id, erasure)));
+        let matching =
+            pending.erasures.into_iter().filter(|erasure| player.is_none_or(|player| erasure.player_id == player));
+        erasures.extend(matching.map(|erasure| (node.id, erasure)));
     }
     if json {
         let object = |(node, erasure): &(u64, galoo_proto::admin::Erasure)| {
             let forgotten_at_ms = Hlc(erasure.hlc).millis();
             json!({"node": node, "shard": erasure.shard, "player_id": erasure.player_id, "forgotten_at_ms": forgotten_at_ms})
         };
-        output::line(serde_json::Value::from(told.iter().map(object).collect::<Vec<_>>()))
-    } else if told.is_empty() {
+        output::line(serde_json::Value::from(erasures.iter().map(object).collect::<Vec<_>>()))
+    } else if erasures.is_empty() {
         output::line("no pending erasures")
     } else {
         let row = |(node, erasure): (u64, galoo_proto::admin::Erasure)| {
             let at = output::time_text(Hlc(erasure.hlc).millis().cast_signed());
             vec![format!("n{node}"), format!("s{}", erasure.shard), erasure.player_id, at]
         };
-        output::table(&["node", "shard", "player", "forgotten at"], told.into_iter().map(row))
+        output::table(&["node", "shard", "player", "forgotten at"], erasures.into_iter().map(row))
     }
 }

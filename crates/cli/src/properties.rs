@@ -127,19 +127,19 @@ pub(super) async fn run(command: PropertyCommand) -> Result<(), Failure> {
 }
 
 async fn list(game: &str, connection: &Connection) -> Result<(), Failure> {
-    let told = connection.connect().await?.list_properties(game).await?;
+    let response = connection.connect().await?.list_properties(game).await?;
     if connection.json {
-        let properties: Vec<_> = told.properties.iter().map(|one| object(one, told.events)).collect();
-        return output::line(json!({"events": told.events, "properties": properties}));
+        let properties: Vec<_> = response.properties.iter().map(|property| object(property, response.events)).collect();
+        return output::line(json!({"events": response.events, "properties": properties}));
     }
     let time = |ms: u64| if ms == 0 { String::new() } else { output::time_text(ms.cast_signed()) };
-    let row = |one: PropertyStatus| {
-        let values: Vec<_> = kinds(&one).iter().map(|(kind, count)| format!("{count} {kind}")).collect();
-        let share = format!("{:.1} %", null_share(&one, told.events) * 100.0);
-        let misfits = declared(&one).map(|kind| format!("{} not {kind}", one.misfits)).unwrap_or_default();
-        let (first, last) = (time(one.first_seen_ms), time(one.last_seen_ms));
-        vec![one.name, one.column_type, values.join(", "), share, misfits, first, last]
+    let row = |property: PropertyStatus| {
+        let values: Vec<_> = kinds(&property).iter().map(|(kind, count)| format!("{count} {kind}")).collect();
+        let share = format!("{:.1} %", null_share(&property, response.events) * 100.0);
+        let misfits = declared(&property).map(|kind| format!("{} not {kind}", property.misfits)).unwrap_or_default();
+        let (first, last) = (time(property.first_seen_ms), time(property.last_seen_ms));
+        vec![property.name, property.column_type, values.join(", "), share, misfits, first, last]
     };
     let titles = ["property", "column", "values", "null", "type mismatches", "first seen", "last seen (hour)"];
-    output::table(&titles, told.properties.into_iter().map(row))
+    output::table(&titles, response.properties.into_iter().map(row))
 }

@@ -26,7 +26,7 @@ pub struct ReportArgs {
     #[arg(long, value_enum, default_value_t = Format::Md)]
     format: Format,
     #[command(flatten)]
-    asked: SessionArgs,
+    session: SessionArgs,
 }
 
 #[derive(Clone, Copy, ValueEnum)]
@@ -50,22 +50,22 @@ pub(super) struct QueryResult {
 
 pub(super) async fn run(args: ReportArgs) -> Result<(), Failure> {
     let text = std::fs::read_to_string(&args.file).with_context(|| format!("cannot read {}", args.file.display()))?;
-    let session = Session::open(&args.asked).await?;
-    let mut answers = Vec::new();
+    let session = Session::open(&args.session).await?;
+    let mut results = Vec::new();
     for statement in super::sql::statements(&text).into_iter().filter(|statement| !is_comment(statement)) {
-        let (header, rows) = session.ask(statement, ROWS_MAX).await?;
+        let (header, rows) = session.query(statement, ROWS_MAX).await?;
         // Statements without a result set, such as SET, do not appear in the report.
         if header.is_empty() {
             continue;
         }
         let types = session.types(statement).await?;
-        answers.push(QueryResult { title: title(statement), header, types, rows });
+        results.push(QueryResult { title: title(statement), header, types, rows });
     }
     let name = args.file.file_stem().map_or_else(String::new, |name| name.to_string_lossy().into_owned());
     let report = match args.format {
-        Format::Csv => answers.iter().map(csv).collect::<Vec<_>>().join("\r\n"),
-        Format::Md => answers.iter().map(markdown).collect::<Vec<_>>().join("\n"),
-        Format::Html => page(&format!("{name} of {}", args.asked.game), &answers),
+        Format::Csv => results.iter().map(csv).collect::<Vec<_>>().join("\r\n"),
+        Format::Md => results.iter().map(markdown).collect::<Vec<_>>().join("\n"),
+        Format::Html => page(&format!("{name} of {}", args.session.game), &results),
     };
     output::printed(std::io::stdout().write_all(report.as_bytes()))
 }
@@ -81,11 +81,11 @@ fn title(statement: &str) -> String {
     lines.collect::<Vec<_>>().join(" ")
 }
 
-fn csv(answer: &QueryResult) -> String {
+fn csv(result: &QueryResult) -> String {
     let line = |cells: Vec<String>| cells.join(",") + "\r\n";
-    let mut text = line(answer.header.iter().map(|name| escape::csv(name)).collect());
-    for row in &answer.rows {
-        text += &line(row.iter().map(|one| one.as_deref().map_or_else(String::new, escape::csv)).collect());
+    let mut text = line(result.header.iter().map(|name| escape::csv(name)).collect());
+    for row in &result.rows {
+        text += &line(row.iter().map(|cell| cell.as_deref().map_or_else(String::new, escape::csv)).collect());
     }
     text
 }
@@ -94,14 +94,14 @@ fn is_number(kind: &Type) -> bool {
     [Type::INT2, Type::INT4, Type::INT8, Type::FLOAT4, Type::FLOAT8, Type::NUMERIC].contains(kind)
 }
 
-fn markdown(answer: &QueryResult) -> String {
-    let title = escape::markdown(&answer.title);
+fn markdown(result: &QueryResult) -> String {
+    let title = escape::markdown(&result.title);
     let line = |cells: Vec<String>| format!("| {} |\n", cells.join(" | "));
     let mut text = if title.is_empty() { String::new() } else { format!("## {title}\n\n") };
-    text += &line(answer.header.iter().map(|name| escape::markdown(name)).collect());
-    text += &line(answer.types.iter().map(|kind| if is_number(kind) { "---:" } else { "---" }.to_owned()).collect());
-    for row in &answer.rows {
-        text += &line(row.iter().map(|one| one.as_deref().map_or_else(String::new, escape::markdown)).collect());
+    text += &line(result.header.iter().map(|name| escape::markdown(name)).collect());
+    text += &line(result.types.iter().map(|kind| if is_number(kind) { "---:" } else { "---" }.to_owned()).collect());
+    for row in &result.rows {
+        text += &line(row.iter().map(|cell| cell.as_deref().map_or_else(String::new, escape::markdown)).collect());
     }
     text
 }
@@ -122,33 +122,34 @@ details summary { cursor: pointer }";
 /// A table below a chart is collapsed if it has more rows than this.
 const ROWS_OPEN: usize = 20;
 
-fn page(title: &str, answers: &[QueryResult]) -> String {
+fn page(title: &str, results: &[QueryResult]) -> String {
     let title = escape::html(title);
     let mut page = format!(
         "<!doctype html>\n<html lang=\"en\"><head><meta charset=\"utf-8\"><title>{title}</title>\n\
          <meta http-equiv=\"Content-Security-Policy\" content=\"{POLICY}\">\n\
          <meta name=\"viewport\" content=\"width=device-width\">\n<style>\n{STYLE}\n</style></head>\n<body><h1>{title}</h1>\n"
     );
-    for answer in answers {
-        let chart = chart::draw(answer).unwrap_or_default();
-        let open = if chart.is_empty() || answer.rows.len() <= ROWS_OPEN { " open" } else { "" };
-        let count = answer.rows.len();
+    for result in results {
+        let chart = chart::draw(result).unwrap_or_default();
+        let open = if chart.is_empty() || result.rows.len() <= ROWS_OPEN { " open" } else { "" };
+        let count = result.rows.len();
         let class =
-            |place: usize| if answer.types.get(place).is_some_and(is_number) { " class=\"number\"" } else { "" };
+            |column: usize| if result.types.get(column).is_some_and(is_number) { " class=\"number\"" } else { "" };
         let cells = |tag: &str, cells: &mut dyn Iterator<Item = &str>| {
-            let cells =
-                cells.enumerate().map(|(place, text)| format!("<{tag}{}>{}</{tag}>", class(place), escape::html(text)));
+            let cells = cells
+                .enumerate()
+                .map(|(column, text)| format!("<{tag}{}>{}</{tag}>", class(column), escape::html(text)));
             format!("<tr>{}</tr>\n", cells.collect::<String>())
         };
         // Writing to a `String` cannot fail.
         let _ = write!(
             page,
             "<h2>{}</h2>\n{chart}<details{open}><summary>{count} rows</summary>\n<table>\n",
-            escape::html(&answer.title)
+            escape::html(&result.title)
         );
-        page += &cells("th", &mut answer.header.iter().map(String::as_str));
-        for row in &answer.rows {
-            page += &cells("td", &mut row.iter().map(|one| one.as_deref().unwrap_or_default()));
+        page += &cells("th", &mut result.header.iter().map(String::as_str));
+        for row in &result.rows {
+            page += &cells("td", &mut row.iter().map(|cell| cell.as_deref().unwrap_or_default()));
         }
         page += "</table></details>\n";
     }
@@ -159,22 +160,22 @@ fn page(title: &str, answers: &[QueryResult]) -> String {
 mod tests {
     use super::*;
 
-    fn answer(types: &[Type], rows: &[&[Option<&str>]]) -> QueryResult {
+    fn result(types: &[Type], rows: &[&[Option<&str>]]) -> QueryResult {
         let rows = rows.iter().map(|row| row.iter().map(|cell| cell.map(str::to_owned)).collect()).collect();
         QueryResult { title: "a < b".to_owned(), header: vec!["day".into(), "n|m".into()], types: types.to_vec(), rows }
     }
 
     #[test]
-    fn answers_are_written_as_each_format_has_it() {
-        let answer = answer(&[Type::TEXT, Type::INT8], &[&[Some("a,\"b\"\n|"), Some("5")], &[Some(""), None]]);
-        assert_eq!(csv(&answer), "day,n|m\r\n\"a,\"\"b\"\"\n|\",5\r\n\"\",\r\n");
-        assert_eq!(markdown(&answer), "## a &lt; b\n\n| day | n\\|m |\n| --- | ---: |\n| a,\"b\" \\| | 5 |\n|  |  |\n");
-        let page = page("x", &[answer]);
+    fn results_render_as_csv_markdown_and_html() {
+        let result = result(&[Type::TEXT, Type::INT8], &[&[Some("a,\"b\"\n|"), Some("5")], &[Some(""), None]]);
+        assert_eq!(csv(&result), "day,n|m\r\n\"a,\"\"b\"\"\n|\",5\r\n\"\",\r\n");
+        assert_eq!(markdown(&result), "## a &lt; b\n\n| day | n\\|m |\n| --- | ---: |\n| a,\"b\" \\| | 5 |\n|  |  |\n");
+        let page = page("x", &[result]);
         assert!(page.contains("<h2>a &lt; b</h2>") && page.contains("<td class=\"number\">5</td>"), "{page}");
     }
 
     #[test]
-    fn a_comment_is_the_title_of_what_follows() {
+    fn a_comment_becomes_the_title_of_the_next_query() {
         assert_eq!(title("\n -- players\n--  by day\nselect 1 -- one"), "players by day");
         assert_eq!(title("select 1"), "");
         assert!(is_comment("\n-- the end\n") && !is_comment("-- x\nselect 1"));
@@ -182,8 +183,8 @@ mod tests {
 
     /// Time series become line charts, named values become bar charts, and other results get no chart.
     #[test]
-    fn what_has_numbers_is_drawn() {
-        let days = answer(
+    fn results_with_numeric_columns_get_a_chart() {
+        let days = result(
             &[Type::TIMESTAMP, Type::INT8],
             &[
                 &[Some("2026-01-01 00:00:00"), Some("5")],
@@ -193,10 +194,10 @@ mod tests {
         );
         let drawn = chart::draw(&days).expect("a chart");
         assert!(drawn.contains("<polyline") && drawn.contains("n|m") && !drawn.contains("NaN"), "{drawn}");
-        let names = answer(&[Type::TEXT, Type::INT8], &[&[Some("<sabre>"), Some("5")], &[None, Some("0")]]);
+        let names = result(&[Type::TEXT, Type::INT8], &[&[Some("<sabre>"), Some("5")], &[None, Some("0")]]);
         let drawn = chart::draw(&names).expect("a chart");
         assert!(drawn.contains("&lt;sabre&gt;") && drawn.matches("<rect").count() == 2, "{drawn}");
-        assert!(chart::draw(&answer(&[Type::TEXT, Type::TEXT], &[&[Some("a"), Some("b")]])).is_none());
-        assert!(chart::draw(&answer(&[Type::TIMESTAMP, Type::INT8], &[])).is_none());
+        assert!(chart::draw(&result(&[Type::TEXT, Type::TEXT], &[&[Some("a"), Some("b")]])).is_none());
+        assert!(chart::draw(&result(&[Type::TIMESTAMP, Type::INT8], &[])).is_none());
     }
 }

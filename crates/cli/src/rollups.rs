@@ -71,9 +71,9 @@ pub(super) async fn run(command: RollupCommand) -> Result<(), Failure> {
 }
 
 async fn list(game: &str, connection: &Connection) -> Result<(), Failure> {
-    let told = connection.connect().await?.list_rollups(game).await?;
+    let response = connection.connect().await?.list_rollups(game).await?;
     if connection.json {
-        let rollups = told.rollups.iter().map(|rollup| {
+        let rollups = response.rollups.iter().map(|rollup| {
             json!({
                 "rollup": rollup.name,
                 "tables": rollup.tables,
@@ -84,14 +84,14 @@ async fn list(game: &str, connection: &Connection) -> Result<(), Failure> {
                 "type_change": rollup.type_change,
             })
         });
-        return output::line(json!({"node": told.node, "rollups": rollups.collect::<Vec<_>>()}));
+        return output::line(json!({"node": response.node, "rollups": rollups.collect::<Vec<_>>()}));
     }
-    for rollup in &told.rollups {
+    for rollup in &response.rollups {
         if let Some(change) = &rollup.type_change {
-            output::say(format_args!("warning: {}: {change}", rollup.name));
+            output::stderr_line(format_args!("warning: {}: {change}", rollup.name));
         }
     }
-    let rows = told.rollups.into_iter().map(|rollup| {
+    let rows = response.rollups.into_iter().map(|rollup| {
         let covered = format!("{} of {}", rollup.covered, rollup.events);
         let other = rollup.other.map_or_else(String::new, |other| other.to_string());
         vec![rollup.name, rollup.tables.join(", "), covered, other, rollup.statement]
@@ -123,39 +123,39 @@ async fn watch(request: WatchRollupRequest, connection: &Connection) -> Result<(
 
 async fn verify(request: VerifyRollupRequest, connection: &Connection) -> Result<(), Failure> {
     let table = request.table.clone();
-    let told = connection.connect().await?.verify_rollup(request).await?;
-    let hash = format!("{:016x}", told.hash);
+    let response = connection.connect().await?.verify_rollup(request).await?;
+    let hash = format!("{:016x}", response.hash);
     if connection.json {
-        let from_ms = (told.from_ms > i64::MIN).then_some(told.from_ms);
-        let to_ms = (told.to_ms < i64::MAX).then_some(told.to_ms);
+        let from_ms = (response.from_ms > i64::MIN).then_some(response.from_ms);
+        let to_ms = (response.to_ms < i64::MAX).then_some(response.to_ms);
         output::line(json!({
             "table": table,
             "from_ms": from_ms,
             "to_ms": to_ms,
-            "buckets": told.buckets,
-            "events": told.events,
+            "buckets": response.buckets,
+            "events": response.events,
             "hash": hash,
-            "different": told.different,
-            "different_ms": told.different_ms,
-            "skipped": told.skipped,
-            "first_skipped_ms": told.first_skipped_ms,
-            "skipped_reason": (!told.skipped_reason.is_empty()).then_some(&told.skipped_reason),
+            "different": response.different,
+            "different_ms": response.different_ms,
+            "skipped": response.skipped,
+            "first_skipped_ms": response.first_skipped_ms,
+            "skipped_reason": (!response.skipped_reason.is_empty()).then_some(&response.skipped_reason),
         }))?;
     } else {
-        output::line(format_args!("{table}: {} buckets, {} events, hash {hash}", told.buckets, told.events))?;
-        if let (Some(skipped), Some(first_ms)) = (told.skipped, told.first_skipped_ms) {
-            let (first, reason) = (output::time_text(first_ms), &told.skipped_reason);
+        output::line(format_args!("{table}: {} buckets, {} events, hash {hash}", response.buckets, response.events))?;
+        if let (Some(skipped), Some(first_ms)) = (response.skipped, response.first_skipped_ms) {
+            let (first, reason) = (output::time_text(first_ms), &response.skipped_reason);
             output::line(format_args!("skipped {skipped} buckets, starting with {first}, because {reason}"))?;
         }
     }
-    if told.different == 0 {
+    if response.different == 0 {
         return Ok(());
     }
-    let first: Vec<_> = told.different_ms.iter().take(5).map(|bucket| output::time_text(*bucket)).collect();
+    let first: Vec<_> = response.different_ms.iter().take(5).map(|bucket| output::time_text(*bucket)).collect();
     Err(Failure::Failed(anyhow::anyhow!(
         "{} buckets of {table} differ from the raw events, starting with {}; \
          if the rollup has no erasure policy, players forgotten since its creation also cause differences",
-        told.different,
+        response.different,
         first.join(", ")
     )))
 }

@@ -20,11 +20,11 @@ const LOOK_EVERY: Duration = Duration::from_millis(100);
 /// Time limit for a leadership transfer.
 const LOOK_FOR: Duration = Duration::from_secs(10);
 /// The rate limit of a snapshot transfer, used to estimate how long a move takes.
-const PULL_BYTES_PER_SECOND: u64 = 64 << 20;
+const TRANSFER_BYTES_PER_SECOND: u64 = 64 << 20;
 
 /// Describes a transfer of `bytes` and its minimum duration.
 pub(super) fn cost(bytes: u64) -> String {
-    format!("{bytes} bytes, about {} s", bytes.div_ceil(PULL_BYTES_PER_SECOND))
+    format!("{bytes} bytes, about {} s", bytes.div_ceil(TRANSFER_BYTES_PER_SECOND))
 }
 
 /// The options of long-running cluster operations.
@@ -131,29 +131,29 @@ pub(super) fn named(nodes: &[u64]) -> String {
 }
 
 pub(super) async fn shard_of(client: &Client, shard: u64) -> Result<ShardStatus, Failure> {
-    let known = client.status().await?.shards.into_iter().find(|known| known.shard == shard);
-    known.ok_or_else(|| Failure::Refused(format!("s{shard} does not exist")))
+    let current = client.status().await?.shards.into_iter().find(|current| current.shard == shard);
+    current.ok_or_else(|| Failure::Refused(format!("s{shard} does not exist")))
 }
 
 async fn move_replica(args: MoveArgs) -> Result<(), Failure> {
     let MoveArgs { shard, from, to, cancel, way: OperationArgs { dry_run, detach, connection } } = args;
     let client = connection.connect().await?;
-    let known = shard_of(&client, shard).await?;
-    let now = if known.wanted.is_empty() { &known.voters } else { &known.wanted };
-    let mut nodes = if cancel { known.voters.clone() } else { now.clone() };
+    let current = shard_of(&client, shard).await?;
+    let now = if current.wanted.is_empty() { &current.voters } else { &current.wanted };
+    let mut nodes = if cancel { current.voters.clone() } else { now.clone() };
     if let (Some(from), Some(to)) = (from, to) {
-        let place = nodes.iter().position(|node| *node == from);
+        let index = nodes.iter().position(|node| *node == from);
         let refused =
             || Failure::Refused(format!("n{from} has no replica of s{shard}; its replicas are on {}", named(now)));
-        nodes[place.ok_or_else(refused)?] = to;
+        nodes[index.ok_or_else(refused)?] = to;
         nodes.sort_unstable();
         if now.contains(&to) {
             return Err(Failure::Refused(format!("n{to} already has a replica of s{shard}")));
         }
     }
-    let bytes = known.segment_bytes + known.chunk_bytes;
+    let bytes = current.segment_bytes + current.chunk_bytes;
     if !connection.json {
-        output::line(format_args!("s{shard}: {} -> {}; {}", named(&known.voters), named(&nodes), cost(bytes)))?;
+        output::line(format_args!("s{shard}: {} -> {}; {}", named(&current.voters), named(&nodes), cost(bytes)))?;
     }
     if !dry_run {
         client.set_replicas(shard, nodes.clone()).await?;
@@ -161,9 +161,9 @@ async fn move_replica(args: MoveArgs) -> Result<(), Failure> {
     let mut moving = !dry_run;
     while moving && !detach {
         tokio::time::sleep(LOOK_EVERY).await;
-        let known = shard_of(&client, shard).await?;
-        moving = !known.wanted.is_empty();
-        nodes = if moving { known.wanted } else { known.voters };
+        let current = shard_of(&client, shard).await?;
+        moving = !current.wanted.is_empty();
+        nodes = if moving { current.wanted } else { current.voters };
     }
     match connection.json {
         true => output::line(json!({"shard": shard, "nodes": nodes, "bytes": bytes, "moving": moving})),
@@ -177,9 +177,9 @@ async fn transfer(args: TransferArgs) -> Result<(), Failure> {
     let (client, began) = (connection.connect().await?, Instant::now());
     loop {
         let StatusResponse { shards, nodes, .. } = client.status().await?;
-        let known = shards.iter().find(|known| known.shard == shard);
-        let known = known.ok_or_else(|| Failure::Refused(format!("s{shard} does not exist")))?;
-        if known.leader == to {
+        let current = shards.iter().find(|current| current.shard == shard);
+        let current = current.ok_or_else(|| Failure::Refused(format!("s{shard} does not exist")))?;
+        if current.leader == to {
             return if connection.json {
                 output::line(json!({"shard": shard, "leader": to}))
             } else {
@@ -187,24 +187,24 @@ async fn transfer(args: TransferArgs) -> Result<(), Failure> {
             };
         }
         if began.elapsed() >= LOOK_FOR {
-            let leader = if known.leader == 0 { "none".to_owned() } else { format!("n{}", known.leader) };
+            let leader = if current.leader == 0 { "none".to_owned() } else { format!("n{}", current.leader) };
             let message = format!(
                 "leader transfer of s{shard} timed out (leader: {leader}); check that n{to} is up and not lagging"
             );
             return Err(Failure::Unreachable(message));
         }
-        if let Some(leader) = nodes.iter().find(|node| node.id == known.leader) {
-            let asked = match client.connect_to_node(&leader.grpc_addr).await {
+        if let Some(leader) = nodes.iter().find(|node| node.id == current.leader) {
+            let transferred = match client.connect_to_node(&leader.grpc_addr).await {
                 Ok(client) => client.transfer_leader(shard, to).await,
                 Err(failure) => Err(failure),
             };
-            match asked {
+            match transferred {
                 // The leader has changed or is gone. The next status shows which.
                 Err(error) if error.is_surely_not_done() => {}
                 // A leader of release 0.1.0 checks its own copy of the placement, which can lag just after a move.
                 Err(galoo_client::Error::Status { code: tonic::Code::FailedPrecondition, .. })
-                    if known.voters.contains(&to) => {}
-                asked => asked?,
+                    if current.voters.contains(&to) => {}
+                transferred => transferred?,
             }
         }
         tokio::time::sleep(LOOK_EVERY).await;

@@ -13,7 +13,7 @@ use super::{
 };
 
 /// Interval between status requests.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Time for a planned split to reach every node. A split that stays invisible for longer was cancelled.
 const PROPAGATION_WAIT: Duration = Duration::from_secs(10);
 
@@ -53,48 +53,55 @@ pub(super) async fn split(args: SplitArgs) -> Result<(), Failure> {
         };
     }
     let start = at.or_else(|| player.as_deref().map(|player| Token::of(player).0));
-    let known = shard_of(&client, shard).await?;
+    let current = shard_of(&client, shard).await?;
     // If the shard already starts at the player's token, the first split is unnecessary.
-    let child =
-        if alone && start == Some(known.start) { Some(shard) } else { split_at(&client, &known, start, &way).await? };
+    let child = if alone && start == Some(current.start) {
+        Some(shard)
+    } else {
+        split_at(&client, &current, start, &way).await?
+    };
     let (Some(start), Some(child), true) = (start, child, alone && !way.dry_run) else { return Ok(()) };
     if way.detach {
-        output::say(format!("to isolate the player, split s{child} again once it exists: --at {:016x}", start + 1));
+        output::stderr_line(format!(
+            "to isolate the player, split s{child} again once it exists: --at {:016x}",
+            start + 1
+        ));
         return Ok(());
     }
-    let known = shard_of(&client, child).await?;
+    let current = shard_of(&client, child).await?;
     match start.wrapping_add(1) {
-        behind if behind == known.end => Ok(()),
-        behind => split_at(&client, &known, Some(behind), &way).await.map(|_| ()),
+        next_token if next_token == current.end => Ok(()),
+        next_token => split_at(&client, &current, Some(next_token), &way).await.map(|_| ()),
     }
 }
 
 /// Splits a shard once. Returns the new shard's id, or `None` for a dry run.
 async fn split_at(
     client: &Client,
-    known: &ShardStatus,
+    current: &ShardStatus,
     start: Option<u64>,
     way: &OperationArgs,
 ) -> Result<Option<u64>, Failure> {
-    let shard = known.shard;
+    let shard = current.shard;
     // Send the request to the leader, which has the data to choose a split point.
-    let leader = client.status().await?.nodes.into_iter().find(|node| node.id == known.leader);
+    let leader = client.status().await?.nodes.into_iter().find(|node| node.id == current.leader);
     let leader = leader.ok_or_else(|| Failure::Unreachable(format!("s{shard} has no leader; retry later")))?;
     let (child, start) =
         client.connect_to_node(&leader.grpc_addr).await?.split_shard(shard, start, way.dry_run).await?;
-    let bytes = known.segment_bytes + known.chunk_bytes;
+    let bytes = current.segment_bytes + current.chunk_bytes;
     if !way.connection.json {
-        let what = if child == 0 { "would be split".to_owned() } else { format!("is splitting off s{child}") };
-        output::line(format_args!("s{shard} {what} at token {start:016x}; it has {bytes} bytes and no data moves"))?;
+        let outcome = if child == 0 { "would be split".to_owned() } else { format!("is splitting off s{child}") };
+        output::line(format_args!("s{shard} {outcome} at token {start:016x}; it has {bytes} bytes and no data moves"))?;
     }
-    let is_done =
-        |shards: &[ShardStatus]| shards.iter().any(|one| one.shard == child && one.leader != 0 && one.applied > 0);
+    let is_done = |shards: &[ShardStatus]| {
+        shards.iter().any(|status| status.shard == child && status.leader != 0 && status.applied > 0)
+    };
     let (mut splitting, mut missing_since) = (!way.dry_run, None);
     while splitting && !way.detach {
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         let shards = client.status().await?.shards;
-        let is_planned = shards.iter().any(|one| one.shard == shard && one.splitting_off == child);
-        if is_planned || shards.iter().any(|one| one.shard == child) {
+        let is_planned = shards.iter().any(|status| status.shard == shard && status.splitting_off == child);
+        if is_planned || shards.iter().any(|status| status.shard == child) {
             missing_since = None;
         } else if missing_since.get_or_insert_with(Instant::now).elapsed() >= PROPAGATION_WAIT {
             // Every node that responded would have learned of the split by now.

@@ -28,7 +28,7 @@ pub struct SqlArgs {
     #[arg(short, long)]
     command: Option<String>,
     #[command(flatten)]
-    asked: SessionArgs,
+    session: SessionArgs,
 }
 
 /// The options of a SQL session.
@@ -49,10 +49,10 @@ pub struct SessionArgs {
 }
 
 pub(super) async fn run(args: SqlArgs) -> Result<(), Failure> {
-    let session = Session::open(&args.asked).await?;
+    let session = Session::open(&args.session).await?;
     match args.command {
         Some(command) => session.run(&command).await,
-        None if std::io::stdin().is_terminal() => session.interactive(&args.asked.game).await,
+        None if std::io::stdin().is_terminal() => session.interactive(&args.session.game).await,
         None => session.script().await,
     }
 }
@@ -95,7 +95,7 @@ impl Session {
     }
 
     /// Runs one statement. Fails if it returns more than `rows_max` rows.
-    pub(super) async fn ask(&self, statement: &str, rows_max: usize) -> Result<Rows, Failure> {
+    pub(super) async fn query(&self, statement: &str, rows_max: usize) -> Result<Rows, Failure> {
         let (mut header, mut rows) = Rows::default();
         let mut messages = Box::pin(self.client.simple_query_raw(statement).await.map_err(failure)?);
         while let Some(message) = messages.try_next().await.map_err(failure)? {
@@ -107,7 +107,7 @@ impl Session {
                     header = columns.iter().map(|column| column.name().to_owned()).collect();
                 }
                 SimpleQueryMessage::Row(row) => {
-                    rows.push((0..row.len()).map(|place| row.get(place).map(str::to_owned)).collect());
+                    rows.push((0..row.len()).map(|index| row.get(index).map(str::to_owned)).collect());
                 }
                 _ => {}
             }
@@ -120,7 +120,7 @@ impl Session {
         for statement in statements(text) {
             // The client library does not expose column types for simple queries.
             let types = if self.json { self.types(statement).await? } else { Vec::new() };
-            let (header, rows) = self.ask(statement, usize::MAX).await?;
+            let (header, rows) = self.query(statement, usize::MAX).await?;
             if self.json {
                 rows.iter().try_for_each(|row| output::line(object(&header, &types, row)))?;
             } else if !header.is_empty() {
@@ -191,7 +191,7 @@ impl Session {
                     match self.run(&text).await {
                         Ok(()) => {}
                         Err(Failure::BrokenPipe) => return Err(Failure::BrokenPipe),
-                        Err(error) => output::say(error),
+                        Err(error) => output::stderr_line(error),
                     }
                     text.clear();
                 }
@@ -276,11 +276,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_text_is_cut_into_its_statements() {
+    fn a_script_is_split_into_statements() {
         assert_eq!(statements("select 1"), ["select 1"]);
         assert_eq!(statements(" ;; \n"), [""; 0]);
-        let cut = statements("select 'é;';\nselect \";\" -- ;\n; /* ; */ show x");
-        assert_eq!(cut, ["select 'é;'", "\nselect \";\" -- ;\n", " /* ; */ show x"]);
+        let split = statements("select 'é;';\nselect \";\" -- ;\n; /* ; */ show x");
+        assert_eq!(split, ["select 'é;'", "\nselect \";\" -- ;\n", " /* ; */ show x"]);
         assert_eq!(statements("select 1; select 'open"), ["select 1; select 'open"]);
     }
 

@@ -56,7 +56,10 @@ pub(super) async fn status(args: StatusArgs) -> Result<(), Failure> {
             "\nretention is paused since a restore: {games}; see `galoo backup resume-retention`"
         ))?;
     }
-    status.damaged.iter().try_for_each(|damage| output::line(format_args!("\ncorruption on this node: {damage}")))?;
+    status
+        .damaged
+        .iter()
+        .try_for_each(|corruption| output::line(format_args!("\ncorruption on this node: {corruption}")))?;
     for failure in &status.failed_replicas {
         output::line(format_args!("\nfailed replica on this node: {failure}"))?;
     }

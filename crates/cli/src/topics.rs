@@ -87,15 +87,15 @@ fn object(topic: &Topic) -> Value {
 
 /// Returns the number of retained records and their size in bytes.
 fn totals(partitions: &[PartitionStatus]) -> (u64, u64) {
-    let records = partitions.iter().map(|one| one.end_offset.saturating_sub(one.start_offset)).sum();
-    (records, partitions.iter().map(|one| one.bytes).sum())
+    let records = partitions.iter().map(|partition| partition.end_offset.saturating_sub(partition.start_offset)).sum();
+    (records, partitions.iter().map(|partition| partition.bytes).sum())
 }
 
 fn status_object(TopicStatus { topic, partitions }: TopicStatus) -> Value {
     let mut object = object(&topic.unwrap_or_default());
     let (records, bytes) = totals(&partitions);
-    let offsets = partitions.iter().enumerate().map(|(index, one)| {
-        json!({"partition": index, "start_offset": one.start_offset, "end_offset": one.end_offset, "bytes": one.bytes})
+    let offsets = partitions.iter().enumerate().map(|(index, partition)| {
+        json!({"partition": index, "start_offset": partition.start_offset, "end_offset": partition.end_offset, "bytes": partition.bytes})
     });
     (object["records"], object["bytes"], object["offsets"]) = (records.into(), bytes.into(), offsets.collect());
     object

@@ -85,8 +85,8 @@ struct Metered<R> {
 }
 
 impl<R: Read> Read for Metered<R> {
-    fn read(&mut self, room: &mut [u8]) -> io::Result<usize> {
-        match self.inner.read(room) {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        match self.inner.read(buffer) {
             Ok(count) => {
                 self.meter.bytes_read.fetch_add(count as u64, Ordering::Relaxed);
                 Ok(count)
@@ -109,7 +109,7 @@ pub struct Decoded {
     pub meter: Arc<Meter>,
     reader: Box<dyn Read + Send>,
     /// Known corruption at which reading stops. Its `sure_bytes` counts down the intact bytes that remain.
-    damage: Option<Corruption>,
+    corruption: Option<Corruption>,
 }
 
 impl Decoded {
@@ -123,41 +123,41 @@ impl Decoded {
         let mut head = Vec::with_capacity(MAGIC_BYTES);
         (&mut metered).take(MAGIC_BYTES as u64).read_to_end(&mut head)?;
         let compression = Compression::of(&head);
-        let whole = io::Cursor::new(head).chain(metered);
+        let stream = io::Cursor::new(head).chain(metered);
         let reader: Box<dyn Read + Send> = match compression {
-            Compression::Plain => Box::new(whole),
+            Compression::Plain => Box::new(stream),
             Compression::Gzip => {
-                Box::new(flate2::bufread::MultiGzDecoder::new(BufReader::with_capacity(READ_BYTES, whole)))
+                Box::new(flate2::bufread::MultiGzDecoder::new(BufReader::with_capacity(READ_BYTES, stream)))
             }
-            Compression::Zstd => Box::new(zstd_reader(BufReader::with_capacity(READ_BYTES, whole))?),
+            Compression::Zstd => Box::new(zstd_reader(BufReader::with_capacity(READ_BYTES, stream))?),
         };
-        Ok(Decoded { compression, meter, reader, damage: None })
+        Ok(Decoded { compression, meter, reader, corruption: None })
     }
 
     /// Makes reads stop before known corruption and return its error. Must be called before the first read.
-    pub(super) fn end_before(&mut self, damage: Corruption) {
-        self.damage = Some(damage);
+    pub(super) fn end_before(&mut self, corruption: Corruption) {
+        self.corruption = Some(corruption);
     }
 
-    /// Reads decompressed bytes into `room`. Returns 0 only at the end of the input.
-    pub fn read(&mut self, room: &mut [u8]) -> io::Result<usize> {
-        let Some(Corruption { sure_bytes, error }) = &mut self.damage else {
-            return read_some(&mut self.reader, room);
+    /// Reads decompressed bytes into `buffer`. Returns 0 only at the end of the input.
+    pub fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let Some(Corruption { sure_bytes, error }) = &mut self.corruption else {
+            return read_some(&mut self.reader, buffer);
         };
         if *sure_bytes == 0 {
             return Err(std::mem::replace(error, io::ErrorKind::InvalidData.into()));
         }
-        let length = usize::try_from(*sure_bytes).map_or(room.len(), |sure| sure.min(room.len()));
-        let count = read_some(&mut self.reader, &mut room[..length])?;
+        let length = usize::try_from(*sure_bytes).map_or(buffer.len(), |sure| sure.min(buffer.len()));
+        let count = read_some(&mut self.reader, &mut buffer[..length])?;
         *sure_bytes -= count as u64;
         Ok(count)
     }
 }
 
 /// Reads once, retrying if the read is interrupted.
-fn read_some(reader: &mut impl Read, room: &mut [u8]) -> io::Result<usize> {
+fn read_some(reader: &mut impl Read, buffer: &mut [u8]) -> io::Result<usize> {
     loop {
-        match reader.read(room) {
+        match reader.read(buffer) {
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
             other => return other,
         }
@@ -174,7 +174,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_format_is_told_by_its_first_bytes() {
+    fn compression_is_detected_from_magic_bytes() {
         let table: [(&[u8], Compression); 7] = [
             (b"", Compression::Plain),
             (b"{", Compression::Plain),
@@ -194,10 +194,10 @@ mod tests {
         let packed = zstd::encode_all(&vec![b'a'; 1 << 20][..], 3).unwrap();
         let length = packed.len() as u64;
         let mut decoded = Decoded::new(Box::new(io::Cursor::new(packed))).unwrap();
-        let mut room = vec![0; 1 << 16];
+        let mut buffer = vec![0; 1 << 16];
         let mut total = 0;
         loop {
-            match decoded.read(&mut room).unwrap() {
+            match decoded.read(&mut buffer).unwrap() {
                 0 => break,
                 count => total += count,
             }

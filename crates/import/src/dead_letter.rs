@@ -43,10 +43,10 @@ pub enum DeadLetterError {
         path: PathBuf,
     },
     /// A file system operation failed.
-    #[error("cannot {what} {}: {source}", path.display())]
+    #[error("cannot {operation} {}: {source}", path.display())]
     File {
         /// The operation, as a verb.
-        what: &'static str,
+        operation: &'static str,
         /// The file or directory.
         path: PathBuf,
         /// The underlying I/O error.
@@ -191,9 +191,9 @@ fn sync_dir(path: &Path) -> Result<(), DeadLetterError> {
 }
 
 /// Returns a function that adds the operation and the path to an I/O error.
-fn file_error(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> DeadLetterError {
+fn file_error(operation: &'static str, path: &Path) -> impl FnOnce(io::Error) -> DeadLetterError {
     let path = path.to_owned();
-    move |source| DeadLetterError::File { what, path, source }
+    move |source| DeadLetterError::File { operation, path, source }
 }
 
 /// Truncates `text` to at most [`TEXT_BYTES_MAX`] bytes without splitting a UTF-8 character.
@@ -201,13 +201,13 @@ fn cut(text: &[u8]) -> &[u8] {
     if text.len() <= TEXT_BYTES_MAX {
         return text;
     }
-    let kept = &text[..TEXT_BYTES_MAX];
+    let prefix = &text[..TEXT_BYTES_MAX];
     // A character split by the truncation starts within the last three bytes.
-    let Some(back) = kept.iter().rev().take(3).position(|byte| *byte >= 0xc0) else { return kept };
+    let Some(back) = prefix.iter().rev().take(3).position(|byte| *byte >= 0xc0) else { return prefix };
     let start = TEXT_BYTES_MAX - 1 - back;
-    match std::str::from_utf8(&kept[start..]) {
-        Err(error) if error.error_len().is_none() => &kept[..start],
-        _ => kept,
+    match std::str::from_utf8(&prefix[start..]) {
+        Err(error) if error.error_len().is_none() => &prefix[..start],
+        _ => prefix,
     }
 }
 

@@ -10,7 +10,7 @@ fn dir_names(dir: &Path) -> Vec<String> {
 }
 
 #[test]
-fn an_import_replaces_the_letters_of_the_one_before() {
+fn an_import_replaces_the_previous_dead_letter_file() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("e.rejected.ndjson");
 
@@ -64,17 +64,17 @@ fn a_file_that_no_import_wrote_is_never_touched() {
 
     let absent = dir.path().join("no").join("file");
     let mut letters = DeadLetters::new(&absent).unwrap();
-    assert!(matches!(letters.add(1, &"x", b""), Err(DeadLetterError::File { what: "create", .. })));
+    assert!(matches!(letters.add(1, &"x", b""), Err(DeadLetterError::File { operation: "create", .. })));
 }
 
 #[test]
-fn long_lines_are_cut_between_characters() {
+fn long_lines_are_truncated_at_a_character_boundary() {
     for (character, lead) in
         [("x", 0), ("ß", 0), ("ß", 1), ("€", 0), ("€", 1), ("€", 2), ("😀", 1), ("😀", 2), ("😀", 3)]
     {
         let text = "x".repeat(lead) + &character.repeat(TEXT_BYTES_MAX);
-        let kept = std::str::from_utf8(cut(text.as_bytes())).unwrap();
-        assert!(text.starts_with(kept) && TEXT_BYTES_MAX - kept.len() < character.len(), "{character} {lead}");
+        let prefix = std::str::from_utf8(cut(text.as_bytes())).unwrap();
+        assert!(text.starts_with(prefix) && TEXT_BYTES_MAX - prefix.len() < character.len(), "{character} {lead}");
     }
     let binary = vec![0x80; TEXT_BYTES_MAX + 1];
     assert_eq!(cut(&binary).len(), TEXT_BYTES_MAX);
@@ -82,7 +82,7 @@ fn long_lines_are_cut_between_characters() {
 }
 
 #[test]
-fn the_default_file_stands_in_the_current_folder() {
+fn the_default_file_is_in_the_current_directory() {
     assert_eq!(default_path("events.ndjson.gz"), Path::new("events.ndjson.gz.rejected.ndjson"));
     assert_eq!(default_path("../etc/x"), Path::new(".._etc_x.rejected.ndjson"));
 }

@@ -433,12 +433,12 @@ pub fn detect<'a>(
     detector.decide()
 }
 
-/// Returns empty statistics for a role's candidates: the specified name, or else all `known` names.
-fn tallies(role: Role, options: &MappingOptions, known: &[&str]) -> Result<Vec<FieldStats>, DetectError> {
+/// Returns empty statistics for a role's candidates: the specified name, or else all of `default_names`.
+fn tallies(role: Role, options: &MappingOptions, default_names: &[&str]) -> Result<Vec<FieldStats>, DetectError> {
     let tally = |path| FieldStats { path, present: 0, fits: 0, first_fit: None, unit: None, example: None };
     match options.given(role) {
         Some(name) => Ok(vec![tally(FieldPath::new(role, name)?)]),
-        None => Ok(known.iter().map(|name| tally(FieldPath::known(name))).collect()),
+        None => Ok(default_names.iter().map(|name| tally(FieldPath::from_name(name))).collect()),
     }
 }
 

@@ -23,7 +23,7 @@ fn fields(lines: &[&str]) -> (String, String, &'static str, String) {
 }
 
 #[test]
-fn the_first_known_name_that_fits_in_a_line_wins() {
+fn the_first_matching_default_field_name_wins() {
     let table = [
         (
             r#"{"player_id":"a","ts_ms":1280526899000,"event_type":"x","name":"n"}"#,
@@ -76,7 +76,7 @@ fn a_field_must_fit_in_nearly_all_lines() {
 }
 
 #[test]
-fn lines_that_are_appended_change_no_choice() {
+fn appended_lines_do_not_change_the_detected_fields() {
     let user = r#"{"user":"u","time":1280526899,"type":"x"}"#;
     let both = r#"{"player_id":"p","user":"u","ts_ms":1280526899000,"time":1280526899,"event_type":"y","type":"x"}"#;
     let expected = ("user".to_owned(), "time".to_owned(), "s", "type".to_owned());
@@ -120,7 +120,7 @@ fn a_detection_prints_what_it_chose_and_why() {
 }
 
 #[test]
-fn what_cannot_be_told_is_an_error_with_the_option_to_give() {
+fn failed_detection_names_the_option_to_set() {
     let message =
         |options, lines: &[&str]| detect(options, lines.iter().map(|line| line.as_bytes())).unwrap_err().to_string();
     let none = MappingOptions::default;
@@ -162,6 +162,6 @@ fn what_cannot_be_told_is_an_error_with_the_option_to_give() {
         "player field name is 0 bytes long; --player-field accepts 1 to 1024 bytes"
     );
     let wide: Vec<String> = (0..100).map(|n| format!("\"f{n}\":{n}")).collect();
-    let told = message(none(), &[&format!("{{{}}}", wide.join(","))]);
-    assert!(told.contains("f0, f1, ") && told.contains("f39 and perhaps more") && !told.contains("f40"), "{told}");
+    let error = message(none(), &[&format!("{{{}}}", wide.join(","))]);
+    assert!(error.contains("f0, f1, ") && error.contains("f39 and perhaps more") && !error.contains("f40"), "{error}");
 }

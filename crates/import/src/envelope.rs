@@ -72,13 +72,13 @@ impl Extension<'_> {
                 continue;
             };
             let typed = TYPED_VALUES.iter().find_map(|(name, is_number)| {
-                Some((value.member(name).filter(|one| one.kind != Kind::Null)?, *is_number))
+                Some((value.member(name).filter(|field| field.kind != Kind::Null)?, *is_number))
             });
             match typed {
                 // BigQuery writes 64-bit integers as strings.
                 Some((value, true)) => {
                     let digits = Value::parse(value.text.trim_matches('"'))
-                        .filter(|one| matches!(one.kind, Kind::Integer | Kind::Decimal));
+                        .filter(|field| matches!(field.kind, Kind::Integer | Kind::Decimal));
                     self.add(&name, digits.unwrap_or(value).text);
                 }
                 Some((value, false)) => self.add(&name, value.text),

@@ -141,11 +141,11 @@ impl FieldPath {
         if !(1..=FIELD_NAME_BYTES_MAX).contains(&name.len()) {
             return Err(FieldNameError { role, bytes: name.len(), max: FIELD_NAME_BYTES_MAX });
         }
-        Ok(FieldPath::known(name))
+        Ok(FieldPath::from_name(name))
     }
 
     /// Parses a name whose length is known to be valid.
-    pub(super) fn known(name: &str) -> FieldPath {
+    pub(super) fn from_name(name: &str) -> FieldPath {
         let parts = if name.contains('.') { name.split('.').map(str::to_owned).collect() } else { Vec::new() };
         FieldPath { name: name.to_owned(), parts }
     }
@@ -157,12 +157,12 @@ impl FieldPath {
 
     /// Returns the field's value in `line`, from which `members` must have been read.
     pub fn find<'a>(&self, line: &'a str, members: &Members) -> Option<FieldValue<'a>> {
-        if let Some(place) = members.position(line, &self.name) {
-            return Some(FieldValue { value: members.list()[place].value(line), member: Some(place) });
+        if let Some(index) = members.position(line, &self.name) {
+            return Some(FieldValue { value: members.list()[index].value(line), member: Some(index) });
         }
         let (first, inner) = self.parts.split_first()?;
-        let place = members.position(line, first)?;
-        let outer = members.list()[place].value(line);
+        let index = members.position(line, first)?;
+        let outer = members.list()[index].value(line);
         let value = inner.iter().try_fold(outer, |value, part| value.member(part))?;
         Some(FieldValue { value, member: None })
     }
@@ -184,7 +184,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_path_leads_into_objects_and_a_key_of_that_very_name_comes_first() {
+    fn a_literal_dotted_key_takes_precedence_over_a_nested_path() {
         let table = [
             ("a", r#"{"a":1}"#, Some(("1", Some(0)))),
             ("a", r#"{"b":1}"#, None),
@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn fields_read_back_from_what_is_kept_of_them() {
+    fn fields_round_trip_through_json() {
         let fields = Fields {
             player: "user.id".to_owned(),
             time: "at".to_owned(),
@@ -216,9 +216,9 @@ mod tests {
             event_id: None,
         };
         assert_eq!(fields.to_string(), r#"player="user.id" time="at" unit=rfc3339 type="a \"b\"""#);
-        let kept = serde_json::to_string(&fields).unwrap();
-        assert_eq!(kept, r#"{"player":"user.id","time":"at","time_unit":"rfc3339","event_type":"a \"b\""}"#);
-        assert_eq!(serde_json::from_str::<Fields>(&kept).unwrap(), fields);
+        let json = serde_json::to_string(&fields).unwrap();
+        assert_eq!(json, r#"{"player":"user.id","time":"at","time_unit":"rfc3339","event_type":"a \"b\""}"#);
+        assert_eq!(serde_json::from_str::<Fields>(&json).unwrap(), fields);
         let fields = Fields { event_id: Some("uuid".to_owned()), ..fields };
         assert!(fields.to_string().ends_with(r#" type="a \"b\"" id="uuid""#));
         assert_eq!(serde_json::from_str::<Fields>(&serde_json::to_string(&fields).unwrap()).unwrap(), fields);

@@ -233,9 +233,10 @@ fn utf16(prefix: &[u8]) -> Option<&'static Encoding> {
 
 /// Explains why an input that starts with `prefix`, or `text` when decoded, is in no supported format.
 fn unsupported(prefix: &[u8], text: &str) -> Option<&'static str> {
-    let known = UNSUPPORTED.iter().find(|(at, magic, _)| prefix.get(*at..).is_some_and(|rest| rest.starts_with(magic)));
+    let signature =
+        UNSUPPORTED.iter().find(|(at, magic, _)| prefix.get(*at..).is_some_and(|rest| rest.starts_with(magic)));
     let head = || text.chars().take(BINARY_CHECK_CHARS);
     let controls = head().filter(|letter| letter.is_control() && !letter.is_whitespace()).count();
     let is_binary = controls > 2 && controls * 25 > head().count();
-    known.map(|known| known.2).or(is_binary.then_some("it is binary data, not JSON, CSV or Parquet"))
+    signature.map(|signature| signature.2).or(is_binary.then_some("it is binary data, not JSON, CSV or Parquet"))
 }

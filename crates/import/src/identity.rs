@@ -102,23 +102,23 @@ mod tests {
 
     #[test]
     fn a_grown_file_is_recognised_and_the_longest_earlier_identity_wins() {
-        let whole = b"{\"a\":1}\n{\"a\":2}\n{\"a\":3}\n";
-        let short = Identity::of("e.ndjson", &whole[..8]).source_key();
-        let longer = Identity::of("e.ndjson", &whole[..16]).source_key();
-        let renamed = Identity::of("f.ndjson", &whole[..20]).source_key();
+        let content = b"{\"a\":1}\n{\"a\":2}\n{\"a\":3}\n";
+        let short = Identity::of("e.ndjson", &content[..8]).source_key();
+        let longer = Identity::of("e.ndjson", &content[..16]).source_key();
+        let renamed = Identity::of("f.ndjson", &content[..20]).source_key();
         let changed = Identity::of("e.ndjson", b"{\"a\":9}\n{\"a\":2}\n").source_key();
         let keys = vec![short.clone(), longer.clone(), renamed.clone(), changed.clone(), "source:e.ndjson".to_owned()];
 
-        assert!(matches(whole, &short) && matches(whole, &longer) && matches(whole, &renamed));
-        assert!(!matches(whole, &changed) && !matches(whole, "source:e.ndjson"));
-        assert!(!matches(&whole[..8], &longer), "a shorter input cannot continue a longer one");
-        assert_eq!(choose(&keys, "e.ndjson", whole), Some(longer));
-        assert_eq!(choose(&keys, "g.ndjson", whole), None);
-        assert_eq!(choose(&keys, "e.ndjson", &whole[..9]), Some(short));
+        assert!(matches(content, &short) && matches(content, &longer) && matches(content, &renamed));
+        assert!(!matches(content, &changed) && !matches(content, "source:e.ndjson"));
+        assert!(!matches(&content[..8], &longer), "a shorter input cannot continue a longer one");
+        assert_eq!(choose(&keys, "e.ndjson", content), Some(longer));
+        assert_eq!(choose(&keys, "g.ndjson", content), None);
+        assert_eq!(choose(&keys, "e.ndjson", &content[..9]), Some(short));
     }
 
     #[test]
-    fn keys_that_nobody_wrote_are_no_identity() {
+    fn malformed_source_keys_have_no_identity() {
         for key in [
             "",
             "file:",
@@ -137,14 +137,14 @@ mod tests {
     }
 
     #[test]
-    fn a_path_is_known_by_its_last_part() {
+    fn a_file_is_identified_by_its_base_name() {
         assert_eq!(base_name(Path::new("/data/x/events.ndjson.zst")), "events.ndjson.zst");
         assert_eq!(base_name(Path::new("events")), "events");
     }
 
     proptest! {
         #[test]
-        fn a_key_reads_back(name in ".{0,20}", prefix in proptest::collection::vec(any::<u8>(), 0..200)) {
+        fn source_keys_round_trip(name in ".{0,20}", prefix in proptest::collection::vec(any::<u8>(), 0..200)) {
             let identity = Identity::of(&name, &prefix);
             prop_assert_eq!(Identity::parse(&identity.source_key()), Some(identity));
         }

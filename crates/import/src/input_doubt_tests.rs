@@ -20,7 +20,7 @@ fn read(content: &str, time_format: &str) -> String {
 }
 
 #[test]
-fn an_id_with_a_point_is_text_in_a_table() {
+fn a_csv_id_with_a_decimal_point_stays_text() {
     let csv = "event_timestamp,event_name,user_pseudo_id\n1740823200000000,buy,12345.17408200\n";
     assert_eq!(read(csv, "auto"), "12345.17408200 1740823200000");
 }
@@ -38,8 +38,8 @@ fn a_date_without_separators_is_not_taken_for_unix_time() {
         assert_eq!(read(&csv, pattern), expected);
     }
     // The basic rules accept this line, so it keeps its result.
-    let said = read(r#"{"player_id":"ann","ts":202503011000,"type":"buy"}"#, "auto");
-    assert!(said.starts_with("ann 202503011000\n") && said.contains("look like dates"), "{said}");
+    let output = read(r#"{"player_id":"ann","ts":202503011000,"type":"buy"}"#, "auto");
+    assert!(output.starts_with("ann 202503011000\n") && output.contains("look like dates"), "{output}");
 }
 
 #[test]

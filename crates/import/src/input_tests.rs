@@ -20,7 +20,7 @@ struct Outcome {
     /// Each event as `player seconds-after-T type properties`.
     events: Vec<String>,
     /// The plan, the warnings and the rejected lines.
-    said: String,
+    notes: String,
     batches: Vec<Batch>,
 }
 
@@ -38,14 +38,14 @@ fn read_as(content: &[u8], format: FormatOptions, options: &PlanOptions, rules: 
     });
     let bad =
         batches.iter().flat_map(|batch| &batch.bad).map(|(line, reason, _)| format!("line {line}: {reason}")).collect();
-    let said = [
+    let notes = [
         vec![mapper.plan.to_string()],
         mapper.plan.warnings.clone(),
         input.runs.warnings(&[]),
         mapper.tally.notes(),
         bad,
     ];
-    Ok(Outcome { events: events.collect(), said: said.concat().join("\n"), batches })
+    Ok(Outcome { events: events.collect(), notes: notes.concat().join("\n"), batches })
 }
 
 fn read(content: impl AsRef<[u8]>) -> Outcome {
@@ -61,8 +61,8 @@ fn error(content: impl AsRef<[u8]>) -> String {
 }
 
 #[track_caller]
-fn assert_says(said: &str, words: &str) {
-    assert!(said.contains(words), "no {words:?} in {said}");
+fn assert_contains(notes: &str, words: &str) {
+    assert!(notes.contains(words), "no {words:?} in {notes}");
 }
 
 #[test]
@@ -103,8 +103,8 @@ fn every_layout_gives_the_events_of_the_clean_file() {
     files.push(encoding_rs::WINDOWS_1252.encode(csv).0.into_owned());
     for file in files {
         let outcome = read(&file);
-        assert_eq!(outcome.events, expected, "{}\n{}", String::from_utf8_lossy(&file), outcome.said);
-        assert!(outcome.batches[0].bad.is_empty(), "{}", outcome.said);
+        assert_eq!(outcome.events, expected, "{}\n{}", String::from_utf8_lossy(&file), outcome.notes);
+        assert!(outcome.batches[0].bad.is_empty(), "{}", outcome.notes);
     }
 }
 
@@ -124,12 +124,12 @@ fn cells_keep_their_meaning_or_are_reported() {
     ];
     assert_eq!(outcome.events, expected);
     for words in ["line 6: row has 10 cells", "line 7: player field user", "scientific", "1 NaN", "\"n/a\"", "as n_7"] {
-        assert_says(&outcome.said, words);
+        assert_contains(&outcome.notes, words);
     }
 }
 
 #[test]
-fn what_cannot_be_read_names_the_cause() {
+fn errors_for_unreadable_input_name_the_cause() {
     let table: [(&[u8], &str); 14] = [
         (b"", "is empty"),
         (b"[]", "is empty"),
@@ -147,7 +147,7 @@ fn what_cannot_be_read_names_the_cause() {
         (b"PlayerID,UserID,ts,type\na,b,1740823200,x\n", "PlayerID or UserID; specify --player-field"),
     ];
     for (content, words) in table {
-        assert_says(&error(content), words);
+        assert_contains(&error(content), words);
     }
 }
 
@@ -192,7 +192,7 @@ fn exports_are_recognized_and_their_envelope_keys_become_properties() {
     ];
     for (vendor, content) in table {
         let outcome = read(content);
-        assert_says(&outcome.said, &format!("export of: {vendor}\n"));
+        assert_contains(&outcome.notes, &format!("export of: {vendor}\n"));
         assert!(outcome.events[0].starts_with("p 0 buy "), "{outcome:?}");
         let properties: serde_json::Value = serde_json::from_str(&outcome.batches[0].events[0].properties).unwrap();
         assert_eq!(properties["n"], 3, "{content}");
@@ -201,7 +201,7 @@ fn exports_are_recognized_and_their_envelope_keys_become_properties() {
         r#"{"player_id":"p","user_id":"u","distinct_id":"d","timestamp":1740823200,"event":"a","properties":{"n":3}}"#,
     );
     assert_eq!(own.events, [r#"p 0 a {"user_id":"u","distinct_id":"d","properties":{"n":3}}"#]);
-    assert_says(&own.said, "it could be player_id or user_id");
+    assert_contains(&own.notes, "it could be player_id or user_id");
 }
 
 #[test]
@@ -277,7 +277,7 @@ fn a_time_in_another_unit_is_set_aside_and_truncation_is_counted() {
     let outcome = read("user,ts,type\na,1740823200,x\nb,1740823200000,x\nc,1740823200000.5,x\nd,1740823200000.0,x\n");
     assert_eq!(outcome.events.len(), 3);
     for words in ["line 2: time field ts is 1740823200, which is in the wrong unit", "1 event time truncated"] {
-        assert_says(&outcome.said, words);
+        assert_contains(&outcome.notes, words);
     }
 }
 
@@ -296,7 +296,7 @@ fn parquet_rows_become_events() {
     let file = writer.into_inner().unwrap();
     for outcome in [read(&file), read(zstd::encode_all(&file[..], 1).unwrap())] {
         assert_eq!(outcome.events, [r#"a 0 x {"n":1.5}"#, r#"b 1 y {"n":null}"#]);
-        assert_says(&outcome.said, "1 NaN or infinite value stored as null\n1 event time truncated");
+        assert_contains(&outcome.notes, "1 NaN or infinite value stored as null\n1 event time truncated");
     }
 }
 
@@ -311,7 +311,7 @@ fn directories_and_patterns_list_the_data_files_in_order() {
     let expand = |names: &[&str]| paths::expand(&names.iter().copied().map(path).collect::<Vec<PathBuf>>());
     assert_eq!(expand(&[""]).unwrap(), ["a.csv", "b/2.csv", "c[1].json"].map(path));
     assert_eq!(expand(&["c[1].json", "a*", "a.csv"]).unwrap(), ["c[1].json", "a.csv"].map(path));
-    assert_says(&expand(&["*.tsv"]).unwrap_err().to_string(), "no files");
+    assert_contains(&expand(&["*.tsv"]).unwrap_err().to_string(), "no files");
 }
 
 proptest! {

@@ -191,7 +191,7 @@ fn inside(quoted: &str) -> &str {
 /// Unescapes a quoted string.
 fn unescape(quoted: &str) -> Cow<'_, str> {
     match serde_json::from_str(quoted) {
-        Ok(said) => Cow::Owned(said),
+        Ok(unescaped) => Cow::Owned(unescaped),
         // Unreachable: the scanner accepts only strings that serde_json accepts.
         Err(_) => Cow::Borrowed(inside(quoted)),
     }
@@ -265,7 +265,7 @@ impl Members {
                 earlier.fingerprint == member.fingerprint && earlier.name(line) == member.name(line)
             });
             match same {
-                Some(place) => list[place] = member,
+                Some(index) => list[index] = member,
                 None if list.len() == MEMBERS_MAX => return Err(JsonError::Members { max: MEMBERS_MAX }),
                 None => list.push(member),
             }

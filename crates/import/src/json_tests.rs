@@ -19,8 +19,8 @@ fn agrees(line: &str) -> Result<(), TestCaseError> {
                 let value = member.value(line);
                 let expected = &object[member.name(line).as_ref()];
                 prop_assert_eq!(&serde_json::from_str::<serde_json::Value>(value.text).unwrap(), expected);
-                let said = value.string();
-                prop_assert_eq!(said.as_deref(), expected.as_str());
+                let actual = value.string();
+                prop_assert_eq!(actual.as_deref(), expected.as_str());
                 prop_assert_eq!(members.position(line, &member.name(line)).is_some(), true);
             }
         }
@@ -32,7 +32,7 @@ fn agrees(line: &str) -> Result<(), TestCaseError> {
 }
 
 #[test]
-fn flaws_are_named_with_their_byte() {
+fn syntax_errors_report_their_byte_offset() {
     let table = [
         ("", "invalid JSON at byte 0: unexpected end of line"),
         ("{", "invalid JSON at byte 1: unexpected end of line"),
@@ -67,7 +67,7 @@ fn flaws_are_named_with_their_byte() {
 }
 
 #[test]
-fn the_border_cases_of_the_grammar_agree_with_serde_json() {
+fn grammar_edge_cases_agree_with_serde_json() {
     for value in [
         "0",
         "-0",
@@ -137,7 +137,7 @@ fn nesting_is_bounded_where_serde_json_bounds_it() {
 }
 
 #[test]
-fn a_key_that_stands_twice_counts_once_at_its_first_place_with_its_last_value() {
+fn a_duplicate_key_keeps_its_first_position_and_last_value() {
     let line = r#"{"a":1,"b":2,"\u0061":3,"c":{"x":1,"x":2}}"#;
     let members = read(line).unwrap();
     let found: Vec<_> = members.list().iter().map(|member| (member.name(line), member.value(line).text)).collect();
@@ -188,22 +188,22 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(2_000))]
 
     #[test]
-    fn whole_values_agree_with_serde_json(line in json()) {
+    fn valid_values_agree_with_serde_json(line in json()) {
         agrees(&line)?;
     }
 
     #[test]
-    fn damaged_values_agree_with_serde_json(line in json(), place in any::<prop::sample::Index>(), with in "[\\[\\]{},:\"\\\\0-9eE.a-u \u{1}-]{0,2}") {
+    fn corrupt_values_agree_with_serde_json(line in json(), position in any::<prop::sample::Index>(), with in "[\\[\\]{},:\"\\\\0-9eE.a-u \u{1}-]{0,2}") {
         // Delete or replace one character.
-        let places: Vec<usize> = line.char_indices().map(|(at, _)| at).collect();
-        let at = places[place.index(places.len())];
+        let boundaries: Vec<usize> = line.char_indices().map(|(at, _)| at).collect();
+        let at = boundaries[position.index(boundaries.len())];
         let next = line[at..].chars().next().map_or(at, |c| at + c.len_utf8());
         agrees(&format!("{}{}{}", &line[..at], with, &line[next..]))?;
         agrees(&line[..at])?;
     }
 
     #[test]
-    fn texts_out_of_the_alphabet_of_json_agree_with_serde_json(line in "[\\[\\]{},:\"\\\\0-2eE.+u truefalsn-]{0,12}") {
+    fn random_json_characters_agree_with_serde_json(line in "[\\[\\]{},:\"\\\\0-2eE.+u truefalsn-]{0,12}") {
         agrees(&line)?;
         agrees(&format!("{{\"a\":{line}}}"))?;
     }

@@ -82,7 +82,7 @@ impl RunRecord {
         let (run, hash) = (run.parse().ok()?, u64::from_str_radix(hash, 16).ok()?);
         let lines: usize = lines.parse().ok()?;
         let is_valid = lines <= RUN_LINES_MAX
-            && skipped.is_sorted_by(|one, next| one < next)
+            && skipped.is_sorted_by(|previous, next| previous < next)
             && skipped.last().is_none_or(|last| *last < lines);
         is_valid.then_some(Self { run, may_grow: kind == "o", lines, hash, skipped })
     }

@@ -106,7 +106,7 @@ impl Tally {
         notes
             .iter()
             .filter(|note| note.0 > 0)
-            .map(|(count, noun, what)| format!("{} {what}", counted(*count, noun)))
+            .map(|(count, noun, description)| format!("{} {description}", counted(*count, noun)))
             .collect()
     }
 }
@@ -257,8 +257,8 @@ fn pick<'a>(role: Role, chain: &'a Chain, line: &'a str, members: &Members) -> R
 
 /// Returns the digits of a whole number that is written with a fraction, as pandas writes ids: `12.0`.
 pub(crate) fn whole_number(value: Value<'_>) -> Option<&str> {
-    let (whole, fraction) = (value.kind == Kind::Decimal).then(|| value.text.split_once('.'))??;
-    (whole.len() <= EXACT_DIGITS_MAX && fraction.bytes().all(|digit| digit == b'0')).then_some(whole)
+    let (integer, fraction) = (value.kind == Kind::Decimal).then(|| value.text.split_once('.'))??;
+    (integer.len() <= EXACT_DIGITS_MAX && fraction.bytes().all(|digit| digit == b'0')).then_some(integer)
 }
 
 /// Returns whether `text` is a long number as a spreadsheet shortens it: `1.23457E+17`.

@@ -288,8 +288,8 @@ pub(crate) fn properties(line: &str, members: &Members, taken: [Option<usize>; 3
     let mut properties = String::with_capacity(line.len());
     properties.push('{');
     let mut count = 0;
-    for (place, member) in members.list().iter().enumerate() {
-        if taken.contains(&Some(place)) {
+    for (index, member) in members.list().iter().enumerate() {
+        if taken.contains(&Some(index)) {
             continue;
         }
         if count > 0 {

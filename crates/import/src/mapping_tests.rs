@@ -40,7 +40,7 @@ fn plain() -> Mapping {
 }
 
 #[test]
-fn three_fields_are_taken_out_and_the_rest_stays_as_it_came() {
+fn mapping_extracts_three_fields_and_preserves_the_others() {
     let table = [
         (r#"{"p":"a","t":5,"e":"x"}"#, "a", 5, "x", "{}"),
         (
@@ -75,7 +75,7 @@ fn three_fields_are_taken_out_and_the_rest_stays_as_it_came() {
 }
 
 #[test]
-fn a_field_inside_an_object_stays_in_its_place() {
+fn a_nested_field_stays_in_the_properties() {
     let mut mapping = mapping("user.id", "meta.at", TimeUnit::Rfc3339, "e");
     let line = br#"{"user":{"id":7,"vip":true},"e":"x","meta":{"at":"1970-01-01T00:00:01Z"}}"#;
     let event = mapping.map(line).unwrap();
@@ -178,7 +178,7 @@ fn the_limits_are_exact() {
 }
 
 #[test]
-fn lines_of_a_run_are_mapped_by_what_they_are_and_times_are_kept() {
+fn a_run_maps_each_kind_of_line_and_tracks_event_times() {
     let mut mapping = plain();
     assert_eq!(mapping.map_line(Line::Blank { bytes: 3 }), None);
     let long = mapping.map_line(Line::TooLong { head: b"{", bytes: 9_000_000 });
@@ -194,7 +194,7 @@ fn lines_of_a_run_are_mapped_by_what_they_are_and_times_are_kept() {
 
 #[test]
 #[ignore = "full tier: real data set"]
-fn the_sc2_file_maps_whole_and_loses_nothing() {
+fn the_sc2_file_maps_without_loss() {
     let Some(path) = crate::shared_data("sc2.ndjson.zst") else { return };
     let mut reader = RunReader::new(Source::open(&path, None).unwrap());
     let first = reader.next_run().unwrap().unwrap();
@@ -224,7 +224,7 @@ fn the_sc2_file_maps_whole_and_loses_nothing() {
 
 proptest! {
     #[test]
-    fn an_event_says_what_its_line_says(
+    fn an_event_preserves_the_content_of_its_line(
         player in ".{1,20}", time in EVENT_TIME_MS, event_type in ".{1,20}",
         rest in proptest::collection::btree_map("[f-z]{1,4}|[^pte]{2,3}", "[^\u{0}]{0,9}", 0..9),
     ) {
@@ -246,7 +246,7 @@ proptest! {
     }
 
     #[test]
-    fn any_bytes_are_an_event_or_a_reason(line in proptest::collection::vec(any::<u8>(), 0..60)) {
+    fn arbitrary_bytes_map_to_an_event_or_a_rejection(line in proptest::collection::vec(any::<u8>(), 0..60)) {
         let accepted = plain().map(&line).is_ok();
         prop_assert!(!accepted || serde_json::from_slice::<serde_json::Value>(&line).is_ok());
     }

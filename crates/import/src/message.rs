@@ -66,8 +66,8 @@ impl MessageMapper {
             envelopes: Vec::new(),
             unit: TimeUnitOption::Auto,
             format: TimeFormat::Auto,
-            default_player: FieldPath::known("player_id"),
-            default_types: ["event_type", "type"].map(FieldPath::known),
+            default_player: FieldPath::from_name("player_id"),
+            default_types: ["event_type", "type"].map(FieldPath::from_name),
             constant_type: constant_type.to_owned(),
             members: Members::default(),
         };
@@ -103,7 +103,7 @@ impl MessageMapper {
             VendorOption::None => {}
             VendorOption::Auto => return Err("a product cannot be detected in a stream; name it in `from`".to_owned()),
             VendorOption::Given(vendor) => {
-                let paths = |names: &[&str]| names.iter().map(|name| FieldPath::known(name)).collect();
+                let paths = |names: &[&str]| names.iter().map(|name| FieldPath::from_name(name)).collect();
                 for (fields, names) in
                     mapper.fields.iter_mut().zip(vendor.fields).filter(|(fields, _)| fields.is_empty())
                 {

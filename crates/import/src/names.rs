@@ -55,5 +55,5 @@ pub(crate) fn loose(name: &str) -> String {
 /// Returns the index of the tier in which `name` suggests `role`.
 pub(crate) fn tier(role: Role, name: &str) -> Option<usize> {
     let name = loose(name);
-    tiers(role).iter().position(|tier| tier.iter().any(|known| loose(known) == name))
+    tiers(role).iter().position(|tier| tier.iter().any(|candidate| loose(candidate) == name))
 }

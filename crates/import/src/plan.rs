@@ -44,7 +44,7 @@ pub(crate) struct Chain {
 
 impl Chain {
     fn of(name: &str) -> Self {
-        Self { paths: vec![FieldPath::known(name)], main: 0 }
+        Self { paths: vec![FieldPath::from_name(name)], main: 0 }
     }
 
     pub(crate) fn name(&self) -> &str {
@@ -110,7 +110,7 @@ impl Plan {
         let (event_type, why_type) = planner.choose(Role::Type)?;
         planner.warnings.extend(similar_types(&event_type.values(&sample)));
         let Planner { vendor, warnings, .. } = planner;
-        let resolved = |name: &str| sample.resolve(name).unwrap_or_else(|| FieldPath::known(name));
+        let resolved = |name: &str| sample.resolve(name).unwrap_or_else(|| FieldPath::from_name(name));
         let fields = Fields {
             player: player.name().to_owned(),
             time: time.name().to_owned(),
@@ -198,7 +198,7 @@ impl Planner<'_> {
             let is_own = |name: &str| {
                 self.options.fields.player_field.is_none()
                     && name != "name"
-                    && !vendor.fields[0].iter().any(|known| names::loose(known) == names::loose(name))
+                    && !vendor.fields[0].iter().any(|field| names::loose(field) == names::loose(name))
             };
             vendor.signatures.iter().any(|signature| signature.iter().all(|name| self.sample.has(name)))
                 && Role::ALL.into_iter().all(fits)
@@ -216,7 +216,7 @@ impl Planner<'_> {
         let names = vendor.fields[role as usize];
         let found: Vec<_> = names.iter().map(|name| self.sample.resolve(name)).collect();
         let main = found.iter().position(Option::is_some)?;
-        let paths = found.into_iter().zip(names).map(|(path, name)| path.unwrap_or_else(|| FieldPath::known(name)));
+        let paths = found.into_iter().zip(names).map(|(path, name)| path.unwrap_or_else(|| FieldPath::from_name(name)));
         Some(Chain { paths: paths.collect(), main })
     }
 
@@ -233,7 +233,7 @@ impl Planner<'_> {
     fn choose(&mut self, role: Role) -> Result<(Chain, FieldReason), DetectError> {
         let (sampled, seen) = (self.sample.len(), self.sample.seen.clone());
         let (chain, why) = if let Some(given) = self.options.fields.given(role) {
-            let path = self.sample.resolve(given).or_else(|| (sampled == 0).then(|| FieldPath::known(given)));
+            let path = self.sample.resolve(given).or_else(|| (sampled == 0).then(|| FieldPath::from_name(given)));
             let path = path.ok_or_else(|| DetectError::Absent { role, field: given.to_owned(), sampled, seen })?;
             (Chain::of(path.name()), FieldReason::Given)
         } else {
@@ -309,8 +309,8 @@ impl Planner<'_> {
                 && Role::ALL.into_iter().all(|role| self.options.fields.given(role) != Some(name))
         };
         let mut candidates = Vec::new();
-        for (tier, known) in names::tiers(role).iter().enumerate() {
-            for name in known.iter().flat_map(|known| self.sample.spellings(known)).filter(is_free) {
+        for (tier, tier_names) in names::tiers(role).iter().enumerate() {
+            for name in tier_names.iter().flat_map(|name| self.sample.spellings(name)).filter(is_free) {
                 let chain = self.with_fallbacks(role, name);
                 let lines = self.count_valid(role, &chain);
                 candidates.push((tier, chain, lines));
@@ -341,16 +341,16 @@ impl Planner<'_> {
     }
 
     /// Returns whether two fields disagree in some line. Times are compared to the second.
-    fn differ(&self, role: Role, one: &Chain, other: &Chain) -> bool {
+    fn differ(&self, role: Role, first: &Chain, second: &Chain) -> bool {
         let meaning = |chain: &Chain, found: Option<Found<'_>>| match role {
             Role::Time => Some((times::rough_ms(self.options, chain.name(), found?.value())? / 1000).to_string()),
             _ => Some(time_text(found?.value())?.into_owned()),
         };
-        let mut pairs = self.sample.values(&one.paths[0]).zip(self.sample.values(&other.paths[0]));
+        let mut pairs = self.sample.values(&first.paths[0]).zip(self.sample.values(&second.paths[0]));
         // Anonymous ids complement each other.
-        !(role == Role::Player && one.paths.iter().any(|path| path.name() == other.name()) && one.name() != "name")
+        !(role == Role::Player && first.paths.iter().any(|path| path.name() == second.name()) && first.name() != "name")
             && pairs.any(|(left, right)| {
-                meaning(one, left).zip(meaning(other, right)).is_some_and(|(left, right)| left != right)
+                meaning(first, left).zip(meaning(second, right)).is_some_and(|(left, right)| left != right)
             })
     }
 }

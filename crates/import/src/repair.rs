@@ -61,7 +61,7 @@ pub(crate) fn string_length(text: &str) -> usize {
 /// Returns whether `word` spells NaN or an infinity.
 pub(crate) fn is_non_finite(word: &str) -> bool {
     let word = word.strip_prefix(['+', '-']).unwrap_or(word);
-    ["nan", "inf", "infinity", "∞"].iter().any(|known| word.eq_ignore_ascii_case(known))
+    ["nan", "inf", "infinity", "∞"].iter().any(|literal| word.eq_ignore_ascii_case(literal))
 }
 
 /// Returns whether a line is the first one of a JSON document that has one event per line.

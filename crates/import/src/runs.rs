@@ -153,7 +153,7 @@ impl RunBuilder {
 
     fn push(&mut self, number: u64, line: Line<'_>) {
         let start = self.text.len() as u32;
-        let (kind, kept): (SpanKind, &[u8]) = match line {
+        let (kind, stored): (SpanKind, &[u8]) = match line {
             Line::Text(text) => (SpanKind::Text, text),
             Line::Blank { .. } => (SpanKind::Blank, &[]),
             Line::TooLong { head, .. } => (SpanKind::TooLong, head),
@@ -162,7 +162,7 @@ impl RunBuilder {
                 (SpanKind::Invalid(reason.len()), text)
             }
         };
-        self.text.extend_from_slice(kept);
+        self.text.extend_from_slice(stored);
         self.bytes += line.bytes();
         self.spans.push(Span { start, end: self.text.len() as u32, kind, number, bytes: line.bytes() });
     }
@@ -232,16 +232,16 @@ impl RunReader {
                 return Ok(self.last_run());
             };
             if !self.growing.fits(line.bytes()) {
-                let room = self.growing.text.len() + SLACK_BYTES;
-                let whole = std::mem::replace(&mut self.growing, RunBuilder::with_capacity_hint(room));
+                let capacity = self.growing.text.len() + SLACK_BYTES;
+                let full = std::mem::replace(&mut self.growing, RunBuilder::with_capacity_hint(capacity));
                 self.growing.push(number, line);
-                return Ok(Some(self.emit_run(whole)));
+                return Ok(Some(self.emit_run(full)));
             }
             self.growing.push(number, line);
             if self.growing.spans.len() == RUN_LINES_MAX && !self.source.is_torn() {
-                let room = self.growing.text.len() + SLACK_BYTES;
-                let whole = std::mem::replace(&mut self.growing, RunBuilder::with_capacity_hint(room));
-                return Ok(Some(self.emit_run(whole)));
+                let capacity = self.growing.text.len() + SLACK_BYTES;
+                let full = std::mem::replace(&mut self.growing, RunBuilder::with_capacity_hint(capacity));
+                return Ok(Some(self.emit_run(full)));
             }
         }
     }
@@ -299,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn a_run_is_cut_where_its_bytes_would_exceed_the_limit() {
+    fn a_run_ends_before_it_exceeds_the_byte_limit() {
         let line = |length: usize| [&vec![b'x'; length][..], b"\n"].concat();
         let half = (RUN_BYTES_MAX / 4) as usize;
         let exact = line(half).repeat(4);
@@ -317,11 +317,11 @@ mod tests {
     }
 
     #[test]
-    fn the_run_that_a_damage_cuts_is_not_given_out() {
+    fn a_run_interrupted_by_corruption_is_not_returned() {
         let content: Vec<u8> = (0..50_000)
             .flat_map(|n: u32| format!("{{\"n\":{}}}\n", n.wrapping_mul(2_654_435_761)).into_bytes())
             .collect();
-        let whole = runs(content.clone());
+        let complete = runs(content.clone());
         let packed = zstd::encode_all(&content[..], 1).unwrap();
         let mut reader = reader(packed[..packed.len() * 2 / 3].to_vec());
         let mut given = Vec::new();
@@ -333,13 +333,13 @@ mod tests {
         };
         let SourceError::Corrupt { line_last, .. } = error else { panic!("{error}") };
         assert!(given.len() > 5 && given.len() as u64 == line_last / 1000, "{} runs, {line_last} lines", given.len());
-        assert_eq!(shape(&given), shape(&whole)[..given.len()]);
+        assert_eq!(shape(&given), shape(&complete)[..given.len()]);
         assert!(reader.next_run().unwrap().is_none());
     }
 
     #[test]
     #[ignore = "full tier: real data set"]
-    fn the_sc2_file_has_its_runs() {
+    fn the_sc2_file_splits_into_the_expected_runs() {
         let Some(path) = crate::shared_data("sc2.ndjson.zst") else { return };
         let mut reader = RunReader::new(Source::open(&path, None).unwrap());
         let (mut runs, mut lines) = (0, 0);
@@ -354,9 +354,9 @@ mod tests {
 
     proptest! {
         #[test]
-        fn growing_a_file_changes_no_run_but_the_one_that_may(
+        fn appending_to_a_file_changes_only_its_open_run(
             lines in proptest::collection::vec(prop_oneof![8 => 0_usize..30, 1 => Just(400_000)], 1..2500),
-            kept in 0.0_f64..1.0,
+            fraction in 0.0_f64..1.0,
         ) {
             let mut content: Vec<u8> = Vec::new();
             for (index, length) in lines.iter().take(2500).enumerate() {
@@ -365,16 +365,16 @@ mod tests {
                 content.extend(std::iter::repeat_n(b'a' + (index % 26) as u8, length));
                 content.push(b'\n');
             }
-            let cut = (content.len() as f64 * kept) as usize;
-            let (whole, early) = (runs(content.clone()), runs(content[..cut].to_vec()));
-            for (early, late) in early.iter().zip(&whole) {
+            let prefix_len = (content.len() as f64 * fraction) as usize;
+            let (complete, early) = (runs(content.clone()), runs(content[..prefix_len].to_vec()));
+            for (early, late) in early.iter().zip(&complete) {
                 prop_assert_eq!(early.line_first(), late.line_first());
                 if !early.may_grow() {
                     prop_assert!(early.lines().eq(late.lines()));
                 }
             }
             prop_assert!(early.iter().rev().skip(1).all(|run| !run.may_grow()));
-            let total: u64 = whole.iter().map(Run::bytes).sum();
+            let total: u64 = complete.iter().map(Run::bytes).sum();
             prop_assert_eq!(total, (content.len() - lines.len()) as u64);
         }
     }

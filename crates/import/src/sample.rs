@@ -60,11 +60,11 @@ impl Sample {
 
     /// Returns the input's own spelling of `name`, which is `name` itself if that occurs.
     pub(crate) fn resolve(&self, name: &str) -> Option<FieldPath> {
-        let exact = FieldPath::known(name);
+        let exact = FieldPath::from_name(name);
         if self.values(&exact).any(|found| found.is_some()) {
             return Some(exact);
         }
-        self.spellings(name).first().map(|path| FieldPath::known(path))
+        self.spellings(name).first().map(|path| FieldPath::from_name(path))
     }
 
     /// Returns whether `name` occurs as it is, or as a table would spell it: in lowercase, or with `_` for a dot.

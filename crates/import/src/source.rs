@@ -218,9 +218,9 @@ impl Source {
             return Source::from_reader(&name, Box::new(file), None, source_name);
         }
         let read = |source| SourceError::Read { name: name.clone(), line_last: 0, source };
-        let damage = find_corruption(&mut file).map_err(read)?;
+        let corruption = find_corruption(&mut file).map_err(read)?;
         file.rewind().map_err(read)?;
-        Source::before(damage, &name, Box::new(file), Some(metadata.len()), source_name)
+        Source::before(corruption, &name, Box::new(file), Some(metadata.len()), source_name)
     }
 
     /// Creates a source that reads from `input`. `name` is used in errors and in the identity.
@@ -236,9 +236,9 @@ impl Source {
         Source::before(None, name, input, total_bytes, source_name)
     }
 
-    /// Creates a source that stops before the known corruption `damage`, if any.
+    /// Creates a source that stops before `corruption`, if any.
     fn before(
-        damage: Option<Corruption>,
+        corruption: Option<Corruption>,
         name: &str,
         input: Box<dyn Read + Send>,
         total_bytes: Option<u64>,
@@ -251,13 +251,13 @@ impl Source {
         }
         let mut decoded =
             Decoded::new(input).map_err(|source| SourceError::Read { name: name.to_owned(), line_last: 0, source })?;
-        if let Some(damage) = damage {
-            if source_name.is_none() && damage.sure_bytes < PREFIX_BYTES_MAX as u64 {
+        if let Some(corruption) = corruption {
+            if source_name.is_none() && corruption.sure_bytes < PREFIX_BYTES_MAX as u64 {
                 let (name, compression) = (name.to_owned(), decoded.compression);
-                let Corruption { sure_bytes, error } = damage;
+                let Corruption { sure_bytes, error } = corruption;
                 return Err(SourceError::CorruptPrefix { name, compression, sure_bytes, source: error });
             }
-            decoded.end_before(damage);
+            decoded.end_before(corruption);
         }
         let (prefix, failure) = read_prefix(&mut decoded);
         Ok(Source {
@@ -401,21 +401,21 @@ impl Source {
         // The unread part is at most one partial line, so moving it is cheap.
         self.buffer.copy_within(self.unread.clone(), 0);
         self.unread = 0..self.unread.len();
-        let room = self.unread.end..self.unread.end + CHUNK_BYTES;
-        if self.buffer.len() < room.end {
-            self.buffer.resize(room.end, 0);
+        let target = self.unread.end..self.unread.end + CHUNK_BYTES;
+        if self.buffer.len() < target.end {
+            self.buffer.resize(target.end, 0);
         }
-        let room = &mut self.buffer[room];
-        let kept = &self.prefix[self.prefix_taken..];
-        let count = if !kept.is_empty() {
-            let count = kept.len().min(room.len());
-            room[..count].copy_from_slice(&kept[..count]);
+        let target = &mut self.buffer[target];
+        let prefix = &self.prefix[self.prefix_taken..];
+        let count = if !prefix.is_empty() {
+            let count = prefix.len().min(target.len());
+            target[..count].copy_from_slice(&prefix[..count]);
             self.prefix_taken += count;
             count
         } else {
             let read = match self.failure.take() {
                 Some(error) => Err(error),
-                None => self.decoded.read(room),
+                None => self.decoded.read(target),
             };
             read.map_err(|error| self.fail(error))?
         };
@@ -437,13 +437,13 @@ impl Source {
 
 /// Reads the decompressed bytes after any UTF-8 byte order mark, instead of lines.
 impl Read for Source {
-    fn read(&mut self, room: &mut [u8]) -> io::Result<usize> {
-        let count = (&self.prefix[self.prefix_taken..]).read(room)?;
+    fn read(&mut self, target: &mut [u8]) -> io::Result<usize> {
+        let count = (&self.prefix[self.prefix_taken..]).read(target)?;
         self.prefix_taken += count;
-        if count > 0 || room.is_empty() {
+        if count > 0 || target.is_empty() {
             return Ok(count);
         }
-        self.failure.take().map_or_else(|| self.decoded.read(room), Err).map_err(|error| match self.fail(error) {
+        self.failure.take().map_or_else(|| self.decoded.read(target), Err).map_err(|error| match self.fail(error) {
             SourceError::Corrupt { compression, source, .. } => {
                 io::Error::other(format!("the file is corrupt: {compression} error: {source}"))
             }

@@ -34,9 +34,9 @@ struct ChunkedReader {
 }
 
 impl Read for ChunkedReader {
-    fn read(&mut self, room: &mut [u8]) -> io::Result<usize> {
-        let piece = self.piece.min(room.len());
-        match self.content.read(&mut room[..piece])? {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let piece = self.piece.min(buffer.len());
+        match self.content.read(&mut buffer[..piece])? {
             0 => self.failure.take().map_or(Ok(0), Err),
             count => Ok(count),
         }
@@ -118,7 +118,7 @@ fn line_ends_blank_lines_and_the_byte_order_mark() {
 }
 
 #[test]
-fn a_line_above_the_limit_is_skipped_with_its_length_and_the_next_one_is_whole() {
+fn an_oversized_line_is_skipped_and_the_next_line_is_intact() {
     for (length, long) in
         [(LINE_BYTES_MAX, false), (LINE_BYTES_MAX + 1, true), (LINE_BYTES_MAX + 2, true), (5 << 20, true)]
     {
@@ -151,7 +151,7 @@ fn a_line_above_the_limit_is_skipped_with_its_length_and_the_next_one_is_whole()
 #[test]
 fn members_and_frames_are_read_to_their_end() {
     let (first, second) = (numbered(30_000), numbered(40_000));
-    let whole = model(&[first.clone(), second.clone()].concat());
+    let expected = model(&[first.clone(), second.clone()].concat());
     let skippable = [&[0x50, 0x2a, 0x4d, 0x18, 3, 0, 0, 0][..], b"abc"].concat();
     let packed = [
         (Compression::Plain, [first.clone(), second.clone()].concat()),
@@ -168,45 +168,45 @@ fn members_and_frames_are_read_to_their_end() {
         let meter = source.meter();
         let (lines, ended, error) = read_all(source);
         assert!(error.is_none(), "{error:?}");
-        assert!(lines == whole && ended == End::AfterLineEnd);
+        assert!(lines == expected && ended == End::AfterLineEnd);
         assert_eq!(meter.bytes_read(), length);
     }
 }
 
 #[test]
-fn a_cut_at_any_byte_is_told_after_the_whole_lines_before_it() {
+fn truncation_at_any_byte_is_reported_after_the_complete_lines() {
     let content = numbered(300);
-    let whole = model(&content);
+    let expected = model(&content);
     for (compression, packed) in [(Compression::Gzip, gzip(&content)), (Compression::Zstd, zstd_with_sum(&content))] {
-        for cut in 4..packed.len() {
-            let (lines, ended, error) = read_all(source(packed[..cut].to_vec(), 1 << 16));
-            assert!(whole.starts_with(&lines), "{compression} cut at {cut}");
+        for length in 4..packed.len() {
+            let (lines, ended, error) = read_all(source(packed[..length].to_vec(), 1 << 16));
+            assert!(expected.starts_with(&lines), "{compression} cut at {length}");
             match error {
-                Some(SourceError::Corrupt { name, compression: told, line_last, .. }) => {
-                    assert_eq!((name.as_str(), told), ("e.ndjson", compression));
+                Some(SourceError::Corrupt { name, compression: reported, line_last, .. }) => {
+                    assert_eq!((name.as_str(), reported), ("e.ndjson", compression));
                     assert_eq!((line_last, ended), (lines.len() as u64, End::Failed));
                 }
-                other => panic!("{compression} cut at {cut}: {other:?}"),
+                other => panic!("{compression} cut at {length}: {other:?}"),
             }
         }
     }
 }
 
 #[test]
-fn lines_long_before_a_cut_are_given_out() {
+fn lines_well_before_a_truncation_are_returned() {
     let content = numbered(200_000);
-    let whole = model(&content);
+    let expected = model(&content);
     for packed in [gzip(&content), zstd_with_sum(&content)] {
-        let cut = packed.len() * 3 / 4;
-        let (lines, _, error) = read_all(source(packed[..cut].to_vec(), 1 << 16));
-        assert!(whole.starts_with(&lines) && lines.len() > 100_000, "{} lines", lines.len());
+        let length = packed.len() * 3 / 4;
+        let (lines, _, error) = read_all(source(packed[..length].to_vec(), 1 << 16));
+        assert!(expected.starts_with(&lines) && lines.len() > 100_000, "{} lines", lines.len());
         let message = error.unwrap().to_string();
         assert!(message.starts_with(&format!("e.ndjson is corrupt after line {}: ", lines.len())), "{message}");
     }
 }
 
 #[test]
-fn a_flipped_bit_or_garbage_behind_the_end_is_damage() {
+fn a_flipped_bit_or_trailing_garbage_is_corruption() {
     let content = numbered(20_000);
     for packed in [gzip(&content), zstd_with_sum(&content)] {
         let mut flipped = packed.clone();
@@ -222,11 +222,11 @@ fn a_flipped_bit_or_garbage_behind_the_end_is_damage() {
 }
 
 #[test]
-fn a_file_that_breaks_off_is_no_damage() {
+fn a_read_error_is_not_reported_as_corruption() {
     for content in [b"a\nb\nc".to_vec(), gzip(b"a\nb\nc")] {
-        let cut = content.len() - 1;
+        let length = content.len() - 1;
         let pieces = ChunkedReader {
-            content: io::Cursor::new(content[..cut].to_vec()),
+            content: io::Cursor::new(content[..length].to_vec()),
             piece: 5,
             failure: Some(io::Error::other("gone")),
         };
@@ -254,7 +254,7 @@ fn keys_and_names_are_checked_before_anything_is_read() {
 
 #[test]
 #[ignore = "full tier: real data set"]
-fn the_sc2_file_has_its_lines() {
+fn the_sc2_file_has_the_expected_lines() {
     let Some(path) = crate::shared_data("sc2.ndjson.zst") else { return };
     let mut source = Source::open(&path, None).unwrap();
     while let Some(line) = source.next_line().unwrap() {
@@ -266,7 +266,7 @@ fn the_sc2_file_has_its_lines() {
 
 proptest! {
     #[test]
-    fn lines_do_not_depend_on_the_pieces(
+    fn lines_do_not_depend_on_read_sizes(
         content in proptest::collection::vec(prop_oneof![Just(b'\n'), Just(b'\r'), Just(b' '), any::<u8>()], 0..400),
         piece in 1_usize..50,
     ) {

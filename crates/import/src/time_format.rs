@@ -149,7 +149,7 @@ fn offset_ms(zone: &str) -> Option<i64> {
 
 /// Returns whether a valid time has a nonzero part below one millisecond.
 pub(crate) fn is_finer_than_ms(text: &str, unit: TimeUnit) -> bool {
-    let places = match unit {
+    let digits = match unit {
         TimeUnit::Rfc3339 => {
             return text.rsplit_once(['.', ',']).is_some_and(|(before, fraction)| {
                 before.contains([':', 'T'])
@@ -161,7 +161,7 @@ pub(crate) fn is_finer_than_ms(text: &str, unit: TimeUnit) -> bool {
         TimeUnit::Nanoseconds => 6,
     };
     if text.bytes().all(|byte| byte.is_ascii_digit()) {
-        return text.bytes().rev().take(places).any(|digit| digit != b'0');
+        return text.bytes().rev().take(digits).any(|digit| digit != b'0');
     }
     // Parsing rounds down, so a number and its negation disagree exactly if digits were dropped.
     unit.milliseconds(&format!("-{text}")).is_some_and(|negated| negated.checked_neg() != unit.milliseconds(text))

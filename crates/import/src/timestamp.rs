@@ -155,12 +155,13 @@ fn decimal(text: &str, shift: i32) -> Option<i64> {
         Some((mantissa, exponent)) => (mantissa, exponent_of(exponent)?),
         None => (rest, 0),
     };
-    let (whole, fraction) = mantissa.split_once('.').map_or((mantissa, None), |(whole, part)| (whole, Some(part)));
-    if whole.is_empty() || fraction == Some("") {
+    let (integer, fraction) =
+        mantissa.split_once('.').map_or((mantissa, None), |(integer, part)| (integer, Some(part)));
+    if integer.is_empty() || fraction == Some("") {
         return None;
     }
     let (mut number, mut digits, mut power) = (0_i128, 0, exponent.saturating_add(shift));
-    for (text, places) in [(whole, 0), (fraction.unwrap_or(""), 1)] {
+    for (text, decimals) in [(integer, 0), (fraction.unwrap_or(""), 1)] {
         for byte in text.bytes() {
             if !byte.is_ascii_digit() {
                 return None;
@@ -168,9 +169,9 @@ fn decimal(text: &str, shift: i32) -> Option<i64> {
             if digits < DIGITS_MAX {
                 number = number * 10 + i128::from(byte - b'0');
                 digits += u32::from(number > 0);
-                power = power.saturating_sub(places);
+                power = power.saturating_sub(decimals);
             } else {
-                power = power.saturating_add(1 - places);
+                power = power.saturating_add(1 - decimals);
             }
         }
     }
@@ -249,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn texts_are_read_as_rfc_3339_says_and_a_little_wider() {
+    fn text_times_accept_rfc_3339_and_common_variants() {
         let table = [
             ("1970-01-01T00:00:00Z", Some(0)),
             ("2019-01-02T03:04:05.123Z", Some(1_546_398_245_123)),
@@ -349,7 +350,7 @@ mod tests {
     }
 
     #[test]
-    fn units_are_told_by_suffix_and_magnitude() {
+    fn units_are_detected_from_suffix_and_magnitude() {
         let names = [
             ("ts_ms", Some("ms")),
             ("event_time_us", Some("us")),
@@ -383,7 +384,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn an_instant_reads_back_at_any_offset(instant in EVENT_TIME_MS, offset in -23 * 60_i64..=23 * 60) {
+        fn an_instant_round_trips_at_any_utc_offset(instant in EVENT_TIME_MS, offset in -23 * 60_i64..=23 * 60) {
             // Compute the local date independently, by stepping through the calendar.
             let local = instant + offset * 60_000;
             let (mut day, in_day) = (local.div_euclid(DAY_MS), local.rem_euclid(DAY_MS));
@@ -414,16 +415,16 @@ mod tests {
         }
 
         #[test]
-        fn decimals_agree_with_integers(number in any::<i64>(), places in 0_usize..12) {
+        fn decimals_agree_with_integers(number in any::<i64>(), decimals in 0_usize..12) {
             // The value is number / 10^places seconds, rounded down to milliseconds.
             let (sign, size) = (if number < 0 { "-" } else { "" }, number.unsigned_abs());
-            let text = if places == 0 {
+            let text = if decimals == 0 {
                 format!("{sign}{size}")
             } else {
-                let unit = 10_u64.pow(places as u32);
-                format!("{sign}{}.{:0places$}", size / unit, size % unit)
+                let unit = 10_u64.pow(decimals as u32);
+                format!("{sign}{}.{:0decimals$}", size / unit, size % unit)
             };
-            let exact = (i128::from(number) * 1000).div_euclid(10_i128.pow(places as u32));
+            let exact = (i128::from(number) * 1000).div_euclid(10_i128.pow(decimals as u32));
             let expected = exact.clamp(i128::from(i64::MIN), i128::from(i64::MAX)) as i64;
             prop_assert_eq!(TimeUnit::Seconds.milliseconds(&text), Some(expected), "{}", text);
         }

@@ -49,13 +49,13 @@ pub(super) struct Corruption {
 pub(super) fn find_corruption<R: Read + Seek>(file: R) -> io::Result<Option<Corruption>> {
     let mut packed = BufReader::with_capacity(READ_BYTES, file);
     let compression = Compression::of(packed.fill_buf()?);
-    let mut room = vec![0; DECODE_BUFFER_BYTES];
+    let mut buffer = vec![0; DECODE_BUFFER_BYTES];
     let mut valid_bytes = 0;
     while compression != Compression::Plain && !packed.fill_buf()?.is_empty() {
         let start = packed.stream_position()?;
         let (bytes, ended) = match compression {
-            Compression::Zstd => decode(Decoder::with_buffer(&mut packed)?.single_frame(), &mut room),
-            Compression::Gzip | Compression::Plain => decode(GzDecoder::new(&mut packed), &mut room),
+            Compression::Zstd => decode(Decoder::with_buffer(&mut packed)?.single_frame(), &mut buffer),
+            Compression::Gzip | Compression::Plain => decode(GzDecoder::new(&mut packed), &mut buffer),
         };
         let Err(error) = ended else {
             valid_bytes += bytes;
@@ -76,10 +76,10 @@ pub(super) fn find_corruption<R: Read + Seek>(file: R) -> io::Result<Option<Corr
 }
 
 /// Decodes one frame or member. Returns the number of decompressed bytes and the outcome.
-fn decode(mut frame: impl Read, room: &mut [u8]) -> (u64, io::Result<()>) {
+fn decode(mut frame: impl Read, buffer: &mut [u8]) -> (u64, io::Result<()>) {
     let mut bytes = 0;
     loop {
-        match frame.read(room) {
+        match frame.read(buffer) {
             Ok(0) => return (bytes, Ok(())),
             Ok(count) => bytes += count as u64,
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}

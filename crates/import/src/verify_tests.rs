@@ -32,7 +32,7 @@ fn zstd_frame(text: &[u8]) -> Vec<u8> {
     encoder.finish().unwrap()
 }
 
-fn damage(packed: &[u8]) -> Option<Corruption> {
+fn corruption(packed: &[u8]) -> Option<Corruption> {
     find_corruption(Cursor::new(packed)).unwrap()
 }
 
@@ -45,13 +45,13 @@ fn flip(packed: &[u8], bit: usize) -> Vec<u8> {
 /// Flips the first bit from byte `from` onwards whose change only the checksum detects.
 fn flip_unnoticed(packed: &[u8], from: usize) -> Vec<u8> {
     let unnoticed =
-        |flipped: &Vec<u8>| damage(flipped).is_some_and(|found| found.error.to_string().contains("checksum"));
+        |flipped: &Vec<u8>| corruption(flipped).is_some_and(|found| found.error.to_string().contains("checksum"));
     let mut all = (from * 8..packed.len() * 8).map(|bit| flip(packed, bit));
     all.find(unnoticed).expect("a bit that only a checksum shows")
 }
 
 #[test]
-fn a_whole_file_has_no_damage() {
+fn an_intact_file_has_no_corruption() {
     let text = lines(20_000);
     let skippable = [&[0x50, 0x2a, 0x4d, 0x18, 3, 0, 0, 0][..], b"abc"].concat();
     let files = [
@@ -61,45 +61,45 @@ fn a_whole_file_has_no_damage() {
         [skippable, zstd_frame(&text), zstd_frame(b""), zstd_frame(&text)].concat(),
     ];
     for file in files {
-        assert!(damage(&file).is_none());
+        assert!(corruption(&file).is_none());
     }
 }
 
 #[test]
-fn a_wrong_sum_leaves_the_frames_before_it_sure_and_a_cut_all_that_was_decoded() {
+fn a_bad_checksum_discards_its_frame_and_truncation_keeps_decoded_bytes() {
     let (first, second) = (lines(30_000), lines(40_000));
     for (first_packed, second_packed) in [(gzip(&first), gzip(&second)), (zstd_frame(&first), zstd_frame(&second))] {
-        let whole = [&first_packed[..], &second_packed].concat();
+        let intact = [&first_packed[..], &second_packed].concat();
         let within = |found: Option<Corruption>| found.expect("a damage").sure_bytes;
-        assert_eq!(within(damage(&flip_unnoticed(&whole, first_packed.len() / 2))), 0);
+        assert_eq!(within(corruption(&flip_unnoticed(&intact, first_packed.len() / 2))), 0);
         let middle = first_packed.len() + second_packed.len() / 2;
-        assert_eq!(within(damage(&flip_unnoticed(&whole, middle))), first.len() as u64);
-        let garbage = [&whole[..], b"garbage"].concat();
-        assert_eq!(within(damage(&garbage)), (first.len() + second.len()) as u64);
-        let cut = within(damage(&whole[..middle]));
-        assert!(cut > (first.len() + second.len() / 4) as u64, "{cut} bytes are sure");
+        assert_eq!(within(corruption(&flip_unnoticed(&intact, middle))), first.len() as u64);
+        let garbage = [&intact[..], b"garbage"].concat();
+        assert_eq!(within(corruption(&garbage)), (first.len() + second.len()) as u64);
+        let before_truncation = within(corruption(&intact[..middle]));
+        assert!(before_truncation > (first.len() + second.len() / 4) as u64, "{before_truncation} bytes are sure");
     }
 }
 
 #[test]
-fn no_flipped_bit_makes_wrong_text_sure() {
+fn a_flipped_bit_never_yields_wrong_verified_bytes() {
     let text = lines(50_000);
     let packed = zstd_frame(&text);
     let mut some_is_sure = false;
     for bit in (packed.len() * 2..packed.len() * 8).step_by(packed.len() / 50) {
         let flipped = flip(&packed, bit);
         // If no corruption is found, the flipped bit decodes to the same text.
-        let found = damage(&flipped);
+        let found = corruption(&flipped);
         let mut decoded = Decoded::new(Box::new(Cursor::new(flipped))).unwrap();
         if let Some(found) = found {
             some_is_sure |= found.sure_bytes > 0;
             decoded.end_before(found);
         }
-        let (mut sure, mut room) = (Vec::new(), vec![0; 100_000]);
-        while let Ok(count) = decoded.read(&mut room)
+        let (mut sure, mut buffer) = (Vec::new(), vec![0; 100_000]);
+        while let Ok(count) = decoded.read(&mut buffer)
             && count > 0
         {
-            sure.extend_from_slice(&room[..count]);
+            sure.extend_from_slice(&buffer[..count]);
         }
         assert!(text.starts_with(&sure), "with bit {bit} flipped {} bytes are not as written", sure.len());
     }
@@ -107,7 +107,7 @@ fn no_flipped_bit_makes_wrong_text_sure() {
 }
 
 #[test]
-fn lines_before_the_damaged_frame_are_given_out_and_nothing_of_a_file_that_is_not_sure_of_its_first_mib() {
+fn lines_before_a_corrupt_frame_are_returned_only_if_the_first_mib_is_intact() {
     let dir = tempfile::tempdir().unwrap();
     let (first, second) = (lines(30_000), lines(40_000));
     assert!(first.len() > PREFIX_BYTES_MAX);
@@ -115,8 +115,8 @@ fn lines_before_the_damaged_frame_are_given_out_and_nothing_of_a_file_that_is_no
     for (name, packed) in [("e.gz", members), ("e.zst", frames)] {
         let path = dir.path().join(name);
         let [first_packed, second_packed] = &packed;
-        let behind = first_packed.len() + second_packed.len() / 2;
-        std::fs::write(&path, flip_unnoticed(&packed.concat(), behind)).unwrap();
+        let offset = first_packed.len() + second_packed.len() / 2;
+        std::fs::write(&path, flip_unnoticed(&packed.concat(), offset)).unwrap();
         let mut source = Source::open(&path, None).unwrap();
         let error = loop {
             match source.next_line() {
@@ -130,8 +130,8 @@ fn lines_before_the_damaged_frame_are_given_out_and_nothing_of_a_file_that_is_no
         std::fs::write(&path, flip_unnoticed(&packed.concat(), first_packed.len() / 2)).unwrap();
         let error = Source::open(&path, None).err().expect("a damage");
         assert!(matches!(&error, SourceError::CorruptPrefix { sure_bytes: 0, .. }), "{error}");
-        let cut = &first_packed[..first_packed.len() / 4];
-        std::fs::write(&path, cut).unwrap();
+        let truncated = &first_packed[..first_packed.len() / 4];
+        std::fs::write(&path, truncated).unwrap();
         let error = Source::open(&path, None).err().expect("a damage");
         assert!(matches!(&error, SourceError::CorruptPrefix { sure_bytes, .. } if *sure_bytes > 0), "{error}");
         // A `--source` name does not depend on the content, so the intact lines can be imported.

@@ -34,8 +34,8 @@ impl BudgetItem {
 /// The maximum for one component and for the total.
 const BYTES_MAX: u64 = 1_024 * GIB;
 
-/// Computes each component's limit from the optional total `whole` and the individually configured limits.
-pub(super) fn divide(whole: Option<u64>, storage: &StorageFile, query: &QueryFile) -> Result<Memory, ConfigError> {
+/// Computes each component's limit from the optional `total` and the individually configured limits.
+pub(super) fn divide(total: Option<u64>, storage: &StorageFile, query: &QueryFile) -> Result<Memory, ConfigError> {
     let default = Memory::default();
     let part = |field, set, least, usual: usize| BudgetItem { field, set, least, usual: usual as u64 };
     let parts = [
@@ -53,11 +53,11 @@ pub(super) fn divide(whole: Option<u64>, storage: &StorageFile, query: &QueryFil
     }
     let needed: u64 = parts.iter().map(BudgetItem::needs).sum();
     let shares: u64 = parts.iter().map(BudgetItem::share).sum();
-    let left = match whole {
+    let left = match total {
         None => shares,
-        Some(whole) => {
-            within("memory_bytes", Some(whole), whole, MIB, BYTES_MAX)?;
-            whole.checked_sub(needed).ok_or(ConfigError::Memory { whole, needed })?
+        Some(total) => {
+            within("memory_bytes", Some(total), total, MIB, BYTES_MAX)?;
+            total.checked_sub(needed).ok_or(ConfigError::Memory { total, needed })?
         }
     };
     let bytes = parts.map(|part| {
@@ -84,7 +84,7 @@ mod tests {
     };
 
     /// Returns the sum of all components' limits.
-    fn whole(memory: &Memory) -> usize {
+    fn total_bytes(memory: &Memory) -> usize {
         let Memory {
             memtables,
             block_cache,
@@ -100,30 +100,30 @@ mod tests {
             .sum()
     }
 
-    fn memory(whole_mib: Option<u64>, storage: &StorageFile) -> Result<Memory, ConfigError> {
-        divide(whole_mib.map(|mib| mib * MIB), storage, &QueryFile::default())
+    fn memory(total_mib: Option<u64>, storage: &StorageFile) -> Result<Memory, ConfigError> {
+        divide(total_mib.map(|mib| mib * MIB), storage, &QueryFile::default())
     }
 
     #[test]
-    fn parts_share_what_those_that_are_set_leave() {
+    fn unconfigured_components_share_the_remaining_memory() {
         let none = StorageFile::default();
         assert_eq!(memory(None, &none).expect("valid"), USUAL);
         assert_eq!(memory(Some(1_280), &none).expect("valid"), USUAL, "the total equals the sum of the defaults");
         let pages = StorageFile { page_cache_bytes: Some(0), memtable_bytes: Some(GIB), ..StorageFile::default() };
         let set = Memory { memtables: 1 << 30, segment_pages: 0, ..USUAL };
         assert_eq!(memory(None, &pages).expect("valid"), set, "the other components keep their defaults");
-        for whole_mib in [50, 51, 500, 1_280, 3_000, 64 * 1_024] {
-            let found = memory(Some(whole_mib), &none).expect("valid");
-            let left = (whole_mib << 20) - whole(&found) as u64;
-            assert!(left < 8, "{left} bytes of {whole_mib} MiB are unassigned: {found:?}");
+        for total_mib in [50, 51, 500, 1_280, 3_000, 64 * 1_024] {
+            let found = memory(Some(total_mib), &none).expect("valid");
+            let left = (total_mib << 20) - total_bytes(&found) as u64;
+            assert!(left < 8, "{left} bytes of {total_mib} MiB are unassigned: {found:?}");
         }
         let found = memory(Some(1_500), &pages).expect("valid");
-        assert_eq!((found.memtables, found.segment_pages, (1_500 << 20) - whole(&found) < 8), (1 << 30, 0, true));
+        assert_eq!((found.memtables, found.segment_pages, (1_500 << 20) - total_bytes(&found) < 8), (1 << 30, 0, true));
         assert!(found.queries < USUAL.queries && found.queries > found.block_cache, "{found:?}");
     }
 
     #[test]
-    fn parts_that_take_more_than_the_whole_are_refused() {
+    fn component_limits_above_the_total_are_rejected() {
         let large = StorageFile { block_cache_bytes: Some(GIB), ..StorageFile::default() };
         let error = memory(Some(1_000), &large).expect_err("invalid").to_string();
         assert!(error.contains("memory_bytes is 1048576000") && error.contains("at least 1125122048"), "{error}");

@@ -28,12 +28,12 @@ pub(super) fn remove(text: &str, secrets: &[String]) -> String {
         // Chat services put the token of a webhook into its path.
         let scheme = before.rsplit(|c: char| !c.is_ascii_alphabetic()).next().unwrap_or_default();
         let is_http = scheme.eq_ignore_ascii_case("http") || scheme.eq_ignore_ascii_case("https");
-        let kept = match is_http {
+        let visible = match is_http {
             true => usize::from(path.starts_with('/')),
             false => path.find(['?', '#']).unwrap_or(path.len()),
         };
         let host = authority.rsplit('@').next().unwrap_or_default();
-        out.extend([before, "://", host, &path[..kept], if kept < path.len() { "***" } else { "" }]);
+        out.extend([before, "://", host, &path[..visible], if visible < path.len() { "***" } else { "" }]);
         rest = tail;
     }
     out + rest

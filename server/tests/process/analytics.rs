@@ -25,18 +25,18 @@ fn galoo(server: &Server, arguments: &[&str]) -> String {
     String::from_utf8(output.stdout).expect("UTF-8")
 }
 
-fn ask(server: &Server, sql: &str) -> Vec<Row> {
+fn query(server: &Server, sql: &str) -> Vec<Row> {
     support::psql(server.pg().port(), "g", sql).unwrap_or_else(|error| panic!("{sql}: {error}"))
 }
 
 /// Runs a query and returns its cells, with nulls as empty strings.
 fn cells(server: &Server, sql: &str) -> Vec<Vec<String>> {
-    ask(server, sql).into_iter().map(|row| row.into_iter().map(Option::unwrap_or_default).collect()).collect()
+    query(server, sql).into_iter().map(|row| row.into_iter().map(Option::unwrap_or_default).collect()).collect()
 }
 
 fn refused(server: &Server, sql: &str, words: &[&str]) {
-    let said = support::psql(server.pg().port(), "g", sql).expect_err(sql);
-    assert!(words.iter().all(|word| said.contains(word)), "{sql}: {said}");
+    let stderr = support::psql(server.pg().port(), "g", sql).expect_err(sql);
+    assert!(words.iter().all(|word| stderr.contains(word)), "{sql}: {stderr}");
 }
 
 /// Starts a server and imports `events`, given as NDJSON, into the game `g`.
@@ -50,7 +50,7 @@ fn served(dir: &Path, events: &str) -> Server {
 
 /// One statement creates all game metrics and one drops them. In between, the metrics match the imported purchases.
 #[test]
-fn game_metrics_are_made_and_dropped_with_one_statement() {
+fn game_metrics_are_created_and_dropped_with_one_statement() {
     let dir = tempfile::tempdir().expect("directory");
     let things = ["knife", "helmet", "shield", "sword", "gauntlets"];
     let bought = [
@@ -73,7 +73,7 @@ fn game_metrics_are_made_and_dropped_with_one_statement() {
     let create = format!("CREATE GAME METRICS WITH (purchase = '{kinds}', item = 'event_type', price = 'price')");
     // Repeating the statement changes nothing.
     for _ in 0..2 {
-        ask(&server, &create);
+        query(&server, &create);
         let most = cells(&server, "SELECT item, purchases FROM item_sales ORDER BY purchases DESC LIMIT 3");
         assert_eq!(most, [["knife purchased", "49"], ["helmet purchased", "30"], ["shield purchased", "29"]]);
     }
@@ -90,8 +90,8 @@ fn game_metrics_are_made_and_dropped_with_one_statement() {
     refused(&server, "CREATE VIEW sessions AS SELECT 1 AS one", &["sessions"]);
 
     let big = "SELECT player_id, to_char(first_day, 'YYYY') AS since FROM player_revenue WHERE revenue > 50";
-    ask(&server, &format!("CREATE VIEW big AS {big}"));
-    ask(&server, "CREATE VIEW bigger AS SELECT since FROM big");
+    query(&server, &format!("CREATE VIEW big AS {big}"));
+    query(&server, "CREATE VIEW bigger AS SELECT since FROM big");
     assert_eq!(cells(&server, "SELECT count(*), min(since) FROM bigger"), [["2", "1970"]]);
     refused(&server, "CREATE OR REPLACE VIEW big AS SELECT * FROM g.public.big", &["g.public.big"]);
     refused(&server, "CREATE OR REPLACE VIEW big AS SELECT * FROM big", &["big"]);
@@ -105,12 +105,12 @@ fn game_metrics_are_made_and_dropped_with_one_statement() {
     refused(&server, "DROP GAME METRICS", &["player_revenue", "big"]);
     // The rejected statement dropped none of the metrics.
     assert_eq!(cells(&server, "SELECT count(*) FROM retention"), [["1"]]);
-    ask(&server, "DROP VIEW big, bigger");
-    ask(
+    query(&server, "DROP VIEW big, bigger");
+    query(
         &server,
         "CREATE ROLLUP levels AS SELECT time_bucket('1 day', event_time) AS day, count(*) AS n FROM events GROUP BY 1",
     );
-    ask(&server, "DROP GAME METRICS");
+    query(&server, "DROP GAME METRICS");
     refused(&server, "SELECT * FROM retention", &["retention"]);
     assert_eq!(cells(&server, "SELECT n FROM levels"), [["128"]], "user-defined objects are not dropped");
     refused(&server, "DROP GAME METRICS", &["no game metrics"]);
@@ -119,17 +119,17 @@ fn game_metrics_are_made_and_dropped_with_one_statement() {
 
 /// `AS OF` returns past events and state, and fails with a clear error on tables that have no history.
 #[test]
-fn the_past_is_asked_with_as_of() {
+fn as_of_queries_read_past_state() {
     let dir = tempfile::tempdir().expect("directory");
     let server = served(dir.path(), "{\"player_id\":\"ann\",\"ts_ms\":1000,\"event_type\":\"login\"}\n");
-    ask(
+    query(
         &server,
         "CREATE ROLLUP days AS SELECT time_bucket('1 day', event_time) AS day, count(*) AS n FROM events GROUP BY 1",
     );
     let put = |value: &str| {
-        let told = galoo(&server, &["put", "--game", "g", "ann", "wallet:gold", value, "--event", "paid", "--json"]);
-        let told: Value = serde_json::from_str(&told).expect("JSON");
-        told["version"].as_u64().expect("a version") >> 16
+        let output = galoo(&server, &["put", "--game", "g", "ann", "wallet:gold", value, "--event", "paid", "--json"]);
+        let output: Value = serde_json::from_str(&output).expect("JSON");
+        output["version"].as_u64().expect("a version") >> 16
     };
     let (first_ms, second_ms) = (put("5"), put("7"));
     assert!(first_ms < second_ms);
@@ -157,7 +157,7 @@ fn the_past_is_asked_with_as_of() {
 
 /// Identical concurrent queries may share a result, but each sees all writes that were acknowledged before it began.
 #[test]
-fn everybody_who_asks_the_same_sees_what_came_before() {
+fn identical_concurrent_queries_see_earlier_writes() {
     let dir = tempfile::tempdir().expect("directory");
     let server = served(dir.path(), "{\"player_id\":\"ann\",\"ts_ms\":1000,\"event_type\":\"login\"}\n");
     let acknowledged = AtomicU64::new(1);
@@ -181,7 +181,7 @@ fn everybody_who_asks_the_same_sees_what_came_before() {
 /// Columns added by `ALTER ROLLUP` are readable immediately and include earlier events. The rollup can be altered again
 /// once the backfill completes.
 #[test]
-fn a_rollup_gets_more_aggregates() {
+fn alter_rollup_adds_aggregates() {
     let dir = tempfile::tempdir().expect("directory");
     let mut events = String::new();
     for at in 0..100 {
@@ -189,19 +189,19 @@ fn a_rollup_gets_more_aggregates() {
             .expect("a text");
     }
     let server = served(dir.path(), &events);
-    ask(
+    query(
         &server,
         "CREATE ROLLUP days AS SELECT time_bucket('1 day', event_time) AS day, count(*) AS n FROM events GROUP BY 1 \
          WITH (tiers = '1 day, 7 days')",
     );
-    ask(&server, "CREATE VIEW sold AS SELECT sum(n) AS n FROM days_7d");
-    ask(&server, "ALTER ROLLUP days ADD COLUMN sum(price) AS revenue, ADD count(DISTINCT player_id) AS players");
+    query(&server, "CREATE VIEW sold AS SELECT sum(n) AS n FROM days_7d");
+    query(&server, "ALTER ROLLUP days ADD COLUMN sum(price) AS revenue, ADD count(DISTINCT player_id) AS players");
     assert_eq!(cells(&server, "SELECT n, revenue, players FROM days"), [["100", "4950", "7"]]);
     let changing = "still being backfilled";
     let alter = "ALTER ROLLUP days ADD max(price) AS dearest";
     let mut tries = 0;
-    while let Err(said) = support::psql(server.pg().port(), "g", alter) {
-        assert!(said.contains(changing) && tries < 600, "{said}");
+    while let Err(stderr) = support::psql(server.pg().port(), "g", alter) {
+        assert!(stderr.contains(changing) && tries < 600, "{stderr}");
         tries += 1;
         std::thread::sleep(Duration::from_millis(100));
     }
@@ -214,10 +214,10 @@ fn a_rollup_gets_more_aggregates() {
     refused(&server, "ALTER ROLLUP days ADD max(price) AS dearest", &["dearest"]);
     refused(&server, "ALTER ROLLUP days ADD stddev(price)", &["stddev"]);
     refused(&server, "ALTER ROLLUP weeks ADD count(*)", &["weeks", "does not exist"]);
-    ask(&server, "ALTER ROLLUP IF EXISTS weeks ADD count(*)");
+    query(&server, "ALTER ROLLUP IF EXISTS weeks ADD count(*)");
     refused(&server, "DROP ROLLUP days", &["sold"]);
-    ask(&server, "DROP VIEW sold");
-    ask(&server, "DROP ROLLUP days");
+    query(&server, "DROP VIEW sold");
+    query(&server, "DROP ROLLUP days");
     refused(&server, "SELECT * FROM days", &["days"]);
     assert!(server.stop().success());
 }
@@ -228,7 +228,7 @@ fn a_rollup_gets_more_aggregates() {
 fn a_rollup_is_watched_as_it_changes() {
     let dir = tempfile::tempdir().expect("directory");
     let server = served(dir.path(), "{\"player_id\":\"ann\",\"ts_ms\":1000,\"event_type\":\"login\"}\n");
-    ask(
+    query(
         &server,
         "CREATE ROLLUP days AS SELECT time_bucket('1 day', event_time) AS day, event_type, count(*) AS n FROM events GROUP BY 1, 2",
     );
@@ -265,9 +265,9 @@ fn a_rollup_is_watched_as_it_changes() {
             galoo(&server, &["append", "--game", "g", "ann", "logout", "--time", "5"]);
         }
     }
-    for (path, answer) in [("days/live?from_ms=soon", "400"), ("nights/live", "404")] {
-        let told = support::get(server.http(), &format!("/games/g/rollups/{path}"));
-        assert!(told.starts_with(&format!("HTTP/1.1 {answer}")), "{told}");
+    for (path, status) in [("days/live?from_ms=soon", "400"), ("nights/live", "404")] {
+        let response = support::get(server.http(), &format!("/games/g/rollups/{path}"));
+        assert!(response.starts_with(&format!("HTTP/1.1 {status}")), "{response}");
     }
     // The server stops without waiting for the watchers, and both streams end.
     assert!(server.stop().success());
@@ -276,21 +276,21 @@ fn a_rollup_is_watched_as_it_changes() {
 }
 
 #[test]
-fn the_system_tells_of_properties_late_events_pruned_shards_and_slow_queries() {
+fn system_tables_report_properties_late_events_pruned_shards_and_slow_queries() {
     let dir = tempfile::tempdir().expect("directory");
     let ann = r#"{"player_id":"ann","ts_ms":864000000,"event_type":"buy","price":4}"#;
     let server = served(dir.path(), &format!("{ann}\n"));
-    ask(&server, "CREATE ROLLUP r AS SELECT time_bucket('1 hour', event_time), count(*) FROM events GROUP BY 1");
-    let cover = || {
+    query(&server, "CREATE ROLLUP r AS SELECT time_bucket('1 hour', event_time), count(*) FROM events GROUP BY 1");
+    let wait_until_materialized = || {
         galoo(&server, &["compact", "--game", "g"]);
         let since = Instant::now();
         while cells(&server, "SELECT events_behind FROM galoo.rollups") != [["0"]] {
             assert!(since.elapsed() < WAIT_MAX, "the rollup stays behind");
         }
     };
-    cover();
+    wait_until_materialized();
     galoo(&server, &["append", "--game", "g", "ann", "login", "--time", "5"]);
-    cover();
+    wait_until_materialized();
     assert_eq!(cells(&server, "SELECT events, events_behind, late_events FROM galoo.rollups"), [["2", "0", "1"]]);
     assert_eq!(
         cells(&server, "SELECT property, column_type, null_share FROM galoo.properties"),
@@ -341,8 +341,8 @@ fn queries_have_limits() {
         of_another.await?.expect("each game has its own places");
         let second =
             tokio::task::spawn_blocking(move || support::psql(address.port(), "g", "SELECT count(*) FROM events"));
-        let said = second.await?.expect_err("no place is free");
-        assert!(said.contains("timeout"), "{said}");
+        let stderr = second.await?.expect_err("no place is free");
+        assert!(stderr.contains("timeout"), "{stderr}");
         Ok(reading.rollback().await?)
     });
     assert_eq!(cells(&server, "SELECT count(*) FROM events"), [["1"]]);
@@ -352,7 +352,7 @@ fn queries_have_limits() {
 /// A sort or an aggregation that exceeds the query's memory limit spills to disk. It fails if the spill limit is too
 /// low.
 #[test]
-fn what_does_not_fit_in_memory_spills_to_disk() {
+fn queries_over_the_memory_limit_spill_to_disk() {
     // A permutation of the integers below two million.
     let numbers = "(SELECT value * 7919 % 2000000 AS n FROM generate_series(1, 2000000)) AS numbers";
     let sorted = format!("SELECT n, row_number() OVER (ORDER BY n) AS place FROM {numbers}");
@@ -379,7 +379,7 @@ fn what_does_not_fit_in_memory_spills_to_disk() {
 
 /// `->` returns JSON and `->>` returns text, or null if the path is missing. Chunks and segments give the same results.
 #[test]
-fn arrows_reach_into_nested_properties() {
+fn json_operators_read_nested_properties() {
     let dir = tempfile::tempdir().expect("directory");
     let ann = r#"{"player_id":"ann","ts_ms":1,"event_type":"loot","bag":{"gold":4,"items":[{"name":"axe"}]}}"#;
     let bob = r#"{"player_id":"bob","ts_ms":2,"event_type":"loot","bag":{"gold":7}}"#;
@@ -388,7 +388,7 @@ fn arrows_reach_into_nested_properties() {
     let items = format!("SELECT {item}, {item} -> 'name', {item} ->> 'name' FROM events ORDER BY player_id");
     for _ in 0..2 {
         let axe = [r#"{"name": "axe"}"#, r#""axe""#, "axe"].map(|cell| Some(cell.to_owned()));
-        assert_eq!(ask(&server, &items), [axe, [None, None, None]]);
+        assert_eq!(query(&server, &items), [axe, [None, None, None]]);
         assert_eq!(
             cells(&server, "SELECT player_id FROM events WHERE properties -> 'bag' ->> 'gold' = '7'"),
             [["bob"]]
@@ -400,14 +400,14 @@ fn arrows_reach_into_nested_properties() {
 }
 
 #[test]
-fn a_report_answers_the_questions_of_a_file() {
+fn a_report_runs_the_queries_of_a_file() {
     let dir = tempfile::tempdir().expect("directory");
     let server = served(dir.path(), "{\"player_id\":\"a,b\",\"ts_ms\":1000,\"event_type\":\"login\",\"level\":3}\n");
-    let questions = dir.path().join("levels.sql");
+    let queries = dir.path().join("levels.sql");
     let text = "-- Who is how far\nSELECT player_id, level FROM events;\n-- By day\nSELECT date_trunc('day', event_time) AS day, count(*) AS n FROM events GROUP BY 1;\n-- the end\n";
-    fs::write(&questions, text).expect("writes");
-    let questions = questions.display().to_string();
-    let report = |format: &str| galoo(&server, &["report", &questions, "--game", "g", "--format", format]);
+    fs::write(&queries, text).expect("writes");
+    let queries = queries.display().to_string();
+    let report = |format: &str| galoo(&server, &["report", &queries, "--game", "g", "--format", format]);
     assert_eq!(report("csv"), "player_id,level\r\n\"a,b\",3\r\n\r\nday,n\r\n1970-01-01 00:00:00,1\r\n");
     assert!(report("md").starts_with("## Who is how far\n\n| player_id | level |\n| --- | ---: |\n| a,b | 3 |\n"));
     let page = report("html");

@@ -27,25 +27,25 @@ const FLOAT_ERROR_RELATIVE_MAX: f64 = 1e-9;
 
 #[test]
 #[ignore = "full tier: real data set"]
-fn sc2_answers() {
-    shared_answers("sc2_answers", "sc2", 1);
+fn sc2_queries_give_the_expected_results() {
+    check_shared_data("sc2_queries_give_the_expected_results", "sc2", 1);
 }
 
 /// Imports through one of three nodes and queries through another.
 #[test]
 #[ignore = "full tier: real data set"]
-fn sc2_answers_of_three_nodes() {
-    shared_answers("sc2_answers_of_three_nodes", "sc2", 3);
+fn sc2_queries_give_the_expected_results_on_three_nodes() {
+    check_shared_data("sc2_queries_give_the_expected_results_on_three_nodes", "sc2", 3);
 }
 
 #[test]
 #[ignore = "full tier: real data set"]
-fn w3g_answers() {
-    shared_answers("w3g_answers", "w3g", 1);
+fn w3g_queries_give_the_expected_results() {
+    check_shared_data("w3g_queries_give_the_expected_results", "w3g", 1);
 }
 
 #[test]
-fn generated_answers() {
+fn generated_queries_give_the_expected_results() {
     let python = env::var("GALOO_PYTHON").unwrap_or_else(|_| "python3".to_owned());
     let (seed, count) = (tier::seed(20_240_229), tier::pick(10_000, 60_000));
     if Command::new(&python).args(["-c", "import duckdb"]).output().is_ok_and(|output| output.status.success()) {
@@ -55,58 +55,63 @@ fn generated_answers() {
         let output = support::output(command.into(), GENERATOR_WAIT_MAX);
         assert!(output.status.success(), "{GENERATOR}: {}", String::from_utf8_lossy(&output.stderr));
         eprintln!("the same data again: GALOO_SEED={seed}");
-        let (events, answers) = (dir.path().join("generated.ndjson"), dir.path().join("generated.answers.json"));
-        check("generated", &events, &answers, 1);
-        check("generated", &events, &answers, 3);
+        let (events, expected_results) =
+            (dir.path().join("generated.ndjson"), dir.path().join("generated.answers.json"));
+        check("generated", &events, &expected_results, 1);
+        check("generated", &events, &expected_results, 3);
     } else {
         assert!(env::var("CI").as_deref() != Ok("true"), "{python} cannot import duckdb (GALOO_PYTHON)");
-        support::skipped("generated_answers", &format!("{python} cannot import duckdb (GALOO_PYTHON)"));
+        support::skipped(
+            "generated_queries_give_the_expected_results",
+            &format!("{python} cannot import duckdb (GALOO_PYTHON)"),
+        );
     }
 }
 
 /// Checks a shared data set, or skips the test if the shared data is missing.
-fn shared_answers(test: &str, game: &str, nodes: usize) {
+fn check_shared_data(test: &str, game: &str, nodes: usize) {
     match support::shared_data() {
         Some(data) => {
-            let (events, answers) = (format!("{game}.ndjson.zst"), format!("{game}.answers.json"));
-            check(game, &data.join(events), &data.join(answers), nodes);
+            let (events, expected_results) = (format!("{game}.ndjson.zst"), format!("{game}.answers.json"));
+            check(game, &data.join(events), &data.join(expected_results), nodes);
         }
         None => support::skipped(test, "no shared data (GALOO_SHARED)"),
     }
 }
 
-/// Imports `events` twice into a new cluster and compares its query results with those in the file `answers`.
+/// Imports `events` twice into a new cluster and compares its query results with those in the file `expected_results`.
 ///
 /// The import goes to the first node and the queries go to the last.
-fn check(game: &str, events: &Path, answers: &Path, nodes: usize) {
-    let text = fs::read_to_string(answers).unwrap_or_else(|error| panic!("cannot read {}: {error}", answers.display()));
-    let answers: Map<String, Value> = serde_json::from_str(&text).expect("the answers are a JSON object");
-    let count = answers["events"]["rows"][0][0].as_u64().expect("the entry 'events' holds their count");
+fn check(game: &str, events: &Path, expected_results: &Path, nodes: usize) {
+    let text = fs::read_to_string(expected_results)
+        .unwrap_or_else(|error| panic!("cannot read {}: {error}", expected_results.display()));
+    let expected_results: Map<String, Value> = serde_json::from_str(&text).expect("the answers are a JSON object");
+    let count = expected_results["events"]["rows"][0][0].as_u64().expect("the entry 'events' holds their count");
     let dir = tempfile::tempdir().expect("a temporary directory");
     let mut cluster = support::cluster(dir.path(), nodes);
     done(cluster.form());
-    let (loaded, asked) = (cluster.grpc(0), cluster.nodes()[nodes - 1].pg.port());
+    let (loaded, pg_port) = (cluster.grpc(0), cluster.nodes()[nodes - 1].pg.port());
 
     for (run, events_stored) in [("first", count), ("second", 0)] {
         let report = import(&loaded, game, events);
         for (key, expected) in [("events_stored", events_stored), ("lines", count), ("bad_lines", 0)] {
             assert_eq!(report[key].as_u64(), Some(expected), "{key} of the {run} import: {report}");
         }
-        let stored = support::psql(asked, game, "select count(*) from events");
+        let stored = support::psql(pg_port, game, "select count(*) from events");
         assert_eq!(stored, Ok(vec![vec![Some(count.to_string())]]), "events after the {run} import");
     }
 
     let (of_metrics, translations) = (translations(METRICS), translations(QUERIES));
-    let ask = |sql: &str| support::psql(asked, game, sql);
-    let mut wrong: Vec<String> = answers
+    let query = |sql: &str| support::psql(pg_port, game, sql);
+    let mut wrong: Vec<String> = expected_results
         .iter()
         .filter(|(name, _)| *name != "engine")
-        .flat_map(|(name, entry)| questions(name, entry))
-        .filter_map(|question| question.check(&translations, ask).err())
+        .flat_map(|(name, entry)| query_cases(name, entry))
+        .filter_map(|case| case.check(&translations, query).err())
         .collect();
-    ask("create game metrics").expect("made");
-    let again = of_metrics.keys().filter_map(|name| Some(questions(name, answers.get(*name)?))).flatten();
-    wrong.extend(again.filter_map(|question| question.check(&of_metrics, ask).err()));
+    query("create game metrics").expect("made");
+    let again = of_metrics.keys().filter_map(|name| Some(query_cases(name, expected_results.get(*name)?))).flatten();
+    wrong.extend(again.filter_map(|case| case.check(&of_metrics, query).err()));
     assert!(wrong.is_empty(), "{} wrong answers about {game}\n{}", wrong.len(), wrong.join("\n"));
     for node in 0..nodes {
         assert!(done(cluster.stop(node)).success(), "the server ends well");
@@ -143,7 +148,7 @@ struct QueryCase<'a> {
 }
 
 /// Returns the queries for an entry of the expected results: two for a player's time range, otherwise one.
-fn questions<'a>(name: &str, entry: &'a Value) -> Vec<QueryCase<'a>> {
+fn query_cases<'a>(name: &str, entry: &'a Value) -> Vec<QueryCase<'a>> {
     let rows = |key: &str| -> Vec<&'a [Value]> {
         let rows = entry[key].as_array().unwrap_or_else(|| panic!("entry '{name}' has no {key}"));
         rows.iter()
@@ -175,17 +180,17 @@ impl QueryCase<'_> {
     fn check(
         &self,
         translations: &BTreeMap<&str, &str>,
-        ask: impl Fn(&str) -> Result<Vec<Row>, String>,
+        query: impl Fn(&str) -> Result<Vec<Row>, String>,
     ) -> Result<(), String> {
         let name = &self.name;
         let translation = translations.get(name.as_str()).ok_or(format!("{name}: no translation in queries.sql"))?;
         let fill = |sql: String, (key, value): &(&str, String)| sql.replace(key, value);
         let sql = self.parameters.iter().fold((*translation).to_owned(), fill);
-        let answered = ask(&sql).map_err(|error| format!("{name}: {error}\n  {sql}"))?;
-        if answered.len() != self.rows.len() {
-            return Err(format!("{name}: {} rows instead of {}\n  {sql}", answered.len(), self.rows.len()));
+        let actual = query(&sql).map_err(|error| format!("{name}: {error}\n  {sql}"))?;
+        if actual.len() != self.rows.len() {
+            return Err(format!("{name}: {} rows instead of {}\n  {sql}", actual.len(), self.rows.len()));
         }
-        for (index, (row, expected)) in answered.iter().zip(&self.rows).enumerate() {
+        for (index, (row, expected)) in actual.iter().zip(&self.rows).enumerate() {
             if !same_row(row, expected) {
                 return Err(format!("{name}: row {index} is {row:?} instead of {expected:?}\n  {sql}"));
             }

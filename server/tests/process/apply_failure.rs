@@ -29,13 +29,13 @@ struct Cluster {
     shard: ShardId,
 }
 
-async fn until(what: &str, holds: impl Fn() -> bool) {
+async fn until(description: &str, holds: impl Fn() -> bool) {
     let polled = async {
         while !holds() {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    assert!(tokio::time::timeout(WAIT_MAX, polled).await.is_ok(), "timed out waiting until {what}");
+    assert!(tokio::time::timeout(WAIT_MAX, polled).await.is_ok(), "timed out waiting until {description}");
 }
 
 fn with_cluster(count: usize, test: impl AsyncFnOnce(&Cluster)) {

@@ -9,7 +9,7 @@ fn run(scenario: &str) {
 }
 
 #[test]
-fn a_second_backup_is_small_and_verify_names_damage() {
+fn a_second_backup_is_incremental_and_verify_reports_corruption() {
     run("incremental");
 }
 

@@ -54,9 +54,9 @@ pub(crate) fn skip_without(test: &str, program: &str, variable: &str) {
 /// Runs a script that must succeed and prints its output.
 pub(crate) fn run(command: Command) {
     let output = support::output(command.into(), WAIT_MAX);
-    let (told, failed) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
-    assert!(output.status.success(), "{told}{failed}");
-    eprint!("{told}");
+    let (stdout, failed) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    assert!(output.status.success(), "{stdout}{failed}");
+    eprint!("{stdout}");
 }
 
 /// Starts a node with the game `clients`, in which 10 players have 10 logins and 10 purchases each.
@@ -79,7 +79,7 @@ pub(crate) fn server_with_events(dir: &Path) -> support::Server {
 }
 
 #[test]
-fn clients_work_as_with_the_servers_that_they_are_made_for() {
+fn third_party_clients_work_unmodified() {
     let needed = "import adbc_driver_flightsql, duckdb, pandas, psycopg, pyarrow, sqlalchemy";
     let Some(python) = python_that_can("clients", needed) else { return };
     let dir = tempfile::tempdir().expect("a temporary directory");
@@ -92,8 +92,8 @@ fn clients_work_as_with_the_servers_that_they_are_made_for() {
 /// `COPY` exports each row exactly once to a directory partitioned by day, in every format, even if the export is
 /// interrupted and resumed.
 #[test]
-fn copies_go_to_a_folder_and_are_resumed() {
-    let test = "copies_go_to_a_folder_and_are_resumed";
+fn copy_exports_to_a_directory_and_resumes() {
+    let test = "copy_exports_to_a_directory_and_resumes";
     let Some(python) = python_that_can(test, "import duckdb, psycopg") else { return };
     let dir = tempfile::tempdir().expect("a temporary directory");
     let (data, events) = (dir.path().join("data"), dir.path().join("events.ndjson"));
@@ -145,9 +145,9 @@ fn copies_and_tables_go_to_an_object_store() {
     let bucket = || {
         let mut stream = TcpStream::connect(files).ok()?;
         write!(stream, "POST /buckets/games/ HTTP/1.0\r\nContent-Length: 0\r\n\r\n").ok()?;
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).ok()?;
-        (answer.contains(" 201 ") || answer.contains(" 409 ")).then_some(())
+        let mut response = String::new();
+        stream.read_to_string(&mut response).ok()?;
+        (response.contains(" 201 ") || response.contains(" 409 ")).then_some(())
     };
     let since = Instant::now();
     while bucket().is_none() || TcpStream::connect(objects).is_err() {

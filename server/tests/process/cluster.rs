@@ -157,13 +157,13 @@ impl Nodes {
     }
 }
 
-fn wait_until<T>(what: &str, mut done: impl FnMut() -> Option<T>) -> T {
+fn wait_until<T>(description: &str, mut done: impl FnMut() -> Option<T>) -> T {
     let since = Instant::now();
     loop {
         if let Some(done) = done() {
             return done;
         }
-        assert!(since.elapsed() < WAIT_MAX, "never: {what}");
+        assert!(since.elapsed() < WAIT_MAX, "never: {description}");
     }
 }
 

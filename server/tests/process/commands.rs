@@ -39,7 +39,7 @@ fn served(dir: &tempfile::TempDir) -> Server {
 }
 
 #[test]
-fn a_command_whose_reader_is_gone_ends_quietly() {
+fn a_command_exits_quietly_on_a_broken_pipe() {
     let dir = tempfile::tempdir().expect("directory");
     let server = served(&dir);
     for arguments in [
@@ -62,8 +62,8 @@ fn a_command_whose_reader_is_gone_ends_quietly() {
         &["bench", "get", "--game", "g", "--players", "1", "--seconds", "0.1", "--warm-up-seconds", "0"],
     ] {
         let output = galoo(&server, arguments).stdout(unread()).output().expect("runs");
-        let said = String::from_utf8_lossy(&output.stderr);
-        assert_eq!((output.status.code(), said.as_ref()), (Some(0), ""), "{arguments:?}");
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        assert_eq!((output.status.code(), stderr.as_ref()), (Some(0), ""), "{arguments:?}");
     }
     // The exit code is preserved even if the error message cannot be written.
     let refused = galoo(&server, &["game", "drop", "none"]).stdout(unread()).stderr(unread()).status().expect("runs");
@@ -85,14 +85,14 @@ fn script(server: &Server, arguments: &[&str], text: &str) -> (Option<i32>, Stri
 fn a_script_runs_to_its_end_or_to_its_first_error() {
     let dir = tempfile::tempdir().expect("directory");
     let server = served(&dir);
-    let (code, printed, said) = script(&server, &[], "select 40 + 1 as a;\nselect 40\n + 2 as b");
-    assert_eq!(code, Some(0), "{said}");
+    let (code, printed, stderr) = script(&server, &[], "select 40 + 1 as a;\nselect 40\n + 2 as b");
+    assert_eq!(code, Some(0), "{stderr}");
     assert!(printed.contains("41") && printed.contains("42"), "{printed}");
     for between in [";\n", "; "] {
         let text = ["select 11 as a", "select nothing", "select 33 as c"].join(between);
-        let (code, printed, said) = script(&server, &[], &text);
-        assert_eq!(code, Some(3), "{printed}{said}");
-        assert!(printed.contains("11") && !printed.contains("33") && said.contains("42703"), "{printed}{said}");
+        let (code, printed, stderr) = script(&server, &[], &text);
+        assert_eq!(code, Some(3), "{printed}{stderr}");
+        assert!(printed.contains("11") && !printed.contains("33") && stderr.contains("42703"), "{printed}{stderr}");
     }
     assert_eq!(script(&server, &[], "").0, Some(0));
     assert!(server.stop().success());
@@ -105,8 +105,8 @@ fn json_rows_hold_numbers_booleans_and_nulls_in_the_order_of_their_columns() {
     let text = "select 9007199254740993 as z, cast('1.5' as double precision) as f, true as b, null as n, ';' as a, \
                 cast('NaN' as double precision) as nan, cast('2.50' as numeric(10, 2)) as m;\n\
                 set timezone = 'UTC'; show timezone; select event_type as t, count(*) as c from events group by 1";
-    let (code, printed, said) = script(&server, &["--json"], text);
-    assert_eq!(code, Some(0), "{said}");
+    let (code, printed, stderr) = script(&server, &["--json"], text);
+    assert_eq!(code, Some(0), "{stderr}");
     let expected = [
         r#"{"z":9007199254740993,"f":1.5,"b":true,"n":null,"a":";","nan":"NaN","m":"2.50"}"#,
         r#"{"timezone":"UTC"}"#,
@@ -117,18 +117,18 @@ fn json_rows_hold_numbers_booleans_and_nulls_in_the_order_of_their_columns() {
 }
 
 #[test]
-fn a_server_says_in_json_where_it_serves() {
+fn a_server_prints_its_addresses_as_json() {
     let dir = tempfile::tempdir().expect("directory");
     let any = "127.0.0.1:0";
     let mut command = support::binary().command(&["server", "--json", "--grpc", any, "--pg", any, "--http", any]);
     command.arg("--data-dir").arg(dir.path().join("data"));
     support::done(async {
         let mut server = Process::start(command, &dir.path().join("stderr"))?;
-        let said: serde_json::Value = serde_json::from_str(&server.says("{").await?)?;
-        assert_eq!(said["state"], "ready", "{said}");
-        for front in ["grpc", "pg", "http"] {
-            let address = said[front].as_str().unwrap_or_default();
-            std::net::TcpStream::connect(address).unwrap_or_else(|error| panic!("{front} in {said}: {error}"));
+        let ready: serde_json::Value = serde_json::from_str(&server.wait_for_line("{").await?)?;
+        assert_eq!(ready["state"], "ready", "{ready}");
+        for protocol in ["grpc", "pg", "http"] {
+            let address = ready[protocol].as_str().unwrap_or_default();
+            std::net::TcpStream::connect(address).unwrap_or_else(|error| panic!("{protocol} in {ready}: {error}"));
         }
         assert!(server.stop().await?.success());
         Ok(())
@@ -143,14 +143,14 @@ fn printed(server: &Server, arguments: &[&str]) -> String {
 }
 
 #[test]
-fn state_is_changed_under_conditions_and_read_as_it_was() {
+fn state_supports_conditional_writes_and_historical_reads() {
     let dir = tempfile::tempdir().expect("directory");
     let server = served(&dir);
     let put = |rest: &[&str]| printed(&server, &[&["put", "--game", "g", "bob"], rest].concat()).trim().to_owned();
     let refused = |rest: &[&str], words: &str| {
         let output = galoo(&server, &[&["put", "--game", "g", "bob"], rest].concat()).output().expect("runs");
-        let said = String::from_utf8_lossy(&output.stderr).into_owned();
-        assert!(output.status.code() == Some(3) && said.contains(words), "{rest:?}: {said}");
+        let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+        assert!(output.status.code() == Some(3) && stderr.contains(words), "{rest:?}: {stderr}");
     };
     let cells = |rest: &[&str]| {
         let arguments = [&["get", "--game", "g", "bob", "--json"], rest].concat();
@@ -208,7 +208,7 @@ fn files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
 }
 
 #[test]
-fn the_folder_of_a_stopped_node_is_looked_into_and_left_alone() {
+fn debug_commands_inspect_a_data_directory_without_changing_it() {
     let dir = tempfile::tempdir().expect("directory");
     let data = dir.path().join("data");
     let debug = |arguments: &[&str]| {
@@ -218,8 +218,8 @@ fn the_folder_of_a_stopped_node_is_looked_into_and_left_alone() {
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         (output.status.code(), text(&output.stdout), text(&output.stderr))
     };
-    let (code, _, said) = debug(&["shards"]);
-    assert!(code == Some(3) && said.contains("not a Galoo data directory"), "{said}");
+    let (code, _, stderr) = debug(&["shards"]);
+    assert!(code == Some(3) && stderr.contains("not a Galoo data directory"), "{stderr}");
 
     let server = served(&dir);
     let rollup =
@@ -228,18 +228,18 @@ fn the_folder_of_a_stopped_node_is_looked_into_and_left_alone() {
     printed(&server, &["compact", "--game", "g"]);
     printed(&server, &["append", "--game", "g", "bob", "logout", "--properties", r#"{"after":7}"#]);
     let checksum = printed(&server, &["checksum", "--game", "g", "--json"]);
-    let (code, _, said) = debug(&["shards"]);
-    assert!(code == Some(3) && said.contains("in use by another process"), "{said}");
+    let (code, _, stderr) = debug(&["shards"]);
+    assert!(code == Some(3) && stderr.contains("in use by another process"), "{stderr}");
     assert!(server.stop().success());
 
     let before = files(&data);
-    let asked = |arguments: &[&str]| match debug(arguments) {
-        (Some(0), told, _) => told,
+    let inspect = |arguments: &[&str]| match debug(arguments) {
+        (Some(0), stdout, _) => stdout,
         other => panic!("{arguments:?}: {other:?}"),
     };
     let lines = |arguments: &[&str]| -> Vec<serde_json::Value> {
-        let told = asked(&[arguments, &["--json"]].concat());
-        told.lines().map(|line| serde_json::from_str(line).expect("JSON")).collect()
+        let stdout = inspect(&[arguments, &["--json"]].concat());
+        stdout.lines().map(|line| serde_json::from_str(line).expect("JSON")).collect()
     };
     let shards = lines(&["shards"]);
     let shard = shards[0]["shard"].to_string();
@@ -250,7 +250,7 @@ fn the_folder_of_a_stopped_node_is_looked_into_and_left_alone() {
     assert_eq!(kinds, [r#""segment""#, r#""chunk""#]);
     let events = lines(&of("events"));
     assert!(events.len() == 2 && events[1]["properties"]["after"] == 7, "{events:?}");
-    let first = asked(&[of("events"), vec!["--limit", "1"]].concat());
+    let first = inspect(&[of("events"), vec!["--limit", "1"]].concat());
     assert!(first.contains("ann") && !first.contains("bob"), "{first}");
     let segment = sources[0]["id"].to_string();
     let inside = lines(&[of("events"), vec!["--segment", &segment]].concat());
@@ -265,17 +265,21 @@ fn the_folder_of_a_stopped_node_is_looked_into_and_left_alone() {
     assert!(checksum.contains(sums[0]["checksum"].as_str().expect("a sum")), "{sums:?}, not {checksum}");
     let groups = lines(&["log"]);
     assert_eq!(groups.len(), 2, "the meta group and the shard's: {groups:?}");
-    assert!(asked(&["check"]).contains("1 segment files read"));
+    assert!(inspect(&["check"]).contains("1 segment files read"));
     assert_eq!(debug(&["sources", "--shard", "99"]).0, Some(3));
     assert_eq!(files(&data), before, "something was changed");
 
-    let segment = before.keys().find(|path| path.extension().is_some_and(|one| one == "parquet")).expect("a segment");
+    let segment =
+        before.keys().find(|path| path.extension().is_some_and(|extension| extension == "parquet")).expect("a segment");
     let mut bytes = before[segment].clone();
     bytes[20] ^= 1;
     fs::write(segment, bytes).expect("writes");
-    let (code, told, said) = debug(&["check"]);
-    assert!(code == Some(1) && said.contains("1 findings"), "{said}");
-    assert!(told.contains("corrupt segment at offset 0") && told.contains(segment.to_str().expect("UTF-8")), "{told}");
+    let (code, stdout, stderr) = debug(&["check"]);
+    assert!(code == Some(1) && stderr.contains("1 findings"), "{stderr}");
+    assert!(
+        stdout.contains("corrupt segment at offset 0") && stdout.contains(segment.to_str().expect("UTF-8")),
+        "{stdout}"
+    );
 }
 
 /// An event id deduplicates its event across commands, files and crashes, within the game's event id window.
@@ -286,8 +290,8 @@ fn an_event_with_an_id_is_stored_once() {
     let server = Server::start(&data, &[]);
     printed(&server, &["game", "create", "g", "--shards", "3"]);
     let append = |server: &Server, player: &str, id: &str| {
-        let told = printed(server, &["append", "--game", "g", player, "buy", "--event-id", id, "--json"]);
-        serde_json::from_str::<serde_json::Value>(&told).expect("JSON")["events_stored"].as_u64().expect("a number")
+        let output = printed(server, &["append", "--game", "g", player, "buy", "--event-id", id, "--json"]);
+        serde_json::from_str::<serde_json::Value>(&output).expect("JSON")["events_stored"].as_u64().expect("a number")
     };
     assert_eq!(
         [append(&server, "ann", "a-0"), append(&server, "ann", "a-0"), append(&server, "bob", "a-0")],
@@ -300,9 +304,9 @@ fn an_event_with_an_id_is_stored_once() {
         fs::write(&file, lines.map(line).collect::<String>()).expect("writes");
         let file = file.to_str().expect("UTF-8");
         let arguments = ["import", "--game", "g", file, "--time-unit", "s", "--id-field", "id", "--json"];
-        let told: serde_json::Value = serde_json::from_str(&printed(server, &arguments)).expect("JSON");
-        assert_eq!(told["id_field"], "id");
-        ["events_stored", "duplicates"].map(|count| told[count].as_u64().expect("a number"))
+        let output: serde_json::Value = serde_json::from_str(&printed(server, &arguments)).expect("JSON");
+        assert_eq!(output["id_field"], "id");
+        ["events_stored", "duplicates"].map(|count| output[count].as_u64().expect("a number"))
     };
     assert_eq!(import(&server, "first.ndjson", 0..3_000), [3_000, 0]);
     assert_eq!(import(&server, "second.ndjson", 2_000..4_000), [1_000, 1_000]);
@@ -315,9 +319,9 @@ fn an_event_with_an_id_is_stored_once() {
     assert_eq!(rows, [["4502", "4500"].map(|cell| Some(cell.to_owned())).to_vec()]);
 
     let alter = |window: &str| galoo(&server, &["game", "alter", "g", "--event-id-window", window, "--json"]);
-    let told = alter("1s").output().expect("runs").stdout;
-    let told: serde_json::Value = serde_json::from_slice(&told).expect("JSON");
-    assert_eq!((&told["event_id_window_ms"], &told["events_retention_ms"]), (&1_000.into(), &0.into()));
+    let output = alter("1s").output().expect("runs").stdout;
+    let output: serde_json::Value = serde_json::from_slice(&output).expect("JSON");
+    assert_eq!((&output["event_id_window_ms"], &output["events_retention_ms"]), (&1_000.into(), &0.into()));
     // The id expires once its event has been stored for one second.
     let deadline = std::time::Instant::now() + std::time::Duration::from_secs(60);
     while append(&server, "ann", "a-0") == 0 {
@@ -325,13 +329,16 @@ fn an_event_with_an_id_is_stored_once() {
     }
     for (window, words) in [("999ms", "at least 1000"), ("32d", "the limit is 2678400000")] {
         let refused = alter(window).output().expect("runs");
-        let said = String::from_utf8_lossy(&refused.stderr);
-        assert!(refused.status.code() == Some(3) && said.contains(words), "{said}");
+        let stderr = String::from_utf8_lossy(&refused.stderr);
+        assert!(refused.status.code() == Some(3) && stderr.contains(words), "{stderr}");
     }
     let long = "x".repeat(129);
     let refused = galoo(&server, &["append", "--game", "g", "ann", "buy", "--event-id", &long]).output().expect("runs");
-    let said = String::from_utf8_lossy(&refused.stderr);
-    assert!(refused.status.code() == Some(3) && said.contains("event_id has 129 bytes; the limit is 128"), "{said}");
+    let stderr = String::from_utf8_lossy(&refused.stderr);
+    assert!(
+        refused.status.code() == Some(3) && stderr.contains("event_id has 129 bytes; the limit is 128"),
+        "{stderr}"
+    );
     assert!(server.stop().success());
 }
 
@@ -348,18 +355,18 @@ fn properties_are_listed_and_declared() {
     let listed = || -> serde_json::Value {
         serde_json::from_str(&printed(&server, &["property", "list", "--game", "g", "--json"])).expect("JSON")
     };
-    let ask = |sql: &str| support::psql(server.pg().port(), "g", sql).expect("answers");
+    let query = |sql: &str| support::psql(server.pg().port(), "g", sql).expect("answers");
     append("ann", r#"{"gold":5,"name":"x"}"#);
     append("bob", r#"{"gold":"six","nested":{"a":1}}"#);
     append("cid", r#"{"gold":7.5,"name":null}"#);
     append("dan", "{}");
-    let told = listed();
-    assert_eq!((&told["events"], told["properties"].as_array().map(Vec::len)), (&4.into(), Some(3)));
-    let gold = &told["properties"][0];
+    let listing = listed();
+    assert_eq!((&listing["events"], listing["properties"].as_array().map(Vec::len)), (&4.into(), Some(3)));
+    let gold = &listing["properties"][0];
     assert_eq!(gold["values"], serde_json::json!({"float": 1, "int": 1, "string": 1}));
     let shown = ["name", "column", "declared", "null_share", "misfits"].map(|field| gold[field].to_string());
     assert_eq!(shown, ["\"gold\"", "\"text\"", "null", "0.25", "0"]);
-    let name = &told["properties"][1];
+    let name = &listing["properties"][1];
     assert_eq!((&name["nulls"], &name["null_share"]), (&1.into(), &0.75.into()));
     let seen = ["first_seen_ms", "last_seen_ms"].map(|field| name[field].as_u64().expect("a time"));
     assert!(seen[0] - seen[1] < 3_600_000 && seen[1].is_multiple_of(3_600_000), "{seen:?}");
@@ -369,12 +376,12 @@ fn properties_are_listed_and_declared() {
     append("eve", r#"{"gold":"many"}"#);
     let gold = |field: &str| listed()["properties"][0][field].to_string();
     assert_eq!(["column", "declared", "misfits"].map(gold), ["\"bigint\"", "\"int\"", "3"]);
-    let sums = ask("select sum(gold), count(gold), count(*) from events");
+    let sums = query("select sum(gold), count(gold), count(*) from events");
     assert_eq!(sums, [["5", "1", "5"].map(|cell| Some(cell.to_owned())).to_vec()]);
-    let bob = ask("select gold, properties from events where player_id = 'bob'");
+    let bob = query("select gold, properties from events where player_id = 'bob'");
     assert_eq!(bob, [vec![None, Some(r#"{"nested":{"a":1},"gold":"six"}"#.to_owned())]]);
     printed(&server, &["property", "declare", "--game", "g", "never", "bool"]);
-    assert_eq!(ask("select count(never) from events")[0], [Some("0".to_owned())]);
+    assert_eq!(query("select count(never) from events")[0], [Some("0".to_owned())]);
 
     let run = |arguments: &[&str]| {
         let output = galoo(&server, arguments).output().expect("runs");
@@ -382,16 +389,16 @@ fn properties_are_listed_and_declared() {
     };
     printed(&server, &["property", "drop", "--game", "g", "gold"]);
     assert_eq!(["column", "misfits"].map(gold), ["\"text\"", "0"]);
-    let (code, said) = run(&["property", "drop", "--game", "g", "gold"]);
-    assert!(code == Some(3) && said.contains("property \"gold\" is not declared"), "{said}");
-    let (code, said) = run(&["property", "declare", "--game", "g", &"x".repeat(257), "int"]);
-    assert!(code == Some(3) && said.contains("property.name has 257 bytes; the limit is 256"), "{said}");
+    let (code, stderr) = run(&["property", "drop", "--game", "g", "gold"]);
+    assert!(code == Some(3) && stderr.contains("property \"gold\" is not declared"), "{stderr}");
+    let (code, stderr) = run(&["property", "declare", "--game", "g", &"x".repeat(257), "int"]);
+    assert!(code == Some(3) && stderr.contains("property.name has 257 bytes; the limit is 256"), "{stderr}");
     assert!(server.stop().success());
 }
 
 /// A family's declared kind determines how `galoo put` parses a value.
 #[test]
-fn a_familys_kind_says_how_its_values_are_typed() {
+fn put_parses_values_by_the_kind_of_their_family() {
     let dir = tempfile::tempdir().expect("directory");
     let server = served(&dir);
     for (kind, typed, value, wrong) in [
@@ -416,9 +423,9 @@ fn a_familys_kind_says_how_its_values_are_typed() {
         // The value of a condition is parsed as the same kind.
         assert_eq!(put(&[typed, "--if-equals", typed]), done, "{kind}");
         let Some(wrong) = wrong else { continue };
-        let (code, _, said) = put(&[wrong]);
+        let (code, _, stderr) = put(&[wrong]);
         let expected = format!("value is {wrong:?}, but its family is declared as {kind}");
-        assert!(code == Some(3) && said.contains(&expected), "{said}");
+        assert!(code == Some(3) && stderr.contains(&expected), "{stderr}");
     }
     let families = printed(&server, &["family", "list", "--game", "g", "--json"]);
     let families: serde_json::Value = serde_json::from_str(&families).expect("JSON");

@@ -126,15 +126,15 @@ fn an_import_survives_the_death_of_either_side() {
         ("log", "`log` is missing or belongs to another node"),
         ("data", "`data` is missing or belongs to another node"),
     ] {
-        let elsewhere = dir.path().join("elsewhere");
-        fs::rename(data.join(lost), &elsewhere).expect("moves");
+        let moved = dir.path().join("elsewhere");
+        fs::rename(data.join(lost), &moved).expect("moves");
         let mut command = support::binary().command(&["server", "--grpc", &addr, "--pg", "127.0.0.1:0"]);
         command.args(["--http", "127.0.0.1:0", "--data-dir"]).arg(&data).args(config);
         let refused = support::output(command, WAIT_MAX);
-        let said = String::from_utf8_lossy(&refused.stderr);
-        assert!(!refused.status.success() && said.contains(words), "{said}");
+        let stderr = String::from_utf8_lossy(&refused.stderr);
+        assert!(!refused.status.success() && stderr.contains(words), "{stderr}");
         fs::remove_dir_all(data.join(lost)).expect("removes what the refused start made");
-        fs::rename(&elsewhere, data.join(lost)).expect("moves back");
+        fs::rename(&moved, data.join(lost)).expect("moves back");
     }
     let server = Server::start_at(&data, &addr, &config);
     assert_eq!((counts(&server), checksums(&addr)), before);

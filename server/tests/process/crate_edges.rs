@@ -84,7 +84,7 @@ fn compiled(selection: &[&str]) -> BTreeSet<String> {
 fn crates_depend_only_on_the_layers_below_them() {
     for (name, dependencies) in dependencies() {
         let (_, allowed) =
-            EDGES.iter().find(|(known, _)| *known == name).unwrap_or_else(|| panic!("add {name} to EDGES"));
+            EDGES.iter().find(|(listed, _)| *listed == name).unwrap_or_else(|| panic!("add {name} to EDGES"));
         for dependency in dependencies.iter().filter_map(|dependency| dependency.strip_prefix("galoo-")) {
             assert!(allowed.split(' ').any(|allowed| allowed == dependency), "{name} must not depend on {dependency}");
         }

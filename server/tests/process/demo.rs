@@ -20,8 +20,8 @@ const EVENTS: u64 = 60_000;
 fn demo(directory: &Path, arguments: &[&str]) -> Value {
     let dir = directory.to_str().expect("UTF-8");
     let output = support::galoo(&[&["demo", "--once", "--json", "--dir", dir], arguments].concat());
-    let (printed, said) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
-    assert!(output.status.success(), "{}: {printed}\n{said}", output.status);
+    let (printed, stderr) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    assert!(output.status.success(), "{}: {printed}\n{stderr}", output.status);
     let report: Value = serde_json::from_str(&printed).expect("one JSON object");
     for proof in ["rollup = raw", "acknowledged = stored", "same everywhere", "trade", "gold conserved", "rank"] {
         assert_eq!(report[proof]["holds"], true, "{proof}: {}", report[proof]["found"]);
@@ -37,7 +37,7 @@ fn demo(directory: &Path, arguments: &[&str]) -> Value {
 }
 
 #[test]
-fn a_simulated_game_is_loaded_through_an_outage_and_proved() {
+fn a_simulated_game_is_loaded_through_an_outage_and_verified() {
     let directory = tempfile::tempdir().expect("directory");
     let report = demo(directory.path(), &["--events", &EVENTS.to_string()]);
     assert_eq!((&report["events"], &report["load"]["events"]), (&EVENTS.into(), &EVENTS.into()));
@@ -46,7 +46,7 @@ fn a_simulated_game_is_loaded_through_an_outage_and_proved() {
 }
 
 #[test]
-fn a_file_is_imported_through_an_outage_and_proved() {
+fn a_file_is_imported_through_an_outage_and_verified() {
     let directory = tempfile::tempdir().expect("directory");
     let (nodes, file) = (directory.path().join("nodes"), directory.path().join("game.ndjson"));
     fs::create_dir(&nodes).expect("creates");
@@ -64,7 +64,7 @@ fn a_file_is_imported_through_an_outage_and_proved() {
 
 /// The reader closes the pipe while the nodes are running, as in `galoo demo 2>&1 | head`.
 #[test]
-fn a_demo_that_nobody_reads_any_more_leaves_nothing_behind() {
+fn the_demo_cleans_up_after_a_broken_pipe() {
     let directory = tempfile::tempdir().expect("directory");
     let (reader, writer) = std::io::pipe().expect("a pipe");
     let mut command = Command::new(env!("CARGO_BIN_EXE_galoo"));
@@ -101,7 +101,7 @@ fn the_demo_keeps_a_game_running_for_the_console() {
     let dir = directory.path().to_str().expect("UTF-8");
     let command = support::binary().command(&["demo", "--events", "20000", "--dir", dir]);
     let mut demo = support::done(async { Process::start(command, &directory.path().join("demo.log")) });
-    let line = support::done(demo.says("The cluster is running."));
+    let line = support::done(demo.wait_for_line("The cluster is running."));
     let http = line.split('/').nth(2).and_then(|address| address.parse().ok()).expect("the console's address");
     let now_ms = SystemTime::UNIX_EPOCH.elapsed().expect("a time").as_millis();
     let has_new_events = (0..600).any(|_| {

@@ -60,7 +60,7 @@ What is the SHA-256 of the final state?
   a7d80021c271e1de95403f84711cddc588b280b218ea6cd002fdac7834088e44
 ";
 
-fn assert_answers(example: &str, expected: &str) {
+fn assert_output(example: &str, expected: &str) {
     let Some(python) = python_that_can(example, "import flask, kafka, redis") else { return };
     assert_eq!(run(python, &format!("drivers/{example}")), expected);
 }
@@ -77,18 +77,18 @@ fn run(python: String, script: &str) -> String {
 
 #[test]
 fn the_store_reports_purchases_by_provider() {
-    assert_answers("hosts", HOSTS);
+    assert_output("hosts", HOSTS);
 }
 
 #[test]
 fn the_shop_reports_sales_and_guilds() {
-    assert_answers("shop", SHOP);
+    assert_output("shop", SHOP);
 }
 
 #[test]
 #[ignore = "full tier: 10,000 trades, one at a time"]
 fn the_trade_engine_reports_items_and_its_final_state() {
-    assert_answers("trade", TRADE);
+    assert_output("trade", TRADE);
 }
 
 /// Runs an analytics example, which compares its answers with its planted ground truth.

@@ -16,10 +16,10 @@ use crate::support::{self, Server};
 
 const WAIT_MAX: Duration = Duration::from_secs(30);
 
-fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
+fn wait_until(description: &str, mut condition: impl FnMut() -> bool) {
     let since = Instant::now();
     while !condition() {
-        assert!(since.elapsed() < WAIT_MAX, "timed out waiting until {what}");
+        assert!(since.elapsed() < WAIT_MAX, "timed out waiting until {description}");
         thread::sleep(Duration::from_millis(50));
     }
 }

@@ -45,8 +45,8 @@ fn a_transaction_applies_all_or_nothing() {
     let server = Server::start(&dir.path().join("data"), &[]);
     let run = |line: &str| galoo(&server, line).expect(line);
     let refused = |line: &str, text: &str| {
-        let (code, said) = galoo(&server, line).expect_err(line);
-        assert!(code == 3 && said.contains(text), "{line}: {code}, {said}");
+        let (code, stderr) = galoo(&server, line).expect_err(line);
+        assert!(code == 3 && stderr.contains(text), "{line}: {code}, {stderr}");
     };
     run("game create g --shards 4");
     run("invariant set g economy --cell w:gold --conserved");

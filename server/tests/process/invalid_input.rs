@@ -34,10 +34,10 @@ fn galoo(server: &Server, arguments: &[&str]) -> Output {
 
 fn refused(server: &Server, arguments: &[&str], code: i32, words: &[&str]) {
     let output = galoo(server, arguments);
-    let said = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert_eq!(output.status.code(), Some(code), "{arguments:?}: {said}");
+    let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+    assert_eq!(output.status.code(), Some(code), "{arguments:?}: {stderr}");
     for word in words {
-        assert!(said.contains(word), "{arguments:?} does not say {word:?}: {said}");
+        assert!(stderr.contains(word), "{arguments:?} does not say {word:?}: {stderr}");
     }
 }
 
@@ -74,10 +74,10 @@ fn bad_events_and_cells_are_refused_and_change_nothing() {
     let mut bytes = std::process::Command::new(env!("CARGO_BIN_EXE_galoo"));
     bytes.args(["append", "--addr", &server.grpc().to_string(), "--game", "g"]);
     let output = bytes.arg(std::ffi::OsStr::from_bytes(b"a\xff")).arg("login").output().expect("runs");
-    let said = String::from_utf8_lossy(&output.stderr).into_owned();
+    let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
     assert!(
-        output.status.code() == Some(2) && said.contains("player_id is \"a\\xFF\"") && said.contains("UTF-8"),
-        "{said}"
+        output.status.code() == Some(2) && stderr.contains("player_id is \"a\\xFF\"") && stderr.contains("UTF-8"),
+        "{stderr}"
     );
     refused(&server, &append(&["ann", "login", "--time", "-1"]), 3, &["event_time_ms is -1"]);
     refused(&server, &append(&["ann", "login", "--time", "7258118400000"]), 3, &["7258118400000", "2200"]);
@@ -158,8 +158,8 @@ fn bad_input_over_grpc_is_refused_and_changes_nothing() {
         ] {
             let request = AppendRequest { game: game.to_owned(), producer: None, events: vec![event] };
             let refused = data.append(request).await.expect_err("refused");
-            let said = refused.message();
-            assert!(refused.code() == code && words.iter().all(|word| said.contains(word)), "{refused:?}");
+            let message = refused.message();
+            assert!(refused.code() == code && words.iter().all(|word| message.contains(word)), "{refused:?}");
         }
         let change = |family: &str, change: Change| {
             let (family, qualifier) = (family.to_owned(), "x".to_owned());
@@ -178,9 +178,9 @@ fn bad_input_over_grpc_is_refused_and_changes_nothing() {
             (MutateRequest { events: vec![other], ..change("s", Change::Increment(1)) }, ["events.player_id", "bob"]),
         ] {
             let refused = data.mutate(request).await.expect_err("refused");
-            let said = refused.message();
-            let is_said = words.iter().all(|word| said.contains(word));
-            assert!(refused.code() == Code::InvalidArgument && is_said, "{refused:?}");
+            let message = refused.message();
+            let is_mentioned = words.iter().all(|word| message.contains(word));
+            assert!(refused.code() == Code::InvalidArgument && is_mentioned, "{refused:?}");
         }
         let of_each = || Some(GetRequest { game: "g".to_owned(), ..GetRequest::default() });
         for (request, word) in [
@@ -213,9 +213,9 @@ fn bad_input_over_grpc_is_refused_and_changes_nothing() {
         let path = http::uri::PathAndQuery::from_static("/galoo.data.v1.Data/Append");
         let codec = tonic_prost::ProstCodec::<RawAppend, AppendResponse>::default();
         let refused = raw.unary(request, path, codec).await.expect_err("refused");
-        let said = refused.message();
+        let message = refused.message();
         assert_eq!(refused.code(), Code::InvalidArgument, "{refused:?}");
-        assert!(said.contains("Event.player_id") && said.contains("not UTF-8"), "{said}");
+        assert!(message.contains("Event.player_id") && message.contains("not UTF-8"), "{message}");
     });
     assert_eq!(checksums(&server), before);
     assert!(server.stop().success());
@@ -274,7 +274,7 @@ fn a_producer_of_a_lower_epoch_is_refused() {
 /// If the caller cancels a send while an earlier batch is being retried, the stream still stores that batch (P3,
 /// exactly once).
 #[test]
-fn a_batch_that_was_given_up_while_it_was_tried_again_is_not_passed_over() {
+fn a_batch_cancelled_during_a_retry_is_not_skipped() {
     let dir = tempfile::tempdir().expect("directory");
     let (data, full) = (dir.path().join("data"), dir.path().join("full.toml"));
     fs::write(&full, format!("[storage]\ndisk_reserve_bytes = {}\n", 1u64 << 60)).expect("writes");
@@ -299,13 +299,13 @@ fn a_batch_that_was_given_up_while_it_was_tried_again_is_not_passed_over() {
     });
     assert!(server.stop().success());
     let server = Server::start_at(&data, &address, &[]);
-    let answers = runtime.block_on(async {
-        let mut answers = stream.send(1, vec![login()], false).await.expect("the first is stored");
-        answers.extend(stream.finish().await.expect("the second too"));
+    let responses = runtime.block_on(async {
+        let mut responses = stream.send(1, vec![login()], false).await.expect("the first is stored");
+        responses.extend(stream.finish().await.expect("the second too"));
         drop(client);
-        answers
+        responses
     });
-    let stored: Vec<_> = answers.iter().map(|answer| (answer.number, answer.stored.stored)).collect();
+    let stored: Vec<_> = responses.iter().map(|response| (response.number, response.stored.stored)).collect();
     assert_eq!(stored, [(0, 1), (1, 1)]);
     assert!(server.stop().success());
 }
@@ -313,7 +313,7 @@ fn a_batch_that_was_given_up_while_it_was_tried_again_is_not_passed_over() {
 /// A registration time in the future is rejected, because evicting that producer would expire all producers that
 /// registered before that time.
 #[test]
-fn a_registration_of_the_future_is_refused() {
+fn a_producer_registration_with_a_future_timestamp_is_rejected() {
     let dir = tempfile::tempdir().expect("directory");
     let server = Server::start(&dir.path().join("data"), &[]);
     done(&server, &["game", "create", "g", "--shards", "1"]);
@@ -342,15 +342,15 @@ fn server_fails(data: &Path, arguments: &[&str], words: &[&str]) {
         }
     }
     let output = support::galoo(&all);
-    let said = String::from_utf8_lossy(&output.stderr).into_owned();
+    let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
     assert!(!output.status.success());
     for word in words {
-        assert!(said.contains(word), "{arguments:?} does not say {word:?}: {said}");
+        assert!(stderr.contains(word), "{arguments:?} does not say {word:?}: {stderr}");
     }
 }
 
 #[test]
-fn a_server_refuses_what_it_cannot_serve() {
+fn a_server_refuses_to_start_with_invalid_settings() {
     let dir = tempfile::tempdir().expect("directory");
     let data = dir.path().join("data");
     let server = Server::start(&data, &[]);
@@ -359,13 +359,13 @@ fn a_server_refuses_what_it_cannot_serve() {
     let before = checksums(&server);
     server_fails(&data, &[], &["in use by another process"]);
     let other = dir.path().join("other");
-    for (flag, front, taken) in [
+    for (flag, protocol, taken) in [
         ("--grpc", "gRPC", server.grpc()),
         ("--pg", "the Postgres protocol", server.pg()),
         ("--http", "HTTP", server.http()),
     ] {
         let taken = taken.to_string();
-        server_fails(&other, &[flag, &taken], &[&format!("cannot serve {front} on"), &taken, "in use"]);
+        server_fails(&other, &[flag, &taken], &[&format!("cannot serve {protocol} on"), &taken, "in use"]);
     }
     server_fails(&other, &["--grpc", "0.0.0.0:0"], &["--grpc is 0.0.0.0:0", "--insecure"]);
     let config = dir.path().join("bad.toml");
@@ -397,25 +397,25 @@ fn import(server: &Server, file: &Path, more: &[&str]) -> (Option<i32>, Value, S
 }
 
 #[test]
-fn a_damaged_file_keeps_whole_runs_and_goes_on_when_repaired() {
+fn a_corrupt_file_stores_complete_runs_and_resumes_after_repair() {
     let dir = tempfile::tempdir().expect("directory");
     let server = Server::start(&dir.path().join("data"), &[]);
     // The file is truncated well after its first runs of lines.
     let mut lines = event_lines(40_000);
     lines.insert_str(0, "{\"player\":\"\",\"ts_ms\":1,\"event\":\"e\"}\nrubbish\n");
-    let whole = zstd::encode_all(lines.as_bytes(), 3).expect("compresses");
+    let intact = zstd::encode_all(lines.as_bytes(), 3).expect("compresses");
     let file = dir.path().join("events.ndjson.zst");
-    fs::write(&file, &whole[..whole.len() * 2 / 3]).expect("writes");
-    let (code, report, said) = import(&server, &file, &[]);
-    assert_eq!(code, Some(3), "{said}");
-    assert!(said.contains("events.ndjson.zst") && said.contains("line"), "{said}");
+    fs::write(&file, &intact[..intact.len() * 2 / 3]).expect("writes");
+    let (code, report, stderr) = import(&server, &file, &[]);
+    assert_eq!(code, Some(3), "{stderr}");
+    assert!(stderr.contains("events.ndjson.zst") && stderr.contains("line"), "{stderr}");
     let stored = report["events_stored"].as_u64().expect("a count");
     assert!(stored > 1_000 && (stored + 2) % 1_000 == 0, "{stored} events are no whole runs");
     assert_eq!(report["bad_lines"], 2);
 
-    fs::File::create(&file).and_then(|mut file| file.write_all(&whole)).expect("writes");
-    let (code, report, said) = import(&server, &file, &[]);
-    assert_eq!(code, Some(0), "{said}");
+    fs::File::create(&file).and_then(|mut file| file.write_all(&intact)).expect("writes");
+    let (code, report, stderr) = import(&server, &file, &[]);
+    assert_eq!(code, Some(0), "{stderr}");
     assert_eq!(report["events_stored"].as_u64().map(|more| more + stored), Some(40_000));
     let rejected = fs::read_to_string(file.with_extension("rejected")).expect("dead letters");
     let letters: Vec<Value> = rejected.lines().map(|line| serde_json::from_str(line).expect("JSON")).collect();
@@ -424,10 +424,10 @@ fn a_damaged_file_keeps_whole_runs_and_goes_on_when_repaired() {
         support::psql(server.pg().port(), "g", "select count(*), count(distinct n) from events").expect("answers");
     assert_eq!(count[0][0].as_deref(), Some("40000"));
 
-    let (code, _, said) = import(&server, &dir.path().join("absent"), &[]);
-    assert!(code == Some(3) && said.contains("absent"), "{said}");
-    let (code, _, said) = import(&server, &file, &["--player-field", "who"]);
-    assert!(code == Some(3) && said.contains("who"), "{said}");
+    let (code, _, stderr) = import(&server, &dir.path().join("absent"), &[]);
+    assert!(code == Some(3) && stderr.contains("absent"), "{stderr}");
+    let (code, _, stderr) = import(&server, &file, &["--player-field", "who"]);
+    assert!(code == Some(3) && stderr.contains("who"), "{stderr}");
 }
 
 /// A small tmpfs file system that is unmounted on drop.
@@ -478,7 +478,7 @@ struct Digits(u64);
 impl Digits {
     /// Returns a batch of 2,000 events of 50 players.
     fn events(&mut self) -> Vec<Event> {
-        let event = |place| {
+        let event = |index| {
             let mut digits = String::new();
             for _ in 0..8 {
                 self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
@@ -486,7 +486,7 @@ impl Digits {
             }
             let properties = format!("{{\"digits\":\"{digits}\"}}");
             Event {
-                player_id: format!("p{}", place % 50),
+                player_id: format!("p{}", index % 50),
                 event_time_ms: 1,
                 event_type: "e".into(),
                 properties,
@@ -500,8 +500,8 @@ impl Digits {
 /// On a full disk, the node rejects writes with an error that gives the free space and the reserve. It loses no
 /// acknowledged data and accepts writes again once space is freed.
 #[test]
-fn a_full_disk_refuses_and_goes_on_when_there_is_room() {
-    let Some(disk) = SmallDisk::mount("a_full_disk_refuses_and_goes_on_when_there_is_room") else { return };
+fn a_full_disk_rejects_writes_until_space_is_freed() {
+    let Some(disk) = SmallDisk::mount("a_full_disk_rejects_writes_until_space_is_freed") else { return };
     let reserve_bytes = 64 << 20;
     let settings = format!(
         "[storage]\ndisk_reserve_bytes = {reserve_bytes}\nmemtable_bytes = 8388608\nlog_bytes = 8388608\nseal_bytes = 2097152\n"
@@ -516,8 +516,8 @@ fn a_full_disk_refuses_and_goes_on_when_there_is_room() {
         let events = digits.events();
         let count = events.len() as u64;
         let request = AppendRequest { game: "g".into(), producer: None, events };
-        let answer = runtime.block_on(client.append(request)).expect("answers").into_inner();
-        match answer.parts[0].result.clone().expect("a result") {
+        let response = runtime.block_on(client.append(request)).expect("answers").into_inner();
+        match response.parts[0].result.clone().expect("a result") {
             append_part::Result::Appended(appended) => stored += u64::from(appended.count),
             append_part::Result::Error(error) => break error,
         }
@@ -536,8 +536,8 @@ fn a_full_disk_refuses_and_goes_on_when_there_is_room() {
         let (before, events) = (checksums(&server), digits.events());
         let count = events.len() as u64;
         let request = AppendRequest { game: "g".into(), producer: None, events };
-        let mut answer = runtime.block_on(client.append(request)).expect("answers").into_inner();
-        if let Some(append_part::Result::Error(_)) = answer.parts.remove(0).result {
+        let mut response = runtime.block_on(client.append(request)).expect("answers").into_inner();
+        if let Some(append_part::Result::Error(_)) = response.parts.remove(0).result {
             assert_eq!(checksums(&server), before);
             break;
         }
@@ -565,8 +565,8 @@ fn a_full_disk_refuses_and_goes_on_when_there_is_room() {
 /// If a foreign file also consumes the reserve, a mandatory write fails and the node aborts instead of hanging. After
 /// space is freed, the restarted node has all acknowledged data.
 #[test]
-fn a_node_that_cannot_write_ends_and_has_lost_nothing() {
-    let Some(disk) = SmallDisk::mount("a_node_that_cannot_write_ends_and_has_lost_nothing") else { return };
+fn a_node_that_cannot_write_aborts_without_data_loss() {
+    let Some(disk) = SmallDisk::mount("a_node_that_cannot_write_aborts_without_data_loss") else { return };
     let config = disk.config("[storage]\ndisk_reserve_bytes = 0\nlog_bytes = 8388608\n");
     let arguments = ["--config", &config];
     let (data, ballast) = (disk.path().join("data"), disk.path().join("ballast"));
@@ -588,15 +588,15 @@ fn a_node_that_cannot_write_ends_and_has_lost_nothing() {
         let events = digits.events();
         let tried = events.len() as u64;
         let request = AppendRequest { game: "g".into(), producer: None, events };
-        let Ok(answer) = runtime.block_on(client.append(request)) else { break tried };
-        let part = answer.into_inner().parts.remove(0).result;
+        let Ok(response) = runtime.block_on(client.append(request)) else { break tried };
+        let part = response.into_inner().parts.remove(0).result;
         let Some(append_part::Result::Appended(appended)) = part else { break tried };
         acknowledged += u64::from(appended.count);
         assert!(acknowledged < 1_000_000, "the disk is never full");
     };
     let ended = server.gone();
-    let said = fs::read_to_string(&stderr).expect("its log");
-    assert!(!ended.success() && said.contains("aborting, the node recovers"), "{ended}; {said}");
+    let log = fs::read_to_string(&stderr).expect("its log");
+    assert!(!ended.success() && log.contains("aborting, the node recovers"), "{ended}; {log}");
 
     fs::remove_file(&ballast).expect("removes");
     let server = Server::start(&data, &arguments);
@@ -631,12 +631,12 @@ fn zstd_frame(text: &str) -> Vec<u8> {
 
 /// Flips the first bit at or after byte `from` whose corruption only a checksum detects.
 fn flip_unnoticed(packed: &[u8], from: usize) -> Vec<u8> {
-    let decoding_says = |packed: &[u8]| {
+    let decoding_error = |packed: &[u8]| {
         let input = Box::new(std::io::Cursor::new(packed.to_vec()));
         let mut decoded = galoo_import::compression::Decoded::new(input).expect("a format");
-        let mut room = vec![0; 1 << 16];
+        let mut buffer = vec![0; 1 << 16];
         loop {
-            match decoded.read(&mut room) {
+            match decoded.read(&mut buffer) {
                 Ok(0) => return String::new(),
                 Ok(_) => {}
                 Err(error) => return error.to_string(),
@@ -649,13 +649,13 @@ fn flip_unnoticed(packed: &[u8], from: usize) -> Vec<u8> {
         flipped
     };
     let mut all = (from * 8..packed.len() * 8).map(flip);
-    all.find(|flipped| decoding_says(flipped).contains("checksum")).expect("a bit that only a checksum shows")
+    all.find(|flipped| decoding_error(flipped).contains("checksum")).expect("a bit that only a checksum shows")
 }
 
 /// An import stores no line that may be affected by corruption that only a checksum detects. The repaired file is then
 /// stored exactly once.
 #[test]
-fn a_damage_that_only_a_checksum_shows_stores_nothing_wrong() {
+fn corruption_detected_only_by_a_checksum_stores_no_wrong_events() {
     let dir = tempfile::tempdir().expect("directory");
     let server = Server::start(&dir.path().join("data"), &[]);
     let text = event_lines(40_000);
@@ -663,10 +663,10 @@ fn a_damage_that_only_a_checksum_shows_stores_nothing_wrong() {
     fs::write(&plain, &text).expect("writes");
     let gzip = Command::new("gzip").arg("-c").arg(&plain).output().expect("runs").stdout;
     let one_frame = zstd_frame(&text);
-    let cut = text.match_indices('\n').nth(30_499).map(|(at, _)| at + 1).expect("a line");
-    let first_frame = zstd_frame(&text[..cut]);
-    let two_frames = [&first_frame[..], &zstd_frame(&text[cut..])].concat();
-    let behind = (first_frame.len() + two_frames.len()) / 2;
+    let boundary = text.match_indices('\n').nth(30_499).map(|(at, _)| at + 1).expect("a line");
+    let first_frame = zstd_frame(&text[..boundary]);
+    let two_frames = [&first_frame[..], &zstd_frame(&text[boundary..])].concat();
+    let offset = (first_frame.len() + two_frames.len()) / 2;
     // File name, intact content, corrupt content, number of events stored from the corrupt file, and expected message.
     let nothing = "nothing was imported";
     let cases = [
@@ -675,21 +675,21 @@ fn a_damage_that_only_a_checksum_shows_stores_nothing_wrong() {
         ("middle.gz", &gzip, flip_unnoticed(&gzip, gzip.len() / 2), 0, nothing),
         ("first-mib.gz", &gzip, flip_unnoticed(&gzip, gzip.len() / 10), 0, nothing),
         ("first-frame.zst", &two_frames, flip_unnoticed(&two_frames, first_frame.len() / 2), 0, nothing),
-        ("second-frame.zst", &two_frames, flip_unnoticed(&two_frames, behind), 30_000, "is corrupt after line 30500"),
+        ("second-frame.zst", &two_frames, flip_unnoticed(&two_frames, offset), 30_000, "is corrupt after line 30500"),
     ];
     let files = cases.len();
-    for (name, whole, damaged, kept, words) in cases {
+    for (name, intact, corrupt, stored, words) in cases {
         let file = dir.path().join(name);
-        fs::write(&file, damaged).expect("writes");
-        let (code, report, said) = import(&server, &file, &[]);
-        assert_eq!(code, Some(3), "{name}: {said}");
-        assert!(said.contains(name) && said.contains(words) && said.contains("checksum"), "{name}: {said}");
-        assert_eq!(report["events_stored"].as_u64().unwrap_or(0), kept, "{name}");
-        fs::write(&file, whole).expect("writes");
-        let (code, report, said) = import(&server, &file, &[]);
-        assert_eq!(code, Some(0), "{name}: {said}");
-        assert_eq!(report["events_stored"], 40_000 - kept, "{name}");
-        assert_eq!(report["duplicates"], kept, "{name}");
+        fs::write(&file, corrupt).expect("writes");
+        let (code, report, stderr) = import(&server, &file, &[]);
+        assert_eq!(code, Some(3), "{name}: {stderr}");
+        assert!(stderr.contains(name) && stderr.contains(words) && stderr.contains("checksum"), "{name}: {stderr}");
+        assert_eq!(report["events_stored"].as_u64().unwrap_or(0), stored, "{name}");
+        fs::write(&file, intact).expect("writes");
+        let (code, report, stderr) = import(&server, &file, &[]);
+        assert_eq!(code, Some(0), "{name}: {stderr}");
+        assert_eq!(report["events_stored"], 40_000 - stored, "{name}");
+        assert_eq!(report["duplicates"], stored, "{name}");
     }
     let sql = "select count(*), count(distinct n) from events";
     let rows = support::psql(server.pg().port(), "g", sql).expect("answers");
@@ -709,23 +709,23 @@ fn an_appended_file_keeps_its_fields() {
     let more = "{\"player_id\":\"bob\",\"user\":\"ann\",\"ts_ms\":1700000001000,\"time\":1700000002,\
                 \"event_type\":\"y\",\"type\":\"move\",\"what\":\"x\"}\n";
     fs::write(&file, first).expect("writes");
-    let (code, report, said) = import(&server, &file, &[]);
-    assert_eq!((code, &report["events_stored"]), (Some(0), &Value::from(1)), "{said}");
+    let (code, report, stderr) = import(&server, &file, &[]);
+    assert_eq!((code, &report["events_stored"]), (Some(0), &Value::from(1)), "{stderr}");
     assert_eq!(report["time_range_ms"], serde_json::json!([1_700_000_000_000_i64, 1_700_000_000_000_i64]));
 
     fs::write(&file, [first, &more.repeat(50)].concat()).expect("writes");
-    let (code, report, said) = import(&server, &file, &[]);
-    assert_eq!((code, &report["events_stored"]), (Some(0), &Value::from(50)), "{said}");
+    let (code, report, stderr) = import(&server, &file, &[]);
+    assert_eq!((code, &report["events_stored"]), (Some(0), &Value::from(50)), "{stderr}");
     let chosen = ["player_field", "time_field", "time_unit", "type_field"].map(|key| report[key].as_str());
     assert_eq!(chosen, [Some("user"), Some("time"), Some("s"), Some("type")]);
     assert_eq!(report["time_range_ms"], serde_json::json!([1_700_000_000_000_i64, 1_700_000_002_000_i64]));
 
-    let (code, _, said) = import(&server, &file, &["--type-field", "what"]);
-    assert_eq!(code, Some(3), "{said}");
+    let (code, _, stderr) = import(&server, &file, &["--type-field", "what"]);
+    assert_eq!(code, Some(3), "{stderr}");
     for word in
         ["was already used for different content", "has changed", "different fields", "--player-field", "--type-field"]
     {
-        assert!(said.contains(word), "no {word:?} in {said}");
+        assert!(stderr.contains(word), "no {word:?} in {stderr}");
     }
     let rows = support::psql(server.pg().port(), "g", "select count(*) from events").expect("answers");
     assert_eq!(rows[0][0].as_deref(), Some("51"));

@@ -98,8 +98,8 @@ fn records_offsets_and_producers_survive_a_kill_of_all_nodes() {
 }
 
 #[test]
-fn clients_are_told_the_advertised_address() {
-    let Some(python) = python_that_can("clients_are_told_the_advertised_address", CLIENTS) else { return };
+fn clients_receive_the_advertised_address() {
+    let Some(python) = python_that_can("clients_receive_the_advertised_address", CLIENTS) else { return };
     let dir = tempfile::tempdir().expect("a temporary directory");
     let nodes = support::cluster(dir.path(), 1).with_kafka().expect("a free port");
     let advertised = format!("localhost:{}", nodes.nodes()[0].kafka.expect("a Kafka listener").port());

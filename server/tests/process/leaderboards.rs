@@ -90,7 +90,7 @@ fn leaderboards_work_through_the_command_line_and_sql() {
     let scores: Value = exported.iter().filter_map(|line| Some(line.get("score")?["score"].clone())).collect();
     assert_eq!(scores, json!([50, 85]));
     let receipt = galoo(addr, "forget --game g ann");
-    assert!(receipt["places"].as_array().expect("places").iter().any(|place| place["place"] == "leaderboards"));
+    assert!(receipt["places"].as_array().expect("places").iter().any(|location| location["place"] == "leaderboards"));
     galoo(addr, "leaderboard drop g best");
 
     server.kill9();

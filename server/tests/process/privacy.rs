@@ -28,7 +28,7 @@ fn json(server: &Server, arguments: &[&str]) -> Value {
 /// An export includes the player's rollup rows, with unmaterialized events. The erasure receipt counts the same data as
 /// the export.
 #[test]
-fn what_rollups_have_of_a_player_is_exported_and_goes() {
+fn rollup_rows_of_a_player_are_exported_and_erased() {
     let dir = tempfile::tempdir().expect("directory");
     let server = Server::start(&dir.path().join("data"), &[]);
     let created = support::galoo(&["game", "create", "g", "--shards", "2", "--addr", &server.grpc().to_string()]);
@@ -65,11 +65,11 @@ fn what_rollups_have_of_a_player_is_exported_and_goes() {
     // `by_type` keeps one group per day. All other events go to the overflow group.
     let since = Instant::now();
     let rollups = loop {
-        let told = json(&server, &["rollup", "list"])["rollups"].clone();
-        if told.as_array().expect("rollups").iter().all(|one| one["covered"].as_u64() >= Some(3)) {
-            break told;
+        let listed = json(&server, &["rollup", "list"])["rollups"].clone();
+        if listed.as_array().expect("rollups").iter().all(|status| status["covered"].as_u64() >= Some(3)) {
+            break listed;
         }
-        assert!(since.elapsed() < WAIT_MAX, "never covered: {told}");
+        assert!(since.elapsed() < WAIT_MAX, "never covered: {listed}");
     };
     assert!(rollups[0]["other"].is_null(), "{rollups}");
     let other = rollups[1]["other"].as_u64().expect("a number");
@@ -81,8 +81,9 @@ fn what_rollups_have_of_a_player_is_exported_and_goes() {
     }
 
     let receipt = json(&server, &["forget", "ann"]);
-    let places = receipt["places"].as_array().expect("places");
-    let counts: Vec<_> = places.iter().map(|place| (place["place"].as_str(), place["count"].as_u64())).collect();
+    let locations = receipt["places"].as_array().expect("places");
+    let counts: Vec<_> =
+        locations.iter().map(|location| (location["place"].as_str(), location["count"].as_u64())).collect();
     let expected = [
         ("state", Some(1)),
         ("events", Some(4)),
@@ -92,7 +93,7 @@ fn what_rollups_have_of_a_player_is_exported_and_goes() {
         ("answers", None),
         ("log", None),
     ];
-    assert_eq!(counts, expected.map(|(place, count)| (Some(place), count)));
+    assert_eq!(counts, expected.map(|(location, count)| (Some(location), count)));
     assert!(printed(&server, &["export", "ann"]).is_empty());
     assert_eq!(printed(&server, &["export", "bob"]).len(), 3, "an event and two rows");
     assert!(server.stop().success());
@@ -101,9 +102,9 @@ fn what_rollups_have_of_a_player_is_exported_and_goes() {
 /// An open read snapshot pins the erased data across compactions, so the erasure must stay pending until the reader
 /// finishes.
 #[test]
-fn a_player_is_not_called_clean_while_somebody_reads_what_was() {
+fn an_erasure_stays_pending_while_an_older_snapshot_is_open() {
     /// Longer than the interval at which a node checks for completed erasures.
-    const LOOKS: Duration = Duration::from_secs(12);
+    const CHECK_WAIT: Duration = Duration::from_secs(12);
     let dir = tempfile::tempdir().expect("directory");
     let server = Server::start(&dir.path().join("data"), &[]);
     let address = server.grpc().to_string();
@@ -133,7 +134,7 @@ fn a_player_is_not_called_clean_while_somebody_reads_what_was() {
     printed(&server, &["compact"]);
     let is_pending = || json(&server, &["forget", "--pending"]).as_array().is_some_and(|players| !players.is_empty());
     let since = Instant::now();
-    while since.elapsed() < LOOKS {
+    while since.elapsed() < CHECK_WAIT {
         assert!(is_pending(), "the reader sees the player's state");
     }
     runtime.block_on(async { drop(reader) });

@@ -81,26 +81,27 @@ async fn end_of(mut rows: Pin<Box<RowStream>>) -> anyhow::Result<String> {
 }
 
 #[test]
-fn grpc_tells_its_health_and_its_services() {
+fn grpc_serves_health_checks_and_reflection() {
     let dir = tempfile::tempdir().expect("directory");
     let server = Server::start(&dir.path().join("data"), &[]);
     let names = done(async {
         let channel = Endpoint::from_shared(format!("http://{}", server.grpc()))?.connect().await?;
         for service in ["", "galoo.data.v1.Data", "galoo.admin.v1.Admin"] {
             let request = HealthCheckRequest { service: service.to_owned() };
-            let mut told = HealthClient::new(channel.clone()).watch(request).await?.into_inner();
+            let mut statuses = HealthClient::new(channel.clone()).watch(request).await?.into_inner();
             // The first status may predate the moment when the server began to accept clients.
             loop {
-                let answer = told.message().await?.ok_or_else(|| anyhow::anyhow!("{service:?}: no answer"))?;
-                if answer.status() == ServingStatus::Serving {
+                let response = statuses.message().await?.ok_or_else(|| anyhow::anyhow!("{service:?}: no answer"))?;
+                if response.status() == ServingStatus::Serving {
                     break;
                 }
             }
         }
         let list = MessageRequest::ListServices(String::new());
         let request = ServerReflectionRequest { host: String::new(), message_request: Some(list) };
-        let asked = ServerReflectionClient::new(channel).server_reflection_info(tokio_stream::once(request)).await?;
-        match asked.into_inner().message().await?.and_then(|answer| answer.message_response) {
+        let reflection =
+            ServerReflectionClient::new(channel).server_reflection_info(tokio_stream::once(request)).await?;
+        match reflection.into_inner().message().await?.and_then(|response| response.message_response) {
             Some(MessageResponse::ListServicesResponse(list)) => {
                 Ok(list.service.into_iter().map(|service| service.name).collect::<Vec<_>>())
             }
@@ -120,7 +121,7 @@ fn grpc_tells_its_health_and_its_services() {
 }
 
 #[test]
-fn http_tells_that_the_node_lives_and_its_metrics() {
+fn http_serves_liveness_and_metrics() {
     let dir = tempfile::tempdir().expect("directory");
     let server = server_with_game(dir.path());
     let health = support::get(server.http(), "/healthz");
@@ -171,7 +172,7 @@ fn parameters_are_taken_as_text_and_as_binary() {
 
 /// A prepared statement reuses its plan, but each execution gets a new read snapshot and a new `now()`.
 #[test]
-fn a_prepared_statement_reads_the_game_as_it_is() {
+fn a_prepared_statement_reads_current_data() {
     let dir = tempfile::tempdir().expect("directory");
     let server = server_with_game(dir.path());
     let client = connect(&server);
@@ -228,7 +229,7 @@ fn a_running_query_ends_when_its_client_cancels_it() {
 }
 
 #[test]
-fn a_running_query_is_told_that_the_server_stops() {
+fn a_running_query_gets_an_error_on_shutdown() {
     let dir = tempfile::tempdir().expect("directory");
     let server = server_with_game(dir.path());
     let client = connect(&server);
@@ -242,22 +243,22 @@ fn a_running_query_is_told_that_the_server_stops() {
 fn psql_lists_and_describes_tables() {
     let dir = tempfile::tempdir().expect("directory");
     let server = server_with_game(dir.path());
-    let ask = |command: &str| support::psql(server.pg().port(), "g", command).expect(command);
-    let has = |rows: &[Row], place: usize, text: &str| {
-        rows.iter().any(|row| row.get(place).is_some_and(|cell| cell.as_deref() == Some(text)))
+    let query = |command: &str| support::psql(server.pg().port(), "g", command).expect(command);
+    let has = |rows: &[Row], index: usize, text: &str| {
+        rows.iter().any(|row| row.get(index).is_some_and(|cell| cell.as_deref() == Some(text)))
     };
-    let tables = ask("\\dt");
+    let tables = query("\\dt");
     for table in ["events", "state"] {
         assert!(has(&tables, 1, table), "{table} is not among {tables:?}");
     }
-    let columns = ask("\\d events");
+    let columns = query("\\d events");
     for column in ["player_id", "event_type"] {
         assert!(has(&columns, 0, column), "{column} is not among {columns:?}");
     }
     let subquery = "select (select nspname from pg_namespace n where n.oid = c.relnamespace), \
                     exists(select 1 from pg_attribute a where a.attrelid = c.oid) \
                     from pg_class c where relname = 'events'";
-    assert_eq!(ask(subquery), [[Some("public".to_owned()), Some("t".to_owned())]]);
+    assert_eq!(query(subquery), [[Some("public".to_owned()), Some("t".to_owned())]]);
     assert!(server.stop().success());
 }
 
@@ -276,17 +277,17 @@ fn users_have_passwords_and_clients_may_encrypt() {
     certify();
     fs::write(&config, format!("[tls]\ncertificate = {certificate:?}\nkey = {key:?}\n")).expect("writes");
     let server = configured(dir.path(), &["--config", &config]);
-    let ask = |who: &str, sql: &str| support::psql_with(server.pg().port(), &format!("dbname=g {who}"), sql);
-    let refused = |who: &str, said: &str| {
-        let error = ask(who, "SELECT 1").expect_err(who);
-        assert!(error.contains(said), "{who}: {error}");
+    let query = |who: &str, sql: &str| support::psql_with(server.pg().port(), &format!("dbname=g {who}"), sql);
+    let refused = |who: &str, expected: &str| {
+        let error = query(who, "SELECT 1").expect_err(who);
+        assert!(error.contains(expected), "{who}: {error}");
     };
     let addr = server.grpc().to_string();
     let user = |arguments: &[&str], typed: &str| {
         let output = support::galoo_reads(&[&["user"], arguments, &["--addr", &addr, "--json"]].concat(), typed);
         (output.status.code(), String::from_utf8_lossy(&output.stdout).trim().to_owned())
     };
-    ask("user=whoever", "SELECT 1").expect("there are no users yet");
+    query("user=whoever", "SELECT 1").expect("there are no users yet");
     assert_eq!(user(&["set", "ann"], "\n").0, Some(3), "the password is empty");
     assert_eq!(user(&["set", "ann"], "first one\n"), (Some(0), r#"{"user":"ann"}"#.to_owned()));
 
@@ -298,72 +299,74 @@ fn users_have_passwords_and_clients_may_encrypt() {
     let (ann, checked) = ("user=ann password='first one'", format!("sslmode=verify-full sslrootcert={certificate}"));
     let events = "SELECT count(*) FROM events";
     for encryption in ["sslmode=disable", "sslmode=require", checked.as_str()] {
-        let counted = ask(&format!("{ann} {encryption}"), events).expect(encryption);
+        let counted = query(&format!("{ann} {encryption}"), events).expect(encryption);
         assert_eq!(counted, [[Some("1".to_owned())]], "{encryption}");
     }
     certify();
-    ask(&format!("{ann} {checked}"), events).expect("the new certificate is served");
+    query(&format!("{ann} {checked}"), events).expect("the new certificate is served");
 
-    ask(ann, "CREATE USER bob PASSWORD 'second'").expect("makes a user");
-    assert!(ask(ann, "CREATE USER bob PASSWORD 'x'").expect_err("is there").contains("\"bob\" already exists"));
+    query(ann, "CREATE USER bob PASSWORD 'second'").expect("makes a user");
+    assert!(query(ann, "CREATE USER bob PASSWORD 'x'").expect_err("is there").contains("\"bob\" already exists"));
     let bob = connect_as(&server, "bob", "second");
     done(async { Ok(bob.batch_execute("ALTER USER ann WITH PASSWORD 'third'").await?) });
     refused(ann, "password authentication failed");
-    let shown = ask("user=ann password=third", "SELECT query FROM pg_stat_activity WHERE usename = 'bob'");
+    let shown = query("user=ann password=third", "SELECT query FROM pg_stat_activity WHERE usename = 'bob'");
     assert_eq!(shown.expect("asks"), [[Some("ALTER USER \"ann\"".to_owned())]]);
     drop(bob);
 
     server.kill9();
     let server = Server::start_at(&dir.path().join("data"), &addr, &[]);
-    let ask = |who: &str| support::psql_with(server.pg().port(), &format!("dbname=g {who}"), "SELECT 1");
-    assert!(ask("user=whoever").is_err() && ask("user=ann password=third").is_ok(), "users outlive a crash");
+    let query = |who: &str| support::psql_with(server.pg().port(), &format!("dbname=g {who}"), "SELECT 1");
+    assert!(query("user=whoever").is_err() && query("user=ann password=third").is_ok(), "users outlive a crash");
     assert_eq!(user(&["list"], ""), (Some(0), r#"["ann","bob"]"#.to_owned()));
     assert_eq!((user(&["drop", "ann"], "").0, user(&["drop", "ann"], "").0), (Some(0), Some(3)));
-    assert!(ask("user=ann password=third").is_err() && ask("user=bob password=second").is_ok());
+    assert!(query("user=ann password=third").is_err() && query("user=bob password=second").is_ok());
     assert_eq!(user(&["drop", "bob"], "").0, Some(0));
-    ask("user=whoever").expect("there are no users any more");
+    query("user=whoever").expect("there are no users any more");
     assert!(server.stop().success());
 }
 
 /// The system tables describe nodes, shards, segments, rollups and running queries.
 #[test]
-fn system_tables_tell_how_things_are() {
+fn system_tables_report_the_cluster_state() {
     let dir = tempfile::tempdir().expect("directory");
     let server = server_with_game(dir.path());
-    let ask = |sql: &str| support::psql(server.pg().port(), "g", sql).expect(sql);
+    let query = |sql: &str| support::psql(server.pg().port(), "g", sql).expect(sql);
     let text = |cell: &str| Some(cell.to_owned());
-    assert_eq!(ask("SELECT node, state, is_reachable FROM galoo.nodes"), [[text("1"), text("active"), text("t")]]);
+    assert_eq!(query("SELECT node, state, is_reachable FROM galoo.nodes"), [[text("1"), text("active"), text("t")]]);
     assert_eq!(
-        ask("SELECT count(*), sum(events), max(nodes) FROM galoo.shards"),
+        query("SELECT count(*), sum(events), max(nodes) FROM galoo.shards"),
         [[text("8"), text("1"), text("{1}")]]
     );
     let stored = "SELECT kind, events, first_event_time = last_event_time FROM galoo.segments";
-    assert_eq!(ask(stored), [[text("chunk"), text("1"), text("t")]]);
-    ask(
+    assert_eq!(query(stored), [[text("chunk"), text("1"), text("t")]]);
+    query(
         "CREATE ROLLUP hours AS SELECT time_bucket('1 hour', event_time) AS hour, count(*) AS n FROM events GROUP BY 1 \
          WITH (tiers = '1 hour, 1 day', retention = '90 days, none')",
     );
-    let rollups = ask("SHOW ROLLUPS");
+    let rollups = query("SHOW ROLLUPS");
     let shown: Vec<_> = rollups.iter().map(|row| row[1..6].to_vec()).collect();
     let hours = [text("hours"), text("1h"), text("90d"), text("1"), text("1")];
     assert_eq!(shown, [hours, [text("hours_1d"), text("1d"), None, text("1"), text("1")]]);
-    let verified = ask("VERIFY ROLLUP hours_1d");
+    let verified = query("VERIFY ROLLUP hours_1d");
     assert_eq!([&verified[0][0], &verified[0][1], &verified[0][3]], [&text("1"), &text("1"), &text("0")]);
-    let early = ask("VERIFY ROLLUP hours BETWEEN '2001-01-01' AND '2001-01-02'");
+    let early = query("VERIFY ROLLUP hours BETWEEN '2001-01-01' AND '2001-01-02'");
     assert_eq!(early[0][0], text("0"));
     let found =
         "SELECT table_name, buckets_verified, buckets_different FROM galoo.rollups WHERE verified_at IS NOT NULL";
-    assert_eq!(ask(found)[1], [text("hours_1d"), text("1"), text("0")]);
+    assert_eq!(query(found)[1], [text("hours_1d"), text("1"), text("0")]);
     assert!(support::psql(server.pg().port(), "g", "VERIFY ROLLUP days").is_err(), "there is none");
-    let columns = ask("\\d galoo.shards");
+    let columns = query("\\d galoo.shards");
     assert!(columns.iter().any(|row| row[0] == text("leader")), "{columns:?}");
 
     let client = connect(&server);
     let rows = start_endless(&client);
-    let running = ask("SELECT query, seconds >= 0 FROM galoo.queries WHERE query LIKE '%generate_series(1, 1%'");
+    let running = query("SELECT query, seconds >= 0 FROM galoo.queries WHERE query LIKE '%generate_series(1, 1%'");
     assert_eq!(running[0], [text(ENDLESS), text("t")]);
-    let stopped = ask("SELECT pg_cancel_backend(pid) FROM pg_stat_activity \
-                       WHERE state = 'active' AND query_start <= now() AND query LIKE 'select * from generate%'");
+    let stopped = query(
+        "SELECT pg_cancel_backend(pid) FROM pg_stat_activity \
+                       WHERE state = 'active' AND query_start <= now() AND query LIKE 'select * from generate%'",
+    );
     assert_eq!(stopped, [[text("t")]]);
     assert_eq!(done(end_of(rows)), "57014");
     drop(client);
@@ -371,23 +374,23 @@ fn system_tables_tell_how_things_are() {
 }
 
 /// Returns the position of each event in a page as `(shard, seq)`.
-fn places(page: &ScanResponse) -> Vec<(u64, u64)> {
+fn event_positions(page: &ScanResponse) -> Vec<(u64, u64)> {
     page.events.iter().map(|event| (event.shard, event.seq)).collect()
 }
 
 /// Reads a response stream to its end. Returns the positions of the events and the final cursor.
 async fn read(
-    answers: impl Stream<Item = galoo_client::Result<ScanResponse>>,
+    stream: impl Stream<Item = galoo_client::Result<ScanResponse>>,
 ) -> anyhow::Result<(Vec<(u64, u64)>, Vec<u8>)> {
-    let pages: Vec<_> = answers.try_collect().await?;
+    let pages: Vec<_> = stream.try_collect().await?;
     let cursor = pages.last().map(|page| page.cursor.clone()).unwrap_or_default();
-    Ok((pages.iter().flat_map(places).collect(), cursor))
+    Ok((pages.iter().flat_map(event_positions).collect(), cursor))
 }
 
 /// A client that resumes from a scan cursor or a change stream position sees no gaps or duplicates, even after a
 /// compaction and a restart (P6, ordered).
 #[test]
-fn scans_and_subscribers_go_on_behind_a_compaction_and_a_restart() {
+fn scans_and_subscribers_resume_after_a_compaction_and_a_restart() {
     const EVENTS: i64 = 900;
     let dir = tempfile::tempdir().expect("directory");
     let data = dir.path().join("data");
@@ -437,9 +440,9 @@ fn scans_and_subscribers_go_on_behind_a_compaction_and_a_restart() {
     reversed.reverse();
     assert_eq!((before[1].len() as i64, &before[1]), (EVENTS, &reversed));
     assert!(before[1].is_sorted() && before[0].len() == 100);
-    let sorted = |mut places: Vec<(u64, u64)>| {
-        places.sort_unstable();
-        places
+    let sorted = |mut pairs: Vec<(u64, u64)>| {
+        pairs.sort_unstable();
+        pairs
     };
     assert_eq!(sorted(all), before[1]);
 
@@ -450,9 +453,9 @@ fn scans_and_subscribers_go_on_behind_a_compaction_and_a_restart() {
     let server = Server::start(&data, &[]);
     done(async {
         let client = galoo_client::Client::connect(&server.grpc().to_string()).await?;
-        for (place, (mut found, cursor)) in begun.into_iter().enumerate() {
-            let (newest_first, wrong) = (place >= 2, cursor.clone());
-            let (rest, refused) = if place.is_multiple_of(2) {
+        for (index, (mut found, cursor)) in begun.into_iter().enumerate() {
+            let (newest_first, wrong) = (index >= 2, cursor.clone());
+            let (rest, refused) = if index.is_multiple_of(2) {
                 let rest = read(client.scan_player(of_player(newest_first, 0, cursor)).await?).await?.0;
                 (rest, client.scan_player(of_player(!newest_first, 0, wrong)).await.err())
             } else {
@@ -460,7 +463,7 @@ fn scans_and_subscribers_go_on_behind_a_compaction_and_a_restart() {
                 (rest, client.scan_game(of_game(!newest_first, 0, wrong)).await.err())
             };
             found.extend(rest);
-            assert_eq!(found, before[place]);
+            assert_eq!(found, before[index]);
             let refused = refused.map(|error| error.to_string()).unwrap_or_default();
             assert!(refused.contains("cursor does not belong to this scan"), "{refused:?}");
         }
@@ -468,18 +471,18 @@ fn scans_and_subscribers_go_on_behind_a_compaction_and_a_restart() {
         // A subscriber first receives its start positions and then new events. A later subscriber can resume from these
         // positions.
         let follow = |after| TailRequest { game: "g".to_owned(), after, ..TailRequest::default() };
-        let mut answers = Box::pin(client.tail(follow(Vec::new())).await?);
-        let positions = answers.try_next().await?.map(|page| page.positions).unwrap_or_default();
+        let mut stream = Box::pin(client.tail(follow(Vec::new())).await?);
+        let positions = stream.try_next().await?.map(|page| page.positions).unwrap_or_default();
         assert_eq!(positions.iter().map(|position| position.seq.cast_signed()).sum::<i64>(), EVENTS);
         client.append(append(EVENTS..EVENTS + 50)).await?;
-        let mut told = Vec::new();
-        while told.len() < 50 {
-            let page = answers.try_next().await?.ok_or_else(|| anyhow::anyhow!("the change stream ended"))?;
-            told.extend(places(&page));
+        let mut received = Vec::new();
+        while received.len() < 50 {
+            let page = stream.try_next().await?.ok_or_else(|| anyhow::anyhow!("the change stream ended"))?;
+            received.extend(event_positions(&page));
         }
         let since = TailRequest { until_now: true, ..follow(positions.clone()) };
-        assert_eq!(sorted(read(client.tail(since).await?).await?.0), sorted(told.clone()));
-        let begin = positions.iter().find(|position| position.shard == told[0].0);
+        assert_eq!(sorted(read(client.tail(since).await?).await?.0), sorted(received.clone()));
+        let begin = positions.iter().find(|position| position.shard == received[0].0);
         let ShardPosition { shard, seq } = *begin.expect("of each shard");
         let range = TailRequest { through: vec![ShardPosition { shard, seq: seq + 3 }], ..follow(positions) };
         let range = read(client.tail(range).await?).await?.0;

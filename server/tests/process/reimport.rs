@@ -39,8 +39,8 @@ fn counts(output: &Output) -> [usize; 2] {
 }
 
 fn assert_refused(output: &Output, words: &str) {
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.code() == Some(3) && said.contains(words), "no {words:?} in {output:?}");
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.code() == Some(3) && stderr.contains(words), "no {words:?} in {output:?}");
 }
 
 /// A server with the game `g`, which has two shards.
@@ -174,7 +174,7 @@ fn an_import_that_rejects_every_line_fails_and_can_be_corrected() {
 }
 
 #[test]
-fn lines_that_are_repaired_in_place_are_stored_once() {
+fn repaired_lines_are_stored_once() {
     let game = Game::new();
     assert_eq!(counts(&game.import(text(&lines(LINES, BAD)), &[])), [LINES - 100, 0]);
     assert_eq!(counts(&game.import(text(&lines(LINES, BAD.start..BAD.end - 10)), &[])), [10, LINES - 100]);

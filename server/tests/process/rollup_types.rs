@@ -18,7 +18,7 @@ const ROLLUPS: [(&str, &str, &str); 2] = [
     ("computed", "time_bucket('1 month', event_time, 'Europe/Berlin')", "price * 100 / 100.0"),
 ];
 
-fn ask(server: &Server, sql: &str) -> Vec<support::Row> {
+fn query(server: &Server, sql: &str) -> Vec<support::Row> {
     support::psql(server.pg().port(), "g", sql).unwrap_or_else(|error| panic!("{sql}: {error}"))
 }
 
@@ -33,14 +33,14 @@ fn buy(server: &Server, dir: &Path, player: &str, price: serde_json::Value) {
 
 fn assert_complete(server: &Server) {
     for (name, ..) in ROLLUPS {
-        assert_eq!(ask(server, &format!("select revenue from {name}"))[0][0].as_deref(), Some("9.75"), "{name}");
-        let verified = ask(server, &format!("verify rollup {name}")).remove(0);
+        assert_eq!(query(server, &format!("select revenue from {name}"))[0][0].as_deref(), Some("9.75"), "{name}");
+        let verified = query(server, &format!("verify rollup {name}")).remove(0);
         assert_eq!([verified[1].as_deref(), verified[3].as_deref()], [Some("2"), Some("0")], "{name}");
     }
 }
 
 #[test]
-fn the_first_fraction_rebuilds_rollups_of_whole_numbers() {
+fn the_first_fraction_rebuilds_integer_rollups() {
     let dir = tempfile::tempdir().expect("directory");
     let server = Server::start(&dir.path().join("data"), &[]);
     let created = support::galoo(&["game", "create", "g", "--shards", "2", "--addr", &server.grpc().to_string()]);
@@ -48,7 +48,7 @@ fn the_first_fraction_rebuilds_rollups_of_whole_numbers() {
     buy(&server, dir.path(), "ann", json!(5));
     for (name, bucket, value) in ROLLUPS {
         let select = format!("select {bucket} as bucket, sum({value}) as revenue from events group by 1");
-        ask(&server, &format!("create rollup {name} as {select}"));
+        query(&server, &format!("create rollup {name} as {select}"));
     }
     buy(&server, dir.path(), "bob", json!(4.75));
     assert_complete(&server);
@@ -56,8 +56,8 @@ fn the_first_fraction_rebuilds_rollups_of_whole_numbers() {
     // The status is empty once the outdated versions have been replaced and dropped.
     let since = Instant::now();
     let changing = "select type_change from galoo.rollups where type_change is not null";
-    while !ask(&server, changing).is_empty() {
-        assert!(since.elapsed() < WAIT_MAX, "{:?}", ask(&server, changing));
+    while !query(&server, changing).is_empty() {
+        assert!(since.elapsed() < WAIT_MAX, "{:?}", query(&server, changing));
     }
     server.kill9();
     let server = Server::start(&dir.path().join("data"), &[]);

@@ -62,8 +62,8 @@ fn every_sdk_conforms_across_a_leader_kill() {
 }
 
 #[test]
-fn the_trade_scenario_gives_its_exact_answers() {
-    run_suite("the_trade_scenario_gives_its_exact_answers", &["trade", "--trades", tier::pick("400", "10000")]);
+fn the_trade_scenario_gives_the_expected_results() {
+    run_suite("the_trade_scenario_gives_the_expected_results", &["trade", "--trades", tier::pick("400", "10000")]);
 }
 
 #[test]

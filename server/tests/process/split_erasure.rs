@@ -23,14 +23,14 @@ fn galoo(server: &Server, arguments: &[&str]) -> Value {
     serde_json::from_slice(&output.stdout).unwrap_or_default()
 }
 
-fn ask(server: &Server, sql: &str) -> Vec<support::Row> {
+fn query(server: &Server, sql: &str) -> Vec<support::Row> {
     support::psql(server.pg().port(), "g", sql).unwrap_or_else(|error| panic!("{sql}: {error}"))
 }
 
 fn wait_for_count(server: &Server, sql: &str, expected: u64) {
     let since = Instant::now();
     loop {
-        let found = ask(server, sql).remove(0).remove(0);
+        let found = query(server, sql).remove(0).remove(0);
         if found == Some(expected.to_string()) {
             return;
         }
@@ -44,7 +44,7 @@ fn filled(dir: &Path, times_ms: &[u64]) -> Server {
     galoo(&server, &["game", "create", "g", "--shards", "1"]);
     for (name, erasure) in ROLLUPS {
         let select = "select time_bucket('1 day', event_time) as day, count(*) as n from events group by 1";
-        ask(&server, &format!("create rollup {name} as {select} with (erasure = '{erasure}')"));
+        query(&server, &format!("create rollup {name} as {select} with (erasure = '{erasure}')"));
     }
     let mut lines = Vec::new();
     for player in 0..PLAYERS {
@@ -86,17 +86,18 @@ fn the_receipt_and_verification_report_buckets_whose_events_expired() {
     wait_for_count(&server, "select count(player_id) from events where player_id like 'p%'", PLAYERS);
     galoo(&server, &["shard", "split", "s2", "--player", "p0"]);
     let receipt = galoo(&server, &["forget", "p0", "--game", "g"]);
-    let places = receipt["places"].as_array().expect("places");
-    assert!(places.iter().any(|place| place["place"] == "split copies"), "{receipt}");
+    let locations = receipt["places"].as_array().expect("places");
+    assert!(locations.iter().any(|location| location["place"] == "split copies"), "{receipt}");
     for (name, _) in ROLLUPS {
-        let place = places.iter().find(|place| place["place"] == format!("rollup {name}")).expect("is listed");
-        assert_eq!(place["incomplete"], true, "{place}");
-        assert!(place["remains_before_ms"].as_u64().is_some_and(|at| old_ms < at && at < now_ms), "{place}");
+        let location =
+            locations.iter().find(|location| location["place"] == format!("rollup {name}")).expect("is listed");
+        assert_eq!(location["incomplete"], true, "{location}");
+        assert!(location["remains_before_ms"].as_u64().is_some_and(|at| old_ms < at && at < now_ms), "{location}");
         // The expired bucket keeps all players, and the retained one loses the forgotten player.
         wait_for_count(&server, &format!("select sum(n) from {name}"), 2 * PLAYERS - 1);
         let verified = galoo(&server, &["rollup", "verify", "--game", "g", name]);
         assert_eq!((&verified["buckets"], &verified["skipped"]), (&json!(1), &json!(1)), "{verified}");
-        assert_eq!(ask(&server, &format!("verify rollup {name}"))[0][5].as_deref(), Some("1"));
+        assert_eq!(query(&server, &format!("verify rollup {name}"))[0][5].as_deref(), Some("1"));
     }
     assert!(server.stop().success());
 }

@@ -80,7 +80,7 @@ impl Server {
         command.arg("--data-dir").arg(data_dir).args(arguments);
         done(async {
             let mut process = Process::start(command, &data_dir.with_extension("stderr"))?;
-            let line = process.says("galoo ready ").await?;
+            let line = process.wait_for_line("galoo ready ").await?;
             let address = |key| address_of(&line, key).unwrap_or_else(|| panic!("no address {key} in '{line}'"));
             Ok(Server { grpc: address("grpc="), pg: address("pg="), http: address("http="), process })
         })
@@ -177,9 +177,9 @@ fn cells_of(record: &str) -> Row {
 pub fn get(address: SocketAddr, path: &str) -> String {
     let mut stream = TcpStream::connect(address).expect("connects");
     write!(stream, "GET {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n").expect("asks");
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).expect("answers");
-    answer
+    let mut response = String::new();
+    stream.read_to_string(&mut response).expect("answers");
+    response
 }
 
 /// Runs a command to completion and returns its output. Kills it and panics if it runs longer than `wait_max`.

@@ -26,7 +26,7 @@ fn lines(server: &Server, line: &str) -> Vec<Value> {
     output.lines().map(|line| serde_json::from_str(line).expect("JSON")).collect()
 }
 
-fn one(server: &Server, line: &str) -> Value {
+fn run_json(server: &Server, line: &str) -> Value {
     lines(server, line).remove(0)
 }
 
@@ -37,7 +37,8 @@ fn assert_refused(server: &Server, line: &str, expected: &str) {
 
 /// Changes a cell of ann in `game`, and returns the time of the change in Unix milliseconds.
 fn put(server: &Server, game: &str, change: &str) -> u64 {
-    let time_ms = one(server, &format!("put --game {game} ann {change}"))["version"].as_u64().expect("a version") >> 16;
+    let time_ms =
+        run_json(server, &format!("put --game {game} ann {change}"))["version"].as_u64().expect("a version") >> 16;
     // A read of this time closes it, so the next change has a later millisecond.
     let _may_be_collected = run(server, &format!("get --game {game} ann --as-of {time_ms}"));
     time_ms
@@ -54,7 +55,7 @@ fn state(server: &Server) -> Value {
 
 fn started(dir: &tempfile::TempDir) -> Server {
     let server = Server::start(&dir.path().join("data"), &[]);
-    one(&server, "game create g --shards 1");
+    run_json(&server, "game create g --shards 1");
     server
 }
 
@@ -62,13 +63,13 @@ fn started(dir: &tempfile::TempDir) -> Server {
 fn invariants_are_enforced_on_every_shard_until_they_are_dropped() {
     let dir = tempfile::tempdir().expect("directory");
     let server = started(&dir);
-    one(&server, "put --game g ann wallet:gold 100");
-    one(&server, "put --game g ann stats:old -1");
-    one(&server, "invariant set g range --cell stats --floor 0 --ceiling 10");
-    one(&server, "invariant set g gold --cell wallet:gold --conserved");
+    run_json(&server, "put --game g ann wallet:gold 100");
+    run_json(&server, "put --game g ann stats:old -1");
+    run_json(&server, "invariant set g range --cell stats --floor 0 --ceiling 10");
+    run_json(&server, "invariant set g gold --cell wallet:gold --conserved");
     assert_refused(&server, "invariant set g empty --cell stats --floor 1 --ceiling 0", "1 to 0");
     assert_refused(&server, "invariant list unknown", "does not exist");
-    let listed = one(&server, "invariant list g");
+    let listed = run_json(&server, "invariant list g");
     let listed = project(listed.as_array().expect("a list"), &["name", "qualifier", "ceiling", "conserved"]);
     assert_eq!(listed, json!([["gold", "gold", null, true], ["range", null, 10, false]]));
 
@@ -79,15 +80,15 @@ fn invariants_are_enforced_on_every_shard_until_they_are_dropped() {
         assert_refused(&server, &format!("put --game g {player} stats:level 11"), "ceiling 10");
         assert_refused(&server, &format!("put --game g {player} wallet:gold --increment 1"), "invariant \"gold\"");
     }
-    one(&server, "put --game g ann stats:level 10");
+    run_json(&server, "put --game g ann stats:level 10");
 
-    one(&server, "invariant drop g range");
+    run_json(&server, "invariant drop g range");
     assert_refused(&server, "invariant drop g range", "no invariant");
-    one(&server, "put --game g ann stats:level 11");
+    run_json(&server, "put --game g ann stats:level 11");
     assert_refused(&server, "put --game g ann wallet:gold 0", "invariant \"gold\"");
-    one(&server, "invariant drop g gold");
-    one(&server, "put --game g ann wallet:gold 0");
-    assert_eq!(one(&server, "invariant list g"), json!([]));
+    run_json(&server, "invariant drop g gold");
+    run_json(&server, "put --game g ann wallet:gold 0");
+    assert_eq!(run_json(&server, "invariant list g"), json!([]));
 }
 
 #[test]
@@ -113,41 +114,41 @@ fn a_rollback_is_previewed_recorded_and_applied_once() {
     let filtered = lines(&server, &format!("player history g ann --family bag --from {} --limit 1", to + 1));
     assert_eq!(filtered[1..], history[4..5]);
 
-    one(&server, "invariant set g gold --cell wallet:gold --conserved");
+    run_json(&server, "invariant set g gold --cell wallet:gold --conserved");
     let (rollback, before) = (format!("player rollback g ann --to {to}"), state(&server));
-    let preview = one(&server, &format!("{rollback} --dry-run"));
+    let preview = run_json(&server, &format!("{rollback} --dry-run"));
     let differences = |result: &Value| project(result["changes"].as_array().expect("changes"), &keys);
     let expected = json!([["boost", "put", null, 2], ["junk", "delete", 1, null], ["gold", "put", 5, 100]]);
     assert_eq!(differences(&preview), expected);
     assert!(preview["violations"][0].as_str().is_some_and(|text| text.contains("+95")), "{preview}");
     assert_refused(&server, &rollback, "invariant \"gold\"");
     assert_refused(&server, &rollback, "--source-and-sink");
-    assert_eq!(one(&server, &format!("{rollback} --dry-run --family bag"))["violations"], json!([]));
+    assert_eq!(run_json(&server, &format!("{rollback} --dry-run --family bag"))["violations"], json!([]));
     assert_eq!(state(&server), before);
 
     let keyed = format!("{rollback} --source-and-sink --reason scam --idempotency-key ticket-7");
-    let applied = one(&server, &keyed);
+    let applied = run_json(&server, &keyed);
     assert_eq!(differences(&applied), expected);
     assert_eq!(state(&server), json!([["boost", 2], ["gold", 100]]));
     let expiry = |cell: &Value| cell["expires_ms"].as_u64().expect("an expiry time");
-    assert!(expiry(&one(&server, "get --game g ann bag:boost")).abs_diff(expiry(&history[2])) < 60_000);
+    assert!(expiry(&run_json(&server, "get --game g ann bag:boost")).abs_diff(expiry(&history[2])) < 60_000);
     // Within one version, the history lists removals first.
     let recorded = json!([expected[1], expected[0], expected[2]]);
     assert_eq!(project(&lines(&server, "player history g ann")[6..], &keys), recorded);
 
     put(&server, "g", "bag:later 1");
-    let repeated = one(&server, &keyed);
+    let repeated = run_json(&server, &keyed);
     assert_eq!((&repeated["duplicate"], &repeated["version"]), (&json!(true), &applied["version"]));
     assert_eq!(differences(&repeated), expected);
     assert_refused(&server, &format!("{keyed} --family bag"), "different rollback");
     assert_eq!(state(&server), json!([["boost", 2], ["later", 1], ["gold", 100]]));
     let events: Vec<_> =
-        lines(&server, "scan --game g --player ann").iter().map(|one| one["properties"].clone()).collect();
+        lines(&server, "scan --game g --player ann").iter().map(|event| event["properties"].clone()).collect();
     let recorded = project(&events, &["rollback_to_ms", "rollback_reason", "rollback_cells"]);
     assert_eq!(recorded, json!([[to, "scam", ["bag:boost", "bag:junk", "wallet:gold"]]]));
 
     assert_refused(&server, &format!("player rollback g ann --to {}", to + 86_400_000), "in the future");
-    one(&server, "forget --game g ann");
+    run_json(&server, "forget --game g ann");
     assert_refused(&server, &rollback, "erased");
 }
 
@@ -155,7 +156,7 @@ fn a_rollback_is_previewed_recorded_and_applied_once() {
 fn a_rollback_undoes_increments_in_a_sum_leaderboard() {
     let dir = tempfile::tempdir().expect("directory");
     let server = started(&dir);
-    let score = |board: &str| one(&server, &format!("leaderboard top g {board}"))["entries"][0]["score"].clone();
+    let score = |board: &str| run_json(&server, &format!("leaderboard top g {board}"))["entries"][0]["score"].clone();
     for mode in ["sum", "latest", "best"] {
         run(&server, &format!("leaderboard create g {mode} --cell stats:xp --mode {mode}")).expect("creates");
     }
@@ -176,11 +177,11 @@ fn history_retention_is_set_per_game() {
     let config = dir.path().join("galoo.toml");
     std::fs::write(&config, "[storage]\nhistory_ms = 1000\n").expect("writes");
     let server = Server::start(&dir.path().join("data"), &["--config", config.to_str().expect("UTF-8")]);
-    one(&server, "game create long --shards 1");
-    one(&server, "game create short --shards 1");
+    run_json(&server, "game create long --shards 1");
+    run_json(&server, "game create short --shards 1");
     assert_refused(&server, "game alter long --history-retention 500ms", "at least 1000");
-    one(&server, "game alter long --history-retention 30d");
-    let games = project(one(&server, "game list").as_array().expect("a list"), &["history_retention_ms"]);
+    run_json(&server, "game alter long --history-retention 30d");
+    let games = project(run_json(&server, "game list").as_array().expect("a list"), &["history_retention_ms"]);
     assert_eq!(games, json!([[2_592_000_000_u64], [null]]));
 
     let [long, short] = ["long", "short"].map(|game| {
@@ -197,7 +198,7 @@ fn history_retention_is_set_per_game() {
         assert_refused(&server, rollback, "the history is retained from");
     };
     wait_for_collection(&short);
-    assert_eq!(one(&server, &long)["cells_changed"], 1);
-    one(&server, "game alter long --history-retention default");
+    assert_eq!(run_json(&server, &long)["cells_changed"], 1);
+    run_json(&server, "game alter long --history-retention default");
     wait_for_collection(&long);
 }

@@ -15,7 +15,7 @@ use galoo_proto::{GameId, NodeId, ShardId};
 use serde::Serialize;
 
 /// Bytes that a node can receive per minute.
-const PULL_BYTES_PER_MINUTE: u64 = 60 * 2 * (64 << 20);
+const TRANSFER_BYTES_PER_MINUTE: u64 = 60 * 2 * (64 << 20);
 /// Limits that allow enough moves to fill a minute.
 const LIMITS: Limits = Limits {
     moves_max: 10_000,
@@ -91,26 +91,26 @@ struct SimulatedCluster {
 
 /// Runs all phases and returns the final figures of each. With `prints`, also writes progress to standard error.
 pub fn run(size: Size, prints: bool) -> Vec<(String, Figures)> {
-    let mut paper = SimulatedCluster::new(size, prints);
+    let mut cluster = SimulatedCluster::new(size, prints);
     let mut chapters = Vec::new();
-    let mut chapter = |paper: &mut SimulatedCluster, name: String| {
-        let figures = paper.rest(&name);
+    let mut phase = |cluster: &mut SimulatedCluster, name: String| {
+        let figures = cluster.run_until_stable(&name);
         chapters.push((name, figures));
     };
-    chapter(&mut paper, format!("{} shards were assigned round-robin to {} nodes", size.shards, size.nodes));
+    phase(&mut cluster, format!("{} shards were assigned round-robin to {} nodes", size.shards, size.nodes));
     let added = size.nodes / 10;
-    (1..=added).for_each(|node| paper.add_node(size.nodes + node));
-    chapter(&mut paper, format!("{added} nodes are added"));
-    paper.set(NodeId(7), NodeState::Dead);
-    chapter(&mut paper, "n7 dies".to_owned());
-    let in_zone = paper.view.nodes.iter().filter(|(_, node)| node.zone == "1");
+    (1..=added).for_each(|node| cluster.add_node(size.nodes + node));
+    phase(&mut cluster, format!("{added} nodes are added"));
+    cluster.set(NodeId(7), NodeState::Dead);
+    phase(&mut cluster, "n7 dies".to_owned());
+    let in_zone = cluster.view.nodes.iter().filter(|(_, node)| node.zone == "1");
     for node in in_zone.map(|(id, _)| *id).collect::<Vec<_>>() {
-        paper.set(node, NodeState::Draining);
-        chapter(&mut paper, format!("{node} is drained, as all of zone 1 will be"));
+        cluster.set(node, NodeState::Draining);
+        phase(&mut cluster, format!("{node} is drained, as all of zone 1 will be"));
     }
     for _ in 0..10 {
-        paper.drift();
-        chapter(&mut paper, "each size and load drifts by up to 10 %".to_owned());
+        cluster.drift();
+        phase(&mut cluster, "each size and load drifts by up to 10 %".to_owned());
     }
     chapters
 }
@@ -118,23 +118,23 @@ pub fn run(size: Size, prints: bool) -> Vec<(String, Figures)> {
 impl SimulatedCluster {
     fn new(size: Size, prints: bool) -> Self {
         let (view, hysteresis, moving) = (View::default(), Hysteresis::default(), BTreeMap::new());
-        let mut paper = Self { view, hysteresis, moving, seed: 1, prints };
-        (1..=size.nodes).for_each(|node| paper.add_node(node));
+        let mut cluster = Self { view, hysteresis, moving, seed: 1, prints };
+        (1..=size.nodes).for_each(|node| cluster.add_node(node));
         for shard in 0..size.shards {
             // The product of two draws favours low ids: game 1 of 1,000 has 800 of 100,000 shards, and the last has
             // few.
-            let game = GameId(paper.chance(size.games) * paper.chance(size.games) / size.games + 1);
+            let game = GameId(cluster.random_below(size.games) * cluster.random_below(size.games) / size.games + 1);
             let voters: Vec<NodeId> = (0..3).map(|replica| NodeId((shard + replica) % size.nodes + 1)).collect();
-            let (bytes, load) = (paper.skewed(256 << 20), paper.skewed(100));
+            let (bytes, load) = (cluster.skewed(256 << 20), cluster.skewed(100));
             let (wanted, leader) = (voters.clone(), voters.first().copied());
             let shard = ShardId(shard + 2);
-            paper.view.shards.insert(shard, ShardLoad { game, voters, wanted, leader, bytes, load });
+            cluster.view.shards.insert(shard, ShardLoad { game, voters, wanted, leader, bytes, load });
         }
-        paper
+        cluster
     }
 
     /// Returns a number in `0..end` from a xorshift generator with a fixed seed.
-    fn chance(&mut self, end: u64) -> u64 {
+    fn random_below(&mut self, end: u64) -> u64 {
         self.seed ^= self.seed << 13;
         self.seed ^= self.seed >> 7;
         self.seed ^= self.seed << 17;
@@ -143,8 +143,8 @@ impl SimulatedCluster {
 
     /// Returns a number that averages about `mean`. Most are smaller, and 1% are ten times as large.
     fn skewed(&mut self, mean: u64) -> u64 {
-        let usual = self.chance(mean * 9 / 5);
-        if self.chance(100) == 0 { 10 * mean } else { usual }
+        let usual = self.random_below(mean * 9 / 5);
+        if self.random_below(100) == 0 { 10 * mean } else { usual }
     }
 
     fn add_node(&mut self, node: u64) {
@@ -159,22 +159,22 @@ impl SimulatedCluster {
     fn drift(&mut self) {
         let mut shards = std::mem::take(&mut self.view.shards);
         for shard in shards.values_mut() {
-            shard.bytes = shard.bytes * (90 + self.chance(21)) / 100;
-            shard.load = shard.load * (90 + self.chance(21)) / 100;
+            shard.bytes = shard.bytes * (90 + self.random_below(21)) / 100;
+            shard.load = shard.load * (90 + self.random_below(21)) / 100;
         }
         self.view.shards = shards;
     }
 
     /// Runs the balancer until it plans no more steps and all moves have finished.
-    fn rest(&mut self, name: &str) -> Figures {
+    fn run_until_stable(&mut self, name: &str) -> Figures {
         let (mut figures, mut bytes, mut line_at) = (Figures::default(), 0, 0);
         if self.prints {
             eprintln!("\n{name}\n{HEADING}");
         }
         loop {
-            let asked = Instant::now();
+            let started = Instant::now();
             let steps = balance(&self.view, &LIMITS, &mut self.hysteresis);
-            figures.call_ms = figures.call_ms.max(asked.elapsed().as_secs_f64() * 1e3);
+            figures.call_ms = figures.call_ms.max(started.elapsed().as_secs_f64() * 1e3);
             for step in &steps {
                 self.view.begin(step);
                 if step.change == Change::Leader {
@@ -201,16 +201,16 @@ impl SimulatedCluster {
             }
             figures.minute += 1;
             assert!(figures.minute < MINUTES_MAX, "{name}: not converged after {MINUTES_MAX} minutes");
-            self.pull();
+            self.transfer_snapshots();
         }
     }
 
-    fn pull(&mut self) {
+    fn transfer_snapshots(&mut self) {
         for moving in self.moving.values_mut() {
-            let mut room = PULL_BYTES_PER_MINUTE;
+            let mut budget = TRANSFER_BYTES_PER_MINUTE;
             while let Some((shard, left)) = moving.front_mut() {
-                let pulled = room.min(*left);
-                (*left, room) = (*left - pulled, room - pulled);
+                let transferred = budget.min(*left);
+                (*left, budget) = (*left - transferred, budget - transferred);
                 if *left > 0 {
                     break;
                 }
@@ -223,7 +223,7 @@ impl SimulatedCluster {
     fn look(&self, figures: &mut Figures) {
         let live = || self.view.nodes.iter().filter(|(_, node)| node.state == NodeState::Live).map(|(id, _)| *id);
         let (mut bytes, mut load) = (live().map(|node| (node, 0)).collect::<BTreeMap<_, _>>(), BTreeMap::new());
-        let mut whole: BTreeMap<GameId, BTreeSet<NodeId>> = BTreeMap::new();
+        let mut complete_on: BTreeMap<GameId, BTreeSet<NodeId>> = BTreeMap::new();
         figures.misplaced = 0;
         for shard in self.view.shards.values() {
             let mut zones = BTreeSet::new();
@@ -235,14 +235,17 @@ impl SimulatedCluster {
             if let Some(leader) = shard.leader {
                 *load.entry(leader).or_default() += shard.load;
             }
-            whole.entry(shard.game).or_insert_with(|| live().collect()).retain(|node| shard.voters.contains(node));
+            complete_on
+                .entry(shard.game)
+                .or_insert_with(|| live().collect())
+                .retain(|node| shard.voters.contains(node));
         }
         let max_by_mean = |of: &BTreeMap<NodeId, u64>| {
             let (max, sum) = (of.values().max().copied().unwrap_or(0), of.values().sum::<u64>());
             max as f64 * live().count() as f64 / sum.max(1) as f64
         };
         (figures.bytes, figures.load) = (max_by_mean(&bytes), max_by_mean(&load));
-        figures.scattered = whole.values().filter(|nodes| nodes.is_empty()).count();
+        figures.scattered = complete_on.values().filter(|nodes| nodes.is_empty()).count();
     }
 }
 
@@ -251,7 +254,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cluster_comes_to_rest_and_stays_there() {
+    fn the_balancer_converges_and_stays_stable() {
         let chapters = run(Size { nodes: 20, shards: 2_000, games: 50 }, false);
         for (name, figures) in &chapters {
             assert_eq!((figures.misplaced, figures.scattered), (0, 0), "{name}: {figures:?}");

@@ -98,8 +98,8 @@ pub enum Measure {
 #[derive(Args)]
 pub struct DirArgs {
     /// An empty directory on the disk to measure
-    #[arg(long)]
-    folder: PathBuf,
+    #[arg(long = "folder")]
+    dir: PathBuf,
 }
 
 /// Events per command, as in one client call.
@@ -128,10 +128,10 @@ const IDLE: Duration = Duration::from_millis(10);
 /// Runs a benchmark and returns its report.
 pub fn run(measure: Measure) -> Result<Json> {
     match measure {
-        Measure::Apply { events, ids, at } => apply(events, ids, &at.folder),
-        Measure::Sustain { seconds, rollups, at } => sustain(Duration::from_secs(seconds), rollups, &at.folder),
-        Measure::Read { players, at } => read(players, &at.folder),
-        Measure::Range { players, text, at } => range(players, &text, &at.folder),
+        Measure::Apply { events, ids, at } => apply(events, ids, &at.dir),
+        Measure::Sustain { seconds, rollups, at } => sustain(Duration::from_secs(seconds), rollups, &at.dir),
+        Measure::Read { players, at } => read(players, &at.dir),
+        Measure::Range { players, text, at } => range(players, &text, &at.dir),
     }
 }
 
@@ -144,17 +144,17 @@ struct BenchShard {
 }
 
 impl BenchShard {
-    fn new(folder: &Path) -> Result<Self> {
-        let engine: Arc<dyn Engine> = Arc::new(RocksEngine::open(&folder.join("data"), &rocks::Options::default())?);
-        let files = Arc::new(SegmentFiles::new(&folder.join("segments"))?);
+    fn new(dir: &Path) -> Result<Self> {
+        let engine: Arc<dyn Engine> = Arc::new(RocksEngine::open(&dir.join("data"), &rocks::Options::default())?);
+        let files = Arc::new(SegmentFiles::new(&dir.join("segments"))?);
         let shard = Shard::open(engine.clone(), files.clone(), KEYSPACE, ShardId(1), GameId(1), TokenRange::FULL)?;
-        let mut driven = Self { engine, files, shard, index: 0 };
+        let mut bench_shard = Self { engine, files, shard, index: 0 };
         let register = RegisterProducer { range: Some(TokenRange::FULL.into()), producer_id: "bench".to_owned() };
-        driven.tell(&encode(1, Body::RegisterProducer(register)))?;
-        Ok(driven)
+        bench_shard.apply_command(&encode(1, Body::RegisterProducer(register)))?;
+        Ok(bench_shard)
     }
 
-    fn tell(&mut self, command: &[u8]) -> Result<()> {
+    fn apply_command(&mut self, command: &[u8]) -> Result<()> {
         self.index += 1;
         let outcomes = self.shard.apply(self.index, &[command])?;
         match outcomes.into_iter().next().and_then(|outcome| outcome.result) {
@@ -186,7 +186,7 @@ impl BenchShard {
                 match choice {
                     Choice::Seal(chunk) => {
                         let now_ms = self.shard.hlc().millis() - START_MS.cast_unsigned();
-                        self.tell(&encode(now_ms, Body::Seal(Seal { chunk: chunk.0 })))?;
+                        self.apply_command(&encode(now_ms, Body::Seal(Seal { chunk: chunk.0 })))?;
                     }
                     Choice::Build { first, last, .. } => {
                         let built = build_segment(&view, &self.files, KEYSPACE, first, last)?;
@@ -253,8 +253,8 @@ fn registered_at() -> Hlc {
     Hlc::from_millis(START_MS.cast_unsigned() + 1)
 }
 
-fn apply(events: u64, with_ids: bool, folder: &Path) -> Result<Json> {
-    let mut driven = BenchShard::new(&folder.join("galoo"))?;
+fn apply(events: u64, with_ids: bool, dir: &Path) -> Result<Json> {
+    let mut shard = BenchShard::new(&dir.join("galoo"))?;
     let event = |number: u64| {
         let event_id = if with_ids { format!("order-{number}") } else { String::new() };
         Event { event_id, ..event(number, PLAYERS) }
@@ -266,13 +266,13 @@ fn apply(events: u64, with_ids: bool, folder: &Path) -> Result<Json> {
         let first = applied / BATCH;
         let commands: Vec<_> = (first..first + PREPARED).map(command).collect();
         let begin = Instant::now();
-        commands.iter().try_for_each(|command| driven.tell(command))?;
+        commands.iter().try_for_each(|command| shard.apply_command(command))?;
         took += begin.elapsed();
         applied += PREPARED * BATCH;
     }
-    drop(driven);
+    drop(shard);
     // The baseline is a row store: one row per event, keyed by log position.
-    let bare = bare(&folder.join("bare"))?;
+    let bare = bare(&dir.join("bare"))?;
     let (options, mut bare_took) = (without_log(), Duration::ZERO);
     for first in (0..applied).step_by((PREPARED * BATCH) as usize) {
         let rows: Vec<_> =
@@ -291,7 +291,7 @@ fn row_key(number: u64) -> Vec<u8> {
 }
 
 /// Opens the baseline RocksDB with a typical configuration: the same memtable size, LZ4 and Bloom filters.
-fn bare(folder: &Path) -> Result<rocksdb::DB> {
+fn bare(dir: &Path) -> Result<rocksdb::DB> {
     let mut options = rocksdb::Options::default();
     options.create_if_missing(true);
     options.set_compression_type(rocksdb::DBCompressionType::Lz4);
@@ -302,7 +302,7 @@ fn bare(folder: &Path) -> Result<rocksdb::DB> {
     table.set_block_cache(&rocksdb::Cache::new_lru_cache(128 << 20));
     table.set_bloom_filter(10.0, false);
     options.set_block_based_table_factory(&table);
-    Ok(rocksdb::DB::open(&options, folder)?)
+    Ok(rocksdb::DB::open(&options, dir)?)
 }
 
 fn without_log() -> rocksdb::WriteOptions {
@@ -341,15 +341,15 @@ fn rollups() -> Vec<Rollup> {
     (1..).zip(columns).map(rollup).collect()
 }
 
-fn sustain(time: Duration, with_rollups: bool, folder: &Path) -> Result<Json> {
-    let mut driven = BenchShard::new(folder)?;
+fn sustain(time: Duration, with_rollups: bool, dir: &Path) -> Result<Json> {
+    let mut shard = BenchShard::new(dir)?;
     let rollups = if with_rollups { rollups() } else { Vec::new() };
     for rollup in &rollups {
-        driven.tell(&encode(1, Body::DefineRollup(rollup.clone())))?;
+        shard.apply_command(&encode(1, Body::DefineRollup(rollup.clone())))?;
     }
-    let (engine, files) = (driven.engine.clone(), driven.files.clone());
-    let driven = Mutex::new(driven);
-    let lock = || driven.lock().expect("neither thread panicked");
+    let (engine, files) = (shard.engine.clone(), shard.files.clone());
+    let shard = Mutex::new(shard);
+    let lock = || shard.lock().expect("neither thread panicked");
     // `built` is the last event in a segment, and `covered` is the last event that every rollup has materialized.
     let (stop, built, covered) = (AtomicBool::new(false), AtomicU64::new(0), AtomicU64::new(0));
     let (segments, events) = (AtomicU64::new(0), AtomicU64::new(0));
@@ -375,9 +375,9 @@ fn sustain(time: Duration, with_rollups: bool, folder: &Path) -> Result<Json> {
             for choice in choices {
                 match choice {
                     Choice::Seal(chunk) => {
-                        let mut driven = lock();
-                        let now_ms = driven.shard.hlc().millis() - START_MS.cast_unsigned();
-                        driven.tell(&encode(now_ms, Body::Seal(Seal { chunk: chunk.0 })))?;
+                        let mut shard = lock();
+                        let now_ms = shard.shard.hlc().millis() - START_MS.cast_unsigned();
+                        shard.apply_command(&encode(now_ms, Body::Seal(Seal { chunk: chunk.0 })))?;
                     }
                     Choice::Build { first, last, .. } => {
                         let segment = build_segment(&view, &files, KEYSPACE, first, last)?;
@@ -390,16 +390,16 @@ fn sustain(time: Duration, with_rollups: bool, folder: &Path) -> Result<Json> {
             }
         }
     };
-    let cover = || -> Result<()> {
+    let materializer = || -> Result<()> {
         loop {
             let ends = stop.load(Ordering::Relaxed);
             let view = lock().view()?.with_indexes(indexes.clone());
             covered.store(covered_seq(&view)?, Ordering::Relaxed);
             let awaited = if ends { 0..0 } else { Policy::default().segment_bytes_min..AWAITED_BYTES_MAX };
             let (piece, mut more) = (StepLimits { awaited, ..StepLimits::default() }, Ok(false));
-            materialize::prepare(&view, &definitions, Priority::Materialize, &piece, &mut |_, cover| {
+            materialize::prepare(&view, &definitions, Priority::Materialize, &piece, &mut |_, prepared| {
                 let _turn = lock();
-                more = cover.and_then(|cover| materialize::commit(&engine, KEYSPACE, cover));
+                more = prepared.and_then(|prepared| materialize::commit(&engine, KEYSPACE, prepared));
                 if more.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
             });
             if !more? {
@@ -413,7 +413,7 @@ fn sustain(time: Duration, with_rollups: bool, folder: &Path) -> Result<Json> {
     let begin = Instant::now();
     std::thread::scope(|scope| -> Result<()> {
         let named = |name: &str| std::thread::Builder::new().name(name.to_owned());
-        let workers = [named("build").spawn_scoped(scope, build)?, named("cover").spawn_scoped(scope, cover)?];
+        let workers = [named("build").spawn_scoped(scope, build)?, named("cover").spawn_scoped(scope, materializer)?];
         let mut number = 0;
         while begin.elapsed() < time && !workers.iter().any(|worker| worker.is_finished()) {
             let done = built.load(Ordering::Relaxed).min(covered.load(Ordering::Relaxed));
@@ -422,7 +422,7 @@ fn sustain(time: Duration, with_rollups: bool, folder: &Path) -> Result<Json> {
                 continue;
             }
             let command = append(registered_at(), number, PLAYERS);
-            lock().tell(&command)?;
+            lock().apply_command(&command)?;
             number += 1;
             events.fetch_add(BATCH, Ordering::Relaxed);
         }
@@ -436,8 +436,8 @@ fn sustain(time: Duration, with_rollups: bool, folder: &Path) -> Result<Json> {
     }))
 }
 
-fn read(players: u64, folder: &Path) -> Result<Json> {
-    let mut driven = BenchShard::new(&folder.join("galoo"))?;
+fn read(players: u64, dir: &Path) -> Result<Json> {
+    let mut shard = BenchShard::new(&dir.join("galoo"))?;
     let name = |player: u64| format!("player-{player:06}");
     let value = "x".repeat(100);
     let put = |qualifier: &str| Mutation {
@@ -449,11 +449,11 @@ fn read(players: u64, folder: &Path) -> Result<Json> {
     for player in 0..players {
         let range = Some(TokenRange::FULL.into());
         let body = MutatePlayer { range, player_id: name(player), mutations: vec![put("name")], ..Default::default() };
-        driven.tell(&encode(2 + player, Body::Mutate(body)))?;
+        shard.apply_command(&encode(2 + player, Body::Mutate(body)))?;
     }
-    driven.engine.flush()?;
-    driven.engine.compact(Family::Cells, None)?;
-    let bare = bare(&folder.join("bare"))?;
+    shard.engine.flush()?;
+    shard.engine.compact(Family::Cells, None)?;
+    let bare = bare(&dir.join("bare"))?;
     for player in 0..players {
         bare.put_opt(name(player), &value, &without_log())?;
     }
@@ -462,27 +462,27 @@ fn read(players: u64, folder: &Path) -> Result<Json> {
     let order = |read: u64| name(read.wrapping_mul(0x9e37_79b9_7f4a_7c15) % players);
     let rate = |read: &dyn Fn(&str) -> Result<()>| -> Result<f64> {
         // Warm the cache with an untimed pass.
-        (0..players).try_for_each(|place| read(&name(place)))?;
+        (0..players).try_for_each(|index| read(&name(index)))?;
         let begin = Instant::now();
-        (0..READS).try_for_each(|place| read(&order(place)))?;
+        (0..READS).try_for_each(|index| read(&order(index)))?;
         Ok(READS as f64 / begin.elapsed().as_secs_f64())
     };
     let gets = rate(&|player| bare.get(player)?.map(drop).context("row not found"))?;
     let query = Selection::Cell("s", "name").into();
-    let engine = driven.engine.as_ref();
+    let engine = shard.engine.as_ref();
     let newest = |player: &str| galoo_storage::view::newest(engine, KEYSPACE, player, "s", "name");
     let reads = rate(&|player| newest(player)?.unwrap_or_default().pop().map(drop).context("cell not found"))?;
-    let of_views = rate(&|player| driven.view()?.cells(player, &query)?.pop().map(drop).context("cell not found"))?;
+    let of_views = rate(&|player| shard.view()?.cells(player, &query)?.pop().map(drop).context("cell not found"))?;
     Ok(json!({ "gets_per_second": gets, "reads_per_second": reads, "reads_of_views_per_second": of_views }))
 }
 
-fn range(players: u64, text: &Path, folder: &Path) -> Result<Json> {
-    let mut driven = BenchShard::new(folder)?;
+fn range(players: u64, text: &Path, dir: &Path) -> Result<Json> {
+    let mut shard = BenchShard::new(dir)?;
     let mut lines = std::io::BufWriter::new(fs::File::create(text)?);
     for number in 0..players * RANGE_EVENTS / BATCH {
-        driven.tell(&append(registered_at(), number, players))?;
+        shard.apply_command(&append(registered_at(), number, players))?;
         if number % COMPACT_EVERY == 0 {
-            driven.compact(&Policy::default(), MergeMode::WhenMany)?;
+            shard.compact(&Policy::default(), MergeMode::WhenMany)?;
         }
         for number in number * BATCH..(number + 1) * BATCH {
             let event = event(number, players);
@@ -493,21 +493,21 @@ fn range(players: u64, text: &Path, folder: &Path) -> Result<Json> {
     }
     lines.into_inner()?.sync_all()?;
     let all = Policy { seal_age_ms: 0, segment_age_ms: 0, ..Policy::default() };
-    driven.compact(&all, MergeMode::WhenMany)?;
-    let loaded = read_ranges(&driven, players)?;
-    driven.compact(&all, MergeMode::WhenIdle)?;
-    Ok(json!({ "loaded": loaded, "at_rest": read_ranges(&driven, players)? }))
+    shard.compact(&all, MergeMode::WhenMany)?;
+    let loaded = read_ranges(&shard, players)?;
+    shard.compact(&all, MergeMode::WhenIdle)?;
+    Ok(json!({ "loaded": loaded, "at_rest": read_ranges(&shard, players)? }))
 }
 
 /// Reads all events of a sample of players sequentially, and reports the median latency.
-fn read_ranges(driven: &BenchShard, players: u64) -> Result<Json> {
-    let segments = driven.view()?.sources()?.iter().filter(|source| matches!(source, Source::Segment(_))).count();
+fn read_ranges(shard: &BenchShard, players: u64) -> Result<Json> {
+    let segments = shard.view()?.sources()?.iter().filter(|source| matches!(source, Source::Segment(_))).count();
     let columns = scan::Column::event(None);
     let mut micros = Vec::new();
     for round in 0..2 * players.min(200) {
         let player = format!("player-{:06}", round.wrapping_mul(0x9e37_79b9_7f4a_7c15) % players);
         let begin = Instant::now();
-        let page = driven.view()?.player_page(
+        let page = shard.view()?.player_page(
             &EventFilter::player(&player),
             &columns,
             Direction::Forward,

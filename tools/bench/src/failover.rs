@@ -54,8 +54,11 @@ async fn write(channel: Channel, game: Option<String>, number: u64) -> bool {
             let put = Mutation { family: "bench".into(), qualifier: "n".into(), change, ..Default::default() };
             let request =
                 MutateRequest { game, player_id: "failover".into(), mutations: vec![put], ..Default::default() };
-            let answer = DataClient::new(channel).mutate(request).await;
-            matches!(answer.map(|answer| answer.into_inner().result), Ok(Some(mutate_response::Result::Mutated(_))))
+            let response = DataClient::new(channel).mutate(request).await;
+            matches!(
+                response.map(|response| response.into_inner().result),
+                Ok(Some(mutate_response::Result::Mutated(_)))
+            )
         }
     }
 }

@@ -101,15 +101,15 @@ async fn etcd(load: Load, addrs: &[String], puts: usize, value_bytes: usize) -> 
     let clients: Vec<_> = connect(load, addrs).await?.into_iter().map(KvClient::new).collect();
     closed_loop(load, move |worker, number| {
         let mut client = clients[worker % clients.len()].clone();
-        let put = move |place: usize| PutRequest {
-            key: format!("bench/{worker:04}/{number:012}/{place:04}").into_bytes(),
+        let put = move |index: usize| PutRequest {
+            key: format!("bench/{worker:04}/{number:012}/{index:04}").into_bytes(),
             value: vec![b'x'; value_bytes],
         };
         async move {
             if puts == 1 {
                 client.put(put(0)).await?;
             } else {
-                let op = |place| RequestOp { request: Some(request_op::Request::RequestPut(put(place))) };
+                let op = |index| RequestOp { request: Some(request_op::Request::RequestPut(put(index))) };
                 client.txn(TxnRequest { success: (0..puts).map(op).collect() }).await?;
             }
             Ok(())
@@ -151,8 +151,8 @@ fn fdatasync(file: &std::path::Path, count: u32) -> anyhow::Result<Report> {
     let opened = std::fs::File::create(file)?;
     let (block, began) = ([b'x'; 4096], Instant::now());
     let mut micros = Vec::new();
-    for place in 0..u64::from(count.max(1)) {
-        opened.write_all_at(&block, place * 4096)?;
+    for index in 0..u64::from(count.max(1)) {
+        opened.write_all_at(&block, index * 4096)?;
         let started = Instant::now();
         opened.sync_data()?;
         micros.push(u32::try_from(started.elapsed().as_micros()).unwrap_or(u32::MAX));

@@ -60,16 +60,15 @@ pub fn names() -> Vec<&'static str> {
 const GOLDEN: &str = include_str!("../../../storage/tests/golden/v7/rows.txt");
 const KEYSPACE: Keyspace = Keyspace(3);
 
-fn bytes_of(hex: &str) -> Vec<u8> {
-    let digits = |at: usize| u8::from_str_radix(&hex[at..at + 2], 16).expect("hexadecimal digits");
-    (0..hex.len()).step_by(2).map(digits).collect()
+fn bytes_of(digits: &str) -> Vec<u8> {
+    hex::decode(digits).expect("hexadecimal digits")
 }
 
 /// The stored rows, decoded from hex.
 fn golden() -> impl Iterator<Item = (Family, Vec<u8>, Vec<u8>)> {
     GOLDEN.lines().map(|line| {
         let [family, key, value] = line.split(' ').collect::<Vec<_>>()[..] else { panic!("{line}") };
-        let family = Family::ALL.into_iter().find(|one| one.name() == family).expect("a family");
+        let family = Family::ALL.into_iter().find(|candidate| candidate.name() == family).expect("a family");
         (family, bytes_of(key), bytes_of(value))
     })
 }
@@ -230,7 +229,7 @@ mod tests {
         let mut kinds = BTreeMap::new();
         for (family, key, value) in golden() {
             let kind = INSPECTOR.row(family, &key, &value).expect("reads").kind.replace(' ', "_");
-            let number = Family::ALL.iter().position(|one| *one == family).expect("a family");
+            let number = Family::ALL.iter().position(|candidate| *candidate == family).expect("a family");
             let head = [u8::try_from(number).expect("few"), u8::try_from(key.len()).expect("short")];
             kinds.entry(kind).or_insert([head.as_slice(), &key, &value].concat());
         }
@@ -290,14 +289,14 @@ mod tests {
 
     /// Runs every seed, every prefix of it, and every single-bit flip.
     #[test]
-    fn seeds_and_what_is_next_to_them_are_survived() {
+    fn seeds_and_their_mutations_do_not_panic() {
         for (target, name, bytes) in seeds() {
             let path = Path::new(CORPUS).join(target).join(name);
             if std::env::var_os("GALOO_BLESS").is_some() {
                 fs::create_dir_all(path.parent().expect("a directory")).expect("makes");
                 fs::write(&path, &bytes).expect("writes");
             }
-            assert!(fs::read(&path).is_ok_and(|known| known == bytes), "{} is out of date", path.display());
+            assert!(fs::read(&path).is_ok_and(|stored| stored == bytes), "{} is out of date", path.display());
         }
         let mut files = 0;
         for (name, target) in TARGETS {

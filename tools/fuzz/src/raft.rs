@@ -20,7 +20,7 @@ pub(crate) fn connection(bytes: &[u8]) {
 /// Returns the number of messages that decode after their CRC has been corrected.
 async fn receive(bytes: &[u8]) -> io::Result<usize> {
     let (mut incoming, _caller) = Incoming::accept(tokio::io::join(bytes, tokio::io::sink())).await?;
-    incoming.answer(&Welcome::default()).await?;
+    incoming.respond(&Welcome::default()).await?;
     let mut count = 0;
     while let Some(batch) = incoming.batch().await? {
         for received in batch.messages {

@@ -89,8 +89,8 @@ enum ProcessGroup {
     Separate,
 }
 
-fn on(dir: &Path, place: usize, addresses: &[SocketAddr]) -> Node {
-    let name = format!("node{}", place + 1);
+fn on(dir: &Path, index: usize, addresses: &[SocketAddr]) -> Node {
+    let name = format!("node{}", index + 1);
     let (data, log) = (dir.join(&name), dir.join(name + ".log"));
     let (grpc, pg, http) = (addresses[0], addresses[1], addresses[2]);
     Node {
@@ -112,7 +112,7 @@ impl Cluster {
     /// Allocates paths and ports for `count` nodes without starting them.
     pub fn new(galoo: Galoo, dir: &Path, count: usize) -> Result<Self> {
         let addresses = free_addresses(3 * count)?;
-        let nodes = addresses.chunks_exact(3).enumerate().map(|(place, addresses)| on(dir, place, addresses));
+        let nodes = addresses.chunks_exact(3).enumerate().map(|(index, addresses)| on(dir, index, addresses));
         let running = (0..count).map(|_| None).collect();
         Ok(Self {
             galoo,
@@ -188,7 +188,7 @@ impl Cluster {
             self.launch(node)?;
         }
         for node in 0..self.count() {
-            self.process(node)?.says("galoo waiting").await?;
+            self.process(node)?.wait_for_line("galoo waiting").await?;
         }
         self.galoo.run(&["cluster", "init", "--addr", &self.grpc(0)]).await?;
         for node in 0..self.count() {
@@ -232,7 +232,7 @@ impl Cluster {
 
     /// Waits until a node is ready to serve requests.
     pub async fn ready(&mut self, node: usize) -> Result<()> {
-        self.process(node)?.says("galoo ready").await.map(|_| ())
+        self.process(node)?.wait_for_line("galoo ready").await.map(|_| ())
     }
 
     /// Sends SIGKILL to all given nodes, then waits for them to exit. Returns their process ids.
@@ -349,10 +349,10 @@ impl Cluster {
     pub async fn metric(&self, node: usize, name: &str) -> Result<f64> {
         let mut http = TcpStream::connect(self.nodes[node].http).await?;
         http.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").await?;
-        let mut answer = String::new();
-        http.read_to_string(&mut answer).await?;
-        ensure!(!answer.starts_with("HTTP/1.1 400"), "node {node} refused the request: {answer}");
-        let value = answer.lines().find_map(|line| line.strip_prefix(name)?.trim().parse().ok());
+        let mut response = String::new();
+        http.read_to_string(&mut response).await?;
+        ensure!(!response.starts_with("HTTP/1.1 400"), "node {node} refused the request: {response}");
+        let value = response.lines().find_map(|line| line.strip_prefix(name)?.trim().parse().ok());
         Ok(value.unwrap_or_default())
     }
 

@@ -60,25 +60,25 @@ impl Process {
         self.id
     }
 
-    /// Waits for a line of output that starts with `begin`, and returns it.
-    pub async fn says(&mut self, begin: &str) -> Result<String> {
-        let said = async {
+    /// Waits for a line of output that starts with `prefix`, and returns it.
+    pub async fn wait_for_line(&mut self, prefix: &str) -> Result<String> {
+        let matching_line = async {
             while let Some(line) = self.lines.recv().await {
-                if line.starts_with(begin) {
+                if line.starts_with(prefix) {
                     return Some(line);
                 }
             }
             None
         };
-        match tokio::time::timeout(STARTUP_TIMEOUT, said).await {
+        match tokio::time::timeout(STARTUP_TIMEOUT, matching_line).await {
             Ok(Some(line)) => Ok(line),
             Ok(None) => {
                 let ended = tokio::time::timeout(KILL_MAX, self.child.wait()).await;
                 let how = ended.map_or("closed its output".to_owned(), |ended| format!("exited ({ended:?})"));
-                bail!("process {} {how} and did not print {begin:?}; {}", self.id, self.end_of_log())
+                bail!("process {} {how} and did not print {prefix:?}; {}", self.id, self.end_of_log())
             }
             Err(_) => {
-                bail!("process {} did not print {begin:?} within {STARTUP_TIMEOUT:?}; {}", self.id, self.end_of_log())
+                bail!("process {} did not print {prefix:?} within {STARTUP_TIMEOUT:?}; {}", self.id, self.end_of_log())
             }
         }
     }
@@ -165,11 +165,11 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_process_is_heard_and_ends_with_its_handle() {
+    async fn process_output_is_read_and_dropping_the_handle_kills_the_process() {
         let dir = tempfile::tempdir().expect("a directory");
         let log = dir.path().join("log");
         let mut process = shell("echo wrong >&2; echo one; echo two 2; exec sleep 1000", &log);
-        assert_eq!(process.says("two").await.expect("says it"), "two 2");
+        assert_eq!(process.wait_for_line("two").await.expect("says it"), "two 2");
         let id = process.id();
         process.runs().expect("runs");
         assert!(exists(id));
@@ -177,7 +177,7 @@ mod tests {
         assert!(!exists(id));
 
         let mut ended = shell("echo broken >&2; exit 3", &log);
-        let error = ended.says("ready").await.expect_err("says nothing").to_string();
+        let error = ended.wait_for_line("ready").await.expect_err("says nothing").to_string();
         assert!(error.contains("did not print \"ready\"") && error.contains("broken"), "{error}");
         assert!(ended.gone().await.expect("ends").code() == Some(3));
     }
@@ -186,7 +186,7 @@ mod tests {
     const PANICS: &str = "GALOO_HARNESS_TEST_PANICS";
 
     #[tokio::test]
-    async fn a_panic_that_nobody_hears_ends_every_process() {
+    async fn a_panic_with_closed_output_kills_every_child_process() {
         if std::env::var_os(PANICS).is_some() {
             let dir = tempfile::tempdir().expect("a directory");
             let log = dir.path().join("log");
@@ -194,10 +194,14 @@ mod tests {
             println!("process {}\nprocess {}", processes[0].id(), processes[1].id());
             panic!("deliberate panic");
         }
-        let (unheard, errors) = std::io::pipe().expect("a pipe");
-        drop(unheard);
+        let (reader, errors) = std::io::pipe().expect("a pipe");
+        drop(reader);
         let mut command = std::process::Command::new(std::env::current_exe().expect("this binary"));
-        command.args(["--exact", "--nocapture", "process::tests::a_panic_that_nobody_hears_ends_every_process"]);
+        command.args([
+            "--exact",
+            "--nocapture",
+            "process::tests::a_panic_with_closed_output_kills_every_child_process",
+        ]);
         let output = command.env(PANICS, "1").stderr(errors).output().expect("runs");
         let printed = String::from_utf8(output.stdout).expect("UTF-8");
         // A failed test exits with 101, whereas an abort has no exit code.
@@ -208,15 +212,15 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_process_is_asked_to_end_or_killed() {
+    async fn a_process_can_be_terminated_or_killed() {
         let dir = tempfile::tempdir().expect("a directory");
         let log = dir.path().join("log");
         let script = "trap 'exit 0' TERM; echo ready; while :; do sleep 0.01; done";
         let mut polite = shell(script, &log);
-        polite.says("ready").await.expect("runs");
+        polite.wait_for_line("ready").await.expect("runs");
         assert!(polite.stop().await.expect("ends").success());
         let mut killed = shell(script, &log);
-        killed.says("ready").await.expect("runs");
+        killed.wait_for_line("ready").await.expect("runs");
         killed.kill().expect("kills");
         assert!(!killed.gone().await.expect("ends").success());
     }

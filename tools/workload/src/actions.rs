@@ -82,8 +82,8 @@ impl Simulation {
         let version = self.rng.weighted(&[30, 55, 10, 5]);
         let memory = *self.rng.pick(&[8_192, 16_384, 16_384, 32_768]);
         let (who, region) = self.player(player);
-        let first = !who.known;
-        who.known = true;
+        let first = !who.has_logged_in;
+        who.has_logged_in = true;
         let (platform, os) = PLATFORMS[usize::from(who.platform)];
         let language = region.languages[usize::from(who.language)];
         let mut object = Object::more(&mut text);
@@ -120,8 +120,8 @@ impl Simulation {
         self.emit(player, at_ms, "logout", text);
         self.save(player);
         self.players[player as usize].session = None;
-        if let Some(place) = self.online.iter().position(|other| *other == player) {
-            self.online.swap_remove(place);
+        if let Some(index) = self.online.iter().position(|other| *other == player) {
+            self.online.swap_remove(index);
         }
     }
 
@@ -196,7 +196,7 @@ impl Simulation {
         }
         let weapon = *self.rng.pick(&WEAPONS);
         let (distance, headshot) = (self.rng.within(8, 900), self.rng.percent(23));
-        let place = [self.rng.within(-4_000, 4_000), self.rng.within(-4_000, 4_000), self.rng.within(0, 300)];
+        let position = [self.rng.within(-4_000, 4_000), self.rng.within(-4_000, 4_000), self.rng.within(0, 300)];
         let mut text = self.properties(player);
         let mut object = Object::more(&mut text);
         object.int("match", id.cast_signed());
@@ -207,7 +207,7 @@ impl Simulation {
         };
         object.text("weapon", weapon).tenths("distance_m", distance).flag("headshot", headshot);
         object.with("position", |out| {
-            for (separator, metres) in ["[", ",", ","].into_iter().zip(place) {
+            for (separator, metres) in ["[", ",", ","].into_iter().zip(position) {
                 out.push_str(separator);
                 push_tenths(out, metres);
             }
@@ -226,7 +226,7 @@ impl Simulation {
         if played.left == played.joined.len() {
             self.matches.remove(&playing.id);
         }
-        let damage = i64::from(playing.kills) * 1_000 + self.rng.within(0, 2_500);
+        let hit_points = i64::from(playing.kills) * 1_000 + self.rng.within(0, 2_500);
         let rated = if won { self.rng.within(8, 25) } else { -self.rng.within(6, 22) };
         let gold = self.rng.within(4, 20) + if won { 15 } else { 0 };
         let mut text = self.properties(player);
@@ -234,7 +234,7 @@ impl Simulation {
         object.int("match", playing.id.cast_signed()).text("map", MAPS[usize::from(map)]);
         object.text("mode", MODES[usize::from(mode)].0).text("result", if won { "win" } else { "loss" });
         object.int("kills", i64::from(playing.kills)).int("deaths", i64::from(playing.deaths)).int("players", count);
-        object.int("duration_s", (at_ms - playing.started_ms) / 1_000).tenths("damage", damage);
+        object.int("duration_s", (at_ms - playing.started_ms) / 1_000).tenths("damage", hit_points);
         object.int("rating_change", rated).int("gold", gold).end();
         self.emit(player, at_ms, "match_end", text);
         let who = &mut self.players[player as usize];
@@ -253,7 +253,7 @@ impl Simulation {
         who.xp += xp;
         let (level, total) = (i64::from(who.level), who.xp);
         self.session(player).changes.xp += xp;
-        if total < 100 * level * level || self.room == 0 {
+        if total < 100 * level * level || self.events_left == 0 {
             return;
         }
         let who = &mut self.players[player as usize];
@@ -274,7 +274,7 @@ impl Simulation {
 
     fn purchase(&mut self, player: u32, at_ms: i64) {
         let shop: [(usize, i64); 7] = {
-            let mut sold = ITEMS.iter().enumerate().filter_map(|(place, item)| Some((place, item.price_cents?)));
+            let mut sold = ITEMS.iter().enumerate().filter_map(|(index, item)| Some((index, item.price_cents?)));
             std::array::from_fn(|_| sold.next().unwrap_or((0, 0)))
         };
         let (item, price) = shop[self.rng.weighted(&[30, 26, 8, 6, 14, 14, 2])];
@@ -298,13 +298,13 @@ impl Simulation {
         let quantity = if ITEMS[item].rarity == 0 { self.rng.within(1, 6) } else { 1 };
         let zone = *self.rng.pick(&ZONES);
         let gold = self.rng.within(0, 8);
-        let place = [self.rng.within(-9_000, 9_000), self.rng.within(-9_000, 9_000)];
+        let position = [self.rng.within(-9_000, 9_000), self.rng.within(-9_000, 9_000)];
         let mut text = self.properties(player);
         let mut object = Object::more(&mut text);
         object.text("item", ITEMS[item].name).text("rarity", RARITIES[ITEMS[item].rarity]);
         object.int("quantity", quantity).text("zone", zone).int("gold", gold);
         object.object("at", |at| {
-            at.tenths("x", place[0]).tenths("y", place[1]);
+            at.tenths("x", position[0]).tenths("y", position[1]);
         });
         object.end();
         self.add_item(player, item, quantity);
@@ -315,7 +315,7 @@ impl Simulation {
 
     fn chat(&mut self, player: u32, at_ms: i64) {
         let channel = CHANNELS[self.rng.weighted(&[40, 18, 25, 12, 5])];
-        let length = self.rng.below(60) * self.rng.below(4) + 2;
+        let length = self.rng.next_below(60) * self.rng.next_below(4) + 2;
         let toxicity = self.rng.within(0, 10) * self.rng.within(0, 10) / 10;
         let mention = if self.rng.percent(15) { Some(*self.rng.pick(&self.online)) } else { None };
         let mut text = self.properties(player);
@@ -355,10 +355,12 @@ impl Simulation {
     /// left to generate.
     fn trade(&mut self, seller: u32, at_ms: i64) {
         let buyer = *self.rng.pick(&self.online);
-        let first = self.rng.below(ITEMS.len() as u64) as usize;
+        let first = self.rng.next_below(ITEMS.len() as u64) as usize;
         let owned = |item: &usize| self.players[seller as usize].inventory[*item] > 0;
         let item = (first..ITEMS.len()).chain(0..first).find(owned);
-        let (Some(item), true) = (item, buyer != seller && self.room >= 2) else { return self.loot(seller, at_ms) };
+        let (Some(item), true) = (item, buyer != seller && self.events_left >= 2) else {
+            return self.loot(seller, at_ms);
+        };
         let owned = i64::from(self.players[seller as usize].inventory[item]);
         let quantity = self.rng.within(1, owned.min(3) + 1);
         let gold = (ITEMS[item].gold * quantity).min(self.players[buyer as usize].gold);
@@ -381,7 +383,7 @@ impl Simulation {
     fn guild(&mut self, player: u32, at_ms: i64) {
         let guilds = u64::from(self.config.players / 40).max(3);
         // The product of two draws: some guilds are large, most are small.
-        let drawn = self.rng.below(guilds) * self.rng.below(guilds) / guilds;
+        let drawn = self.rng.next_below(guilds) * self.rng.next_below(guilds) / guilds;
         let leaves = self.rng.percent(30);
         let (who, _) = self.player(player);
         let (event_type, guild, after) = match who.guild {

@@ -75,8 +75,8 @@ pub(crate) const REGIONS: [Region; 5] = [
 
 /// Returns the relative activity of each region at `minute`, counted from the Unix epoch.
 pub(crate) fn liveliness(minute: i64) -> [u32; REGIONS.len()] {
-    std::array::from_fn(|place| {
-        let region = &REGIONS[place];
+    std::array::from_fn(|index| {
+        let region = &REGIONS[index];
         let local = minute + region.ahead_hours * HOUR_MINUTES;
         let in_day = local.rem_euclid(DAY_MINUTES);
         let hour = usize::try_from(in_day / HOUR_MINUTES).unwrap_or(0);
@@ -93,8 +93,8 @@ pub(crate) fn liveliness(minute: i64) -> [u32; REGIONS.len()] {
 pub(crate) fn session_ms(rng: &mut Rng) -> i64 {
     /// The deciles, in seconds.
     const DECILES: [i64; 11] = [120, 240, 420, 640, 900, 1_200, 1_620, 2_200, 3_200, 5_400, 14_000];
-    let place = usize::try_from(rng.below(10)).unwrap_or(0);
-    rng.within(DECILES[place] * 1_000, DECILES[place + 1] * 1_000)
+    let index = usize::try_from(rng.next_below(10)).unwrap_or(0);
+    rng.within(DECILES[index] * 1_000, DECILES[index + 1] * 1_000)
 }
 
 #[cfg(test)]
@@ -102,7 +102,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn evenings_are_lively_where_it_is_evening() {
+    fn activity_peaks_in_the_local_evening() {
         // 2025-12-17 (a Wednesday), 19:00 and 03:00 UTC.
         let (evening, night) = (liveliness(29_433_300), liveliness(29_432_340));
         assert!(evening[0] > 5 * night[0], "eu-central: {} and {}", evening[0], night[0]);

@@ -128,7 +128,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_written_is_json() {
+    fn the_writer_produces_valid_json() {
         let mut out = String::new();
         let mut object = Object::begin(&mut out);
         object.int("least", i64::MIN).int("zero", 0).tenths("cold", -5).tenths("warm", 123).flag("on", 1 > 0);

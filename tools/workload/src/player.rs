@@ -18,7 +18,7 @@ pub(crate) struct Player {
     pub(crate) guild: Option<u32>,
     pub(crate) inventory: [u32; ITEMS.len()],
     /// Whether the player has logged in before.
-    pub(crate) known: bool,
+    pub(crate) has_logged_in: bool,
     pub(crate) session: Option<Box<Session>>,
 }
 

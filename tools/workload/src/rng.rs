@@ -37,7 +37,7 @@ impl Rng {
     }
 
     /// Returns a number in `0..end` by Lemire's multiplication, with a bias below `end` / 2^64. Panics if `end` is 0.
-    pub fn below(&mut self, end: u64) -> u64 {
+    pub fn next_below(&mut self, end: u64) -> u64 {
         assert!(end > 0, "the upper bound must be positive");
         let product = u128::from(self.next_u64()) * u128::from(end);
         u64::try_from(product >> 64).unwrap_or(u64::MAX)
@@ -45,28 +45,28 @@ impl Rng {
 
     /// Returns a number in `start..end`.
     pub fn within(&mut self, start: i64, end: i64) -> i64 {
-        start + self.below(start.abs_diff(end)).cast_signed()
+        start + self.next_below(start.abs_diff(end)).cast_signed()
     }
 
     /// Returns `true` with a probability of `times` percent.
     pub fn percent(&mut self, times: u64) -> bool {
-        self.below(100) < times
+        self.next_below(100) < times
     }
 
     /// Returns a random element. Panics if `from` is empty.
     pub fn pick<'a, T>(&mut self, from: &'a [T]) -> &'a T {
-        let place = self.below(from.len() as u64);
-        &from[usize::try_from(place).unwrap_or(0)]
+        let index = self.next_below(from.len() as u64);
+        &from[usize::try_from(index).unwrap_or(0)]
     }
 
     /// Returns an index into `weights`, with a probability proportional to its weight.
     pub fn weighted(&mut self, weights: &[u32]) -> usize {
         let all: u64 = weights.iter().map(|weight| u64::from(*weight)).sum();
-        let mut left = self.below(all);
-        for (place, weight) in weights.iter().enumerate() {
+        let mut left = self.next_below(all);
+        for (index, weight) in weights.iter().enumerate() {
             match left.checked_sub(u64::from(*weight)) {
                 Some(rest) => left = rest,
-                None => return place,
+                None => return index,
             }
         }
         weights.len() - 1

@@ -68,7 +68,7 @@ pub struct Simulation {
     /// Generated steps that the iterator has not returned yet.
     out: VecDeque<Step>,
     /// The number of events left to generate.
-    pub(crate) room: u64,
+    pub(crate) events_left: u64,
     crowds: [RegionPlayers; REGIONS.len()],
     /// The current minute since the Unix epoch. `current` holds its remaining actions, with the next one last.
     minute: i64,
@@ -108,15 +108,15 @@ impl Simulation {
             players.push(Player {
                 id: player_id(index),
                 region: small(region as u64),
-                platform: small(rng.below(PLATFORMS.len() as u64)),
-                language: small(rng.below(REGIONS[region].languages.len() as u64)),
+                platform: small(rng.next_below(PLATFORMS.len() as u64)),
+                language: small(rng.next_below(REGIONS[region].languages.len() as u64)),
                 level: 1,
                 xp: 0,
                 gold: 0,
                 rating: 1_000,
                 guild: None,
                 inventory: [0; ITEMS.len()],
-                known: false,
+                has_logged_in: false,
                 session: None,
             });
         }
@@ -128,7 +128,7 @@ impl Simulation {
             matches_opened: 0,
             online: Vec::new(),
             out: VecDeque::new(),
-            room: config.events,
+            events_left: config.events,
             crowds,
             minute: config.start_ms().div_euclid(MINUTE_MS),
             current: Vec::new(),
@@ -164,8 +164,8 @@ impl Simulation {
 
     /// Emits an event for `player`. Panics if the requested number of events has been reached.
     pub(crate) fn emit(&mut self, player: u32, at_ms: i64, event_type: &str, properties: String) {
-        assert!(self.room > 0, "generated more than the {} requested events", self.config.events);
-        self.room -= 1;
+        assert!(self.events_left > 0, "generated more than the {} requested events", self.config.events);
+        self.events_left -= 1;
         let player = &mut self.players[player as usize];
         if let Some(session) = &mut player.session {
             session.events += 1;
@@ -205,7 +205,7 @@ impl Simulation {
         let (regions, all) = self.liveliness(self.minute);
         self.lively = (self.lively + all).min(self.lively_total);
         let target = u128::from(self.config.events) * self.lively / self.lively_total;
-        let came = self.config.events - self.room;
+        let came = self.config.events - self.events_left;
         while u128::from(came + self.waiting) < target {
             let region = self.rng.weighted(&regions);
             let start = (self.minute * MINUTE_MS).max(self.config.start_ms());
@@ -222,7 +222,7 @@ impl Simulation {
             }
         }
         self.current = std::mem::take(&mut self.ring[0]);
-        self.current.sort_unstable_by(|one, other| other.cmp(one));
+        self.current.sort_unstable_by(|left, other| other.cmp(left));
     }
 
     /// Draws a player of a region who has no session, weighted by activity.
@@ -235,7 +235,7 @@ impl Simulation {
         };
         let mut rank = 0;
         for _ in 0..DRAWS_MAX {
-            let drawn = self.rng.below(all);
+            let drawn = self.rng.next_below(all);
             rank = crowd.weights.partition_point(|sum| *sum <= drawn);
             if let Some(player) = free(rank) {
                 return Some(player);
@@ -274,7 +274,7 @@ impl Simulation {
             self.schedule(at_ms, player, deed);
             if deed == ActionKind::MatchStart {
                 let over = at_ms + self.rng.within(150_000, 720_000);
-                for _ in 0..self.rng.below(9) {
+                for _ in 0..self.rng.next_below(9) {
                     let kill_ms = self.rng.within(at_ms + 1, over);
                     self.schedule(kill_ms, player, ActionKind::Kill);
                 }
@@ -288,7 +288,7 @@ impl Simulation {
 
     /// Advances by one step: performs an action, starts the next minute, or emits the final saves.
     fn proceed(&mut self) {
-        if self.room == 0 {
+        if self.events_left == 0 {
             self.saved = true;
             let mut online = std::mem::take(&mut self.online);
             online.sort_unstable();

@@ -16,12 +16,12 @@ const HOUR_MS: i64 = 3_600_000;
 struct Players(Vec<u64>);
 
 impl Players {
-    fn insert(&mut self, place: usize) {
-        let word = place / 64;
+    fn insert(&mut self, index: usize) {
+        let word = index / 64;
         if self.0.len() <= word {
             self.0.resize(word + 1, 0);
         }
-        self.0[word] |= 1 << (place % 64);
+        self.0[word] |= 1 << (index % 64);
     }
 
     fn count(&self) -> u64 {
@@ -34,7 +34,7 @@ impl Players {
 pub struct Tally {
     events: u64,
     by_type: BTreeMap<String, u64>,
-    places: HashMap<String, usize>,
+    indexes: HashMap<String, usize>,
     by_player: Vec<u64>,
     by_day: BTreeMap<i64, Players>,
     by_hour: BTreeMap<i64, BTreeMap<String, u64>>,
@@ -54,17 +54,17 @@ impl Tally {
     pub fn fold(&mut self, event: &Event) {
         self.events += 1;
         add(&mut self.by_type, &event.event_type);
-        let place = match self.places.get(&event.player_id) {
-            Some(place) => *place,
+        let index = match self.indexes.get(&event.player_id) {
+            Some(index) => *index,
             None => {
-                self.places.insert(event.player_id.clone(), self.by_player.len());
+                self.indexes.insert(event.player_id.clone(), self.by_player.len());
                 self.by_player.push(0);
                 self.by_player.len() - 1
             }
         };
-        self.by_player[place] += 1;
+        self.by_player[index] += 1;
         let start = |width: i64| event.event_time_ms.div_euclid(width) * width;
-        self.by_day.entry(start(DAY_MS)).or_default().insert(place);
+        self.by_day.entry(start(DAY_MS)).or_default().insert(index);
         add(self.by_hour.entry(start(HOUR_MS)).or_default(), &event.event_type);
     }
 
@@ -85,13 +85,14 @@ impl Tally {
 
     /// Returns the number of events of one player.
     pub fn of_player(&self, player_id: &str) -> u64 {
-        self.places.get(player_id).map_or(0, |place| self.by_player[*place])
+        self.indexes.get(player_id).map_or(0, |index| self.by_player[*index])
     }
 
     /// Returns the `count` players with the most events, in descending order. Ties are ordered by id.
     pub fn most_active(&self, count: usize) -> Vec<(&str, u64)> {
-        let mut players: Vec<_> = self.places.iter().map(|(id, place)| (id.as_str(), self.by_player[*place])).collect();
-        players.sort_unstable_by(|one, other| other.1.cmp(&one.1).then(one.0.cmp(other.0)));
+        let mut players: Vec<_> =
+            self.indexes.iter().map(|(id, index)| (id.as_str(), self.by_player[*index])).collect();
+        players.sort_unstable_by(|left, other| other.1.cmp(&left.1).then(left.0.cmp(other.0)));
         players.truncate(count);
         players
     }

@@ -79,8 +79,8 @@ const GUILD_SECOND: [&str; 8] = ["Wolves", "Lanterns", "Company", "Order", "Rave
 
 /// Returns a guild's name.
 pub(crate) fn guild_name(guild: u32) -> String {
-    let place = |shift: u32| usize::try_from((guild >> shift) & 7).unwrap_or(0);
-    let (first, second) = (GUILD_FIRST[place(0)], GUILD_SECOND[place(3)]);
+    let index_at = |shift: u32| usize::try_from((guild >> shift) & 7).unwrap_or(0);
+    let (first, second) = (GUILD_FIRST[index_at(0)], GUILD_SECOND[index_at(3)]);
     match guild >> 6 {
         0 => format!("{first} {second}"),
         more => format!("{first} {second} {}", more + 1),
@@ -100,6 +100,6 @@ const SECOND: [&str; 16] = [
 pub(crate) fn player_id(index: u32) -> String {
     // Multiplying by an odd factor permutes the numbers below 2^24.
     let number = index.wrapping_mul(0x9e_3779b1 & 0xff_ffff) & 0xff_ffff;
-    let place = |shift: u32| usize::try_from((number >> shift) & 15).unwrap_or(0);
-    format!("{}_{}_{number:06x}", FIRST[place(9)], SECOND[place(17)])
+    let index_at = |shift: u32| usize::try_from((number >> shift) & 15).unwrap_or(0);
+    format!("{}_{}_{number:06x}", FIRST[index_at(9)], SECOND[index_at(17)])
 }

@@ -27,7 +27,7 @@ fn hash(steps: &[Step]) -> String {
             Step::Event(event) => hash.update(&event.encode_length_delimited_to_vec()),
             Step::State(change) => {
                 hash.update(change.player_id.as_bytes());
-                change.mutations.iter().for_each(|one| hash.update(&one.encode_length_delimited_to_vec()));
+                change.mutations.iter().for_each(|mutation| hash.update(&mutation.encode_length_delimited_to_vec()));
             }
         }
     }
@@ -36,7 +36,7 @@ fn hash(steps: &[Step]) -> String {
 
 /// Changing the output for a seed invalidates every expected result that has been recorded for it.
 #[test]
-fn a_seed_gives_the_same_bytes_for_ever() {
+fn the_output_of_a_seed_is_stable() {
     let config = Config::new(42, 50_000);
     let steps = run(config);
     assert_eq!(hash(&steps), "81ab0ba0df078f97");
@@ -45,13 +45,13 @@ fn a_seed_gives_the_same_bytes_for_ever() {
 }
 
 #[test]
-fn every_event_is_valid_and_exactly_so_many_come() {
+fn the_requested_number_of_valid_events_is_generated() {
     let many = Config::new(7, 40_000);
     let odd = Config { players: 3, days: 1, end_ms: 1_700_000_012_345, ..Config::new(7, 5_000) };
     let alone = Config { players: 1, ..Config::new(1, 2_000) };
-    let one = Config::new(1, 1);
+    let single = Config::new(1, 1);
     let none = Config::new(1, 0);
-    for config in [many, odd, alone, one, none] {
+    for config in [many, odd, alone, single, none] {
         let steps = run(config);
         assert_eq!(events(&steps).count() as u64, config.events, "{config:?}");
         for event in events(&steps) {
@@ -73,7 +73,7 @@ fn every_event_is_valid_and_exactly_so_many_come() {
 }
 
 #[test]
-fn the_game_looks_like_one() {
+fn the_workload_has_realistic_distributions() {
     let config = Config::new(3, 200_000);
     let steps = run(config);
     let (tally, _): (Tally, StateTally) = steps.iter().collect();
@@ -126,8 +126,8 @@ fn the_tally_and_the_state_add_up() {
     // Both sides of each trade exist and agree. The final state accounts for every item and every cent.
     assert!(!trades.is_empty());
     for sides in trades.values() {
-        let [one, other] = sides.as_slice() else { panic!("a trade with {} sides", sides.len()) };
-        assert!(one["gold"] == other["gold"] && one["role"] != other["role"]);
+        let [side, other] = sides.as_slice() else { panic!("a trade with {} sides", sides.len()) };
+        assert!(side["gold"] == other["gold"] && side["role"] != other["role"]);
     }
     let inventory: i64 = {
         let names = ["healing_potion", "iron_ore", "silk_cloth", "arrow_bundle", "moonstone", "rune_of_haste"];
@@ -142,7 +142,7 @@ fn the_tally_and_the_state_add_up() {
 }
 
 #[test]
-fn a_line_is_the_event() {
+fn an_ndjson_line_matches_its_event() {
     for event in events(&run(Config::new(5, 2_000))) {
         let mut text = String::new();
         ndjson::push_line(&mut text, event);

@@ -195,10 +195,11 @@ fn progress_text(status: &RestoreStatus) -> String {
 
 fn show(status: &RestoreStatus) -> Result<(), Failure> {
     let (time, seconds) = (output::time_text(status.at_ms.cast_signed()), status.elapsed_ms as f64 / 1e3);
-    let what = format!("{time} UTC from backup {} ({}, {seconds:.1} s)", status.backup, HumanBytes(status.bytes_read));
+    let summary =
+        format!("{time} UTC from backup {} ({}, {seconds:.1} s)", status.backup, HumanBytes(status.bytes_read));
     match status.phase() {
-        Phase::Done if status.dry_run => output::line(format_args!("dry run: can restore {what}"))?,
-        Phase::Done => output::line(format_args!("restored {what}"))?,
+        Phase::Done if status.dry_run => output::line(format_args!("dry run: can restore {summary}"))?,
+        Phase::Done => output::line(format_args!("restored {summary}"))?,
         Phase::Failed => return output::line(format_args!("failed: {}", crate::escape::terminal(&status.error))),
         _ => return output::line(progress_text(status)),
     }

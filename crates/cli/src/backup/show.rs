@@ -17,11 +17,11 @@ fn unless_empty(text: &str) -> Option<&str> {
     (!text.is_empty()).then_some(text)
 }
 
-pub(super) fn job(what: &str, job: &Job, as_json: bool) -> Result<(), Failure> {
+pub(super) fn job(operation: &str, job: &Job, as_json: bool) -> Result<(), Failure> {
     if as_json {
         return output::line(json!({"id": job.id, "location": job.location}));
     }
-    output::line(escape::terminal(&format!("{what} backup {} to {}", job.id, job.location)))
+    output::line(escape::terminal(&format!("{operation} backup {} to {}", job.id, job.location)))
 }
 
 pub(super) fn completed(job: &Job, backup: &BackupSummary, as_json: bool) -> Result<(), Failure> {
@@ -73,7 +73,7 @@ pub(super) fn list(list: &ListBackupsResponse, as_json: bool) -> Result<(), Fail
         ]
     };
     output::table(&["backup", "time (UTC)", "restorable until", "size", "new", "games"], list.backups.iter().map(row))?;
-    list.problems.iter().for_each(|problem| output::say(format_args!("warning: {problem}")));
+    list.problems.iter().for_each(|problem| output::stderr_line(format_args!("warning: {problem}")));
     Ok(())
 }
 
@@ -101,11 +101,11 @@ fn status_json(state: &BackupState, report: &CoordinatorReport) -> Value {
             "error": unless_empty(&report.job_error),
         })
     };
-    let repositories = state.repositories.iter().map(|known| {
+    let repositories = state.repositories.iter().map(|repository| {
         json!({
-            "location": known.location,
-            "erasures_pending": state.last_erasure.saturating_sub(known.erasures_through),
-            "erasures_missed": known.erasures_missed,
+            "location": repository.location,
+            "erasures_pending": state.last_erasure.saturating_sub(repository.erasures_through),
+            "erasures_missed": repository.erasures_missed,
         })
     });
     json!({
@@ -158,12 +158,13 @@ pub(super) fn status(status: BackupStatus, as_json: bool) -> Result<(), Failure>
             None => ("failed", format!("backup {id} to {location}: {}", result.error)),
         });
     }
-    for known in &state.repositories {
-        let erasures = match (state.last_erasure.saturating_sub(known.erasures_through), known.erasures_missed) {
-            (0, 0) => String::new(),
-            (pending, missed) => format!(" (erasures: {pending} pending, {missed} missed)"),
-        };
-        lines.push(("repository", format!("{}{erasures}", known.location)));
+    for repository in &state.repositories {
+        let erasures =
+            match (state.last_erasure.saturating_sub(repository.erasures_through), repository.erasures_missed) {
+                (0, 0) => String::new(),
+                (pending, missed) => format!(" (erasures: {pending} pending, {missed} missed)"),
+            };
+        lines.push(("repository", format!("{}{erasures}", repository.location)));
     }
     lines.extend(failure("erasures", &report.erasures_error));
     lines.iter().try_for_each(|(name, text)| output::line(format_args!("{name:<12} {}", escape::terminal(text))))

@@ -16,35 +16,40 @@ use super::{
 use crate::{Failure, output};
 
 /// Checks that the rollup equals the same aggregate over the raw events (P4, rollup = raw).
-pub(super) async fn rollup_is_raw(sql: &mut Sql, tell: &mut Reporter) -> Result<(), Failure> {
-    let asked = Instant::now();
-    let kept = sql.rows(&format!("SELECT bucket, event_type, events, players FROM {ROLLUP} ORDER BY 1, 2")).await?;
-    let kept_in = asked.elapsed();
+pub(super) async fn rollup_is_raw(sql: &mut Sql, reporter: &mut Reporter) -> Result<(), Failure> {
+    let started = Instant::now();
+    let rollup = sql.rows(&format!("SELECT bucket, event_type, events, players FROM {ROLLUP} ORDER BY 1, 2")).await?;
+    let rollup_in = started.elapsed();
     sql.rows("SET galoo.rewrite = off").await?;
-    let asked = Instant::now();
+    let started = Instant::now();
     let raw = sql.rows(&format!("{ROLLUP_SELECT} ORDER BY 1, 2")).await?;
-    let raw_in = asked.elapsed();
+    let raw_in = started.elapsed();
     sql.rows("SET galoo.rewrite = on").await?;
-    let differing = kept.iter().zip(&raw).filter(|(one, other)| one != other).count() + kept.len().abs_diff(raw.len());
+    let differing =
+        rollup.iter().zip(&raw).filter(|(row, other)| row != other).count() + rollup.len().abs_diff(raw.len());
     let found = if differing == 0 {
         format!(
             "{} rows of {ROLLUP} ({}) match the same query on the raw events ({})",
-            grouped(kept.len() as u64),
-            seconds(kept_in),
+            grouped(rollup.len() as u64),
+            seconds(rollup_in),
             seconds(raw_in)
         )
     } else {
-        format!("{differing} rows differ (rollup: {} rows, raw events: {} rows)", kept.len(), raw.len())
+        format!("{differing} rows differ (rollup: {} rows, raw events: {} rows)", rollup.len(), raw.len())
     };
-    tell.proof("rollup = raw", differing == 0 && !kept.is_empty(), &found)
+    reporter.proof("rollup = raw", differing == 0 && !rollup.is_empty(), &found)
 }
 
 /// Checks that every acknowledged write is stored exactly once and that nothing else is stored (P3, exactly once).
-pub(super) async fn acknowledged_is_stored(sql: &mut Sql, loaded: &Loaded, tell: &mut Reporter) -> Result<(), Failure> {
+pub(super) async fn acknowledged_is_stored(
+    sql: &mut Sql,
+    loaded: &Loaded,
+    reporter: &mut Reporter,
+) -> Result<(), Failure> {
     let mut differences = Vec::new();
-    let mut compare = |what: &str, expected: String, stored: String| {
+    let mut compare = |subject: &str, expected: String, stored: String| {
         if expected != stored {
-            differences.push(format!("{what}: acknowledged {expected}, stored {stored}"));
+            differences.push(format!("{subject}: acknowledged {expected}, stored {stored}"));
         }
     };
     // Disable the rollup rewrite so that the queries read the raw events.
@@ -73,7 +78,7 @@ pub(super) async fn acknowledged_is_stored(sql: &mut Sql, loaded: &Loaded, tell:
     }
     sql.rows("SET galoo.rewrite = on").await?;
     let holds = differences.is_empty();
-    tell.proof("acknowledged = stored", holds, if holds { &found } else { &differences[0] })
+    reporter.proof("acknowledged = stored", holds, if holds { &found } else { &differences[0] })
 }
 
 fn most_active(tally: &Tally) -> String {
@@ -105,7 +110,11 @@ fn differing_cells(state: &StateTally, stored: &[Vec<String>]) -> u64 {
 }
 
 /// Checks that the replicas of each shard reach the same applied index and checksum (P5, replicas agree).
-pub(super) async fn same_everywhere(cluster: &Cluster, loaded: &Loaded, tell: &mut Reporter) -> Result<(), Failure> {
+pub(super) async fn same_everywhere(
+    cluster: &Cluster,
+    loaded: &Loaded,
+    reporter: &mut Reporter,
+) -> Result<(), Failure> {
     let since = Instant::now();
     loop {
         let nodes = cluster.checksums().await?;
@@ -115,18 +124,18 @@ pub(super) async fn same_everywhere(cluster: &Cluster, loaded: &Loaded, tell: &m
             nodes.iter().all(|node| node.values().map(|replica| replica.events).sum::<u64>() == loaded.events);
         if same && counted {
             let found = format!("{} shards have equal checksums on {} nodes", first.len(), nodes.len());
-            return tell.proof("same everywhere", true, &found);
+            return reporter.proof("same everywhere", true, &found);
         }
         // Replicas that differ at the same applied index have diverged, so waiting would not help.
         let differ = others.iter().flatten().find(|(shard, replica)| {
-            first.get(shard).is_some_and(|one| one.applied == replica.applied && one != *replica)
+            first.get(shard).is_some_and(|reference| reference.applied == replica.applied && reference != *replica)
         });
         if differ.is_some() || since.elapsed() > CATCH_UP_MAX {
             let found = match differ {
                 Some((shard, replica)) => format!("the replicas of s{shard} differ at index {}", replica.applied),
                 None => format!("the replicas did not converge within {}: {nodes:?}", seconds(since.elapsed())),
             };
-            return tell.proof("same everywhere", false, &found);
+            return reporter.proof("same everywhere", false, &found);
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
@@ -266,15 +275,15 @@ mod tests {
         let (game, never) = (Arc::new(game.clone()), std::future::pending());
         let front = galoo_postgres::serve(listener, game, Arc::default(), never, PgLimits::default(), None);
         let front = tokio::spawn(front);
-        let mut tell = Reporter::new(true);
+        let mut reporter = Reporter::new(true);
         let mut sql = Sql::connect(address).await.expect("connects");
-        rollup_is_raw(&mut sql, &mut tell).await.expect("answers");
+        rollup_is_raw(&mut sql, &mut reporter).await.expect("answers");
         front.abort();
-        tell.failed()
+        reporter.failed()
     }
 
     #[tokio::test]
-    async fn one_wrong_bit_in_a_rollup_fails_the_proof() {
+    async fn one_wrong_bit_in_a_rollup_fails_the_check() {
         let dir = tempfile::tempdir().expect("a directory");
         let mut game = OneShard::new(dir.path());
         load(&game).await;

@@ -96,16 +96,16 @@ impl Cluster {
     }
 
     /// Returns how many log entries a node must still apply to reach `target`, summed over all shards.
-    pub(super) async fn behind(&self, node: usize, target: &BTreeMap<u64, u64>) -> anyhow::Result<u64> {
-        let mut behind = 0;
+    pub(super) async fn lag(&self, node: usize, target: &BTreeMap<u64, u64>) -> anyhow::Result<u64> {
+        let mut lag = 0;
         for shard in self.shards().await? {
             let replicas = shard["replicas"].as_array().into_iter().flatten();
             let own = replicas.filter(|replica| replica["node"] == id(node));
             let applied = own.filter_map(|replica| replica["applied"].as_u64()).next().unwrap_or(0);
             let wanted = shard["shard"].as_u64().and_then(|shard| target.get(&shard)).copied().unwrap_or(0);
-            behind += wanted.saturating_sub(applied);
+            lag += wanted.saturating_sub(applied);
         }
-        Ok(behind)
+        Ok(lag)
     }
 
     /// Returns the checksums of each node's replicas, by shard id.
@@ -124,10 +124,10 @@ impl Cluster {
 
     /// Returns one table row per node: name, addresses and process id.
     pub(super) fn rows(&self) -> Vec<Vec<String>> {
-        let row = |(place, node): (usize, &galoo_harness::Node)| {
+        let row = |(index, node): (usize, &galoo_harness::Node)| {
             let addresses = [node.grpc, node.pg, node.http].map(|address| address.to_string());
-            let process = self.nodes.process_id(place).unwrap_or(0).to_string();
-            [vec![self.name(place)], addresses.to_vec(), vec![process]].concat()
+            let process = self.nodes.process_id(index).unwrap_or(0).to_string();
+            [vec![self.name(index)], addresses.to_vec(), vec![process]].concat()
         };
         self.nodes.nodes().iter().enumerate().map(row).collect()
     }

@@ -46,10 +46,10 @@ impl World {
         let is_new = self.players == 0 || rng.percent(20);
         self.players += u64::from(is_new);
         // Recent players are more likely to return, which makes retention decline with age.
-        let age = if is_new { 0 } else { (0..2).fold(self.players, |end, _| rng.below(end) + 1) - 1 };
+        let age = if is_new { 0 } else { (0..2).fold(self.players, |end, _| rng.next_below(end) + 1) - 1 };
         let (player, mut score) = (format!("player-{}", self.players - age), 0);
         let mut steps = vec![("login", json!({}))];
-        for level in 1..=rng.below(9) {
+        for level in 1..=rng.next_below(9) {
             steps.push(("level_start", json!({"level": level})));
             if rng.percent(10 + 7 * level) {
                 let (x, y) = *rng.pick(&HAZARDS);
@@ -127,7 +127,7 @@ pub(super) async fn start(cluster: &Cluster, seed: u64) -> Result<impl Future<Ou
             // Users kill the demo's nodes to see what happens, so a failure does not end the load.
             let sent = world.send(&game, now_ms(), scores).await;
             if let (Err(error), false) = (&sent, was_failing) {
-                output::say(format!("the live game cannot write: {error}"));
+                output::stderr_line(format!("the live game cannot write: {error}"));
             }
             was_failing = sent.is_err();
         }

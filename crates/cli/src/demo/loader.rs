@@ -104,19 +104,19 @@ impl Meter {
 }
 
 /// Creates the meter for a load. Its progress bar is shown only for human-readable output on a terminal.
-pub(super) fn meter(source: &Source, tell: &mut Reporter) -> anyhow::Result<(Meter, watch::Receiver<Progress>)> {
+pub(super) fn meter(source: &Source, reporter: &mut Reporter) -> anyhow::Result<(Meter, watch::Receiver<Progress>)> {
     let total = match source {
         Source::Game(config) => config.events,
         Source::File(file) => std::fs::metadata(file).with_context(|| format!("cannot read {}", file.display()))?.len(),
     };
-    let bar = if tell.is_human_output() && std::io::stderr().is_terminal() {
+    let bar = if reporter.is_human_output() && std::io::stderr().is_terminal() {
         let style = ProgressStyle::with_template("{bar:40} {percent}% {msg}, {eta} left");
         let bar = ProgressBar::new(total);
         if let Ok(style) = style { bar.with_style(style) } else { bar }
     } else {
         ProgressBar::hidden()
     };
-    tell.show(&bar);
+    reporter.show(&bar);
     let (progress, watched) = watch::channel(Progress::default());
     Ok((Meter { progress, bar, total, started: Instant::now() }, watched))
 }
@@ -141,7 +141,7 @@ pub(super) async fn load(source: Source, client: Client, dir: PathBuf, meter: Me
             let import =
                 tokio::task::spawn_blocking(|| Import::open(args)).await.context("the reader thread failed")??;
             let imported = import.send(&client, |progress| meter.reached(progress.events, progress.bytes)).await?;
-            let report = imported.whole()?;
+            let report = imported.into_complete_report()?;
             Ok(Loaded { events: report.stored + report.duplicates, changes: 0, tally: None })
         }
     }
@@ -189,18 +189,18 @@ struct Batches {
 impl Batches {
     async fn send(&mut self, stream: &mut AppendStream, events: Vec<Event>) -> Result<(), Failure> {
         self.waiting.push_back(events.clone());
-        let answers = stream.send(self.next, events, false).await?;
+        let responses = stream.send(self.next, events, false).await?;
         self.next += 1;
-        self.acknowledged(answers)
+        self.acknowledged(responses)
     }
 
-    fn acknowledged(&mut self, answers: Vec<Answer>) -> Result<(), Failure> {
-        for answer in answers {
+    fn acknowledged(&mut self, responses: Vec<Answer>) -> Result<(), Failure> {
+        for response in responses {
             let batch = self.waiting.pop_front().context("received a response without a pending batch")?;
-            let stored = answer.stored.stored + answer.stored.duplicates;
+            let stored = response.stored.stored + response.stored.duplicates;
             if stored != batch.len() as u64 {
                 return Err(
-                    anyhow!("batch {} has {} events, but {stored} were stored", answer.number, batch.len()).into()
+                    anyhow!("batch {} has {} events, but {stored} were stored", response.number, batch.len()).into()
                 );
             }
             batch.iter().for_each(|event| self.tally.fold(event));

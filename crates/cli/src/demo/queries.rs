@@ -45,7 +45,7 @@ impl Sql {
         })?;
         let row = |message| match message {
             SimpleQueryMessage::Row(row) => {
-                Some((0..row.len()).map(|place| row.get(place).unwrap_or_default().to_owned()).collect())
+                Some((0..row.len()).map(|column| row.get(column).unwrap_or_default().to_owned()).collect())
             }
             _ => None,
         };
@@ -74,17 +74,17 @@ fn cut(text: &str, characters: usize) -> String {
 }
 
 /// Runs the example queries on `node` and reports their results.
-pub(super) async fn all(sql: &mut Sql, node: &str, tell: &mut Reporter) -> Result<(), Failure> {
+pub(super) async fn all(sql: &mut Sql, node: &str, reporter: &mut Reporter) -> Result<(), Failure> {
     let events = sql.number("SELECT count(*) FROM events").await?;
     let heading = format!("\nSQL queries on {node} ({} events)", grouped(events));
-    tell.fact("events", json!(events), &heading)?;
+    reporter.fact("events", json!(events), &heading)?;
     let by_type = sql.rows(&format!("{BY_TYPE} LIMIT 20")).await?;
-    tell.line("Most frequent event types:")?;
-    tell.table("events_by_type", &["type", "events"], by_type, ROWS_SHOWN)?;
+    reporter.line("Most frequent event types:")?;
+    reporter.table("events_by_type", &["type", "events"], by_type, ROWS_SHOWN)?;
     let hours = events_per_hour(sql).await?;
-    tell.line(&format!("Latest hours, from the rollup {ROLLUP}:"))?;
-    tell.table("events_per_hour", &["hour", "events", ""], hours, ROWS_SHOWN)?;
-    if tell.is_human_output() { Ok(()) } else { players(sql, tell).await }
+    reporter.line(&format!("Latest hours, from the rollup {ROLLUP}:"))?;
+    reporter.table("events_per_hour", &["hour", "events", ""], hours, ROWS_SHOWN)?;
+    if reporter.is_human_output() { Ok(()) } else { players(sql, reporter).await }
 }
 
 /// Returns a row for each of the rollup's latest 24 hours: the hour, its event count and a bar of proportional length.
@@ -102,13 +102,13 @@ async fn events_per_hour(sql: &mut Sql) -> Result<Vec<Vec<String>>, Failure> {
 }
 
 /// Runs the queries about players, whose results appear only in the JSON output.
-async fn players(sql: &mut Sql, tell: &mut Reporter) -> Result<(), Failure> {
+async fn players(sql: &mut Sql, reporter: &mut Reporter) -> Result<(), Failure> {
     let most = sql.rows(MOST_ACTIVE).await?;
     let player = most.first().and_then(|row| row.first()).context("the game has no events")?.clone();
-    tell.record("most_active_players", &["player", "events"], most);
+    reporter.record("most_active_players", &["player", "events"], most);
     let mut days = sql.rows(&format!("{DAILY_ACTIVE} DESC LIMIT 7")).await?;
     days.iter_mut().filter_map(|row| row.first_mut()).for_each(|day| *day = cut(day, DAY));
-    tell.record("daily_active_players", &["day", "players"], days);
+    reporter.record("daily_active_players", &["day", "players"], days);
     let quoted = player.replace('\'', "''");
     let last = format!(
         "SELECT event_time, event_type, properties FROM events WHERE player_id = '{quoted}' \
@@ -120,9 +120,9 @@ async fn players(sql: &mut Sql, tell: &mut Reporter) -> Result<(), Failure> {
             *cell = cut(cell, shown_max);
         }
     }
-    tell.record("last_events", &["time", "type", "properties"], last);
+    reporter.record("last_events", &["time", "type", "properties"], last);
     let state = format!("SELECT family, qualifier, value FROM state WHERE player_id = '{quoted}' ORDER BY 1, 2");
     let state = sql.rows(&state).await?;
-    tell.record("state", &["family", "qualifier", "value"], state);
+    reporter.record("state", &["family", "qualifier", "value"], state);
     Ok(())
 }

@@ -122,8 +122,8 @@ fn align(rows: &mut [Vec<String>], column: usize) {
 pub(super) fn grouped(number: u64) -> String {
     let digits = number.to_string();
     let mut text = String::with_capacity(digits.len() + digits.len() / 3);
-    for (place, digit) in digits.chars().enumerate() {
-        if place > 0 && (digits.len() - place).is_multiple_of(3) {
+    for (index, digit) in digits.chars().enumerate() {
+        if index > 0 && (digits.len() - index).is_multiple_of(3) {
             text.push(',');
         }
         text.push(digit);
@@ -144,7 +144,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn digits_stand_in_groups_of_three() {
+    fn numbers_have_thousands_separators() {
         let all = [0, 12, 999, 1_000, 12_345, 1_000_000].map(grouped);
         assert_eq!(all, ["0", "12", "999", "1,000", "12,345", "1,000,000"]);
     }

@@ -17,14 +17,14 @@ const PLAYERS: [(&str, i64); 3] = [("ann", 10), ("bob", 100), ("cid", 55)];
 const PRICE: i64 = 50;
 
 /// Creates the game, and trades and checks the results.
-pub(super) async fn run(cluster: &Cluster, tell: &mut Reporter) -> Result<(), Failure> {
+pub(super) async fn run(cluster: &Cluster, reporter: &mut Reporter) -> Result<(), Failure> {
     let client = Client::connect(&cluster.addresses()).await?;
     client.create_game(GAME, 2, 0).await?;
     let cell = "wallet:gold";
     cluster.command(&["invariant", "set", GAME, INVARIANT, "--cell", cell, "--floor", "0", "--conserved"]).await?;
     cluster.command(&["leaderboard", "create", GAME, LEADERBOARD, "--cell", cell, "--mode", "latest"]).await?;
     for (name, holds, found) in checks(&client.game(GAME)).await.map_err(anyhow::Error::new)? {
-        tell.proof(name, holds, &found)?;
+        reporter.proof(name, holds, &found)?;
     }
     Ok(())
 }

@@ -71,7 +71,7 @@ pub(crate) async fn run(args: ImportArgs) -> Result<(), Failure> {
 
     let mut totals = Totals::default();
     for file in &files {
-        session.say(format_args!("{}:", file.display()));
+        session.print_note(format_args!("{}:", file.display()));
         if let Some(dead_letters) = &mut session.dead_letters {
             dead_letters.name_input(file);
         }
@@ -79,7 +79,7 @@ pub(crate) async fn run(args: ImportArgs) -> Result<(), Failure> {
         let outcome = match session.open(file) {
             Ok(input) => session.import(input).await,
             Err(InputError::Empty(_)) => {
-                output::say(format_args!("warning: skipped {}, which has no events", file.display()));
+                output::stderr_line(format_args!("warning: skipped {}, which has no events", file.display()));
                 continue;
             }
             Err(error) => Err(refused(error)),
@@ -94,7 +94,7 @@ pub(crate) async fn run(args: ImportArgs) -> Result<(), Failure> {
         match ended {
             Ok(()) => {}
             Err(Failure::Refused(message)) => {
-                output::say(format_args!("error: {}: {message}", file.display()));
+                output::stderr_line(format_args!("error: {}: {message}", file.display()));
                 totals.add_failure(file, &message);
             }
             Err(failure) => return Err(failure),
@@ -111,7 +111,7 @@ pub(crate) async fn run(args: ImportArgs) -> Result<(), Failure> {
 
 impl Session<'_> {
     /// Prints a line unless the output is JSON. The import continues even if standard output is closed.
-    fn say(&self, text: impl Display) {
+    fn print_note(&self, text: impl Display) {
         if !self.args.connection.json {
             let _ = output::line(text);
         }
@@ -128,16 +128,16 @@ impl Session<'_> {
     async fn import(&mut self, input: Input) -> Result<Imported, Failure> {
         let (started, args) = (Instant::now(), self.args);
         if !input.is_verbatim {
-            self.say(format_args!("format: {}", input.format.name()));
+            self.print_note(format_args!("format: {}", input.format.name()));
         }
-        self.say(&input.plan);
+        self.print_note(&input.plan);
         for warning in &input.plan.warnings {
-            output::say(format_args!("warning: {warning}"));
+            output::stderr_line(format_args!("warning: {warning}"));
         }
         if self.client.is_none() && !args.dry_run {
             let client = args.connection.connect().await?;
             if let Some(game) = client.create_game_if_missing(args.game()).await? {
-                self.say(format_args!("created game {} with {} shards", game.name, game.shards));
+                self.print_note(format_args!("created game {} with {} shards", game.name, game.shards));
             }
             self.client = Some(client);
         }
@@ -145,13 +145,13 @@ impl Session<'_> {
             return dry_run(input);
         };
         let bar = progress_bar(input.total_bytes, args.connection.json);
-        let tell = |progress: Progress| {
+        let on_progress = |progress: Progress| {
             bar.set_position(progress.bytes);
             #[expect(clippy::cast_precision_loss, reason = "the rate is only displayed")]
             let rate = progress.events as f64 / started.elapsed().as_secs_f64();
             bar.set_message(format!("{} lines, {rate:.0} events/s", progress.lines));
         };
-        let imported = send(input, client, args.game(), dead_letters, tell).await;
+        let imported = send(input, client, args.game(), dead_letters, on_progress).await;
         bar.finish_and_clear();
         imported
     }

@@ -50,13 +50,13 @@ impl History {
         first_basic: Option<&RunContent>,
     ) -> Result<Self, Failure> {
         // A marker is registered before its source, so listing in this order finds the marker of every known source.
-        let known = client.list_producers(game, producer_group(&own_key)).await?;
+        let existing = client.list_producers(game, producer_group(&own_key)).await?;
         let markers = client.list_producers(game, Manifest::of(&own_key).marker_group()).await?;
         let mut earlier =
-            if known.contains(&own_key) { Some(own_key.clone()) } else { identity::choose(&known, name, prefix) };
+            if existing.contains(&own_key) { Some(own_key.clone()) } else { identity::choose(&existing, name, prefix) };
         if earlier.is_none() {
             // A repair within the first MiB changes the file's identity, but not its recorded events.
-            for key in &known {
+            for key in &existing {
                 let manifest = Manifest::of(key);
                 let comparable = if markers.contains(&manifest.rules_marker()) { first } else { first_basic };
                 if let Some(first) = comparable
@@ -81,7 +81,7 @@ impl History {
             game: game.to_owned(),
             source,
             manifest: (is_new || manifest.is_marked(&markers)).then_some(manifest),
-            reuses_name: is_new && !known.is_empty(),
+            reuses_name: is_new && !existing.is_empty(),
             is_basic,
             page: Default::default(),
         })

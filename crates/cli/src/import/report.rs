@@ -111,7 +111,7 @@ impl Imported {
             ));
         }
         for warning in &self.warnings {
-            output::say(format_args!("warning: {warning}"));
+            output::stderr_line(format_args!("warning: {warning}"));
         }
         if let (Ok(()), 0, Some(reason)) = (&self.ended, self.report.events, self.report.reasons.first()) {
             let failure = Failure::Refused(format!("every line was rejected, so nothing was imported; {reason}"));
@@ -159,7 +159,7 @@ impl Imported {
     }
 
     /// Returns the counters, or the failure if the input was not imported completely.
-    pub(crate) fn whole(self) -> Result<Report, Failure> {
+    pub(crate) fn into_complete_report(self) -> Result<Report, Failure> {
         self.ended.map(|()| self.report)
     }
 }
@@ -174,13 +174,13 @@ pub(super) struct Totals {
 
 impl Totals {
     pub(super) fn add(&mut self, file: &Path, imported: &Imported, started: Instant, is_dry: bool) {
-        let (total, one) = (&mut self.report, &imported.report);
-        total.lines += one.lines;
-        total.bad_lines += one.bad_lines;
-        total.events += one.events;
-        total.stored += one.stored;
-        total.duplicates += one.duplicates;
-        total.unverified += one.unverified;
+        let (total, added) = (&mut self.report, &imported.report);
+        total.lines += added.lines;
+        total.bad_lines += added.bad_lines;
+        total.events += added.events;
+        total.stored += added.stored;
+        total.duplicates += added.duplicates;
+        total.unverified += added.unverified;
         let mut object = imported.json(started, None, is_dry);
         object["file"] = file.display().to_string().into();
         self.files.push(object);

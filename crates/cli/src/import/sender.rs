@@ -61,8 +61,8 @@ impl Sender {
                 let lines = content.offsets().map(|offset| line_first + offset as u64);
                 self.results.in_flight.push_back(lines.zip(events.iter().cloned()).collect());
             }
-            let answers = self.stream.send(number, events, may_grow).await.map_err(append_failure)?;
-            self.results.take(answers).await?;
+            let responses = self.stream.send(number, events, may_grow).await.map_err(append_failure)?;
+            self.results.take(responses).await?;
         }
         self.results.store_repairs(number, repairs).await
     }
@@ -70,8 +70,8 @@ impl Sender {
     /// Waits for the remaining batches, and checks the skipped events that have not been checked yet.
     pub(super) async fn finish(self) -> Result<Results, Failure> {
         let Self { stream, mut results } = self;
-        let answers = stream.finish().await.map_err(append_failure)?;
-        results.take(answers).await?;
+        let responses = stream.finish().await.map_err(append_failure)?;
+        results.take(responses).await?;
         results.scan().await?;
         Ok(results)
     }
@@ -83,11 +83,11 @@ impl Results {
         self.counts.duplicates += stored.duplicates;
     }
 
-    async fn take(&mut self, answers: Vec<Answer>) -> Result<(), Failure> {
-        for answer in answers {
-            self.count(answer.stored);
+    async fn take(&mut self, responses: Vec<Answer>) -> Result<(), Failure> {
+        for response in responses {
+            self.count(response.stored);
             let events = self.in_flight.pop_front().unwrap_or_default();
-            if answer.stored.duplicates > 0 {
+            if response.stored.duplicates > 0 {
                 events.iter().for_each(|(line, event)| self.read_back.add(*line, event));
             }
         }

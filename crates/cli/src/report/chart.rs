@@ -26,15 +26,15 @@ fn number(cell: &Option<String>) -> Option<f64> {
 }
 
 /// Returns a chart if the first column is a time or a name and at least one other column is numeric.
-pub(super) fn draw(answer: &QueryResult) -> Option<String> {
-    let numbers: Vec<usize> = (1..answer.types.len()).filter(|place| is_number(&answer.types[*place])).collect();
+pub(super) fn draw(result: &QueryResult) -> Option<String> {
+    let numbers: Vec<usize> = (1..result.types.len()).filter(|column| is_number(&result.types[*column])).collect();
     let numbers = &numbers[..numbers.len().min(COLORS.len())];
-    if numbers.is_empty() || answer.rows.is_empty() {
+    if numbers.is_empty() || result.rows.is_empty() {
         return None;
     }
-    match answer.types[0] {
-        Type::TIMESTAMP | Type::TIMESTAMPTZ | Type::DATE => lines(answer, numbers),
-        Type::TEXT | Type::VARCHAR | Type::BOOL => bars(answer, numbers[0]),
+    match result.types[0] {
+        Type::TIMESTAMP | Type::TIMESTAMPTZ | Type::DATE => lines(result, numbers),
+        Type::TEXT | Type::VARCHAR | Type::BOOL => bars(result, numbers[0]),
         _ => None,
     }
 }
@@ -54,11 +54,11 @@ fn range(numbers: impl Iterator<Item = f64>) -> (f64, f64) {
     if low < high { (low, high) } else { (low, low + 1.0) }
 }
 
-fn lines(answer: &QueryResult, numbers: &[usize]) -> Option<String> {
-    let timed = answer.rows.iter().filter_map(|row| Some((seconds(row[0].as_ref()?)?, row)));
+fn lines(result: &QueryResult, numbers: &[usize]) -> Option<String> {
+    let timed = result.rows.iter().filter_map(|row| Some((seconds(row[0].as_ref()?)?, row)));
     let mut timed: Vec<_> = timed.collect();
-    timed.sort_by(|one, other| one.0.total_cmp(&other.0));
-    let all = timed.iter().flat_map(|(_, row)| numbers.iter().filter_map(|place| number(&row[*place])));
+    timed.sort_by(|earlier, later| earlier.0.total_cmp(&later.0));
+    let all = timed.iter().flat_map(|(_, row)| numbers.iter().filter_map(|column| number(&row[*column])));
     // The y-axis includes zero so that heights are comparable.
     let (low, high) = range(all.chain([0.0]));
     let (first, last) = range(timed.iter().map(|(at, _)| *at));
@@ -77,15 +77,15 @@ fn lines(answer: &QueryResult, numbers: &[usize]) -> Option<String> {
             at + 4.0
         );
     }
-    for (color, place) in COLORS.iter().zip(numbers) {
+    for (color, column) in COLORS.iter().zip(numbers) {
         let points =
-            timed.iter().filter_map(|(at, row)| Some(format!("{:.1},{:.1}", x(*at), y(number(&row[*place])?))));
+            timed.iter().filter_map(|(at, row)| Some(format!("{:.1},{:.1}", x(*at), y(number(&row[*column])?))));
         let points = points.collect::<Vec<_>>().join(" ");
         let _ = writeln!(svg, "<polyline points=\"{points}\" fill=\"none\" stroke=\"{color}\" stroke-width=\"2\"/>");
     }
     let mut legend = LEFT;
-    for (color, place) in COLORS.iter().zip(numbers) {
-        let name = &answer.header[*place];
+    for (color, column) in COLORS.iter().zip(numbers) {
+        let name = &result.header[*column];
         let _ = writeln!(svg, "<text x=\"{legend:.0}\" y=\"14\" style=\"fill:{color}\">{}</text>", escape::html(name));
         #[expect(clippy::cast_precision_loss, reason = "names are short")]
         let wide = name.chars().count() as f64 * 7.5 + 20.0;
@@ -99,18 +99,18 @@ fn lines(answer: &QueryResult, numbers: &[usize]) -> Option<String> {
     Some(svg + "</svg>\n")
 }
 
-fn bars(answer: &QueryResult, place: usize) -> Option<String> {
-    let rows = &answer.rows[..answer.rows.len().min(BARS_MAX)];
-    let (_, high) = range(rows.iter().filter_map(|row| number(&row[place])).chain([0.0]));
+fn bars(result: &QueryResult, column: usize) -> Option<String> {
+    let rows = &result.rows[..result.rows.len().min(BARS_MAX)];
+    let (_, high) = range(rows.iter().filter_map(|row| number(&row[column])).chain([0.0]));
     let (names, step) = (200.0, 20.0);
     #[expect(clippy::cast_precision_loss, reason = "the count is small")]
     let height = rows.len() as f64 * step + 4.0;
     let mut svg = format!("<svg viewBox=\"0 0 {WIDTH} {height}\" role=\"img\">\n");
     let mut top = 2.0;
     for row in rows {
-        let value = number(&row[place]).unwrap_or(0.0);
+        let value = number(&row[column]).unwrap_or(0.0);
         let wide = (value / high).max(0.0) * (WIDTH - names - 100.0);
-        let (name, text) = (row[0].as_deref().unwrap_or_default(), row[place].as_deref().unwrap_or_default());
+        let (name, text) = (row[0].as_deref().unwrap_or_default(), row[column].as_deref().unwrap_or_default());
         let name: String = name.chars().take(28).collect();
         let _ = writeln!(
             svg,

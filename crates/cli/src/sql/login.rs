@@ -134,7 +134,7 @@ where
     tokio::spawn(async move {
         while let Some(Ok(message)) = std::future::poll_fn(|context| messages.poll_message(context)).await {
             if let AsyncMessage::Notice(notice) = message {
-                output::say(format_args!("warning: {}", notice.message()));
+                output::stderr_line(format_args!("warning: {}", notice.message()));
             }
         }
     });

@@ -97,8 +97,8 @@ fn of_cluster(status: &StatusResponse) -> Vec<Finding> {
     if !down.is_empty() {
         findings.push((State::Warning, format!("unreachable nodes: {}", down.join(", "))));
     }
-    if let Some(damage) = status.damaged.first() {
-        findings.push((State::Warning, format!("corruption on n{}: {damage}", status.node_id)));
+    if let Some(corruption) = status.damaged.first() {
+        findings.push((State::Warning, format!("corruption on n{}: {corruption}", status.node_id)));
     }
     findings.extend(status.diverged.first().map(|found| (State::Critical, format!("replicas have diverged: {found}"))));
     for node in &status.nodes {

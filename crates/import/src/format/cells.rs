@@ -53,16 +53,16 @@ impl DecimalMark {
         let (mark, group) = if self == Self::Point { ('.', ',') } else { (',', '.') };
         let unsigned = cell.strip_prefix(['-', '−']);
         let digits = unsigned.unwrap_or(cell);
-        let (whole, tail) = digits.split_at(digits.find([mark, 'e', 'E']).unwrap_or(digits.len()));
-        let mut groups = whole.split([group, ' ', '\u{a0}', '\u{202f}', '\'', '’']);
+        let (integer, tail) = digits.split_at(digits.find([mark, 'e', 'E']).unwrap_or(digits.len()));
+        let mut groups = integer.split([group, ' ', '\u{a0}', '\u{202f}', '\'', '’']);
         let first = groups.next()?;
         let is_grouped = (1..=3).contains(&first.len()) && first != "0" && groups.all(|group| group.len() == 3);
-        if (first != whole && !is_grouped) || !first.bytes().all(|byte| byte.is_ascii_digit()) {
+        if (first != integer && !is_grouped) || !first.bytes().all(|byte| byte.is_ascii_digit()) {
             return None;
         }
         let mut number = String::from(if unsigned.is_some() { "-" } else { "" });
-        number.extend(whole.split([group, ' ', '\u{a0}', '\u{202f}', '\'', '’']));
-        if whole.is_empty() && tail.starts_with(mark) {
+        number.extend(integer.split([group, ' ', '\u{a0}', '\u{202f}', '\'', '’']));
+        if integer.is_empty() && tail.starts_with(mark) {
             number.push('0');
         }
         number.push_str(&tail.replacen(mark, ".", 1));
@@ -82,7 +82,7 @@ fn is_number(cell: &str) -> bool {
 }
 
 fn is_placeholder(cell: &str) -> bool {
-    PLACEHOLDERS.iter().any(|known| cell.eq_ignore_ascii_case(known))
+    PLACEHOLDERS.iter().any(|placeholder| cell.eq_ignore_ascii_case(placeholder))
 }
 
 fn boolean(cell: &str) -> Option<&'static str> {
@@ -201,7 +201,7 @@ impl Column {
     ///
     /// # Errors
     /// The mark is unknown, and one of `cells` depends on it.
-    pub(super) fn settle_mark(
+    pub(super) fn resolve_decimal_mark(
         &mut self,
         given: Option<DecimalMark>,
         usual: Option<DecimalMark>,
@@ -288,9 +288,10 @@ impl Column {
             (&self.strays, "of another type than the rest, stored as text"),
             (&self.shortened, "in scientific notation, in which a spreadsheet may have dropped digits"),
         ];
-        let described = oddities.into_iter().filter(|(oddity, _)| oddity.0 > 0).map(|(Oddity(count, first), what)| {
-            format!("has {} {what} (the first is {first:?})", counted(*count, "cell"))
-        });
+        let described =
+            oddities.into_iter().filter(|(oddity, _)| oddity.0 > 0).map(|(Oddity(count, first), description)| {
+                format!("has {} {description} (the first is {first:?})", counted(*count, "cell"))
+            });
         self.doubt.clone().into_iter().chain(described).map(|text| format!("column {} {text}", self.name))
     }
 }

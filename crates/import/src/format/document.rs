@@ -139,9 +139,9 @@ impl Elements {
         Ok(Some(byte))
     }
 
-    fn unclosed(&self, what: &str) -> SourceError {
+    fn unclosed(&self, construct: &str) -> SourceError {
         let problem =
-            format!("invalid JSON: {what} is not closed; the file is truncated, or a quote or bracket is missing");
+            format!("invalid JSON: {construct} is not closed; the file is truncated, or a quote or bracket is missing");
         SourceError::Format { name: self.name.clone(), problem }
     }
 

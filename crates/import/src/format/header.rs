@@ -59,7 +59,7 @@ impl Table {
         let declared =
             text.trim_start_matches('"').strip_prefix("sep=").and_then(|rest| rest.bytes().next()).filter(u8::is_ascii);
         let delimiters =
-            options.delimiter.map(|given| given.0).or(declared).map_or(DELIMITERS.to_vec(), |one| vec![one]);
+            options.delimiter.map(|given| given.0).or(declared).map_or(DELIMITERS.to_vec(), |previous| vec![previous]);
         let is_named = |role: Role, cell: &String| match fields.given(role) {
             Some(given) => names::loose(given) == names::loose(cell),
             None => names::tier(role, cell).is_some(),
@@ -120,7 +120,7 @@ impl Table {
         let marks: HashSet<DecimalMark> = columns.iter().filter_map(Column::mark).collect();
         let usual = marks.iter().next().copied().filter(|_| marks.len() == 1);
         for (column, cells) in columns.iter_mut().zip(&samples) {
-            column.settle_mark(options.decimal, usual, delimiter, cells)?;
+            column.resolve_decimal_mark(options.decimal, usual, delimiter, cells)?;
         }
         Ok(Self { delimiter, header_line, header, columns, warnings })
     }
@@ -134,8 +134,10 @@ fn column_names(header: &[String]) -> (Vec<String>, Vec<String>) {
     for (index, cell) in header.iter().enumerate() {
         // PostHog puts `*.` before each name.
         let cell = cell.strip_prefix("*.").unwrap_or(cell);
-        let is_camel_case =
-            cell.chars().zip(cell.chars().skip(1)).any(|(one, next)| one.is_lowercase() && next.is_uppercase());
+        let is_camel_case = cell
+            .chars()
+            .zip(cell.chars().skip(1))
+            .any(|(previous, next)| previous.is_lowercase() && next.is_uppercase());
         let mut name = cell.split_whitespace().collect::<Vec<_>>().join("_");
         if name.is_empty() {
             name = format!("column_{}", index + 1);

@@ -120,8 +120,8 @@ impl EncoderFactory for Overrides {
             DataType::Float64 => Box::new(|index| format!("{:?}", array.as_primitive::<Float64Type>().value(index))),
             DataType::Binary => Box::new(|index| {
                 let bytes = array.as_binary::<i32>().value(index);
-                let hex = |_| bytes.iter().map(|byte| format!("{byte:02x}")).collect();
-                serde_json::Value::String(std::str::from_utf8(bytes).map_or_else(hex, str::to_owned)).to_string()
+                let as_hex = |_| hex::encode(bytes);
+                serde_json::Value::String(std::str::from_utf8(bytes).map_or_else(as_hex, str::to_owned)).to_string()
             }),
             _ => return Ok(None),
         };

@@ -108,8 +108,9 @@ pub(super) fn choose(
     let texts: Vec<_> = values.iter().filter_map(|found| time_text(found.value())).collect();
     let is_most = |count: usize| count * 2 > texts.len();
     let magnitudes: Vec<_> = texts.iter().map(|text| TimeRule::magnitude(text)).collect();
-    let usual =
-        TimeUnit::ALL.into_iter().find(|unit| is_most(magnitudes.iter().filter(|one| **one == Some(*unit)).count()));
+    let usual = TimeUnit::ALL
+        .into_iter()
+        .find(|unit| is_most(magnitudes.iter().filter(|magnitude| **magnitude == Some(*unit)).count()));
     let read = |format: TimeFormat| texts.iter().map(|text| format.milliseconds(text)).collect::<Vec<_>>();
     let (day_first, month_first) = (read(TimeFormat::DayFirst), read(TimeFormat::MonthFirst));
     let spelled = day_first.iter().zip(&month_first).filter(|(day, month)| day.is_some() || month.is_some()).count();

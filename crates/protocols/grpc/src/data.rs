@@ -188,16 +188,16 @@ impl Data for DataService {
                 })
             }
         });
-        let answers = begun.map(|begun| async move {
+        let responses = begun.map(|begun| async move {
             let (began, begun) = begun?;
             let response = match begun {
-                Ok(answer) => AppendResponse { parts: answer.await.into_iter().map(part).collect(), error: None },
+                Ok(pending) => AppendResponse { parts: pending.await.into_iter().map(part).collect(), error: None },
                 Err(error) => AppendResponse { parts: Vec::new(), error: Some(call_error(&error.into())) },
             };
             record_call(gate::PROTOCOL, "Append", outcome_of(&response), began.elapsed());
             Ok(response)
         });
-        Ok(Response::new(Box::pin(answers.buffered(STREAM_BATCHES_MAX))))
+        Ok(Response::new(Box::pin(responses.buffered(STREAM_BATCHES_MAX))))
     }
 
     type CallsStream = Pin<Box<dyn Stream<Item = Result<AnswerBatch, Status>> + Send>>;
@@ -205,8 +205,8 @@ impl Data for DataService {
     async fn calls(&self, request: Request<Streaming<CallBatch>>) -> Result<Response<Self::CallsStream>, Status> {
         self.0.node()?;
         let client = Arc::new(gate::client(&request)?);
-        let answers = calls::serve(self.clone(), client, request.into_inner(), self.0.node_handle().stopping());
-        Ok(Response::new(Box::pin(answers)))
+        let responses = calls::serve(self.clone(), client, request.into_inner(), self.0.node_handle().stopping());
+        Ok(Response::new(Box::pin(responses)))
     }
 
     async fn mutate(&self, request: Request<MutateRequest>) -> Result<Response<MutateResponse>, Status> {

@@ -148,8 +148,8 @@ async fn admit(
     request: &mut Request<Body>,
 ) -> Result<Client, Status> {
     // The HTTP server has already authenticated a gRPC-Web call.
-    let (known, headers) = (request.extensions_mut().remove::<Client>(), request.headers_mut());
-    let client = match known {
+    let (authenticated, headers) = (request.extensions_mut().remove::<Client>(), request.headers_mut());
+    let client = match authenticated {
         Some(client) => client,
         None => authenticate(node_handle, origin, headers).await?,
     };

@@ -112,11 +112,11 @@ const TOO_LARGE: &str = "Error,%20decoded%20message%20length%20too%20large:";
 /// message.
 fn blames_caller(mut response: http::Response<Body>) -> http::Response<Body> {
     let headers = response.headers_mut();
-    let Some(said) = headers.get(Status::GRPC_MESSAGE).and_then(|message| message.to_str().ok()) else {
+    let Some(original) = headers.get(Status::GRPC_MESSAGE).and_then(|message| message.to_str().ok()) else {
         return response;
     };
-    let named = said.strip_prefix(TOO_LARGE).map(|sizes| format!("request%20is%20too%20large:{sizes}"));
-    if said.starts_with(UNDECODABLE) || named.is_some() {
+    let named = original.strip_prefix(TOO_LARGE).map(|sizes| format!("request%20is%20too%20large:{sizes}"));
+    if original.starts_with(UNDECODABLE) || named.is_some() {
         headers.insert(Status::GRPC_STATUS, HeaderValue::from(Code::InvalidArgument as i32));
     }
     if let Some(named) = named.and_then(|named| HeaderValue::try_from(named).ok()) {

@@ -45,10 +45,10 @@ impl Budget {
         Self { free: Arc::new(Semaphore::new(BUDGET_BYTES)), name }
     }
 
-    /// Grows `held` to cover a body of `bytes`.
-    fn reserve(&self, held: &mut Option<OwnedSemaphorePermit>, bytes: usize) -> Result<(), ApiError> {
+    /// Grows `reserved` to cover a body of `bytes`.
+    fn reserve(&self, reserved: &mut Option<OwnedSemaphorePermit>, bytes: usize) -> Result<(), ApiError> {
         let missing =
-            bytes.saturating_sub(SMALL_BYTES_MAX + held.as_ref().map_or(0, OwnedSemaphorePermit::num_permits));
+            bytes.saturating_sub(SMALL_BYTES_MAX + reserved.as_ref().map_or(0, OwnedSemaphorePermit::num_permits));
         if missing == 0 {
             return Ok(());
         }
@@ -56,9 +56,9 @@ impl Budget {
         let permit = permit.map_err(|_| {
             ApiError::exhausted(format!("{} on this node exceed the limit of {BUDGET_BYTES} bytes", self.name))
         })?;
-        match held {
-            Some(held) => held.merge(permit),
-            None => *held = Some(permit),
+        match reserved {
+            Some(reserved) => reserved.merge(permit),
+            None => *reserved = Some(permit),
         }
         Ok(())
     }
@@ -183,11 +183,11 @@ mod tests {
 
     #[test]
     fn a_full_budget_refuses_only_large_bodies() {
-        let (budget, mut held, mut body) = (Budget::new("bodies"), None, Body::default());
-        budget.reserve(&mut held, BUDGET_BYTES + SMALL_BYTES_MAX).unwrap();
+        let (budget, mut reserved, mut body) = (Budget::new("bodies"), None, Body::default());
+        budget.reserve(&mut reserved, BUDGET_BYTES + SMALL_BYTES_MAX).unwrap();
         body.extend(&budget, &vec![0; SMALL_BYTES_MAX]).unwrap();
         assert_eq!(body.extend(&budget, b"x").unwrap_err().status.as_u16(), 429);
-        drop(held);
+        drop(reserved);
         body.extend(&budget, b"x").unwrap();
         body.extend(&budget, b"yz").unwrap();
         assert_eq!(budget.free.available_permits(), BUDGET_BYTES - 3);

@@ -44,32 +44,33 @@ const SCRAPERS_MAX: usize = 1_024;
 #[derive(Default)]
 struct Scrapers {
     hasher: RandomState,
-    known: Mutex<HashMap<u64, (Principal, Instant)>>,
+    cached: Mutex<HashMap<u64, (Principal, Instant)>>,
 }
 
 impl Scrapers {
     fn lock(&self) -> MutexGuard<'_, HashMap<u64, (Principal, Instant)>> {
-        self.known.lock().expect("scraper lock poisoned")
+        self.cached.lock().expect("scraper lock poisoned")
     }
 
     fn remember(&self, id: u64, principal: Principal) {
-        let mut known = self.lock();
-        known.insert(id, (principal, Instant::now()));
-        if known.len() > SCRAPERS_MAX
-            && let Some(oldest) = known.iter().min_by_key(|(_, (_, at))| *at).map(|(id, _)| *id)
+        let mut cached = self.lock();
+        cached.insert(id, (principal, Instant::now()));
+        if cached.len() > SCRAPERS_MAX
+            && let Some(oldest) = cached.iter().min_by_key(|(_, (_, at))| *at).map(|(id, _)| *id)
         {
-            known.remove(&oldest);
+            cached.remove(&oldest);
         }
     }
 
     /// Checks that the sender of a request may read the metrics.
     async fn admit(&self, context: &Context, caller: &Caller) -> Result<(), ApiError> {
         let id = self.hasher.hash_one((caller.origin.ip, caller.headers.get(AUTHORIZATION)));
-        let known = self.lock().get(&id).filter(|(_, at)| at.elapsed() < GRACE).map(|(principal, _)| principal.clone());
+        let cached =
+            self.lock().get(&id).filter(|(_, at)| at.elapsed() < GRACE).map(|(principal, _)| principal.clone());
         let is_valid = |principal: &Principal| {
             context.service.node().ok().is_none_or(|node| node.permits(principal, Permission::Login))
         };
-        let confirmed = if known.as_ref().is_some_and(is_valid) {
+        let confirmed = if cached.as_ref().is_some_and(is_valid) {
             match timeout(CONFIRMATION_WAIT, confirm(context, caller)).await {
                 Ok(Err(error)) if error.status.is_server_error() => return Ok(()),
                 Err(_) => return Ok(()),

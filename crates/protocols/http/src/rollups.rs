@@ -68,8 +68,8 @@ async fn subscribe(
         None | Some("") => None,
         Some(query) => {
             let from_ms = query.strip_prefix("from_ms=").and_then(|text| text.parse().ok());
-            let said = || format!("invalid query string {query:?}: expected from_ms=<Unix milliseconds>\n");
-            Some(from_ms.ok_or_else(|| (StatusCode::BAD_REQUEST, said()))?)
+            let message = || format!("invalid query string {query:?}: expected from_ms=<Unix milliseconds>\n");
+            Some(from_ms.ok_or_else(|| (StatusCode::BAD_REQUEST, message()))?)
         }
     };
     let in_flight =

@@ -102,7 +102,7 @@ async fn serve(broker: &Broker, socket: &TcpStream, ip: IpAddr) -> Result<(), Cl
             read => read.flatten(),
         })
     };
-    let served = tokio::try_join!(read, connection.answer_all(queued)).and_then(|(read, ())| read);
+    let served = tokio::try_join!(read, connection.respond_to_all(queued)).and_then(|(read, ())| read);
     // Clients log an error if TLS ends without its closing message.
     let _ = connection.output.shutdown().now_or_never();
     served
@@ -133,7 +133,7 @@ struct Response {
 }
 
 impl<W: AsyncWrite + Unpin> Connection<'_, W> {
-    async fn answer_all(&mut self, mut queued: mpsc::Receiver<Request>) -> Result<(), Closed> {
+    async fn respond_to_all(&mut self, mut queued: mpsc::Receiver<Request>) -> Result<(), Closed> {
         let mut requests = Vec::new();
         while queued.recv_many(&mut requests, QUEUED_MAX).await > 0 {
             let (mut produces, mut receipts, mut producer) = (Vec::new(), Vec::new(), None);
@@ -155,7 +155,7 @@ impl<W: AsyncWrite + Unpin> Connection<'_, W> {
                     receipts.push(receipt);
                     continue;
                 }
-                let response = Box::pin(self.answer(rights, &receipt.header, body)).await?;
+                let response = Box::pin(self.handle_request(rights, &receipt.header, body)).await?;
                 self.send(&response.frame).await?;
                 record(&receipt, response.outcome);
             }
@@ -189,7 +189,7 @@ impl<W: AsyncWrite + Unpin> Connection<'_, W> {
         result
     }
 
-    async fn answer(&mut self, rights: Rights<'_>, header: &Header, body: Body) -> Result<Response, Closed> {
+    async fn handle_request(&mut self, rights: Rights<'_>, header: &Header, body: Body) -> Result<Response, Closed> {
         let (broker, groups, version) = (self.broker, &self.broker.groups, header.version);
         let client_id = String::from_utf8_lossy(&header.client_id).into_owned();
         let client = self.client;

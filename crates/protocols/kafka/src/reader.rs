@@ -96,14 +96,14 @@ pub(crate) async fn read_requests(
             break;
         }
         if !reads_ahead {
-            let mut answered = pin!(window.reserve(WINDOW_BYTES));
+            let mut drained = pin!(window.reserve(WINDOW_BYTES));
             is_pipelined = tokio::select! {
                 biased;
-                _ = &mut answered => false,
+                _ = &mut drained => false,
                 _ = socket.fill_buf() => true,
             };
             if is_pipelined {
-                drop(answered.await);
+                drop(drained.await);
             }
         }
     }
@@ -162,14 +162,14 @@ mod tests {
         let budget = Budget::default();
         let mut reader = pin!(tokio::task::unconstrained(read_requests(server, &budget, queue, IDLE_TIMEOUT)));
         // Dropping a request stands for its response.
-        let mut answer_next = || {
+        let mut respond_to_next = || {
             assert!(reader.as_mut().now_or_never().is_none());
             queued.try_recv().ok().map(|request| request.receipt.is_pipelined)
         };
         client.write_all(&LIST_GROUPS.repeat(2)).await.unwrap();
-        assert_eq!([answer_next(), answer_next(), answer_next()], [Some(false), Some(true), None]);
+        assert_eq!([respond_to_next(), respond_to_next(), respond_to_next()], [Some(false), Some(true), None]);
         client.write_all(LIST_GROUPS).await.unwrap();
-        assert_eq!(answer_next(), Some(false));
+        assert_eq!(respond_to_next(), Some(false));
     }
 
     #[tokio::test]

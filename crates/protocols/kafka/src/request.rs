@@ -217,8 +217,8 @@ pub(crate) fn check(mut frame: Bytes) -> Result<Checked, Malformed> {
     }
     let (key, version, correlation_id) = (frame.get_i16(), frame.get_i16(), frame.get_i32());
     // A client learns the versions of ApiVersions from the response to one that is too new.
-    let is_answered = |api: &&Api| api.key == ApiKey::ApiVersions || api.versions.contains(&version);
-    let api = APIS.iter().find(|api| api.key as i16 == key).filter(is_answered);
+    let is_supported = |api: &&Api| api.key == ApiKey::ApiVersions || api.versions.contains(&version);
+    let api = APIS.iter().find(|api| api.key as i16 == key).filter(is_supported);
     let api = api.ok_or(Malformed::Unsupported { key, version })?;
     let bytes_max = if api.key == ApiKey::Produce { PRODUCE_BYTES_MAX } else { OTHER_BYTES_MAX };
     if bytes > bytes_max {

@@ -25,11 +25,11 @@ use tokio::{
 use crate::{
     commit::{CommitError, Committer},
     evaluate::{Evaluated, Stop, Unit, evaluate},
+    lease::{Claim, Lease},
     limits::{DEADLINE, READ_BYTES_MAX, REPLY_BYTES_MAX},
     memory::{Budget, OUT_OF_MEMORY},
     reply::{Error, Reply},
     store::Context,
-    turn::{Claim, Turn},
 };
 
 /// Size of the commands, of the cells read and of the replies up to which an evaluation is small. A small evaluation
@@ -37,9 +37,9 @@ use crate::{
 const SMALL_BYTES_MAX: usize = 256 << 10;
 /// Maximum number of concurrent large evaluations.
 const LARGE_EVALUATIONS_MAX: usize = 2;
-/// Number of conflicts after which a [`Turn`] is claimed.
-const CONFLICTS_BEFORE_TURN: u32 = 2;
-/// The length of a turn for each conflict so far.
+/// Number of conflicts after which a [`Lease`] is claimed.
+const CONFLICTS_BEFORE_LEASE: u32 = 2;
+/// The length of a lease for each conflict so far.
 const TURN_PER_CONFLICT: Duration = Duration::from_millis(100);
 const UNAVAILABLE_DELAY: Duration = Duration::from_millis(50);
 
@@ -69,9 +69,9 @@ struct Progress {
     conflicts: u32,
     /// The player of the last conflict.
     contended: Option<String>,
-    /// The duration of the last attempt that had a conflict. A turn must outlast the next one.
+    /// The duration of the last attempt that had a conflict. A lease must outlast the next one.
     attempt_time: Duration,
-    held_turns: BTreeMap<String, Turn>,
+    held_leases: BTreeMap<String, Lease>,
 }
 
 /// The result of an attempt that did not fail.
@@ -80,8 +80,8 @@ enum Attempt {
     Retry(Duration),
 }
 
-/// The version and the turn of each row.
-type RowStates = BTreeMap<String, (u64, Turn)>;
+/// The version and the lease of each row.
+type RowStates = BTreeMap<String, (u64, Lease)>;
 
 impl Database {
     pub fn new(node: Arc<Node>, game: String) -> Self {
@@ -121,8 +121,8 @@ impl Database {
             let (delay, error) = match self.attempt(&units[..progress.count], &mut progress, deadline).await {
                 Ok(Attempt::Retry(delay)) => (delay, CONTENDED),
                 Ok(Attempt::Done(replies)) => {
-                    for (player, turn) in progress.held_turns {
-                        Box::pin(turn.release(&self.node, &self.game, &player)).await;
+                    for (player, lease) in progress.held_leases {
+                        Box::pin(lease.release(&self.node, &self.game, &player)).await;
                     }
                     return replies;
                 }
@@ -169,16 +169,16 @@ impl Database {
         if let Some(delay) = self.wait_for_turn(&states, progress).await {
             return Ok(Attempt::Retry(delay));
         }
-        let (writes, ended_turns) = writes(states, mutations, &progress.held_turns);
+        let (writes, ended_leases) = writes(states, mutations, &progress.held_leases);
         let written: Vec<String> = writes.iter().map(|write| write.player_id.clone()).collect();
         let (outcome, attempt) = match self.committer.commit(writes, deadline).await {
             Ok(()) => {
-                progress.held_turns.retain(|player, _| !ended_turns.contains(player));
+                progress.held_leases.retain(|player, _| !ended_leases.contains(player));
                 ("committed", Ok(Attempt::Done(replies)))
             }
             Err(CommitError::Failed(error)) => ("failed", Err(error)),
             Err(CommitError::Unknown) => {
-                progress.held_turns.clear();
+                progress.held_leases.clear();
                 ("unknown", Ok(Attempt::Done(vec![UNKNOWN.into(); units.len()])))
             }
             Err(CommitError::Rejected(rejection)) => match rejection.reason() {
@@ -225,20 +225,20 @@ impl Database {
         declared.invariants.iter().map(|invariant| invariant.family.clone()).collect()
     }
 
-    /// Returns the delay before a new attempt if this one must yield to another node, or has claimed a turn.
+    /// Returns the delay before a new attempt if this one must yield to another node, or has claimed a lease.
     async fn wait_for_turn(&self, states: &RowStates, progress: &mut Progress) -> Option<Duration> {
         progress
-            .held_turns
-            .retain(|player, held| states.get(player).is_none_or(|(_, turn)| turn.version == held.version));
-        // The holder of a turn never waits, so that two holders cannot wait for each other.
-        if progress.held_turns.is_empty() && states.values().any(|(_, turn)| turn.is_taken) {
+            .held_leases
+            .retain(|player, owned| states.get(player).is_none_or(|(_, lease)| lease.version == owned.version));
+        // The holder of a lease never waits, so that two holders cannot wait for each other.
+        if progress.held_leases.is_empty() && states.values().any(|(_, lease)| lease.is_taken) {
             return Some(jitter(2));
         }
-        let player = progress.contended.take().filter(|_| progress.conflicts >= CONFLICTS_BEFORE_TURN)?;
-        let (_, turn) = states.get(&player).filter(|(_, turn)| !turn.is_taken)?;
+        let player = progress.contended.take().filter(|_| progress.conflicts >= CONFLICTS_BEFORE_LEASE)?;
+        let (_, lease) = states.get(&player).filter(|(_, lease)| !lease.is_taken)?;
         let length = TURN_PER_CONFLICT * progress.conflicts + progress.attempt_time * 4;
-        match Box::pin(turn.claim(&self.node, &self.game, &player, length)).await {
-            Claim::Won(turn) => drop(progress.held_turns.insert(player, turn)),
+        match Box::pin(lease.claim(&self.node, &self.game, &player, length)).await {
+            Claim::Won(lease) => drop(progress.held_leases.insert(player, lease)),
             Claim::Lost => progress.contended = Some(player),
             Claim::Failed => {}
         }
@@ -250,12 +250,12 @@ impl Progress {
     /// Records a failed precondition, and returns the delay before the next attempt.
     fn note_conflict(&mut self, units: &[Arc<Unit>], player: Option<String>) -> Duration {
         (self.conflicts, self.contended) = (self.conflicts + 1, player);
-        if self.conflicts >= CONFLICTS_BEFORE_TURN {
+        if self.conflicts >= CONFLICTS_BEFORE_LEASE {
             // Each further row of a pipeline makes another conflict more likely.
             let is_covered = |unit: &&Arc<Unit>| unit.players.iter().all(|player| units[0].players.contains(player));
             self.count = units.iter().take_while(is_covered).count();
         }
-        if self.held_turns.is_empty() && self.conflicts <= CONFLICTS_BEFORE_TURN {
+        if self.held_leases.is_empty() && self.conflicts <= CONFLICTS_BEFORE_LEASE {
             Duration::ZERO
         } else {
             jitter(self.conflicts)
@@ -294,24 +294,24 @@ async fn run<T: Send + 'static>(is_quick: bool, job: impl FnOnce() -> T + Send +
 async fn row_states(rows: RowSnapshot, players: Vec<String>) -> Result<RowStates, NodeError> {
     let is_local = rows.is_local();
     let state = move |player: String| {
-        let state = (rows.version(&player)?, Turn::read(&rows, &player)?);
+        let state = (rows.version(&player)?, Lease::read(&rows, &player)?);
         Ok((player, state))
     };
     run(is_local, move || players.into_iter().map(state).collect::<Result<RowStates, NodeError>>()).await?
 }
 
-/// Returns the writes that commit `mutations` if no row has changed, and the players whose turns they end.
+/// Returns the writes that commit `mutations` if no row has changed, and the players whose leases they end.
 fn writes(
     states: RowStates,
     mut mutations: BTreeMap<String, Vec<Mutation>>,
-    held_turns: &BTreeMap<String, Turn>,
+    held_leases: &BTreeMap<String, Lease>,
 ) -> (Vec<PlayerWrite>, Vec<String>) {
-    let (mut writes, mut ended_turns) = (Vec::new(), Vec::new());
-    for (player_id, (version, turn)) in states {
+    let (mut writes, mut ended_leases) = (Vec::new(), Vec::new());
+    for (player_id, (version, lease)) in states {
         let mut rest = mutations.remove(&player_id).unwrap_or_default();
-        if held_turns.contains_key(&player_id) || (turn.version != 0 && !turn.is_taken) {
-            rest.push(Turn::end());
-            ended_turns.push(player_id.clone());
+        if held_leases.contains_key(&player_id) || (lease.version != 0 && !lease.is_taken) {
+            rest.push(Lease::end());
+            ended_leases.push(player_id.clone());
         }
         let mut preconditions = vec![Precondition { test: Some(Test::Version(version)), ..Precondition::default() }];
         let mut rest = rest.into_iter();
@@ -322,5 +322,5 @@ fn writes(
         }
     }
     assert!(mutations.is_empty(), "a command changed a key that its table entry does not declare");
-    (writes, ended_turns)
+    (writes, ended_leases)
 }

@@ -22,6 +22,7 @@ mod glob;
 mod handshake;
 mod keys;
 mod keyspace;
+mod lease;
 mod limits;
 mod memory;
 mod number;
@@ -35,6 +36,5 @@ mod sweep;
 mod table;
 #[cfg(test)]
 mod tests;
-mod turn;
 
 pub use self::server::{Config, serve};

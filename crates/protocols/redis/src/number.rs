@@ -83,8 +83,8 @@ impl LongDouble {
             return Some(Self::Infinite);
         }
         let (digits, power) = text.split_once(['e', 'E']).unwrap_or((text, "0"));
-        let (whole, fraction) = digits.split_once('.').unwrap_or((digits, ""));
-        let digits: BigUint = [whole, fraction].concat().parse().ok()?;
+        let (integer, fraction) = digits.split_once('.').unwrap_or((digits, ""));
+        let digits: BigUint = [integer, fraction].concat().parse().ok()?;
         if digits.bits() == 0 {
             return Some(Self::Finite { mantissa: BigInt::ZERO, exponent: 0 });
         }
@@ -118,18 +118,18 @@ impl LongDouble {
         else {
             return None;
         };
-        let (low, one) = (*a_exponent.min(b_exponent), BigUint::from(1_u8));
+        let (low, denominator) = (*a_exponent.min(b_exponent), BigUint::from(1_u8));
         let sum = (a << (a_exponent - low)) + (b << (b_exponent - low));
-        let Self::Finite { mantissa, exponent } = Self::round(sum.sign(), sum.magnitude(), &one, low)? else {
+        let Self::Finite { mantissa, exponent } = Self::round(sum.sign(), sum.magnitude(), &denominator, low)? else {
             return None;
         };
-        let (top, bottom) = scale(&(mantissa.magnitude() * 10_u64.pow(17)), &one, exponent);
+        let (top, bottom) = scale(&(mantissa.magnitude() * 10_u64.pow(17)), &denominator, exponent);
         let scaled = divide(&top, &bottom);
         let sign = if mantissa.sign() == Sign::Minus && scaled.bits() > 0 { "-" } else { "" };
         let digits = format!("{:0>18}", scaled.to_string());
-        let (whole, fraction) = digits.split_at(digits.len() - 17);
+        let (integer, fraction) = digits.split_at(digits.len() - 17);
         let fraction = fraction.trim_end_matches('0');
-        Some(format!("{sign}{whole}{}{fraction}", if fraction.is_empty() { "" } else { "." }).into())
+        Some(format!("{sign}{integer}{}{fraction}", if fraction.is_empty() { "" } else { "." }).into())
     }
 }
 

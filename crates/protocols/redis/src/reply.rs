@@ -249,7 +249,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_transient_failure_of_the_node_asks_for_a_retry() {
+    fn only_transient_node_failures_are_retryable() {
         let reply = |error: NodeError| Reply::from(Error::Node(error));
         assert!(matches!(reply(NodeError::Stopping), Reply::Error(text) if text.starts_with("TRYAGAIN ")));
         assert!(matches!(reply(NodeError::Refused("no".into())), Reply::Error(text) if text.starts_with("ERR ")));

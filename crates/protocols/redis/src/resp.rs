@@ -180,12 +180,12 @@ fn decode_all(bytes: &[u8], fragment_bytes: usize) -> (Vec<Vec<Bytes>>, Option<P
 
 /// The body of the fuzz target. Panics if the commands depend on the fragmentation of the input or exceed the limit.
 pub fn fuzz(bytes: &[u8]) {
-    let whole = decode_all(bytes, usize::MAX);
-    assert_eq!(whole, decode_all(bytes, bytes.len() % 7 + 1));
-    for command in whole.0 {
+    let unfragmented = decode_all(bytes, usize::MAX);
+    assert_eq!(unfragmented, decode_all(bytes, bytes.len() % 7 + 1));
+    for command in unfragmented.0 {
         assert!(!command.is_empty() && command_bytes(&command) <= COMMAND_BYTES_MAX);
-        if let Ok(crate::table::Target::Keyed(known)) = crate::table::resolve(&command) {
-            known.keys.of(&command).into_iter().for_each(|key| drop(crate::store::layout::player(key)));
+        if let Ok(crate::table::Target::Keyed(keyed)) = crate::table::resolve(&command) {
+            keyed.keys.of(&command).into_iter().for_each(|key| drop(crate::store::layout::player(key)));
         }
     }
 }

@@ -71,8 +71,8 @@ const UNSUPPORTED: &[(&str, &str)] = &[
 
 /// Returns a command's name in metrics, which is one of a fixed set.
 pub(crate) fn label(name: &[u8]) -> &'static str {
-    let known = TABLE.get_key_value(excerpt(name).to_ascii_lowercase().as_bytes());
-    known.and_then(|(name, _)| str::from_utf8(name).ok()).unwrap_or("unknown")
+    let entry = TABLE.get_key_value(excerpt(name).to_ascii_lowercase().as_bytes());
+    entry.and_then(|(name, _)| str::from_utf8(name).ok()).unwrap_or("unknown")
 }
 
 /// Returns the command that `args` invoke.
@@ -84,7 +84,9 @@ pub(crate) fn resolve(args: &[Bytes]) -> Result<Target, Error> {
         let is_valid = args.len() == count || (arity < 0 && args.len() > count);
         return if is_valid { Ok(target) } else { Err(Error::arity(&name)) };
     }
-    if let Some((feature, _)) = UNSUPPORTED.iter().find(|(_, names)| names.split(' ').any(|known| known == name)) {
+    if let Some((feature, _)) =
+        UNSUPPORTED.iter().find(|(_, names)| names.split(' ').any(|unsupported| unsupported == name))
+    {
         return Err(Error::new(format_args!("unsupported command '{name}': Galoo does not support {feature}")));
     }
     let mut shown = String::new();
@@ -111,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_say_why_a_command_is_refused() {
+    fn errors_explain_why_a_command_is_rejected() {
         crate::store::Context::empty().check(
             "GET => -ERR wrong number of arguments for 'get' command
             Nope a b => -ERR unknown command 'Nope', with args beginning with: 'a' 'b'

@@ -32,29 +32,30 @@ fn assert_one_cluster(nodes: &mut Nodes) {
 
 /// If any node crashes during bootstrap, including the coordinator, `cluster init` on another node resumes it.
 #[test]
-fn forming_goes_on_where_a_crash_ended_it() {
-    // `cluster init` is sent to `asked`. `victim` is killed as soon as `member` has stored its identity.
-    for (victim, member, asked) in [(0, 0, 0), (1, 0, 2), (0, 2, 1)] {
+fn bootstrap_resumes_after_a_crash() {
+    // `cluster init` is sent to `target`. `victim` is killed as soon as `member` has stored its identity.
+    for (victim, member, target) in [(0, 0, 0), (1, 0, 2), (0, 2, 1)] {
         let mut nodes = Nodes::new(3);
         nodes.wait_for_cluster();
-        let addr = nodes.grpc(asked);
+        let addr = nodes.grpc(target);
         let first = thread::spawn(move || init(&addr));
         wait_until("a node is a member", || whose(&nodes, member));
         nodes.kill9(victim);
         let first = first.join().expect("ends");
         nodes.launch(victim);
-        let again = wait_until("the cluster forms", || init(&nodes.grpc((asked + 1) % 3)).ok());
+        let again = wait_until("the cluster forms", || init(&nodes.grpc((target + 1) % 3)).ok());
         assert!(first.is_err() || first.is_ok_and(|first| first["cluster_id"] == again["cluster_id"]));
         assert_one_cluster(&mut nodes);
     }
 }
 
 #[test]
-fn nodes_that_are_asked_at_once_form_one_cluster() {
+fn concurrent_init_requests_form_one_cluster() {
     let mut nodes = Nodes::new(3);
     nodes.wait_for_cluster();
-    let asked: Vec<_> = nodes.addrs().into_iter().map(|addr| thread::spawn(move || init(&addr))).collect();
-    let formed = asked.into_iter().map(|one| one.join().expect("ends").expect("formed")["cluster_id"].to_string());
+    let requests: Vec<_> = nodes.addrs().into_iter().map(|addr| thread::spawn(move || init(&addr))).collect();
+    let formed =
+        requests.into_iter().map(|request| request.join().expect("ends").expect("formed")["cluster_id"].to_string());
     assert_eq!(formed.collect::<BTreeSet<_>>().len(), 1);
     assert_one_cluster(&mut nodes);
 }
@@ -64,14 +65,14 @@ fn clusters_do_not_mix() {
     let mut nodes = Nodes::new(3);
     let addrs = nodes.addrs();
     let refused = |words: &str| {
-        let (code, said) = wait_until("it is refused", || init(&addrs[0]).err().filter(|(code, _)| *code == Some(3)));
-        assert!(said.contains(words), "{code:?} {said}");
+        let (code, stderr) = wait_until("it is refused", || init(&addrs[0]).err().filter(|(code, _)| *code == Some(3)));
+        assert!(stderr.contains(words), "{code:?} {stderr}");
     };
     // A standalone node rejects `cluster init`, but an uninitialized node can join it.
     let alone = nodes.dir.path().join("alone");
     let server = Server::start(&alone, &[]);
-    let (code, said) = init(&server.grpc().to_string()).expect_err("refused");
-    assert!(code == Some(3) && said.contains("without --join"), "{said}");
+    let (code, stderr) = init(&server.grpc().to_string()).expect_err("refused");
+    assert!(code == Some(3) && stderr.contains("without --join"), "{stderr}");
     nodes.launch_to_join(0, &[addrs[0].clone(), server.grpc().to_string()].join(","));
     done(nodes.ready(0));
     let (joined, first) = (status(&addrs[0]), status(&server.grpc().to_string()));
@@ -82,10 +83,10 @@ fn clusters_do_not_mix() {
     // Bootstrap fails if a node is unreachable, or if a node has a different list.
     nodes.launch(0);
     let created = || galoo(&["game", "create", "g", "--addr", &addrs[0]]).err();
-    wait_until("no game is made", || created().filter(|(_, said)| said.contains("belongs to no cluster yet")));
-    let (code, said) =
-        wait_until("it answers", || init(&addrs[0]).err().filter(|(_, said)| said.contains("is unreachable")));
-    assert!(code == Some(4) && addrs[1..].iter().any(|addr| said.contains(addr)), "{said}");
+    wait_until("no game is made", || created().filter(|(_, stderr)| stderr.contains("belongs to no cluster yet")));
+    let (code, stderr) =
+        wait_until("it answers", || init(&addrs[0]).err().filter(|(_, stderr)| stderr.contains("is unreachable")));
+    assert!(code == Some(4) && addrs[1..].iter().any(|addr| stderr.contains(addr)), "{stderr}");
     let turned = [&addrs[1], &addrs[0], &addrs[2]].map(String::as_str).join(",");
     nodes.launch_to_join(1, &turned);
     nodes.launch(2);
@@ -107,7 +108,7 @@ fn clusters_do_not_mix() {
         let arguments = ["server", "--data-dir", dir.to_str().expect("UTF-8"), "--join", &list];
         let ports = ["--grpc", "127.0.0.1:0", "--pg", "127.0.0.1:0", "--http", "127.0.0.1:0"];
         let output = support::galoo(&[&arguments[..], &ports[..]].concat());
-        let said = String::from_utf8_lossy(&output.stderr).into_owned();
-        assert!(output.status.code() == Some(3) && said.contains(words), "{said}");
+        let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+        assert!(output.status.code() == Some(3) && stderr.contains(words), "{stderr}");
     }
 }

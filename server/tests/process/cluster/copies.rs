@@ -147,12 +147,15 @@ fn a_copy_of_a_running_node_stops() {
         let mut command = support::binary().command(&["server", "--data-dir", backup.to_str().expect("UTF-8")]);
         command.args(["--grpc", "127.0.0.1:0", "--pg", "127.0.0.1:0", "--http", "127.0.0.1:0"]);
         let output = support::output(command, Duration::from_secs(30));
-        let said = String::from_utf8_lossy(&output.stderr).into_owned();
+        let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
         let expected = format!("n3 is already running at {}", nodes.grpc(2));
-        assert!(output.status.code() == Some(3) && said.contains(&expected), "{said}");
-        for asked in 0..2 {
-            let known = status(&nodes.grpc(asked));
-            assert!(rows(&known, "nodes").any(|node| node["id"] == 3 && node["grpc"] == nodes.grpc(2)), "{known}");
+        assert!(output.status.code() == Some(3) && stderr.contains(&expected), "{stderr}");
+        for observer in 0..2 {
+            let reported = status(&nodes.grpc(observer));
+            assert!(
+                rows(&reported, "nodes").any(|node| node["id"] == 3 && node["grpc"] == nodes.grpc(2)),
+                "{reported}"
+            );
         }
     };
     assert_copy_stops(&nodes);
@@ -161,8 +164,8 @@ fn a_copy_of_a_running_node_stops() {
     nodes.kill9(2);
     nodes.relocate(2).expect("free ports");
     nodes.restart(2);
-    for asked in 0..2 {
-        let is_found = || rows(&status(&nodes.grpc(asked)), "nodes").any(|node| node["grpc"] == nodes.grpc(2));
+    for observer in 0..2 {
+        let is_found = || rows(&status(&nodes.grpc(observer)), "nodes").any(|node| node["grpc"] == nodes.grpc(2));
         wait_until("the node is found", || is_found().then_some(()));
     }
     assert_copy_stops(&nodes);
@@ -197,8 +200,8 @@ fn diverged_replicas_are_reported() {
     nodes.restart(2);
     append(&nodes, 0, 1);
 
-    for asked in 0..3 {
-        let found = wait_until("every node reports it", || status(&nodes.grpc(asked))["diverged"].get(0).cloned());
+    for observer in 0..3 {
+        let found = wait_until("every node reports it", || status(&nodes.grpc(observer))["diverged"].get(0).cloned());
         assert!(found.as_str().is_some_and(|found| found.contains("n3")), "{found}");
     }
     assert!(total(&nodes, "galoo_replicas_diverged") >= 1.0);

@@ -12,7 +12,7 @@ use super::{
 const CONFIG: &str = "[storage]\nlog_bytes = 1048576\n";
 
 #[test]
-fn a_node_with_a_damaged_engine_begins_anew() {
+fn a_node_with_a_corrupt_engine_wipes_and_rejoins() {
     let (mut nodes, _) = three_of(Nodes::with_config(3, CONFIG));
     let addr = nodes.grpc(0);
     galoo(&["game", "create", "g", "--shards", "2", "--replicas", "3", "--addr", &addr]).expect("created");
@@ -22,18 +22,18 @@ fn a_node_with_a_damaged_engine_begins_anew() {
     // A clean stop flushes the data to SST files. No client reads these players later, so the node's own scrub must
     // find the corruption.
     done(nodes.stop(2));
-    let (data, mut damaged) = (nodes.nodes()[2].data.clone(), 0);
+    let (data, mut corrupted) = (nodes.nodes()[2].data.clone(), 0);
     for file in fs::read_dir(data.join("data")).expect("lists") {
         let path = file.expect("a file").path();
         let mut bytes = fs::read(&path).unwrap_or_default();
         let is_table = path.extension().is_some_and(|extension| extension == "sst");
-        if let Some(place) = bytes.windows(4).position(|four| is_table && four == b"gold") {
-            bytes[place] ^= 1;
+        if let Some(offset) = bytes.windows(4).position(|four| is_table && four == b"gold") {
+            bytes[offset] ^= 1;
             fs::write(&path, bytes).expect("writes");
-            damaged += 1;
+            corrupted += 1;
         }
     }
-    assert!(damaged > 0, "it stored nothing");
+    assert!(corrupted > 0, "it stored nothing");
     nodes.restart(2);
     let ids = || -> Vec<u64> {
         let nodes = status(&addr)["nodes"].as_array().cloned().unwrap_or_default();

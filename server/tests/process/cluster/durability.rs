@@ -98,8 +98,12 @@ fn an_import_survives_the_death_of_every_node_in_turn() {
     wait_until("replicas agree", || {
         let all: Vec<_> = addrs.iter().map(|addr| replicas(addr)).collect();
         let applied = |of: &[(u64, u64, String)]| of.iter().map(|(shard, at, _)| (*shard, *at)).collect::<Vec<_>>();
-        let same = all.iter().all(|one| one.len() == 3 && applied(one) == applied(&all[0]));
-        same.then(|| assert!(all.iter().all(|one| *one == all[0]), "replicas differ: {all:?}"))
+        let same = all
+            .iter()
+            .all(|replicas_of_node| replicas_of_node.len() == 3 && applied(replicas_of_node) == applied(&all[0]));
+        same.then(|| {
+            assert!(all.iter().all(|replicas_of_node| *replicas_of_node == all[0]), "replicas differ: {all:?}")
+        })
     });
 
     // All nodes crash at once and restart.
@@ -115,25 +119,27 @@ fn an_import_survives_the_death_of_every_node_in_turn() {
 
 /// A node that was down while the others truncated their logs catches up through a snapshot transfer.
 #[test]
-fn a_node_that_was_long_away_catches_up_from_a_snapshot() {
+fn a_node_catches_up_from_a_snapshot_after_log_truncation() {
     let mut nodes = Nodes::formed(3);
     let addrs = nodes.addrs();
     let events = nodes.dir.path().join("events.ndjson");
     write_events(&events, 4 * LINES);
     galoo(&["game", "create", "g", "--shards", "1", "--replicas", "3", "--addr", &addrs[0]]).expect("created");
     let applied = wait_until("replicas agree", || {
-        let one = replicas(&addrs[0]).into_iter().next()?;
-        addrs.iter().all(|addr| replicas(addr).contains(&one)).then_some(one.1)
+        let first = replicas(&addrs[0]).into_iter().next()?;
+        addrs.iter().all(|addr| replicas(addr).contains(&first)).then_some(first.1)
     });
     // Killing the leader is the harder case, because a new leader initially waits for all voters.
     let away = leader_of("g", &addrs[0]);
     nodes.kill9(away);
-    let (one, other) = ((away + 1) % 3, (away + 2) % 3);
-    let others = format!("{},{}", addrs[one], addrs[other]);
+    let (survivor, other) = ((away + 1) % 3, (away + 2) % 3);
+    let others = format!("{},{}", addrs[survivor], addrs[other]);
     assert_eq!(report(import(&others, &events))["events_stored"], 4 * LINES);
     // Group 1 is the meta group.
-    let cut = |node| done(nodes.metric(node, "galoo_log_cut_index{group=\"2\"}")) > applied as f64;
-    wait_until("the others have cut what it would need", || (cut(one) && cut(other)).then_some(()));
+    let has_truncated = |node| done(nodes.metric(node, "galoo_log_cut_index{group=\"2\"}")) > applied as f64;
+    wait_until("the others have cut what it would need", || {
+        (has_truncated(survivor) && has_truncated(other)).then_some(())
+    });
     nodes.restart(away);
     wait_until("the replica has everything", || {
         let all: Vec<_> = addrs.iter().map(|addr| replicas(addr)).collect();
@@ -141,7 +147,7 @@ fn a_node_that_was_long_away_catches_up_from_a_snapshot() {
     });
     let log = nodes.log(away);
     assert!(log.contains("snapshot fetched") && log.contains("snapshot installed"), "it needed no snapshot");
-    let expected = totals(&nodes, one).expect("answers");
+    let expected = totals(&nodes, survivor).expect("answers");
     assert_eq!(wait_until("SQL is answered", || totals(&nodes, away).ok()), expected);
     // The installed snapshot survives a crash.
     nodes.kill9(away);
@@ -152,7 +158,7 @@ fn a_node_that_was_long_away_catches_up_from_a_snapshot() {
 
 /// A node detects corrupt and missing segment files and rebuilds the affected shards from other replicas.
 #[test]
-fn damaged_segments_are_replaced_from_the_other_nodes() {
+fn corrupt_segments_are_repaired_from_other_nodes() {
     let mut nodes = Nodes::formed(3);
     let addrs = nodes.addrs();
     let events = nodes.dir.path().join("events.ndjson");
@@ -181,16 +187,16 @@ fn damaged_segments_are_replaced_from_the_other_nodes() {
     assert!(files.len() >= 3, "each shard has a segment: {files:?}");
     for (at, file) in files.iter().enumerate() {
         let mut bytes = fs::read(file).expect("reads");
-        let place = bytes.len() * (at + 1) / (files.len() + 2);
-        bytes[place] ^= 1 << (at % 8);
+        let offset = bytes.len() * (at + 1) / (files.len() + 2);
+        bytes[offset] ^= 1 << (at % 8);
         if at == 0 { fs::remove_file(file) } else { fs::write(file, bytes) }.expect("changes");
     }
     nodes.restart(hurt);
-    let damaged = || rows(&status(&addrs[hurt]), "damaged").count();
+    let corrupt_files = || rows(&status(&addrs[hurt]), "damaged").count();
     wait_until("a read detects the corruption, and no read returns wrong data", || {
         let found = totals(&nodes, hurt);
         assert!(found.is_err() || found.as_ref() == Ok(&expected), "{found:?}");
-        (agree().is_some() && found.is_ok() && damaged() == 0).then_some(())
+        (agree().is_some() && found.is_ok() && corrupt_files() == 0).then_some(())
     });
     let log = nodes.log(hurt);
     assert!(log.contains("the file is missing") && log.contains("CRC"), "{log}");
@@ -222,7 +228,7 @@ fn events_are_dropped_everywhere_after_their_retention() {
         let listed = addrs.iter().map(|addr| galoo(&["rollup", "list", "--game", "g", "--addr", addr]).ok());
         let listed: Vec<_> = listed.collect::<Option<_>>()?;
         let is_materialized =
-            |told: &serde_json::Value| told["rollups"][0]["covered"].as_u64().is_some_and(|seq| seq > 0);
+            |output: &serde_json::Value| output["rollups"][0]["covered"].as_u64().is_some_and(|seq| seq > 0);
         listed.iter().all(is_materialized).then_some(listed)
     });
     assert_eq!(listed[1]["rollups"][0]["tables"], serde_json::json!(["daily", "daily_1d"]));
@@ -248,8 +254,8 @@ fn events_are_dropped_everywhere_after_their_retention() {
         wait_until("all but the new one are dropped", || {
             (left(node).ok()?[0][0].as_deref() == Some("1")).then_some(())
         });
-        let kept = support::psql(nodes.pg(node), "g", "select sum(events) from daily").expect("answers");
-        assert_eq!(kept[0][0], Some((LINES + 1).to_string()), "the rollup keeps what it holds");
+        let rollup_total = support::psql(nodes.pg(node), "g", "select sum(events) from daily").expect("answers");
+        assert_eq!(rollup_total[0][0], Some((LINES + 1).to_string()), "the rollup keeps what it holds");
     }
     wait_until("files go", || {
         let of =
@@ -269,15 +275,15 @@ fn events_are_dropped_everywhere_after_their_retention() {
 
 /// The segments of an idle shard are merged when the result is twice as large as each input.
 #[test]
-fn segments_of_a_shard_at_rest_are_merged() {
+fn segments_of_an_idle_shard_are_merged() {
     let config = "[storage]\nseal_age_ms = 1\nsegment_age_ms = 1\nmerge_rest_ms = 300\n";
     let mut nodes = Nodes::with_config(1, config);
     done(nodes.form());
     let addr = nodes.addrs().remove(0);
     galoo(&["game", "create", "g", "--shards", "1", "--addr", &addr]).expect("created");
     let has = |events: u64, segments: Option<u64>| {
-        let told = status(&addr);
-        let shard = rows(&told, "shards").find(|shard| shard["game"] == "g")?.clone();
+        let report = status(&addr);
+        let shard = rows(&report, "shards").find(|shard| shard["game"] == "g")?.clone();
         let built = shard["events"] == events && shard["chunk_bytes"] == 0;
         (built && segments.is_none_or(|segments| shard["segments"] == segments)).then_some(())
     };
@@ -324,9 +330,10 @@ fn a_forgotten_player_is_gone_from_every_node() {
     let others = exported(&addrs[1], "p7");
 
     let receipt = galoo(&["forget", "somebody-to-forget", "--game", "g", "--addr", &addrs[1]]).expect("forgotten");
-    let places = receipt["places"].as_array().expect("places").iter();
-    let said: Vec<_> =
-        places.map(|place| format!("{}: {} {}", place["place"], place["count"], place["done"])).collect();
+    let locations = receipt["places"].as_array().expect("places").iter();
+    let summary: Vec<_> = locations
+        .map(|location| format!("{}: {} {}", location["place"], location["count"], location["done"]))
+        .collect();
     let expected = [
         r#""state": 1 "removed""#,
         r#""events": 1 "hidden""#,
@@ -335,13 +342,13 @@ fn a_forgotten_player_is_gone_from_every_node() {
         r#""rollup taken_out": null "to be taken out before the events go""#,
         r#""rollup made_anew": null "to be made anew without the player before the events go""#,
     ];
-    assert_eq!(said[..6], expected, "{receipt}");
+    assert_eq!(summary[..6], expected, "{receipt}");
     for (node, addr) in addrs.iter().enumerate() {
         assert_eq!(exported(addr, "somebody-to-forget"), Vec::<String>::new());
         assert_eq!(exported(addr, "p7"), others);
-        let count = |table: &str, what: &str, player: &str| {
-            let ask = format!("select {what} from {table} where player_id = '{player}'");
-            support::psql(nodes.pg(node), "g", &ask).expect("answers")[0][0].clone()
+        let count = |table: &str, expression: &str, player: &str| {
+            let sql = format!("select {expression} from {table} where player_id = '{player}'");
+            support::psql(nodes.pg(node), "g", &sql).expect("answers")[0][0].clone()
         };
         assert_eq!(count("by_player", "count(*)", "somebody-to-forget").as_deref(), Some("0"));
         assert_eq!(count("by_player", "sum(n)", "p7"), count("events", "count(*)", "p7"));

@@ -5,7 +5,7 @@ use std::fs;
 use super::{CONFIG, Nodes, galoo, status, wait_until};
 
 #[test]
-fn a_leader_without_disk_space_hands_over() {
+fn a_leader_without_disk_space_transfers_leadership() {
     let mut nodes = Nodes::formed(3);
     let addr = nodes.grpc(0);
     galoo(&["game", "create", "g", "--shards", "1", "--addr", &addr]).expect("created");

@@ -24,7 +24,7 @@ pub(super) fn shards(addr: &str) -> Vec<Value> {
 }
 
 /// Waits until no shard is moving and returns the voters of each shard.
-fn held(addr: &str) -> Vec<Vec<u64>> {
+fn shard_voters(addr: &str) -> Vec<Vec<u64>> {
     wait_until("no shard moves", || {
         let shards = shards(addr);
         let moves = |shard: &Value| shard["wanted"].as_array().is_none_or(|wanted| !wanted.is_empty());
@@ -36,8 +36,8 @@ fn held(addr: &str) -> Vec<Vec<u64>> {
 /// The checksums of a node's own replicas, by shard.
 pub(super) fn sums(addr: &str) -> Vec<(u64, String)> {
     let of = |shard: &Value| (shard["shard"].as_u64().unwrap_or(0), shard["checksum"].to_string());
-    let told = galoo(&["checksum", "--local", "--game", "g", "--addr", addr]).unwrap_or_default();
-    told.as_array().into_iter().flatten().map(of).collect()
+    let output = galoo(&["checksum", "--local", "--game", "g", "--addr", addr]).unwrap_or_default();
+    output.as_array().into_iter().flatten().map(of).collect()
 }
 
 /// Sets a stop flag when dropped, so that a writer thread also stops if the test panics.
@@ -79,9 +79,9 @@ fn replicas_move_while_events_are_written() {
                 let moved = ["shard", "move", shard, "--from", from, "--to", to, "--addr", &addr];
                 let dry = galoo(&[&moved[..], &["--dry-run"]].concat()).expect("planned");
                 assert_eq!(dry["moving"], false);
-                let told = galoo(&moved).expect("moved");
-                let count = |told: &Value| told["nodes"].as_array().map(Vec::len);
-                assert!(told["moving"] == false && count(&told) == count(&dry), "{told}, {dry}");
+                let output = galoo(&moved).expect("moved");
+                let count = |output: &Value| output["nodes"].as_array().map(Vec::len);
+                assert!(output["moving"] == false && count(&output) == count(&dry), "{output}, {dry}");
                 let before = stored.load(Ordering::Relaxed);
                 wait_until("events are stored", || (stored.load(Ordering::Relaxed) > before).then_some(()));
             }
@@ -89,14 +89,14 @@ fn replicas_move_while_events_are_written() {
         drop(end);
         writer.join().expect("no event was refused");
     });
-    assert_eq!(held(&addr), [[1, 2, 3], [1, 2, 3]]);
+    assert_eq!(shard_voters(&addr), [[1, 2, 3], [1, 2, 3]]);
     let count = stored.load(Ordering::Relaxed).to_string();
     for node in 0..3 {
         assert_eq!(nodes.events(node, "g").as_ref(), Ok(&count));
     }
     wait_until("the replicas are the same", || {
         let sums = addrs[..3].iter().map(|addr| sums(addr)).collect::<Vec<_>>();
-        (sums[0].len() == 2 && sums.iter().all(|one| *one == sums[0])).then_some(())
+        (sums[0].len() == 2 && sums.iter().all(|sum| *sum == sums[0])).then_some(())
     });
     assert_eq!(sums(&addrs[3]), [], "n4 holds nothing any more");
     let scanned = galoo(&["checksum", "--game", "g", "--addr", &addrs[3]]).expect("another node is asked");
@@ -107,15 +107,15 @@ fn replicas_move_while_events_are_written() {
         (["--from", "n1", "--to", "n9"], "no node n9"),
     ] {
         let moved = [&["shard", "move", "s2", "--addr", &addr], &arguments[..]].concat();
-        let (code, said) = galoo(&moved).expect_err("refused");
-        assert!(code == Some(3) && said.contains(words), "{said}");
+        let (code, stderr) = galoo(&moved).expect_err("refused");
+        assert!(code == Some(3) && stderr.contains(words), "{stderr}");
     }
 }
 
 /// A member that lost its data rejoins under a new node id, so that the cluster does not rely on its earlier votes and
 /// acknowledgements.
 #[test]
-fn a_member_that_lost_its_data_is_let_in_as_another() {
+fn a_member_that_lost_its_data_rejoins_as_a_new_node() {
     let (mut nodes, join) = three_of(Nodes::new(3));
     let addr = nodes.grpc(0);
     galoo(&["game", "create", "g", "--shards", "2", "--addr", &addr]).expect("created");
@@ -129,42 +129,46 @@ fn a_member_that_lost_its_data_is_let_in_as_another() {
         let shard = format!("s{}", shard["shard"]);
         galoo(&["shard", "move", &shard, "--from", "n2", "--to", "n4", "--addr", &addr]).expect("moved");
     }
-    assert_eq!(held(&addr), [[1, 3, 4], [1, 3, 4]]);
+    assert_eq!(shard_voters(&addr), [[1, 3, 4], [1, 3, 4]]);
     // The new node and one old node form a quorum.
     nodes.kill9(2);
     galoo(&["append", "ann", "logout", "--game", "g", "--addr", &nodes.grpc(1)]).expect("stored");
     assert_eq!(nodes.events(1, "g").as_deref(), Ok("2"));
-    let known = status(&addr);
-    assert_eq!(rows(&known, "nodes").count(), 4);
+    let reported = status(&addr);
+    assert_eq!(rows(&reported, "nodes").count(), 4);
 }
 
 /// Two nodes join, one is drained and removed, and a dead one is removed. The balancer reassigns all affected replicas.
 #[test]
-fn nodes_come_and_go_and_the_balancer_follows() {
+fn the_balancer_follows_added_and_removed_nodes() {
     let (mut nodes, join) = three_of(Nodes::with_config(5, ""));
     let addr = nodes.grpc(2);
     galoo(&["game", "create", "g", "--shards", "3", "--addr", &addr]).expect("created");
     for player in 0..30 {
         galoo(&["append", &format!("p{player}"), "login", "--game", "g", "--addr", &addr]).expect("stored");
     }
-    let (code, said) = galoo(&["node", "drain", "n1", "--addr", &addr]).expect_err("refused");
-    assert!(code == Some(3) && said.contains("2 nodes would be left"), "{said}");
+    let (code, stderr) = galoo(&["node", "drain", "n1", "--addr", &addr]).expect_err("refused");
+    assert!(code == Some(3) && stderr.contains("2 nodes would be left"), "{stderr}");
     for node in [3, 4] {
         nodes.launch_to_join(node, &join);
         done(nodes.ready(node));
     }
-    let known = |node: u64| rows(&status(&addr), "nodes").any(|known| known["id"] == node);
-    let (code, said) = galoo(&["node", "remove", "n1", "--addr", &addr]).expect_err("refused");
-    assert!(code == Some(3) && (said.contains("drain it first")), "{said}");
+    let is_member = |node: u64| rows(&status(&addr), "nodes").any(|is_member| is_member["id"] == node);
+    let (code, stderr) = galoo(&["node", "remove", "n1", "--addr", &addr]).expect_err("refused");
+    assert!(code == Some(3) && (stderr.contains("drain it first")), "{stderr}");
     galoo(&["node", "drain", "n1", "--addr", &addr]).expect("drained");
-    assert!(held(&addr).iter().all(|nodes| nodes.len() == 3 && !nodes.contains(&1)), "{:?}", held(&addr));
+    assert!(
+        shard_voters(&addr).iter().all(|nodes| nodes.len() == 3 && !nodes.contains(&1)),
+        "{:?}",
+        shard_voters(&addr)
+    );
     galoo(&["node", "remove", "n1", "--addr", &addr]).expect("removed");
-    assert!(!known(1) && known(2));
+    assert!(!is_member(1) && is_member(2));
 
     nodes.kill9(1);
     let removed = || galoo(&["node", "remove", "n2", "--dead", "--addr", &addr]).ok();
     wait_until("its death is seen", removed);
-    assert!(held(&addr).iter().all(|nodes| *nodes == [3, 4, 5]), "{:?}", held(&addr));
+    assert!(shard_voters(&addr).iter().all(|nodes| *nodes == [3, 4, 5]), "{:?}", shard_voters(&addr));
     for node in 2..5 {
         assert_eq!(nodes.events(node, "g").as_deref(), Ok("30"));
     }

@@ -43,8 +43,8 @@ fn shards_are_merged_while_players_are_written_and_read() {
         [(["--into", "s3"].as_slice(), "must be in different groups"), (&["--cancel"], "no merge")]
     {
         let merge = [&["shard", "merge", "s2", "--addr", &addr], arguments].concat();
-        let (code, said) = galoo(&merge).expect_err("refused");
-        assert!(code == Some(3) && said.contains(words), "{said}");
+        let (code, stderr) = galoo(&merge).expect_err("refused");
+        assert!(code == Some(3) && stderr.contains(words), "{stderr}");
     }
 }
 
@@ -103,13 +103,13 @@ fn batches_for_many_shards_survive_splits_and_kills() {
 
 /// A merge is cancelled if a replica cannot confirm the freeze. The shard then accepts writes in its own group again.
 #[test]
-fn a_merge_is_given_up_when_a_node_is_away() {
+fn a_merge_is_cancelled_when_a_node_is_down() {
     let (mut nodes, _) = three_of(Nodes::new(3));
     let addr = nodes.grpc(0);
     galoo(&["game", "create", "g", "--shards", "2", "--addr", &addr]).expect("created");
     nodes.kill9(2);
-    let (code, said) = galoo(&["shard", "merge", "s3", "--into", "s2", "--addr", &addr]).expect_err("given up");
-    assert!(code == Some(3) && said.contains("was cancelled"), "{said}");
+    let (code, stderr) = galoo(&["shard", "merge", "s3", "--into", "s2", "--addr", &addr]).expect_err("given up");
+    assert!(code == Some(3) && stderr.contains("was cancelled"), "{stderr}");
     for player in 0..10 {
         galoo(&["append", &format!("p{player}"), "login", "--game", "g", "--addr", &addr]).expect("stored");
     }
@@ -119,7 +119,7 @@ fn a_merge_is_given_up_when_a_node_is_away() {
 }
 
 #[test]
-fn a_small_cold_shard_joins_its_neighbour_by_itself() {
+fn a_small_cold_shard_is_merged_automatically() {
     let config = "[cluster]\nsplit_bytes = 1000000\nmerge_after_ms = 1000\n";
     let (nodes, _) = three_of(Nodes::with_config(3, config));
     let addr = nodes.grpc(0);

@@ -31,8 +31,8 @@ async fn stream_until(addr: &str, ended: &AtomicBool, acknowledged: &AtomicU64) 
     let mut number = 0;
     while !ended.load(Ordering::Relaxed) {
         let events = (number * BATCH_EVENTS..(number + 1) * BATCH_EVENTS).map(event).collect();
-        let answers = stream.send(number, events, false).await?;
-        acknowledged.fetch_add(answers.len() as u64, Ordering::Relaxed);
+        let responses = stream.send(number, events, false).await?;
+        acknowledged.fetch_add(responses.len() as u64, Ordering::Relaxed);
         number += 1;
         // Spreads the batches over time, so that some are sent just before a fault and some just after it.
         tokio::time::sleep(Duration::from_millis(1)).await;

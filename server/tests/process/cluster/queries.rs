@@ -42,25 +42,25 @@ fn load(nodes: &Nodes, shards: &str, events: u64) {
     support::report(support::import(&nodes.addresses(), &file));
 }
 
-fn ask(nodes: &Nodes, node: usize, sql: &str) -> Vec<Row> {
+fn run_sql(nodes: &Nodes, node: usize, sql: &str) -> Vec<Row> {
     support::psql(nodes.pg(node), "g", sql).unwrap_or_else(|error| panic!("{sql}: {error}"))
 }
 
 /// Parses the first cell of a result as a number.
-fn number(answer: &[Row]) -> u64 {
-    answer[0][0].as_deref().expect("not null").parse().expect("a number")
+fn number(result: &[Row]) -> u64 {
+    result[0][0].as_deref().expect("not null").parse().expect("a number")
 }
 
 /// Starts four nodes and also returns the index of the one that has no replica of the game.
-fn with_the_game_elsewhere() -> (Nodes, usize) {
+fn cluster_with_remote_game() -> (Nodes, usize) {
     let mut nodes = Nodes::with_config(4, "[cluster]\nbalance = false\n");
     done(nodes.form());
     load(&nodes, "1", SLOW_EVENTS);
-    let told = status(&nodes.grpc(0));
-    let shard = rows(&told, "shards").find(|shard| shard["game"] == "g").expect("a shard");
+    let report = status(&nodes.grpc(0));
+    let shard = rows(&report, "shards").find(|shard| shard["game"] == "g").expect("a shard");
     let holds = |node: usize| rows(shard, "voters").any(|voter| voter.as_u64() == Some(node as u64 + 1));
-    let asked = (0..4).find(|node| !holds(*node)).expect("a node without it");
-    (nodes, asked)
+    let gateway = (0..4).find(|node| !holds(*node)).expect("a node without it");
+    (nodes, gateway)
 }
 
 /// Returns the CPU time of a node's SQL threads in ticks (`utime` in proc(5)).
@@ -73,15 +73,15 @@ fn query_ticks(nodes: &Nodes, node: usize) -> u64 {
     threads.map_while(Result::ok).filter_map(ticks).sum()
 }
 
-/// Starts the slow query on node `asked`, waits until another node is executing it, and returns that node's index.
-fn begin(nodes: &Nodes, asked: usize) -> (JoinHandle<Result<Vec<Row>, String>>, usize) {
+/// Starts the slow query on node `gateway`, waits until another node is executing it, and returns that node's index.
+fn begin(nodes: &Nodes, gateway: usize) -> (JoinHandle<Result<Vec<Row>, String>>, usize) {
     let before: Vec<u64> = (0..nodes.count()).map(|node| query_ticks(nodes, node)).collect();
-    let port = nodes.pg(asked);
+    let port = nodes.pg(gateway);
     let query = thread::spawn(move || support::psql(port, "g", SLOW));
     let working = wait_until("another node works on the query", || {
         assert!(!query.is_finished(), "the query ended before another node worked on it");
         thread::yield_now();
-        (0..nodes.count()).find(|&node| node != asked && query_ticks(nodes, node) > before[node] + BEGUN_TICKS)
+        (0..nodes.count()).find(|&node| node != gateway && query_ticks(nodes, node) > before[node] + BEGUN_TICKS)
     });
     (query, working)
 }
@@ -89,54 +89,54 @@ fn begin(nodes: &Nodes, asked: usize) -> (JoinHandle<Result<Vec<Row>, String>>, 
 /// If a node fails during a query, the client gets an error or the complete result, never a partial one. Another
 /// replica serves the next query.
 #[test]
-fn a_query_that_loses_a_node_gives_no_short_answer() {
-    let (mut nodes, asked) = with_the_game_elsewhere();
-    let (query, working) = begin(&nodes, asked);
+fn a_query_that_loses_a_node_returns_no_partial_result() {
+    let (mut nodes, gateway) = cluster_with_remote_game();
+    let (query, working) = begin(&nodes, gateway);
     nodes.kill9(working);
     match query.join().expect("ends") {
-        Ok(answer) => assert_eq!(number(&answer), SLOW_EVENTS),
-        Err(said) => {
-            assert!(said.contains("lost the connection to a node") && said.contains("retry the query"), "{said}")
+        Ok(result) => assert_eq!(number(&result), SLOW_EVENTS),
+        Err(stderr) => {
+            assert!(stderr.contains("lost the connection to a node") && stderr.contains("retry the query"), "{stderr}")
         }
     }
-    assert_eq!(number(&ask(&nodes, asked, "SELECT sum(price) FROM events")), (0..SLOW_EVENTS).sum::<u64>());
+    assert_eq!(number(&run_sql(&nodes, gateway, "SELECT sum(price) FROM events")), (0..SLOW_EVENTS).sum::<u64>());
 }
 
 /// Cancelling a query stops its work on a remote node, even while that node has no rows to send.
 #[test]
 fn a_cancelled_query_ends_on_the_other_nodes_too() {
-    let (nodes, asked) = with_the_game_elsewhere();
-    let (query, working) = begin(&nodes, asked);
+    let (nodes, gateway) = cluster_with_remote_game();
+    let (query, working) = begin(&nodes, gateway);
     assert_eq!(number(&query.join().expect("ends").expect("answers")), SLOW_EVENTS);
-    let whole = query_ticks(&nodes, working);
+    let total_ticks = query_ticks(&nodes, working);
 
-    let (query, working) = begin(&nodes, asked);
+    let (query, working) = begin(&nodes, gateway);
     let cancel =
         "SELECT pg_cancel_backend(pid) FROM pg_stat_activity WHERE state = 'active' AND pid <> pg_backend_pid()";
-    ask(&nodes, asked, cancel);
-    let said = query.join().expect("ends").expect_err("is cancelled");
-    assert!(said.contains("canceling statement"), "{said}");
+    run_sql(&nodes, gateway, cancel);
+    let stderr = query.join().expect("ends").expect_err("is cancelled");
+    assert!(stderr.contains("canceling statement"), "{stderr}");
     let cancelled = query_ticks(&nodes, working);
     let after = wait_until("the node is idle", || {
         let ticks = query_ticks(&nodes, working);
         thread::sleep(IDLE);
         (query_ticks(&nodes, working) == ticks).then_some(ticks.saturating_sub(cancelled))
     });
-    assert!(after < whole / 3, "{after} ticks after it was cancelled; the whole query takes {whole}");
+    assert!(after < total_ticks / 3, "{after} ticks after it was cancelled; the whole query takes {total_ticks}");
 }
 
 /// Unmaterialized events are aggregated on the node that stores them, so only rollup cells cross the network.
 #[test]
-fn cells_travel_for_a_rollup_and_not_events() {
-    let (nodes, asked) = with_the_game_elsewhere();
-    ask(
+fn a_remote_rollup_read_transfers_cells_instead_of_events() {
+    let (nodes, gateway) = cluster_with_remote_game();
+    run_sql(
         &nodes,
-        asked,
+        gateway,
         "CREATE ROLLUP r AS SELECT time_bucket('1 day', event_time), sum(price) AS revenue FROM events GROUP BY 1",
     );
-    assert_eq!(number(&ask(&nodes, asked, "SELECT sum(revenue) FROM r")), (0..SLOW_EVENTS).sum::<u64>());
-    let came = |of: &str| done(nodes.metric(asked, &format!(r#"galoo_remote_read_bytes_total{{of="{of}"}}"#)));
-    let [cells, rows, segments] = ["cells", "rows", "segments"].map(came);
+    assert_eq!(number(&run_sql(&nodes, gateway, "SELECT sum(revenue) FROM r")), (0..SLOW_EVENTS).sum::<u64>());
+    let bytes_read = |of: &str| done(nodes.metric(gateway, &format!(r#"galoo_remote_read_bytes_total{{of="{of}"}}"#)));
+    let [cells, rows, segments] = ["cells", "rows", "segments"].map(bytes_read);
     assert!(
         cells > 0.0 && cells + rows + segments < 10_000.0,
         "bytes of cells {cells}, rows {rows}, segments {segments}"
@@ -146,25 +146,25 @@ fn cells_travel_for_a_rollup_and_not_events() {
 /// The node that received `ALTER ROLLUP` crashes during the backfill. The rollup matches the raw events during the
 /// outage, and on every node afterwards.
 #[test]
-fn an_altered_rollup_is_filled_though_a_node_dies() {
+fn an_altered_rollup_is_backfilled_despite_a_node_failure() {
     const EVENTS: u64 = 60_000;
     let mut nodes = Nodes::formed(3);
     load(&nodes, "3", EVENTS);
     let select = "SELECT time_bucket('1 minute', event_time) AS minute, player_id, count(*) AS n";
     let wait_until_behind = |nodes: &Nodes, node: usize, events_max: u64| {
-        let behind = "SELECT max(events_behind) FROM galoo.rollups";
-        wait_until("the rollup is filled", || (number(&ask(nodes, node, behind)) <= events_max).then_some(()));
+        let lag_query = "SELECT max(events_behind) FROM galoo.rollups";
+        wait_until("the rollup is filled", || (number(&run_sql(nodes, node, lag_query)) <= events_max).then_some(()));
     };
     let equals_the_events = |nodes: &Nodes, node: usize| {
         // The filter on `seq` prevents the rollup rewrite.
         let raw = format!("{select}, sum(price) FROM events WHERE seq > 0 GROUP BY 1, 2 ORDER BY 1, 2");
-        ask(nodes, node, "SELECT minute, player_id, n, revenue FROM r ORDER BY 1, 2") == ask(nodes, node, &raw)
+        run_sql(nodes, node, "SELECT minute, player_id, n, revenue FROM r ORDER BY 1, 2") == run_sql(nodes, node, &raw)
     };
-    ask(&nodes, 0, &format!("CREATE ROLLUP r AS {select} FROM events GROUP BY 1, 2"));
+    run_sql(&nodes, 0, &format!("CREATE ROLLUP r AS {select} FROM events GROUP BY 1, 2"));
     // Events in open chunks stay unmaterialized.
     let open_max = EVENTS / 10;
     wait_until_behind(&nodes, 0, open_max);
-    ask(&nodes, 0, "ALTER ROLLUP r ADD sum(price) AS revenue");
+    run_sql(&nodes, 0, "ALTER ROLLUP r ADD sum(price) AS revenue");
     wait_until_behind(&nodes, 0, EVENTS - 1);
     nodes.kill9(0);
     galoo(&["append", "--game", "g", "p0", "buy", "--time", "5", "--addr", &nodes.grpc(1)]).expect("stored");
@@ -173,7 +173,7 @@ fn an_altered_rollup_is_filled_though_a_node_dies() {
     for node in 0..3 {
         wait_until_behind(&nodes, node, open_max);
         assert!(equals_the_events(&nodes, node), "on node {node}");
-        let proof = ask(&nodes, node, "VERIFY ROLLUP r").remove(0);
+        let proof = run_sql(&nodes, node, "VERIFY ROLLUP r").remove(0);
         let (events, different) = (proof[1].as_deref(), proof[3].as_deref());
         assert_eq!((events, different), (Some("60001"), Some("0")), "on node {node}");
     }

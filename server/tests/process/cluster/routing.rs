@@ -47,7 +47,7 @@ fn gold(game: &str, addr: &str, players: &[&str]) -> Vec<String> {
 /// The cluster finds a single node that changes address. If all addresses change at once, `--join` supplies the new
 /// ones.
 #[test]
-fn nodes_are_found_where_they_moved() {
+fn nodes_are_found_after_their_addresses_change() {
     let mut nodes = Nodes::formed(3);
     galoo(&["game", "create", "g", "--shards", "3", "--addr", &nodes.grpc(0)]).expect("created");
     (0..3).for_each(|player| append(player, &nodes.grpc(player)));
@@ -71,8 +71,8 @@ fn nodes_are_found_where_they_moved() {
     }
     let formed = init(&nodes.grpc(0)).expect("formed");
     assert_eq!((&formed["cluster_id"], &formed["formed"]), (&cluster, &Value::from(false)));
-    let told: Vec<_> = rows(&formed, "nodes").map(|node| node["addr"].as_str().expect("an address")).collect();
-    assert_eq!(told, nodes.addrs());
+    let reported: Vec<_> = rows(&formed, "nodes").map(|node| node["addr"].as_str().expect("an address")).collect();
+    assert_eq!(reported, nodes.addrs());
 }
 
 /// Runs a CLI command and returns the number of lines that it prints.
@@ -90,8 +90,8 @@ fn games_are_served_by_nodes_that_do_not_hold_them() {
     let create = |game: &str, shards: &str, replicas: &str| {
         galoo(&["game", "create", game, "--shards", shards, "--replicas", replicas, "--addr", &addrs[4]])
     };
-    let (code, said) = create("all", "1", "7").expect_err("refused");
-    assert!(code == Some(3) && said.contains("1, 3 or 5"), "{said}");
+    let (code, stderr) = create("all", "1", "7").expect_err("refused");
+    assert!(code == Some(3) && stderr.contains("1, 3 or 5"), "{stderr}");
     for (game, shards, replicas) in [("one", "5", "1"), ("three", "1", "3")] {
         create(game, shards, replicas).expect("created");
         for (node, addr) in addrs.iter().enumerate() {
@@ -125,13 +125,14 @@ fn games_are_served_by_nodes_that_do_not_hold_them() {
             );
         }
     }
-    let held = |game: &str| {
+    let voters_of = |game: &str| {
         let status = status(&addrs[0]);
         let of = |shard: &Value| shard["voters"].as_array().expect("voters").clone();
         rows(&status, "shards").filter(|shard| shard["game"] == game).map(of).collect::<Vec<_>>()
     };
-    assert!(held("one").iter().all(|voters| voters.len() == 1) && held("one").len() == 5);
-    let holders: Vec<_> = held("three")[0].iter().map(|node| node.as_u64().expect("a number") as usize - 1).collect();
+    assert!(voters_of("one").iter().all(|voters| voters.len() == 1) && voters_of("one").len() == 5);
+    let holders: Vec<_> =
+        voters_of("three")[0].iter().map(|node| node.as_u64().expect("a number") as usize - 1).collect();
 
     // Nodes send partial aggregates instead of events.
     let counted = "EXPLAIN ANALYZE SELECT event_type, count(*) FROM events GROUP BY 1";
@@ -151,18 +152,18 @@ fn games_are_served_by_nodes_that_do_not_hold_them() {
 
     // After the leader crashes, its group still serves requests that arrive at a node without a replica.
     let leader = leader_of("three", &addrs[0]);
-    let elsewhere = (0..5).find(|node| !holders.contains(node)).expect("a node without it");
+    let remote = (0..5).find(|node| !holders.contains(node)).expect("a node without it");
     nodes.kill9(leader);
-    galoo(&["append", "ann", "logout", "--game", "three", "--addr", &addrs[elsewhere]]).expect("stored");
-    assert_eq!(nodes.events(elsewhere, "three").as_deref(), Ok("11"));
+    galoo(&["append", "ann", "logout", "--game", "three", "--addr", &addrs[remote]]).expect("stored");
+    assert_eq!(nodes.events(remote, "three").as_deref(), Ok("11"));
     // A query that needs a shard with no live replica fails instead of omitting the shard.
-    let missed = nodes.events(elsewhere, "one").expect_err("a shard is away");
+    let missed = nodes.events(remote, "one").expect_err("a shard is away");
     assert!(missed.contains("none of its replicas can be reached"), "{missed}");
     nodes.restart(leader);
     assert_eq!(nodes.events(leader, "three").as_deref(), Ok("11"));
     assert!((0..5).all(|node| nodes.events(node, "one").as_deref() == Ok("15")));
     for game in ["one", "three"] {
-        galoo(&["game", "drop", game, "--addr", &addrs[elsewhere]]).expect("dropped");
+        galoo(&["game", "drop", game, "--addr", &addrs[remote]]).expect("dropped");
     }
     wait_until("no node knows a game", || {
         addrs.iter().all(|addr| galoo(&["game", "list", "--addr", addr]) == Ok(Value::Array(vec![]))).then_some(())
@@ -179,14 +180,14 @@ const EVENT_TYPES: usize = 1_200;
 
 /// A node that missed catalog changes catches up from a snapshot if the meta group's log has been truncated.
 #[test]
-fn a_node_that_missed_many_changes_of_games_hears_of_them_from_a_snapshot() {
+fn a_lagging_node_receives_game_metadata_from_a_snapshot() {
     let mut nodes = Nodes::formed(3);
     let addrs = nodes.addrs();
     let addr = &addrs[0];
     let create = |name: &str| {
         galoo(&["game", "create", name, "--shards", "1", "--replicas", "1", "--addr", addr]).expect("created")
     };
-    let known = |node: usize| {
+    let games_on = |node: usize| {
         let games = galoo(&["game", "list", "--addr", &addrs[node]]).unwrap_or_default();
         let names = games.as_array().into_iter().flatten().filter_map(|game| game["name"].as_str());
         names.map(str::to_owned).collect::<Vec<_>>()
@@ -212,25 +213,25 @@ fn a_node_that_missed_many_changes_of_games_hears_of_them_from_a_snapshot() {
         galoo(&["game", "drop", "a", "--addr", addr]).expect("dropped");
         create("c");
         nodes.restart(2);
-        wait_until("the node knows the games", || (known(2) == ["b", "c", "g"]).then_some(()));
+        wait_until("the node knows the games", || (games_on(2) == ["b", "c", "g"]).then_some(()));
         let log = nodes.log(2);
         let of_meta = |words: &str| log.lines().any(|line| line.contains(words) && line.contains("group=group 1 "));
-        let pulled = of_meta("snapshot fetched") && of_meta("snapshot installed");
+        let fetched = of_meta("snapshot fetched") && of_meta("snapshot installed");
         galoo(&["game", "drop", "c", "--addr", addr]).expect("dropped");
         create("a");
-        pulled.then_some(())
+        fetched.then_some(())
     });
     // The node takes part in later commits, and its snapshot survives a crash.
     nodes.kill9(1);
     create("d");
     nodes.kill9(2);
     nodes.restart(2);
-    wait_until("the node knows the games", || (known(2) == ["a", "b", "d", "g"]).then_some(()));
+    wait_until("the node knows the games", || (games_on(2) == ["a", "b", "d", "g"]).then_some(()));
 }
 
 /// An operator transfers leadership without any client request failing.
 #[test]
-fn a_leadership_is_handed_over() {
+fn leadership_is_transferred_on_request() {
     let nodes = Nodes::formed(3);
     let addr = nodes.grpc(0);
     galoo(&["game", "create", "g", "--shards", "2", "--addr", &addr]).expect("created");

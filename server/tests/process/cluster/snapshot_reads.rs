@@ -86,7 +86,7 @@ impl Session {
     }
 
     /// Returns the cells of all rows.
-    fn try_ask(&self, sql: &str) -> Result<Vec<String>, String> {
+    fn try_query(&self, sql: &str) -> Result<Vec<String>, String> {
         let messages = done(async { Ok(self.0.simple_query(sql).await) }).map_err(|error| format!("{error:?}"))?;
         let cells = |message: &SimpleQueryMessage| match message {
             SimpleQueryMessage::Row(row) => (0..row.len()).map(|at| row.get(at).unwrap_or("").to_owned()).collect(),
@@ -95,13 +95,13 @@ impl Session {
         Ok(messages.iter().flat_map(cells).collect())
     }
 
-    fn ask(&self, sql: &str) -> Vec<String> {
-        self.try_ask(sql).unwrap_or_else(|error| panic!("{sql}: {error}"))
+    fn query(&self, sql: &str) -> Vec<String> {
+        self.try_query(sql).unwrap_or_else(|error| panic!("{sql}: {error}"))
     }
 
     /// Checks that the cells of a query's result are equal, and returns their value.
     fn equal(&self, sql: &str) -> u64 {
-        let cells = self.ask(sql);
+        let cells = self.query(sql);
         assert!(cells.iter().all(|cell| *cell == cells[0]), "{sql} read no single instant: {cells:?}");
         cells[0].parse().expect("a number")
     }
@@ -109,10 +109,10 @@ impl Session {
 
 const EVENTS: &str = "select count(*), max(n) + 1 from events";
 
-fn assert_no_gap(what: &str, mut numbers: Vec<u64>) {
+fn assert_no_gap(description: &str, mut numbers: Vec<u64>) {
     numbers.sort_unstable();
     let gap = numbers.windows(2).find(|pair| pair[0] + 1 != pair[1]);
-    assert!(!numbers.is_empty() && gap.is_none(), "{what} has a gap at {gap:?}");
+    assert!(!numbers.is_empty() && gap.is_none(), "{description} has a gap at {gap:?}");
 }
 
 fn get_many(client: &Client) -> Vec<u64> {
@@ -156,7 +156,7 @@ fn queries_and_scans_see_one_instant() {
     let nodes = skewed_nodes();
     while_writing(&nodes, |written| {
         let sessions = [0, 1, 2].map(|node| Session::open(&nodes, node));
-        sessions[0].ask(
+        sessions[0].query(
             "create rollup daily as select time_bucket('1 day', event_time) as day, count(*) as events from events \
              group by 1",
         );
@@ -182,18 +182,18 @@ fn exports_see_one_instant_and_the_past_is_repeatable() {
         for round in 0..tier::pick(3, 30) {
             let (node, acknowledged) = (round % 3, written.load(Ordering::Relaxed));
             let session = Session::open(&nodes, node);
-            session.ask(&format!("copy (select n from events) to 'out{round}' (format ndjson)"));
+            session.query(&format!("copy (select n from events) to 'out{round}' (format ndjson)"));
             let file = nodes.nodes()[node].data.join(format!("copies/out{round}/part-0.ndjson"));
             let numbers: Vec<u64> = fs::read_to_string(file).expect("reads").lines().map(number_in).collect();
             assert!(numbers.len() as u64 >= acknowledged, "the export lacks an acknowledged write");
             assert_no_gap("the export", numbers);
 
             // The slower clocks have not reached this time yet.
-            let newest = session.ask("select max(ingest_time) + interval '200 milliseconds' from events").remove(0);
+            let newest = session.query("select max(ingest_time) + interval '200 milliseconds' from events").remove(0);
             let past = format!("select count(*), sum(n) from events as of '{newest}'");
-            let (first, then) = (session.ask(&past), written.load(Ordering::Relaxed));
+            let (first, then) = (session.query(&past), written.load(Ordering::Relaxed));
             wait_until("every shard is written", || (written.load(Ordering::Relaxed) > then + PLAYERS).then_some(()));
-            assert_eq!(session.ask(&past), first, "{past}");
+            assert_eq!(session.query(&past), first, "{past}");
         }
     });
 }
@@ -215,16 +215,16 @@ fn repeatable_read_holds_one_snapshot_and_rollback_warns_of_ddl() {
         ("set session characteristics as transaction isolation level serializable; begin", "serializable", true),
         ("begin isolation level read committed", "read committed", false),
     ] {
-        session.ask(begin);
-        assert_eq!(session.ask("show transaction_isolation"), [level], "{begin}");
+        session.query(begin);
+        assert_eq!(session.query("show transaction_isolation"), [level], "{begin}");
         let before = session.equal(count);
         append();
         let prepared: i64 = done(async { Ok(session.0.query_one(count, &[]).await?.get(0)) });
         assert_eq!([session.equal(count), prepared as u64], [before + u64::from(!holds); 2], "{begin}");
-        session.ask("commit");
+        session.query("commit");
         assert_eq!(session.equal(count), before + 1, "{begin}");
     }
-    let late = session.try_ask("begin; select 1; set transaction isolation level read committed");
+    let late = session.try_query("begin; select 1; set transaction isolation level read committed");
     assert!(late.expect_err("is rejected").contains("before any query"));
 
     let warnings = |sql: &str| {

@@ -62,7 +62,7 @@ pub(super) fn expect_events(nodes: &Nodes, count: u64) {
     let parts = shards(&nodes.grpc(1)).len();
     wait_until("the replicas are the same", || {
         let sums = nodes.addrs().iter().map(|addr| sums(addr)).collect::<Vec<_>>();
-        (sums[0].len() == parts && sums.iter().all(|one| *one == sums[0])).then_some(())
+        (sums[0].len() == parts && sums.iter().all(|sum| *sum == sums[0])).then_some(())
     });
 }
 
@@ -98,8 +98,8 @@ pub(super) fn beside_players(
     expect_events(nodes, count);
     // The subscriber received each event exactly once.
     let events = followed.end();
-    let places: BTreeSet<_> = events.iter().map(|event| (event["shard"].as_u64(), event["seq"].as_u64())).collect();
-    assert_eq!((events.len() as u64, places.len() as u64), (count, count));
+    let positions: BTreeSet<_> = events.iter().map(|event| (event["shard"].as_u64(), event["seq"].as_u64())).collect();
+    assert_eq!((events.len() as u64, positions.len() as u64), (count, count));
 
     done(nodes.kill(&[0, 1, 2]));
     stopped(nodes);
@@ -115,9 +115,9 @@ fn shards_are_split_while_players_are_written_and_read() {
         let dry = galoo(&["shard", "split", "s2", "--dry-run", "--addr", addr]).expect("planned");
         assert!(dry["child"] == 0 && shards(addr).len() == 1, "{dry}");
         for (shard, arguments) in [("s2", &["--player", "p7", "--alone"][..]), ("s2", &[]), ("s4", &[])] {
-            let known = shards(addr).len();
+            let shards_before = shards(addr).len();
             galoo(&[&["shard", "split", shard, "--addr", addr], arguments].concat()).expect("split");
-            assert!(shards(addr).len() > known);
+            assert!(shards(addr).len() > shards_before);
             more_are_stored();
         }
     };
@@ -126,14 +126,14 @@ fn shards_are_split_while_players_are_written_and_read() {
         [(&["--at", "0000000000000000"][..], "not inside the shard's range"), (&["--cancel"], "not being split")]
     {
         let split = [&["shard", "split", "s2", "--addr", &addr], arguments].concat();
-        let (code, said) = galoo(&split).expect_err("refused");
-        assert!(code == Some(3) && said.contains(words), "{said}");
+        let (code, stderr) = galoo(&split).expect_err("refused");
+        assert!(code == Some(3) && stderr.contains(words), "{stderr}");
     }
 }
 
 /// Co-located shards share a leader and replicas. They move together, but split individually.
 #[test]
-fn shards_of_a_group_live_and_move_together() {
+fn shards_of_a_group_are_co_located_and_move_together() {
     let mut nodes = Nodes::formed(4);
     let addr = nodes.grpc(0);
     let shard = |arguments: &[&str]| galoo(&[&["shard"], arguments, &["--addr", &addr]].concat());
@@ -153,7 +153,8 @@ fn shards_of_a_group_live_and_move_together() {
     for key in ["leader", "voters"] {
         let found = of(key);
         assert!(
-            found[..3].iter().all(|one| *one == found[0]) && found[3..].iter().all(|one| *one == found[3]),
+            found[..3].iter().all(|replica| *replica == found[0])
+                && found[3..].iter().all(|replica| *replica == found[3]),
             "{found:?}"
         );
     }
@@ -161,8 +162,8 @@ fn shards_of_a_group_live_and_move_together() {
     let voters = of("voters")[0].as_array().expect("nodes").iter().filter_map(Value::as_u64).collect::<Vec<_>>();
     let newcomer = (1..=4).find(|node| !voters.contains(node)).expect("a node without them");
     let (from, to) = (format!("n{}", voters[0]), format!("n{newcomer}"));
-    let (code, said) = shard(&["move", "s3", "--from", &from, "--to", &to]).expect_err("refused");
-    assert!(code == Some(3) && said.contains("s2"), "{said}");
+    let (code, stderr) = shard(&["move", "s3", "--from", &from, "--to", &to]).expect_err("refused");
+    assert!(code == Some(3) && stderr.contains("s2"), "{stderr}");
     shard(&["move", "s2", "--from", &from, "--to", &to]).expect("moved");
     let moved = of("voters");
     assert!(
@@ -187,7 +188,7 @@ fn shards_of_a_group_live_and_move_together() {
 }
 
 #[test]
-fn a_shard_that_has_grown_is_split_by_itself() {
+fn a_large_shard_is_split_automatically() {
     let (nodes, _) = three_of(Nodes::with_config(3, "[cluster]\nsplit_bytes = 20000\n"));
     let addr = nodes.grpc(0);
     galoo(&["game", "create", "g", "--shards", "1", "--addr", &addr]).expect("created");

@@ -39,7 +39,7 @@ pub(super) fn serve(
     };
     let serving =
         CallStream { service, client, calls, open: true, stopped: stopped.boxed(), running: FuturesUnordered::new() };
-    stream::unfold(serving, |mut serving| async move { Some((Ok(serving.answers().await?), serving)) })
+    stream::unfold(serving, |mut serving| async move { Some((Ok(serving.responses().await?), serving)) })
 }
 
 struct CallStream {
@@ -54,22 +54,22 @@ struct CallStream {
 
 impl CallStream {
     /// Returns the next batch of completed responses, or `None` once the stream is closed and no call is running.
-    async fn answers(&mut self) -> Option<AnswerBatch> {
+    async fn responses(&mut self) -> Option<AnswerBatch> {
         loop {
             tokio::select! {
                 Some(first) = self.running.next() => {
                     let mut bytes = first.encoded_len();
-                    let mut answers = vec![first];
+                    let mut responses = vec![first];
                     // Add the responses that are already complete to the same batch.
                     while bytes < BATCH_BYTES_MAX && let Some(Some(next)) = self.running.next().now_or_never() {
                         bytes += next.encoded_len();
-                        answers.push(next);
+                        responses.push(next);
                     }
-                    return Some(AnswerBatch { answers });
+                    return Some(AnswerBatch { answers: responses });
                 }
                 batch = self.calls.message(), if self.open && self.running.len() < RUNNING_MAX => match batch {
                     Ok(Some(batch)) => {
-                        let begin = |call| answer(self.service.clone(), self.client.clone(), call).boxed();
+                        let begin = |call| execute(self.service.clone(), self.client.clone(), call).boxed();
                         let begun = batch.calls.into_iter().map(begin);
                         self.running.extend(begun);
                     }
@@ -82,27 +82,30 @@ impl CallStream {
     }
 }
 
-async fn answer(service: DataService, client: Arc<Client>, Call { id, request }: Call) -> CallAnswer {
+async fn execute(service: DataService, client: Arc<Client>, Call { id, request }: Call) -> CallAnswer {
     use call::Request::{Append, Get, Mutate, Transact};
-    use call_answer::Result as Answer;
+    use call_answer::Result as CallResult;
     let began = Instant::now();
     let (name, done) = match request {
-        Some(Append(request)) => ("Append", service.append_batch(&client, request, None).await.map(Answer::Append)),
-        Some(Mutate(request)) => ("Mutate", service.mutate_player(&client, request, None).await.map(Answer::Mutate)),
-        // Boxed, because otherwise every call's future would be as large as that of a forwarded `Get`.
-        Some(Get(request)) => {
-            ("Get", Box::pin(service.read_player(&client, RequestContext::default(), request)).await.map(Answer::Get))
+        Some(Append(request)) => ("Append", service.append_batch(&client, request, None).await.map(CallResult::Append)),
+        Some(Mutate(request)) => {
+            ("Mutate", service.mutate_player(&client, request, None).await.map(CallResult::Mutate))
         }
+        // Boxed, because otherwise every call's future would be as large as that of a forwarded `Get`.
+        Some(Get(request)) => (
+            "Get",
+            Box::pin(service.read_player(&client, RequestContext::default(), request)).await.map(CallResult::Get),
+        ),
         Some(Transact(request)) => {
-            ("Transact", Box::pin(service.run_transaction(&client, request)).await.map(Answer::Transact))
+            ("Transact", Box::pin(service.run_transaction(&client, request)).await.map(CallResult::Transact))
         }
         None => ("Calls", Err(Status::unimplemented("the call has no request type that this server version supports"))),
     };
     let outcome = match &done {
-        Ok(Answer::Append(response)) => outcome_of(response),
+        Ok(CallResult::Append(response)) => outcome_of(response),
         Ok(_) => CallOutcome::Ok,
         Err(status) => status.code().into(),
     };
     record_call(PROTOCOL, name, outcome, began.elapsed());
-    CallAnswer { id, result: Some(done.unwrap_or_else(|status| Answer::Error(call_error(&status)))) }
+    CallAnswer { id, result: Some(done.unwrap_or_else(|status| CallResult::Error(call_error(&status)))) }
 }

@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn the_fields_are_kept_and_the_data_is_also_copied() {
+    fn the_fields_are_preserved_and_the_data_is_also_copied() {
         let data = json!({"user_id": "ann", "event_name": "other", "none": null, "bag": {"gold": 3}});
         let event = with("event_data", data.clone(), "").unwrap();
         assert_eq!((event.player_id.as_str(), event.event_time_ms, event.event_id.as_str()), ("ann", 17_250, ID));
@@ -260,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn a_field_outside_the_schema_is_kept() {
+    fn a_field_outside_the_schema_is_preserved() {
         let event = with("client_id", json!("ann"), "").unwrap();
         assert_eq!((event.player_id.as_str(), &properties(&event)["client_id"]), ("ann", &json!("ann")));
         let event = with("groups", json!({"shop": "b"}), "").unwrap();

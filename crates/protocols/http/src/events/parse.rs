@@ -89,9 +89,10 @@ pub(super) fn events(body: &[u8], is_ndjson: bool) -> Result<Parsed, ApiError> {
         return Ok(Parsed { events: events.collect(), is_single: false });
     }
     if !is_array && json::parse::<Shape>(body).map_err(|error| explain(text, error))?.events.is_none() {
-        return Ok(Parsed { events: vec![Ok(one(body)?)], is_single: true });
+        return Ok(Parsed { events: vec![Ok(parse_event(body)?)], is_single: true });
     }
-    let events = elements(batch::<&RawValue>(text, is_array)?)?.into_iter().map(|raw| one(raw.get().as_bytes()));
+    let events =
+        elements(batch::<&RawValue>(text, is_array)?)?.into_iter().map(|raw| parse_event(raw.get().as_bytes()));
     Ok(Parsed { events: events.collect(), is_single: false })
 }
 
@@ -111,7 +112,7 @@ fn elements<T>(list: List<T, BATCH_EVENTS_MAX>) -> Result<Vec<T>, ApiError> {
     list.into_vec("events").map_err(|error| ApiError::too_large(error.to_string()))
 }
 
-fn one(bytes: &[u8]) -> Result<Event, ApiError> {
+fn parse_event(bytes: &[u8]) -> Result<Event, ApiError> {
     json::parse::<EventJson<'_>>(bytes)?.into_event(None)
 }
 
@@ -121,7 +122,7 @@ fn lines(body: &[u8]) -> Result<Vec<Result<Event, ApiError>>, ApiError> {
         return Err(ApiError::invalid("the body is an array and not NDJSON; send Content-Type: application/json"));
     }
     let lines = body.split(|byte| *byte == b'\n').filter(|line| !line.trim_ascii().is_empty());
-    let events: Vec<_> = lines.take(BATCH_EVENTS_MAX + 1).map(one).collect();
+    let events: Vec<_> = lines.take(BATCH_EVENTS_MAX + 1).map(parse_event).collect();
     if events.len() > BATCH_EVENTS_MAX {
         return Err(ApiError::too_large(format!("the body has more than {BATCH_EVENTS_MAX} events")));
     }
@@ -134,7 +135,7 @@ mod tests {
 
     fn time_of(text: &str) -> Result<i64, String> {
         let body = format!(r#"{{"player_id":"a","event_type":"e","event_time_ms":{text}}}"#);
-        one(body.as_bytes()).map(|event| event.event_time_ms).map_err(|error| error.message)
+        parse_event(body.as_bytes()).map(|event| event.event_time_ms).map_err(|error| error.message)
     }
 
     #[test]

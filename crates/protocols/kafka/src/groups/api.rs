@@ -16,8 +16,8 @@ fn code<T>(result: &Result<T, ResponseError>) -> i16 {
 
 /// Returns the error code of each element of a request, which is that of the whole request if it failed.
 fn codes(results: Result<Vec<Result<(), ResponseError>>, ResponseError>) -> impl FnMut() -> i16 {
-    let (whole, mut each) = (code(&results), results.unwrap_or_default().into_iter());
-    move || each.next().map_or(whole, |result| code(&result))
+    let (request_code, mut each) = (code(&results), results.unwrap_or_default().into_iter());
+    move || each.next().map_or(request_code, |result| code(&result))
 }
 
 fn text(string: &str) -> StrBytes {

@@ -122,7 +122,7 @@ pub(super) struct Profile {
 impl Profile {
     /// Returns the member's metadata for a protocol, or `None` if the member does not support it.
     pub(super) fn metadata(&self, protocol: &str) -> Option<&Bytes> {
-        self.protocols.iter().find(|known| known.name == protocol).map(|known| &known.metadata)
+        self.protocols.iter().find(|supported| supported.name == protocol).map(|supported| &supported.metadata)
     }
 }
 

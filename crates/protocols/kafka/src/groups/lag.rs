@@ -72,7 +72,7 @@ impl Groups {
             for ((topic, index), committed) in offsets {
                 let Some(topic) = topics.get(&topic) else { continue };
                 let partitions = match statuses.entry(topic.id) {
-                    Entry::Occupied(known) => known.into_mut(),
+                    Entry::Occupied(cached) => cached.into_mut(),
                     Entry::Vacant(new) => new.insert(timed(self.node.partition_statuses(topic)).await?),
                 };
                 let series = (group.clone(), topic.name.clone());

@@ -80,9 +80,9 @@ impl Situation {
         if let Some(leader) = leader.filter(|leader| self.live.contains(leader)) {
             return Some(leader);
         }
-        let successor = by_hash(self.token, &self.live)?;
-        let held = self.head.as_ref().filter(|head| head.previous_owner == successor && self.quiet_ms < HOLD_MS);
-        Some(held.map_or(successor, |head| head.owner))
+        let hashed_owner = by_hash(self.token, &self.live)?;
+        let retained = self.head.as_ref().filter(|head| head.previous_owner == hashed_owner && self.quiet_ms < HOLD_MS);
+        Some(retained.map_or(hashed_owner, |head| head.owner))
     }
 }
 

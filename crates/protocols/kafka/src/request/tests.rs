@@ -73,7 +73,7 @@ fn counts_and_sizes_are_limited() {
 }
 
 #[test]
-fn only_api_versions_is_answered_outside_its_versions() {
+fn only_api_versions_gets_a_response_for_an_unsupported_version() {
     assert_eq!(fuzz_request(&frame(ApiKey::ApiVersions, 99, b"\xff")), Ok("ApiVersions"));
     for (key, version) in [(ApiKey::Produce, 2), (ApiKey::Produce, 9), (ApiKey::Fetch, -1), (ApiKey::EndTxn, 0)] {
         assert_eq!(

@@ -94,9 +94,9 @@ pub(super) fn lrem(context: &mut Context, args: &[Bytes]) -> Result<Reply, Error
     let count_max = if count == 0 { u64::MAX } else { count.unsigned_abs() };
     let found = list.find(&args[3], search_end(count), u64::MAX, count_max)?;
     if let (Some(first), Some(last)) = (found.iter().min(), found.iter().max()) {
-        let mut kept = list.values(*first..last + 1)?;
-        kept.retain(|value| *value != args[3]);
-        list.splice(*first..last + 1, kept)?;
+        let mut retained = list.values(*first..last + 1)?;
+        retained.retain(|value| *value != args[3]);
+        list.splice(*first..last + 1, retained)?;
     }
     Ok(Reply::count(found.len()))
 }

@@ -154,11 +154,11 @@ impl<'a> Ring<'a> {
 
     /// Removes all values outside `range` from a list that is not empty. As in Redis, this is always a write.
     pub fn trim(&mut self, range: Range<u64>) -> Result<(), Error> {
-        let kept = range.end - range.start;
-        if kept < self.len - kept {
+        let retained = range.end - range.start;
+        if retained < self.len - retained {
             let values = self.values(range.clone())?;
             let rewrite_bytes: u64 = values.iter().map(|value| value.len() as u64 + CHANGE_BYTES).sum();
-            if rewrite_bytes < (self.len - kept) * CHANGE_BYTES {
+            if rewrite_bytes < (self.len - retained) * CHANGE_BYTES {
                 self.clear();
                 return values.into_iter().try_for_each(|value| self.push(End::Right, value));
             }

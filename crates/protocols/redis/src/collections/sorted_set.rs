@@ -217,9 +217,9 @@ pub(super) fn rank(context: &mut Context, args: &[Bytes], order: Order) -> Resul
     };
     let mut set = SortedSet::open(context, &args[1])?;
     let Some(score) = set.score(&args[2])? else { return Ok(if with_score { Reply::NullArray } else { Reply::Null }) };
-    let below = set.partition_point(|entry| entry.compare(score, &args[2]).is_lt())?;
-    let above = set.len()?.checked_sub(below + 1).ok_or(CORRUPT)?;
-    let rank = Reply::count(if order == Order::Ascending { below } else { above });
+    let lower_count = set.partition_point(|entry| entry.compare(score, &args[2]).is_lt())?;
+    let higher_count = set.len()?.checked_sub(lower_count + 1).ok_or(CORRUPT)?;
+    let rank = Reply::count(if order == Order::Ascending { lower_count } else { higher_count });
     Ok(if with_score { Reply::Array(vec![rank, Reply::Double(score)]) } else { rank })
 }
 

@@ -83,7 +83,7 @@ fn ranges_by_member_ignore_the_scores_that_a_set_once_had() {
     for (score, member) in members.iter().map(|member| (&**member, member)).chain(members.iter().map(|m| ("250", m))) {
         context.call(&["ZADD", "z", score, member]);
     }
-    for (below, member) in members.iter().enumerate() {
-        assert_eq!(context.call(&["ZLEXCOUNT", "z", "-", &format!("({member}")]), Reply::count(below));
+    for (rank, member) in members.iter().enumerate() {
+        assert_eq!(context.call(&["ZLEXCOUNT", "z", "-", &format!("({member}")]), Reply::count(rank));
     }
 }

@@ -4,7 +4,7 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 
-use super::{Context, Kind, layout, overlay::successor};
+use super::{Context, Kind, layout, overlay::next_qualifier};
 use crate::reply::Error;
 
 /// The number of header numbers of a collection.
@@ -92,7 +92,7 @@ impl Collection<'_> {
         let from = match start {
             Bound::Unbounded => first.to_owned(),
             Bound::Included(name) => layout::element_qualifier(name, is_public),
-            Bound::Excluded(name) => successor(&layout::element_qualifier(name, is_public)),
+            Bound::Excluded(name) => next_qualifier(&layout::element_qualifier(name, is_public)),
         };
         let cells = self.context.cells(self.key, self.kind, (&from, end), count)?;
         cells.into_iter().map(|(qualifier, value)| layout::element(&qualifier, value, is_public)).collect()

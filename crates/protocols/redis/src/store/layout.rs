@@ -137,8 +137,7 @@ pub(crate) fn player(key: &[u8]) -> String {
 }
 
 fn push_hex(text: &mut String, bytes: &[u8]) {
-    let digits = bytes.iter().flat_map(|byte| [byte >> 4, byte & 15]);
-    text.extend(digits.filter_map(|digit| char::from_digit(digit.into(), 16)));
+    text.push_str(&hex::encode(bytes));
 }
 
 fn hex_byte(digits: &[u8]) -> Option<u8> {
@@ -171,7 +170,7 @@ fn escape(name: &[u8]) -> String {
 pub(crate) fn unescape(text: &str) -> Result<Bytes, Error> {
     let name = match text.strip_prefix(ESCAPE) {
         None => Some(text.as_bytes().to_vec()),
-        Some(digits) => digits.as_bytes().chunks(2).map(hex_byte).collect(),
+        Some(digits) => hex::decode(digits).ok(),
     };
     name.filter(|name| escape(name) == text).map(Bytes::from).ok_or(CORRUPT)
 }

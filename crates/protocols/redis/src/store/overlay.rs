@@ -52,7 +52,7 @@ impl Source {
         while cells.len() < count {
             let page = self.page(player, family, (&from, range.1), count - cells.len())?;
             let Some(last) = page.last() else { break };
-            from = successor(&last.qualifier);
+            from = next_qualifier(&last.qualifier);
             cells.extend(page);
         }
         Ok(cells)
@@ -68,7 +68,7 @@ impl Source {
 }
 
 /// Returns the first qualifier after `qualifier`.
-pub(super) fn successor(qualifier: &str) -> String {
+pub(super) fn next_qualifier(qualifier: &str) -> String {
     format!("{qualifier}\0")
 }
 
@@ -134,7 +134,7 @@ impl Overlay {
         let (Some(rows), Some(from)) = (&source.rows, &self.prefetched_below) else { return Ok(()) };
         let count = if rows.is_local() { PREFETCH_CELLS_LOCAL } else { PREFETCH_CELLS_REMOTE };
         let page = source.page(&self.player, &self.family, (from, ""), count)?;
-        self.prefetched_below = page.last().map(|last| successor(&last.qualifier));
+        self.prefetched_below = page.last().map(|last| next_qualifier(&last.qualifier));
         self.cache.extend(page.into_iter().map(|cell| (cell.qualifier, Some(layout::to_bytes(cell.value)))));
         Ok(())
     }
@@ -164,7 +164,7 @@ impl Overlay {
                 if self.changes.is_cleared { 0 } else { wanted },
             )?;
             // Changes after a full page belong to the next round, because stored cells may precede them.
-            let next = stored.last().filter(|_| stored.len() == wanted).map(|last| successor(&last.qualifier));
+            let next = stored.last().filter(|_| stored.len() == wanted).map(|last| next_qualifier(&last.qualifier));
             let end = next.as_deref().unwrap_or(to);
             let changes = self.changes.cells.range::<str, _>((Bound::Included(from.as_str()), Bound::Unbounded));
             let mut changes =

@@ -155,7 +155,7 @@ fn an_unused_member_id_delays_a_rebalance_only_until_it_expires() {
 }
 
 #[test]
-fn each_phase_answers_heartbeats_and_commits_as_kafka_does() {
+fn each_phase_responds_to_heartbeats_and_commits_as_kafka_does() {
     let mut group = Group::stable(&[first("a")]);
     let check = |group: &mut Group, member, generation, heartbeat, commit| {
         let found = (group.heartbeat(member, generation), group.state.check_commit(0, &from(member, generation)));

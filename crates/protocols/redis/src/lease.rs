@@ -1,10 +1,10 @@
-//! Turns: advisory leases on rows, which keep one node's writes from starving those of the others.
+//! Advisory leases on rows, which keep one node's writes from starving those of the others.
 //!
 //! The shard's leader sees each commit first, so on a hot row its next write always precedes that of another node. A
-//! node that keeps losing therefore claims the row's turn, and the others wait until its commit deletes the turn or the
-//! turn runs out. Correctness never depends on a turn.
+//! node that keeps losing therefore claims the row's lease, and the others wait until its commit deletes the lease or the
+//! lease runs out. Correctness never depends on a lease.
 //!
-//! A turn is the cell `_galoo.redis.turn:ms`. Its value is its length in milliseconds, from the cell's version on.
+//! A lease is the cell `_galoo.redis.turn:ms`. Its value is its length in milliseconds, from the cell's version on.
 
 use std::{sync::Arc, time::Duration};
 
@@ -18,31 +18,31 @@ use galoo_proto::{
 
 const FAMILY: &str = "_galoo.redis.turn";
 const QUALIFIER: &str = "ms";
-/// Maximum length of a turn, which is how long a failed node can delay the others.
+/// Maximum length of a lease, which is how long a failed node can delay the others.
 const LENGTH_MS_MAX: u64 = 2_000;
-/// Removes an abandoned turn. It is long because each expiry makes the shard recount the row.
+/// Removes an abandoned lease. It is long because each expiry makes the shard recount the row.
 const TTL_MS: u64 = 3_600_000;
 
-/// The turn of a row, as a snapshot shows it.
+/// The lease of a row, as a snapshot shows it.
 #[derive(Clone, Copy, Default)]
-pub(crate) struct Turn {
+pub(crate) struct Lease {
     /// The version of the cell, or 0 if it is absent.
     pub version: u64,
-    /// Whether the turn has not run out.
+    /// Whether the lease has not run out.
     pub is_taken: bool,
 }
 
-/// The result of [`Turn::claim`].
+/// The result of [`Lease::claim`].
 pub(crate) enum Claim {
-    /// This node has the turn.
-    Won(Turn),
-    /// Another node was faster. Claim again after its turn.
+    /// This node has the lease.
+    Won(Lease),
+    /// Another node was faster. Claim again after its lease.
     Lost,
-    /// The claim could not be written, perhaps because the row is full. Commit without a turn.
+    /// The claim could not be written, perhaps because the row is full. Commit without a lease.
     Failed,
 }
 
-impl Turn {
+impl Lease {
     pub fn read(rows: &RowSnapshot, player: &str) -> Result<Self, NodeError> {
         let Some(cell) = rows.cell(player, FAMILY, QUALIFIER)? else { return Ok(Self::default()) };
         let length_ms = if let Some(Value { kind: Some(Kind::Int(ms)) }) = cell.value { ms.unsigned_abs() } else { 0 };
@@ -50,12 +50,12 @@ impl Turn {
         Ok(Self { version: cell.version, is_taken })
     }
 
-    /// Returns the mutation that ends a turn.
+    /// Returns the mutation that ends a lease.
     pub fn end() -> Mutation {
         mutation(Change::Delete(Null::Null.into()), None)
     }
 
-    /// Claims the turn unless another node has done so since the snapshot.
+    /// Claims the lease unless another node has done so since the snapshot.
     pub async fn claim(self, node: &Arc<Node>, game: &str, player: &str, length: Duration) -> Claim {
         let length_ms = length.min(Duration::from_millis(LENGTH_MS_MAX)).as_millis() as i64;
         let put = mutation(Change::Put(Value { kind: Some(Kind::Int(length_ms)) }), Some(TTL_MS));
@@ -66,9 +66,9 @@ impl Turn {
         }
     }
 
-    /// Ends a turn that no commit has ended.
+    /// Ends a lease that no commit has ended.
     pub async fn release(self, node: &Arc<Node>, game: &str, player: &str) {
-        // After a failure, the turn runs out.
+        // After a failure, the lease runs out.
         let _ = node.mutate(self.replacement(game, player, Self::end())).await;
     }
 
