@@ -1,11 +1,11 @@
-//! Checks `docs/reference/configuration.md` and `docs/reference/metrics.md` against the code.
+//! Checks `cli.md`, `configuration.md` and `metrics.md` in `docs/reference/` against the code.
 //!
 //! The tests read the pages' tables by their first column heading. Numbers are written as `600,000`, `16 MiB` or
 //! `2^40`, and other default values as TOML in backticks.
 
 use std::{
     collections::BTreeSet,
-    fs,
+    env, fs,
     path::{Path, PathBuf},
     process::Command,
 };
@@ -19,16 +19,21 @@ fn workspace() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the workspace directory")
 }
 
-/// Returns the rows of all tables in `docs/{page}` whose first column heading is `heading`.
+/// Returns the path of a page in `docs/reference/`.
+fn page_path(page: &str) -> PathBuf {
+    workspace().join("docs/reference").join(page)
+}
+
+/// Returns the rows of all tables in a reference page whose first column heading is `heading`.
 fn table_rows(page: &str, heading: &str) -> Vec<Vec<String>> {
-    let text = fs::read_to_string(workspace().join("docs").join(page)).expect("a readable page");
+    let text = fs::read_to_string(page_path(page)).expect("a readable page");
     let mut rows = Vec::new();
     for table in text.split("\n\n").filter(|block| block.starts_with(&format!("| {heading} |"))) {
         for line in table.lines().skip(2) {
             rows.push(line.trim_matches('|').split('|').map(|cell| cell.trim().to_owned()).collect());
         }
     }
-    assert!(!rows.is_empty(), "docs/{page} has no table that starts with the heading {heading}");
+    assert!(!rows.is_empty(), "{page} has no table that starts with the heading {heading}");
     rows
 }
 
@@ -43,7 +48,7 @@ fn number(text: &str) -> Option<u64> {
         return 2u64.checked_pow(exponent.parse().ok()?);
     }
     let (digits, unit) = text.split_once(' ').unwrap_or((text, ""));
-    let power = ["", "KiB", "MiB", "GiB", "TiB", "PiB", "EiB"].iter().position(|known| *known == unit)?;
+    let power = ["", "KiB", "MiB", "GiB", "TiB", "PiB", "EiB"].iter().position(|suffix| *suffix == unit)?;
     digits.replace(',', "").parse::<u64>().ok()?.checked_mul(1u64 << (10 * power))
 }
 
@@ -116,20 +121,20 @@ fn range(text: &str, keys: &[Key]) -> Option<(u64, u64)> {
     Some((number(min)?, number(other.map_or(max, |key| key.default.as_str()))?))
 }
 
-fn assert_same(what: &str, documented: &BTreeSet<String>, real: &BTreeSet<String>) {
+fn assert_same(subject: &str, documented: &BTreeSet<String>, real: &BTreeSet<String>) {
     let missing: Vec<_> = real.difference(documented).collect();
     let extra: Vec<_> = documented.difference(real).collect();
-    assert!(missing.is_empty() && extra.is_empty(), "{what}: undocumented {missing:?}; only in the docs {extra:?}");
+    assert!(missing.is_empty() && extra.is_empty(), "{subject}: undocumented {missing:?}; only in the docs {extra:?}");
 }
 
 #[test]
-fn documented_keys_are_the_accepted_keys() {
+fn documented_keys_match_accepted_keys() {
     let documented: BTreeSet<String> = documented_keys().into_iter().map(|key| key.name).collect();
     assert_same("configuration keys", &documented, &accepted_keys("").expect("the error lists the top-level keys"));
 }
 
 #[test]
-fn documented_defaults_are_the_real_defaults() {
+fn documented_defaults_match_the_code() {
     let defaults = settings("");
     for Key { name, default, .. } in documented_keys() {
         if let Some(value) = number(&default) {
@@ -162,7 +167,7 @@ fn documented_ranges_are_enforced() {
 }
 
 #[test]
-fn documented_flags_and_variables_are_those_of_the_server() {
+fn documented_flags_and_variables_match_server_help() {
     let output = Command::new(env!("CARGO_BIN_EXE_galoo")).args(["server", "--help"]).output().expect("galoo runs");
     let help = String::from_utf8(output.stdout).expect("UTF-8 help");
     // `--help` and `--version` are skipped, because their lines start with the short flag.
@@ -200,10 +205,33 @@ fn collect_metrics(dir: &Path, metrics: &mut BTreeSet<String>) {
 }
 
 #[test]
-fn documented_metrics_are_those_in_the_source() {
+fn documented_metrics_match_the_source() {
     let mut real = BTreeSet::new();
     collect_metrics(workspace(), &mut real);
     let metric = |row: &Vec<String>| format!("{} {}", code(&row[0]).expect("a name in backticks"), row[1]);
     let documented: BTreeSet<String> = table_rows("metrics.md", "Metric").iter().map(metric).collect();
     assert_same("metrics", &documented, &real);
+}
+
+#[test]
+fn cli_reference_matches_help_output() {
+    // The generator needs only the standard library, so any Python 3 interpreter can run it.
+    let python = env::var("GALOO_PYTHON").unwrap_or_else(|_| "python3".to_owned());
+    let generator = workspace().join("tools/docs/cli_reference.py");
+    let output = Command::new(python).arg(generator).arg(env!("CARGO_BIN_EXE_galoo")).output().expect("Python runs");
+    assert!(output.status.success(), "the generator failed: {}", String::from_utf8_lossy(&output.stderr));
+    let generated = String::from_utf8(output.stdout).expect("a UTF-8 page");
+
+    let path = page_path("cli.md");
+    if env::var_os("GALOO_BLESS").is_some() {
+        fs::write(&path, &generated).expect("a writable page");
+    }
+
+    // The page is too long for a failure message, so report only the first difference.
+    let committed = fs::read_to_string(&path).expect("a readable page");
+    let difference = committed.lines().zip(generated.lines()).find(|(old, new)| old != new);
+    assert!(
+        committed == generated,
+        "docs/reference/cli.md is outdated; rerun this test with GALOO_BLESS=1. First changed line: {difference:?}"
+    );
 }
