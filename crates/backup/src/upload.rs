@@ -5,7 +5,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use galoo_node::Node;
+use galoo_node::{Node, TokenBucket};
 use galoo_proto::{
     Keyspace, NodeId,
     backup_peer::{ReadSnapshot, backup_peer_request::Request},
@@ -43,7 +43,8 @@ impl RowChunker {
     fn push(&mut self, row: &blocks::Row<'_>, encoded: &[u8]) -> Option<Vec<u8>> {
         // A row starts an object with a probability that is proportional to its size.
         let is_boundary = u64::from(crc32fast::hash(row.key)) * ROWS_BYTES_MEAN < (encoded.len() as u64) << 32;
-        let (bytes, is_meta) = (self.rows.len(), row.family == Family::Meta.number());
+        let bytes = self.rows.len();
+        let is_meta = row.family == Family::Meta.number();
         let ends = is_meta != self.is_meta || bytes >= ROWS_BYTES_MAX || (is_boundary && bytes >= ROWS_BYTES_MIN);
         let ended = (ends && bytes > 0).then(|| std::mem::take(&mut self.rows));
         self.rows.extend_from_slice(encoded);
@@ -55,19 +56,19 @@ impl RowChunker {
 /// Limits the rate at which a backup reads snapshots.
 pub(crate) struct RateLimit {
     bytes_per_second: u64,
-    /// When the next read may start.
-    next: Instant,
+    /// The next read starts when the bucket is full again, so there is no burst.
+    bucket: TokenBucket,
 }
 
 impl RateLimit {
     pub(crate) fn new(bytes_per_second: u64) -> Self {
-        Self { bytes_per_second: bytes_per_second.max(1), next: Instant::now() }
+        Self { bytes_per_second: bytes_per_second.max(1), bucket: TokenBucket::full(Instant::now()) }
     }
 
     /// Waits until a read of `bytes` that began at `began` has had its share of time.
     async fn charge(&mut self, began: Instant, bytes: u64) {
-        self.next = self.next.max(began) + Duration::from_micros(bytes * 1_000_000 / self.bytes_per_second);
-        tokio::time::sleep_until(self.next).await;
+        self.bucket.take(Duration::from_micros(bytes * 1_000_000 / self.bytes_per_second), began);
+        tokio::time::sleep_until(self.bucket.full_at()).await;
     }
 }
 
@@ -124,8 +125,10 @@ impl Upload<'_> {
     /// Copies the rows of a keyspace. Returns it with segments that have no parts yet, and whether it is the last.
     async fn rows(&mut self, index: u16) -> Result<(KeyspaceSnapshot, bool)> {
         let prefix = key::keyspace_range(Keyspace(0)).start.len();
-        let (state_key, segment_keys) = (key::state(Keyspace(0)), key::segments(Keyspace(0)).start);
-        let (mut keyspace, mut chunker) = (KeyspaceSnapshot::default(), RowChunker::default());
+        let state_key = key::state(Keyspace(0));
+        let segment_keys = key::segments(Keyspace(0)).start;
+        let mut keyspace = KeyspaceSnapshot::default();
+        let mut chunker = RowChunker::default();
         let mut cursor = blocks::rows_cursor(index);
         let is_last = loop {
             let block = self.block(cursor).await?;
@@ -159,7 +162,9 @@ impl Upload<'_> {
 
     /// Copies a segment's file. The replica checks it against the CRCs in the record.
     async fn file(&mut self, index: u16, record: &record::Segment) -> Result<Vec<ObjectRef>> {
-        let (mut parts, mut part, mut offset) = (Vec::new(), Vec::new(), 0);
+        let mut parts = Vec::new();
+        let mut part = Vec::new();
+        let mut offset = 0;
         while offset < record.file_bytes {
             let block = self.block(blocks::file_cursor(index, record.id, offset)).await?;
             let bytes = Block::decode(&block).and_then(Block::file_bytes).ok_or_else(|| self.invalid())?;
@@ -193,7 +198,8 @@ mod tests {
 
     #[test]
     fn removing_a_row_changes_few_objects() {
-        let (all, fewer) = (objects(0..40_000), objects((0..40_000).filter(|key| *key != 7)));
+        let all = objects(0..40_000);
+        let fewer = objects((0..40_000).filter(|key| *key != 7));
         assert!((20..80).contains(&all.len()), "{} objects for 10 MB", all.len());
         assert!((1..=2).contains(&fewer.difference(&all).count()));
     }

@@ -17,6 +17,7 @@
 //! | `backup` | serving snapshots and log entries to the coordinator of backups |
 //! | `resources` | disk, memory and file descriptor limits |
 //! | [`recovery`] | rebuilding a cluster from a surviving minority |
+//! | `token_bucket` | the arithmetic that the rate limits share |
 //! | `readiness` | whether the node should receive client traffic |
 //!
 //! To run a node, call [`NodeHandle::open`] with a [`Config`], then [`NodeHandle::start_node`] and [`Workers::spawn`].
@@ -39,6 +40,7 @@ mod replication;
 mod resources;
 pub mod service;
 pub mod staging;
+mod token_bucket;
 pub mod transport;
 
 pub use galoo_proto::meta::ApiKeyScope;
@@ -54,4 +56,5 @@ pub use self::{
     lifecycle::NodeHandle,
     node::{Node, unix_ms},
     resources::{capacity::CapacityError, descriptors::ConnectionLimits, disk::DiskFull, memory::QueryMemory},
+    token_bucket::TokenBucket,
 };

@@ -14,7 +14,7 @@ use galoo_auth::CertificateRole;
 use tokio::time::Instant;
 
 use super::{Principal, rate_limit::BURST};
-use crate::{Node, NodeError};
+use crate::{Node, NodeError, TokenBucket};
 
 /// The retry delay is at least this long. Otherwise every waiting client would retry for each request that is admitted.
 const RETRY_AFTER_MIN: Duration = Duration::from_millis(100);
@@ -37,8 +37,8 @@ pub(super) struct PlayerBuckets {
 
 #[derive(Default)]
 struct Table {
-    /// For each player, the time at which its whole burst is available again.
-    refilled_at: HashMap<u64, Instant>,
+    /// The buckets, by the hash of the game and the player.
+    buckets: HashMap<u64, TokenBucket>,
     /// The number of buckets that remained after full ones were last removed.
     retained: usize,
 }
@@ -48,16 +48,17 @@ impl PlayerBuckets {
     fn take(&self, game: &str, player: &str, per_second: u64, now: Instant) -> Result<(), Duration> {
         let key = self.hasher.hash_one((game, player));
         let mut table = self.table.lock().expect("player limit lock poisoned");
-        if table.refilled_at.len() >= PRUNED_AT_MIN.max(2 * table.retained) {
-            table.refilled_at.retain(|_, at| *at > now);
-            table.retained = table.refilled_at.len();
+        if table.buckets.len() >= PRUNED_AT_MIN.max(2 * table.retained) {
+            table.buckets.retain(|_, bucket| bucket.full_at() > now);
+            table.retained = table.buckets.len();
         }
-        let refilled_at = table.refilled_at.entry(key).or_insert(now);
-        let next = now.max(*refilled_at) + Duration::from_nanos(1_000_000_000 / per_second);
-        if next > now + BURST {
-            return Err(next - (now + BURST) + RETRY_AFTER_MIN);
+
+        let bucket = table.buckets.entry(key).or_insert(TokenBucket::full(now));
+        let cost = Duration::from_nanos(1_000_000_000 / per_second);
+        if let Some(delay) = bucket.delay_for(cost, BURST, now) {
+            return Err(delay + RETRY_AFTER_MIN);
         }
-        *refilled_at = next;
+        bucket.take(cost, now);
         Ok(())
     }
 }
@@ -91,7 +92,8 @@ mod tests {
 
     #[test]
     fn a_player_gets_its_rate_and_does_not_affect_others() {
-        let (buckets, now) = (PlayerBuckets::default(), Instant::now());
+        let buckets = PlayerBuckets::default();
+        let now = Instant::now();
         let admitted = |game, player, at| (0..100).filter(|_| buckets.take(game, player, 10, at).is_ok()).count();
         assert_eq!(admitted("g", "ann", now), 10);
         assert_eq!(buckets.take("g", "ann", 10, now), Err(Duration::from_millis(200)));
@@ -102,13 +104,14 @@ mod tests {
 
     #[test]
     fn idle_players_are_removed_and_a_limited_one_is_not() {
-        let (buckets, start) = (PlayerBuckets::default(), Instant::now());
+        let buckets = PlayerBuckets::default();
+        let start = Instant::now();
         let mut admitted = 0;
         for n in 0..10_000 {
             let now = start + Duration::from_millis(n);
             buckets.take("g", &n.to_string(), 10, now).unwrap();
             admitted += usize::from(buckets.take("g", "ann", 10, now).is_ok());
-            assert!(buckets.table.lock().unwrap().refilled_at.len() <= PRUNED_AT_MIN + 1);
+            assert!(buckets.table.lock().unwrap().buckets.len() <= PRUNED_AT_MIN + 1);
         }
         assert_eq!(admitted, 10 + 99);
     }

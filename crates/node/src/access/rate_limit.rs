@@ -10,26 +10,28 @@ use galoo_proto::access::{Subject, subject::Kind};
 use tokio::time::Instant;
 
 use super::Principal;
-use crate::{Node, NodeError};
+use crate::{Node, NodeError, TokenBucket};
 
 pub(super) const BURST: Duration = Duration::from_secs(1);
 /// The number of buckets above which full ones are removed.
 const BUCKETS_PRUNED_AT: usize = 1_024;
 
-/// For each subject, the limit that was last applied and the time at which its whole burst is available again.
+/// For each subject, the limit that was last applied and its bucket.
 #[derive(Default)]
-pub(super) struct Buckets(Mutex<HashMap<Subject, (u64, Instant)>>);
+pub(super) struct Buckets(Mutex<HashMap<Subject, (u64, TokenBucket)>>);
 
 impl Buckets {
     /// Takes `operations` from all of the buckets or from none. Each has a limit above 0 per second.
     fn take(&self, limits: Vec<(Subject, u64)>, operations: u64, now: Instant) -> Result<(), NodeError> {
         let mut buckets = self.0.lock().expect("rate limit lock poisoned");
         // A changed limit starts with a full bucket.
-        let refilled = |buckets: &HashMap<Subject, (u64, Instant)>, subject: &Subject, limit: u64| {
-            buckets.get(subject).filter(|(applied, _)| *applied == limit).map_or(now, |(_, at)| now.max(*at))
+        let current = |buckets: &HashMap<Subject, (u64, TokenBucket)>, subject: &Subject, limit: u64| {
+            let stored = buckets.get(subject).filter(|(applied, _)| *applied == limit);
+            stored.map_or(TokenBucket::full(now), |(_, bucket)| *bucket)
         };
+
         let waits = limits.iter().filter_map(|(subject, limit)| {
-            Some(((refilled(&buckets, subject, *limit) - now).checked_sub(BURST)?, subject, limit))
+            Some((current(&buckets, subject, *limit).deficit(now).checked_sub(BURST)?, subject, limit))
         });
         // A retry must pass every bucket, so the client gets the longest delay.
         if let Some((wait, subject, limit)) = waits.max_by_key(|(wait, ..)| *wait) {
@@ -37,11 +39,13 @@ impl Buckets {
             let cause = format!("{subject} exceeds its limit of {limit} operations per second");
             return Err(NodeError::RateLimited { cause, retry_after: wait + Duration::from_millis(1) });
         }
+
         for (subject, limit) in limits {
             let cost = Duration::from_nanos(operations.saturating_mul(1_000_000_000) / limit);
-            let at = refilled(&buckets, &subject, limit) + cost;
-            if buckets.insert(subject, (limit, at)).is_none() && buckets.len() > BUCKETS_PRUNED_AT {
-                buckets.retain(|_, (_, at)| *at > now);
+            let mut bucket = current(&buckets, &subject, limit);
+            bucket.take(cost, now);
+            if buckets.insert(subject, (limit, bucket)).is_none() && buckets.len() > BUCKETS_PRUNED_AT {
+                buckets.retain(|_, (_, bucket)| bucket.full_at() > now);
             }
         }
         Ok(())
@@ -79,8 +83,10 @@ mod tests {
 
     #[test]
     fn a_rejected_request_costs_nothing_and_succeeds_after_its_delay() {
-        let (buckets, now) = (Buckets::default(), Instant::now());
-        let (key, game) = (Subject::new(Kind::Key, "k"), Subject::new(Kind::Game, "g"));
+        let buckets = Buckets::default();
+        let now = Instant::now();
+        let key = Subject::new(Kind::Key, "k");
+        let game = Subject::new(Kind::Game, "g");
         let both = || vec![(game.clone(), 20), (key.clone(), 10)];
         assert_eq!((0..100).filter(|_| buckets.take(both(), 1, now).is_ok()).count(), 10);
         assert_eq!((0..100).filter(|_| buckets.take(vec![(game.clone(), 20)], 1, now).is_ok()).count(), 10);

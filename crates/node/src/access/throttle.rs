@@ -13,7 +13,7 @@ use std::{
 
 use tokio::time::Instant;
 
-use crate::NodeError;
+use crate::{NodeError, TokenBucket};
 
 /// The failures that are allowed at once, and the time after which one more is allowed.
 const PER_USER: (u32, Duration) = (10, Duration::from_secs(6));
@@ -24,9 +24,9 @@ const ENTRIES_MAX: usize = 65_536;
 /// An address, and the hash of a user name or `None` for all users.
 type Key = (IpAddr, Option<u64>);
 
-/// For each key, the time at which its whole burst is available again.
+/// The remaining failed logins of each key.
 #[derive(Default)]
-pub(super) struct LoginFailures(Mutex<HashMap<Key, Instant>>);
+pub(super) struct LoginFailures(Mutex<HashMap<Key, TokenBucket>>);
 
 fn limits(ip: IpAddr, user: &str) -> [(Key, (u32, Duration)); 2] {
     // One IPv6 host usually controls a whole /64 network.
@@ -38,7 +38,7 @@ fn limits(ip: IpAddr, user: &str) -> [(Key, (u32, Duration)); 2] {
 }
 
 impl LoginFailures {
-    fn lock(&self) -> MutexGuard<'_, HashMap<Key, Instant>> {
+    fn lock(&self) -> MutexGuard<'_, HashMap<Key, TokenBucket>> {
         self.0.lock().expect("login failure lock poisoned")
     }
 
@@ -46,13 +46,13 @@ impl LoginFailures {
     pub(super) fn check(&self, ip: IpAddr, user: &str, now: Instant) -> Result<(), NodeError> {
         let entries = self.lock();
         let wait = |(key, (burst, interval)): (Key, (u32, Duration))| {
-            Some(entries.get(&key)?.saturating_duration_since(now).saturating_sub(interval * (burst - 1)))
+            entries.get(&key)?.delay_for(interval, interval * burst, now)
         };
         match limits(ip, user).into_iter().filter_map(wait).max() {
-            Some(retry_after) if !retry_after.is_zero() => {
+            Some(retry_after) => {
                 Err(NodeError::RateLimited { cause: "too many failed logins".to_owned(), retry_after })
             }
-            _ => Ok(()),
+            None => Ok(()),
         }
     }
 
@@ -60,13 +60,12 @@ impl LoginFailures {
     pub(super) fn record(&self, ip: IpAddr, user: &str, now: Instant) {
         let mut entries = self.lock();
         if entries.len() >= ENTRIES_MAX {
-            let mut times: Vec<Instant> = entries.values().copied().collect();
+            let mut times: Vec<Instant> = entries.values().map(TokenBucket::full_at).collect();
             let median = *times.select_nth_unstable(ENTRIES_MAX / 2).1;
-            entries.retain(|_, refilled| *refilled > median);
+            entries.retain(|_, bucket| bucket.full_at() > median);
         }
         for (key, (_, interval)) in limits(ip, user) {
-            let refilled = entries.entry(key).or_insert(now);
-            *refilled = now.max(*refilled) + interval;
+            entries.entry(key).or_insert(TokenBucket::full(now)).take(interval, now);
         }
     }
 }
@@ -77,8 +76,10 @@ mod tests {
 
     #[test]
     fn failures_block_only_their_address_and_only_for_a_while() {
-        let (failures, now) = (LoginFailures::default(), Instant::now());
-        let (ip, other) = (IpAddr::from([10, 0, 0, 1]), IpAddr::from([10, 0, 0, 2]));
+        let failures = LoginFailures::default();
+        let now = Instant::now();
+        let ip = IpAddr::from([10, 0, 0, 1]);
+        let other = IpAddr::from([10, 0, 0, 2]);
         let fail = |user: &str| {
             failures.check(ip, user, now).unwrap();
             failures.record(ip, user, now);
@@ -92,7 +93,8 @@ mod tests {
 
     #[test]
     fn the_table_is_bounded() {
-        let (failures, now) = (LoginFailures::default(), Instant::now());
+        let failures = LoginFailures::default();
+        let now = Instant::now();
         (0..ENTRIES_MAX as u32).for_each(|host| failures.record(IpAddr::from(host.to_be_bytes()), "ann", now));
         assert!(failures.lock().len() <= ENTRIES_MAX);
     }
