@@ -1,8 +1,8 @@
 //! Authentication, authorization, rate limits and the audit log, for all protocols.
 //!
 //! A protocol turns a client's credentials into a [`Principal`] ([`login`]), and calls [`Node::authorize`] or
-//! [`Node::admit_client`] before each operation. A principal holds only an identity: every check reads the current grants, so
-//! a revocation also affects open connections.
+//! [`Node::admit_client`] before each operation. A principal holds only an identity: every check reads the current
+//! grants, so a revocation also affects open connections.
 //!
 //! Checks read the local meta replica, which may lag. A request is permitted only if the replica was current at most
 //! [`REVOCATION_DELAY_MAX`] before the check, and denied only if it was current after the check began. So a new grant
@@ -170,7 +170,8 @@ impl Node {
         if principal.is_unrestricted() {
             return Ok(());
         }
-        let decided = self.checked(|meta| decide(meta, principal, permission), |decided| *decided == Some(true));
+        let decided =
+            self.check_on_fresh_meta(|meta| decide(meta, principal, permission), |decided| *decided == Some(true));
         match decided.await? {
             Some(true) => Ok(()),
             Some(false) => Err(NodeError::PermissionDenied(format!("{principal} needs {permission}"))),
@@ -200,7 +201,7 @@ impl Node {
     }
 
     /// Waits until `principal` no longer has `permission`, and returns the error that ends its stream or statement.
-    pub async fn revoked(&self, principal: &Principal, permission: Permission<'_>) -> NodeError {
+    pub async fn wait_until_revoked(&self, principal: &Principal, permission: Permission<'_>) -> NodeError {
         if principal.is_unrestricted() {
             return std::future::pending().await;
         }
@@ -218,7 +219,7 @@ impl Node {
     }
 
     /// Evaluates `check` on a meta state that is recent enough for its result: see the module documentation.
-    pub(crate) async fn checked<T>(
+    pub(crate) async fn check_on_fresh_meta<T>(
         &self,
         check: impl Fn(&MetaState) -> T,
         is_permitted: impl Fn(&T) -> bool,

@@ -64,7 +64,7 @@ fn log_failed(error: galoo_consensus::Error) -> Status {
 impl Node {
     /// Returns a meta state that has every change that was acknowledged before the call.
     pub async fn meta_for_backup(&self) -> Result<Arc<MetaState>, NodeError> {
-        self.barrier(ShardId(META_GROUP)).await?;
+        self.wait_for_barrier(ShardId(META_GROUP)).await?;
         Ok(self.meta())
     }
 
@@ -73,7 +73,7 @@ impl Node {
         self.require_version(ClusterVersion::V2, "backups")?;
         match self.propose_meta(Body::ChangeBackups(BackupChange { change: Some(change) })).await?.result {
             Some(meta_outcome::Result::Backup(outcome)) if outcome.refusal.is_empty() => Ok(outcome),
-            Some(meta_outcome::Result::Backup(outcome)) => Err(NodeError::Refused(outcome.refusal)),
+            Some(meta_outcome::Result::Backup(outcome)) => Err(NodeError::InvalidState(outcome.refusal)),
             _ => Err(NodeError::OutcomeUnknown { shard: ShardId(META_GROUP) }),
         }
     }
@@ -90,8 +90,14 @@ impl Node {
             Ok(Ok(_)) => ("kept in existing backups; every restore erases the player again", false),
             _ => ("not confirmed: a restore could bring the player back; repeat the erasure", true),
         };
-        let (place, clean) = ("backups".to_owned(), "when those backups expire or are deleted".to_owned());
-        Some(ErasedPlace { place, done: done.to_owned(), clean, incomplete, ..ErasedPlace::default() })
+        let clean = "when those backups expire or are deleted".to_owned();
+        Some(ErasedPlace {
+            place: "backups".to_owned(),
+            done: done.to_owned(),
+            clean,
+            incomplete,
+            ..ErasedPlace::default()
+        })
     }
 
     /// Returns the coordinator's latest report.
@@ -115,14 +121,15 @@ impl Node {
     }
 
     /// Lists this node's Raft groups, with the read indexes of those that it leads.
-    pub async fn survey_logs(self: &Arc<Self>, survey: Survey) -> Result<BackupPeerResponse, Status> {
+    pub async fn report_log_ends(self: &Arc<Self>, log_query: Survey) -> Result<BackupPeerResponse, Status> {
         let groups = self.driver.roles().borrow().iter().filter(|(_, role)| role.leads).map(|(id, _)| id.0).collect();
-        let request = ReadIndexesRequest { groups, pause: survey.pause, pause_timeout_ms: survey.pause_timeout_ms };
+        let request =
+            ReadIndexesRequest { groups, pause: log_query.pause, pause_timeout_ms: log_query.pause_timeout_ms };
         let indexes = self.own_read_indexes(request).await.indexes;
         let indexes: BTreeMap<_, _> = indexes.into_iter().map(|found| (found.group, found.index)).collect();
         let mut replicas = Vec::new();
         for (group, record) in self.log.groups().map_err(log_failed)? {
-            if !record.destroyed || survey.destroyed_from.is_some_and(|from| group.0 >= from) {
+            if !record.destroyed || log_query.destroyed_from.is_some_and(|from| group.0 >= from) {
                 let final_index = self.final_index(group, &record).map_err(log_failed)?;
                 let read_index = indexes.get(&group.0).copied();
                 replicas.push(Replica { group: group.0, read_index, final_index, destroyed: record.destroyed });
@@ -143,7 +150,7 @@ impl Node {
     pub async fn read_committed(self: &Arc<Self>, read: ReadLog) -> Result<Vec<Vec<u8>>, Status> {
         let (node, group, ReadLog { after, through, .. }) = (self.clone(), GroupId(read.group), read);
         let is_applied = self.lock_open().get(&ShardId(group.0)).is_some_and(|open| open.has_applied(group, through));
-        let known = match self.driver.role(group) {
+        let cached_commit = match self.driver.role(group) {
             _ if is_applied => through,
             Some(role) if role.leads => self.own_read_index(group).await.unwrap_or(0),
             _ => 0,
@@ -153,7 +160,7 @@ impl Node {
             let Some(record) = record else { return Ok(None) };
             // Beyond the index that this replica knows to be committed, its entries may be those of a deposed leader.
             let stored = node.log.hard_state(group)?.map_or(0, |state| state.commit);
-            let committed = node.final_index(group, &record)?.unwrap_or(0).max(stored).max(known);
+            let committed = node.final_index(group, &record)?.unwrap_or(0).max(stored).max(cached_commit);
             let last = node.log.bounds(group)?.map_or(0, |(_, last)| last).min(committed).min(through);
             if last <= after {
                 return Ok(Some(Vec::new()));
@@ -171,7 +178,7 @@ impl Node {
     /// applied index.
     pub async fn open_backup_snapshot(self: &Arc<Self>, group: GroupId) -> Result<(u64, u64), NodeError> {
         let shard = ShardId(group.0);
-        self.barrier(shard).await?;
+        self.wait_for_barrier(shard).await?;
         let store = self.store.clone();
         let export = move |machine: &mut Machine| {
             let export = (!machine.is_colocated()).then(|| machine.freeze(store.engine.as_ref(), &store.files));

@@ -182,17 +182,21 @@ impl Node {
         };
         if !is_confirmed {
             let reason = self.clock_problem().unwrap_or_else(|| "the other nodes have not confirmed it".to_owned());
-            return Err(NodeError::Refused(format!("cannot confirm the clock of {}: {reason}", self.identity.node())));
+            return Err(NodeError::InvalidState(format!(
+                "cannot confirm the clock of {}: {reason}",
+                self.identity.node()
+            )));
         }
         info!("the operator confirmed the system clock");
-        self.save_clock().await.map_err(NodeError::Refused)?;
+        self.save_clock().await.map_err(NodeError::Internal)?;
         Ok(self.cluster_time_ms())
     }
 
     /// Returns the response to another node's probe.
-    pub(crate) fn probed(&self) -> ProbeResponse {
+    pub(crate) fn respond_to_probe(&self) -> ProbeResponse {
         let (state, now) = self.clock.lock();
-        let (agreement, record) = (state.cluster.agreement(), state.cluster.record());
+        let agreement = state.cluster.agreement();
+        let record = state.cluster.record();
         ProbeResponse {
             version_max: ClusterVersion::NEWEST.number(),
             version: self.recorded_version().number(),
@@ -211,7 +215,8 @@ impl Node {
 
     /// Probes the other members once and updates cluster time.
     pub(crate) async fn check_clock(&self) {
-        let (meta, me) = (self.meta(), self.identity.node());
+        let meta = self.meta();
+        let me = self.identity.node();
         let members = meta.nodes().filter(|node| node.state() != NodeState::NodeRemoved).map(|node| NodeId(node.id));
         let others: Vec<_> = members.filter(|node| *node != me).collect();
         let probes = others.iter().filter_map(|node| self.transport.peer(*node)).map(|peer| async move {
@@ -256,7 +261,9 @@ impl Node {
 
     /// Checks the clock periodically, reports its state and keeps its record.
     pub(crate) async fn watch_clock(self: Arc<Self>) {
-        let (mut saved_at, mut reported, mut expiry_ms) = (None::<Instant>, None, None::<u64>);
+        let mut saved_at = None::<Instant>;
+        let mut reported = None;
+        let mut expiry_ms = None::<u64>;
         loop {
             self.check_clock().await;
             let (cluster, now) = {

@@ -141,7 +141,8 @@ pub(crate) fn open_files(
     config: &Config,
     identity: &Identity,
 ) -> anyhow::Result<(SegmentFiles, Option<Arc<ColdStorage>>)> {
-    let (dir, cache_dir) = (config.data_dir.join("segments"), config.data_dir.join(CACHE_DIR));
+    let dir = config.data_dir.join("segments");
+    let cache_dir = config.data_dir.join(CACHE_DIR);
     let files = SegmentFiles::new(&dir)?;
     let Some(cold) = &config.cold else {
         if let Some(location) = SegmentFiles::cold_location(&dir)? {

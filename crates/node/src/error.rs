@@ -41,9 +41,21 @@ pub enum NodeError {
     /// The game does not exist.
     #[error("game {0:?} does not exist")]
     UnknownGame(String),
-    /// The cluster's state does not allow the request. The message gives the reason.
+    /// The request cannot succeed as it is. Fix the request.
     #[error("{0}")]
-    Refused(String),
+    InvalidRequest(String),
+    /// An object without a variant of its own does not exist. Create it, or name another one.
+    #[error("{0}")]
+    ObjectMissing(String),
+    /// An object without a variant of its own already exists. Drop it, or use another name.
+    #[error("{0}")]
+    ObjectExists(String),
+    /// The cluster's state does not allow the request. Change that state first, as the message describes.
+    #[error("{0}")]
+    InvalidState(String),
+    /// An I/O operation failed, stored data is unreadable or an invariant is broken. The operator must investigate.
+    #[error("{0}")]
+    Internal(String),
     /// The game already exists.
     #[error("game {0:?} already exists")]
     GameExists(String),
@@ -180,7 +192,7 @@ pub enum ErrorKind {
     Aborted,
     /// The write may or may not have been committed. Retry only if it is idempotent.
     OutcomeUnknown,
-    /// Stored data is corrupt or unreadable.
+    /// Stored data is corrupt or unreadable, or the node failed internally. Alert an operator.
     DataLoss,
 }
 
@@ -204,7 +216,11 @@ impl NodeError {
             Self::GameExists(_) | Self::RollupExists(_) | Self::TableExists(_) | Self::UserExists(_) => {
                 ErrorKind::AlreadyExists
             }
-            Self::Refused(_) | Self::HasDependents { .. } | Self::NotLocal { .. } => ErrorKind::FailedPrecondition,
+            // Released clients expect `FAILED_PRECONDITION` for all four, although more specific codes exist.
+            Self::InvalidRequest(_) | Self::ObjectMissing(_) | Self::ObjectExists(_) | Self::InvalidState(_) => {
+                ErrorKind::FailedPrecondition
+            }
+            Self::HasDependents { .. } | Self::NotLocal { .. } => ErrorKind::FailedPrecondition,
             Self::ResourceExhausted(CapacityError::Disk(_)) => exhausted(DISK_RETRY_AFTER),
             Self::ResourceExhausted(CapacityError::Memtables(_) | CapacityError::Stalled(_)) => {
                 exhausted(ENGINE_RETRY_AFTER)
@@ -219,7 +235,8 @@ impl NodeError {
             Self::Storage(Storage::LeaderboardNotReady(_)) => ErrorKind::Unavailable,
             Self::Storage(Storage::PeriodNotRetained { .. }) => ErrorKind::OutOfRange,
             Self::Storage(Storage::SnapshotTooOld { .. }) => ErrorKind::Aborted,
-            Self::Storage(_) => ErrorKind::DataLoss,
+            // Not gRPC's `INTERNAL`, which clients treat as a broken connection and retry.
+            Self::Storage(_) | Self::Internal(_) => ErrorKind::DataLoss,
         }
     }
 
@@ -257,7 +274,29 @@ impl From<NodeError> for Status {
 /// Converts an unexpected outcome into an error, for commands that should never be rejected.
 pub(crate) fn unexpected(shard: ShardId, outcome: &Outcome) -> NodeError {
     match &outcome.result {
-        Some(outcome::Result::Rejected(rejection)) => NodeError::Refused(format!("{shard}: {}", rejection.detail)),
+        Some(outcome::Result::Rejected(rejection)) => NodeError::InvalidState(format!("{shard}: {}", rejection.detail)),
         _ => NodeError::OutcomeUnknown { shard },
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tonic::Code;
+
+    use super::*;
+
+    #[test]
+    fn only_an_internal_failure_is_reported_as_a_server_error() {
+        let message = || "the reason".to_owned();
+        for (error, code) in [
+            (NodeError::InvalidRequest(message()), Code::FailedPrecondition),
+            (NodeError::ObjectMissing(message()), Code::FailedPrecondition),
+            (NodeError::ObjectExists(message()), Code::FailedPrecondition),
+            (NodeError::InvalidState(message()), Code::FailedPrecondition),
+            (NodeError::Internal(message()), Code::DataLoss),
+        ] {
+            let status = Status::from(error);
+            assert_eq!((status.code(), status.message()), (code, "the reason"));
+        }
     }
 }

@@ -82,15 +82,15 @@ impl NodeHandle {
             warn!(former = %NodeId(node), reason, "local data was set aside; rejoining the cluster as a new node");
             config.join = addrs;
         }
-        let known = dir.identity()?;
-        let restored = restore::marker(&config.data_dir, known.as_ref())?;
+        let stored_identity = dir.identity()?;
+        let restored = restore::marker(&config.data_dir, stored_identity.as_ref())?;
         let engine: Arc<dyn Engine> = Arc::new(RocksEngine::open(&dir.join("data"), &config.engine_options())?);
         let node_handle = Self {
             config,
             dir,
             engine,
             instance: rand::random(),
-            identity: watch::channel(known).0,
+            identity: watch::channel(stored_identity).0,
             initiating: tokio::sync::Mutex::default(),
             joining: tokio::sync::Mutex::default(),
             node: OnceLock::new(),
@@ -134,7 +134,7 @@ impl NodeHandle {
     }
 
     /// Waits until the node belongs to a cluster whose bootstrap is complete.
-    pub async fn formed(&self) -> Identity {
+    pub async fn wait_for_bootstrap(&self) -> Identity {
         let mut identity = self.identity.subscribe();
         loop {
             if let Some(identity) = identity.borrow_and_update().clone().filter(Identity::has_begun) {
@@ -151,7 +151,7 @@ impl NodeHandle {
     /// A node with peers needs their requests to start, so serve [`crate::transport::peer_service`] first. Stop the
     /// node when [`NodeHandle::fenced`] returns.
     pub async fn start_node(&self) -> anyhow::Result<Arc<Node>> {
-        let identity = self.joined().await?;
+        let identity = self.join_cluster().await?;
         if let Some(marker) = &self.restored {
             return Err(rejoin::after_restore(&self.config, &identity, marker).await.into());
         }
@@ -162,7 +162,7 @@ impl NodeHandle {
     }
 
     /// Registers the starting node, so that peer requests reach it. Panics if called twice.
-    pub fn enter(&self, node: Arc<Node>) {
+    pub fn register_node(&self, node: Arc<Node>) {
         let entered = self.node.set(node).is_ok();
         assert!(entered, "a node is registered with its handle only once");
         self.entered.send_replace(true);
@@ -172,14 +172,15 @@ impl NodeHandle {
     ///
     /// A peer only calls after bootstrap is complete. Its call therefore completes the bootstrap on this node, which
     /// matters if the coordinating node failed before it notified all members.
-    pub async fn entered(&self, caller: &Caller) -> Result<(), Status> {
+    pub async fn wait_for_registration(&self, caller: &Caller) -> Result<(), Status> {
         if let Some(identity) = self.identity().filter(|identity| !identity.has_begun())
             && (caller.cluster_id.as_str(), caller.to) == (&identity.cluster_id, identity.node().0)
         {
             self.begin().await.map_err(|error| Status::internal(error.to_string()))?;
         }
         if self.begun().is_some() && self.restored.is_none() {
-            let (mut entered, mut stopping) = (self.entered.subscribe(), self.stopping());
+            let mut entered = self.entered.subscribe();
+            let mut stopping = self.stopping();
             tokio::select! {
                 _ = tokio::time::timeout(ENTER_WAIT, entered.wait_for(|entered| *entered)) => {}
                 _ = stopping.wait_for(|stopping| *stopping) => {}
@@ -216,7 +217,7 @@ impl NodeHandle {
     }
 
     /// Verifies that `caller` is a member of this cluster. Returns the node and the caller's id.
-    pub fn checked(&self, caller: &Caller) -> Result<(&Arc<Node>, NodeId), Status> {
+    pub fn verify_caller(&self, caller: &Caller) -> Result<(&Arc<Node>, NodeId), Status> {
         let node = self.starting_node()?;
         let from = node.transport().check(caller).inspect_err(|status| {
             warn!(reason = status.message(), "rejected a peer request");
@@ -240,8 +241,9 @@ impl NodeHandle {
     }
 
     /// Returns the response to an `Identify` request.
-    pub fn who(&self) -> IdentifyResponse {
-        let (instance, version_max) = (self.instance, ClusterVersion::NEWEST.number());
+    pub fn identify_response(&self) -> IdentifyResponse {
+        let instance = self.instance;
+        let version_max = ClusterVersion::NEWEST.number();
         match self.identity() {
             Some(identity) => IdentifyResponse {
                 instance,

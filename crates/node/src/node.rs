@@ -54,7 +54,7 @@ use crate::{
         disk::{Disk, DiskFull},
         memory::Memtables,
     },
-    service::{activity::Activity, admission::Admission, snapshot_reads::PauseTurns, status, write_pause::Pauses},
+    service::{activity::Activity, admission::Admission, snapshot_reads::PauseSchedules, status, write_pause::Pauses},
     transport::Transport,
 };
 
@@ -92,7 +92,7 @@ pub struct Node {
     pub(crate) router: watch::Sender<Arc<Router>>,
     pub(crate) store: Arc<Store>,
     /// The next keyspace id that this process has never used.
-    pub(crate) next_place: AtomicU64,
+    pub(crate) next_keyspace: AtomicU64,
     /// The cache of data read from shards on other nodes.
     pub(crate) remote_cache: RemoteCache,
     /// The read snapshots that this node holds for other nodes.
@@ -109,13 +109,13 @@ pub struct Node {
     /// The groups whose writes this node defers for snapshot reads.
     pub(crate) pauses: Pauses,
     /// Spaces out the write pauses that this node requests.
-    pub(crate) pause_turns: PauseTurns,
+    pub(crate) pause_schedules: PauseSchedules,
     /// Queues this node's transactions by player.
     pub(crate) latches: crate::service::latches::Latches,
     /// Admission control for uncommitted commands.
     pub(crate) admission: Admission,
     /// The permit for a full scan, which verifies a rollup or counts properties. Only one runs at a time.
-    pub(crate) surveying: Arc<Semaphore>,
+    pub(crate) full_scan_permits: Arc<Semaphore>,
     /// The latest verification result of each rollup and tier.
     pub(crate) verified: Mutex<HashMap<(RollupId, usize), Verified>>,
     /// Cached storage statistics of each shard, for status requests.
@@ -149,7 +149,8 @@ impl Node {
         identity: Identity,
         found: Vec<(NodeId, String)>,
     ) -> anyhow::Result<Arc<Self>> {
-        let (config, engine) = (node_handle.config().clone(), node_handle.engine().clone());
+        let config = node_handle.config().clone();
+        let engine = node_handle.engine().clone();
         let disk = Disk::new(&config.data_dir, config.disk_reserve_bytes);
         let memtables = Memtables::new(engine.clone(), config.memory.memtables);
         let log = Arc::new(SharedLog::open(&node_handle.dir().join("log"), config.log_bytes)?);
@@ -158,12 +159,13 @@ impl Node {
         let files = Arc::new(files.with_pages(segment_pages).with_readers(segment_readers));
         node_handle.dir().sync()?;
         let records = log.groups()?;
-        let place = |(_, record): &(GroupId, GroupRecord)| record.keyspace;
+        let keyspace_of = |(_, record): &(GroupId, GroupRecord)| record.keyspace;
         // Child shards of splits use a separate range of keyspace ids.
-        let numbered = records.iter().map(place).filter(|place| *place < keyspace_of_child(ShardId(0)).0);
-        let next_place = AtomicU64::new(numbered.max().unwrap_or(META_KEYSPACE.0) + KEYSPACES_PER_GROUP);
-        let meta_place = records.iter().find(|(group, _)| *group == GroupId(META_GROUP)).map(place);
-        let meta_keyspace = meta_place.map_or(META_KEYSPACE, Keyspace);
+        let numbered =
+            records.iter().map(keyspace_of).filter(|keyspace_of| *keyspace_of < keyspace_of_child(ShardId(0)).0);
+        let next_keyspace = AtomicU64::new(numbered.max().unwrap_or(META_KEYSPACE.0) + KEYSPACES_PER_GROUP);
+        let stored_meta_keyspace = records.iter().find(|(group, _)| *group == GroupId(META_GROUP)).map(keyspace_of);
+        let meta_keyspace = stored_meta_keyspace.map_or(META_KEYSPACE, Keyspace);
         // Open the meta state and remove orphans in parallel, because both take longer with more shards.
         let of_meta = engine.clone();
         let opening = tokio::task::spawn_blocking(move || MetaMachine::open(of_meta, meta_keyspace));
@@ -188,7 +190,7 @@ impl Node {
             changes: Arc::default(),
             entries: AtomicU64::new(0),
             applies: Notify::new(),
-            frozen: SnapshotRegistry::default(),
+            snapshots: SnapshotRegistry::default(),
             moves,
             colocated_shards: Mutex::default(),
         };
@@ -226,7 +228,7 @@ impl Node {
             backup: Default::default(),
             router: watch::Sender::default(),
             store,
-            next_place,
+            next_keyspace,
             remote_cache,
             served: ServedSnapshots::default(),
             rollup_cache,
@@ -235,10 +237,10 @@ impl Node {
             clock,
             recorded_version,
             pauses: Pauses::default(),
-            pause_turns: PauseTurns::default(),
+            pause_schedules: PauseSchedules::default(),
             latches: Default::default(),
             admission: Admission::new(WAITING_BYTES_MAX),
-            surveying: Arc::new(Semaphore::new(1)),
+            full_scan_permits: Arc::new(Semaphore::new(1)),
             verified: Mutex::default(),
             stored: Mutex::default(),
             split_ready: Mutex::default(),
@@ -254,11 +256,11 @@ impl Node {
         tokio::spawn(node.clone().watch_clock());
         tokio::spawn(node.clone().record_versions());
         node.reconcile(false).await?;
-        node_handle.enter(node.clone());
+        node_handle.register_node(node.clone());
         tokio::spawn(node.clone().watch_for_removal());
         // Catch up with the meta group, so that all games are available when the node reports ready. Without a quorum
         // the node starts anyway, so that nodes can be started one at a time.
-        match tokio::time::timeout(START_WAIT, node.barrier(ShardId(META_GROUP))).await {
+        match tokio::time::timeout(START_WAIT, node.wait_for_barrier(ShardId(META_GROUP))).await {
             Ok(done) => {
                 done?;
                 node.reconcile(true).await?;
@@ -272,7 +274,7 @@ impl Node {
         tokio::spawn(node.clone().reconcile_splits());
         tokio::spawn(node.clone().reconcile_merges());
         tokio::spawn(node.clone().split_grown());
-        tokio::spawn(node.clone().announce());
+        tokio::spawn(node.clone().announce_address());
         tokio::spawn(node.clone().watch_disk());
         tokio::spawn(node.clone().yield_leaderships_on_low_disk());
         tokio::spawn(node.clone().expire_activity());
@@ -293,9 +295,9 @@ impl Node {
 
     /// Records that the engine is corrupt. Only the first report is kept.
     pub fn report_engine_corruption(&self, failure: &dyn std::fmt::Display) {
-        self.engine_corruption.send_if_modified(|known| {
-            let is_new = known.is_none();
-            known.get_or_insert_with(|| failure.to_string());
+        self.engine_corruption.send_if_modified(|current| {
+            let is_new = current.is_none();
+            current.get_or_insert_with(|| failure.to_string());
             is_new
         });
     }
@@ -324,18 +326,18 @@ impl Node {
     ///
     /// Returns `T::default()` without running it if the shard has left `keyspace`, for example after a snapshot
     /// install.
-    pub async fn commit<T: Default + Send + 'static>(
+    pub async fn commit_to_shard<T: Default + Send + 'static>(
         &self,
         shard: ShardId,
         keyspace: Keyspace,
         commit: impl FnOnce() -> galoo_storage::Result<T> + Send + 'static,
     ) -> galoo_storage::Result<T> {
-        let in_place = move |machine: &mut Machine| match machine {
+        let if_in_keyspace = move |machine: &mut Machine| match machine {
             Machine::Shard(shard) if shard.keyspace() == keyspace => commit(),
             _ => Ok(T::default()),
         };
-        let committed = self.driver.with_machine(GroupId(shard.0), in_place).await;
-        self.store.changes.tell(shard);
+        let committed = self.driver.with_machine(GroupId(shard.0), if_in_keyspace).await;
+        self.store.changes.notify_major_change(shard);
         committed.unwrap_or_else(|| Ok(T::default()))
     }
 
@@ -407,7 +409,7 @@ impl Node {
     /// Catches up with the meta group, then waits until the router has the game.
     async fn unknown_game(&self, name: &str) -> Result<Arc<Game>, NodeError> {
         let unknown = || NodeError::UnknownGame(name.to_owned());
-        self.barrier(ShardId(META_GROUP)).await?;
+        self.wait_for_barrier(ShardId(META_GROUP)).await?;
         if self.meta.borrow().game(name).is_none() {
             return Err(unknown());
         }
@@ -420,7 +422,7 @@ impl Node {
         let mut last_release = Instant::now();
         loop {
             tokio::time::sleep(disk::POLL_INTERVAL).await;
-            self.disk.ask();
+            self.disk.refresh();
             // Clear the cache periodically, because this node is not notified of erasures on other nodes.
             if self.disk.check_capacity().is_err() || last_release.elapsed() >= self.config.read_age_max {
                 self.remote_cache.clear();
@@ -464,8 +466,8 @@ impl Node {
     }
 
     /// Reserves [`KEYSPACES_PER_GROUP`] unused keyspace ids and returns the first.
-    pub(crate) fn next_place(&self) -> u64 {
-        self.next_place.fetch_add(KEYSPACES_PER_GROUP, Ordering::Relaxed)
+    pub(crate) fn reserve_keyspaces(&self) -> u64 {
+        self.next_keyspace.fetch_add(KEYSPACES_PER_GROUP, Ordering::Relaxed)
     }
 
     /// Returns the Raft group of a shard.
@@ -483,17 +485,17 @@ impl Node {
     }
 
     /// Creates a worker's schedule over this node's shards, with `every` as the minimum interval between visits.
-    pub fn rounds(&self, every: Duration) -> ShardScheduler {
+    pub fn new_scheduler(&self, every: Duration) -> ShardScheduler {
         ShardScheduler::new(self.store.changes.clone(), every)
     }
 
-    /// Returns the open shards that are due in `rounds`.
-    pub fn due(&self, rounds: &mut ShardScheduler) -> Vec<(ShardId, Keyspace)> {
+    /// Returns the open shards that are due in `scheduler`.
+    pub fn take_due_shards(&self, scheduler: &mut ShardScheduler) -> Vec<(ShardId, Keyspace)> {
         let mut due = Vec::new();
-        for shard in rounds.take_due(Instant::now()) {
+        for shard in scheduler.take_due(Instant::now()) {
             match self.keyspace(shard) {
                 Some(keyspace) => due.push((shard, keyspace)),
-                None => rounds.forget(shard),
+                None => scheduler.forget(shard),
             }
         }
         due
@@ -505,7 +507,7 @@ impl Node {
     }
 
     /// Waits until the next log entry is applied.
-    pub async fn applies(&self) {
+    pub async fn wait_for_next_apply(&self) {
         self.store.applies.notified().await;
     }
 

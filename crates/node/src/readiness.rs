@@ -35,7 +35,7 @@ impl NodeHandle {
             }
         };
         // A linearizable read proves that the meta group has a quorum and that this node's copy of it is current.
-        let barrier = tokio::time::timeout(QUORUM_WAIT, node.barrier(ShardId(META_GROUP))).await;
+        let barrier = tokio::time::timeout(QUORUM_WAIT, node.wait_for_barrier(ShardId(META_GROUP))).await;
         let has_quorum = matches!(barrier, Ok(Ok(_)));
         let me = node.identity().node();
         let is_removed = node.is_removed()

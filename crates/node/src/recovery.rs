@@ -129,7 +129,8 @@ impl Recovery {
             let identity =
                 identity.with_context(|| format!("{} is not the data directory of a node", dir.display()))?;
             for (_, other) in &locked {
-                let (found, expected) = (&identity.cluster_id, &other.cluster_id);
+                let found = &identity.cluster_id;
+                let expected = &other.cluster_id;
                 ensure!(found == expected, "{} belongs to cluster {found}, not {expected}", dir.display());
                 ensure!(identity.node() != other.node(), "{} is given twice", identity.node());
             }
@@ -138,7 +139,8 @@ impl Recovery {
         let cluster_id = locked.first().context("no data directory was given")?.1.cluster_id.clone();
         let out = open_empty(out)?;
         let work = WorkDir(out.join(WORK_DIR));
-        let (mut survivors, mut transactions) = (Vec::new(), torn::Transactions::default());
+        let mut survivors = Vec::new();
+        let mut transactions = torn::Transactions::default();
         for (dir, identity) in &locked {
             let copy = work.0.join(identity.node().to_string());
             let survivor = Survivor::replay(dir, copy, identity.clone());
@@ -150,20 +152,23 @@ impl Recovery {
         for (index, survivor) in survivors.iter().enumerate() {
             replicas.extend(survivor.groups.iter().map(|group| Replica { survivor: index, group: group.clone() }));
         }
-        let (mut chosen, mut gaps, mut shards) = (Vec::new(), Vec::new(), Vec::new());
+        let mut chosen = Vec::new();
+        let mut gaps = Vec::new();
+        let mut shards = Vec::new();
         for game in meta.games() {
-            let (of_game, missing) = choice::choose(replicas.extract_if(.., |one| one.group.game == game.id).collect());
+            let (of_game, missing) =
+                choice::choose(replicas.extract_if(.., |replica| replica.group.game == game.id).collect());
             let report = |range, source| ShardReport { game: game.name.clone(), range, source };
             for Replica { survivor, group } in &of_game {
                 let node = survivors[*survivor].identity.node();
-                shards.extend(group.shards.iter().map(|one| report(one.range, Some((one.id, node, one.hlc)))));
+                shards.extend(group.shards.iter().map(|shard| report(shard.range, Some((shard.id, node, shard.hlc)))));
                 transactions.read(&survivors[*survivor].log, group, &game.name)?;
             }
             shards.extend(missing.iter().map(|range| report(*range, None)));
             gaps.extend(missing.into_iter().map(|range| (game.id, range)));
             chosen.extend(of_game);
         }
-        shards.sort_by(|one, other| (&one.game, one.range.start).cmp(&(&other.game, other.range.start)));
+        shards.sort_by(|left, right| (&left.game, left.range.start).cmp(&(&right.game, right.range.start)));
         let unknown = replicas.iter().flat_map(|replica| &replica.group.shards).map(|shard| shard.id);
         let nodes: Vec<NodeId> = survivors.iter().map(|survivor| survivor.identity.node()).collect();
         let report = Report {
@@ -184,13 +189,15 @@ impl Recovery {
 
     /// Writes the new data directory, and returns the new cluster id.
     pub fn finish(self) -> Result<String> {
-        let (base, newest) = (&self.survivors[0], &self.survivors[self.newest]);
+        let base = &self.survivors[0];
+        let newest = &self.survivors[self.newest];
         let numbered = base.log.groups()?.into_iter().map(|(_, record)| record.keyspace);
         // An unfinished snapshot has no record.
         let stored = keyspaces(base.engine.as_ref())?.into_iter().chain(base.files.keyspaces()?);
         let numbered = numbered.chain(stored.map(|keyspace| keyspace.0));
         let mut last = numbered.filter(|keyspace| *keyspace < keyspace_of_child(ShardId(0)).0).max().unwrap_or(0);
-        let (mut writes, mut shards) = (Vec::new(), Vec::new());
+        let mut writes = Vec::new();
+        let mut shards = Vec::new();
         for Replica { survivor, group } in &self.chosen {
             let mut keyspace = group.keyspace;
             if *survivor != 0 {
@@ -201,7 +208,7 @@ impl Recovery {
             // The records of split children name the old nodes, and a node discards a child that does not name it.
             let mut batch = WriteBatch::default();
             let colocated = read_colocated(base.engine.as_ref(), keyspace)?.into_iter().map(|shard| shard.keyspace);
-            colocated.chain([keyspace]).for_each(|one| batch.delete_range(Family::Meta, key::children(one)));
+            colocated.chain([keyspace]).for_each(|member| batch.delete_range(Family::Meta, key::children(member)));
             base.engine.write(batch)?;
             // As for the child of a split, the new log starts after the state's index.
             let record = GroupRecord {
@@ -223,15 +230,16 @@ impl Recovery {
         }
         let seen = self.survivors.iter().flat_map(|survivor| &survivor.groups).flat_map(|group| &group.shards);
         let last_shard = seen.map(|shard| shard.id).fold(galoo_cluster::FIRST_SHARD, ShardId::max);
-        // A node allocates keyspaces above those in its log, and a merged shard's keyspace is in no group's record. So a
-        // tombstone reserves all that are in use, under an id that the new cluster skips.
+        // A node allocates keyspaces above those in its log, and a merged shard's keyspace is in no group's record. So
+        // a tombstone reserves all that are in use, under an id that the new cluster skips.
         let reservation = GroupRecord { keyspace: last, destroyed: true, ..GroupRecord::default() };
         writes.push((GroupId(last_shard.0 + 1), GroupWrite { record: Some(reservation), ..GroupWrite::default() }));
         let records = MetaState::recovered(newest.meta_records.clone(), NodeId(NODE), shards, &self.gaps, last_shard)?;
         // The node deletes the keyspaces that were not chosen when it starts.
         destroy_keyspace(&base.engine, META_KEYSPACE)?;
         MetaMachine::form(base.engine.as_ref(), records)?;
-        let (built, version) = (base.dir.clone(), newest.meta.cluster_version());
+        let built = base.dir.clone();
+        let version = newest.meta.cluster_version();
         let Self { survivors, work, out, .. } = self;
         drop(survivors);
 

@@ -54,9 +54,9 @@ const PAGE_BYTES: Range<u32> = 16 << 10..1 << 20;
 /// The read snapshots that this node holds for other nodes.
 pub struct ServedSnapshots {
     /// The node epoch: a random number that distinguishes this process from earlier ones.
-    life: u64,
+    epoch: u64,
     /// The snapshots by id.
-    cuts: Mutex<HashMap<u64, ServedSnapshot>>,
+    snapshots: Mutex<HashMap<u64, ServedSnapshot>>,
 }
 
 #[derive(Clone)]
@@ -68,17 +68,17 @@ struct ServedSnapshot {
 
 impl Default for ServedSnapshots {
     fn default() -> Self {
-        Self { life: rand::random(), cuts: Mutex::default() }
+        Self { epoch: rand::random(), snapshots: Mutex::default() }
     }
 }
 
 impl ServedSnapshots {
     fn lock(&self) -> MutexGuard<'_, HashMap<u64, ServedSnapshot>> {
-        self.cuts.lock().expect("served snapshots lock poisoned")
+        self.snapshots.lock().expect("served snapshots lock poisoned")
     }
 
     /// Registers a snapshot and returns its id, or `None` if the limit is reached.
-    fn keep(&self, snapshot: ServedSnapshot) -> Option<u64> {
+    fn insert(&self, snapshot: ServedSnapshot) -> Option<u64> {
         let mut served = self.lock();
         // Drop expired snapshots. A slow reader gets an error, and a reader that failed never closes its snapshot.
         served.retain(|_, snapshot| snapshot.reader.pin().is_ok());
@@ -86,24 +86,27 @@ impl ServedSnapshots {
             return None;
         }
         // Ids are random, so that they are not confused with those of an earlier process.
-        let cut = rand::random();
-        served.insert(cut, snapshot);
-        Some(cut)
+        let snapshot_id = rand::random();
+        served.insert(snapshot_id, snapshot);
+        Some(snapshot_id)
     }
 
-    fn get(&self, cut: u64) -> Result<ServedSnapshot, Status> {
-        self.lock().get(&cut).cloned().ok_or_else(|| Status::not_found("the read snapshot is no longer available"))
+    fn get(&self, snapshot_id: u64) -> Result<ServedSnapshot, Status> {
+        self.lock()
+            .get(&snapshot_id)
+            .cloned()
+            .ok_or_else(|| Status::not_found("the read snapshot is no longer available"))
     }
 
     /// Releases a snapshot.
-    pub fn close(&self, cut: u64) {
-        self.lock().remove(&cut);
+    pub fn close(&self, snapshot_id: u64) {
+        self.lock().remove(&snapshot_id);
     }
 }
 
 fn family(number: u32) -> Result<Family, Status> {
-    let known = u8::try_from(number).ok().and_then(Family::numbered);
-    known.ok_or_else(|| Status::invalid_argument(format!("unknown column family {number}")))
+    let family = u8::try_from(number).ok().and_then(Family::numbered);
+    family.ok_or_else(|| Status::invalid_argument(format!("unknown column family {number}")))
 }
 
 fn failed(failure: Error) -> Status {
@@ -121,7 +124,8 @@ impl Node {
     pub async fn serve_snapshot(&self, shards: &[ShardId]) -> Result<OpenCutResponse, NodeError> {
         let (snapshot, ShardViews { views, positions }) = self.local_views(shards, &BTreeMap::new()).await?;
         let keyspaces: Vec<_> = views.iter().map(View::keyspace).collect();
-        let (mut meta, mut bytes) = (Vec::new(), 0);
+        let mut meta = Vec::new();
+        let mut bytes = 0;
         for range in keyspaces.iter().map(|keyspace| keyspace_range(*keyspace)) {
             let mut rows = snapshot.rows(Family::Meta, &range.start..&range.end, Direction::Forward)?;
             while let Some((key, value)) = rows.next()?.filter(|_| bytes <= META_BYTES_MAX) {
@@ -133,31 +137,38 @@ impl Node {
             meta.clear();
         }
         let full = || {
-            NodeError::Refused(format!(
+            NodeError::InvalidState(format!(
                 "too many read snapshots are open for other nodes; the limit is {SERVED_SNAPSHOTS_MAX}"
             ))
         };
-        let cut = self.served.keep(ServedSnapshot { reader: snapshot, now: self.now() }).ok_or_else(full)?;
+        let snapshot_id = self.served.insert(ServedSnapshot { reader: snapshot, now: self.now() }).ok_or_else(full)?;
         let keyspaces = keyspaces.iter().map(|keyspace| keyspace.0).collect();
         let positions = positions.into_iter().map(|(group, index)| GroupIndex { group: group.0, index }).collect();
-        Ok(OpenCutResponse { cut, keyspaces, meta, life: self.served.life, positions, scans_metrics: true })
+        Ok(OpenCutResponse {
+            cut: snapshot_id,
+            keyspaces,
+            meta,
+            life: self.served.epoch,
+            positions,
+            scans_metrics: true,
+        })
     }
 
     /// Returns views of the shards at `keyspaces` in a served snapshot.
-    pub fn served_views(&self, cut: u64, keyspaces: &[Keyspace]) -> Result<Vec<View>, Error> {
-        keyspaces.iter().map(|keyspace| self.served_view(cut, *keyspace)).collect()
+    pub fn served_views(&self, snapshot_id: u64, keyspaces: &[Keyspace]) -> Result<Vec<View>, Error> {
+        keyspaces.iter().map(|keyspace| self.served_view(snapshot_id, *keyspace)).collect()
     }
 
-    fn served_view(&self, cut: u64, keyspace: Keyspace) -> Result<View, Error> {
+    fn served_view(&self, snapshot_id: u64, keyspace: Keyspace) -> Result<View, Error> {
         let gone = || Error::Remote("the read snapshot is no longer available".to_owned());
-        let ServedSnapshot { reader, now } = self.served.get(cut).map_err(|_| gone())?;
-        Ok(self.as_now(View::open(reader, keyspace, self.files.clone())?.ok_or_else(gone)?).at(now))
+        let ServedSnapshot { reader, now } = self.served.get(snapshot_id).map_err(|_| gone())?;
+        Ok(self.attach_indexes_and_time(View::open(reader, keyspace, self.files.clone())?.ok_or_else(gone)?).at(now))
     }
 
     /// Folds a range of events of a served snapshot into rollup cells.
     pub fn fold_served(&self, request: &FoldEventsRequest) -> Result<FoldEventsResponse, Status> {
-        let FoldEventsRequest { cut, keyspace, rollup, first_seq, last_seq } = *request;
-        let view = self.served_view(cut, Keyspace(keyspace)).map_err(failed)?;
+        let FoldEventsRequest { cut: snapshot_id, keyspace, rollup, first_seq, last_seq } = *request;
+        let view = self.served_view(snapshot_id, Keyspace(keyspace)).map_err(failed)?;
         let folded = fold_for_peer(&view, RollupId(rollup), first_seq..=last_seq).map_err(failed)?;
         Ok(FoldEventsResponse { folded })
     }
@@ -172,9 +183,12 @@ impl Node {
     /// Returns the next page of a key range in a served snapshot.
     pub fn scan_served(&self, request: &ScanRowsRequest) -> Result<ScanRowsResponse, Status> {
         let direction = if request.backward { Direction::Backward } else { Direction::Forward };
-        let (snapshot, family) = (self.served.get(request.cut)?.reader, family(request.family)?);
+        let snapshot = self.served.get(request.cut)?.reader;
+        let family = family(request.family)?;
         let rows = snapshot.rows(family, &request.start..&request.end, direction);
-        let (mut rows, mut sent, mut bytes) = (rows.map_err(failed)?, Vec::new(), 0);
+        let mut rows = rows.map_err(failed)?;
+        let mut sent = Vec::new();
+        let mut bytes = 0;
         while let Some((key, value)) = rows.next().map_err(failed)? {
             bytes += key.len() + value.len();
             sent.push(Row { key: key.to_vec(), value: Bytes::copy_from_slice(value) });
@@ -188,10 +202,12 @@ impl Node {
     /// Reads bytes of a segment file that the shard or any served snapshot still refers to.
     pub fn served_file(&self, request: &ReadSegmentRequest) -> Result<Bytes, Status> {
         let ReadSegmentRequest { keyspace, segment, offset, length } = *request;
-        let (keyspace, segment, length) = (Keyspace(keyspace), SegmentId(segment), length as usize);
+        let keyspace = Keyspace(keyspace);
+        let segment = SegmentId(segment);
+        let length = length as usize;
         // Try the current state first, because most requested segments are still live.
-        let cuts = || self.served.lock().values().map(|served| served.reader.clone()).collect::<Vec<_>>();
-        for snapshot in iter::once(self.engine.snapshot()).chain(iter::once_with(cuts).flatten()) {
+        let snapshots = || self.served.lock().values().map(|served| served.reader.clone()).collect::<Vec<_>>();
+        for snapshot in iter::once(self.engine.snapshot()).chain(iter::once_with(snapshots).flatten()) {
             match self.files.lend(snapshot.as_ref(), keyspace, segment, offset, length) {
                 Ok(None) | Err(Error::SnapshotTooOld { .. }) => {}
                 Ok(Some(bytes)) => return Ok(bytes),
@@ -212,16 +228,18 @@ impl Node {
     /// Returns linearizable views of remote shards, choosing nodes greedily so that few are involved.
     pub(crate) async fn remote_views(&self, shards: &[ShardId]) -> Result<ShardViews, NodeError> {
         let mut left: Vec<_> = shards.iter().map(|shard| (*shard, self.voters(GroupId(shard.0)))).collect();
-        let (mut views, mut failed) = (ShardViews::default(), HashSet::new());
+        let mut views = ShardViews::default();
+        let mut failed = HashSet::new();
         while let Some((shard, _)) = left.first() {
-            let mut held: BTreeMap<NodeId, Vec<ShardId>> = BTreeMap::new();
+            let mut assigned: BTreeMap<NodeId, Vec<ShardId>> = BTreeMap::new();
             for (shard, voters) in &left {
-                voters.iter().for_each(|node| held.entry(*node).or_default().push(*shard));
+                voters.iter().for_each(|node| assigned.entry(*node).or_default().push(*shard));
             }
-            held.retain(|node, _| !failed.contains(node));
-            let reached = held.into_iter().filter_map(|(node, held)| Some((self.transport.peer(node)?, held)));
-            let most = reached.filter(|(peer, _)| peer.is_connected()).max_by_key(|(_, held)| held.len());
-            let Some((peer, held)) = most else {
+            assigned.retain(|node, _| !failed.contains(node));
+            let reached =
+                assigned.into_iter().filter_map(|(node, assigned)| Some((self.transport.peer(node)?, assigned)));
+            let most = reached.filter(|(peer, _)| peer.is_connected()).max_by_key(|(_, assigned)| assigned.len());
+            let Some((peer, assigned)) = most else {
                 let reason = if failed.is_empty() {
                     UNREACHABLE
                 } else {
@@ -229,21 +247,25 @@ impl Node {
                 };
                 return Err(NodeError::Unavailable { shard: *shard, reason });
             };
-            match peer.open_cut(&held).await {
-                Ok(opened) if opened.keyspaces.len() == held.len() => {
-                    let (node, name, there) = (peer.id(), opened.cut, opened.keyspaces.clone());
+            match peer.open_snapshot(&assigned).await {
+                Ok(opened) if opened.keyspaces.len() == assigned.len() => {
+                    let node = peer.id();
+                    let snapshot_id = opened.cut;
+                    let there = opened.keyspaces.clone();
                     views.positions.extend(opened.positions.iter().map(|at| (GroupId(at.group), at.index)));
-                    let (cut, keyspaces) = self.remote_cache.open(&peer, opened, || Keyspace(self.next_place()));
-                    for (shard, (keyspace, there)) in held.into_iter().zip(keyspaces.into_iter().zip(there)) {
-                        let view = self.open_view(shard, keyspace, cut.clone(), self.remote_cache.files())?;
-                        let elsewhere = RemoteLocation { node, cut: name, keyspace: Keyspace(there) };
-                        views.views.push(view.of(elsewhere).folded_by(cut.clone()));
+                    let (remote_snapshot, keyspaces) =
+                        self.remote_cache.open(&peer, opened, || Keyspace(self.reserve_keyspaces()));
+                    for (shard, (keyspace, there)) in assigned.into_iter().zip(keyspaces.into_iter().zip(there)) {
+                        let view =
+                            self.open_view(shard, keyspace, remote_snapshot.clone(), self.remote_cache.files())?;
+                        let location = RemoteLocation { node, cut: snapshot_id, keyspace: Keyspace(there) };
+                        views.views.push(view.of(location).folded_by(remote_snapshot.clone()));
                     }
                     left.retain(|(_, voters)| !voters.contains(&peer.id()));
                 }
                 // The peer may have just lost one of the replicas. Try another node.
-                answer => {
-                    let why = answer.err().map(|status| status.message().to_owned());
+                response => {
+                    let why = response.err().map(|status| status.message().to_owned());
                     debug!(peer = %peer.id(), why, "failed to open a remote snapshot");
                     failed.insert(peer.id());
                 }

@@ -83,8 +83,8 @@ pub enum DriverError {
 }
 
 impl From<Rejection> for DriverError {
-    fn from(refused: Rejection) -> Self {
-        match refused {
+    fn from(rejection: Rejection) -> Self {
+        match rejection {
             Rejection::NotLeader { leader } => Self::NotLeader { leader },
             Rejection::NotReady => Self::NotReady("its leader has committed nothing in its term yet"),
             Rejection::Full => Self::NotReady("too many bytes are waiting to be committed"),
@@ -142,7 +142,7 @@ enum Input {
     },
     TruncateLog {
         group: GroupId,
-        place: u64,
+        keyspace: u64,
         persisted: u64,
         entries_min: u64,
     },
@@ -155,11 +155,11 @@ enum Input {
     SnapshotFetched {
         group: GroupId,
     },
-    /// A fetched snapshot is durable in keyspace `place` and can be installed.
+    /// A fetched snapshot is durable in keyspace `keyspace` and can be installed.
     Install {
         group: GroupId,
         index: u64,
-        place: u64,
+        keyspace: u64,
     },
     /// A snapshot fetch failed.
     Abandon {
@@ -194,11 +194,11 @@ enum Input {
         group: GroupId,
         from: Option<u64>,
     },
-    /// Replaces the group's state with the one in keyspace `place`.
+    /// Replaces the group's state with the one in keyspace `keyspace`.
     Relocate {
         group: GroupId,
         index: u64,
-        place: u64,
+        keyspace: u64,
         done: oneshot::Sender<RelocateOutcome>,
     },
     /// The apply thread has completed a `Relocate`, so the group can be reopened at `index`.
@@ -229,7 +229,7 @@ impl ApplyProgress {
         self.indexes.lock().expect("apply progress lock poisoned")
     }
 
-    fn tell(&self, group: GroupId, index: u64) {
+    fn record(&self, group: GroupId, index: u64) {
         self.lock().insert(group, index);
     }
 
@@ -276,25 +276,28 @@ impl Driver {
         let limits = Limits { lag_bytes_max: options.log_bytes / 2, ..Limits::default() };
         let raft = RaftLoop::new(node, log.clone(), timing)?.with_limits(limits);
         let leases = raft.leases().clone();
+
         let (inputs, received) = channel();
         let (roles_sender, roles) = watch::channel(Arc::default());
         let mut threads = Vec::new();
         let mut apply = Vec::new();
-        let (applied, failures) = (Arc::new(ApplyProgress::default()), Arc::new(Failures::default()));
-        for place in 0..options.apply_threads.max(1) {
+        let applied = Arc::new(ApplyProgress::default());
+        let failures = Arc::new(Failures::default());
+        for index in 0..options.apply_threads.max(1) {
             let (sender, received) = channel();
             let worker =
                 ApplyWorker::new(inputs.clone(), applied.clone(), failures.clone(), store.clone(), log.clone());
-            threads.push(spawn(format!("apply-{place}"), move || worker.run(received))?);
+            threads.push(spawn(format!("apply-{index}"), move || worker.run(received))?);
             apply.push(sender);
         }
+
         let (apply, writes): (Arc<[_]>, Arc<LogWriteLatency>) = (apply.into(), Arc::default());
         let raft_thread = RaftThread {
             raft,
             log,
             transport,
             store: store.clone(),
-            freezing: HashSet::new(),
+            creating_snapshot: HashSet::new(),
             applied,
             apply: apply.clone(),
             roles: roles_sender,
@@ -304,9 +307,10 @@ impl Driver {
             writes: writes.clone(),
             wrote_at: None,
             to_write: Vec::new(),
-            crowded: false,
+            last_write_was_batched: false,
         };
         threads.push(spawn("raft".to_owned(), move || raft_thread.run(received))?);
+
         let threads = Arc::new(std::sync::Mutex::new(threads));
         Ok(Self { inputs, apply, roles, leases, store, writes, failures, announced: Arc::default(), threads })
     }
@@ -351,9 +355,9 @@ impl Driver {
         group: GroupId,
         data: Vec<u8>,
     ) -> impl Future<Output = Result<ApplyOutcome, DriverError>> + use<> {
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         self.send(Input::Propose { group, data, reply });
-        async { answer.await.unwrap_or(Err(DriverError::OutcomeUnknown)) }
+        async { response.await.unwrap_or(Err(DriverError::OutcomeUnknown)) }
     }
 
     /// Returns the index that a linearizable read on any replica must see. Under a lease, this needs no round trip.
@@ -362,9 +366,9 @@ impl Driver {
             count_read(ReadAuthority::Lease);
             return Ok(index);
         }
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         self.send(Input::Read { group, reply });
-        answer.await.unwrap_or(Err(DriverError::NotReady("it stopped")))
+        response.await.unwrap_or(Err(DriverError::NotReady("it stopped")))
     }
 
     /// Tells the followers that `index` is committed, because one of them waits for it to serve a read.
@@ -377,18 +381,18 @@ impl Driver {
 
     /// Waits until the group has applied `index` on this node.
     pub async fn applied(&self, group: GroupId, index: u64) -> Result<(), DriverError> {
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         let _ = apply_thread(&self.apply, group).send(ApplyInput::Await { group, index, reply });
-        answer.await.unwrap_or(Err(DriverError::NotReady("it is not on this node")))
+        response.await.unwrap_or(Err(DriverError::NotReady("it is not on this node")))
     }
 
     /// Returns a watch of a local shard's last sequence number. It closes when the shard leaves this node.
     ///
     /// `group` is the shard's own id, even if the shard is co-located in another group.
     pub async fn follow(&self, group: GroupId) -> Result<watch::Receiver<Seq>, DriverError> {
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         let _ = apply_thread(&self.apply, self.store.group_of(group)).send(ApplyInput::Follow { group, reply });
-        answer.await.unwrap_or(Err(DriverError::NotReady("it is not on this node")))
+        response.await.unwrap_or(Err(DriverError::NotReady("it is not on this node")))
     }
 
     /// Queues a batch of Raft messages from another node. `permit` holds their share of the limit on incoming bytes.
@@ -397,15 +401,15 @@ impl Driver {
     }
 
     /// Returns the group's snapshot with this name, if it is still available, and resets its idle timeout.
-    pub fn pulled(&self, group: GroupId, name: &[u8]) -> Option<Arc<Export>> {
-        let export = self.store.frozen.get(group, name)?;
+    pub fn renew_snapshot(&self, group: GroupId, name: &[u8]) -> Option<Arc<Export>> {
+        let export = self.store.snapshots.get(group, name)?;
         self.send(Input::SnapshotFetched { group });
         Some(export)
     }
 
-    /// Installs a fetched snapshot, which must be durable in keyspace `place`.
-    pub fn install(&self, group: GroupId, index: u64, place: u64) {
-        self.send(Input::Install { group, index, place });
+    /// Installs a fetched snapshot, which must be durable in keyspace `keyspace`.
+    pub fn install(&self, group: GroupId, index: u64, keyspace: u64) {
+        self.send(Input::Install { group, index, keyspace });
     }
 
     /// Reports that a snapshot fetch failed.
@@ -416,9 +420,9 @@ impl Driver {
     /// Returns a group's members according to the local log, and whether they have
     /// [converged](RaftLoop::converged_members). Returns `None` if the group is not open.
     pub async fn members(&self, group: GroupId) -> Option<(Members, bool)> {
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         self.send(Input::Members { group, reply });
-        answer.await.ok()
+        response.await.ok()
     }
 
     /// Returns the replication progress of all groups, or `None` after shutdown.
@@ -429,7 +433,7 @@ impl Driver {
     }
 
     /// Sets the group's target members, if this node leads it in `term`; see [`RaftLoop::want`].
-    pub fn want(&self, group: GroupId, term: u64, members: Members) {
+    pub fn set_target_members(&self, group: GroupId, term: u64, members: Members) {
         self.send(Input::SetTargetMembers { group, term, members });
     }
 
@@ -456,23 +460,23 @@ impl Driver {
     }
 
     /// Retains the group's log entries after index `from`. `None` allows truncation again.
-    pub fn keep_from(&self, group: GroupId, from: Option<u64>) {
+    pub fn retain_log_from(&self, group: GroupId, from: Option<u64>) {
         self.send(Input::RetainLog { group, from });
     }
 
-    /// Replaces the group's state with the durable state in keyspace `place`, which has applied `index`.
-    pub async fn relocate(&self, group: GroupId, index: u64, place: u64) -> RelocateOutcome {
+    /// Replaces the group's state with the durable state in keyspace `keyspace`, which has applied `index`.
+    pub async fn relocate(&self, group: GroupId, index: u64, keyspace: u64) -> RelocateOutcome {
         let (done, relocated) = oneshot::channel();
-        self.send(Input::Relocate { group, index, place, done });
+        self.send(Input::Relocate { group, index, keyspace, done });
         relocated.await.unwrap_or(RelocateOutcome::Never("the node is stopping".to_owned()))
     }
 
     /// Truncates the group's Raft log up to `persisted`, the last durable index.
     ///
-    /// Does nothing if the group is no longer in keyspace `place`, or if fewer than `entries_min` entries would be
+    /// Does nothing if the group is no longer in keyspace `keyspace`, or if fewer than `entries_min` entries would be
     /// removed.
-    pub fn truncate_log(&self, group: GroupId, place: u64, persisted: u64, entries_min: u64) {
-        self.send(Input::TruncateLog { group, place, persisted, entries_min });
+    pub fn truncate_log(&self, group: GroupId, keyspace: u64, persisted: u64, entries_min: u64) {
+        self.send(Input::TruncateLog { group, keyspace, persisted, entries_min });
     }
 
     /// Runs `job` on the apply thread that owns a state machine, after the entries queued for it have been written.
@@ -484,12 +488,12 @@ impl Driver {
         group: GroupId,
         job: impl FnOnce(&mut Machine) -> T + Send + 'static,
     ) -> Option<T> {
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         let job: Job = Box::new(move |machine| {
             let _ = reply.send(job(machine));
         });
         let _ = apply_thread(&self.apply, self.store.group_of(group)).send(ApplyInput::Job { group, job });
-        answer.await.ok()
+        response.await.ok()
     }
 
     /// Returns the mean latency of recent log writes, or `None` if there were too few.
@@ -524,14 +528,13 @@ impl Driver {
 
     fn send(&self, input: Input) {
         // After shutdown the input and its reply channel are dropped, which the caller sees as an error.
-        // If the thread has stopped, dropping the input fails its reply channel.
         let _ = self.inputs.send(input);
     }
 }
 
 /// Logs the failure and aborts the process, without notifying clients or peers.
-fn end_process(what: &'static str, failure: &dyn std::fmt::Display) -> ! {
-    error!(%failure, "{what}; aborting, the node recovers when it is restarted");
+fn end_process(cause: &'static str, failure: &dyn std::fmt::Display) -> ! {
+    error!(%failure, "{cause}; aborting, the node recovers when it is restarted");
     std::process::abort()
 }
 
@@ -578,7 +581,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn groups_are_spread_over_the_threads_that_apply() {
+    fn groups_are_spread_evenly_over_apply_threads() {
         for (step, threads) in [(1, 2), (2, 2), (16, 2), (16, 3), (15, 4), (1, 8)] {
             let mut groups = BTreeMap::new();
             for group in 0..64 {
@@ -603,7 +606,7 @@ mod tests {
         let mut command = Command::new(env::current_exe().expect("this binary"));
         command.args(["--exact", "replication::tests::a_thread_that_panics_ends_the_process", "--nocapture"]);
         let Output { status, stderr, .. } = command.env(PANICS, "1").output().expect("runs");
-        let said = String::from_utf8_lossy(&stderr);
-        assert!(status.signal() == Some(SIGABRT) && said.contains("as it is meant"), "{status}: {said}");
+        let stderr_text = String::from_utf8_lossy(&stderr);
+        assert!(status.signal() == Some(SIGABRT) && stderr_text.contains("as it is meant"), "{status}: {stderr_text}");
     }
 }

@@ -52,7 +52,7 @@ fn rejection(outcome: &MetaOutcome) -> Option<Reason> {
 }
 
 fn discarded() -> NodeError {
-    NodeError::Refused("the restored data was discarded by another restore or by an operator".to_owned())
+    NodeError::ObjectMissing("the restored data was discarded by another restore or by an operator".to_owned())
 }
 
 impl Node {
@@ -95,7 +95,7 @@ impl Node {
         match rejection(&outcome) {
             None => Ok(true),
             Some(Reason::IdsTaken) => Ok(false),
-            Some(Reason::TooManyGames) => Err(NodeError::Refused("the cluster has too many games".to_owned())),
+            Some(Reason::TooManyGames) => Err(NodeError::InvalidState("the cluster has too many games".to_owned())),
             Some(_) => Err(refusal(&outcome)),
         }
     }
@@ -108,7 +108,7 @@ impl Node {
         game: GameId,
     ) -> Result<(), NodeError> {
         let failed = |name: &str, reason: Reason| {
-            NodeError::Refused(format!("cannot restore the table or view {name:?}: {}", reason.as_str_name()))
+            NodeError::InvalidState(format!("cannot restore the table or view {name:?}: {}", reason.as_str_name()))
         };
         for table in source.lookup_tables(game) {
             let change =
@@ -124,8 +124,8 @@ impl Node {
             left.values().find(|view| view.reads.iter().all(|read| !left.contains_key(read))).cloned()
         {
             left.remove(&view.name);
-            let (name, create) =
-                (view.name.clone(), CreateView { game: staged.to_owned(), view: Some(view), replace: true });
+            let name = view.name.clone();
+            let create = CreateView { game: staged.to_owned(), view: Some(view), replace: true };
             if let Some(reason) = rejection(&self.propose_idempotent(Body::CreateView(create)).await?) {
                 return Err(failed(&name, reason));
             }
@@ -140,7 +140,8 @@ impl Node {
         group: ShardId,
         export: Export,
     ) -> Result<(), NodeError> {
-        let (node, keyspace) = (self.clone(), Keyspace(self.next_place()));
+        let node = self.clone();
+        let keyspace = Keyspace(self.reserve_keyspaces());
         let fill = move || {
             let mut import = Import::new(node.engine.clone(), keyspace, Some(node.files.clone()))?;
             while let Some(cursor) = import.cursor() {
@@ -158,7 +159,7 @@ impl Node {
             let nodes = vec![self.identity.node().0];
             let record = record_of(&Child { shard: group, keyspace, index: RESTORED_INDEX, nodes });
             let opened = self.driver.open(GroupId(group.0), Some(record), machine).await;
-            opened.map_err(|failure| NodeError::Refused(format!("cannot open {group}: {failure}")))
+            opened.map_err(|failure| NodeError::Internal(format!("cannot open {group}: {failure}")))
         };
         let installed = installed.await;
         if installed.is_err() && self.log.record(GroupId(group.0)).is_ok_and(|record| record.is_none()) {
@@ -172,7 +173,9 @@ impl Node {
     pub async fn replicate_staged(self: &Arc<Self>, game: GameId) -> Result<(usize, usize), NodeError> {
         let meta = self.meta();
         let replicas = meta.game_with_id(game).ok_or_else(discarded)?.replicas as usize;
-        let (nodes, mut done, mut all) = (self.placement_candidates(), 0, 0);
+        let nodes = self.placement_candidates();
+        let mut done = 0;
+        let mut all = 0;
         for shard in meta.shards().filter(|shard| shard.game == game.0 && shard.group == 0) {
             all += 1;
             let is_placed = shard.voters.len() == replicas && (shard.generation > 0 || shard.parent != 0);
@@ -205,11 +208,12 @@ impl Node {
 
     /// Publishes staged games once each of their groups has a leader. Returns when this node routes to them.
     pub async fn publish_games(self: &Arc<Self>, publish: PublishGames) -> Result<(), NodeError> {
-        let (meta, games) = (self.meta(), publish.games.clone());
+        let meta = self.meta();
+        let games = publish.games.clone();
         for shard in meta.shards().filter(|shard| shard.group == 0 && games.iter().any(|game| game.id == shard.game)) {
             self.read_index(ShardId(shard.id)).await?;
         }
-        let refused = |reason: &str| Err(NodeError::Refused(format!("{reason} was created during the restore")));
+        let refused = |reason: &str| Err(NodeError::ObjectExists(format!("{reason} was created during the restore")));
         match rejection(&self.propose_idempotent(Body::PublishGames(publish)).await?) {
             None => {}
             Some(Reason::GameExists) => return refused("a game with the same name"),

@@ -80,7 +80,9 @@ pub(crate) struct CallerIdentity {
 
 impl CallerIdentity {
     fn caller(&self, to: NodeId) -> Caller {
-        let (cluster_id, addr, run_id) = (self.cluster_id.clone(), self.addr.clone(), self.lineage.run_id());
+        let cluster_id = self.cluster_id.clone();
+        let addr = self.addr.clone();
+        let run_id = self.lineage.run_id();
         Caller { cluster_id, from: self.node.0, to: to.0, addr, run_id, ..Caller::default() }
     }
 
@@ -111,7 +113,8 @@ pub fn caller(metadata: &MetadataMap) -> Result<Caller, Status> {
             "a peer request must have the metadata {CLUSTER}, {FROM} and {TO}"
         )));
     };
-    let (addr, run_id) = (text(ADDR).unwrap_or_default().to_owned(), number(RUN).unwrap_or(0));
+    let addr = text(ADDR).unwrap_or_default().to_owned();
+    let run_id = number(RUN).unwrap_or(0);
     Ok(Caller { cluster_id: cluster.to_owned(), from, to, addr, run_id, ..Caller::default() })
 }
 
@@ -162,7 +165,7 @@ impl Transport {
             }
             let mut peers = self.peers.write().expect("peer map lock poisoned");
             if let Some(peer) = peers.get(&node) {
-                peer.told(addr);
+                peer.set_registered_addr(addr);
             } else {
                 let (peer, task) = Peer::start(node, addr, self.stated.clone());
                 peers.insert(node, peer);
@@ -229,7 +232,8 @@ impl Transport {
     /// Returns `FAILED_PRECONDITION` if the caller is not a member of this cluster or addresses another node.
     pub fn check(&self, caller: &Caller) -> Result<NodeId, Status> {
         let Caller { cluster_id: cluster, from, to, addr, run_id, .. } = caller;
-        let (from, to) = (NodeId(*from), NodeId(*to));
+        let from = NodeId(*from);
+        let to = NodeId(*to);
         let CallerIdentity { cluster_id, node, .. } = &*self.stated;
         if cluster != cluster_id {
             let refused = format!("{from} belongs to cluster {cluster}; this is {node} of cluster {cluster_id}");
@@ -265,7 +269,9 @@ mod tests {
     #[tokio::test]
     async fn calls_of_another_cluster_or_for_another_node_are_refused() {
         let of = |cluster: &str, node| Transport::new(cluster.to_owned(), NodeId(node), format!("127.0.0.1:{node}"));
-        let (here, there, stranger) = (of("aa", 1), of("aa", 2), of("bb", 2));
+        let here = of("aa", 1);
+        let there = of("aa", 2);
+        let stranger = of("bb", 2);
         here.set_nodes([(NodeId(1), "127.0.0.1:1".to_owned()), (NodeId(2), "127.0.0.1:9".to_owned())]);
         let check = |from: &Transport, to| {
             let stated = caller(from.stated.request(NodeId(to), ()).metadata())?;

@@ -111,7 +111,8 @@ impl AuditEntry {
     }
 
     pub(super) fn failed_login(protocol: &str, ip: IpAddr, principal: String) -> Self {
-        let (protocol, address) = (protocol.to_owned(), ip.to_string());
+        let protocol = protocol.to_owned();
+        let address = ip.to_string();
         Self {
             principal,
             protocol,
@@ -205,7 +206,7 @@ impl Node {
     pub async fn copy_audit(self: &Arc<Self>, entries: &[AuditEntry]) -> Result<(), NodeError> {
         for batch in entries.chunks(BATCH_MAX) {
             if !self.store_audit(batch.iter().map(|entry| event(entry, entry.time_ms)).collect()).await? {
-                return Err(NodeError::Refused("the system game did not store the entries".to_owned()));
+                return Err(NodeError::Internal("the system game did not store the entries".to_owned()));
             }
         }
         Ok(())
@@ -265,7 +266,7 @@ impl AuditPages {
             views => views?,
         };
         let view = views.into_iter().find(|view| view.range().contains(Token::of(ROW)));
-        let view = view.ok_or_else(|| NodeError::Refused("no shard holds the audit log".to_owned()))?;
+        let view = view.ok_or_else(|| NodeError::Internal("no shard holds the audit log".to_owned()))?;
         let after = self.after;
         let read = move || {
             view.player_page(&EventFilter::player(ROW), &Column::event(None), Direction::Forward, after, BATCH_MAX)
@@ -276,7 +277,7 @@ impl AuditPages {
         for (seq, event) in page.events.into_iter().filter_map(|stored| Some((stored.seq, stored.event?))) {
             let entry = serde_json::from_str(&event.properties).ok().filter(|_| event.event_type == EVENT_TYPE);
             let entry =
-                entry.ok_or_else(|| NodeError::Refused("an audit entry has an unsupported format".to_owned()))?;
+                entry.ok_or_else(|| NodeError::Internal("an audit entry has an unsupported format".to_owned()))?;
             entries.push(AuditEntry { time_ms: event.event_time_ms, ..entry });
             self.after = Some((event.event_time_ms, Seq(seq)));
         }

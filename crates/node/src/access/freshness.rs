@@ -59,8 +59,10 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn callers_share_barriers_and_a_stalled_one_blocks_nobody() {
-        let (freshness, barriers, age_max) = (MetaFreshness::default(), Cell::new(0), Duration::from_secs(5));
+    async fn requests_share_barriers_and_a_stalled_barrier_blocks_no_later_request() {
+        let freshness = MetaFreshness::default();
+        let barriers = Cell::new(0);
+        let age_max = Duration::from_secs(5);
         // The first barrier fails.
         let barrier = || std::future::ready(barriers.replace(barriers.get() + 1) > 0);
         let callers = async {

@@ -27,13 +27,14 @@ impl Node {
     /// Adds or removes a grant, or sets a rate limit. Returns the subject's new record.
     pub async fn change_access(self: &Arc<Self>, request: ChangeAccessRequest) -> Result<AccessRecord, NodeError> {
         let subject = request.subject.clone().unwrap_or_default();
-        let refused = |reason: &str| Err(NodeError::Refused(reason.to_owned()));
+        let refused = |reason: &str| Err(NodeError::InvalidRequest(reason.to_owned()));
         match subject.kind() {
             Kind::Game => validate::game_name(&subject.name)?,
             Kind::Unspecified => return refused("the subject must be a user, an API key or a game"),
             // The message does not quote the name, which may be a key's secret that was passed by mistake.
             _ if subject.name.len() > USER_NAME_BYTES_MAX => {
-                let (bytes, bytes_max) = (subject.name.len(), USER_NAME_BYTES_MAX);
+                let bytes = subject.name.len();
+                let bytes_max = USER_NAME_BYTES_MAX;
                 return Err(Invalid::TooLong { field: "user name or key id", bytes, bytes_max }.into());
             }
             _ => {}
@@ -70,7 +71,10 @@ impl Node {
             Reason::UserUnknown => NodeError::UnknownUser(subject.name),
             Reason::ApiKeyUnknown => NodeError::UnknownApiKey(subject.name),
             Reason::GameUnknown => NodeError::UnknownGame(game),
-            _ => NodeError::Refused(format!("there are {} grants; the limit is {}", rejection.found, rejection.limit)),
+            _ => NodeError::InvalidState(format!(
+                "there are {} grants; the limit is {}",
+                rejection.found, rejection.limit
+            )),
         })
     }
 

@@ -122,9 +122,10 @@ impl Node {
     ) -> Result<Principal, NodeError> {
         self.access.failures.check(ip, name, Instant::now())?;
         let login = self.look_up_user(protocol, ip, name, true).await?;
-        let (cache, digest) = (&self.access.verified, login.verifier.digest(password));
+        let cache = &self.access.verified;
+        let digest = login.verifier.digest(password);
         let of_this_password = |(principal, _): &&(Principal, _)| login.principal.as_ref() == Some(principal);
-        let matches = cache.lock().get(name).filter(of_this_password).map(|(_, known)| known.matches(&digest));
+        let matches = cache.lock().get(name).filter(of_this_password).map(|(_, cached)| cached.matches(&digest));
         match matches {
             Some(true) => return self.finish_login(login, true),
             // The delay below already tells the client that its guess is wrong, so it must not avoid the count by
@@ -132,20 +133,21 @@ impl Node {
             Some(false) => self.count_failure(&login),
             None => {}
         }
-        let turn = cache.hashing.clone().acquire_owned().await.map_err(|_| NodeError::Stopping)?;
+        let permit = cache.hashing.clone().acquire_owned().await.map_err(|_| NodeError::Stopping)?;
         if matches.is_none() {
             // Logins that were queued together must not all get an attempt.
             self.access.failures.check(ip, name, Instant::now())?;
         }
-        if cache.lock().get(name).is_some_and(|(_, known)| known.matches(&digest)) {
+        if cache.lock().get(name).is_some_and(|(_, cached)| cached.matches(&digest)) {
             // An earlier login in the queue had the same password.
             return self.finish_login(login, true);
         }
         // The password may have just been changed on another node.
         let login = self.look_up_user(protocol, ip, name, false).await?;
-        let (verifier, password) = (login.verifier.clone(), password.to_owned());
+        let verifier = login.verifier.clone();
+        let password = password.to_owned();
         let digest = verifier.digest(&password);
-        let hashed = tokio::task::spawn_blocking(move || (verifier.accepts(&password), turn));
+        let hashed = tokio::task::spawn_blocking(move || (verifier.accepts(&password), permit));
         let (is_accepted, _turn) = hashed.await.map_err(|_| NodeError::Stopping)?;
         if !is_accepted && matches.is_some() {
             return Err(NodeError::Unauthenticated(WRONG_PASSWORD));
@@ -186,13 +188,13 @@ impl Node {
         let user = match is_legacy {
             true => self.meta.borrow().user(name).cloned(),
             // An unknown user takes the same path as a known one, so that the delay does not reveal it.
-            false => self.checked(|meta| meta.user(name).cloned(), |_| may_lag).await?,
+            false => self.check_on_fresh_meta(|meta| meta.user(name).cloned(), |_| may_lag).await?,
         };
-        let known = user.and_then(|user| {
+        let existing = user.and_then(|user| {
             let identity = Principal::User { name: name.into(), verifier_hash: verifier_hash(&user.verifier) };
             Some((user.verifier.parse().ok()?, if is_legacy { Principal::Trusted } else { identity }))
         });
-        let (verifier, principal) = match known {
+        let (verifier, principal) = match existing {
             Some((verifier, principal)) => (verifier, Some(principal)),
             None => (Verifier::mock_for_unknown_user(name, &self.identity.cluster_id), None),
         };

@@ -43,7 +43,8 @@ pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
         }
     };
     let own = async {
-        let (mut listed_at, mut delay) = (None, ROUND);
+        let mut listed_at = None;
+        let mut delay = ROUND;
         loop {
             let swept = sweep_own(&tier, &mut listed_at).await;
             delay = next_delay(delay, swept);
@@ -51,7 +52,8 @@ pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
         }
     };
     let others = async {
-        let (mut checked, mut delay) = (None::<(BTreeSet<u64>, Instant)>, ROUND);
+        let mut checked = None::<(BTreeSet<u64>, Instant)>;
+        let mut delay = ROUND;
         loop {
             let members: BTreeSet<u64> = node.meta().nodes().map(|node| node.id).collect();
             if checked.as_ref().is_none_or(|(before, at)| *before != members || at.elapsed() >= LIST_INTERVAL) {
@@ -108,8 +110,8 @@ fn claim(storage: &ColdStorage, tier: &ColdTier) -> anyhow::Result<()> {
 /// Returns whether to list this directory's prefix: at the start, periodically, and once after a failed upload.
 fn is_listing_due(listed_at: Option<Instant>, upload_failed_at: Option<Instant>, now: Instant) -> bool {
     let Some(listed_at) = listed_at else { return true };
-    let settled_at = upload_failed_at.map(|at| at + LATE_UPLOAD_WAIT);
-    now >= listed_at + LIST_INTERVAL || settled_at.is_some_and(|at| listed_at < at && at <= now)
+    let uploads_ended_at = upload_failed_at.map(|at| at + LATE_UPLOAD_WAIT);
+    now >= listed_at + LIST_INTERVAL || uploads_ended_at.is_some_and(|at| listed_at < at && at <= now)
 }
 
 /// Deletes this directory's obsolete objects. Then lists its prefix to find more, if that is due.
@@ -145,14 +147,16 @@ fn abandoned(prefixes: Vec<String>, is_member: impl Fn(NodeId) -> bool) -> Resul
 /// Deletes the objects of nodes whose replicas have been replaced and whose records are gone.
 async fn sweep_removed_nodes(node: &Arc<Node>, storage: &Arc<ColdStorage>, tier: &Arc<ColdTier>) -> anyhow::Result<()> {
     let cluster = &node.identity().cluster_id;
-    let (lister, tier, parent) = (storage.clone(), tier.clone(), cluster.clone());
+    let lister = storage.clone();
+    let tier = tier.clone();
+    let parent = cluster.clone();
     let list = move || {
         claim(&lister, &tier)?;
         anyhow::Ok(lister.store.list_prefixes(&parent)?)
     };
     let prefixes = spawn_blocking(list).await??;
     // A node writes only after it has joined, so metadata that is newer than the listing has every listed member.
-    node.barrier(ShardId(META_GROUP)).await?;
+    node.wait_for_barrier(ShardId(META_GROUP)).await?;
     let meta = node.meta();
     let prefixes = abandoned(prefixes, |listed| meta.node(listed).is_some()).unwrap_or_else(|copied| {
         warn!(
@@ -163,10 +167,12 @@ async fn sweep_removed_nodes(node: &Arc<Node>, storage: &Arc<ColdStorage>, tier:
         Vec::new()
     });
     for prefix in prefixes.into_iter().map(|prefix| format!("{cluster}/{prefix}")) {
-        let (lister, parent) = (storage.clone(), prefix.clone());
+        let lister = storage.clone();
+        let parent = prefix.clone();
         let names = spawn_blocking(move || lister.store.list(&parent)).await??;
         for name in &names {
-            let (storage, name) = (storage.clone(), format!("{prefix}/{name}"));
+            let storage = storage.clone();
+            let name = format!("{prefix}/{name}");
             spawn_blocking(move || storage.store.delete(&name)).await??;
         }
         if !names.is_empty() {
@@ -203,8 +209,9 @@ mod tests {
 
     #[test]
     fn prefixes_of_removed_nodes_are_deleted_unless_a_directory_was_copied() {
-        let of =
-            |prefixes: &[&str]| abandoned(prefixes.iter().map(|one| (*one).to_owned()).collect(), |node| node.0 < 3);
+        let of = |prefixes: &[&str]| {
+            abandoned(prefixes.iter().map(|prefix| (*prefix).to_owned()).collect(), |node| node.0 < 3)
+        };
         assert_eq!(of(&["n1-a", "n2-b", "n3-c", "other"]), Ok(vec!["n3-c".to_owned()]));
         assert_eq!(of(&["n1-a", "n1-b", "n3-c"]), Err(NodeId(1)));
     }

@@ -41,13 +41,13 @@ const ROUND: Duration = Duration::from_millis(250);
 /// Dead bytes (chunks already converted to segments) at which the engine's chunk files are compacted.
 const DEAD_BYTES_MAX: u64 = 512 << 20;
 /// If no segment was built for this long and clients are not writing, any amount of dead bytes is compacted away.
-const SWEEP_DELAY: Duration = Duration::from_secs(10);
+const IDLE_COMPACTION_DELAY: Duration = Duration::from_secs(10);
 
 /// Minimum interval between compactions of sparse ranges, where reads skipped many dead cells.
 const SPARSE_DELAY: Duration = Duration::from_secs(5);
 /// Minimum time before the same sparse range is compacted again. Dead cells that an open read or a pending flush
 /// retains do not disappear at once.
-const SPARSE_AGAIN: Duration = Duration::from_secs(600);
+const SPARSE_REPEAT_DELAY: Duration = Duration::from_secs(600);
 
 /// While clients write, the builder pauses for this multiple of each segment's build time: about 2% of a core.
 const PAUSE_FACTOR: u32 = 50;
@@ -79,14 +79,14 @@ impl WriteActivity {
 /// Returns whether to compact the engine's chunk files. `since` is the time since `dead_bytes` last grew.
 ///
 /// This compaction costs more than building a segment and cannot be paused.
-fn sweeps(dead_bytes: u64, since: Duration, callers_write: bool) -> bool {
-    dead_bytes >= DEAD_BYTES_MAX || (dead_bytes > 0 && since >= SWEEP_DELAY && !callers_write)
+fn needs_engine_compaction(dead_bytes: u64, since: Duration, clients_write: bool) -> bool {
+    dead_bytes >= DEAD_BYTES_MAX || (dead_bytes > 0 && since >= IDLE_COMPACTION_DELAY && !clients_write)
 }
 
 /// Compactor state that persists across shards and rounds.
 struct CompactorState {
-    rounds: ShardScheduler,
-    callers: WriteActivity,
+    scheduler: ShardScheduler,
+    activity: WriteActivity,
     builder: ThrottledWorker,
     /// A segment was built in this round. Write activity is measured again before the next deferrable build.
     built: bool,
@@ -97,26 +97,29 @@ struct CompactorState {
 
 /// Runs the compactor until `stopped` becomes true.
 pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
-    let (mut dead_bytes, mut dropped_at) = (0, Instant::now());
-    let mut swept = Vec::new();
-    let (callers, builder) =
-        (WriteActivity::new(Instant::now()), ThrottledWorker::new(node.throttle().clone(), PAUSE_FACTOR));
+    let mut dead_bytes = 0;
+    let mut dropped_at = Instant::now();
+    let mut compacted_ranges = Vec::new();
+    let activity = WriteActivity::new(Instant::now());
+    let builder = ThrottledWorker::new(node.throttle().clone(), PAUSE_FACTOR);
     let holds = RetentionHolds::default();
     let mut work = CompactorState {
-        rounds: node.rounds(ROUND),
-        callers,
+        scheduler: node.new_scheduler(ROUND),
+        activity,
         builder,
         built: false,
         holds,
         history: HistoryGc::default(),
         stopped: stopped.clone(),
     };
-    let mut cuts = LogTruncator { rounds: node.rounds(ROUND), bytes: 0, flushed_at_bytes: 0 };
+    let mut truncator = LogTruncator { scheduler: node.new_scheduler(ROUND), bytes: 0, flushed_at_bytes: 0 };
+
     loop {
-        work.callers.round(Instant::now(), node.entries_applied());
+        work.activity.round(Instant::now(), node.entries_applied());
         work.built = false;
-        node.throttle().set_busy(work.callers.write);
-        for (shard, keyspace) in node.due(&mut work.rounds) {
+        node.throttle().set_busy(work.activity.write);
+
+        for (shard, keyspace) in node.take_due_shards(&mut work.scheduler) {
             let compacted = compact(&node, shard, keyspace, &mut work).await;
             if *stopped.borrow() {
                 return;
@@ -127,21 +130,27 @@ pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
                 Err(failure) => warn!(%shard, %failure, "shard compaction failed; retrying"),
             }
         }
-        if sweeps(dead_bytes, dropped_at.elapsed(), work.callers.write) {
+
+        // Reclaim the space of chunks that have become segments.
+        if needs_engine_compaction(dead_bytes, dropped_at.elapsed(), work.activity.write) {
             dead_bytes = 0;
-            sweep(&node, Family::Chunks, None, &mut stopped).await;
+            compact_engine(&node, Family::Chunks, None, &mut stopped).await;
         }
-        swept.retain(|(_, at): &(Range<Vec<u8>>, Instant)| at.elapsed() < SPARSE_AGAIN);
-        if swept.last().is_none_or(|(_, at)| at.elapsed() >= SPARSE_DELAY)
+
+        // Compact at most one range in which reads skipped many dead cells.
+        compacted_ranges.retain(|(_, at): &(Range<Vec<u8>>, Instant)| at.elapsed() < SPARSE_REPEAT_DELAY);
+        if compacted_ranges.last().is_none_or(|(_, at)| at.elapsed() >= SPARSE_DELAY)
             && let Some(range) = node.sparse().take()
-            && !swept.iter().any(|(known, _)| *known == range)
+            && !compacted_ranges.iter().any(|(earlier, _)| *earlier == range)
         {
-            swept.push((range.clone(), Instant::now()));
-            sweep(&node, Family::Cells, Some(range), &mut stopped).await;
+            compacted_ranges.push((range.clone(), Instant::now()));
+            compact_engine(&node, Family::Cells, Some(range), &mut stopped).await;
         }
-        if let Err(failure) = cuts.next(&node).await {
+
+        if let Err(failure) = truncator.next(&node).await {
             warn!(%failure, "Raft log truncation failed; retrying");
         }
+
         tokio::select! {
             () = tokio::time::sleep(if work.built { Duration::ZERO } else { ROUND }) => {}
             _ = stopped.wait_for(|stopped| *stopped) => return,
@@ -152,14 +161,19 @@ pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
 /// Compacts the engine's files to reclaim dead data: chunks that became segments, or the cells in `range`.
 ///
 /// Shutdown does not wait for the compaction; [`Node::stop`] cancels it.
-async fn sweep(node: &Node, family: Family, range: Option<Range<Vec<u8>>>, stopped: &mut watch::Receiver<bool>) {
+async fn compact_engine(
+    node: &Node,
+    family: Family,
+    range: Option<Range<Vec<u8>>>,
+    stopped: &mut watch::Receiver<bool>,
+) {
     let engine = node.engine().clone();
     let rewrite = move || engine.compact(family, range.as_ref().map(|range| &*range.start..&*range.end));
-    let swept = tokio::select! {
-        swept = spawn_blocking(rewrite) => swept,
+    let result = tokio::select! {
+        result = spawn_blocking(rewrite) => result,
         _ = stopped.wait_for(|stopped| *stopped) => return,
     };
-    match swept {
+    match result {
         Ok(Ok(())) => debug!(family = family.name(), "engine compaction completed"),
         Ok(Err(failure)) => warn!(%failure, "engine compaction failed"),
         Err(failure) => warn!(%failure, "engine compaction failed"),
@@ -179,6 +193,8 @@ async fn compact(
         Err(error) if error.is_transient() => return Ok(0),
         view => view?.with_cancel_check(throttle::until(&work.stopped)),
     };
+
+    // Collect the sealed chunks, which are the candidates for a segment.
     let mut chunks: Vec<_> = Vec::new();
     let open = view.state().open.unwrap_or_default();
     for source in view.sources()? {
@@ -188,63 +204,75 @@ async fn compact(
             chunks.push(*chunk);
         }
     }
+
+    // A manual compaction does not wait for its chunks to age.
     let mut policy = node.config().compaction.clone();
     if let Some(through) = node.manual_compactions().through(shard)
         && chunks.iter().chain([&open]).any(|chunk| chunk.first_seq <= through.0)
     {
         policy = Policy { seal_age_ms: 0, segment_age_ms: 0, ..policy };
     }
-    let mut settled = chunks.is_empty() && open.bytes == 0 && view.state().state_hlc <= view.state().gc_hlc;
+
+    let mut is_idle = chunks.is_empty() && open.bytes == 0 && view.state().state_hlc <= view.state().gc_hlc;
     for choice in compaction::choose(&policy, &open, &chunks, Hlc::from_millis(node.cluster_time_ms())) {
         match choice {
-            Choice::Seal(chunk) if node.leads(shard) => match node.seal(shard, chunk).await {
+            Choice::Seal(chunk) if node.leads(shard) => match node.seal_chunk(shard, chunk).await {
                 Ok(closed) => debug!(%shard, %chunk, closed, "chunk sealed"),
                 Err(NodeError::Unavailable { .. }) => {}
                 Err(failure) => return Err(failure.into()),
             },
+            // Only the leader proposes a seal. This replica applies it from the log.
             Choice::Seal(_) => {}
-            Choice::Build { gives_way: true, .. } if work.built || work.builder.rests() => {
-                work.rounds.again(shard, Instant::now())
+            Choice::Build { gives_way: true, .. } if work.built || work.builder.must_pause() => {
+                work.scheduler.reschedule_now(shard, Instant::now())
             }
             Choice::Build { first, last, gives_way } => {
-                let (view, files) = (view.clone(), node.files().clone());
+                let view = view.clone();
+                let files = node.files().clone();
                 let started = Instant::now();
                 work.builder.begin();
                 let build = move || compaction::build_segment(&view, &files, keyspace, first, last);
                 let built = spawn_blocking(build).await??;
                 // Urgent builds are not charged to the throttle, because they would starve segment merges.
                 if gives_way {
-                    work.builder.did(built.event_bytes);
+                    work.builder.charge(built.event_bytes);
                 }
                 work.built = true;
                 let engine = node.engine().clone();
-                let (rows, segment) = (built.rows, SegmentId(built.id));
+
+                let rows = built.rows;
+                let segment = SegmentId(built.id);
                 let commit = move || compaction::commit_segment(&engine, keyspace, &built);
-                let committed = node.commit(shard, keyspace, commit).await?;
+                let committed = node.commit_to_shard(shard, keyspace, commit).await?;
                 if committed {
                     let built = chunks.iter().filter(|chunk| (first.0..=last.0).contains(&chunk.id));
                     dropped_bytes += built.map(|chunk| chunk.bytes).sum::<u64>();
                 } else {
+                    // No record refers to the new file.
                     node.files().remove(keyspace, segment)?;
                 }
                 debug!(%shard, %first, %last, rows, committed, took = ?started.elapsed(), "built a segment");
             }
         }
     }
+
+    // Retention and catalog changes are replicated commands, so only the leader proposes them.
     if node.leads(shard) {
         let game = GameId(view.state().game);
-        settled &= match node.expiry_time() {
+        is_idle &= match node.expiry_time() {
             // Resuming changes the game's record, which causes another visit.
             Some(_) if node.meta().is_retention_paused(game) => true,
             Some(now) => expire(node, &view, now, work).await?,
             None => false,
         };
+
+        // Resend the catalog changes that did not reach this shard.
         let mut missing = node.missing_families(game, &view.families()?);
         missing.extend(node.missing_invariants(game, &view)?);
         missing.extend(node.missing_rollups(game, &view.rollups()?));
         missing.extend(node.missing_leaderboards(game, &view)?);
         match node.missing_event_id_window(game, view.state().event_ids).await {
-            Err(failure) if failure.is_transient() => settled = false,
+            Err(failure) if failure.is_transient() => is_idle = false,
             window => missing.extend(window?),
         }
         missing.extend(node.missing_declarations(game, &view)?);
@@ -252,39 +280,45 @@ async fn compact(
             node.propagate_to_shard(shard, body).await?;
         }
     }
-    if settled {
-        work.rounds.settled(shard, Instant::now());
+
+    if is_idle {
+        work.scheduler.postpone_until_change(shard, Instant::now());
     }
     Ok(dropped_bytes)
 }
 
 /// Proposes the garbage collection and retention that are due at `now`. Returns whether all of it succeeded.
 async fn expire(node: &Arc<Node>, view: &View, now: Hlc, work: &mut CompactorState) -> anyhow::Result<bool> {
-    let (shard, game, mut settled) = (view.shard(), GameId(view.state().game), true);
+    let shard = view.shard();
+    let game = GameId(view.state().game);
+    let mut is_complete = true;
     if let Some(to) = work.history.next_time(node, view, now).await {
-        settled &= passing(node.move_gc_time(shard, to).await)?;
+        is_complete &= has_succeeded(node.move_gc_time(shard, to).await)?;
     }
+
     if view.state().erased_slice > 0 {
-        settled = false;
+        is_complete = false;
         if let Some(ids) = view.state().event_ids.filter(|_| is_expiry_due(view.state(), now)) {
             let unchanged = SetEventIdWindow { window_ms: ids.window_ms };
-            passing(node.propagate_to_shard(shard, Body::SetEventIdWindow(unchanged)).await)?;
+            has_succeeded(node.propagate_to_shard(shard, Body::SetEventIdWindow(unchanged)).await)?;
         }
     }
+
     let retention_ms = node.events_retention_ms(game);
     if retention_ms > 0
         && let Some(from_ms) = compaction::events_from(retention_ms, view, now)?
     {
-        settled &= work.holds.drop_events_before(node, view, from_ms).await?;
+        is_complete &= work.holds.drop_events_before(node, view, from_ms).await?;
     }
+
     for drop in expiry::cuts(view, now)? {
-        settled &= passing(node.propagate_to_shard(shard, Body::DropBuckets(drop)).await)?;
+        is_complete &= has_succeeded(node.propagate_to_shard(shard, Body::DropBuckets(drop)).await)?;
     }
-    Ok(settled)
+    Ok(is_complete)
 }
 
 /// Returns whether the operation succeeded. A transient error becomes `Ok(false)` and is retried in the next round.
-fn passing(done: Result<(), NodeError>) -> Result<bool, NodeError> {
+fn has_succeeded(done: Result<(), NodeError>) -> Result<bool, NodeError> {
     done.map(|()| true).or_else(|failure| if failure.is_transient() { Ok(false) } else { Err(failure) })
 }
 
@@ -293,7 +327,7 @@ const TRUNCATE_ENTRIES_MIN: u64 = 1_024;
 
 /// Truncates each group's Raft log up to its durable index, and purges log files when the log exceeds its size limit.
 struct LogTruncator {
-    rounds: ShardScheduler,
+    scheduler: ShardScheduler,
     /// Size of the log after the last truncation, in bytes.
     bytes: u64,
     /// Size of the log, in bytes, when it last triggered an engine flush.
@@ -303,10 +337,12 @@ struct LogTruncator {
 impl LogTruncator {
     /// Runs one round of truncation. Flushes the engine first if [`compaction::choose_flush`] requires it.
     async fn next(&mut self, node: &Arc<Node>) -> anyhow::Result<()> {
-        let (mut shards, bytes) = (node.due(&mut self.rounds), node.log().bytes());
+        let mut shards = node.take_due_shards(&mut self.scheduler);
+        let bytes = node.log().bytes();
         if shards.is_empty() && bytes == self.bytes {
             return Ok(());
         }
+
         let is_too_large = bytes > node.config().log_bytes;
         self.flushed_at_bytes = bytes.min(self.flushed_at_bytes);
         let flushes = compaction::choose_flush(bytes, node.config().log_bytes, self.flushed_at_bytes);
@@ -317,25 +353,30 @@ impl LogTruncator {
             // An idle shard may be pinning the oldest log files.
             shards = node.open_shards();
         }
+
         for (shard, _) in shards.into_iter().chain([(ShardId(META_GROUP), META_KEYSPACE)]) {
             let group = GroupId(shard.0);
             let read_persisted = |machine: &mut Machine| (machine.keyspace(), machine.persisted());
             if let Some((keyspace, persisted)) = node.driver().with_machine(group, read_persisted).await {
                 let entries_min = if is_too_large { 1 } else { TRUNCATE_ENTRIES_MIN };
+
+                // Keep the entries that a crash would replay, and those that a backup has not copied.
                 let index = persisted?.min(node.backup_truncation_limit(group));
                 node.driver().truncate_log(group, keyspace.0, index, entries_min);
             }
             if !is_too_large {
                 // Entries that become durable later are truncated after the next flush that the log size triggers.
-                self.rounds.settled(shard, Instant::now());
+                self.scheduler.postpone_until_change(shard, Instant::now());
             }
         }
+
         // Purge only in the round after a flush, when all truncations have been written. Purging rewrites the remaining
         // entries one by one, which takes minutes for a thousand shards.
         if is_too_large && !flushes {
             let log = node.log().clone();
             spawn_blocking(move || log.purge()).await??;
         }
+
         // After a flush, the next round must run even if no shard changes.
         self.bytes = if flushes { 0 } else { node.log().bytes() };
         Ok(())
@@ -347,9 +388,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn callers_are_known_by_what_is_applied() {
+    fn client_writes_are_detected_from_the_apply_rate() {
         let start = Instant::now();
-        let mut callers = WriteActivity::new(start);
+        let mut activity = WriteActivity::new(start);
         let mut rounds = 0;
         for (applied, writes, why) in [
             (1_000, true, "1,000 entries"),
@@ -358,16 +399,23 @@ mod tests {
             (1_199, false, "none"),
         ] {
             rounds += 1;
-            callers.round(start + rounds * Duration::from_millis(250), applied);
-            assert_eq!(callers.write, writes, "{why}");
+            activity.round(start + rounds * Duration::from_millis(250), applied);
+            assert_eq!(activity.write, writes, "{why}");
         }
     }
 
     #[test]
-    fn dead_rows_are_swept_when_callers_rest_or_they_are_many() {
-        let (callers_write, callers_rest) = (true, false);
-        assert!(!sweeps(1, SWEEP_DELAY, callers_write) && sweeps(DEAD_BYTES_MAX, Duration::ZERO, callers_write));
-        assert!(sweeps(1, SWEEP_DELAY, callers_rest) && !sweeps(0, SWEEP_DELAY, callers_rest));
-        assert!(!sweeps(1, SWEEP_DELAY / 2, callers_rest));
+    fn dead_bytes_are_compacted_when_clients_are_idle_or_at_the_limit() {
+        let clients_write = true;
+        let clients_idle = false;
+        assert!(
+            !needs_engine_compaction(1, IDLE_COMPACTION_DELAY, clients_write)
+                && needs_engine_compaction(DEAD_BYTES_MAX, Duration::ZERO, clients_write)
+        );
+        assert!(
+            needs_engine_compaction(1, IDLE_COMPACTION_DELAY, clients_idle)
+                && !needs_engine_compaction(0, IDLE_COMPACTION_DELAY, clients_idle)
+        );
+        assert!(!needs_engine_compaction(1, IDLE_COMPACTION_DELAY / 2, clients_idle));
     }
 }

@@ -1,6 +1,6 @@
 //! Rollup cutover: ends a rollup version that `ALTER ROLLUP` replaced, once the new version is backfilled.
 //!
-//! The leader of the game's first shard in token order does this for the whole game.
+//! The leader of the game's shard with the lowest tokens does this for the whole game.
 
 use std::{sync::Arc, time::Duration};
 

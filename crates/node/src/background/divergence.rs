@@ -157,8 +157,8 @@ impl Comparer {
             if now.is_some() && now == self.agreed.get(&(shard, peer)).copied() {
                 continue;
             }
-            let known = previous.filter(|(of, _)| *of == shard).map(|(_, comparison)| comparison);
-            match self.confirmed(shard, peer, known).await {
+            let cached = previous.filter(|(of, _)| *of == shard).map(|(_, comparison)| comparison);
+            match self.confirmed(shard, peer, cached).await {
                 Ok(comparison) => {
                     self.record(shard, peer, comparison);
                     previous = Some((shard, comparison));
@@ -192,9 +192,9 @@ impl Comparer {
     }
 
     /// Compares two replicas, and repeats the comparison from scratch if they differ.
-    async fn confirmed(&self, shard: ShardId, peer: NodeId, known: Option<Comparison>) -> Result<Comparison, Status> {
+    async fn confirmed(&self, shard: ShardId, peer: NodeId, cached: Option<Comparison>) -> Result<Comparison, Status> {
         let both = async {
-            let first = self.compare(shard, peer, known).await?;
+            let first = self.compare(shard, peer, cached).await?;
             if first.agrees { Ok(first) } else { self.compare(shard, peer, None).await }
         };
         // Each comparison holds a read snapshot, which expires after `read_age_max`.
@@ -202,8 +202,8 @@ impl Comparer {
         compared.map_err(|_| Status::deadline_exceeded("the comparison outlasted its read snapshots"))?
     }
 
-    /// Compares two replicas once. Reuses this node's checksum from `known` if the position is the same.
-    async fn compare(&self, shard: ShardId, peer: NodeId, known: Option<Comparison>) -> Result<Comparison, Status> {
+    /// Compares two replicas once. Reuses this node's checksum from `cached` if the position is the same.
+    async fn compare(&self, shard: ShardId, peer: NodeId, cached: Option<Comparison>) -> Result<Comparison, Status> {
         let peer = self.node.transport().peer(peer).ok_or_else(|| Status::unavailable("the peer is unknown"))?;
         let mut client = PeerClient::new(peer.channel().map_err(|error| Status::unavailable(error.to_string()))?);
         let incomplete = || Status::unavailable("the peer's response is incomplete");
@@ -219,8 +219,8 @@ impl Comparer {
             let position = responses.message().await?.ok_or_else(incomplete)?.position;
             let view = views.remove(&position).ok_or_else(incomplete)?;
             drop(views);
-            let own = match known.filter(|known| known.position == position) {
-                Some(known) => known.own,
+            let own = match cached.filter(|cached| cached.position == position) {
+                Some(cached) => cached.own,
                 None => checksum(&self.node, view, self.stopping.clone(), || false).await?,
             };
             let theirs = responses.message().await?.ok_or_else(incomplete)?;
@@ -248,7 +248,7 @@ impl Comparer {
 
 impl Node {
     /// Describes each pair of replicas that this node has found to differ.
-    pub(crate) fn diverged(&self) -> Vec<String> {
+    pub(crate) fn describe_divergence(&self) -> Vec<String> {
         let me = self.identity.node();
         let describe = |((shard, peer), applied): (&(ShardId, NodeId), &u64)| {
             format!("{shard} differs between {me} and {peer} at log index {applied}")

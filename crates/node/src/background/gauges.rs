@@ -1,7 +1,8 @@
 //! Publishes the gauges that describe the node's place in the cluster: leaders, availability, lag and capacity.
 //!
 //! All values come from this node's own state. The worker sends no message and proposes nothing, so it wakes no
-//! hibernating group and also works without a quorum. Shards are summed by game, which keeps the number of series small.
+//! hibernating group and also works without a quorum. Shards are summed by game, which keeps the number of series
+//! small.
 
 mod storage;
 
@@ -83,7 +84,8 @@ fn reachable_nodes(node: &Node) -> HashSet<u64> {
 }
 
 fn publish_membership(node: &Node) {
-    let (meta, me) = (node.meta(), node.identity().node().0);
+    let meta = node.meta();
+    let me = node.identity().node().0;
     let up = reachable_nodes(node);
     for peer in peers(&meta, me) {
         gauge!("galoo_peer_up", "peer" => peer.to_string()).set(u8::from(up.contains(&peer.0)));
@@ -99,7 +101,8 @@ fn publish_membership(node: &Node) {
         games.entry(shard.game).or_default().add(&shard.voters, &up, role);
     }
     for game in meta.games() {
-        let (counts, labels) = (games.get(&game.id).copied().unwrap_or_default(), [("game", game.name.clone())]);
+        let counts = games.get(&game.id).copied().unwrap_or_default();
+        let labels = [("game", game.name.clone())];
         gauge!("galoo_shards", &labels).set(counts.all);
         gauge!("galoo_shards_led", &labels).set(counts.led);
         gauge!("galoo_shards_unavailable", &labels).set(counts.unavailable);

@@ -33,7 +33,7 @@ impl HistoryGc {
     pub(super) async fn next_time(&mut self, node: &Node, view: &View, now: Hlc) -> Option<Hlc> {
         due_time(node, view, now)?;
         if self.barrier.is_none_or(|(until, _)| until <= Instant::now()) {
-            let barrier = tokio::time::timeout(BARRIER_WAIT, node.barrier(ShardId(META_GROUP))).await;
+            let barrier = tokio::time::timeout(BARRIER_WAIT, node.wait_for_barrier(ShardId(META_GROUP))).await;
             let succeeded = matches!(barrier, Ok(Ok(_)));
             let reuse = if succeeded { SUCCESS_REUSE } else { FAILURE_DELAY };
             self.barrier = Some((Instant::now() + reuse, succeeded));

@@ -28,10 +28,10 @@ enum NextVisit {
 
 /// Runs the maintenance until `stopped` becomes true.
 pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
-    let mut rounds = node.rounds(ROUND);
+    let mut scheduler = node.new_scheduler(ROUND);
     loop {
         let mut delay = ROUND;
-        for (shard, _) in node.due(&mut rounds) {
+        for (shard, _) in node.take_due_shards(&mut scheduler) {
             let visited = tokio::select! {
                 visited = visit(&node, shard) => visited,
                 _ = stopped.wait_for(|stopped| *stopped) => return,
@@ -39,10 +39,10 @@ pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
             match visited {
                 Ok(NextVisit::Now) => {
                     delay = Duration::ZERO;
-                    rounds.again(shard, Instant::now());
+                    scheduler.reschedule_now(shard, Instant::now());
                 }
-                Ok(NextVisit::NextRound) => rounds.again(shard, Instant::now()),
-                Ok(NextVisit::AfterChange) => rounds.settled(shard, Instant::now()),
+                Ok(NextVisit::NextRound) => scheduler.reschedule_now(shard, Instant::now()),
+                Ok(NextVisit::AfterChange) => scheduler.postpone_until_change(shard, Instant::now()),
                 Err(failure) if failure.is_transient() => {}
                 Err(failure) => warn!(%shard, %failure, "leaderboard maintenance failed; retrying"),
             }

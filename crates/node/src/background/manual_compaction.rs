@@ -64,45 +64,45 @@ impl ManualCompactions {
 
 impl Node {
     /// Returns the shards of a game that have a replica on this node.
-    pub(crate) async fn shards_here(&self, game: &str) -> Result<Vec<ShardId>, NodeError> {
+    pub(crate) async fn list_local_shards(&self, game: &str) -> Result<Vec<ShardId>, NodeError> {
         let game = self.game(game).await?;
         Ok(game.shards.iter().map(|(shard, _)| shard).filter(|shard| self.keyspace(*shard).is_some()).collect())
     }
 
     /// Returns possibly stale views of this node's replicas of a game, skipping those that have applied nothing.
-    pub(crate) async fn replicas(&self, game: &str) -> Result<Vec<View>, NodeError> {
-        let views = self.shards_here(game).await?.into_iter().map(|shard| self.stale_view(shard));
+    pub(crate) async fn open_replica_views(&self, game: &str) -> Result<Vec<View>, NodeError> {
+        let views = self.list_local_shards(game).await?.into_iter().map(|shard| self.stale_view(shard));
         views.filter(|view| !matches!(view, Err(error) if error.is_transient())).collect()
     }
 
     /// Starts compacting this node's replicas of a game, up to their current last event.
-    pub async fn begin_compacting(&self, game: &str) -> Result<(), NodeError> {
-        for shard in self.shards_here(game).await? {
+    pub async fn begin_manual_compaction(&self, game: &str) -> Result<(), NodeError> {
+        for shard in self.list_local_shards(game).await? {
             // An empty job makes a follower apply the committed entries that it is still batching.
             self.driver.with_machine(GroupId(shard.0), |_| ()).await;
         }
-        for view in self.replicas(game).await? {
+        for view in self.open_replica_views(game).await? {
             self.manual_compactions.begin(view.shard(), Seq(view.state().last_seq));
-            self.store.changes.tell(view.shard());
+            self.store.changes.notify_major_change(view.shard());
         }
         Ok(())
     }
 
     /// Returns the progress of a game's manual compaction on this node.
-    pub async fn compacting(&self, game: &str) -> Result<CompactResponse, NodeError> {
-        let mut told = CompactResponse::default();
-        for view in self.replicas(game).await? {
-            told.shards_failed += u64::from(self.manual_compactions.has_failed(view.shard()));
-            told.shards_left += u64::from(self.manual_compactions.through(view.shard()).is_some());
+    pub async fn manual_compaction_progress(&self, game: &str) -> Result<CompactResponse, NodeError> {
+        let mut response = CompactResponse::default();
+        for view in self.open_replica_views(game).await? {
+            response.shards_failed += u64::from(self.manual_compactions.has_failed(view.shard()));
+            response.shards_left += u64::from(self.manual_compactions.through(view.shard()).is_some());
             for source in view.sources()? {
                 if let Source::Segment(segment) = source
                     && source.rows() > 0
                 {
-                    told.segments += 1;
-                    told.segment_bytes += segment.file_bytes;
+                    response.segments += 1;
+                    response.segment_bytes += segment.file_bytes;
                 }
             }
         }
-        Ok(told)
+        Ok(response)
     }
 }

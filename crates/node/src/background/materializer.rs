@@ -39,10 +39,10 @@ pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
     let mut first = Priority::Materialize;
     // When each shard was last checked for old cells to pack.
     let mut packed: HashMap<ShardId, Instant> = HashMap::new();
-    let mut rounds = node.rounds(ROUND);
+    let mut scheduler = node.new_scheduler(ROUND);
     loop {
         let mut covered = false;
-        for (shard, keyspace) in node.due(&mut rounds) {
+        for (shard, keyspace) in node.take_due_shards(&mut scheduler) {
             let done = match materialize_next(&node, shard, keyspace, first, &stopped).await {
                 // Pack only when nothing is left to materialize.
                 Ok(false) if packed.get(&shard).is_none_or(|packed| packed.elapsed() >= PACK_ROUND) => {
@@ -51,7 +51,7 @@ pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
                         packed.insert(shard, Instant::now());
                     }
                     if matches!(more, Ok(false)) && is_materialized(&node, shard) {
-                        rounds.settled(shard, Instant::now());
+                        scheduler.postpone_until_change(shard, Instant::now());
                     }
                     more
                 }
@@ -102,15 +102,18 @@ async fn materialize_next(
     let awaited_max =
         if node.disk_capacity().is_ok() { AWAITED_BYTES_MAX / node.open_shard_count().max(1) as u64 } else { 0 };
     let awaited = node.config().compaction.segment_bytes_min..awaited_max;
-    let (node, stopped, piece) = (node.clone(), stopped.clone(), StepLimits { awaited, ..StepLimits::default() });
+    let node = node.clone();
+    let stopped = stopped.clone();
+    let piece = StepLimits { awaited, ..StepLimits::default() };
     spawn_blocking(move || {
-        let (mut more, mut failed) = (false, None);
+        let mut more = false;
+        let mut failed = None;
         let runtime = tokio::runtime::Handle::current();
         let name = |id: RollupId| rollups.iter().find(|rollup| rollup.id == id.0).map_or("", |rollup| &rollup.name);
         let mut started = Instant::now();
-        materialize::prepare(&view, &definitions, first, &piece, &mut |id, cover| {
-            let cover = match cover {
-                Ok(cover) => cover,
+        materialize::prepare(&view, &definitions, first, &piece, &mut |id, prepared| {
+            let prepared = match prepared {
+                Ok(prepared) => prepared,
                 Err(Error::Cancelled) => return ControlFlow::Break(()),
                 Err(failure) => {
                     // One failing rollup must not block the others.
@@ -118,8 +121,11 @@ async fn materialize_next(
                     return ControlFlow::Continue(());
                 }
             };
-            let (engine, through, cells, other) = (node.engine().clone(), cover.to.seq, cover.rows(), cover.other);
-            let commit = node.commit(shard, keyspace, move || materialize::commit(&engine, keyspace, cover));
+            let engine = node.engine().clone();
+            let through = prepared.to.seq;
+            let cells = prepared.rows();
+            let other = prepared.other;
+            let commit = node.commit_to_shard(shard, keyspace, move || materialize::commit(&engine, keyspace, prepared));
             let committed = match runtime.block_on(commit) {
                 Ok(committed) => committed,
                 Err(failure) => {
@@ -153,9 +159,11 @@ async fn pack_next(node: &Arc<Node>, shard: ShardId, keyspace: Keyspace) -> anyh
     for rollup in view.rollups()?.to_vec() {
         let (view, packing) = (view.clone(), Packing::at(view.hlc().millis().cast_signed()));
         let work = move || packed::prepare(&view, &Definition::parse(&rollup)?, &packing).map_err(anyhow::Error::from);
-        let Some(cover) = spawn_blocking(work).await?? else { continue };
-        let (engine, rows) = (node.engine().clone(), cover.rows());
-        let committed = node.commit(shard, keyspace, move || materialize::commit(&engine, keyspace, cover)).await?;
+        let Some(prepared) = spawn_blocking(work).await?? else { continue };
+        let engine = node.engine().clone();
+        let rows = prepared.rows();
+        let committed =
+            node.commit_to_shard(shard, keyspace, move || materialize::commit(&engine, keyspace, prepared)).await?;
         debug!(%shard, rows, committed, "packed old cells of a rollup");
         more |= committed;
     }

@@ -47,41 +47,42 @@ const SEGMENTS_MANY: usize = 128;
 pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
     let mut retired = RetiredFiles::default();
     // When each shard was last checked for erased events.
-    let mut looked: HashMap<ShardId, Instant> = HashMap::new();
-    let mut known: HashMap<ShardId, ShardMergeState> = HashMap::new();
+    let mut erasures_checked_at: HashMap<ShardId, Instant> = HashMap::new();
+    let mut states: HashMap<ShardId, ShardMergeState> = HashMap::new();
     // Retry times of the shards whose merge failed.
     let mut failed: HashMap<ShardId, Instant> = HashMap::new();
-    let mut rounds = node.rounds(ROUND);
+    let mut scheduler = node.new_scheduler(ROUND);
     loop {
-        let (mut merged, mut erasure_waits) = (false, false);
+        let mut merged = false;
+        let mut erasure_waits = false;
         let now = Instant::now();
         failed.retain(|_, again_at| *again_at > now);
-        for (shard, keyspace) in node.due(&mut rounds) {
+        for (shard, keyspace) in node.take_due_shards(&mut scheduler) {
             if failed.contains_key(&shard) {
                 continue;
             }
             // Merged data occupies the disk twice until its old files are removed.
             let has_capacity = retired.bytes() <= RETIRED_BYTES_MAX && node.disk_capacity().is_ok();
-            let looks = looked.get(&shard).is_none_or(|looked| looked.elapsed() >= ERASURE_ROUND);
-            let known = known.entry(shard).or_insert(ShardMergeState {
+            let checks_erasures = erasures_checked_at.get(&shard).is_none_or(|at| at.elapsed() >= ERASURE_ROUND);
+            let shard_state = states.entry(shard).or_insert(ShardMergeState {
                 last: 0,
                 since: now,
                 clean: None,
                 cold_copies: None,
                 has_deleted_entries: false,
-                settled: false,
+                is_idle: false,
             });
             let work = MergeContext {
                 node: &node,
                 shard,
                 keyspace,
                 has_capacity,
-                looks,
+                checks_erasures,
                 is_first: !merged,
                 stopped: &stopped,
             };
-            let done = work.next(known).await;
-            erasure_waits |= known.cold_copies.is_some();
+            let done = work.next(shard_state).await;
+            erasure_waits |= shard_state.cold_copies.is_some();
             if *stopped.borrow() {
                 return;
             }
@@ -91,14 +92,14 @@ pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
                     merged = true;
                 }
                 Ok(None) => {
-                    if looks {
-                        looked.insert(shard, Instant::now());
+                    if checks_erasures {
+                        erasures_checked_at.insert(shard, Instant::now());
                     }
                     if merged {
                         // This shard's merge may have been deferred because another shard was merged in this round.
-                        rounds.again(shard, Instant::now());
-                    } else if known.settled {
-                        rounds.settled(shard, Instant::now());
+                        scheduler.reschedule_now(shard, Instant::now());
+                    } else if shard_state.is_idle {
+                        scheduler.postpone_until_change(shard, Instant::now());
                     }
                 }
                 Err(failure) => {
@@ -131,7 +132,7 @@ struct ShardMergeState {
     /// Erasure entries were deleted, and the compaction that removes them from the engine's files has not succeeded.
     has_deleted_entries: bool,
     /// The shard needs no work until it changes.
-    settled: bool,
+    is_idle: bool,
 }
 
 /// A player id and the time of that player's latest erasure.
@@ -139,7 +140,8 @@ type Forgotten = (String, Hlc);
 
 /// Returns the erased players that have no readable data left.
 fn all_clean(view: &View) -> galoo_storage::Result<HashSet<Forgotten>> {
-    let (clean, erasures) = (HashSet::<String>::from_iter(clean(view)?), view.erasures()?);
+    let clean = HashSet::<String>::from_iter(clean(view)?);
+    let erasures = view.erasures()?;
     let is_clean = |(player, _): &(&str, Hlc)| clean.contains(*player);
     Ok(erasures.players().filter(is_clean).map(|(player, at)| (player.to_owned(), at)).collect())
 }
@@ -152,7 +154,7 @@ struct MergeContext<'w> {
     /// Whether new files may be written. Expired sources are dropped even when this is false.
     has_capacity: bool,
     /// Whether this visit checks for erased events.
-    looks: bool,
+    checks_erasures: bool,
     /// Whether nothing was merged yet in this round. A deferrable merge delays the other shards at most once per round.
     is_first: bool,
     stopped: &'w watch::Receiver<bool>,
@@ -160,15 +162,16 @@ struct MergeContext<'w> {
 
 impl MergeContext<'_> {
     /// Runs the shard's next merge, rewrite or drop. Returns the segments that it made obsolete.
-    async fn next(&self, known: &mut ShardMergeState) -> anyhow::Result<Option<Vec<record::Segment>>> {
-        known.settled = false;
-        self.compact_deleted_entries(known).await?;
+    async fn next(&self, shard_state: &mut ShardMergeState) -> anyhow::Result<Option<Vec<record::Segment>>> {
+        shard_state.is_idle = false;
+        self.compact_deleted_entries(shard_state).await?;
         let view = match self.node.stale_view(self.shard) {
             // The replica has not applied any entry yet.
             Err(error) if error.is_transient() => return Ok(None),
             view => view?,
         };
-        let (from_ms, open) = (view.state().events_from_ms, view.state().open.unwrap_or_default().id);
+        let from_ms = view.state().events_from_ms;
+        let open = view.state().open.unwrap_or_default().id;
         let is_closed = |source: &&Source| !matches!(source, Source::Chunk(chunk) if chunk.id == open);
         let sources: Vec<_> = view.sources()?.iter().filter(is_closed).cloned().collect();
         let covered = covered_seq(&view)?;
@@ -177,7 +180,7 @@ impl MergeContext<'_> {
             Some(ExpiryAction::Drop(range)) => return self.drop_sources(view, sources[range].to_vec()).await,
             _ if !self.has_capacity => return Ok(None),
             Some(ExpiryAction::Rewrite(segment)) => Some(segment),
-            None if self.looks => {
+            None if self.checks_erasures => {
                 // This may wait for cold storage, and must not block the workers that share the merger's task.
                 let view = view.clone();
                 spawn_blocking(move || choose_erasure(&view, covered)).await??
@@ -185,23 +188,23 @@ impl MergeContext<'_> {
             None => None,
         };
         if let Some(segment) = segment {
-            let kept = kept(&view, Seq(segment.last_seq))?;
+            let retain_filter = kept(&view, Seq(segment.last_seq))?;
             // An open view pins the files of segments that were merged earlier.
             drop(view);
-            return self.rewrite(vec![record::Segment::clone(&segment)], kept, PAUSE_FACTOR).await;
+            return self.rewrite(vec![record::Segment::clone(&segment)], retain_filter, PAUSE_FACTOR).await;
         }
-        if self.looks && !view.erasures()?.is_empty() {
-            return self.clean(view, known).await.map(|()| None);
+        if self.checks_erasures && !view.erasures()?.is_empty() {
+            return self.clean(view, shard_state).await.map(|()| None);
         }
         let last = view.state().last_seq;
-        if known.last != last {
-            (known.last, known.since) = (last, Instant::now());
+        if shard_state.last != last {
+            (shard_state.last, shard_state.since) = (last, Instant::now());
         }
-        let rest = Duration::from_millis(self.node.config().compaction.merge_rest_ms);
-        let rests = self.is_first && known.since.elapsed() >= rest;
+        let quiescent_after = Duration::from_millis(self.node.config().compaction.merge_rest_ms);
+        let is_quiescent = self.is_first && shard_state.since.elapsed() >= quiescent_after;
         let can_merge = view.sources()?.iter().filter(|source| source.rows() > 0).count() > 1;
-        let merged = self.merge(view, rests).await?;
-        known.settled = merged.is_none() && self.looks && (rests || !can_merge);
+        let merged = self.merge(view, is_quiescent).await?;
+        shard_state.is_idle = merged.is_none() && self.checks_erasures && (is_quiescent || !can_merge);
         Ok(merged)
     }
 
@@ -209,22 +212,24 @@ impl MergeContext<'_> {
     /// their erasure entries.
     ///
     /// The engine retains every row that a snapshot can see, so this waits until older snapshots are released.
-    async fn clean(&self, view: View, known: &mut ShardMergeState) -> anyhow::Result<()> {
-        let (engine, shard, keyspace) = (self.node.engine().clone(), self.shard, self.keyspace);
-        if known.clean.as_ref().is_some_and(|(mark, _)| engine.has_snapshot_before(*mark)) {
+    async fn clean(&self, view: View, shard_state: &mut ShardMergeState) -> anyhow::Result<()> {
+        let engine = self.node.engine().clone();
+        let shard = self.shard;
+        let keyspace = self.keyspace;
+        if shard_state.clean.as_ref().is_some_and(|(mark, _)| engine.has_snapshot_before(*mark)) {
             return Ok(());
         }
-        if self.has_cold_copies(&view, known)? {
+        if self.has_cold_copies(&view, shard_state)? {
             return Ok(());
         }
-        let Some((_, found)) = known.clean.take() else {
+        let Some((_, found)) = shard_state.clean.take() else {
             let mark = engine.snapshot_mark();
             let found = spawn_blocking(move || all_clean(&view)).await??;
-            known.clean = Some((mark, found)).filter(|(_, found)| !found.is_empty());
+            shard_state.clean = Some((mark, found)).filter(|(_, found)| !found.is_empty());
             return Ok(());
         };
         let work = move || -> galoo_storage::Result<(View, Vec<String>)> {
-            let still = all_clean(&view)?.into_iter().filter(|one| found.contains(one));
+            let still = all_clean(&view)?.into_iter().filter(|erasure| found.contains(erasure));
             let players: Vec<_> = still.map(|(player, _)| player).collect();
             if !players.is_empty() {
                 rewrite_rows(engine.as_ref(), &view, &players)?;
@@ -240,38 +245,40 @@ impl MergeContext<'_> {
         if players.is_empty() {
             return Ok(());
         }
-        known.has_deleted_entries = true;
+        shard_state.has_deleted_entries = true;
         for player in players {
-            let (engine, view) = (self.node.engine().clone(), view.clone());
+            let engine = self.node.engine().clone();
+            let view = view.clone();
             let commit = move || commit_clean(&engine, &view, &player);
-            let committed = self.node.commit(shard, keyspace, commit).await?;
+            let committed = self.node.commit_to_shard(shard, keyspace, commit).await?;
             debug!(%shard, committed, "player erasure completed");
         }
         // The erasure entries contain player ids too, and the engine retains them while this view can see them.
         drop(view);
-        self.compact_deleted_entries(known).await
+        self.compact_deleted_entries(shard_state).await
     }
 
-    /// Returns whether cold storage may still hold events of the players in `known.clean`.
+    /// Returns whether cold storage may still hold events of the players in `shard_state.clean`.
     ///
     /// Only objects that existed at the first call count, so that later rewrites cannot delay the erasure indefinitely.
-    fn has_cold_copies(&self, view: &View, known: &mut ShardMergeState) -> anyhow::Result<bool> {
-        let (Some(tier), Some((_, players))) = (self.node.files().cold(), &known.clean) else { return Ok(false) };
+    fn has_cold_copies(&self, view: &View, shard_state: &mut ShardMergeState) -> anyhow::Result<bool> {
+        let (Some(tier), Some((_, players))) = (self.node.files().cold(), &shard_state.clean) else { return Ok(false) };
         let tokens: Vec<_> = players.iter().map(|(player, _)| Token::of(player)).collect();
         let Some(mut copies) = tier.copies(view, &tokens)? else { return Ok(true) };
-        if let Some(before) = &known.cold_copies {
+        if let Some(before) = &shard_state.cold_copies {
             copies.retain(|name| before.contains(name));
         }
-        known.cold_copies = Some(copies).filter(|copies| !copies.is_empty());
-        Ok(known.cold_copies.is_some())
+        shard_state.cold_copies = Some(copies).filter(|copies| !copies.is_empty());
+        Ok(shard_state.cold_copies.is_some())
     }
 
     /// Compacts deleted erasure entries out of the engine, if there are any. After a failure, the next visit retries.
-    async fn compact_deleted_entries(&self, known: &mut ShardMergeState) -> anyhow::Result<()> {
-        if known.has_deleted_entries {
-            let (engine, entries) = (self.node.engine().clone(), key::erasures(self.keyspace));
+    async fn compact_deleted_entries(&self, shard_state: &mut ShardMergeState) -> anyhow::Result<()> {
+        if shard_state.has_deleted_entries {
+            let engine = self.node.engine().clone();
+            let entries = key::erasures(self.keyspace);
             spawn_blocking(move || engine.compact(Family::Meta, Some(&entries.start..&entries.end))).await??;
-            known.has_deleted_entries = false;
+            shard_state.has_deleted_entries = false;
         }
         Ok(())
     }
@@ -281,29 +288,30 @@ impl MergeContext<'_> {
         let events: u64 = sources.iter().map(Source::rows).sum();
         let engine = self.node.engine().clone();
         let commit = move || commit_drop(&engine, &view, &sources);
-        let dropped = self.node.commit(self.shard, self.keyspace, commit).await?;
+        let dropped = self.node.commit_to_shard(self.shard, self.keyspace, commit).await?;
         debug!(shard = %self.shard, events, committed = dropped.is_some(), "dropped expired events");
         Ok(dropped)
     }
 
-    /// Merges segments. If `rests` is true, the shard is idle and even a few segments are merged.
-    async fn merge(&self, view: View, rests: bool) -> anyhow::Result<Option<Vec<record::Segment>>> {
-        let eager_through = self.node.manual_compactions().through(self.shard);
-        let (mut segments, mut is_built) = (Vec::new(), true);
+    /// Merges segments. If `is_quiescent` is true, the shard is idle and even a few segments are merged.
+    async fn merge(&self, view: View, is_quiescent: bool) -> anyhow::Result<Option<Vec<record::Segment>>> {
+        let manual_through = self.node.manual_compactions().through(self.shard);
+        let mut segments = Vec::new();
+        let mut is_built = true;
         for source in view.sources()? {
             match source {
                 // A manual compaction ignores newer segments, or it would never finish.
-                Source::Segment(segment) if eager_through.is_none_or(|through| segment.first_seq <= through.0) => {
+                Source::Segment(segment) if manual_through.is_none_or(|through| segment.first_seq <= through.0) => {
                     segments.push(record::Segment::clone(segment));
                 }
                 Source::Segment(_) => {}
-                Source::Chunk(_) => is_built &= eager_through.is_none_or(|through| source.first_seq() > through),
+                Source::Chunk(_) => is_built &= manual_through.is_none_or(|through| source.first_seq() > through),
             }
         }
-        let eagerness = match eager_through {
+        let mode = match manual_through {
             Some(_) => MergeMode::Always,
             // An idle merge waits until all chunks have become segments.
-            None if rests && view.sources()?.iter().all(|source| matches!(source, Source::Segment(_))) => {
+            None if is_quiescent && view.sources()?.iter().all(|source| matches!(source, Source::Segment(_))) => {
                 MergeMode::WhenIdle
             }
             None => MergeMode::WhenMany,
@@ -315,42 +323,53 @@ impl MergeContext<'_> {
             segment.event_bytes = policy.merged_bytes_max;
             count -= 1;
         }
-        let Some(chosen) = choose_merge(policy, &segments, eagerness) else {
-            if let Some(through) = eager_through.filter(|_| is_built) {
+        let Some(chosen) = choose_merge(policy, &segments, mode) else {
+            if let Some(through) = manual_through.filter(|_| is_built) {
                 self.node.manual_compactions().done(self.shard, through);
             }
             return Ok(None);
         };
         let segments = segments[chosen].to_vec();
-        let kept = kept(&view, Seq(segments.last().map_or(0, |last| last.last_seq)))?;
+        let retain_filter = kept(&view, Seq(segments.last().map_or(0, |last| last.last_seq)))?;
         drop(view);
-        let is_urgent = eagerness == MergeMode::Always || count > SEGMENTS_MANY;
-        self.rewrite(segments, kept, if is_urgent { PAUSE_FACTOR_URGENT } else { PAUSE_FACTOR }).await
+        let is_urgent = mode == MergeMode::Always || count > SEGMENTS_MANY;
+        self.rewrite(segments, retain_filter, if is_urgent { PAUSE_FACTOR_URGENT } else { PAUSE_FACTOR }).await
     }
 
     fn is_cold(&self, segment: &record::Segment) -> bool {
         segment.rows > 0 && self.node.files().is_cold(self.keyspace, SegmentId(segment.id))
     }
 
-    /// Rewrites `segments` as one segment with the events that `kept` retains. `rest` is the pause factor.
+    /// Rewrites `segments` as one segment with the events that `retain_filter` retains.
     async fn rewrite(
         &self,
         segments: Vec<record::Segment>,
-        kept: RetainFilter,
-        rest: u32,
+        retain_filter: RetainFilter,
+        pause_factor: u32,
     ) -> anyhow::Result<Option<Vec<record::Segment>>> {
-        let (shard, keyspace, files, inputs) = (self.shard, self.keyspace, self.node.files().clone(), segments.clone());
-        let (stopping, throttle) = (self.stopped.clone(), self.node.throttle().clone());
+        let shard = self.shard;
+        let keyspace = self.keyspace;
+        let files = self.node.files().clone();
+        let inputs = segments.clone();
+        let stopping = self.stopped.clone();
+        let throttle = self.node.throttle().clone();
         let started = Instant::now();
         let work = move || {
-            let mut worker = ThrottledWorker::new(throttle, rest);
-            merge_segments(&files, shard, keyspace, &inputs, &kept, &mut |bytes| worker.pause(bytes, &stopping))
+            let mut worker = ThrottledWorker::new(throttle, pause_factor);
+            merge_segments(&files, shard, keyspace, &inputs, &retain_filter, &mut |bytes| {
+                worker.pause(bytes, &stopping)
+            })
         };
         let Some(merged) = spawn_blocking(work).await?? else { return Ok(None) };
-        let (engine, inputs, record) = (self.node.engine().clone(), segments.clone(), merged.clone());
+        let engine = self.node.engine().clone();
+        let inputs = segments.clone();
+        let record = merged.clone();
         let commit = move || commit_merge(&engine, keyspace, &inputs, &record);
-        let committed = self.node.commit(self.shard, keyspace, commit).await?;
-        let (count, rows, bytes, took) = (segments.len(), merged.rows, merged.file_bytes, started.elapsed());
+        let committed = self.node.commit_to_shard(self.shard, keyspace, commit).await?;
+        let count = segments.len();
+        let rows = merged.rows;
+        let bytes = merged.file_bytes;
+        let took = started.elapsed();
         debug!(shard = %self.shard, count, rows, bytes, committed, ?took, "merged segments");
         if !committed {
             self.node.files().remove(keyspace, SegmentId(merged.id))?;
@@ -372,7 +391,8 @@ async fn sweep(node: &Arc<Node>, retired: &mut RetiredFiles, erasure_waits: bool
         return Ok(());
     }
     if retired.wants_flush(Instant::now()) || (erasure_waits && retired.has_unflushed()) {
-        let (engine, count) = (node.engine().clone(), retired.len());
+        let engine = node.engine().clone();
+        let count = retired.len();
         spawn_blocking(move || engine.flush()).await??;
         retired.flushed(count);
     }

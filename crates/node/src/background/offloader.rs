@@ -42,21 +42,22 @@ pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
         warn!(%refusal, "segments stay on the local disk");
     }
     let stopping = stopped.clone();
-    let rounds = async {
-        let (mut rounds, mut delay) = (node.rounds(ROUND), ROUND);
+    let offload_loop = async {
+        let mut scheduler = node.new_scheduler(ROUND);
+        let mut delay = ROUND;
         loop {
             sleep(delay).await;
             if !node.may_offload() {
                 continue;
             }
             let mut last_failure = None;
-            for (shard, _) in node.due(&mut rounds) {
+            for (shard, _) in node.take_due_shards(&mut scheduler) {
                 match visit(&node, shard, after, &stopping).await {
                     Ok(false) => continue,
                     Ok(true) => {}
                     Err(failure) => last_failure = Some((shard, failure)),
                 }
-                rounds.again(shard, Instant::now());
+                scheduler.reschedule_now(shard, Instant::now());
             }
             delay = if last_failure.is_some() { (delay * 2).min(FAILED_DELAY_MAX) } else { ROUND };
             if let Some((shard, failure)) = last_failure {
@@ -65,7 +66,7 @@ pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
         }
     };
     tokio::select! {
-        () = rounds => {}
+        () = offload_loop => {}
         _ = stopped.wait_for(|stopped| *stopped) => {}
     }
 }
@@ -85,12 +86,13 @@ async fn visit(
     let mut worker = ThrottledWorker::new(node.throttle().clone(), PAUSE_FACTOR);
     for segment in due {
         worker.begin();
-        match node.offload(shard, keyspace, record::Segment::clone(&segment), true).await {
+        match node.offload_segment(shard, keyspace, record::Segment::clone(&segment), true).await {
             // The segment is quarantined and awaits repair. It must not hold back the others.
             Err(failure) if matches!(failure.downcast_ref(), Some(Error::CorruptSegment(_))) => continue,
             moved => has_moved |= moved?,
         }
-        let (stopping, bytes) = (stopping.clone(), usize::try_from(segment.file_bytes).unwrap_or(usize::MAX));
+        let stopping = stopping.clone();
+        let bytes = usize::try_from(segment.file_bytes).unwrap_or(usize::MAX);
         worker = spawn_blocking(move || (worker.pause(bytes, &stopping), worker)).await?.1;
     }
     Ok(has_moved)
@@ -102,8 +104,10 @@ type DueSegments = (Keyspace, Vec<Arc<record::Segment>>);
 fn choose(node: &Node, shard: ShardId, after: Duration) -> anyhow::Result<Option<DueSegments>> {
     // A shard without a view has never been written, or has left this node.
     let (Ok(view), Some(tier)) = (node.stale_view(shard), node.files().cold()) else { return Ok(None) };
-    let (keyspace, covered) = (view.keyspace(), covered_seq(&view)?);
-    let (has_disk, merged_bytes_max) = (node.disk_capacity().is_ok(), node.config().compaction.merged_bytes_max);
+    let keyspace = view.keyspace();
+    let covered = covered_seq(&view)?;
+    let has_disk = node.disk_capacity().is_ok();
+    let merged_bytes_max = node.config().compaction.merged_bytes_max;
     let should_move = |segment: &record::Segment| {
         let id = SegmentId(segment.id);
         if tier.holds(keyspace, id) {
@@ -151,13 +155,13 @@ impl Node {
     ) {
         if self.may_offload()
             && segment.rows > 0
-            && let Err(failure) = self.offload(shard, keyspace, segment, is_committed).await
+            && let Err(failure) = self.offload_segment(shard, keyspace, segment, is_committed).await
         {
             debug!(%shard, %failure, "a new segment stays on the local disk until cold storage accepts it");
         }
     }
 
-    async fn offload(
+    async fn offload_segment(
         &self,
         shard: ShardId,
         keyspace: Keyspace,
@@ -165,8 +169,11 @@ impl Node {
         is_committed: bool,
     ) -> anyhow::Result<bool> {
         let Some(game) = self.meta().shard(shard).map(|shard| GameId(shard.game)) else { return Ok(false) };
-        let (engine, files) = (self.engine.clone(), self.files.clone());
-        let (id, bytes, started) = (SegmentId(segment.id), segment.file_bytes, Instant::now());
+        let engine = self.engine.clone();
+        let files = self.files.clone();
+        let id = SegmentId(segment.id);
+        let bytes = segment.file_bytes;
+        let started = Instant::now();
         let work = move || {
             let row = segment.encode_to_vec();
             let is_live =
@@ -188,7 +195,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_segment_moves_when_its_file_or_its_settled_events_are_old() {
+    fn a_segment_is_offloaded_by_the_age_of_its_file_or_its_events() {
         for (events_hours, file_hours, may_wait, expected, why) in [
             (23, 23, false, false, "too young"),
             (24, 24, true, true, "old"),

@@ -22,26 +22,26 @@ const ROUND: Duration = Duration::from_secs(5);
 
 /// Runs the rebuilder until `stopped` becomes true.
 pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
-    let mut rounds = node.rounds(ROUND);
+    let mut scheduler = node.new_scheduler(ROUND);
     loop {
         tokio::select! {
             () = tokio::time::sleep(ROUND) => {}
             _ = stopped.wait_for(|stopped| *stopped) => return,
         }
         let mut due: BTreeSet<(u64, u64)> = BTreeSet::new();
-        for (shard, _) in node.due(&mut rounds) {
+        for (shard, _) in node.take_due_shards(&mut scheduler) {
             // The materializer reports shards that cannot be read.
             let Ok(view) = node.stale_view(shard) else { continue };
             let Ok(rollups) = rebuild::due(&view) else { continue };
             if rollups.is_empty() {
-                rounds.settled(shard, Instant::now());
+                scheduler.postpone_until_change(shard, Instant::now());
             } else {
-                rounds.again(shard, Instant::now());
+                scheduler.reschedule_now(shard, Instant::now());
             }
             due.extend(rollups.into_iter().map(|rollup| (view.state().game, rollup.0)));
         }
         for (game, rollup) in due {
-            let Some(game) = node.games().into_iter().find(|known| known.id == game) else { continue };
+            let Some(game) = node.games().into_iter().find(|record| record.id == game) else { continue };
             match node.rebuild_rollup(&game.name, RollupId(rollup)).await {
                 Err(failure) if !failure.is_transient() => {
                     warn!(game = %game.name, rollup, %failure, "rollup rebuild after an erasure failed; retrying");

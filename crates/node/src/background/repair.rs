@@ -22,7 +22,7 @@ const REST: Duration = Duration::from_secs(30);
 
 /// Repairs shards until `stopped` becomes true.
 pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
-    let mut told = BTreeSet::new();
+    let mut reported = BTreeSet::new();
     let mut tried: HashMap<ShardId, Instant> = HashMap::new();
     loop {
         tokio::select! {
@@ -30,17 +30,19 @@ pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
             _ = stopped.wait_for(|stopped| *stopped) => return,
         }
         node.release_served_states();
-        let damaged = node.damaged();
-        for failure in &damaged {
-            if told.insert((failure.keyspace, failure.segment)) {
+        let corrupt = node.list_corrupt_segments();
+        for failure in &corrupt {
+            if reported.insert((failure.keyspace, failure.segment)) {
                 metrics::counter!("galoo_damage_found_total").increment(1);
-                let (shard, first, last) = (failure.shard, failure.seqs.start(), failure.seqs.end());
+                let shard = failure.shard;
+                let first = failure.seqs.start();
+                let last = failure.seqs.end();
                 error!(%shard, first, last, %failure, "corrupt segment quarantined");
             }
         }
-        told.retain(|told| damaged.iter().any(|one| (one.keyspace, one.segment) == *told));
+        reported.retain(|key| corrupt.iter().any(|entry| (entry.keyspace, entry.segment) == *key));
         tried.retain(|_, at| at.elapsed() < REST);
-        let shards: BTreeSet<ShardId> = damaged.iter().map(|one| one.shard).collect();
+        let shards: BTreeSet<ShardId> = corrupt.iter().map(|entry| entry.shard).collect();
         for shard in shards {
             if tried.contains_key(&shard) {
                 continue;
@@ -61,7 +63,7 @@ async fn rebuild(node: &Arc<Node>, shard: ShardId) {
     }
     for from in others {
         let started = Instant::now();
-        match node.rebuild(shard, from).await {
+        match node.rebuild_replica(shard, from).await {
             Ok(bytes) => {
                 info!(%shard, %from, bytes, took = ?started.elapsed(), "shard rebuilt from another replica");
                 metrics::counter!("galoo_shards_rebuilt_total").increment(1);
@@ -76,26 +78,26 @@ impl Node {
     /// Returns the quarantined segments of this node's open shards.
     ///
     /// Clears the quarantine of segments that have since been merged, dropped or moved off this node.
-    pub fn damaged(&self) -> Vec<QuarantinedSegment> {
-        let mut damaged = self.files().damaged();
-        if damaged.is_empty() {
+    pub fn list_corrupt_segments(&self) -> Vec<QuarantinedSegment> {
+        let mut corrupt = self.files().damaged();
+        if corrupt.is_empty() {
             return Vec::new();
         }
         let shards = self.open_shards();
-        let is_named = |one: &QuarantinedSegment| {
-            let Ok(view) = self.stale_view(one.shard) else { return true };
+        let is_named = |entry: &QuarantinedSegment| {
+            let Ok(view) = self.stale_view(entry.shard) else { return true };
             let names = |source: &Source| {
-                matches!(source, Source::Segment(segment) if segment.id == one.segment.0) && source.rows() > 0
+                matches!(source, Source::Segment(segment) if segment.id == entry.segment.0) && source.rows() > 0
             };
             view.sources().map_or(true, |sources| sources.iter().any(names))
         };
-        damaged.retain(|one| {
-            let stays = shards.contains(&(one.shard, one.keyspace)) && is_named(one);
+        corrupt.retain(|entry| {
+            let stays = shards.contains(&(entry.shard, entry.keyspace)) && is_named(entry);
             if !stays {
-                self.files().forget(one.keyspace, one.segment);
+                self.files().forget(entry.keyspace, entry.segment);
             }
             stays
         });
-        damaged
+        corrupt
     }
 }

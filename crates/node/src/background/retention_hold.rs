@@ -59,12 +59,14 @@ impl Node {
         let Some(game) = self.game_with_holds(game) else { return Ok(()) };
         let (location, now_ms) = (location.trim_end_matches('/').to_owned(), self.cluster_time_ms());
         let ranges: Vec<_> = seqs.iter().map(|(&start, &seq)| PublishedRange { start, seq }).collect();
-        let known = game.published_tables.iter().find(|known| known.location == location);
+        let published = game.published_tables.iter().find(|published| published.location == location);
         let renew_after = self.config().iceberg_hold_max / RENEWAL_DIVISOR;
-        if known.is_some_and(|known| known.ranges == ranges && (!succeeded || age(known, now_ms) < renew_after)) {
+        if published
+            .is_some_and(|published| published.ranges == ranges && (!succeeded || age(published, now_ms) < renew_after))
+        {
             return Ok(());
         }
-        let published_ms = known.filter(|_| !succeeded).map_or(now_ms, |known| known.published_ms);
+        let published_ms = published.filter(|_| !succeeded).map_or(now_ms, |published| published.published_ms);
         let table = Some(PublishedTable { location, ranges, published_ms });
         let record = RecordPublication { game: game.id, table, if_absent: false };
         self.propose_meta(Body::RecordPublication(record)).await.map(drop)
@@ -76,7 +78,7 @@ impl Node {
             return None;
         }
         let meta = self.meta();
-        meta.games().find(|known| known.id == game.0).cloned()
+        meta.games().find(|record| record.id == game.0).cloned()
     }
 }
 
@@ -108,7 +110,8 @@ impl RetentionHolds {
     }
 
     async fn advance(&mut self, node: &Arc<Node>, view: &View, from_ms: i64) -> anyhow::Result<bool> {
-        let (shard, start) = (view.shard(), view.range().start);
+        let shard = view.shard();
+        let start = view.range().start;
         let game = node.game_with_holds(GameId(view.state().game)).unwrap_or_default();
         // Periodic publishing holds retention even before its first attempt.
         if let Some(dir) = node.config().iceberg_dir.as_ref().filter(|_| !game.name.is_empty()) {
@@ -124,7 +127,8 @@ impl RetentionHolds {
             node.drop_events_before(shard, from_ms).await?;
             return Ok(true);
         }
-        let (now_ms, hold_max) = (node.cluster_time_ms(), node.config().iceberg_hold_max);
+        let now_ms = node.cluster_time_ms();
+        let hold_max = node.config().iceberg_hold_max;
         let holding = game.published_tables.iter().filter(|table| age(table, now_ms) < hold_max);
         let slowest = holding.map(|table| (published_seq(table, start), table)).min_by_key(|(seq, _)| *seq);
         if let Some((hold, (seq, _))) = self.0.get(&shard).zip(slowest)

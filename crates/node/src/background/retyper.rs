@@ -28,12 +28,13 @@ fn changed(version: ClusterVersion, view: &View, checked: Option<&Inputs>) -> Op
     let rollups = view.rollups().ok()?;
     let inputs = (version, view.state().properties_revision, rollups.iter().map(|rollup| rollup.id).collect());
     let mut definitions = rollups.iter().filter_map(|rollup| Definition::parse(rollup).ok());
-    (checked != Some(&inputs) && definitions.any(|one| one.properties().next().is_some())).then_some(inputs)
+    (checked != Some(&inputs) && definitions.any(|definition| definition.properties().next().is_some()))
+        .then_some(inputs)
 }
 
 /// Runs the retyper until `stopped` becomes true.
 pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
-    let mut rounds = node.rounds(ROUND);
+    let mut scheduler = node.new_scheduler(ROUND);
     let mut checked: HashMap<ShardId, Inputs> = HashMap::new();
     let mut version = node.cluster_version();
     loop {
@@ -43,21 +44,21 @@ pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
         }
         if version != node.cluster_version() {
             version = node.cluster_version();
-            checked.keys().for_each(|shard| rounds.again(*shard, Instant::now()));
+            checked.keys().for_each(|shard| scheduler.reschedule_now(*shard, Instant::now()));
         }
         let mut due: BTreeMap<u64, Vec<(ShardId, Inputs)>> = BTreeMap::new();
-        for (shard, _) in node.due(&mut rounds) {
+        for (shard, _) in node.take_due_shards(&mut scheduler) {
             let Ok(view) = node.stale_view(shard) else { continue };
             match changed(version, &view, checked.get(&shard)) {
                 Some(inputs) => {
-                    rounds.again(shard, Instant::now());
+                    scheduler.reschedule_now(shard, Instant::now());
                     due.entry(view.state().game).or_default().push((shard, inputs));
                 }
-                None => rounds.settled(shard, Instant::now()),
+                None => scheduler.postpone_until_change(shard, Instant::now()),
             }
         }
         for (game, shards) in due {
-            let Some(game) = node.games().into_iter().find(|known| known.id == game) else { continue };
+            let Some(game) = node.games().into_iter().find(|record| record.id == game) else { continue };
             let outcome = tokio::select! {
                 outcome = node.retype_rollups(&game.name) => outcome,
                 _ = stopped.wait_for(|stopped| *stopped) => return,
@@ -66,7 +67,7 @@ pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
             match outcome {
                 Ok(true) => checked.extend(shards),
                 // Another node was first, or the game has too many rollups. Either ends with a change of the rollups.
-                Err(failure @ NodeError::Refused(_)) => {
+                Err(failure @ NodeError::InvalidState(_)) => {
                     warn!(game = %game.name, %failure, "rollup rebuild after a type change was refused");
                     checked.extend(shards);
                 }

@@ -45,7 +45,8 @@ pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
             _ = stopped.wait_for(|stopped| *stopped) => return,
         }
         let began = Instant::now();
-        let (node, stopping) = (node.clone(), stopped.clone());
+        let node = node.clone();
+        let stopping = stopped.clone();
         let reader = ThrottledWorker::new(node.throttle().clone(), REST).with_rate(rate);
         let pass = spawn_blocking(move || pass(&node, reader, &stopping)).await;
         match pass {

@@ -39,9 +39,9 @@ const SLEEP_MAX: Duration = Duration::from_millis(250);
 
 /// The floor of the baseline p99 write latency. A write waits for the sync in progress and for its own, and on some
 /// disks a sync varies between 0.1 ms and 4 ms.
-const QUIET_MIN: Duration = Duration::from_millis(5);
+const BASELINE_MIN: Duration = Duration::from_millis(5);
 /// Writes count as delayed when their p99 latency exceeds this multiple of the baseline.
-const HELD_UP: u32 = 2;
+const DELAYED_FACTOR: u32 = 2;
 /// Number of additive steps in which the rate recovers to its maximum.
 const STEPS: u64 = 16;
 
@@ -49,30 +49,30 @@ const STEPS: u64 = 16;
 #[derive(Debug)]
 struct AdaptiveRate {
     now: u64,
-    most: u64,
+    max: u64,
     /// The baseline p99 write latency, or `None` before the first write.
-    quiet: Option<Duration>,
+    baseline: Option<Duration>,
 }
 
 impl AdaptiveRate {
-    fn new(most: u64) -> Self {
-        Self { now: most, most, quiet: None }
+    fn new(max: u64) -> Self {
+        Self { now: max, max, baseline: None }
     }
 
     /// Returns the new rate, given the last interval's p99 write latency (`None` if there were no writes).
     fn next(&mut self, p99: Option<Duration>) -> u64 {
-        let seen = p99.map(|p99| p99.max(QUIET_MIN));
-        let quiet = self.quiet.into_iter().chain(seen).min();
-        self.quiet = quiet;
-        match (p99, quiet) {
-            (Some(p99), Some(quiet)) if p99 > quiet * HELD_UP => {
+        let seen = p99.map(|p99| p99.max(BASELINE_MIN));
+        let baseline = self.baseline.into_iter().chain(seen).min();
+        self.baseline = baseline;
+        match (p99, baseline) {
+            (Some(p99), Some(baseline)) if p99 > baseline * DELAYED_FACTOR => {
                 if self.now <= BYTES_PER_SECOND_MIN {
                     // Writes are slow even at the minimum rate, so the workers are not the cause. Raise the baseline.
-                    self.quiet = Some(quiet + quiet / 8);
+                    self.baseline = Some(baseline + baseline / 8);
                 }
                 self.now = (self.now / 2).max(BYTES_PER_SECOND_MIN);
             }
-            _ => self.now = (self.now + self.most / STEPS).min(self.most),
+            _ => self.now = (self.now + self.max / STEPS).min(self.max),
         }
         self.now
     }
@@ -102,7 +102,7 @@ impl Throttle {
     }
 
     /// Records the latency of a client write. Costs one atomic addition.
-    pub fn wrote(&self, took: Duration) {
+    pub fn record_write(&self, took: Duration) {
         self.writes.record(took);
     }
 
@@ -155,7 +155,7 @@ pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
 pub struct ThrottledWorker {
     throttle: Arc<Throttle>,
     /// Pause factor: while clients write, the worker pauses for this multiple of its working time.
-    rest: u32,
+    pause_factor: u32,
     /// This worker's own rate limit, in addition to the shared one.
     bytes_per_second_max: u64,
     /// When the current unit of work began.
@@ -165,10 +165,10 @@ pub struct ThrottledWorker {
 }
 
 impl ThrottledWorker {
-    /// Creates a worker with the pause factor `rest` and no pending pause.
-    pub fn new(throttle: Arc<Throttle>, rest: u32) -> Self {
+    /// Creates a worker with the pause factor `pause_factor` and no pending pause.
+    pub fn new(throttle: Arc<Throttle>, pause_factor: u32) -> Self {
         let now = Instant::now();
-        Self { throttle, rest, bytes_per_second_max: u64::MAX, began: now, paused_until: now, paid_at: now }
+        Self { throttle, pause_factor, bytes_per_second_max: u64::MAX, began: now, paused_until: now, paid_at: now }
     }
 
     /// Limits this worker to `bytes_per_second_max`, even when all other workers are idle.
@@ -183,35 +183,35 @@ impl ThrottledWorker {
     }
 
     /// Charges the current unit of work, which processed `bytes`.
-    pub fn did(&mut self, bytes: u64) {
+    pub fn charge(&mut self, bytes: u64) {
         self.count(bytes, Instant::now());
     }
 
     fn count(&mut self, bytes: u64, now: Instant) {
-        self.paused_until = now + (now - self.began) * self.rest;
+        self.paused_until = now + (now - self.began) * self.pause_factor;
         let own = self.paid_at.max(self.began) + time_for(bytes, self.bytes_per_second_max);
         self.paid_at = own.max(self.throttle.pay(bytes, self.began));
     }
 
     /// Returns the remaining pause at `now`.
-    fn owes(&self, now: Instant) -> Duration {
+    fn remaining_pause(&self, now: Instant) -> Duration {
         let is_busy = self.throttle.is_busy.load(Ordering::Relaxed);
         let until = if is_busy { self.paused_until.max(self.paid_at) } else { self.paid_at };
         until.saturating_duration_since(now)
     }
 
     /// Returns whether the worker must still pause.
-    pub fn rests(&self) -> bool {
-        !self.owes(Instant::now()).is_zero()
+    pub fn must_pause(&self) -> bool {
+        !self.remaining_pause(Instant::now()).is_zero()
     }
 
     /// Charges the current unit of work, blocks this thread for the resulting pause, and starts the next unit.
     ///
     /// Returns `Step::Cancel` if the node is stopping.
     pub fn pause(&mut self, bytes: usize, stopping: &watch::Receiver<bool>) -> Step {
-        self.did(bytes as u64);
+        self.charge(bytes as u64);
         while !*stopping.borrow() {
-            let left = self.owes(Instant::now());
+            let left = self.remaining_pause(Instant::now());
             if left.is_zero() {
                 self.begin();
                 return Step::Continue;
@@ -229,7 +229,7 @@ mod tests {
     const MIB: u64 = 1 << 20;
 
     #[test]
-    fn the_rate_gives_way_to_callers_who_are_held_up_and_comes_back() {
+    fn the_rate_halves_while_writes_are_slow_and_recovers_additively() {
         let mut rate = AdaptiveRate::new(128 * MIB);
         for (p99_ms, expected_mib, why) in [
             (None, 128, "no writes"),
@@ -250,9 +250,10 @@ mod tests {
 
     /// If writes are slow regardless of the workers, the rate does not stay at its minimum forever.
     #[test]
-    fn what_is_slow_without_workers_is_usual() {
+    fn persistently_slow_writes_raise_the_baseline() {
         let mut rate = AdaptiveRate::new(128 * MIB);
-        let (quick, slow) = (Some(Duration::from_millis(1)), Some(Duration::from_millis(100)));
+        let quick = Some(Duration::from_millis(1));
+        let slow = Some(Duration::from_millis(100));
         rate.next(quick);
         let rates: Vec<_> = (0..60).map(|_| rate.next(slow)).collect();
         assert!(rates[4..20].iter().all(|rate| *rate == BYTES_PER_SECOND_MIN), "{rates:?}");
@@ -262,44 +263,47 @@ mod tests {
     }
 
     #[test]
-    fn a_worker_rests_by_time_while_callers_write_and_by_bytes_always() {
+    fn the_time_limit_applies_during_client_writes_and_the_byte_limit_always() {
         let throttle = Arc::new(Throttle::new(100 * MIB));
         let mut worker = ThrottledWorker::new(throttle.clone(), 50);
         let start = worker.began;
         let at = |ms| start + Duration::from_millis(ms);
-        let owes = |worker: &ThrottledWorker, ms| worker.owes(at(ms)).as_millis();
+        let remaining_pause = |worker: &ThrottledWorker, ms| worker.remaining_pause(at(ms)).as_millis();
         // 20 ms of work, with bytes that the rate limit covers in 10 ms.
         worker.count(MIB, at(20));
-        assert_eq!((owes(&worker, 20), owes(&worker, 1_019), owes(&worker, 1_020)), (1_000, 1, 0));
+        assert_eq!(
+            (remaining_pause(&worker, 20), remaining_pause(&worker, 1_019), remaining_pause(&worker, 1_020)),
+            (1_000, 1, 0)
+        );
         throttle.set_busy(false);
-        assert_eq!(owes(&worker, 20), 0);
+        assert_eq!(remaining_pause(&worker, 20), 0);
         // One second's worth of bytes.
         worker.began = at(2_000);
         worker.count(100 * MIB, at(2_020));
-        assert_eq!((owes(&worker, 2_020), owes(&worker, 3_000)), (980, 0));
+        assert_eq!((remaining_pause(&worker, 2_020), remaining_pause(&worker, 3_000)), (980, 0));
         // All workers share the rate limit.
         let mut other = ThrottledWorker::new(throttle, 0);
         other.began = at(2_000);
         other.count(50 * MIB, at(2_020));
-        assert_eq!(owes(&other, 2_020), 1_480);
+        assert_eq!(remaining_pause(&other, 2_020), 1_480);
         // Many units of urgent work that did not pause.
         (0..100).for_each(|_| worker.count(100 * MIB, at(2_020)));
         other.count(1, at(2_020));
-        assert_eq!(owes(&other, 2_020), 9_980);
+        assert_eq!(remaining_pause(&other, 2_020), 9_980);
     }
 
     #[test]
-    fn a_worker_with_a_rate_of_its_own_keeps_to_it() {
+    fn a_worker_obeys_its_own_rate_limit() {
         let throttle = Arc::new(Throttle::new(u64::MAX));
         let mut worker = ThrottledWorker::new(throttle, 0).with_rate(MIB);
         let start = worker.began;
         worker.count(MIB / 2, start + Duration::from_millis(1));
         worker.count(MIB / 2, start + Duration::from_millis(1));
-        assert_eq!(worker.owes(start), Duration::from_secs(1));
+        assert_eq!(worker.remaining_pause(start), Duration::from_secs(1));
     }
 
     #[test]
-    fn a_worker_that_owes_ends_when_the_node_stops() {
+    fn a_paused_worker_is_cancelled_when_the_node_stops() {
         let (stop, stopping) = watch::channel(false);
         let mut worker = ThrottledWorker::new(Arc::new(Throttle::new(MIB)), 0);
         assert_eq!(worker.pause(0, &stopping), Step::Continue);

@@ -1,5 +1,5 @@
-//! Background work for topics: announces this node's Kafka listener, and in the partitions that it leads deletes expired
-//! records, idle producers and the data of dropped topics.
+//! Background work for topics: announces this node's Kafka listener, and in the partitions that it leads deletes
+//! expired records, idle producers and the data of dropped topics.
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
@@ -23,7 +23,7 @@ const PRODUCER_ROUNDS: u64 = 600;
 
 /// Runs until `stopped` becomes true.
 pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
-    let rounds = async {
+    let trim_loop = async {
         for round in 0_u64.. {
             if let Err(failure) = node.announce_broker().await {
                 debug!(%failure, "cannot announce the Kafka listener yet");
@@ -36,7 +36,7 @@ pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
         }
     };
     tokio::select! {
-        () = rounds => {}
+        () = trim_loop => {}
         _ = stopped.wait_for(|stopped| *stopped) => {}
     }
 }
@@ -45,7 +45,8 @@ async fn trim(node: &Arc<Node>, round: u64) -> Result<(), NodeError> {
     let (Some(game), Some(now)) = (node.router().game(SYSTEM_GAME).cloned(), node.expiry_time()) else { return Ok(()) };
     for (shard, _) in game.shards.iter().filter(|(shard, _)| node.leads(*shard)) {
         let due = || async {
-            let (view, meta) = (node.stale_view(shard)?, node.meta());
+            let view = node.stale_view(shard)?;
+            let meta = node.meta();
             let planned = spawn_blocking(move || plan(&view, &meta, now, round)).await;
             Ok::<_, NodeError>(planned.map_err(|_| NodeError::Stopping)??)
         };
@@ -70,7 +71,8 @@ fn is_retention_due(topic: &Topic, round: u64) -> bool {
 
 fn plan(view: &View, meta: &MetaState, now: Hlc, round: u64) -> galoo_storage::Result<Vec<(PartitionId, Action)>> {
     let topics: HashMap<u64, _> = meta.topics().map(|topic| (topic.id, topic)).collect();
-    let (mut actions, is_paused) = (Vec::new(), meta.is_retention_paused(GameId(view.state().game)));
+    let mut actions = Vec::new();
+    let is_paused = meta.is_retention_paused(GameId(view.state().game));
     for partition in view.partitions()? {
         let id = partition.id.unwrap_or_default();
         let Some(topic) = topics.get(&id.topic) else {

@@ -41,18 +41,18 @@ pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
 }
 
 async fn sweep_rounds(node: &Arc<Node>) {
-    let mut rounds = node.rounds(ROUND);
+    let mut scheduler = node.new_scheduler(ROUND);
     let mut seen: HashMap<ShardId, Vec<Lock>> = HashMap::new();
     for round in 0u64.. {
         tokio::time::sleep(ROUND).await;
         let (earlier, mut games) = (std::mem::take(&mut seen), BTreeMap::<u64, GameWork>::new());
-        for (shard, _) in node.due(&mut rounds) {
+        for (shard, _) in node.take_due_shards(&mut scheduler) {
             let Ok(view) = node.stale_view(shard) else { continue };
             if !view.has_locks() && !has_records(view.state()) {
-                rounds.settled(shard, Instant::now());
+                scheduler.postpone_until_change(shard, Instant::now());
                 continue;
             }
-            rounds.again(shard, Instant::now());
+            scheduler.reschedule_now(shard, Instant::now());
             let Some(locks) = view.locks().ok().filter(|_| node.leads(shard)) else { continue };
             let was_seen = |lock: &&Lock| earlier.get(&shard).is_some_and(|earlier| earlier.contains(lock));
             let mut abandoned: Vec<Lock> = locks.iter().filter(was_seen).copied().collect();

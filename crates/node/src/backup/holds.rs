@@ -1,8 +1,9 @@
 //! Retains Raft log entries until the log archive or the running backup has copied them.
 //!
-//! The coordinator sends each node the positions that it has reached. A node that has not received them since it started
-//! retains everything while there is a schedule. Both the bytes and the delay of a replica's removal are limited, so an
-//! unreachable store cannot fill the disk. The coordinator detects entries that were removed at such a limit.
+//! The coordinator sends each node the positions that it has reached. A node that has not received them since it
+//! started retains everything while there is a schedule. Both the bytes and the delay of a replica's removal are
+//! limited, so an unreachable store cannot fill the disk. The coordinator detects entries that were removed at such a
+//! limit.
 
 use std::{
     collections::HashMap,
@@ -60,8 +61,8 @@ impl Node {
 
     /// Returns whether the removal of this node's replica of a group must wait for the log archive.
     ///
-    /// If the group continues on other nodes (`is_moved`), the replica is needed only for entries that are not archived.
-    /// The replicas of a group that ends stay until the archive has learned the group's last index from them.
+    /// If the group continues on other nodes (`is_moved`), the replica is needed only for entries that are not
+    /// archived. The replicas of a group that ends stay until the archive has learned the group's last index from them.
     pub(crate) fn archive_needs_replica(&self, group: GroupId, is_moved: bool) -> bool {
         let last = || self.log.bounds(group).ok().flatten().map_or(0, |(_, last)| last);
         let is_needed = self.archived_index(group).is_some_and(|archived| !is_moved || archived < last());

@@ -52,9 +52,10 @@ fn record_of(game: &str, id: &str, outcome: MetaOutcome) -> Result<ApiKeyRecord,
         Reason::GameUnknown => NodeError::UnknownGame(game.to_owned()),
         Reason::ApiKeyUnknown => NodeError::UnknownApiKey(id.to_owned()),
         _ => {
-            let (found, limit) = (rejection.found, rejection.limit);
+            let found = rejection.found;
+            let limit = rejection.limit;
             let owner = if limit == GAME_API_KEYS_MAX as u64 { "game" } else { "cluster" };
-            NodeError::Refused(format!("the {owner} has {found} API keys; the limit is {limit}; revoke one first"))
+            NodeError::InvalidState(format!("the {owner} has {found} API keys; the limit is {limit}; revoke one first"))
         }
     })
 }
@@ -69,7 +70,9 @@ impl Node {
         check_labels(&name, &description)?;
         match ApiKeyScope::try_from(scope) {
             Ok(ApiKeyScope::Operator) if game.is_empty() => {}
-            Ok(ApiKeyScope::Operator) => return Err(NodeError::Refused("an operator key has no game".to_owned())),
+            Ok(ApiKeyScope::Operator) => {
+                return Err(NodeError::InvalidRequest("an operator key has no game".to_owned()));
+            }
             Ok(_) => validate::game_name(&game)?,
             Err(_) => {
                 let pattern = "ingest (0), backend (1), analyst (2) or operator (3)";
@@ -90,7 +93,7 @@ impl Node {
         };
         let record = record_of(&game, &hash.id(), self.propose_meta(Body::CreateApiKey(record)).await?)?;
         if !hash.matches(&record.hash) {
-            return Err(NodeError::Refused("the random id of the new API key is in use; try again".to_owned()));
+            return Err(NodeError::ObjectExists("the random id of the new API key is in use; try again".to_owned()));
         }
         Ok(CreateApiKeyResponse { key: Some(without_hash(record)), secret })
     }
@@ -102,7 +105,7 @@ impl Node {
             self.meta()
         } else {
             validate::game_name(game)?;
-            self.latest(game).await?.0
+            self.read_latest_meta(game).await?.0
         };
         let mut keys: Vec<ApiKey> = meta.api_keys(game).cloned().map(without_hash).collect();
         keys.sort_by_key(|key| key.created_ms);
@@ -151,6 +154,6 @@ impl Node {
             let record = meta.api_key(&id).filter(|record| record.enabled && hash.matches(&record.hash))?;
             Some(ApiKeyGrant { id: id.clone(), game: record.game.clone(), scope: record.scope() })
         };
-        self.checked(find, Option::is_some).await
+        self.check_on_fresh_meta(find, Option::is_some).await
     }
 }

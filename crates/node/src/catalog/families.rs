@@ -39,25 +39,26 @@ impl Node {
 
     /// Returns a game's declared families, sorted by name.
     pub async fn families(&self, game: &str) -> Result<Vec<FamilyDefinition>, NodeError> {
-        let (meta, game) = self.latest(game).await?;
+        let (meta, game) = self.read_latest_meta(game).await?;
         Ok(meta.families(game).cloned().collect())
     }
 
-    /// Returns the commands that bring a shard with the `known` families up to date with its game.
+    /// Returns the commands that bring a shard with the `defined` families up to date with its game.
     pub fn missing_families(
         &self,
         game: GameId,
-        known: &BTreeMap<String, FamilyDefinition>,
+        defined: &BTreeMap<String, FamilyDefinition>,
     ) -> Vec<command::command::Body> {
         let meta = self.meta.borrow().clone();
-        let is_new =
-            |family: &&FamilyDefinition| known.get(&family.name).is_none_or(|known| known.revision < family.revision);
+        let is_new = |family: &&FamilyDefinition| {
+            defined.get(&family.name).is_none_or(|current| current.revision < family.revision)
+        };
         let new = meta.families(game).filter(is_new);
         let mut missing: Vec<_> = new.map(|family| command::command::Body::DefineFamily(family.clone())).collect();
         let is_gone = |family: &&FamilyDefinition| {
             meta.family(game, &family.name).is_none() && meta.knows_family_revision(family.revision)
         };
-        missing.extend(known.values().filter(is_gone).map(|gone| command::command::Body::DropFamily(dropped(gone))));
+        missing.extend(defined.values().filter(is_gone).map(|gone| command::command::Body::DropFamily(dropped(gone))));
         missing
     }
 }
@@ -72,7 +73,7 @@ fn declared(game: &str, name: &str, outcome: MetaOutcome) -> Result<FamilyDefini
         Some(meta_outcome::Result::Rejected(rejection)) => Err(match rejection.reason() {
             Reason::GameUnknown => NodeError::UnknownGame(game.to_owned()),
             Reason::FamilyUnknown => NodeError::UnknownFamily(name.to_owned()),
-            _ => NodeError::Refused(format!(
+            _ => NodeError::InvalidState(format!(
                 "too many families: game {game:?} has {}; the limit is {}",
                 rejection.found, rejection.limit
             )),

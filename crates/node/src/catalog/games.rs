@@ -52,12 +52,13 @@ impl Node {
     ) -> Result<GameRecord, NodeError> {
         let shards = if shards == 0 { DEFAULT_SHARDS } else { shards };
         if shards > GAME_SHARDS_MAX {
-            let (count, max) = (shards as usize, GAME_SHARDS_MAX as usize);
+            let count = shards as usize;
+            let max = GAME_SHARDS_MAX as usize;
             return Err(Invalid::Count { field: "shards", count, min: 1, max }.into());
         }
         if replicas == 0 {
             // The default depends on the number of nodes, and the local meta state may lack one that has just joined.
-            self.barrier(ShardId(META_GROUP)).await?;
+            self.wait_for_barrier(ShardId(META_GROUP)).await?;
         }
         let nodes = u32::try_from(self.meta.borrow().nodes().count()).unwrap_or(u32::MAX);
         let default = if nodes >= DEFAULT_REPLICAS { DEFAULT_REPLICAS } else { 1 };
@@ -67,7 +68,8 @@ impl Node {
             return Err(Invalid::Pattern { field: "replicas", value, pattern: "1, 3 or 5" }.into());
         }
         let groups = if groups == 0 { shards.min(DEFAULT_GROUPS_MAX) } else { groups };
-        let (min, max) = (shards.div_ceil(GROUP_SHARDS_MAX), shards);
+        let min = shards.div_ceil(GROUP_SHARDS_MAX);
+        let max = shards;
         if !(min..=max).contains(&groups) {
             let [count, min, max] = [groups, min, max].map(|count| count as usize);
             return Err(Invalid::Count { field: "groups", count, min, max }.into());
@@ -82,7 +84,8 @@ impl Node {
     ///
     /// Shard leaders drop expired events in the background. Every shard has the new event id window when this returns.
     pub async fn alter_game(self: &Arc<Self>, alter: AlterGame) -> Result<GameRecord, NodeError> {
-        let (name, window_ms) = (alter.name.clone(), alter.event_id_window_ms);
+        let name = alter.name.clone();
+        let window_ms = alter.event_id_window_ms;
         alter.events_retention_ms.map_or(Ok(()), validate::events_retention)?;
         window_ms.map_or(Ok(()), validate::event_id_window)?;
         let game = game(&name, self.propose_meta(Body::AlterGame(alter)).await?)?;
@@ -98,23 +101,23 @@ impl Node {
         game: GameId,
         ids: Option<EventIds>,
     ) -> Result<Option<command::Body>, NodeError> {
-        let known = ids.unwrap_or_default().window_ms;
+        let current_window_ms = ids.unwrap_or_default().window_ms;
         let differs = || {
             let meta = self.meta.borrow();
-            let window_ms = meta.games().find(|known| known.id == game.0)?.event_id_window_ms;
-            (known != window_ms).then_some(command::Body::SetEventIdWindow(SetEventIdWindow { window_ms }))
+            let window_ms = meta.games().find(|record| record.id == game.0)?.event_id_window_ms;
+            (current_window_ms != window_ms).then_some(command::Body::SetEventIdWindow(SetEventIdWindow { window_ms }))
         };
         if differs().is_none() {
             return Ok(None);
         }
         // The shard may have a change that this node's meta replica has not applied yet.
-        self.barrier(ShardId(META_GROUP)).await?;
+        self.wait_for_barrier(ShardId(META_GROUP)).await?;
         Ok(differs())
     }
 
     /// Returns the meta state after a linearizable read barrier, and the id of `game` in it.
-    pub(crate) async fn latest(&self, game: &str) -> Result<(Arc<MetaState>, GameId), NodeError> {
-        self.barrier(ShardId(META_GROUP)).await?;
+    pub(crate) async fn read_latest_meta(&self, game: &str) -> Result<(Arc<MetaState>, GameId), NodeError> {
+        self.wait_for_barrier(ShardId(META_GROUP)).await?;
         let meta = self.meta.borrow().clone();
         let game = meta.game(game).ok_or_else(|| NodeError::UnknownGame(game.to_owned()))?;
         let id = GameId(game.id);
@@ -124,13 +127,15 @@ impl Node {
     /// Returns a game's event retention in milliseconds. 0 means forever.
     pub fn events_retention_ms(&self, game: GameId) -> u64 {
         let meta = self.meta.borrow();
-        meta.games().find(|known| known.id == game.0).map_or(0, |known| known.events_retention_ms)
+        meta.games().find(|record| record.id == game.0).map_or(0, |record| record.events_retention_ms)
     }
 
     /// Drops a game and all its data.
     pub async fn drop_game(self: &Arc<Self>, name: &str) -> Result<GameRecord, NodeError> {
         if name == SYSTEM_GAME {
-            return Err(NodeError::Refused(format!("game {name:?} stores topics and pipes, and cannot be dropped")));
+            return Err(NodeError::InvalidRequest(format!(
+                "game {name:?} stores topics and pipes, and cannot be dropped"
+            )));
         }
         let game = game(name, self.propose_meta(Body::DropGame(DropGame { name: name.to_owned() })).await?)?;
         let mut router = self.router.subscribe();
@@ -161,20 +166,21 @@ fn game(name: &str, outcome: MetaOutcome) -> Result<GameRecord, NodeError> {
     match outcome.result {
         Some(meta_outcome::Result::Game(game)) => Ok(game),
         Some(meta_outcome::Result::Rejected(rejection)) => {
-            let (limit, found) = (rejection.limit, rejection.found);
+            let limit = rejection.limit;
+            let found = rejection.found;
             Err(match rejection.reason() {
                 Reason::GameExists => NodeError::GameExists(name.to_owned()),
                 Reason::GameUnknown => NodeError::UnknownGame(name.to_owned()),
                 Reason::TooManyGames => {
-                    NodeError::Refused(format!("too many games: the cluster has {found}; the limit is {limit}"))
+                    NodeError::InvalidState(format!("too many games: the cluster has {found}; the limit is {limit}"))
                 }
                 Reason::TooFewNodes => {
-                    NodeError::Refused(format!("replicas is {limit}; the cluster has {found} nodes"))
+                    NodeError::InvalidState(format!("replicas is {limit}; the cluster has {found} nodes"))
                 }
-                Reason::TooManyShards => {
-                    NodeError::Refused(format!("too many shards: the cluster would have {found}; the limit is {limit}"))
-                }
-                Reason::NodeUnknown => NodeError::Refused(format!("the cluster has no node n{found}")),
+                Reason::TooManyShards => NodeError::InvalidState(format!(
+                    "too many shards: the cluster would have {found}; the limit is {limit}"
+                )),
+                Reason::NodeUnknown => NodeError::ObjectMissing(format!("the cluster has no node n{found}")),
                 Reason::Unspecified
                 | Reason::RollupExists
                 | Reason::RollupUnknown
@@ -226,7 +232,7 @@ fn game(name: &str, outcome: MetaOutcome) -> Result<GameRecord, NodeError> {
                 | Reason::MergeInvalid
                 | Reason::MergeUnknown
                 | Reason::TokenInvalid
-                | Reason::SplitUnknown => NodeError::Refused(
+                | Reason::SplitUnknown => NodeError::InvalidState(
                     "the cluster rejected the request for a reason unknown to this version".to_owned(),
                 ),
             })

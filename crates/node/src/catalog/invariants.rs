@@ -36,7 +36,7 @@ impl Node {
 
     /// Returns a game's invariants, sorted by name.
     pub async fn list_invariants(&self, game: &str) -> Result<Vec<Invariant>, NodeError> {
-        let (meta, _) = self.latest(game).await?;
+        let (meta, _) = self.read_latest_meta(game).await?;
         Ok(meta.game(game).and_then(|record| record.invariants.clone()).unwrap_or_default().invariants)
     }
 
@@ -65,8 +65,10 @@ impl Node {
             }
             Some(meta_outcome::Result::Rejected(rejection)) => Err(match rejection.reason() {
                 Reason::GameUnknown => NodeError::UnknownGame(game.to_owned()),
-                Reason::InvariantUnknown => NodeError::Refused(format!("game {game:?} has no invariant {name:?}")),
-                _ => NodeError::Refused(format!(
+                Reason::InvariantUnknown => {
+                    NodeError::ObjectMissing(format!("game {game:?} has no invariant {name:?}"))
+                }
+                _ => NodeError::InvalidState(format!(
                     "too many invariants: game {game:?} has {}; the limit is {}",
                     rejection.found, rejection.limit
                 )),
@@ -79,7 +81,8 @@ impl Node {
     /// it, so the shards are listed again afterwards, from linearizable views that cover the token ring.
     async fn propagate_invariants(self: &Arc<Self>, game: &str, declared: Invariants) -> Result<(), NodeError> {
         let mut pending: Vec<ShardId> = self.game(game).await?.shards.iter().map(|(shard, _)| shard).collect();
-        let (body, mut reached) = (Body::DeclareInvariants(declared), BTreeSet::new());
+        let body = Body::DeclareInvariants(declared);
+        let mut reached = BTreeSet::new();
         for _ in 0..PROPAGATION_ROUNDS_MAX {
             try_join_all(pending.iter().map(|shard| self.propagate_to_shard(*shard, body.clone()))).await?;
             reached.extend(pending);

@@ -33,7 +33,7 @@ impl Node {
         let name = definition.name.clone();
         let create = CreateLeaderboard { game: game.to_owned(), leaderboard: Some(definition) };
         let declared = self.change_leaderboards(game, &name, meta_command::Body::CreateLeaderboard(create)).await?;
-        let created: Vec<_> = declared.leaderboards.into_iter().filter(|known| known.name == name).collect();
+        let created: Vec<_> = declared.leaderboards.into_iter().filter(|board| board.name == name).collect();
         let deadline = Instant::now() + READY_WAIT_MAX;
         loop {
             // The leaderboard exists, so a failed check must not look like a failed creation.
@@ -55,7 +55,7 @@ impl Node {
 
     /// Returns a game's leaderboards, sorted by name.
     pub async fn leaderboards(&self, game: &str) -> Result<Vec<LeaderboardStatus>, NodeError> {
-        let (meta, id) = self.latest(game).await?;
+        let (meta, id) = self.read_latest_meta(game).await?;
         self.leaderboard_statuses(game, meta.leaderboards(id).cloned().unwrap_or_default().leaderboards).await
     }
 
@@ -77,7 +77,8 @@ impl Node {
         let views = self.game_views(game).await?;
         let opened = spawn_blocking(move || Leaderboards::open(views.into())).await;
         let boards = opened.map_err(|_| NodeError::Stopping)??;
-        let status = |one: Leaderboard| LeaderboardStatus { ready: boards.is_ready(&one), leaderboard: Some(one) };
+        let status =
+            |board: Leaderboard| LeaderboardStatus { ready: boards.is_ready(&board), leaderboard: Some(board) };
         Ok(definitions.into_iter().map(status).collect())
     }
 
@@ -97,7 +98,7 @@ impl Node {
                     Reason::GameUnknown => NodeError::UnknownGame(game.to_owned()),
                     Reason::LeaderboardExists => NodeError::LeaderboardExists(name.to_owned()),
                     Reason::LeaderboardUnknown => NodeError::UnknownLeaderboard(name.to_owned()),
-                    _ => NodeError::Refused(format!(
+                    _ => NodeError::InvalidState(format!(
                         "too many leaderboards: game {game:?} has {}; the limit is {}",
                         rejection.found, rejection.limit
                     )),

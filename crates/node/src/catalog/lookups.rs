@@ -21,7 +21,7 @@ impl Node {
 
     /// Waits until this node's meta replica has every acknowledged change.
     pub async fn sync_catalog(&self) -> Result<(), NodeError> {
-        self.barrier(ShardId(META_GROUP)).await.map(drop)
+        self.wait_for_barrier(ShardId(META_GROUP)).await.map(drop)
     }
 
     /// Fails if the cluster version has no lookup tables.
@@ -41,7 +41,7 @@ impl Node {
         let command = ChangeLookupTables { game: game.to_owned(), changes };
         let bytes = command.encoded_len();
         if bytes > LOOKUP_COMMIT_BYTES_MAX {
-            return Err(NodeError::Refused(format!(
+            return Err(NodeError::InvalidRequest(format!(
                 "the changed lookup tables take {bytes} bytes after compression; the limit is {LOOKUP_COMMIT_BYTES_MAX}"
             )));
         }
@@ -51,7 +51,8 @@ impl Node {
             let _lags = self.sync_catalog().await;
             return Ok(true);
         };
-        let (limit, found) = (rejection.limit, rejection.found);
+        let limit = rejection.limit;
+        let found = rejection.found;
         Err(match rejection.reason() {
             Reason::TableChanged => return Ok(false),
             Reason::GameUnknown => NodeError::UnknownGame(game.to_owned()),
@@ -61,9 +62,9 @@ impl Node {
                 self.dependent_view(game, &names).unwrap_or_else(unknown)
             }
             Reason::TooManyTables => {
-                NodeError::Refused(format!("game {game:?} would have {found} lookup tables; the limit is {limit}"))
+                NodeError::InvalidState(format!("game {game:?} would have {found} lookup tables; the limit is {limit}"))
             }
-            _ => NodeError::Refused(format!(
+            _ => NodeError::InvalidState(format!(
                 "the cluster's lookup tables would take {found} bytes after compression; the limit is {limit}"
             )),
         })

@@ -37,7 +37,7 @@ impl Node {
                 return Err(match rejection.reason() {
                     Reason::GameUnknown => NodeError::UnknownGame(game.to_owned()),
                     Reason::PropertyUnknown => NodeError::UnknownProperty(name),
-                    _ => NodeError::Refused(format!(
+                    _ => NodeError::InvalidState(format!(
                         "too many declared properties: game {game:?} has {}; the limit is {DECLARED_PROPERTIES_MAX}",
                         rejection.found
                     )),
@@ -65,7 +65,8 @@ impl Node {
 }
 
 fn count(views: &[View]) -> galoo_storage::Result<ListPropertiesResponse> {
-    let (mut counts, mut events) = (BTreeMap::new(), 0);
+    let mut counts = BTreeMap::new();
+    let mut events = 0;
     for view in views {
         view.count_properties(&mut counts)?;
         events += view.sources()?.iter().map(Source::rows).sum::<u64>();
@@ -84,7 +85,8 @@ fn count(views: &[View]) -> galoo_storage::Result<ListPropertiesResponse> {
     // A property beyond the column limit has only counts. One that is declared but unused has no counts.
     let names: BTreeSet<_> = counts.keys().map(String::as_str).chain(catalog.iter().map(|(name, _)| name)).collect();
     let status = |name: &str| {
-        let (of, entry) = (counts.get(name).copied().unwrap_or_default(), catalog.get(name));
+        let of = counts.get(name).copied().unwrap_or_default();
+        let entry = catalog.get(name);
         let fits = entry.and_then(|entry| ColumnType::of_kind(entry.declared)).map(ColumnType::kinds);
         PropertyStatus {
             name: name.to_owned(),

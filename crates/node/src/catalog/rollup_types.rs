@@ -25,11 +25,12 @@ pub(crate) fn with_current_types(
 
 /// Describes each rollup that is affected by a change of a property's type, by rollup name.
 pub fn type_changes(views: &[View]) -> galoo_storage::Result<HashMap<String, String>> {
-    let (known, mut changes) = (OnceCell::<Arc<Catalog>>::new(), HashMap::new());
+    let cached_catalog = OnceCell::<Arc<Catalog>>::new();
+    let mut changes = HashMap::new();
     for rollup in RollupVersions::all(views)? {
-        let catalog = || match known.get() {
+        let catalog = || match cached_catalog.get() {
             Some(catalog) => Ok(Arc::clone(catalog)),
-            None => Catalog::of(views).map(|catalog| known.get_or_init(|| Arc::new(catalog)).clone()),
+            None => Catalog::of(views).map(|catalog| cached_catalog.get_or_init(|| Arc::new(catalog)).clone()),
         };
         let (rollup, drift) = Drift::of(views, rollup, catalog)?;
         changes.extend(drift.status(&rollup).map(|status| (rollup.newest.name.clone(), status)));
@@ -43,7 +44,7 @@ impl Node {
     pub(crate) async fn retype_rollups(self: &Arc<Self>, game: &str) -> Result<bool, NodeError> {
         // Read the definitions before the catalog. If another node replaces one in between, the meta group refuses this
         // replacement, so an older catalog never overrides a newer one.
-        let (meta, game_id) = self.latest(game).await?;
+        let (meta, game_id) = self.read_latest_meta(game).await?;
         let rollups: Vec<Rollup> = meta.rollups(game_id).cloned().collect();
         let views = self.game_views(game).await?;
         let catalog = spawn_blocking(move || Catalog::of(&views)).await.map_err(|_| NodeError::Stopping)??;
@@ -53,8 +54,9 @@ impl Node {
             if rollup.is_replaced(rollups.iter()) {
                 continue;
             }
-            let changes =
-                |rollup: &Rollup| Definition::parse(rollup).map(|one| one.changes(&catalog)).unwrap_or_default();
+            let changes = |rollup: &Rollup| {
+                Definition::parse(rollup).map(|definition| definition.changes(&catalog)).unwrap_or_default()
+            };
             let Some(change) = changes(rollup).into_iter().next() else { continue };
             let Some(next) = retype::successor(rollup, &catalog) else {
                 warn!(game, rollup = %rollup.name, %change, "rollup cannot be read; see `galoo rollup list`");

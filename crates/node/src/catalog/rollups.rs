@@ -68,28 +68,33 @@ impl Node {
     /// Replaces a rollup version with one that has the same columns and omits forgotten players ([`rebuild`]). Returns
     /// once every shard has the replacement. Idempotent, and does nothing if the version has been dropped.
     pub(crate) async fn rebuild_rollup(self: &Arc<Self>, game: &str, id: RollupId) -> Result<(), NodeError> {
-        let (meta, game_id) = self.latest(game).await?;
-        let Some(rollup) = meta.rollups(game_id).find(|one| one.id == id.0).cloned() else { return Ok(()) };
+        let (meta, game_id) = self.read_latest_meta(game).await?;
+        let Some(rollup) = meta.rollups(game_id).find(|version| version.id == id.0).cloned() else { return Ok(()) };
         let created = self.create_rollup(game, rebuild::successor(&rollup)).await;
         if created.is_ok() {
             info!(game, rollup = %rollup.name, "rollup rebuild started after an erasure in a split shard");
         }
-        if !matches!(created, Err(NodeError::Refused(_))) {
+        if !matches!(created, Err(NodeError::InvalidState(_))) {
             return created;
         }
         // Another request may have created a replacement without having reached every shard yet.
-        let (meta, game_id) = self.latest(game).await?;
-        let Some(next) = meta.rollups(game_id).find(|one| one.replaces == id.0).cloned() else { return created };
+        let (meta, game_id) = self.read_latest_meta(game).await?;
+        let Some(next) = meta.rollups(game_id).find(|version| version.replaces == id.0).cloned() else {
+            return created;
+        };
         self.propagate_to_shards(game, &command::command::Body::DefineRollup(next)).await
     }
 
     /// Drops a rollup, including its cells and its earlier versions.
     pub async fn drop_rollup(self: &Arc<Self>, game: &str, name: &str) -> Result<(), NodeError> {
-        let (meta, known) = self.latest(game).await?;
+        let (meta, game_id) = self.read_latest_meta(game).await?;
         let drop = DropRollup { game: game.to_owned(), name: name.to_owned() };
         let outcome = self.propose_meta(meta_command::Body::DropRollup(drop)).await?;
         let newest = self.rollup_record(game, name, outcome)?.rollup.unwrap_or_default().id;
-        let earlier = meta.rollups(known).filter(|one| one.name == name && one.id != newest).map(|one| one.id);
+        let earlier = meta
+            .rollups(game_id)
+            .filter(|version| version.name == name && version.id != newest)
+            .map(|version| version.id);
         // Drop the newest version last, or the previous one would become visible again.
         for id in earlier.chain([newest]) {
             self.propagate_to_shards(game, &command::command::Body::DropRollup(command::DropRollup { id })).await?;
@@ -99,7 +104,7 @@ impl Node {
 
     /// Returns the newest version of a rollup's definition, after a linearizable read barrier.
     pub async fn rollup(&self, game: &str, name: &str) -> Result<Option<Rollup>, NodeError> {
-        let (meta, game) = self.latest(game).await?;
+        let (meta, game) = self.read_latest_meta(game).await?;
         // The last rollup with a name is its newest version.
         Ok(meta.rollups(game).filter(|rollup| rollup.name == name).last().cloned())
     }
@@ -119,23 +124,23 @@ impl Node {
             let end = EndRollup { game: game.to_owned(), id: id.0, ends_ms };
             let outcome = self.propose_meta(meta_command::Body::EndRollup(end)).await?;
             let record = self.rollup_record(game, &name, outcome)?.rollup.unwrap_or_default();
-            let told = match ends_ms {
+            let body = match ends_ms {
                 Some(_) => command::command::Body::DefineRollup(record),
                 None => command::command::Body::DropRollup(command::DropRollup { id: id.0 }),
             };
-            self.propagate_to_shards(game, &told).await?;
+            self.propagate_to_shards(game, &body).await?;
         }
         Ok(())
     }
 
-    /// Returns the games that have replaced rollup versions and whose first shard this node leads.
+    /// Returns the games that have replaced rollup versions and whose lowest-token shard this node leads.
     ///
     /// Versions that have already ended count only if `all` is true.
     pub fn replaced_rollups(&self, all: bool) -> Vec<String> {
         let (meta, router) = (self.meta.borrow().clone(), self.router());
         let is_replaced = |game: &GameRecord| {
-            let mut rollups = meta.rollups(GameId(game.id)).filter(|one| all || one.ends_ms.is_none());
-            rollups.any(|one| one.is_replaced(meta.rollups(GameId(game.id))))
+            let mut rollups = meta.rollups(GameId(game.id)).filter(|version| all || version.ends_ms.is_none());
+            rollups.any(|version| version.is_replaced(meta.rollups(GameId(game.id))))
         };
         let is_led = |game: &GameRecord| {
             let first = router.game(&game.name).and_then(|game| game.shards.iter().next());
@@ -181,7 +186,7 @@ impl Node {
                 Reason::GameUnknown => NodeError::UnknownGame(game.to_owned()),
                 Reason::RollupExists => NodeError::RollupExists(name.to_owned()),
                 Reason::TableExists => NodeError::TableExists(name.to_owned()),
-                Reason::RollupIsChanging => NodeError::Refused(format!(
+                Reason::RollupIsChanging => NodeError::InvalidState(format!(
                     "rollup {name:?} is still being backfilled after its last change; see galoo.rollups for progress"
                 )),
                 Reason::RollupUnknown => NodeError::UnknownRollup(name.to_owned()),
@@ -191,10 +196,10 @@ impl Node {
                     let tables: Vec<_> =
                         rollups.filter(|rollup| rollup.name == name).flat_map(Rollup::tables).collect();
                     let unknown =
-                        || NodeError::Refused(format!("a view depends on rollup {name:?}; drop the view first"));
+                        || NodeError::InvalidState(format!("a view depends on rollup {name:?}; drop the view first"));
                     self.dependent_view(game, &tables).unwrap_or_else(unknown)
                 }
-                _ => NodeError::Refused(format!(
+                _ => NodeError::InvalidState(format!(
                     "too many rollups: game {game:?} has {}; the limit is {}",
                     rejection.found, rejection.limit
                 )),
@@ -205,7 +210,8 @@ impl Node {
 
     /// Returns a game's rollups and their materialization progress on this node's replicas.
     pub async fn rollups(&self, game: &str) -> Result<ListRollupsResponse, NodeError> {
-        let (views, game) = (self.replicas(game).await?, self.game(game).await?);
+        let views = self.open_replica_views(game).await?;
+        let game = self.game(game).await?;
         let all = move || -> galoo_storage::Result<Vec<_>> {
             let changes = type_changes(&views)?;
             let status = |rollup: &Rollup| {
@@ -233,12 +239,13 @@ impl Node {
                 Ok((verify(views, &slice)?, skipped(views, &rollup, tier, &slice.buckets_ms)?))
             })
             .await?;
-        let (buckets, different) = (verified.buckets, verified.different);
+        let buckets = verified.buckets;
+        let different = verified.different;
         let meta = self.meta.borrow().clone();
-        let mut known = self.lock_verified();
-        known.retain(|(rollup, _), _| !meta.was_rollup_dropped(*rollup));
-        known.insert((definition.id, tier), Verified { at_ms: unix_ms(), buckets, different });
-        drop(known);
+        let mut verified = self.lock_verified();
+        verified.retain(|(rollup, _), _| !meta.was_rollup_dropped(*rollup));
+        verified.insert((definition.id, tier), Verified { at_ms: unix_ms(), buckets, different });
+        drop(verified);
         Ok(VerifyRollupResponse {
             from_ms: verified.buckets_ms.start,
             to_ms: verified.buckets_ms.end,
@@ -254,7 +261,7 @@ impl Node {
     }
 
     /// Returns the latest verification result of a rollup tier on this node. Results are lost on restart.
-    pub fn verified(&self, rollup: RollupId, tier: usize) -> Option<Verified> {
+    pub fn last_verification(&self, rollup: RollupId, tier: usize) -> Option<Verified> {
         self.lock_verified().get(&(rollup, tier)).copied()
     }
 
@@ -262,9 +269,9 @@ impl Node {
         self.verified.lock().expect("verification results lock poisoned")
     }
 
-    /// Returns the commands that bring a shard with the `known` rollups up to date with its game.
-    pub fn missing_rollups(&self, game: GameId, known: &[Rollup]) -> Vec<command::command::Body> {
-        self.meta.borrow().missing_rollups(game, known)
+    /// Returns the commands that bring a shard with the `defined` rollups up to date with its game.
+    pub fn missing_rollups(&self, game: GameId, defined: &[Rollup]) -> Vec<command::command::Body> {
+        self.meta.borrow().missing_rollups(game, defined)
     }
 }
 

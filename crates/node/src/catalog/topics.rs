@@ -27,7 +27,7 @@ fn unknown() -> NodeError {
 impl Node {
     /// Waits until [`Self::meta`] includes every change that was acknowledged before the call.
     pub async fn refresh_meta(&self) -> Result<(), NodeError> {
-        self.barrier(ShardId(META_GROUP)).await.map(drop)
+        self.wait_for_barrier(ShardId(META_GROUP)).await.map(drop)
     }
 
     /// Creates the system game unless it exists. It is replicated like a game with the default settings.
@@ -78,7 +78,7 @@ impl Node {
 
     async fn change_topic(self: &Arc<Self>, name: &str, change: Body) -> Result<Topic, NodeError> {
         topic::check_topic_name(name)?;
-        let Rejection { reason, limit, found } = match self.declare(change).await? {
+        let Rejection { reason, limit, found } = match self.commit_topic_change(change).await? {
             meta_outcome::Result::Topic(topic) => return Ok(topic),
             meta_outcome::Result::Rejected(rejection) => rejection,
             _ => return Err(unknown()),
@@ -86,7 +86,10 @@ impl Node {
         Err(match Reason::try_from(reason).unwrap_or_default() {
             Reason::TopicExists => NodeError::TopicExists(name.to_owned()),
             Reason::TopicUnknown => NodeError::UnknownTopic(name.to_owned()),
-            reason => NodeError::Refused(match reason {
+            Reason::PartitionsFixed => {
+                NodeError::InvalidRequest(format!("topic {name:?} has {found} partitions, and that number is fixed"))
+            }
+            reason => NodeError::InvalidState(match reason {
                 Reason::TopicInUse => {
                     let meta = self.meta();
                     let users = meta.pipes().filter(|pipe| pipe.topic() == Some(name));
@@ -95,7 +98,6 @@ impl Node {
                         .collect();
                     format!("topic {name:?} is in use; first drop {}", users.join(", "))
                 }
-                Reason::PartitionsFixed => format!("topic {name:?} has {found} partitions, and that number is fixed"),
                 Reason::TooManyPartitions => {
                     format!("too many partitions: the cluster has {found} without this topic; the limit is {limit}")
                 }
@@ -105,7 +107,7 @@ impl Node {
     }
 
     /// Commits a change, and waits until this node's meta state shows it.
-    async fn declare(self: &Arc<Self>, change: Body) -> Result<meta_outcome::Result, NodeError> {
+    async fn commit_topic_change(self: &Arc<Self>, change: Body) -> Result<meta_outcome::Result, NodeError> {
         self.require_version(ClusterVersion::V2, "a topic, a source, a sink or an alert")?;
         let result = self.propose_meta(change).await?.result.ok_or_else(unknown)?;
         // The change is committed, so a failed wait must not look like a failed change.
@@ -121,12 +123,15 @@ impl Node {
         if self.meta().brokers().find(|broker| broker.node == node) == wanted.as_ref() {
             return Ok(());
         }
-        self.declare(Body::SetBroker(wanted.unwrap_or(Broker { node, ..Broker::default() }))).await.map(drop)
+        self.commit_topic_change(Body::SetBroker(wanted.unwrap_or(Broker { node, ..Broker::default() })))
+            .await
+            .map(drop)
     }
 
     /// Returns the Kafka listeners of this node and of the members that respond to it, in node order.
     pub fn live_brokers(&self) -> Vec<Broker> {
-        let (meta, me) = (self.meta(), self.identity().node());
+        let meta = self.meta();
+        let me = self.identity().node();
         let is_live = |node: NodeId| {
             meta.node(node).is_some_and(|record| record.state() != NodeState::NodeRemoved)
                 && self.transport.peer(node).is_some_and(|peer| peer.is_connected())
@@ -144,7 +149,8 @@ impl Node {
     pub async fn declare_pipe(self: &Arc<Self>, pipe: Pipe) -> Result<Pipe, NodeError> {
         validate::game_name(&pipe.game)?;
         if pipe.encoded_len() > PIPE_BYTES_MAX {
-            let (bytes, bytes_max) = (pipe.encoded_len(), PIPE_BYTES_MAX);
+            let bytes = pipe.encoded_len();
+            let bytes_max = PIPE_BYTES_MAX;
             return Err(Invalid::TooLong { field: "the definition", bytes, bytes_max }.into());
         }
         self.ensure_system_game().await?;
@@ -166,7 +172,7 @@ impl Node {
     async fn change_pipe(self: &Arc<Self>, named: &Pipe, kind: PipeKind, change: Body) -> Result<Pipe, NodeError> {
         topic::check_pipe_name(&named.name)?;
         self.game(&named.game).await?;
-        let rejection = match self.declare(change).await? {
+        let rejection = match self.commit_topic_change(change).await? {
             meta_outcome::Result::Pipe(pipe) => return Ok(pipe),
             meta_outcome::Result::Rejected(rejection) => rejection,
             _ => return Err(unknown()),
@@ -176,7 +182,9 @@ impl Node {
             Reason::TopicUnknown => NodeError::UnknownTopic(named.topic().unwrap_or_default().to_owned()),
             Reason::PipeExists => NodeError::PipeExists(named.name.clone()),
             Reason::PipeUnknown => NodeError::UnknownPipe { kind: kind.noun(), name: named.name.clone() },
-            _ => NodeError::Refused(format!("too many sources, sinks and alerts: the limit is {}", rejection.limit)),
+            _ => {
+                NodeError::InvalidState(format!("too many sources, sinks and alerts: the limit is {}", rejection.limit))
+            }
         })
     }
 }

@@ -48,20 +48,23 @@ impl Node {
 
     /// Returns the names of all users.
     pub async fn users(&self) -> Result<Vec<String>, NodeError> {
-        self.barrier(ShardId(META_GROUP)).await?;
+        self.wait_for_barrier(ShardId(META_GROUP)).await?;
         Ok(self.meta.borrow().users().map(|user| user.name.clone()).collect())
     }
 
     async fn user_changed(&self, name: &str, outcome: MetaOutcome) -> Result<(), NodeError> {
         let rejection = match outcome.result {
-            Some(meta_outcome::Result::User(_)) => return self.barrier(ShardId(META_GROUP)).await.map(drop),
+            Some(meta_outcome::Result::User(_)) => return self.wait_for_barrier(ShardId(META_GROUP)).await.map(drop),
             Some(meta_outcome::Result::Rejected(rejection)) => rejection,
             _ => return Err(NodeError::OutcomeUnknown { shard: ShardId(META_GROUP) }),
         };
         Err(match rejection.reason() {
             Reason::UserExists => NodeError::UserExists(name.to_owned()),
             Reason::UserUnknown => NodeError::UnknownUser(name.to_owned()),
-            _ => NodeError::Refused(format!("there are {} users; the limit is {}", rejection.found, rejection.limit)),
+            _ => NodeError::InvalidState(format!(
+                "there are {} users; the limit is {}",
+                rejection.found, rejection.limit
+            )),
         })
     }
 }

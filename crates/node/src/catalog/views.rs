@@ -23,7 +23,7 @@ impl Node {
     ) -> Result<(), NodeError> {
         if view.query.len() > VIEW_BYTES_MAX {
             let bytes = view.query.len();
-            return Err(NodeError::Refused(format!(
+            return Err(NodeError::InvalidRequest(format!(
                 "the view's query has {bytes} bytes; the limit is {VIEW_BYTES_MAX}"
             )));
         }
@@ -56,27 +56,29 @@ impl Node {
     async fn views_changed(&self, game: &str, names: &[String], outcome: MetaOutcome) -> Result<(), NodeError> {
         let rejection = match outcome.result {
             // Wait until the change is applied locally, so that the next request to this node sees it.
-            Some(meta_outcome::Result::View(_)) => return self.barrier(ShardId(META_GROUP)).await.map(drop),
+            Some(meta_outcome::Result::View(_)) => return self.wait_for_barrier(ShardId(META_GROUP)).await.map(drop),
             Some(meta_outcome::Result::Rejected(rejection)) => rejection,
             _ => return Err(NodeError::OutcomeUnknown { shard: ShardId(META_GROUP) }),
         };
-        let (limit, found, listed) = (rejection.limit, rejection.found, names.join(", "));
+        let limit = rejection.limit;
+        let found = rejection.found;
+        let listed = names.join(", ");
         Err(match rejection.reason() {
             Reason::GameUnknown => NodeError::UnknownGame(game.to_owned()),
             Reason::TableExists => NodeError::TableExists(listed),
             Reason::ViewUnknown => {
-                let known = self.named_queries(game);
-                let unknown = names.iter().find(|name| !known.iter().any(|view| view.name == **name));
+                let existing = self.named_queries(game);
+                let unknown = names.iter().find(|name| !existing.iter().any(|view| view.name == **name));
                 NodeError::UnknownView(unknown.cloned().unwrap_or(listed))
             }
             Reason::TableIsRead => {
-                let unknown = || NodeError::Refused(format!("a view depends on {listed:?}; drop that view first"));
+                let unknown = || NodeError::InvalidState(format!("a view depends on {listed:?}; drop that view first"));
                 self.dependent_view(game, names).unwrap_or_else(unknown)
             }
-            Reason::ViewInvalid => NodeError::Refused(format!(
+            Reason::ViewInvalid => NodeError::InvalidRequest(format!(
                 "view {listed:?} is invalid: it reads a dropped table, is recursive, or makes a view expand to more than {limit} views"
             )),
-            _ => NodeError::Refused(format!("too many views: game {game:?} has {found}; the limit is {limit}")),
+            _ => NodeError::InvalidState(format!("too many views: game {game:?} has {found}; the limit is {limit}")),
         })
     }
 }

@@ -25,7 +25,7 @@ use super::{JoinFailure, NodeHandle, data_dir::Identity, new_cluster_id};
 use crate::{access::Security, transport};
 
 /// A node that does not respond within this time is considered unreachable.
-pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A failure to bootstrap or join a cluster.
 #[derive(Debug, thiserror::Error)]
@@ -102,25 +102,25 @@ pub enum BootstrapError {
 /// Requests the identity of the node at `addr`.
 pub(super) async fn identify(addr: &str, security: &Security) -> Result<IdentifyResponse, BootstrapError> {
     let unreachable = |reason: String| BootstrapError::Unreachable { addr: addr.to_owned(), reason };
-    let asked = async {
+    let call = async {
         let channel = transport::connect(addr, security).await?;
-        let answer = PeerClient::new(channel).identify(IdentifyRequest {}).await;
-        answer.map(tonic::Response::into_inner).map_err(|status| status.message().to_owned())
+        let response = PeerClient::new(channel).identify(IdentifyRequest {}).await;
+        response.map(tonic::Response::into_inner).map_err(|status| status.message().to_owned())
     };
-    let answer = tokio::time::timeout(ANSWER_TIMEOUT, asked).await;
-    answer.map_err(|_| unreachable(format!("no response within {ANSWER_TIMEOUT:?}")))?.map_err(unreachable)
+    let response = tokio::time::timeout(RESPONSE_TIMEOUT, call).await;
+    response.map_err(|_| unreachable(format!("no response within {RESPONSE_TIMEOUT:?}")))?.map_err(unreachable)
 }
 
 /// Checks the identities of the nodes at `addrs` for consistency.
 ///
 /// Returns the id of the cluster that some of them already belong to, if any.
-fn cluster_of(addrs: &[String], who: &[IdentifyResponse]) -> Result<Option<String>, BootstrapError> {
-    let mut known: Option<(&str, &str)> = None;
-    for (place, (addr, node)) in addrs.iter().zip(who).enumerate() {
+fn cluster_of(addrs: &[String], identities: &[IdentifyResponse]) -> Result<Option<String>, BootstrapError> {
+    let mut first_member: Option<(&str, &str)> = None;
+    for (index, (addr, node)) in addrs.iter().zip(identities).enumerate() {
         let formed = !node.cluster_id.is_empty();
-        match known {
+        match first_member {
             _ if !formed => {}
-            None => known = Some((addr, &node.cluster_id)),
+            None => first_member = Some((addr, &node.cluster_id)),
             Some((_, cluster)) if cluster == node.cluster_id => {}
             Some((other, expected)) => {
                 return Err(BootstrapError::OtherCluster {
@@ -138,17 +138,18 @@ fn cluster_of(addrs: &[String], who: &[IdentifyResponse]) -> Result<Option<Strin
             };
             return Err(BootstrapError::OtherNodes { addr: addr.clone(), found, expected: addrs.join(",") });
         }
-        let expected = NodeId(place as u64 + 1);
+        let expected = NodeId(index as u64 + 1);
         if formed && node.node_id != expected.0 {
             return Err(BootstrapError::OtherNodeId { addr: addr.clone(), found: NodeId(node.node_id), expected });
         }
     }
-    let lost = who.iter().position(|node| node.cluster_id.is_empty());
-    if let (Some((_, cluster)), Some(place), true) = (known, lost, who.iter().any(|node| node.begun)) {
-        let (addr, node) = (addrs[place].clone(), NodeId(place as u64 + 1));
+    let lost = identities.iter().position(|node| node.cluster_id.is_empty());
+    if let (Some((_, cluster)), Some(index), true) = (first_member, lost, identities.iter().any(|node| node.begun)) {
+        let addr = addrs[index].clone();
+        let node = NodeId(index as u64 + 1);
         return Err(BootstrapError::LostData { addr, node, cluster: cluster.to_owned() });
     }
-    Ok(known.map(|(_, cluster)| cluster.to_owned()))
+    Ok(first_member.map(|(_, cluster)| cluster.to_owned()))
 }
 
 /// Returns the version of a new cluster: the one that an earlier attempt chose, or the newest that all nodes support.
@@ -212,18 +213,18 @@ impl NodeHandle {
 
     async fn make_member(&self, addr: &str, request: JoinRequest) -> Result<(), BootstrapError> {
         let addr = addr.to_owned();
-        let asked = async {
+        let call = async {
             let channel = transport::connect(&addr, &self.config.security).await.map_err(tonic::Status::unavailable)?;
             PeerClient::new(channel).join(request).await
         };
-        match tokio::time::timeout(ANSWER_TIMEOUT, asked).await {
+        match tokio::time::timeout(RESPONSE_TIMEOUT, call).await {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(status)) if status.code() == Code::FailedPrecondition => {
                 Err(BootstrapError::Refused { addr, reason: status.message().to_owned() })
             }
             Ok(Err(status)) => Err(BootstrapError::Unreachable { addr, reason: status.message().to_owned() }),
             Err(_) => {
-                Err(BootstrapError::Unreachable { addr, reason: format!("no response within {ANSWER_TIMEOUT:?}") })
+                Err(BootstrapError::Unreachable { addr, reason: format!("no response within {RESPONSE_TIMEOUT:?}") })
             }
         }
     }
@@ -237,8 +238,9 @@ impl NodeHandle {
         {
             let _one = self.joining.lock().await;
             match self.identity() {
-                Some(known) if known.cluster_id != request.cluster_id => {
-                    let (found, expected) = (known.cluster_id, request.cluster_id);
+                Some(existing) if existing.cluster_id != request.cluster_id => {
+                    let found = existing.cluster_id;
+                    let expected = request.cluster_id;
                     return Err(BootstrapError::OtherCluster {
                         addr,
                         found,
@@ -246,16 +248,18 @@ impl NodeHandle {
                         expected,
                     });
                 }
-                Some(known) if known.node() != node => {
-                    return Err(BootstrapError::OtherNodeId { addr, found: known.node(), expected: node });
+                Some(existing) if existing.node() != node => {
+                    return Err(BootstrapError::OtherNodeId { addr, found: existing.node(), expected: node });
                 }
-                Some(known) if known.addrs != request.addrs => {
-                    let (found, expected) = (known.addrs.join(","), request.addrs.join(","));
+                Some(existing) if existing.addrs != request.addrs => {
+                    let found = existing.addrs.join(",");
+                    let expected = request.addrs.join(",");
                     return Err(BootstrapError::OtherNodes { addr, found, expected });
                 }
                 // Join only the cluster that the operator configured with `--join`.
                 None if self.config.join != request.addrs => {
-                    let (found, expected) = (self.config.join.join(","), request.addrs.join(","));
+                    let found = self.config.join.join(",");
+                    let expected = request.addrs.join(",");
                     return Err(BootstrapError::OtherNodes { addr, found, expected });
                 }
                 None if request.begin => {
@@ -296,15 +300,16 @@ impl NodeHandle {
                 "the data directory was created without --join; running as a single node"
             );
         }
-        let asked =
+        let calls =
             self.config.join.iter().map(|addr| async move { (addr, identify(addr, &self.config.security).await) });
         let mut found = Vec::new();
-        for (addr, who) in futures::future::join_all(asked).await {
+        for (addr, who) in futures::future::join_all(calls).await {
             match who {
                 Ok(who) if who.cluster_id == identity.cluster_id => found.push((NodeId(who.node_id), addr.clone())),
                 Ok(who) if !who.cluster_id.is_empty() => {
                     let other = format!("data directory {}", self.config.data_dir.display());
-                    let (found, expected) = (who.cluster_id, identity.cluster_id);
+                    let found = who.cluster_id;
+                    let expected = identity.cluster_id;
                     return Err(BootstrapError::OtherCluster { addr: addr.clone(), found, other, expected });
                 }
                 Ok(_) | Err(_) => {}
@@ -338,12 +343,12 @@ mod tests {
         let addrs = ["a:1", "b:1", "c:1"].map(str::to_owned);
         let list: &[&str] = &["a:1", "b:1", "c:1"];
         let fresh = || node("", 0, list);
-        let said = |who: &[IdentifyResponse]| cluster_of(&addrs, who).map_err(|error| error.to_string());
-        assert_eq!(said(&[fresh(), fresh(), fresh()]), Ok(None));
-        assert_eq!(said(&[fresh(), node("x", 2, list), fresh()]), Ok(Some("x".to_owned())));
-        assert_eq!(said(&[node("x", 1, list), node("x", 2, list), node("x", 3, list)]), Ok(Some("x".to_owned())));
+        let check = |who: &[IdentifyResponse]| cluster_of(&addrs, who).map_err(|error| error.to_string());
+        assert_eq!(check(&[fresh(), fresh(), fresh()]), Ok(None));
+        assert_eq!(check(&[fresh(), node("x", 2, list), fresh()]), Ok(Some("x".to_owned())));
+        assert_eq!(check(&[node("x", 1, list), node("x", 2, list), node("x", 3, list)]), Ok(Some("x".to_owned())));
         let refused = |who: &[IdentifyResponse], words: &str| {
-            let error = said(who).expect_err("refused");
+            let error = check(who).expect_err("refused");
             assert!(error.contains(words), "{error}");
         };
         refused(&[node("x", 1, list), node("y", 2, list), fresh()], "b:1 belongs to cluster y, a:1 to cluster x");
@@ -353,7 +358,7 @@ mod tests {
         refused(&[fresh(), fresh(), node("x", 3, &["b:1", "a:1", "c:1"])], "c:1 has b:1,a:1,c:1");
         refused(&[node("x", 2, list), fresh(), fresh()], "a:1 has node id n2; expected n1");
         let begun = |id| IdentifyResponse { begun: true, ..node("x", id, list) };
-        assert_eq!(said(&[begun(1), node("x", 2, list), node("x", 3, list)]), Ok(Some("x".to_owned())));
+        assert_eq!(check(&[begun(1), node("x", 2, list), node("x", 3, list)]), Ok(Some("x".to_owned())));
         refused(&[begun(1), fresh(), node("x", 3, list)], "b:1 is n2 of cluster x and has lost its data");
     }
 }

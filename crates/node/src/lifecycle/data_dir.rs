@@ -328,7 +328,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_folder_is_opened_once_and_keeps_its_identity() {
+    fn a_data_directory_is_locked_and_keeps_its_identity() {
         let dir = tempfile::tempdir().expect("a directory");
         let open = DataDir::open(dir.path()).expect("opens");
         assert!(matches!(DataDir::open(dir.path()), Err(DataDirError::InUse(_))));
@@ -345,7 +345,7 @@ mod tests {
 
     /// A flipped bit is detected or harmless: a node never assumes another identity (P7, never silently wrong).
     #[test]
-    fn a_flipped_bit_makes_no_other_identity() {
+    fn a_bit_flip_never_yields_a_different_identity() {
         let dir = tempfile::tempdir().expect("a directory");
         let open = DataDir::open(dir.path()).expect("opens");
         let path = dir.path().join("node.json");
@@ -374,7 +374,7 @@ mod tests {
 
     /// Corrupt data is moved aside once, however often the node restarts before it has a new identity.
     #[test]
-    fn a_node_begins_anew() {
+    fn wipe_for_rejoin_moves_corrupt_data_aside_once() {
         let dir = tempfile::tempdir().expect("a directory");
         let identity = |node| Identity::joining("ab".repeat(16), NodeId(node), vec!["a:1".into()]).begun();
         let open = DataDir::open(dir.path()).expect("opens");
@@ -400,7 +400,7 @@ mod tests {
 
     /// The file matches its golden bytes, and files from earlier versions without a checksum are accepted.
     #[test]
-    fn an_identity_is_as_it_was() {
+    fn the_identity_file_matches_its_golden_bytes() {
         let dir = tempfile::tempdir().expect("a directory");
         let open = DataDir::open(dir.path()).expect("opens");
         let path = dir.path().join("node.json");
@@ -421,7 +421,7 @@ mod tests {
     }
 
     #[test]
-    fn a_newer_or_broken_identity_is_refused() {
+    fn a_newer_or_corrupt_identity_is_rejected() {
         let dir = tempfile::tempdir().expect("a directory");
         let open = DataDir::open(dir.path()).expect("opens");
         fs::write(dir.path().join("node.json"), r#"{"format":99,"other":true}"#).expect("writes");

@@ -14,7 +14,7 @@ use tracing::info;
 
 use super::{
     NodeHandle,
-    bootstrap::{ANSWER_TIMEOUT, BootstrapError, identify},
+    bootstrap::{BootstrapError, RESPONSE_TIMEOUT, identify},
     data_dir::Identity,
 };
 use crate::transport;
@@ -29,11 +29,11 @@ impl NodeHandle {
     ///
     /// # Errors
     /// Fails if the `--join` addresses belong to different clusters, or if the node's disk fails.
-    pub async fn joined(&self) -> Result<Identity, BootstrapError> {
+    pub async fn join_cluster(&self) -> Result<Identity, BootstrapError> {
         let mut logged = BTreeSet::new();
         loop {
             tokio::select! {
-                identity = self.formed() => return Ok(identity),
+                identity = self.wait_for_bootstrap() => return Ok(identity),
                 () = tokio::time::sleep(LOOK_EVERY) => {}
             }
             if self.identity().is_none() {
@@ -61,7 +61,8 @@ impl NodeHandle {
                 None => found = Some((addr.clone(), who.cluster_id)),
                 Some((_, cluster)) if *cluster == who.cluster_id => {}
                 Some((other, cluster)) => {
-                    let (other, expected) = (other.clone(), cluster.clone());
+                    let other = other.clone();
+                    let expected = cluster.clone();
                     return Err(BootstrapError::OtherCluster {
                         addr: addr.clone(),
                         found: who.cluster_id,
@@ -85,15 +86,16 @@ impl NodeHandle {
         if self.identity().is_some() {
             return Ok(());
         }
-        let (instance, grpc) = (self.instance, crate::placement::location::addr_towards(self.config.grpc, addr).await);
+        let instance = self.instance;
+        let grpc = crate::placement::location::addr_towards(self.config.grpc, addr).await;
         let version_max = ClusterVersion::NEWEST.number();
         let request = AdmitRequest { instance, addr: grpc, zone: self.config.zone.clone(), version_max };
-        let asked = async {
+        let call = async {
             let channel = transport::connect(addr, &self.config.security).await?;
-            let answer = PeerClient::new(channel).admit(request).await;
-            answer.map(tonic::Response::into_inner).map_err(|status| status.message().to_owned())
+            let response = PeerClient::new(channel).admit(request).await;
+            response.map(tonic::Response::into_inner).map_err(|status| status.message().to_owned())
         };
-        match tokio::time::timeout(ANSWER_TIMEOUT, asked).await {
+        match tokio::time::timeout(RESPONSE_TIMEOUT, call).await {
             Ok(Ok(AdmitResponse { cluster_id, node_id, others, version })) => {
                 let version = ClusterVersion::from_number(version);
                 self.write_records(others, version)?;

@@ -178,9 +178,9 @@ impl Lineage {
 
     /// Fences this node. Only the first reason is kept.
     pub(crate) fn set_fence(&self, fence: Fence) {
-        self.fence.send_if_modified(|known| {
-            let is_new = known.is_none();
-            known.get_or_insert(fence);
+        self.fence.send_if_modified(|current| {
+            let is_new = current.is_none();
+            current.get_or_insert(fence);
             is_new
         });
     }

@@ -29,7 +29,7 @@ const LOOK_EVERY: Duration = Duration::from_secs(5);
 /// Interval between checks of whether a restored node can rejoin.
 const RESTORED_LOOK_EVERY: Duration = Duration::from_secs(1);
 /// Timeout of a status request to another node.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 const UNREACHABLE: &str = "no other node is reachable";
 /// Advice to the operator of a restored node that the cluster cannot spare.
 const RESTORED_ADVICE: &str = "start the other nodes, or see \"Restored data directories\" in docs/operating/cluster.md if \
@@ -37,20 +37,20 @@ const RESTORED_ADVICE: &str = "start the other nodes, or see \"Restored data dir
 
 /// Waits until the running node's engine is reported corrupt, then wipes and rejoins as soon as that is safe.
 pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
-    let mut damage = node.engine_corruption();
+    let mut corruption = node.engine_corruption();
     let reason = tokio::select! {
-        found = damage.wait_for(Option::is_some) => found.ok().and_then(|found| found.clone()).unwrap_or_default(),
+        found = corruption.wait_for(Option::is_some) => found.ok().and_then(|found| found.clone()).unwrap_or_default(),
         _ = stopped.wait_for(|stopped| *stopped) => return,
     };
-    let mut told = None;
+    let mut logged_reason = None;
     loop {
         let me = node.identity().node();
         let others =
             node.meta().nodes().filter(|other| other.id != me.0).map(|other| other.grpc_addr.clone()).collect();
         let why = begin(node.config(), node.identity(), others, &reason).await;
-        if told.as_ref() != Some(&why) {
+        if logged_reason.as_ref() != Some(&why) {
             error!(reason, why, "the engine is corrupt, and the node cannot wipe and rejoin yet");
-            told = Some(why);
+            logged_reason = Some(why);
         }
         tokio::select! {
             () = tokio::time::sleep(LOOK_EVERY) => {}
@@ -80,9 +80,11 @@ pub async fn after(failure: &anyhow::Error, config: &Config) {
 ///
 /// Returns only if another process is running with this node's id, because rejoining would remove that node.
 pub(super) async fn after_restore(config: &Config, identity: &Identity, marker: &RejoinMarker) -> DuplicateNode {
-    let (me, reason) = (identity.node(), marker.reason.as_str());
+    let me = identity.node();
+    let reason = marker.reason.as_str();
     let others: Vec<String> = config.join.iter().chain(&marker.addrs).cloned().collect();
-    let (mut was_spared, mut logged) = (false, None);
+    let mut was_spared = false;
+    let mut logged = None;
     loop {
         let status = status_of_any(config, &others, identity).await;
         // This process responds to no status request, so a reachable node with its id is another process.
@@ -140,12 +142,12 @@ pub(super) fn restart() -> ! {
 /// Returns the status from the first of `addrs` at which a member of this node's cluster is running.
 async fn status_of_any(config: &Config, addrs: &[String], identity: &Identity) -> Option<StatusResponse> {
     for addr in addrs {
-        let asked = async {
+        let call = async {
             let client = AdminClient::new(transport::connect(addr, &config.security).await.ok()?);
             let mut client = client.max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX);
             Some(client.status(StatusRequest::default()).await.ok()?.into_inner())
         };
-        if let Ok(Some(status)) = tokio::time::timeout(ANSWER_TIMEOUT, asked).await
+        if let Ok(Some(status)) = tokio::time::timeout(RESPONSE_TIMEOUT, call).await
             && status.cluster_id == identity.cluster_id
             && !status.nodes.is_empty()
         {
@@ -206,7 +208,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_is_spared_when_the_others_have_all_it_holds() {
+    fn a_node_is_expendable_when_other_nodes_replicate_all_its_data() {
         let node = |id| NodeStatus { id, reachable: true, ..NodeStatus::default() };
         let shard = |voters: &[u64]| ShardStatus { shard: 2, voters: voters.to_vec(), ..ShardStatus::default() };
         let status = |shard, nodes: &[NodeStatus]| StatusResponse {

@@ -71,7 +71,9 @@ async fn other_run_responds(config: &Config, addr: &str, cluster_id: &str, node:
 impl Node {
     /// Checks both nodes of a Raft handshake against each other's records. Returns the rejection, if there is one.
     pub(crate) async fn check_runs(&self, caller: &Caller) -> Option<Welcome> {
-        let (me, from, lineage) = (self.identity.node(), NodeId(caller.from), self.transport.lineage());
+        let me = self.identity.node();
+        let from = NodeId(caller.from);
+        let lineage = self.transport.lineage();
         if caller.cluster_id != self.identity.cluster_id || caller.to != me.0 {
             // `Transport::check` rejects the caller.
             return None;
@@ -111,7 +113,8 @@ impl NodeHandle {
         log: &SharedLog,
         nodes: Vec<(NodeId, String)>,
     ) -> anyhow::Result<Arc<Lineage>> {
-        let (node, cluster_id) = (identity.node(), identity.cluster_id.as_str());
+        let node = identity.node();
+        let cluster_id = identity.cluster_id.as_str();
         // A copy of a single-node cluster has no peers to mislead, so it may run beside the original.
         if nodes.len() > 1
             && let Some((_, addr)) = nodes.iter().find(|(id, _)| *id == node)
@@ -121,7 +124,8 @@ impl NodeHandle {
         }
         self.addrs_at_start.get_or_init(|| nodes.into_iter().map(|(_, addr)| addr).collect());
         let stored = log.count_writes_in(GroupId(META_GROUP))?;
-        let (dir, log_writes) = (&self.config.data_dir, log.write_count().clone());
+        let dir = &self.config.data_dir;
+        let log_writes = log.write_count().clone();
         let lineage = Lineage::begin(dir, cluster_id, self.instance, stored, log_writes, self.fence.clone())?;
         // After a process crash the stored count may not be durable yet, and it must be before a peer sees it.
         log.write(&[])?;

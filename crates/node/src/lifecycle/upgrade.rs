@@ -42,7 +42,7 @@ impl Node {
     pub fn require_version(&self, version: ClusterVersion, feature: &str) -> Result<(), NodeError> {
         match self.cluster_version() {
             active if active >= version => Ok(()),
-            active => Err(NodeError::Refused(format!(
+            active => Err(NodeError::InvalidState(format!(
                 "{feature} needs cluster version {version}, but the cluster is at version {active}; upgrade every \
                  node, then run `galoo cluster upgrade`"
             ))),
@@ -56,8 +56,9 @@ impl Node {
 
     /// Raises the cluster version to the newest one, and waits until every node has recorded it.
     pub async fn upgrade_cluster(self: &Arc<Self>) -> Result<UpgradeClusterResponse, NodeError> {
-        self.barrier(ShardId(META_GROUP)).await?;
-        let (meta, target) = (self.meta(), ClusterVersion::NEWEST);
+        self.wait_for_barrier(ShardId(META_GROUP)).await?;
+        let meta = self.meta();
+        let target = ClusterVersion::NEWEST;
         let response =
             UpgradeClusterResponse { previous_version: meta.cluster_version().number(), version: target.number() };
         if meta.cluster_version() == target {
@@ -65,12 +66,12 @@ impl Node {
         }
         let members = meta.nodes().filter(|node| node.state() != NodeState::NodeRemoved);
         let nodes: Vec<u64> = members.map(|node| node.id).collect();
-        let report = || try_join_all(nodes.iter().map(|node| self.versions_of(NodeId(*node))));
+        let report = || try_join_all(nodes.iter().map(|node| self.request_versions(NodeId(*node))));
         let reports = report().await?;
         let too_old = nodes.iter().zip(reports).filter(|(_, versions)| versions.supported < target);
         let too_old: Vec<_> = too_old.map(|(node, _)| NodeId(*node).to_string()).collect();
         if !too_old.is_empty() {
-            return Err(NodeError::Refused(format!(
+            return Err(NodeError::InvalidState(format!(
                 "cannot raise the cluster version to {target}: the binary is too old on {}; upgrade it there first",
                 too_old.join(", ")
             )));
@@ -89,7 +90,7 @@ impl Node {
     }
 
     /// Requests a node's versions. Waits briefly for the connection, because the node has often just restarted.
-    async fn versions_of(&self, node: NodeId) -> Result<NodeVersions, NodeError> {
+    async fn request_versions(&self, node: NodeId) -> Result<NodeVersions, NodeError> {
         if node == self.identity.node() {
             return Ok(NodeVersions { supported: ClusterVersion::NEWEST, recorded: self.recorded_version() });
         }
@@ -104,7 +105,7 @@ impl Node {
                 Err(_) => tokio::time::sleep(RETRY_DELAY).await,
             }
         }
-        Err(NodeError::Refused(format!(
+        Err(NodeError::InvalidState(format!(
             "cannot raise the cluster version: {node} is unreachable, so its binary is unknown; start it, or run \
              `galoo node remove {node}`"
         )))

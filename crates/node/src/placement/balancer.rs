@@ -108,11 +108,12 @@ impl BalancerState {
                     || record.is_none_or(|record| record.planned.is_some() || !record.wanted.is_empty()),
             }
         };
-        let games = shards.chunk_by(|one, other| one.game == other.game);
+        let games = shards.chunk_by(|left, right| left.game == right.game);
         let games = games.map(|game| game.iter().map(neighbour).collect::<Vec<_>>());
         let bytes_max = node.config().split_bytes / MERGED_PART;
         let found: Vec<_> = games.flat_map(|game| merges(&game, bytes_max)).collect();
-        let (now, before) = (Instant::now(), std::mem::take(&mut self.cold));
+        let now = Instant::now();
+        let before = std::mem::take(&mut self.cold);
         self.cold = found.iter().map(|pair| (*pair, before.get(pair).copied().unwrap_or(now))).collect();
         let is_due = |(_, since): &(&(ShardId, ShardId), &Instant)| now - **since >= node.config().merge_after;
         self.cold.iter().find(is_due).map(|(pair, _)| *pair)
@@ -176,7 +177,7 @@ impl Node {
             balance::drain(&balance::view(&status, |node| !node.reachable), node, &Limits::default())
         });
         let forecast = forecast.await.map_err(|_| NodeError::Stopping)?;
-        let forecast = forecast.map_err(|refusal| NodeError::Refused(refusal.to_string()))?;
+        let forecast = forecast.map_err(|refusal| NodeError::InvalidState(refusal.to_string()))?;
         let steps = forecast.steps.into_iter().map(|Step { change, shard, from, to, reason }| PlannedStep {
             shard: shard.0,
             leader_only: change == Change::Leader,
@@ -197,12 +198,12 @@ async fn take(node: &Arc<Node>, view: &View, step: &Step) -> Result<(), NodeErro
         }
         Change::Leader if node.leads(*shard) => node.transfer_leader(*shard, *to).await,
         Change::Leader => {
-            let unreachable = || NodeError::Refused(format!("{from} cannot be reached"));
+            let unreachable = || NodeError::InvalidState(format!("{from} cannot be reached"));
             let peer = node.transport().peer(*from).ok_or_else(unreachable)?;
             let mut client = AdminClient::new(peer.channel().map_err(|_| unreachable())?);
-            let asked = client.transfer_leader(peer.request(TransferLeaderRequest { shard: shard.0, to: to.0 }));
-            let asked = tokio::time::timeout(LOOK_EVERY, asked).await.map_err(|_| unreachable())?;
-            asked.map(drop).map_err(|status| NodeError::Refused(status.message().to_owned()))
+            let call = client.transfer_leader(peer.request(TransferLeaderRequest { shard: shard.0, to: to.0 }));
+            let call = tokio::time::timeout(LOOK_EVERY, call).await.map_err(|_| unreachable())?;
+            call.map(drop).map_err(|status| NodeError::InvalidState(status.message().to_owned()))
         }
     }
 }

@@ -44,13 +44,13 @@ impl Node {
             return;
         }
         let mut seen: HashMap<ShardId, GrowthSample> = HashMap::new();
-        let mut rounds = self.rounds(LOOK_EVERY);
+        let mut scheduler = self.new_scheduler(LOOK_EVERY);
         loop {
             tokio::time::sleep(LOOK_EVERY).await;
             let state = self.meta.borrow().clone();
-            for id in rounds.take_due(Instant::now()) {
+            for id in scheduler.take_due(Instant::now()) {
                 let Some(shard) = state.shard(id) else {
-                    rounds.forget(id);
+                    scheduler.forget(id);
                     seen.remove(&id);
                     continue;
                 };
@@ -58,7 +58,7 @@ impl Node {
                     continue;
                 }
                 match self.split_if_grown(shard, seen.entry(id).or_default()).await {
-                    Ok(GrowthCheck::Nothing) => rounds.settled(id, Instant::now()),
+                    Ok(GrowthCheck::Nothing) => scheduler.postpone_until_change(id, Instant::now()),
                     Ok(GrowthCheck::Perhaps) => {}
                     Err(failure) => warn!(shard = %id, %failure, "automatic shard split failed; retrying"),
                 }
@@ -90,11 +90,11 @@ impl Node {
         let bytes = spawn_blocking(move || node.bytes_of(id)).await.map_err(|_| NodeError::Stopping)??;
         let writes = if seen.busy >= BUSY_LOOKS { writes } else { 0 };
         let growth = ShardStats { range: range.get(), bytes, writes, tokens: recent.tokens() };
-        let cut = cut(&growth, self.config.split_bytes, self.config.split_writes);
-        seen.fits = cut.is_none();
-        let start = match cut {
+        let split_point = cut(&growth, self.config.split_bytes, self.config.split_writes);
+        seen.fits = split_point.is_none();
+        let start = match split_point {
             None => return Ok(GrowthCheck::Perhaps),
-            Some(SplitPoint::Middle) => self.middle(id).await?,
+            Some(SplitPoint::Middle) => self.find_split_token(id).await?,
             Some(SplitPoint::At(start)) => start,
         };
         info!(shard = %id, bytes, writes, start = format!("{:016x}", start.0), "planning an automatic shard split");

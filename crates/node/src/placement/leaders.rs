@@ -11,7 +11,7 @@ impl Node {
         // The local meta state may lack a move or a split that has just completed. Only a rejection needs the current
         // state, so a valid transfer also works while the meta group has no quorum.
         if !self.voters(self.group(shard)).contains(&to) {
-            self.barrier(ShardId(META_GROUP)).await?;
+            self.wait_for_barrier(ShardId(META_GROUP)).await?;
         }
         let group = self.group(shard);
         let voters = self.voters(group);
@@ -21,7 +21,7 @@ impl Node {
                 [] => format!("{shard} does not exist"),
                 voters => format!("{to} has no replica of {shard}; its replicas are on {}", voters.join(", ")),
             };
-            return Err(NodeError::Refused(refused));
+            return Err(NodeError::InvalidRequest(refused));
         }
         if !self.leads(shard) {
             let leader = self.driver.role(group).map_or(0, |role| role.leader);
@@ -63,7 +63,8 @@ mod tests {
             blocking.await;
         });
         is_blocked.await.unwrap();
-        let (before, creator) = (node.own_read_index(meta).await.unwrap(), node.clone());
+        let before = node.own_read_index(meta).await.unwrap();
+        let creator = node.clone();
         let create = CreateGame { name: "g".to_owned(), shards: 1, replicas: 1, groups: 0 };
         tokio::spawn(async move { creator.propose_meta(Body::CreateGame(create)).await.is_ok() });
         while node.own_read_index(meta).await.unwrap() == before {

@@ -77,24 +77,24 @@ pub(crate) async fn own_addr(meta: &MetaState, me: NodeId, served: SocketAddr) -
 /// The registered address may be a host name, and the listen address may be a wildcard.
 async fn registered_addr(meta: &MetaState, me: NodeId, served: SocketAddr) -> String {
     let Some(record) = meta.node(me) else { return served.to_string() };
-    let known = record.grpc_addr.clone();
-    let Some((host, port)) = known.rsplit_once(':') else { return served.to_string() };
+    let recorded = record.grpc_addr.clone();
+    let Some((host, port)) = recorded.rsplit_once(':') else { return served.to_string() };
     if served.ip().is_unspecified() {
         // A node that joined has registered one of its own IP addresses, which a restarted container no longer has. A
         // founder's address comes from `--join` and may be translated, so it need not be local.
         if record.instance != 0
-            && let Ok(addr) = known.parse::<SocketAddr>()
+            && let Ok(addr) = recorded.parse::<SocketAddr>()
             && UdpSocket::bind((addr.ip(), 0)).await.is_err_and(|error| error.kind() == ErrorKind::AddrNotAvailable)
         {
             return served.to_string();
         }
-        return if port.parse() == Ok(served.port()) { known } else { format!("{host}:{}", served.port()) };
+        return if port.parse() == Ok(served.port()) { recorded } else { format!("{host}:{}", served.port()) };
     }
-    let leads_here = match tokio::net::lookup_host(&known).await {
+    let leads_here = match tokio::net::lookup_host(&recorded).await {
         Ok(mut addrs) => addrs.any(|addr| addr == served),
         Err(_) => port.parse() == Ok(served.port()),
     };
-    if leads_here { known } else { served.to_string() }
+    if leads_here { recorded } else { served.to_string() }
 }
 
 impl Node {
@@ -105,7 +105,8 @@ impl Node {
         loop {
             tokio::time::sleep(REMOVED_PEERS_INTERVAL).await;
             // The peers are listed first, so that the meta state is at least as new as each of them.
-            let (peers, meta) = (self.transport.peers(), self.meta());
+            let peers = self.transport.peers();
+            let meta = self.meta();
             for node in peers.iter().map(|peer| peer.id()).filter(|node| meta.node(*node).is_none()).collect::<Vec<_>>()
             {
                 let members = self.driver.members(GroupId(META_GROUP)).await;
@@ -118,17 +119,21 @@ impl Node {
     }
 
     /// Updates this node's address and zone in the meta group if they have changed.
-    pub(crate) async fn announce(self: Arc<Self>) {
+    pub(crate) async fn announce_address(self: Arc<Self>) {
         let me = self.identity.node().0;
         loop {
-            let known = self.meta.borrow().nodes().find(|node| node.id == me).cloned();
+            let recorded = self.meta.borrow().nodes().find(|node| node.id == me).cloned();
             let grpc_addr = self.transport.addr().to_owned();
             let zone = self.config.zone.clone();
-            if known.as_ref().is_some_and(|known| (&known.grpc_addr, &known.zone) == (&grpc_addr, &zone)) {
+            if recorded.as_ref().is_some_and(|recorded| (&recorded.grpc_addr, &recorded.zone) == (&grpc_addr, &zone)) {
                 return;
             }
             let node = NodeRecord { id: me, grpc_addr, zone, ..Default::default() };
-            match self.propose_meta(Body::UpdateNode(UpdateNode { node: Some(node) })).await.map(|told| told.result) {
+            match self
+                .propose_meta(Body::UpdateNode(UpdateNode { node: Some(node) }))
+                .await
+                .map(|outcome| outcome.result)
+            {
                 Ok(Some(meta_outcome::Result::Node(node))) => {
                     info!(addr = node.grpc_addr, zone = node.zone, "node address registered");
                     return;
@@ -149,9 +154,9 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_node_keeps_the_address_that_leads_to_it() {
-        let of = async |known: &str, served: &str| {
-            let node = NodeRecord { id: 1, grpc_addr: known.to_owned(), ..Default::default() };
+    async fn a_node_keeps_an_address_that_resolves_to_it() {
+        let of = async |recorded: &str, served: &str| {
+            let node = NodeRecord { id: 1, grpc_addr: recorded.to_owned(), ..Default::default() };
             let records: Vec<_> = MetaState::formed([node]);
             let pairs = records.iter().filter_map(|(key, value)| Some((key.as_slice(), value.as_deref()?)));
             let meta = MetaState::load(pairs).expect("loads");
@@ -167,9 +172,9 @@ mod tests {
     #[tokio::test]
     async fn a_joined_node_replaces_an_address_that_it_no_longer_has() {
         // 192.0.2.0/24 is reserved for documentation, so no interface has it.
-        for (known, expected) in [("192.0.2.1:8", "127.0.0.1:8"), ("127.0.0.2:8", "127.0.0.2:8")] {
+        for (recorded, expected) in [("192.0.2.1:8", "127.0.0.1:8"), ("127.0.0.2:8", "127.0.0.2:8")] {
             let founder = NodeRecord { id: 1, grpc_addr: "127.0.0.1:7".to_owned(), ..Default::default() };
-            let joined = NodeRecord { id: 2, grpc_addr: known.to_owned(), instance: 5, ..Default::default() };
+            let joined = NodeRecord { id: 2, grpc_addr: recorded.to_owned(), instance: 5, ..Default::default() };
             let records = MetaState::formed([founder, joined]);
             let pairs = records.iter().filter_map(|(key, value)| Some((key.as_slice(), value.as_deref()?)));
             let meta = MetaState::load(pairs).expect("loads");

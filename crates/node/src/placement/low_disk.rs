@@ -13,10 +13,10 @@ use crate::Node;
 /// The pause between two attempts.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// Returns a voter with space, if such voters are a quorum. `turn` selects among them.
-fn successor(voters: &[u64], with_space: &BTreeSet<u64>, turn: usize) -> Option<NodeId> {
+/// Returns a voter with space, if such voters are a quorum. `rotation` selects among them.
+fn choose_new_leader(voters: &[u64], with_space: &BTreeSet<u64>, rotation: usize) -> Option<NodeId> {
     let candidates: Vec<_> = voters.iter().filter(|voter| with_space.contains(voter)).collect();
-    (candidates.len() * 2 > voters.len()).then(|| NodeId(*candidates[turn % candidates.len()]))
+    (candidates.len() * 2 > voters.len()).then(|| NodeId(*candidates[rotation % candidates.len()]))
 }
 
 impl Node {
@@ -35,7 +35,7 @@ impl Node {
                 let shard = ShardId(group.shard);
                 // Each attempt tries another voter, because one with a wrong clock or a failed replica cannot lead.
                 if self.leads(shard)
-                    && let Some(to) = successor(&group.voters, &with_space, attempt + index)
+                    && let Some(to) = choose_new_leader(&group.voters, &with_space, attempt + index)
                     && self.transfer_leader(shard, to).await.is_ok()
                 {
                     info!(%shard, %to, "disk space is low; leadership transfer started");
@@ -52,9 +52,12 @@ mod tests {
     #[test]
     fn a_leadership_moves_only_if_a_quorum_has_space() {
         let with_space = BTreeSet::from([2, 3, 9]);
-        assert_eq!([0, 1].map(|turn| successor(&[1, 2, 3], &with_space, turn)), [Some(NodeId(2)), Some(NodeId(3))]);
+        assert_eq!(
+            [0, 1].map(|rotation| choose_new_leader(&[1, 2, 3], &with_space, rotation)),
+            [Some(NodeId(2)), Some(NodeId(3))]
+        );
         for voters in [&[1][..], &[1, 2], &[1, 2, 4], &[1, 2, 3, 4, 5]] {
-            assert_eq!(successor(voters, &with_space, 0), None, "{voters:?}");
+            assert_eq!(choose_new_leader(voters, &with_space, 0), None, "{voters:?}");
         }
     }
 }

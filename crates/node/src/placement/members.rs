@@ -28,8 +28,9 @@ pub(crate) fn refusal(outcome: &MetaOutcome) -> NodeError {
     let Some(meta_outcome::Result::Rejected(rejection)) = &outcome.result else {
         return NodeError::OutcomeUnknown { shard: ShardId(META_GROUP) };
     };
-    let (limit, found) = (rejection.limit, rejection.found);
-    NodeError::Refused(match rejection.reason() {
+    let limit = rejection.limit;
+    let found = rejection.found;
+    let message = match rejection.reason() {
         Reason::NodeUnknown => format!("this cluster has no node n{found}"),
         Reason::NodeIsRemoved => format!("n{found} is removed and cannot return or receive replicas"),
         Reason::TooManyNodes => format!("the cluster has {found} nodes; the limit is {limit}"),
@@ -53,7 +54,16 @@ pub(crate) fn refusal(outcome: &MetaOutcome) -> NodeError {
         Reason::SplitUnknown => "the shard is not being split".to_owned(),
         Reason::TooManyShards => format!("the cluster would have {found} shards; the limit is {limit}"),
         reason => format!("request rejected: {}", reason.as_str_name()),
-    })
+    };
+    match rejection.reason() {
+        Reason::NodeUnknown | Reason::ShardUnknown | Reason::MergeUnknown | Reason::SplitUnknown => {
+            NodeError::ObjectMissing(message)
+        }
+        Reason::ReplicasInvalid | Reason::ShardIsFellow | Reason::MergeInvalid | Reason::TokenInvalid => {
+            NodeError::InvalidRequest(message)
+        }
+        _ => NodeError::InvalidState(message),
+    }
 }
 
 /// Caches whether any shard matches a predicate, until the meta state changes.
@@ -61,12 +71,12 @@ pub(crate) fn refusal(outcome: &MetaOutcome) -> NodeError {
 pub(crate) struct AnyShard(Option<(Arc<MetaState>, bool)>);
 
 impl AnyShard {
-    /// Returns whether any shard in `state` matches `such`. The predicate must be the same in every call.
-    pub(crate) fn is(&mut self, state: &Arc<MetaState>, such: impl Fn(&ShardRecord) -> bool) -> bool {
+    /// Returns whether any shard in `state` matches `predicate`. The predicate must be the same in every call.
+    pub(crate) fn is(&mut self, state: &Arc<MetaState>, predicate: impl Fn(&ShardRecord) -> bool) -> bool {
         match &self.0 {
-            Some((known, any)) if Arc::ptr_eq(known, state) => *any,
+            Some((cached, any)) if Arc::ptr_eq(cached, state) => *any,
             _ => {
-                let any = state.shards().any(such);
+                let any = state.shards().any(predicate);
                 self.0 = Some((state.clone(), any));
                 any
             }
@@ -115,12 +125,12 @@ impl Node {
         if *targeted != Some(term) && target().as_ref() == Some(&current.members) {
             return true;
         }
-        if self.barrier(ShardId(META_GROUP)).await.is_err() {
+        if self.wait_for_barrier(ShardId(META_GROUP)).await.is_err() {
             return false;
         }
         let Some(target) = target() else { return true };
         let is_reached = target == current.members;
-        self.driver.want(group, term, target);
+        self.driver.set_target_members(group, term, target);
         *targeted = Some(term);
         is_reached
     }
@@ -129,29 +139,29 @@ impl Node {
         // Read the terms before the barrier, so that the meta state is newer than each election.
         let led: Vec<_> =
             members::moving_groups(&self.meta()).filter_map(|group| Some((group, self.leads_in(group)?))).collect();
-        if led.is_empty() || self.barrier(ShardId(META_GROUP)).await.is_err() {
+        if led.is_empty() || self.wait_for_barrier(ShardId(META_GROUP)).await.is_err() {
             return;
         }
         let state = self.meta();
         for (group, term) in led {
             let Some(current) = self.group_membership(group).await else { continue };
             let Some(step) = members::step(&state, group, &current) else { continue };
-            self.driver.want(group, term, step.target);
+            self.driver.set_target_members(group, term, step.target);
             if let Some(shard) = step.reached {
-                self.settle(shard).await;
+                self.finalize_replicas(shard).await;
             }
         }
     }
 
     /// Confirms this node's leadership, then reports a completed membership change to the meta group.
-    async fn settle(self: &Arc<Self>, shard: &ShardRecord) {
+    async fn finalize_replicas(self: &Arc<Self>, shard: &ShardRecord) {
         let group = GroupId(shard.id);
         if self.own_read_index(group).await.is_err() {
             return;
         }
         let current = self.group_membership(group).await;
-        let Some(settle) = current.and_then(|current| members::completion(shard, &current)) else { return };
-        match self.propose_meta(Body::SettleReplicas(settle)).await {
+        let Some(completion) = current.and_then(|current| members::completion(shard, &current)) else { return };
+        match self.propose_meta(Body::SettleReplicas(completion)).await {
             Ok(_) => info!(shard = %ShardId(shard.id), nodes = ?shard.wanted, "shard membership change completed"),
             Err(failure) => {
                 warn!(shard = %ShardId(shard.id), %failure, "failed to record a membership change; retrying")
@@ -178,7 +188,7 @@ impl Node {
     ) -> Result<(NodeId, Vec<NodeRecord>), NodeError> {
         let outcome = self.propose_meta(Body::AdmitNode(AdmitNode { grpc_addr, zone, instance, version_max })).await?;
         let Some(meta_outcome::Result::Node(node)) = outcome.result else { return Err(refusal(&outcome)) };
-        self.barrier(ShardId(META_GROUP)).await?;
+        self.wait_for_barrier(ShardId(META_GROUP)).await?;
         let others = self.meta.borrow().nodes().filter(|other| other.id != node.id).cloned().collect();
         info!(node = %NodeId(node.id), addr = node.grpc_addr, "a node joined the cluster");
         Ok((NodeId(node.id), others))
@@ -186,7 +196,7 @@ impl Node {
 
     /// Starts moving a shard's replicas to `nodes`. Does not wait for the move; the shard's record shows its progress.
     pub async fn set_replicas(self: &Arc<Self>, shard: ShardId, nodes: Vec<u64>) -> Result<ShardRecord, NodeError> {
-        self.barrier(ShardId(META_GROUP)).await?;
+        self.wait_for_barrier(ShardId(META_GROUP)).await?;
         let generation = self.meta.borrow().shard(shard).map_or(0, |record| record.generation);
         let set = SetReplicas { shard: shard.0, nodes, generation };
         self.change_shard(Body::SetReplicas(set)).await
@@ -197,7 +207,7 @@ impl Node {
         let outcome = self.propose_meta(change).await?;
         match outcome.result {
             Some(meta_outcome::Result::Shard(record)) => {
-                self.barrier(ShardId(META_GROUP)).await?;
+                self.wait_for_barrier(ShardId(META_GROUP)).await?;
                 Ok(record)
             }
             _ => Err(refusal(&outcome)),
@@ -206,7 +216,7 @@ impl Node {
 
     /// Returns whether `node` is in the meta state. Also returns true if the meta group is unavailable.
     pub async fn is_known(&self, node: NodeId) -> bool {
-        self.barrier(ShardId(META_GROUP)).await.is_err() || self.meta.borrow().node(node).is_some()
+        self.wait_for_barrier(ShardId(META_GROUP)).await.is_err() || self.meta.borrow().node(node).is_some()
     }
 
     /// Marks a node as active, draining or permanently removed.

@@ -25,7 +25,7 @@ use crate::{Node, NodeError, error::unexpected};
 /// Interval between checks for pending merges.
 const RECONCILE_INTERVAL: Duration = Duration::from_millis(250);
 /// Interval between checks that every replica is frozen.
-const ASK_EVERY: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 impl Node {
     /// Drives pending merges for as long as the node runs.
@@ -48,7 +48,8 @@ impl Node {
 
     /// Runs one attempt to finish the merge of a shard, if this node drives it.
     async fn advance_merge(self: &Arc<Self>, id: ShardId) -> Result<(), NodeError> {
-        let (state, origin) = (self.meta(), Instant::now());
+        let state = self.meta();
+        let origin = Instant::now();
         let Some(shard) = state.shard(id) else { return Ok(()) };
         if !driven_by(shard).is_some_and(|driver| self.leads(driver)) {
             return Ok(());
@@ -58,7 +59,8 @@ impl Node {
         };
         let mut next = MergeAttempt::begin(&state, shard, self.range(id), is_connected);
         while let Some(attempt) = next {
-            let (into, number) = (ShardId(attempt.merge().into), attempt.merge().number);
+            let into = ShardId(attempt.merge().into);
+            let number = attempt.merge().number;
             match attempt.action() {
                 MergeAction::Flush => {
                     // The second pass flushes the writes that were made during the first.
@@ -73,7 +75,7 @@ impl Node {
                     let all_frozen = self.is_frozen_everywhere(shard, number).await;
                     let polled = attempt.polled(all_frozen, origin.elapsed());
                     if polled.action() == MergeAction::PollFrozen {
-                        tokio::time::sleep(ASK_EVERY).await;
+                        tokio::time::sleep(POLL_INTERVAL).await;
                     }
                     next = Some(polled);
                     continue;
@@ -90,8 +92,8 @@ impl Node {
                 MergeAction::Thaw(thaw) => {
                     self.propose(id, command::Body::Thaw(thaw)).await?;
                 }
-                MergeAction::Settle(settle) => {
-                    self.change_shard(Body::SettleMerge(settle)).await?;
+                MergeAction::Settle(completion) => {
+                    self.change_shard(Body::SettleMerge(completion)).await?;
                     if let Some(frozen_for) = attempt.frozen_for(origin.elapsed()) {
                         info!(shard = %id, %into, ?frozen_for, "shard merge completed");
                     }
@@ -109,7 +111,7 @@ impl Node {
     /// Returns whether a shard is durably frozen for `merge` on every replica. Each replica flushes its engine.
     async fn is_frozen_everywhere(&self, shard: &ShardRecord, merge: u64) -> bool {
         let id = ShardId(shard.id);
-        let asked = shard.voters.iter().copied().map(NodeId).map(async |node| {
+        let requests = shard.voters.iter().copied().map(NodeId).map(async |node| {
             if node == self.identity.node() {
                 return self.is_frozen_for_merge(id, merge).await.unwrap_or(false);
             }
@@ -118,20 +120,20 @@ impl Node {
                 None => false,
             }
         });
-        join_all(asked).await.into_iter().all(|still| still)
+        join_all(requests).await.into_iter().all(|is_frozen| is_frozen)
     }
 
     /// Flushes the engine and returns whether this node's replica of a shard is frozen for `merge`.
     pub async fn is_frozen_for_merge(&self, shard: ShardId, merge: u64) -> Result<bool, NodeError> {
         // The barrier makes a follower apply all committed entries at once.
-        self.barrier(shard).await?;
+        self.wait_for_barrier(shard).await?;
         let Some(keyspace) = self.keyspace(shard) else { return Ok(false) };
         let engine = self.engine.clone();
-        let asked = spawn_blocking(move || {
+        let task = spawn_blocking(move || {
             engine.flush()?;
             shard::is_frozen_for_merge(engine.as_ref(), keyspace, merge)
         });
-        Ok(asked.await.map_err(|_| NodeError::Stopping)??)
+        Ok(task.await.map_err(|_| NodeError::Stopping)??)
     }
 
     /// Starts merging `shard` into the group of `into`. Does not wait; the shard's record shows the progress.

@@ -29,12 +29,14 @@ const OPENING_MAX: usize = 256;
 impl Node {
     /// Reconciles this node's replicas after every change to the meta state.
     pub(crate) async fn follow_meta(self: Arc<Self>) {
-        let (mut meta, mut again, mut is_current) = (self.meta.clone(), false, false);
+        let mut meta = self.meta.clone();
+        let mut again = false;
+        let mut is_current = false;
         // The meta state of which the background workers were last notified.
-        let mut known = self.meta.borrow().clone();
+        let mut previous = self.meta.borrow().clone();
         let node = self.clone();
         let heard = async move {
-            while node.barrier(ShardId(META_GROUP)).await.is_err() {
+            while node.wait_for_barrier(ShardId(META_GROUP)).await.is_err() {
                 tokio::time::sleep(RETRY_DELAY).await;
             }
         };
@@ -48,13 +50,13 @@ impl Node {
             self.transport.set_nodes(location::addrs(&meta.borrow_and_update()));
             let reconciled = self.reconcile(is_current).await;
             let state = self.meta.borrow().clone();
-            for game in state.games().filter(|game| !state.defines_as(&known, game)) {
+            for game in state.games().filter(|game| !state.defines_as(&previous, game)) {
                 state
                     .shards()
                     .filter(|shard| shard.game == game.id)
-                    .for_each(|shard| self.store.changes.tell(ShardId(shard.id)));
+                    .for_each(|shard| self.store.changes.notify_major_change(ShardId(shard.id)));
             }
-            known = state;
+            previous = state;
             again = *reconciled.as_ref().unwrap_or(&true);
             if let Err(failure) = reconciled {
                 error!(%failure, "replica reconciliation failed; retrying");
@@ -73,7 +75,8 @@ impl Node {
         let (mine, left): (Vec<_>, Vec<_>) = todo.into_iter().partition(|(_, todo)| todo.opens());
         let closed = mine.into_iter().filter(|(shard, _)| self.keyspace(*shard).is_none());
         let opening = closed.filter_map(|(shard, todo)| {
-            let (node, shard) = (self.clone(), state.shard(shard)?.clone());
+            let node = self.clone();
+            let shard = state.shard(shard)?.clone();
             // One task per replica, so that opening uses all cores.
             Some(async move { tokio::spawn(async move { node.open_replica(&shard, todo).await }).await? })
         });
@@ -97,13 +100,16 @@ impl Node {
     }
 
     async fn open_replica(&self, shard: &ShardRecord, todo: ReplicaAction) -> anyhow::Result<()> {
-        let (id, group) = (ShardId(shard.id), GroupId(shard.id));
-        let (keyspace, record) = todo.into_opening(|| self.next_place());
+        let id = ShardId(shard.id);
+        let group = GroupId(shard.id);
+        let (keyspace, record) = todo.into_opening(|| self.reserve_keyspaces());
         // A replica that waits for a snapshot receives its co-located shards in that snapshot.
         if record.as_ref().is_some_and(GroupRecord::has_state) {
             replicas::record_colocated(&self.meta.borrow(), id, keyspace, self.engine.as_ref())?;
         }
-        let (engine, files, range) = (self.engine.clone(), self.files.clone(), first_range(shard));
+        let engine = self.engine.clone();
+        let files = self.files.clone();
+        let range = first_range(shard);
         let machine = Shard::open(engine, files, keyspace, id, GameId(shard.game), range)?;
         if machine.has_joined() {
             // The shard has joined another group, whose primary shard opens it. This node's meta state lags.

@@ -47,7 +47,7 @@ fn plan(state: &MetaState, is_connected: impl Fn(NodeId) -> bool) -> Vec<(ShardI
 
 /// Runs while this node leads the meta group, until `stopped` becomes true.
 pub(crate) async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
-    let rounds = async {
+    let regrowth_loop = async {
         loop {
             tokio::time::sleep(ROUND).await;
             if !node.leads(ShardId(META_GROUP)) {
@@ -64,7 +64,7 @@ pub(crate) async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
         }
     };
     tokio::select! {
-        () = rounds => {}
+        () = regrowth_loop => {}
         _ = stopped.wait_for(|stopped| *stopped) => {}
     }
 }

@@ -1,8 +1,8 @@
 //! Detects that this node was removed from its cluster.
 //!
 //! The meta group stops replicating to a removed node, possibly before the node has received its own removal, and a
-//! node that was down receives nothing. Each node therefore also asks its peers. Removal is permanent, so the answer of
-//! one peer is conclusive even if that peer lags.
+//! node that was down receives nothing. Each node therefore also queries its peers. Removal is permanent, so the
+//! response of one peer is conclusive even if that peer lags.
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -37,9 +37,12 @@ impl Node {
 
     /// Answers another node's question whether it was removed.
     pub(crate) fn peer_was_removed(&self, request: &WasRemovedRequest) -> Result<bool, NodeError> {
-        let (theirs, ours) = (&request.cluster_id, &self.identity.cluster_id);
+        let theirs = &request.cluster_id;
+        let ours = &self.identity.cluster_id;
         if theirs != ours {
-            return Err(NodeError::Refused(format!("the caller belongs to cluster {theirs}; this is cluster {ours}")));
+            return Err(NodeError::InvalidRequest(format!(
+                "the caller belongs to cluster {theirs}; this is cluster {ours}"
+            )));
         }
         Ok(self.meta().was_removed(NodeId(request.node_id)))
     }
@@ -62,12 +65,12 @@ impl Node {
         }
     }
 
-    /// Asks one peer. Returns false if the peer is unreachable, or too old to implement the request.
+    /// Queries one peer. Returns false if the peer is unreachable, or too old to implement the request.
     async fn is_removed_according_to(&self, other: NodeId) -> bool {
         let Some(peer) = self.transport.peer(other) else { return false };
         let request =
             WasRemovedRequest { cluster_id: self.identity.cluster_id.clone(), node_id: self.identity.node().0 };
-        let asked = async {
+        let call = async {
             let channel = match peer.channel() {
                 Ok(channel) => channel,
                 // A peer that no longer knows this node rejects its regular connection.
@@ -76,6 +79,6 @@ impl Node {
             let response = PeerClient::new(channel).was_removed(request).await.ok()?;
             Some(response.into_inner().removed)
         };
-        matches!(tokio::time::timeout(REQUEST_TIMEOUT, asked).await, Ok(Some(true)))
+        matches!(tokio::time::timeout(REQUEST_TIMEOUT, call).await, Ok(Some(true)))
     }
 }

@@ -30,7 +30,8 @@ const REST: u32 = 3;
 impl Node {
     /// Drives planned splits for as long as the node runs.
     pub(crate) async fn reconcile_splits(self: Arc<Self>) {
-        let (mut splits, origin) = (SplitCoordinator::default(), Instant::now());
+        let mut splits = SplitCoordinator::default();
+        let origin = Instant::now();
         let mut splitting = AnyShard::default();
         loop {
             tokio::time::sleep(RECONCILE_INTERVAL).await;
@@ -107,7 +108,9 @@ impl Node {
 
     /// Copies the child shard's data in pieces. Returns whether the copy is complete.
     async fn make_ready(&self, shard: ShardId, planned: PlannedSplit) -> bool {
-        let (child, start, began) = (ShardId(planned.shard), Token(planned.start), Instant::now());
+        let child = ShardId(planned.shard);
+        let start = Token(planned.start);
+        let began = Instant::now();
         let is_planned = || self.meta.borrow().shard(shard).and_then(|record| record.planned) == Some(planned);
         while is_planned() {
             let started = Instant::now();
@@ -126,11 +129,11 @@ impl Node {
 
     /// Queries all replicas of a shard concurrently and returns how many are prepared.
     async fn ready_nodes(&self, shard: &ShardRecord, request: SplitReadyRequest) -> usize {
-        let asked = shard.voters.iter().copied().map(NodeId).map(async |node| match self.transport.peer(node) {
+        let requests = shard.voters.iter().copied().map(NodeId).map(async |node| match self.transport.peer(node) {
             Some(peer) => peer.split_ready(request).await.unwrap_or(false),
             None => node == self.identity.node() && self.split_ready(request).await,
         });
-        join_all(asked).await.into_iter().filter(|ready| *ready).count()
+        join_all(requests).await.into_iter().filter(|ready| *ready).count()
     }
 
     /// Commits the split in the meta group and immediately afterwards in the parent's log. The child's players are
@@ -163,7 +166,7 @@ impl Node {
     }
 
     /// Returns the token that divides a shard's data in half. The shard must have a replica on this node.
-    pub async fn middle(&self, shard: ShardId) -> Result<Token, NodeError> {
+    pub async fn find_split_token(&self, shard: ShardId) -> Result<Token, NodeError> {
         let view = self.view(shard).await?;
         Ok(spawn_blocking(move || view.middle()).await.map_err(|_| NodeError::Stopping)??)
     }

@@ -31,7 +31,8 @@ fn tokens(replica: &Replica) -> u128 {
 
 /// Takes each replica in turn unless it overlaps one that was taken.
 fn disjoint(replicas: &[Replica]) -> Vec<Replica> {
-    let (mut taken, mut covered) = (Vec::new(), Vec::<(u128, u128)>::new());
+    let mut taken = Vec::new();
+    let mut covered = Vec::<(u128, u128)>::new();
     for replica in replicas {
         if !spans(replica).any(|(start, end)| covered.iter().any(|other| start < other.1 && other.0 < end)) {
             covered.extend(spans(replica));
@@ -45,7 +46,9 @@ fn disjoint(replicas: &[Replica]) -> Vec<Replica> {
 ///
 /// The most recent replicas win, unless older ones from before a split cover more players.
 pub(super) fn choose(mut replicas: Vec<Replica>) -> (Vec<Replica>, Vec<TokenRange>) {
-    replicas.sort_by_key(|one| Reverse((one.group.shards.iter().map(|shard| shard.hlc).max(), one.group.applied)));
+    replicas.sort_by_key(|replica| {
+        Reverse((replica.group.shards.iter().map(|shard| shard.hlc).max(), replica.group.applied))
+    });
     let newest = disjoint(&replicas);
     replicas.sort_by_key(|replica| Reverse(tokens(replica)));
     let widest = disjoint(&replicas);
@@ -53,7 +56,8 @@ pub(super) fn choose(mut replicas: Vec<Replica>) -> (Vec<Replica>, Vec<TokenRang
     let chosen = if total(&widest) > total(&newest) { widest } else { newest };
     let mut covered: Vec<_> = chosen.iter().flat_map(spans).chain([(RING, RING)]).collect();
     covered.sort_unstable();
-    let (mut gaps, mut next) = (Vec::new(), 0);
+    let mut gaps = Vec::new();
+    let mut next = 0;
     for (start, end) in covered {
         if next < start {
             // The end of the ring is truncated to 0, which is how a range states it.
@@ -78,7 +82,7 @@ mod tests {
             Replica { survivor, group: Group { id: GroupId(2), game: 1, keyspace: Keyspace(1), applied: 1, shards } }
         };
         let (chosen, gaps) = choose(replicas.iter().map(replica).collect());
-        (chosen.iter().map(|one| (one.survivor, one.group.shards[0].range.start)).collect(), gaps)
+        (chosen.iter().map(|winner| (winner.survivor, winner.group.shards[0].range.start)).collect(), gaps)
     }
 
     #[test]

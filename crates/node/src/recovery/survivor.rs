@@ -141,7 +141,8 @@ impl Replay<'_> {
     }
 
     fn apply(&mut self, group: GroupId, entries: Vec<Committed>) -> Result<()> {
-        let (engine, log) = (self.engine, self.log);
+        let engine = self.engine;
+        let log = self.log;
         let mut entries = entries.into_iter().map(|entry| (entry, Vec::<Option<()>>::new())).collect::<Vec<_>>();
         while !entries.is_empty() {
             let mut round = ApplyRound::default();
@@ -225,7 +226,8 @@ impl Survivor {
         let meta = published.borrow().clone();
         let mut opened = Vec::new();
         while let Some((group, record)) = replay.pending.pop_front() {
-            let (id, keyspace) = (ShardId(group.0), Keyspace(record.keyspace));
+            let id = ShardId(group.0);
+            let keyspace = Keyspace(record.keyspace);
             // A stored state has its own game and range.
             let (game, range) = match meta.shard(id) {
                 Some(shard) => (GameId(shard.game), first_range(shard)),

@@ -76,7 +76,8 @@ impl GameLogs {
 impl Transactions {
     /// Adds the log of a group of `game`.
     pub(super) fn read(&mut self, log: &SharedLog, group: &Group, game: &str) -> Result<()> {
-        let (logs, mut first) = (self.0.entry(game.to_owned()).or_default(), None);
+        let logs = self.0.entry(game.to_owned()).or_default();
+        let mut first = None;
         read_log(log, group.id, 0, |entries| {
             for entry in entries {
                 for command in entry::commands(&entry.data).context("a log entry is corrupt")? {

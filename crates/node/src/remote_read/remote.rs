@@ -36,7 +36,7 @@ const FILES_BYTES_MAX: usize = 4 << 30;
 /// Caches rows and segment files read from other nodes. Each keyspace of a remote process gets its own local id.
 pub struct RemoteCache {
     files: Arc<SegmentFiles>,
-    places: Arc<KeyspaceMap>,
+    keyspace_map: Arc<KeyspaceMap>,
     pages: Arc<Mutex<RemotePageCache>>,
 }
 
@@ -49,9 +49,9 @@ struct KeyspaceMap {
 }
 
 /// Blocks the reading thread until a peer responds, because the storage read traits are synchronous.
-fn wait<T>(runtime: &Handle, peer: &Peer, answer: impl Future<Output = Result<T, Status>>) -> Result<T> {
-    let answer = block_in_place(|| runtime.block_on(answer));
-    answer.map_err(|status| Error::Remote(format!("remote read on {} failed: {}", peer.id(), status.message())))
+fn wait<T>(runtime: &Handle, peer: &Peer, response: impl Future<Output = Result<T, Status>>) -> Result<T> {
+    let response = block_in_place(|| runtime.block_on(response));
+    response.map_err(|status| Error::Remote(format!("remote read on {} failed: {}", peer.id(), status.message())))
 }
 
 fn count(of: &'static str, bytes: usize) {
@@ -74,10 +74,10 @@ impl RemoteCache {
     ///
     /// Must be called in the Tokio runtime that runs the peer connections.
     pub fn new(dir: &Path, row_bytes_max: usize) -> Result<Self> {
-        let places = KeyspaceMap { runtime: Handle::current(), there: RwLock::default(), here: Mutex::default() };
-        let places = Arc::new(places);
-        let files = Arc::new(SegmentFiles::remote(dir, places.clone(), FILES_BYTES_MAX)?);
-        Ok(Self { files, places, pages: Arc::new(Mutex::new(RemotePageCache::new(row_bytes_max))) })
+        let keyspace_map = KeyspaceMap { runtime: Handle::current(), there: RwLock::default(), here: Mutex::default() };
+        let keyspace_map = Arc::new(keyspace_map);
+        let files = Arc::new(SegmentFiles::remote(dir, keyspace_map.clone(), FILES_BYTES_MAX)?);
+        Ok(Self { files, keyspace_map, pages: Arc::new(Mutex::new(RemotePageCache::new(row_bytes_max))) })
     }
 
     /// Returns the approximate memory use of cached rows and its limit, in bytes.
@@ -97,12 +97,12 @@ impl RemoteCache {
     }
 
     /// Returns the local id of a remote keyspace. `new` must return an id that was never used.
-    fn keyspace(&self, peer: &Arc<Peer>, life: u64, there: Keyspace, new: impl Fn() -> Keyspace) -> Keyspace {
-        let mut known = self.places.here.lock().expect("keyspace map lock poisoned");
-        *known.entry((life, there)).or_insert_with(|| {
+    fn keyspace(&self, peer: &Arc<Peer>, epoch: u64, there: Keyspace, new: impl Fn() -> Keyspace) -> Keyspace {
+        let mut local_ids = self.keyspace_map.here.lock().expect("keyspace map lock poisoned");
+        *local_ids.entry((epoch, there)).or_insert_with(|| {
             let here = new();
-            let mut places = self.places.there.write().expect("keyspace map lock poisoned");
-            places.insert(here, (peer.clone(), there));
+            let mut keyspace_map = self.keyspace_map.there.write().expect("keyspace map lock poisoned");
+            keyspace_map.insert(here, (peer.clone(), there));
             here
         })
     }
@@ -114,25 +114,25 @@ impl RemoteCache {
         opened: OpenCutResponse,
         new: impl Fn() -> Keyspace,
     ) -> (Arc<RemoteSnapshot>, Vec<Keyspace>) {
-        let OpenCutResponse { cut, keyspaces, meta, life, scans_metrics, .. } = opened;
-        let here: Vec<_> = keyspaces.iter().map(|there| self.keyspace(peer, life, Keyspace(*there), &new)).collect();
+        let OpenCutResponse { cut: id, keyspaces, meta, life: epoch, scans_metrics, .. } = opened;
+        let here: Vec<_> = keyspaces.iter().map(|there| self.keyspace(peer, epoch, Keyspace(*there), &new)).collect();
         let there = || keyspaces.iter().copied().map(Keyspace);
         let back: HashMap<_, _> = there().zip(here.iter().copied()).collect();
         let row = |Row { key, value }: Row| {
             let there = keyspace_of(&key)?;
             Some((moved(&key, there, *back.get(&there)?), value))
         };
-        let cut = RemoteSnapshot {
-            runtime: self.places.runtime.clone(),
+        let snapshot = RemoteSnapshot {
+            runtime: self.keyspace_map.runtime.clone(),
             peer: peer.clone(),
-            cut,
+            id,
             keyspaces: here.iter().copied().zip(there()).collect(),
             // Every shard has a state row, so an empty list means that the rows were too large to send.
             meta: (!meta.is_empty()).then(|| meta.into_iter().filter_map(row).collect()),
             pages: self.pages.clone(),
             scans_metrics,
         };
-        (Arc::new(cut), here)
+        (Arc::new(snapshot), here)
     }
 }
 
@@ -144,7 +144,7 @@ fn lock(pages: &Mutex<RemotePageCache>) -> MutexGuard<'_, RemotePageCache> {
 pub(super) struct RemoteSnapshot {
     runtime: Handle,
     peer: Arc<Peer>,
-    cut: u64,
+    id: u64,
     /// Maps local keyspace ids to remote ones.
     keyspaces: HashMap<Keyspace, Keyspace>,
     /// All rows of the `meta` column family with local keys, or `None` if they were too large to send.
@@ -155,17 +155,18 @@ pub(super) struct RemoteSnapshot {
 
 impl Drop for RemoteSnapshot {
     fn drop(&mut self) {
-        let (peer, cut) = (self.peer.clone(), self.cut);
+        let peer = self.peer.clone();
+        let id = self.id;
         // If this request is lost, the peer releases the snapshot when it expires.
-        self.runtime.spawn(async move { peer.close_cut(cut).await });
+        self.runtime.spawn(async move { peer.close_snapshot(id).await });
     }
 }
 
 impl RemoteSnapshot {
     /// Returns the local and the remote keyspace of a key.
-    fn places(&self, key: &[u8]) -> Result<(Keyspace, Keyspace)> {
-        let known = keyspace_of(key).and_then(|here| Some((here, *self.keyspaces.get(&here)?)));
-        known.ok_or_else(|| Error::Remote("the requested key belongs to no shard of the remote snapshot".to_owned()))
+    fn resolve_keyspaces(&self, key: &[u8]) -> Result<(Keyspace, Keyspace)> {
+        let pair = keyspace_of(key).and_then(|here| Some((here, *self.keyspaces.get(&here)?)));
+        pair.ok_or_else(|| Error::Remote("the requested key belongs to no shard of the remote snapshot".to_owned()))
     }
 }
 
@@ -173,7 +174,7 @@ impl RemoteFolds for RemoteSnapshot {
     fn fold(&self, keyspace: Keyspace, rollup: RollupId, seqs: RangeInclusive<u64>) -> Option<FoldedCells> {
         let there = self.keyspaces.get(&keyspace)?;
         let (first_seq, last_seq) = seqs.into_inner();
-        let request = FoldEventsRequest { cut: self.cut, keyspace: there.0, rollup: rollup.0, first_seq, last_seq };
+        let request = FoldEventsRequest { cut: self.id, keyspace: there.0, rollup: rollup.0, first_seq, last_seq };
         let folded = wait(&self.runtime, &self.peer, self.peer.fold_events(request));
         // The caller falls back to fetching the events, which reports the error if the peer is down.
         let folded = folded
@@ -197,9 +198,9 @@ impl Reader for RemoteSnapshot {
     }
 
     fn get_many(&self, family: Family, keys: &[Vec<u8>]) -> Result<Vec<Option<Vec<u8>>>> {
-        let key = |key: &Vec<u8>| self.places(key).map(|(here, there)| moved(key, here, there));
+        let key = |key: &Vec<u8>| self.resolve_keyspaces(key).map(|(here, there)| moved(key, here, there));
         let there = keys.iter().map(key).collect::<Result<_>>()?;
-        let request = GetRowsRequest { cut: self.cut, family: family.number().into(), keys: there };
+        let request = GetRowsRequest { cut: self.id, family: family.number().into(), keys: there };
         let found = wait(&self.runtime, &self.peer, self.peer.get_rows(request))?.rows;
         count("rows", found.iter().map(Message::encoded_len).sum());
         if found.len() != keys.len() {
@@ -210,10 +211,10 @@ impl Reader for RemoteSnapshot {
 
     fn rows(&self, family: Family, range: Range<&[u8]>, direction: Direction) -> Result<Box<dyn Rows + '_>> {
         let mut rows = RemoteRows {
-            cut: self,
+            snapshot: self,
             family,
             direction,
-            places: self.places(range.start)?,
+            keyspaces: self.resolve_keyspaces(range.start)?,
             left: range.start.to_vec()..range.end.to_vec(),
             bytes_max: if family == Family::Chunks { PAGE_BYTES.end } else { PAGE_BYTES.start },
             page: Arc::default(),
@@ -234,11 +235,11 @@ impl Reader for RemoteSnapshot {
 
 /// An iterator over a key range of a remote snapshot, which fetches pages on demand.
 struct RemoteRows<'c> {
-    cut: &'c RemoteSnapshot,
+    snapshot: &'c RemoteSnapshot,
     family: Family,
     direction: Direction,
     /// The local and the remote keyspace.
-    places: (Keyspace, Keyspace),
+    keyspaces: (Keyspace, Keyspace),
     /// The key range that is not fetched yet.
     left: Range<Vec<u8>>,
     /// The size of the next page to request.
@@ -251,15 +252,15 @@ struct RemoteRows<'c> {
 }
 
 impl RemoteRows<'_> {
-    fn read_on(&mut self) -> Result<()> {
-        let is_kept = self.family == Family::Chunks && self.direction == Direction::Forward;
-        let known = if is_kept { lock(&self.cut.pages).find(&self.left.start) } else { None };
-        match known {
+    fn advance_page(&mut self) -> Result<()> {
+        let is_cacheable = self.family == Family::Chunks && self.direction == Direction::Forward;
+        let cached = if is_cacheable { lock(&self.snapshot.pages).find(&self.left.start) } else { None };
+        match cached {
             Some((page, at)) => (self.page, self.at) = (page, at),
             None => {
-                let page = Arc::new(self.ask()?);
-                if is_kept && self.more {
-                    lock(&self.cut.pages).keep(self.left.start.clone(), &page);
+                let page = Arc::new(self.fetch_page()?);
+                if is_cacheable && self.more {
+                    lock(&self.snapshot.pages).insert(self.left.start.clone(), &page);
                 }
                 (self.page, self.at) = (page, 0);
             }
@@ -273,11 +274,11 @@ impl RemoteRows<'_> {
     }
 
     /// Fetches the next page from the peer.
-    fn ask(&mut self) -> Result<Vec<Row>> {
-        let (RemoteSnapshot { runtime, peer, cut, .. }, (here, there)) = (self.cut, self.places);
+    fn fetch_page(&mut self) -> Result<Vec<Row>> {
+        let (RemoteSnapshot { runtime, peer, id, .. }, (here, there)) = (self.snapshot, self.keyspaces);
         let Range { start, end } = &self.left;
         let request = ScanRowsRequest {
-            cut: *cut,
+            cut: *id,
             family: self.family.number().into(),
             start: moved(start, here, there),
             end: moved(end, here, there),
@@ -296,7 +297,7 @@ impl RemoteRows<'_> {
 impl Rows for RemoteRows<'_> {
     fn next(&mut self) -> Result<Option<(&[u8], &[u8])>> {
         if self.at == self.page.len() && self.more {
-            self.read_on()?;
+            self.advance_page()?;
         }
         // A cached page may extend beyond the range.
         let is_left = |row: &&Row| self.direction == Direction::Backward || row.key < self.left.end;

@@ -35,7 +35,7 @@ use super::{
 use crate::background::scheduler::Change;
 
 /// Maximum bytes of commands that are applied together. The last input may exceed it.
-const TOGETHER_BYTES_MAX: usize = 8 << 20;
+const APPLY_BATCH_BYTES_MAX: usize = 8 << 20;
 
 /// Client writes count as a major change each time the shard's open chunk grows by this many bytes.
 const NOTABLE_BYTES: u64 = 256 << 10;
@@ -78,7 +78,7 @@ pub(super) enum ApplyInput {
         index: u64,
     },
     /// Creates a snapshot of the group's current state.
-    Freeze {
+    CreateSnapshot {
         group: GroupId,
     },
     Job {
@@ -119,9 +119,10 @@ impl ApplyWorker {
     }
 
     pub(super) fn run(mut self, received: Receiver<ApplyInput>) {
-        let mut gathered = ApplyQueue::default();
+        let mut queue = ApplyQueue::default();
         loop {
-            let first = match gathered.due_at() {
+            // Sleep until an input arrives or the delayed entries are due.
+            let first = match queue.due_at() {
                 Some(at) => received.recv_timeout(at.saturating_duration_since(Instant::now())),
                 None => received.recv().map_err(RecvTimeoutError::from),
             };
@@ -130,43 +131,49 @@ impl ApplyWorker {
                 Err(RecvTimeoutError::Timeout) => None,
                 Err(RecvTimeoutError::Disconnected) => Some(ApplyInput::Stop),
             };
+
+            // Drain the channel, so that the queued entries share one engine write.
             let mut bytes = 0;
             while let Some(input) = next {
                 match input {
                     ApplyInput::Entries { group, entries } => {
                         bytes += bytes_of(&entries);
-                        let awaited = self.reads(group) || self.splits(group) || entries.iter().any(is_awaited);
-                        gathered.push(group, entries, awaited, Instant::now());
+                        let awaited =
+                            self.has_waiting_reads(group) || self.is_splitting(group) || entries.iter().any(is_awaited);
+                        queue.push(group, entries, awaited, Instant::now());
                     }
                     ApplyInput::Await { group, .. }
                     | ApplyInput::Follow { group, .. }
                     | ApplyInput::Job { group, .. } => {
+                        // These inputs must observe the group's delayed entries.
                         let group = self.store.group_of(group);
-                        self.apply_together(gathered.take_of(group));
+                        self.apply_batch(queue.take_of(group));
                         self.take(input);
                     }
                     other => {
-                        self.apply_together(gathered.take());
+                        // The input may replace or close state machines, so all earlier entries are applied first.
+                        self.apply_batch(queue.take());
                         if matches!(other, ApplyInput::Stop) {
                             return;
                         }
                         self.take(other);
                     }
                 }
-                next = if bytes < TOGETHER_BYTES_MAX { received.try_recv().ok() } else { None };
+                next = if bytes < APPLY_BATCH_BYTES_MAX { received.try_recv().ok() } else { None };
             }
-            self.apply_together(gathered.take_due(Instant::now()));
+
+            self.apply_batch(queue.take_due(Instant::now()));
         }
     }
 
     /// Returns whether a read is waiting for the group to apply an index.
-    fn reads(&self, group: GroupId) -> bool {
+    fn has_waiting_reads(&self, group: GroupId) -> bool {
         self.waiting.get(&group).is_some_and(|waiting| !waiting.is_empty())
     }
 
     /// Returns whether the group's primary shard is preparing a split. Its entries must not be delayed, because the
     /// child has no leader until a follower has created it too.
-    fn splits(&self, group: GroupId) -> bool {
+    fn is_splitting(&self, group: GroupId) -> bool {
         matches!(self.machines.get(&group), Some(Machine::Shard(shard)) if shard.is_copying())
     }
 
@@ -191,8 +198,8 @@ impl ApplyWorker {
                 self.handle_events();
                 let _ = self.inputs.send(Input::Reopen { group, index });
             }
-            ApplyInput::Freeze { group } => {
-                let offer = self.freeze(group);
+            ApplyInput::CreateSnapshot { group } => {
+                let offer = self.create_snapshot(group);
                 let _ = self.inputs.send(Input::SnapshotCreated { group, offer });
             }
             ApplyInput::Await { group, index, reply } => match self.state.read_state(&self.machines, group, index) {
@@ -208,6 +215,8 @@ impl ApplyWorker {
                 ReadState::Failed => {
                     let _ = reply.send(Err(DriverError::ApplyFailed));
                 }
+
+                // Dropping the reply channel fails the read.
                 ReadState::Gone => {}
             },
             ApplyInput::Follow { group, reply } => {
@@ -230,9 +239,11 @@ impl ApplyWorker {
 
     /// Applies the entries of all groups, in one engine write unless the batch grows too large or a shard joins a
     /// group.
-    fn apply_together(&mut self, together: BTreeMap<GroupId, Entries>) {
-        let (log, mut round, mut bytes) = (self.log.clone(), ApplyRound::default(), 0);
-        for (group, mut left) in together {
+    fn apply_batch(&mut self, batch: BTreeMap<GroupId, Entries>) {
+        let log = self.log.clone();
+        let mut round = ApplyRound::default();
+        let mut bytes = 0;
+        for (group, mut left) in batch {
             bytes += bytes_of(&left);
             while !left.is_empty() {
                 if let Err(failure) = self.applier().stage(group, &mut left, log.as_ref(), &mut round) {
@@ -248,23 +259,26 @@ impl ApplyWorker {
 
     /// Writes a round that stems from `bytes` of entries, then reports the progress and sends the responses.
     fn write(&mut self, round: ApplyRound<Reply<ApplyOutcome>>, bytes: usize) {
-        let (engine, entries) = (self.store.engine.clone(), round.entries());
-        let answers = match self.applier().write(engine.as_ref(), round) {
-            Ok(answers) => answers,
+        let engine = self.store.engine.clone();
+        let entries = round.entries();
+        let outcomes = match self.applier().write(engine.as_ref(), round) {
+            Ok(outcomes) => outcomes,
             Err(failure) => end_process("the engine failed", &failure),
         };
+
         self.applied.backlog.fetch_sub(bytes, Ordering::Relaxed);
         self.store.entries.fetch_add(entries, Ordering::Relaxed);
         self.handle_events();
         self.store.applies.notify_waiters();
+
         // Respond together, so that a connection with requests to several groups wakes once and batches its responses.
-        for (reply, answer) in answers {
-            let _ = reply.send(Ok(answer));
+        for (reply, outcome) in outcomes {
+            let _ = reply.send(Ok(outcome));
         }
     }
 
     /// Reports a state machine's progress to the Raft thread, waiting reads, subscribers and background workers.
-    fn tell(&mut self, group: GroupId, change: Change) {
+    fn report_progress(&mut self, group: GroupId, change: Change) {
         let Some(machine) = self.machines.get(&group) else { return };
         if let (Some(followed), Some(last)) = (self.followed.get(&group), last_seq(machine)) {
             if followed.is_closed() {
@@ -274,16 +288,18 @@ impl ApplyWorker {
                 followed.send_replace(last);
             }
         }
+
         if let Some(steps) = notable_steps(machine) {
             let before = if steps == (0, 0) { self.steps.remove(&group) } else { self.steps.insert(group, steps) };
             let change = if before.unwrap_or_default() == steps { change } else { Change::Major };
             self.store.changes.notify_change(ShardId(group.0), change);
         }
+
         // Only the group's primary shard reports the applied index.
         if machine.is_colocated() {
             return;
         }
-        self.applied.tell(group, machine.applied());
+        self.applied.record(group, machine.applied());
         if let Some(waiting) = self.waiting.get_mut(&group) {
             for (_, reply) in waiting.extract_if(.., |(wanted, _)| machine.has_reached(*wanted)) {
                 let _ = reply.send(Ok(()));

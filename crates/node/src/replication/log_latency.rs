@@ -34,10 +34,10 @@ impl LogWriteLatency {
 
     /// Records the end of a write and returns its duration.
     pub fn end(&self, now: Instant) -> Duration {
-        let mut known = self.lock();
-        let took = known.began.take().map_or(Duration::ZERO, |began| now - began);
-        known.ended.push_back((now, took));
-        known.forget(now);
+        let mut state = self.lock();
+        let took = state.began.take().map_or(Duration::ZERO, |began| now - began);
+        state.ended.push_back((now, took));
+        state.forget(now);
         took
     }
 
@@ -45,13 +45,13 @@ impl LogWriteLatency {
     ///
     /// If the write in progress has taken at least 500 ms and longer than the mean, returns its duration so far.
     pub fn mean(&self, now: Instant) -> Option<Duration> {
-        let mut known = self.lock();
-        known.forget(now);
-        let under_way = known.began.map_or(Duration::ZERO, |began| now.saturating_duration_since(began));
-        let count = u32::try_from(known.ended.len()).unwrap_or(u32::MAX);
-        let sum: Duration = known.ended.iter().map(|(_, took)| *took).sum();
-        let mean = if known.ended.len() < WRITES_MIN { None } else { Some(sum / count) };
-        mean.max(Some(under_way).filter(|under_way| *under_way >= WINDOW / 10))
+        let mut state = self.lock();
+        state.forget(now);
+        let in_progress = state.began.map_or(Duration::ZERO, |began| now.saturating_duration_since(began));
+        let count = u32::try_from(state.ended.len()).unwrap_or(u32::MAX);
+        let sum: Duration = state.ended.iter().map(|(_, took)| *took).sum();
+        let mean = if state.ended.len() < WRITES_MIN { None } else { Some(sum / count) };
+        mean.max(Some(in_progress).filter(|in_progress| *in_progress >= WINDOW / 10))
     }
 }
 
@@ -68,8 +68,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_last_writes_are_known_and_one_that_hangs() {
-        let (writes, start) = (LogWriteLatency::default(), Instant::now());
+    fn the_latency_reflects_recent_writes_and_a_stalled_write() {
+        let writes = LogWriteLatency::default();
+        let start = Instant::now();
         let at = |ms| start + Duration::from_millis(ms);
         assert_eq!(writes.mean(at(0)), None);
         for write in 1..=4 {

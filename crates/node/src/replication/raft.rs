@@ -56,7 +56,7 @@ pub(super) struct RaftThread {
     pub(super) transport: Arc<Transport>,
     pub(super) store: Arc<Store>,
     /// Groups for which a snapshot is being created.
-    pub(super) freezing: HashSet<GroupId>,
+    pub(super) creating_snapshot: HashSet<GroupId>,
     pub(super) applied: Arc<ApplyProgress>,
     pub(super) apply: Arc<[Sender<ApplyInput>]>,
     pub(super) roles: watch::Sender<Arc<HashMap<GroupId, Role>>>,
@@ -70,7 +70,7 @@ pub(super) struct RaftThread {
     /// Deferred inputs that need a log write, in arrival order.
     pub(super) to_write: Vec<Input>,
     /// Whether the last write batched several inputs.
-    pub(super) crowded: bool,
+    pub(super) last_write_was_batched: bool,
 }
 
 impl RaftThread {
@@ -78,18 +78,21 @@ impl RaftThread {
         let mut next_tick = Instant::now() + TICK;
         let mut ticks = 0;
         loop {
+            // Sleep until an input arrives, the deferred inputs are due or the next tick.
             let until = self.write_at().map_or(next_tick, |at| at.min(next_tick));
             // The apply threads hold senders, so the channel stays connected until `Input::Stop`.
             let first = inputs.recv_timeout(until.saturating_duration_since(Instant::now())).ok();
-            if !self.take_all(first.into_iter().chain(inputs.try_iter())) {
+            if !self.handle_inputs(first.into_iter().chain(inputs.try_iter())) {
                 break;
             }
+
             if self.write_at().is_some_and(|at| at <= Instant::now()) {
-                self.crowded = self.keeps_several();
+                self.last_write_was_batched = self.has_several_deferred();
                 for input in std::mem::take(&mut self.to_write) {
-                    self.take(input);
+                    self.handle_input(input);
                 }
             }
+
             if Instant::now() >= next_tick {
                 self.raft.tick();
                 ticks += 1;
@@ -97,12 +100,16 @@ impl RaftThread {
                     self.proposals.retain(|_, reply| !reply.is_closed());
                     self.reads.retain(|_, reply| !reply.is_closed());
                 }
+
+                // Missed ticks are skipped: a burst of them after a stall would start needless elections.
                 next_tick = Instant::now() + TICK;
             }
+
             for (group, index) in self.applied.take() {
                 self.raft.applied(group, index);
             }
-            if let Err(failure) = self.turns() {
+
+            if let Err(failure) = self.process_ready_batches() {
                 // The log's contents are unknown, so this node can no longer acknowledge anything safely.
                 end_process("the shared log failed", &failure);
             }
@@ -110,7 +117,7 @@ impl RaftThread {
     }
 
     /// Processes queued inputs and defers those that need a log write. Returns false if the thread must stop.
-    fn take_all(&mut self, inputs: impl Iterator<Item = Input>) -> bool {
+    fn handle_inputs(&mut self, inputs: impl Iterator<Item = Input>) -> bool {
         for input in inputs.take(READY_INPUTS_MAX) {
             match input {
                 Input::Stop => return false,
@@ -124,7 +131,7 @@ impl RaftThread {
                         self.to_write.push(Input::Step { messages: appends, _permit });
                     }
                 }
-                input => self.take(input),
+                input => self.handle_input(input),
             }
         }
         true
@@ -132,16 +139,16 @@ impl RaftThread {
 
     /// Returns when to write the deferred inputs, if there are any. A single sequential client is never delayed.
     fn write_at(&self) -> Option<Instant> {
-        let spaced = self.crowded || self.keeps_several();
+        let spaced = self.last_write_was_batched || self.has_several_deferred();
         let at = || self.wrote_at.filter(|_| spaced).map_or_else(Instant::now, |at| at + SPACING);
         (!self.to_write.is_empty()).then(at)
     }
 
     /// Returns whether more than one proposal or append is deferred.
-    fn keeps_several(&self) -> bool {
+    fn has_several_deferred(&self) -> bool {
         match self.to_write.as_slice() {
             [Input::Step { messages, .. }] => messages.len() > 1,
-            kept => kept.len() > 1,
+            deferred => deferred.len() > 1,
         }
     }
 
@@ -161,7 +168,7 @@ impl RaftThread {
         Ticket(self.tickets)
     }
 
-    fn take(&mut self, input: Input) {
+    fn handle_input(&mut self, input: Input) {
         match input {
             // The group is already open. Keep its state machine, which may have applied more than the new one.
             Input::Open { group, done, .. } if self.raft.keyspace(group).is_some() => drop(done.send(Ok(()))),
@@ -177,13 +184,13 @@ impl RaftThread {
                     if let (Machine::Shard(shard), true) = (&*machine, has_state) {
                         self.store.opened(ShardId(group.0), OpenShard::of(shard));
                     }
-                    self.hand_on(group, ApplyInput::Open { group, machine });
+                    self.send_to_apply_thread(group, ApplyInput::Open { group, machine });
                 }
                 let _ = done.send(opened);
             }
             Input::Destroy { group, joined, done } => {
-                self.hand_on(group, ApplyInput::Destroy { group });
-                self.store.frozen.release_group(group);
+                self.send_to_apply_thread(group, ApplyInput::Destroy { group });
+                self.store.snapshots.release_group(group);
                 self.roles.send_modify(|roles| {
                     Arc::make_mut(roles).remove(&group);
                 });
@@ -193,7 +200,7 @@ impl RaftThread {
                 } else {
                     DriverError::OutcomeUnknown
                 };
-                let _ = done.send(destroyed.map(|tickets| self.give_up(tickets, why)));
+                let _ = done.send(destroyed.map(|tickets| self.fail_proposals(tickets, why)));
             }
             Input::Propose { group, data, reply } => {
                 let ticket = self.ticket();
@@ -201,8 +208,8 @@ impl RaftThread {
                     Ok(()) => {
                         self.proposals.insert(ticket, reply);
                     }
-                    Err(refused) => {
-                        let _ = reply.send(Err(refused.into()));
+                    Err(rejection) => {
+                        let _ = reply.send(Err(rejection.into()));
                     }
                 }
             }
@@ -212,12 +219,13 @@ impl RaftThread {
                     Ok(()) => {
                         self.reads.insert(ticket, reply);
                     }
-                    Err(refused) => {
-                        let _ = reply.send(Err(refused.into()));
+                    Err(rejection) => {
+                        let _ = reply.send(Err(rejection.into()));
                     }
                 }
             }
             Input::Step { messages, _permit } => {
+                // Backpressure: the leader resends the appends that are dropped while the apply threads lag.
                 if self.applied.backlog.load(Ordering::Relaxed) > BACKLOG_BYTES_MAX {
                     let dropped = metrics::counter!("galoo_raft_messages_dropped_total", "to" => "self");
                     dropped.increment(messages.len() as u64);
@@ -225,26 +233,26 @@ impl RaftThread {
                     self.step(messages);
                 }
             }
-            Input::TruncateLog { group, place, persisted, entries_min } => {
-                let truncated = driver::truncate_log(&mut self.raft, group, Keyspace(place), persisted, entries_min);
+            Input::TruncateLog { group, keyspace, persisted, entries_min } => {
+                let truncated = driver::truncate_log(&mut self.raft, group, Keyspace(keyspace), persisted, entries_min);
                 if let Err(failure) = truncated {
                     error!(%failure, "Raft log truncation failed");
                 }
             }
             Input::SnapshotCreated { group, offer } => {
-                self.freezing.remove(&group);
+                self.creating_snapshot.remove(&group);
                 if let Some(offer) = offer {
                     info!(%group, index = offer.index, "snapshot offered");
                     let name = offer.data.clone();
                     if self.raft.offer(group, offer).is_err() {
-                        self.store.frozen.release(&name);
+                        self.store.snapshots.release(&name);
                     }
                 }
             }
             Input::SnapshotFetched { group } => self.raft.renew(group),
-            Input::Install { group, index, place } => {
-                if self.raft.install(group, index, place).is_err() {
-                    self.ask(StateEvent::Discard(Keyspace(place)));
+            Input::Install { group, index, keyspace } => {
+                if self.raft.install(group, index, keyspace).is_err() {
+                    self.send_state_event(StateEvent::Discard(Keyspace(keyspace)));
                 }
             }
             Input::Abandon { group } => self.raft.abandon(group),
@@ -260,8 +268,8 @@ impl RaftThread {
             Input::MayLead(may_lead) => self.raft.set_may_lead(may_lead),
             Input::ApplyFailed { group } => self.raft.apply_failed(group),
             Input::RetainLog { group, from } => self.raft.keep_from(group, from),
-            Input::Relocate { group, index, place, done } => {
-                let _ = done.send(self.relocate(group, index, place));
+            Input::Relocate { group, index, keyspace, done } => {
+                let _ = done.send(self.relocate(group, index, keyspace));
             }
             Input::Reopen { group, index } => {
                 // The group's stored record supplies the members.
@@ -277,19 +285,20 @@ impl RaftThread {
     /// Creates the group of a child shard after a split, unless it already exists.
     fn split_off(&mut self, parent: GroupId, child: Child, machine: Box<Machine>) {
         let Machine::Shard(shard) = &*machine else { return };
-        let (group, parent_group) = (GroupId(child.shard.0), self.store.group_of(parent));
+        let group = GroupId(child.shard.0);
+        let parent_group = self.store.group_of(parent);
         let register = || self.store.opened(child.shard, OpenShard::of(shard));
         let outcome = driver::open_child(&mut self.raft, parent_group, &child, machine.applied(), register);
         match outcome {
             ChildOutcome::Opened => {
                 info!(%parent, child = %child.shard, "child shard opened after a split");
-                self.hand_on(group, ApplyInput::Open { group, machine });
+                self.send_to_apply_thread(group, ApplyInput::Open { group, machine });
             }
             ChildOutcome::AlreadyOpen => {}
-            ChildOutcome::Unneeded => self.ask(StateEvent::Discard(child.keyspace)),
+            ChildOutcome::Unneeded => self.send_state_event(StateEvent::Discard(child.keyspace)),
             ChildOutcome::Rejected(failure) => {
                 self.store.closed(group);
-                self.ask(StateEvent::Discard(child.keyspace));
+                self.send_state_event(StateEvent::Discard(child.keyspace));
                 if !matches!(failure, galoo_consensus::Error::Destroyed(_)) {
                     error!(%parent, child = %child.shard, %failure, "failed to create the Raft group of a child shard");
                 }
@@ -297,12 +306,12 @@ impl RaftThread {
         }
     }
 
-    fn relocate(&mut self, group: GroupId, index: u64, place: u64) -> RelocateOutcome {
-        match driver::relocate(&mut self.raft, self.store.engine.as_ref(), group, index, Keyspace(place)) {
+    fn relocate(&mut self, group: GroupId, index: u64, keyspace: u64) -> RelocateOutcome {
+        match driver::relocate(&mut self.raft, self.store.engine.as_ref(), group, index, Keyspace(keyspace)) {
             Ok(Relocation::Done(unknown)) => {
-                self.give_up(unknown, DriverError::OutcomeUnknown);
-                self.store.frozen.release_group(group);
-                self.hand_on(group, ApplyInput::Relocate { group, keyspace: Keyspace(place), index });
+                self.fail_proposals(unknown, DriverError::OutcomeUnknown);
+                self.store.snapshots.release_group(group);
+                self.send_to_apply_thread(group, ApplyInput::Relocate { group, keyspace: Keyspace(keyspace), index });
                 RelocateOutcome::Done
             }
             Ok(Relocation::NotYet) => RelocateOutcome::NotYet,
@@ -312,7 +321,7 @@ impl RaftThread {
     }
 
     /// Fails the pending proposals with these tickets.
-    fn give_up(&mut self, tickets: Vec<Ticket>, why: DriverError) {
+    fn fail_proposals(&mut self, tickets: Vec<Ticket>, why: DriverError) {
         for ticket in tickets {
             if let Some(reply) = self.proposals.remove(&ticket) {
                 let _ = reply.send(Err(why));
@@ -320,9 +329,9 @@ impl RaftThread {
         }
     }
 
-    fn ask(&self, wanted: StateEvent) {
+    fn send_state_event(&self, event: StateEvent) {
         // After shutdown there is no receiver. Leftover keyspaces are removed at the next start.
-        let _ = self.store.moves.send(wanted);
+        let _ = self.store.moves.send(event);
     }
 
     /// Passes messages to the transport and reports dropped ones to Raft, which resends them.
@@ -333,12 +342,13 @@ impl RaftThread {
     }
 
     /// Processes ready batches until no group has work.
-    fn turns(&mut self) -> galoo_consensus::Result<()> {
+    fn process_ready_batches(&mut self) -> galoo_consensus::Result<()> {
         loop {
             let ready_batch = self.raft.ready_batch(boot_time());
             if ready_batch.is_empty() {
                 return Ok(());
             }
+
             // Respond to reads first, so that they do not wait for the disk.
             for read in ready_batch.reads {
                 count_read(read.grant);
@@ -346,8 +356,11 @@ impl RaftThread {
                     let _ = reply.send(Ok(read.index));
                 }
             }
+
+            // Neither step depends on the local write, so replication and apply overlap with it.
             self.send(ready_batch.messages);
             self.apply(ready_batch.committed);
+
             if driver::needs_log_write(&ready_batch.writes) {
                 let started = Instant::now();
                 self.wrote_at = Some(started);
@@ -361,27 +374,33 @@ impl RaftThread {
                     }
                 }
             }
+
+            // The batch is written, so Raft releases the messages and effects that depend on it.
             let effects = self.raft.written();
             let failed = driver::take_failed(&effects, &mut self.proposals, &mut self.reads);
             self.send(effects.messages);
-            for (group, place, index) in effects.installed {
-                self.hand_on(group, ApplyInput::Swap { group, keyspace: Keyspace(place), index });
+
+            for (group, keyspace, index) in effects.installed {
+                self.send_to_apply_thread(group, ApplyInput::Swap { group, keyspace: Keyspace(keyspace), index });
             }
             for (group, fetch) in effects.fetch {
-                self.ask(StateEvent::Fetch(group, fetch));
+                self.send_state_event(StateEvent::Fetch(group, fetch));
             }
-            for (_, place) in effects.discarded {
-                self.ask(StateEvent::Discard(Keyspace(place)));
+            for (_, keyspace) in effects.discarded {
+                self.send_state_event(StateEvent::Discard(Keyspace(keyspace)));
             }
             for (_, offer) in effects.released {
-                self.store.frozen.release(&offer.data);
+                self.store.snapshots.release(&offer.data);
             }
             for (group, _) in effects.snapshots_wanted {
-                if self.store.frozen.has_capacity() && self.freezing.insert(group) {
-                    self.hand_on(group, ApplyInput::Freeze { group });
+                if self.store.snapshots.has_capacity() && self.creating_snapshot.insert(group) {
+                    self.send_to_apply_thread(group, ApplyInput::CreateSnapshot { group });
                 }
             }
+
             self.apply(effects.committed);
+
+            // Reads and lost proposals definitely failed and are retried. The other proposals may still commit.
             for reply in failed.reads {
                 let _ = reply.send(Err(DriverError::NotReady("its leader changed")));
             }
@@ -391,6 +410,7 @@ impl RaftThread {
             for reply in failed.unknown {
                 let _ = reply.send(Err(DriverError::OutcomeUnknown));
             }
+
             if !effects.roles.is_empty() {
                 self.roles.send_modify(|roles| {
                     for (group, role) in &effects.roles {
@@ -416,11 +436,11 @@ impl RaftThread {
             let entries: Vec<(Committed, Replies)> = with_replies.collect();
             let bytes = entries.iter().map(|(entry, _)| entry.data.len()).sum();
             self.applied.backlog.fetch_add(bytes, Ordering::Relaxed);
-            self.hand_on(group, ApplyInput::Entries { group, entries });
+            self.send_to_apply_thread(group, ApplyInput::Entries { group, entries });
         }
     }
 
-    fn hand_on(&self, group: GroupId, input: ApplyInput) {
+    fn send_to_apply_thread(&self, group: GroupId, input: ApplyInput) {
         let _ = apply_thread(&self.apply, group).send(input);
     }
 }
@@ -436,8 +456,8 @@ pub(super) fn count_read(grant: ReadAuthority) {
 
 /// Reads `CLOCK_BOOTTIME`, a monotonic clock that keeps running while the machine is suspended.
 pub(super) fn boot_time() -> BootTime {
-    let shown = clock_gettime(ClockId::CLOCK_BOOTTIME).expect("every Linux since 2.6.39 has this clock");
-    BootTime(Duration::from(shown).as_millis().try_into().unwrap_or(u64::MAX))
+    let time = clock_gettime(ClockId::CLOCK_BOOTTIME).expect("every Linux since 2.6.39 has this clock");
+    BootTime(Duration::from(time).as_millis().try_into().unwrap_or(u64::MAX))
 }
 
 /// Publishes the index up to which a group's log is truncated.

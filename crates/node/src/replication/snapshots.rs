@@ -27,7 +27,7 @@ use tokio::sync::{Notify, mpsc};
 use crate::background::scheduler::{Change, ChangeTracker};
 
 /// Maximum concurrent exported snapshots. A follower that needs another one waits.
-const FROZEN_MAX: usize = 4;
+const SNAPSHOTS_MAX: usize = 4;
 
 /// The resources that a node's state machines share.
 pub struct Store {
@@ -44,7 +44,7 @@ pub struct Store {
     /// Notified after entries are applied.
     pub applies: Notify,
     /// The snapshots that other nodes may fetch.
-    pub frozen: SnapshotRegistry,
+    pub snapshots: SnapshotRegistry,
     /// Events for the snapshot transfer task.
     pub moves: mpsc::UnboundedSender<StateEvent>,
     /// The open co-located shards of each group that has any.
@@ -81,7 +81,7 @@ impl Store {
         }
         // Check and insert under one lock, because another thread may be moving the shard into a group.
         let mut all = self.lock_open();
-        if open.group == own && all.get(&shard).is_some_and(|known| known.group != own) {
+        if open.group == own && all.get(&shard).is_some_and(|existing| existing.group != own) {
             return;
         }
         all.insert(shard, open);
@@ -122,7 +122,8 @@ pub struct OpenShard {
 impl OpenShard {
     /// Describes a shard that is the primary shard of its own group.
     pub fn of(shard: &Shard) -> Self {
-        let (keyspace, group) = (shard.keyspace(), GroupId(shard.state().shard));
+        let keyspace = shard.keyspace();
+        let group = GroupId(shard.state().shard);
         Self {
             keyspace,
             range: shard.shared_range(),
@@ -184,7 +185,7 @@ impl SnapshotRegistry {
     /// Returns whether another snapshot may be exported.
     pub fn has_capacity(&self) -> bool {
         self.release_idle();
-        self.lock().len() < FROZEN_MAX
+        self.lock().len() < SNAPSHOTS_MAX
     }
 
     /// Releases idle repair snapshots, each of which pins an engine snapshot and segment files.
@@ -193,12 +194,12 @@ impl SnapshotRegistry {
     }
 
     /// Registers a snapshot for a Raft offer. Returns its name, which is unique even across restarts.
-    pub(super) fn keep(&self, group: GroupId, export: Export) -> Bytes {
+    pub(super) fn register_offered(&self, group: GroupId, export: Export) -> Bytes {
         self.insert(group, export, None)
     }
 
     /// Registers a snapshot that another node requested for a repair, until it becomes idle. Returns its name.
-    pub fn lend(&self, group: GroupId, export: Export) -> Bytes {
+    pub fn register_for_repair(&self, group: GroupId, export: Export) -> Bytes {
         self.insert(group, export, Some(Instant::now()))
     }
 

@@ -38,9 +38,9 @@ use super::{DriverError, RelocateOutcome, StateEvent};
 use crate::{Node, NodeError};
 
 /// Maximum concurrent snapshot fetches by followers. Further fetches wait.
-const PULLS_MAX: usize = 2;
+const FETCHES_MAX: usize = 2;
 /// Rate limit of one snapshot fetch, which loads the disks of both nodes.
-const PULL_BYTES_PER_SECOND: f64 = (64 << 20) as f64;
+const FETCH_BYTES_PER_SECOND: f64 = (64 << 20) as f64;
 /// Maximum attempts to fetch one block before the snapshot fetch fails.
 const BLOCK_TRIES_MAX: u32 = 5;
 /// Delay before a block is requested again.
@@ -99,7 +99,7 @@ impl Node {
     /// Exports a snapshot of a group for a node that is repairing its replica. Returns its name and applied index.
     pub async fn serve_state(&self, group: GroupId) -> Result<(Bytes, u64), NodeError> {
         let unavailable = |reason| NodeError::Unavailable { shard: ShardId(group.0), reason };
-        if !self.store.frozen.has_capacity() {
+        if !self.store.snapshots.has_capacity() {
             return Err(unavailable(DriverError::NotReady("too many snapshot transfers are in progress")));
         }
         let store = self.store.clone();
@@ -109,7 +109,7 @@ impl Node {
                 return Ok(None);
             }
             let export = machine.freeze(store.engine.as_ref(), &store.files)?;
-            Ok(Some((store.frozen.lend(group, export), machine.applied())))
+            Ok(Some((store.snapshots.register_for_repair(group, export), machine.applied())))
         };
         match self.driver.with_machine(group, freeze).await {
             Some(Ok(Some(served))) => Ok(served),
@@ -120,22 +120,22 @@ impl Node {
 
     /// Releases the repair snapshots that other nodes have stopped fetching.
     pub fn release_served_states(&self) {
-        self.store.frozen.release_idle();
+        self.store.snapshots.release_idle();
     }
 
     /// Replaces this node's replica of a shard with a snapshot from node `from`. Returns the bytes fetched.
     ///
     /// The snapshot may be older than the local state. The local log is replayed from its index.
-    pub async fn rebuild(self: &Arc<Self>, shard: ShardId, from: NodeId) -> anyhow::Result<u64> {
+    pub async fn rebuild_replica(self: &Arc<Self>, shard: ShardId, from: NodeId) -> anyhow::Result<u64> {
         let group = self.group(shard);
         let peer = self.transport.peer(from).ok_or_else(|| anyhow::anyhow!("unknown node {from}"))?;
-        let frozen = peer.freeze_state(group).await;
-        let (name, index) = frozen.map_err(|status| anyhow::anyhow!("{from}: {}", status.message()))?;
-        self.driver.keep_from(group, Some(index));
-        let keyspace = Keyspace(self.next_place());
+        let offered = peer.freeze_state(group).await;
+        let (name, index) = offered.map_err(|status| anyhow::anyhow!("{from}: {}", status.message()))?;
+        self.driver.retain_log_from(group, Some(index));
+        let keyspace = Keyspace(self.reserve_keyspaces());
         let fetch = SnapshotFetch { from: from.0, index, term: 0, data: name.into() };
         let rebuilt = self.fill_and_relocate(group, &fetch, keyspace).await;
-        self.driver.keep_from(group, None);
+        self.driver.retain_log_from(group, None);
         if rebuilt.is_err() {
             self.remove_keyspace(keyspace);
         }
@@ -148,7 +148,7 @@ impl Node {
         fetch: &SnapshotFetch,
         keyspace: Keyspace,
     ) -> anyhow::Result<u64> {
-        let bytes = self.fill(group, fetch, keyspace).await?;
+        let bytes = self.fetch_into_keyspace(group, fetch, keyspace).await?;
         for _ in 0..RELOCATE_TRIES_MAX {
             match self.driver.relocate(group, fetch.index, keyspace.0).await {
                 RelocateOutcome::Done => return Ok(bytes),
@@ -166,14 +166,15 @@ impl Node {
 
     /// Handles the [`StateEvent`]s of the replication threads, each in its own task.
     pub(crate) async fn follow_moves(self: Arc<Self>, mut moves: mpsc::UnboundedReceiver<StateEvent>) {
-        let pulls = Arc::new(Semaphore::new(PULLS_MAX));
+        let fetches = Arc::new(Semaphore::new(FETCHES_MAX));
         while let Some(wanted) = moves.recv().await {
-            let (node, pulls) = (self.clone(), pulls.clone());
+            let node = self.clone();
+            let fetches = fetches.clone();
             tokio::spawn(async move {
                 match wanted {
                     StateEvent::Fetch(group, fetch) => {
-                        let Ok(_turn) = pulls.acquire().await else { return };
-                        node.pull(group, fetch).await;
+                        let Ok(_permit) = fetches.acquire().await else { return };
+                        node.fetch_snapshot(group, fetch).await;
                     }
                     StateEvent::Left(keyspace) => {
                         tokio::time::sleep(OLD_STATE_GRACE).await;
@@ -181,7 +182,7 @@ impl Node {
                     }
                     StateEvent::Discard(keyspace) => node.remove_keyspace(keyspace),
                     StateEvent::SplitOff(parent, child) => node.open_child(parent, child).await,
-                    StateEvent::Joined(shard) => node.release(shard).await,
+                    StateEvent::Joined(shard) => node.release_former_group(shard).await,
                     StateEvent::Corrupt(failure) => node.report_engine_corruption(&failure),
                 }
             });
@@ -190,7 +191,9 @@ impl Node {
 
     /// Opens a child shard after a split and creates its group.
     async fn open_child(&self, parent: GroupId, child: Child) {
-        let (engine, files, new) = (self.engine.clone(), self.files.clone(), child.clone());
+        let engine = self.engine.clone();
+        let files = self.files.clone();
+        let new = child.clone();
         match spawn_blocking(move || Shard::open_child(engine, files, &new)).await {
             Ok(Ok(Some(shard))) => self.driver.split_off(parent, child, shard),
             Ok(Ok(None)) => {}
@@ -204,7 +207,7 @@ impl Node {
     }
 
     /// Removes the former group of a shard that has joined another group on this node.
-    async fn release(self: &Arc<Self>, shard: ShardId) {
+    async fn release_former_group(self: &Arc<Self>, shard: ShardId) {
         let group = GroupId(shard.0);
         let released = async {
             let record = self.log.record(group)?.filter(|record| !record.destroyed);
@@ -233,7 +236,8 @@ impl Node {
 
     async fn try_to_remove(self: Arc<Self>, keyspace: Keyspace) {
         for tries_left in (0..REMOVE_TRIES_MAX).rev() {
-            let (engine, files) = (self.engine.clone(), self.files.clone());
+            let engine = self.engine.clone();
+            let files = self.files.clone();
             let removed = spawn_blocking(move || {
                 let removed = compaction::destroy_keyspace(&engine, keyspace)?;
                 removed.iter().try_for_each(|keyspace| {
@@ -256,12 +260,13 @@ impl Node {
         }
     }
 
-    async fn pull(self: &Arc<Self>, group: GroupId, fetch: SnapshotFetch) {
-        let keyspace = Keyspace(self.next_place());
+    async fn fetch_snapshot(self: &Arc<Self>, group: GroupId, fetch: SnapshotFetch) {
+        let keyspace = Keyspace(self.reserve_keyspaces());
         let started = Instant::now();
-        match self.fill(group, &fetch, keyspace).await {
+        match self.fetch_into_keyspace(group, &fetch, keyspace).await {
             Ok(bytes) => {
-                let (from, index) = (NodeId(fetch.from), fetch.index);
+                let from = NodeId(fetch.from);
+                let index = fetch.index;
                 info!(%group, %from, index, bytes, %keyspace, took = ?started.elapsed(), "snapshot fetched");
                 metrics::counter!("galoo_snapshot_bytes_pulled_total").increment(bytes);
                 self.driver.install(group, fetch.index, keyspace.0);
@@ -275,16 +280,22 @@ impl Node {
     }
 
     /// Fetches a snapshot into a new keyspace. Returns the bytes fetched.
-    async fn fill(&self, group: GroupId, fetch: &SnapshotFetch, keyspace: Keyspace) -> anyhow::Result<u64> {
+    async fn fetch_into_keyspace(
+        &self,
+        group: GroupId,
+        fetch: &SnapshotFetch,
+        keyspace: Keyspace,
+    ) -> anyhow::Result<u64> {
         let is_shard = group != GroupId(META_GROUP);
-        let (engine, files) = (self.engine.clone(), is_shard.then(|| self.files.clone()));
+        let engine = self.engine.clone();
+        let files = is_shard.then(|| self.files.clone());
         let mut import = spawn_blocking(move || Import::new(engine, keyspace, files)).await??;
         let started = Instant::now();
         let mut bytes = 0u64;
         while let Some(cursor) = import.cursor().map(<[u8]>::to_vec) {
             // The snapshot needs disk space in addition to the existing state.
             self.disk_capacity()?;
-            let block = self.block(group, fetch, cursor).await?;
+            let block = self.fetch_snapshot_block(group, fetch, cursor).await?;
             bytes += block.len() as u64;
             let before = (import.received().0, import.received().1.len());
             import = spawn_blocking(move || import.take(&block).map(|()| import)).await??;
@@ -295,7 +306,7 @@ impl Node {
                 self.offload_now(ShardId(group.0), filling, segment, false).await;
             }
             #[expect(clippy::cast_precision_loss, reason = "a rate limit need not be exact")]
-            let due = started + Duration::from_secs_f64(bytes as f64 / PULL_BYTES_PER_SECOND);
+            let due = started + Duration::from_secs_f64(bytes as f64 / FETCH_BYTES_PER_SECOND);
             tokio::time::sleep_until(due).await;
         }
         let index = fetch.index;
@@ -304,7 +315,12 @@ impl Node {
         Ok(bytes)
     }
 
-    async fn block(&self, group: GroupId, fetch: &SnapshotFetch, cursor: Vec<u8>) -> anyhow::Result<Vec<u8>> {
+    async fn fetch_snapshot_block(
+        &self,
+        group: GroupId,
+        fetch: &SnapshotFetch,
+        cursor: Vec<u8>,
+    ) -> anyhow::Result<Vec<u8>> {
         let mut tries = 0;
         loop {
             let from = NodeId(fetch.from);

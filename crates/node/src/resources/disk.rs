@@ -41,12 +41,12 @@ impl Disk {
     /// Starts tracking the file system that contains `dir`.
     pub fn new(dir: &Path, reserve_bytes: u64) -> Self {
         let disk = Self { dir: dir.to_owned(), reserve_bytes, free_bytes: AtomicU64::new(u64::MAX) };
-        disk.ask();
+        disk.refresh();
         disk
     }
 
     /// Refreshes the free space. If that fails, the old value is kept; a real disk failure surfaces at the next write.
-    pub fn ask(&self) {
+    pub fn refresh(&self) {
         let Ok(found) = rustix::fs::statvfs(&self.dir) else { return };
         let free_bytes = found.f_bavail.saturating_mul(found.f_frsize);
         let before = self.free_bytes.swap(free_bytes, Ordering::Relaxed);
@@ -68,7 +68,8 @@ impl Disk {
 
     /// Fails if the free space is below the reserve.
     pub fn check_capacity(&self) -> Result<(), DiskFull> {
-        let (free_bytes, reserve_bytes) = (self.free_bytes.load(Ordering::Relaxed), self.reserve_bytes);
+        let free_bytes = self.free_bytes.load(Ordering::Relaxed);
+        let reserve_bytes = self.reserve_bytes;
         if free_bytes < reserve_bytes { Err(DiskFull { free_bytes, reserve_bytes }) } else { Ok(()) }
     }
 }
@@ -78,7 +79,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn there_is_room_until_the_reserve_is_touched() {
+    fn the_disk_has_capacity_until_the_reserve_is_reached() {
         let dir = tempfile::tempdir().expect("a directory");
         Disk::new(dir.path(), 0).check_capacity().expect("nothing is kept in reserve");
         let refused = Disk::new(dir.path(), u64::MAX).check_capacity().expect_err("everything is");

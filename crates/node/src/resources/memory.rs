@@ -85,7 +85,7 @@ impl Memtables {
     }
 
     /// Polls the engine's load. If that fails, the previous verdict stays in effect.
-    fn ask(&self) -> Option<Load> {
+    fn poll_load(&self) -> Option<Load> {
         let load = match self.engine.load() {
             Ok(load) => load,
             Err(failure) => {
@@ -137,12 +137,13 @@ fn show(parts: &[MemoryComponent]) {
 
 /// Publishes memory metrics, polls the engine's load and releases expired read snapshots, until `stopped` becomes true.
 pub async fn run(node: Arc<Node>, queries: Option<Arc<dyn QueryMemory>>, mut stopped: watch::Receiver<bool>) {
-    let (config, memtables) = (node.config(), node.memtables());
+    let config = node.config();
+    let memtables = node.memtables();
     let mut load = Load::default();
     let mut flush: Option<JoinHandle<()>> = None;
     let mut entries = 0;
     loop {
-        load = memtables.ask().unwrap_or(load);
+        load = memtables.poll_load().unwrap_or(load);
         // Flush explicitly: only a write triggers a flush in RocksDB, and writes are being rejected.
         if load.memtable_bytes > memtables.bytes_max && flush.as_ref().is_none_or(JoinHandle::is_finished) {
             let engine = node.engine().clone();
@@ -189,7 +190,7 @@ pub async fn run(node: Arc<Node>, queries: Option<Arc<dyn QueryMemory>>, mut sto
         let idle = std::mem::replace(&mut entries, node.entries_applied()) == entries && !load.writes_stopped;
         tokio::select! {
             () = tokio::time::sleep(if idle { POLL_INTERVAL_IDLE } else { POLL_INTERVAL }) => {}
-            () = node.applies(), if idle => {}
+            () = node.wait_for_next_apply(), if idle => {}
             _ = stopped.wait_for(|stopped| *stopped) => return,
         }
     }
@@ -200,7 +201,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_the_engine_would_hold_up_is_refused() {
+    fn writes_that_would_stall_the_engine_are_rejected() {
         let refused = |load: Load| refusal(&load, 100);
         assert_eq!(refused(Load { memtable_bytes: 100, slowed_to: SLOWED_TO_MIN, ..Load::default() }), None);
         let full = Load { memtable_bytes: 101, writes_stopped: true, ..Load::default() };

@@ -37,7 +37,7 @@ pub(crate) struct Activity {
 
 impl Node {
     /// Returns the current interval and the meter.
-    fn meter(&self) -> (u64, MutexGuard<'_, Meter>) {
+    fn lock_meter(&self) -> (u64, MutexGuard<'_, Meter>) {
         (self.cluster_time_ms() / INTERVAL_MS, self.activity.meter.lock().expect("activity lock poisoned"))
     }
 
@@ -45,7 +45,7 @@ impl Node {
     pub(crate) async fn expire_activity(self: Arc<Self>) {
         loop {
             tokio::time::sleep(Duration::from_millis(INTERVAL_MS)).await;
-            let (now, mut meter) = self.meter();
+            let (now, mut meter) = self.lock_meter();
             meter.expire(now);
         }
     }
@@ -57,7 +57,7 @@ impl Node {
     }
 
     pub(super) fn count_shards(&self, operations: impl Iterator<Item = (ShardId, usize)>) {
-        let (now, mut meter) = self.meter();
+        let (now, mut meter) = self.lock_meter();
         operations.for_each(|(shard, operations)| meter.count(now, shard, operations as u64));
     }
 
@@ -68,7 +68,7 @@ impl Node {
             |player: &&str| rand::random_range(0..SAMPLE_ONE_IN) == 0 && player.len() <= PLAYER_ID_BYTES_MAX;
         let sampled: Vec<_> = players.filter(is_sampled).collect();
         if !sampled.is_empty() && game.record.name != SYSTEM_GAME {
-            let (now, mut meter) = self.meter();
+            let (now, mut meter) = self.lock_meter();
             for player in sampled {
                 meter.sample(now, GameId(game.record.id), player);
             }
@@ -83,12 +83,13 @@ impl Node {
     /// Returns this node's share of the activity.
     pub fn own_activity(&self) -> ActivityResponse {
         let (now, intervals, players) = {
-            let (now, mut meter) = self.meter();
+            let (now, mut meter) = self.lock_meter();
             meter.expire(now);
             (now, meter.shards.clone(), meter.players())
         };
         let first = (now + 1).saturating_sub(INTERVALS.into());
-        let (meta, router) = (self.meta(), self.router.borrow().clone());
+        let meta = self.meta();
+        let router = self.router.borrow().clone();
         let games: BTreeMap<u64, _> =
             meta.games().filter_map(|game| Some((game.id, router.game(&game.name)?))).collect();
         let shards = meta.shards().filter_map(|shard| {
@@ -142,7 +143,8 @@ async fn activity_of(peer: &Peer) -> Option<ActivityResponse> {
 /// Adds a node's share, which may start at another interval.
 fn add(all: &mut ActivityResponse, share: ActivityResponse) {
     let between = |from: u64, to: u64| usize::try_from(to.saturating_sub(from) / INTERVAL_MS).unwrap_or(usize::MAX);
-    let (late, early) = (between(all.start_ms, share.start_ms), between(share.start_ms, all.start_ms));
+    let late = between(all.start_ms, share.start_ms);
+    let early = between(share.start_ms, all.start_ms);
     let mut shards: BTreeMap<_, _> = all.shards.drain(..).map(|shard| (shard.shard, shard)).collect();
     for ShardActivity { shard, game, operations } in share.shards {
         let idle = || ShardActivity { shard, game, operations: vec![0; all.intervals as usize] };

@@ -24,7 +24,7 @@ struct Shares {
 /// One game's admitted bytes and waiting commands. A game with neither has no entry.
 #[derive(Debug, Default)]
 struct Share {
-    held: usize,
+    admitted_bytes: usize,
     waiting: VecDeque<(usize, oneshot::Sender<AdmissionPermit>)>,
 }
 
@@ -41,8 +41,8 @@ impl Drop for AdmissionPermit {
         let mut shares = self.admission.lock();
         shares.free += self.bytes;
         if let Some(share) = shares.games.get_mut(&self.game) {
-            share.held -= self.bytes;
-            if share.held == 0 && share.waiting.is_empty() {
+            share.admitted_bytes -= self.bytes;
+            if share.admitted_bytes == 0 && share.waiting.is_empty() {
                 shares.games.remove(&self.game);
             }
         }
@@ -85,8 +85,9 @@ impl Admission {
                 let mut shares = self.lock();
                 shares.drop_abandoned_waiters();
                 let awaited = shares.games.iter().filter(|(_, share)| !share.waiting.is_empty());
-                let Some((game, _)) = awaited.min_by_key(|(_, share)| share.held) else { return };
-                let (game, free) = (*game, shares.free);
+                let Some((game, _)) = awaited.min_by_key(|(_, share)| share.admitted_bytes) else { return };
+                let game = *game;
+                let free = shares.free;
                 let waiting = shares.games.get_mut(&game).map(|share| &mut share.waiting);
                 // Smaller commands never overtake a large one, which would starve it.
                 let Some((bytes, admit)) =
@@ -105,7 +106,7 @@ impl Admission {
 impl Shares {
     fn take(&mut self, admission: &Admission, game: GameId, bytes: usize) -> AdmissionPermit {
         self.free -= bytes;
-        self.games.entry(game).or_default().held += bytes;
+        self.games.entry(game).or_default().admitted_bytes += bytes;
         AdmissionPermit { admission: admission.clone(), game, bytes }
     }
 
@@ -113,7 +114,7 @@ impl Shares {
     fn drop_abandoned_waiters(&mut self) {
         self.games.retain(|_, share| {
             while share.waiting.pop_front_if(|(_, admit)| admit.is_closed()).is_some() {}
-            share.held > 0 || !share.waiting.is_empty()
+            share.admitted_bytes > 0 || !share.waiting.is_empty()
         });
     }
 }
@@ -127,50 +128,51 @@ mod tests {
     const LOUD: GameId = GameId(1);
     const QUIET: GameId = GameId(2);
 
-    fn ask(
+    fn request_permit(
         admission: &Admission,
         game: GameId,
         bytes: usize,
     ) -> (BoxFuture<'static, AdmissionPermit>, Option<AdmissionPermit>) {
         let admission = admission.clone();
-        let mut asked = async move { admission.admit(game, bytes).await }.boxed();
-        let admitted = (&mut asked).now_or_never();
-        (asked, admitted)
+        let mut pending = async move { admission.admit(game, bytes).await }.boxed();
+        let admitted = (&mut pending).now_or_never();
+        (pending, admitted)
     }
 
     #[test]
-    fn the_game_that_holds_least_is_next() {
+    fn the_game_with_the_fewest_admitted_bytes_is_admitted_next() {
         let admission = Admission::new(100);
-        let mut held: Vec<_> = (0..10).map(|_| ask(&admission, LOUD, 10).1.expect("there is room")).collect();
-        let mut loud: Vec<_> = (0..10).map(|_| ask(&admission, LOUD, 10).0).collect();
-        let (mut quiet, admitted) = ask(&admission, QUIET, 20);
+        let mut permits: Vec<_> =
+            (0..10).map(|_| request_permit(&admission, LOUD, 10).1.expect("there is room")).collect();
+        let mut loud: Vec<_> = (0..10).map(|_| request_permit(&admission, LOUD, 10).0).collect();
+        let (mut quiet, admitted) = request_permit(&admission, QUIET, 20);
         assert!(admitted.is_none());
-        held.pop();
+        permits.pop();
         // The freed bytes are reserved for the next command in fair order.
         assert!((&mut quiet).now_or_never().is_none() && (&mut loud[0]).now_or_never().is_none());
-        held.pop();
+        permits.pop();
         let quiet = (&mut quiet).now_or_never().expect("before all that came earlier");
-        held.pop();
+        permits.pop();
         assert!((&mut loud[0]).now_or_never().is_some() && (&mut loud[1]).now_or_never().is_some());
         assert!((&mut loud[2]).now_or_never().is_some(), "each gave its place on");
-        drop((quiet, held, loud));
+        drop((quiet, permits, loud));
         assert_eq!(admission.lock().free, 100);
         assert!(admission.lock().games.is_empty());
     }
 
     #[test]
-    fn who_gives_up_keeps_nobody_waiting() {
+    fn a_cancelled_request_does_not_block_the_queue() {
         let admission = Admission::new(10);
-        let held = ask(&admission, LOUD, 10).1;
-        let (gives_up, _) = ask(&admission, LOUD, 10);
-        let (mut waits, _) = ask(&admission, LOUD, 4);
-        drop(gives_up);
-        drop(held);
+        let permits = request_permit(&admission, LOUD, 10).1;
+        let (cancelled, _) = request_permit(&admission, LOUD, 10);
+        let (mut waits, _) = request_permit(&admission, LOUD, 4);
+        drop(cancelled);
+        drop(permits);
         let admitted = (&mut waits).now_or_never().expect("there is room");
         // A cancelled waiter is still in the queue.
-        let (gives_up, _) = ask(&admission, LOUD, 10);
-        drop(gives_up);
-        assert!(ask(&admission, QUIET, 4).1.is_some(), "there is room for it");
+        let (cancelled, _) = request_permit(&admission, LOUD, 10);
+        drop(cancelled);
+        assert!(request_permit(&admission, QUIET, 4).1.is_some(), "there is room for it");
         drop(admitted);
         assert_eq!(admission.lock().free, 10);
     }

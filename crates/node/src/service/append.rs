@@ -84,7 +84,7 @@ pub(super) struct PartTarget {
 }
 
 /// Converts a shard's outcome into a [`PartResult`].
-pub(super) fn answered(target: PartTarget, outcome: Result<Outcome, NodeError>) -> PartResult {
+pub(super) fn part_result(target: PartTarget, outcome: Result<Outcome, NodeError>) -> PartResult {
     let PartTarget { shard, range, events } = target;
     let result = outcome.and_then(|outcome| match outcome.result {
         Some(outcome::Result::Appended(appended)) => Ok(Ok(appended)),
@@ -100,10 +100,10 @@ fn needs_retry(outcome: &Outcome) -> bool {
 }
 
 /// Maximum bytes of a value that an error message quotes.
-const SHOWN_BYTES_MAX: usize = 80;
+const QUOTED_BYTES_MAX: usize = 80;
 
-fn shown(text: &str) -> String {
-    let mut end = text.len().min(SHOWN_BYTES_MAX);
+fn truncate_for_message(text: &str) -> String {
+    let mut end = text.len().min(QUOTED_BYTES_MAX);
     while !text.is_char_boundary(end) {
         end -= 1;
     }
@@ -138,7 +138,7 @@ pub(super) fn check_json(mutations: &[Mutation]) -> Result<(), Invalid> {
             Ok(_) if depth > JSON_DEPTH_MAX => format!("nesting depth is {depth}; the limit is {JSON_DEPTH_MAX}"),
             Ok(_) => continue,
         };
-        return Err(Invalid::Json { field: "value", value: shown(text), reason });
+        return Err(Invalid::Json { field: "value", value: truncate_for_message(text), reason });
     }
     Ok(())
 }
@@ -155,7 +155,7 @@ pub(super) fn check_events(events: &[Event]) -> Result<Vec<EventKinds<'_>>, Inva
 fn check_properties(event: &Event) -> Result<EventKinds<'_>, Invalid> {
     properties::check_profiles(&event.properties).map_err(|error| Invalid::Json {
         field: "properties",
-        value: shown(&event.properties),
+        value: truncate_for_message(&event.properties),
         reason: error.to_string(),
     })
 }
@@ -175,12 +175,13 @@ pub(super) fn all_kinds<'a>(
 ) -> Result<Vec<PropertyKinds>, Invalid> {
     let mut all: BTreeMap<&str, Profile> = BTreeMap::new();
     for (name, kind) in kinds {
-        let known = all.entry(name.as_ref()).or_default();
-        *known = known.with(*kind);
+        let merged = all.entry(name.as_ref()).or_default();
+        *merged = merged.with(*kind);
     }
     let all: Vec<_> =
         all.into_iter().map(|(name, kinds)| PropertyKinds { name: name.to_owned(), kinds: kinds.bits() }).collect();
-    let (value, max) = (encoded_len_repeated(1, &all) as u64, PROPERTY_LIST_BYTES_MAX as u64);
+    let value = encoded_len_repeated(1, &all) as u64;
+    let max = PROPERTY_LIST_BYTES_MAX as u64;
     if value <= max {
         Ok(all)
     } else {
@@ -191,7 +192,7 @@ pub(super) fn all_kinds<'a>(
 /// Validates a batch and partitions it into as few commands as its shards' groups allow.
 ///
 /// `plan` receives the ranges of the parts in token order. Its result is returned with the commands.
-fn cut(
+fn partition_batch(
     version: ClusterVersion,
     game: &Game,
     request: data::AppendRequest,
@@ -201,51 +202,62 @@ fn cut(
     let data::AppendRequest { producer: batch, mut events, .. } = request;
     check_batch(batch.as_ref())?;
     let kinds = check_events(&events)?;
-    let cut = game.partition(events.iter().map(|event| event.player_id.as_str()));
-    let bytes = |part: &ShardPart<'_>| part.places().map(|place| validate::event_bytes(&events[place])).sum::<usize>();
-    let mut parts: Vec<_> = cut.parts().map(|part| (part, bytes(&part))).collect();
+
+    // Partition the events by shard, and order the parts so that those of one group are adjacent.
+    let partition = game.partition(events.iter().map(|event| event.player_id.as_str()));
+    let bytes = |part: &ShardPart<'_>| part.places().map(|index| validate::event_bytes(&events[index])).sum::<usize>();
+    let mut parts: Vec<_> = partition.parts().map(|part| (part, bytes(&part))).collect();
     parts.sort_unstable_by_key(|(part, _)| (part.group, part.shard));
-    let mut together_bytes = 0;
-    let together = parts.chunk_by(|(before, bytes), (next, next_bytes)| {
-        together_bytes += bytes;
-        let fits = before.group == next.group && together_bytes + next_bytes <= PARTS_BYTES_MAX;
+
+    // Adjacent parts share a command until the group changes or the command would exceed its size limit.
+    let mut command_bytes = 0;
+    let batches = parts.chunk_by(|(before, bytes), (next, next_bytes)| {
+        command_bytes += bytes;
+        let fits = before.group == next.group && command_bytes + next_bytes <= PARTS_BYTES_MAX;
         if !fits {
-            together_bytes = 0;
+            command_bytes = 0;
         }
         fits
     });
+
     // `kinds` borrows the events, so every property list is built before the events move into their commands.
-    let with_properties = together.map(|parts| {
-        let places = parts.iter().flat_map(|(part, _)| part.places());
-        all_kinds(places.flat_map(|place| &kinds[place])).map(|properties| (parts, properties))
+    let with_properties = batches.map(|parts| {
+        let indexes = parts.iter().flat_map(|(part, _)| part.places());
+        all_kinds(indexes.flat_map(|index| &kinds[index])).map(|properties| (parts, properties))
     });
-    let together = with_properties.collect::<Result<Vec<_>, Invalid>>()?;
+    let batches = with_properties.collect::<Result<Vec<_>, Invalid>>()?;
     drop(kinds);
-    let ranges: Vec<_> = cut.parts().map(|part| part.range).collect();
+
+    // In a stream, the plan gives each part the predecessor that its shard must have stored first.
+    let ranges: Vec<_> = partition.parts().map(|part| part.range).collect();
     let plan = plan(&ranges);
     let after = |range: &TokenRange| match &plan {
         Plan::Now(after) => *after.get(ranges.binary_search(range).ok()?)?,
         Plan::InTurn => None,
     };
+
     let may_grow = batch.as_ref().is_some_and(|batch| batch.may_grow);
     // The final version of a named source's batch can extend an earlier one. If the shard has split since, it needs the
-    // places to tell which events are new.
+    // event indexes to determine which events are new.
     let is_named = |batch: &BatchId| ["file:", "source:"].iter().any(|prefix| batch.producer_id.starts_with(prefix));
-    let has_places = may_grow || batch.as_ref().is_some_and(is_named);
-    let number = |place: usize| u32::try_from(place).unwrap_or(u32::MAX);
+    let has_indexes = may_grow || batch.as_ref().is_some_and(is_named);
+    let number = |index: usize| u32::try_from(index).unwrap_or(u32::MAX);
     let batch_events = if may_grow { number(events.len()) } else { 0 };
-    let commands = together.into_iter().map(|(parts, properties)| {
+
+    let commands = batches.into_iter().map(|(parts, properties)| {
         let target =
             |part: &ShardPart<'_>| PartTarget { shard: part.shard, range: part.range, events: part.places().len() };
         let shards: Vec<_> = parts.iter().map(|(part, _)| target(part)).collect();
         let parts = parts.iter().map(|(part, _)| append_parts::Part {
             shard: part.shard.0,
             range: Some(part.range.into()),
-            events: part.places().map(|place| std::mem::take(&mut events[place])).collect(),
-            places: part.places().filter(|_| has_places).map(number).collect(),
+            events: part.places().map(|index| std::mem::take(&mut events[index])).collect(),
+            places: part.places().filter(|_| has_indexes).map(number).collect(),
             after: after(&part.range),
         });
         let batch = batch.clone();
+
+        // A single part is sent as a plain append.
         let body = match <[append_parts::Part; 1]>::try_from(parts.collect::<Vec<_>>()) {
             Ok([append_parts::Part { range, events, places, after, .. }]) => Body::Append(AppendEvents {
                 range,
@@ -259,7 +271,7 @@ fn cut(
             }),
             Err(parts) => Body::AppendParts(AppendParts { batch, properties, batch_events, parts, idempotency }),
         };
-        Parts { command: Node::encoded(version, shards[0].shard, body), shards }
+        Parts { command: Node::encode_command(version, shards[0].shard, body), shards }
     });
     let commands: Vec<Parts> = commands.collect();
     Ok((commands, plan))
@@ -299,6 +311,7 @@ impl Node {
             self.game(&request.game).await?;
             self.require_version(ClusterVersion::V2, "an idempotency key")?;
         }
+
         let idempotency = key.map(|key| idempotency::of_append(key, &request.events));
         idempotency::stamp_events(&mut request.events, default_time_ms);
         Ok(self.begin_append(request, idempotency, None).await?.await)
@@ -318,30 +331,39 @@ impl Node {
     ) -> Result<impl Future<Output = Vec<PartResult>> + use<>, NodeError> {
         let game = self.game(&request.game).await?;
         self.check_registration(&game, request.producer.as_ref())?;
+
         let version = self.cluster_version();
         self.sample_players(&game, request.events.iter().map(|event| event.player_id.as_str()));
-        let (commands, plan) = cut(version, &game, request, idempotency, |ranges| match &position {
+        let (commands, plan) = partition_batch(version, &game, request, idempotency, |ranges| match &position {
             Some(position) => position.plan(ranges, version >= ClusterVersion::V2),
             None => Plan::Now(Vec::new()),
         })?;
         self.count_shards(commands.iter().flat_map(|parts| &parts.shards).map(|part| (part.shard, part.events)));
+
+        // The plan names no predecessors, so the batch waits here to keep the order of its stream.
         if let (Plan::InTurn, Some(position), Some(first)) = (&plan, &position, commands.first()) {
-            position.turn().await.map_err(|blocked| blocked.error(first.shards[0].shard))?;
+            position.wait_for_predecessors().await.map_err(|blocked| blocked.error(first.shards[0].shard))?;
         }
+
+        // Submit every command before awaiting any outcome, so that the groups replicate in parallel and a later batch
+        // is queued after this one.
         let count = commands.iter().map(|parts| parts.shards.len()).sum();
-        let mut begun = Vec::with_capacity(commands.len());
+        let mut submitted = Vec::with_capacity(commands.len());
         for parts in commands {
-            let (shard, command) = (parts.shards[0].shard, parts.command.clone());
-            let (node, game, position) = (self.clone(), game.clone(), position.clone());
-            let answer = self.replicate(Proposal { shard, command, room: CapacityCheck::Required }).await;
-            begun.push(async move {
-                let outcome = async { outcome_of(shard, answer?.await?) }.await;
-                node.results(&game, parts, outcome, position.as_ref()).await
+            let shard = parts.shards[0].shard;
+            let command = parts.command.clone();
+            let node = self.clone();
+            let game = game.clone();
+            let position = position.clone();
+            let pending = self.replicate_proposal(Proposal { shard, command, capacity: CapacityCheck::Required }).await;
+            submitted.push(async move {
+                let outcome = async { outcome_of(shard, pending?.await?) }.await;
+                node.collect_part_results(&game, parts, outcome, position.as_ref()).await
             });
         }
         Ok(async move {
             let mut results = Vec::with_capacity(count);
-            join_all(begun).await.iter_mut().for_each(|of_command| results.append(of_command));
+            join_all(submitted).await.iter_mut().for_each(|of_command| results.append(of_command));
             metrics::counter!("galoo_events_stored_total").increment(results.iter().map(PartResult::stored).sum());
             results
         })
@@ -349,7 +371,7 @@ impl Node {
 
     /// Converts a command's outcome into one result per part, and retries the parts that had a stale token range or
     /// arrived before their predecessor.
-    async fn results(
+    async fn collect_part_results(
         self: Arc<Self>,
         game: &Game,
         parts: Parts,
@@ -363,25 +385,30 @@ impl Node {
             }
             // The command has one part, or the group rejected it as a whole.
             Ok(outcome) => vec![outcome; count],
-            Err(why) => {
-                let failed = |target| answered(target, Err(why.into()));
+            Err(failure) => {
+                let failed = |target| part_result(target, Err(failure.into()));
                 return parts.shards.into_iter().map(failed).collect();
             }
         };
+
         // The command is decoded only if a part must be retried, which is rare.
         let sent = if outcomes.iter().any(needs_retry) { parts_of(&parts.command) } else { Vec::new() };
-        let (mut results, mut again, mut sent) = (Vec::with_capacity(count), Vec::new(), sent.into_iter());
+        let mut sent = sent.into_iter();
+        let mut results = Vec::with_capacity(count);
+        let mut retries = Vec::new();
+        debug_assert_eq!(outcomes.len(), count, "each part has one outcome");
         for (target, outcome) in parts.shards.into_iter().zip(outcomes) {
             match sent.next() {
                 // Boxed, so that this rare path does not enlarge the future of every command.
                 Some(part) if needs_retry(&outcome) => {
-                    again.push(Box::pin(self.append_again(&game.record.name, target, part, position)));
+                    retries.push(Box::pin(self.retry_part(&game.record.name, target, part, position)));
                 }
-                _ => results.push(answered(target, Ok(outcome))),
+                _ => results.push(part_result(target, Ok(outcome))),
             }
         }
-        if !again.is_empty() {
-            results.extend(join_all(again).await.into_iter().flatten());
+
+        if !retries.is_empty() {
+            results.extend(join_all(retries).await.into_iter().flatten());
         }
         results
     }
@@ -390,10 +417,12 @@ impl Node {
     /// registered earlier.
     fn check_registration(&self, game: &Game, batch: Option<&BatchId>) -> Result<(), Invalid> {
         let latest = |time: Hlc| Hlc::from_millis(time.millis() + CLOCKS_APART_MS_MAX).0;
-        let (value, now) = (batch.map_or(0, |batch| batch.registered_at), self.now());
+        let value = batch.map_or(0, |batch| batch.registered_at);
+        let now = self.now();
         if value <= latest(now) {
             return Ok(());
         }
+
         // A shard whose HLC was advanced by a wrong clock stays ahead for a while, and so do its registration times.
         let here = game.shards.iter().filter_map(|(shard, _)| self.stale_view(shard).ok());
         let max = latest(here.map(|view| view.hlc()).fold(now, Ord::max));
@@ -411,6 +440,7 @@ impl Node {
         check_batch(request.producer.as_ref())?;
         self.check_registration(&game, request.producer.as_ref())?;
         let properties = all_kinds(check_events(&request.events)?.iter().flatten())?;
+
         self.count_operations(&game, std::iter::once(request.player_id.as_str()));
         let events = request.events.len() as u64;
         let token = Token::of(&request.player_id);
@@ -424,6 +454,7 @@ impl Node {
             properties,
         });
         let (shard, outcome) = self.propose_for(&request.game, token, body).await?;
+
         match outcome.result {
             Some(outcome::Result::Mutated(mutated)) => {
                 let stored = if mutated.duplicate { 0 } else { events };
@@ -467,7 +498,7 @@ impl Node {
     }
 
     /// Seals `chunk` if it is still the shard's open chunk. Returns whether it was sealed.
-    pub async fn seal(self: &Arc<Self>, shard: ShardId, chunk: galoo_proto::ChunkId) -> Result<bool, NodeError> {
+    pub async fn seal_chunk(self: &Arc<Self>, shard: ShardId, chunk: galoo_proto::ChunkId) -> Result<bool, NodeError> {
         let outcome = self.propose(shard, Body::Seal(galoo_proto::command::Seal { chunk: chunk.0 })).await?;
         match &outcome.result {
             Some(outcome::Result::Sealed(sealed)) => Ok(sealed.closed),
@@ -483,7 +514,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_command_is_of_one_group_and_bounded() {
+    fn each_command_targets_one_group_and_is_bounded_in_size() {
         let half = PARTS_BYTES_MAX / 2;
         let sizes = [(11, half), (20, 2), (12, 2), (13, half), (21, 2), (14, half + half / 2)];
         let ranges = TokenRange::cut(6);
@@ -500,18 +531,18 @@ mod tests {
         let events: Vec<_> = ranges.iter().zip(sizes).map(event).collect();
         let request = data::AppendRequest { events: events.clone(), ..Default::default() };
         let plan = |ranges: &[TokenRange]| Plan::Now((0..ranges.len() as u64).map(Some).collect());
-        let (all, _) = cut(ClusterVersion::NEWEST, &game, request, None, plan).expect("is valid");
+        let (all, _) = partition_batch(ClusterVersion::NEWEST, &game, request, None, plan).expect("is valid");
         let after = all.iter().flat_map(|parts| parts_of(&parts.command)).map(|part| part.after);
         assert!(after.eq([0, 2, 3, 5, 1, 4].map(Some)));
         let shards: Vec<Vec<_>> =
             all.iter().map(|parts| parts.shards.iter().map(|target| target.shard.0).collect()).collect();
         assert_eq!(shards, [vec![11, 12], vec![13], vec![14], vec![20, 21]]);
         let sent = all.iter().flat_map(|parts| parts_of(&parts.command)).flat_map(|part| part.events);
-        assert!(sent.eq([0, 2, 3, 5, 1, 4].map(|place| events[place].clone())));
+        assert!(sent.eq([0, 2, 3, 5, 1, 4].map(|index| events[index].clone())));
     }
 
     #[test]
-    fn names_that_no_message_between_nodes_would_hold_are_refused() {
+    fn an_oversized_property_list_is_rejected() {
         let names: EventKinds<'_> =
             (0..16_000).map(|name| (format!("{name:0250}").into(), Profile::default())).collect();
         assert!(all_kinds(names.iter().take(8_000)).is_ok());

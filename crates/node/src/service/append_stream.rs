@@ -75,11 +75,11 @@ impl StreamPosition {
 
     /// Waits until the batch may be proposed without a predecessor. The wait ends because every earlier batch has a
     /// deadline.
-    pub(crate) async fn turn(&self) -> Result<(), Blocked> {
+    pub(crate) async fn wait_for_predecessors(&self) -> Result<(), Blocked> {
         let mut changes = self.pipeline.subscribe();
         loop {
-            let turn = changes.borrow_and_update().turn(self.ticket);
-            match turn {
+            let readiness = changes.borrow_and_update().turn(self.ticket);
+            match readiness {
                 Turn::Go => return Ok(()),
                 Turn::Blocked => return Err(Blocked),
                 Turn::Wait => changes.changed().await.map_err(|_| Blocked)?,
@@ -87,10 +87,10 @@ impl StreamPosition {
         }
     }
 
-    /// Like [`Self::turn`], after a shard has rejected a part of the batch.
-    pub(crate) async fn turn_to_retry(&self) -> Result<(), Blocked> {
+    /// Like [`Self::wait_for_predecessors`], after a shard has rejected a part of the batch.
+    pub(crate) async fn wait_to_retry(&self) -> Result<(), Blocked> {
         self.pipeline.send_modify(|pipeline| pipeline.retry(self.ticket));
-        self.turn().await
+        self.wait_for_predecessors().await
     }
 
     fn finish(&self, is_decided: bool) {

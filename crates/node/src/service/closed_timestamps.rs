@@ -47,7 +47,8 @@ impl Node {
         time: Hlc,
         open: impl Fn() -> F,
     ) -> Result<Vec<View>, NodeError> {
-        let (deadline, mut delay) = (Instant::now() + DEADLINE, Duration::ZERO);
+        let deadline = Instant::now() + DEADLINE;
+        let mut delay = Duration::ZERO;
         let mut waiter = LockWaiter::until(deadline);
         loop {
             let views = open().await?;
@@ -87,8 +88,9 @@ impl Node {
     /// With writes paused, it picks a time at or above every shard's timestamp. The leaders timestamp later writes
     /// above that time. Returns `None` if a shard's timestamps are in the future, because a clock was once ahead.
     pub async fn snapshot_time_ms(self: &Arc<Self>, game: &str) -> Result<Option<u64>, NodeError> {
-        let (node, game) = (self.clone(), game.to_owned());
-        self.on_request_threads(async move { node.close_snapshot_time(&game).await }).await
+        let node = self.clone();
+        let game = game.to_owned();
+        self.run_on_request_threads(async move { node.close_snapshot_time(&game).await }).await
     }
 
     async fn close_snapshot_time(self: &Arc<Self>, game: &str) -> Result<Option<u64>, NodeError> {
@@ -102,7 +104,7 @@ impl Node {
             if !self.can_verify(&opened) {
                 return Ok(newest_ms(&opened.views));
             }
-            let (opened, pause) = self.paused_snapshot(game, None, opened.groups(), deadline).await?;
+            let (opened, pause) = self.open_views_under_pause(game, None, opened.groups(), deadline).await?;
             let Some(time_ms) = newest_ms(&opened.views) else { return Ok(None) };
             let paused = pause.close_at(end_of_millisecond(time_ms)).await;
             let Some(group) = opened.groups().difference(&paused).next().copied() else { return Ok(Some(time_ms)) };

@@ -44,13 +44,13 @@ struct PlayerFootprint {
 
 impl PlayerFootprint {
     fn count(view: &View, player: &str) -> galoo_storage::Result<Self> {
-        let mut held = Self { events: view.count_events(player)?, ..Self::default() };
+        let mut footprint = Self { events: view.count_events(player)?, ..Self::default() };
         for rollup in view.rollups()?.iter() {
             let definition = Arc::new(Definition::parse(rollup).map_err(galoo_storage::Error::Rollup)?);
             if !definition.groups_by_player() {
                 continue;
             }
-            let count = held.rollup_rows.entry(rollup.id).or_default();
+            let count = footprint.rollup_rows.entry(rollup.id).or_default();
             for tier in 0..definition.tiers.len() {
                 let slice =
                     Slice { definition: definition.clone(), tier, buckets_ms: i64::MIN..i64::MAX, parts: Parts::ALL };
@@ -60,12 +60,17 @@ impl PlayerFootprint {
                 }
             }
         }
-        Ok(held)
+        Ok(footprint)
     }
 }
 
-fn place(place: impl Into<String>, count: Option<u64>, done: &str, clean: impl Into<String>) -> ErasedPlace {
-    ErasedPlace { place: place.into(), count, done: done.to_owned(), clean: clean.into(), ..ErasedPlace::default() }
+fn erasure_status(
+    location: impl Into<String>,
+    count: Option<u64>,
+    done: &str,
+    clean: impl Into<String>,
+) -> ErasedPlace {
+    ErasedPlace { place: location.into(), count, done: done.to_owned(), clean: clean.into(), ..ErasedPlace::default() }
 }
 
 fn names_players(rollup: &Rollup) -> bool {
@@ -99,9 +104,9 @@ fn read_reaches(views: &[View]) -> galoo_storage::Result<HashMap<String, RollupR
 }
 
 /// Returns the receipt entry for an erased player's contribution to a rollup.
-fn rollup_erasure_status(rollup: &Rollup, held: Option<&PlayerFootprint>, reaches: &Reaches) -> ErasedPlace {
-    let rows = held.and_then(|held| held.rollup_rows.get(&rollup.id)).copied();
-    let entry = |done: &str, clean: &str| place(format!("rollup {}", rollup.name), rows, done, clean);
+fn rollup_erasure_status(rollup: &Rollup, footprint: Option<&PlayerFootprint>, reaches: &Reaches) -> ErasedPlace {
+    let rows = footprint.and_then(|footprint| footprint.rollup_rows.get(&rollup.id)).copied();
+    let entry = |done: &str, clean: &str| erasure_status(format!("rollup {}", rollup.name), rows, done, clean);
     let planned = match rollup.erasure() {
         _ if names_players(rollup) => return entry("removed", CLEAN_FILES),
         Policy::Keep => return entry("kept: it names nobody", ""),
@@ -126,27 +131,27 @@ fn rollup_erasure_status(rollup: &Rollup, held: Option<&PlayerFootprint>, reache
 }
 
 /// Returns the receipt entries for the game's sources and sinks. Records are opaque, so only retention removes them.
-fn pipe_places(meta: &MetaState, game: &str, erased: Hlc) -> Vec<ErasedPlace> {
+fn pipe_erasure_statuses(meta: &MetaState, game: &str, erased: Hlc) -> Vec<ErasedPlace> {
     let pipes = || meta.pipes().filter(|pipe| pipe.game == game);
     let expiring = |name: String, lifetime_ms: u64| {
         let done = format!("kept until retention removes it, by {} (Unix ms)", erased.millis() + lifetime_ms);
-        place(name, None, &done, "on each node, when compaction next rewrites the files after that time")
+        erasure_status(name, None, &done, "on each node, when compaction next rewrites the files after that time")
     };
-    let mut places = Vec::new();
+    let mut statuses = Vec::new();
     for topic in meta.topics().filter(|topic| pipes().any(|pipe| pipe.topic() == Some(&topic.name))) {
         let name = format!("topic {}", topic.name);
-        places.push(match topic.retention_ms {
-            0 => place(name, None, "kept: the topic has no retention time", "after its records are deleted"),
+        statuses.push(match topic.retention_ms {
+            0 => erasure_status(name, None, "kept: the topic has no retention time", "after its records are deleted"),
             retention_ms => expiring(name, retention_ms + retention_slack_ms(retention_ms)),
         });
     }
     if pipes().next().is_some() {
-        places.push(expiring("dead letters and alert history".to_owned(), SYSTEM_EVENTS_RETENTION_MS));
+        statuses.push(expiring("dead letters and alert history".to_owned(), SYSTEM_EVENTS_RETENTION_MS));
     }
     let external = pipes().filter(|pipe| pipe.is(PipeKind::Sink) && pipe.topic().is_none());
     let done = "not reached: erase the delivered events at the destination";
-    places.extend(external.map(|sink| place(format!("sink {}", sink.name), None, done, "outside Galoo")));
-    places
+    statuses.extend(external.map(|sink| erasure_status(format!("sink {}", sink.name), None, done, "outside Galoo")));
+    statuses
 }
 
 impl Node {
@@ -157,23 +162,23 @@ impl Node {
         let routed = self.game(game).await?;
         let (shard, _) = routed.shards.find(Token::of(player));
         self.may_forget(shard, player).map_err(|reason| NodeError::Unavailable { shard, reason })?;
-        let held = self.held(shard, player).await?;
+        let footprint = self.count_player_data(shard, player).await?;
         let forget = Body::ForgetPlayer(command::ForgetPlayer { range: None, player_id: player.to_owned() });
         let (shard, outcome) = self.propose_for(game, Token::of(player), forget).await?;
         let forgotten = match &outcome.result {
             Some(outcome::Result::PlayerForgotten(forgotten)) => forgotten,
             _ => return Err(unexpected(shard, &outcome)),
         };
-        let mut places = vec![
-            place("state", Some(forgotten.cells.into()), "removed", CLEAN_FILES),
-            place("events", held.as_ref().map(|held| held.events), "hidden", CLEAN_FILES),
+        let mut statuses = vec![
+            erasure_status("state", Some(forgotten.cells.into()), "removed", CLEAN_FILES),
+            erasure_status("events", footprint.as_ref().map(|footprint| footprint.events), "hidden", CLEAN_FILES),
         ];
-        places.extend(self.erase_in_backups(game, player, forgotten.hlc).await);
+        statuses.extend(self.erase_in_backups(game, player, forgotten.hlc).await);
         let meta = self.meta.borrow().clone();
         let record = meta.game(game);
         let id = record.map_or(GameId(0), |game| GameId(game.id));
         if meta.leaderboards(id).is_some() {
-            places.push(place("leaderboards", None, "removed from every period", CLEAN_FILES));
+            statuses.push(erasure_status("leaderboards", None, "removed from every period", CLEAN_FILES));
         }
         // Each version of a per-player rollup has its own rows. Other rollups are listed once.
         let is_listed = |rollup: &&Rollup| names_players(rollup) || !rollup.is_replaced(meta.rollups(id));
@@ -190,10 +195,10 @@ impl Node {
         } else {
             Ok(HashMap::new())
         };
-        places.extend(rollups.into_iter().map(|rollup| rollup_erasure_status(rollup, held.as_ref(), &reaches)));
-        places.extend(pipe_places(&meta, game, Hlc(forgotten.hlc)));
+        statuses.extend(rollups.into_iter().map(|rollup| rollup_erasure_status(rollup, footprint.as_ref(), &reaches)));
+        statuses.extend(pipe_erasure_statuses(&meta, game, Hlc(forgotten.hlc)));
         if may_be_split {
-            places.push(place(
+            statuses.push(erasure_status(
                 "split copies",
                 None,
                 "unreadable; data from before a split may remain in the files of other shards",
@@ -203,27 +208,32 @@ impl Node {
         let window_ms = record.map(|game| game.event_id_window_ms).filter(|window_ms| *window_ms > 0);
         let window = Duration::from_millis(window_ms.unwrap_or(EVENT_ID_WINDOW_MS_DEFAULT));
         let log_mib = self.config.log_bytes >> 20;
-        places.extend([
-            place(
+        statuses.extend([
+            erasure_status(
                 "event ids",
                 None,
                 "hashes are kept, so that nothing that is sent again brings the player back",
                 format!("at the first event with an id after two windows of {window:?}"),
             ),
-            place(
+            erasure_status(
                 "answers",
                 None,
                 "kept for those who ask again",
                 "once the producers acknowledge those mutations, and for idempotency keys after two event id windows",
             ),
-            place(
+            erasure_status(
                 "log",
                 None,
                 "kept until its files are removed",
                 format!("on each node, when it truncates its Raft log, which grows to about {log_mib} MiB"),
             ),
         ]);
-        Ok(ForgetPlayerResponse { shard: shard.0, hlc: forgotten.hlc, through_seq: forgotten.through_seq, places })
+        Ok(ForgetPlayerResponse {
+            shard: shard.0,
+            hlc: forgotten.hlc,
+            through_seq: forgotten.through_seq,
+            places: statuses,
+        })
     }
 
     /// Starts the rebuilds that the game's erasures require, and returns the resulting reach of an erasure.
@@ -235,8 +245,9 @@ impl Node {
         game: &str,
         unsplit: Option<View>,
     ) -> Result<HashMap<String, RollupReach>, NodeError> {
-        let reaches = self.reaches(game, unsplit).await?;
-        let missed: Vec<RollupId> = reaches.values().filter(|one| one.misses_erasures).map(|one| one.id).collect();
+        let reaches = self.read_erasure_reaches(game, unsplit).await?;
+        let missed: Vec<RollupId> =
+            reaches.values().filter(|reach| reach.misses_erasures).map(|reach| reach.id).collect();
         if missed.is_empty() {
             return Ok(reaches);
         }
@@ -245,11 +256,15 @@ impl Node {
                 warn!(game, rollup = id.0, %failure, "rollup rebuild after an erasure failed; retrying");
             }
         }
-        self.reaches(game, None).await
+        self.read_erasure_reaches(game, None).await
     }
 
     /// Reads the reach of an erasure from one shard or, without `only`, from all shards of the game.
-    async fn reaches(&self, game: &str, only: Option<View>) -> Result<HashMap<String, RollupReach>, NodeError> {
+    async fn read_erasure_reaches(
+        &self,
+        game: &str,
+        only: Option<View>,
+    ) -> Result<HashMap<String, RollupReach>, NodeError> {
         let views = match only {
             Some(view) => vec![view],
             None => self.game_views(game).await?,
@@ -258,8 +273,9 @@ impl Node {
     }
 
     /// Counts a player's readable data. Returns `None` if counting fails, because that must not prevent the erasure.
-    async fn held(&self, shard: ShardId, player: &str) -> Result<Option<PlayerFootprint>, NodeError> {
-        let (view, player) = (self.view(shard).await?, player.to_owned());
+    async fn count_player_data(&self, shard: ShardId, player: &str) -> Result<Option<PlayerFootprint>, NodeError> {
+        let view = self.view(shard).await?;
+        let player = player.to_owned();
         let counted =
             spawn_blocking(move || PlayerFootprint::count(&view, &player)).await.map_err(|_| NodeError::Stopping)?;
         if let Err(failure) = &counted {
@@ -281,21 +297,21 @@ impl Node {
     }
 
     /// Lists the erased players whose events may still be stored in this node's replicas of a game.
-    pub async fn erasures(&self, game: &str) -> Result<ListErasuresResponse, NodeError> {
-        let mut told = ListErasuresResponse { node: self.identity.node().0, ..Default::default() };
-        let here = self.shards_here(game).await?;
+    pub async fn list_erasures(&self, game: &str) -> Result<ListErasuresResponse, NodeError> {
+        let mut response = ListErasuresResponse { node: self.identity.node().0, ..Default::default() };
+        let here = self.list_local_shards(game).await?;
         // Use linearizable views: a lagging replica would omit erased players whose data it still holds.
         for view in try_join_all(here.into_iter().map(|shard| self.view(shard))).await? {
             let erasures = view.erasures()?;
             let shard = view.shard().0;
             let players = erasures.players();
-            told.erasures.extend(players.map(|(player, hlc)| Erasure {
+            response.erasures.extend(players.map(|(player, hlc)| Erasure {
                 shard,
                 player_id: player.to_owned(),
                 hlc: hlc.0,
             }));
         }
-        told.erasures.sort_by(|one, other| (one.hlc, &one.player_id).cmp(&(other.hlc, &other.player_id)));
-        Ok(told)
+        response.erasures.sort_by(|left, right| (left.hlc, &left.player_id).cmp(&(right.hlc, &right.player_id)));
+        Ok(response)
     }
 }

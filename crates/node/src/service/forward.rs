@@ -1,8 +1,8 @@
 //! Sends commands and read index requests to the leader of their Raft group.
 //!
 //! The leader timestamps commands with its own clock. An attempt that definitely failed (the leader changed, is unknown
-//! or is unreachable) is retried until the deadline. If a connection breaks while a command is in flight, the caller is
-//! told that the outcome is unknown. A read requests only an index from the leader, waits until the local replica has
+//! or is unreachable) is retried until the deadline. If a connection breaks while a command is in flight, the caller
+//! gets an unknown outcome. A read requests only an index from the leader, waits until the local replica has
 //! applied it and reads locally, so any replica serves linearizable reads.
 
 use std::{sync::Arc, time::Duration};
@@ -31,7 +31,7 @@ use crate::{
 };
 
 /// Timeout of one read index request. Raft may lose the request in a leader change, and a retry is cheap.
-const READ_TRY: Duration = Duration::from_secs(1);
+const READ_INDEX_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The protobuf tag of a command's `hlc` field (field 2, fixed64). The last value of a field wins, so a timestamp can
 /// be appended to an encoded command.
@@ -107,9 +107,9 @@ const SMALL_BYTES_MAX: usize = PLAYER_ID_BYTES_MAX + 75;
 pub(crate) struct Proposal {
     /// The target shard. A multi-shard command names its first shard; its shards share a group and never leave it.
     pub(crate) shard: ShardId,
-    /// The command, from [`Node::encoded`].
+    /// The command, from [`Node::encode_command`].
     pub(crate) command: Bytes,
-    pub(crate) room: CapacityCheck,
+    pub(crate) capacity: CapacityCheck,
 }
 
 /// The reason why a proposal has no outcome.
@@ -122,8 +122,8 @@ pub(crate) enum ProposeFailure {
 }
 
 impl From<ProposeFailure> for NodeError {
-    fn from(why: ProposeFailure) -> Self {
-        match why {
+    fn from(failure: ProposeFailure) -> Self {
+        match failure {
             ProposeFailure::Busy => Self::Busy { retry_after: ADMISSION_WAIT },
             ProposeFailure::Failed(_, DriverError::ResourceExhausted(full)) => full.into(),
             ProposeFailure::Failed(shard, DriverError::OutcomeUnknown) => Self::OutcomeUnknown { shard },
@@ -133,8 +133,8 @@ impl From<ProposeFailure> for NodeError {
 }
 
 /// Extracts a shard's outcome. A meta group outcome is an error.
-pub(crate) fn outcome_of(shard: ShardId, answer: ApplyOutcome) -> Result<Outcome, ProposeFailure> {
-    match answer {
+pub(crate) fn outcome_of(shard: ShardId, applied: ApplyOutcome) -> Result<Outcome, ProposeFailure> {
+    match applied {
         ApplyOutcome::Shard(outcome) => Ok(outcome),
         ApplyOutcome::Meta(_) => Err(ProposeFailure::Failed(shard, DriverError::OutcomeUnknown)),
     }
@@ -168,18 +168,18 @@ fn count_refused(full: &CapacityError) {
 
 impl Node {
     /// Appends a timestamp to an encoded command. This node's timestamps are strictly increasing.
-    pub(super) fn stamped(&self, command: &[u8]) -> Vec<u8> {
+    pub(super) fn append_timestamp(&self, command: &[u8]) -> Vec<u8> {
         [command, &[HLC_FIELD], &self.clock.stamp().0.to_le_bytes()].concat()
     }
 
     /// Replicates a shard's command and returns its outcome.
     pub(crate) async fn propose(self: &Arc<Self>, shard: ShardId, body: Body) -> Result<Outcome, NodeError> {
-        let room = CapacityCheck::of(&body);
-        self.propose_encoded(shard, Self::encoded(self.cluster_version(), shard, body), room).await
+        let capacity = CapacityCheck::of(&body);
+        self.propose_encoded(shard, Self::encode_command(self.cluster_version(), shard, body), capacity).await
     }
 
     /// Encodes a shard's command in the format of `version`, without its timestamp.
-    pub(crate) fn encoded(version: ClusterVersion, shard: ShardId, body: Body) -> Bytes {
+    pub(crate) fn encode_command(version: ClusterVersion, shard: ShardId, body: Body) -> Bytes {
         let command = Command { version: version.shard_format(), hlc: 0, body: Some(body) };
         let mut encoded = Vec::with_capacity(command.encoded_len() + ADDRESS_BYTES_MAX);
         command.encode_raw(&mut encoded);
@@ -187,14 +187,14 @@ impl Node {
         encoded.into()
     }
 
-    /// Like [`Self::propose`], for a command that is already [encoded](Self::encoded).
+    /// Like [`Self::propose`], for a command that is already [encoded](Self::encode_command).
     pub(crate) async fn propose_encoded(
         self: &Arc<Self>,
         shard: ShardId,
         command: Bytes,
-        room: CapacityCheck,
+        capacity: CapacityCheck,
     ) -> Result<Outcome, NodeError> {
-        Ok(outcome_of(shard, self.replicate(Proposal { shard, command, room }).await?.await?)?)
+        Ok(outcome_of(shard, self.replicate_proposal(Proposal { shard, command, capacity }).await?.await?)?)
     }
 
     pub(crate) async fn propose_meta(
@@ -211,17 +211,20 @@ impl Node {
         body: galoo_proto::meta::meta_command::Body,
     ) -> Result<MetaOutcome, NodeError> {
         let command = MetaCommand { version: version.meta_format(), hlc: 0, body: Some(body) };
-        let (shard, command) = (ShardId(META_GROUP), command.encode_to_vec().into());
-        match self.replicate(Proposal { shard, command, room: CapacityCheck::FromReserve }).await?.await? {
+        let shard = ShardId(META_GROUP);
+        let command = command.encode_to_vec().into();
+        match self.replicate_proposal(Proposal { shard, command, capacity: CapacityCheck::FromReserve }).await?.await? {
             ApplyOutcome::Meta(outcome) => Ok(outcome),
             ApplyOutcome::Shard(_) => Err(NodeError::OutcomeUnknown { shard }),
         }
     }
 
     /// Waits until admission control admits a command of `bytes`.
-    async fn admit(&self, shard: ShardId, bytes: usize) -> Result<AdmissionPermit, ProposeFailure> {
+    async fn admit_command(&self, shard: ShardId, bytes: usize) -> Result<AdmissionPermit, ProposeFailure> {
         // Meta group commands are charged to game id 0.
         let game = GameId(self.meta.borrow().shard(shard).map_or(0, |shard| shard.game));
+
+        // A command above the limit is charged the limit, or it could never be admitted.
         let admitted = self.admission.admit(game, bytes.min(WAITING_BYTES_MAX));
         tokio::time::timeout(ADMISSION_WAIT, admitted).await.map_err(|_| {
             metrics::counter!("galoo_refused_total", "reason" => "busy").increment(1);
@@ -233,88 +236,98 @@ impl Node {
     ///
     /// An attempt that definitely failed is retried until the deadline. A retry may be ordered after later proposals,
     /// which [`galoo_cluster::pipeline`] accounts for.
-    pub(crate) async fn replicate(
+    pub(crate) async fn replicate_proposal(
         self: &Arc<Self>,
         proposal: Proposal,
     ) -> Result<impl Future<Output = Result<ApplyOutcome, ProposeFailure>> + use<>, ProposeFailure> {
-        let admitted = self.admit(proposal.shard, proposal.command.len()).await?;
-        let first = self.hand_over(&proposal, 0);
+        let admitted = self.admit_command(proposal.shard, proposal.command.len()).await?;
+        let first = self.submit_to_leader(&proposal, 0);
         let node = self.clone();
         Ok(async move {
+            // The bytes count against admission control until the outcome is known.
             let _admitted = admitted;
             let deadline = Instant::now() + DEADLINE;
             match tokio::time::timeout_at(deadline, first).await {
-                Ok(Ok(answer)) => Ok(answer),
+                Ok(Ok(response)) => Ok(response),
                 // Boxed, so that this rare path does not enlarge the future of every command.
-                failed => Box::pin(node.repeat(&proposal, failed, deadline)).await,
+                failed => Box::pin(node.retry_proposal(&proposal, failed, deadline)).await,
             }
         })
     }
 
     /// Retries a proposal until the deadline, as long as each attempt definitely failed for a transient reason.
-    async fn repeat(
+    async fn retry_proposal(
         &self,
         proposal: &Proposal,
-        mut answer: Result<Result<ApplyOutcome, DriverError>, Elapsed>,
+        mut response: Result<Result<ApplyOutcome, DriverError>, Elapsed>,
         deadline: Instant,
     ) -> Result<ApplyOutcome, ProposeFailure> {
         let mut attempt = 0;
         loop {
-            let reason = match answer.unwrap_or(Err(DriverError::OutcomeUnknown)) {
-                Ok(answer) => return Ok(answer),
+            // An attempt that timed out may still commit, so it is not retried.
+            let reason = match response.unwrap_or(Err(DriverError::OutcomeUnknown)) {
+                Ok(response) => return Ok(response),
                 Err(reason) => reason,
             };
-            let passes = matches!(reason, DriverError::NotLeader { .. } | DriverError::NotReady(_));
-            if !passes || Instant::now() + RETRY_DELAY >= deadline {
+            let is_transient = matches!(reason, DriverError::NotLeader { .. } | DriverError::NotReady(_));
+            if !is_transient || Instant::now() + RETRY_DELAY >= deadline {
                 return Err(ProposeFailure::Failed(proposal.shard, reason));
             }
-            self.learn(self.group(proposal.shard), reason);
+
+            self.update_cached_leader(self.group(proposal.shard), reason);
             tokio::time::sleep(RETRY_DELAY).await;
             attempt += 1;
-            answer = tokio::time::timeout_at(deadline, self.hand_over(proposal, attempt)).await;
+            response = tokio::time::timeout_at(deadline, self.submit_to_leader(proposal, attempt)).await;
         }
     }
 
     /// Proposes a command to a group that this node leads, and reports its latency to the throttle.
-    fn propose_here(
+    fn propose_locally(
         &self,
         group: GroupId,
         command: &[u8],
     ) -> impl Future<Output = Result<ApplyOutcome, DriverError>> + use<> {
-        let (began, throttle) = (Instant::now(), self.throttle.clone());
-        let answer = self.propose_unless_paused(group, command);
+        let began = Instant::now();
+        let throttle = self.throttle.clone();
+        let response = self.propose_unless_paused(group, command);
         async move {
-            let answer = answer.await;
-            if answer.is_ok() {
-                throttle.wrote(began.elapsed());
+            let response = response.await;
+            if response.is_ok() {
+                throttle.record_write(began.elapsed());
             }
-            answer
+            response
         }
     }
 
     /// Queues a proposal for its group's leader before returning, so that consecutive calls keep their order.
-    fn hand_over(&self, proposal: &Proposal, attempt: usize) -> BoxFuture<'static, Result<ApplyOutcome, DriverError>> {
+    fn submit_to_leader(
+        &self,
+        proposal: &Proposal,
+        attempt: usize,
+    ) -> BoxFuture<'static, Result<ApplyOutcome, DriverError>> {
         let group = self.group(proposal.shard);
-        let peer = match self.leader(group, attempt) {
+        let peer = match self.find_leader(group, attempt) {
             Leader::Local => match self.check_capacity() {
-                Err(full) if proposal.room == CapacityCheck::Required => {
+                Err(full) if proposal.capacity == CapacityCheck::Required => {
                     count_refused(&full);
                     return std::future::ready(Err(DriverError::ResourceExhausted(full))).boxed();
                 }
-                _ => return self.propose_here(group, &proposal.command).boxed(),
+                _ => return self.propose_locally(group, &proposal.command).boxed(),
             },
             Leader::Remote(peer) => peer,
             Leader::Unknown(reason) => return std::future::ready(Err(DriverError::NotReady(reason))).boxed(),
         };
+
+        // The leader checks its own capacity when it receives the command.
         match peer.propose(group, proposal.command.clone()) {
             Err(NotSent(_)) => std::future::ready(Err(DriverError::NotReady("its leader cannot be reached"))).boxed(),
-            Ok(answer) => async move {
-                let bytes = answer.await?;
-                let answer = match group {
+            Ok(response) => async move {
+                let bytes = response.await?;
+                let response = match group {
                     GroupId(META_GROUP) => MetaOutcome::decode(&*bytes).map(ApplyOutcome::Meta),
                     _ => Outcome::decode(&*bytes).map(ApplyOutcome::Shard),
                 };
-                answer.map_err(|_| DriverError::OutcomeUnknown)
+                response.map_err(|_| DriverError::OutcomeUnknown)
             }
             .boxed(),
         }
@@ -322,20 +335,23 @@ impl Node {
 
     /// Returns the presumed leader of a group. Without a local replica or a cached leader, `attempt` selects one of the
     /// group's voters in turn.
-    pub(super) fn leader(&self, group: GroupId, attempt: usize) -> Leader {
+    pub(super) fn find_leader(&self, group: GroupId, attempt: usize) -> Leader {
         let me = self.identity.node();
         let role = self.driver.role(group);
-        let known = role.map(|role| role.leader).filter(|leader| *leader != 0).map(NodeId);
-        let known = known.or_else(|| match role {
+
+        // A local replica's view takes precedence. The cache is only for groups without one.
+        let presumed = role.map(|role| role.leader).filter(|leader| *leader != 0).map(NodeId);
+        let presumed = presumed.or_else(|| match role {
             Some(_) => None,
             None => self.lock_leaders().get(&group).copied(),
         });
-        if known == Some(me) {
+        if presumed == Some(me) {
             return Leader::Local;
         }
-        if let Some(peer) = known.and_then(|leader| self.transport.peer(leader)) {
+        if let Some(peer) = presumed.and_then(|leader| self.transport.peer(leader)) {
             return Leader::Remote(peer);
         }
+
         if self.driver.has_failed(group) && role.is_some() {
             // The replica rejects the request, and its error says whether waiting for a leader is worthwhile.
             return Leader::Local;
@@ -343,6 +359,8 @@ impl Node {
         if role.is_some() {
             return Leader::Unknown("it has no leader at the moment");
         }
+
+        // Any voter either leads or names the leader in its rejection.
         let peers: Vec<_> = self.voters(group).into_iter().filter_map(|node| self.transport.peer(node)).collect();
         let reachable: Vec<_> = peers.into_iter().filter(|peer| peer.is_connected()).collect();
         match reachable.len() {
@@ -352,7 +370,7 @@ impl Node {
     }
 
     /// Updates the cached leader of a remote group after a failed attempt.
-    fn learn(&self, group: GroupId, reason: DriverError) {
+    fn update_cached_leader(&self, group: GroupId, reason: DriverError) {
         let mut leaders = self.lock_leaders();
         match reason {
             DriverError::NotLeader { leader } if leader != 0 => leaders.insert(group, NodeId(leader)),
@@ -393,20 +411,23 @@ impl Node {
             {
                 self.check_capacity().inspect_err(count_refused).map_err(DriverError::ResourceExhausted)?;
             }
+
+            // The sender may have no replica of the shard, so the leader enforces the limits on pending erasures.
             if let Some(Body::ForgetPlayer(forget)) = body {
                 let shard = addressee(command).unwrap_or(ShardId(group.0));
                 self.may_forget(shard, &forget.player_id)?;
             }
         }
         let admitted = self
-            .admit(ShardId(group.0), command.len())
+            .admit_command(ShardId(group.0), command.len())
             .await
             .map_err(|_| DriverError::NotReady("its leader is busy"))?;
-        let answer = self.propose_here(group, command);
+
+        let response = self.propose_locally(group, command);
         Ok(async move {
             let _admitted = admitted;
-            let answer = tokio::time::timeout(DEADLINE, answer).await.map_err(|_| DriverError::OutcomeUnknown)?;
-            Ok(match answer? {
+            let response = tokio::time::timeout(DEADLINE, response).await.map_err(|_| DriverError::OutcomeUnknown)?;
+            Ok(match response? {
                 ApplyOutcome::Shard(outcome) => outcome.encode_to_vec(),
                 ApplyOutcome::Meta(outcome) => outcome.encode_to_vec(),
             })
@@ -415,8 +436,8 @@ impl Node {
 
     /// Returns the read index of a group that this node leads.
     pub async fn own_read_index(&self, group: GroupId) -> Result<u64, DriverError> {
-        let answer = tokio::time::timeout(READ_TRY, self.driver.read_index(group)).await;
-        answer.unwrap_or(Err(DriverError::NotReady("no quorum responded in time")))
+        let response = tokio::time::timeout(READ_INDEX_TIMEOUT, self.driver.read_index(group)).await;
+        response.unwrap_or(Err(DriverError::NotReady("no quorum responded in time")))
     }
 
     /// Returns the barrier for a linearizable read of a shard, which covers every write acknowledged before the call.
@@ -425,17 +446,17 @@ impl Node {
         let mut attempt = 0;
         loop {
             let group = self.group(shard);
-            let asked = match self.leader(group, attempt) {
+            let read_index_result = match self.find_leader(group, attempt) {
                 Leader::Local => self.own_read_index(group).await,
                 Leader::Remote(peer) => peer.read_index(group).await,
                 Leader::Unknown(reason) => Err(DriverError::NotReady(reason)),
             };
-            match asked {
+            match read_index_result {
                 Ok(index) => return Ok(Barrier { group, index }),
                 Err(reason) if reason == DriverError::ApplyFailed || Instant::now() + RETRY_DELAY >= deadline => {
                     return Err(NodeError::Unavailable { shard, reason });
                 }
-                Err(reason) => self.learn(group, reason),
+                Err(reason) => self.update_cached_leader(group, reason),
             }
             attempt += 1;
             tokio::time::sleep(RETRY_DELAY).await;
@@ -443,11 +464,12 @@ impl Node {
     }
 
     /// Waits until this node's replica of a shard has applied every write acknowledged before the call.
-    pub(crate) async fn barrier(&self, shard: ShardId) -> Result<Barrier, NodeError> {
+    pub(crate) async fn wait_for_barrier(&self, shard: ShardId) -> Result<Barrier, NodeError> {
         loop {
             let barrier = self.read_index(shard).await?;
-            match self.applied(shard, barrier).await {
+            match self.wait_until_applied(shard, barrier).await {
                 Ok(()) => return Ok(barrier),
+                // The shard has joined another group, so it needs a read index of that group.
                 Err(_) if self.group(shard) != barrier.group => {}
                 Err(error) => return Err(error),
             }
@@ -455,7 +477,8 @@ impl Node {
     }
 
     /// Waits until this node's replica of a shard has reached `barrier`.
-    pub(crate) async fn applied(&self, shard: ShardId, barrier: Barrier) -> Result<(), NodeError> {
+    pub(crate) async fn wait_until_applied(&self, shard: ShardId, barrier: Barrier) -> Result<(), NodeError> {
+        // A replica that has already applied the index needs no round trip to its apply thread.
         if self.lock_open().get(&shard).is_some_and(|open| open.has_applied(barrier.group, barrier.index)) {
             return Ok(());
         }
@@ -468,17 +491,18 @@ impl Node {
 
     /// Returns a connected node with a replica of `shard`, preferably the leader, or `None` if the shard is local.
     pub fn forward_target(&self, shard: ShardId) -> Result<Option<Arc<Peer>>, NodeError> {
-        if self.is_here(shard) {
+        if self.has_local_replica(shard) {
             return Ok(None);
         }
         let unreachable = DriverError::NotReady("none of its replicas can be reached");
         let group = self.group(shard);
-        match self.leader(group, 0) {
+        match self.find_leader(group, 0) {
             Leader::Remote(peer) if peer.is_connected() => Ok(Some(peer)),
             Leader::Local if self.driver.has_failed(group) => {
                 Err(NodeError::Unavailable { shard, reason: DriverError::ApplyFailed })
             }
             Leader::Remote(_) | Leader::Local | Leader::Unknown(_) => {
+                // Evict the cached leader, so that the next request tries a connected voter.
                 self.lock_leaders().remove(&group);
                 Err(NodeError::Unavailable { shard, reason: unreachable })
             }
@@ -492,14 +516,14 @@ mod tests {
 
     #[test]
     fn a_resolve_is_recognized_by_its_field_number() {
-        let encoded = |body| Node::encoded(ClusterVersion::NEWEST, ShardId(2), body);
+        let encoded = |body| Node::encode_command(ClusterVersion::NEWEST, ShardId(2), body);
         assert!(resolves_transaction(&encoded(Body::ResolveTransaction(Default::default()))));
         assert!(!resolves_transaction(&encoded(Body::CommitTransaction(Default::default()))));
     }
 
     /// A timestamp appended to an encoded command overrides the command's own.
     #[test]
-    fn a_later_stamp_wins() {
+    fn an_appended_timestamp_overrides_the_encoded_one() {
         let with_stamp = |mut bytes: Vec<u8>| {
             bytes.push(HLC_FIELD);
             bytes.extend_from_slice(&77u64.to_le_bytes());

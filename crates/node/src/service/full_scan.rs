@@ -21,14 +21,14 @@ impl Node {
         work: impl FnOnce(&[View]) -> galoo_storage::Result<T> + Send + 'static,
     ) -> Result<T, NodeError> {
         let taken = |_| NodeError::FullScanInProgress { retry_after: FULL_SCAN_RETRY_AFTER };
-        let one = self.surveying.clone().try_acquire_owned().map_err(taken)?;
+        let permit = self.full_scan_permits.clone().try_acquire_owned().map_err(taken)?;
         let waits = Arc::new(());
         let waiting = Arc::downgrade(&waits);
-        let asked: CancelCheck =
+        let cancel_check: CancelCheck =
             Arc::new(move || if waiting.strong_count() > 0 { Step::Continue } else { Step::Cancel });
-        let views: Vec<View> = views.into_iter().map(|view| view.with_cancel_check(asked.clone())).collect();
+        let views: Vec<View> = views.into_iter().map(|view| view.with_cancel_check(cancel_check.clone())).collect();
         let done = spawn_blocking(move || {
-            let _one = one;
+            let _permit = permit;
             work(&views)
         });
         let done = done.await;

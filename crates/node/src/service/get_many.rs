@@ -18,7 +18,7 @@ use tonic::Status;
 
 use super::{
     RequestContext, Service,
-    reads::{check_answer, query},
+    reads::{check_response_size, query},
     routing::{data_client, not_here_yet},
 };
 use crate::{Node, NodeError};
@@ -47,7 +47,7 @@ impl Service {
         let node = self.node()?;
         let of_each = validate::get_many(&request).map_err(NodeError::from)?;
         if context.is_forwarded {
-            for (shard, _) in node.shards_of(&of_each.game, &request.player_ids).await? {
+            for (shard, _) in node.partition_players(&of_each.game, &request.player_ids).await? {
                 node.forward_target(shard)?.map_or(Ok(()), |_| Err(not_here_yet()))?;
             }
             return Ok(node.get_local(of_each.clone(), request.player_ids.clone()).await?);
@@ -65,14 +65,14 @@ impl Service {
             previous = Some(round);
         }
         let tokens: Vec<Token> = request.player_ids.iter().map(|player| Token::of(player)).collect();
-        let views = node.snapshot(&of_each.game, Some(&tokens)).await?;
+        let views = node.open_consistent_views(&of_each.game, Some(&tokens)).await?;
         Ok(GetManyResponse { change_token: 0, ..read_views(views, of_each.clone(), request.player_ids.clone()).await? })
     }
 }
 
 /// Reads each shard's players, on this node or on one that has the shard.
 async fn read_round(node: &Arc<Node>, of_each: &GetRequest, player_ids: &[String]) -> Result<ReadRound, Status> {
-    let parts = node.shards_of(&of_each.game, player_ids).await?;
+    let parts = node.partition_players(&of_each.game, player_ids).await?;
     let reads = parts.into_iter().map(|(shard, indexes)| async move {
         let player_ids: Vec<_> = indexes.iter().map(|index| player_ids[*index].clone()).collect();
         let response = match node.forward_target(shard)? {
@@ -89,10 +89,11 @@ async fn read_round(node: &Arc<Node>, of_each: &GetRequest, player_ids: &[String
         Ok((shard, indexes, response))
     });
     let mut round = ReadRound { players: vec![PlayerCells::default(); player_ids.len()], changes: Vec::new() };
-    let (mut results, mut bytes) = (stream::iter(reads).buffered(SHARDS_READ_MAX), 0);
+    let mut results = stream::iter(reads).buffered(SHARDS_READ_MAX);
+    let mut bytes = 0;
     while let Some((shard, indexes, response)) = results.try_next().await? {
         bytes += response.players.iter().map(Message::encoded_len).sum::<usize>();
-        check_answer(bytes)?;
+        check_response_size(bytes)?;
         round.changes.push((shard, response.change_token));
         indexes.into_iter().zip(response.players).for_each(|(index, player)| round.players[index] = player);
     }
@@ -109,7 +110,8 @@ async fn read_views(
         let query = query(&of_each);
         let together = if matches!(query.selection, Selection::Cell(..)) { READ_TOGETHER_MAX } else { 1 };
         let tokens: Vec<Token> = player_ids.iter().map(|player| Token::of(player)).collect();
-        let (mut players, mut bytes) = (vec![PlayerCells::default(); player_ids.len()], 0);
+        let mut players = vec![PlayerCells::default(); player_ids.len()];
+        let mut bytes = 0;
         for view in &views {
             let owned: Vec<usize> = (0..tokens.len()).filter(|index| view.range().contains(tokens[*index])).collect();
             for indexes in owned.chunks(together) {
@@ -124,7 +126,7 @@ async fn read_views(
                     players[*index] = PlayerCells { player_id, cells, row_version };
                     bytes += players[*index].encoded_len();
                 }
-                check_answer(bytes)?;
+                check_response_size(bytes)?;
             }
         }
         let ids: Vec<&str> = player_ids.iter().map(String::as_str).collect();
@@ -141,7 +143,7 @@ async fn read_views(
 
 impl Node {
     /// Partitions players by shard. Returns each shard with the indexes of its players in `players`.
-    async fn shards_of(&self, game: &str, players: &[String]) -> Result<Vec<(ShardId, Vec<usize>)>, NodeError> {
+    async fn partition_players(&self, game: &str, players: &[String]) -> Result<Vec<(ShardId, Vec<usize>)>, NodeError> {
         let game = self.game(game).await?;
         let partitioned = game.partition(players.iter().map(String::as_str));
         Ok(partitioned.parts().map(|part| (part.shard, part.places().collect())).collect())

@@ -47,7 +47,7 @@ fn read_page(view: &View, request: &PlayerHistoryRequest) -> Result<PlayerHistor
     if let Some(cursor) = &request.cursor
         && (cursor.version <= view.state().gc_hlc || cursor.version < start.0)
     {
-        return Err(NodeError::Refused(format!(
+        return Err(NodeError::InvalidRequest(format!(
             "the next page starts at {} (Unix milliseconds), but the history now starts at {}; read it again",
             Hlc(cursor.version).millis(),
             start.millis()

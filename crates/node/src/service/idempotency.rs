@@ -16,7 +16,8 @@ fn hashed(scope: &str, key: &str, content_hash: u64) -> Idempotency {
 }
 
 pub(super) fn of_append(key: &str, events: &[Event]) -> Idempotency {
-    let (mut hash, mut encoded) = (Xxh3Default::new(), Vec::new());
+    let mut hash = Xxh3Default::new();
+    let mut encoded = Vec::new();
     for event in events {
         encoded.clear();
         prost::encoding::message::encode(1, event, &mut encoded);

@@ -33,7 +33,8 @@ impl Latches {
         self.0.lock().expect("latch table lock poisoned")
     }
 
-    /// Waits for the turn of a transaction on `tokens`, and returns its home token: the one that most transactions use.
+    /// Acquires the latches of a transaction on `tokens`, and returns its home token: the one that most transactions
+    /// use.
     ///
     /// The home shard locks no players, so their latches are shared.
     pub(super) async fn acquire(&self, game: GameId, shards: &ShardRanges, tokens: &[Token]) -> (Token, LatchGuard) {
@@ -82,7 +83,9 @@ mod tests {
     #[test]
     fn a_busy_player_becomes_the_shared_home_and_unused_latches_are_removed() {
         let shards = ShardRanges::new(TokenRange::cut(2).into_iter().zip([ShardId(2), ShardId(3)]).collect()).unwrap();
-        let (latches, game, guild) = (Latches::default(), GameId(1), Token(u64::MAX));
+        let latches = Latches::default();
+        let game = GameId(1);
+        let guild = Token(u64::MAX);
         let (home, first) = latches.acquire(game, &shards, &[Token(1), guild]).now_or_never().expect("is free");
         assert_eq!(home, Token(1));
         let players = [[Token(2), guild], [Token(3), guild]];

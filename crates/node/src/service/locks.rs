@@ -83,7 +83,9 @@ impl Node {
         mut resolver: Resolver,
         deadline: Instant,
     ) -> Result<(), NodeError> {
-        let (mut responses, mut failure, mut shard) = (Vec::new(), None, ShardId(0));
+        let mut responses = Vec::new();
+        let mut failure = None;
+        let mut shard = ShardId(0);
         loop {
             let routed = self.game(game).await?;
             match resolver.step(&std::mem::take(&mut responses), &routed.shards, Instant::now() >= deadline) {
@@ -101,11 +103,12 @@ impl Node {
     /// Returns a linearizable view of the shard that owns `token`, which includes every transaction on that player that
     /// committed before the call.
     pub(super) async fn resolved_view(self: &Arc<Self>, game: &str, token: Token) -> Result<View, NodeError> {
-        let open = || async { Ok(vec![self.view_of(game, token).await?]) };
+        let open = || async { Ok(vec![self.open_token_view(game, token).await?]) };
         Ok(self.after_first_locks(game, Some(&[token]), open).await?.remove(0))
     }
 
-    /// Like [`Self::game_views`], but a read of any one player includes every transaction that committed before the call.
+    /// Like [`Self::game_views`], but a read of any one player includes every transaction that committed before the
+    /// call.
     pub async fn resolved_game_views(self: &Arc<Self>, game: &str) -> Result<Vec<View>, NodeError> {
         self.after_first_locks(game, None, || self.game_views(game)).await
     }
@@ -119,7 +122,8 @@ impl Node {
         tokens: Option<&[Token]>,
         open: impl Fn() -> F,
     ) -> Result<Vec<View>, NodeError> {
-        let (mut waiter, mut first) = (LockWaiter::until(Instant::now() + DEADLINE), None);
+        let mut waiter = LockWaiter::until(Instant::now() + DEADLINE);
+        let mut first = None;
         loop {
             let views = open().await?;
             let mut locks = locks_in(&views).await?;

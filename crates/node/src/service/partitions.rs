@@ -59,7 +59,7 @@ impl Node {
             return Placement::default();
         };
         let group = self.group(shard);
-        let leader = match self.leader(group, 0) {
+        let leader = match self.find_leader(group, 0) {
             Leader::Local => Some(self.identity.node()),
             Leader::Remote(peer) => Some(peer.id()),
             Leader::Unknown(_) => None,
@@ -70,11 +70,13 @@ impl Node {
     /// Returns an id for an idempotent Kafka producer. Ids are timestamps of one row, so they are unique and increase.
     pub async fn new_producer_id(self: &Arc<Self>) -> Result<u64, NodeError> {
         self.ensure_system_game().await?;
-        let (family, qualifier) = (format!("{INTERNAL_FAMILY_PREFIX}kafka"), "count".to_owned());
+        let family = format!("{INTERNAL_FAMILY_PREFIX}kafka");
+        let qualifier = "count".to_owned();
         let count = Mutation { family, qualifier, change: Some(Change::Increment(1)), ..Mutation::default() };
-        let (game, player_id) = (SYSTEM_GAME.to_owned(), "producer-ids".to_owned());
+        let game = SYSTEM_GAME.to_owned();
+        let player_id = "producer-ids".to_owned();
         let request = MutateRequest { game, player_id, mutations: vec![count], ..MutateRequest::default() };
-        Ok(self.mutate(request).await?.map_err(|rejection| NodeError::Refused(rejection.detail))?.version)
+        Ok(self.mutate(request).await?.map_err(|rejection| NodeError::Internal(rejection.detail))?.version)
     }
 
     /// Appends batches to a partition in order, and returns one result for each. A majority has synced them by then.
@@ -88,8 +90,9 @@ impl Node {
         batches: Vec<RecordBatch>,
         pipe: Option<PipeMark>,
     ) -> Result<RecordsAppended, NodeError> {
-        let missing = || NodeError::Refused(format!("topic {:?} has no partition {index}", topic.name));
-        let (partition, count) = (topic.partition(index).ok_or_else(missing)?, batches.len());
+        let missing = || NodeError::ObjectMissing(format!("topic {:?} has no partition {index}", topic.name));
+        let partition = topic.partition(index).ok_or_else(missing)?;
+        let count = batches.len();
         if !(1..=APPEND_BATCHES_MAX).contains(&count) {
             return Err(Invalid::Count { field: "batches", count, min: 1, max: APPEND_BATCHES_MAX }.into());
         }
@@ -100,11 +103,12 @@ impl Node {
         // A partition recognizes only a producer's last five batches.
         let is_repeatable = pipe.is_some() || (count <= 5 && batches.iter().all(|batch| batch.sequence.is_some()));
         let append = AppendRecords { partition: Some(partition), batches, pipe, created_hlc: topic.created_hlc };
-        let (deadline, mut unknown) = (Instant::now() + DEADLINE, None);
+        let deadline = Instant::now() + DEADLINE;
+        let mut unknown = None;
         loop {
             match self.change_partition(partition, Body::AppendRecords(append.clone())).await {
                 Ok(outcome::Result::RecordsAppended(appended)) => return Ok(appended),
-                Ok(other) => return Err(NodeError::Refused(format!("unexpected outcome of an append: {other:?}"))),
+                Ok(other) => return Err(NodeError::Internal(format!("unexpected outcome of an append: {other:?}"))),
                 Err(error @ NodeError::OutcomeUnknown { .. }) if is_repeatable && Instant::now() < deadline => {
                     unknown = Some(error);
                     tokio::time::sleep(RETRY_DELAY).await;
@@ -193,7 +197,7 @@ impl Node {
     async fn follow_partition(&self, id: PartitionId, offset: u64) -> Option<()> {
         let (shard, _) = self.router().game(SYSTEM_GAME)?.shards.find(id.token());
         self.keyspace(shard)?;
-        let mut applied = self.follow(shard).await.ok()?;
+        let mut applied = self.watch_last_seq(shard).await.ok()?;
         loop {
             applied.mark_unchanged();
             let view = self.stale_view(shard).ok().filter(|view| view.range().contains(id.token()))?;

@@ -64,7 +64,7 @@ pub(super) fn query(request: &GetRequest) -> CellQuery<'_> {
 }
 
 /// Maximum attempts to get views with no partly applied log entry, as a checksum requires.
-const WHOLE_TRIES_MAX: usize = 100;
+const CHECKSUM_ATTEMPTS_MAX: usize = 100;
 
 /// Returns the applied index of a local shard's group. `view` must have been opened from `snapshot`.
 fn position(open: &OpenShard, view: &View, snapshot: &dyn Reader) -> Result<u64, NodeError> {
@@ -72,22 +72,22 @@ fn position(open: &OpenShard, view: &View, snapshot: &dyn Reader) -> Result<u64,
 }
 
 /// Returns whether `barrier` is valid for the shard: it is still in that group and is not frozen for a merge.
-fn is_asked(open: &OpenShard, barrier: &Barrier) -> bool {
+fn is_barrier_valid(open: &OpenShard, barrier: &Barrier) -> bool {
     open.group == barrier.group && !open.range.is_frozen()
 }
 
 /// Returns the error for a shard that is moving to another group.
-fn merges(shard: ShardId) -> NodeError {
+fn merging_error(shard: ShardId) -> NodeError {
     NodeError::Unavailable { shard, reason: DriverError::NotReady("it is about to join another group") }
 }
 
 /// Returns whether a view has no partly applied log entry, so that it is comparable with other replicas.
-fn is_whole(view: &View) -> bool {
+fn is_at_entry_boundary(view: &View) -> bool {
     view.state().applied_commands == 0
 }
 
 /// Returns the error for a shard whose token range differs from the shard map, because a split is still propagating.
-fn was_split(shard: ShardId) -> NodeError {
+fn splitting_error(shard: ShardId) -> NodeError {
     NodeError::Unavailable { shard, reason: DriverError::NotReady("it is being split") }
 }
 
@@ -100,13 +100,13 @@ fn covers(views: &[View], tokens: Option<&[Token]>) -> bool {
 }
 
 /// Rejects a response that exceeds the size limit for cell reads.
-pub fn check_answer(bytes: usize) -> Result<(), NodeError> {
+pub fn check_response_size(bytes: usize) -> Result<(), NodeError> {
     if bytes <= CELLS_READ_BYTES_MAX {
         return Ok(());
     }
-    let said =
+    let message =
         format!("the cells total {bytes} bytes; the response limit is {CELLS_READ_BYTES_MAX}: request fewer cells");
-    Err(NodeError::Refused(said))
+    Err(NodeError::InvalidRequest(message))
 }
 
 impl Node {
@@ -120,7 +120,7 @@ impl Node {
     }
 
     /// Opens a view of a local shard.
-    fn open_here(&self, shard: ShardId, open: &OpenShard, snapshot: Arc<dyn Reader>) -> Result<View, NodeError> {
+    fn open_local_view(&self, shard: ShardId, open: &OpenShard, snapshot: Arc<dyn Reader>) -> Result<View, NodeError> {
         Ok(self.open_view(shard, open.keyspace, snapshot, &self.files)?.with_sparse(self.sparse.clone()))
     }
 
@@ -133,16 +133,16 @@ impl Node {
         files: &Arc<SegmentFiles>,
     ) -> Result<View, NodeError> {
         let empty = || NodeError::Unavailable { shard, reason: DriverError::NotReady("nothing is applied yet") };
-        Ok(self.as_now(View::open(snapshot, keyspace, files.clone())?.ok_or_else(empty)?))
+        Ok(self.attach_indexes_and_time(View::open(snapshot, keyspace, files.clone())?.ok_or_else(empty)?))
     }
 
     /// Attaches this node's chunk indexes and the current time to a view.
-    pub(crate) fn as_now(&self, view: View) -> View {
+    pub(crate) fn attach_indexes_and_time(&self, view: View) -> View {
         view.with_indexes(self.indexes.clone()).at(self.now())
     }
 
     /// Returns another node that has all of `shards`, preferably a connected one.
-    fn holder(&self, shards: &[ShardId]) -> Option<Arc<Peer>> {
+    fn find_peer_with_shards(&self, shards: &[ShardId]) -> Option<Arc<Peer>> {
         let holders: Vec<_> = shards.iter().map(|shard| self.voters(GroupId(shard.0))).collect();
         let has_all = |peer: &Arc<Peer>| holders.iter().all(|voters| voters.contains(&peer.id()));
         self.transport.peers().into_iter().filter(has_all).max_by_key(|peer| peer.is_connected())
@@ -151,47 +151,50 @@ impl Node {
     /// Returns a connected node with all shards of a game, if this node lacks any of them and such a node exists.
     pub async fn forward_target_of_game(&self, game: &str) -> Result<Option<Arc<Peer>>, NodeError> {
         let shards: Vec<ShardId> = self.game(game).await?.shards.iter().map(|(shard, _)| shard).collect();
-        if shards.iter().all(|shard| self.is_here(*shard)) {
+        if shards.iter().all(|shard| self.has_local_replica(*shard)) {
             return Ok(None);
         }
-        Ok(self.holder(&shards).filter(|peer| peer.is_connected()))
+        Ok(self.find_peer_with_shards(&shards).filter(|peer| peer.is_connected()))
     }
 
     /// Returns a linearizable view of one shard.
     pub async fn view(&self, shard: ShardId) -> Result<View, NodeError> {
         let deadline = Instant::now() + DEADLINE;
         loop {
-            let barrier = self.barrier(shard).await?;
-            if let Some(view) = self.view_at(shard, barrier).await? {
+            let barrier = self.wait_for_barrier(shard).await?;
+            if let Some(view) = self.open_view_at_barrier(shard, barrier).await? {
                 return Ok(view);
             }
             if Instant::now() >= deadline {
-                return Err(merges(shard));
+                return Err(merging_error(shard));
             }
             tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 
     /// Returns a view of a shard that has reached `barrier`, or `None` if the shard is leaving the barrier's group.
-    async fn view_at(&self, shard: ShardId, barrier: Barrier) -> Result<Option<View>, NodeError> {
+    async fn open_view_at_barrier(&self, shard: ShardId, barrier: Barrier) -> Result<Option<View>, NodeError> {
         loop {
-            let (open, snapshot) = (self.open_shard(shard)?, self.engine.snapshot());
-            if !is_asked(&open, &barrier) {
+            // The location is read before the snapshot is taken: see `open_shard`.
+            let open = self.open_shard(shard)?;
+            let snapshot = self.engine.snapshot();
+            if !is_barrier_valid(&open, &barrier) {
                 return Ok(None);
             }
-            let view = self.open_here(shard, &open, snapshot.clone())?;
+
+            let view = self.open_local_view(shard, &open, snapshot.clone())?;
             if position(&open, &view, snapshot.as_ref())? >= barrier.index {
                 return Ok(Some(view));
             }
             // The shard had reached the barrier, but a repair then replaced its state with an older one.
-            self.applied(shard, barrier).await?;
+            self.wait_until_applied(shard, barrier).await?;
         }
     }
 
     /// Returns a possibly stale view of a local shard, without contacting other nodes.
     pub fn stale_view(&self, shard: ShardId) -> Result<View, NodeError> {
         let open = self.open_shard(shard)?;
-        self.open_here(shard, &open, self.engine.snapshot())
+        self.open_local_view(shard, &open, self.engine.snapshot())
     }
 
     /// Returns the shards of a game that exactly cover `tokens`. Waits for pending splits to complete on this node.
@@ -200,19 +203,19 @@ impl Node {
         loop {
             let is_inside = |range: &TokenRange| tokens.contains(Token(range.start)) && tokens.holds_end_of(range);
             let shards = self.game(game).await?.shards.iter().filter(|(_, range)| is_inside(range)).collect::<Vec<_>>();
-            let is_whole = shards.first().is_some_and(|(_, range)| range.start == tokens.start)
+            let is_covered = shards.first().is_some_and(|(_, range)| range.start == tokens.start)
                 && shards.last().is_some_and(|(_, range)| range.end == tokens.end);
-            match shards.iter().find(|(shard, _)| self.is_coming(*shard)) {
-                None if is_whole => return Ok(shards),
-                Some((shard, _)) if Instant::now() >= deadline => return Err(was_split(*shard)),
-                None if Instant::now() >= deadline => return Err(was_split(ShardId(0))),
+            match shards.iter().find(|(shard, _)| self.is_pending_child(*shard)) {
+                None if is_covered => return Ok(shards),
+                Some((shard, _)) if Instant::now() >= deadline => return Err(splitting_error(*shard)),
+                None if Instant::now() >= deadline => return Err(splitting_error(ShardId(0))),
                 _ => tokio::time::sleep(RETRY_DELAY).await,
             }
         }
     }
 
     /// Returns a watch of a local shard's last sequence number. It closes when the shard leaves this node.
-    pub async fn follow(&self, shard: ShardId) -> Result<watch::Receiver<Seq>, NodeError> {
+    pub async fn watch_last_seq(&self, shard: ShardId) -> Result<watch::Receiver<Seq>, NodeError> {
         let deadline = Instant::now() + DEADLINE;
         loop {
             match self.driver.follow(GroupId(shard.0)).await {
@@ -250,12 +253,13 @@ impl Node {
                 None => routed.shards.iter().map(|(shard, _)| shard).collect(),
                 Some(tokens) => tokens.iter().map(|token| routed.shards.find(*token).0).collect(),
             };
-            let error = match self.views_of(&shards, read_indexes).await {
+
+            let error = match self.open_shard_views(&shards, read_indexes).await {
                 Ok(opened) if covers(&opened.views, tokens) => return Ok(opened),
                 // A split is applied in the shard but not yet in this node's shard map, or the reverse.
                 Ok(opened) => {
                     let differs = |view: &&View| routed.shards.find(Token(view.range().start)).1 != view.range();
-                    was_split(opened.views.iter().find(differs).map_or(ShardId(0), View::shard))
+                    splitting_error(opened.views.iter().find(differs).map_or(ShardId(0), View::shard))
                 }
                 Err(error @ NodeError::Unavailable { reason: UNREACHABLE, .. }) if began.elapsed() >= CONNECT_WAIT => {
                     return Err(error);
@@ -264,6 +268,7 @@ impl Node {
                 Err(error @ (NodeError::NotLocal { .. } | NodeError::Unavailable { .. })) => error,
                 Err(error) => return Err(error),
             };
+
             if began.elapsed() >= DEADLINE {
                 return Err(error);
             }
@@ -272,7 +277,7 @@ impl Node {
     }
 
     /// Returns whether a child shard will open on this node as soon as its local parent applies the split.
-    fn is_coming(&self, shard: ShardId) -> bool {
+    fn is_pending_child(&self, shard: ShardId) -> bool {
         let meta = self.meta.borrow();
         let parent =
             meta.shard(shard).filter(|shard| shard.parent != 0 && shard.voters.contains(&self.identity.node().0));
@@ -281,18 +286,18 @@ impl Node {
 
     /// Returns whether a shard is on this node, or is about to be created here by a split. A replica that
     /// has failed to apply its log does not count.
-    pub fn is_here(&self, shard: ShardId) -> bool {
-        (self.keyspace(shard).is_some() || self.is_coming(shard)) && !self.driver.has_failed(self.group(shard))
+    pub fn has_local_replica(&self, shard: ShardId) -> bool {
+        (self.keyspace(shard).is_some() || self.is_pending_child(shard)) && !self.driver.has_failed(self.group(shard))
     }
 
-    async fn views_of(
+    async fn open_shard_views(
         &self,
         shards: &BTreeSet<ShardId>,
         read_indexes: &BTreeMap<GroupId, u64>,
     ) -> Result<ShardViews, NodeError> {
-        let (here, elsewhere): (Vec<_>, Vec<_>) = shards.iter().partition(|shard| self.is_here(**shard));
+        let (here, remote_shards): (Vec<_>, Vec<_>) = shards.iter().partition(|shard| self.has_local_replica(**shard));
         let ((_, mut opened), remote) =
-            try_join(self.local_views(&here, read_indexes), self.remote_views(&elsewhere)).await?;
+            try_join(self.local_views(&here, read_indexes), self.remote_views(&remote_shards)).await?;
         opened.views.extend(remote.views);
         opened.positions.extend(remote.positions);
         opened.views.sort_by_key(|view| view.range().start);
@@ -308,18 +313,21 @@ impl Node {
         let open = || shards.iter().map(|shard| self.open_shard(*shard)).collect::<Result<Vec<_>, _>>();
         let deadline = Instant::now() + DEADLINE;
         loop {
+            // Fail before requesting any read index if a shard is not on this node.
             open()?;
             // One barrier per group covers all its shards.
-            let first: BTreeMap<GroupId, ShardId> = shards.iter().map(|shard| (self.group(*shard), *shard)).collect();
-            let barriers = first.into_iter().map(|(group, shard)| async move {
-                let Some(&index) = read_indexes.get(&group) else { return self.barrier(shard).await };
-                self.applied(shard, Barrier { group, index }).await.map(|()| Barrier { group, index })
+            let by_group: BTreeMap<GroupId, ShardId> =
+                shards.iter().map(|shard| (self.group(*shard), *shard)).collect();
+            let barriers = by_group.into_iter().map(|(group, shard)| async move {
+                let Some(&index) = read_indexes.get(&group) else { return self.wait_for_barrier(shard).await };
+                self.wait_until_applied(shard, Barrier { group, index }).await.map(|()| Barrier { group, index })
             });
             let barriers = try_join_all(barriers).await?;
             let barriers = barriers.into_iter().map(|barrier| (barrier.group, barrier)).collect();
-            match self.views_at(shards, open, &barriers).await? {
+
+            match self.open_views_at_barriers(shards, open, &barriers).await? {
                 Ok(views) => return Ok(views),
-                Err(shard) if Instant::now() >= deadline => return Err(merges(shard)),
+                Err(shard) if Instant::now() >= deadline => return Err(merging_error(shard)),
                 Err(_) => tokio::time::sleep(RETRY_DELAY).await,
             }
         }
@@ -328,29 +336,33 @@ impl Node {
     /// Returns one engine snapshot in which all `shards` have reached their barriers, and a view of each.
     ///
     /// The inner error names a shard that is leaving its group.
-    async fn views_at(
+    async fn open_views_at_barriers(
         &self,
         shards: &[ShardId],
         open: impl Fn() -> Result<Vec<OpenShard>, NodeError>,
         barriers: &BTreeMap<GroupId, Barrier>,
     ) -> Result<Result<(Arc<dyn Reader>, ShardViews), ShardId>, NodeError> {
         loop {
-            let (mut views, mut behind) = (ShardViews::default(), None);
-            let (open, snapshot) = (open()?, self.engine.snapshot());
+            let mut views = ShardViews::default();
+            let mut lagging = None;
+            let open = open()?;
+            let snapshot = self.engine.snapshot();
             for (shard, open) in shards.iter().zip(&open) {
-                let Some(barrier) = barriers.get(&open.group).filter(|barrier| is_asked(open, barrier)) else {
+                let Some(barrier) = barriers.get(&open.group).filter(|barrier| is_barrier_valid(open, barrier)) else {
                     return Ok(Err(*shard));
                 };
-                let view = self.open_here(*shard, open, snapshot.clone())?;
+                let view = self.open_local_view(*shard, open, snapshot.clone())?;
                 let applied = position(open, &view, snapshot.as_ref())?;
                 if applied < barrier.index {
-                    behind = Some((*shard, *barrier));
+                    lagging = Some((*shard, *barrier));
                 }
                 views.views.push(view);
                 views.positions.push((open.group, applied));
             }
-            let Some((shard, barrier)) = behind else { return Ok(Ok((snapshot, views))) };
-            self.applied(shard, barrier).await?;
+
+            // All views must share one snapshot, so all are reopened once the lagging shard has caught up.
+            let Some((shard, barrier)) = lagging else { return Ok(Ok((snapshot, views))) };
+            self.wait_until_applied(shard, barrier).await?;
         }
     }
 
@@ -368,14 +380,15 @@ impl Node {
     }
 
     /// Returns a linearizable view of the shard that owns `token`.
-    pub(super) async fn view_of(&self, game: &str, token: Token) -> Result<View, NodeError> {
+    pub(super) async fn open_token_view(&self, game: &str, token: Token) -> Result<View, NodeError> {
         let deadline = Instant::now() + DEADLINE;
         loop {
             let (shard, _) = self.game(game).await?.shards.find(token);
             match self.view(shard).await {
+                // During a split, the shard map can name a shard that no longer owns the token.
                 Ok(view) if view.range().contains(token) => return Ok(view),
-                Ok(_) if Instant::now() >= deadline => return Err(was_split(shard)),
-                Err(error) if Instant::now() >= deadline || !self.is_coming(shard) => return Err(error),
+                Ok(_) if Instant::now() >= deadline => return Err(splitting_error(shard)),
+                Err(error) if Instant::now() >= deadline || !self.is_pending_child(shard) => return Err(error),
                 Ok(_) | Err(_) => tokio::time::sleep(RETRY_DELAY).await,
             }
         }
@@ -387,22 +400,27 @@ impl Node {
             return self.resolved_view(game, token).await;
         }
         // Boxed, so that this rare path does not enlarge the future of every read.
-        let open = || async { Ok(vec![self.view_of(game, token).await?]) };
+        let open = || async { Ok(vec![self.open_token_view(game, token).await?]) };
         Ok(Box::pin(self.closed_at(game, Hlc(as_of), open)).await?.remove(0))
     }
 
     /// Reads the selected cells of a player.
     pub async fn get(self: &Arc<Self>, request: &GetRequest) -> Result<Vec<Cell>, NodeError> {
         validate::get(request)?;
-        let (query, player) = (query(request), request.player_id.as_str());
+        let query = query(request);
+        let player = request.player_id.as_str();
         let token = Token::of(player);
         let game = self.game(&request.game).await?;
         self.count_operations(&game, std::iter::once(player));
+
+        // Fast paths for a current read of a local shard: a point lookup of one cell, or else a view if no transaction
+        // has locked the player.
         let (shard, _) = game.shards.find(token);
         let open = self.lock_open().get(&shard).cloned();
         let mut view = None;
         if let Some(open) = open.filter(|_| request.as_of == 0) {
-            let (barrier, keyspace) = (self.barrier(shard).await?, open.keyspace);
+            let barrier = self.wait_for_barrier(shard).await?;
+            let keyspace = open.keyspace;
             if let CellQuery { selection: Selection::Cell(family, qualifier), as_of: None, versions: 1 } = &query
                 // This check comes first: a transaction that locks the player afterwards commits after the read began.
                 && !is_locked(self.engine.as_ref(), keyspace, player)?
@@ -411,27 +429,32 @@ impl Node {
                 // the player has moved to another shard. The old rows may be gone in both cases.
                 && self.keyspace(shard) == Some(keyspace)
                 && open.range.get().contains(token)
-                && is_asked(&open, &barrier)
+                && is_barrier_valid(&open, &barrier)
             {
                 return Ok(cells);
             }
-            if let Some(opened) = self.view_at(shard, barrier).await?.filter(|view| view.range().contains(token))
+            if let Some(opened) =
+                self.open_view_at_barrier(shard, barrier).await?.filter(|view| view.range().contains(token))
                 && !opened.locks()?.iter().any(|lock| lock.token == token.0)
             {
                 view = Some(opened);
             }
         }
+
+        // The general path handles transaction locks, splits and reads of the past.
         let view = match view {
             Some(view) => view,
             None => self.view_as_of(&request.game, token, request.as_of).await?,
         };
+
+        // One version of one cell is cheap to read. Larger selections run on a blocking thread.
         if matches!(query, CellQuery { selection: Selection::Cell(..), versions: 1, .. }) {
             return Ok(view.cells(player, &query)?);
         }
         let request = request.clone();
         let read = tokio::task::spawn_blocking(move || {
             let cells = view.cells(&request.player_id, &self::query(&request))?;
-            check_answer(cells.iter().map(Message::encoded_len).sum())?;
+            check_response_size(cells.iter().map(Message::encoded_len).sum())?;
             Ok(cells)
         });
         read.await.map_err(|_| NodeError::Stopping)?
@@ -439,28 +462,28 @@ impl Node {
 
     /// Returns the ids of the registered producers in a producer group.
     pub async fn list_producers(&self, game: &str, group: &str) -> Result<Vec<String>, NodeError> {
-        Ok(self.view_of(game, Token::of(group)).await?.registered_producers(group)?)
+        Ok(self.open_token_view(game, Token::of(group)).await?.registered_producers(group)?)
     }
 
     /// Returns the checksum of each shard of a game, including every write acknowledged before the call.
     pub async fn checksums(&self, game: &str) -> Result<Vec<(ShardId, Checksum)>, NodeError> {
         let mut views = self.game_views(game).await?;
-        for _ in 0..WHOLE_TRIES_MAX {
-            let Some(shard) = views.iter().find(|view| !is_whole(view)).map(View::shard) else { break };
+        for _ in 0..CHECKSUM_ATTEMPTS_MAX {
+            let Some(shard) = views.iter().find(|view| !is_at_entry_boundary(view)).map(View::shard) else { break };
             debug!(%shard, "a log entry is partly applied; retrying the checksum");
             tokio::time::sleep(RETRY_DELAY).await;
             views = self.game_views(game).await?;
         }
-        Self::checksums_of(views).await
+        Self::compute_checksums(views).await
     }
 
     /// Returns the checksums of this node's replicas of a game, each at its current applied index.
     pub async fn local_checksums(&self, game: &str) -> Result<Vec<(ShardId, Checksum)>, NodeError> {
-        Self::checksums_of(self.replicas(game).await?).await
+        Self::compute_checksums(self.open_replica_views(game).await?).await
     }
 
-    async fn checksums_of(views: Vec<View>) -> Result<Vec<(ShardId, Checksum)>, NodeError> {
-        if let Some(shard) = views.iter().find(|view| !is_whole(view)).map(View::shard) {
+    async fn compute_checksums(views: Vec<View>) -> Result<Vec<(ShardId, Checksum)>, NodeError> {
+        if let Some(shard) = views.iter().find(|view| !is_at_entry_boundary(view)).map(View::shard) {
             return Err(NodeError::Unavailable { shard, reason: DriverError::NotReady("an entry is being applied") });
         }
         let sums = tokio::task::spawn_blocking(move || {

@@ -17,7 +17,7 @@ use prost::Message;
 use tokio::time::Instant;
 
 use super::{
-    append::{PartResult, PartTarget, answered},
+    append::{PartResult, PartTarget, part_result},
     append_stream::StreamPosition,
     forward::CapacityCheck,
     locks::LockWaiter,
@@ -86,8 +86,9 @@ impl Node {
         loop {
             let (shard, range) = self.game(game).await?.shards.find(token);
             cut_for(&mut body, range);
-            let (room, command) = (CapacityCheck::of(&body), Self::encoded(self.cluster_version(), shard, body));
-            let outcome = self.propose_encoded(shard, command.clone(), room).await?;
+            let capacity = CapacityCheck::of(&body);
+            let command = Self::encode_command(self.cluster_version(), shard, body);
+            let outcome = self.propose_encoded(shard, command.clone(), capacity).await?;
             match outcome.result {
                 Some(outcome::Result::Locked(lock)) => waiter.wait(self, game, lock).await?,
                 // Either this node's shard map or the shard has not applied a split yet.
@@ -102,26 +103,28 @@ impl Node {
     ///
     /// A part of a stream first waits for the earlier batches. It cannot name a predecessor instead, because after a
     /// split that batch may have no events for the part's new shard.
-    pub(super) async fn append_again(
+    pub(super) async fn retry_part(
         self: &Arc<Self>,
         game: &str,
         target: PartTarget,
-        refused: AppendEvents,
+        rejected: AppendEvents,
         position: Option<&StreamPosition>,
     ) -> Vec<PartResult> {
         if let Some(position) = position
-            && let Err(blocked) = position.turn_to_retry().await
+            && let Err(blocked) = position.wait_to_retry().await
         {
-            return vec![answered(target, Err(blocked.error(target.shard)))];
+            return vec![part_result(target, Err(blocked.error(target.shard)))];
         }
         let deadline = Instant::now() + DEADLINE;
-        let (mut done, mut left) = (Vec::new(), vec![refused]);
-        while let Some(refused) = left.pop() {
+        let mut done = Vec::new();
+        let mut left = vec![rejected];
+        while let Some(rejected) = left.pop() {
             let commands = match self.game(game).await {
-                Ok(game) => cut_again(self.cluster_version(), &game, refused),
+                Ok(game) => repartition(self.cluster_version(), &game, rejected),
                 Err(error) => {
-                    let (range, events) = (refused.range.unwrap_or_default().into(), refused.events.len());
-                    done.push(answered(PartTarget { shard: ShardId(0), range, events }, Err(error)));
+                    let range = rejected.range.unwrap_or_default().into();
+                    let events = rejected.events.len();
+                    done.push(part_result(PartTarget { shard: ShardId(0), range, events }, Err(error)));
                     continue;
                 }
             };
@@ -132,7 +135,7 @@ impl Node {
                     // Either this node's shard map or the shard has not applied a split yet.
                     tokio::time::sleep(RETRY_DELAY).await;
                 } else {
-                    done.push(answered(target, outcome));
+                    done.push(part_result(target, outcome));
                 }
             }
         }
@@ -141,22 +144,22 @@ impl Node {
 }
 
 /// Partitions a rejected part by the game's current shards. Returns each new part with its command.
-fn cut_again(version: ClusterVersion, game: &Game, mut refused: AppendEvents) -> Vec<(PartTarget, Bytes)> {
-    let cut = game.partition(refused.events.iter().map(|event| event.player_id.as_str()));
-    let commands = cut.parts().map(|part| {
+fn repartition(version: ClusterVersion, game: &Game, mut rejected: AppendEvents) -> Vec<(PartTarget, Bytes)> {
+    let partition = game.partition(rejected.events.iter().map(|event| event.player_id.as_str()));
+    let commands = partition.parts().map(|part| {
         let append = AppendEvents {
             range: Some(part.range.into()),
-            batch: refused.batch.clone(),
-            events: part.places().map(|place| std::mem::take(&mut refused.events[place])).collect(),
+            batch: rejected.batch.clone(),
+            events: part.places().map(|index| std::mem::take(&mut rejected.events[index])).collect(),
             // The list is not narrowed to these events: a shard's catalog may name properties that it has no value for.
-            properties: refused.properties.clone(),
-            places: part.places().filter_map(|place| refused.places.get(place).copied()).collect(),
-            batch_events: refused.batch_events,
+            properties: rejected.properties.clone(),
+            places: part.places().filter_map(|index| rejected.places.get(index).copied()).collect(),
+            batch_events: rejected.batch_events,
             after: None,
-            idempotency: refused.idempotency,
+            idempotency: rejected.idempotency,
         };
         let target = PartTarget { shard: part.shard, range: part.range, events: part.places().len() };
-        (target, Node::encoded(version, part.shard, Body::Append(append)))
+        (target, Node::encode_command(version, part.shard, Body::Append(append)))
     });
     commands.collect()
 }

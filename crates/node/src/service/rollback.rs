@@ -60,13 +60,15 @@ impl Service {
 async fn roll_back(node: &Arc<Node>, request: RollbackPlayerRequest) -> Result<RollbackPlayerResponse, NodeError> {
     let to = end_of_millisecond(request.to_ms);
     if node.is_future(to) {
-        let (to_ms, now_ms) = (request.to_ms, node.cluster_time_ms());
+        let to_ms = request.to_ms;
+        let now_ms = node.cluster_time_ms();
         let message = format!("cannot roll back to {to_ms} (Unix milliseconds): it is in the future; now is {now_ms}");
-        return Err(NodeError::Refused(message));
+        return Err(NodeError::InvalidRequest(message));
     }
     for _ in 0..ATTEMPTS_MAX {
         let view = node.view_as_of(&request.game, Token::of(&request.player_id), to.0).await?;
-        let (copy, erased) = (request.clone(), view.erased());
+        let copy = request.clone();
+        let erased = view.erased();
         let planned = tokio::task::spawn_blocking(move || plan_attempt(&view, &copy, to));
         let (mut response, transaction) = planned.await.map_err(|_| NodeError::Stopping)??;
         let Some(transaction) = transaction else { return Ok(response) };
@@ -83,11 +85,11 @@ async fn roll_back(node: &Arc<Node>, request: RollbackPlayerRequest) -> Result<R
             // A violated bound names its write, and a changed sum does not.
             let changes_sum = rejection.reason() == Reason::InvariantViolated && rejection.write.is_none();
             let hint = if changes_sum { format!("; {CONSERVED_HINT}") } else { String::new() };
-            return Err(NodeError::Refused(format!("cannot roll back: {}{hint}", rejection.detail)));
+            return Err(NodeError::InvalidState(format!("cannot roll back: {}{hint}", rejection.detail)));
         }
         tokio::time::sleep(Duration::from_millis(rand::random_range(0..=ATTEMPT_DELAY_MS_MAX))).await;
     }
-    Err(NodeError::Refused(format!(
+    Err(NodeError::InvalidState(format!(
         "cannot roll back: during each of {ATTEMPTS_MAX} attempts, player {:?} changed or its shard erased a player; \
          stop the player's writes first",
         request.player_id
@@ -147,7 +149,7 @@ fn check_history(view: &View, request: &RollbackPlayerRequest, to: Hlc) -> Resul
              before {start_ms}"
         ),
     };
-    Err(NodeError::Refused(format!("cannot roll back to {} (Unix milliseconds): {cause}", request.to_ms)))
+    Err(NodeError::InvalidRequest(format!("cannot roll back to {} (Unix milliseconds): {cause}", request.to_ms)))
 }
 
 /// Builds the transaction of a plan. Two rows have at most 200,000 cells, so it never needs too many writes.
@@ -168,7 +170,8 @@ fn transaction(
         if let Some(difference) = summed_difference(change, boards) {
             mutation.change = Some(Change::Increment(difference));
             // The expiry of the old value would not change the row's version.
-            let (family, qualifier) = (change.family.clone(), change.qualifier.clone());
+            let family = change.family.clone();
+            let qualifier = change.qualifier.clone();
             preconditions.push(Precondition { family, qualifier, test: change.old_value.clone().map(Test::Equals) });
         }
     }
@@ -185,7 +188,7 @@ fn transaction(
     };
     let bytes = transaction.encoded_len();
     if bytes > BATCH_BYTES_MAX {
-        return Err(NodeError::Refused(format!(
+        return Err(NodeError::InvalidRequest(format!(
             "cannot roll back: restoring {} cells takes {bytes} bytes, and the limit of a transaction is \
              {BATCH_BYTES_MAX}; roll back one family at a time with --family",
             plan.changes.len()
@@ -209,7 +212,8 @@ fn integer(value: Option<&Value>) -> Option<i64> {
 }
 
 fn mutation(change: &CellChange, now: Hlc) -> Mutation {
-    let (family, qualifier) = (change.family.clone(), change.qualifier.clone());
+    let family = change.family.clone();
+    let qualifier = change.qualifier.clone();
     let (edit, ttl_ms) = match (&change.new_value, change.expires_ms) {
         (None, _) => (Change::Delete(Null::Null.into()), None),
         // An explicit TTL of 0 overrides the family's TTL.
@@ -242,8 +246,8 @@ fn violations(rules: &[Invariant], changes: &[CellChange], source_and_sink: bool
     };
     let mut found = Vec::new();
     for rule in rules {
-        let room = VIOLATIONS_MAX - found.len();
-        found.extend(changes.iter().filter_map(|change| violation(rule, change)).take(room));
+        let remaining = VIOLATIONS_MAX - found.len();
+        found.extend(changes.iter().filter_map(|change| violation(rule, change)).take(remaining));
     }
     found
 }
@@ -292,7 +296,8 @@ mod tests {
 
     #[test]
     fn a_dry_run_predicts_each_kind_of_violation() {
-        let (name, family) = ("r".to_owned(), "s".to_owned());
+        let name = "r".to_owned();
+        let family = "s".to_owned();
         let rules =
             [Invariant { name, family, floor: Some(0), ceiling: Some(9), conserved: true, ..Default::default() }];
         for (kind, source_and_sink, expected) in [

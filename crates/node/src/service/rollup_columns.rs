@@ -16,9 +16,9 @@ pub fn columns(definition: &Definition, row: &RollupRow<'_>) -> galoo_storage::R
     let column = |(name, shown): &(String, OutputColumn)| -> galoo_storage::Result<_> {
         let kind = match shown {
             OutputColumn::Bucket => Kind::Int(row.bucket_ms()?),
-            OutputColumn::Group(place) => kind(&groups[*place]),
+            OutputColumn::Group(index) => kind(&groups[*index]),
             OutputColumn::IsOther => Kind::Bool(row.is_other()),
-            OutputColumn::Aggregate(place) => match row.value(*place) {
+            OutputColumn::Aggregate(index) => match row.value(*index) {
                 Ok(value) => kind(&value),
                 Err(SumTooLarge(sum)) => Kind::String(sum.to_string()),
             },

@@ -21,7 +21,7 @@ use crate::{
     transport::{Peer, was_forwarded},
 };
 
-/// What the service layer knows about a request besides its message. The default describes a client's request.
+/// The properties of a request besides its message. The default describes a client's request.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RequestContext {
     /// Another node forwarded the request. It is not forwarded again, so stale routing cannot cause a loop.
@@ -63,6 +63,7 @@ impl Service {
         player: &str,
     ) -> Result<Option<Arc<Peer>>, Status> {
         match self.node()?.forward_target_of(game, player).await? {
+            // The sender's routing is stale. Forwarding again could loop, so the client retries.
             Some(_) if context.is_forwarded => Err(not_here_yet()),
             peer => Ok(peer),
         }
@@ -113,16 +114,17 @@ impl Service {
     /// Returns the token that halves a shard's data. Runs on a replica of the shard.
     pub async fn split_point(&self, context: RequestContext, shard: ShardId) -> Result<Token, Status> {
         match self.node()?.forward_target(shard)? {
-            None => Ok(self.node()?.middle(shard).await?),
+            None => Ok(self.node()?.find_split_token(shard).await?),
             Some(_) if context.is_forwarded => Err(not_here_yet()),
             Some(peer) => {
+                // A dry run returns the split point without splitting.
                 let request = SplitShardRequest { shard: shard.0, start: None, dry_run: true };
                 Ok(Token(admin_client(&peer)?.split_shard(peer.request(request)).await?.into_inner().start))
             }
         }
     }
 
-    /// Computes the checksum of each shard of a game, or only of this node's replicas if the request says `local`.
+    /// Computes the checksum of each shard of a game, or only of this node's replicas if the request sets `local`.
     pub async fn checksum(
         &self,
         context: RequestContext,
@@ -136,6 +138,7 @@ impl Service {
         } else {
             node.checksums(&request.game).await?
         };
+
         let shards = checksums.into_iter().map(|(shard, sum)| ShardChecksum {
             shard: shard.0,
             applied: sum.applied,

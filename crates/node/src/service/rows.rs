@@ -42,7 +42,7 @@ impl RowSnapshot {
     fn view(&self, player: &str) -> Result<&View, NodeError> {
         let token = Token::of(player);
         let view = self.0.iter().find(|view| view.range().contains(token));
-        view.ok_or_else(|| NodeError::Refused(format!("player {player:?} is not in the snapshot")))
+        view.ok_or_else(|| NodeError::Internal(format!("player {player:?} is not in the snapshot")))
     }
 
     /// Returns whether all rows are on this node. If not, reads block on the network and must run in `spawn_blocking`.
@@ -117,7 +117,9 @@ impl Node {
             let changes = if rows.is_local() {
                 rows.change_tokens(players, &tokens)?
             } else {
-                let (rows, players, tokens) = (rows.clone(), players.to_vec(), tokens.clone());
+                let rows = rows.clone();
+                let players = players.to_vec();
+                let tokens = tokens.clone();
                 spawn_blocking(move || rows.change_tokens(&players, &tokens))
                     .await
                     .map_err(|_| NodeError::Stopping)??
@@ -127,7 +129,7 @@ impl Node {
             }
             previous = changes;
         }
-        Ok(RowSnapshot(Box::pin(self.snapshot(game, Some(&tokens))).await?))
+        Ok(RowSnapshot(Box::pin(self.open_consistent_views(game, Some(&tokens))).await?))
     }
 
     /// Reads one family in about `players_max` rows of one shard, starting at the token `from`. The page may be empty
@@ -142,7 +144,8 @@ impl Node {
         players_max: usize,
     ) -> Result<FamilyScan, NodeError> {
         let open = || async { Ok(self.open_views(game, Some(&[from]), &BTreeMap::new()).await?.views) };
-        let (view, family) = (self.after_first_locks(game, None, open).await?.remove(0), family.to_owned());
+        let view = self.after_first_locks(game, None, open).await?.remove(0);
+        let family = family.to_owned();
         let scan = spawn_blocking(move || {
             let page = view.family_page(&family, from, players_max)?;
             let next = page.next.or(Some(Token(view.range().end)).filter(|end| end.0 != 0));

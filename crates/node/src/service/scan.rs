@@ -101,7 +101,8 @@ fn scan_player(
     direction: Direction,
     mut after: Option<(i64, Seq)>,
 ) -> Result<(), NodeError> {
-    let (order, view) = (Order(direction), &pager.cancellable_by(view));
+    let order = Order(direction);
+    let view = &pager.cancellable_by(view);
     loop {
         let wanted = usize::try_from(pager.left).unwrap_or(usize::MAX).min(PAGE_EVENTS_MAX);
         let page = view.player_page(filter, columns, direction, after, wanted)?;
@@ -179,7 +180,8 @@ impl Service {
             let query = CellQuery { versions: usize::MAX, ..Selection::Row.into() };
             let mut cells = view.cells(&player_id, &query)?.into_iter().peekable();
             while cells.peek().is_some() {
-                let (mut page, mut bytes) = (Vec::new(), 0);
+                let mut page = Vec::new();
+                let mut bytes = 0;
                 while let Some(cell) = cells.next_if(|_| bytes < PAGE_BYTES_MAX) {
                     bytes += cell.encoded_len();
                     page.push(cell);
@@ -194,7 +196,8 @@ impl Service {
                     return Ok(());
                 }
             }
-            let (filter, columns) = (scan::EventFilter::player(&player_id), Column::event(None));
+            let filter = scan::EventFilter::player(&player_id);
+            let columns = Column::event(None);
             scan_player(Pager::new(sink, 0), &view, &filter, &columns, Direction::Forward, None)?;
             rollup_rows::send(sink, &view, &player_id)
         }))
@@ -207,8 +210,8 @@ impl Service {
         }
         let (filter, columns) = scanned(request.filter, request.projection.as_ref())?;
         let direction = direction(request.newest_first);
-        let place = GameScanPosition::parse(direction, &request.cursor)?;
-        let mut left = place.left(self.node()?.game_snapshot(&request.game).await?, View::range);
+        let position = GameScanPosition::parse(direction, &request.cursor)?;
+        let mut left = position.left(self.node()?.game_snapshot(&request.game).await?, View::range);
         Ok(scan(move |sink| {
             let mut pager = Pager::new(sink, request.limit);
             while let Some((view, after)) = left.pop_front() {

@@ -2,7 +2,7 @@
 //! [`galoo_cluster::snapshot_read`] explains the protocol.
 //!
 //! The first attempt pauses nothing, so a game without concurrent writes costs one more round trip. Reads that need a
-//! pause take turns per game, and those that wait together share one snapshot.
+//! pause run one at a time per game, and those that wait together share one snapshot.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -39,52 +39,53 @@ const GAP_MAX: Duration = Duration::from_millis(250);
 
 /// The pause schedule of each game that has been read recently.
 #[derive(Default)]
-pub(crate) struct PauseTurns(Mutex<HashMap<String, GameTurns>>);
+pub(crate) struct PauseSchedules(Mutex<HashMap<String, GameSchedule>>);
 
-struct GameTurns {
+struct GameSchedule {
     /// The time up to which earlier pauses have used the schedule.
     used_until: Instant,
-    /// The number of reads that hold or await the turn.
+    /// The number of reads that hold or await `lock`.
     readers: usize,
-    /// Held by the read whose turn it is.
-    turn: Arc<tokio::sync::Mutex<()>>,
+    /// Held by the read that may pause the writes.
+    lock: Arc<tokio::sync::Mutex<()>>,
     /// The latest snapshot of the whole game and the time at which its read began, while other reads wait.
     latest: Option<(Instant, Vec<View>)>,
 }
 
-/// A read's place in a game's queue.
+/// A read's position in a game's queue.
 struct QueuedRead<'a> {
-    turns: &'a PauseTurns,
+    schedule: &'a PauseSchedules,
     game: &'a str,
 }
 
-impl PauseTurns {
-    fn lock(&self) -> MutexGuard<'_, HashMap<String, GameTurns>> {
+impl PauseSchedules {
+    fn lock(&self) -> MutexGuard<'_, HashMap<String, GameSchedule>> {
         self.0.lock().expect("pause schedule lock poisoned")
     }
 
     fn enter<'a>(&'a self, game: &'a str) -> QueuedRead<'a> {
-        let (mut games, now) = (self.lock(), Instant::now());
-        games.retain(|_, turns| turns.readers > 0 || turns.used_until > now);
-        let new = || GameTurns { used_until: now, readers: 0, turn: Arc::default(), latest: None };
+        let mut games = self.lock();
+        let now = Instant::now();
+        games.retain(|_, schedule| schedule.readers > 0 || schedule.used_until > now);
+        let new = || GameSchedule { used_until: now, readers: 0, lock: Arc::default(), latest: None };
         games.entry(game.to_owned()).or_insert_with(new).readers += 1;
-        QueuedRead { turns: self, game }
+        QueuedRead { schedule: self, game }
     }
 }
 
 impl QueuedRead<'_> {
-    fn with<T>(&self, access: impl FnOnce(&mut GameTurns) -> T) -> T {
-        access(self.turns.lock().get_mut(self.game).expect("a game with readers is retained"))
+    fn with<T>(&self, access: impl FnOnce(&mut GameSchedule) -> T) -> T {
+        access(self.schedule.lock().get_mut(self.game).expect("a game with readers is retained"))
     }
 }
 
 impl Drop for QueuedRead<'_> {
     fn drop(&mut self) {
-        self.with(|turns| {
-            turns.readers -= 1;
-            if turns.readers == 0 {
+        self.with(|schedule| {
+            schedule.readers -= 1;
+            if schedule.readers == 0 {
                 // Views pin an engine snapshot.
-                turns.latest = None;
+                schedule.latest = None;
             }
         });
     }
@@ -95,7 +96,7 @@ pub(super) struct WritePause {
     node: Arc<Node>,
     id: u64,
     timeout: Duration,
-    /// The nodes that were asked to pause.
+    /// The nodes that received the pause request.
     leaders: BTreeSet<NodeId>,
 }
 
@@ -138,15 +139,16 @@ impl Node {
     ///
     /// While a node of cluster version 1 is a member, each view is only linearizable on its own.
     pub async fn game_snapshot(self: &Arc<Self>, game: &str) -> Result<Vec<View>, NodeError> {
-        self.snapshot(game, None).await
+        self.open_consistent_views(game, None).await
     }
 
     /// Like [`Self::game_snapshot`], restricted to the shards that own `tokens` if they are given.
-    pub(super) async fn snapshot(
+    pub(super) async fn open_consistent_views(
         self: &Arc<Self>,
         game: &str,
         tokens: Option<&[Token]>,
     ) -> Result<Vec<View>, NodeError> {
+        // First try without a pause. The views show one instant if no group has committed more since they were opened.
         let began = Instant::now();
         let opened = self.open_views(game, tokens, &BTreeMap::new()).await?;
         let groups = opened.groups();
@@ -158,33 +160,43 @@ impl Node {
         }
         drop(opened);
 
-        let queued = self.pause_turns.enter(game);
-        let _turn = queued.with(|turns| turns.turn.clone()).lock_owned().await;
-        if let Some((_, views)) = queued.with(|turns| turns.latest.clone().filter(|(since, _)| *since > began)) {
+        // The writes must be paused. A snapshot that began after this read did is recent enough to share.
+        let queued = self.pause_schedules.enter(game);
+        let _guard = queued.with(|schedule| schedule.lock.clone()).lock_owned().await;
+        if let Some((_, views)) = queued.with(|schedule| schedule.latest.clone().filter(|(since, _)| *since > began)) {
             return Ok(views);
         }
-        let used_until = queued.with(|turns| turns.used_until);
+
+        // Wait if earlier pauses have used up the schedule, so that reads cannot starve the writes.
+        let used_until = queued.with(|schedule| schedule.used_until);
         if let Some(gap) = used_until.saturating_duration_since(Instant::now()).checked_sub(SCHEDULE_BURST) {
             tokio::time::sleep(gap).await;
         }
+
         // A snapshot of the whole game also serves the reads that are waiting.
-        let (since, tokens) = (Instant::now(), tokens.filter(|_| queued.with(|turns| turns.readers == 1)));
-        let (node, name, owned) = (self.clone(), game.to_owned(), tokens.map(<[Token]>::to_vec));
-        let paused = self.on_request_threads(async move {
-            Ok(node.paused_snapshot(&name, owned.as_deref(), groups, began + DEADLINE).await?.0.views)
+        let since = Instant::now();
+        let tokens = tokens.filter(|_| queued.with(|schedule| schedule.readers == 1));
+        let node = self.clone();
+        let name = game.to_owned();
+        let owned = tokens.map(<[Token]>::to_vec);
+        let paused = self.run_on_request_threads(async move {
+            Ok(node.open_views_under_pause(&name, owned.as_deref(), groups, began + DEADLINE).await?.0.views)
         });
         let views = paused.await;
+
+        // A failed attempt paused the writes too, so it is charged before its error is returned.
         let used_until = used_until.max(since) + SCHEDULE_FACTOR * since.elapsed();
-        queued.with(|turns| turns.used_until = used_until.min(Instant::now() + SCHEDULE_BURST + GAP_MAX));
+        queued.with(|schedule| schedule.used_until = used_until.min(Instant::now() + SCHEDULE_BURST + GAP_MAX));
+
         let views = views?;
         if tokens.is_none() {
-            queued.with(|turns| turns.latest = Some((since, views.clone())));
+            queued.with(|schedule| schedule.latest = Some((since, views.clone())));
         }
         Ok(views)
     }
 
     /// Runs work that holds a write pause. The caller may be a query, whose threads can be busy or throttled.
-    pub(super) async fn on_request_threads<T: Send + 'static>(
+    pub(super) async fn run_on_request_threads<T: Send + 'static>(
         &self,
         work: impl Future<Output = Result<T, NodeError>> + Send + 'static,
     ) -> Result<T, NodeError> {
@@ -197,7 +209,7 @@ impl Node {
     }
 
     /// Pauses the writes of `groups`, which the shards were last seen in, until a consistent snapshot is open.
-    pub(super) async fn paused_snapshot(
+    pub(super) async fn open_views_under_pause(
         self: &Arc<Self>,
         game: &str,
         mut tokens: Option<&[Token]>,
@@ -227,9 +239,13 @@ impl Node {
                         try_join_all(resolvers.map(|resolver| self.run_resolver(game, resolver, deadline))).await?;
                         indexes.clear();
                     }
+
+                    // These shards do not suffice to resolve a lock, so read the whole game.
                     None => tokens = None,
                 }
             }
+
+            // The pause has expired. Let the writes proceed before a longer attempt.
             drop(pause);
             tokio::time::sleep(GAP_MAX).await;
             timeout = (2 * timeout).min(Duration::from_millis(PAUSE_MS_MAX));
@@ -246,18 +262,21 @@ impl Node {
     ) -> Result<BTreeMap<GroupId, u64>, NodeError> {
         let mut by_leader: BTreeMap<NodeId, Vec<u64>> = BTreeMap::new();
         for group in groups {
-            match self.leader(*group, 0) {
+            match self.find_leader(*group, 0) {
                 Leader::Local => by_leader.entry(self.identity.node()).or_default().push(group.0),
                 Leader::Remote(peer) => by_leader.entry(peer.id()).or_default().push(group.0),
                 Leader::Unknown(_) => {}
             }
         }
+
         let mut template = ReadIndexesRequest::default();
         if let Some(pause) = &mut pause {
+            // Record the leaders before sending, so that a cancelled read still resumes their writes.
             pause.leaders.extend(by_leader.keys());
             template.pause = pause.id;
             template.pause_timeout_ms = pause.timeout.as_millis().try_into().unwrap_or(u32::MAX);
         }
+
         let requests = by_leader.into_iter().map(|(leader, groups)| {
             let request = ReadIndexesRequest { groups, ..template.clone() };
             async move {
@@ -269,6 +288,7 @@ impl Node {
         });
         let responses = join_all(requests).await.into_iter().flat_map(|response| response.indexes);
         let mut indexes: BTreeMap<_, _> = responses.map(|found| (GroupId(found.group), found.index)).collect();
+
         // A single request finds the new leader, or waits for an election.
         let missing = groups.iter().filter(|group| !indexes.contains_key(group));
         let barriers = try_join_all(missing.map(|group| self.read_index(ShardId(group.0))).collect::<Vec<_>>()).await?;

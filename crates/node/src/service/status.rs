@@ -55,9 +55,9 @@ impl Node {
             grpc_addr: grpc.to_string(),
             pg_addr: pg.to_string(),
             http_addr: http.to_string(),
-            damaged: self.damaged().iter().map(ToString::to_string).chain(log).chain(engine).collect(),
+            damaged: self.list_corrupt_segments().iter().map(ToString::to_string).chain(log).chain(engine).collect(),
             failed_replicas: self.driver.failures().iter().map(|(group, cause)| format!("{group}: {cause}")).collect(),
-            diverged: self.diverged(),
+            diverged: self.describe_divergence(),
             games: self.games().into_iter().map(Into::into).collect(),
             shards: shards.map_err(|_| NodeError::Stopping)??,
             bytes_free: self.disk.bytes_free(),
@@ -109,7 +109,7 @@ impl Node {
         let mut change = stored.change;
         let is_here = |shard: &ShardId| self.keyspace(*shard).is_some();
         for shard in self.store.changes.since(&mut change).into_iter().map(|(shard, _)| shard).filter(is_here) {
-            match self.stored(shard) {
+            match self.compute_storage_stats(shard) {
                 Ok(status) => drop(stored.shards.insert(shard, status)),
                 Err(error) if error.is_transient() => drop(stored.shards.insert(shard, ShardStatus::default())),
                 Err(error) => return Err(error),
@@ -126,7 +126,8 @@ impl Node {
         let open = self.open_shard(shard)?;
         // A shard that was never written has no view.
         let Some(view) = View::open(self.engine.snapshot(), open.keyspace, self.files.clone())? else { return Ok(0) };
-        let (mut bytes, mut rows) = (0, 0);
+        let mut bytes = 0;
+        let mut rows = 0;
         for source in view.sources()? {
             rows += u128::from(source.rows());
             bytes += u128::from(source.bytes());
@@ -136,9 +137,10 @@ impl Node {
     }
 
     /// Computes the storage statistics of a local shard.
-    fn stored(&self, shard: ShardId) -> Result<ShardStatus, NodeError> {
+    fn compute_storage_stats(&self, shard: ShardId) -> Result<ShardStatus, NodeError> {
         let view = self.stale_view(shard)?;
-        let (applied, events) = (view.state().applied, view.state().events);
+        let applied = view.state().applied;
+        let events = view.state().events;
         let mut status = ShardStatus { applied, events, ..Default::default() };
         for source in view.sources()? {
             match source {
@@ -160,12 +162,12 @@ impl Node {
     /// shards.
     pub async fn complete_status(&self, status: &mut StatusResponse) {
         let peers = self.transport.peers();
-        let answers = futures::future::join_all(peers.iter().map(|peer| status_of(peer))).await;
-        let mut told: BTreeMap<u64, StatusResponse> =
-            peers.iter().zip(answers).filter_map(|(peer, answer)| Some((peer.id().0, answer?))).collect();
-        status.diverged.extend(told.values().flat_map(|told| told.diverged.iter().cloned()));
+        let responses = futures::future::join_all(peers.iter().map(|peer| status_of(peer))).await;
+        let mut reports: BTreeMap<u64, StatusResponse> =
+            peers.iter().zip(responses).filter_map(|(peer, response)| Some((peer.id().0, response?))).collect();
+        status.diverged.extend(reports.values().flat_map(|report| report.diverged.iter().cloned()));
         let mut others: HashMap<u64, Vec<ShardStatus>> = HashMap::new();
-        for shard in told.values_mut().flat_map(|told| std::mem::take(&mut told.shards)) {
+        for shard in reports.values_mut().flat_map(|report| std::mem::take(&mut report.shards)) {
             others.entry(shard.shard).or_default().push(shard);
         }
         for shard in &mut status.shards {
@@ -195,7 +197,7 @@ impl Node {
             shard.replicas.sort_by_key(|replica| replica.node);
         }
         let meta = self.meta.borrow().clone();
-        status.nodes = meta.nodes().map(|node| self.node_status(node.id, status, told.get(&node.id))).collect();
+        status.nodes = meta.nodes().map(|node| self.node_status(node.id, status, reports.get(&node.id))).collect();
         for (node, record) in status.nodes.iter_mut().zip(meta.nodes()) {
             (node.zone, node.state) = (record.zone.clone(), record.state);
             if self.is_removed() && node.id == self.identity.node().0 {
@@ -211,14 +213,14 @@ impl Node {
         status.nodes.iter_mut().for_each(|node| node.slow = slow.contains(&NodeId(node.id)));
     }
 
-    fn node_status(&self, id: u64, all: &StatusResponse, told: Option<&StatusResponse>) -> NodeStatus {
+    fn node_status(&self, id: u64, all: &StatusResponse, report: Option<&StatusResponse>) -> NodeStatus {
         let own = (id == all.node_id).then_some(all);
-        let mut node = NodeStatus { id, reachable: own.or(told).is_some(), ..Default::default() };
-        if let Some(told) = own.or(told) {
-            (node.pg_addr, node.http_addr) = (told.pg_addr.clone(), told.http_addr.clone());
-            (node.bytes_free, node.log_write_us) = (told.bytes_free, told.log_write_us);
-            node.clock_problem.clone_from(&told.clock_problem);
-            node.failed_replicas = told.failed_replicas.len() as u64;
+        let mut node = NodeStatus { id, reachable: own.or(report).is_some(), ..Default::default() };
+        if let Some(report) = own.or(report) {
+            (node.pg_addr, node.http_addr) = (report.pg_addr.clone(), report.http_addr.clone());
+            (node.bytes_free, node.log_write_us) = (report.bytes_free, report.log_write_us);
+            node.clock_problem.clone_from(&report.clock_problem);
+            node.failed_replicas = report.failed_replicas.len() as u64;
         }
         for shard in &all.shards {
             let furthest = shard.replicas.iter().map(|replica| replica.applied).max().unwrap_or(0);
@@ -242,9 +244,11 @@ impl Node {
         let shards = |game: u64| {
             state.shards().filter(move |shard| shard.game == game).map(|shard| {
                 let group = GroupId(meta::group(shard).0);
-                let known = self.lock_leaders().get(&group).map_or(0, |node| node.0);
-                let leader = roles.get(&group).map_or(known, |role| role.leader);
-                let (start, end, voters) = (shard.start, shard.end, shard.voters.clone());
+                let cached_leader = self.lock_leaders().get(&group).map_or(0, |node| node.0);
+                let leader = roles.get(&group).map_or(cached_leader, |role| role.leader);
+                let start = shard.start;
+                let end = shard.end;
+                let voters = shard.voters.clone();
                 ShardTopology { shard: shard.id, start, end, leader, voters }
             })
         };
@@ -259,6 +263,6 @@ impl Node {
 /// Requests a peer's local status. Returns `None` on failure or timeout.
 async fn status_of(peer: &Peer) -> Option<StatusResponse> {
     let mut client = AdminClient::new(peer.channel().ok()?).max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX);
-    let asked = client.status(peer.request(StatusRequest { local: true }));
-    Some(tokio::time::timeout(STATUS_TIMEOUT, asked).await.ok()?.ok()?.into_inner())
+    let call = client.status(peer.request(StatusRequest { local: true }));
+    Some(tokio::time::timeout(STATUS_TIMEOUT, call).await.ok()?.ok()?.into_inner())
 }

@@ -88,11 +88,14 @@ impl Node {
         self.require_version(ClusterVersion::V2, "a transaction or an idempotency key")?;
         validate::transaction(&request)?;
         self.count_operations(&game, request.writes.iter().map(|write| write.player_id.as_str()));
+
+        // This comes before the events get default times, which differ between retries.
         let key = idempotency::of_transaction(&request);
         for write in &mut request.writes {
             check_json(&write.mutations)?;
             idempotency::stamp_events(&mut write.events, default_time_ms);
         }
+
         let events: Vec<&[Event]> = request.writes.iter().map(|write| write.events.as_slice()).collect();
         let event_count = events.iter().map(|events| events.len() as u64).sum();
         let kinds = events.into_iter().map(check_events).collect::<Result<Vec<_>, _>>()?;
@@ -100,16 +103,22 @@ impl Node {
         drop(kinds);
         let plan = Plan::new(request, properties, key).with_last_erasure(erased);
 
+        // Transactions on the same players queue on this node instead of conflicting in the shards.
         let latched = self.latches.acquire(GameId(game.record.id), &game.shards, plan.tokens());
-        let Ok((home, latches)) = self.unless_dropped(&game, tokio::time::timeout_at(deadline, latched)).await? else {
+        let Ok((home, latches)) =
+            self.wait_unless_game_dropped(&game, tokio::time::timeout_at(deadline, latched)).await?
+        else {
             return Err(still_locked(game.shards.find(plan.tokens()[0]).0));
         };
+
         let (home_shard, _) = game.shards.find(home);
-        let (node, coordinator) = (self.clone(), Coordinator::new(plan, home, rand::random()));
+        let node = self.clone();
+        let coordinator = Coordinator::new(plan, home, rand::random());
         let ((reply, completed), routed) = (oneshot::channel(), game.clone());
         // The coordinator must release its locks even if the client leaves.
         self.runtime.spawn(async move {
-            let mut coordinating = std::pin::pin!(node.coordinate(&routed, coordinator, home_shard, deadline, reply));
+            let mut coordinating =
+                std::pin::pin!(node.run_coordinator(&routed, coordinator, home_shard, deadline, reply));
             // Once others may release this transaction's locks, it must not delay them with its latches either.
             let is_slow = tokio::time::timeout(Duration::from_millis(ABANDONED_MS), &mut coordinating).await.is_err();
             drop(latches);
@@ -117,7 +126,8 @@ impl Node {
                 coordinating.await;
             }
         });
-        let completed = self.unless_dropped(&game, completed).await?;
+
+        let completed = self.wait_unless_game_dropped(&game, completed).await?;
         let completed: Completed = completed.unwrap_or(Err(NodeError::OutcomeUnknown { shard: home_shard }));
         let result = match &completed {
             Ok(Ok((transacted, _))) if transacted.duplicate => "duplicate",
@@ -134,7 +144,7 @@ impl Node {
     }
 
     /// Waits for `future`, or fails once the game has been dropped, because its shards would never respond.
-    async fn unless_dropped<T>(
+    async fn wait_unless_game_dropped<T>(
         &self,
         game: &galoo_cluster::router::Game,
         future: impl Future<Output = T>,
@@ -150,7 +160,7 @@ impl Node {
         }
     }
 
-    async fn coordinate(
+    async fn run_coordinator(
         self: &Arc<Self>,
         game: &Arc<galoo_cluster::router::Game>,
         mut coordinator: Coordinator,
@@ -158,11 +168,16 @@ impl Node {
         deadline: Instant,
         reply: oneshot::Sender<Completed>,
     ) {
-        let (mut game, mut reply, mut responses) = (game.clone(), Some(reply), Vec::new());
-        let (mut waiter, mut failure) = (LockWaiter::until(deadline), None);
+        let mut game = game.clone();
+        let mut reply = Some(reply);
+        let mut responses = Vec::new();
+        let mut waiter = LockWaiter::until(deadline);
+        let mut failure = None;
         loop {
             let step =
                 coordinator.step(&std::mem::take(&mut responses), &game.shards, self.now(), Instant::now() >= deadline);
+
+            // The client gets the verdict as soon as it is known, even if the coordinator has further steps.
             let verdict = if let Step::Done(verdict) = &step { Some(verdict) } else { coordinator.early_verdict() };
             if let Some((verdict, reply)) = verdict.and_then(|verdict| Some((verdict, reply.take()?))) {
                 let plan = coordinator.plan();
@@ -173,6 +188,7 @@ impl Node {
                     Verdict::Unknown => Err(NodeError::OutcomeUnknown { shard: home }),
                 });
             }
+
             match step {
                 Step::Send(requests) => {
                     responses = self.send_requests(requests, &mut failure).await;
@@ -183,6 +199,7 @@ impl Node {
                 Step::Backoff => tokio::time::sleep(RETRY_DELAY).await,
                 Step::Done(_) => return,
             }
+
             // If the game has been dropped, its shards stay unavailable until the deadline.
             game =
                 self.game(&game.record.name).await.ok().filter(|now| now.record.id == game.record.id).unwrap_or(game);

@@ -1,6 +1,7 @@
 //! Live rollups: a watcher receives a table's buckets, and then each bucket again whenever it changes.
 //!
-//! A watcher rereads the table after its game changes, at most twice a second and [less often](rest) if reads are slow.
+//! A watcher rereads the table after its game changes, at most twice a second and [less often](poll_delay) if reads
+//! are slow.
 //! Whole buckets are sent, and the client keeps the latest version of each. Late events, retention and erasure
 //! therefore need no special handling.
 
@@ -39,7 +40,7 @@ use crate::{
 };
 
 /// Interval between checks of whether the game has changed.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// A watcher pauses for at most this multiple of its read time.
 const PAUSE_FACTOR_MAX: usize = 9;
 /// Number of past buckets to watch if the request has no start time.
@@ -61,8 +62,8 @@ pub struct Watcher {
     seen: Vec<(ShardId, u64)>,
     /// The duration of the last read.
     took: Duration,
-    rest: Duration,
-    _seat: SemaphorePermit<'static>,
+    delay: Duration,
+    _permit: SemaphorePermit<'static>,
 }
 
 impl Watcher {
@@ -72,11 +73,11 @@ impl Watcher {
     /// Fails if the table does not exist or the node has too many watchers.
     pub async fn new(node: Arc<Node>, request: WatchRollupRequest) -> Result<Self, NodeError> {
         let full =
-            |_| NodeError::Refused(format!("too many rollup watchers on this node; the limit is {WATCHERS_MAX}"));
-        let seat = WATCHER_SLOTS.try_acquire().map_err(full)?;
+            |_| NodeError::InvalidState(format!("too many rollup watchers on this node; the limit is {WATCHERS_MAX}"));
+        let permit = WATCHER_SLOTS.try_acquire().map_err(full)?;
         watched(&node.game_views(&request.game).await?, &request)?;
-        let (sent, seen, took, rest) = Default::default();
-        Ok(Self { node, request, sent, seen, took, rest, _seat: seat })
+        let (sent, seen, took, delay) = Default::default();
+        Ok(Self { node, request, sent, seen, took, delay, _permit: permit })
     }
 
     /// Streams changed buckets until the node stops or the rollup is dropped.
@@ -97,21 +98,22 @@ impl Watcher {
     /// Waits until some buckets differ from those last sent, and returns them.
     async fn change(&mut self) -> Result<Vec<RollupBucket>, NodeError> {
         loop {
-            tokio::time::sleep(self.rest).await;
+            tokio::time::sleep(self.delay).await;
             let began = Instant::now();
             let shards = self.node.game_views(&self.request.game).await?;
             let seen = shards.iter().map(|shard| (shard.shard(), shard.hlc().0)).collect();
-            self.rest = LOOK_EVERY;
+            self.delay = POLL_INTERVAL;
             if self.seen == seen {
                 continue;
             }
-            let (watched, cache) = (watched(&shards, &self.request)?, self.node.rollup_cache().clone());
+            let watched = watched(&shards, &self.request)?;
+            let cache = self.node.rollup_cache().clone();
             let from_ms = watched.2.start;
             let read = spawn_blocking(move || read(&shards, &watched, &cache));
             let buckets = read.await.map_err(|_| NodeError::Stopping)??;
             let before = std::mem::replace(&mut self.took, began.elapsed());
             // Use the faster of the last two reads, because a first or delayed read is a poor predictor.
-            self.rest = rest(self.took.min(before), WATCHERS_MAX - WATCHER_SLOTS.available_permits());
+            self.delay = poll_delay(self.took.min(before), WATCHERS_MAX - WATCHER_SLOTS.available_permits());
             self.seen = seen;
             let changed = self.compare(from_ms, buckets);
             if !changed.is_empty() {
@@ -145,8 +147,8 @@ impl Watcher {
 ///
 /// In the worst case, a change waits for a read that has just started, a pause and another read. That is within one
 /// second if a read takes up to 250 ms with one watcher, or up to 90 ms with any number.
-fn rest(took: Duration, watchers: usize) -> Duration {
-    LOOK_EVERY.max(took * (2 * watchers).min(PAUSE_FACTOR_MAX) as u32)
+fn poll_delay(took: Duration, watchers: usize) -> Duration {
+    POLL_INTERVAL.max(took * (2 * watchers).min(PAUSE_FACTOR_MAX) as u32)
 }
 
 /// The current target of a watch: the rollup, its tier and the range of bucket times in milliseconds.
@@ -173,8 +175,8 @@ fn read(
         while let Some(row) = rows.next()? {
             count += 1;
             if count > ROWS_MAX {
-                let said = "rows is the limit for a watch; use a later start time or a table with wider buckets";
-                return Err(NodeError::Refused(format!("{ROWS_MAX} {said}")));
+                let advice = "rows is the limit for a watch; use a later start time or a table with wider buckets";
+                return Err(NodeError::InvalidRequest(format!("{ROWS_MAX} {advice}")));
             }
             let columns = columns(&slice.definition, &row)?;
             buckets.entry(row.bucket_ms()?).or_default().push(RollupRow { columns, ..RollupRow::default() });
@@ -188,12 +190,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_change_is_sent_within_a_second_unless_many_watch_what_is_slow() {
+    fn a_change_is_sent_within_a_second_unless_many_watchers_have_slow_reads() {
         for (took_ms, watchers, latest_ms) in
             [(1, 100, 502), (90, 100, 990), (250, 1, 1_000), (150, 2, 900), (250, 100, 2_750)]
         {
             let took = Duration::from_millis(took_ms);
-            assert_eq!(took + rest(took, watchers) + took, Duration::from_millis(latest_ms));
+            assert_eq!(took + poll_delay(took, watchers) + took, Duration::from_millis(latest_ms));
         }
     }
 }

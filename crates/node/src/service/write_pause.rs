@@ -49,7 +49,7 @@ impl Node {
         // The reader that paused the group needs committed transactions to finish.
         let Some(deferred) = pauses.deferred(group).filter(|_| !resolves_transaction(command)) else {
             drop(pauses);
-            return Either::Left(self.driver.propose(group, self.stamped(command)));
+            return Either::Left(self.driver.propose(group, self.append_timestamp(command)));
         };
         let (proposed, outcome) = oneshot::channel();
         deferred.push(DeferredCommand { command: command.to_vec(), proposed });
@@ -61,7 +61,7 @@ impl Node {
         for (group, commands) in pauses.take_resumed(self.clock.monotonic_ms()) {
             for DeferredCommand { command, proposed } in commands {
                 // The command is proposed even if its client has left, like a command that was never deferred.
-                let _ = proposed.send(self.driver.propose(group, self.stamped(&command)).boxed());
+                let _ = proposed.send(self.driver.propose(group, self.append_timestamp(&command)).boxed());
             }
         }
     }
@@ -70,7 +70,8 @@ impl Node {
     pub(crate) async fn own_read_indexes(self: &Arc<Self>, request: ReadIndexesRequest) -> ReadIndexesResponse {
         let ReadIndexesRequest { groups, pause, pause_timeout_ms } = request;
         if pause != 0 {
-            let (now_ms, mut pauses) = (self.clock.monotonic_ms(), self.pauses.lock());
+            let now_ms = self.clock.monotonic_ms();
+            let mut pauses = self.pauses.lock();
             let until = |group: &u64| pauses.pause(GroupId(*group), pause, now_ms, pause_timeout_ms.into());
             let mut expiries: Vec<u64> = groups.iter().map(until).collect();
             expiries.sort_unstable();

@@ -97,9 +97,11 @@ fn connector(
     addr: &str,
     security: &Security,
 ) -> impl Service<Uri, Response = TokioIo<Stream>, Error = io::Error, Future = Dialing> + Clone + Send + Sync + use<> {
-    let (addr, security) = (addr.to_owned(), security.clone());
+    let addr = addr.to_owned();
+    let security = security.clone();
     service_fn(move |_: Uri| -> Dialing {
-        let (addr, security) = (addr.clone(), security.clone());
+        let addr = addr.clone();
+        let security = security.clone();
         Box::pin(async move { dial(&addr, &security).await.map(TokioIo::new) })
     })
 }
@@ -114,7 +116,8 @@ pub async fn connect(addr: &str, security: &Security) -> Result<Channel, String>
 
 /// Creates a pool whose connections run on the current runtime, so that a busy query runtime cannot delay their pings.
 pub(super) fn pool(addr: &str, security: &Security) -> Option<ChannelPool> {
-    let (runtime, connector) = (tokio::runtime::Handle::current(), connector(addr, security));
+    let runtime = tokio::runtime::Handle::current();
+    let connector = connector(addr, security);
     Some(ChannelPool::new(endpoint(addr).ok()?, move |endpoint| {
         let _entered = runtime.enter();
         endpoint.connect_with_connector_lazy(connector.clone())

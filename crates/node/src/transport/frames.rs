@@ -142,7 +142,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Incoming<S> {
     }
 
     /// Completes the handshake. The default `welcome` accepts the peer.
-    pub async fn answer(&mut self, welcome: &Welcome) -> io::Result<()> {
+    pub async fn respond(&mut self, welcome: &Welcome) -> io::Result<()> {
         self.0.get_mut().write_all(&frame(welcome)).await?;
         self.0.get_mut().flush().await
     }
@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_node_is_let_in_or_told_why_not() {
+    async fn the_handshake_accepts_a_node_or_returns_the_reason() {
         let (listener, addr) = listener().await;
         let caller =
             Caller { cluster_id: "aa".to_owned(), from: 1, to: 2, addr: "127.0.0.1:1".to_owned(), ..Caller::default() };
@@ -181,7 +181,7 @@ mod tests {
                 let (mut incoming, stated) = Incoming::accept(stream).await?;
                 assert_eq!(stated, caller);
                 let welcome = Welcome { refused: refused.to_owned(), ..Welcome::default() };
-                incoming.answer(&welcome).await.map(|()| incoming)
+                incoming.respond(&welcome).await.map(|()| incoming)
             };
             let (incoming, connected) = tokio::join!(accept, connect(&addr, &caller, &lineage, &Security::Insecure));
             let mut incoming = incoming.expect("accepts");
@@ -204,17 +204,17 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_not_of_a_node_ends_the_connection() {
+    async fn a_malformed_handshake_closes_the_connection() {
         let (listener, addr) = listener().await;
         let large = [PREFACE, &u32::MAX.to_be_bytes()].concat();
         let garbage = [PREFACE, &[0, 0, 0, 2, 0xff, 0xff]].concat();
-        let cut = PREFACE[..4].to_vec();
+        let truncated = PREFACE[..4].to_vec();
         for (sent, starts) in [
             (b"PRI * HTTP/2.0".to_vec(), false),
             (b"\x01other\n".to_vec(), true),
             (large, true),
             (garbage, true),
-            (cut, true),
+            (truncated, true),
         ] {
             let mut stranger = TcpStream::connect(&addr).await.expect("connects");
             let (stream, _) = listener.accept().await.expect("accepts");

@@ -52,7 +52,8 @@ async fn sort(node_handle: Arc<NodeHandle>, mut stream: Socket, others: mpsc::Se
         Ok(is_raft) => is_raft,
         Err(error) => return debug!(%error, "connection failed before its first byte"),
     };
-    let (is_secure, origin) = (node_handle.config().security.is_enforced(), stream.connection().origin());
+    let is_secure = node_handle.config().security.is_enforced();
+    let origin = stream.connection().origin();
     if is_raft && is_secure && origin.certificate != Some(CertificateRole::Node) {
         // The caller logs the refusal. It is not a warning here, because any client could fill the log.
         debug!(peer = %origin.ip, "refused a Raft connection without a node certificate");
@@ -86,21 +87,21 @@ async fn serve(node_handle: &NodeHandle, stream: Socket) -> Result<(), Status> {
     let source = stream.connection().origin().ip;
     let (mut incoming, mut caller) = stream.into_peer(frames::Incoming::accept).await?;
     caller.addr = location::replace_wildcard(&caller.addr, source);
-    let entered = node_handle.entered(&caller).await.and_then(|()| node_handle.starting_node());
+    let entered = node_handle.wait_for_registration(&caller).await.and_then(|()| node_handle.starting_node());
     if let Ok(node) = &entered
         && let Some(rejection) = node.check_runs(&caller).await
     {
         warn!(reason = rejection.refused, "rejected a Raft connection");
-        return Ok(incoming.answer(&rejection).await?);
+        return Ok(incoming.respond(&rejection).await?);
     }
-    let (node, from) = match entered.and_then(|_| node_handle.checked(&caller)) {
+    let (node, from) = match entered.and_then(|_| node_handle.verify_caller(&caller)) {
         Ok(checked) => checked,
         Err(status) => {
             let rejection = Welcome { refused: status.message().to_owned(), ..Welcome::default() };
-            return Ok(incoming.answer(&rejection).await?);
+            return Ok(incoming.respond(&rejection).await?);
         }
     };
-    incoming.answer(&Welcome::default()).await?;
+    incoming.respond(&Welcome::default()).await?;
     let lineage = node.transport().lineage();
     let mut stopping = node_handle.stopping();
     loop {
@@ -136,8 +137,8 @@ async fn step(node: &Node, from: NodeId, batch: RaftBatch) -> Result<(), Status>
         Ok((GroupId(message.group), decoded))
     };
     let messages = batch.messages.into_iter().map(decode).collect::<Result<Vec<_>, _>>()?;
-    let room = node.transport().incoming().clone().acquire_many_owned(bytes).await;
-    let room = room.map_err(|_closed| Status::unavailable("the node is stopping"))?;
-    node.driver().step(messages, room);
+    let permit = node.transport().incoming().clone().acquire_many_owned(bytes).await;
+    let permit = permit.map_err(|_closed| Status::unavailable("the node is stopping"))?;
+    node.driver().step(messages, permit);
     Ok(())
 }

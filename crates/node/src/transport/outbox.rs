@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_a_connection_does_not_take_at_once_comes_in_order() {
+    async fn partially_written_frames_arrive_in_order() {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("binds");
         let connection = TcpStream::connect(listener.local_addr().expect("bound")).await.expect("connects");
         let (mut other, _) = listener.accept().await.expect("accepts");
@@ -194,7 +194,7 @@ mod tests {
             let outbox = outbox.clone();
             async move { outbox.write_to(connection, &Arc::default()).await }
         });
-        let sizes: Vec<usize> = std::iter::once(1).chain((0..40).map(|place| (1 << 20) - place)).chain([2]).collect();
+        let sizes: Vec<usize> = std::iter::once(1).chain((0..40).map(|index| (1 << 20) - index)).chain([2]).collect();
         while outbox.lock().connection.is_none() {
             tokio::task::yield_now().await;
         }

@@ -50,7 +50,7 @@ const BACKOFF_MAX: Duration = Duration::from_secs(1);
 /// Timeout of one read index request. The caller retries.
 const READ_INDEX_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for one block of a snapshot transfer or one remote read.
-const PULL_TIMEOUT: Duration = Duration::from_secs(10);
+const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for opening a remote snapshot, which waits until its shards have applied all acknowledged writes.
 const OPEN_SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout of one split readiness request. The caller retries.
@@ -71,7 +71,7 @@ pub struct NotSent(pub NodeId);
 pub struct Peer {
     id: NodeId,
     addr: watch::Sender<String>,
-    places: Mutex<PeerAddresses>,
+    addresses: Mutex<PeerAddresses>,
     stated: Arc<CallerIdentity>,
     outbox: Outbox,
     commands: mpsc::UnboundedSender<Forward>,
@@ -85,7 +85,7 @@ pub struct Peer {
 /// The candidate addresses of a peer.
 struct PeerAddresses {
     /// The latest address in the meta state.
-    told: String,
+    registered: String,
     /// The latest address that the peer itself reported.
     seen: Option<String>,
 }
@@ -98,20 +98,20 @@ struct Forward {
 }
 
 /// Converts a peer's failure response into an error.
-fn not_done(answer: NotDone) -> DriverError {
-    match answer.reason() {
-        Reason::NotLeader => DriverError::NotLeader { leader: answer.leader },
-        Reason::NotReady if answer.apply_failed => DriverError::ApplyFailed,
+fn not_done(response: NotDone) -> DriverError {
+    match response.reason() {
+        Reason::NotLeader => DriverError::NotLeader { leader: response.leader },
+        Reason::NotReady if response.apply_failed => DriverError::ApplyFailed,
         Reason::NotReady => DriverError::NotReady("its leader cannot accept the request at the moment"),
         Reason::DiskFull => {
-            let full = DiskFull { free_bytes: answer.free_bytes, reserve_bytes: answer.reserve_bytes };
+            let full = DiskFull { free_bytes: response.free_bytes, reserve_bytes: response.reserve_bytes };
             DriverError::ResourceExhausted(full.into())
         }
         Reason::MemtablesFull => {
-            let full = MemtablesFull { bytes: answer.memtable_bytes, bytes_max: answer.memtable_bytes_max };
+            let full = MemtablesFull { bytes: response.memtable_bytes, bytes_max: response.memtable_bytes_max };
             DriverError::ResourceExhausted(full.into())
         }
-        Reason::EngineStalled => DriverError::ResourceExhausted(EngineStalled { slowed_to: answer.slowed_to }.into()),
+        Reason::EngineStalled => DriverError::ResourceExhausted(EngineStalled { slowed_to: response.slowed_to }.into()),
         Reason::OutcomeUnknown | Reason::Unspecified => DriverError::OutcomeUnknown,
     }
 }
@@ -122,7 +122,7 @@ impl Peer {
         let peer = Arc::new(Self {
             id,
             addr: watch::channel(addr.clone()).0,
-            places: Mutex::new(PeerAddresses { told: addr, seen: None }),
+            addresses: Mutex::new(PeerAddresses { registered: addr, seen: None }),
             stated,
             outbox: Outbox::default(),
             commands,
@@ -153,40 +153,40 @@ impl Peer {
     ///
     /// An unchanged address has no effect, and a live connection is kept, because the peer may have reported a newer
     /// address that the meta group does not have yet.
-    pub(super) fn told(&self, addr: String) {
-        let mut places = self.places();
-        if places.told != addr {
-            places.told.clone_from(&addr);
+    pub(super) fn set_registered_addr(&self, addr: String) {
+        let mut addresses = self.addresses();
+        if addresses.registered != addr {
+            addresses.registered.clone_from(&addr);
             if !self.is_connected() {
                 self.move_to(addr);
             }
         }
     }
 
-    fn places(&self) -> std::sync::MutexGuard<'_, PeerAddresses> {
-        self.places.lock().expect("peer address lock poisoned")
+    fn addresses(&self) -> std::sync::MutexGuard<'_, PeerAddresses> {
+        self.addresses.lock().expect("peer address lock poisoned")
     }
 
     fn move_to(&self, addr: String) {
-        self.addr.send_if_modified(|known| {
-            let moved = *known != addr;
-            *known = addr;
+        self.addr.send_if_modified(|current| {
+            let moved = *current != addr;
+            *current = addr;
             moved
         });
     }
 
     pub(super) fn seen_at(&self, addr: &str) {
-        self.places().seen = Some(addr.to_owned());
+        self.addresses().seen = Some(addr.to_owned());
         self.move_to(addr.to_owned());
         self.heard.notify_one();
     }
 
     /// Switches to the other candidate address after `tried` failed. It is unknown which of the two is newer.
     pub(super) fn try_other_address(&self, tried: &str) {
-        let places = self.places();
+        let addresses = self.addresses();
         if self.addr() == tried
             && let Some(other) =
-                [Some(&places.told), places.seen.as_ref()].into_iter().flatten().find(|addr| *addr != tried)
+                [Some(&addresses.registered), addresses.seen.as_ref()].into_iter().flatten().find(|addr| *addr != tried)
         {
             self.move_to(other.clone());
         }
@@ -213,21 +213,21 @@ impl Peer {
         if !self.is_connected() {
             return Err(NotSent(self.id));
         }
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         let sent = self.commands.send(Forward { group, command, reply });
         sent.map_err(|_| NotSent(self.id))?;
         // A command that was sent without a response may have been committed.
-        Ok(async { answer.await.unwrap_or(Err(DriverError::OutcomeUnknown)) })
+        Ok(async { response.await.unwrap_or(Err(DriverError::OutcomeUnknown)) })
     }
 
     /// Requests a group's read index from the peer, which must be its leader.
     pub async fn read_index(&self, group: GroupId) -> Result<u64, DriverError> {
         let unreachable = DriverError::NotReady("its leader cannot be reached");
         let request = ReadIndexRequest { group: group.0 };
-        let answer = self.call(READ_INDEX_TIMEOUT, request, async |client, request| client.read_index(request).await);
-        match answer.await.map_err(|_| unreachable)?.result {
+        let response = self.call(READ_INDEX_TIMEOUT, request, async |client, request| client.read_index(request).await);
+        match response.await.map_err(|_| unreachable)?.result {
             Some(read_index_response::Result::Index(index)) => Ok(index),
-            Some(read_index_response::Result::NotDone(answer)) => Err(not_done(answer)),
+            Some(read_index_response::Result::NotDone(response)) => Err(not_done(response)),
             None => Err(unreachable),
         }
     }
@@ -256,13 +256,14 @@ impl Peer {
     ) -> Result<R, Status> {
         let channel = self.channel().map_err(|error| Status::unavailable(error.to_string()))?;
         let mut client = PeerClient::new(channel).max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX);
-        let answer = tokio::time::timeout(wait_max, call(&mut client, self.request(message))).await;
-        Ok(answer.map_err(|_| Status::deadline_exceeded(format!("no response within {wait_max:?}")))??.into_inner())
+        let response = tokio::time::timeout(wait_max, call(&mut client, self.request(message))).await;
+        Ok(response.map_err(|_| Status::deadline_exceeded(format!("no response within {wait_max:?}")))??.into_inner())
     }
 
     /// Returns the channel for distributed query execution, which adds this node's identity to each request.
     pub fn query_channel(&self) -> Result<QueryChannel, NotSent> {
-        let (channel, stated) = (self.pool()?, self.request(()).metadata().clone().into_headers());
+        let channel = self.pool()?;
+        let stated = self.request(()).metadata().clone().into_headers();
         let with_stated = move |mut request: http::Request<Body>| {
             request.headers_mut().extend(stated.clone());
             request
@@ -273,9 +274,9 @@ impl Peer {
     /// Requests a snapshot of a group for a repair. Returns its name and applied index.
     pub async fn freeze_state(&self, group: GroupId) -> Result<(Vec<u8>, u64), Status> {
         let request = FreezeStateRequest { group: group.0 };
-        let frozen = self.call(PULL_TIMEOUT, request, async |client, request| client.freeze_state(request).await);
-        let frozen = frozen.await?;
-        Ok((frozen.snapshot, frozen.index))
+        let offered = self.call(FETCH_TIMEOUT, request, async |client, request| client.freeze_state(request).await);
+        let offered = offered.await?;
+        Ok((offered.snapshot, offered.index))
     }
 
     /// Returns whether the peer has prepared the child shard of a split.
@@ -294,42 +295,42 @@ impl Peer {
     /// Fetches one block of a snapshot from the peer.
     pub async fn pull_snapshot(&self, group: GroupId, snapshot: Vec<u8>, cursor: Vec<u8>) -> Result<Vec<u8>, Status> {
         let request = PullSnapshotRequest { group: group.0, snapshot, cursor };
-        let pulled = self.call(PULL_TIMEOUT, request, async |client, request| client.pull_snapshot(request).await);
-        Ok(pulled.await?.block)
+        let fetched = self.call(FETCH_TIMEOUT, request, async |client, request| client.pull_snapshot(request).await);
+        Ok(fetched.await?.block)
     }
 
     /// Opens a read snapshot of `shards` on the peer.
-    pub async fn open_cut(&self, shards: &[ShardId]) -> Result<OpenCutResponse, Status> {
+    pub async fn open_snapshot(&self, shards: &[ShardId]) -> Result<OpenCutResponse, Status> {
         let request = OpenCutRequest { shards: shards.iter().map(|shard| shard.0).collect() };
         self.call(OPEN_SNAPSHOT_TIMEOUT, request, async |client, request| client.open_cut(request).await).await
     }
 
     /// Releases a read snapshot on the peer.
-    pub async fn close_cut(&self, cut: u64) -> Result<(), Status> {
-        let request = CloseCutRequest { cut };
+    pub async fn close_snapshot(&self, snapshot_id: u64) -> Result<(), Status> {
+        let request = CloseCutRequest { cut: snapshot_id };
         self.call(READY_TIMEOUT, request, async |client, request| client.close_cut(request).await).await.map(drop)
     }
 
     /// Looks up rows by key in a remote snapshot.
     pub async fn get_rows(&self, request: GetRowsRequest) -> Result<GetRowsResponse, Status> {
-        self.call(PULL_TIMEOUT, request, async |client, request| client.get_rows(request).await).await
+        self.call(FETCH_TIMEOUT, request, async |client, request| client.get_rows(request).await).await
     }
 
     /// Reads the next page of a key range in a remote snapshot.
     pub async fn scan_rows(&self, request: ScanRowsRequest) -> Result<ScanRowsResponse, Status> {
-        self.call(PULL_TIMEOUT, request, async |client, request| client.scan_rows(request).await).await
+        self.call(FETCH_TIMEOUT, request, async |client, request| client.scan_rows(request).await).await
     }
 
     /// Reads bytes of a segment file on the peer.
     pub async fn read_segment(&self, request: ReadSegmentRequest) -> Result<Bytes, Status> {
-        let read = self.call(PULL_TIMEOUT, request, async |client, request| client.read_segment(request).await);
+        let read = self.call(FETCH_TIMEOUT, request, async |client, request| client.read_segment(request).await);
         Ok(read.await?.bytes)
     }
 
     /// Folds a range of events of a remote snapshot into rollup cells on the peer.
     pub async fn fold_events(&self, request: FoldEventsRequest) -> Result<Option<FoldedCells>, Status> {
-        let answer = self.call(PULL_TIMEOUT, request, async |client, request| client.fold_events(request).await);
-        Ok(answer.await?.folded)
+        let response = self.call(FETCH_TIMEOUT, request, async |client, request| client.fold_events(request).await);
+        Ok(response.await?.folded)
     }
 
     /// Returns the gRPC channel, for unary calls to the peer's other services. Streams must not use it.
@@ -419,8 +420,8 @@ impl Peer {
             .max_encoding_message_size(GRPC_MESSAGE_BYTES_MAX)
             .max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX);
         let call = client.propose(self.stated.request(self.id, ReceiverStream::new(requests)));
-        let mut answers = match call.await {
-            Ok(answers) => answers.into_inner(),
+        let mut responses = match call.await {
+            Ok(responses) => responses.into_inner(),
             Err(status) => return status,
         };
         // This map is dropped when the stream ends, which gives its pending commands an unknown outcome.
@@ -445,15 +446,15 @@ impl Peer {
         };
         let take = async {
             loop {
-                let answer = match answers.message().await {
-                    Ok(Some(answer)) => answer,
+                let response = match responses.message().await {
+                    Ok(Some(response)) => response,
                     Ok(None) => return Status::ok("closed by the other node"),
                     Err(status) => return status,
                 };
-                if let Some(reply) = waiting().remove(&answer.id) {
-                    let _ = reply.send(match answer.result {
+                if let Some(reply) = waiting().remove(&response.id) {
+                    let _ = reply.send(match response.result {
                         Some(propose_response::Result::Outcome(outcome)) => Ok(outcome),
-                        Some(propose_response::Result::NotDone(answer)) => Err(not_done(answer)),
+                        Some(propose_response::Result::NotDone(response)) => Err(not_done(response)),
                         None => Err(DriverError::OutcomeUnknown),
                     });
                 }

@@ -90,7 +90,7 @@ impl From<BootstrapError> for Status {
 impl PeerService {
     /// Verifies that the request comes from a member of this cluster, and returns the node.
     fn checked(&self, metadata: &MetadataMap) -> Result<&Arc<Node>, Status> {
-        Ok(self.0.checked(&transport::caller(metadata)?)?.0)
+        Ok(self.0.verify_caller(&transport::caller(metadata)?)?.0)
     }
 
     /// Runs a read of stored data on a blocking thread.
@@ -108,7 +108,7 @@ impl PeerService {
 #[tonic::async_trait]
 impl Peer for PeerService {
     async fn identify(&self, _: Request<IdentifyRequest>) -> Result<Response<IdentifyResponse>, Status> {
-        Ok(Response::new(self.0.who()))
+        Ok(Response::new(self.0.identify_response()))
     }
 
     async fn join(&self, request: Request<JoinRequest>) -> Result<Response<JoinResponse>, Status> {
@@ -141,13 +141,14 @@ impl Peer for PeerService {
         request: Request<Streaming<ProposeRequest>>,
     ) -> Result<Response<Self::ProposeStream>, Status> {
         let caller = transport::caller(request.metadata())?;
-        self.0.entered(&caller).await?;
-        let (node, from) = self.0.checked(&caller)?;
+        self.0.wait_for_registration(&caller).await?;
+        let (node, from) = self.0.verify_caller(&caller)?;
         // A copy of a node must not propose anything, least of all its own address.
         let accepted = node.transport().lineage().accepted(from, caller.run_id);
         let accepted = tokio::time::timeout(HANDSHAKE_WAIT, accepted).await;
         accepted.map_err(|_| Status::unavailable("the caller's Raft connection has not been accepted"))?;
-        let (node, mut stopping) = (node.clone(), self.0.stopping());
+        let node = node.clone();
+        let mut stopping = self.0.stopping();
         let stopped = async move {
             let _ = stopping.wait_for(|stopping| *stopping).await;
         };
@@ -162,19 +163,19 @@ impl Peer for PeerService {
                 Ok((id, node.begin_forwarded(GroupId(group), &command).await))
             }
         });
-        let answers = begun.map(|begun| async move {
+        let responses = begun.map(|begun| async move {
             let (id, begun) = begun?;
-            let answer = match begun {
-                Ok(answer) => answer.await,
+            let response = match begun {
+                Ok(response) => response.await,
                 Err(error) => Err(error),
             };
-            let result = match answer {
+            let result = match response {
                 Ok(outcome) => propose_response::Result::Outcome(outcome),
                 Err(error) => propose_response::Result::NotDone(not_done(error)),
             };
             Ok(ProposeResponse { id, result: Some(result) })
         });
-        Ok(Response::new(Box::pin(answers.buffer_unordered(FORWARDED_MAX))))
+        Ok(Response::new(Box::pin(responses.buffer_unordered(FORWARDED_MAX))))
     }
 
     async fn freeze_state(
@@ -212,7 +213,7 @@ impl Peer for PeerService {
         request: Request<PullSnapshotRequest>,
     ) -> Result<Response<PullSnapshotResponse>, Status> {
         let block = |node: &Node, PullSnapshotRequest { group, snapshot, cursor }: &PullSnapshotRequest| {
-            let export = node.driver().pulled(GroupId(*group), snapshot);
+            let export = node.driver().renew_snapshot(GroupId(*group), snapshot);
             let export = export.ok_or_else(|| Status::not_found("the snapshot is no longer offered"))?;
             let block = export.block(cursor).map_err(|error| Status::data_loss(error.to_string()))?;
             Ok(PullSnapshotResponse { block: block.into() })
@@ -268,7 +269,7 @@ impl Peer for PeerService {
     }
 
     async fn probe(&self, request: Request<ProbeRequest>) -> Result<Response<ProbeResponse>, Status> {
-        Ok(Response::new(self.checked(request.metadata())?.probed()))
+        Ok(Response::new(self.checked(request.metadata())?.respond_to_probe()))
     }
 
     async fn read_index(&self, request: Request<ReadIndexRequest>) -> Result<Response<ReadIndexResponse>, Status> {

@@ -41,12 +41,14 @@ async fn a_backlog_of_raft_messages_arrives_in_full_over_tls() {
         assert!(socket.is_raft().await.expect("completes the handshake"));
         assert_eq!(socket.connection().origin().certificate, Some(CertificateRole::Node));
         let (mut incoming, _) = socket.into_peer(frames::Incoming::accept).await.expect("accepts");
-        incoming.answer(&Welcome::default()).await.expect("responds");
+        incoming.respond(&Welcome::default()).await.expect("responds");
         incoming
     };
-    let (caller, lineage) = (Caller::default(), Lineage::default());
+    let caller = Caller::default();
+    let lineage = Lineage::default();
     let (mut incoming, connected) = tokio::join!(accept, frames::connect(&addr, &caller, &lineage, &security));
-    let (outbox, stream) = (Arc::new(Outbox::default()), connected.expect("connects"));
+    let outbox = Arc::new(Outbox::default());
+    let stream = connected.expect("connects");
     tokio::spawn({
         let outbox = outbox.clone();
         async move { outbox.write_to(stream, &Arc::default()).await }
@@ -85,8 +87,10 @@ async fn only_transitional_mode_falls_back_and_only_for_a_plaintext_peer() {
         });
         addr
     };
-    let (plaintext, untrusted) = (serve(Security::Insecure).await, serve(Security::Transitional(foreign)).await);
-    let (transitional, secure) = (Security::Transitional(ours.clone()), Security::Secure(ours));
+    let plaintext = serve(Security::Insecure).await;
+    let untrusted = serve(Security::Transitional(foreign)).await;
+    let transitional = Security::Transitional(ours.clone());
+    let secure = Security::Secure(ours);
     assert!(matches!(dial(&plaintext, &transitional).await, Ok(Either::Left(_))));
     for (addr, security, cause) in [(&plaintext, &secure, "--certs-dir"), (&untrusted, &transitional, "not signed")] {
         let error = dial(addr, security).await.expect_err("refused").to_string();

@@ -53,7 +53,7 @@ impl Backlog {
 }
 
 struct Sampler {
-    rounds: ShardScheduler,
+    scheduler: ShardScheduler,
     shards: HashMap<ShardId, Backlog>,
     /// The game and rollup names of the series that the last round published.
     published: HashSet<(String, String)>,
@@ -61,7 +61,8 @@ struct Sampler {
 
 /// Updates the gauges until the future is dropped.
 pub(super) async fn run(node: &Arc<Node>) {
-    let mut sampler = Sampler { rounds: node.rounds(INTERVAL), shards: HashMap::new(), published: HashSet::new() };
+    let mut sampler =
+        Sampler { scheduler: node.new_scheduler(INTERVAL), shards: HashMap::new(), published: HashSet::new() };
     loop {
         let node = node.clone();
         let round = spawn_blocking(move || {
@@ -92,11 +93,11 @@ fn publish_files(node: &Node) {
 
 impl Sampler {
     fn refresh(&mut self, node: &Node) {
-        for (shard, _) in node.due(&mut self.rounds) {
+        for (shard, _) in node.take_due_shards(&mut self.scheduler) {
             // A shard that cannot be read stays on the schedule. The workers that need its data report the error.
             if let Ok(backlog) = Backlog::read(node, shard) {
                 self.shards.insert(shard, backlog);
-                self.rounds.settled(shard, Instant::now());
+                self.scheduler.postpone_until_change(shard, Instant::now());
             }
         }
         let open = node.lock_open();
@@ -105,9 +106,11 @@ impl Sampler {
 
     #[expect(clippy::cast_precision_loss, reason = "a gauge is a float")]
     fn publish(&mut self, node: &Node) {
-        let (meta, now) = (node.meta(), Hlc::from_millis(node.cluster_time_ms()));
+        let meta = node.meta();
+        let now = Hlc::from_millis(node.cluster_time_ms());
         let names: HashMap<u64, &str> = meta.games().map(|game| (game.id, game.name.as_str())).collect();
-        let (mut debt_bytes, mut segments) = (0, 0);
+        let mut debt_bytes = 0;
+        let mut segments = 0;
         let mut lags: HashMap<(&str, &str), u64> = HashMap::new();
         for backlog in self.shards.values() {
             segments += backlog.segments;

@@ -66,21 +66,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_time_is_told_to_a_quarter() {
+    fn latency_buckets_are_accurate_to_a_quarter() {
         let mut before = 0;
         for micros in (0..5_000).chain((5_000..60_000_000).step_by(9_999)) {
             let time = Duration::from_micros(micros);
             let range = range_of(time);
             assert!(range == before || range == before + 1 || micros > 5_000, "{micros}");
-            let told = shortest(range);
-            assert!(told <= time && time <= told + told / PARTS as u32, "{time:?} is told as {told:?}");
+            let reported = shortest(range);
+            assert!(reported <= time && time <= reported + reported / PARTS as u32, "{time:?} is told as {reported:?}");
             before = range;
         }
         assert_eq!(range_of(Duration::MAX), RANGES - 1);
     }
 
     #[test]
-    fn one_of_a_hundred_may_take_longer() {
+    fn the_p99_ignores_the_slowest_percent() {
         let latencies = Latencies::default();
         let (short, long) = (Duration::from_micros(64), Duration::from_micros(1 << 20));
         assert_eq!(latencies.take_p99(), None);

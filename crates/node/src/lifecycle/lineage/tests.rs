@@ -28,8 +28,10 @@ fn is_rejected(node: &Lineage, peer: &Lineage) -> bool {
 
 /// Returns the directories of n1 and of a stopped n2 that has seen 50 writes in run 11 of n1.
 fn witnessed_pair() -> (TempDir, TempDir) {
-    let (own, other) = (directory(), directory());
-    let (node, peer) = (start(&own, 11, None), start(&other, 21, None));
+    let own = directory();
+    let other = directory();
+    let node = start(&own, 11, None);
+    let peer = start(&other, 21, None);
     assert!(!is_rejected(&node, &peer));
     assert!(peer.witness(N1, 11, 50));
     peer.sync();
@@ -41,7 +43,8 @@ async fn only_a_log_that_lacks_witnessed_writes_is_rejected() {
     // `None` is a log whose count was deleted during a rollback.
     for (stored, rejected) in [(Some(49), true), (Some(50), false), (Some(70), false), (None, false)] {
         let (own, other) = witnessed_pair();
-        let (node, peer) = (start(&own, 12, stored), start(&other, 22, Some(1)));
+        let node = start(&own, 12, stored);
+        let peer = start(&other, 22, Some(1));
         assert_eq!(is_rejected(&node, &peer), rejected, "{stored:?}");
         assert_eq!(peer.is_accepted(N1, 12), !rejected);
         assert_eq!(peer.witness(N1, 11, 51), rejected, "an accepted run replaces the previous one");
@@ -73,14 +76,14 @@ fn a_forgotten_run_is_accepted() {
 #[tokio::test]
 async fn torn_slots_and_those_of_another_cluster_are_ignored() {
     let (_, other) = witnessed_pair();
-    let known = |cluster| Witnessed::open(other.path(), cluster).expect("opens").get(N1);
-    assert_eq!(known("aa"), Some(Run { number: 1, id: 11, log_writes: 50 }));
-    assert_eq!(known("bb"), None);
+    let witnessed_run = |cluster| Witnessed::open(other.path(), cluster).expect("opens").get(N1);
+    assert_eq!(witnessed_run("aa"), Some(Run { number: 1, id: 11, log_writes: 50 }));
+    assert_eq!(witnessed_run("bb"), None);
     let path = other.path().join("peers");
     let mut bytes = fs::read(&path).expect("reads");
     bytes[25] ^= 1;
     fs::write(&path, bytes).expect("writes");
-    assert_eq!(known("aa"), None);
+    assert_eq!(witnessed_run("aa"), None);
 }
 
 #[test]

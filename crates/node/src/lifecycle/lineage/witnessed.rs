@@ -59,14 +59,16 @@ pub(super) fn encode_slot(cluster_id: &str, node: NodeId, run: &Run) -> Vec<u8> 
 
 fn decode_slot(cluster_id: &str, slot: &[u8]) -> Option<(NodeId, Run)> {
     let field = |index: usize| Some(u64::from_le_bytes(*slot.get(8 * index..)?.first_chunk::<8>()?));
-    let (node, run) = (NodeId(field(0)?), Run { number: field(1)?, id: field(2)?, log_writes: field(3)? });
+    let node = NodeId(field(0)?);
+    let run = Run { number: field(1)?, id: field(2)?, log_writes: field(3)? };
     (encode_slot(cluster_id, node, &run) == slot).then_some((node, run))
 }
 
 impl Witnessed {
     /// Opens the file in `dir`, creating it if necessary.
     pub(super) fn open(dir: &Path, cluster_id: &str) -> Result<Self, DataDirError> {
-        let (path, mut bytes) = (dir.join(FILE), Vec::new());
+        let path = dir.join(FILE);
+        let mut bytes = Vec::new();
         let opened = File::options().read(true).write(true).create(true).truncate(false).open(&path);
         let read = opened.and_then(|mut file| file.read_to_end(&mut bytes).map(|_| file));
         let file = read.map_err(|source| DataDirError::Io { action: "read", path, source })?;
@@ -75,7 +77,8 @@ impl Witnessed {
         slots.sort_by_key(|(_, run)| (run.number, run.log_writes));
         let mut states = BTreeMap::new();
         states.extend(slots);
-        let (states, file) = (Mutex::new(states), Some(Mutex::new(file)));
+        let states = Mutex::new(states);
+        let file = Some(Mutex::new(file));
         Ok(Self { cluster_id: cluster_id.to_owned(), states, file, changed: Notify::new(), replaced: Notify::new() })
     }
 
@@ -135,7 +138,8 @@ impl Witnessed {
 
     /// Saves every change, for as long as the runtime runs.
     pub(super) async fn save_changes(self: Arc<Self>) {
-        let (mut sync_at, mut is_synced) = (Instant::now(), true);
+        let mut sync_at = Instant::now();
+        let mut is_synced = true;
         loop {
             tokio::select! {
                 () = self.changed.notified() => {}

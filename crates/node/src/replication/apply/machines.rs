@@ -21,7 +21,7 @@ impl ApplyWorker {
             match event {
                 ApplyEvent::Opened { shard, group } => self.register(shard, group),
                 ApplyEvent::Applied { shard, is_notable } => {
-                    self.tell(shard, if is_notable { Change::Major } else { Change::Minor });
+                    self.report_progress(shard, if is_notable { Change::Major } else { Change::Minor });
                 }
                 ApplyEvent::Joined { shard, .. } => {
                     // Reads that wait for an index of the shard's former group fail and retry.
@@ -60,9 +60,9 @@ impl ApplyWorker {
     /// Makes a state machine's new location visible to readers.
     fn register(&mut self, shard: GroupId, group: GroupId) {
         self.steps.remove(&shard);
-        let (Some(machine), Some(first)) = (self.machines.get(&shard), self.machines.get(&group)) else { return };
-        if let (Machine::Shard(machine), Machine::Shard(first)) = (machine, first) {
-            self.store.opened(ShardId(shard.0), OpenShard::of(machine).in_group_of(&OpenShard::of(first)));
+        let (Some(machine), Some(primary)) = (self.machines.get(&shard), self.machines.get(&group)) else { return };
+        if let (Machine::Shard(machine), Machine::Shard(primary)) = (machine, primary) {
+            self.store.opened(ShardId(shard.0), OpenShard::of(machine).in_group_of(&OpenShard::of(primary)));
         }
         if shard == group {
             info!(%group, index = machine.applied(), keyspace = %machine.keyspace(), "snapshot installed");
@@ -82,10 +82,13 @@ impl ApplyWorker {
         }
     }
 
-    pub(super) fn freeze(&self, group: GroupId) -> Option<SnapshotOffer> {
+    pub(super) fn create_snapshot(&self, group: GroupId) -> Option<SnapshotOffer> {
         let machine = self.machines.get(&group)?;
         match machine.freeze(self.store.engine.as_ref(), &self.store.files) {
-            Ok(export) => Some(SnapshotOffer { index: machine.applied(), data: self.store.frozen.keep(group, export) }),
+            Ok(export) => Some(SnapshotOffer {
+                index: machine.applied(),
+                data: self.store.snapshots.register_offered(group, export),
+            }),
             Err(failure) => {
                 error!(%group, %failure, "failed to create a snapshot for a follower");
                 None

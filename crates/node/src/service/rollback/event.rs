@@ -68,34 +68,38 @@ pub(super) fn first_result(
     }
     let player = request.player_id.as_str();
     let filter = EventFilter { event_types: Some(vec![EVENT_TYPE.to_owned()]), ..EventFilter::player(player) };
-    let (columns, mut after) = (Column::event(None), None);
+    let columns = Column::event(None);
+    let mut after = None;
     loop {
         let page = view.player_page(&filter, &columns, Direction::Backward, after, PAGE_EVENTS)?;
         if page.events.is_empty() {
             return Ok(None);
         }
         for stored in page.events {
-            let (version, event) = (stored.ingest_hlc, stored.event.unwrap_or_default());
+            let version = stored.ingest_hlc;
+            let event = stored.event.unwrap_or_default();
             after = Some((event.event_time_ms, Seq(stored.seq)));
             let recorded = serde_json::from_str::<Recorded>(&event.properties).ok();
             let Some(recorded) = recorded.filter(|recorded| recorded.rollback_key == request.idempotency_key) else {
                 continue;
             };
-            let (times, limit) = (Hlc(version)..Hlc(version.saturating_add(1)), HISTORY_PAGE_CHANGES_MAX as usize);
+            let times = Hlc(version)..Hlc(version.saturating_add(1));
+            let limit = HISTORY_PAGE_CHANGES_MAX as usize;
             let query = HistoryQuery { selection: Selection::Row, times, cursor: None, limit };
             let mut changes = view.history(player, &query)?.changes;
-            changes.sort_by(|one, other| (&one.family, &one.qualifier).cmp(&(&other.family, &other.qualifier)));
+            changes.sort_by(|left, right| (&left.family, &left.qualifier).cmp(&(&right.family, &right.qualifier)));
             // Any client can append an event of this type, but an append changes no cells.
             if changes.is_empty() && version > view.state().gc_hlc {
                 continue;
             }
             if recorded.rollback_to_ms != request.to_ms || recorded.rollback_family != request.family {
-                return Err(NodeError::Refused(format!(
+                return Err(NodeError::InvalidRequest(format!(
                     "idempotency key {:?} was used for a different rollback of this player (to {}, family {:?})",
                     request.idempotency_key, recorded.rollback_to_ms, recorded.rollback_family
                 )));
             }
-            let (cells_changed, violations) = (recorded.rollback_cell_count, Vec::new());
+            let cells_changed = recorded.rollback_cell_count;
+            let violations = Vec::new();
             return Ok(Some(RollbackPlayerResponse { changes, cells_changed, version, duplicate: true, violations }));
         }
         if !page.more {

@@ -42,8 +42,8 @@ impl Order {
     pub(super) fn parse(self, cursor: &[u8]) -> Result<Option<(u64, u64)>, NodeError> {
         match cursor {
             [] => Ok(None),
-            [order, place @ ..] if *order == self.byte() => {
-                let (time, seq) = place.split_at_checked(8).ok_or(Error::Cursor)?;
+            [order, position @ ..] if *order == self.byte() => {
+                let (time, seq) = position.split_at_checked(8).ok_or(Error::Cursor)?;
                 Ok(Some((number(time)?, number(seq)?)))
             }
             _ => Err(Error::Cursor.into()),
@@ -62,16 +62,17 @@ pub(super) struct GameScanPosition {
 impl GameScanPosition {
     /// Parses a cursor of a scan in `direction`.
     pub(super) fn parse(direction: Direction, cursor: &[u8]) -> Result<Self, NodeError> {
-        let Some((order, places)) = cursor.split_first() else { return Ok(Self { direction, begun: Vec::new() }) };
-        let (places, rest) = places.as_chunks::<24>();
-        if *order != game_byte(direction) || places.is_empty() || !rest.is_empty() {
+        let Some((order, positions)) = cursor.split_first() else { return Ok(Self { direction, begun: Vec::new() }) };
+        let (positions, rest) = positions.as_chunks::<24>();
+        if *order != game_byte(direction) || positions.is_empty() || !rest.is_empty() {
             return Err(Error::Cursor.into());
         }
-        let place = |bytes: &[u8; 24]| {
-            let (start, end) = (number(&bytes[..8])?, number(&bytes[8..16])?);
+        let parse_position = |bytes: &[u8; 24]| {
+            let start = number(&bytes[..8])?;
+            let end = number(&bytes[8..16])?;
             Ok((TokenRange { start, end }, Seq(number(&bytes[16..])?)))
         };
-        Ok(Self { direction, begun: places.iter().map(place).collect::<Result<_, NodeError>>()? })
+        Ok(Self { direction, begun: positions.iter().map(parse_position).collect::<Result<_, NodeError>>()? })
     }
 
     /// Returns the unfinished shards in scan order, each with the sequence number to resume after.
@@ -87,8 +88,8 @@ impl GameScanPosition {
             (Some((first, _)), Direction::Backward) => first.end != 0 && range.start >= first.end,
         };
         let after = |range: &TokenRange| {
-            let holds = |whole: &TokenRange| whole.start <= range.start && whole.holds_end_of(range);
-            self.begun.iter().find(|(whole, _)| holds(whole)).map(|(_, seq)| *seq)
+            let holds = |outer: &TokenRange| outer.start <= range.start && outer.holds_end_of(range);
+            self.begun.iter().find(|(outer, _)| holds(outer)).map(|(_, seq)| *seq)
         };
         let left = shards.into_iter().filter(|(range, _)| !is_done(range));
         left.map(|(range, shard)| (shard, after(&range))).collect()
@@ -103,8 +104,8 @@ impl GameScanPosition {
         range: impl Fn(&S) -> TokenRange,
     ) -> Vec<u8> {
         let begun = left.iter().filter_map(|(shard, after)| Some((range(shard), (*after)?)));
-        let places = std::iter::once(read).chain(begun);
-        let bytes = places.flat_map(|(range, seq)| [range.start, range.end, seq.0]).flat_map(u64::to_be_bytes);
+        let positions = std::iter::once(read).chain(begun);
+        let bytes = positions.flat_map(|(range, seq)| [range.start, range.end, seq.0]).flat_map(u64::to_be_bytes);
         std::iter::once(game_byte(direction)).chain(bytes).collect()
     }
 }
@@ -123,14 +124,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cursor_goes_on_in_its_own_order_alone() {
+    fn a_cursor_is_valid_only_for_its_own_order() {
         let orders = [Order(Direction::Forward), Order(Direction::Backward)];
         for order in orders {
-            let place = ((-5i64).cast_unsigned(), 1 << 40 | 7);
-            let cursor = order.cursor(place);
+            let position = ((-5i64).cast_unsigned(), 1 << 40 | 7);
+            let cursor = order.cursor(position);
             for other in orders {
                 let read = other.parse(&cursor);
-                assert_eq!(read.ok(), (other == order).then_some(Some(place)), "{other:?} of {order:?}");
+                assert_eq!(read.ok(), (other == order).then_some(Some(position)), "{other:?} of {order:?}");
             }
             assert!((1..cursor.len()).all(|end| order.parse(&cursor[..end]).is_err()));
             assert!(order.parse(&[cursor.as_slice(), &[0]].concat()).is_err());
@@ -144,8 +145,8 @@ mod tests {
 
     /// Reads a page as the service does. Returns it with the next cursor, which is empty at the end.
     fn page(shards: &[Shard], direction: Direction, cursor: &[u8], limit: usize) -> (Vec<(u64, u64)>, Vec<u8>) {
-        let place = GameScanPosition::parse(direction, cursor).expect("a cursor");
-        let mut left = place.left(shards.to_vec(), |(range, _)| *range);
+        let position = GameScanPosition::parse(direction, cursor).expect("a cursor");
+        let mut left = position.left(shards.to_vec(), |(range, _)| *range);
         let mut page = Vec::new();
         while let Some(((range, mut events), after)) = left.pop_front() {
             match direction {
@@ -178,7 +179,9 @@ mod tests {
             let direction = if backward { Direction::Backward } else { Direction::Forward };
             let all: Vec<_> = events.into_iter().zip(1..).collect();
             let mut shards: Vec<Shard> = vec![(TokenRange::FULL, all.clone())];
-            let (mut found, mut cursor, mut splits) = (Vec::new(), Vec::new(), splits.into_iter());
+            let mut found = Vec::new();
+            let mut cursor = Vec::new();
+            let mut splits = splits.into_iter();
             loop {
                 let (events, next) = page(&shards, direction, &cursor, limit);
                 found.extend(events);
@@ -187,9 +190,9 @@ mod tests {
                 }
                 cursor = next;
                 if let Some(at) = splits.next()
-                    && let Some(place) = shards.iter().position(|(range, _)| range.start < at && range.contains(galoo_proto::Token(at)))
+                    && let Some(index) = shards.iter().position(|(range, _)| range.start < at && range.contains(galoo_proto::Token(at)))
                 {
-                    let (range, events) = shards.swap_remove(place);
+                    let (range, events) = shards.swap_remove(index);
                     let (lower, upper) = events.into_iter().partition(|(token, _)| *token < at);
                     shards.push((TokenRange { end: at, ..range }, lower));
                     shards.push((TokenRange { start: at, ..range }, upper));

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use galoo_proto::{
-    data::{EventFilter, Projection, PropertyCondition, property_condition::Test as Asked},
+    data::{EventFilter, Projection, PropertyCondition, property_condition::Test as RequestedTest},
     validate,
     value::{Value, value::Kind},
 };
@@ -38,15 +38,15 @@ pub fn storage_filter(filter: EventFilter) -> scan::EventFilter {
 /// Converts a validated property condition.
 fn condition(PropertyCondition { name: property, test }: PropertyCondition) -> Option<Condition> {
     let test = match test? {
-        Asked::Equals(value) => Test::Is(vec![scalar(value)?]),
-        Asked::NotEquals(value) => Test::IsNot(scalar(value)?),
-        Asked::Less(value) => Test::Less(scalar(value)?),
-        Asked::AtMost(value) => Test::AtMost(scalar(value)?),
-        Asked::Greater(value) => Test::Greater(scalar(value)?),
-        Asked::AtLeast(value) => Test::AtLeast(scalar(value)?),
-        Asked::Exists(_) => Test::Exists,
-        Asked::Absent(_) => Test::Absent,
-        Asked::AnyOf(any) => Test::Is(any.values.into_iter().filter_map(scalar).collect()),
+        RequestedTest::Equals(value) => Test::Is(vec![scalar(value)?]),
+        RequestedTest::NotEquals(value) => Test::IsNot(scalar(value)?),
+        RequestedTest::Less(value) => Test::Less(scalar(value)?),
+        RequestedTest::AtMost(value) => Test::AtMost(scalar(value)?),
+        RequestedTest::Greater(value) => Test::Greater(scalar(value)?),
+        RequestedTest::AtLeast(value) => Test::AtLeast(scalar(value)?),
+        RequestedTest::Exists(_) => Test::Exists,
+        RequestedTest::Absent(_) => Test::Absent,
+        RequestedTest::AnyOf(any) => Test::Is(any.values.into_iter().filter_map(scalar).collect()),
     };
     Some(Condition { property, test })
 }

@@ -15,14 +15,15 @@ use crate::{NodeError, service::rollup_columns::columns};
 
 /// Sends the player's rows of all rollup tables. Stops early if the client disconnects.
 pub(super) fn send(sink: &Sink, view: &View, player: &str) -> Result<(), NodeError> {
-    let (mut page, mut bytes) = (Vec::new(), 0);
+    let mut page = Vec::new();
+    let mut bytes = 0;
     let flush = |rollup_rows| sink.blocking_send(Ok(ScanResponse { rollup_rows, ..Default::default() })).is_ok();
     let rollups = RollupVersions::all(std::slice::from_ref(view))?;
     for rollup in rollups.iter().filter(|rollup| rollup.newest.groups_by_player()) {
         let views = std::slice::from_ref(view);
         let stretches = (0..rollup.newest.tiers.len()).map(|tier| {
             let stretches = rollup.stretches(views, tier, usize::MAX, &(i64::MIN..i64::MAX))?;
-            Ok(stretches.into_iter().map(move |one| (tier, one)))
+            Ok(stretches.into_iter().map(move |stretch| (tier, stretch)))
         });
         let stretches: Vec<_> = stretches.collect::<galoo_storage::Result<_>>()?;
         for (tier, (definition, buckets_ms)) in stretches.into_iter().flatten() {

@@ -44,17 +44,23 @@ fn stretches(request: &TailRequest, views: &[View]) -> Result<Vec<TailRange>, No
     let all = request.after.iter().chain(&request.through);
     let mut unknown = all.filter(|position| !views.iter().any(|view| view.shard().0 == position.shard));
     if let Some(position) = unknown.next() {
-        return Err(NodeError::Refused(format!("game {:?} has no shard {}", request.game, ShardId(position.shard))));
+        return Err(NodeError::ObjectMissing(format!(
+            "game {:?} has no shard {}",
+            request.game,
+            ShardId(position.shard)
+        )));
     }
     let wanted = |view: &View| {
         let named = |positions: &[ShardPosition]| named(positions, view, views);
-        let (last, through) = (Seq(view.state().last_seq), named(&request.through));
+        let last = Seq(view.state().last_seq);
+        let through = named(&request.through);
         if through.is_none() && !request.through.is_empty() {
             return None;
         }
         let start = if request.from_start { Seq(0) } else { last };
         let end = if request.until_now { last } else { ENDLESS };
-        let (after, through) = (named(&request.after).unwrap_or(start), through.unwrap_or(end).min(end));
+        let after = named(&request.after).unwrap_or(start);
+        let through = through.unwrap_or(end).min(end);
         Some(TailRange { shard: view.shard(), range: view.range(), after, through })
     };
     Ok(views.iter().filter_map(wanted).collect())
@@ -117,22 +123,23 @@ impl Tail<'_> {
     /// Streams the requested events of one shard as they are applied.
     async fn follow(self, wanted: TailRange) -> Result<(), NodeError> {
         let TailRange { shard, range, mut after, through } = wanted;
-        if !self.node.is_here(shard) {
+        if !self.node.has_local_replica(shard) {
             return self.pass_on(wanted).await;
         }
-        let mut last = self.node.follow(shard).await?;
+        let mut last = self.node.watch_last_seq(shard).await?;
         while after < through {
             let is_behind = *last.borrow_and_update() > after;
             if is_behind || self.node.range(shard) != Some(range) {
-                let one = self.reading.lock().await;
+                let guard = self.reading.lock().await;
                 let view = self.node.stale_view(shard)?;
                 if view.range() != range {
-                    drop(one);
+                    drop(guard);
                     return Box::pin(self.follow_parts(TailRange { after, ..wanted }, view.range())).await;
                 }
                 // After a repair, the replica may temporarily be behind the subscriber's position.
                 let until = Seq(view.state().last_seq).min(through).max(after);
-                let (from, to) = (after, self.sink.clone());
+                let from = after;
+                let to = self.sink.clone();
                 let sent = tokio::task::spawn_blocking(move || send(&view, from, until, &to));
                 if !sent.await.map_err(|_| NodeError::Stopping)?? {
                     return Ok(());
@@ -167,11 +174,11 @@ impl Tail<'_> {
     }
 
     /// Continues after a split: in the parent, which now owns only `range`, and in the shards that own the rest.
-    async fn follow_parts(self, whole: TailRange, range: TokenRange) -> Result<(), NodeError> {
-        let others = TokenRange { start: range.end, end: whole.range.end };
+    async fn follow_parts(self, parent: TailRange, range: TokenRange) -> Result<(), NodeError> {
+        let others = TokenRange { start: range.end, end: parent.range.end };
         let others = self.node.shards_in(self.game, others).await?;
-        let of = |(shard, range)| TailRange { shard, range, ..whole };
-        let parts: Vec<_> = std::iter::once((whole.shard, range)).chain(others).map(of).collect();
+        let of = |(shard, range)| TailRange { shard, range, ..parent };
+        let parts: Vec<_> = std::iter::once((parent.shard, range)).chain(others).map(of).collect();
         let begin = |part: &TailRange| ShardPosition { shard: part.shard.0, seq: part.after.0 };
         let positions = parts.iter().skip(1).map(begin).collect();
         if self.sink.send(Ok(ScanResponse { positions, ..Default::default() })).await.is_err() {

@@ -110,7 +110,8 @@ impl Socket {
         registration: Registration,
         close: Arc<CloseSignal>,
     ) -> Self {
-        let (addresses, protocol) = (stream.connect_info(), registration.0.protocol());
+        let addresses = stream.connect_info();
+        let protocol = registration.0.protocol();
         let state = match security {
             Security::Insecure => State::Open(Either::Left(stream)),
             _ => State::Opening(Box::pin(open(stream, client, protocol, security.clone()))),

@@ -121,7 +121,8 @@ impl Table {
         ip: IpAddr,
         permit: OwnedSemaphorePermit,
     ) -> (Registration, Arc<CloseSignal>) {
-        let (now, close) = (Instant::now(), Arc::new(CloseSignal::default()));
+        let now = Instant::now();
+        let close = Arc::new(CloseSignal::default());
         let entry = Entry {
             requests: 0,
             was_used: false,
@@ -148,7 +149,8 @@ impl Table {
 
     /// Closes the connection that has been idle longest, preferring one that never made a request.
     pub(super) fn evict(&self) {
-        let (state, now) = (self.lock(), Instant::now());
+        let state = self.lock();
+        let now = Instant::now();
         let is_valued = |entry: &Entry| entry.was_used || now < entry.idle_since + FIRST_REQUEST_GRACE;
         let idle = state.entries.values().filter(|entry| entry.is_idle());
         if let Some(entry) = idle.min_by_key(|entry| (is_valued(entry), entry.idle_since)) {
