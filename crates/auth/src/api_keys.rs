@@ -14,11 +14,6 @@ const SECRET_BYTES: usize = 32;
 /// The number of leading hash bytes that form a key's id.
 const ID_BYTES: usize = 8;
 
-fn hex(bytes: &[u8]) -> String {
-    let digits = bytes.iter().flat_map(|byte| [byte >> 4, byte & 15]);
-    digits.map(|digit| char::from(b"0123456789abcdef"[usize::from(digit)])).collect()
-}
-
 /// The SHA-256 hash of an API key's secret.
 #[derive(Clone, Copy, Debug)]
 pub struct ApiKeyHash([u8; SHA256_OUTPUT_LEN]);
@@ -28,7 +23,7 @@ impl ApiKeyHash {
     pub fn generate() -> (String, Self) {
         let mut random = [0u8; SECRET_BYTES];
         SystemRandom::new().fill(&mut random).expect("the operating system provides random bytes");
-        let secret = format!("{PREFIX}{}", hex(&random));
+        let secret = format!("{PREFIX}{}", hex::encode(random));
         let hash = Self::compute(&secret);
         (secret, hash)
     }
@@ -48,7 +43,7 @@ impl ApiKeyHash {
 
     /// Returns the key's public id: the first 16 hexadecimal digits of the hash.
     pub fn id(&self) -> String {
-        hex(&self.0[..ID_BYTES])
+        hex::encode(&self.0[..ID_BYTES])
     }
 
     /// Returns the bytes to store.

@@ -114,7 +114,8 @@ impl Certificates {
     /// Loads the certificates in `dir`.
     ///
     /// # Errors
-    /// A file is missing or invalid, the key does not match the certificate, or other nodes would reject the certificate.
+    /// A file is missing or invalid, the key does not match the certificate, or other nodes would reject the
+    /// certificate.
     pub fn open(dir: PathBuf) -> Result<Self, TlsError> {
         let loaded = Loaded { stamps: stamps(&dir), failed_at: None, configs: Arc::new(load(&dir)?) };
         Ok(Self { dir, loaded: Mutex::new(loaded), failures: FailureLog::default() })
@@ -176,12 +177,15 @@ fn load(dir: &Path) -> Result<Configs, TlsError> {
         return Err(TlsError::new(path, "the file is missing; create it with `galoo cert init` or `galoo cert node`"));
     }
     let [ca, certificate, key] = paths;
-    let (trusted, chain, secret) = (read_chain(&ca)?, read_chain(&certificate)?, read_key(&key)?);
+    let trusted = read_chain(&ca)?;
+    let chain = read_chain(&certificate)?;
+    let secret = read_key(&key)?;
     let mut roots = RootCertStore::empty();
     for root in &trusted {
         roots.add(root.clone()).map_err(|error| TlsError::new(&ca, error))?;
     }
-    let (roots, provider) = (Arc::new(roots), Arc::new(ring::default_provider()));
+    let roots = Arc::new(roots);
+    let provider = Arc::new(ring::default_provider());
     let clients = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone());
     let clients = clients.allow_unauthenticated().build().map_err(|error| TlsError::new(&ca, error))?;
     let servers = WebPkiServerVerifier::builder_with_provider(roots, provider.clone());

@@ -53,8 +53,8 @@ pub struct InvalidVerifier;
 impl Verifier {
     /// Hashes a password with a new random salt. Takes 1 to 2 ms.
     pub fn of(password: &str) -> Self {
-        let kept = postgres_protocol::password::scram_sha_256(password.as_bytes());
-        kept.parse().expect("postgres_protocol returns a verifier in PostgreSQL's format")
+        let encoded = postgres_protocol::password::scram_sha_256(password.as_bytes());
+        encoded.parse().expect("postgres_protocol returns a verifier in PostgreSQL's format")
     }
 
     /// Derives a mock verifier for an unknown user. It is deterministic in `name` and `secret`, so a client cannot find
@@ -106,7 +106,7 @@ fn hash_of(key: &[u8], message: &[u8]) -> [u8; HASH_BYTES] {
 pub struct Exchange {
     verifier: Verifier,
     /// The client-first (without its header) and server-first messages, which the proof signs.
-    said: String,
+    transcript: String,
     /// The accepted prefixes of the client-final message. In the second, the client nonce is repeated, as librdkafka
     /// sends it before version 2.6.1. The proof covers the server nonce in both.
     begins: [String; 2],
@@ -126,9 +126,9 @@ impl Exchange {
         let (_, rest) = bare.split_once(',').filter(|(name, _)| name.starts_with("n=")).ok_or_else(malformed)?;
         let client = rest.split(',').next().and_then(|part| part.strip_prefix("r="));
         let client = client.filter(|nonce| !nonce.is_empty()).ok_or_else(malformed)?;
-        let answer = format!("r={client}{nonce},s={},i={}", BASE64.encode(&verifier.salt), verifier.iterations);
+        let response = format!("r={client}{nonce},s={},i={}", BASE64.encode(&verifier.salt), verifier.iterations);
         let begins = ["", client].map(|again| format!("c={},r={again}{client}{nonce}", BASE64.encode(header)));
-        Ok((Self { verifier, said: format!("{bare},{answer}"), begins }, answer))
+        Ok((Self { verifier, transcript: format!("{bare},{response}"), begins }, response))
     }
 
     /// Verifies the client-final message. Returns the server-final message, which authenticates the server to the
@@ -142,13 +142,13 @@ impl Exchange {
         }
         let mut client_key: [u8; HASH_BYTES] =
             BASE64.decode(proof).ok().and_then(|proof| proof.try_into().ok()).ok_or_else(malformed)?;
-        let said = format!("{},{unproved}", self.said);
-        let signature = hash_of(&self.verifier.stored_key, said.as_bytes());
+        let auth_message = format!("{},{unproved}", self.transcript);
+        let signature = hash_of(&self.verifier.stored_key, auth_message.as_bytes());
         client_key.iter_mut().zip(signature).for_each(|(byte, signed)| *byte ^= signed);
         let stored_key = digest::digest(&digest::SHA256, &client_key);
         let is_known = bool::from(stored_key.as_ref().ct_eq(&self.verifier.stored_key));
-        let answer = || format!("v={}", BASE64.encode(hash_of(&self.verifier.server_key, said.as_bytes())));
-        Ok(is_known.then(answer))
+        let response = || format!("v={}", BASE64.encode(hash_of(&self.verifier.server_key, auth_message.as_bytes())));
+        Ok(is_known.then(response))
     }
 }
 
@@ -162,14 +162,14 @@ mod tests {
     fn knows(verifier: &Verifier, password: &str, binding: ChannelBinding) -> bool {
         let text = |message: &[u8]| String::from_utf8(message.to_vec()).unwrap();
         let mut client = ScramSha256::new(password.as_bytes(), binding);
-        let (exchange, answer) = Exchange::begin(verifier.clone(), &text(client.message()), "server").unwrap();
-        client.update(answer.as_bytes()).unwrap();
+        let (exchange, response) = Exchange::begin(verifier.clone(), &text(client.message()), "server").unwrap();
+        client.update(response.as_bytes()).unwrap();
         let proved = exchange.finish(&text(client.message())).unwrap();
         proved.is_some_and(|proof| client.finish(proof.as_bytes()).is_ok())
     }
 
     #[test]
-    fn only_who_knows_the_password_can_prove_it() {
+    fn a_proof_is_accepted_only_for_the_right_password() {
         let verifier = Verifier::of("päss, w=rd");
         assert!(knows(&verifier, "päss, w=rd", ChannelBinding::unsupported()));
         assert!(knows(&verifier, "päss, w=rd", ChannelBinding::unrequested()));
@@ -179,8 +179,8 @@ mod tests {
 
     /// Uses the example from RFC 7677, section 3.
     #[test]
-    fn the_exchange_is_the_standards() {
-        let salted = hex("c4a49510323ab4f952cac1fa99441939e78ea74d6be81ddf7096e87513dc615d");
+    fn the_exchange_matches_the_rfc_example() {
+        let salted = hex::decode("c4a49510323ab4f952cac1fa99441939e78ea74d6be81ddf7096e87513dc615d").unwrap();
         let stored_key = digest::digest(&digest::SHA256, &hash_of(&salted, b"Client Key"));
         let verifier = Verifier {
             iterations: 4_096,
@@ -189,19 +189,15 @@ mod tests {
             server_key: hash_of(&salted, b"Server Key"),
         };
         let nonce = "%hvYDpWUa2RaTCAfuxFIlj)hNlF$k0";
-        let (exchange, answer) = Exchange::begin(verifier, "n,,n=user,r=rOprNGfwEbeRWgbNEkqO", nonce).unwrap();
-        assert_eq!(answer, "r=rOprNGfwEbeRWgbNEkqO%hvYDpWUa2RaTCAfuxFIlj)hNlF$k0,s=W22ZaJ0SNY7soEsUEjb6gQ==,i=4096");
+        let (exchange, response) = Exchange::begin(verifier, "n,,n=user,r=rOprNGfwEbeRWgbNEkqO", nonce).unwrap();
+        assert_eq!(response, "r=rOprNGfwEbeRWgbNEkqO%hvYDpWUa2RaTCAfuxFIlj)hNlF$k0,s=W22ZaJ0SNY7soEsUEjb6gQ==,i=4096");
         let last = "c=biws,r=rOprNGfwEbeRWgbNEkqO%hvYDpWUa2RaTCAfuxFIlj)hNlF$k0,\
                     p=dHzbZapWIk4jUhN+Ute9ytag9zjfMHgsqmmiz7AndVQ=";
         assert_eq!(exchange.finish(last).unwrap().unwrap(), "v=6rriTRBi23WpRR/wtup+mMhUZUn/dB5nLTJRsjl95G4=");
     }
 
-    fn hex(text: &str) -> Vec<u8> {
-        (0..text.len()).step_by(2).map(|at| u8::from_str_radix(&text[at..at + 2], 16).unwrap()).collect()
-    }
-
     #[test]
-    fn broken_messages_are_errors() {
+    fn malformed_messages_are_rejected() {
         let verifier = Verifier::of("x");
         for first in ["", "n", "n,,", "n,,n=", "n,,n=,r=", "n,,r=1,n=", "n,a=x,n=,r=1", "x,,n=,r=1", "n,,m=1,n=,r=1"] {
             let error = Exchange::begin(verifier.clone(), first, "2").err().unwrap();
@@ -218,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_kept_reads_as_it_is_written() {
+    fn a_verifier_round_trips_through_its_text_form() {
         let verifier = Verifier::of("secret");
         assert_eq!(verifier.to_string().parse(), Ok(verifier.clone()));
         assert_eq!(format!("{verifier:?}"), "Verifier { .. }");

@@ -76,7 +76,8 @@ pub fn packet(input: &[u8]) -> Result<Option<(Packet, usize)>, Malformed> {
 
 /// Parses null-terminated name and value pairs, followed by one more null byte.
 fn parameters(body: &[u8]) -> Result<BTreeMap<String, String>, Malformed> {
-    let (mut parameters, mut parts) = (BTreeMap::new(), text(body)?.split('\0'));
+    let mut parameters = BTreeMap::new();
+    let mut parts = text(body)?.split('\0');
     loop {
         match (parts.next(), parts.next()) {
             (Some(name), Some(value)) if !name.is_empty() => {
@@ -168,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn a_startup_message_must_end() {
+    fn an_unterminated_startup_message_is_rejected() {
         assert_eq!(parameters(b"user\0ann\0\0").unwrap().get("user").map(String::as_str), Some("ann"));
         for broken in [&b"user\0ann\0"[..], b"user\0", b"user", b""] {
             assert_eq!(parameters(broken).unwrap_err().code, "08P01", "{broken:?}");
@@ -177,7 +178,8 @@ mod tests {
 
     #[test]
     fn a_message_waits_until_it_is_complete() {
-        let (cancel, key) = (b"\0\0\0\x10\x04\xd2\x16\x2e\0\0\0\x07\xff\xff\xff\xff", b"p\0\0\0\x06k\0");
+        let cancel = b"\0\0\0\x10\x04\xd2\x16\x2e\0\0\0\x07\xff\xff\xff\xff";
+        let key = b"p\0\0\0\x06k\0";
         assert!((0..cancel.len()).all(|end| packet(&cancel[..end]) == Ok(None)));
         assert_eq!(packet(cancel), Ok(Some((Packet::Cancel(Some((7, -1))), 16))));
         assert!((0..key.len()).all(|end| response(&key[..end]) == Ok(None)));

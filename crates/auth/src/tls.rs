@@ -88,7 +88,8 @@ fn written(certificate: &Path, key: &Path) -> [FileStamp; 2] {
 }
 
 fn load(certificate: &Path, key: &Path) -> Result<TlsAcceptor, TlsError> {
-    let (chain, secret) = (read_chain(certificate)?, read_key(key)?);
+    let chain = read_chain(certificate)?;
+    let secret = read_key(key)?;
     let config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()));
     let config = config.with_safe_default_protocol_versions().map(|config| config.with_no_client_auth());
     let config = config.and_then(|config| config.with_single_cert(chain, secret));

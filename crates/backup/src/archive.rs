@@ -1,9 +1,9 @@
 //! The log archive: copies the committed entries of all groups to the repository, in rounds.
 //!
 //! A round chooses a time T that has just passed and makes the nodes timestamp all further commands above it. It then
-//! asks the leaders for their commit indexes and copies the entries up to them. The round's piece is *closed* at T: the
-//! chain has every write that was acknowledged by then, and any entry that depends on a missing one is later than T.
-//! This writes nothing to the Raft groups and pauses none.
+//! queries the leaders for their commit indexes and copies the entries up to them. The round's piece is *closed* at T:
+//! the chain has every write that was acknowledged by then, and any entry that depends on a missing one is later than
+//! T. This writes nothing to the Raft groups and pauses none.
 //!
 //! A piece is written only if its name is free, so two coordinators cannot fork a chain. If entries were removed before
 //! they were copied, a new chain begins, which is useless until there is a backup within it.
@@ -28,7 +28,7 @@ use tracing::{info, warn};
 use crate::{
     Error, Result,
     format::{self, LogRun, Piece},
-    logs::{self, LogCopy, ReadFailure, Survey},
+    logs::{self, LogCopy, LogStatus, ReadFailure},
     peers,
     repository::Repository,
 };
@@ -71,8 +71,8 @@ pub(crate) struct Archive {
     /// The next piece, with the entries that have been read for it.
     next: Piece,
     next_bytes: usize,
-    /// When the last piece was written, if it had no entries. Entries can be later than their piece's closed time, so an
-    /// empty piece must follow them.
+    /// When the last piece was written, if it had no entries. Entries can be later than their piece's closed time, so
+    /// an empty piece must follow them.
     idle_since: Option<Instant>,
     unplaced_rounds: u32,
 }
@@ -88,8 +88,8 @@ pub(crate) enum Round {
 impl Round {
     /// Returns the result of a round that has copied every group. A leader that has not `confirmed` the round's time
     /// may still timestamp commands below it.
-    fn after_copy(survey: &Survey, confirmed: &[NodeId]) -> Self {
-        match survey.ends.values().find(|end| !confirmed.contains(&end.node)) {
+    fn after_copy(log_status: &LogStatus, confirmed: &[NodeId]) -> Self {
+        match log_status.ends.values().find(|end| !confirmed.contains(&end.node)) {
             Some(end) => {
                 Self::Incomplete(Error::Unavailable(format!("{} has not confirmed the closed time", end.node)))
             }
@@ -108,7 +108,7 @@ impl Archive {
             None => archive.start_chain().await?,
             Some((chain, number)) => match archive.repository.piece(chain, number).await {
                 Ok(last) => archive.next = Piece { number: number + 1, log: Default::default(), ..last },
-                Err(error) if error.is_damage() => archive.restart(&error.to_string()).await?,
+                Err(error) if error.is_corruption() => archive.restart(&error.to_string()).await?,
                 Err(error) => return Err(error),
             },
         }
@@ -131,9 +131,11 @@ impl Archive {
     }
 
     async fn start_chain(&mut self) -> Result<()> {
-        let (closed, meta) = (self.node.last_closable_time(), self.node.meta_for_backup().await?);
-        let positions = Survey::take(&self.node, None).await.indexes(&logs::live_groups(&meta))?;
-        let (chain, groups_from) = (closed.millis().max(self.next.chain + 1), meta.next_shard().0);
+        let closed = self.node.last_closable_time();
+        let meta = self.node.meta_for_backup().await?;
+        let positions = LogStatus::take(&self.node, None).await.indexes(&logs::live_groups(&meta))?;
+        let chain = closed.millis().max(self.next.chain + 1);
+        let groups_from = meta.next_shard().0;
         self.next = Piece { chain, number: 1, closed_hlc: closed.0, log: Default::default(), positions, groups_from };
         self.unplaced_rounds = 0;
         self.write().await?;
@@ -164,12 +166,12 @@ impl Archive {
         let confirmed: Vec<_> =
             responses.into_iter().filter(|(_, response)| response.is_ok()).map(|(id, _)| id).collect();
         let meta = node.meta_for_backup().await?;
-        let survey = Survey::take(&node, Some(self.next.groups_from)).await;
+        let log_status = LogStatus::take(&node, Some(self.next.groups_from)).await;
         let live = logs::live_groups(&meta);
-        let copied = self.copy(&meta, &live, &survey).await?;
+        let copied = self.copy(&meta, &live, &log_status).await?;
         let before = (self.next.positions.len(), self.next.groups_from);
-        let round = match copied.and_then(|()| self.complete(&meta, &live, &survey)) {
-            Ok(()) => Round::after_copy(&survey, &confirmed),
+        let round = match copied.and_then(|()| self.complete(&meta, &live, &log_status)) {
+            Ok(()) => Round::after_copy(&log_status, &confirmed),
             Err(ReadFailure::Transient(reason)) => Round::Incomplete(reason),
             Err(ReadFailure::Gap(group)) => {
                 let reason = format!("no replica has the next entries of Raft group {group}");
@@ -188,13 +190,13 @@ impl Archive {
         Ok(round)
     }
 
-    /// Copies the entries up to the survey's ends, including those of new groups. The inner error is the worst failure
-    /// of a group.
+    /// Copies the entries up to the ends in `log_status`, including those of new groups. The inner error is the worst
+    /// failure of a group.
     async fn copy(
         &mut self,
         meta: &MetaState,
         live: &BTreeSet<u64>,
-        survey: &Survey,
+        log_status: &LogStatus,
     ) -> Result<Result<(), ReadFailure>> {
         // The log of a new game's group starts at index 1. The game may have been dropped already, or the group merged.
         let is_initial = |group: &u64| match meta.shard(ShardId(*group)) {
@@ -202,11 +204,13 @@ impl Archive {
             None => true,
         };
         let new_ids = self.next.groups_from..meta.next_shard().0;
-        let known = live.iter().chain(survey.replicas.keys());
-        let mut created: BTreeSet<u64> = known.copied().filter(|id| new_ids.contains(id)).filter(is_initial).collect();
+        let reported = live.iter().chain(log_status.replicas.keys());
+        let mut created: BTreeSet<u64> =
+            reported.copied().filter(|id| new_ids.contains(id)).filter(is_initial).collect();
 
-        let (node, mut result) = (self.node.clone(), Ok(()));
-        let mut copy = LogCopy::new(&node, survey, &self.next.positions);
+        let node = self.node.clone();
+        let mut result = Ok(());
+        let mut copy = LogCopy::new(&node, log_status, &self.next.positions);
         loop {
             let reads = copy.next(&mut self.next.positions).await;
             if reads.is_empty() {
@@ -234,17 +238,18 @@ impl Archive {
     }
 
     /// Checks that every group has been copied, and then forgets those that have ended.
-    fn complete(&mut self, meta: &MetaState, live: &BTreeSet<u64>, survey: &Survey) -> Result<(), ReadFailure> {
-        let (mut ended, mut result) = (Vec::new(), Ok(()));
+    fn complete(&mut self, meta: &MetaState, live: &BTreeSet<u64>, log_status: &LogStatus) -> Result<(), ReadFailure> {
+        let mut ended = Vec::new();
+        let mut result = Ok(());
         for (&group, &position) in &self.next.positions {
             let is_dropped = group != META_GROUP && meta.was_dropped(ShardId(group));
             let is_merged = meta.shard(ShardId(group)).is_some_and(|shard| shard.group != 0);
-            match survey.ends.get(&group) {
+            match log_status.ends.get(&group) {
                 Some(end) if end.is_final || is_dropped => ended.push(group),
                 // The group has lost committed entries, so its new ones do not continue the archived ones.
                 Some(end) if end.index < position => return Err(ReadFailure::Gap(group)),
                 Some(_) => {}
-                None if (is_dropped || is_merged) && survey.replicas.get(&group).is_none_or(Vec::is_empty) => {
+                None if (is_dropped || is_merged) && log_status.replicas.get(&group).is_none_or(Vec::is_empty) => {
                     return Err(ReadFailure::Gap(group));
                 }
                 None => result = Err(ReadFailure::Transient(logs::no_leader(group))),
@@ -252,7 +257,7 @@ impl Archive {
         }
         result?;
         if let Some(&group) = live.iter().find(|group| !self.next.positions.contains_key(*group)) {
-            self.unplaced_rounds += u32::from(survey.ends.contains_key(&group));
+            self.unplaced_rounds += u32::from(log_status.ends.contains_key(&group));
             let is_gap = self.unplaced_rounds >= UNPLACED_ROUNDS_MAX;
             return Err(if is_gap { ReadFailure::Gap(group) } else { ReadFailure::Transient(logs::no_leader(group)) });
         }
@@ -272,16 +277,17 @@ mod tests {
 
     #[test]
     fn a_round_is_closed_only_if_every_leader_has_confirmed_its_time() {
-        let mut survey = Survey::default();
-        survey.ends.insert(2, logs::LogEnd { index: 1, node: NodeId(3), is_final: false });
-        assert!(matches!(Round::after_copy(&survey, &[NodeId(3)]), Round::Closed));
-        assert!(matches!(Round::after_copy(&survey, &[NodeId(1)]), Round::Incomplete(_)));
+        let mut log_status = LogStatus::default();
+        log_status.ends.insert(2, logs::LogEnd { index: 1, node: NodeId(3), is_final: false });
+        assert!(matches!(Round::after_copy(&log_status, &[NodeId(3)]), Round::Closed));
+        assert!(matches!(Round::after_copy(&log_status, &[NodeId(1)]), Round::Incomplete(_)));
     }
 
     #[test]
     fn a_child_starts_at_the_entry_of_its_split() {
         let command = |body| Command { version: 11, hlc: 1, body: Some(body) }.encode_to_vec();
-        let (seal, split) = (Body::Seal(Seal::default()), Body::Split(Split { shard: 9, ..Default::default() }));
+        let seal = Body::Seal(Seal::default());
+        let split = Body::Split(Split { shard: 9, ..Default::default() });
         let entries = vec![Vec::new(), entry::pack([&command(seal)[..], &command(split)[..]])];
         assert_eq!(children(&LogRun { group: 2, first_index: 5, entries: entries.clone() }), [(9, 6)]);
         assert_eq!(children(&LogRun { group: META_GROUP, first_index: 5, entries }), []);

@@ -87,7 +87,7 @@ fn publish_metrics(meta: &MetaState, report: Option<CoordinatorReport>) {
     let (state, seconds) = (meta.backups(), |ms: u64| ms as f64 / 1e3);
     let every_ms = state.schedule.as_ref().map_or(0, |schedule| schedule.every_ms);
     let archived_ms = report.filter(|_| every_ms > 0).map_or(0, |report| report.archived_ms);
-    let written = state.repositories.iter().map(|known| known.erasures_through).min();
+    let written = state.repositories.iter().map(|record| record.erasures_through).min();
     let pending = written.map_or(0, |written| state.last_erasure.saturating_sub(written));
     metrics::gauge!("galoo_backup_last_success_timestamp_seconds").set(seconds(state.last_success_ms));
     metrics::gauge!("galoo_backup_failures").set(state.failures as f64);
@@ -100,7 +100,7 @@ fn publish_metrics(meta: &MetaState, report: Option<CoordinatorReport>) {
 /// Opens a repository that the meta group has registered, and checks that it is still the same one.
 async fn registered_repository(node: &Node, location: &str) -> Result<Repository> {
     let repository = Repository::open(location).await?;
-    let is_same = |known: &RepositoryRecord| known.location == location && known.id == repository.marker().id;
+    let is_same = |record: &RepositoryRecord| record.location == location && record.id == repository.marker().id;
     if node.meta().backups().repositories.iter().any(is_same) {
         return Ok(repository);
     }
@@ -161,7 +161,8 @@ impl Coordinator {
     }
 
     async fn send_reports(&self) -> Infallible {
-        let (mut sent, mut sent_at) = (None, Instant::now());
+        let mut sent = None;
+        let mut sent_at = Instant::now();
         loop {
             let report = self.report.update(|report| report.clone());
             let is_new = sent.as_ref() != Some(&report) || sent_at.elapsed() >= REPORT_INTERVAL_MAX;
@@ -229,11 +230,12 @@ impl Coordinator {
         let newest = match repository.backup_ids().await?.pop() {
             None => None,
             Some(id) => match repository.manifest(id).await {
-                Err(error) if error.is_damage() => None,
+                Err(error) if error.is_corruption() => None,
                 manifest => Some(Newest { id, chain: manifest?.chain }),
             },
         };
-        let (interval, mut retained_at) = (RETENTION_INTERVAL_MAX.min(Duration::from_millis(schedule.keep_ms)), None);
+        let interval = RETENTION_INTERVAL_MAX.min(Duration::from_millis(schedule.keep_ms));
+        let mut retained_at = None;
         let mut sweep = true;
         while self.state(|state| state.job.is_none()) {
             if retained_at.is_none_or(|at: Instant| at.elapsed() >= interval) {
@@ -242,9 +244,11 @@ impl Coordinator {
                 (sweep, retained_at) = (error.is_some(), Some(Instant::now()));
                 self.report.set_error("retention", error.map(|error| error.to_string()), |it| &mut it.retention_error);
             }
-            let (chain, now_ms) = (self.chain.load(Ordering::Relaxed), self.node.cluster_time_ms());
+            let chain = self.chain.load(Ordering::Relaxed);
+            let now_ms = self.node.cluster_time_ms();
             if self.state(|state| state.job.is_none() && is_due(state, schedule, newest, chain, now_ms)) {
-                let (location, bytes_per_second) = (schedule.location.clone(), schedule.bytes_per_second);
+                let location = schedule.location.clone();
+                let bytes_per_second = schedule.bytes_per_second;
                 // If an operator has started a backup in the meantime, this one is refused.
                 let job = Job { id: 0, location, bytes_per_second, full: false };
                 let _ = self.node.change_backups(Change::StartJob(job)).await;
@@ -292,7 +296,8 @@ impl Coordinator {
 
     async fn deliver_erasures(&self) -> Infallible {
         loop {
-            let (meta, mut deliveries) = (self.node.meta(), Vec::new());
+            let meta = self.node.meta();
+            let mut deliveries = Vec::new();
             for repository in &meta.backups().repositories {
                 if repository.erasures_through < meta.backups().last_erasure {
                     deliveries.push(self.deliver(&meta, repository));
@@ -328,7 +333,8 @@ mod tests {
     fn a_backup_is_due_after_the_interval_or_a_gap_but_not_right_after_a_failure() {
         let schedule = Schedule { every_ms: 1_000_000, ..Default::default() };
         let failure = JobResult { job: Some(Job::default()), ended_ms: 100, ..Default::default() };
-        let (fine, failed) = (BackupState::default(), BackupState { results: vec![failure], ..Default::default() });
+        let fine = BackupState::default();
+        let failed = BackupState { results: vec![failure], ..Default::default() };
         let newest = Some(Newest { id: 50, chain: 10 });
         for (state, newest, chain, now_ms, due) in [
             (&fine, None, 0, 100, false),

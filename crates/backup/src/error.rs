@@ -23,7 +23,7 @@ pub enum Error {
     Missing(String),
     /// A file of the repository is corrupt. Use another backup.
     #[error("{name} is damaged: {reason}")]
-    Damaged {
+    Corrupt {
         /// The file's path within the repository.
         name: String,
         /// What is wrong with it.
@@ -32,13 +32,13 @@ pub enum Error {
 }
 
 impl Error {
-    pub(crate) fn damaged(name: &str, reason: impl ToString) -> Self {
-        Self::Damaged { name: name.to_owned(), reason: reason.to_string() }
+    pub(crate) fn corrupt(name: &str, reason: impl ToString) -> Self {
+        Self::Corrupt { name: name.to_owned(), reason: reason.to_string() }
     }
 
     /// Returns whether a file is missing or corrupt, so that a retry does not help.
-    pub fn is_damage(&self) -> bool {
-        matches!(self, Self::Missing(_) | Self::Damaged { .. })
+    pub fn is_corruption(&self) -> bool {
+        matches!(self, Self::Missing(_) | Self::Corrupt { .. })
     }
 }
 
@@ -64,7 +64,7 @@ impl From<Error> for Status {
             Error::Refused(_) => Self::failed_precondition(message),
             Error::Running(_) => Self::already_exists(message),
             Error::Unavailable(_) => Self::unavailable(message),
-            Error::Missing(_) | Error::Damaged { .. } => Self::data_loss(message),
+            Error::Missing(_) | Error::Corrupt { .. } => Self::data_loss(message),
         }
     }
 }

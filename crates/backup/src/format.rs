@@ -15,7 +15,7 @@
 //! Integers are little-endian. In names, numbers have 20 decimal digits and hashes are hexadecimal. The named types are
 //! the protobuf messages of this module.
 
-use std::{collections::BTreeMap, fmt::Write, io::Read};
+use std::{collections::BTreeMap, io::Read};
 
 use galoo_proto::{backup::Erasure, record};
 use prost::Message;
@@ -214,7 +214,7 @@ pub struct Journal {
 impl ObjectRef {
     /// Returns the object's path within the repository.
     pub fn name(&self) -> String {
-        format!("{OBJECTS}/{:020}/{}", self.backup, hex(&self.hash))
+        format!("{OBJECTS}/{:020}/{}", self.backup, hex::encode(&self.hash))
     }
 }
 
@@ -237,13 +237,6 @@ pub(crate) fn piece_name(chain: u64, number: u64) -> String {
 
 pub(crate) fn hash(content: &[u8]) -> Vec<u8> {
     digest(&SHA256, content).as_ref().to_vec()
-}
-
-pub(crate) fn hex(bytes: &[u8]) -> String {
-    bytes.iter().fold(String::new(), |mut text, byte| {
-        let _ = write!(text, "{byte:02x}");
-        text
-    })
 }
 
 /// Returns the file that holds `content`.
@@ -326,7 +319,7 @@ mod tests {
             (Journal { erasures: vec![Erasure::default()], missed: 2 }.encode_to_vec(), "0a001002"),
         ];
         for (bytes, expected) in golden {
-            assert_eq!(hex(&bytes), expected);
+            assert_eq!(hex::encode(bytes), expected);
         }
     }
 }

@@ -24,7 +24,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use crate::{
     Error, Result, archive, coordinator,
     format::{self, Group, LogBatch, Manifest, OBJECTS, ObjectRef, Snapshot},
-    logs::{self, Cut, LogCopy, Positions, ReadFailure, Survey},
+    logs::{self, Cut, LogCopy, LogStatus, Positions, ReadFailure},
     objects::Objects,
     peers,
     report::SharedReport,
@@ -88,16 +88,16 @@ impl Tail {
 
     /// Copies the entries that have been committed so far.
     async fn follow(&mut self) -> Result<()> {
-        let copied = self.copy(&Survey::take(&self.node, None).await).await;
+        let copied = self.copy(&LogStatus::take(&self.node, None).await).await;
         self.hold().await;
         self.next_follow = Instant::now() + FOLLOW_INTERVAL;
         copied
     }
 
-    /// Copies the entries up to the survey's ends. A group that cannot be read stays behind.
-    async fn copy(&mut self, survey: &Survey) -> Result<()> {
+    /// Copies the entries up to the ends in `log_status`. A group that cannot be read keeps its position.
+    async fn copy(&mut self, log_status: &LogStatus) -> Result<()> {
         let node = self.node.clone();
-        let mut copy = LogCopy::new(&node, survey, &self.positions);
+        let mut copy = LogCopy::new(&node, log_status, &self.positions);
         loop {
             if self.unwritten.encoded_len() >= LOG_BYTES {
                 self.write().await?;
@@ -141,7 +141,10 @@ struct Backup<'a> {
 
 /// Takes a backup, and retries it while it makes progress.
 pub(crate) async fn run(node: &Arc<Node>, job: &Job, report: &SharedReport) -> Result<BackupSummary> {
-    let (mut backup, mut stalled_since, mut attempts, mut groups_max) = (None, None, 0, 0);
+    let mut backup = None;
+    let mut stalled_since = None;
+    let mut attempts = 0;
+    let mut groups_max = 0;
     loop {
         let error = match attempt(node, job, report, &mut backup).await {
             Ok(manifest) => return Ok(manifest.summary()),
@@ -181,7 +184,9 @@ async fn attempt<'a>(
                 objects: Vec::new(),
                 next_follow: Instant::now() + FOLLOW_INTERVAL,
             };
-            let (limit, copied, failures) = (RateLimit::new(job.bytes_per_second), BTreeMap::new(), BTreeMap::new());
+            let limit = RateLimit::new(job.bytes_per_second);
+            let copied = BTreeMap::new();
+            let failures = BTreeMap::new();
             backup.insert(Backup { node, job, report, repository, objects, limit, copied, failures, tail })
         }
     };
@@ -198,7 +203,8 @@ async fn attempt<'a>(
 impl Backup<'_> {
     /// Discards the snapshots that do not match `meta`, and returns the groups that have none.
     fn missing_groups(&mut self, meta: &MetaState) -> Vec<u64> {
-        let (layouts, positions) = (layouts(meta), &mut self.tail.positions);
+        let layouts = layouts(meta);
+        let positions = &mut self.tail.positions;
         self.copied.retain(|id, copied| positions.contains_key(id) && layouts.get(id) == Some(&copied.layout()));
         positions.retain(|id, _| self.copied.contains_key(id));
         let counts = (layouts.len() as u64, self.copied.len() as u64);
@@ -225,18 +231,21 @@ impl Backup<'_> {
         let mut nodes: Vec<_> = shard.voters.iter().copied().map(NodeId).collect();
         let previous = nodes.iter().position(|node| self.objects.previous_nodes.get(&id) == Some(&node.0));
         let first = previous.unwrap_or(0) + self.failures.get(&id).unwrap_or(&0);
-        let (count, reachable) = (nodes.len().max(1), peers::reachable(self.node));
+        let count = nodes.len().max(1);
+        let reachable = peers::reachable(self.node);
         nodes.rotate_left(first % count);
         let found = nodes.into_iter().find(|node| reachable.contains(node));
         found.ok_or_else(|| Error::Unavailable(format!("no replica of Raft group {id} can be reached")))
     }
 
     async fn copy_snapshot(&mut self, id: u64) -> Result<Copied> {
-        let (node, meta) = (self.node, self.node.meta());
+        let node = self.node;
+        let meta = self.node.meta();
         if id != META_GROUP && meta.shard(ShardId(id)).is_none_or(|shard| shard.group != 0) {
             return Err(shards_changed());
         }
-        let (from, game) = (self.source(&meta, id)?, meta.shard(ShardId(id)).map_or(0, |shard| shard.game));
+        let from = self.source(&meta, id)?;
+        let game = meta.shard(ShardId(id)).map_or(0, |shard| shard.game);
         let opened = peers::call(node, from, Request::OpenSnapshot(OpenSnapshot { group: id })).await;
         let opened = opened.map_err(|status| peers::failed(from, &status))?;
         let Self { objects, limit, report, tail, .. } = self;
@@ -269,11 +278,11 @@ impl Backup<'_> {
             None => None,
         };
         self.tail.follow().await?;
-        let Cut { survey, indexes, meta, hlc } = Cut::take(self.node).await?;
+        let Cut { log_status, indexes, meta, hlc } = Cut::take(self.node).await?;
         if !self.missing_groups(&meta).is_empty() {
             return Err(shards_changed());
         }
-        self.tail.copy(&survey).await?;
+        self.tail.copy(&log_status).await?;
         if let Some((id, _)) = indexes.iter().find(|(id, index)| self.tail.positions.get(*id) != Some(*index)) {
             return Err(Error::Unavailable(format!("the log of Raft group {id} could not be read")));
         }
@@ -284,7 +293,7 @@ impl Backup<'_> {
             id: self.job.id,
             cluster_version: self.node.cluster_version().number(),
             closed_hlc: hlc.0,
-            groups: groups.map(|(copied, cut)| Group { cut: *cut, ..copied.group.clone() }).collect(),
+            groups: groups.map(|(copied, index)| Group { cut: *index, ..copied.group.clone() }).collect(),
             log: self.tail.objects.clone(),
             chain: last_piece.map_or(0, |(chain, _)| chain),
             first_piece: last_piece.map_or(0, |(_, number)| number + 1),

@@ -40,7 +40,7 @@ pub(crate) fn live_groups(meta: &MetaState) -> BTreeSet<u64> {
 /// The end of a group's log, and a node that has it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct LogEnd {
-    /// Every entry that was committed before the survey has this index or a lower one.
+    /// Every entry that was committed before the request has this index or a lower one.
     pub(crate) index: u64,
     pub(crate) node: NodeId,
     /// The group's shard has joined another group.
@@ -49,7 +49,7 @@ pub(crate) struct LogEnd {
 
 /// What the nodes have reported about their Raft groups.
 #[derive(Debug, Default)]
-pub(crate) struct Survey {
+pub(crate) struct LogStatus {
     /// A group without a reachable leader is absent.
     pub(crate) ends: BTreeMap<u64, LogEnd>,
     /// The nodes with a replica of each group. The list is empty for a group that was reported only as destroyed.
@@ -58,28 +58,28 @@ pub(crate) struct Survey {
     hlc: Hlc,
 }
 
-impl Survey {
-    /// Asks all reachable nodes. They also report the destroyed groups from `destroyed_from` on.
+impl LogStatus {
+    /// Queries all reachable nodes. They also report the destroyed groups from `destroyed_from` on.
     pub(crate) async fn take(node: &Arc<Node>, destroyed_from: Option<u64>) -> Self {
         Self::of(node, &peers::reachable(node), backup_peer::Survey { destroyed_from, ..Default::default() }).await
     }
 
     async fn of(node: &Arc<Node>, nodes: &[NodeId], request: backup_peer::Survey) -> Self {
-        let mut survey = Self::default();
+        let mut log_status = Self::default();
         for (node, response) in peers::call_each(node, nodes, Request::Survey(request)).await {
             let response = response.unwrap_or_default();
-            survey.hlc = survey.hlc.max(Hlc(response.hlc));
+            log_status.hlc = log_status.hlc.max(Hlc(response.hlc));
             for replica in response.replicas {
-                survey.replicas.entry(replica.group).or_default().extend((!replica.destroyed).then_some(node));
+                log_status.replicas.entry(replica.group).or_default().extend((!replica.destroyed).then_some(node));
                 let Some(index) = replica.final_index.or(replica.read_index) else { continue };
                 let end = LogEnd { index, node, is_final: replica.final_index.is_some() };
-                let known = survey.ends.entry(replica.group).or_insert(end);
-                if (end.is_final, end.index) > (known.is_final, known.index) {
-                    *known = end;
+                let latest = log_status.ends.entry(replica.group).or_insert(end);
+                if (end.is_final, end.index) > (latest.is_final, latest.index) {
+                    *latest = end;
                 }
             }
         }
-        survey
+        log_status
     }
 
     /// Returns the last index of each of `groups`.
@@ -96,9 +96,9 @@ pub(crate) fn no_leader(group: u64) -> Error {
     Error::Unavailable(format!("Raft group {group} has no reachable leader"))
 }
 
-/// The commit indexes of all groups at one instant.
+/// A consistent cut: the commit indexes of all groups at one instant.
 pub(crate) struct Cut {
-    pub(crate) survey: Survey,
+    pub(crate) log_status: LogStatus,
     pub(crate) indexes: Positions,
     /// The meta state at that instant.
     pub(crate) meta: Arc<MetaState>,
@@ -106,36 +106,39 @@ pub(crate) struct Cut {
 }
 
 impl Cut {
-    /// Pauses all writes until two surveys in a row agree, which takes a few round trips. No group has committed anything
-    /// between two such surveys, so the result depends on no clock, and holds even if a leader ignores the pause.
+    /// Pauses all writes until two log statuses in a row agree, which takes a few round trips. No group has committed
+    /// anything between them, so the result depends on no clock, and holds even if a leader ignores the pause.
     pub(crate) async fn take(node: &Arc<Node>) -> Result<Self> {
         // Writes are paused only if that is likely to succeed, and a node that does not respond is left out.
         let groups = live_groups(&*node.meta_for_backup().await?);
-        let survey = Survey::take(node, None).await;
-        survey.indexes(&groups)?;
-        let leaders: BTreeSet<_> = survey.ends.values().map(|end| end.node).collect();
-        let (leaders, pause) = (Vec::from_iter(leaders), rand::random_range(1..=u64::MAX));
-        let cut = Self::while_paused(node, &leaders, pause).await;
-        let hlc = cut.as_ref().map_or(0, |cut| cut.hlc.0);
+        let log_status = LogStatus::take(node, None).await;
+        log_status.indexes(&groups)?;
+        let leaders: BTreeSet<_> = log_status.ends.values().map(|end| end.node).collect();
+        let leaders = Vec::from_iter(leaders);
+        let pause = rand::random_range(1..=u64::MAX);
+        let point = Self::while_paused(node, &leaders, pause).await;
+        let hlc = point.as_ref().map_or(0, |point| point.hlc.0);
         peers::broadcast(node, Request::Close(Close { pause, hlc })).await;
-        cut
+        point
     }
 
     async fn while_paused(node: &Arc<Node>, leaders: &[NodeId], pause: u64) -> Result<Self> {
         let pause_timeout_ms = PAUSE.as_millis().try_into().unwrap_or(u32::MAX);
         let request = backup_peer::Survey { pause, pause_timeout_ms, destroyed_from: None };
-        let (began, mut before) = (Instant::now(), Survey::of(node, leaders, request).await);
+        let began = Instant::now();
+        let mut before = LogStatus::of(node, leaders, request).await;
         loop {
             let meta = node.meta_for_backup().await?;
-            let (groups, survey) = (live_groups(&meta), Survey::of(node, leaders, request).await);
-            let indexes = survey.indexes(&groups)?;
+            let groups = live_groups(&meta);
+            let log_status = LogStatus::of(node, leaders, request).await;
+            let indexes = log_status.indexes(&groups)?;
             if before.indexes(&groups).is_ok_and(|before| before == indexes) {
-                return Ok(Self { hlc: survey.hlc, survey, indexes, meta });
+                return Ok(Self { hlc: log_status.hlc, log_status, indexes, meta });
             }
             if began.elapsed() >= PAUSE {
                 return Err(Error::Unavailable(format!("writes were still committing after a pause of {PAUSE:?}")));
             }
-            before = survey;
+            before = log_status;
         }
     }
 }
@@ -149,18 +152,18 @@ pub(crate) enum ReadFailure {
     Transient(Error),
 }
 
-/// Copies the entries of groups up to the ends in a survey.
+/// Copies the entries of groups up to the ends in a [`LogStatus`].
 pub(crate) struct LogCopy<'a> {
     node: &'a Arc<Node>,
-    survey: &'a Survey,
+    log_status: &'a LogStatus,
     /// The groups that may have more entries.
     queue: VecDeque<u64>,
 }
 
 impl<'a> LogCopy<'a> {
     /// Starts with the groups in `positions`.
-    pub(crate) fn new(node: &'a Arc<Node>, survey: &'a Survey, positions: &Positions) -> Self {
-        Self { node, survey, queue: positions.keys().copied().collect() }
+    pub(crate) fn new(node: &'a Arc<Node>, log_status: &'a LogStatus, positions: &Positions) -> Self {
+        Self { node, log_status, queue: positions.keys().copied().collect() }
     }
 
     /// Adds a group that starts after `index`, unless it is in `positions`.
@@ -178,10 +181,10 @@ impl<'a> LogCopy<'a> {
         while reads.len() < READS_MAX
             && let Some(group) = self.queue.pop_front()
         {
-            if let (Some(&after), Some(&end)) = (positions.get(&group), self.survey.ends.get(&group))
+            if let (Some(&after), Some(&end)) = (positions.get(&group), self.log_status.ends.get(&group))
                 && after < end.index
             {
-                reads.push(read(self.node, self.survey, ReadLog { group, after, through: end.index }, end.node));
+                reads.push(read(self.node, self.log_status, ReadLog { group, after, through: end.index }, end.node));
             }
         }
         let runs = join_all(reads).await;
@@ -194,9 +197,9 @@ impl<'a> LogCopy<'a> {
 }
 
 /// Reads from the leader, or else from another replica, which may have an older part of the log.
-async fn read(node: &Arc<Node>, survey: &Survey, read: ReadLog, leader: NodeId) -> Result<LogRun, ReadFailure> {
+async fn read(node: &Arc<Node>, log_status: &LogStatus, read: ReadLog, leader: NodeId) -> Result<LogRun, ReadFailure> {
     let mut nodes = vec![leader];
-    nodes.extend(survey.replicas.get(&read.group).into_iter().flatten().filter(|other| **other != leader));
+    nodes.extend(log_status.replicas.get(&read.group).into_iter().flatten().filter(|other| **other != leader));
     let mut failure = ReadFailure::Gap(read.group);
     for from in nodes {
         match peers::call(node, from, Request::ReadLog(read)).await {

@@ -1,8 +1,8 @@
 //! Uploads the objects of one backup, skipping those that the repository has.
 //!
-//! A backup shares objects only with the newest complete backup, which retention never deletes, and with its own earlier
-//! attempts. It writes new objects to its own directory. Retention therefore cannot delete an object that a running
-//! backup has found, however long a deposed coordinator delays the deletion.
+//! A backup shares objects only with the newest complete backup, which retention never deletes, and with its own
+//! earlier attempts. It writes new objects to its own directory. Retention therefore cannot delete an object that a
+//! running backup has found, however long a deposed coordinator delays the deletion.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -56,7 +56,7 @@ impl Objects {
         };
         if let Some(previous) = repository.backup_ids().await?.pop().filter(|_| !job.full) {
             match objects.share(previous, &files).await {
-                Err(error) if error.is_damage() => warn!(previous, %error, "the previous backup is damaged"),
+                Err(error) if error.is_corruption() => warn!(previous, %error, "the previous backup is damaged"),
                 shared => shared?,
             }
         }
@@ -94,7 +94,8 @@ impl Objects {
         let object = ObjectRef { backup: self.backup, hash, stored_bytes: file.len() as u64 };
         if self.resumed.get(&object.name()) != Some(&object.stored_bytes) {
             self.wait(REQUESTS_MAX - 1).await?;
-            let (repository, object) = (self.repository.clone(), object.clone());
+            let repository = self.repository.clone();
+            let object = object.clone();
             self.uploads.spawn(async move { repository.put_file(&object.name(), file).await.map(|()| object) });
         }
         Ok(object)

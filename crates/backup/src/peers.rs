@@ -28,7 +28,7 @@ pub(crate) struct PeerService(pub(crate) Arc<NodeHandle>);
 #[tonic::async_trait]
 impl BackupPeer for PeerService {
     async fn serve(&self, call: tonic::Request<BackupPeerRequest>) -> Result<Response<BackupPeerResponse>, Status> {
-        let (node, _) = self.0.checked(&transport::caller(call.metadata())?)?;
+        let (node, _) = self.0.verify_caller(&transport::caller(call.metadata())?)?;
         let request = call.into_inner().request.ok_or_else(|| Status::unimplemented("unknown backup request"))?;
         serve(node, request).await.map(Response::new)
     }
@@ -37,7 +37,7 @@ impl BackupPeer for PeerService {
 async fn serve(node: &Arc<Node>, request: Request) -> Result<BackupPeerResponse, Status> {
     let mut response = BackupPeerResponse::default();
     match request {
-        Request::Survey(survey) => response = node.survey_logs(survey).await?,
+        Request::Survey(log_query) => response = node.report_log_ends(log_query).await?,
         Request::Close(close) => node.close_for_backup(close),
         Request::ReadLog(read) => response.entries = node.read_committed(read).await?,
         Request::Hold(hold) => node.hold_logs(hold),

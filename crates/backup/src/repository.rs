@@ -52,8 +52,10 @@ pub fn normalized(location: &str) -> Result<String> {
         return refuse(&format!("it has {} bytes, and the limit is {LOCATION_BYTES_MAX}", location.len()));
     }
     match location.strip_prefix("s3://") {
-        Some(place) if place.contains(['?', '@']) => refuse("pass S3 credentials in the nodes' AWS_* variables"),
-        Some(place) => Ok(format!("s3://{}", place.trim_end_matches('/'))),
+        Some(bucket_path) if bucket_path.contains(['?', '@']) => {
+            refuse("pass S3 credentials in the nodes' AWS_* variables")
+        }
+        Some(bucket_path) => Ok(format!("s3://{}", bucket_path.trim_end_matches('/'))),
         None if location.starts_with('/') => {
             Ok(DiskPath::new(location).components().collect::<std::path::PathBuf>().display().to_string())
         }
@@ -66,7 +68,7 @@ fn unavailable(error: object_store::Error) -> Error {
 }
 
 fn decode<M: Message + Default>(name: &str, content: &[u8]) -> Result<M> {
-    M::decode(content).map_err(|error| Error::damaged(name, error))
+    M::decode(content).map_err(|error| Error::corrupt(name, error))
 }
 
 impl Repository {
@@ -120,14 +122,14 @@ impl Repository {
         };
         let found = self.location.store.get(&self.path(name)).await.map_err(failed)?;
         if found.meta.size > FILE_BYTES_MAX {
-            return Err(Error::damaged(name, format!("it exceeds {FILE_BYTES_MAX} bytes")));
+            return Err(Error::corrupt(name, format!("it exceeds {FILE_BYTES_MAX} bytes")));
         }
         let file = found.bytes().await.map_err(failed)?;
         let check = move || match format::unseal(&file)? {
-            content if hash.is_none_or(|hash| hash == format::hex(&format::hash(&content))) => Ok(content),
+            content if hash.is_none_or(|hash| hash == hex::encode(format::hash(&content))) => Ok(content),
             _ => Err("its content does not match its name".to_owned()),
         };
-        spawn_blocking(check).await?.map_err(|reason| Error::damaged(name, reason))
+        spawn_blocking(check).await?.map_err(|reason| Error::corrupt(name, reason))
     }
 
     async fn message<M: Message + Default>(&self, name: &str) -> Result<M> {
@@ -136,7 +138,7 @@ impl Repository {
 
     /// Reads an object's content.
     pub async fn object(&self, object: &ObjectRef) -> Result<Vec<u8>> {
-        self.content(&object.name(), Some(format::hex(&object.hash))).await
+        self.content(&object.name(), Some(hex::encode(&object.hash))).await
     }
 
     /// Returns the ids of the complete backups, oldest first.
@@ -149,7 +151,7 @@ impl Repository {
     pub async fn manifest(&self, backup: u64) -> Result<Manifest> {
         let name = format::manifest_name(backup);
         let manifest: Manifest = self.message(&name).await?;
-        if manifest.id == backup { Ok(manifest) } else { Err(Error::damaged(&name, "it describes another backup")) }
+        if manifest.id == backup { Ok(manifest) } else { Err(Error::corrupt(&name, "it describes another backup")) }
     }
 
     /// Reads the index of a group's snapshot.
@@ -162,7 +164,7 @@ impl Repository {
         let name = format::piece_name(chain, number);
         let piece: Piece = self.message(&name).await?;
         let is_right = (piece.chain, piece.number) == (chain, number);
-        if is_right { Ok(piece) } else { Err(Error::damaged(&name, "it is a copy of another piece")) }
+        if is_right { Ok(piece) } else { Err(Error::corrupt(&name, "it is a copy of another piece")) }
     }
 
     async fn journal_part(&self, name: &str) -> Result<Journal> {

@@ -54,7 +54,7 @@ enum RestoreError {
     Refused(String),
     /// The repository lacks data or contradicts itself. Choose another backup or time.
     #[error("the backup is damaged or incomplete: {0}")]
-    Damaged(String),
+    Corrupt(String),
     #[error(transparent)]
     Repository(#[from] crate::Error),
     #[error(transparent)]
@@ -73,7 +73,7 @@ impl From<RestoreError> for Status {
     fn from(error: RestoreError) -> Self {
         match error {
             RestoreError::Refused(_) => Self::failed_precondition(error.to_string()),
-            RestoreError::Damaged(_) => Self::data_loss(error.to_string()),
+            RestoreError::Corrupt(_) => Self::data_loss(error.to_string()),
             RestoreError::Repository(error) => error.into(),
             RestoreError::Node(error) => error.into(),
             RestoreError::Cancelled => Self::cancelled(error.to_string()),
@@ -95,7 +95,7 @@ pub(crate) struct RestoreService {
     /// The node's latest restore.
     latest: Arc<Mutex<Option<Arc<Progress>>>>,
     /// Held by a restore or by the cleanup, which own this node's scratch directory and hidden games meanwhile.
-    turn: Arc<tokio::sync::Mutex<()>>,
+    start_lock: Arc<tokio::sync::Mutex<()>>,
 }
 
 fn check(request: &StartRestoreRequest) -> Result<(), Status> {
@@ -126,8 +126,10 @@ fn code_of<T>(result: &Result<T, Status>) -> Code {
 
 /// Creates the service, and starts its cleanup task, which ends when the node stops.
 pub(crate) fn service(node_handle: &Arc<NodeHandle>) -> RestoreServer<RestoreService> {
-    let service = RestoreService { node_handle: node_handle.clone(), latest: Arc::default(), turn: Arc::default() };
-    let (cleaner, mut stopping) = (service.clone(), node_handle.stopping());
+    let service =
+        RestoreService { node_handle: node_handle.clone(), latest: Arc::default(), start_lock: Arc::default() };
+    let cleaner = service.clone();
+    let mut stopping = node_handle.stopping();
     tokio::spawn(async move {
         tokio::select! {
             () = cleaner.clean_up() => {}
@@ -142,7 +144,7 @@ impl RestoreService {
         loop {
             if let Ok(node) = self.node_handle.node() {
                 metrics::gauge!("galoo_retention_paused_games").set(node.games_with_paused_retention().len() as f64);
-                if let Ok(_turn) = self.turn.try_lock()
+                if let Ok(_guard) = self.start_lock.try_lock()
                     && let Err(failure) = job::remove_remains(node).await
                 {
                     debug!(%failure, "cannot remove the remains of a restore yet");
@@ -169,7 +171,7 @@ impl RestoreService {
     }
 
     async fn run(self, node: Arc<Node>, request: StartRestoreRequest, progress: Arc<Progress>, client: Option<Client>) {
-        let _turn = self.turn.lock().await;
+        let _guard = self.start_lock.lock().await;
         let result = job::run(&node, &request, &progress).await.map_err(Status::from);
         if let Err(failure) = job::remove_remains(&node).await {
             warn!(%failure, "cannot remove the remains of a restore; retrying");
@@ -199,9 +201,12 @@ fn describe(request: &StartRestoreRequest) -> String {
 #[tonic::async_trait]
 impl Restore for RestoreService {
     async fn start_restore(&self, request: Request<StartRestoreRequest>) -> Result<Response<RestoreStatus>, Status> {
-        let (node, client) = (self.node_handle.node()?, request.extensions().get::<Client>().cloned());
+        let node = self.node_handle.node()?;
+        let client = request.extensions().get::<Client>().cloned();
         let request = request.into_inner();
-        let (admitted, game, detail) = (self.admit(node, &request), request.game.clone(), describe(&request));
+        let admitted = self.admit(node, &request);
+        let game = request.game.clone();
+        let detail = describe(&request);
         if let Ok(progress) = &admitted {
             tokio::spawn(self.clone().run(node.clone(), request, progress.clone(), client.clone()));
         }
@@ -216,7 +221,8 @@ impl Restore for RestoreService {
     }
 
     async fn cancel_restore(&self, request: Request<CancelRestoreRequest>) -> Result<Response<RestoreStatus>, Status> {
-        let (node, client) = (self.node_handle.node()?, request.extensions().get::<Client>());
+        let node = self.node_handle.node()?;
+        let client = request.extensions().get::<Client>();
         let running = self.latest().clone().filter(|progress| progress.is_running());
         let running = running.ok_or_else(|| Status::failed_precondition("this node is not running a restore"));
         running.iter().for_each(|progress| progress.cancel());
@@ -228,7 +234,8 @@ impl Restore for RestoreService {
         &self,
         request: Request<ResumeRetentionRequest>,
     ) -> Result<Response<ResumeRetentionResponse>, Status> {
-        let (node, name) = (self.node_handle.node()?, &request.get_ref().game);
+        let node = self.node_handle.node()?;
+        let name = &request.get_ref().game;
         let resumed = resume_retention(node, name).await.map_err(Status::from);
         audit(node, request.extensions().get::<Client>(), "resume_retention", name, "", code_of(&resumed)).await;
         Ok(Response::new(ResumeRetentionResponse { games: resumed? }))

@@ -12,21 +12,22 @@ use crate::{
     repository::Repository,
 };
 
-/// Deletes the backups that show a time before `expiry`. Unless one has expired or `sweep` is true, it does not look for
-/// unreferenced files.
+/// Deletes the backups that show a time before `expiry`. Unless one has expired or `sweep` is true, it does not look
+/// for unreferenced files.
 ///
 /// # Errors
 /// If a manifest or an index of a remaining backup is damaged, no object is deleted.
 pub(crate) async fn apply(repository: &Repository, expiry: Hlc, sweep: bool) -> Result<()> {
     let ids = repository.backup_ids().await?;
     let Some(&newest) = ids.last() else { return Ok(()) };
-    let (mut expired, mut remaining) = (Vec::new(), Vec::new());
+    let mut expired = Vec::new();
+    let mut remaining = Vec::new();
     for id in ids {
         // A backup shows a time after its id, so only older ones need to be read. A damaged one expires by its id.
         let has_expired = id != newest
             && id < expiry.millis()
             && match repository.manifest(id).await {
-                Err(error) if error.is_damage() => true,
+                Err(error) if error.is_corruption() => true,
                 manifest => manifest?.closed_hlc < expiry.0,
             };
         if has_expired { expired.push(id) } else { remaining.push(id) }
@@ -63,7 +64,8 @@ pub(crate) async fn apply(repository: &Repository, expiry: Hlc, sweep: bool) -> 
         let unneeded = numbers.into_iter().filter(|number| Some((chain, *number)) < first_needed);
         pieces.extend(unneeded.map(|number| format::piece_name(chain, number)));
     }
-    let (backups, files) = (expired.len(), objects.len() + pieces.len());
+    let backups = expired.len();
+    let files = objects.len() + pieces.len();
     repository.delete(objects.into_keys().chain(pieces).collect()).await?;
     if backups + files > 0 {
         info!(backups, files, "deleted expired backup files");

@@ -140,13 +140,14 @@ fn verification(repository: Repository, backup: Option<u64>) -> BoxStream<'stati
 #[tonic::async_trait]
 impl Backup for BackupService {
     async fn create_backup(&self, request: Request<CreateBackupRequest>) -> Result<Response<Job>, Status> {
-        let (node, create) = (self.0.node()?, request.get_ref());
+        let node = self.0.node()?;
+        let create = request.get_ref();
         let started = async {
             let bytes_per_second = rate(create.bytes_per_second)?;
             let job =
                 Job { id: 0, location: prepare(node, &create.location).await?, bytes_per_second, full: create.full };
             match node.change_backups(Change::StartJob(job)).await {
-                Err(NodeError::Refused(reason)) => Err(Error::Running(reason)),
+                Err(NodeError::InvalidState(reason)) => Err(Error::Running(reason)),
                 outcome => Ok(outcome?.job.unwrap_or_default()),
             }
         };
@@ -169,7 +170,8 @@ impl Backup for BackupService {
         &self,
         request: Request<ListBackupsRequest>,
     ) -> Result<Response<ListBackupsResponse>, Status> {
-        let (node, location) = (self.0.node()?, &request.get_ref().location);
+        let node = self.0.node()?;
+        let location = &request.get_ref().location;
         let listed = async { Repository::open(location).await?.list().await };
         audited(node, &request, "list_backups", (location, ""), listed.await).await
     }
@@ -180,7 +182,9 @@ impl Backup for BackupService {
         &self,
         request: Request<VerifyBackupsRequest>,
     ) -> Result<Response<Self::VerifyBackupsStream>, Status> {
-        let (node, verify, mut stopping) = (self.0.node()?, request.get_ref(), self.0.stopping());
+        let node = self.0.node()?;
+        let verify = request.get_ref();
+        let mut stopping = self.0.stopping();
         let opened = Repository::open(&verify.location).await;
         let repository = audited(node, &request, "verify_backups", (&verify.location, ""), opened).await?.into_inner();
         let messages = verification(repository, Some(verify.backup).filter(|id| *id != 0));
@@ -192,7 +196,8 @@ impl Backup for BackupService {
         &self,
         request: Request<SetBackupScheduleRequest>,
     ) -> Result<Response<BackupStatus>, Status> {
-        let (node, wanted) = (self.0.node()?, request.get_ref().schedule.as_ref());
+        let node = self.0.node()?;
+        let wanted = request.get_ref().schedule.as_ref();
         let set = async {
             let schedule = match wanted {
                 Some(schedule) => Some(checked_schedule(node, schedule).await?),
@@ -202,7 +207,8 @@ impl Backup for BackupService {
             status(node).await
         };
         let (location, detail) = wanted.map_or(("", "off".to_owned()), |schedule| {
-            let (every, keep) = (duration_text(schedule.every_ms), duration_text(schedule.keep_ms));
+            let every = duration_text(schedule.every_ms);
+            let keep = duration_text(schedule.keep_ms);
             (schedule.location.as_str(), format!("every {every} keep {keep}"))
         });
         audited(node, &request, "set_backup_schedule", (location, &detail), set.await).await
@@ -212,7 +218,8 @@ impl Backup for BackupService {
         &self,
         request: Request<ReleaseRepositoryRequest>,
     ) -> Result<Response<BackupStatus>, Status> {
-        let (node, location) = (self.0.node()?, &request.get_ref().location);
+        let node = self.0.node()?;
+        let location = &request.get_ref().location;
         let released = async {
             node.change_backups(Change::Release(normalized(location)?)).await?;
             status(node).await

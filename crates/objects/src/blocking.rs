@@ -123,7 +123,9 @@ impl BlockingStore {
         if self.is_stalled.swap(true, Ordering::Relaxed) {
             return;
         }
-        let (backend, is_stalled, limit) = (self.backend.clone(), self.is_stalled.clone(), self.timeout);
+        let backend = self.backend.clone();
+        let is_stalled = self.is_stalled.clone();
+        let limit = self.timeout;
         self.handle.spawn(async move {
             while timeout(limit, backend.clone().size("probe".to_owned())).await.is_err() {
                 sleep(PROBE_INTERVAL).await;

@@ -42,8 +42,8 @@ pub struct Location {
 impl Location {
     /// Opens `s3://bucket/prefix` or an absolute directory, which is created if necessary.
     pub fn open(target: &str) -> Result<Self, Error> {
-        if let Some(place) = target.strip_prefix("s3://") {
-            return Self::in_bucket(place);
+        if let Some(bucket_path) = target.strip_prefix("s3://") {
+            return Self::in_bucket(bucket_path);
         }
         let (store, root) = local(absolute(target)?)?;
         Ok(Self { store, path: Path::default(), uri: format!("file://{}", root.display()) })
@@ -51,15 +51,15 @@ impl Location {
 
     /// Opens `bucket/prefix`.
     ///
-    /// Access is configured only by the `AWS_*` variables that `docs/moving-data/export.md` lists, in the process's environment. AWS
-    /// profiles and configuration files are not read.
-    pub fn in_bucket(place: &str) -> Result<Self, Error> {
-        Self::with_client(place, AmazonS3Builder::from_env())
+    /// Access is configured only by the `AWS_*` variables that `docs/moving-data/export.md` lists, in the process's
+    /// environment. AWS profiles and configuration files are not read.
+    pub fn in_bucket(bucket_path: &str) -> Result<Self, Error> {
+        Self::with_client(bucket_path, AmazonS3Builder::from_env())
     }
 
-    fn with_client(place: &str, client: AmazonS3Builder) -> Result<Self, Error> {
+    fn with_client(bucket_path: &str, client: AmazonS3Builder) -> Result<Self, Error> {
         let invalid = |why: &str| Error::Invalid(why.to_owned());
-        let (bucket, dir) = place.split_once('/').unwrap_or((place, ""));
+        let (bucket, dir) = bucket_path.split_once('/').unwrap_or((bucket_path, ""));
         if bucket.is_empty() {
             return Err(invalid("the URL has no bucket name"));
         }

@@ -71,7 +71,8 @@ impl ObjectStore for DurableStore {
             PutMode::Create => true,
             PutMode::Update(_) => return Err(failed("conditional updates of local files are not supported")),
         };
-        let (root, path) = (root.clone(), files.path_to_filesystem(location)?);
+        let root = root.clone();
+        let path = files.path_to_filesystem(location)?;
         let write = move || {
             let file = StagedFile::create(root, path)?;
             file.write_at(&payload, 0)?;
@@ -87,7 +88,8 @@ impl ObjectStore for DurableStore {
     ) -> Result<Box<dyn MultipartUpload>> {
         let location = location.clone();
         if let Some((files, root)) = &self.local {
-            let (root, path) = (root.clone(), files.path_to_filesystem(&location)?);
+            let root = root.clone();
+            let path = files.path_to_filesystem(&location)?;
             let file = Arc::new(blocking(location.clone(), move || StagedFile::create(root, path)).await?);
             let upload: Box<dyn MultipartUpload> = Box::new(LocalUpload { location, file, offset: 0 });
             return Ok(upload);
@@ -139,7 +141,8 @@ struct LocalUpload {
 #[async_trait]
 impl MultipartUpload for LocalUpload {
     fn put_part(&mut self, part: PutPayload) -> UploadPart {
-        let (file, offset) = (self.file.clone(), self.offset);
+        let file = self.file.clone();
+        let offset = self.offset;
         self.offset += part.content_length() as u64;
         Box::pin(blocking(self.location.clone(), move || file.write_at(&part, offset)))
     }
@@ -212,9 +215,11 @@ mod tests {
     async fn local_files_appear_complete_and_leave_no_temporary_files() {
         let dir = tempfile::tempdir().unwrap();
         let store = DurableStore::local(dir.path().canonicalize().unwrap()).unwrap();
-        let (path, file) = (Path::from("a/file"), dir.path().join("a/file"));
+        let path = Path::from("a/file");
+        let file = dir.path().join("a/file");
         let mut upload = store.put_multipart(&path).await.unwrap();
-        let (first, second) = (upload.put_part("one ".into()), upload.put_part("two".into()));
+        let first = upload.put_part("one ".into());
+        let second = upload.put_part("two".into());
         second.await.unwrap();
         first.await.unwrap();
         assert!(!file.exists());

@@ -1,4 +1,4 @@
-//! Alerts: a query that is evaluated periodically, and a webhook that is told when an incident starts and ends.
+//! Alerts: a query that is evaluated periodically, and a webhook that is notified when an incident starts and ends.
 //!
 //! [`machine`] decides the transitions and [`ledger`] turns them into checkpoints. This module supplies the clock, the
 //! queries and the requests. Evaluation and delivery are concurrent, so a slow webhook does not delay evaluations.
@@ -36,7 +36,7 @@ const QUERY_LIMITS: QueryLimits = QueryLimits { rows_max: 100, bytes_max: 12 << 
 
 /// Checks an alert's settings and webhook. The caller checks its query.
 pub(crate) fn check(node: &Node, alert: &Alert) -> Result<(), NodeError> {
-    let refuse = |message: String| Err(NodeError::Refused(message));
+    let refuse = |message: String| Err(NodeError::InvalidRequest(message));
     if (1..EVERY_MS_MIN).contains(&alert.every_ms) {
         return refuse(format!("the interval is {} ms, and the minimum is {EVERY_MS_MIN} ms", alert.every_ms));
     }
@@ -78,7 +78,8 @@ pub(crate) async fn run(
         .ok_or_else(|| PipeError::Failed("the alert's checkpoint has an unsupported format".to_owned()))?;
     // Clears the error that ended an earlier run.
     checkpoint.report(ledger.error()).await?;
-    let (stored, queued) = (Mutex::new(Stored { ledger, checkpoint }), Notify::new());
+    let stored = Mutex::new(Stored { ledger, checkpoint });
+    let queued = Notify::new();
     // Whichever fails first ends both at once, so neither acts on a change that was not committed.
     tokio::select! {
         result = evaluate(host.as_ref(), pipe, alert, &stored, &queued) => result,

@@ -109,7 +109,7 @@ async fn read_row(node: &Arc<Node>, pipe: u64) -> Result<Row, NodeError> {
             Some(Kind::Bytes(bytes)) => Progress::decode(&bytes[..]).ok().filter(|found| found.version == VERSION),
             Some(_) => None,
         };
-        let unreadable = || NodeError::Refused(format!("the checkpoint in row {row:?} has an unsupported format"));
+        let unreadable = || NodeError::Internal(format!("the checkpoint in row {row:?} has an unsupported format"));
         Ok(Row { version: rows.version(&row)?, epoch, progress: progress.ok_or_else(unreadable)? })
     })
     .await
@@ -121,7 +121,8 @@ pub(crate) async fn read(node: &Arc<Node>, pipe: u64) -> Result<Progress, NodeEr
 }
 
 fn request(pipe: u64, qualifier: &str, change: CellChange) -> MutateRequest {
-    let (family, qualifier) = (FAMILY.to_owned(), qualifier.to_owned());
+    let family = FAMILY.to_owned();
+    let qualifier = qualifier.to_owned();
     let mutations = vec![Mutation { family, qualifier, change: Some(change), ..Mutation::default() }];
     MutateRequest { game: SYSTEM_GAME.to_owned(), player_id: row(pipe), mutations, ..MutateRequest::default() }
 }
@@ -136,7 +137,7 @@ pub(crate) async fn fence(node: &Arc<Node>, pipe: u64) -> Result<u64, NodeError>
     loop {
         match node.mutate(request(pipe, EPOCH, CellChange::Increment(1))).await {
             Ok(Ok(mutated)) => return Ok(mutated.version),
-            Ok(Err(rejection)) => return Err(NodeError::Refused(rejection.detail)),
+            Ok(Err(rejection)) => return Err(NodeError::Internal(rejection.detail)),
             Err(error) if is_retryable(&error) && attempt < ATTEMPTS_MAX => tokio::time::sleep(RETRY_DELAY).await,
             Err(error) => return Err(error),
         }
@@ -195,7 +196,9 @@ impl Checkpoint {
     /// [`PipeError::Superseded`] if the run was fenced. After any error, the change may or may not be stored.
     pub(crate) async fn commit(&mut self, change: Change) -> Result<(), PipeError> {
         let Change { state, delivered, dead_letters, history, error } = change;
-        let (id, before, rejected) = (self.pipe.id, &self.row.progress, dead_letters.len() as u64);
+        let id = self.pipe.id;
+        let before = &self.row.progress;
+        let rejected = dead_letters.len() as u64;
         let progress = Progress {
             version: VERSION,
             state,

@@ -21,7 +21,8 @@ const PAGE_ROWS: usize = 1_000;
 
 /// Runs until it is cancelled.
 pub(crate) async fn run(node: Arc<Node>) {
-    let (mut searched, mut searched_at) = (None, Instant::now());
+    let mut searched = None;
+    let mut searched_at = Instant::now();
     loop {
         let meta = node.meta();
         let pipes: BTreeSet<u64> = meta.pipes().map(|pipe| pipe.id).collect();

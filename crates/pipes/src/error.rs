@@ -34,7 +34,7 @@ where
     match tokio::task::spawn_blocking(work).await {
         Ok(result) => result,
         Err(error) if error.is_cancelled() => Err(NodeError::Stopping.into()),
-        Err(error) => Err(NodeError::Refused(format!("internal error: {error}")).into()),
+        Err(error) => Err(NodeError::Internal(format!("internal error: {error}")).into()),
     }
 }
 

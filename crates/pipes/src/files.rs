@@ -49,7 +49,7 @@ pub(crate) fn check(files: &Files) -> Result<(), NodeError> {
     } else {
         return Ok(());
     };
-    Err(NodeError::Refused(problem))
+    Err(NodeError::InvalidRequest(problem))
 }
 
 /// Writes each batch of a sink to files.
@@ -176,8 +176,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_batch_has_one_file_per_day_and_a_retry_keeps_the_names() {
-        let (host, pipe) =
-            (Arc::new(Writes::default()), Pipe { name: "_s".into(), id: 7, created_hlc: 255, ..Pipe::default() });
+        let host = Arc::new(Writes::default());
+        let pipe = Pipe { name: "_s".into(), id: 7, created_hlc: 255, ..Pipe::default() };
         let files = Files { location: "out".into(), format: Format::Ndjson.into(), ..Files::default() };
         let mut sink = FileSink::new(host.clone(), &pipe, &files);
         let batch = Batch { game: "g".into(), number: 3, created_ms: 0, events: events(&[86_399_999, 86_400_000, 0]) };

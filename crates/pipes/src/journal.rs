@@ -74,7 +74,8 @@ impl Rejected {
 
     /// Returns the properties of the stored event, with the reason and the payload truncated to `bytes_max` each.
     pub(crate) fn properties(&self, bytes_max: usize) -> String {
-        let (reason, payload) = (prefix(&self.reason, bytes_max), prefix(&self.payload, bytes_max));
+        let reason = prefix(&self.reason, bytes_max);
+        let payload = prefix(&self.payload, bytes_max);
         let mut properties = json!({ "payload": payload, "payload_bytes": self.payload_bytes, "reason": reason });
         if let Some((partition, offset)) = self.record {
             properties["offset"] = offset.into();
@@ -87,7 +88,8 @@ impl Rejected {
 /// Returns the events of one commit. Dead letters are truncated further if they exceed [`COMMIT_BYTES_MAX`] together.
 pub(crate) fn events(row: &str, time_ms: i64, dead_letters: &[Rejected], history: Vec<String>) -> Vec<Event> {
     let event = |event_type: &str, properties| {
-        let (player_id, event_type) = (row.to_owned(), event_type.to_owned());
+        let player_id = row.to_owned();
+        let event_type = event_type.to_owned();
         Event { player_id, event_time_ms: time_ms, event_type, properties, ..Event::default() }
     };
     let mut bytes_max = PAYLOAD_BYTES_MAX;
@@ -179,17 +181,20 @@ impl<T: Send + 'static> Pages<T> {
             let row = checkpoint::row(pipe.id);
             let views = self.node.game_views(SYSTEM_GAME).await?;
             let view = views.into_iter().find(|view| view.range().contains(galoo_proto::Token::of(&row)));
-            let view = view.ok_or_else(|| NodeError::Refused(format!("no shard holds the row {row:?}")))?;
+            let view = view.ok_or_else(|| NodeError::Internal(format!("no shard holds the row {row:?}")))?;
             let filter =
                 EventFilter { event_types: Some(vec![self.event_type.to_owned()]), ..EventFilter::player(&row) };
-            let (after, parse) = (self.after, self.parse);
+            let after = self.after;
+            let parse = self.parse;
             let read = move || {
                 let page =
                     view.player_page(&filter, &Column::event(None), Direction::Forward, after, PAGE_ENTRIES_MAX)?;
-                let (mut entries, mut bytes, mut last) = (Vec::new(), 0, after);
+                let mut entries = Vec::new();
+                let mut bytes = 0;
+                let mut last = after;
                 for (seq, event) in page.events.into_iter().filter_map(|stored| Some((stored.seq, stored.event?))) {
                     let unreadable =
-                        || NodeError::Refused(format!("an entry of {:?} has an unsupported format", pipe.name));
+                        || NodeError::Internal(format!("an entry of {:?} has an unsupported format", pipe.name));
                     entries.push(parse(&pipe, &event).ok_or_else(unreadable)?);
                     bytes += event.properties.len() + size_of::<T>();
                     last = Some((event.event_time_ms, Seq(seq)));
@@ -234,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn the_most_dead_letters_fit_one_commit() {
+    fn the_maximum_number_of_dead_letters_fits_one_commit() {
         let worst = Rejected::new("\u{1}".repeat(1_000), [1; 1_000]).at(u32::MAX, u64::MAX);
         let stored = events(&checkpoint::row(u64::MAX), 0, &vec![worst; DEAD_LETTERS_MAX], Vec::new());
         assert_eq!(stored.len(), DEAD_LETTERS_MAX);

@@ -40,7 +40,7 @@ pub async fn create(node: &Arc<Node>, mut pipe: Pipe) -> Result<Pipe, NodeError>
         Some(Definition::Source(source)) => prepare_source(node, source).await?,
         Some(Definition::Sink(sink)) => prepare_sink(node, &pipe.game, sink).await?,
         Some(Definition::Alert(alert)) => alert::check(node, alert)?,
-        None => return Err(NodeError::Refused("a pipe needs a source, sink or alert definition".to_owned())),
+        None => return Err(NodeError::InvalidRequest("a pipe needs a source, sink or alert definition".to_owned())),
     }
     Ok(redacted(node.declare_pipe(pipe).await?))
 }
@@ -63,7 +63,9 @@ async fn prepare_sink(node: &Arc<Node>, game: &str, sink: &mut Sink) -> Result<(
         Some(Destination::Webhook(hook)) => webhook::check(node, hook)?,
         Some(Destination::Files(location)) => files::check(location)?,
         None => {
-            return Err(NodeError::Refused("a sink needs a topic, a webhook or files as its destination".to_owned()));
+            return Err(NodeError::InvalidRequest(
+                "a sink needs a topic, a webhook or files as its destination".to_owned(),
+            ));
         }
     }
     sink.start_positions = if sink.from_start { Vec::new() } else { sink::ends(&node.game_views(game).await?) };
@@ -89,7 +91,7 @@ pub(crate) fn check_loop(node: &Node, pipe: &Pipe) -> Result<(), NodeError> {
         meta.pipes().map(|other| &**other).filter(|other| pipe.id == 0 || other.id < pipe.id).collect();
     match find_loop(&earlier, pipe) {
         None => Ok(()),
-        Some(other) => Err(NodeError::Refused(format!(
+        Some(other) => Err(NodeError::InvalidRequest(format!(
             "{} {:?} would form a loop with {} {:?} of game {:?}: events would return to their game; use another topic",
             pipe.kind().noun(),
             pipe.name,
@@ -105,7 +107,8 @@ type Vertex<'p> = (PipeKind, &'p str);
 
 /// Returns where a pipe's data comes from and where it goes. A vertex is tagged with the kind of pipe that reads it.
 fn edge(pipe: &Pipe) -> Option<(Vertex<'_>, Vertex<'_>)> {
-    let (topic, game) = ((PipeKind::Source, pipe.topic()?), (PipeKind::Sink, pipe.game.as_str()));
+    let topic = (PipeKind::Source, pipe.topic()?);
+    let game = (PipeKind::Sink, pipe.game.as_str());
     Some(if pipe.kind() == PipeKind::Source { (topic, game) } else { (game, topic) })
 }
 
@@ -145,10 +148,12 @@ pub async fn set_paused(node: &Arc<Node>, request: SetPipePausedRequest) -> Resu
 
 /// Fences the runs of a pipe whose declaration has changed.
 async fn stop(node: &Arc<Node>, pipe: &Pipe) -> Result<(), NodeError> {
+    let describe = |error: &NodeError| format!("{:?} was changed, but it may start one more batch: {error}", pipe.name);
     // The declaration is committed, so the error must not say that nothing happened.
     checkpoint::fence(node, pipe.id).await.map(drop).map_err(|error| match error {
         NodeError::Unavailable { shard, .. } => NodeError::OutcomeUnknown { shard },
-        error => NodeError::Refused(format!("{:?} was changed, but it may start one more batch: {error}", pipe.name)),
+        error if error.kind() == galoo_node::ErrorKind::DataLoss => NodeError::Internal(describe(&error)),
+        error => NodeError::InvalidState(describe(&error)),
     })
 }
 
@@ -228,11 +233,12 @@ pub async fn alert_history(node: &Arc<Node>, game: &str) -> Result<Vec<AlertTran
 }
 
 async fn collect<T: Send + 'static>(mut pages: Pages<T>) -> Result<Vec<T>, NodeError> {
-    let (mut all, mut total) = (Vec::new(), 0);
+    let mut all = Vec::new();
+    let mut total = 0;
     while let Some((page, bytes)) = pages.next_sized().await? {
         total += bytes;
         if total > TABLE_BYTES_MAX {
-            return Err(NodeError::Refused(format!(
+            return Err(NodeError::InvalidState(format!(
                 "the entries exceed {TABLE_BYTES_MAX} bytes; they are deleted after 14 days, or with their pipe"
             )));
         }

@@ -63,7 +63,8 @@ impl Context {
 
 /// Runs the pipes that belong to this node. Returns once `stopped` is true and all runs have ended.
 pub async fn run(node: Arc<Node>, host: Arc<dyn Host>, mut stopped: watch::Receiver<bool>) {
-    let (budget, mut tasks) = (Arc::new(Budget::new()), JoinSet::new());
+    let budget = Arc::new(Budget::new());
+    let mut tasks = JoinSet::new();
     tasks.spawn(cleanup::run(node.clone()));
     let mut running: HashMap<(u64, bool), (Arc<Context>, AbortHandle)> = HashMap::new();
     loop {
@@ -74,15 +75,17 @@ pub async fn run(node: Arc<Node>, host: Arc<dyn Host>, mut stopped: watch::Recei
             meta.pipes().filter(|pipe| (!pipe.paused || pipe.is(PipeKind::Source)) && is_led_here(&node, pipe.id));
         let wanted: HashMap<_, _> = wanted.map(|pipe| ((pipe.id, pipe.paused), pipe.clone())).collect();
         running.retain(|key, (context, task)| {
-            let is_kept = wanted.contains_key(key) && (context.pipe.paused || !task.is_finished());
-            if !is_kept {
+            let is_retained = wanted.contains_key(key) && (context.pipe.paused || !task.is_finished());
+            if !is_retained {
                 task.abort();
             }
-            is_kept
+            is_retained
         });
         for (key, pipe) in wanted {
             running.entry(key).or_insert_with(|| {
-                let (node, budget, host) = (node.clone(), budget.clone(), host.clone());
+                let node = node.clone();
+                let budget = budget.clone();
+                let host = host.clone();
                 let context = Arc::new(Context { node, pipe, budget, host, oldest_ms: AtomicU64::new(u64::MAX) });
                 (context.clone(), tasks.spawn(supervise(context)))
             });

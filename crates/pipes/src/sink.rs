@@ -174,7 +174,9 @@ mod tests {
     proptest! {
         #[test]
         fn the_size_bounds_a_record(player_id in "(?s).{1,40}", event_type in "[\\x00-\\x30]{1,40}") {
-            let (game_id, seq, properties) = (u64::MAX, u64::MAX, "{}".to_owned());
+            let game_id = u64::MAX;
+            let seq = u64::MAX;
+            let properties = "{}".to_owned();
             let event = SinkEvent { player_id, event_type, properties, game_id, seq, ..SinkEvent::default() };
             let json = event.json(&"g".repeat(galoo_proto::limits::GAME_NAME_BYTES_MAX));
             prop_assert!(json.len() + event.player_id.len() <= event.size());

@@ -67,7 +67,7 @@ struct State {
 }
 
 fn decode(source: &Source, topic: &Topic, state: &[u8]) -> Result<State, NodeError> {
-    let corrupt = |error| NodeError::Refused(format!("the source's checkpoint is corrupt: {error}"));
+    let corrupt = |error| NodeError::Internal(format!("the source's checkpoint is corrupt: {error}"));
     let mut state = State::decode(state).map_err(corrupt)?;
     if state.offsets.is_empty() {
         state.offsets.clone_from(&source.start_offsets);
@@ -79,7 +79,7 @@ fn decode(source: &Source, topic: &Topic, state: &[u8]) -> Result<State, NodeErr
 fn mapper(source: &Source) -> Result<MessageMapper, NodeError> {
     let options = source.mapping.iter().map(|option| (option.name.as_str(), option.value.as_str()));
     MessageMapper::new(options, &source.topic)
-        .map_err(|reason| NodeError::Refused(format!("invalid mapping: {reason}")))
+        .map_err(|reason| NodeError::InvalidRequest(format!("invalid mapping: {reason}")))
 }
 
 /// Checks a source's mapping.
@@ -107,7 +107,8 @@ pub(crate) async fn lag(node: &Arc<Node>, source: &Source, state: &[u8]) -> Resu
 
 /// Loads records until an error occurs or the call is cancelled. A paused source only completes its open batch.
 pub(crate) async fn run(context: &Context, source: &Source, checkpoint: &mut Checkpoint) -> Result<(), PipeError> {
-    let (topic, mapper) = (context.node.topic(&source.topic).await?, mapper(source)?);
+    let topic = context.node.topic(&source.topic).await?;
+    let mapper = mapper(source)?;
     let state = decode(source, &topic, checkpoint.state())?;
     let mut partitions = Partitions::new(context, topic, mapper);
     let mut loader = Loader { context, checkpoint, state, confirmation: None };
@@ -207,7 +208,8 @@ impl Loader<'_> {
     /// Stores the events of the open batch, and leaves its confirmation for the next commit.
     async fn load(&mut self, mut events: Vec<Loaded>, mut may_be_stored: bool) -> Result<(), PipeError> {
         let mut stored: Vec<TokenRange> = self.state.stored.iter().map(|range| (*range).into()).collect();
-        let (mut count, mut attempts) = (0, 0);
+        let mut count = 0;
+        let mut attempts = 0;
         retain_outside(&mut events, &stored);
         while !events.is_empty() {
             let responses = self.append(&events).await?;
@@ -245,7 +247,8 @@ impl Loader<'_> {
         // The game may have been dropped, and its name reused.
         self.checkpoint.check_declaration()?;
         let (producer_id, State { number, registered_at, .. }) = (self.producer_id(), &self.state);
-        let (number, registered_at) = (*number, *registered_at);
+        let number = *number;
+        let registered_at = *registered_at;
         let request = AppendRequest {
             game: self.context.pipe.game.clone(),
             producer: Some(BatchId { producer_id, number, acked_below: number, registered_at, ..BatchId::default() }),
@@ -289,7 +292,8 @@ mod tests {
 
     #[test]
     fn the_stored_state_is_stable() {
-        let (intent, stored) = (vec![Range { partition: 1, start: 2, end: 3 }], vec![command::TokenRange::default()]);
+        let intent = vec![Range { partition: 1, start: 2, end: 3 }];
+        let stored = vec![command::TokenRange::default()];
         let state = State { offsets: vec![0, 2], number: 4, intent, stored, producers: 5, registered_at: 6 };
         let golden = [10, 2, 0, 2, 16, 4, 26, 6, 8, 1, 16, 2, 24, 3, 34, 0, 40, 5, 49, 6, 0, 0, 0, 0, 0, 0, 0];
         assert_eq!(state.encode_to_vec(), golden);

@@ -32,12 +32,14 @@ const BATCH_BYTES: usize = 1 << 20;
 
 /// Checks a webhook's settings, and that this node's allow list has its URL.
 pub(crate) fn check(node: &Node, webhook: &Webhook) -> Result<(), NodeError> {
-    let url = allow::parse(&webhook.url).map_err(NodeError::Refused)?;
-    allow::check_allowed(&node.config().webhook_allow, &url).map_err(NodeError::Refused)?;
-    SigningKey::parse(&webhook.secret).map_err(NodeError::Refused)?;
+    let url = allow::parse(&webhook.url).map_err(NodeError::InvalidRequest)?;
+    allow::check_allowed(&node.config().webhook_allow, &url).map_err(NodeError::InvalidRequest)?;
+    SigningKey::parse(&webhook.secret).map_err(NodeError::InvalidRequest)?;
     match webhook.batch_events_max {
         0..=BATCH_EVENTS_MAX => Ok(()),
-        events => Err(NodeError::Refused(format!("batch_events is {events}, and the limit is {BATCH_EVENTS_MAX}"))),
+        events => {
+            Err(NodeError::InvalidRequest(format!("batch_events is {events}, and the limit is {BATCH_EVENTS_MAX}")))
+        }
     }
 }
 
@@ -83,7 +85,8 @@ impl Destination for WebhookSink {
     /// The endpoint counts attempts itself, because those that the allow list prevented must not lead to dead letters.
     async fn deliver(&mut self, batch: Batch, _attempt: u32) -> Result<Vec<Rejected>, Retry> {
         let events: Vec<String> = batch.events.iter().map(|event| event.json(&batch.game)).collect();
-        let (game, sink) = (Value::from(batch.game), Value::from(self.name.as_str()));
+        let game = Value::from(batch.game);
+        let sink = Value::from(self.name.as_str());
         let data =
             format!(r#"{{"game":{game},"sink":{sink},"batch":{},"events":[{}]}}"#, batch.number, events.join(","));
         let id = format!("msg_{}-{}", self.unique_name, batch.number);

@@ -68,11 +68,12 @@ impl Authority {
     pub fn init(dir: &Path, hosts: &[String], days: u32) -> Result<Vec<PathBuf>, IssueError> {
         let key = KeyPair::generate()?;
         // Distinct names keep verifiers from confusing the old and the new CA during a rotation.
-        let id: String = key.public_key_raw().iter().rev().take(4).map(|byte| format!("{byte:02x}")).collect();
+        let id = hex::encode(key.public_key_raw().iter().rev().take(4).copied().collect::<Vec<u8>>());
         let mut params = params(&format!("Galoo CA {id}"), Vec::new(), CERTIFICATE_DAYS_MAX)?;
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-        let (trusted, secret) = (params.self_signed(&key)?.pem(), key.serialize_pem());
+        let trusted = params.self_signed(&key)?.pem();
+        let secret = key.serialize_pem();
         let authority = Self { expires_at: params.not_after, issuer: Issuer::new(params, key), trusted };
         let files = [("ca.key", secret), ("ca.crt", authority.trusted.clone())].into_iter();
         write(dir, &files.chain(authority.node(hosts, days)?).chain(authority.operator(days)?).collect::<Vec<_>>())
@@ -80,7 +81,8 @@ impl Authority {
 
     /// Loads `ca.key` from `dir`, and the certificate in `ca.crt` that belongs to it.
     pub fn open(dir: &Path) -> Result<Self, IssueError> {
-        let (certificate, key) = (dir.join("ca.crt"), dir.join("ca.key"));
+        let certificate = dir.join("ca.crt");
+        let key = dir.join("ca.key");
         if key.try_exists().is_ok_and(|exists| !exists) {
             let missing = "the file is missing; --certs-dir must be the directory that `galoo cert init` created";
             return Err(TlsError::new(&key, missing).into());

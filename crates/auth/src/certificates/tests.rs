@@ -78,7 +78,8 @@ fn a_certificate_that_peers_would_reject_is_refused_with_the_fix() {
     let write = |file: &str, text: String| fs::write(dir.path().join(file), text).unwrap();
     write("ca.crt", unrelated.pem() + &root.pem());
     let with = |change: fn(&mut CertificateParams), chain: &str| {
-        let (mut params, key) = (CertificateParams::new([NODE_NAME.to_owned()]).unwrap(), key());
+        let mut params = CertificateParams::new([NODE_NAME.to_owned()]).unwrap();
+        let key = key();
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
         change(&mut params);
         write("node.crt", params.signed_by(&key, &intermediate).unwrap().pem() + chain);
@@ -106,7 +107,8 @@ fn a_certificate_that_peers_would_reject_is_refused_with_the_fix() {
 
 #[test]
 fn a_reload_takes_effect_only_once_the_files_agree() {
-    let (dir, renewed) = (initialized(1), initialized(100));
+    let dir = initialized(1);
+    let renewed = initialized(100);
     let certificates = open(dir.path()).unwrap();
     let before = certificates.expiry();
     for (seconds, file) in (1..).zip(FILES) {

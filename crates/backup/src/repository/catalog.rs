@@ -52,7 +52,9 @@ impl Manifest {
     /// Describes the backup without the log archive.
     pub(crate) fn summary(&self) -> BackupSummary {
         let time_ms = Hlc(self.closed_hlc).millis();
-        let (games, bytes, bytes_new) = (self.games.clone(), self.bytes, self.bytes_new);
+        let games = self.games.clone();
+        let bytes = self.bytes;
+        let bytes_new = self.bytes_new;
         BackupSummary { id: self.id, time_ms, restorable_until_ms: time_ms, games, bytes, bytes_new }
     }
 
@@ -78,17 +80,22 @@ impl Repository {
 
     /// Lists the backups. It reads only the manifests and the ends of the archive, so it finds little damage.
     pub async fn list(&self) -> Result<ListBackupsResponse> {
-        let (ids, chains) = (self.backup_ids().await?, self.chains().await?);
-        let (mut backups, mut problems, mut ends) = (Vec::new(), BTreeSet::new(), BTreeMap::new());
+        let ids = self.backup_ids().await?;
+        let chains = self.chains().await?;
+        let mut backups = Vec::new();
+        let mut problems = BTreeSet::new();
+        let mut ends = BTreeMap::new();
         for id in ids {
             let manifest = match self.manifest(id).await {
-                Err(error) if error.is_damage() => {
+                Err(error) if error.is_corruption() => {
                     problems.insert(error.to_string());
                     continue;
                 }
                 manifest => manifest?,
             };
-            let (chain, mut pieces, mut summary) = (manifest.chain, manifest.pieces(&chains), manifest.summary());
+            let chain = manifest.chain;
+            let mut pieces = manifest.pieces(&chains);
+            let mut summary = manifest.summary();
             if let Some(missing) = pieces.clone().find(|number| !chains[&chain].contains(number)) {
                 problems.insert(Error::Missing(format::piece_name(chain, missing)).to_string());
                 pieces.end = missing;
@@ -97,7 +104,7 @@ impl Repository {
                 let closed = match ends.get(&(chain, last)) {
                     Some(closed) => *closed,
                     None => match self.piece(chain, last).await {
-                        Err(error) if error.is_damage() => {
+                        Err(error) if error.is_corruption() => {
                             problems.insert(error.to_string());
                             0
                         }
@@ -109,7 +116,8 @@ impl Repository {
             }
             backups.push(summary);
         }
-        let (cluster_id, problems) = (self.marker.cluster_id.clone(), problems.into_iter().collect());
+        let cluster_id = self.marker.cluster_id.clone();
+        let problems = problems.into_iter().collect();
         Ok(ListBackupsResponse { cluster_id, backups, problems })
     }
 
@@ -119,7 +127,8 @@ impl Repository {
     /// [`Error::Refused`] if the repository cannot reach the target.
     pub async fn restore_point(&self, target: Target) -> Result<RestorePoint> {
         let ids = self.backup_ids().await?;
-        let refused = |what: String| Error::Refused(format!("{what}; `galoo backup list` shows what can be restored"));
+        let refused =
+            |reason: String| Error::Refused(format!("{reason}; `galoo backup list` shows what can be restored"));
         match target {
             Target::Backup(id) if ids.contains(&id) => Ok(RestorePoint::of_backup(self.manifest(id).await?)),
             Target::Backup(id) => Err(refused(format!("the repository has no backup {id}"))),
@@ -165,7 +174,7 @@ impl Repository {
                 Ok(piece) if piece.closed_hlc < time.0 => pieces.start = middle + 1,
                 Ok(_) => (found, pieces.end) = (Ok(Some(middle)), middle),
                 // Damage matters only if no earlier piece suffices.
-                Err(error) if error.is_damage() => (found, pieces.end) = (Err(error), middle),
+                Err(error) if error.is_corruption() => (found, pieces.end) = (Err(error), middle),
                 Err(error) => return Err(error),
             }
         }

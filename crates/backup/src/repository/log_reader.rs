@@ -41,10 +41,12 @@ pub struct LogReader {
 impl Repository {
     /// Starts reading the entries of all groups, including the meta group, up to `point`.
     pub fn log(&self, point: &RestorePoint) -> LogReader {
-        let (manifest, chain) = (point.manifest.clone(), point.manifest.chain);
+        let manifest = point.manifest.clone();
+        let chain = point.manifest.chain;
         let repository = self.clone();
         let own = stream::iter(manifest.log.clone()).map(move |object| {
-            let (repository, name) = (repository.clone(), object.name());
+            let repository = repository.clone();
+            let name = object.name();
             async move {
                 let batch = decode(&name, &repository.object(&object).await?)?;
                 Ok((Origin::Backup, name, batch))
@@ -52,7 +54,8 @@ impl Repository {
         });
         let repository = self.clone();
         let archived = stream::iter(point.pieces.clone()).map(move |number| {
-            let (repository, name) = (repository.clone(), format::piece_name(chain, number));
+            let repository = repository.clone();
+            let name = format::piece_name(chain, number);
             async move { Ok((Origin::Archive, name, repository.piece(chain, number).await?.log)) }
         });
         LogReader {
@@ -79,7 +82,7 @@ impl LogReader {
             }
             let Some((_, name, batch)) = next else { return Ok(None) };
             for run in batch.runs {
-                self.queue(run).map_err(|reason| Error::damaged(&name, reason))?;
+                self.queue(run).map_err(|reason| Error::corrupt(&name, reason))?;
             }
         }
     }
@@ -89,7 +92,7 @@ impl LogReader {
             None => Ok(()),
             Some(group) => {
                 let reason = format!("the log of group {} does not end at index {}", group.id, group.cut);
-                Err(Error::damaged(&format::manifest_name(self.manifest.id), reason))
+                Err(Error::corrupt(&format::manifest_name(self.manifest.id), reason))
             }
         }
     }
@@ -104,10 +107,10 @@ impl LogReader {
             // The group was dropped or merged before the cut.
             None => return Ok(()),
         };
-        let known = position.checked_sub(before).ok_or_else(|| {
+        let already_read = position.checked_sub(before).ok_or_else(|| {
             format!("the log of group {} continues at index {} after index {position}", run.group, run.first_index)
         })?;
-        run.entries.drain(..usize::try_from(known).unwrap_or(usize::MAX).min(run.entries.len()));
+        run.entries.drain(..usize::try_from(already_read).unwrap_or(usize::MAX).min(run.entries.len()));
         if !run.entries.is_empty() {
             run.first_index = position.saturating_add(1);
             self.positions.insert(run.group, position.saturating_add(run.entries.len() as u64));

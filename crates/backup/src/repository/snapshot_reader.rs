@@ -53,7 +53,8 @@ fn plan(snapshot: &Snapshot) -> Vec<BlockPlan> {
 impl Repository {
     /// Returns the blocks of a snapshot, in the order in which [`galoo_storage::snapshot::Import::take`] accepts them.
     pub fn blocks(&self, snapshot: &Snapshot) -> BoxStream<'static, Result<Vec<u8>>> {
-        let (plans, repository) = (plan(snapshot), self.clone());
+        let plans = plan(snapshot);
+        let repository = self.clone();
         let nexts: Vec<_> = plans.iter().skip(1).map(|plan| plan.cursor.clone()).chain([Vec::new()]).collect();
         let read = move |(BlockPlan { cursor, object, file }, next): (BlockPlan, Vec<u8>)| {
             let repository = repository.clone();
@@ -75,13 +76,13 @@ impl Repository {
     /// of the meta group in [`Self::log`] follow them.
     pub async fn meta_records(&self, manifest: &Manifest) -> Result<BTreeMap<Vec<u8>, Vec<u8>>> {
         let group = manifest.groups.iter().find(|group| group.id == META_GROUP);
-        let group = group.ok_or_else(|| Error::damaged(&format::manifest_name(manifest.id), "it has no meta group"))?;
+        let group = group.ok_or_else(|| Error::corrupt(&format::manifest_name(manifest.id), "it has no meta group"))?;
         let mut records = BTreeMap::new();
         for object in self.snapshot(group).await?.keyspaces.into_iter().flat_map(|keyspace| keyspace.rows) {
             let content = self.object(&object).await?;
             let mut rows = content.as_slice();
             while !rows.is_empty() {
-                let row = blocks::take_row(&mut rows).ok_or_else(|| Error::damaged(&object.name(), "truncated row"))?;
+                let row = blocks::take_row(&mut rows).ok_or_else(|| Error::corrupt(&object.name(), "truncated row"))?;
                 if let Some(key) = row.key.strip_prefix(&[META_RECORD]) {
                     records.insert(key.to_vec(), row.value.to_vec());
                 }

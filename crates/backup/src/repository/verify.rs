@@ -44,7 +44,8 @@ impl<'a> Verifier<'a> {
             let which = backup.map_or_else(|| "complete backup".to_owned(), |id| format!("backup {id}"));
             return Err(Error::Refused(format!("the repository has no {which}")));
         }
-        let (chains, mut pieces) = (repository.chains().await?, BTreeSet::new());
+        let chains = repository.chains().await?;
+        let mut pieces = BTreeSet::new();
         let mut oldest_hlc = u64::MAX;
         for id in ids {
             let Some(manifest) = self.count(repository.manifest(id).await, 0)? else { continue };
@@ -52,7 +53,8 @@ impl<'a> Verifier<'a> {
             self.snapshots(&manifest).await?;
             self.objects(manifest.log.clone()).await?;
             // Only the oldest backup of a chain reads its pieces, because they include those of the later backups.
-            let (chain, mut range) = (manifest.chain, manifest.pieces(&chains));
+            let chain = manifest.chain;
+            let mut range = manifest.pieces(&chains);
             if !pieces.insert(chain) {
                 range.end = range.end.min(range.start.saturating_add(1));
             }
@@ -82,7 +84,7 @@ impl<'a> Verifier<'a> {
                 "it lacks {missed} erasures from before {} (Unix ms), when the repository was unreachable",
                 Hlc(until).millis()
             );
-            self.count::<()>(Err(Error::damaged("the erasure journal", reason)), 0)?;
+            self.count::<()>(Err(Error::corrupt("the erasure journal", reason)), 0)?;
         }
         Ok(VerifyBackupsResponse { done: true, ..self.progress })
     }
@@ -92,10 +94,11 @@ impl<'a> Verifier<'a> {
         self.progress.files += 1;
         self.progress.bytes = self.progress.bytes.saturating_add(bytes);
         let found = match read {
-            Err(error) if error.is_damage() => {
-                let (problem, problems) = (error.to_string(), &mut self.progress.problems);
+            Err(error) if error.is_corruption() => {
+                let problem = error.to_string();
+                let problems = &mut self.progress.problems;
                 if problems.len() >= PROBLEMS_MAX {
-                    return Err(Error::damaged("the repository", format!("it has over {PROBLEMS_MAX} problems")));
+                    return Err(Error::corrupt("the repository", format!("it has over {PROBLEMS_MAX} problems")));
                 }
                 if !problems.contains(&problem) {
                     problems.push(problem);

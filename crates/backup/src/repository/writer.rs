@@ -73,7 +73,7 @@ impl Repository {
     /// Adds a part to the erasure journal.
     pub(crate) async fn put_erasures(&self, part: &Journal) -> Result<()> {
         let content = part.encode_to_vec();
-        let name = format!("{ERASURES}/{}", format::hex(&format::hash(&content)));
+        let name = format!("{ERASURES}/{}", hex::encode(format::hash(&content)));
         self.put_file(&name, sealed(content).await?).await
     }
 

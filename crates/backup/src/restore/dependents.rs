@@ -23,7 +23,8 @@ pub(super) struct Dependents {
 impl Dependents {
     /// Selects everything for the restore of a whole cluster into `target`.
     pub(super) fn of_cluster(catalogs: &Catalogs, target: &MetaState) -> Self {
-        let (mut all, at) = (Self::default(), &catalogs.at);
+        let mut all = Self::default();
+        let at = &catalogs.at;
         all.publish.topics = at.topics().map(|topic| (**topic).clone()).collect();
         all.publish.pipes = at.pipes().map(|pipe| (**pipe).clone()).collect();
         all.publish.next_stream = at.next_ids().stream;

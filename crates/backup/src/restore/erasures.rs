@@ -42,13 +42,14 @@ pub(super) async fn journal(
 ) -> Result<Vec<Erasure>, RestoreError> {
     // The queue is read first, because an erasure leaves it once it is in the journal.
     node.refresh_meta().await?;
-    let (meta, id) = (node.meta(), source.repository.marker().id);
+    let meta = node.meta();
+    let id = source.repository.marker().id;
     let record = meta.backups().repositories.iter().find(|repository| repository.id == id);
     let mut journal = source.repository.erasures().await?;
     journal.erasures.extend(meta.pending_erasures(0).filter(|_| record.is_some()).map(|(_, erasure)| erasure.clone()));
     let missed = journal.missed.max(record.map_or(0, |record| record.erasures_missed));
     if missed > 0 && !request.accept_missed_erasures {
-        return Err(RestoreError::Damaged(format!(
+        return Err(RestoreError::Corrupt(format!(
             "its journal lacks {missed} erasures; to restore anyway, pass --accept-missed-erasures and repeat them"
         )));
     }
@@ -89,7 +90,8 @@ pub(super) async fn pending(
     journal: &[Erasure],
     progress: &Progress,
 ) -> BTreeSet<String> {
-    let (time, mut players) = (source.point.time, BTreeSet::new());
+    let time = source.point.time;
+    let mut players = BTreeSet::new();
     let related = related_games(node, source, original);
     for game in &related {
         let read = async {
@@ -118,8 +120,9 @@ pub(super) async fn pending(
 
 /// Makes this cluster write its future erasures to the repository, so that they hold in a second restore from it.
 pub(super) async fn keep_reporting(node: &Arc<Node>, source: &Source, progress: &Progress) {
-    let (location, id) = (source.location.clone(), source.repository.marker().id);
-    if node.meta().backups().repositories.iter().any(|known| known.id == id) {
+    let location = source.location.clone();
+    let id = source.repository.marker().id;
+    if node.meta().backups().repositories.iter().any(|existing| existing.id == id) {
         return;
     }
     let record = RepositoryRecord { location, id, ..RepositoryRecord::default() };

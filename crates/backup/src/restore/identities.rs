@@ -1,7 +1,7 @@
 //! Gives a replayed game new ids, and builds the meta command that stages it.
 //!
-//! The new ids exceed all ids of both clusters. A position or cursor that a client kept from the original game therefore
-//! never names a different shard of the restored one.
+//! The new ids exceed all ids of both clusters. A position or cursor that a client kept from the original game
+//! therefore never names a different shard of the restored one.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -35,9 +35,11 @@ pub(super) fn stage(
     replicas: u32,
     restored: Restored,
 ) -> Result<(StageGame, NewIds)> {
-    let (old, source) = (GameId(game.id), catalog.next_ids());
+    let old = GameId(game.id);
+    let source = catalog.next_ids();
     let mut rollups: BTreeSet<u64> = catalog.rollups(old).flat_map(|rollup| [rollup.id, rollup.replaces]).collect();
-    let (mut revision, mut invariants_revision) = (0, 0);
+    let mut revision = 0;
+    let mut invariants_revision = 0;
     for (_, view) in shards {
         rollups.extend(view.rollups()?.iter().flat_map(|rollup| [rollup.id, rollup.replaces]));
         let declared = revision.max(view.declared()?.revision).max(view.leaderboards_revision()?);
@@ -51,7 +53,8 @@ pub(super) fn stage(
     let ids = NewIds { game: GameId(target.game.max(source.game)), shards: shard_ids, rollups };
 
     let record = |(group, view): &(ShardId, View)| {
-        let (id, range) = (view.shard(), view.range());
+        let id = view.shard();
+        let range = view.range();
         let earlier = catalog.shard(id).map(|shard| shard.former_ids.as_slice()).unwrap_or_default();
         Ok(ShardRecord {
             id: ids.shard(id.0)?,

@@ -36,7 +36,8 @@ use super::{
     source::Source,
 };
 
-/// Maximum size of a game's definitions, and of the objects that are published with the games. Each is one meta command.
+/// Maximum size of a game's definitions, and of the objects that are published with the games. Each is one meta
+/// command.
 const COMMAND_BYTES_MAX: usize = 4 << 20;
 /// Maximum attempts to claim new ids while other commands allocate them too.
 const STAGE_ATTEMPTS_MAX: u32 = 20;
@@ -70,9 +71,12 @@ fn scratch_dir(node: &Node) -> PathBuf {
     node.config().data_dir.join("restore")
 }
 
-/// Removes the scratch directory, and the hidden games of this node and of removed nodes. No restore may be running here.
+/// Removes the scratch directory, and the hidden games of this node and of removed nodes. No restore may be running
+/// here.
 pub(super) async fn remove_remains(node: &Arc<Node>) -> Result<(), RestoreError> {
-    let (me, meta, path) = (node.identity().node(), node.meta(), scratch_dir(node));
+    let me = node.identity().node();
+    let meta = node.meta();
+    let path = scratch_dir(node);
     let removed = blocking(move || match std::fs::remove_dir_all(&path) {
         Err(source) if source.kind() != io::ErrorKind::NotFound => {
             Err(galoo_storage::Error::File { action: "remove", path, source }.into())
@@ -128,7 +132,8 @@ fn restored_name(request: &StartRestoreRequest) -> &str {
 }
 
 fn check_target(node: &Node, request: &StartRestoreRequest) -> Result<(), RestoreError> {
-    let (meta, name) = (node.meta(), restored_name(request));
+    let meta = node.meta();
+    let name = restored_name(request);
     let owners = meta.staged_games().filter_map(|game| Some(NodeId(game.restored.as_ref()?.staging_node)));
     if let Some(owner) = owners.filter(|owner| *owner != node.identity().node()).find(|owner| node.is_reachable(*owner))
     {
@@ -150,10 +155,10 @@ fn check_target(node: &Node, request: &StartRestoreRequest) -> Result<(), Restor
     }
 }
 
-fn check_size(what: &str, command: &impl Message) -> Result<(), RestoreError> {
+fn check_size(description: &str, command: &impl Message) -> Result<(), RestoreError> {
     match command.encoded_len() {
         0..=COMMAND_BYTES_MAX => Ok(()),
-        bytes => refused(format!("{what} have {bytes} bytes; the limit of a restore is {COMMAND_BYTES_MAX}")),
+        bytes => refused(format!("{description} have {bytes} bytes; the limit of a restore is {COMMAND_BYTES_MAX}")),
     }
 }
 
@@ -166,7 +171,8 @@ struct Job<'a> {
 
 impl<'a> Job<'a> {
     fn replicas(&self, game: &GameRecord) -> Result<u32, RestoreError> {
-        let (nodes, wanted) = (self.node.placement_candidates().len(), self.request.replicas);
+        let nodes = self.node.placement_candidates().len();
+        let wanted = self.request.replicas;
         let fits = |replicas: &u32| *replicas as usize <= nodes;
         let replicas =
             if wanted == 0 { [game.replicas, 3, 1].into_iter().find(fits) } else { Some(wanted).filter(fits) };
@@ -174,14 +180,16 @@ impl<'a> Job<'a> {
             return refused(format!("replicas is {}; the cluster has {nodes} reachable active nodes", wanted.max(1)));
         };
         if wanted == 0 && replicas < game.replicas {
-            let (name, had) = (&game.name, game.replicas);
+            let name = &game.name;
+            let had = game.replicas;
             self.progress.note(format!("game {name:?} had {had} replicas and gets {replicas}, to fit this cluster"));
         }
         Ok(replicas)
     }
 
     async fn replay(&self, journal: &[Erasure]) -> Result<Vec<ReplayedGame<'a>>, RestoreError> {
-        let (catalog, only) = (&self.source.catalogs.at, &self.request.game);
+        let catalog = &self.source.catalogs.at;
+        let only = &self.request.game;
         let records: Vec<_> = catalog.games().filter(|game| only.is_empty() || game.name == *only).collect();
         let replicas = records.iter().map(|game| self.replicas(game)).collect::<Result<Vec<_>, _>>()?;
         let groups =
@@ -191,8 +199,8 @@ impl<'a> Job<'a> {
         let mut games = Vec::new();
         for ((record, replicas), replay) in records.into_iter().zip(replicas).zip(replays) {
             let (replay, erasures) = erasures::repeat(self.node, self.source, record, journal, replay).await?;
-            let (shards, name) =
-                (replay.views()?, if only.is_empty() { &record.name } else { restored_name(self.request) });
+            let shards = replay.views()?;
+            let name = if only.is_empty() { &record.name } else { restored_name(self.request) };
             let game = ReplayedGame { record, name, replicas, replay: Arc::new(replay), shards };
             self.check_clock(&game)?;
             check_size(&format!("the definitions of game {name:?}"), &self.stage_command(&game)?.0)?;
@@ -223,7 +231,8 @@ impl<'a> Job<'a> {
     }
 
     fn dependents(&self, games: &[ReplayedGame<'_>]) -> Dependents {
-        let (catalogs, target) = (&self.source.catalogs, self.node.meta());
+        let catalogs = &self.source.catalogs;
+        let target = self.node.meta();
         let mut dependents = match games.first().filter(|_| !self.request.game.is_empty()) {
             None => Dependents::of_cluster(catalogs, &target),
             Some(game) => {
@@ -269,7 +278,8 @@ impl<'a> Job<'a> {
             let ids = Arc::new(ids);
             for group in game.groups() {
                 self.progress.check()?;
-                let (replay, new_ids) = (game.replay.clone(), ids.clone());
+                let replay = game.replay.clone();
+                let new_ids = ids.clone();
                 let export = blocking(move || Ok(replay.export(group, &new_ids)?)).await?;
                 self.node.install_group(ids.game, ShardId(ids.shard(group.0)?), export).await?;
                 self.progress.finish_group();
@@ -281,10 +291,12 @@ impl<'a> Job<'a> {
 
     async fn replicate(&self, games: &[Named]) -> Result<(), RestoreError> {
         self.progress.begin(Phase::Replicating, 0);
-        let (mut most_done, mut advanced) = (0, Instant::now());
+        let mut most_done = 0;
+        let mut advanced = Instant::now();
         loop {
             self.progress.check()?;
-            let (mut done, mut all) = (0, 0);
+            let mut done = 0;
+            let mut all = 0;
             for game in games {
                 let counts = self.node.replicate_staged(GameId(game.id)).await?;
                 (done, all) = (done + counts.0 as u64, all + counts.1 as u64);
@@ -331,7 +343,8 @@ impl<'a> Job<'a> {
     }
 
     async fn read_audit_log(&self) -> Result<Vec<AuditEntry>, NodeError> {
-        let (mut pages, mut entries) = (AuditPages::new(self.node.clone()), VecDeque::new());
+        let mut pages = AuditPages::new(self.node.clone());
+        let mut entries = VecDeque::new();
         while let Some(page) = pages.next_page().await? {
             entries.extend(page);
             entries.drain(..entries.len().saturating_sub(AUDIT_ENTRIES_MAX));

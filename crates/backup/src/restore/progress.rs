@@ -31,7 +31,8 @@ fn is_running(status: &RestoreStatus) -> bool {
 
 impl Progress {
     pub(super) fn new(dry_run: bool, stopping: watch::Receiver<bool>) -> Self {
-        let (id, phase) = (format!("{:016x}", rand::random::<u64>()), Phase::Planning.into());
+        let id = format!("{:016x}", rand::random::<u64>());
+        let phase = Phase::Planning.into();
         let status = RestoreStatus { id, phase, dry_run, started_ms: unix_ms(), ..RestoreStatus::default() };
         Self { status: Mutex::new(status), started: Instant::now(), is_cancelled: AtomicBool::new(false), stopping }
     }

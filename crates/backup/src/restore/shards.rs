@@ -76,7 +76,9 @@ pub(super) async fn replay(
     }
     let started = source.point.manifest.groups.iter().map(|group| group.id).collect();
     let mut logs = Logs { replays, started, queued: VecDeque::new() };
-    let (mut reader, mut applying, mut bytes) = (source.repository.log(&source.point), Origin::Backup, 0);
+    let mut reader = source.repository.log(&source.point);
+    let mut applying = Origin::Backup;
+    let mut bytes = 0;
     while let Some((origin, run)) = reader.next().await? {
         if origin != applying || bytes >= STEP_BYTES {
             advance(node, progress, std::mem::take(&mut bytes))?;
@@ -118,7 +120,8 @@ async fn load(
         )));
     }
     for group in groups {
-        let (id, applied) = (ShardId(group.id), group.applied);
+        let id = ShardId(group.id);
+        let applied = group.applied;
         let mut blocks = source.repository.blocks(&source.repository.snapshot(group).await?);
         let mut import = replay.import(id)?;
         while let Some(block) = blocks.try_next().await? {
@@ -132,8 +135,8 @@ async fn load(
     Ok(())
 }
 
-/// Delivers entries to the replays. The archive is not ordered across groups, so a group's entries wait while it is about
-/// to add a shard whose own log has not arrived.
+/// Delivers entries to the replays. The archive is not ordered across groups, so a group's entries wait while it is
+/// about to add a shard whose own log has not arrived.
 struct Logs {
     replays: Vec<Replay>,
     /// The groups whose log is known to continue their state.
@@ -146,14 +149,16 @@ impl Logs {
     fn apply_ready(&mut self) -> Result<(), RestoreError> {
         while self.pass(false)? {}
         if self.queued.iter().map(bytes_of).sum::<usize>() > WAITING_BYTES_MAX {
-            return Err(RestoreError::Damaged("the log of a shard ends long before its merge".to_owned()));
+            return Err(RestoreError::Corrupt("the log of a shard ends long before its merge".to_owned()));
         }
         Ok(())
     }
 
     /// Goes through the queue once. With `force`, the first entry does not wait. Returns whether any entry was applied.
     fn pass(&mut self, mut force: bool) -> Result<bool, RestoreError> {
-        let (mut waiting, mut owners, mut has_applied) = (BTreeSet::new(), BTreeMap::new(), false);
+        let mut waiting = BTreeSet::new();
+        let mut owners = BTreeMap::new();
+        let mut has_applied = false;
         for mut run in std::mem::take(&mut self.queued) {
             let group = ShardId(run.group);
             let find = || self.replays.iter().position(|replay| replay.applied(group).is_some());
@@ -169,11 +174,11 @@ impl Logs {
             owners.insert(group, owner);
             let replay = &mut self.replays[owner];
             if self.started.insert(run.group) && replay.applied(group) != run.first_index.checked_sub(1) {
-                return Err(RestoreError::Damaged(format!("the log of {group} starts at index {}", run.first_index)));
+                return Err(RestoreError::Corrupt(format!("the log of {group} starts at index {}", run.first_index)));
             }
             let mut applied = 0;
             for (index, data) in (run.first_index..=u64::MAX).zip(&run.entries) {
-                let malformed = || RestoreError::Damaged(format!("entry {index} of {group} is malformed"));
+                let malformed = || RestoreError::Corrupt(format!("entry {index} of {group} is malformed"));
                 let commands = entry::commands(data).ok_or_else(malformed)?;
                 if !std::mem::take(&mut force) && replay.must_wait(group, &commands)? {
                     break;

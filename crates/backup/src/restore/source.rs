@@ -1,4 +1,5 @@
-//! Chooses the backup and the time of a restore, and rebuilds the meta group's state, the *catalog*, from the repository.
+//! Chooses the backup and the time of a restore, and rebuilds the meta group's state, the *catalog*, from the
+//! repository.
 
 use std::{
     collections::BTreeMap,
@@ -55,12 +56,13 @@ struct DroppedGame {
     before: MetaState,
 }
 
-fn damaged(error: impl ToString) -> RestoreError {
-    RestoreError::Damaged(error.to_string())
+fn corrupt(error: impl ToString) -> RestoreError {
+    RestoreError::Corrupt(error.to_string())
 }
 
 impl Catalogs {
-    /// Replays the meta group up to the end of a point's pieces. Records only the drops of `only`, unless that is empty.
+    /// Replays the meta group up to the end of a point's pieces. Records only the drops of `only`, unless that is
+    /// empty.
     async fn read(
         repository: &Repository,
         point: &RestorePoint,
@@ -68,14 +70,16 @@ impl Catalogs {
         progress: &Progress,
     ) -> Result<Self, RestoreError> {
         let records = repository.meta_records(&point.manifest).await?;
-        let mut state = MetaState::load(records.iter().map(|(key, value)| (&key[..], &value[..]))).map_err(damaged)?;
-        let (mut at, mut created, mut drops) = (None, BTreeMap::new(), BTreeMap::new());
+        let mut state = MetaState::load(records.iter().map(|(key, value)| (&key[..], &value[..]))).map_err(corrupt)?;
+        let mut at = None;
+        let mut created = BTreeMap::new();
+        let mut drops = BTreeMap::new();
         let mut log = repository.log(point);
         while let Some((origin, run)) = log.next().await? {
             progress.check()?;
             for data in run.entries.iter().filter(|_| run.group == META_GROUP) {
-                for bytes in entry::commands(data).ok_or_else(|| damaged("an entry of the meta group is malformed"))? {
-                    let MetaCommand { hlc, body, .. } = MetaCommand::decode(bytes).map_err(damaged)?;
+                for bytes in entry::commands(data).ok_or_else(|| corrupt("an entry of the meta group is malformed"))? {
+                    let MetaCommand { hlc, body, .. } = MetaCommand::decode(bytes).map_err(corrupt)?;
                     let is_archived = origin == Origin::Archive;
                     if is_archived && hlc > point.time.0 && at.is_none() {
                         at = Some(state.clone());
@@ -93,7 +97,7 @@ impl Catalogs {
                             drops.pop_first();
                         }
                     }
-                    let (_, changes) = state.apply(bytes).map_err(damaged)?;
+                    let (_, changes) = state.apply(bytes).map_err(corrupt)?;
                     if let Some(Body::CreateGame(create)) = &body
                         && let Some(game) = state.game(&create.name)
                         && is_archived
@@ -146,7 +150,8 @@ impl Source {
         request: &StartRestoreRequest,
         progress: &Progress,
     ) -> Result<Self, RestoreError> {
-        let (location, game) = (repository::normalized(&request.location)?, request.game.as_str());
+        let location = repository::normalized(&request.location)?;
+        let game = request.game.as_str();
         let repository = Repository::open(&location).await?;
         let target = match (request.backup, request.at_ms) {
             (0, None) => Target::Latest,
@@ -176,7 +181,7 @@ impl Source {
                     catalogs.drops.extend(newest.drops);
                 }
                 // Damage to newer files may be the reason for the choice of an older time.
-                Err(RestoreError::Repository(failure)) if failure.is_damage() => {
+                Err(RestoreError::Repository(failure)) if failure.is_corruption() => {
                     progress
                         .note(format!("later revocations of users, keys and grants are unknown, because {failure}"));
                 }
@@ -201,7 +206,8 @@ impl Source {
     }
 }
 
-/// Waits until the archive has the time `time_ms`, so that a restore right after a mistake has the last writes before it.
+/// Waits until the archive has the time `time_ms`, so that a restore right after a mistake has the last writes before
+/// it.
 async fn wait_for_archive(repository: &Repository, time_ms: u64, progress: &Progress) -> Result<(), RestoreError> {
     let began = Instant::now();
     loop {
@@ -228,7 +234,8 @@ async fn last_existence(
     mut catalogs: Catalogs,
     progress: &Progress,
 ) -> Result<(RestorePoint, Catalogs), RestoreError> {
-    let (latest, mut older) = (catalogs.latest.clone(), repository.list().await?.backups);
+    let latest = catalogs.latest.clone();
+    let mut older = repository.list().await?.backups;
     loop {
         if let Some(drop) = catalogs.last_drop(game, point.time) {
             point.time = Hlc(drop.hlc.0.saturating_sub(1));

@@ -91,14 +91,14 @@ fn list_dir(dir: &DiskPath) -> io::Result<Listing> {
 
 impl Backend {
     pub(super) fn open(target: &str, timeout: Duration) -> Result<Self, Error> {
-        let Some(place) = target.strip_prefix("s3://") else {
+        let Some(bucket_path) = target.strip_prefix("s3://") else {
             return crate::absolute(target).map(|dir| Self::Directory(dir.to_owned()));
         };
         // Retries end before the timeout, so that the caller gets the cause. The caller also limits each request.
         let retry = RetryConfig { max_retries: RETRIES_MAX, retry_timeout: timeout / 2, ..RetryConfig::default() };
         let client = AmazonS3Builder::from_env().with_retry(retry);
         let client = client.with_config(AmazonS3ConfigKey::Client(ClientConfigKey::Timeout), "1h");
-        Location::with_client(place, client).map(Self::Bucket)
+        Location::with_client(bucket_path, client).map(Self::Bucket)
     }
 
     pub(super) async fn size(self: Arc<Self>, name: String) -> io::Result<Option<u64>> {

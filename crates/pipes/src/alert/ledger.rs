@@ -197,8 +197,10 @@ impl Ledger {
 
     /// Queues a notification about the latest incident.
     fn notify(&mut self, pipe: &Pipe, incident: &Incident, is_firing: bool, now_ms: u64, change: &mut Change) {
-        let (id, state) = (self.incident_id(pipe), if is_firing { "firing" } else { "resolved" });
-        let (game, alert) = (Value::from(pipe.game.as_str()), Value::from(pipe.name.as_str()));
+        let id = self.incident_id(pipe);
+        let state = if is_firing { "firing" } else { "resolved" };
+        let game = Value::from(pipe.game.as_str());
+        let alert = Value::from(pipe.name.as_str());
         let Incident { fired_ms, rows, is_truncated } = incident;
         let data = [
             format!(r#"{{"game":{game},"alert":{alert},"incident":"{id}","state":"{state}","#),
@@ -265,7 +267,8 @@ mod tests {
 
     #[test]
     fn only_transitions_are_committed_and_each_incident_notifies_twice() {
-        let (mut ledger, failed) = (Ledger::parse(&[]).unwrap(), Err("broken".to_owned()));
+        let mut ledger = Ledger::parse(&[]).unwrap();
+        let failed = Err("broken".to_owned());
         for (result, phase, history, state) in [
             (&rows(), Phase::Ok, None, "ok"),
             (&rows(), Phase::Pending, Some("pending"), "pending"),
@@ -314,7 +317,8 @@ mod tests {
     #[test]
     fn a_full_outbox_loses_whole_incidents_to_dead_letters() {
         for delivered in [0, 1] {
-            let (mut ledger, mut dead_letters) = (Ledger::parse(&[]).unwrap(), 0);
+            let mut ledger = Ledger::parse(&[]).unwrap();
+            let mut dead_letters = 0;
             for (step, phase) in [Phase::Firing, Phase::Ok].repeat(20).into_iter().enumerate() {
                 dead_letters += evaluate(&mut ledger, &rows(), phase).unwrap().dead_letters.len();
                 if step < delivered {

@@ -77,7 +77,8 @@ mod tests {
 
     /// Runs one evaluation per millisecond. Outcomes: `B`reach, `.` clear, `x` failed, `/` restart without evaluation.
     fn phases(hold_ms: u64, recover_ms: u64, outcomes: &str) -> String {
-        let (timing, mut machine) = (Timing { hold_ms, recover_ms }, Machine::default());
+        let timing = Timing { hold_ms, recover_ms };
+        let mut machine = Machine::default();
         let step = |(now_ms, outcome)| {
             machine = match outcome {
                 'B' => machine.step(timing, Outcome::Breach, now_ms),
@@ -97,7 +98,7 @@ mod tests {
 
     #[test]
     fn phases_follow_the_outcomes() {
-        for (what, hold_ms, recover_ms, outcomes, expected) in [
+        for (case, hold_ms, recover_ms, outcomes, expected) in [
             ("no waits", 0, 0, ".BB..B.", ".FF..F."),
             ("hold", 2, 0, ".BBBB.", ".ppFF."),
             ("a gap resets the hold", 2, 0, "BB.BB.BBB", "pp.pp.ppF"),
@@ -112,7 +113,7 @@ mod tests {
             ("a restart begins the hold again", 2, 0, "BB/BBB", "pppppF"),
             ("a restart keeps the incident", 2, 1, "BBB/B./..", "ppFFFrrr."),
         ] {
-            assert_eq!(phases(hold_ms, recover_ms, outcomes), expected, "{what}");
+            assert_eq!(phases(hold_ms, recover_ms, outcomes), expected, "{case}");
         }
     }
 }

@@ -48,7 +48,7 @@ const SCAN_INTERVAL: Duration = Duration::from_millis(50);
 const POLL: Duration = Duration::from_millis(500);
 /// Interval between scans while this node's replicas show nothing new, in case one of them has fallen behind.
 const IDLE_MAX: Duration = Duration::from_secs(60);
-/// Maximum delay that a destination may ask for.
+/// Maximum delay that a destination may request.
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(3_600);
 
 #[derive(Clone, PartialEq, Message)]
@@ -91,7 +91,7 @@ fn decode(sink: &Sink, state: &[u8]) -> Result<State, NodeError> {
     if state.is_empty() {
         return Ok(State { position: sink.start_positions.clone(), ..State::default() });
     }
-    State::decode(state).map_err(|error| NodeError::Refused(format!("the sink's checkpoint is corrupt: {error}")))
+    State::decode(state).map_err(|error| NodeError::Internal(format!("the sink's checkpoint is corrupt: {error}")))
 }
 
 impl State {
@@ -110,7 +110,8 @@ impl State {
 
 /// Returns the number of events that a sink has not processed, and when the oldest was stored in Unix milliseconds.
 pub(crate) async fn lag(node: &Node, game: &str, sink: &Sink, state: &[u8]) -> Result<(u64, Option<u64>), NodeError> {
-    let (state, views) = (decode(sink, state)?.with_restored_ids(node, game), node.game_views(game).await?);
+    let state = decode(sink, state)?.with_restored_ids(node, game);
+    let views = node.game_views(game).await?;
     blocking(move || Ok(reader::lag(&views, &state.position)?)).await
 }
 
@@ -136,7 +137,8 @@ pub(crate) async fn run(
         retains_events: thresholds.wait.is_zero(),
         backlog: state.backlog.clone().into(),
     });
-    let mut driver = Driver { context, checkpoint, scanner, wait: thresholds.wait, state, confirmation: None, turn: 0 };
+    let mut driver =
+        Driver { context, checkpoint, scanner, wait: thresholds.wait, state, confirmation: None, rotation: 0 };
     let mut events = None;
     loop {
         if let Some(intent) = driver.state.intent.clone() {
@@ -158,7 +160,7 @@ struct Driver<'a> {
     /// The counts and dead letters that the next commit stores.
     confirmation: Option<Change>,
     /// The number of scans in this run.
-    turn: u64,
+    rotation: u64,
 }
 
 impl Driver<'_> {
@@ -195,10 +197,12 @@ impl Driver<'_> {
 
     /// Scans until a batch is complete, and commits its intent. Returns its events if they are in memory.
     async fn form_batch(&mut self) -> Result<Option<Loaded>, PipeError> {
-        let (through, caught_up_ms) = (self.state.position.clone(), self.state.caught_up_ms);
+        let through = self.state.position.clone();
+        let caught_up_ms = self.state.caught_up_ms;
         let mut found = Found { through, caught_up_ms, ..Found::default() };
         // When the batch is due, or, while it is empty, when the position is.
-        let (mut batch_due, mut position_due) = (None, None);
+        let mut batch_due = None;
+        let mut position_due = None;
         loop {
             let seqs_before = found.seqs;
             let reservation;
@@ -240,13 +244,15 @@ impl Driver<'_> {
     }
 
     async fn scan(&mut self, mut found: Found) -> Result<(Found, Reservation), PipeError> {
-        let (began_ms, views) = (unix_ms(), self.views().await?);
+        let began_ms = unix_ms();
+        let views = self.views().await?;
         let bytes = if self.scanner.retains_events { self.scanner.bytes_max + EVENT_BYTES_MAX } else { 0 };
         let mut reservation = self.pool().reserve(bytes).await?;
-        self.turn += 1;
-        let (scanner, turn) = (self.scanner.clone(), self.turn);
+        self.rotation += 1;
+        let scanner = self.scanner.clone();
+        let rotation = self.rotation;
         let scan = move || {
-            scanner.scan(&views, &mut found, turn)?;
+            scanner.scan(&views, &mut found, rotation)?;
             Ok(found)
         };
         let mut found = self.context.budget.run(scan).await?;
@@ -260,15 +266,19 @@ impl Driver<'_> {
     async fn open_batch(&mut self, found: &mut Found) -> Result<(), PipeError> {
         self.accept(found);
         self.state.number += 1;
-        let (through, events, bytes) = (found.through.clone(), found.count as u64, found.bytes as u64);
+        let through = found.through.clone();
+        let events = found.count as u64;
+        let bytes = found.bytes as u64;
         self.state.intent = Some(Intent { through, created_ms: unix_ms(), events, bytes, failures: 0 });
         self.commit(String::new()).await
     }
 
     async fn read(&self, intent: &Intent) -> Result<Loaded, PipeError> {
         let reservation = self.pool().reserve(intent.bytes as usize).await?;
-        let (views, scanner) = (self.views().await?, self.scanner.clone());
-        let (after, through) = (self.state.position.clone(), intent.through.clone());
+        let views = self.views().await?;
+        let scanner = self.scanner.clone();
+        let after = self.state.position.clone();
+        let through = intent.through.clone();
         let read = move || Ok(reader::read(&views, &scanner.filter, &after, &through)?);
         Ok((self.context.budget.run(read).await?, reservation))
     }
@@ -289,7 +299,8 @@ impl Driver<'_> {
                 break (0, Vec::new());
             }
             self.context.set_oldest(events.iter().map(|event| event.ingest_time_ms.cast_unsigned()).min());
-            let (game, count) = (self.context.pipe.game.clone(), events.len() as u64);
+            let game = self.context.pipe.game.clone();
+            let count = events.len() as u64;
             let batch = Batch { game, number: self.state.number, created_ms: intent.created_ms, events };
             let retry = match destination.deliver(batch, intent.failures.saturating_add(1)).await {
                 Ok(dead_letters) => break (count, dead_letters),
@@ -306,7 +317,8 @@ impl Driver<'_> {
         self.confirmation = Some(Change { delivered, dead_letters, ..Change::default() });
         (self.state.position, self.state.intent) = (intent.through, None);
         if count < intent.events {
-            let (missing, number) = (intent.events - count, self.state.number);
+            let missing = intent.events - count;
+            let number = self.state.number;
             self.report_missing(format!(
                 "{missing} events of batch {number} expired or were erased before it was confirmed"
             ));
@@ -319,7 +331,8 @@ impl Driver<'_> {
 async fn changed(node: &Node, pipe: &Pipe, position: &[ShardPosition]) {
     let mut waits = Vec::new();
     for ShardPosition { shard, seq } in position.iter().copied() {
-        let followed = if node.is_here(ShardId(shard)) { node.follow(ShardId(shard)).await.ok() } else { None };
+        let followed =
+            if node.has_local_replica(ShardId(shard)) { node.watch_last_seq(ShardId(shard)).await.ok() } else { None };
         waits.push(Box::pin(async move {
             let is_followed = match followed {
                 Some(mut last) => last.wait_for(|last| last.0 > seq).await.is_ok(),

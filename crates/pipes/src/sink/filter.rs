@@ -46,9 +46,11 @@ fn is_numeric(condition: &Condition) -> bool {
     let is_number = |scalar: &Scalar| matches!(scalar, Scalar::Int(_) | Scalar::Float(_));
     match &condition.test {
         Test::Is(any) => any.iter().all(is_number),
-        Test::IsNot(one) | Test::Less(one) | Test::AtMost(one) | Test::Greater(one) | Test::AtLeast(one) => {
-            is_number(one)
-        }
+        Test::IsNot(operand)
+        | Test::Less(operand)
+        | Test::AtMost(operand)
+        | Test::Greater(operand)
+        | Test::AtLeast(operand) => is_number(operand),
         Test::Exists | Test::Absent => false,
     }
 }

@@ -101,13 +101,15 @@ impl Scanner {
         found.count >= self.events_max || found.bytes >= self.bytes_max
     }
 
-    /// Extends `found` until it is full or the shards end. `turn` selects the first shard, so that none starves.
-    pub(super) fn scan(&self, views: &[View], found: &mut Found, turn: u64) -> Result<()> {
+    /// Extends `found` until it is full or the shards end. `rotation` selects the first shard, so that none starves.
+    pub(super) fn scan(&self, views: &[View], found: &mut Found, rotation: u64) -> Result<()> {
         let mut seqs = positions::resolve(&found.through, views);
         let backlog = positions::resolve(&self.backlog, views);
-        let (first, mut left) = ((turn % views.len().max(1) as u64) as usize, SCAN_SEQS_MAX);
+        let first = (rotation % views.len().max(1) as u64) as usize;
+        let mut left = SCAN_SEQS_MAX;
         for index in (first..views.len()).chain(0..first) {
-            let (view, after) = (&views[index], seqs[index]);
+            let view = &views[index];
+            let after = seqs[index];
             let through = self.scan_shard(view, found, after, view.state().last_seq.min(after + left))?;
             found.expired += expired(view, after, through, backlog[index], found.caught_up_ms)?;
             found.seqs += through - after;
@@ -128,7 +130,8 @@ impl Scanner {
             let through = end.min(after.saturating_add(window));
             for event in events(view, &self.filter, after, through) {
                 let event = event?;
-                let (seq, stored_ms) = (event.seq, event.ingest_time_ms.cast_unsigned());
+                let seq = event.seq;
+                let stored_ms = event.ingest_time_ms.cast_unsigned();
                 found.count += 1;
                 found.bytes += event.size();
                 found.oldest_ms = Some(found.oldest_ms.map_or(stored_ms, |oldest_ms| oldest_ms.min(stored_ms)));
@@ -170,9 +173,11 @@ pub(super) fn read(
 ///
 /// For a shard that is far behind, the number may include events of its siblings and events that were removed.
 pub(super) fn lag(views: &[View], after: &[ShardPosition]) -> Result<(u64, Option<u64>)> {
-    let (mut lag, mut oldest_ms) = (0, None);
+    let mut lag = 0;
+    let mut oldest_ms = None;
     for (view, after) in views.iter().zip(positions::resolve(after, views)) {
-        let (state, seqs) = (view.state(), view.state().last_seq.saturating_sub(after));
+        let state = view.state();
+        let seqs = view.state().last_seq.saturating_sub(after);
         let is_shared = state.split.is_some_and(|split| after < split.seq);
         let has_gaps = is_shared || state.events_from_ms > 0 || state.erased_hlc != 0;
         lag += if has_gaps && seqs <= COUNTED_SEQS_MAX { count(view, after, state.last_seq)? } else { seqs };

@@ -41,16 +41,20 @@ impl TopicSink {
     }
 
     async fn append(&self, batch: Batch) -> Result<(), NodeError> {
-        let (topic, mark) = (self.node.topic(&self.topic).await?, PipeMark { pipe: self.pipe, number: batch.number });
+        let topic = self.node.topic(&self.topic).await?;
+        let mark = PipeMark { pipe: self.pipe, number: batch.number };
         let settings = topic.clone();
         let partitions = blocking(move || Ok::<_, NodeError>(encode(&settings, &batch))).await?;
         let append = |(index, batches)| {
-            let (node, topic) = (self.node.clone(), topic.clone());
+            let node = self.node.clone();
+            let topic = topic.clone();
             async move {
                 let appended = node.append_records(&topic, index, batches, Some(mark)).await?;
                 let mut statuses = appended.results.iter().map(|result| result.status());
                 match statuses.find(|status| !matches!(status, Status::Stored | Status::Duplicate)) {
-                    Some(status) => Err(NodeError::Refused(format!("partition {index} rejected records: {status:?}"))),
+                    Some(status) => {
+                        Err(NodeError::InvalidState(format!("partition {index} rejected records: {status:?}")))
+                    }
                     None => Ok(()),
                 }
             }
@@ -76,7 +80,8 @@ fn encode(topic: &Topic, batch: &Batch) -> BTreeMap<u32, Vec<RecordBatch>> {
     let mut builders: BTreeMap<u32, Vec<BatchBuilder>> = BTreeMap::new();
     let bytes_max = (topic.batch_bytes_max as usize).max(RECORD_BATCH_BYTES_MIN);
     for event in &batch.events {
-        let (key, value) = (event.player_id.as_bytes(), event.json(&batch.game));
+        let key = event.player_id.as_bytes();
+        let value = event.json(&batch.game);
         let builders = builders.entry(partition_of(key, topic.partitions)).or_default();
         let bytes = key.len() + value.len() + RECORD_OVERHEAD_BYTES;
         if builders.last().is_none_or(|last| last.bytes() + bytes > bytes_max) {
@@ -136,7 +141,8 @@ mod tests {
     }
 
     fn event(seq: u64, padding: usize) -> SinkEvent {
-        let (player_id, properties) = (format!("p{}", seq % 3), format!("{{{}}}", " ".repeat(padding)));
+        let player_id = format!("p{}", seq % 3);
+        let properties = format!("{{{}}}", " ".repeat(padding));
         SinkEvent { player_id, event_time_ms: seq.cast_signed(), properties, seq, ..SinkEvent::default() }
     }
 

@@ -43,7 +43,9 @@ impl Loaded {
     /// Returns a dead letter whose payload is the event as JSON.
     pub(super) fn rejected(self, reason: &str) -> Rejected {
         let Event { player_id, event_time_ms, event_type, properties, .. } = self.event;
-        let (player, kind, time) = (json!(player_id), json!(event_type), rfc3339(event_time_ms));
+        let player = json!(player_id);
+        let kind = json!(event_type);
+        let time = rfc3339(event_time_ms);
         let payload =
             format!(r#"{{"player_id":{player},"event_time":"{time}","event_type":{kind},"properties":{properties}}}"#);
         Rejected::new(reason, payload).at(self.partition, self.offset)
@@ -66,7 +68,9 @@ pub(super) struct Draft {
 
 impl Draft {
     pub(super) fn new(mapper: MessageMapper, is_repeat: bool) -> Self {
-        let (ranges, events, rejected) = (Vec::new(), Vec::new(), Vec::new());
+        let ranges = Vec::new();
+        let events = Vec::new();
+        let rejected = Vec::new();
         Self { mapper, is_repeat, ranges, events, rejected, oldest_ms: None, bytes: 0 }
     }
 
@@ -85,8 +89,8 @@ impl Draft {
         }
         if start < page.start_offset && !self.is_full() {
             let next = page.start_offset.min(end);
-            let fate = if self.is_repeat { "before their load was confirmed" } else { "before they were loaded" };
-            let reason = format!("offsets {start} to {} were deleted from the topic {fate}", next - 1);
+            let timing = if self.is_repeat { "before their load was confirmed" } else { "before they were loaded" };
+            let reason = format!("offsets {start} to {} were deleted from the topic {timing}", next - 1);
             self.rejected.push(Rejected::new(reason, "").at(partition, start));
             self.ranges.push(Range { partition, start: next, end: next });
             return Ok(next);
@@ -164,7 +168,8 @@ mod tests {
         for (timestamp, value) in records {
             builder.push(*timestamp, Some(b"p"), value.map(str::as_bytes), &[]);
         }
-        let (data, hlc) = (builder.finish().unwrap().0, Hlc::from_millis(99).0);
+        let data = builder.finish().unwrap().0;
+        let hlc = Hlc::from_millis(99).0;
         let batches = vec![StoredBatch { base_offset: 10, data, hlc, ..StoredBatch::default() }];
         PartitionPage { start_offset: 10, end_offset: 10 + records.len() as u64, batches }
     }
@@ -186,7 +191,8 @@ mod tests {
 
     #[test]
     fn a_full_batch_ends_within_a_record_batch() {
-        let (page, mut draft) = (page(&vec![(5, Some("{}")); RECORDS_MAX + 5]), draft(false));
+        let page = page(&vec![(5, Some("{}")); RECORDS_MAX + 5]);
+        let mut draft = draft(false);
         assert_eq!(draft.add(ALL, &page).unwrap(), 10 + RECORDS_MAX as u64);
         assert_eq!(draft.add(Range { partition: 2, ..ALL }, &page).unwrap(), 10);
         assert_eq!((draft.events.len(), draft.ranges.len()), (RECORDS_MAX, 1));
@@ -194,7 +200,8 @@ mod tests {
 
     #[test]
     fn deleted_records_become_one_dead_letter() {
-        let (page, mut draft) = (PartitionPage { start_offset: 50, end_offset: 60, batches: Vec::new() }, draft(false));
+        let page = PartitionPage { start_offset: 50, end_offset: 60, batches: Vec::new() };
+        let mut draft = draft(false);
         assert_eq!(draft.add(ALL, &page).unwrap(), 50);
         let reason = "offsets 10 to 49 were deleted from the topic before they were loaded";
         assert_eq!(draft.rejected, [Rejected::new(reason, "").at(1, 10)]);

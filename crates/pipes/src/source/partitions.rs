@@ -53,7 +53,8 @@ impl<'a> Partitions<'a> {
     }
 
     fn start_waiting(&mut self, index: u32, offset: u64, is_idle: bool) {
-        let (node, id) = (&self.context.node, self.id(index));
+        let node = &self.context.node;
+        let id = self.id(index);
         self.waiting.push(Box::pin(async move {
             if is_idle && !node.system_placement(id.token()).replicas.contains(&node.identity().node()) {
                 sleep(REMOTE_IDLE_DELAY).await;
@@ -69,13 +70,14 @@ impl<'a> Partitions<'a> {
             self.ready.push_back(index);
         }
         // Each partition has at most one turn, so that it has at most one range.
-        let (mut turns, mut draft) = (self.ready.len(), Draft::new(self.mapper.clone(), false));
+        let mut reads_left = self.ready.len();
+        let mut draft = Draft::new(self.mapper.clone(), false);
         let page_bytes = self.topic.batch_bytes_max.max(BATCH_BYTES_DEFAULT) as usize;
-        let bytes = if turns == 0 { 0 } else { turns.min(READS_MAX) * page_bytes + draft::MEMORY_BYTES_MAX };
+        let bytes = if reads_left == 0 { 0 } else { reads_left.min(READS_MAX) * page_bytes + draft::MEMORY_BYTES_MAX };
         let mut reservation = self.context.budget.immediate.reserve(bytes).await?;
-        while turns > 0 && !draft.is_full() {
-            let count = turns.min(READS_MAX);
-            turns -= count;
+        while reads_left > 0 && !draft.is_full() {
+            let count = reads_left.min(READS_MAX);
+            reads_left -= count;
             let rest = |partition: u32| Range { partition, start: offsets[partition as usize], end: u64::MAX };
             let wanted: Vec<Range> = self.ready.drain(..count).map(rest).collect();
             let results;

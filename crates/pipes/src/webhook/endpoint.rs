@@ -169,7 +169,8 @@ mod tests {
     /// Starts a server that gives every request the same response. Returns its URL and its count of connections.
     async fn serve(head: String, is_endless: bool) -> (String, Arc<AtomicUsize>) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let (url, count) = (format!("http://{}", listener.local_addr().unwrap()), Arc::new(AtomicUsize::new(0)));
+        let url = format!("http://{}", listener.local_addr().unwrap());
+        let count = Arc::new(AtomicUsize::new(0));
         let counter = count.clone();
         tokio::spawn(async move {
             loop {
@@ -207,7 +208,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_status_decides_and_each_message_has_its_own_attempts() {
+    async fn the_http_status_decides_retries_and_attempts_are_counted_per_message() {
         for (head, expected) in
             [("200 OK", "dddd"), ("400 No", "gggg"), ("410 No", "gggg"), ("429 No", "rrgr"), ("503 No", "rrgr")]
         {
