@@ -8,9 +8,11 @@
 //! | `sql` block | Runs in psql, on the first node that the page started and that still runs. |
 //! | `sh no-run` block | Does not run, but its `galoo` commands must parse. |
 //! | `sql no-run` block, other languages | Ignored. |
+//! | `python title="NAME"` block | Is saved as the file NAME in the shell's directory. Any language can have a title. |
 //! | `text output` block | Each line must occur in the preceding block's output. `...` matches any text. |
 //! | `<!-- test: game NAME -->` | Selects the game for the following `sql` blocks. |
 //! | `<!-- test: node -->` | Starts a single node on the default ports before the page's first block. |
+//! | `<!-- test: python -->` | Makes `python` an interpreter that imports the SDK from `sdk/python`. |
 //!
 //! After a block that runs `galoo server ... &`, the test waits until each new node has printed its addresses. The
 //! documented ports are replaced with free ones; see [`ports`].
@@ -24,11 +26,13 @@ mod shell;
 use std::{fs, path::Path};
 
 use self::{markdown::Element, shell::Shell};
+use crate::clients::python_that_can;
 
 fn repository() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the crate is in the repository")
 }
 
+/// Runs the blocks of `page`, a path relative to the repository. Panics if one fails or prints unexpected output.
 fn run_examples(page: &str) {
     let text = fs::read_to_string(repository().join(page)).unwrap_or_else(|error| panic!("{page}: {error}"));
     let elements = markdown::parse(&text);
@@ -45,6 +49,13 @@ fn run_examples(page: &str) {
         let location = format!("{page}:{line}");
         match element {
             Element::Prose(_) | Element::Directive("node") => {}
+            Element::Directive("python") => {
+                // This stands in for `pip install`, which needs a package registry.
+                let Some(python) = python_that_can(page, "import httpx") else { return };
+                let sdk = repository().join("sdk/python/src");
+                shell.run(&location, &format!("export PYTHONDONTWRITEBYTECODE=1 PYTHONPATH='{}'", sdk.display()));
+                shell.run(&location, &format!(r#"python() {{ command '{python}' "$@"; }}"#));
+            }
             Element::Directive(directive) => {
                 game = directive.strip_prefix("game ");
                 assert!(game.is_some(), "{location}: unknown directive {directive:?}");
@@ -71,7 +82,12 @@ fn run_examples(page: &str) {
                     assert!(found, "{location}: no line matches {expected:?} in:\n{output}");
                 }
             }
-            Element::Code { info, .. } => {
+            Element::Code { info, body } => {
+                if let Some(name) = markdown::title(info) {
+                    shell.save(&location, name, &body);
+                    continue;
+                }
+
                 // A mistyped info string would otherwise leave an example untested.
                 let is_example = matches!(info.split(' ').next(), Some("sh" | "sql" | "bash" | "shell" | "console"));
                 assert!(!is_example, "{location}: unknown block {info:?}; use `sh` or `sql`, with or without `no-run`");
@@ -106,146 +122,131 @@ fn expected_lines_ignore_spacing_and_have_wildcards() {
 }
 
 #[test]
-fn readme() {
+fn readme_examples_run() {
     run_examples("README.md");
 }
 
 #[test]
-fn backend() {
+fn tutorial_backend_survives_the_loss_of_a_node() {
+    run_examples("docs/start/tutorial.md");
+}
+
+#[test]
+fn backend_examples_run() {
     run_examples("docs/backends/backend.md");
 }
 
 #[test]
-fn transactions() {
+fn transaction_examples_run() {
     run_examples("docs/backends/transactions.md");
 }
 
 #[test]
-fn http() {
-    run_examples("docs/reference/http.md");
+fn retry_examples_run() {
+    run_examples("docs/backends/retries.md");
 }
 
 #[test]
-fn support_tools() {
-    run_examples("docs/backends/support-tools.md");
-}
-
-#[test]
-fn player_data() {
-    run_examples("docs/backends/backend.md");
-}
-
-#[test]
-fn import() {
-    run_examples("docs/moving-data/import.md");
-}
-
-#[test]
-fn sql() {
-    run_examples("docs/analytics/sql.md");
-}
-
-#[test]
-fn sql_reference() {
-    run_examples("docs/reference/sql.md");
-}
-
-#[test]
-fn sql_writes() {
-    run_examples("docs/analytics/sql.md");
-}
-
-#[test]
-fn rollups() {
-    run_examples("docs/analytics/rollups.md");
-}
-
-#[test]
-fn leaderboards() {
+fn leaderboard_examples_run() {
     run_examples("docs/backends/leaderboards.md");
 }
 
 #[test]
-fn game_metrics() {
-    run_examples("docs/analytics/game-metrics.md");
+fn support_tool_examples_run() {
+    run_examples("docs/backends/support-tools.md");
 }
 
 #[test]
-fn api_keys() {
-    run_examples("docs/operating/security.md");
+fn import_examples_run() {
+    run_examples("docs/moving-data/import.md");
 }
 
 #[test]
-fn aws_pipeline() {
-    run_examples("docs/reference/aws.md");
-}
-
-#[test]
-fn export() {
+fn export_examples_run() {
     run_examples("docs/moving-data/export.md");
 }
 
 #[test]
-fn operations() {
-    run_examples("docs/operating/cluster.md");
-}
-
-#[test]
-fn kafka() {
-    run_examples("docs/reference/kafka.md");
-}
-
-#[test]
-fn redis() {
-    run_examples("docs/reference/redis.md");
-}
-
-#[test]
-fn pipes() {
+fn pipe_examples_run() {
     run_examples("docs/moving-data/pipes.md");
 }
 
 #[test]
-fn sinks() {
-    run_examples("docs/moving-data/pipes.md");
-}
-
-#[test]
-fn alerts() {
+fn alert_examples_run() {
     run_examples("docs/moving-data/alerts.md");
 }
 
 #[test]
-fn security() {
+fn sql_guide_examples_run() {
+    run_examples("docs/analytics/sql.md");
+}
+
+#[test]
+fn rollup_examples_run() {
+    run_examples("docs/analytics/rollups.md");
+}
+
+#[test]
+fn game_metrics_examples_run() {
+    run_examples("docs/analytics/game-metrics.md");
+}
+
+#[test]
+fn operations_examples_run() {
+    run_examples("docs/operating/cluster.md");
+}
+
+#[test]
+fn security_examples_run() {
     run_examples("docs/operating/security.md");
 }
 
 #[test]
-fn recovery() {
-    run_examples("docs/operating/recovery.md");
-}
-
-#[test]
-fn tls() {
+fn tls_examples_run() {
     run_examples("docs/operating/tls.md");
 }
 
 #[test]
-fn backup() {
+fn backup_examples_run() {
     run_examples("docs/operating/backup.md");
 }
 
 #[test]
-fn restore() {
-    run_examples("docs/operating/backup.md");
+fn recovery_examples_run() {
+    run_examples("docs/operating/recovery.md");
 }
 
 #[test]
-fn cold_storage() {
+fn cold_storage_examples_run() {
     run_examples("docs/operating/cold-storage.md");
 }
 
 #[test]
-fn monitoring() {
+fn monitoring_examples_run() {
     run_examples("docs/operating/monitoring.md");
+}
+
+#[test]
+fn sql_reference_examples_run() {
+    run_examples("docs/reference/sql.md");
+}
+
+#[test]
+fn http_examples_run() {
+    run_examples("docs/reference/http.md");
+}
+
+#[test]
+fn kafka_examples_run() {
+    run_examples("docs/reference/kafka.md");
+}
+
+#[test]
+fn redis_examples_run() {
+    run_examples("docs/reference/redis.md");
+}
+
+#[test]
+fn aws_examples_run() {
+    run_examples("docs/reference/aws.md");
 }

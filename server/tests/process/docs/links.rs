@@ -29,14 +29,14 @@ fn pages(dir: &Path) -> Vec<PathBuf> {
 /// Returns a page's text without its code blocks.
 fn prose(page: &Path) -> String {
     let text = fs::read_to_string(page).expect("reads a page");
-    let mut kept = String::new();
+    let mut prose_text = String::new();
     for (_, element) in markdown::parse(&text) {
         if let Element::Prose(line) = element {
-            kept.push_str(line);
+            prose_text.push_str(line);
         }
-        kept.push('\n');
+        prose_text.push('\n');
     }
-    kept
+    prose_text
 }
 
 /// Returns the targets of the inline links in `text`, ignoring code spans.
@@ -66,6 +66,14 @@ fn resolves(page: &Path, target: &str) -> bool {
 fn links_and_headings_are_recognised() {
     assert_eq!(targets("[`a`](a.md#b), `x[0](y)` and [c\nd](../c)"), ["a.md#b", "../c"]);
     assert_eq!(anchor("## P4: Rollups equal `raw_events`").as_deref(), Some("p4-rollups-equal-raw_events"));
+}
+
+#[test]
+fn pages_in_nested_directories_are_found() {
+    let found = pages(repository());
+    for page in ["README.md", "docs/start/install.md", "docs/contributing/internals/README.md"] {
+        assert!(found.contains(&repository().join(page)), "{page}");
+    }
 }
 
 #[test]

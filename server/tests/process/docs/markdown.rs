@@ -35,6 +35,17 @@ pub fn parse(page: &str) -> Vec<(usize, Element<'_>)> {
     elements
 }
 
+/// Returns the file name in an info string such as `python title="backend.py"`.
+pub fn title(info: &str) -> Option<&str> {
+    info.split_once(" title=\"")?.1.strip_suffix('"')
+}
+
+#[test]
+fn a_title_names_a_file() {
+    assert_eq!(title(r#"python title="backend.py""#), Some("backend.py"));
+    assert_eq!(title("python"), None);
+}
+
 #[test]
 fn a_page_is_split_into_elements() {
     let page = "<!-- test: game g -->\n  ```sh no-run\n  a\n    b\n  ```\nText\n";

@@ -98,6 +98,11 @@ impl Shell {
         self.execute(location, r#"source "$DOCS_TEST_DIR/input""#, script)
     }
 
+    /// Saves `content`, with its ports replaced, as the file `name` in the shell's current directory.
+    pub fn save(&mut self, location: &str, name: &str, content: &str) {
+        self.execute(location, &format!(r#"cp "$DOCS_TEST_DIR/input" '{name}'"#), content);
+    }
+
     /// Runs SQL in psql and returns its output. An earlier block may export `PGUSER` and `PGPASSWORD`.
     pub fn run_sql(&mut self, location: &str, game: &str, sql: &str) -> String {
         let address = self.pg_addresses.iter().copied().find(|address| TcpStream::connect(*address).is_ok());
@@ -196,6 +201,15 @@ fn variables_outlast_their_block_and_a_failed_command_fails_the_page() {
     let mut shell = Shell::start(&super::repository().join("examples"));
     shell.run("first", "code=7");
     shell.run("second", "(exit $code) | cat\ntrue");
+}
+
+#[test]
+fn a_file_is_saved_in_the_current_directory() {
+    let mut shell = Shell::start(&super::repository().join("examples"));
+    shell.run("first", "mkdir nested && cd nested");
+    shell.save("second", "address.txt", "localhost:7480\n");
+    let expected = shell.replace_ports("localhost:7480\n");
+    assert_eq!(shell.run("third", "cat ../nested/address.txt"), expected);
 }
 
 #[test]
