@@ -66,11 +66,17 @@ impl GrantArgs {
 /// A rate limit.
 #[derive(Args)]
 pub struct LimitArgs {
+    #[command(flatten)]
+    pub(crate) rate: RateOperand,
+    #[command(flatten)]
+    pub(crate) connection: Connection,
+}
+
+#[derive(Args)]
+pub struct RateOperand {
     /// Operations per second on each node; 0 removes the limit
     #[arg(value_name = "N")]
     operations_per_second: u64,
-    #[command(flatten)]
-    connection: Connection,
 }
 
 #[derive(Args)]
@@ -142,7 +148,8 @@ pub(crate) async fn revoke(subject: Subject, args: GrantArgs) -> Result<(), Fail
 }
 
 pub(crate) async fn limit(subject: Subject, args: LimitArgs) -> Result<(), Failure> {
-    let record = args.connection.connect().await?.set_rate_limit(subject.clone(), args.operations_per_second).await?;
+    let record =
+        args.connection.connect().await?.set_rate_limit(subject.clone(), args.rate.operations_per_second).await?;
     report(&args.connection, &record, &format!("rate limit of {subject} on each node: {}", limit_text(&record)))
 }
 

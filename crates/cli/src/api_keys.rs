@@ -1,6 +1,6 @@
 //! `galoo key`: manages API keys. An operator key belongs to no game, so its commands omit the game.
 
-use clap::{Args, Subcommand, ValueEnum};
+use clap::{ArgMatches, Args, Subcommand, ValueEnum};
 use galoo_proto::{
     access::{Subject, subject::Kind},
     admin::{ApiKey, CreateApiKeyRequest},
@@ -8,16 +8,19 @@ use galoo_proto::{
 };
 use serde_json::{Value, json};
 
-use super::{Connection, Failure, access, output};
+use super::{
+    Connection, Failure, access,
+    game_name::{Fallback, GameAnd, Policy},
+    output,
+};
 
 #[derive(Subcommand)]
 pub enum KeyCommand {
     /// Create a key and print its secret, which cannot be shown again
     #[command(after_help = "Example: galoo key create rpg --scope ingest --name 'web client'")]
     Create {
-        /// Game name; omit it for an operator key
-        #[arg(required_if_eq_any = [("scope", "ingest"), ("scope", "backend"), ("scope", "analyst")])]
-        game: Option<String>,
+        #[command(flatten)]
+        target: GameAnd<(), RequiredUnlessOperator>,
         /// Permissions of the key
         #[arg(long)]
         scope: Scope,
@@ -30,8 +33,8 @@ pub enum KeyCommand {
     /// List a game's keys, without their secrets
     #[command(after_help = "Example: galoo key list rpg")]
     List {
-        /// Game name; omit it to list the operator keys
-        game: Option<String>,
+        #[command(flatten)]
+        target: GameAnd<(), GameOrOperator>,
         #[command(flatten)]
         connection: Connection,
     },
@@ -71,12 +74,15 @@ pub enum KeyCommand {
 }
 
 #[derive(Args)]
-#[command(allow_missing_positional = true)]
-pub struct KeyArgs {
-    /// Game name; omit it for an operator key
-    game: Option<String>,
+pub struct IdOperand {
     /// Key id, as `galoo key list` shows it
     id: String,
+}
+
+#[derive(Args)]
+pub struct KeyArgs {
+    #[command(flatten)]
+    target: GameAnd<IdOperand, GameOrOperator>,
     #[command(flatten)]
     connection: Connection,
 }
@@ -95,7 +101,36 @@ pub enum Scope {
 
 impl KeyArgs {
     fn game(&self) -> &str {
-        self.game.as_deref().unwrap_or_default()
+        self.target.game()
+    }
+
+    fn id(&self) -> &str {
+        &self.target.operands().id
+    }
+}
+
+/// A new key needs a game unless it is an operator key.
+pub struct RequiredUnlessOperator;
+
+impl Policy for RequiredUnlessOperator {
+    const HELP: &'static str = "Game name; omit it for an operator key [env: GALOO_GAME]";
+
+    fn fallback(matches: &ArgMatches) -> Fallback {
+        match matches.get_one::<Scope>("scope") {
+            Some(Scope::Operator) => Fallback::NoGame,
+            _ => Fallback::Environment,
+        }
+    }
+}
+
+/// Omitting the game selects the operator keys, so `GALOO_GAME` must not fill it in.
+pub struct GameOrOperator;
+
+impl Policy for GameOrOperator {
+    const HELP: &'static str = "Game name; without a game, the command applies to operator keys and ignores GALOO_GAME";
+
+    fn fallback(_: &ArgMatches) -> Fallback {
+        Fallback::NoGame
     }
 }
 
@@ -134,17 +169,18 @@ fn row(key: ApiKey) -> Vec<String> {
 
 pub(super) async fn run(command: KeyCommand) -> Result<(), Failure> {
     match command {
-        KeyCommand::Create { game, scope, name, connection } => {
+        KeyCommand::Create { target, scope, name, connection } => {
             let scope = match scope {
                 Scope::Ingest => ApiKeyScope::Ingest,
                 Scope::Backend => ApiKeyScope::Backend,
                 Scope::Analyst => ApiKeyScope::Analyst,
-                Scope::Operator if game.is_none() => ApiKeyScope::Operator,
+                Scope::Operator if !target.has_game() => ApiKeyScope::Operator,
                 Scope::Operator => {
                     return Err(Failure::Refused("an operator key applies to the whole cluster; omit the game".into()));
                 }
             };
-            let (game, name) = (game.unwrap_or_default(), name.unwrap_or_default());
+            let game = target.game().to_owned();
+            let name = name.unwrap_or_default();
             let request = CreateApiKeyRequest { game, scope: scope.into(), name, description: String::new() };
             let created = connection.connect().await?.create_api_key(request).await?;
             let key = created.key.unwrap_or_default();
@@ -158,8 +194,8 @@ pub(super) async fn run(command: KeyCommand) -> Result<(), Failure> {
             output::stderr_line(format_args!("created {scope} key {id} for {game}; its secret is shown only once"));
             output::line(created.secret)
         }
-        KeyCommand::List { game, connection } => {
-            let keys = connection.connect().await?.list_api_keys(&game.unwrap_or_default()).await?;
+        KeyCommand::List { target, connection } => {
+            let keys = connection.connect().await?.list_api_keys(target.game()).await?;
             if connection.json {
                 output::line(keys.iter().map(object).collect::<Value>())
             } else {
@@ -170,15 +206,15 @@ pub(super) async fn run(command: KeyCommand) -> Result<(), Failure> {
         KeyCommand::RevokeGrant { id, grant } => access::revoke(Subject::new(Kind::Key, &id), grant).await,
         KeyCommand::Limit { id, limit } => access::limit(Subject::new(Kind::Key, &id), limit).await,
         KeyCommand::Disable(args) => {
-            args.connection.connect().await?.enable_api_key(args.game(), &args.id, false).await?;
+            args.connection.connect().await?.enable_api_key(args.game(), args.id(), false).await?;
             report(&args, "disabled")
         }
         KeyCommand::Enable(args) => {
-            args.connection.connect().await?.enable_api_key(args.game(), &args.id, true).await?;
+            args.connection.connect().await?.enable_api_key(args.game(), args.id(), true).await?;
             report(&args, "enabled")
         }
         KeyCommand::Revoke(args) => {
-            args.connection.connect().await?.revoke_api_key(args.game(), &args.id).await?;
+            args.connection.connect().await?.revoke_api_key(args.game(), args.id()).await?;
             report(&args, "revoked")
         }
     }
@@ -186,8 +222,8 @@ pub(super) async fn run(command: KeyCommand) -> Result<(), Failure> {
 
 fn report(args: &KeyArgs, state: &str) -> Result<(), Failure> {
     if args.connection.json {
-        output::line(json!({"id": args.id, "state": state}))
+        output::line(json!({"id": args.id(), "state": state}))
     } else {
-        output::line(format_args!("{state} key {} of {}", args.id, owner(args.game())))
+        output::line(format_args!("{state} key {} of {}", args.id(), owner(args.game())))
     }
 }

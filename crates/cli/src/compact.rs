@@ -6,16 +6,15 @@ use clap::Args;
 use galoo_proto::admin::CompactResponse;
 use serde_json::json;
 
-use super::{Connection, Failure, output};
+use super::{Connection, Failure, game_name::GameFlag, output};
 
 /// Interval between progress requests.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Args)]
 pub struct CompactArgs {
-    /// Game name
-    #[arg(long)]
-    game: String,
+    #[command(flatten)]
+    game: GameFlag,
     /// Start the compaction and return without waiting
     #[arg(long)]
     no_wait: bool,

@@ -31,7 +31,7 @@ use galoo_proto::{
 use serde_json::json;
 
 use self::idempotency::{KeyArgs, SumArgs};
-use super::{Connection, Failure, output};
+use super::{Connection, Failure, game_name::GameFlag, output};
 
 /// Returns a parser for player ids. Unlike clap's own error for invalid UTF-8, its error names the argument.
 pub(super) fn player_id() -> impl TypedValueParser<Value = String> {
@@ -61,9 +61,8 @@ pub struct AppendArgs {
     event_id: String,
     #[command(flatten)]
     key: KeyArgs,
-    /// Game name
-    #[arg(long)]
-    game: String,
+    #[command(flatten)]
+    game: GameFlag,
     #[command(flatten)]
     connection: Connection,
 }
@@ -76,7 +75,7 @@ pub(super) async fn append(args: AppendArgs) -> Result<(), Failure> {
         properties: args.properties,
         event_id: args.event_id,
     };
-    let request = AppendRequest { game: args.game, producer: None, events: vec![event] };
+    let request = AppendRequest { game: args.game.into_name(), producer: None, events: vec![event] };
     let client = args.connection.connect().await?;
     let (stored, duplicate) = if args.key.is_given() || client.supports_keys().await? {
         let appended = client.append_once(request, &args.key.or_random()).await?;
@@ -118,9 +117,8 @@ pub struct GetArgs {
     /// Number of versions to read per cell, newest first; limited by the versions that the family retains
     #[arg(long, value_name = "COUNT", default_value_t = 1)]
     versions: u32,
-    /// Game name
-    #[arg(long)]
-    game: String,
+    #[command(flatten)]
+    game: GameFlag,
     #[command(flatten)]
     connection: Connection,
 }
@@ -157,7 +155,7 @@ pub(super) async fn get(args: GetArgs) -> Result<(), Failure> {
     let qualifiers = (args.from.is_some() || args.to.is_some())
         .then(|| QualifierRange { from: args.from.unwrap_or_default(), to: args.to.unwrap_or_default() });
     let request = GetRequest {
-        game: args.game,
+        game: args.game.into_name(),
         player_id: args.player,
         family,
         qualifier,
@@ -244,9 +242,8 @@ pub struct PutArgs {
     key: KeyArgs,
     #[command(flatten)]
     sums: SumArgs,
-    /// Game name
-    #[arg(long)]
-    game: String,
+    #[command(flatten)]
+    game: GameFlag,
     #[command(flatten)]
     connection: Connection,
 }
@@ -344,7 +341,9 @@ pub(super) async fn put(args: PutArgs) -> Result<(), Failure> {
         event_id: String::new(),
     });
     let mutations = vec![mutation(&args, kind, family.clone(), qualifier.clone())?];
-    let (game, player_id, events) = (args.game, args.player, event.into_iter().collect());
+    let game = args.game.into_name();
+    let player_id = args.player;
+    let events = event.into_iter().collect();
     let SumArgs { source, sink } = args.sums;
     let (values, version, duplicate) = if args.key.is_given() || source || sink || client.supports_keys().await? {
         let writes = vec![PlayerWrite { player_id, preconditions, mutations, events }];
@@ -391,9 +390,8 @@ pub struct ScanArgs {
     /// Print the newest events first; without --player, shard by shard
     #[arg(long)]
     newest_first: bool,
-    /// Game name
-    #[arg(long)]
-    game: String,
+    #[command(flatten)]
+    game: GameFlag,
     #[command(flatten)]
     connection: Connection,
 }
@@ -448,7 +446,7 @@ pub(super) async fn scan(args: ScanArgs) -> Result<(), Failure> {
     let mut pages = match args.player {
         Some(player_id) => {
             let request = ScanPlayerRequest {
-                game: args.game,
+                game: args.game.into_name(),
                 player_id,
                 filter,
                 newest_first: args.newest_first,
@@ -460,7 +458,7 @@ pub(super) async fn scan(args: ScanArgs) -> Result<(), Failure> {
         }
         None => {
             let request = ScanGameRequest {
-                game: args.game,
+                game: args.game.into_name(),
                 filter,
                 limit: args.limit,
                 cursor: vec![],
@@ -493,9 +491,8 @@ pub struct TailArgs {
     /// Stop after this many events; 0 means no limit
     #[arg(long, default_value_t = 0)]
     limit: usize,
-    /// Game name
-    #[arg(long)]
-    game: String,
+    #[command(flatten)]
+    game: GameFlag,
     #[command(flatten)]
     connection: Connection,
 }
@@ -512,7 +509,7 @@ fn position(text: &str) -> Result<ShardPosition, String> {
 pub(super) async fn tail(args: TailArgs) -> Result<(), Failure> {
     let client = args.connection.connect().await?;
     let TailArgs { from_start, after, through, until_now, game, .. } = args;
-    let request = TailRequest { game, after, from_start, through, until_now };
+    let request = TailRequest { game: game.into_name(), after, from_start, through, until_now };
     let ends = until_now || !request.through.is_empty();
     let mut pages = client.tail(request).await?.boxed();
     if !ends && std::io::stderr().is_terminal() {

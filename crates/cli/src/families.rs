@@ -8,7 +8,11 @@ use galoo_proto::{
 };
 use serde_json::json;
 
-use super::{Connection, Failure, output};
+use super::{
+    Connection, Failure,
+    game_name::{Destructive, GameFlag},
+    output,
+};
 
 #[derive(Subcommand)]
 pub enum FamilyCommand {
@@ -26,18 +30,16 @@ pub enum FamilyCommand {
         /// Kind of the values, which `galoo put` uses to parse its input
         #[arg(long, default_value = "any")]
         kind: Kind,
-        /// Game name
-        #[arg(long)]
-        game: String,
+        #[command(flatten)]
+        game: GameFlag,
         #[command(flatten)]
         connection: Connection,
     },
     /// List a game's declared families
     #[command(after_help = "Example: galoo family list --game rpg")]
     List {
-        /// Game name
-        #[arg(long)]
-        game: String,
+        #[command(flatten)]
+        game: GameFlag,
         #[command(flatten)]
         connection: Connection,
     },
@@ -46,9 +48,8 @@ pub enum FamilyCommand {
     Drop {
         /// Family name
         name: String,
-        /// Game name
-        #[arg(long)]
-        game: String,
+        #[command(flatten)]
+        game: GameFlag<Destructive>,
         #[command(flatten)]
         connection: Connection,
     },

@@ -9,15 +9,21 @@ use galoo_proto::{
 };
 use serde_json::json;
 
-use super::{Connection, Failure, access, output};
+use super::{
+    Connection, Failure, access,
+    game_name::{Destructive, GameAnd},
+    output,
+};
 
 #[derive(Subcommand)]
 pub enum GameCommand {
     /// Create a game
+    ///
+    /// A game name is a lowercase letter followed by lowercase letters, digits or _, at most 64 bytes.
     #[command(after_help = "Example: galoo game create sc2 --shards 8")]
     Create {
-        /// Game name: a lowercase letter followed by lowercase letters, digits or _, at most 64 bytes
-        name: String,
+        #[command(flatten)]
+        target: GameAnd,
         /// Number of shards, 1 to 1024 [default: 8]
         #[arg(long, default_value_t = 0, hide_default_value = true, value_name = "N")]
         shards: u32,
@@ -34,8 +40,8 @@ pub enum GameCommand {
     /// Change a game's retention settings; expired events cannot be restored, and rollups keep their data
     #[command(after_help = "Example: galoo game alter sc2 --retention 90d --event-id-window 2h")]
     Alter {
-        /// Game name
-        name: String,
+        #[command(flatten)]
+        target: GameAnd<(), Destructive>,
         /// Delete events this long after their event time: 90s, 15m, 12h, 30d or never
         #[arg(long, value_name = "TIME", value_parser = duration_or_never_ms)]
         #[arg(required_unless_present_any = ["event_id_window", "history_retention"])]
@@ -53,10 +59,10 @@ pub enum GameCommand {
     /// Limit the rate of all clients' operations on a game
     #[command(after_help = "Example: galoo game limit sc2 50000")]
     Limit {
-        /// Game name
-        name: String,
         #[command(flatten)]
-        limit: access::LimitArgs,
+        target: GameAnd<access::RateOperand>,
+        #[command(flatten)]
+        connection: Connection,
     },
     /// List games
     #[command(after_help = "Example: galoo game list")]
@@ -67,8 +73,8 @@ pub enum GameCommand {
     /// Drop a game and all its data
     #[command(after_help = "Example: galoo game drop sc2")]
     Drop {
-        /// Game name
-        name: String,
+        #[command(flatten)]
+        target: GameAnd<(), Destructive>,
         #[command(flatten)]
         connection: Connection,
     },
@@ -99,8 +105,8 @@ fn history_text(game: &Game) -> String {
 
 pub(super) async fn run(command: GameCommand) -> Result<(), Failure> {
     match command {
-        GameCommand::Create { name, shards, replicas, groups, connection } => {
-            let game = connection.connect().await?.create_game_in(groups, &name, shards, replicas).await?;
+        GameCommand::Create { target, shards, replicas, groups, connection } => {
+            let game = connection.connect().await?.create_game_in(groups, target.game(), shards, replicas).await?;
             if connection.json {
                 output::line(object(&game))
             } else {
@@ -108,7 +114,8 @@ pub(super) async fn run(command: GameCommand) -> Result<(), Failure> {
                 output::line(format_args!("created game {name} with {shards} shards, {replicas} replicas each"))
             }
         }
-        GameCommand::Alter { name, retention, event_id_window, history_retention, connection } => {
+        GameCommand::Alter { target, retention, event_id_window, history_retention, connection } => {
+            let name = target.game().to_owned();
             let (events_retention_ms, event_id_window_ms) = (retention, event_id_window);
             let client = connection.connect().await?;
             if let Some(history_retention_ms) = history_retention {
@@ -126,7 +133,10 @@ pub(super) async fn run(command: GameCommand) -> Result<(), Failure> {
                 ))
             }
         }
-        GameCommand::Limit { name, limit } => access::limit(Subject::new(Kind::Game, &name), limit).await,
+        GameCommand::Limit { target, connection } => {
+            let (name, rate) = target.into_parts();
+            access::limit(Subject::new(Kind::Game, &name), access::LimitArgs { rate, connection }).await
+        }
         GameCommand::List { connection } => {
             let games = connection.connect().await?.list_games().await?;
             if connection.json {
@@ -142,8 +152,9 @@ pub(super) async fn run(command: GameCommand) -> Result<(), Failure> {
                 output::table(&titles, games.into_iter().map(row))
             }
         }
-        GameCommand::Drop { name, connection } => {
-            connection.connect().await?.drop_game(&name).await?;
+        GameCommand::Drop { target, connection } => {
+            let name = target.game();
+            connection.connect().await?.drop_game(name).await?;
             if connection.json {
                 output::line(json!({"dropped": name}))
             } else {

@@ -39,7 +39,10 @@ use self::{
     report::{Imported, Report},
     sender::{Sender, is_any_stored},
 };
-use super::{Connection, Failure};
+use super::{
+    Connection, Failure,
+    game_name::{Fallback, GameFlag, Policy},
+};
 
 #[derive(Args)]
 pub struct ImportArgs {
@@ -47,9 +50,8 @@ pub struct ImportArgs {
     /// input
     #[arg(required = true, value_name = "FILE")]
     files: Vec<PathBuf>,
-    /// Game name
-    #[arg(long, required_unless_present = "dry_run")]
-    game: Option<String>,
+    #[command(flatten)]
+    game: GameFlag<RequiredUnlessDryRun>,
     /// Read the input and report what would be imported, without connecting to a node or writing a file
     #[arg(long)]
     dry_run: bool,
@@ -146,6 +148,17 @@ fn read_runs(mut input: Input, mut mapper: Mapper, mut take: impl FnMut(Batch) -
     Imported::new(&input, mapper, next.map(drop).map_err(refused))
 }
 
+/// A dry run does not connect to a node, so it needs no game.
+struct RequiredUnlessDryRun;
+
+impl Policy for RequiredUnlessDryRun {
+    const HELP: &'static str = "Game name; required unless --dry-run is set [env: GALOO_GAME]";
+
+    fn fallback(matches: &clap::ArgMatches) -> Fallback {
+        if matches.get_flag("dry_run") { Fallback::NoGame } else { Fallback::Environment }
+    }
+}
+
 /// The progress of an import: lines parsed, events acknowledged and bytes read from the file.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Progress {
@@ -165,7 +178,7 @@ impl ImportArgs {
     pub(super) fn detecting(file: PathBuf, game: String, rejected: PathBuf, connection: Connection) -> Self {
         Self {
             files: vec![file],
-            game: Some(game),
+            game: GameFlag::new(game),
             dry_run: false,
             from: VendorOption::default(),
             format: None,
@@ -186,7 +199,7 @@ impl ImportArgs {
 
     /// Returns the game, which only a dry run may lack.
     fn game(&self) -> &str {
-        self.game.as_deref().unwrap_or_default()
+        &self.game
     }
 
     /// Opens a file and detects its format and fields. A compressed file is first read to its end to verify it.

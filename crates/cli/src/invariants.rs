@@ -4,7 +4,11 @@ use clap::{ArgGroup, Args, Subcommand};
 use galoo_proto::value::Invariant;
 use serde_json::json;
 
-use super::{Connection, Failure, output};
+use super::{
+    Connection, Failure,
+    game_name::{Destructive, GameAnd},
+    output,
+};
 
 #[derive(Subcommand)]
 pub enum InvariantCommand {
@@ -14,30 +18,32 @@ pub enum InvariantCommand {
     /// List a game's invariants
     #[command(after_help = "Example: galoo invariant list rpg")]
     List {
-        /// Game name
-        game: String,
+        #[command(flatten)]
+        target: GameAnd,
         #[command(flatten)]
         connection: Connection,
     },
     /// Drop an invariant
     #[command(after_help = "Example: galoo invariant drop rpg gold")]
     Drop {
-        /// Game name
-        game: String,
-        /// Invariant name
-        name: String,
+        #[command(flatten)]
+        target: GameAnd<NameOperand, Destructive>,
         #[command(flatten)]
         connection: Connection,
     },
 }
 
 #[derive(Args)]
-#[command(group(ArgGroup::new("rule").required(true).multiple(true).args(["floor", "ceiling", "conserved"])))]
-pub struct SetArgs {
-    /// Game name
-    game: String,
+pub struct NameOperand {
     /// Invariant name, 1 to 63 bytes
     name: String,
+}
+
+#[derive(Args)]
+#[command(group(ArgGroup::new("rule").required(true).multiple(true).args(["floor", "ceiling", "conserved"])))]
+pub struct SetArgs {
+    #[command(flatten)]
+    target: GameAnd<NameOperand>,
     /// Covered cell; a family alone covers each of its cells separately
     #[arg(long, value_name = "FAMILY[:QUALIFIER]")]
     cell: String,
@@ -72,7 +78,8 @@ fn row(invariant: Invariant) -> Vec<String> {
 
 pub(super) async fn run(command: InvariantCommand) -> Result<(), Failure> {
     match command {
-        InvariantCommand::Set(SetArgs { game, name, cell, floor, ceiling, conserved, connection }) => {
+        InvariantCommand::Set(SetArgs { target, cell, floor, ceiling, conserved, connection }) => {
+            let (game, NameOperand { name }) = target.into_parts();
             let (family, qualifier) = cell.split_once(':').unwrap_or((cell.as_str(), ""));
             let (family, qualifier) = (family.to_owned(), qualifier.to_owned());
             let invariant = Invariant { name, family, qualifier, floor, ceiling, conserved };
@@ -83,15 +90,16 @@ pub(super) async fn run(command: InvariantCommand) -> Result<(), Failure> {
                 output::line(format_args!("set invariant {} in {game}", invariant.name))
             }
         }
-        InvariantCommand::List { game, connection } => {
-            let invariants = connection.connect().await?.list_invariants(&game).await?;
+        InvariantCommand::List { target, connection } => {
+            let invariants = connection.connect().await?.list_invariants(target.game()).await?;
             if connection.json {
                 output::line(invariants.iter().map(object).collect::<serde_json::Value>())
             } else {
                 output::table(&["invariant", "cell", "floor", "ceiling", "conserved"], invariants.into_iter().map(row))
             }
         }
-        InvariantCommand::Drop { game, name, connection } => {
+        InvariantCommand::Drop { target, connection } => {
+            let (game, NameOperand { name }) = target.into_parts();
             connection.connect().await?.drop_invariant(&game, &name).await?;
             if connection.json {
                 output::line(json!({"dropped": name}))

@@ -12,7 +12,12 @@ use galoo_proto::{
 };
 use serde_json::json;
 
-use super::{Connection, Failure, data::player_id, output};
+use super::{
+    Connection, Failure,
+    data::player_id,
+    game_name::{Destructive, GameAnd},
+    output,
+};
 
 #[derive(Subcommand)]
 pub enum LeaderboardCommand {
@@ -24,8 +29,8 @@ pub enum LeaderboardCommand {
     /// List a game's leaderboards
     #[command(after_help = "Example: galoo leaderboard list rpg")]
     List {
-        /// Game name
-        game: String,
+        #[command(flatten)]
+        target: GameAnd,
         #[command(flatten)]
         connection: Connection,
     },
@@ -33,13 +38,17 @@ pub enum LeaderboardCommand {
     #[command(after_help = "Example: galoo leaderboard drop rpg weekly_xp")]
     Drop {
         #[command(flatten)]
-        target: Target,
+        target: GameAnd<NameOperand, Destructive>,
+        #[command(flatten)]
+        connection: Connection,
     },
     /// Show the best players
     #[command(after_help = "Example: galoo leaderboard top rpg weekly_xp --limit 3")]
     Top {
         #[command(flatten)]
-        target: Target,
+        target: GameAnd<NameOperand>,
+        #[command(flatten)]
+        connection: Connection,
         /// Number of players, at most 1000
         #[arg(long, default_value_t = 10, value_name = "COUNT")]
         limit: u32,
@@ -57,10 +66,9 @@ pub enum LeaderboardCommand {
     #[command(after_help = "Example: galoo leaderboard rank rpg weekly_xp ann --before 2 --after 2")]
     Rank {
         #[command(flatten)]
-        target: Target,
-        /// Player id
-        #[arg(value_parser = player_id())]
-        player: String,
+        target: GameAnd<RankOperands>,
+        #[command(flatten)]
+        connection: Connection,
         /// Number of better players to show, at most 100
         #[arg(long, default_value_t = 0, value_name = "COUNT")]
         before: u32,
@@ -74,19 +82,26 @@ pub enum LeaderboardCommand {
 }
 
 #[derive(Args)]
-pub struct Target {
-    /// Game name
-    game: String,
+pub struct NameOperand {
     /// Leaderboard name: up to 63 letters, digits, underscores and hyphens
     name: String,
-    #[command(flatten)]
-    connection: Connection,
+}
+
+#[derive(Args)]
+pub struct RankOperands {
+    /// Leaderboard name
+    name: String,
+    /// Player id
+    #[arg(value_parser = player_id())]
+    player: String,
 }
 
 #[derive(Args)]
 pub struct CreateArgs {
     #[command(flatten)]
-    target: Target,
+    target: GameAnd<NameOperand>,
+    #[command(flatten)]
+    connection: Connection,
     /// The cell whose writes submit scores
     #[arg(long, value_name = "FAMILY:QUALIFIER")]
     cell: String,
@@ -144,8 +159,9 @@ fn time_ms(text: &str) -> Result<i64, String> {
 pub(super) async fn run(command: LeaderboardCommand) -> Result<(), Failure> {
     match command {
         LeaderboardCommand::Create(args) => create(args).await,
-        LeaderboardCommand::List { game, connection } => list(&game, &connection).await,
-        LeaderboardCommand::Drop { target: Target { game, name, connection } } => {
+        LeaderboardCommand::List { target, connection } => list(target.game(), &connection).await,
+        LeaderboardCommand::Drop { target, connection } => {
+            let (game, NameOperand { name }) = target.into_parts();
             connection.connect().await?.drop_leaderboard(&game, &name).await?;
             if connection.json {
                 output::line(json!({"dropped": name}))
@@ -153,22 +169,25 @@ pub(super) async fn run(command: LeaderboardCommand) -> Result<(), Failure> {
                 output::line(format_args!("dropped leaderboard {name} in {game}; its cells are kept"))
             }
         }
-        LeaderboardCommand::Top { target, limit, offset, among, at } => {
+        LeaderboardCommand::Top { target, connection, limit, offset, among, at } => {
+            let (game, NameOperand { name }) = target.into_parts();
             let query = if among.is_empty() {
                 Query::Top(Top { limit, offset })
             } else {
                 Query::Among(Among { player_ids: among })
             };
-            read(target, at, query).await
+            read(game, name, connection, at, query).await
         }
-        LeaderboardCommand::Rank { target, player, before, after, at } => {
-            read(target, at, Query::Around(Around { player_id: player, before, after })).await
+        LeaderboardCommand::Rank { target, connection, before, after, at } => {
+            let (game, RankOperands { name, player }) = target.into_parts();
+            read(game, name, connection, at, Query::Around(Around { player_id: player, before, after })).await
         }
     }
 }
 
 async fn create(args: CreateArgs) -> Result<(), Failure> {
-    let Target { game, name, connection } = args.target;
+    let (game, NameOperand { name }) = args.target.into_parts();
+    let connection = args.connection;
     let Some((family, qualifier)) = args.cell.split_once(':') else {
         return Err(Failure::Refused(format!("--cell is {:?}; expected FAMILY:QUALIFIER", args.cell)));
     };
@@ -265,7 +284,13 @@ pub(super) fn exported_json(entry: &PlayerScore) -> serde_json::Value {
     })
 }
 
-async fn read(Target { game, name, connection }: Target, at_ms: Option<i64>, query: Query) -> Result<(), Failure> {
+async fn read(
+    game: String,
+    name: String,
+    connection: Connection,
+    at_ms: Option<i64>,
+    query: Query,
+) -> Result<(), Failure> {
     let request = ReadLeaderboardRequest { game, leaderboard: name, at_ms, query: Some(query) };
     let response = connection.connect().await?.read_leaderboard(request).await?;
     if connection.json {

@@ -22,6 +22,7 @@ mod data;
 mod demo;
 mod escape;
 mod families;
+mod game_name;
 mod games;
 mod import;
 mod invariants;

@@ -8,7 +8,11 @@ use galoo_proto::pipes::PipeKind;
 use serde_json::json;
 
 use self::create::{NewSink, NewSource};
-use super::{Connection, Failure, output};
+use super::{
+    Connection, Failure,
+    game_name::{Destructive, GameFlag, Policy, Required},
+    output,
+};
 
 #[derive(Subcommand)]
 pub enum SourceCommand {
@@ -26,7 +30,7 @@ pub enum SourceCommand {
     Resume(PipeArgs),
     /// Drop a source and its dead letters; the loaded events remain
     #[command(after_help = "Example: galoo source drop load --game rpg")]
-    Drop(PipeArgs),
+    Drop(PipeArgs<Destructive>),
 }
 
 #[derive(Subcommand)]
@@ -45,7 +49,7 @@ pub enum SinkCommand {
     Resume(PipeArgs),
     /// Drop a sink and its dead letters
     #[command(after_help = "Example: galoo sink drop sales --game rpg")]
-    Drop(PipeArgs),
+    Drop(PipeArgs<Destructive>),
 }
 
 #[derive(Subcommand)]
@@ -61,25 +65,23 @@ pub enum AlertCommand {
     Resume(PipeArgs),
     /// Drop an alert and its history
     #[command(after_help = "Example: galoo alert drop no_sales --game rpg")]
-    Drop(PipeArgs),
+    Drop(PipeArgs<Destructive>),
 }
 
 #[derive(Args)]
 pub struct GameArgs {
-    /// Game name
-    #[arg(long)]
-    game: String,
+    #[command(flatten)]
+    game: GameFlag,
     #[command(flatten)]
     connection: Connection,
 }
 
 #[derive(Args)]
-pub struct PipeArgs {
+pub struct PipeArgs<P: Policy = Required> {
     /// Name: 1 to 63 letters, digits, underscores and hyphens, unique among the game's sources, sinks and alerts
     name: String,
-    /// Game name
-    #[arg(long)]
-    game: String,
+    #[command(flatten)]
+    game: GameFlag<P>,
     #[command(flatten)]
     connection: Connection,
 }
@@ -116,7 +118,7 @@ pub(super) async fn alert(command: AlertCommand) -> Result<(), Failure> {
     }
 }
 
-impl PipeArgs {
+impl<P: Policy> PipeArgs<P> {
     async fn set_paused(self, kind: PipeKind, paused: bool) -> Result<(), Failure> {
         let pipe = self.connection.connect().await?.set_pipe_paused(&self.game, kind, &self.name, paused).await?;
         self.report(if paused { "paused" } else { "resumed" }, kind, &listing::object(&pipe))

@@ -13,7 +13,13 @@ use galoo_proto::{
 };
 use serde_json::json;
 
-use super::{Connection, Failure, data::player_id, escape, output};
+use super::{
+    Connection, Failure,
+    data::player_id,
+    escape,
+    game_name::{Destructive, GameAnd},
+    output,
+};
 
 /// The earliest accepted time, in 1973. A smaller number is probably in seconds.
 const TIME_MS_MIN: u64 = 100_000_000_000;
@@ -29,12 +35,16 @@ pub enum PlayerCommand {
 }
 
 #[derive(Args)]
-pub struct HistoryArgs {
-    /// Game name
-    game: String,
+pub struct PlayerOperand {
     /// Player id
     #[arg(value_parser = player_id())]
     player: String,
+}
+
+#[derive(Args)]
+pub struct HistoryArgs {
+    #[command(flatten)]
+    target: GameAnd<PlayerOperand>,
     /// Show only this family
     #[arg(long)]
     family: Option<String>,
@@ -56,11 +66,8 @@ pub struct HistoryArgs {
 
 #[derive(Args)]
 pub struct RollbackArgs {
-    /// Game name
-    game: String,
-    /// Player id
-    #[arg(value_parser = player_id())]
-    player: String,
+    #[command(flatten)]
+    target: GameAnd<PlayerOperand, Destructive>,
     /// Keep the changes up to and including this time: RFC 3339, 'YYYY-MM-DD HH:MM:SS.mmm' in UTC, or Unix milliseconds
     #[arg(long, value_name = "TIME", value_parser = time_ms)]
     to: u64,
@@ -140,10 +147,11 @@ pub(super) async fn run(command: PlayerCommand) -> Result<(), Failure> {
 }
 
 async fn history(args: HistoryArgs) -> Result<(), Failure> {
+    let (game, PlayerOperand { player }) = args.target.into_parts();
     let client = args.connection.connect().await?;
     let mut request = PlayerHistoryRequest {
-        game: args.game,
-        player_id: args.player,
+        game,
+        player_id: player,
         family: args.family.unwrap_or_default(),
         qualifier: args.qualifier.unwrap_or_default(),
         from_ms: args.from.unwrap_or(0),
@@ -195,11 +203,12 @@ fn print_start(page: &PlayerHistoryResponse, json: bool) -> Result<(), Failure> 
 }
 
 async fn rollback(args: RollbackArgs) -> Result<(), Failure> {
+    let (game, PlayerOperand { player }) = args.target.into_parts();
     let client = args.connection.connect().await?;
     let key = args.idempotency_key.filter(|key| !key.is_empty());
     let request = RollbackPlayerRequest {
-        game: args.game,
-        player_id: args.player,
+        game,
+        player_id: player,
         to_ms: args.to,
         family: args.family.unwrap_or_default(),
         dry_run: args.dry_run,

@@ -16,6 +16,7 @@ use super::{
     Connection, Failure,
     data::{cell_json, player_id},
     escape,
+    game_name::{Destructive, GameFlag},
     leaderboards::exported_json,
     output,
 };
@@ -25,16 +26,15 @@ pub struct ExportArgs {
     /// Player id
     #[arg(value_parser = player_id())]
     player: String,
-    /// Game name
-    #[arg(long)]
-    game: String,
+    #[command(flatten)]
+    game: GameFlag,
     #[command(flatten)]
     connection: Connection,
 }
 
 /// Prints a player's cells, events and rollup rows as NDJSON. Each line has one key that names its kind.
 pub(super) async fn export(args: ExportArgs) -> Result<(), Failure> {
-    let request = ExportPlayerRequest { game: args.game, player_id: args.player };
+    let request = ExportPlayerRequest { game: args.game.into_name(), player_id: args.player };
     let mut pages = args.connection.connect().await?.export_player(request).await?.boxed();
     while let Some(page) = pages.next().await {
         let page = page?;
@@ -62,9 +62,8 @@ pub struct ForgetArgs {
     /// Erase nothing; list the forgotten players (or only this one) whose data is not yet physically removed
     #[arg(long)]
     pending: bool,
-    /// Game name
-    #[arg(long)]
-    game: String,
+    #[command(flatten)]
+    game: GameFlag<Destructive>,
     #[command(flatten)]
     connection: Connection,
 }

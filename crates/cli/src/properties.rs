@@ -7,16 +7,19 @@ use galoo_proto::{
 };
 use serde_json::json;
 
-use super::{Connection, Failure, output};
+use super::{
+    Connection, Failure,
+    game_name::{Destructive, GameFlag},
+    output,
+};
 
 #[derive(Subcommand)]
 pub enum PropertyCommand {
     /// List a game's event properties with value counts by type; reads event data where the file footers are not enough
     #[command(after_help = "Example: galoo property list --game sc2")]
     List {
-        /// Game name
-        #[arg(long)]
-        game: String,
+        #[command(flatten)]
+        game: GameFlag,
         #[command(flatten)]
         connection: Connection,
     },
@@ -28,9 +31,8 @@ pub enum PropertyCommand {
         name: String,
         /// Type of the values; `float` also accepts integers within 2^53
         kind: Kind,
-        /// Game name
-        #[arg(long)]
-        game: String,
+        #[command(flatten)]
+        game: GameFlag,
         #[command(flatten)]
         connection: Connection,
     },
@@ -39,9 +41,8 @@ pub enum PropertyCommand {
     Drop {
         /// Property name
         name: String,
-        /// Game name
-        #[arg(long)]
-        game: String,
+        #[command(flatten)]
+        game: GameFlag<Destructive>,
         #[command(flatten)]
         connection: Connection,
     },

@@ -9,7 +9,7 @@ use galoo_proto::{
 };
 use serde_json::json;
 
-use super::{Connection, Failure, output};
+use super::{Connection, Failure, game_name::GameFlag, output};
 
 #[derive(Subcommand)]
 pub enum RollupCommand {
@@ -19,9 +19,8 @@ pub enum RollupCommand {
     /// shows how many events are in the overflow group.
     #[command(after_help = "Example: galoo rollup list --game sc2")]
     List {
-        /// Game name
-        #[arg(long)]
-        game: String,
+        #[command(flatten)]
+        game: GameFlag,
         #[command(flatten)]
         connection: Connection,
     },
@@ -30,9 +29,8 @@ pub enum RollupCommand {
     Verify {
         /// Name of the rollup table
         table: String,
-        /// Game name
-        #[arg(long)]
-        game: String,
+        #[command(flatten)]
+        game: GameFlag,
         /// Start of the bucket range, inclusive (Unix milliseconds)
         #[arg(long, value_name = "TIME", allow_negative_numbers = true)]
         from: Option<i64>,
@@ -47,9 +45,8 @@ pub enum RollupCommand {
     Watch {
         /// Name of the rollup table
         table: String,
-        /// Game name
-        #[arg(long)]
-        game: String,
+        #[command(flatten)]
+        game: GameFlag,
         /// Start of the bucket range (Unix milliseconds) [default: the last 100 buckets]
         #[arg(long, value_name = "TIME", allow_negative_numbers = true)]
         from: Option<i64>,
@@ -62,10 +59,10 @@ pub(super) async fn run(command: RollupCommand) -> Result<(), Failure> {
     match command {
         RollupCommand::List { game, connection } => list(&game, &connection).await,
         RollupCommand::Verify { table, game, from, to, connection } => {
-            verify(VerifyRollupRequest { game, table, from_ms: from, to_ms: to }, &connection).await
+            verify(VerifyRollupRequest { game: game.into_name(), table, from_ms: from, to_ms: to }, &connection).await
         }
         RollupCommand::Watch { table, game, from, connection } => {
-            watch(WatchRollupRequest { game, table, from_ms: from }, &connection).await
+            watch(WatchRollupRequest { game: game.into_name(), table, from_ms: from }, &connection).await
         }
     }
 }

@@ -20,7 +20,7 @@ use sqlparser::{
 use tokio::task::block_in_place;
 use tokio_postgres::{SimpleQueryMessage, types::Type};
 
-use super::{Connection, Failure, output};
+use super::{Connection, Failure, game_name::GameFlag, output};
 
 #[derive(Args)]
 pub struct SqlArgs {
@@ -38,9 +38,8 @@ pub struct SqlArgs {
      GALOO_USER, or galoo]"
 )))]
 pub struct SessionArgs {
-    /// Game name
-    #[arg(long)]
-    pub(super) game: String,
+    #[command(flatten)]
+    pub(super) game: GameFlag,
     /// Address of the Postgres port, if it differs from the one that the node reports
     #[arg(long, value_name = "HOST:PORT")]
     pg_addr: Option<String>,

@@ -6,7 +6,7 @@ use clap::Args;
 use galoo_proto::ClusterVersion;
 use serde_json::json;
 
-use super::{Connection, Failure, nodes, output, shards};
+use super::{Connection, Failure, game_name::GameFlag, nodes, output, shards};
 
 #[derive(Args)]
 pub struct StatusArgs {
@@ -70,9 +70,8 @@ pub(super) async fn status(args: StatusArgs) -> Result<(), Failure> {
 
 #[derive(Args)]
 pub struct ChecksumArgs {
-    /// Game name
-    #[arg(long)]
-    game: String,
+    #[command(flatten)]
+    game: GameFlag,
     /// Checksum the local replicas of the node at --addr; checksums are comparable only at equal applied indexes
     #[arg(long)]
     local: bool,

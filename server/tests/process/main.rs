@@ -26,6 +26,7 @@ mod escaping;
 mod examples;
 mod exports;
 mod game_metrics;
+mod game_name;
 mod http_api;
 mod idempotent_commands;
 mod in_process;

@@ -20,13 +20,13 @@ use super::{
     idempotency::{KeyArgs, SumArgs},
     parse_value,
 };
-use crate::{Connection, Failure, output};
+use crate::{Connection, Failure, game_name::GameAnd, output};
 
 #[derive(Args)]
 #[command(group(ArgGroup::new("change").required(true).multiple(true).args(["put", "increment", "delete", "event"])))]
 pub struct TransactArgs {
-    /// Game name
-    game: String,
+    #[command(flatten)]
+    target: GameAnd,
     /// Set a cell, named FAMILY:QUALIFIER; the value is parsed as in `galoo put`; repeatable
     #[arg(long, num_args = 3, value_names = ["PLAYER", "CELL", "VALUE"], allow_negative_numbers = true)]
     put: Vec<String>,
@@ -131,10 +131,10 @@ fn writes(args: &TransactArgs, families: &[FamilyDefinition]) -> Result<Vec<Play
 pub(crate) async fn run(args: TransactArgs) -> Result<(), Failure> {
     let client = args.connection.connect().await?;
     let has_values = !args.put.is_empty() || !args.if_equals.is_empty();
-    let families = if has_values { client.list_families(&args.game).await? } else { Vec::new() };
+    let families = if has_values { client.list_families(args.target.game()).await? } else { Vec::new() };
     let writes = writes(&args, &families)?;
     let request = TransactRequest {
-        game: args.game,
+        game: args.target.game().to_owned(),
         writes: writes.clone(),
         idempotency_key: args.key.or_random(),
         source: args.sums.source,

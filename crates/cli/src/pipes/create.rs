@@ -146,7 +146,8 @@ impl NewSink {
 }
 
 async fn create(args: PipeArgs, definition: Definition) -> Result<(), Failure> {
-    let (game, name) = (args.game.clone(), args.name.clone());
+    let game = args.game.to_string();
+    let name = args.name.clone();
     let pipe = Pipe { game, name, definition: Some(definition), ..Pipe::default() };
     let pipe = args.connection.connect().await?.create_pipe(pipe).await?;
     args.report("created", pipe.kind(), &listing::object(&pipe))

@@ -97,7 +97,7 @@ pub(super) async fn connect(SessionArgs { game, pg_addr, connection }: &SessionA
     for host in &target.hosts {
         config.host(host);
     }
-    config.port(target.port).dbname(game);
+    config.port(target.port).dbname(game.to_string());
     match &login {
         Some(Login::User { name, password }) => config.user(name).password(password),
         Some(Login::Key(key)) => config.user(KEY_USER).password(key),
