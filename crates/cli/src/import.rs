@@ -246,6 +246,8 @@ async fn send(
     dead_letters: &mut DeadLetters,
     mut on_progress: impl FnMut(Progress),
 ) -> Result<Imported, Failure> {
+    // An earlier import of this input may have used either set of mapping rules, so map the first batch under each of
+    // them to recognize it.
     let first_batch = |rules: Rules| -> Result<_, Failure> {
         let mut mapper = Mapper::new(&input.plan, rules).map_err(refused)?;
         Ok(input.first.as_ref().and_then(|run| mapper.map_run(run).into_iter().next()))
@@ -255,13 +257,18 @@ async fn send(
     let first_basic = if input.is_verbatim { first_content(Rules::BasicRecorded)? } else { None };
     let unconfirmed =
         if input.is_verbatim && !input.plan.suits_basic_rules() { first_batch(Rules::Basic)? } else { None };
-    let (own_key, name, prefix) = (input.own_key.clone(), input.name.clone(), input.prefix.clone());
+
+    // Continue an earlier import under its own rules, so that its lines map to the same events again.
+    let own_key = input.own_key.clone();
+    let name = input.name.clone();
+    let prefix = input.prefix.clone();
     let history = History::open(client, game, own_key, &name, &prefix, first.as_ref(), first_basic.as_ref()).await?;
     let rules = match (history.is_basic && input.is_verbatim, &history.manifest) {
         (false, _) => Rules::Extended,
         (true, Some(_)) => Rules::BasicRecorded,
         (true, None) => Rules::Basic,
     };
+
     // Release 0.1.0 cannot have read the input with these options, and it recorded no fields. Unless the fields turn
     // out to be the same, the lines that it stored would be taken for repairs.
     if rules == Rules::Basic
@@ -273,15 +280,21 @@ async fn send(
              nothing.\n{HOW_TO_STORE}"
         )));
     }
+
     let mapper = Mapper::new(&input.plan, rules).map_err(refused)?;
-    let (source, reuses_name, meter) = (history.source.clone(), history.reuses_name, input.meter.clone());
+    let source = history.source.clone();
+    let reuses_name = history.reuses_name;
+    let meter = input.meter.clone();
     let mut sender = Sender::open(client, game, &source, history.manifest.is_some()).await?;
 
+    // The pipeline has three stages: the reader parses runs on a blocking thread, the recorder stores their manifest
+    // records, and this task sends their events. The bounded channels provide backpressure.
     let (to_recorder, parsed) = mpsc::channel(RUNS_AHEAD_MAX);
     let reader =
         tokio::task::spawn_blocking(move || read_runs(input, mapper, |batch| to_recorder.blocking_send(batch).is_ok()));
     let (to_sender, mut batches) = mpsc::channel(RECORDED_TOGETHER_MAX);
     let recorder = tokio::spawn(history.record(parsed, to_sender));
+
     let mut report = Report::default();
     while let Some(batch) = batches.recv().await {
         report.count(&batch);
@@ -292,14 +305,20 @@ async fn send(
         let events = sender.results.counts.stored + sender.results.counts.duplicates;
         on_progress(Progress { lines: report.lines, events, bytes: meter.bytes_read() });
     }
+
+    // A recorder failure only closes the channel. Wait for the batches in flight before reporting it, so that the runs
+    // before the failure are stored.
     let results = sender.finish().await?;
     recorder.await.context("the task that records runs failed")??;
     if results.read_back.missing.count() > 0 {
         return Err(missing_failure(&results.read_back.missing));
     }
-    (report.stored, report.duplicates) = (results.counts.stored, results.counts.duplicates);
+
+    report.stored = results.counts.stored;
+    report.duplicates = results.counts.duplicates;
     let mut imported = reader.await.context("the reader thread failed")?;
-    (imported.source, imported.reuses_name) = (source, reuses_name);
+    imported.source = source;
+    imported.reuses_name = reuses_name;
     imported.finish(report, &results.read_back.unverified);
     Ok(imported)
 }

@@ -66,14 +66,22 @@ impl Input {
         options: &PlanOptions,
     ) -> Result<Self, InputError> {
         let source = Source::open(path, source_name)?;
-        let (name, prefix, meter) = (source.name().to_owned(), source.prefix(), source.meter());
-        let (own_key, total_bytes) = (source.source_key(), source.total_bytes());
+        let name = source.name().to_owned();
+        let prefix = source.prefix();
+        let meter = source.meter();
+        let own_key = source.source_key();
+        let total_bytes = source.total_bytes();
+
+        // Only the first run is sampled to detect the fields.
         let Opened { format, is_verbatim, records } = format::open(source, format, options)?;
         let mut runs = RunReader::of_records(records);
         let first = runs.next_run()?;
         let lines = || first.iter().flat_map(Run::lines);
         let texts: Vec<&[u8]> =
             lines().filter_map(|(_, line)| if let Line::Text(text) = line { Some(text) } else { None }).collect();
+
+        // A detection error is only useful if an option is invalid or the sample has a valid record. Otherwise the
+        // first malformed line explains the failure better.
         let plan = match Plan::new(options, &texts, format == Format::Csv) {
             Ok(plan) => plan,
             Err(error @ DetectError::FieldName(_)) => return Err(error.into()),

@@ -158,8 +158,12 @@ impl Mapper {
             lines: run.line_count() as u64,
             bad: Vec::new(),
         };
+
         for (number, line) in run.lines() {
             let events_before = batch.events.len();
+
+            // The basic rules take precedence, so that a continued import maps each line as before. Under
+            // `Rules::Basic`, an event that only the extended rules can read is sent separately as a repair.
             let basic = self.basic.as_mut().and_then(|basic| basic.map_line(line)?.ok());
             let is_repair = self.rules == Rules::Basic && basic.is_none();
             let (mapped, text) = match (basic, line) {
@@ -169,6 +173,7 @@ impl Mapper {
                 (None, Line::TooLong { head, bytes }) => (Err(BadLine::LineBytes { bytes, max: LINE_BYTES_MAX }), head),
                 (None, Line::Invalid { text, reason }) => (Err(BadLine::Other(reason.to_owned())), text),
             };
+
             match mapped {
                 Ok(None) => {}
                 Ok(Some(MappedEvent { player_id, event_time_ms, event_type, properties, event_id })) => {
@@ -179,6 +184,8 @@ impl Mapper {
                 }
                 Err(reason) => batch.bad.push((number, reason.to_string(), text.to_vec())),
             }
+
+            // Record every line, with `None` if it added no event to the main batch.
             batch.content.push(batch.events.get(events_before));
         }
         batch
@@ -197,6 +204,7 @@ impl Mapper {
             Err(other) => return Err(BadLine::Json(other)),
         };
         let line = repaired.as_ref().map_or(line, |repaired| &repaired.text);
+
         let Self { plan, members, tally, .. } = self;
         let player = pick(Role::Player, &plan.chains[0], line, members)?;
         let time = pick(Role::Time, &plan.chains[1], line, members)?;
@@ -221,6 +229,8 @@ impl Mapper {
             tally.hidden_keys += u64::from(omitted.hidden.is_some());
             tally.hidden_key_first = tally.hidden_key_first.take().or(omitted.hidden);
         }
+
+        // Count these only now that the line can no longer be rejected.
         tally.non_finite += repaired.as_ref().map_or(0, |repaired| repaired.non_finite);
         tally.truncated_times += u64::from(is_truncated);
         tally.fallback_players += u64::from(player.is_fallback);

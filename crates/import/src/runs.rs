@@ -231,13 +231,18 @@ impl RunReader {
             let Some((number, line)) = self.source.next_record().inspect_err(|_| self.has_failed = true)? else {
                 return Ok(self.last_run());
             };
+
+            // The line starts the next run, whose buffer is sized after the run that just ended.
             if !self.growing.fits(line.bytes()) {
                 let capacity = self.growing.text.len() + SLACK_BYTES;
                 let full = std::mem::replace(&mut self.growing, RunBuilder::with_capacity_hint(capacity));
                 self.growing.push(number, line);
                 return Ok(Some(self.emit_run(full)));
             }
+
             self.growing.push(number, line);
+
+            // A run whose last record is torn stays open, because appending to the input may change that record.
             if self.growing.spans.len() == RUN_LINES_MAX && !self.source.is_torn() {
                 let capacity = self.growing.text.len() + SLACK_BYTES;
                 let full = std::mem::replace(&mut self.growing, RunBuilder::with_capacity_hint(capacity));

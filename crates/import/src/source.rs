@@ -249,16 +249,21 @@ impl Source {
         {
             return Err(SourceError::SourceName { bytes: given.len(), max: SOURCE_NAME_BYTES_MAX });
         }
+
         let mut decoded =
             Decoded::new(input).map_err(|source| SourceError::Read { name: name.to_owned(), line_last: 0, source })?;
         if let Some(corruption) = corruption {
+            // Without `--source`, the prefix identifies the input. If it is corrupt, the repaired file would have
+            // another identity and its events could be stored twice.
             if source_name.is_none() && corruption.sure_bytes < PREFIX_BYTES_MAX as u64 {
-                let (name, compression) = (name.to_owned(), decoded.compression);
+                let name = name.to_owned();
+                let compression = decoded.compression;
                 let Corruption { sure_bytes, error } = corruption;
                 return Err(SourceError::CorruptPrefix { name, compression, sure_bytes, source: error });
             }
             decoded.end_before(corruption);
         }
+
         let (prefix, failure) = read_prefix(&mut decoded);
         Ok(Source {
             name: name.to_owned(),

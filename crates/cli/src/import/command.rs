@@ -91,6 +91,9 @@ pub(crate) async fn run(args: ImportArgs) -> Result<(), Failure> {
             totals.add(file, &imported, file_started, args.dry_run);
             imported.ended
         });
+
+        // A rejected file does not stop the remaining files. Any other failure, such as an unreachable cluster, ends
+        // the import.
         match ended {
             Ok(()) => {}
             Err(Failure::Refused(message)) => {
@@ -100,6 +103,7 @@ pub(crate) async fn run(args: ImportArgs) -> Result<(), Failure> {
             Err(failure) => return Err(failure),
         }
     }
+
     let rejected = session.finish()?;
     let printed = totals.print(started, rejected.as_deref(), quiet, args.dry_run);
     match totals.failed.len() {
@@ -126,7 +130,9 @@ impl Session<'_> {
 
     /// Imports one input, or only reads it in a dry run.
     async fn import(&mut self, input: Input) -> Result<Imported, Failure> {
-        let (started, args) = (Instant::now(), self.args);
+        let started = Instant::now();
+        let args = self.args;
+
         if !input.is_verbatim {
             self.print_note(format_args!("format: {}", input.format.name()));
         }
@@ -134,6 +140,8 @@ impl Session<'_> {
         for warning in &input.plan.warnings {
             output::stderr_line(format_args!("warning: {warning}"));
         }
+
+        // Connect only after an input has been opened, so that unreadable input creates no game.
         if self.client.is_none() && !args.dry_run {
             let client = args.connection.connect().await?;
             if let Some(game) = client.create_game_if_missing(args.game()).await? {
@@ -144,6 +152,7 @@ impl Session<'_> {
         let (Some(client), Some(dead_letters)) = (&self.client, &mut self.dead_letters) else {
             return dry_run(input);
         };
+
         let bar = progress_bar(input.total_bytes, args.connection.json);
         let on_progress = |progress: Progress| {
             bar.set_position(progress.bytes);

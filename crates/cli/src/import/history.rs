@@ -52,6 +52,7 @@ impl History {
         // A marker is registered before its source, so listing in this order finds the marker of every known source.
         let existing = client.list_producers(game, producer_group(&own_key)).await?;
         let markers = client.list_producers(game, Manifest::of(&own_key).marker_group()).await?;
+
         let mut earlier =
             if existing.contains(&own_key) { Some(own_key.clone()) } else { identity::choose(&existing, name, prefix) };
         if earlier.is_none() {
@@ -68,6 +69,7 @@ impl History {
                 }
             }
         }
+
         let is_new = earlier.is_none();
         let source = earlier.unwrap_or(own_key);
         let manifest = Manifest::of(&source);
@@ -75,6 +77,8 @@ impl History {
             client.register_producer(game, &manifest.rules_marker()).await?;
             client.register_producer(game, &manifest.marker(first)).await?;
         }
+
+        // A source without a rules marker was imported under the basic rules.
         let is_basic = !is_new && !markers.contains(&manifest.rules_marker());
         Ok(Self {
             client: client.clone(),
@@ -95,12 +99,15 @@ impl History {
         recorded: mpsc::Sender<Batch>,
     ) -> Result<(), Failure> {
         while let Some(batch) = parsed.recv().await {
-            let (mut batches, deadline) = (vec![batch], Instant::now() + RECORD_DELAY);
+            // Collect several runs for a short time, so that their records are stored together.
+            let mut batches = vec![batch];
+            let deadline = Instant::now() + RECORD_DELAY;
             while batches.len() < RECORDED_TOGETHER_MAX
                 && let Ok(Some(batch)) = tokio::time::timeout_at(deadline, parsed.recv()).await
             {
                 batches.push(batch);
             }
+
             let unchanged = self.record_together(&mut batches).await?;
             let edited = batches.get(unchanged).map(|batch| self.edited(batch));
             for batch in batches.into_iter().take(unchanged) {

@@ -57,6 +57,8 @@ impl Sender {
     pub(super) async fn send(&mut self, batch: Batch) -> Result<(), Failure> {
         let Batch { number, may_grow, line_first, content, events, repairs, .. } = batch;
         if !events.is_empty() {
+            // Without a manifest, a duplicate batch may differ from the stored one. Retain its events so that they can
+            // be compared with the stored events.
             if !self.results.is_recorded {
                 let lines = content.offsets().map(|offset| line_first + offset as u64);
                 self.results.in_flight.push_back(lines.zip(events.iter().cloned()).collect());
@@ -86,6 +88,8 @@ impl Results {
     async fn take(&mut self, responses: Vec<Answer>) -> Result<(), Failure> {
         for response in responses {
             self.count(response.stored);
+
+            // Responses arrive in the order of the batches. The queue is empty if the source has a manifest.
             let events = self.in_flight.pop_front().unwrap_or_default();
             if response.stored.duplicates > 0 {
                 events.iter().for_each(|(line, event)| self.read_back.add(*line, event));
@@ -98,10 +102,12 @@ impl Results {
         if events.is_empty() {
             return Ok(());
         }
+
         let (producer_id, number) = self.names.repair_batch(run);
         let stamp = Producer::register(&self.client, &self.game, &producer_id).await?.stamp(number, 0);
         let producer = Some(BatchId { may_grow: true, ..stamp });
         let request = AppendRequest { game: self.game.clone(), producer, events };
+
         let stored = self.client.append(request).await.map_err(append_failure)?;
         self.count(stored);
         Ok(())

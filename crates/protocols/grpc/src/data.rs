@@ -36,6 +36,7 @@ const STREAM_CLOSED: &str =
 pub(super) struct DataService(pub(super) Service);
 
 impl DataService {
+    /// Authorizes and appends a batch, for both the unary RPC and the `Calls` stream. `key` is the idempotency key.
     async fn append_batch(
         &self,
         client: &Client,
@@ -45,11 +46,12 @@ impl DataService {
         let player = only_player(request.events.iter().map(|event| event.player_id.as_str()));
         self.admit_player(client, (&request.game, player), access::action_of(&request), request.events.len()).await?;
         check_writable(&request.game)?;
+
         let parts = match key {
             None => self.0.node()?.append(request).await?,
             Some(key) => Box::pin(self.0.node()?.append_once(request, &key)).await?,
         };
-        Ok(AppendResponse { parts: parts.into_iter().map(part).collect(), error: None })
+        Ok(AppendResponse { parts: parts.into_iter().map(part_response).collect(), error: None })
     }
 
     async fn mutate_player(
@@ -61,10 +63,13 @@ impl DataService {
         self.admit_player(client, (&request.game, Some(&request.player_id)), Action::Write, 1 + request.events.len())
             .await?;
         check_writable(&request.game)?;
+
         let result = match key {
             None => self.0.node()?.mutate(request).await?,
             Some(key) => Box::pin(self.0.node()?.mutate_once(request, &key)).await?,
         };
+
+        // A rejection, such as a failed precondition, is a regular response and not an error status.
         let result = match result {
             Ok(mutated) => mutate_response::Result::Mutated(mutated),
             Err(rejection) => mutate_response::Result::Rejected(rejection),
@@ -73,10 +78,12 @@ impl DataService {
     }
 
     async fn run_transaction(&self, client: &Client, request: TransactRequest) -> Result<TransactResponse, Status> {
+        // Rate limits count each write and each of its events, as they do for a single mutation.
         let operations = request.writes.iter().map(|write| 1 + write.events.len()).sum();
         let player = only_player(request.writes.iter().map(|write| write.player_id.as_str()));
         self.admit_player(client, (&request.game, player), Action::Write, operations).await?;
         check_writable(&request.game)?;
+
         let result = match self.0.node()?.transact(request).await? {
             Ok(committed) => transact_response::Result::Committed(committed),
             Err(rejection) => transact_response::Result::Rejected(rejection),
@@ -102,6 +109,7 @@ fn idempotency_key<T>(request: &Request<T>) -> Result<Option<String>, Status> {
     Ok(key.map(str::to_owned))
 }
 
+/// Converts a status into an error inside a stream response, which has no metadata to carry the retry delay.
 fn call_error(status: &Status) -> CallError {
     let delay = status.metadata().get("galoo-retry-after-ms").and_then(|delay| delay.to_str().ok()?.parse().ok());
     CallError { code: status.code().into(), message: status.message().to_owned(), retry_after_ms: delay.unwrap_or(0) }
@@ -109,21 +117,24 @@ fn call_error(status: &Status) -> CallError {
 
 /// Classifies a batch for the metrics. Its failures are in the response, not in the call's status.
 fn outcome_of(response: &AppendResponse) -> CallOutcome {
-    let of_part = |part: &AppendPart| match &part.result {
+    let part_outcome = |part: &AppendPart| match &part.result {
         Some(append_part::Result::Error(error)) if error.rejection.is_some() => Some(CallOutcome::Rejected),
         Some(append_part::Result::Error(_)) => Some(CallOutcome::Error),
         _ => None,
     };
-    let of_batch = response.error.as_ref().map(|error| Code::from(error.code).into());
-    of_batch.or_else(|| response.parts.iter().find_map(of_part)).unwrap_or(CallOutcome::Ok)
+    let batch_outcome = response.error.as_ref().map(|error| Code::from(error.code).into());
+    batch_outcome.or_else(|| response.parts.iter().find_map(part_outcome)).unwrap_or(CallOutcome::Ok)
 }
 
-fn part(result: PartResult) -> AppendPart {
+/// Converts one shard's result into a response part whose code tells the client whether it may retry.
+fn part_response(result: PartResult) -> AppendPart {
     let PartResult { shard, events, result, .. } = result;
     let result = match result {
         Ok(Ok(appended)) => append_part::Result::Appended(appended),
         Ok(Err(rejection)) => {
             use galoo_proto::command::rejection::Reason;
+
+            // A reroute means that the part was partitioned for another token range, so a retry can succeed.
             let code = if rejection.reason() == Reason::Reroute {
                 part_error::Code::Retry
             } else {
@@ -133,6 +144,7 @@ fn part(result: PartResult) -> AppendPart {
             append_part::Result::Error(PartError { code: code.into(), message, rejection: Some(rejection) })
         }
         Err(error) => {
+            // The client must distinguish a part that may have been stored from one that definitely failed.
             let code = match error {
                 NodeError::OutcomeUnknown { .. } => part_error::Code::OutcomeUnknown,
                 _ => part_error::Code::Retry,
@@ -146,8 +158,12 @@ fn part(result: PartResult) -> AppendPart {
 #[tonic::async_trait]
 impl Data for DataService {
     async fn append(&self, request: Request<AppendRequest>) -> Result<Response<AppendResponse>, Status> {
-        let (client, key) = (gate::client(&request)?, idempotency_key(&request)?);
+        let client = gate::client(&request)?;
+        let key = idempotency_key(&request)?;
+
         let mut response = Response::new(self.append_batch(&client, request.into_inner(), key).await?);
+
+        // The status is OK even if parts failed, so the outcome for the metrics travels in an extension.
         let outcome = outcome_of(response.get_ref());
         response.extensions_mut().insert(outcome);
         Ok(response)
@@ -159,42 +175,57 @@ impl Data for DataService {
         &self,
         request: Request<Streaming<AppendRequest>>,
     ) -> Result<Response<Self::AppendStreamStream>, Status> {
-        let (node, principal) = (self.0.node()?.clone(), gate::client(&request)?.principal);
+        let node = self.0.node()?.clone();
+        let principal = gate::client(&request)?.principal;
         let stream = AppendStream::new(node.clone());
+
+        // On shutdown, stop reading new batches but still respond to those in flight.
         let mut stopping = self.0.node_handle().stopping();
         let stopped = async move {
             let _ = stopping.wait_for(|stopping| *stopping).await;
         };
         let requests = request.into_inner().take_until(Box::pin(stopped));
+
         // Set when a batch is not admitted, so that no later batch is stored without it.
         let refusal = Arc::new(OnceLock::<Status>::new());
+
         // `then` submits the batches in order, and `buffered` yields their responses in the same order.
-        let begun = requests.then(move |request| {
-            let (stream, node, principal, refusal) = (stream.clone(), node.clone(), principal.clone(), refusal.clone());
+        let submitted = requests.then(move |request| {
+            let stream = stream.clone();
+            let node = node.clone();
+            let principal = principal.clone();
+            let refusal = refusal.clone();
             async move {
+                // An `Err` from this block ends the whole stream.
                 if let Some(refusal) = refusal.get() {
                     return Err(refusal.clone());
                 }
                 if stream.is_closed() {
                     return Err(Status::unavailable(STREAM_CLOSED));
                 }
+
                 let request = request?;
                 let admitted = access::admit_in_order(&node, &principal, &request).await;
                 admitted.map_err(|error| refusal.get_or_init(|| error.into()).clone())?;
-                let began = Instant::now();
+
+                // From here on, an error fails only this batch and is reported in its response.
+                let started = Instant::now();
                 Ok::<_, Status>(match check_writable(&request.game) {
-                    Ok(()) => (began, stream.begin(request).await),
-                    Err(error) => (began, Err(error)),
+                    Ok(()) => (started, stream.begin(request).await),
+                    Err(error) => (started, Err(error)),
                 })
             }
         });
-        let responses = begun.map(|begun| async move {
-            let (began, begun) = begun?;
-            let response = match begun {
-                Ok(pending) => AppendResponse { parts: pending.await.into_iter().map(part).collect(), error: None },
+
+        let responses = submitted.map(|submitted| async move {
+            let (started, submitted) = submitted?;
+            let response = match submitted {
+                Ok(pending) => {
+                    AppendResponse { parts: pending.await.into_iter().map(part_response).collect(), error: None }
+                }
                 Err(error) => AppendResponse { parts: Vec::new(), error: Some(call_error(&error.into())) },
             };
-            record_call(gate::PROTOCOL, "Append", outcome_of(&response), began.elapsed());
+            record_call(gate::PROTOCOL, "Append", outcome_of(&response), started.elapsed());
             Ok(response)
         });
         Ok(Response::new(Box::pin(responses.buffered(STREAM_BATCHES_MAX))))
@@ -203,6 +234,7 @@ impl Data for DataService {
     type CallsStream = Pin<Box<dyn Stream<Item = Result<AnswerBatch, Status>> + Send>>;
 
     async fn calls(&self, request: Request<Streaming<CallBatch>>) -> Result<Response<Self::CallsStream>, Status> {
+        // Reject the stream now if the node is not initialized, instead of failing each of its calls.
         self.0.node()?;
         let client = Arc::new(gate::client(&request)?);
         let responses = calls::serve(self.clone(), client, request.into_inner(), self.0.node_handle().stopping());
@@ -210,7 +242,9 @@ impl Data for DataService {
     }
 
     async fn mutate(&self, request: Request<MutateRequest>) -> Result<Response<MutateResponse>, Status> {
-        let (client, key) = (gate::client(&request)?, idempotency_key(&request)?);
+        let client = gate::client(&request)?;
+        let key = idempotency_key(&request)?;
+
         Ok(Response::new(self.mutate_player(&client, request.into_inner(), key).await?))
     }
 
@@ -251,13 +285,17 @@ impl Data for DataService {
     type ExportPlayerStream = Pages;
 
     async fn export_player(&self, request: Request<ExportPlayerRequest>) -> Result<Response<Pages>, Status> {
-        let (client, game) = (gate::client(&request)?, &request.get_ref().game);
+        let client = gate::client(&request)?;
+        let game = &request.get_ref().game;
         let reader = self.reader(&request, game).await;
+
+        // Audit both granted and denied exports, before any data is sent. Requests from other nodes are exempt.
         let code = reader.as_ref().map_or_else(Status::code, |_| Code::Ok);
         if !gate::is_node(&client) && matches!(code, Code::Ok | Code::PermissionDenied) {
             let player = AuditEntry::player(&request.get_ref().player_id);
             self.0.node()?.audit(AuditEntry::new(&client, "export_player", game, &player, code)).await;
         }
+
         let reader = reader?;
         Ok(Response::new(reader.guard(self.0.export_player(RequestContext::of(&request), request.into_inner()).await?)))
     }
@@ -297,6 +335,7 @@ impl Data for DataService {
         self.admit(&gate::client(&request)?, &request.get_ref().game, action, 1).await?;
         let request = request.into_inner();
         check_writable(&request.game)?;
+
         let registered_at = self.0.node()?.register_producer(&request.game, &request.producer_id).await?.0;
         Ok(Response::new(RegisterProducerResponse { registered_at }))
     }
