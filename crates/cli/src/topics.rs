@@ -95,7 +95,12 @@ fn status_object(TopicStatus { topic, partitions }: TopicStatus) -> Value {
     let mut object = object(&topic.unwrap_or_default());
     let (records, bytes) = totals(&partitions);
     let offsets = partitions.iter().enumerate().map(|(index, partition)| {
-        json!({"partition": index, "start_offset": partition.start_offset, "end_offset": partition.end_offset, "bytes": partition.bytes})
+        json!({
+            "partition": index,
+            "start_offset": partition.start_offset,
+            "end_offset": partition.end_offset,
+            "bytes": partition.bytes,
+        })
     });
     (object["records"], object["bytes"], object["offsets"]) = (records.into(), bytes.into(), offsets.collect());
     object

@@ -1,8 +1,8 @@
 //! Advisory leases on rows, which keep one node's writes from starving those of the others.
 //!
 //! The shard's leader sees each commit first, so on a hot row its next write always precedes that of another node. A
-//! node that keeps losing therefore claims the row's lease, and the others wait until its commit deletes the lease or the
-//! lease runs out. Correctness never depends on a lease.
+//! node that keeps losing therefore claims the row's lease, and the others wait until its commit deletes the lease or
+//! the lease runs out. Correctness never depends on a lease.
 //!
 //! A lease is the cell `_galoo.redis.turn:ms`. Its value is its length in milliseconds, from the cell's version on.
 
