@@ -109,6 +109,12 @@ pub(crate) fn apply_to_plain(statement: &mut impl VisitMut) {
     let _ = statement.visit(&mut Plain);
 }
 
+/// Rewrites the Postgres syntax that DataFusion lacks in a non-catalog query, currently `LIKE ... ESCAPE`.
+pub fn plain_form(mut query: Box<Query>) -> Box<Query> {
+    apply_to_plain(query.as_mut());
+    query
+}
+
 struct Plain;
 
 impl VisitorMut for Plain {

@@ -148,7 +148,7 @@ impl<'a> Run<'a> {
         let mut settings = self.writer.settings().clone();
         settings.writes_mut().set_scratch(scratch);
         let (Writer { shared, identity, .. }, settings) = (self.writer, Arc::new(Mutex::new(settings)));
-        let mut planned = Box::pin(plan::plan(shared, identity, &settings, &parsed, runs)).await?;
+        let mut planned = plan::plan(shared, identity, &settings, &parsed, runs).await?;
         if let Some(values) = self.values.filter(|_| runs) {
             planned.bind(values)?;
         }
@@ -157,7 +157,7 @@ impl<'a> Run<'a> {
     }
 
     pub(super) async fn stream(&self, planned: Planned) -> Result<SendableRecordBatchStream, SqlError> {
-        Box::pin(plan::execute(self.writer.shared, planned)).await
+        plan::execute(self.writer.shared, planned).await
     }
 
     /// Returns the schema that a name is qualified with, which is `public` or `pg_temp`.

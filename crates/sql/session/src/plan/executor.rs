@@ -1,0 +1,97 @@
+//! Executes a logical plan, and shares a small result with the identical queries that wait for it
+//! ([`super::coalesce`]).
+
+use std::time::Duration;
+
+use datafusion::{
+    arrow::array::RecordBatch, common::tree_node::TreeNodeRecursion, error::DataFusionError,
+    execution::SendableRecordBatchStream, logical_expr::LogicalPlan, physical_plan::stream::RecordBatchStreamAdapter,
+};
+use futures::{FutureExt, Stream, StreamExt, TryStreamExt, future::BoxFuture, stream};
+use tokio::time::timeout;
+
+use super::{
+    Planned,
+    coalesce::{CoalesceOutcome, SharedResult},
+    cooperative,
+};
+use crate::{Shared, SqlError};
+
+/// Maximum size of a result that coalesced queries share. For a larger result, the waiting queries run again.
+const SHARED_BYTES_MAX: usize = 1 << 20;
+/// A result is shared only if it completes within this time after its first batch.
+const SHARED_WAIT_MAX: Duration = Duration::from_millis(100);
+
+/// Executes a plan and returns its rows as a stream.
+pub fn execute(shared: &Shared, planned: Planned) -> BoxFuture<'_, Result<SendableRecordBatchStream, SqlError>> {
+    start(shared, planned).boxed()
+}
+
+async fn start(shared: &Shared, planned: Planned) -> Result<SendableRecordBatchStream, SqlError> {
+    let Planned { session, plan, coalescing } = planned;
+    let mut leader = match coalescing {
+        Some(CoalesceOutcome::Shared(result)) => {
+            return Ok(Box::pin(RecordBatchStreamAdapter::new(result.schema.clone(), rows_of(&result.batches))));
+        }
+        // A volatile query has a different result for each caller, so it must not be shared.
+        Some(CoalesceOutcome::Execute(leader)) if !is_volatile(&plan)? => Some(leader),
+        _ => None,
+    };
+
+    let backend = shared.backend.clone();
+    let convert_error = move |error| SqlError::of_query(backend.as_ref(), error);
+    let physical = shared.backend.physical_plan(&session, &plan).await.map_err(&convert_error)?;
+    let task = shared.backend.task(&session);
+    let rows = cooperative::run(physical, task.clone()).map_err(&convert_error)?;
+    let schema = rows.schema();
+    let mut rows = Box::pin(rows.map_err(move |error| {
+        // Keep the resources that the backend attached to the task context alive until the last row is read.
+        let _alive = &task;
+        DataFusionError::External(Box::new(convert_error(error)))
+    }));
+
+    // Unless other queries wait for the result, the rows go straight to the client.
+    let Some(leader) = leader.take_if(|leader| leader.is_awaited()) else {
+        // Most of the work is done by the first batch, so let the next flight start then.
+        let rows = rows.inspect(move |_| drop(leader.take()));
+        return Ok(Box::pin(RecordBatchStreamAdapter::new(schema, rows)));
+    };
+
+    // Buffer the result for the waiting queries, up to its size limit.
+    leader.run();
+    let mut batches: Vec<_> = rows.try_next().await?.into_iter().collect();
+    let collect_remaining = async {
+        while batches.iter().map(RecordBatch::get_array_memory_size).sum::<usize>() <= SHARED_BYTES_MAX {
+            match rows.try_next().await? {
+                Some(batch) => batches.push(batch),
+                None => return Ok(true),
+            }
+        }
+        Ok::<_, DataFusionError>(false)
+    };
+    // Bound the wait, so that a client that reads the first rows of a large result does not wait for all of them.
+    let is_complete = timeout(SHARED_WAIT_MAX, collect_remaining).await.unwrap_or(Ok(false))?;
+
+    // An incomplete result is not shared: dropping the leader makes the waiting queries run again.
+    let buffered = rows_of(&batches);
+    if is_complete {
+        leader.share(SharedResult { session, plan, schema: schema.clone(), batches });
+    }
+    Ok(Box::pin(RecordBatchStreamAdapter::new(schema, buffered.chain(rows))))
+}
+
+fn rows_of(batches: &[RecordBatch]) -> impl Stream<Item = Result<RecordBatch, DataFusionError>> + Send + use<> {
+    stream::iter(batches.to_vec()).map(Ok)
+}
+
+/// Whether a plan contains a volatile expression, such as `random()`.
+fn is_volatile(plan: &LogicalPlan) -> Result<bool, DataFusionError> {
+    let mut is_volatile = false;
+    plan.apply_with_subqueries(|node| {
+        node.apply_expressions(|expr| {
+            is_volatile |= expr.is_volatile();
+            Ok(TreeNodeRecursion::Continue)
+        })
+    })?;
+    Ok(is_volatile)
+}

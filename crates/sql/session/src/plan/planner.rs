@@ -1,0 +1,253 @@
+//! Turns a parsed query into a logical plan over a read snapshot.
+//!
+//! A plain statement that fails on an unknown function or type is retried with the catalog, so a function missing from
+//! `catalog::CATALOG_WORDS` still works. A statement that refers to the catalog gets a context with the catalog
+//! installed. If it also reads a game table, its rewritten form is used only if it cannot be planned as written.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use datafusion::{
+    catalog::{CatalogProvider, MemoryCatalogProvider, MemorySchemaProvider},
+    common::ParamValues,
+    execution::{SessionState, context::SQLOptions},
+    logical_expr::LogicalPlan,
+    prelude::{SessionConfig, SessionContext},
+    sql::{parser::Statement as PlannedStatement, sqlparser::ast::Statement},
+};
+use futures::{FutureExt, future::BoxFuture};
+use galoo_query::{QuerySettings, limits, semantics};
+
+use super::{
+    SYSTEM,
+    coalesce::CoalesceOutcome,
+    parser::{Parsed, parse_rewritten, reads, reads_a_game, time_of},
+    single_player, warnings,
+};
+use crate::{
+    SessionRequest, Shared, SnapshotScope, SqlError,
+    access::{Action, DENIED, Permission},
+    backend::VERIFY_ROLLUP,
+    catalog::PUBLIC,
+    session::{Identity, Settings},
+};
+
+/// A planned query, with the read snapshot that it uses.
+pub struct Planned {
+    pub(super) session: Arc<SessionState>,
+    /// The logical plan, not yet optimized. The caller substitutes parameter values before [`super::execute`].
+    pub plan: LogicalPlan,
+    /// The outcome of query coalescing, or `None` if the query is not eligible.
+    pub(super) coalescing: Option<CoalesceOutcome>,
+}
+
+impl Planned {
+    /// Substitutes the values of `$1`, `$2` and so on, each in the representation that the plan expects.
+    pub fn bind(&mut self, values: &ParamValues) -> Result<(), SqlError> {
+        let mut values = values.clone();
+        if let ParamValues::List(values) = &mut values {
+            let types = self.plan.get_parameter_types()?;
+            for (number, parameter) in (1..).zip(values) {
+                if let Some(Some(expected)) = types.get(&format!("${number}")) {
+                    parameter.value = parameter.value.cast_to(expected)?;
+                }
+            }
+        }
+        self.plan = std::mem::take(&mut self.plan).replace_params_with_values(&values)?;
+        Ok(())
+    }
+}
+
+/// Plans a query over a new read snapshot or that of its transaction.
+///
+/// `runs` must be set if the plan will be executed. The query may then instead be coalesced with identical concurrent
+/// queries and share their result.
+///
+/// A client that may not read the game plans in a context without the game's tables. It can evaluate expressions and
+/// read the catalog, and any other name is a denial (42501), whether or not such a table exists.
+pub fn plan<'a>(
+    shared: &'a Shared,
+    identity: &'a Identity,
+    settings: &'a Arc<Mutex<Settings>>,
+    parsed: &'a Parsed,
+    runs: bool,
+) -> BoxFuture<'a, Result<Planned, SqlError>> {
+    authorize_and_plan(shared, identity, settings, parsed, runs).boxed()
+}
+
+async fn authorize_and_plan(
+    shared: &Shared,
+    identity: &Identity,
+    settings: &Arc<Mutex<Settings>>,
+    parsed: &Parsed,
+    runs: bool,
+) -> Result<Planned, SqlError> {
+    let access = &identity.access;
+    let read = Permission::Game(&identity.database, Action::Read);
+    let names_table = || parsed.statement().is_some_and(reads_a_game);
+
+    // Confirming a denial takes a round trip to the meta group, which a query without tables does not need.
+    let (hides_game, denial) = match identity.is_game {
+        false => (false, None),
+        true if !access.permits(read) && !names_table() => (true, None),
+        true => match access.require(read).await {
+            Ok(()) => (false, None),
+            Err(error) if error.code == DENIED => (true, Some(error)),
+            Err(error) => return Err(error),
+        },
+    };
+
+    // The game's tables are missing from a context that hides them. Report the denial instead.
+    plan_visible(shared, identity, settings, parsed, runs, hides_game).await.map_err(|error| match denial {
+        Some(denial) if error.code == "42P01" || error.message.contains(VERIFY_ROLLUP) => denial,
+        _ => error,
+    })
+}
+
+/// Plans a query over the tables that the client may see.
+async fn plan_visible(
+    shared: &Shared,
+    identity: &Identity,
+    settings: &Arc<Mutex<Settings>>,
+    parsed: &Parsed,
+    runs: bool,
+    hides_game: bool,
+) -> Result<Planned, SqlError> {
+    // Only a query that may read rows of several shards needs a snapshot that is consistent across them.
+    let reads_tables = parsed.written.as_ref().is_some_and(|written| reads(written, |schema| schema != SYSTEM));
+    let scope = match lock(settings).begin_query() {
+        Some(snapshot) => SnapshotScope::Transaction(snapshot),
+        None if !runs || !reads_tables || parsed.written.as_ref().is_some_and(single_player::reads_one_player) => {
+            SnapshotScope::Shard
+        }
+        None => SnapshotScope::Statement,
+    };
+    let writes = lock(settings).writes().clone();
+    let tables = writes.visible(parsed.statement(), runs)?;
+    let time_zone = lock(settings).time_zone().name().to_owned();
+
+    // Coalesce before the snapshot is opened, so that it includes every write that preceded a waiting query. Private
+    // tables and a transaction's snapshot make the result specific to this connection.
+    let may_share = runs && reads_tables && !tables.is_private && !matches!(scope, SnapshotScope::Transaction(_));
+    let coalescing = match parsed.coalescing_key(identity, settings).filter(|_| may_share && !hides_game) {
+        Some(key) => Some(shared.coalescer.admit(key).await),
+        None => None,
+    };
+    if let Some(CoalesceOutcome::Shared(result)) = &coalescing {
+        return Ok(Planned { session: result.session.clone(), plan: result.plan.clone(), coalescing });
+    }
+
+    let context = if identity.is_game {
+        let as_of_ms = parsed.as_of.as_deref().map(|text| time_of(text, shared.backend.now_ms())).transpose()?;
+        let access = Some(identity.access.clone());
+        let request = SessionRequest { scope, as_of_ms, reads_tables, time_zone, tables, access, hides_game };
+        shared.backend.context(&identity.database, request).await?
+    } else {
+        empty_context(&identity.database)?
+    };
+    // These tables are added only on demand, so that the database still lists none.
+    if (hides_game || !identity.is_game)
+        && parsed.statement().is_some_and(|query| reads(query, |schema| schema == SYSTEM))
+        && let (Some(catalog), Some(tables)) =
+            (context.catalog(&identity.database), shared.backend.cluster_tables(&identity.access))
+    {
+        catalog.register_schema(SYSTEM, tables)?;
+    }
+    apply_settings(&context, &identity.database, &lock(settings));
+
+    // If both forms of a catalog query fail, the error of the written form is the one that matches the client's text.
+    if let Some(rewritten) = &parsed.rewritten {
+        let session = begin_execution(shared.catalogs.install(context, identity, settings, shared).await?);
+        let plan = match &parsed.written {
+            Some(written) => match plan_statement(&session, written, parsed).await {
+                Err(error) => plan_statement(&session, rewritten, parsed).await.map_err(|_| error)?,
+                Ok(plan) => plan,
+            },
+            None => plan_statement(&session, rewritten, parsed).await?,
+        };
+        return Ok(Planned { session, plan, coalescing });
+    }
+
+    // A plain query is first planned without the cost of installing the catalog.
+    let Some(written) = &parsed.written else {
+        return Err(SqlError::new("XX000", "a parsed statement is empty"));
+    };
+    let session = begin_execution(context);
+    let planned = plan_cached(&session, written, parsed).await;
+    let error = match warnings::with_cause(&session, &parsed.text, planned).await {
+        Ok(plan) => return Ok(Planned { session, plan, coalescing }),
+        Err(error) if ["42883", "42704"].contains(&error.code) => error,
+        Err(error) => return Err(error),
+    };
+
+    // The catalog may define the unknown function or type. Retry with it, as written and then rewritten.
+    let context = SessionContext::new_with_state(Arc::unwrap_or_clone(session));
+    let session = begin_execution(shared.catalogs.install(context, identity, settings, shared).await?);
+    if let Ok(plan) = plan_statement(&session, written, parsed).await {
+        return Ok(Planned { session, plan, coalescing });
+    }
+    let Ok((rewritten, ..)) = parse_rewritten(&parsed.text) else { return Err(error) };
+    let plan = plan_statement(&session, &rewritten, parsed).await.map_err(|_| error)?;
+    Ok(Planned { session, plan, coalescing })
+}
+
+fn lock(settings: &Mutex<Settings>) -> MutexGuard<'_, Settings> {
+    settings.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Takes the session state out of `context` and sets the statement's start time. Avoids cloning the state, which is a
+/// large part of a short query's cost.
+fn begin_execution(context: SessionContext) -> Arc<SessionState> {
+    let state = context.state_ref();
+    drop(context);
+    let mut session = Arc::try_unwrap(state).map_or_else(|shared| shared.read().clone(), |own| own.into_inner());
+    session.mark_start_execution();
+    Arc::new(session)
+}
+
+/// Plans a statement, or reuses its cached plan if that is still valid.
+async fn plan_cached(session: &SessionState, statement: &Statement, parsed: &Parsed) -> Result<LogicalPlan, SqlError> {
+    let Some(cache) = &parsed.cache else { return plan_statement(session, statement, parsed).await };
+    if let Some(plan) = cache.load(session).await {
+        return Ok(plan);
+    }
+    let plan = plan_statement(session, statement, parsed).await?;
+    cache.store(session, &PlannedStatement::Statement(Box::new(statement.clone())), &plan).await;
+    Ok(plan)
+}
+
+async fn plan_statement(
+    session: &SessionState,
+    statement: &Statement,
+    parsed: &Parsed,
+) -> Result<LogicalPlan, SqlError> {
+    let plan = semantics::plan_with_parameters(session, statement.clone(), &parsed.parameter_types).await?;
+    SQLOptions::new().with_allow_ddl(false).with_allow_dml(false).with_allow_statements(false).verify_plan(&plan)?;
+    Ok(plan)
+}
+
+/// Makes unqualified names resolve to the game's tables, whatever the context's defaults are, and applies the session
+/// settings.
+fn apply_settings(context: &SessionContext, database: &str, settings: &Settings) {
+    let state = context.state_ref();
+    let mut state = state.write();
+    let options = state.config_mut().options_mut();
+    if !settings.rewrites() {
+        // This fails harmlessly in a database that is not a game, which has no such option.
+        let _ = options.set("galoo.rewrite", "false");
+    }
+    let _ = options.set("galoo.time_zone", settings.time_zone().name());
+    let catalog = &mut options.catalog;
+    catalog.default_catalog = database.to_owned();
+    catalog.default_schema = PUBLIC.to_owned();
+}
+
+/// Creates the context of a database that has no tables.
+fn empty_context(database: &str) -> Result<SessionContext, SqlError> {
+    let context = SessionContext::new_with_config(SessionConfig::new().with_option_extension(QuerySettings::default()));
+    semantics::install(&mut context.state_ref().write())?;
+    limits::install(&mut context.state_ref().write())?;
+    let catalog = MemoryCatalogProvider::new();
+    catalog.register_schema(PUBLIC, Arc::new(MemorySchemaProvider::new()))?;
+    context.register_catalog(database, Arc::new(catalog));
+    Ok(context)
+}
