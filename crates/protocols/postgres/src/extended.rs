@@ -15,13 +15,13 @@ use datafusion::{common::ParamValues, sql::sqlparser::tokenizer::Token};
 use galoo_sql::{
     Columns, SqlError,
     plan::{self, Parsed, Planned},
-    session::TransactionState,
+    session::{no_statement, text_batch},
     statement::{self, Declare, Kind},
 };
 use pgwire::api::results::FieldInfo;
 
 use super::{
-    connection::{CommandResult, Connection, no_statement, tag_of},
+    connection::{CommandResult, Connection, tag_of},
     link::Failure,
     params::{self, Parameter},
     rows::{Cursor, Describe, Progress, result_formats},
@@ -116,12 +116,14 @@ impl Connection {
                 }
             }
         };
+
+        // The unnamed statement replaces its predecessor, so it cannot collide or accumulate.
         if !name.is_empty() {
-            if self.statements.contains_key(name) {
+            if self.objects.statements.contains_key(name) {
                 return Err(SqlError::new("42P05", format!("prepared statement \"{name}\" already exists")).into());
             }
             let max = self.shared.sql.limits.prepared_statements_max;
-            if self.statements.len() >= max {
+            if self.objects.statements.len() >= max {
                 return Err(SqlError::new("54000", format!("a connection may prepare at most {max} statements"))
                     .with_hint("release unused prepared statements with DEALLOCATE")
                     .into());
@@ -139,15 +141,18 @@ impl Connection {
     }
 
     pub(super) async fn bind(&mut self, bind: Bind) -> Result<(), Failure> {
-        let prepared = self.statements.get(&bind.statement).cloned().ok_or_else(|| no_statement(&bind.statement))?;
+        let prepared =
+            self.objects.statements.get(&bind.statement).cloned().ok_or_else(|| no_statement(&bind.statement))?;
         self.begin_statement(&prepared.kind(), prepared.text())?;
         let prepared = self.expanded(prepared).await?;
-        self.portals.retain(|name, _| !name.is_empty() || !bind.portal.is_empty());
-        if self.portals.contains_key(&bind.portal) {
+
+        // Binding the unnamed portal replaces it.
+        self.objects.portals.retain(|name, _| !name.is_empty() || !bind.portal.is_empty());
+        if self.objects.portals.contains_key(&bind.portal) {
             return Err(SqlError::new("42P03", format!("cursor \"{}\" already exists", bind.portal)).into());
         }
         let max = self.shared.sql.limits.portals_max;
-        if self.portals.len() >= max {
+        if self.objects.portals.len() >= max {
             return Err(SqlError::new("54000", format!("a connection may open at most {max} portals")).into());
         }
         let mut portal = Portal {
@@ -156,6 +161,8 @@ impl Connection {
             formats: bind.result_formats.clone(),
             state: State::Bound,
         };
+
+        // Plan only if the parameter types are unknown, and then reuse that plan for the execution.
         let mut planned = None;
         let parameters = if prepared.parameter_count == 0 && prepared.oids.is_empty() {
             Vec::new()
@@ -171,6 +178,7 @@ impl Connection {
         } else {
             self.other_parameters(&prepared).await?
         };
+
         let zone = self.settings().time_zone();
         let values = params::decode(&bind, &parameters, &zone)?;
         if !parameters.is_empty() {
@@ -179,13 +187,14 @@ impl Connection {
         if let (Some(planned), PreparedKind::Query(parsed)) = (planned, &prepared.body) {
             portal.ready(planned, parsed)?;
         }
-        self.portals.insert(bind.portal, portal);
+
+        self.objects.portals.insert(bind.portal, portal);
         self.sender.outbox.bind_complete();
         Ok(())
     }
 
     pub(super) async fn describe_statement(&mut self, name: &str) -> Result<(), Failure> {
-        let prepared = self.statements.get(name).cloned().ok_or_else(|| no_statement(name))?;
+        let prepared = self.objects.statements.get(name).cloned().ok_or_else(|| no_statement(name))?;
         self.begin_statement(&prepared.kind(), prepared.text())?;
         let prepared = self.expanded(prepared).await?;
         match &prepared.body {
@@ -217,7 +226,7 @@ impl Connection {
     }
 
     pub(super) async fn describe_portal(&mut self, name: &str) -> Result<(), Failure> {
-        let mut portal = self.portals.remove(name).ok_or_else(|| no_portal(name))?;
+        let mut portal = self.objects.portals.remove(name).ok_or_else(|| no_portal(name))?;
         let prepared = portal.prepared.clone();
         self.begin_statement(&prepared.kind(), prepared.text())?;
         match &prepared.body {
@@ -236,7 +245,7 @@ impl Connection {
                 }
             }
         }
-        self.portals.insert(name.to_owned(), portal);
+        self.objects.portals.insert(name.to_owned(), portal);
         Ok(())
     }
 
@@ -265,18 +274,19 @@ impl Connection {
             }
         };
         let columns: Vec<(&str, Vec<String>)> = names.iter().map(|name| (*name, Vec::new())).collect();
-        let cursor = self.cursor_of(*super::connection::table(&columns)?, formats)?;
+        let cursor = self.cursor_of(text_batch(&columns)?, formats)?;
         self.sender.outbox.row_description(cursor.fields());
         Ok(())
     }
 
     pub(super) async fn execute(&mut self, name: &str, rows_max: usize) -> Result<(), Failure> {
         // Remove the portal while it runs: its own COMMIT may clear the map, and an error must close it.
-        let mut portal = self.portals.remove(name).ok_or_else(|| no_portal(name))?;
+        let mut portal = self.objects.portals.remove(name).ok_or_else(|| no_portal(name))?;
         let prepared = portal.prepared.clone();
         let kind = prepared.kind();
         let is_suspended = matches!(portal.state, State::Running(_));
         self.begin_execution(&kind, prepared.text(), is_suspended).await?;
+
         match &prepared.body {
             PreparedKind::Empty => self.sender.outbox.empty_query(),
             PreparedKind::Other(Kind::Write(write), _) => {
@@ -296,8 +306,10 @@ impl Connection {
             },
             PreparedKind::Query(parsed) => self.execute_query(&mut portal, parsed, rows_max).await?,
         }
-        if self.block != TransactionState::None || !matches!(kind, Kind::Commit | Kind::Rollback) {
-            self.portals.insert(name.to_owned(), portal);
+
+        // The end of a transaction closes all portals, including its own.
+        if self.session.is_in_block() || !matches!(kind, Kind::Commit | Kind::Rollback) {
+            self.objects.portals.insert(name.to_owned(), portal);
         }
         Ok(())
     }
@@ -337,6 +349,8 @@ impl Portal {
         if let Some(values) = &self.values {
             planned.bind(values)?;
         }
+
+        // The client decodes the rows with the types that `Describe` reported, so those take precedence.
         let own = Columns::of_query(&planned.plan, parsed);
         let columns = match self.prepared.described() {
             Some((_, described)) if described.fields.len() == own.fields.len() => described,

@@ -15,7 +15,8 @@
 //! * An integer that does not fit its Postgres type is an error, and is never wrapped. A value without a Postgres type
 //!   is sent as text.
 //!
-//! Parsing, planning, settings and the catalog are in [`galoo_sql`]; passwords and certificates are in [`galoo_auth`].
+//! Parsing, planning, settings, transactions and the catalog are in [`galoo_sql`]; passwords and certificates are in
+//! [`galoo_auth`].
 //!
 //! | module | responsibility |
 //! |---|---|
@@ -25,7 +26,8 @@
 //! | `login` | the authentication exchange |
 //! | `connection` | the message loop and the simple query protocol |
 //! | `extended` | prepared statements, portals and cursors |
-//! | `writes` | write statements, `COPY FROM STDIN` and commits |
+//! | `objects` | their storage, through which the session closes them |
+//! | `writes` | write statements and `COPY FROM STDIN` |
 //! | `link` | socket I/O, interrupted by cancellation, timeout, shutdown or disconnection |
 //! | `params` | parameter types and values |
 //! | `rows` | encoding record batches as rows |
@@ -40,6 +42,7 @@ mod extended;
 mod link;
 mod login;
 mod numeric;
+mod objects;
 mod params;
 mod rows;
 mod slots;

@@ -10,7 +10,7 @@
 //! | module | responsibility |
 //! |---|---|
 //! | [`statement`] | splitting text into statements and classifying them; user management statements |
-//! | [`session`] | settings and transaction state of one connection |
+//! | [`session`] | settings and transaction state of one connection; utility statements |
 //! | [`transaction`] | isolation levels and the snapshot of a transaction |
 //! | [`plan`] | parsing, rewriting, planning and execution; plan caching and coalescing of identical queries |
 //! | [`copy`] | `COPY` options and exports to files |

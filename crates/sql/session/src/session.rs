@@ -1,5 +1,7 @@
 //! The settings and transaction state of one connection.
 //!
+//! A [`Session`] executes the statements that change them; a protocol only encodes each [`Outcome`].
+//!
 //! A transaction block has a state (none, open or failed), its uncommitted writes and possibly a snapshot.
 //! Settings are stored as text, and only a few have an effect:
 //!
@@ -16,6 +18,9 @@
 //! because drivers set these when they connect. `SET LOCAL` lasts until the transaction ends, and a rollback undoes
 //! `SET`.
 
+mod state;
+mod utility;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     time::Duration,
@@ -23,6 +28,10 @@ use std::{
 
 use galoo_pgtypes::Zone;
 
+pub use self::{
+    state::{Session, SessionObjects},
+    utility::{Outcome, PendingCommand, no_cursor, no_statement, text_batch},
+};
 use crate::{
     SqlError,
     access::Access,

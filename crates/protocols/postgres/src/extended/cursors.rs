@@ -16,7 +16,7 @@ use futures::{StreamExt, stream};
 use galoo_sql::{
     Columns, SqlError,
     plan::{self, Planned},
-    session::TransactionState,
+    session::no_cursor,
     statement::{self, Declare, Direction, Fetch, Kind},
 };
 use tokio::sync::Mutex;
@@ -154,14 +154,14 @@ impl Connection {
     }
 
     fn check_declare(&self, declare: &Declare, needs_block: bool) -> Result<(), SqlError> {
-        if needs_block && !declare.is_held && self.block == TransactionState::None {
+        if needs_block && !declare.is_held && !self.session.is_in_block() {
             return Err(SqlError::new("25P01", "DECLARE CURSOR can only be used in transaction blocks"));
         }
-        if self.cursors.open.contains_key(&declare.name) || self.portals.contains_key(&declare.name) {
+        if self.objects.cursors.open.contains_key(&declare.name) || self.objects.portals.contains_key(&declare.name) {
             return Err(SqlError::new("42P03", format!("cursor \"{}\" already exists", declare.name)));
         }
         let max = self.shared.sql.limits.portals_max;
-        if self.cursors.open.len() + self.portals.len() >= max {
+        if self.objects.cursors.open.len() + self.objects.portals.len() >= max {
             return Err(SqlError::new("54000", format!("a connection may open at most {max} cursors and portals"))
                 .with_hint("release unused cursors with CLOSE"));
         }
@@ -174,15 +174,15 @@ impl Connection {
         let schema = stream.schema();
         let rows = Rows { stream: Some(stream), batch: RecordBatch::new_empty(schema.clone()), position: 0 };
         let declared = Declared {
-            number: self.cursors.count,
+            number: self.objects.cursors.count,
             is_held: declare.is_held,
             formats: [i16::from(declare.is_binary)],
             columns,
             schema,
             rows: Arc::new(Mutex::new(rows)),
         };
-        self.cursors.count += 1;
-        self.cursors.open.insert(declare.name.clone(), declared);
+        self.objects.cursors.count += 1;
+        self.objects.cursors.open.insert(declare.name.clone(), declared);
         self.sender.outbox.command_complete("DECLARE CURSOR");
         Ok(())
     }
@@ -197,7 +197,7 @@ impl Connection {
     /// Runs `MOVE`, and returns the number of rows that the same `FETCH` would return.
     pub(crate) async fn run_move(&mut self, fetch: &Fetch) -> Result<usize, Failure> {
         if matches!(fetch.direction, Direction::Forward(0) | Direction::Relative(0)) {
-            let rows = self.cursors.get(&fetch.name)?.rows.clone();
+            let rows = self.objects.cursors.get(&fetch.name)?.rows.clone();
             let is_on_row = rows.lock().await.is_on_row();
             return Ok(usize::from(is_on_row));
         }
@@ -207,7 +207,7 @@ impl Connection {
 
     /// Moves a cursor to the rows that `fetch` reads, and returns their maximum number.
     async fn seek(&mut self, fetch: &Fetch) -> Result<usize, Failure> {
-        let rows = self.cursors.get(&fetch.name)?.rows.clone();
+        let rows = self.objects.cursors.get(&fetch.name)?.rows.clone();
         let steps = rows.lock().await.steps(fetch.direction);
         let (skipped, count) = steps.ok_or_else(|| {
             SqlError::new("55000", "cursor can only scan forward")
@@ -218,7 +218,7 @@ impl Connection {
     }
 
     async fn skip(&mut self, name: &str, count: usize) -> Result<usize, Failure> {
-        let rows = self.cursors.get(name)?.rows.clone();
+        let rows = self.objects.cursors.get(name)?.rows.clone();
         let work = async move {
             let mut rows = rows.lock().await;
             let skipped = rows.skip(count).await;
@@ -231,7 +231,7 @@ impl Connection {
     /// Closes a cursor after a failed read, because its position is then unknown to the client.
     fn close_if_failed<T>(&mut self, name: &str, result: Result<T, Failure>) -> Result<T, Failure> {
         if result.is_err() {
-            self.cursors.close(name);
+            self.objects.cursors.close(name);
         }
         result
     }
@@ -239,7 +239,7 @@ impl Connection {
     /// Returns the result of a `FETCH`, in the given formats or else in the cursor's.
     async fn begin_fetch(&mut self, fetch: &Fetch, formats: Option<&[i16]>) -> Result<Box<Cursor>, Failure> {
         let count = self.seek(fetch).await?;
-        let declared = self.cursors.get(&fetch.name)?;
+        let declared = self.objects.cursors.get(&fetch.name)?;
         let fields = declared.columns.describe(formats.unwrap_or(&declared.formats))?;
         let batches = stream::try_unfold((declared.rows.clone(), count), next_batch);
         let batches = Box::pin(RecordBatchStreamAdapter::new(declared.schema.clone(), batches));
@@ -260,7 +260,7 @@ impl Connection {
 
     /// Describes the rows of a cursor, in the given formats or else in its own.
     pub(super) fn describe_cursor(&mut self, name: &str, formats: Option<&[i16]>) -> Result<(), SqlError> {
-        match self.cursors.open.get(name) {
+        match self.objects.cursors.open.get(name) {
             Some(declared) => {
                 let fields = declared.columns.describe(formats.unwrap_or(&declared.formats))?;
                 self.sender.outbox.row_description(&fields);
@@ -271,14 +271,14 @@ impl Connection {
     }
 
     fn is_cursor(&self, name: &str) -> bool {
-        self.cursors.open.contains_key(name) && !self.portals.contains_key(name)
+        self.objects.cursors.open.contains_key(name) && !self.objects.portals.contains_key(name)
     }
 
     /// Handles a `Describe` message for a portal or a cursor.
     pub(crate) async fn describe_portal_or_cursor(&mut self, name: &str) -> Result<(), Failure> {
         if self.is_cursor(name) {
             self.describe_cursor(name, None)?;
-        } else if self.portals.get(name).is_some_and(|portal| portal.prepared.declares.is_some()) {
+        } else if self.objects.portals.get(name).is_some_and(|portal| portal.prepared.declares.is_some()) {
             self.sender.outbox.no_data();
         } else {
             self.describe_portal(name).await?;
@@ -301,14 +301,14 @@ impl Connection {
             }
             return Ok(());
         }
-        let uses_cursor = self.portals.get(name).is_some_and(|portal| {
+        let uses_cursor = self.objects.portals.get(name).is_some_and(|portal| {
             portal.prepared.declares.is_some() || matches!(portal.prepared.body, PreparedKind::Other(Kind::Fetch(_), _))
         });
-        let Some(mut portal) = uses_cursor.then(|| self.portals.remove(name)).flatten() else {
+        let Some(mut portal) = uses_cursor.then(|| self.objects.portals.remove(name)).flatten() else {
             return self.execute(name, rows_max).await;
         };
         Box::pin(self.execute_on_cursor(name, &mut portal, rows_max)).await?;
-        self.portals.insert(name.to_owned(), portal);
+        self.objects.portals.insert(name.to_owned(), portal);
         Ok(())
     }
 
@@ -354,9 +354,4 @@ async fn next_batch((rows, left): Remaining) -> Result<Option<(RecordBatch, Rema
     let Some(batch) = rows.lock().await.read(left).await? else { return Ok(None) };
     let left = left - batch.num_rows();
     Ok(Some((batch, (rows, left))))
-}
-
-/// Returns the error (34000) for an unknown cursor.
-pub(crate) fn no_cursor(name: &str) -> SqlError {
-    SqlError::new("34000", format!("cursor \"{name}\" does not exist"))
 }

@@ -8,14 +8,12 @@ use datafusion::arrow::{array::AsArray, compute::cast, datatypes::DataType};
 use futures::StreamExt;
 use galoo_sql::{
     SqlError, plan,
+    session::no_statement,
     statement::{self, Execute, Kind, Prepare},
 };
 
 use super::{Prepared, PreparedKind};
-use crate::{
-    connection::{Connection, no_statement},
-    link::Failure,
-};
+use crate::{connection::Connection, link::Failure};
 
 /// The SQLSTATEs of an unknown or hidden table, and of an unknown column and type.
 const UNKNOWN_NAMES: [&str; 4] = ["42P01", "42501", "42703", "42704"];
@@ -29,7 +27,7 @@ impl Connection {
             prepared = self.prepare(&name, &declare.query, oids)?;
             prepared.declares = Some(declare);
         }
-        self.statements.insert(name, Arc::new(prepared));
+        self.objects.statements.insert(name, Arc::new(prepared));
         self.sender.outbox.parse_complete();
         Ok(())
     }
@@ -52,20 +50,22 @@ impl Connection {
             None => {}
         }
         prepared.argument_types.clone_from(&prepare.types);
-        self.statements.insert(prepare.name.clone(), Arc::new(prepared));
+        self.objects.statements.insert(prepare.name.clone(), Arc::new(prepared));
         Ok(())
     }
 
     /// Returns the text of the statement that an `EXECUTE` runs.
     pub(crate) async fn expand(&mut self, execute: &Execute) -> Result<String, Failure> {
         let name = &execute.name;
-        let prepared = self.statements.get(name).cloned().ok_or_else(|| no_statement(name))?;
+        let prepared = self.objects.statements.get(name).cloned().ok_or_else(|| no_statement(name))?;
         let is_executable = matches!(prepared.kind(), Kind::Query | Kind::Write(_)) && prepared.declares.is_none();
         if !is_executable || prepared.oids.iter().any(|oid| *oid != 0) {
             let message = format!("statement \"{name}\" was prepared by the driver, and EXECUTE cannot run it");
             return Err(SqlError::new("0A000", message).into());
         }
-        let (expected, given) = (prepared.parameter_count.max(prepared.argument_types.len()), execute.arguments.len());
+
+        let expected = prepared.parameter_count.max(prepared.argument_types.len());
+        let given = execute.arguments.len();
         if given != expected {
             let message = format!("wrong number of parameters for prepared statement \"{name}\"");
             return Err(SqlError::new("42601", format!("{message}: expected {expected}, got {given}")).into());
