@@ -1,4 +1,7 @@
-"""Daily, weekly and monthly actives and retention over 35 days, for 100,000 and 1,000,000 players, through psql."""
+"""Daily, weekly and monthly actives and retention over 35 days, for 100,000 and 1,000,000 players, through psql.
+
+One node with the default limits holds generated events, about 30 per player.
+"""
 
 import random
 import subprocess

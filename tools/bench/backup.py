@@ -3,6 +3,9 @@
 Usage: backup.py GALOO [--events N] [--rounds N] [--seconds N]
 
 Each round uses a new three-node cluster and a repository in a directory. The table shows medians and ranges.
+
+A round imports the events, backs them up and restores them. It then appends batches of ten events at a fixed rate,
+first alone and then during continuous full backups.
 """
 
 import argparse

@@ -1,6 +1,11 @@
 """Batches of events through HTTP, beside the same batches through gRPC.
 
 Usage: http_ingest.py GALOO GALOO_BENCH [--quick]
+
+Batches have 100 events with eight properties each, as JSON over HTTP/1.1 and as unary Append calls. Both use bodies
+that are encoded beforehand and 16 persistent connections with one request in flight on each, without compression, API
+keys or deduplication. Each run has a new node with a game of eight shards, which syncs before it responds. Afterwards,
+SQL must count exactly the acknowledged events.
 """
 
 from harness import Figure, Tools, create_game, node, psql, scratch

@@ -1,6 +1,13 @@
 """The Kafka and Redis protocols beside Apache Kafka and Redis, and the delay from a produce to SQL.
 
 Usage: protocols.py GALOO GALOO_BENCH [--quick] [--only kafka|redis|freshness]
+
+kafka: kcat with 200-byte values, six partitions and acks=all, against three Galoo nodes and three Kafka brokers with
+three replicas and min.insync.replicas=2. Galoo syncs on a quorum before it responds. Kafka does not sync.
+
+redis: redis-benchmark with 50 clients, against one Galoo node and Redis with `appendfsync always`.
+
+freshness: The time from a produce until a SQL query sees the event through a source.
 """
 
 import contextlib

@@ -4,6 +4,8 @@ Usage: snapshots.py BASELINE CANDIDATE
 
 Both arguments are `galoo` binaries built with the same profile. The baseline predates consistent snapshots. Each round
 runs both on a new three-node cluster, in alternating order, and the table shows medians and ranges over the rounds.
+
+The game has eight shards. 64 clients append single events, while one client runs a query that only opens every shard.
 """
 
 import contextlib

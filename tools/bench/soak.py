@@ -6,6 +6,8 @@ Events and past state are retained for a twelfth of the run, which is ten minute
 its mean over the last third of the run is at most 10% above its mean over the middle third. A run of a few
 minutes only tries the benchmark, because the node frees files with a delay and its caches are still filling. For the
 same reason, a low rate needs a small --memory-mib.
+
+The mix is 35% reads, 15% writes, 30% appends, 5% batches of 100 events, 5% trades, 8% newest events and 2% ranks.
 """
 
 import argparse

@@ -1,6 +1,8 @@
 """Write throughput of a three-node cluster in secure mode, beside an insecure one, interleaved.
 
 Usage on its own: tls.py GALOO [REPEATS [SECONDS]]
+
+Calls carry 100 events or one event, and a quorum syncs every write.
 """
 
 import contextlib

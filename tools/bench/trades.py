@@ -1,6 +1,23 @@
 """Trades beside PostgreSQL, the latency of a two-shard trade, and a rank among a million players.
 
 Usage: trades.py GALOO GALOO_BENCH [--quick] [--only throughput|latency|rank]
+
+throughput: A trade moves 1 to 100 gold between two of 10,000 players, chosen uniformly, and may not leave a negative
+balance. 64 clients each keep one trade in flight on their own loopback connection. Each round starts new servers in
+rotating order, and both systems have one copy of the data and sync before they respond. Galoo is one default node,
+called through the Rust client; with four shards, three quarters of the trades use two-phase commit. Further rows add an
+idempotency key, or share one connection, on which the client batches calls. pgbench sends prepared statements at READ
+COMMITTED, as two updates in key order or as one statement, and ratios use the faster form. The sum of gold must stay
+the same, and if no trade failed, each Galoo balance must match the acknowledged trades. A trade fails when its client
+stops retrying, and is then excluded from the rate.
+
+latency: Three nodes hold eight shards with three replicas. One client sends one request at a time, without idempotency
+keys, for 1,000 players. The single write increments one cell. A trade's players are in different shards, and the
+variant with events appends one for each. Ratios compare p50 latencies.
+
+rank: One node holds eight shards and a leaderboard of 1,000,000 distinct scores, written in transactions of up to 64
+players. One client reads the ranks of random players without concurrent writes, and each is compared with a sorted
+list. --quick stops writing scores after 45 seconds.
 """
 
 import pg_trades
