@@ -22,7 +22,7 @@ use crate::{authentication::Authenticated, service::FlightSqlServer, worker::Que
 
 /// Returns the routes of the Flight SQL service and the worker service. Both reject queries until `gate` opens.
 pub fn routes(node_handle: Arc<NodeHandle>, gate: QueryGate) -> Routes {
-    let flight = FlightServiceServer::new(FlightSqlServer { node_handle: node_handle.clone(), gate: gate.clone() })
+    let flight = FlightServiceServer::new(FlightSqlServer::new(node_handle.clone(), gate.clone()))
         .max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX)
         .max_encoding_message_size(GRPC_MESSAGE_BYTES_MAX);
     let flight = Authenticated::new(flight, node_handle.clone());

@@ -5,9 +5,9 @@
 //! the SQL text and the parameter values. It has no result and no identity, so it runs with the permissions of the client
 //! that presents it.
 
+mod runner;
+
 use std::{
-    net::{Ipv4Addr, SocketAddr},
-    panic::AssertUnwindSafe,
     pin::Pin,
     sync::{Arc, LazyLock},
 };
@@ -30,33 +30,27 @@ use arrow_flight::{
 use datafusion::{
     arrow::{
         array::{ArrayRef, RecordBatch},
-        datatypes::{Schema, SchemaRef},
+        datatypes::Schema,
         error::ArrowError,
         ipc::{
             reader::StreamReader,
             writer::{IpcWriteOptions, StreamWriter},
         },
     },
-    common::{ParamValues, ScalarValue, runtime::SpawnedTask},
-    execution::SendableRecordBatchStream,
+    common::{ParamValues, ScalarValue},
 };
 use futures::{Stream, StreamExt, TryStreamExt, future::ready, stream};
 use galoo_node::NodeHandle;
 use galoo_proto::limits::GRPC_MESSAGE_BYTES_MAX;
-use galoo_sql::{Queries, QueryCaller, SqlError, access::Access};
+use galoo_sql::SqlError;
 use prost::Message;
-use tokio::sync::mpsc;
-use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
-use crate::{QueryGate, authentication::PROTOCOL};
+use self::runner::{NodeRunner, Runner};
+use crate::QueryGate;
 
-/// The request header that selects the game.
-const DATABASE: &str = "database";
 /// The response metadata that states the delay of a rate limit, as in Galoo's other gRPC services.
 const RETRY_AFTER: &str = "galoo-retry-after-ms";
-/// Maximum number of encoded messages buffered ahead of the client.
-const MESSAGES_AHEAD_MAX: usize = 2;
 /// Maximum total size of the messages that bind a statement's parameters. The values are returned in the statement's
 /// handle, which must fit into one message.
 const PARAMETER_BYTES_MAX: usize = GRPC_MESSAGE_BYTES_MAX;
@@ -64,8 +58,7 @@ const PARAMETER_BYTES_MAX: usize = GRPC_MESSAGE_BYTES_MAX;
 /// The Flight SQL service of one node.
 #[derive(Clone)]
 pub(super) struct FlightSqlServer {
-    pub(super) node_handle: Arc<NodeHandle>,
-    pub(super) gate: QueryGate,
+    runner: Arc<dyn Runner>,
 }
 
 /// A statement and its parameter values, serialized into a ticket or prepared statement handle.
@@ -103,45 +96,8 @@ fn status_of(error: &SqlError) -> Status {
     status
 }
 
-/// Returns the access of the client that the call was authenticated as.
-fn access_of<T>(request: &Request<T>) -> RpcResult<Access> {
-    request.extensions().get().cloned().ok_or_else(|| Status::internal("the call was not authenticated"))
-}
-
 fn of_arrow(error: ArrowError) -> Status {
     FlightError::from(error).into()
-}
-
-/// Encodes `rows` in a task on the current runtime and returns the stream of Flight messages. A revocation ends the
-/// statement, even while the client does not read.
-fn sent(schema: SchemaRef, rows: SendableRecordBatchStream, access: Access) -> DataStream {
-    let rows = rows.map_err(|error| FlightError::from(status_of(&SqlError::from(error))));
-    let messages = FlightDataEncoderBuilder::new().with_schema(schema).build(rows).map_err(Status::from);
-    // A panic would otherwise only close the channel, and the client would take the partial result as complete.
-    let messages = AssertUnwindSafe(messages).catch_unwind();
-    let mut messages =
-        messages.map(|polled| polled.unwrap_or_else(|_| Err(Status::internal("the statement panicked"))));
-    let (sender, receiver) = mpsc::channel(MESSAGES_AHEAD_MAX);
-    let encoding = SpawnedTask::spawn(async move {
-        let sender = &sender;
-        let send = async move {
-            while let Some(message) = messages.next().await {
-                // The client has dropped the stream.
-                if sender.send(message).await.is_err() {
-                    break;
-                }
-            }
-        };
-        let revoked = tokio::select! {
-            () = send => return,
-            error = access.revoked() => error,
-        };
-        let _disconnected = sender.send(Err(status_of(&revoked))).await;
-    });
-    Box::pin(ReceiverStream::new(receiver).inspect(move |_| {
-        // The stream owns the encoding task, so dropping the stream aborts the task.
-        let _alive = &encoding;
-    }))
 }
 
 /// Returns a response with a single in-memory batch.
@@ -225,79 +181,14 @@ impl Handle {
 }
 
 impl FlightSqlServer {
-    /// Runs `work` on the query runtime until it ends or a permission is revoked, and charges its CPU time to `client`.
-    async fn run<T: Send + 'static, F: Future<Output = Result<T, SqlError>> + Send + 'static>(
-        &self,
-        client: Option<SocketAddr>,
-        access: Access,
-        work: impl FnOnce(Arc<Queries>) -> F,
-    ) -> RpcResult<T> {
-        self.node_handle.node()?;
-        let threads = self.gate.threads()?;
-        let work = work(threads.sql.clone());
-        let guarded = async move {
-            tokio::select! {
-                done = work => done,
-                error = access.revoked() => Err(error),
-            }
-        };
-        let done = threads.spawn(client, guarded).await;
-        done.map_err(|_| Status::internal("the statement panicked, or the node is stopping"))?
-            .map_err(|error| status_of(&error))
+    pub(super) fn new(node_handle: Arc<NodeHandle>, gate: QueryGate) -> Self {
+        Self { runner: Arc::new(NodeRunner { node_handle, gate }) }
     }
+}
 
-    /// Returns the games on which the client has a role.
-    fn games<T>(&self, request: &Request<T>) -> RpcResult<Vec<String>> {
-        Ok(self.gate.threads()?.sql.games(&access_of(request)?))
-    }
-
-    fn caller<T>(&self, request: &Request<T>) -> RpcResult<QueryCaller> {
-        let addr = request.remote_addr().unwrap_or_else(|| (Ipv4Addr::UNSPECIFIED, 0).into());
-        let named = request.metadata().get(DATABASE).and_then(|game| game.to_str().ok()).map(str::to_owned);
-        let games = named.map_or_else(|| self.games(request), |game| Ok(vec![game]))?;
-        let [game] = games.as_slice() else {
-            let message = format!("there are {} games: set the {DATABASE:?} header to select one", games.len());
-            return Err(Status::invalid_argument(message));
-        };
-        let access = access_of(request)?;
-        Ok(QueryCaller { user: access.user_name(PROTOCOL), access, game: game.clone(), addr })
-    }
-
-    async fn describe<T>(
-        &self,
-        request: &Request<T>,
-        sql: String,
-        values: Option<ParamValues>,
-    ) -> RpcResult<galoo_sql::QueryDescription> {
-        let caller = self.caller(request)?;
-        self.run(request.remote_addr(), caller.access.clone(), |queries| async move {
-            queries.describe(&caller, &sql, values.as_ref()).await
-        })
-        .await
-    }
-
-    async fn execute<T>(&self, request: &Request<T>, handle: &[u8]) -> RpcResult<Response<DataStream>> {
-        let caller = self.caller(request)?;
-        let handle = Handle::read(handle)?;
-        let (values, access) = (handle.values()?, caller.access.clone());
-        let work = async move |queries: Arc<Queries>| {
-            let rows = queries.execute(&caller, &handle.sql, values).await?;
-            Ok(sent(rows.schema(), rows, caller.access))
-        };
-        Ok(Response::new(self.run(request.remote_addr(), access, work).await?))
-    }
-
-    /// Runs a statement such as `CREATE ROLLUP` and discards its rows. SQL never modifies rows, so the returned update
-    /// count is always 0.
-    async fn update(&self, client: Option<SocketAddr>, caller: QueryCaller, handle: Handle) -> RpcResult<i64> {
-        let (values, access) = (handle.values()?, caller.access.clone());
-        let done = async move |queries: Arc<Queries>| {
-            let rows = queries.execute(&caller, &handle.sql, values).await?;
-            Ok(rows.try_for_each(|_| async { Ok(()) }).await?)
-        };
-        self.run(client, access, done).await?;
-        Ok(0)
-    }
+/// Returns the metadata and the extensions of a request, which identify its client and game.
+fn head<T>(request: &Request<T>) -> Request<()> {
+    Request::from_parts(request.metadata().clone(), request.extensions().clone(), ())
 }
 
 /// The server metadata that `GetSqlInfo` returns.
@@ -334,8 +225,8 @@ impl FlightSqlService for FlightSqlServer {
         query: CommandStatementQuery,
         request: Request<FlightDescriptor>,
     ) -> RpcResult<Response<FlightInfo>> {
-        let described = self.describe(&request, query.query.clone(), None).await?;
         let handle = Handle { sql: query.query, values: Vec::new() };
+        let described = self.runner.describe(head(&request), handle.clone()).await?;
         info(request, &TicketStatementQuery { statement_handle: handle.write() }, &described.columns)
     }
 
@@ -344,7 +235,7 @@ impl FlightSqlService for FlightSqlServer {
         ticket: TicketStatementQuery,
         request: Request<Ticket>,
     ) -> RpcResult<Response<DataStream>> {
-        self.execute(&request, &ticket.statement_handle).await
+        self.runner.execute(head(&request), ticket.statement_handle).await.map(Response::new)
     }
 
     async fn do_action_create_prepared_statement(
@@ -352,9 +243,10 @@ impl FlightSqlService for FlightSqlServer {
         query: ActionCreatePreparedStatementRequest,
         request: Request<Action>,
     ) -> RpcResult<ActionCreatePreparedStatementResult> {
-        let described = self.describe(&request, query.query.clone(), None).await?;
+        let handle = Handle { sql: query.query, values: Vec::new() };
+        let described = self.runner.describe(head(&request), handle.clone()).await?;
         Ok(ActionCreatePreparedStatementResult {
-            prepared_statement_handle: Handle { sql: query.query, values: Vec::new() }.write(),
+            prepared_statement_handle: handle.write(),
             dataset_schema: schema_bytes(&described.columns)?,
             parameter_schema: schema_bytes(&described.parameters)?,
         })
@@ -384,8 +276,7 @@ impl FlightSqlService for FlightSqlServer {
         request: Request<FlightDescriptor>,
     ) -> RpcResult<Response<FlightInfo>> {
         let handle = Handle::read(&query.prepared_statement_handle)?;
-        let values = handle.values()?;
-        let described = self.describe(&request, handle.sql, values).await?;
+        let described = self.runner.describe(head(&request), handle).await?;
         info(request, &query, &described.columns)
     }
 
@@ -394,7 +285,7 @@ impl FlightSqlService for FlightSqlServer {
         query: CommandPreparedStatementQuery,
         request: Request<Ticket>,
     ) -> RpcResult<Response<DataStream>> {
-        self.execute(&request, &query.prepared_statement_handle).await
+        self.runner.execute(head(&request), query.prepared_statement_handle).await.map(Response::new)
     }
 
     async fn do_put_statement_update(
@@ -402,9 +293,8 @@ impl FlightSqlService for FlightSqlServer {
         update: CommandStatementUpdate,
         request: Request<PeekableFlightDataStream>,
     ) -> RpcResult<i64> {
-        let caller = self.caller(&request)?;
-        let client = request.remote_addr();
-        self.update(client, caller, Handle { sql: update.query, values: Vec::new() }).await
+        let head = head(&request);
+        self.runner.update(head, update.query).await
     }
 
     async fn do_put_prepared_statement_update(
@@ -412,11 +302,8 @@ impl FlightSqlService for FlightSqlServer {
         update: CommandPreparedStatementUpdate,
         request: Request<PeekableFlightDataStream>,
     ) -> RpcResult<i64> {
-        let client = request.remote_addr();
-        let caller = self.caller(&request)?;
-        let mut handle = Handle::read(&update.prepared_statement_handle)?;
-        handle.bind_stream(request.into_inner()).await?;
-        self.update(client, caller, handle).await
+        let head = head(&request);
+        self.runner.update_prepared(head, update.prepared_statement_handle, request.into_inner()).await
     }
 
     async fn get_flight_info_catalogs(
@@ -433,7 +320,7 @@ impl FlightSqlService for FlightSqlServer {
         request: Request<Ticket>,
     ) -> RpcResult<Response<DataStream>> {
         let mut catalogs = query.into_builder();
-        self.games(&request)?.into_iter().for_each(|game| catalogs.append(game));
+        self.runner.games(&head(&request))?.into_iter().for_each(|game| catalogs.append(game));
         Ok(relation(catalogs.build()))
     }
 
@@ -450,7 +337,7 @@ impl FlightSqlService for FlightSqlServer {
         query: CommandGetDbSchemas,
         request: Request<Ticket>,
     ) -> RpcResult<Response<DataStream>> {
-        let games = self.games(&request)?;
+        let games = self.runner.games(&head(&request))?;
         let mut schemas = query.into_builder();
         for game in &games {
             ["galoo", "public"].iter().for_each(|schema| schemas.append(game, schema));
@@ -471,18 +358,7 @@ impl FlightSqlService for FlightSqlServer {
         query: CommandGetTables,
         request: Request<Ticket>,
     ) -> RpcResult<Response<DataStream>> {
-        // Listing all games would need a read snapshot of each, so list only the requested catalog, or else the
-        // caller's game.
-        let game = match query.catalog.clone().filter(|game| !game.is_empty()) {
-            Some(game) => game,
-            None => self.caller(&request)?.game,
-        };
-        let (listed_game, access) = (game.clone(), access_of(&request)?);
-        let listed =
-            self.run(request.remote_addr(), access.clone(), |queries| async move {
-                queries.tables(&access, &listed_game).await
-            })
-            .await?;
+        let (game, listed) = self.runner.tables(head(&request), query.catalog.clone()).await?;
         let mut tables = query.into_builder();
         for table in listed {
             let appended = tables.append(&game, &table.schema, &table.name, TABLE, &table.columns);

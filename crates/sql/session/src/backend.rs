@@ -22,7 +22,7 @@ use datafusion::{
     physical_plan::ExecutionPlan,
     prelude::SessionContext,
 };
-use futures::future::BoxFuture;
+use futures::{FutureExt, future::BoxFuture};
 use galoo_node::Node;
 use object_store::{ObjectStore, path::Path};
 
@@ -127,12 +127,12 @@ pub trait SqlBackend: Send + Sync + 'static {
     }
 
     /// Creates the physical plan for an unoptimized logical plan whose parameters have been substituted.
-    async fn physical_plan(
+    fn physical_plan<'a>(
         &self,
-        session: &SessionState,
-        plan: &LogicalPlan,
-    ) -> Result<Arc<dyn ExecutionPlan>, DataFusionError> {
-        session.create_physical_plan(plan).await
+        session: &'a SessionState,
+        plan: &'a LogicalPlan,
+    ) -> BoxFuture<'a, Result<Arc<dyn ExecutionPlan>, DataFusionError>> {
+        session.create_physical_plan(plan).boxed()
     }
 
     /// Returns the task context in which a session's query runs.

@@ -56,17 +56,21 @@ impl JsonQueries {
         request: &JsonStatement,
         interrupted: impl Future<Output = SqlError>,
     ) -> Result<String, SqlError> {
-        let (shared, caller) = (&self.shared, &request.caller);
+        let shared = &self.shared;
+        let caller = &request.caller;
         let _session = self.sessions.try_acquire().map_err(|_| {
             SqlError::new("53300", format!("too many statements: the limit is {}", shared.limits.connections_max))
         })?;
+
         caller.access.connect(&caller.game).await?;
         if !shared.backend.games().contains(&caller.game) {
             return Err(SqlError::new("3D000", format!("game {:?} does not exist", caller.game)));
         }
+
         let piece = statement::single(&request.text)?;
         check_parameter_count(&piece, request.parameters.len())?;
         let kind = statement::classify(&piece);
+
         let (slot, mut cancels) =
             shared.activity.register(&caller.access.principal(), &caller.user, &caller.game, caller.addr);
         slot.begin_statement(&kind.shown(&piece.text), "http".to_owned());
@@ -77,10 +81,12 @@ impl JsonQueries {
             pid: slot.pid,
             access: caller.access.clone(),
         };
-        let (mut settings, timeout) = (Settings::default(), shared.limits.statement_timeout);
+        let timeout = shared.limits.statement_timeout;
+        let mut settings = Settings::default();
         settings.set(Scope::Session, "statement_timeout", &timeout.as_millis().to_string())?;
         let settings = Arc::new(Mutex::new(settings));
         let session = Writer { shared, identity: &identity, settings: &settings };
+
         let deadline = (!timeout.is_zero()).then(|| Instant::now() + timeout);
         let work = Box::pin(execute(session, &kind, &piece, &request.parameters));
         let interrupted = async {
@@ -102,6 +108,7 @@ impl JsonQueries {
             }),
             result = work => result,
         }?;
+
         if matches!(kind, Kind::Write(_)) {
             // An interrupted commit could store only some of the events.
             Box::pin(session.commit()).await?;
@@ -135,7 +142,7 @@ async fn execute(session: Writer<'_>, kind: &Kind, piece: &RawStatement, values:
             session.run(write, values.as_ref()).await?;
         }
         Kind::Define(_) | Kind::User(_) | Kind::Pipe(_) | Kind::Export(_) => {
-            Box::pin(run_command(shared, identity, settings, kind, &piece.text)).await?;
+            run_command(shared, identity, settings, kind, &piece.text).await?;
         }
         Kind::Refused(error) => return Err(error.clone()),
         _ => return Err(needs_session()),

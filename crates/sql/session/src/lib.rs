@@ -26,12 +26,14 @@
 //! | `json_query` | one-statement sessions with JSON results, for the HTTP API |
 //! | `backend` | [`SqlBackend`] and its implementation over a node: DDL, system tables, Iceberg publishing |
 //! | `shared` | state that the sessions of one protocol share |
+//! | `boxed` | boxed futures that keep type checking fast |
 //! | `config` | limits |
 //! | `error` | [`SqlError`] and the mapping to SQLSTATE codes |
 
 pub mod access;
 pub mod activity;
 mod backend;
+mod boxed;
 pub mod cancel;
 mod catalog;
 mod columns;

@@ -15,7 +15,7 @@ use datafusion::{
     execution::SendableRecordBatchStream,
     physical_plan::stream::RecordBatchStreamAdapter,
 };
-use futures::{StreamExt, stream};
+use futures::{FutureExt, StreamExt, future::BoxFuture, stream};
 use galoo_pgtypes::{Type, arrow::type_of};
 use tokio::{sync::watch, time::Instant};
 
@@ -81,10 +81,15 @@ impl Queries {
     ///
     /// # Errors
     /// The game cannot be read, or the client may not read it.
-    pub async fn tables(&self, access: &Access, game: &str) -> Result<Vec<TableInfo>, SqlError> {
+    pub fn tables<'a>(&'a self, access: &'a Access, game: &'a str) -> BoxFuture<'a, Result<Vec<TableInfo>, SqlError>> {
+        self.list_tables(access, game).boxed()
+    }
+
+    async fn list_tables(&self, access: &Access, game: &str) -> Result<Vec<TableInfo>, SqlError> {
         access.require(Permission::Game(game, Action::Read)).await?;
         let request = SessionRequest { access: Some(access.clone()), ..SessionRequest::default() };
         let context = self.0.backend.context(game, request).await?;
+
         let mut tables = Vec::new();
         let Some(catalog) = context.catalog(game) else { return Ok(tables) };
         for schema in catalog.schema_names() {
@@ -106,7 +111,16 @@ impl Queries {
     ///
     /// # Errors
     /// `sql` is not exactly one valid statement, or refers to an object that does not exist.
-    pub async fn describe(
+    pub fn describe<'a>(
+        &'a self,
+        caller: &'a QueryCaller,
+        sql: &'a str,
+        values: Option<&'a ParamValues>,
+    ) -> BoxFuture<'a, Result<QueryDescription, SqlError>> {
+        self.describe_statement(caller, sql, values).boxed()
+    }
+
+    async fn describe_statement(
         &self,
         caller: &QueryCaller,
         sql: &str,
@@ -118,10 +132,13 @@ impl Queries {
         if statement::classify(&piece) != Kind::Query {
             return Ok(QueryDescription { columns: none.clone(), parameters: none });
         }
+
         let parsed = plan::parse(&piece)?.with_parameter_types(types_of(values));
         let planned = self.plan(caller, &parsed, false).await?;
         // The caller encodes the schemas recursively, possibly on a thread with a small stack.
         galoo_query::limits::check_plan(&planned.plan)?;
+
+        // Sort by number, because `$10` precedes `$2` as text.
         let mut parameters: Vec<_> = planned.plan.get_parameter_types()?.into_iter().collect();
         parameters.sort_by_key(|(name, _)| name.trim_start_matches('$').parse::<usize>().unwrap_or(usize::MAX));
         let parameter = |(name, kind): (String, Option<DataType>)| {
@@ -135,7 +152,16 @@ impl Queries {
     ///
     /// # Errors
     /// The errors of [`describe`](Self::describe), and any error from executing the statement.
-    pub async fn execute(
+    pub fn execute<'a>(
+        &'a self,
+        caller: &'a QueryCaller,
+        sql: &'a str,
+        values: Option<ParamValues>,
+    ) -> BoxFuture<'a, Result<SendableRecordBatchStream, SqlError>> {
+        self.execute_statement(caller, sql, values).boxed()
+    }
+
+    async fn execute_statement(
         &self,
         caller: &QueryCaller,
         sql: &str,
@@ -144,6 +170,8 @@ impl Queries {
         caller.access.connect(&caller.game).await?;
         let piece = statement::single(sql)?;
         let kind = statement::classify(&piece);
+
+        // Register the statement, so that it appears in the activity views and can be cancelled.
         let (slot, mut cancels) =
             self.0.activity.register(&caller.access.principal(), &caller.user, &caller.game, caller.addr);
         slot.begin_statement(&kind.shown(&piece.text), String::new());
@@ -153,6 +181,7 @@ impl Queries {
         let mut running = RunningQuery { _slot: slot, cancels, deadline, rows_left: self.0.limits.rows_max };
         let identity = self.identity(caller);
         running.guard(Access::admit(&self.0, &identity, &kind, &piece.text)).await?;
+
         match kind {
             Kind::Query => {}
             Kind::Refused(error) => return Err(error),
@@ -177,6 +206,7 @@ impl Queries {
                 return Err(SqlError::new("0A000", message));
             }
         }
+
         let parsed = plan::parse(&piece)?.with_parameter_types(types_of(values.as_ref()));
         if parsed.copy.is_some() {
             return Err(SqlError::new(
@@ -191,6 +221,8 @@ impl Queries {
             planned.bind(&values)?;
         }
         let rows = running.guard(plan::execute(&self.0, planned)).await?;
+
+        // The stream owns `running`, so the deadline and the row limit apply until the last row. An error ends it.
         let named = schema.clone();
         let rows = stream::unfold(Some((rows, running)), move |left| {
             let named = named.clone();

@@ -41,6 +41,7 @@ use std::{
 
 use async_trait::async_trait;
 use datafusion::{common::ParamValues, logical_expr::LogicalPlan};
+use futures::FutureExt;
 use galoo_proto::{
     meta::{LookupChange, LookupTable},
     value::Event,
@@ -171,7 +172,7 @@ impl<'a> Writer<'a> {
     /// Returns a plan that contains the statement's parameters, from which their types are inferred. It cannot be
     /// executed.
     pub async fn describe(self, write: &Write) -> Result<LogicalPlan, SqlError> {
-        let plan = Box::pin(Run::new(self, &write.with, None)?.describe(&write.action)).await;
+        let plan = Run::new(self, &write.with, None)?.describe(&write.action).boxed().await;
         self.state(State::release_unchanged);
         plan
     }
@@ -191,7 +192,7 @@ impl<'a> Writer<'a> {
     }
 
     async fn execute(self, write: &Write, values: Option<&ParamValues>) -> Result<String, SqlError> {
-        let tag = Box::pin(Run::new(self, &write.with, values)?.execute(&write.action)).await;
+        let tag = Run::new(self, &write.with, values)?.execute(&write.action).boxed().await;
         self.state(State::release_unchanged);
         tag
     }
@@ -206,13 +207,13 @@ impl<'a> Writer<'a> {
             return Err(SqlError::new("XX000", "the statement is not COPY FROM STDIN"));
         };
         self.state(State::take_log);
-        Box::pin(CopyIn::begin(Run::new(self, "", None)?, table, columns, options)).await
+        CopyIn::begin(Run::new(self, "", None)?, table, columns, options).boxed().await
     }
 
     /// Makes the transaction's writes durable. After an error, the caller must roll back.
     pub async fn commit(self) -> Result<(), SqlError> {
         self.admit_writes().await?;
-        let has_tables = Box::pin(self.store_tables()).await?;
+        let has_tables = self.store_tables().boxed().await?;
         self.append_events().await.map_err(|error| match has_tables {
             true => SqlError::new("40003", format!("lookup tables were committed, but events were not: {error}")),
             false => error,
@@ -265,14 +266,19 @@ impl<'a> Writer<'a> {
         if changes.is_empty() {
             return Ok(false);
         }
-        let (log, deadline) = (self.state(State::take_log), Instant::now() + REPLAY_TIME_MAX);
+
+        let log = self.state(State::take_log);
+        let deadline = Instant::now() + REPLAY_TIME_MAX;
         while !changes.is_empty() {
             let (conflict, log) = match (self.change_tables(changes).await, &log) {
                 (Err(error), Some(log)) if error.code == CONFLICT && Instant::now() < deadline => (error, log),
                 (done, _) => return done.map(|()| true),
             };
+
+            // A random delay keeps competing transactions from conflicting again.
             let delay = Duration::from_millis(rand::random_range(0..REPLAY_DELAY_MS_MAX));
             sleep(delay).await;
+
             self.state(|state| state.tables.lookups.clear());
             for logged in log {
                 let again = tokio::time::timeout_at(deadline, self.execute(&logged.write, logged.values.as_ref()));

@@ -3,6 +3,7 @@
 use std::sync::{Arc, Mutex};
 
 use datafusion::sql::sqlparser::tokenizer::Token;
+use futures::{FutureExt, future::BoxFuture};
 use galoo_proto::pipes::{PipeKind, pipe::Definition, sink::Destination};
 
 use super::{Access, Action, DENIED, Need, PendingAudit, Principal, without_quoted_secret};
@@ -203,7 +204,17 @@ impl Access {
 }
 
 /// Authorizes, runs and audits an export or a statement for which [`Kind::is_ddl`] holds. Returns its command tag.
-pub async fn run_command(
+pub fn run_command<'a>(
+    shared: &'a Shared,
+    identity: &'a Identity,
+    settings: &'a Arc<Mutex<Settings>>,
+    kind: &'a Kind,
+    text: &'a str,
+) -> BoxFuture<'a, Result<String, SqlError>> {
+    run_audited(shared, identity, settings, kind, text).boxed()
+}
+
+async fn run_audited(
     shared: &Shared,
     identity: &Identity,
     settings: &Arc<Mutex<Settings>>,
@@ -212,9 +223,10 @@ pub async fn run_command(
 ) -> Result<String, SqlError> {
     let requirements = Requirements::of(shared, identity, kind, text);
     requirements.check(identity).await?;
+
     let _changing = if matches!(kind, Kind::User(_)) { Some(identity.access.0.changing.lock().await) } else { None };
     let audit = requirements.begin_audit(identity);
-    let result = Box::pin(execute(shared, identity, settings, kind, text)).await;
+    let result = execute(shared, identity, settings, kind, text).await;
     if let Some(audit) = audit {
         audit.finish(result.as_ref().err().cloned()).await;
     }

@@ -8,7 +8,6 @@ use std::{
     time::Duration,
 };
 
-use async_trait::async_trait;
 use datafusion::{
     catalog::SchemaProvider,
     error::DataFusionError,
@@ -17,7 +16,7 @@ use datafusion::{
     physical_plan::ExecutionPlan,
     prelude::SessionContext,
 };
-use futures::future::BoxFuture;
+use futures::{FutureExt, future::BoxFuture};
 use galoo_node::{CapacityError, Node, NodeError, service::end_of_millisecond};
 use galoo_proto::{
     access::{ChangeAccessRequest, change_access_request::Change},
@@ -36,6 +35,7 @@ use super::{
 use crate::{
     Activity, QueryConfig, SessionRequest, SnapshotScope, SqlBackend, SqlError,
     access::{Access, DENIED},
+    boxed::forward_async,
     pipes::PipeChange,
     statement::UserChange,
     write::{VisibleTables, WriteBackend},
@@ -87,6 +87,7 @@ impl NodeSql {
     pub(super) async fn acquire_permit(&self, game: &str) -> Result<OwnedSemaphorePermit, SqlError> {
         let semaphore = {
             let mut running = self.running.lock().expect("the per-game semaphore lock is not poisoned");
+            // Each permit holds its semaphore, so this drops only those of idle games.
             running.retain(|name, semaphore| name == game || Arc::strong_count(semaphore) > 1);
             running.entry(game.to_owned()).or_insert_with(|| Arc::new(Semaphore::new(self.running_max))).clone()
         };
@@ -189,34 +190,17 @@ impl NodeSql {
     pub(super) fn context_of(&self, game: &str, snapshot: ReadSnapshot) -> Result<SessionContext, SqlError> {
         self.engine.context(game, snapshot).map_err(|error| SqlError::of_query(self, error))
     }
-}
 
-#[async_trait]
-impl SqlBackend for NodeSql {
-    fn games(&self) -> Vec<String> {
-        self.node.router().names().into_iter().filter(|game| game != SYSTEM_GAME).collect()
-    }
-
-    fn now_ms(&self) -> i64 {
-        self.node.cluster_time_ms().cast_signed()
-    }
-
-    async fn snapshot_time_ms(&self, game: &str) -> Result<Option<i64>, SqlError> {
+    /// Implements [`SqlBackend::snapshot_time_ms`].
+    async fn consistent_time_ms(&self, game: &str) -> Result<Option<i64>, SqlError> {
         if !self.has_game(game) {
             return Ok(None);
         }
         Ok(self.node.snapshot_time_ms(game).await.map_err(|error| sql_error(&error))?.map(u64::cast_signed))
     }
 
-    fn node(&self) -> Option<&Arc<Node>> {
-        Some(&self.node)
-    }
-
-    fn cluster_tables(&self, access: &Access) -> Option<Arc<dyn SchemaProvider>> {
-        Some(Arc::new(SystemTables::new(self.node.clone(), self.activity.clone(), access.clone(), "", Arc::default())))
-    }
-
-    async fn change_user(&self, change: UserChange) -> Result<(), SqlError> {
+    /// Implements [`SqlBackend::change_user`].
+    async fn apply_user_change(&self, change: UserChange) -> Result<(), SqlError> {
         let request = |subject, change| ChangeAccessRequest { subject: Some(subject), change: Some(change) };
         let changed = match change {
             UserChange::Create(name, password) => self.node.set_user(&name, &password.verifier(), Some(false)).await,
@@ -233,25 +217,27 @@ impl SqlBackend for NodeSql {
         changed.map_err(|error| sql_error(&error))
     }
 
-    async fn change_pipe(&self, game: &str, change: &PipeChange) -> Result<(), SqlError> {
-        self.apply_pipe_change(game, change).await
-    }
-
-    async fn context(&self, game: &str, request: SessionRequest) -> Result<SessionContext, SqlError> {
+    /// Implements [`SqlBackend::context`].
+    async fn open_context(&self, game: &str, request: SessionRequest) -> Result<SessionContext, SqlError> {
         // System table queries need no permit, so that an operator can still inspect a saturated node.
         let permit = if request.reads_tables { Some(self.acquire_permit(game).await?) } else { None };
-        let (mut lookups, mut snapshot) = (Arc::default(), ReadSnapshot::default());
+
+        let mut lookups = Arc::default();
+        let mut snapshot = ReadSnapshot::default();
         if !request.hides_game {
             lookups = self.lookups(game, &request.scope, &request.tables.relations).await?;
             snapshot = self.scoped_snapshot(game, request.as_of_ms, &request.scope).await?;
             snapshot.lookups = request.tables.lookups(&lookups);
         }
         snapshot.time_zone.clone_from(&request.time_zone);
-        let (shards, is_past) = (snapshot.shards.clone(), snapshot.as_of.is_some());
+        let shards = snapshot.shards.clone();
+        let is_past = snapshot.as_of.is_some();
+
         let context = self.context_of(game, snapshot)?;
         request.tables.install(&context, game, &lookups)?;
         // The permit is released when the last user of the context drops it.
         context.state_ref().write().config_mut().set_extension(Arc::new(permit));
+
         // System tables have no history, so `AS OF` queries do not get them.
         if let (Some(catalog), Some(access)) =
             (context.catalog(game).filter(|_| !shards.is_empty() && !is_past), request.access)
@@ -263,12 +249,55 @@ impl SqlBackend for NodeSql {
         Ok(context)
     }
 
-    async fn physical_plan(
+    /// Implements [`SqlBackend::define`].
+    async fn define_in_game(&self, game: &str, sql: &str) -> Result<Option<String>, SqlError> {
+        if game == SYSTEM_GAME {
+            return Err(sql_error(&NodeError::UnknownGame(game.to_owned())));
+        }
+        self.define_any(game, sql).await
+    }
+}
+
+impl SqlBackend for NodeSql {
+    fn games(&self) -> Vec<String> {
+        self.node.router().names().into_iter().filter(|game| game != SYSTEM_GAME).collect()
+    }
+
+    fn now_ms(&self) -> i64 {
+        self.node.cluster_time_ms().cast_signed()
+    }
+
+    forward_async!(
+        fn snapshot_time_ms<'a>(game: &'a str) -> Result<Option<i64>, SqlError>
+        => NodeSql::consistent_time_ms
+    );
+
+    fn node(&self) -> Option<&Arc<Node>> {
+        Some(&self.node)
+    }
+
+    fn cluster_tables(&self, access: &Access) -> Option<Arc<dyn SchemaProvider>> {
+        Some(Arc::new(SystemTables::new(self.node.clone(), self.activity.clone(), access.clone(), "", Arc::default())))
+    }
+
+    forward_async!(fn change_user(change: UserChange) -> Result<(), SqlError> => NodeSql::apply_user_change);
+
+    forward_async!(
+        fn change_pipe<'a, 'b>(game: &'a str, change: &'b PipeChange) -> Result<(), SqlError>
+        => NodeSql::apply_pipe_change
+    );
+
+    forward_async!(
+        fn context<'a>(game: &'a str, request: SessionRequest) -> Result<SessionContext, SqlError>
+        => NodeSql::open_context
+    );
+
+    fn physical_plan<'a>(
         &self,
-        session: &SessionState,
-        plan: &LogicalPlan,
-    ) -> Result<Arc<dyn ExecutionPlan>, DataFusionError> {
-        galoo_query::physical_plan(session, plan).await
+        session: &'a SessionState,
+        plan: &'a LogicalPlan,
+    ) -> BoxFuture<'a, Result<Arc<dyn ExecutionPlan>, DataFusionError>> {
+        galoo_query::physical_plan(session, plan).boxed()
     }
 
     fn writer(&self) -> Option<&dyn WriteBackend> {
@@ -291,9 +320,10 @@ impl SqlBackend for NodeSql {
         destinations::normalized(target, &self.copies)
     }
 
-    async fn publish(&self, game: &str, target: &str) -> Result<u64, SqlError> {
-        self.publish_events(game, target).await
-    }
+    forward_async!(
+        fn publish<'a, 'b>(game: &'a str, target: &'b str) -> Result<u64, SqlError>
+        => NodeSql::publish_events
+    );
 
     fn check_capacity(&self) -> Result<(), SqlError> {
         disk_capacity(&self.node)
@@ -308,10 +338,8 @@ impl SqlBackend for NodeSql {
         error.downcast_ref().map(sql_error).or_else(|| error.downcast_ref().map(of_storage))
     }
 
-    async fn define(&self, game: &str, sql: &str) -> Result<Option<String>, SqlError> {
-        if game == SYSTEM_GAME {
-            return Err(sql_error(&NodeError::UnknownGame(game.to_owned())));
-        }
-        self.define_any(game, sql).await
-    }
+    forward_async!(
+        fn define<'a, 'b>(game: &'a str, sql: &'b str) -> Result<Option<String>, SqlError>
+        => NodeSql::define_in_game
+    );
 }

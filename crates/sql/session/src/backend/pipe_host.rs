@@ -5,7 +5,6 @@ use std::{
     sync::Arc,
 };
 
-use async_trait::async_trait;
 use datafusion::{
     common::tree_node::{TreeNode, TreeNodeRecursion},
     logical_expr::{Expr, LogicalPlan},
@@ -24,6 +23,7 @@ use super::{
 use crate::{
     Activity, Columns, PgLimits, Shared, SqlBackend, SqlError,
     access::{Access, Principal},
+    boxed::forward_async,
     cancel::canceled,
     json_query::rows::JsonRows,
     plan,
@@ -54,11 +54,9 @@ impl PipeHost {
         let opened = opened.map_err(|_| "opening the location ended abnormally".to_owned())?;
         opened.map_err(|error| message(error).replacen("COPY TO", "location", 1))
     }
-}
 
-#[async_trait]
-impl Host for PipeHost {
-    async fn query(&self, game: &str, sql: &str, limits: QueryLimits) -> Result<QueryRows, String> {
+    /// Implements [`Host::query`].
+    async fn run_query(&self, game: &str, sql: &str, limits: QueryLimits) -> Result<QueryRows, String> {
         let (shared, game, sql) = (self.shared.clone(), game.to_owned(), sql.to_owned());
         let work = Box::pin(async move { run(&shared, game, &sql, limits).await });
         // Dropping the set aborts the query.
@@ -71,7 +69,8 @@ impl Host for PipeHost {
         }
     }
 
-    async fn write_file(&self, location: &str, path: &str, contents: Vec<u8>) -> Result<(), String> {
+    /// Implements [`Host::write_file`].
+    async fn put_file(&self, location: &str, path: &str, contents: Vec<u8>) -> Result<(), String> {
         let dir = self.open(location).await?;
         if dir.uri.starts_with("file://") {
             self.sql.check_capacity().map_err(message)?;
@@ -79,6 +78,18 @@ impl Host for PipeHost {
         let path = Path::parse(format!("{}/{path}", dir.path)).map_err(|error| error.to_string())?;
         dir.store.put(&path, contents.into()).await.map(drop).map_err(|error| error.to_string())
     }
+}
+
+impl Host for PipeHost {
+    forward_async!(
+        fn query<'a, 'b>(game: &'a str, sql: &'b str, limits: QueryLimits) -> Result<QueryRows, String>
+        => PipeHost::run_query
+    );
+
+    forward_async!(
+        fn write_file<'a, 'b>(location: &'a str, path: &'b str, contents: Vec<u8>) -> Result<(), String>
+        => PipeHost::put_file
+    );
 }
 
 fn message(error: SqlError) -> String {

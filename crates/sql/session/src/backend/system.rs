@@ -12,7 +12,6 @@ use std::{
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
-use async_trait::async_trait;
 use datafusion::{
     arrow::{
         array::{ArrayRef, RecordBatch, new_empty_array},
@@ -44,6 +43,7 @@ use self::pipes::PipeTable;
 use crate::{
     access::{Access, Action, Permission},
     activity::{Activity, Session as Connection},
+    boxed::forward_async,
 };
 
 /// The name of the system schema.
@@ -451,9 +451,17 @@ impl SystemTables {
         }
         Ok(all)
     }
+
+    /// Implements [`SchemaProvider::table`].
+    async fn find_table(&self, name: &str) -> Result<Option<Arc<dyn TableProvider>>> {
+        let Some((_, table)) = self.tables().find(|(table_name, _)| *table_name == name) else { return Ok(None) };
+        if table.audience() == Audience::Operators {
+            self.require(Permission::Operate).await?;
+        }
+        Ok(Some(SystemTable::new(self, table)))
+    }
 }
 
-#[async_trait]
 impl SchemaProvider for SystemTables {
     fn table_names(&self) -> Vec<String> {
         let is_operator = self.access.permits(Permission::Operate);
@@ -465,13 +473,7 @@ impl SchemaProvider for SystemTables {
         self.tables().any(|(table_name, _)| table_name == name)
     }
 
-    async fn table(&self, name: &str) -> Result<Option<Arc<dyn TableProvider>>> {
-        let Some((_, table)) = self.tables().find(|(table_name, _)| *table_name == name) else { return Ok(None) };
-        if table.audience() == Audience::Operators {
-            self.require(Permission::Operate).await?;
-        }
-        Ok(Some(SystemTable::new(self, table)))
-    }
+    forward_async!(fn table<'a>(name: &'a str) -> Result<Option<Arc<dyn TableProvider>>> => SystemTables::find_table);
 }
 
 /// Implements `verify_rollup(table [, from, to])`.
@@ -517,19 +519,9 @@ impl SystemTable {
         let schema = table.schema();
         Arc::new(Self { of: of.clone(), table, schema })
     }
-}
 
-#[async_trait]
-impl TableProvider for SystemTable {
-    fn schema(&self) -> SchemaRef {
-        self.schema.clone()
-    }
-
-    fn table_type(&self) -> TableType {
-        TableType::View
-    }
-
-    async fn scan(
+    /// Implements [`TableProvider::scan`].
+    async fn plan_scan(
         &self,
         _: &dyn Session,
         projection: Option<&Vec<usize>>,
@@ -540,6 +532,26 @@ impl TableProvider for SystemTable {
         let plan = StreamingTableExec::try_new(self.schema.clone(), vec![rows], projection, [], false, limit)?;
         Ok(Arc::new(plan))
     }
+}
+
+impl TableProvider for SystemTable {
+    fn schema(&self) -> SchemaRef {
+        self.schema.clone()
+    }
+
+    fn table_type(&self) -> TableType {
+        TableType::View
+    }
+
+    forward_async!(
+        fn scan<'a, 'b, 'c>(
+            state: &'a dyn Session,
+            projection: Option<&'b Vec<usize>>,
+            filters: &'c [Expr],
+            limit: Option<usize>,
+        ) -> Result<Arc<dyn ExecutionPlan>>
+        => SystemTable::plan_scan
+    );
 }
 
 impl PartitionStream for SystemTable {

@@ -2,7 +2,6 @@
 
 use std::{collections::BTreeSet, sync::PoisonError, time::Duration};
 
-use async_trait::async_trait;
 use galoo_node::{ErrorKind, NodeError};
 use galoo_proto::{
     command::{BatchId, rejection::Reason},
@@ -18,6 +17,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::node::{NodeSql, sql_error};
 use crate::{
     SnapshotScope, SqlError,
+    boxed::forward_async,
     write::{CONFLICT, Lookups, Relation, WriteBackend},
 };
 
@@ -157,21 +157,9 @@ impl NodeSql {
             }
         }
     }
-}
 
-fn is_transient(error: &NodeError) -> bool {
-    let is_final =
-        matches!(error, NodeError::Stopping | NodeError::ResourceExhausted(galoo_node::CapacityError::Disk(_)));
-    !is_final
-        && matches!(
-            error.kind(),
-            ErrorKind::ResourceExhausted { .. } | ErrorKind::Unavailable | ErrorKind::OutcomeUnknown
-        )
-}
-
-#[async_trait]
-impl WriteBackend for NodeSql {
-    async fn relation(&self, game: &str, name: &str, scope: &SnapshotScope) -> Result<Relation, SqlError> {
+    /// Implements [`WriteBackend::relation`].
+    async fn resolve_relation(&self, game: &str, name: &str, scope: &SnapshotScope) -> Result<Relation, SqlError> {
         let lookups = match scope {
             SnapshotScope::Transaction(_) => self.lookups(game, scope, &BTreeSet::new()).await?,
             _ => self.synced_lookups(game, true).await?,
@@ -185,15 +173,8 @@ impl WriteBackend for NodeSql {
         Ok(if is_other { Relation::Other } else { Relation::Missing })
     }
 
-    fn check_create(&self) -> Result<(), SqlError> {
-        self.node.require_lookup_tables().map_err(|error| SqlError::new("55000", error.to_string()))
-    }
-
-    fn check_drop(&self, game: &str, name: &str) -> Result<(), SqlError> {
-        self.node.dependent_view(game, &[name.to_owned()]).map_or(Ok(()), |error| Err(sql_error(&error)))
-    }
-
-    async fn change_tables(&self, game: &str, changes: Vec<LookupChange>) -> Result<(), SqlError> {
+    /// Implements [`WriteBackend::change_tables`].
+    async fn apply_lookup_changes(&self, game: &str, changes: Vec<LookupChange>) -> Result<(), SqlError> {
         match self.node.change_lookup_tables(game, changes).await {
             Ok(true) => Ok(()),
             Ok(false) => Err(SqlError::new(CONFLICT, "could not serialize access due to concurrent update")
@@ -203,7 +184,8 @@ impl WriteBackend for NodeSql {
         }
     }
 
-    async fn append(&self, game: &str, events: Vec<Event>) -> Result<(), SqlError> {
+    /// Implements [`WriteBackend::append`].
+    async fn append_events(&self, game: &str, events: Vec<Event>) -> Result<(), SqlError> {
         let mut producer = self.producer(game).await?;
         let (total, mut events, mut stored) = (events.len(), events.into_iter().peekable(), 0);
         while stored < total {
@@ -235,4 +217,36 @@ impl WriteBackend for NodeSql {
         }
         Ok(())
     }
+}
+
+fn is_transient(error: &NodeError) -> bool {
+    let is_final =
+        matches!(error, NodeError::Stopping | NodeError::ResourceExhausted(galoo_node::CapacityError::Disk(_)));
+    !is_final
+        && matches!(
+            error.kind(),
+            ErrorKind::ResourceExhausted { .. } | ErrorKind::Unavailable | ErrorKind::OutcomeUnknown
+        )
+}
+
+impl WriteBackend for NodeSql {
+    forward_async!(
+        fn relation<'a, 'b, 'c>(game: &'a str, name: &'b str, scope: &'c SnapshotScope) -> Result<Relation, SqlError>
+        => NodeSql::resolve_relation
+    );
+
+    fn check_create(&self) -> Result<(), SqlError> {
+        self.node.require_lookup_tables().map_err(|error| SqlError::new("55000", error.to_string()))
+    }
+
+    fn check_drop(&self, game: &str, name: &str) -> Result<(), SqlError> {
+        self.node.dependent_view(game, &[name.to_owned()]).map_or(Ok(()), |error| Err(sql_error(&error)))
+    }
+
+    forward_async!(
+        fn change_tables<'a>(game: &'a str, changes: Vec<LookupChange>) -> Result<(), SqlError>
+        => NodeSql::apply_lookup_changes
+    );
+
+    forward_async!(fn append<'a>(game: &'a str, events: Vec<Event>) -> Result<(), SqlError> => NodeSql::append_events);
 }

@@ -9,7 +9,6 @@ use std::{
     time::{SystemTime, UNIX_EPOCH},
 };
 
-use async_trait::async_trait;
 use datafusion::{
     arrow::datatypes::DataType,
     catalog::{SchemaProvider, TableProvider},
@@ -22,6 +21,7 @@ use datafusion::{
 use crate::{
     access::Access,
     activity::{Activity, Session},
+    boxed::forward_async,
     catalog::{
         OWNER, pg_proc,
         relation::{Relation, Row, table_of},
@@ -239,6 +239,18 @@ impl PgCatalog {
             _ => Vec::new(),
         }
     }
+
+    /// Implements [`SchemaProvider::table`].
+    async fn find_table(&self, name: &str) -> Result<Option<Arc<dyn TableProvider>>> {
+        if let Some((name, columns)) = VIEWS.iter().find(|(view, _)| *view == name) {
+            return table_of(columns, &self.rows(name)).map(Some);
+        }
+        let table = if name == "pg_proc" { Some(pg_proc::table()?) } else { self.tables.table(name).await? };
+        match (table, MORE_COLUMNS.iter().find(|(table, _)| *table == name)) {
+            (Some(table), Some((_, more))) => with_more_columns(name, table, more).map(Some),
+            (table, _) => Ok(table),
+        }
+    }
 }
 
 /// Returns a connection's row in `pg_stat_activity`.
@@ -267,7 +279,6 @@ fn row_of(session: &Session) -> Row {
     row
 }
 
-#[async_trait]
 impl SchemaProvider for PgCatalog {
     fn table_names(&self) -> Vec<String> {
         let mut names = self.tables.table_names();
@@ -277,16 +288,7 @@ impl SchemaProvider for PgCatalog {
         names
     }
 
-    async fn table(&self, name: &str) -> Result<Option<Arc<dyn TableProvider>>> {
-        if let Some((name, columns)) = VIEWS.iter().find(|(view, _)| *view == name) {
-            return table_of(columns, &self.rows(name)).map(Some);
-        }
-        let table = if name == "pg_proc" { Some(pg_proc::table()?) } else { self.tables.table(name).await? };
-        match (table, MORE_COLUMNS.iter().find(|(table, _)| *table == name)) {
-            (Some(table), Some((_, more))) => with_more_columns(name, table, more).map(Some),
-            (table, _) => Ok(table),
-        }
-    }
+    forward_async!(fn table<'a>(name: &'a str) -> Result<Option<Arc<dyn TableProvider>>> => PgCatalog::find_table);
 
     fn table_exist(&self, name: &str) -> bool {
         VIEWS.iter().any(|(view, _)| *view == name) || self.tables.table_exist(name)
@@ -300,18 +302,22 @@ pub(crate) struct Public {
     pub(crate) fallback: Arc<PgCatalog>,
 }
 
-#[async_trait]
-impl SchemaProvider for Public {
-    fn table_names(&self) -> Vec<String> {
-        self.tables.table_names()
-    }
-
-    async fn table(&self, name: &str) -> Result<Option<Arc<dyn TableProvider>>> {
+impl Public {
+    /// Implements [`SchemaProvider::table`].
+    async fn find_table(&self, name: &str) -> Result<Option<Arc<dyn TableProvider>>> {
         match self.tables.table(name).await? {
             None if name.starts_with("pg_") => self.fallback.table(name).await,
             table => Ok(table),
         }
     }
+}
+
+impl SchemaProvider for Public {
+    fn table_names(&self) -> Vec<String> {
+        self.tables.table_names()
+    }
+
+    forward_async!(fn table<'a>(name: &'a str) -> Result<Option<Arc<dyn TableProvider>>> => Public::find_table);
 
     fn table_exist(&self, name: &str) -> bool {
         self.tables.table_exist(name) || (name.starts_with("pg_") && self.fallback.table_exist(name))

@@ -21,7 +21,7 @@ use datafusion::{
 use galoo_proto::meta::LookupTable;
 
 use super::{TEMP_SCHEMA, table::Table, uncommitted_events};
-use crate::{SqlError, catalog::PUBLIC};
+use crate::{SqlError, boxed::forward_async, catalog::PUBLIC};
 
 /// The committed lookup tables of a game at one instant.
 pub(crate) type Lookups = Arc<[Arc<LookupTable>]>;
@@ -134,17 +134,9 @@ struct StoredTable {
     stored: Arc<LookupTable>,
 }
 
-#[async_trait]
-impl TableProvider for StoredTable {
-    fn schema(&self) -> SchemaRef {
-        self.schema.clone()
-    }
-
-    fn table_type(&self) -> TableType {
-        TableType::Base
-    }
-
-    async fn scan(
+impl StoredTable {
+    /// Implements [`TableProvider::scan`].
+    async fn plan_scan(
         &self,
         state: &dyn Session,
         projection: Option<&Vec<usize>>,
@@ -155,4 +147,24 @@ impl TableProvider for StoredTable {
         let table = MemTable::try_new(self.schema.clone(), vec![batches])?;
         table.scan(state, projection, filters, limit).await
     }
+}
+
+impl TableProvider for StoredTable {
+    fn schema(&self) -> SchemaRef {
+        self.schema.clone()
+    }
+
+    fn table_type(&self) -> TableType {
+        TableType::Base
+    }
+
+    forward_async!(
+        fn scan<'a, 'b, 'c>(
+            state: &'a dyn Session,
+            projection: Option<&'b Vec<usize>>,
+            filters: &'c [Expr],
+            limit: Option<usize>,
+        ) -> Result<Arc<dyn ExecutionPlan>>
+        => StoredTable::plan_scan
+    );
 }
