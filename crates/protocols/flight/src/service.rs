@@ -42,7 +42,7 @@ use datafusion::{
 use futures::{Stream, StreamExt, TryStreamExt, future::ready, stream};
 use galoo_node::NodeHandle;
 use galoo_proto::limits::GRPC_MESSAGE_BYTES_MAX;
-use galoo_sql::SqlError;
+use galoo_sql::{SqlError, sqlstate};
 use prost::Message;
 use tonic::{Request, Response, Status, Streaming};
 
@@ -79,15 +79,16 @@ fn status_of(error: &SqlError) -> Status {
         Some(hint) => format!("{} ({}); {hint}", error.message, error.code),
         None => format!("{} ({})", error.message, error.code),
     };
-    let mut status = match error.code.split_at(2) {
-        ("42", "501") => Status::permission_denied(message),
-        ("28", _) => Status::unauthenticated(message),
-        ("57", "014") => Status::cancelled(message),
-        ("57", _) => Status::unavailable(message),
-        ("53" | "54", _) => Status::resource_exhausted(message),
-        ("3D", _) => Status::not_found(message),
-        ("0A", _) => Status::unimplemented(message),
-        ("XX" | "58", _) => Status::internal(message),
+    let mut status = match (error.code, &error.code[..2]) {
+        (sqlstate::INSUFFICIENT_PRIVILEGE, _) => Status::permission_denied(message),
+        (sqlstate::QUERY_CANCELED, _) => Status::cancelled(message),
+        // The other errors map by their class.
+        (_, "28") => Status::unauthenticated(message),
+        (_, "57") => Status::unavailable(message),
+        (_, "53" | "54") => Status::resource_exhausted(message),
+        (_, "3D") => Status::not_found(message),
+        (_, "0A") => Status::unimplemented(message),
+        (_, "XX" | "58") => Status::internal(message),
         _ => Status::invalid_argument(message),
     };
     if let Some(delay_ms) = error.retry_after_ms() {
@@ -139,7 +140,7 @@ impl Handle {
             bytes += message.encoded_len();
             if bytes > PARAMETER_BYTES_MAX {
                 let text = format!("parameters exceed the limit of {PARAMETER_BYTES_MAX} bytes");
-                return Err(status_of(&SqlError::new("54000", text)).into());
+                return Err(status_of(&SqlError::new(sqlstate::PROGRAM_LIMIT_EXCEEDED, text)).into());
             }
             Ok(message)
         });

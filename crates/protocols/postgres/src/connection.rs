@@ -13,6 +13,7 @@ use std::{
 use datafusion::{
     arrow::array::RecordBatch, execution::SendableRecordBatchStream, physical_plan::stream::RecordBatchStreamAdapter,
 };
+use galoo_pgtypes::sqlstate;
 use galoo_sql::{
     Columns, SqlError,
     access::{CallOutcome, record_call},
@@ -158,14 +159,14 @@ impl Connection {
                 None => frame.await?,
                 Some(idle) => tokio::time::timeout(idle, frame).await.map_err(|_| {
                     let message = "terminating connection due to idle-in-transaction timeout";
-                    Failure::Fatal(SqlError::new("25P03", message))
+                    Failure::Fatal(SqlError::new(sqlstate::IDLE_IN_TRANSACTION_SESSION_TIMEOUT, message))
                 })??,
             };
 
             let message = match wire::parse(tag, body) {
                 Ok(message) => message,
                 // The framing is intact and only the text is invalid UTF-8, so the connection can continue.
-                Err(error) if error.code == "22021" => {
+                Err(error) if error.code == sqlstate::CHARACTER_NOT_IN_REPERTOIRE => {
                     self.fail(&error);
                     if tag == b'Q' {
                         self.ready();

@@ -12,6 +12,7 @@ mod statements;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use datafusion::{common::ParamValues, sql::sqlparser::tokenizer::Token};
+use galoo_pgtypes::sqlstate;
 use galoo_sql::{
     Columns, SqlError,
     plan::{self, Parsed, Planned},
@@ -93,7 +94,11 @@ impl Connection {
         let mut pieces = statement::split(sql)?;
         let piece = pieces.pop();
         if !pieces.is_empty() {
-            return Err(SqlError::new("42601", "cannot insert multiple commands into a prepared statement").into());
+            return Err(SqlError::new(
+                sqlstate::SYNTAX_ERROR,
+                "cannot insert multiple commands into a prepared statement",
+            )
+            .into());
         }
         let mut parameter_count = 0;
         let body = match piece {
@@ -120,13 +125,20 @@ impl Connection {
         // The unnamed statement replaces its predecessor, so it cannot collide or accumulate.
         if !name.is_empty() {
             if self.objects.statements.contains_key(name) {
-                return Err(SqlError::new("42P05", format!("prepared statement \"{name}\" already exists")).into());
+                return Err(SqlError::new(
+                    sqlstate::DUPLICATE_PREPARED_STATEMENT,
+                    format!("prepared statement \"{name}\" already exists"),
+                )
+                .into());
             }
             let max = self.shared.sql.limits.prepared_statements_max;
             if self.objects.statements.len() >= max {
-                return Err(SqlError::new("54000", format!("a connection may prepare at most {max} statements"))
-                    .with_hint("release unused prepared statements with DEALLOCATE")
-                    .into());
+                return Err(SqlError::new(
+                    sqlstate::PROGRAM_LIMIT_EXCEEDED,
+                    format!("a connection may prepare at most {max} statements"),
+                )
+                .with_hint("release unused prepared statements with DEALLOCATE")
+                .into());
             }
         }
         Ok(Prepared {
@@ -149,11 +161,19 @@ impl Connection {
         // Binding the unnamed portal replaces it.
         self.objects.portals.retain(|name, _| !name.is_empty() || !bind.portal.is_empty());
         if self.objects.portals.contains_key(&bind.portal) {
-            return Err(SqlError::new("42P03", format!("cursor \"{}\" already exists", bind.portal)).into());
+            return Err(SqlError::new(
+                sqlstate::DUPLICATE_CURSOR,
+                format!("cursor \"{}\" already exists", bind.portal),
+            )
+            .into());
         }
         let max = self.shared.sql.limits.portals_max;
         if self.objects.portals.len() >= max {
-            return Err(SqlError::new("54000", format!("a connection may open at most {max} portals")).into());
+            return Err(SqlError::new(
+                sqlstate::PROGRAM_LIMIT_EXCEEDED,
+                format!("a connection may open at most {max} portals"),
+            )
+            .into());
         }
         let mut portal = Portal {
             prepared: prepared.clone(),
@@ -291,7 +311,11 @@ impl Connection {
             PreparedKind::Empty => self.sender.outbox.empty_query(),
             PreparedKind::Other(Kind::Write(write), _) => {
                 if matches!(std::mem::replace(&mut portal.state, State::Done), State::Done) {
-                    return Err(SqlError::new("55000", format!("portal \"{name}\" cannot be run again")).into());
+                    return Err(SqlError::new(
+                        sqlstate::OBJECT_NOT_IN_PREREQUISITE_STATE,
+                        format!("portal \"{name}\" cannot be run again"),
+                    )
+                    .into());
                 }
                 let tag = self.run_write(write, portal.values.as_ref()).await?;
                 self.sender.outbox.command_complete(&tag);
@@ -370,5 +394,5 @@ impl Portal {
 }
 
 fn no_portal(name: &str) -> SqlError {
-    SqlError::new("34000", format!("portal \"{name}\" does not exist"))
+    SqlError::new(sqlstate::INVALID_CURSOR_NAME, format!("portal \"{name}\" does not exist"))
 }

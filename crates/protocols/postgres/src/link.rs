@@ -10,6 +10,7 @@ use std::{future::Future, panic::AssertUnwindSafe, pin::pin, sync::Arc, time::Du
 
 use bytes::{Bytes, BytesMut};
 use futures::FutureExt;
+use galoo_pgtypes::sqlstate;
 use galoo_sql::{
     SqlError,
     cancel::{canceled, until},
@@ -221,12 +222,15 @@ async fn revoked(revocation: &mut Revocation) -> Failure {
 async fn evicted(sessions: &Slots) -> Failure {
     tokio::time::sleep(EVICTABLE_AFTER).await;
     sessions.evicted().await;
-    Failure::Fatal(SqlError::new("57P05", "terminating idle connection because the connection limit was reached"))
+    Failure::Fatal(SqlError::new(
+        sqlstate::IDLE_SESSION_TIMEOUT,
+        "terminating idle connection because the connection limit was reached",
+    ))
 }
 
 /// Returns the fatal error (57P01) for server shutdown.
 fn terminated() -> Failure {
-    Failure::Fatal(SqlError::new("57P01", "terminating connection due to administrator command"))
+    Failure::Fatal(SqlError::new(sqlstate::ADMIN_SHUTDOWN, "terminating connection due to administrator command"))
 }
 
 fn panicked(panic: &(dyn std::any::Any + Send)) -> Failure {
@@ -236,5 +240,5 @@ fn panicked(panic: &(dyn std::any::Any + Send)) -> Failure {
         .or_else(|| panic.downcast_ref::<String>().cloned())
         .unwrap_or_default();
     tracing::error!(panic = text, "a statement panicked");
-    Failure::Statement(SqlError::new("XX000", format!("internal error: {text}")))
+    Failure::Statement(SqlError::new(sqlstate::INTERNAL_ERROR, format!("internal error: {text}")))
 }

@@ -8,6 +8,7 @@ use std::net::{IpAddr, SocketAddr};
 use base64::{Engine, engine::general_purpose::STANDARD};
 use bytes::Buf;
 use galoo_auth::{ApiKeyHash, CertificateRole, Exchange, MECHANISM, USER_NAME_BYTES_MAX, startup as messages};
+use galoo_pgtypes::sqlstate;
 use galoo_sql::{
     SqlError,
     access::{Access, KEY_USER, LoginMethod, Origin},
@@ -26,7 +27,7 @@ pub(super) async fn admit(
     let (user, logins) = (startup.user()?.to_owned(), &shared.logins);
     // The name would appear in errors, logs and activity views.
     if ApiKeyHash::of(&user).is_some() {
-        return Err(SqlError::new("28000", "the user name is an API key")
+        return Err(SqlError::new(sqlstate::INVALID_AUTHORIZATION_SPECIFICATION, "the user name is an API key")
             .with_hint(format!("connect as user {KEY_USER}, with the API key as the password")));
     }
     let (is_encrypted, certificate) = match stream {
@@ -60,7 +61,10 @@ pub(super) async fn admit(
             let name: String = user.chars().take(USER_NAME_BYTES_MAX).collect();
             tracing::info!(%peer, name, "password authentication failed");
         }
-        return Err(SqlError::new("28P01", format!("password authentication failed for user \"{user}\"")));
+        return Err(SqlError::new(
+            sqlstate::INVALID_PASSWORD,
+            format!("password authentication failed for user \"{user}\""),
+        ));
     };
     startup.outbox.authentication_sasl_message(&proof, true);
     Ok(access)
@@ -72,13 +76,14 @@ fn trust(peer: IpAddr, open_to_others: bool) -> Result<(), SqlError> {
         return Ok(());
     }
     let message = format!("connection from {peer} rejected: only local clients may connect until a user exists");
-    Err(SqlError::new("28000", message).with_hint("create a user with `galoo user set NAME`"))
+    Err(SqlError::new(sqlstate::INVALID_AUTHORIZATION_SPECIFICATION, message)
+        .with_hint("create a user with `galoo user set NAME`"))
 }
 
 /// Flushes the outbox and reads the client's next authentication response.
 async fn await_response(stream: &mut Stream, startup: &mut Startup) -> Result<Vec<u8>, SqlError> {
     // The client has disconnected, so it never sees this error.
-    let disconnected = || SqlError::new("08006", "connection to client lost");
+    let disconnected = || SqlError::new(sqlstate::CONNECTION_FAILURE, "connection to client lost");
     stream.write_all_buf(&mut startup.outbox.bytes).await.map_err(|_| disconnected())?;
     stream.flush().await.map_err(|_| disconnected())?;
     loop {

@@ -7,13 +7,16 @@
 //! PostgreSQL's `src/backend/utils/adt/numeric.c`).
 
 use bytes::{BufMut, BytesMut};
+use galoo_pgtypes::sqlstate;
 use galoo_sql::SqlError;
 
 const MINUS: u16 = 0x4000;
 
 /// Appends a number that is given as plain decimal text: `-12.50`, without an exponent.
 pub(super) fn put(out: &mut BytesMut, text: &str) -> Result<(), SqlError> {
-    let count = |count: usize| i16::try_from(count).map_err(|_| SqlError::new("22003", "numeric out of range"));
+    let count = |count: usize| {
+        i16::try_from(count).map_err(|_| SqlError::new(sqlstate::NUMERIC_VALUE_OUT_OF_RANGE, "numeric out of range"))
+    };
     let (sign, digits) = text.strip_prefix('-').map_or((0, text), |digits| (MINUS, digits));
     let (integer, fraction) = digits.split_once('.').unwrap_or((digits, ""));
     let padding = |digits: &str| "0".repeat((4 - digits.len() % 4) % 4);

@@ -18,7 +18,7 @@ use datafusion::{
 use galoo_pgtypes::{
     Type as SqlType, Value, Zone,
     arrow::{Builder, data_type_of},
-    parse,
+    parse, sqlstate,
 };
 use galoo_sql::{
     Columns, SqlError,
@@ -70,7 +70,7 @@ pub(super) fn of_plan(plan: &LogicalPlan, oids: &[u32], oid_lists: &[String]) ->
         let number = id.strip_prefix('$').and_then(|number| number.parse::<usize>().ok());
         let parameter = match number.and_then(|number| number.checked_sub(1)) {
             Some(index) if index < parameters.len() => &mut parameters[index],
-            _ => return Err(SqlError::new("42P02", format!("there is no parameter {id}"))),
+            _ => return Err(SqlError::new(sqlstate::UNDEFINED_PARAMETER, format!("there is no parameter {id}"))),
         };
         if parameter.is_named {
             continue;
@@ -199,7 +199,12 @@ fn scalar(value: Value<'_>, sql: SqlType) -> Result<ScalarValue, SqlError> {
 /// Decodes the binary format of `kind`, whose values have the type `sql`.
 fn binary<'a>(bytes: &'a [u8], kind: &Type, sql: SqlType, zone: &Zone) -> Result<Value<'a>, SqlError> {
     if let Kind::Array(element) = kind.kind() {
-        let invalid = || SqlError::new("22P03", "incorrect binary data format for a one-dimensional array");
+        let invalid = || {
+            SqlError::new(
+                sqlstate::INVALID_BINARY_REPRESENTATION,
+                "incorrect binary data format for a one-dimensional array",
+            )
+        };
         let value = |bytes: Option<&'a [u8]>| {
             bytes.map_or(Ok(Value::Null), |bytes| binary(bytes, element, sql.element(), zone))
         };
@@ -247,17 +252,25 @@ fn decode_foreign(bytes: &Bytes, is_binary: bool, kind: &Type) -> Result<ScalarV
     let portal = Portal::try_new(&bind, Arc::new(statement)).map_err(codec_error)?;
     match deserialize_parameters(&portal, &[None]).map_err(codec_error)? {
         ParamValues::List(mut values) if values.len() == 1 => Ok(values.remove(0).value),
-        _ => Err(SqlError::new("22P03", format!("could not decode parameter of type {kind}"))),
+        _ => Err(SqlError::new(
+            sqlstate::INVALID_BINARY_REPRESENTATION,
+            format!("could not decode parameter of type {kind}"),
+        )),
     }
 }
 
 fn utf8(bytes: &[u8]) -> Result<&str, SqlError> {
-    std::str::from_utf8(bytes).map_err(|_| SqlError::new("22021", "invalid byte sequence for encoding \"UTF8\""))
+    std::str::from_utf8(bytes).map_err(|_| {
+        SqlError::new(sqlstate::CHARACTER_NOT_IN_REPERTOIRE, "invalid byte sequence for encoding \"UTF8\"")
+    })
 }
 
 fn uuid(bytes: &[u8]) -> Result<Value<'static>, SqlError> {
     if bytes.len() != 16 {
-        return Err(SqlError::new("22P03", format!("invalid binary uuid: {} bytes, expected 16", bytes.len())));
+        return Err(SqlError::new(
+            sqlstate::INVALID_BINARY_REPRESENTATION,
+            format!("invalid binary uuid: {} bytes, expected 16", bytes.len()),
+        ));
     }
     let digits = hex::encode(bytes);
     Ok([&digits[..8], &digits[8..12], &digits[12..16], &digits[16..20], &digits[20..]].join("-").into())

@@ -20,7 +20,7 @@ use datafusion::{
     execution::SendableRecordBatchStream,
 };
 use futures::StreamExt;
-use galoo_pgtypes::Zone;
+use galoo_pgtypes::{Zone, sqlstate};
 use galoo_sql::{Columns, SqlError, copy::Copy, plan::Parsed};
 use pgwire::api::{
     Type,
@@ -179,7 +179,9 @@ impl Cursor {
             }
             if self.sent == self.rows_max && self.copy.is_none() {
                 let message = format!("result exceeds the limit of {} rows (query.rows_max)", self.rows_max);
-                return Err(SqlError::new("54000", message).with_hint("use LIMIT, or COPY (query) TO STDOUT").into());
+                return Err(SqlError::new(sqlstate::PROGRAM_LIMIT_EXCEEDED, message)
+                    .with_hint("use LIMIT, or COPY (query) TO STDOUT")
+                    .into());
             }
             self.sent += 1;
             values.clear();
@@ -208,7 +210,7 @@ impl Cursor {
     fn take(&mut self, batch: &RecordBatch) -> Result<(), SqlError> {
         if batch.num_columns() != self.columns.fields.len() {
             return Err(SqlError::new(
-                "0A000",
+                sqlstate::FEATURE_NOT_SUPPORTED,
                 format!("result has {} columns but {} were described", batch.num_columns(), self.columns.fields.len()),
             ));
         }

@@ -14,6 +14,7 @@ use std::{
 
 use bytes::{Buf, BytesMut};
 use galoo_auth::startup::{self as messages, Packet};
+use galoo_pgtypes::sqlstate;
 use galoo_sql::{
     EMPTY_DATABASES, SqlError,
     access::{Access, CallOutcome, record_call},
@@ -65,7 +66,10 @@ pub(super) async fn handshake(socket: TcpStream, peer: SocketAddr, shared: &Shar
             let (database, is_game) = select_database(&mut startup, &access, shared).await?;
             let permit = shared.sessions.acquire().await.ok_or_else(|| {
                 let max = shared.sql.limits.connections_max;
-                SqlError::new("53300", format!("sorry, too many clients already: the limit is {max}"))
+                SqlError::new(
+                    sqlstate::TOO_MANY_CONNECTIONS,
+                    format!("sorry, too many clients already: the limit is {max}"),
+                )
             })?;
             start_session(startup, access, database, is_game, permit, shared)
         };
@@ -128,7 +132,9 @@ impl Startup {
     /// Returns the user name that the client claims.
     pub(super) fn user(&self) -> Result<&str, SqlError> {
         let user = self.parameters.get("user").map(String::as_str);
-        user.ok_or_else(|| SqlError::new("28000", "no user name specified in startup packet"))
+        user.ok_or_else(|| {
+            SqlError::new(sqlstate::INVALID_AUTHORIZATION_SPECIFICATION, "no user name specified in startup packet")
+        })
     }
 }
 
@@ -221,7 +227,7 @@ async fn select_database(startup: &mut Startup, access: &Access, shared: &Shared
     }
     access.connect(&database).await?;
     if !is_game() {
-        return Err(SqlError::new("3D000", format!("database \"{database}\" does not exist"))
+        return Err(SqlError::new(sqlstate::INVALID_CATALOG_NAME, format!("database \"{database}\" does not exist"))
             .with_hint("a database is a game: connect to postgres and list them with \\l"));
     }
     Ok((database, true))
@@ -239,7 +245,7 @@ fn start_session(
     let Startup { mut parameters, inbox, mut outbox } = startup;
     parameters.remove("user");
     if parameters.remove("replication").is_some_and(|value| !["false", "off", "no", "0"].contains(&value.as_str())) {
-        return Err(SqlError::new("0A000", "replication is not supported by galoo"));
+        return Err(SqlError::new(sqlstate::FEATURE_NOT_SUPPORTED, "replication is not supported by galoo"));
     }
     let mut settings = Settings::default();
     settings.set_at_startup("statement_timeout", &shared.sql.limits.statement_timeout.as_millis().to_string())?;

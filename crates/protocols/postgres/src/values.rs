@@ -7,7 +7,7 @@ use datafusion::arrow::{array::Array, datatypes::Field};
 use galoo_pgtypes::{
     Type, Value, Zone,
     arrow::{read, type_of_field},
-    cast, format,
+    cast, format, sqlstate,
 };
 use galoo_sql::SqlError;
 use pgwire::api::{
@@ -109,11 +109,11 @@ fn put_framed(
 }
 
 fn length(count: usize) -> Result<i32, SqlError> {
-    i32::try_from(count).map_err(|_| SqlError::new("54000", "value is too large to send"))
+    i32::try_from(count).map_err(|_| SqlError::new(sqlstate::PROGRAM_LIMIT_EXCEEDED, "value is too large to send"))
 }
 
 fn put_binary(out: &mut BytesMut, value: &Value<'_>, wire: &WireType) -> Result<(), SqlError> {
-    let out_of_range = || SqlError::new("22008", "date or time out of range");
+    let out_of_range = || SqlError::new(sqlstate::DATETIME_FIELD_OVERFLOW, "date or time out of range");
     put_framed(out, value, |out| {
         match value {
             Value::Null => {}
@@ -150,7 +150,7 @@ fn put_binary(out: &mut BytesMut, value: &Value<'_>, wire: &WireType) -> Result<
 /// Appends `dimensions i32 | has nulls i32 | element OID u32 | (length i32 | lower bound i32)* | elements`.
 fn put_array(out: &mut BytesMut, elements: &[Value<'_>], wire: &WireType) -> Result<(), SqlError> {
     let Kind::Array(element) = wire.kind() else {
-        return Err(SqlError::new("0A000", "this array cannot be sent in binary format"));
+        return Err(SqlError::new(sqlstate::FEATURE_NOT_SUPPORTED, "this array cannot be sent in binary format"));
     };
     out.put_i32(i32::from(!elements.is_empty()));
     out.put_i32(i32::from(elements.contains(&Value::Null)));

@@ -8,6 +8,7 @@
 //! invalid UTF-8 is 22021. This module does no I/O.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use galoo_pgtypes::sqlstate;
 use galoo_sql::{SqlError, session::TransactionState};
 use pgwire::{api::results::FieldInfo, error::PgWireError};
 
@@ -69,7 +70,7 @@ pub(super) fn next_frame(inbox: &mut BytesMut, bytes_max: usize) -> Result<Optio
     }
     if length > bytes_max {
         return Err(SqlError::new(
-            "54000",
+            sqlstate::PROGRAM_LIMIT_EXCEEDED,
             format!("message of {length} bytes exceeds the limit of {bytes_max} bytes"),
         ));
     }
@@ -135,12 +136,14 @@ pub(super) fn parse(tag: u8, body: Bytes) -> Result<Frontend, SqlError> {
 /// Decodes UTF-8, or fails with 22021.
 pub(super) fn text(bytes: &[u8]) -> Result<String, SqlError> {
     let text = std::str::from_utf8(bytes).map(str::to_owned);
-    text.map_err(|_| SqlError::new("22021", "invalid byte sequence for encoding \"UTF8\""))
+    text.map_err(|_| {
+        SqlError::new(sqlstate::CHARACTER_NOT_IN_REPERTOIRE, "invalid byte sequence for encoding \"UTF8\"")
+    })
 }
 
 /// Returns a protocol violation error (08P01).
 pub(super) fn violation(message: impl Into<String>) -> SqlError {
-    SqlError::new("08P01", message)
+    SqlError::new(sqlstate::PROTOCOL_VIOLATION, message)
 }
 
 /// Converts an error from encoding a value or decoding a parameter.
@@ -148,16 +151,16 @@ pub(super) fn codec_error(error: PgWireError) -> SqlError {
     match error {
         PgWireError::UserError(info) => {
             let code = match info.code.as_str() {
-                "22003" => "22003",
-                "22023" => "22023",
-                _ => "22P03",
+                sqlstate::NUMERIC_VALUE_OUT_OF_RANGE => sqlstate::NUMERIC_VALUE_OUT_OF_RANGE,
+                sqlstate::INVALID_PARAMETER_VALUE => sqlstate::INVALID_PARAMETER_VALUE,
+                _ => sqlstate::INVALID_BINARY_REPRESENTATION,
             };
             SqlError::new(code, info.message.clone())
         }
         PgWireError::FailedToParseParameter(error) => {
-            SqlError::new("22P03", format!("incorrect data in bind parameter: {error}"))
+            SqlError::new(sqlstate::INVALID_BINARY_REPRESENTATION, format!("incorrect data in bind parameter: {error}"))
         }
-        error => SqlError::new("22P03", error.to_string()),
+        error => SqlError::new(sqlstate::INVALID_BINARY_REPRESENTATION, error.to_string()),
     }
 }
 

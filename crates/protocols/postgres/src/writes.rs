@@ -5,6 +5,7 @@
 use std::sync::Arc;
 
 use datafusion::common::ParamValues;
+use galoo_pgtypes::sqlstate;
 use galoo_sql::{
     SqlError,
     plan::{self, Parsed, Planned},
@@ -76,7 +77,9 @@ impl Connection {
                 (b'c', _) => return self.link.guard(async { Ok(copy.finish().await?) }).await,
                 (b'f', reason) => {
                     let reason = String::from_utf8_lossy(&reason).replace('\0', "");
-                    return Err(SqlError::new("57014", format!("COPY from stdin failed: {reason}")).into());
+                    return Err(
+                        SqlError::new(sqlstate::QUERY_CANCELED, format!("COPY from stdin failed: {reason}")).into()
+                    );
                 }
                 // Clients of the extended protocol send these before they know that the statement is a COPY.
                 (b'H' | b'S', _) => {}

@@ -31,6 +31,7 @@ pub use galoo_node::{
     service::{CallOutcome, record_call},
 };
 use galoo_node::{NodeError, access::AuditEntry};
+use galoo_pgtypes::sqlstate;
 use tokio::{runtime::Handle, time::Instant};
 use tonic::Code;
 
@@ -42,7 +43,7 @@ pub use self::{
 use crate::{SqlError, activity::Session, backend::sql_error};
 
 /// The SQLSTATE of a missing permission.
-pub(crate) const DENIED: &str = "42501";
+pub(crate) const DENIED: &str = sqlstate::INSUFFICIENT_PRIVILEGE;
 
 /// Interval at which a session repeats the checks of the permissions that it uses.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(1);

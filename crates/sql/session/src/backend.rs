@@ -24,6 +24,7 @@ use datafusion::{
 };
 use futures::{FutureExt, future::BoxFuture};
 use galoo_node::Node;
+use galoo_pgtypes::sqlstate;
 use object_store::{ObjectStore, path::Path};
 
 pub use self::{cluster::NodeCluster, lake::publish, node::NodeSql, pipe_host::pipe_host};
@@ -100,12 +101,15 @@ pub trait SqlBackend: Send + Sync + 'static {
 
     /// Creates, alters or drops a user, or changes a grant.
     async fn change_user(&self, _change: UserChange) -> Result<(), SqlError> {
-        Err(SqlError::new("0A000", "this backend does not support user management"))
+        Err(SqlError::new(sqlstate::FEATURE_NOT_SUPPORTED, "this backend does not support user management"))
     }
 
     /// Creates, alters or drops a topic, or a pipe of `game`. The caller has checked an alert's query.
     async fn change_pipe(&self, _game: &str, _change: &PipeChange) -> Result<(), SqlError> {
-        Err(SqlError::new("0A000", "this backend does not support topics, sources, sinks or alerts"))
+        Err(SqlError::new(
+            sqlstate::FEATURE_NOT_SUPPORTED,
+            "this backend does not support topics, sources, sinks or alerts",
+        ))
     }
 
     /// Returns a DataFusion context over one read snapshot of each shard of the game.
@@ -151,7 +155,7 @@ pub trait SqlBackend: Send + Sync + 'static {
     /// The target is invalid, or writing to it is not allowed.
     fn dir(&self, target: &str) -> Result<(Arc<dyn ObjectStore>, Path), SqlError> {
         let message = format!("COPY TO {target:?}: this backend supports only COPY TO STDOUT");
-        Err(SqlError::new("0A000", message)
+        Err(SqlError::new(sqlstate::FEATURE_NOT_SUPPORTED, message)
             .with_hint("use psql's \\copy (query) TO 'file' to write a file on the client"))
     }
 
@@ -163,7 +167,10 @@ pub trait SqlBackend: Send + Sync + 'static {
     /// Runs `COPY events TO 'directory' (FORMAT iceberg)`: appends the game's unpublished events to the Iceberg table
     /// at `target`, and returns their number.
     async fn publish(&self, _game: &str, target: &str) -> Result<u64, SqlError> {
-        Err(SqlError::new("0A000", format!("COPY TO {target:?}: this backend does not support Iceberg tables")))
+        Err(SqlError::new(
+            sqlstate::FEATURE_NOT_SUPPORTED,
+            format!("COPY TO {target:?}: this backend does not support Iceberg tables"),
+        ))
     }
 
     /// Fails if this node's disk is too full for more export data. Called before each batch is written to local disk.

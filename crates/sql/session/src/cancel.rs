@@ -1,12 +1,13 @@
 //! Statement cancellation and timeouts, shared by all protocols.
 
+use galoo_pgtypes::sqlstate;
 use tokio::time::Instant;
 
 use crate::SqlError;
 
 /// Returns the error (57014) of a cancelled statement. `by` names the cause, such as `statement timeout`.
 pub fn canceled(by: &str) -> SqlError {
-    SqlError::new("57014", format!("canceling statement due to {by}"))
+    SqlError::new(sqlstate::QUERY_CANCELED, format!("canceling statement due to {by}"))
 }
 
 /// Sleeps until `deadline`, or forever if there is none.

@@ -34,6 +34,7 @@ use datafusion_pg_catalog::pg_catalog::{
     generate_series_arg_coercion::CoerceIntArgsToBigInt,
     oid_type_planner::PgOidTypePlanner,
 };
+use galoo_pgtypes::sqlstate;
 use galoo_query::semantics::ExtraTypes;
 
 use self::{
@@ -147,7 +148,7 @@ impl Catalogs {
         let database = identity.database.as_str();
         let inner = context
             .catalog(database)
-            .ok_or_else(|| SqlError::new("XX000", format!("context has no catalog \"{database}\"")))?;
+            .ok_or_else(|| SqlError::new(sqlstate::INTERNAL_ERROR, format!("context has no catalog \"{database}\"")))?;
         let own = list(&inner).await?;
         let tables = self.database(database)?.tables(identity.access.visible_games(shared.backend.games()), &own);
         let information = Arc::new(InformationSchema::new(database, own));

@@ -18,7 +18,7 @@ use datafusion::{
 use galoo_pgtypes::{
     Type, Value, Zone,
     arrow::{TEXT_KEY, UNCONSTRAINED, read, type_of, type_of_field},
-    format,
+    format, sqlstate,
 };
 use pgwire::api::Type as WireType;
 
@@ -97,7 +97,8 @@ impl Columns {
             let options = CastOptions { safe: false, ..CastOptions::default() };
             return cast_with_options(array, kind, &options).map_err(|error| match (array.data_type(), error) {
                 (DataType::UInt64, ArrowError::CastError(_)) => {
-                    SqlError::new("22003", "bigint out of range").with_hint("cast the column to numeric")
+                    SqlError::new(sqlstate::NUMERIC_VALUE_OUT_OF_RANGE, "bigint out of range")
+                        .with_hint("cast the column to numeric")
                 }
                 (_, error) => error.into(),
             });
@@ -163,8 +164,11 @@ pub(crate) fn conform(schema: &SchemaRef, arrays: &[ArrayRef], rows: usize) -> R
             if portable_type(array.data_type()) == *array.data_type() {
                 return SqlError::from(error);
             }
-            SqlError::new("22003", format!("a value of column \"{}\" does not fit numeric(38, 10)", field.name()))
-                .with_hint("cast the column to text, or to numeric with a precision and a scale")
+            SqlError::new(
+                sqlstate::NUMERIC_VALUE_OUT_OF_RANGE,
+                format!("a value of column \"{}\" does not fit numeric(38, 10)", field.name()),
+            )
+            .with_hint("cast the column to text, or to numeric with a precision and a scale")
         })
     };
     let arrays = schema.fields().iter().zip(arrays).map(cast).collect::<Result<_, _>>()?;

@@ -10,6 +10,7 @@ use datafusion::sql::sqlparser::{
     dialect::PostgreSqlDialect,
     tokenizer::{Token, TokenWithSpan, Tokenizer},
 };
+use galoo_pgtypes::sqlstate;
 
 use crate::{SqlError, statement::Offsets};
 
@@ -48,8 +49,11 @@ impl Copy {
         let Some(Statement::Copy { source, to: true, target: CopyTarget::Stdout, options, legacy_options, .. }) =
             parsed.pop()
         else {
-            return Err(SqlError::new("0A000", "COPY supports only FROM STDIN, TO STDOUT and TO 'directory'")
-                .with_hint("use psql's \\copy to read or write a file on the client"));
+            return Err(SqlError::new(
+                sqlstate::FEATURE_NOT_SUPPORTED,
+                "COPY supports only FROM STDIN, TO STDOUT and TO 'directory'",
+            )
+            .with_hint("use psql's \\copy to read or write a file on the client"));
         };
         let query = match (written, source) {
             (Some(inner), _) => sql[inner].to_owned(),
@@ -60,10 +64,12 @@ impl Copy {
                 let columns: Vec<_> = columns.iter().map(ToString::to_string).collect();
                 format!("SELECT {} FROM {table_name}", columns.join(", "))
             }
-            (None, CopySource::Query(_)) => return Err(SqlError::new("42601", "syntax error: COPY needs a query")),
+            (None, CopySource::Query(_)) => {
+                return Err(SqlError::new(sqlstate::SYNTAX_ERROR, "syntax error: COPY needs a query"));
+            }
         };
         let refused = |option: &dyn std::fmt::Display| {
-            SqlError::new("0A000", format!("COPY option {option} is not supported by galoo"))
+            SqlError::new(sqlstate::FEATURE_NOT_SUPPORTED, format!("COPY option {option} is not supported by galoo"))
         };
         let mut options = options;
         let mut escape = None;
@@ -96,7 +102,7 @@ impl Copy {
                     "binary" => Format::Binary,
                     other => {
                         let message = format!("COPY format {other:?} not recognized: expected text, csv or binary");
-                        return Err(SqlError::new("22023", message));
+                        return Err(SqlError::new(sqlstate::INVALID_PARAMETER_VALUE, message));
                     }
                 };
             }
@@ -147,7 +153,7 @@ fn query_in(sql: &str) -> Result<Option<Range<usize>>, SqlError> {
             _ => {}
         }
     }
-    Err(SqlError::new("42601", "syntax error: COPY needs a query in parentheses, or a table"))
+    Err(SqlError::new(sqlstate::SYNTAX_ERROR, "syntax error: COPY needs a query in parentheses, or a table"))
 }
 
 #[cfg(test)]

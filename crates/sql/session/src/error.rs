@@ -13,6 +13,7 @@ use datafusion::{
     sql::sqlparser::{parser::ParserError, tokenizer::TokenizerError},
 };
 use galoo_auth::{AuthError, startup::Malformed};
+use galoo_pgtypes::sqlstate;
 use galoo_query::limits::{TOO_COMPLEX, TOO_LARGE};
 use tonic::Code;
 
@@ -47,9 +48,9 @@ impl SqlError {
     /// Returns the class of the error, by which metrics and the audit log count it.
     pub fn status_code(&self) -> Code {
         match (self.code, self.code.get(..2).unwrap_or_default()) {
-            ("42501", _) => Code::PermissionDenied,
-            ("57014", _) => Code::Cancelled,
-            ("40003", _) => Code::Unknown,
+            (sqlstate::INSUFFICIENT_PRIVILEGE, _) => Code::PermissionDenied,
+            (sqlstate::QUERY_CANCELED, _) => Code::Cancelled,
+            (sqlstate::STATEMENT_COMPLETION_UNKNOWN, _) => Code::Unknown,
             (_, "28") => Code::Unauthenticated,
             (_, "53") => Code::ResourceExhausted,
             (_, "57") => Code::Unavailable,
@@ -60,7 +61,8 @@ impl SqlError {
 
     /// Returns the delay that the error of a rate limit states, in milliseconds.
     pub fn retry_after_ms(&self) -> Option<u64> {
-        let (_, delay) = self.message.rsplit_once("; retry in ").filter(|_| self.code == "53400")?;
+        let (_, delay) =
+            self.message.rsplit_once("; retry in ").filter(|_| self.code == sqlstate::CONFIGURATION_LIMIT_EXCEEDED)?;
         delay.strip_suffix(" ms")?.parse().ok()
     }
 
@@ -91,7 +93,7 @@ impl From<ParserError> for SqlError {
 
 impl From<TokenizerError> for SqlError {
     fn from(error: TokenizerError) -> Self {
-        SqlError::new("42601", format!("syntax error: {error}"))
+        SqlError::new(sqlstate::SYNTAX_ERROR, format!("syntax error: {error}"))
     }
 }
 
@@ -111,11 +113,10 @@ impl From<AuthError> for SqlError {
     fn from(error: AuthError) -> Self {
         let message = error.to_string();
         match error {
-            AuthError::InvalidUserName { .. } => SqlError::new("42602", message),
-            AuthError::MalformedScram(_) => SqlError::new("08P01", message),
-            AuthError::ChannelBinding => {
-                SqlError::new("0A000", message).with_hint("connect with channel_binding=disable")
-            }
+            AuthError::InvalidUserName { .. } => SqlError::new(sqlstate::INVALID_NAME, message),
+            AuthError::MalformedScram(_) => SqlError::new(sqlstate::PROTOCOL_VIOLATION, message),
+            AuthError::ChannelBinding => SqlError::new(sqlstate::FEATURE_NOT_SUPPORTED, message)
+                .with_hint("connect with channel_binding=disable"),
         }
     }
 }
@@ -154,13 +155,13 @@ fn of_datafusion(error: &DataFusionError) -> SqlError {
                 of_external(&error.to_string())
             }
         }
-        DataFusionError::IoError(error) => SqlError::new("58030", error.to_string()),
+        DataFusionError::IoError(error) => SqlError::new(sqlstate::IO_ERROR, error.to_string()),
         other => of_text(&other.message(), Stage::Fault),
     }
 }
 
 fn of_exhaustion(text: &str) -> SqlError {
-    if let Some(spill) = translations::find(text).filter(|error| error.code == "53400") {
+    if let Some(spill) = translations::find(text).filter(|error| error.code == sqlstate::CONFIGURATION_LIMIT_EXCEEDED) {
         return spill;
     }
     // Most messages start with the name of an operator, which means nothing to the client.
@@ -169,26 +170,28 @@ fn of_exhaustion(text: &str) -> SqlError {
         None if text.starts_with(char::is_lowercase) => text.lines().next().unwrap_or_default().to_owned(),
         None => "the node's memory for queries is exhausted".to_owned(),
     };
-    SqlError::new("53200", message).with_hint("read fewer rows or columns, or increase query.memory_bytes")
+    SqlError::new(sqlstate::OUT_OF_MEMORY, message)
+        .with_hint("read fewer rows or columns, or increase query.memory_bytes")
 }
 
 fn of_parser(error: &ParserError) -> SqlError {
     match error {
         ParserError::TokenizerError(text) | ParserError::ParserError(text) => {
-            SqlError::new("42601", format!("syntax error: {text}"))
+            SqlError::new(sqlstate::SYNTAX_ERROR, format!("syntax error: {text}"))
         }
-        ParserError::RecursionLimitExceeded => SqlError::new("54001", "statement is nested too deeply"),
+        ParserError::RecursionLimitExceeded => {
+            SqlError::new(sqlstate::STATEMENT_TOO_COMPLEX, "statement is nested too deeply")
+        }
     }
 }
 
 fn of_arrow(error: &ArrowError) -> SqlError {
     match error {
-        ArrowError::DivideByZero => SqlError::new("22012", "division by zero"),
-        ArrowError::ArithmeticOverflow(_) => SqlError::new("22003", "value out of range"),
-        ArrowError::CastError(text) | ArrowError::ParseError(text) => {
-            translations::find(text).unwrap_or_else(|| worded("22P02", text, "invalid input syntax"))
-        }
-        ArrowError::MemoryError(text) => worded("53200", text, "out of memory"),
+        ArrowError::DivideByZero => SqlError::new(sqlstate::DIVISION_BY_ZERO, "division by zero"),
+        ArrowError::ArithmeticOverflow(_) => SqlError::new(sqlstate::NUMERIC_VALUE_OUT_OF_RANGE, "value out of range"),
+        ArrowError::CastError(text) | ArrowError::ParseError(text) => translations::find(text)
+            .unwrap_or_else(|| worded(sqlstate::INVALID_TEXT_REPRESENTATION, text, "invalid input syntax")),
+        ArrowError::MemoryError(text) => worded(sqlstate::OUT_OF_MEMORY, text, "out of memory"),
         ArrowError::NotYetImplemented(text) => of_text(text, Stage::Unsupported),
         ArrowError::ComputeError(text) | ArrowError::InvalidArgumentError(text) => of_text(text, Stage::Execution),
         ArrowError::ExternalError(error) => {
@@ -208,7 +211,7 @@ fn of_arrow(error: &ArrowError) -> SqlError {
 
 /// Converts an error of another library or of the storage layer, whose message is kept unless it wraps DataFusion's.
 fn of_external(text: &str) -> SqlError {
-    if wording::has_prefix(text) { of_text(text, Stage::Fault) } else { SqlError::new("XX000", text) }
+    if wording::has_prefix(text) { of_text(text, Stage::Fault) } else { SqlError::new(sqlstate::INTERNAL_ERROR, text) }
 }
 
 fn of_schema(error: &SchemaError) -> SqlError {
@@ -226,7 +229,7 @@ fn of_schema(error: &SchemaError) -> SqlError {
                 Some(relation) => format!("{}.{}", relation.table(), field.name),
                 None => format!("\"{}\"", field.name),
             };
-            let missing = SqlError::new("42703", format!("column {name} does not exist"));
+            let missing = SqlError::new(sqlstate::UNDEFINED_COLUMN, format!("column {name} does not exist"));
             let same = valid_fields.iter().find(|valid| valid.name.eq_ignore_ascii_case(&field.name));
             match same {
                 Some(valid) => missing.with_hint(format!(
@@ -237,14 +240,15 @@ fn of_schema(error: &SchemaError) -> SqlError {
             }
         }
         SchemaError::AmbiguousReference { field } => {
-            SqlError::new("42702", format!("column reference \"{}\" is ambiguous", field.name))
+            SqlError::new(sqlstate::AMBIGUOUS_COLUMN, format!("column reference \"{}\" is ambiguous", field.name))
         }
-        SchemaError::DuplicateQualifiedField { qualifier, .. } => {
-            SqlError::new("42712", format!("table name \"{}\" specified more than once", qualifier.table()))
-                .with_hint("give each table, and each column of a subquery, its own name")
-        }
+        SchemaError::DuplicateQualifiedField { qualifier, .. } => SqlError::new(
+            sqlstate::DUPLICATE_ALIAS,
+            format!("table name \"{}\" specified more than once", qualifier.table()),
+        )
+        .with_hint("give each table, and each column of a subquery, its own name"),
         SchemaError::DuplicateUnqualifiedField { name } => {
-            SqlError::new("42701", format!("column \"{name}\" specified more than once"))
+            SqlError::new(sqlstate::DUPLICATE_COLUMN, format!("column \"{name}\" specified more than once"))
         }
     }
 }
@@ -263,11 +267,11 @@ enum Stage {
 
 fn of_text(text: &str, stage: Stage) -> SqlError {
     if text.starts_with(TOO_COMPLEX) {
-        return SqlError::new("54001", text)
+        return SqlError::new(sqlstate::STATEMENT_TOO_COMPLEX, text)
             .with_hint("split the statement, or use IN (...) for a long list of values");
     }
     if text.starts_with(TOO_LARGE) {
-        return SqlError::new("54000", text);
+        return SqlError::new(sqlstate::PROGRAM_LIMIT_EXCEEDED, text);
     }
     if let Some(error) = of_missing(text).or_else(|| translations::find(text)) {
         return error;
@@ -276,36 +280,40 @@ fn of_text(text: &str, stage: Stage) -> SqlError {
     let mentions = |phrases: &[&str]| phrases.iter().any(|phrase| lower.contains(phrase));
     match stage {
         Stage::Internal => internal(text),
-        Stage::Fault => presentable(text).map_or_else(|| internal(text), |message| SqlError::new("XX000", message)),
+        Stage::Fault => {
+            presentable(text).map_or_else(|| internal(text), |message| SqlError::new(sqlstate::INTERNAL_ERROR, message))
+        }
         Stage::Unsupported => match presentable(text) {
-            Some(message) if mentions(&["support"]) => SqlError::new("0A000", message),
-            Some(message) => SqlError::new("0A000", format!("unsupported feature: {message}")),
+            Some(message) if mentions(&["support"]) => SqlError::new(sqlstate::FEATURE_NOT_SUPPORTED, message),
+            Some(message) => SqlError::new(sqlstate::FEATURE_NOT_SUPPORTED, format!("unsupported feature: {message}")),
             None => unsupported(text),
         },
         Stage::Execution if mentions(&["internal error", "panic"]) => internal(text),
         _ if mentions(&["no function matches", "failed to coerce arguments"])
             || (mentions(&["function"]) && mentions(&["expects"])) =>
         {
-            worded("42883", text, "no function matches the given name and argument types")
+            worded(sqlstate::UNDEFINED_FUNCTION, text, "no function matches the given name and argument types")
         }
         Stage::Planning
             if mentions(&["coerc", "type mismatch", "cannot infer common", "cannot cast", "boolean", "compatible"]) =>
         {
-            worded("42804", text, "the types in an expression cannot be matched")
+            worded(sqlstate::DATATYPE_MISMATCH, text, "the types in an expression cannot be matched")
         }
         _ if mentions(&["cannot cast", "error parsing", "cast error", "failed to parse"]) => {
-            worded("22P02", text, "invalid input syntax")
+            worded(sqlstate::INVALID_TEXT_REPRESENTATION, text, "invalid input syntax")
         }
         _ if mentions(&["overflow", "out of range", "too large to store"]) => {
-            worded("22003", text, "value out of range")
+            worded(sqlstate::NUMERIC_VALUE_OUT_OF_RANGE, text, "value out of range")
         }
         Stage::Execution if !mentions(&["support", "not implemented"]) => {
-            worded("22000", text, "invalid argument value")
+            worded(sqlstate::DATA_EXCEPTION, text, "invalid argument value")
         }
         Stage::Planning | Stage::Execution => match presentable(text) {
             // Galoo's own messages need no rewording, and name an invalid statement.
-            Some(message) if message == text && !mentions(&["support"]) => SqlError::new("42000", message),
-            Some(message) => SqlError::new("0A000", message),
+            Some(message) if message == text && !mentions(&["support"]) => {
+                SqlError::new(sqlstate::SYNTAX_ERROR_OR_ACCESS_RULE_VIOLATION, message)
+            }
+            Some(message) => SqlError::new(sqlstate::FEATURE_NOT_SUPPORTED, message),
             None => unsupported(text),
         },
     }
@@ -314,13 +322,16 @@ fn of_text(text: &str, stage: Stage) -> SqlError {
 /// Recognizes a reference to a table or function that does not exist.
 fn of_missing(text: &str) -> Option<SqlError> {
     if let Some(name) = between(text, "table '", "' not found") {
-        return Some(SqlError::new("42P01", format!("relation \"{}\" does not exist", short_name(name))));
+        return Some(SqlError::new(
+            sqlstate::UNDEFINED_TABLE,
+            format!("relation \"{}\" does not exist", short_name(name)),
+        ));
     }
     if let Some(name) = between(text, "table function '", "' not found") {
-        return Some(SqlError::new("42883", format!("function {name} does not exist")));
+        return Some(SqlError::new(sqlstate::UNDEFINED_FUNCTION, format!("function {name} does not exist")));
     }
     let name = between(text, "Invalid function '", "'")?;
-    let missing = SqlError::new("42883", format!("function {name} does not exist"));
+    let missing = SqlError::new(sqlstate::UNDEFINED_FUNCTION, format!("function {name} does not exist"));
     Some(match between(text, "Did you mean '", "'").filter(|other| !other.contains('.')) {
         Some(other) => missing.with_hint(format!("perhaps you meant the function {other}")),
         None => missing,
@@ -338,17 +349,19 @@ fn worded(code: &'static str, text: &str, fallback: &str) -> SqlError {
 
 fn unsupported(cause: &str) -> SqlError {
     tracing::info!(cause = wording::shortened(cause), "statement could not be planned");
-    SqlError::new("0A000", "this form of query is not supported").with_hint("the node's log has the details")
+    SqlError::new(sqlstate::FEATURE_NOT_SUPPORTED, "this form of query is not supported")
+        .with_hint("the node's log has the details")
 }
 
 fn internal(cause: &str) -> SqlError {
     tracing::warn!(cause = wording::shortened(cause), "statement failed unexpectedly");
-    SqlError::new("XX000", "the statement failed unexpectedly").with_hint("the node's log has the details")
+    SqlError::new(sqlstate::INTERNAL_ERROR, "the statement failed unexpectedly")
+        .with_hint("the node's log has the details")
 }
 
 /// Returns the error (25006) for a statement that would write.
 pub(crate) fn read_only(command: &str) -> SqlError {
-    SqlError::new("25006", format!("cannot execute {command} here: a query is read-only"))
+    SqlError::new(sqlstate::READ_ONLY_SQL_TRANSACTION, format!("cannot execute {command} here: a query is read-only"))
         .with_hint("run the write as a statement of its own, over the Postgres protocol")
 }
 

@@ -10,6 +10,7 @@ use std::sync::{Arc, Mutex};
 
 use datafusion::sql::sqlparser::tokenizer::Token;
 use futures::StreamExt;
+use galoo_pgtypes::sqlstate;
 use galoo_proto::value::Value;
 use tokio::{sync::Semaphore, time::Instant};
 
@@ -59,12 +60,18 @@ impl JsonQueries {
         let shared = &self.shared;
         let caller = &request.caller;
         let _session = self.sessions.try_acquire().map_err(|_| {
-            SqlError::new("53300", format!("too many statements: the limit is {}", shared.limits.connections_max))
+            SqlError::new(
+                sqlstate::TOO_MANY_CONNECTIONS,
+                format!("too many statements: the limit is {}", shared.limits.connections_max),
+            )
         })?;
 
         caller.access.connect(&caller.game).await?;
         if !shared.backend.games().contains(&caller.game) {
-            return Err(SqlError::new("3D000", format!("game {:?} does not exist", caller.game)));
+            return Err(SqlError::new(
+                sqlstate::INVALID_CATALOG_NAME,
+                format!("game {:?} does not exist", caller.game),
+            ));
         }
 
         let piece = statement::single(&request.text)?;
@@ -102,7 +109,7 @@ impl JsonQueries {
             error = interrupted => Err(match kind {
                 // These take effect without a commit, so they may already have done so.
                 Kind::Define(_) | Kind::User(_) | Kind::Pipe(_) | Kind::Export(_) => {
-                    SqlError { code: "40003", ..error }
+                    SqlError { code: sqlstate::STATEMENT_COMPLETION_UNKNOWN, ..error }
                 }
                 _ => error,
             }),
@@ -124,7 +131,10 @@ fn check_parameter_count(piece: &RawStatement, given: usize) -> Result<(), SqlEr
     });
     match numbers.max().unwrap_or(0) {
         needed if needed == given => Ok(()),
-        needed => Err(SqlError::new("42P02", format!("the statement has {needed} parameters, but {given} were given"))),
+        needed => Err(SqlError::new(
+            sqlstate::UNDEFINED_PARAMETER,
+            format!("the statement has {needed} parameters, but {given} were given"),
+        )),
     }
 }
 
@@ -153,7 +163,7 @@ async fn execute(session: Writer<'_>, kind: &Kind, piece: &RawStatement, values:
 fn needs_session() -> SqlError {
     let message =
         "transaction blocks, settings, PREPARE, cursors and COPY with STDIN or STDOUT require the Postgres protocol";
-    SqlError::new("0A000", message)
+    SqlError::new(sqlstate::FEATURE_NOT_SUPPORTED, message)
 }
 
 async fn query(session: Writer<'_>, piece: &RawStatement, values: &[Value]) -> Result<String, SqlError> {

@@ -51,6 +51,8 @@ pub mod statement;
 pub mod transaction;
 pub mod write;
 
+pub use galoo_pgtypes::sqlstate;
+
 pub use crate::{
     activity::Activity,
     backend::{NodeCluster, NodeSql, SessionRequest, SnapshotScope, SqlBackend, pipe_host, publish, warmer},

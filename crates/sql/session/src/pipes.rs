@@ -18,6 +18,7 @@ use std::{
 };
 
 use datafusion::{common::tree_node::TreeNodeRecursion, logical_expr::LogicalPlan, sql::sqlparser::tokenizer::Token};
+use galoo_pgtypes::sqlstate;
 use galoo_proto::pipes::{PipeKind, TopicSettings, pipe::Definition};
 
 use crate::{
@@ -82,7 +83,9 @@ impl PipeChange {
         let is_of_topic = matches!(self.action, Action::CreateTopic(_) | Action::AlterTopic(_) | Action::DropTopic);
         if !is_of_topic && !identity.is_game {
             let message = format!("{} needs a game, and database {:?} is not one", self.tag(), identity.database);
-            return Err(SqlError::new("3D000", message).with_hint("connect to the game's database"));
+            return Err(
+                SqlError::new(sqlstate::INVALID_CATALOG_NAME, message).with_hint("connect to the game's database")
+            );
         }
         if let Action::Create(_, definition) = &self.action
             && let Definition::Alert(alert) = &**definition
@@ -95,10 +98,10 @@ impl PipeChange {
 
 /// Plans an alert's query as it will be evaluated: in a new session, without temporary tables or settings.
 async fn check_alert_query(shared: &Shared, identity: &Identity, query: &str) -> Result<(), SqlError> {
-    let not_a_query = || SqlError::new("42601", "the condition of an alert must be one SELECT query");
+    let not_a_query = || SqlError::new(sqlstate::SYNTAX_ERROR, "the condition of an alert must be one SELECT query");
     let piece = statement::single(query)?;
     if piece.tokens.iter().any(|token| matches!(token, Token::Placeholder(name) if name.starts_with('$'))) {
-        return Err(SqlError::new("42P02", "the query of an alert cannot have parameters"));
+        return Err(SqlError::new(sqlstate::UNDEFINED_PARAMETER, "the query of an alert cannot have parameters"));
     }
     if statement::classify(&piece) != Kind::Query {
         return Err(not_a_query());

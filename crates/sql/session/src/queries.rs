@@ -16,7 +16,7 @@ use datafusion::{
     physical_plan::stream::RecordBatchStreamAdapter,
 };
 use futures::{FutureExt, StreamExt, future::BoxFuture, stream};
-use galoo_pgtypes::{Type, arrow::type_of};
+use galoo_pgtypes::{Type, arrow::type_of, sqlstate};
 use tokio::{sync::watch, time::Instant};
 
 use crate::{
@@ -185,7 +185,9 @@ impl Queries {
         match kind {
             Kind::Query => {}
             Kind::Refused(error) => return Err(error),
-            Kind::Write(_) => return Err(SqlError::new("25006", "writes require the Postgres protocol")),
+            Kind::Write(_) => {
+                return Err(SqlError::new(sqlstate::READ_ONLY_SQL_TRANSACTION, "writes require the Postgres protocol"));
+            }
             Kind::User(_) | Kind::Pipe(_) | Kind::Define(_) | Kind::Export(_) => {
                 if matches!(kind, Kind::Pipe(_) | Kind::Export(_)) {
                     check_game(&identity)?;
@@ -196,21 +198,21 @@ impl Queries {
             // Without a session, no snapshot can be held across statements.
             Kind::Begin(_, Some(level)) | Kind::SetIsolation(level) if level.holds_snapshot() => {
                 let message = format!("isolation level {} requires the Postgres protocol", level.name());
-                return Err(SqlError::new("0A000", message));
+                return Err(SqlError::new(sqlstate::FEATURE_NOT_SUPPORTED, message));
             }
             Kind::Nothing(_) | Kind::Begin(..) | Kind::SetIsolation(_) | Kind::Commit | Kind::Rollback => {
                 return Ok(empty_result());
             }
             _ => {
                 let message = "session settings, PREPARE and cursors require the Postgres protocol";
-                return Err(SqlError::new("0A000", message));
+                return Err(SqlError::new(sqlstate::FEATURE_NOT_SUPPORTED, message));
             }
         }
 
         let parsed = plan::parse(&piece)?.with_parameter_types(types_of(values.as_ref()));
         if parsed.copy.is_some() {
             return Err(SqlError::new(
-                "0A000",
+                sqlstate::FEATURE_NOT_SUPPORTED,
                 "COPY TO STDOUT requires the Postgres protocol: run the query without COPY",
             ));
         }
@@ -257,7 +259,8 @@ impl Queries {
 }
 
 fn check_game(identity: &Identity) -> Result<(), SqlError> {
-    let missing = || SqlError::new("3D000", format!("game {:?} does not exist", identity.database));
+    let missing =
+        || SqlError::new(sqlstate::INVALID_CATALOG_NAME, format!("game {:?} does not exist", identity.database));
     if identity.is_game { Ok(()) } else { Err(missing()) }
 }
 
@@ -316,7 +319,9 @@ impl RunningQuery {
         let next = self.guard(async { Ok(rows.next().await.transpose()?) }).await?;
         let Some(batch) = next else { return Ok(None) };
         let left = self.rows_left.checked_sub(batch.num_rows());
-        self.rows_left = left.ok_or_else(|| SqlError::new("54000", "result exceeds the row limit (query.rows_max)"))?;
+        self.rows_left = left.ok_or_else(|| {
+            SqlError::new(sqlstate::PROGRAM_LIMIT_EXCEEDED, "result exceeds the row limit (query.rows_max)")
+        })?;
         Ok(Some(batch))
     }
 }

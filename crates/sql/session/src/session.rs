@@ -26,7 +26,7 @@ use std::{
     time::Duration,
 };
 
-use galoo_pgtypes::Zone;
+use galoo_pgtypes::{Zone, sqlstate};
 
 pub use self::{
     state::{Session, SessionObjects},
@@ -219,7 +219,7 @@ fn builtin(name: &str) -> Option<&'static BuiltinSetting> {
 }
 
 fn unknown(name: &str) -> SqlError {
-    SqlError::new("42704", format!("unrecognized configuration parameter \"{name}\""))
+    SqlError::new(sqlstate::UNDEFINED_OBJECT, format!("unrecognized configuration parameter \"{name}\""))
 }
 
 impl Settings {
@@ -309,7 +309,7 @@ impl Settings {
     pub fn take_warnings(&mut self) -> Vec<SqlError> {
         let warning = |setting: &BuiltinSetting| {
             let BuiltinSetting { name, value, .. } = setting;
-            SqlError::new("01000", format!("{name} remains \"{value}\": galoo supports no other value"))
+            SqlError::new(sqlstate::WARNING, format!("{name} remains \"{value}\": galoo supports no other value"))
         };
         std::mem::take(&mut self.ignored).into_iter().filter_map(builtin).map(warning).collect()
     }
@@ -418,10 +418,15 @@ impl Settings {
     }
 
     fn check(&mut self, name: &str, value: &str) -> Result<String, SqlError> {
-        let invalid = || SqlError::new("22023", format!("invalid value for parameter \"{name}\": \"{value}\""));
+        let invalid = || {
+            SqlError::new(
+                sqlstate::INVALID_PARAMETER_VALUE,
+                format!("invalid value for parameter \"{name}\": \"{value}\""),
+            )
+        };
         if name.len() > SETTING_BYTES_MAX || value.len() > SETTING_BYTES_MAX {
             return Err(SqlError::new(
-                "22023",
+                sqlstate::INVALID_PARAMETER_VALUE,
                 format!(
                     "setting of {} bytes exceeds the limit of {SETTING_BYTES_MAX} bytes",
                     name.len().max(value.len())
@@ -429,11 +434,17 @@ impl Settings {
             ));
         }
         if self.session.len() + self.local.len() + self.startup.len() >= SETTINGS_MAX {
-            return Err(SqlError::new("54000", format!("a connection may set at most {SETTINGS_MAX} parameters")));
+            return Err(SqlError::new(
+                sqlstate::PROGRAM_LIMIT_EXCEEDED,
+                format!("a connection may set at most {SETTINGS_MAX} parameters"),
+            ));
         }
         match builtin(name) {
             Some(builtin) if builtin.kind == Kind::Fixed => {
-                return Err(SqlError::new("55P02", format!("parameter \"{name}\" cannot be changed")));
+                return Err(SqlError::new(
+                    sqlstate::CANT_CHANGE_RUNTIME_PARAM,
+                    format!("parameter \"{name}\" cannot be changed"),
+                ));
             }
             Some(builtin) if builtin.name == "client_encoding" => {
                 let plain = value.replace(['-', '_', '\''], "");

@@ -21,6 +21,7 @@ use datafusion::sql::sqlparser::{
     dialect::PostgreSqlDialect,
     tokenizer::{Location, Token, TokenWithSpan, Tokenizer},
 };
+use galoo_pgtypes::sqlstate;
 use galoo_query::limits::TOO_COMPLEX;
 
 pub use self::{
@@ -219,7 +220,7 @@ fn tokenize(sql: &str) -> Result<Vec<TokenWithSpan>, SqlError> {
         Err(payload) if payload.is::<TooManyTokens>() => {
             let message =
                 format!("{TOO_COMPLEX}: its text has more than {TEXT_TOKENS_MAX} tokens, including whitespace");
-            return Err(SqlError::new("54001", message));
+            return Err(SqlError::new(sqlstate::STATEMENT_TOO_COMPLEX, message));
         }
         Err(payload) => resume_unwind(payload),
     }
@@ -231,7 +232,7 @@ pub fn single(sql: &str) -> Result<RawStatement, SqlError> {
     let mut pieces = split(sql)?;
     match (pieces.pop(), pieces.is_empty()) {
         (Some(piece), true) => Ok(piece),
-        _ => Err(SqlError::new("42601", "syntax error: expected exactly one statement")),
+        _ => Err(SqlError::new(sqlstate::SYNTAX_ERROR, "syntax error: expected exactly one statement")),
     }
 }
 
@@ -241,7 +242,10 @@ fn finish(pieces: &mut Vec<RawStatement>, text: &str, tokens: &mut Vec<(Token, u
         return Ok(());
     }
     if pieces.len() == STATEMENTS_MAX {
-        return Err(SqlError::new("54000", format!("a query may hold at most {STATEMENTS_MAX} statements")));
+        return Err(SqlError::new(
+            sqlstate::PROGRAM_LIMIT_EXCEEDED,
+            format!("a query may hold at most {STATEMENTS_MAX} statements"),
+        ));
     }
     let (mut tokens, offsets): (Vec<Token>, Vec<usize>) = std::mem::take(tokens).into_iter().unzip();
     galoo_query::limits::check_tokens(&tokens)?;
@@ -294,7 +298,7 @@ fn long_form(tokens: &[Token]) -> Result<Option<String>, SqlError> {
         }
         _ => {
             return Err(SqlError::new(
-                "42601",
+                sqlstate::SYNTAX_ERROR,
                 "syntax error: expected VERIFY ROLLUP table [BETWEEN 'time' AND 'time']",
             ));
         }
@@ -437,7 +441,7 @@ pub fn access_mode(text: &str) -> Option<(Scope, &'static str, &'static str)> {
 }
 
 fn unsupported(command: &str) -> SqlError {
-    SqlError::new("0A000", format!("{command} is not supported by galoo"))
+    SqlError::new(sqlstate::FEATURE_NOT_SUPPORTED, format!("{command} is not supported by galoo"))
 }
 
 fn refused(command: &str) -> Kind {
@@ -447,7 +451,7 @@ fn refused(command: &str) -> Kind {
 const MISPLACED_AS_OF: &str = "AS OF is allowed only at the end of a query";
 
 pub(crate) fn syntax_error(message: &str) -> SqlError {
-    SqlError::new("42601", format!("syntax error: {message}"))
+    SqlError::new(sqlstate::SYNTAX_ERROR, format!("syntax error: {message}"))
 }
 
 fn syntax(message: &str) -> Kind {

@@ -6,6 +6,7 @@
 
 use std::{fmt, sync::Arc};
 
+use galoo_pgtypes::sqlstate;
 use galoo_storage::view::View;
 use tokio::sync::OnceCell;
 
@@ -72,7 +73,10 @@ impl Transaction {
     /// Sets the isolation level, which cannot change after the first query.
     pub(crate) fn set_isolation(&mut self, level: Isolation) -> Result<(), SqlError> {
         if self.has_queried && self.isolation != Some(level) {
-            return Err(SqlError::new("25001", "SET TRANSACTION ISOLATION LEVEL must be called before any query"));
+            return Err(SqlError::new(
+                sqlstate::ACTIVE_SQL_TRANSACTION,
+                "SET TRANSACTION ISOLATION LEVEL must be called before any query",
+            ));
         }
         self.isolation = Some(level);
         Ok(())

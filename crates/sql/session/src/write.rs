@@ -42,6 +42,7 @@ use std::{
 use async_trait::async_trait;
 use datafusion::{common::ParamValues, logical_expr::LogicalPlan};
 use futures::FutureExt;
+use galoo_pgtypes::sqlstate;
 use galoo_proto::{
     meta::{LookupChange, LookupTable},
     value::Event,
@@ -64,7 +65,7 @@ use crate::{
 /// The schema of a connection's temporary tables.
 pub(crate) const TEMP_SCHEMA: &str = "pg_temp";
 /// The SQLSTATE of a commit that conflicts with a concurrent one.
-pub(crate) const CONFLICT: &str = "40001";
+pub(crate) const CONFLICT: &str = sqlstate::SERIALIZATION_FAILURE;
 
 /// How long a commit repeats its statements after conflicts.
 const REPLAY_TIME_MAX: Duration = Duration::from_secs(30);
@@ -113,18 +114,21 @@ pub struct Writer<'a> {
 }
 
 fn unsupported(command: &str) -> SqlError {
-    SqlError::new("0A000", format!("{command} is not supported by galoo"))
+    SqlError::new(sqlstate::FEATURE_NOT_SUPPORTED, format!("{command} is not supported by galoo"))
 }
 
 /// Returns the error (25006) for a statement that a read-only transaction rejects.
 pub fn read_only_transaction(command: &str) -> SqlError {
-    SqlError::new("25006", format!("cannot execute {command} in a read-only transaction"))
+    SqlError::new(sqlstate::READ_ONLY_SQL_TRANSACTION, format!("cannot execute {command} in a read-only transaction"))
 }
 
 /// Returns the error (0A000) for a query that would miss its transaction's uncommitted events.
 pub fn uncommitted_events() -> SqlError {
-    SqlError::new("0A000", "cannot read events, rollups or views in a transaction that has uncommitted events")
-        .with_hint("run COMMIT first, or enable autocommit")
+    SqlError::new(
+        sqlstate::FEATURE_NOT_SUPPORTED,
+        "cannot read events, rollups or views in a transaction that has uncommitted events",
+    )
+    .with_hint("run COMMIT first, or enable autocommit")
 }
 
 impl<'a> Writer<'a> {
@@ -140,8 +144,11 @@ impl<'a> Writer<'a> {
     fn backend(&self) -> Result<&'a dyn WriteBackend, SqlError> {
         let backend = self.shared.backend.writer().filter(|_| self.identity.is_game);
         backend.ok_or_else(|| {
-            SqlError::new("25006", format!("database \"{}\" is read-only", self.identity.database))
-                .with_hint("connect to a game's database")
+            SqlError::new(
+                sqlstate::READ_ONLY_SQL_TRANSACTION,
+                format!("database \"{}\" is read-only", self.identity.database),
+            )
+            .with_hint("connect to a game's database")
         })
     }
 
@@ -204,7 +211,7 @@ impl<'a> Writer<'a> {
     /// Starts `COPY ... FROM STDIN`.
     pub async fn begin_copy(self, write: &Write) -> Result<CopyIn<'a>, SqlError> {
         let Action::Copy { table, columns, options } = &write.action else {
-            return Err(SqlError::new("XX000", "the statement is not COPY FROM STDIN"));
+            return Err(SqlError::new(sqlstate::INTERNAL_ERROR, "the statement is not COPY FROM STDIN"));
         };
         self.state(State::take_log);
         CopyIn::begin(Run::new(self, "", None)?, table, columns, options).boxed().await
@@ -215,7 +222,10 @@ impl<'a> Writer<'a> {
         self.admit_writes().await?;
         let has_tables = self.store_tables().boxed().await?;
         self.append_events().await.map_err(|error| match has_tables {
-            true => SqlError::new("40003", format!("lookup tables were committed, but events were not: {error}")),
+            true => SqlError::new(
+                sqlstate::STATEMENT_COMPLETION_UNKNOWN,
+                format!("lookup tables were committed, but events were not: {error}"),
+            ),
             false => error,
         })?;
         self.state(State::commit);

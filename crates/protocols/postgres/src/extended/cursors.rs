@@ -13,6 +13,7 @@ use datafusion::{
     physical_plan::stream::RecordBatchStreamAdapter,
 };
 use futures::{StreamExt, stream};
+use galoo_pgtypes::sqlstate;
 use galoo_sql::{
     Columns, SqlError,
     plan::{self, Planned},
@@ -155,15 +156,24 @@ impl Connection {
 
     fn check_declare(&self, declare: &Declare, needs_block: bool) -> Result<(), SqlError> {
         if needs_block && !declare.is_held && !self.session.is_in_block() {
-            return Err(SqlError::new("25P01", "DECLARE CURSOR can only be used in transaction blocks"));
+            return Err(SqlError::new(
+                sqlstate::NO_ACTIVE_SQL_TRANSACTION,
+                "DECLARE CURSOR can only be used in transaction blocks",
+            ));
         }
         if self.objects.cursors.open.contains_key(&declare.name) || self.objects.portals.contains_key(&declare.name) {
-            return Err(SqlError::new("42P03", format!("cursor \"{}\" already exists", declare.name)));
+            return Err(SqlError::new(
+                sqlstate::DUPLICATE_CURSOR,
+                format!("cursor \"{}\" already exists", declare.name),
+            ));
         }
         let max = self.shared.sql.limits.portals_max;
         if self.objects.cursors.open.len() + self.objects.portals.len() >= max {
-            return Err(SqlError::new("54000", format!("a connection may open at most {max} cursors and portals"))
-                .with_hint("release unused cursors with CLOSE"));
+            return Err(SqlError::new(
+                sqlstate::PROGRAM_LIMIT_EXCEEDED,
+                format!("a connection may open at most {max} cursors and portals"),
+            )
+            .with_hint("release unused cursors with CLOSE"));
         }
         Ok(())
     }
@@ -210,7 +220,7 @@ impl Connection {
         let rows = self.objects.cursors.get(&fetch.name)?.rows.clone();
         let steps = rows.lock().await.steps(fetch.direction);
         let (skipped, count) = steps.ok_or_else(|| {
-            SqlError::new("55000", "cursor can only scan forward")
+            SqlError::new(sqlstate::OBJECT_NOT_IN_PREREQUISITE_STATE, "cursor can only scan forward")
                 .with_hint("galoo does not support scrolling: declare the cursor again")
         })?;
         self.skip(&fetch.name, skipped).await?;
@@ -340,7 +350,8 @@ impl Connection {
             }
             return Ok(());
         }
-        Err(SqlError::new("55000", format!("portal \"{name}\" cannot be run again")).into())
+        Err(SqlError::new(sqlstate::OBJECT_NOT_IN_PREREQUISITE_STATE, format!("portal \"{name}\" cannot be run again"))
+            .into())
     }
 }
 

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use datafusion::arrow::{array::AsArray, compute::cast, datatypes::DataType};
 use futures::StreamExt;
+use galoo_pgtypes::sqlstate;
 use galoo_sql::{
     SqlError, plan,
     session::no_statement,
@@ -16,7 +17,12 @@ use super::{Prepared, PreparedKind};
 use crate::{connection::Connection, link::Failure};
 
 /// The SQLSTATEs of an unknown or hidden table, and of an unknown column and type.
-const UNKNOWN_NAMES: [&str; 4] = ["42P01", "42501", "42703", "42704"];
+const UNKNOWN_NAMES: [&str; 4] = [
+    sqlstate::UNDEFINED_TABLE,
+    sqlstate::INSUFFICIENT_PRIVILEGE,
+    sqlstate::UNDEFINED_COLUMN,
+    sqlstate::UNDEFINED_OBJECT,
+];
 
 impl Connection {
     /// Handles a `Parse` message.
@@ -45,7 +51,9 @@ impl Connection {
         match failure {
             // Some functions can be planned only with constant arguments, which `EXECUTE` will supply.
             Some(Failure::Statement(error))
-                if prepared.parameter_count > 0 && error.code != "57014" && !UNKNOWN_NAMES.contains(&error.code) => {}
+                if prepared.parameter_count > 0
+                    && error.code != sqlstate::QUERY_CANCELED
+                    && !UNKNOWN_NAMES.contains(&error.code) => {}
             Some(failure) => return Err(failure),
             None => {}
         }
@@ -61,14 +69,16 @@ impl Connection {
         let is_executable = matches!(prepared.kind(), Kind::Query | Kind::Write(_)) && prepared.declares.is_none();
         if !is_executable || prepared.oids.iter().any(|oid| *oid != 0) {
             let message = format!("statement \"{name}\" was prepared by the driver, and EXECUTE cannot run it");
-            return Err(SqlError::new("0A000", message).into());
+            return Err(SqlError::new(sqlstate::FEATURE_NOT_SUPPORTED, message).into());
         }
 
         let expected = prepared.parameter_count.max(prepared.argument_types.len());
         let given = execute.arguments.len();
         if given != expected {
             let message = format!("wrong number of parameters for prepared statement \"{name}\"");
-            return Err(SqlError::new("42601", format!("{message}: expected {expected}, got {given}")).into());
+            return Err(
+                SqlError::new(sqlstate::SYNTAX_ERROR, format!("{message}: expected {expected}, got {given}")).into()
+            );
         }
         let values = match given {
             0 => Vec::new(),
@@ -104,7 +114,7 @@ impl Connection {
                 }
             }
             let message = "set-returning functions are not allowed in the arguments of EXECUTE";
-            Err::<Vec<Option<String>>, SqlError>(SqlError::new("0A000", message))
+            Err::<Vec<Option<String>>, SqlError>(SqlError::new(sqlstate::FEATURE_NOT_SUPPORTED, message))
         };
         self.link.guard(async { Ok(work.await?) }).await
     }

@@ -11,6 +11,7 @@ use galoo_node::{
     Node, NodeError,
     access::{Client, Credentials, Origin, PasswordLogin, Principal},
 };
+use galoo_pgtypes::sqlstate;
 
 use super::Access;
 use crate::{SqlError, backend::sql_error};
@@ -43,7 +44,7 @@ impl Logins {
     }
 
     fn node(&self) -> Result<&Arc<Node>, SqlError> {
-        self.0.as_ref().ok_or_else(|| SqlError::new("0A000", "this backend has no users"))
+        self.0.as_ref().ok_or_else(|| SqlError::new(sqlstate::FEATURE_NOT_SUPPORTED, "this backend has no users"))
     }
 
     fn access(&self, principal: Principal, ip: IpAddr) -> Result<Access, SqlError> {
@@ -56,8 +57,11 @@ impl Logins {
         let Some(node) = &self.0 else { return Ok(LoginMethod::Trust(Access::unchecked())) };
         let is_enforced = node.config().security.is_enforced();
         if is_enforced && !is_encrypted {
-            return Err(SqlError::new("28000", "this node accepts only TLS connections")
-                .with_hint("connect with sslmode=verify-full, and with the cluster's ca.crt as sslrootcert"));
+            return Err(SqlError::new(
+                sqlstate::INVALID_AUTHORIZATION_SPECIFICATION,
+                "this node accepts only TLS connections",
+            )
+            .with_hint("connect with sslmode=verify-full, and with the cluster's ca.crt as sslrootcert"));
         }
         if user == OPERATOR_NAME && certificate == Some(CertificateRole::Operator) {
             return self.access(Principal::Certificate(CertificateRole::Operator), ip).map(LoginMethod::Certificate);
@@ -86,7 +90,9 @@ impl Logins {
         let credentials = Credentials::Key(secret.to_owned());
         match self.node()?.authenticate(PROTOCOL, Origin { ip, certificate: None }, &credentials).await {
             Ok(client) => self.access(client.principal, ip),
-            Err(error @ NodeError::Unauthenticated(_)) => Err(SqlError { code: "28P01", ..sql_error(&error) }),
+            Err(error @ NodeError::Unauthenticated(_)) => {
+                Err(SqlError { code: sqlstate::INVALID_PASSWORD, ..sql_error(&error) })
+            }
             Err(error) => Err(sql_error(&error)),
         }
     }

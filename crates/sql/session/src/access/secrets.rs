@@ -4,6 +4,8 @@
 
 use std::borrow::Cow;
 
+use galoo_pgtypes::sqlstate;
+
 use crate::{SqlError, activity::TEXT_BYTES_MAX};
 
 /// The words after which a secret may follow.
@@ -33,7 +35,7 @@ pub(crate) fn without_secrets(text: &str) -> Cow<'_, str> {
 
 /// Removes the token that a syntax error quotes, if the statement may contain a secret.
 pub(crate) fn without_quoted_secret(error: SqlError, text: &str) -> SqlError {
-    if error.code == "42601" && secret_offset(text).is_some() {
+    if error.code == sqlstate::SYNTAX_ERROR && secret_offset(text).is_some() {
         let quote = [", found", " at or near"].into_iter().filter_map(|phrase| error.message.find(phrase)).min();
         if let Some(at) = quote {
             return SqlError { message: error.message[..at].to_owned(), ..error };

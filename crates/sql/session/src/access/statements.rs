@@ -4,6 +4,7 @@ use std::sync::{Arc, Mutex};
 
 use datafusion::sql::sqlparser::tokenizer::Token;
 use futures::{FutureExt, future::BoxFuture};
+use galoo_pgtypes::sqlstate;
 use galoo_proto::pipes::{PipeKind, pipe::Definition, sink::Destination};
 
 use super::{Access, Action, DENIED, Need, PendingAudit, Principal, without_quoted_secret};
@@ -255,7 +256,7 @@ async fn execute(
             change.run(shared, identity).await.map(|()| change.tag())
         }
         Kind::Export(export) => Ok(format!("COPY {}", export::run(shared, identity, settings, export).await?)),
-        _ => Err(SqlError::new("XX000", "the statement is neither DDL nor an export")),
+        _ => Err(SqlError::new(sqlstate::INTERNAL_ERROR, "the statement is neither DDL nor an export")),
     }
 }
 

@@ -2,6 +2,7 @@
 
 use datafusion::sql::sqlparser::ast::SelectItem;
 use galoo_node::NodeError;
+use galoo_pgtypes::sqlstate;
 use galoo_proto::{meta::ViewDefinition, rollup::Rollup};
 use galoo_query::{
     ReadSnapshot,
@@ -19,10 +20,10 @@ use crate::SqlError;
 pub(super) fn define_error(error: DefineError) -> SqlError {
     let code = match error {
         DefineError::Plan(failure) => return failure.into(),
-        DefineError::Syntax(_) => "42601",
-        DefineError::Name(_) => "42602",
-        DefineError::Unsupported(_) | DefineError::Invalid(_) => "0A000",
-        DefineError::View(_) => "42P16",
+        DefineError::Syntax(_) => sqlstate::SYNTAX_ERROR,
+        DefineError::Name(_) => sqlstate::INVALID_NAME,
+        DefineError::Unsupported(_) | DefineError::Invalid(_) => sqlstate::FEATURE_NOT_SUPPORTED,
+        DefineError::View(_) => sqlstate::INVALID_TABLE_DEFINITION,
     };
     SqlError { code, message: error.to_string(), hint: None }
 }
@@ -85,7 +86,8 @@ impl NodeSql {
     async fn alter_rollup(&self, game: &str, rollup: &Rollup, added: &[SelectItem]) -> Result<(), SqlError> {
         if rollup.is_metric {
             let message = format!("cannot alter rollup {:?} because it belongs to the game metrics", rollup.name);
-            return Err(SqlError::new("42809", message).with_hint("define your own rollup with CREATE ROLLUP"));
+            return Err(SqlError::new(sqlstate::WRONG_OBJECT_TYPE, message)
+                .with_hint("define your own rollup with CREATE ROLLUP"));
         }
         let context = self.context_of(game, self.read_snapshot(game, None).await?)?;
         let more = define::extend(&context, rollup, added).await.map_err(define_error)?;
@@ -104,7 +106,7 @@ impl NodeSql {
                     view.name, rollup.name
                 );
                 let hint = "recreate the view with an explicit list of table-qualified columns";
-                return Err(SqlError::new("2BP01", message).with_hint(hint));
+                return Err(SqlError::new(sqlstate::DEPENDENT_OBJECTS_STILL_EXIST, message).with_hint(hint));
             }
         }
         Ok(())
@@ -175,8 +177,9 @@ impl NodeSql {
     /// has different options.
     async fn create_metrics(&self, game: &str, parts: Vec<MetricObject>) -> Result<&'static str, SqlError> {
         let (known_rollups, known_views) = (self.rollups(game), self.node.named_queries(game));
-        let taken =
-            |name: &str, detail: &str| SqlError::new("42P07", format!("relation {name:?} already exists {detail}"));
+        let taken = |name: &str, detail: &str| {
+            SqlError::new(sqlstate::DUPLICATE_TABLE, format!("relation {name:?} already exists {detail}"))
+        };
         let (mut rollups, mut views) = (Vec::new(), Vec::new());
         for part in parts {
             let name = part.name();
@@ -211,7 +214,7 @@ impl NodeSql {
         rollups.retain(|rollup| rollup.is_metric);
         let views: Vec<String> = views.into_iter().filter(|view| view.is_metric).map(|view| view.name).collect();
         if rollups.is_empty() && views.is_empty() {
-            return Err(SqlError::new("42P01", format!("game {game:?} has no game metrics")));
+            return Err(SqlError::new(sqlstate::UNDEFINED_TABLE, format!("game {game:?} has no game metrics")));
         }
         let tables: Vec<String> = rollups.iter().flat_map(Rollup::tables).chain(views.iter().cloned()).collect();
         if let Some(error) = self.node.dependent_view(game, &tables) {

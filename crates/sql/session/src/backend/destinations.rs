@@ -3,6 +3,7 @@
 use std::path::Path as DiskPath;
 
 pub use galoo_objects::Location as ExportDir;
+use galoo_pgtypes::sqlstate;
 use object_store::path::Path;
 
 use crate::SqlError;
@@ -36,13 +37,13 @@ fn inside(target: &str, root: &DiskPath) -> Option<Path> {
 
 /// Opens `target`, which is either a subdirectory of `root` on this node's disk or `s3://bucket/prefix`.
 pub fn open(target: &str, root: &DiskPath) -> Result<ExportDir, SqlError> {
-    let invalid = |why: &str| SqlError::new("22023", format!("COPY TO {target:?}: {why}"));
+    let invalid = |why: &str| SqlError::new(sqlstate::INVALID_PARAMETER_VALUE, format!("COPY TO {target:?}: {why}"));
     let failed = |error| match error {
         galoo_objects::Error::Invalid(why) => invalid(&why),
         galoo_objects::Error::Io(error) => {
-            SqlError::new("58030", format!("could not open the export directory: {error}"))
+            SqlError::new(sqlstate::IO_ERROR, format!("could not open the export directory: {error}"))
         }
-        galoo_objects::Error::Store(error) => SqlError::new("58030", format!("COPY TO {target:?}: {error}")),
+        galoo_objects::Error::Store(error) => SqlError::new(sqlstate::IO_ERROR, format!("COPY TO {target:?}: {error}")),
     };
     if let Some(bucket_path) = target.strip_prefix("s3://") {
         return ExportDir::in_bucket(bucket_path).map_err(failed);

@@ -28,6 +28,7 @@ use futures::{
 };
 use galoo_lake::{Error, PROPERTY, Table, days_at_once};
 use galoo_node::{NodeError, periodic_table};
+use galoo_pgtypes::sqlstate;
 use galoo_proto::{GameId, peer::ShardSeqs};
 use galoo_query::EventsTable;
 use galoo_storage::{scan::Column, view::View};
@@ -137,14 +138,17 @@ impl NodeSql {
         let (cluster, game_id) = (self.node.identity().cluster_id.clone(), record.record.id);
         let new = Published { cluster, game: game_id, ..Published::default() };
         let progress = table.property(PUBLISHED).map(serde_json::from_str::<Published>).transpose();
-        let progress = progress
-            .map_err(|error| SqlError::new("58030", format!("invalid property {PUBLISHED} in {target:?}: {error}")))?;
+        let progress = progress.map_err(|error| {
+            SqlError::new(sqlstate::IO_ERROR, format!("invalid property {PUBLISHED} in {target:?}: {error}"))
+        })?;
         let progress = match progress {
             Some(progress) if (&progress.cluster, progress.game) == (&new.cluster, new.game) => progress,
             None if table.is_new() => new,
             _ => {
                 let message = format!("Iceberg table {target:?} does not belong to game {game:?}");
-                return Err(SqlError::new("42P07", message).with_hint("specify a different directory"));
+                return Err(
+                    SqlError::new(sqlstate::DUPLICATE_TABLE, message).with_hint("specify a different directory")
+                );
             }
         };
         let part = progress.next(&shards).map_err(|error| sql_error(&error.into()))?;
@@ -160,7 +164,9 @@ impl NodeSql {
         let events = context.table_provider("events").await?;
         let events = events.downcast_ref::<EventsTable>().map(|events| events.with_seqs(part.seqs.clone()));
         let events =
-            Arc::new(events.ok_or_else(|| SqlError::new("XX000", "relation \"events\" is not an events table"))?);
+            Arc::new(events.ok_or_else(|| {
+                SqlError::new(sqlstate::INTERNAL_ERROR, "relation \"events\" is not an events table")
+            })?);
         let schema = schema_of(&events);
         let times = part.times(days_at_once(schema.fields().len()));
         let (node, is_local) = (self.node.clone(), !target.contains("://"));
@@ -171,7 +177,7 @@ impl NodeSql {
             rows.map_err(|error| Error::Rows(Box::new(error)))
         });
         let property = serde_json::to_string(&part.published);
-        let property = property.map_err(|error| SqlError::new("XX000", error.to_string()))?;
+        let property = property.map_err(|error| SqlError::new(sqlstate::INTERNAL_ERROR, error.to_string()))?;
         let added = table.append(&schema, rows, (PUBLISHED, property), now_ms).await;
         let added = added.map_err(|error| self.of_table(target, error))?;
         self.record_progress(target, &part.published, true).await;
@@ -193,16 +199,14 @@ impl NodeSql {
                 Ok(error) => SqlError::of_query(self, *error),
                 Err(error) => match error.downcast::<SqlError>() {
                     Ok(error) => *error,
-                    Err(_) => SqlError::new("58030", message),
+                    Err(_) => SqlError::new(sqlstate::IO_ERROR, message),
                 },
             },
-            Error::Conflict => {
-                SqlError::new("40001", message).with_hint("retry the statement: the failed commit added no events")
-            }
-            Error::Unknown(_) => {
-                SqlError::new("40003", message).with_hint("retry the statement: no event is added twice")
-            }
-            _ => SqlError::new("58030", message),
+            Error::Conflict => SqlError::new(sqlstate::SERIALIZATION_FAILURE, message)
+                .with_hint("retry the statement: the failed commit added no events"),
+            Error::Unknown(_) => SqlError::new(sqlstate::STATEMENT_COMPLETION_UNKNOWN, message)
+                .with_hint("retry the statement: no event is added twice"),
+            _ => SqlError::new(sqlstate::IO_ERROR, message),
         }
     }
 }

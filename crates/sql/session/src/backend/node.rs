@@ -18,6 +18,7 @@ use datafusion::{
 };
 use futures::{FutureExt, future::BoxFuture};
 use galoo_node::{CapacityError, Node, NodeError, service::end_of_millisecond};
+use galoo_pgtypes::sqlstate;
 use galoo_proto::{
     access::{ChangeAccessRequest, change_access_request::Change},
     topic::SYSTEM_GAME,
@@ -94,34 +95,41 @@ impl NodeSql {
         let permit = tokio::time::timeout(RUNNING_WAIT, semaphore.acquire_owned()).await;
         permit.ok().and_then(Result::ok).ok_or_else(|| {
             let message = format!("too many concurrent statements on game {game:?}: the limit is {}", self.running_max);
-            SqlError::new("53400", message).with_hint("close idle cursors or increase query.running_max")
+            SqlError::new(sqlstate::CONFIGURATION_LIMIT_EXCEEDED, message)
+                .with_hint("close idle cursors or increase query.running_max")
         })
     }
 }
 
 pub(crate) fn sql_error(error: &NodeError) -> SqlError {
     let code = match error {
-        NodeError::Unauthenticated(_) => "28000",
+        NodeError::Unauthenticated(_) => sqlstate::INVALID_AUTHORIZATION_SPECIFICATION,
         NodeError::PermissionDenied(_) => DENIED,
-        NodeError::RateLimited { .. } => "53400",
-        NodeError::UnknownGame(_) => "3D000",
-        NodeError::RollupExists(_) | NodeError::TableExists(_) => "42P07",
+        NodeError::RateLimited { .. } => sqlstate::CONFIGURATION_LIMIT_EXCEEDED,
+        NodeError::UnknownGame(_) => sqlstate::INVALID_CATALOG_NAME,
+        NodeError::RollupExists(_) | NodeError::TableExists(_) => sqlstate::DUPLICATE_TABLE,
         NodeError::UnknownRollup(_)
         | NodeError::UnknownView(_)
         | NodeError::UnknownFamily(_)
-        | NodeError::UnknownProperty(_) => "42P01",
-        NodeError::UnknownUser(_) | NodeError::UnknownApiKey(_) => "42704",
-        NodeError::UserExists(_) => "42710",
-        NodeError::UnknownLeaderboard(_) | NodeError::UnknownTopic(_) | NodeError::UnknownPipe { .. } => "42704",
-        NodeError::LeaderboardExists(_) | NodeError::TopicExists(_) | NodeError::PipeExists(_) => "42710",
-        NodeError::HasDependents { .. } => "2BP01",
-        NodeError::Invalid(_) | NodeError::Refused(_) | NodeError::GameExists(_) => "22023",
-        NodeError::ResourceExhausted(CapacityError::Disk(_)) => "53100",
-        NodeError::ResourceExhausted(CapacityError::Memtables(_) | CapacityError::Stalled(_)) => "53200",
-        NodeError::Busy { .. } | NodeError::FullScanInProgress { .. } => "53200",
-        NodeError::Unavailable { .. } | NodeError::Stopping => "57P03",
-        NodeError::OutcomeUnknown { .. } => "40003",
-        NodeError::NotLocal { .. } => "0A000",
+        | NodeError::UnknownProperty(_) => sqlstate::UNDEFINED_TABLE,
+        NodeError::UnknownUser(_) | NodeError::UnknownApiKey(_) => sqlstate::UNDEFINED_OBJECT,
+        NodeError::UserExists(_) => sqlstate::DUPLICATE_OBJECT,
+        NodeError::UnknownLeaderboard(_) | NodeError::UnknownTopic(_) | NodeError::UnknownPipe { .. } => {
+            sqlstate::UNDEFINED_OBJECT
+        }
+        NodeError::LeaderboardExists(_) | NodeError::TopicExists(_) | NodeError::PipeExists(_) => {
+            sqlstate::DUPLICATE_OBJECT
+        }
+        NodeError::HasDependents { .. } => sqlstate::DEPENDENT_OBJECTS_STILL_EXIST,
+        NodeError::Invalid(_) | NodeError::Refused(_) | NodeError::GameExists(_) => sqlstate::INVALID_PARAMETER_VALUE,
+        NodeError::ResourceExhausted(CapacityError::Disk(_)) => sqlstate::DISK_FULL,
+        NodeError::ResourceExhausted(CapacityError::Memtables(_) | CapacityError::Stalled(_)) => {
+            sqlstate::OUT_OF_MEMORY
+        }
+        NodeError::Busy { .. } | NodeError::FullScanInProgress { .. } => sqlstate::OUT_OF_MEMORY,
+        NodeError::Unavailable { .. } | NodeError::Stopping => sqlstate::CANNOT_CONNECT_NOW,
+        NodeError::OutcomeUnknown { .. } => sqlstate::STATEMENT_COMPLETION_UNKNOWN,
+        NodeError::NotLocal { .. } => sqlstate::FEATURE_NOT_SUPPORTED,
         NodeError::Storage(failure) => code_of_storage(failure),
     };
     SqlError { code, message: error.to_string(), hint: None }
@@ -134,14 +142,16 @@ pub(super) fn disk_capacity(node: &Node) -> Result<(), SqlError> {
 
 fn code_of_storage(failure: &galoo_storage::Error) -> &'static str {
     match failure {
-        galoo_storage::Error::SnapshotTooOld { .. } | galoo_storage::Error::HistoryExpired { .. } => "72000",
-        galoo_storage::Error::File { .. } => "58030",
+        galoo_storage::Error::SnapshotTooOld { .. } | galoo_storage::Error::HistoryExpired { .. } => {
+            sqlstate::SNAPSHOT_TOO_OLD
+        }
+        galoo_storage::Error::File { .. } => sqlstate::IO_ERROR,
         galoo_storage::Error::Expression { code, .. } => code,
-        galoo_storage::Error::Remote(_) => "57P03",
-        galoo_storage::Error::LeaderboardNotReady(_) => "55000",
-        galoo_storage::Error::SumTooLarge(_) => "22003",
-        galoo_storage::Error::PropertyType(_) => "42804",
-        _ => "XX001",
+        galoo_storage::Error::Remote(_) => sqlstate::CANNOT_CONNECT_NOW,
+        galoo_storage::Error::LeaderboardNotReady(_) => sqlstate::OBJECT_NOT_IN_PREREQUISITE_STATE,
+        galoo_storage::Error::SumTooLarge(_) => sqlstate::NUMERIC_VALUE_OUT_OF_RANGE,
+        galoo_storage::Error::PropertyType(_) => sqlstate::DATATYPE_MISMATCH,
+        _ => sqlstate::DATA_CORRUPTED,
     }
 }
 
@@ -332,7 +342,10 @@ impl SqlBackend for NodeSql {
     fn convert_scan_error(&self, error: &(dyn std::error::Error + 'static)) -> Option<SqlError> {
         if error.is::<tonic::Status>() {
             let message = "lost the connection to a node that was running part of the query";
-            return Some(SqlError::new("57P03", message).with_hint("retry the query: another replica will serve it"));
+            return Some(
+                SqlError::new(sqlstate::CANNOT_CONNECT_NOW, message)
+                    .with_hint("retry the query: another replica will serve it"),
+            );
         }
         let of_storage = |failure| SqlError::new(code_of_storage(failure), failure.to_string());
         error.downcast_ref().map(sql_error).or_else(|| error.downcast_ref().map(of_storage))

@@ -10,6 +10,7 @@ use datafusion::{
     logical_expr::{Expr, LogicalPlan},
 };
 use futures::StreamExt;
+use galoo_pgtypes::sqlstate;
 use galoo_pipes::{Host, QueryLimits, QueryRows};
 use object_store::{ObjectStoreExt, path::Path};
 use serde::Deserialize;
@@ -102,7 +103,7 @@ fn message(error: SqlError) -> String {
 /// Runs a query as a session that operators can see and cancel.
 async fn run(shared: &Shared, game: String, sql: &str, limits: QueryLimits) -> Result<QueryRows, SqlError> {
     if !shared.backend.games().contains(&game) {
-        return Err(SqlError::new("3D000", format!("game {game:?} does not exist")));
+        return Err(SqlError::new(sqlstate::INVALID_CATALOG_NAME, format!("game {game:?} does not exist")));
     }
     let (slot, mut cancels) =
         shared.activity.register(&Principal::Trusted, ALERT_USER, &game, SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0)));
@@ -123,7 +124,7 @@ async fn run(shared: &Shared, game: String, sql: &str, limits: QueryLimits) -> R
 
 /// Parses a statement, which must be a `SELECT`. The planner rejects any write that is nested in it.
 fn parse_select(sql: &str) -> Result<plan::Parsed, SqlError> {
-    let not_a_select = || SqlError::new("25006", "the query of an alert must be a SELECT");
+    let not_a_select = || SqlError::new(sqlstate::READ_ONLY_SQL_TRANSACTION, "the query of an alert must be a SELECT");
     let piece = statement::single(sql)?;
     if statement::classify(&piece) != Kind::Query {
         return Err(not_a_select());
@@ -141,7 +142,11 @@ fn check_functions(plan: &LogicalPlan) -> Result<(), SqlError> {
             Ok(TreeNodeRecursion::Continue)
         })
     })?;
-    if cancels { Err(SqlError::new("25006", "the query of an alert cannot call pg_cancel_backend")) } else { Ok(()) }
+    if cancels {
+        Err(SqlError::new(sqlstate::READ_ONLY_SQL_TRANSACTION, "the query of an alert cannot call pg_cancel_backend"))
+    } else {
+        Ok(())
+    }
 }
 
 async fn select(shared: &Shared, identity: &Identity, sql: &str, limits: QueryLimits) -> Result<QueryRows, SqlError> {
@@ -175,8 +180,9 @@ fn objects(text: &str, is_truncated: bool, bytes_max: usize) -> Result<QueryRows
         #[serde(borrow)]
         rows: Vec<Vec<&'a RawValue>>,
     }
-    let table: Table<'_> = serde_json::from_str(text)
-        .map_err(|error| SqlError::new("XX000", format!("failed to encode the result as JSON: {error}")))?;
+    let table: Table<'_> = serde_json::from_str(text).map_err(|error| {
+        SqlError::new(sqlstate::INTERNAL_ERROR, format!("failed to encode the result as JSON: {error}"))
+    })?;
     let sole_boolean = match (table.columns.as_slice(), table.rows.as_slice()) {
         ([column], [row]) if column.r#type == "boolean" && !is_truncated => {
             row.first().map(|value| value.get() == "true")

@@ -1,6 +1,7 @@
 //! Executes the statements about topics, sources, sinks and alerts.
 
 use galoo_node::NodeError;
+use galoo_pgtypes::sqlstate;
 use galoo_proto::pipes::{
     DropPipeRequest, Pipe, PipeKind, SetPipePausedRequest, Sink, pipe::Definition, sink::Destination,
 };
@@ -22,7 +23,7 @@ impl NodeSql {
             Action::AlterTopic(settings) => node.alter_topic(name, *settings).await.map(drop),
             Action::DropTopic => match node.drop_topic(name).await {
                 Err(NodeError::Refused(message)) if node.meta().pipes().any(|pipe| pipe.topic() == Some(name)) => {
-                    return Err(SqlError::new("2BP01", message));
+                    return Err(SqlError::new(sqlstate::DEPENDENT_OBJECTS_STILL_EXIST, message));
                 }
                 dropped => dropped.map(drop),
             },

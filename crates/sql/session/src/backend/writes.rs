@@ -3,6 +3,7 @@
 use std::{collections::BTreeSet, sync::PoisonError, time::Duration};
 
 use galoo_node::{ErrorKind, NodeError};
+use galoo_pgtypes::sqlstate;
 use galoo_proto::{
     command::{BatchId, rejection::Reason},
     data::AppendRequest,
@@ -117,7 +118,9 @@ impl NodeSql {
                 Ok(time) => break time.0,
                 Err(error) if is_transient(&error) && started.elapsed() < RETRY_TIME_MAX => sleep(RETRY_DELAY).await,
                 // No event has been sent, so the outcome is known.
-                Err(error @ NodeError::OutcomeUnknown { .. }) => return Err(SqlError::new("57P03", error.to_string())),
+                Err(error @ NodeError::OutcomeUnknown { .. }) => {
+                    return Err(SqlError::new(sqlstate::CANNOT_CONNECT_NOW, error.to_string()));
+                }
                 Err(error) => return Err(sql_error(&error)),
             }
         };
@@ -142,7 +145,10 @@ impl NodeSql {
                     Ok(Ok(_)) => is_partial = true,
                     Ok(Err(rejection)) => {
                         let message = format!("a shard rejected the events: {}", rejection.reason().as_str_name());
-                        failure = Some((SqlError::new("57P03", message), rejection.reason() == Reason::Reroute));
+                        failure = Some((
+                            SqlError::new(sqlstate::CANNOT_CONNECT_NOW, message),
+                            rejection.reason() == Reason::Reroute,
+                        ));
                     }
                     Err(error) => {
                         is_partial |= error.kind() == ErrorKind::OutcomeUnknown;
@@ -179,7 +185,7 @@ impl NodeSql {
             Ok(true) => Ok(()),
             Ok(false) => Err(SqlError::new(CONFLICT, "could not serialize access due to concurrent update")
                 .with_hint("another transaction changed the same lookup table; retry this transaction")),
-            Err(NodeError::Refused(message)) => Err(SqlError::new("54000", message)),
+            Err(NodeError::Refused(message)) => Err(SqlError::new(sqlstate::PROGRAM_LIMIT_EXCEEDED, message)),
             Err(error) => Err(sql_error(&error)),
         }
     }
@@ -205,7 +211,7 @@ impl NodeSql {
                 Err((error, _)) => {
                     let outcome =
                         format!("the first {stored} of {total} events were stored, and the next {count} may be");
-                    return Err(SqlError::new("40003", format!("{error}; {outcome}")));
+                    return Err(SqlError::new(sqlstate::STATEMENT_COMPLETION_UNKNOWN, format!("{error}; {outcome}")));
                 }
             }
             producer.next.number += 1;
@@ -236,7 +242,9 @@ impl WriteBackend for NodeSql {
     );
 
     fn check_create(&self) -> Result<(), SqlError> {
-        self.node.require_lookup_tables().map_err(|error| SqlError::new("55000", error.to_string()))
+        self.node
+            .require_lookup_tables()
+            .map_err(|error| SqlError::new(sqlstate::OBJECT_NOT_IN_PREREQUISITE_STATE, error.to_string()))
     }
 
     fn check_drop(&self, game: &str, name: &str) -> Result<(), SqlError> {

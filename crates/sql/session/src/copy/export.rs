@@ -39,6 +39,7 @@ use futures::StreamExt;
 use galoo_pgtypes::{
     Type,
     arrow::{UNCONSTRAINED, type_of_field},
+    sqlstate,
 };
 use object_store::{ObjectStore, ObjectStoreExt, buffered::BufWriter, path::Path};
 use serde::{Deserialize, Serialize};
@@ -161,7 +162,7 @@ impl Export {
     fn with_options(mut self, tokens: &[TokenWithSpan]) -> Result<Self, SqlError> {
         let syntax = || {
             let message = "syntax error: expected COPY (query) TO 'directory' [(FORMAT parquet | csv | ndjson | iceberg, PARTITION_BY column)]";
-            SqlError::new("42601", message)
+            SqlError::new(sqlstate::SYNTAX_ERROR, message)
         };
         let tokens: Vec<&Token> =
             tokens.iter().map(|spanned| &spanned.token).filter(|token| **token != Token::EOF).collect();
@@ -191,26 +192,29 @@ impl Export {
                             let message = format!(
                                 "COPY format {other:?} not recognized: expected parquet, csv, ndjson or iceberg"
                             );
-                            return Err(SqlError::new("22023", message));
+                            return Err(SqlError::new(sqlstate::INVALID_PARAMETER_VALUE, message));
                         }
                     }
                 }
                 "partition_by" => self.partition_by = Some(value),
                 other => {
-                    return Err(SqlError::new("0A000", format!("COPY option {other} is not supported by galoo")));
+                    return Err(SqlError::new(
+                        sqlstate::FEATURE_NOT_SUPPORTED,
+                        format!("COPY option {other} is not supported by galoo"),
+                    ));
                 }
             }
         }
         if self.is_table && (self.query != EVENTS || self.partition_by.is_some()) {
             let message = "FORMAT iceberg supports only COPY events TO 'directory', without PARTITION_BY";
-            return Err(SqlError::new("0A000", message));
+            return Err(SqlError::new(sqlstate::FEATURE_NOT_SUPPORTED, message));
         }
         Ok(self)
     }
 }
 
 fn failed(error: impl fmt::Display) -> SqlError {
-    SqlError::new("58030", format!("could not access export file: {error}"))
+    SqlError::new(sqlstate::IO_ERROR, format!("could not access export file: {error}"))
 }
 
 /// A running export.
@@ -242,7 +246,7 @@ pub(crate) async fn run(
             let text = found.bytes().await.map_err(failed)?;
             let read = serde_json::from_slice::<Manifest>(&text);
             Some(read.map_err(|error| {
-                SqlError::new("58030", format!("invalid {MANIFEST} in {:?}: {error}", export.target))
+                SqlError::new(sqlstate::IO_ERROR, format!("invalid {MANIFEST} in {:?}: {error}", export.target))
             })?)
         }
         Err(object_store::Error::NotFound { .. }) => None,
@@ -258,7 +262,8 @@ pub(crate) async fn run(
     };
     let occupied = |contents: &str| {
         let message = format!("directory {:?} already contains {contents}", export.target);
-        Err(SqlError::new("42P07", message).with_hint("specify a different directory, or remove this one"))
+        Err(SqlError::new(sqlstate::DUPLICATE_TABLE, message)
+            .with_hint("specify a different directory, or remove this one"))
     };
     let is_resumed = existing.is_some();
     let manifest = match existing {
@@ -333,8 +338,8 @@ impl ExportJob<'_> {
 
     /// Writes the manifest.
     async fn write_manifest(&self) -> Result<(), SqlError> {
-        let text =
-            serde_json::to_vec_pretty(&self.manifest).map_err(|error| SqlError::new("XX000", error.to_string()))?;
+        let text = serde_json::to_vec_pretty(&self.manifest)
+            .map_err(|error| SqlError::new(sqlstate::INTERNAL_ERROR, error.to_string()))?;
         let path = self.dir.clone().join(MANIFEST);
         self.store.put(&path, text.into()).await.map(|_| ()).map_err(failed)
     }
@@ -376,9 +381,11 @@ impl ExportJob<'_> {
             _ if self.manifest.partition_by.is_none() => Ok(None),
             Ok(sql) => {
                 let message = format!("PARTITION_BY column {name:?} must be a timestamp or date, not {sql}");
-                Err(SqlError::new("42804", message))
+                Err(SqlError::new(sqlstate::DATATYPE_MISMATCH, message))
             }
-            Err(_) => Err(SqlError::new("42703", format!("PARTITION_BY column {name:?} does not exist"))),
+            Err(_) => {
+                Err(SqlError::new(sqlstate::UNDEFINED_COLUMN, format!("PARTITION_BY column {name:?} does not exist")))
+            }
         }
     }
 
@@ -394,7 +401,7 @@ impl ExportJob<'_> {
         let (Some(first), Some(last)) = (day(0)?, day(1)?) else { return Ok(0..0) };
         if last - first >= DAYS_MAX {
             let message = format!("{column} spans {} days; the limit for one export is {DAYS_MAX}", last - first + 1);
-            return Err(SqlError::new("54000", message));
+            return Err(SqlError::new(sqlstate::PROGRAM_LIMIT_EXCEEDED, message));
         }
         Ok(first..last + 1)
     }

@@ -15,7 +15,7 @@ use datafusion::{
     error::{DataFusionError, Result},
     logical_expr::{ColumnarValue, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility},
 };
-use galoo_pgtypes::{Call, Type, Value, Zone, overloads};
+use galoo_pgtypes::{Call, Type, Value, Zone, overloads, sqlstate};
 
 use crate::SqlError;
 
@@ -56,7 +56,7 @@ impl ScalarUDFImpl for ToChar {
             Some(DataType::Timestamp(..) | DataType::Date32 | DataType::Date64 | DataType::Null) => Ok(DataType::Utf8),
             Some(DataType::Utf8 | DataType::LargeUtf8 | DataType::Utf8View) => Ok(DataType::Utf8),
             _ => Err(DataFusionError::External(Box::new(SqlError::new(
-                "0A000",
+                sqlstate::FEATURE_NOT_SUPPORTED,
                 "to_char takes strftime patterns only for timestamps and dates",
             )))),
         }

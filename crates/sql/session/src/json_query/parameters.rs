@@ -10,7 +10,7 @@ use datafusion::{
 use galoo_pgtypes::{
     Type, Value as SqlValue, Zone,
     arrow::{Builder, data_type_of, type_of},
-    parse,
+    parse, sqlstate,
 };
 use galoo_proto::value::{Value, value::Kind};
 use serde_json::value::RawValue;
@@ -74,9 +74,14 @@ fn scalar(value: &Value, sql: Type) -> Result<ScalarValue, SqlError> {
 /// Converts a JSON array to a SQL array of `element`.
 fn array(text: &str, element: Type) -> Result<SqlValue<'static>, SqlError> {
     if text.len() > ARRAY_BYTES_MAX {
-        return Err(SqlError::new("54000", format!("array exceeds the limit of {ARRAY_BYTES_MAX} bytes")));
+        return Err(SqlError::new(
+            sqlstate::PROGRAM_LIMIT_EXCEEDED,
+            format!("array exceeds the limit of {ARRAY_BYTES_MAX} bytes"),
+        ));
     }
-    let invalid = |error: serde_json::Error| SqlError::new("22P02", format!("invalid array: {error}"));
+    let invalid = |error: serde_json::Error| {
+        SqlError::new(sqlstate::INVALID_TEXT_REPRESENTATION, format!("invalid array: {error}"))
+    };
     let mut elements = Vec::new();
     for raw in serde_json::from_str::<Vec<&RawValue>>(text).map_err(invalid)? {
         elements.push(match raw.get() {

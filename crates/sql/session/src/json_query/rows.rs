@@ -7,7 +7,7 @@ use datafusion::arrow::{
 use galoo_pgtypes::{
     Type, Value, Zone,
     arrow::{read, type_of_field, value_at},
-    format,
+    format, sqlstate,
 };
 use serde::de::IgnoredAny;
 
@@ -47,11 +47,11 @@ impl JsonRows {
     pub(crate) fn push(&mut self, batch: &RecordBatch) -> Result<(), SqlError> {
         if batch.num_columns() != self.columns.len() {
             let message = format!("result has {} columns instead of {}", batch.num_columns(), self.columns.len());
-            return Err(SqlError::new("0A000", message));
+            return Err(SqlError::new(sqlstate::FEATURE_NOT_SUPPORTED, message));
         }
         if batch.num_rows() > self.rows_max - self.rows {
             let message = format!("result exceeds the limit of {} rows (query.rows_max)", self.rows_max);
-            return Err(SqlError::new("54000", message));
+            return Err(SqlError::new(sqlstate::PROGRAM_LIMIT_EXCEEDED, message));
         }
         let arrays = batch.columns().iter().zip(&self.columns);
         let arrays = arrays.map(|(array, column)| Columns::to_wire(array, column.field.data_type(), &Zone::UTC));
@@ -84,8 +84,11 @@ fn check_size(text: &str) -> Result<(), SqlError> {
     if text.len() <= RESULT_BYTES_MAX {
         return Ok(());
     }
-    Err(SqlError::new("54000", format!("result exceeds the limit of {RESULT_BYTES_MAX} bytes of JSON"))
-        .with_hint("use LIMIT, or the Postgres protocol"))
+    Err(SqlError::new(
+        sqlstate::PROGRAM_LIMIT_EXCEEDED,
+        format!("result exceeds the limit of {RESULT_BYTES_MAX} bytes of JSON"),
+    )
+    .with_hint("use LIMIT, or the Postgres protocol"))
 }
 
 fn quoted(text: &str) -> String {

@@ -8,6 +8,7 @@ use datafusion::sql::sqlparser::{
     ast::{BinaryOperator, Expr, Ident, UnaryOperator, Value as Literal},
     tokenizer::Token,
 };
+use galoo_pgtypes::sqlstate;
 use galoo_proto::{
     admin::PropertyStatus,
     data::{EventFilter, PropertyCondition, Values, property_condition::Test},
@@ -40,10 +41,11 @@ pub(crate) fn convert(text: &str, properties: &[PropertyStatus]) -> Result<Event
 }
 
 fn unsupported(construct: &str) -> SqlError {
-    SqlError::new("0A000", format!("the condition of a sink cannot have {construct}")).with_hint(
-        "join conditions with AND, and compare event_type (=, IN) or a property (=, <>, <, <=, >, >=, BETWEEN, IN, \
+    SqlError::new(sqlstate::FEATURE_NOT_SUPPORTED, format!("the condition of a sink cannot have {construct}"))
+        .with_hint(
+            "join conditions with AND, and compare event_type (=, IN) or a property (=, <>, <, <=, >, >=, BETWEEN, IN, \
          NOT IN, IS NOT NULL) with constants",
-    )
+        )
 }
 
 fn value(kind: Kind) -> Value {
@@ -168,7 +170,7 @@ impl<'a> Builder<'a> {
             self.properties.iter().map(|observed| &observed.name).find(|observed| observed.eq_ignore_ascii_case(name));
         match similar.or((written.value != column).then_some(&written.value)) {
             None => Ok((name.to_owned(), None)),
-            Some(meant) => Err(SqlError::new("42703", format!("column {column:?} does not exist"))
+            Some(meant) => Err(SqlError::new(sqlstate::UNDEFINED_COLUMN, format!("column {column:?} does not exist"))
                 .with_hint(format!("for the property {meant:?}, write its exact name in double quotes"))),
         }
     }
@@ -180,7 +182,10 @@ impl<'a> Builder<'a> {
         let (name, observed) = self.property(expr)?;
         let Some(first) = constants.first() else { return Err(syntax_error("IN needs at least one value")) };
         if constants.iter().any(|other| type_of(other) != type_of(first)) {
-            return Err(SqlError::new("42804", format!("{name:?} is compared with constants of different types")));
+            return Err(SqlError::new(
+                sqlstate::DATATYPE_MISMATCH,
+                format!("{name:?} is compared with constants of different types"),
+            ));
         }
         for constant in &constants {
             observed.map_or(Ok(()), |observed| check_values(observed, comparison, constant))?;
@@ -211,14 +216,17 @@ impl<'a> Builder<'a> {
     fn restrict_types(&mut self, constants: Vec<Kind>) -> Result<(), SqlError> {
         let text = |constant| match constant {
             Kind::String(text) => Ok(text),
-            _ => Err(SqlError::new("42804", "event_type must be compared with strings")),
+            _ => Err(SqlError::new(sqlstate::DATATYPE_MISMATCH, "event_type must be compared with strings")),
         };
         let mut types = constants.into_iter().map(text).collect::<Result<Vec<_>, _>>()?;
         let earlier = &self.filter.event_types;
         types.retain(|name| earlier.is_empty() || earlier.contains(name));
         // An empty list would select every type.
         if types.is_empty() {
-            return Err(SqlError::new("22023", "the conditions on event_type exclude every event"));
+            return Err(SqlError::new(
+                sqlstate::INVALID_PARAMETER_VALUE,
+                "the conditions on event_type exclude every event",
+            ));
         }
         self.filter.event_types = types;
         Ok(())
@@ -248,7 +256,8 @@ fn type_of(constant: &Kind) -> Type {
 fn mixed(name: &str) -> SqlError {
     let message =
         format!("property {name:?} has values that SQL converts to the column's type, which a sink cannot do");
-    SqlError::new("0A000", message).with_hint("see galoo.properties; filter on another property, or in the receiver")
+    SqlError::new(sqlstate::FEATURE_NOT_SUPPORTED, message)
+        .with_hint("see galoo.properties; filter on another property, or in the receiver")
 }
 
 /// Fails if the filter and SQL could disagree on a value that the property already has.
@@ -267,7 +276,7 @@ fn check_values(observed: &PropertyStatus, comparison: Comparison, constant: &Ki
     if column != type_of(constant) {
         let message =
             format!("column {:?} is of type {}, but its constant is not", observed.name, observed.column_type);
-        return Err(SqlError::new("42804", message));
+        return Err(SqlError::new(sqlstate::DATATYPE_MISMATCH, message));
     }
     // The text of a number, a boolean, an array or an object cannot equal any other string.
     let is_only_a_string = |text: &str| {

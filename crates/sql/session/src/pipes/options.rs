@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use datafusion::{
     arrow::compute::kernels::cast_utils::parse_interval_month_day_nano, sql::sqlparser::tokenizer::Token,
 };
+use galoo_pgtypes::sqlstate;
 use galoo_proto::duration;
 
 use crate::{SqlError, statement::syntax_error, write::tokens::Tokens};
@@ -30,7 +31,7 @@ pub(super) fn duration_ms(text: &str) -> Option<u64> {
 
 /// Returns the error for a value that is not what `name` takes.
 pub(super) fn invalid(name: &str, expected: &str) -> SqlError {
-    SqlError::new("22023", format!("invalid value for {name}: expected {expected}"))
+    SqlError::new(sqlstate::INVALID_PARAMETER_VALUE, format!("invalid value for {name}: expected {expected}"))
 }
 
 /// The options of a statement that have not been read yet.
@@ -66,7 +67,7 @@ impl Options {
     }
 
     fn insert(&mut self, name: String, value: String) -> Result<(), SqlError> {
-        let repeated = SqlError::new("42601", format!("option {name:?} is specified more than once"));
+        let repeated = SqlError::new(sqlstate::SYNTAX_ERROR, format!("option {name:?} is specified more than once"));
         self.values.insert(name, value).map_or(Ok(()), |_| Err(repeated))
     }
 
@@ -101,6 +102,6 @@ impl Options {
     pub(super) fn finish(self) -> Result<(), SqlError> {
         let Some(name) = self.values.keys().next() else { return Ok(()) };
         let hint = format!("the options of this statement are: {}", self.accepted.join(", "));
-        Err(SqlError::new("42601", format!("option {name:?} is not recognized")).with_hint(hint))
+        Err(SqlError::new(sqlstate::SYNTAX_ERROR, format!("option {name:?} is not recognized")).with_hint(hint))
     }
 }

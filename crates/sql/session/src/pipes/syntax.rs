@@ -2,6 +2,7 @@
 //!
 //! A syntax error names what was expected instead of the token that was found, which could be a secret.
 
+use galoo_pgtypes::sqlstate;
 use galoo_proto::{
     pipes::{
         Alert, Files, MappingOption, PipeKind, Sink, Source, TopicSettings, Webhook, files::Format, pipe::Definition,
@@ -41,12 +42,15 @@ impl PipeChange {
             _ => return None,
         };
         if replaces {
-            let error = SqlError::new("0A000", "OR REPLACE is not supported for topics, sources, sinks and alerts");
+            let error = SqlError::new(
+                sqlstate::FEATURE_NOT_SUPPORTED,
+                "OR REPLACE is not supported for topics, sources, sinks and alerts",
+            );
             return Some(Err(error.with_hint("run DROP first")));
         }
         if piece.text.len() > PIPE_BYTES_MAX {
             let message = format!("the statement has {} bytes; the limit is {PIPE_BYTES_MAX}", piece.text.len());
-            return Some(Err(SqlError::new("54000", message)));
+            return Some(Err(SqlError::new(sqlstate::PROGRAM_LIMIT_EXCEEDED, message)));
         }
         Some(tokens::tokenize(&piece.text).and_then(|items| {
             let mut rest = Tokens { source: &piece.text, items: &items };
@@ -170,7 +174,7 @@ fn files(location: String, options: &mut Options) -> Result<Files, SqlError> {
 fn sink(rest: &mut Tokens<'_>) -> Result<Sink, SqlError> {
     const DESTINATIONS: [&str; 3] = ["to topic", "to webhook", "to files"];
     if rest.eat("from") && rest.identifier().ok().is_none_or(|table| table != "events") {
-        return Err(SqlError::new("0A000", "a sink can read only FROM events"));
+        return Err(SqlError::new(sqlstate::FEATURE_NOT_SUPPORTED, "a sink can read only FROM events"));
     }
     let filter_text = if rest.eat("where") { rest.until(&DESTINATIONS).required()? } else { String::new() };
     let phrase = rest.peek(&DESTINATIONS).ok_or_else(|| expected("TO TOPIC, TO WEBHOOK or TO FILES"))?;

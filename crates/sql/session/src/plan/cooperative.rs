@@ -12,11 +12,11 @@ use std::{fmt, sync::Arc};
 
 use datafusion::{
     arrow::array::RecordBatch,
-    common::tree_node::{Transformed, TransformedResult, TreeNode, TreeNodeRecursion},
-    error::{DataFusionError, Result},
+    common::tree_node::{Transformed, TransformedResult, TreeNode},
+    error::Result,
     execution::{SendableRecordBatchStream, TaskContext},
     physical_plan::{
-        DisplayAs, DisplayFormatType, ExecutionPlan, PhysicalExpr, PlanProperties,
+        ExecutionPlan,
         coop::CooperativeExec,
         execute_stream,
         execution_plan::{ChildrenPropertiesMode, ReplaceChildrenOptions},
@@ -24,7 +24,10 @@ use datafusion::{
     },
 };
 use futures::{StreamExt, stream};
-use galoo_query::limits::split_result;
+use galoo_query::{
+    limits::split_result,
+    pass_through::{PassThrough, PassThroughExec},
+};
 
 /// Rows per slice. Each is compared with every row of the other join side before the next yield.
 const SLICE_ROWS: usize = 64;
@@ -69,7 +72,7 @@ fn with_pauses(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
         }
         let node = match node.children().as_slice() {
             [left, right] if is_all_pairs => {
-                let right = Arc::new(YieldingExec { input: Arc::clone(right) });
+                let right = PassThroughExec::wrap(Arc::clone(right), Yielding);
                 let children: Vec<Arc<dyn ExecutionPlan>> = vec![replay::left_input(&node, left)?, right];
                 node.replace_children(children, ReplaceChildrenOptions::new(ChildrenPropertiesMode::Recompute))?
             }
@@ -82,49 +85,26 @@ fn with_pauses(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
 
 /// Passes its input through in slices of [`SLICE_ROWS`] rows, and yields once per slice.
 #[derive(Debug)]
-struct YieldingExec {
-    input: Arc<dyn ExecutionPlan>,
-}
+struct Yielding;
 
-impl DisplayAs for YieldingExec {
-    fn fmt_as(&self, _: DisplayFormatType, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(out, "Paced: rows={SLICE_ROWS}")
-    }
-}
+impl PassThrough for Yielding {
+    const NAME: &'static str = "Paced";
 
-impl ExecutionPlan for YieldingExec {
-    fn name(&self) -> &str {
-        "Paced"
+    fn describe(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(out, "{}: rows={SLICE_ROWS}", Self::NAME)
     }
 
-    fn properties(&self) -> &Arc<PlanProperties> {
-        self.input.properties()
+    fn for_new_input(&self) -> Self {
+        Self
     }
 
-    fn maintains_input_order(&self) -> Vec<bool> {
-        vec![true]
-    }
-
-    fn children(&self) -> Vec<&Arc<dyn ExecutionPlan>> {
-        vec![&self.input]
-    }
-
-    fn apply_expressions(
+    fn execute(
         &self,
-        _: &mut dyn FnMut(&Arc<dyn PhysicalExpr>) -> Result<TreeNodeRecursion>,
-    ) -> Result<TreeNodeRecursion> {
-        Ok(TreeNodeRecursion::Continue)
-    }
-
-    fn with_new_children(self: Arc<Self>, children: Vec<Arc<dyn ExecutionPlan>>) -> Result<Arc<dyn ExecutionPlan>> {
-        match <[_; 1]>::try_from(children) {
-            Ok([input]) => Ok(Arc::new(Self { input })),
-            Err(children) => Err(DataFusionError::Internal(format!("Paced has {} children", children.len()))),
-        }
-    }
-
-    fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
-        let input = self.input.execute(partition, context)?;
+        input: &Arc<dyn ExecutionPlan>,
+        partition: usize,
+        context: Arc<TaskContext>,
+    ) -> Result<SendableRecordBatchStream> {
+        let input = input.execute(partition, context)?;
         let schema = input.schema();
         let slices = input.flat_map(|batch| stream::iter(slices(batch))).then(|slice| async move {
             tokio::task::yield_now().await;

@@ -17,7 +17,7 @@ use datafusion::{
         tokenizer::Token,
     },
 };
-use galoo_pgtypes::Type;
+use galoo_pgtypes::{Type, sqlstate};
 use galoo_query::{limits, visit::visit_relations};
 
 use super::{OutputNames, cache::PlanCache, coalesce::QueryKey, compatibility, names, rewrite};
@@ -129,7 +129,7 @@ fn parse_copy(piece: &RawStatement) -> Result<Parsed, SqlError> {
     let query = split(&query)?.into_iter().next();
     // `AS OF` may follow the inner query or the whole statement.
     let query = query.map(|query| RawStatement { as_of: query.as_of.or_else(|| piece.as_of.clone()), ..query });
-    let query = query.ok_or_else(|| SqlError::new("42601", "syntax error: COPY needs a query"))?;
+    let query = query.ok_or_else(|| SqlError::new(sqlstate::SYNTAX_ERROR, "syntax error: COPY needs a query"))?;
     Ok(Parsed { copy: Some(copy), tag: "COPY", ..parse(&query)? })
 }
 
@@ -194,7 +194,10 @@ pub(super) fn parse_rewritten(text: &str) -> Result<(Statement, OutputNames, &'s
     let mut statement = single(compatibility::parse(text))?;
     rewrite::apply(&mut statement);
     if let Some(name) = rewrite::function_of_a_query(&statement) {
-        return Err(SqlError::new("0A000", format!("{name}(subquery) is not supported by galoo")));
+        return Err(SqlError::new(
+            sqlstate::FEATURE_NOT_SUPPORTED,
+            format!("{name}(subquery) is not supported by galoo"),
+        ));
     }
 
     let names = names::prepare(&mut statement);
@@ -207,7 +210,7 @@ pub(super) fn parse_rewritten(text: &str) -> Result<(Statement, OutputNames, &'s
 pub(crate) fn time_of(text: &str, now_ms: i64) -> Result<i64, SqlError> {
     let invalid = || {
         SqlError::new(
-            "22007",
+            sqlstate::INVALID_DATETIME_FORMAT,
             format!("invalid AS OF value {text:?}: expected a timestamp or an offset such as '-5 minutes'"),
         )
     };
@@ -247,7 +250,7 @@ fn single(statements: Result<Vec<Statement>, SqlError>) -> Result<Statement, Sql
     let mut statements = statements?;
     match (statements.pop(), statements.is_empty()) {
         (Some(statement), true) => Ok(statement),
-        _ => Err(SqlError::new("42601", "syntax error: expected exactly one statement")),
+        _ => Err(SqlError::new(sqlstate::SYNTAX_ERROR, "syntax error: expected exactly one statement")),
     }
 }
 
@@ -271,7 +274,7 @@ fn check(statement: &mut Statement) -> Result<&'static str, SqlError> {
         other => {
             let text = other.to_string();
             let word = text.split_whitespace().next().unwrap_or_default();
-            Err(SqlError::new("0A000", format!("{word} is not supported by galoo")))
+            Err(SqlError::new(sqlstate::FEATURE_NOT_SUPPORTED, format!("{word} is not supported by galoo")))
         }
     }
 }

@@ -15,6 +15,7 @@ use datafusion::{
     sql::{parser::Statement as PlannedStatement, sqlparser::ast::Statement},
 };
 use futures::{FutureExt, future::BoxFuture};
+use galoo_pgtypes::sqlstate;
 use galoo_query::{QuerySettings, limits, semantics};
 
 use super::{
@@ -98,7 +99,7 @@ async fn authorize_and_plan(
 
     // The game's tables are missing from a context that hides them. Report the denial instead.
     plan_visible(shared, identity, settings, parsed, runs, hides_game).await.map_err(|error| match denial {
-        Some(denial) if error.code == "42P01" || error.message.contains(VERIFY_ROLLUP) => denial,
+        Some(denial) if error.code == sqlstate::UNDEFINED_TABLE || error.message.contains(VERIFY_ROLLUP) => denial,
         _ => error,
     })
 }
@@ -169,13 +170,13 @@ async fn plan_visible(
 
     // A plain query is first planned without the cost of installing the catalog.
     let Some(written) = &parsed.written else {
-        return Err(SqlError::new("XX000", "a parsed statement is empty"));
+        return Err(SqlError::new(sqlstate::INTERNAL_ERROR, "a parsed statement is empty"));
     };
     let session = begin_execution(context);
     let planned = plan_cached(&session, written, parsed).await;
     let error = match warnings::with_cause(&session, &parsed.text, planned).await {
         Ok(plan) => return Ok(Planned { session, plan, coalescing }),
-        Err(error) if ["42883", "42704"].contains(&error.code) => error,
+        Err(error) if [sqlstate::UNDEFINED_FUNCTION, sqlstate::UNDEFINED_OBJECT].contains(&error.code) => error,
         Err(error) => return Err(error),
     };
 

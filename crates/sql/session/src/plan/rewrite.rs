@@ -12,12 +12,12 @@ use std::ops::ControlFlow;
 use datafusion::sql::sqlparser::{
     ast::{
         AccessExpr, ArrayElemTypeDef, BinaryOperator, CastKind, DataType, Expr, Function, FunctionArguments, Query,
-        Select, SelectItem, SetExpr, Statement, Value, ValueWithSpan, VisitMut, VisitorMut, visit_expressions,
-        visit_expressions_mut,
+        Select, SelectItem, SetExpr, Statement, Value, ValueWithSpan, VisitorMut,
     },
     dialect::PostgreSqlDialect,
     parser::Parser,
 };
+use galoo_query::visit::{SyntaxNode, visit_expressions, visit_expressions_mut, visit_tree_mut};
 
 /// Aggregate functions. A subquery that selects one of them returns a row even from an empty relation.
 const AGGREGATES: &[&str] = &[
@@ -54,7 +54,7 @@ const NULL_LISTS: &[&str] = &["options", "acl", "polroles"];
 
 /// Rewrites a statement in place.
 pub(crate) fn apply(statement: &mut Statement) {
-    let _ = VisitMut::visit(statement, &mut Rewrites);
+    let _ = visit_tree_mut(statement, &mut Rewrites);
 }
 
 /// Replaces a string that is cast to `regproc` with the unqualified function name, because the catalog stores function
@@ -105,8 +105,8 @@ pub(crate) fn function_of_a_query(statement: &Statement) -> Option<String> {
 
 /// Applies the rewrites that non-catalog statements need too: `OPERATOR(...)`, and `LIKE` with a custom escape
 /// character.
-pub(crate) fn apply_to_plain(statement: &mut impl VisitMut) {
-    let _ = statement.visit(&mut Plain);
+pub(crate) fn apply_to_plain(statement: &mut impl SyntaxNode) {
+    let _ = visit_tree_mut(statement, &mut Plain);
 }
 
 /// Rewrites the Postgres syntax that DataFusion lacks in a non-catalog query, currently `LIKE ... ESCAPE`.

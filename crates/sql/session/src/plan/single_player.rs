@@ -2,9 +2,8 @@
 
 use std::ops::ControlFlow;
 
-use datafusion::sql::sqlparser::ast::{
-    BinaryOperator, Expr, SetExpr, Statement, TableFactor, TableWithJoins, visit_relations,
-};
+use datafusion::sql::sqlparser::ast::{BinaryOperator, Expr, SetExpr, Statement, TableFactor, TableWithJoins};
+use galoo_query::visit::visit_relations;
 
 /// The tables in which every row belongs to the player in its `player_id` column.
 const PLAYER_TABLES: [&str; 4] = ["events", "state", "state_versions", "players"];

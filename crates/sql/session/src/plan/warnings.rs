@@ -1,6 +1,7 @@
 //! Reports doubtful property types to the client ([`type_warnings`]).
 
 use datafusion::{execution::SessionState, logical_expr::LogicalPlan};
+use galoo_pgtypes::sqlstate;
 use galoo_query::type_warnings;
 
 use super::Planned;
@@ -9,7 +10,10 @@ use crate::SqlError;
 impl Planned {
     /// Returns the warnings to send before the query's rows.
     pub fn warnings(&self) -> Vec<SqlError> {
-        type_warnings::of_plan(&self.plan).into_iter().map(|message| SqlError::new("01000", message)).collect()
+        type_warnings::of_plan(&self.plan)
+            .into_iter()
+            .map(|message| SqlError::new(sqlstate::WARNING, message))
+            .collect()
     }
 }
 

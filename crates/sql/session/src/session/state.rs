@@ -8,6 +8,8 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
+use galoo_pgtypes::sqlstate;
+
 use super::{Identity, SavedZone, Settings, TransactionState};
 use crate::{Shared, SqlError, access::Access, statement::Kind, write::Writer};
 
@@ -115,7 +117,7 @@ impl Session {
     pub fn check_block(&self, kind: &Kind) -> Result<(), SqlError> {
         if self.block == TransactionState::Failed && !kind.ends_failed_block() {
             let message = "current transaction is aborted, commands ignored until end of transaction block";
-            return Err(SqlError::new("25P02", message));
+            return Err(SqlError::new(sqlstate::IN_FAILED_SQL_TRANSACTION, message));
         }
         Ok(())
     }
@@ -175,7 +177,7 @@ impl Session {
         self.lock_settings().roll_back();
         let stored = self.lock_settings().writes().roll_back();
         if stored > 0 {
-            self.warn("01000", &format!("{stored} events were stored before the rollback and remain"));
+            self.warn(sqlstate::WARNING, &format!("{stored} events were stored before the rollback and remain"));
         }
     }
 

@@ -7,6 +7,7 @@
 use std::sync::Arc;
 
 use datafusion::arrow::array::{ArrayRef, RecordBatch, StringArray};
+use galoo_pgtypes::sqlstate;
 
 use super::{Scope, Session, SessionObjects, TransactionState};
 use crate::{
@@ -57,7 +58,7 @@ impl Session {
         let tag: &str = match kind {
             Kind::Begin(tag, level) => {
                 if self.is_in_block() {
-                    self.warn("25001", "there is already a transaction in progress");
+                    self.warn(sqlstate::ACTIVE_SQL_TRANSACTION, "there is already a transaction in progress");
                 }
                 self.lock_settings().begin_block(*level)?;
                 self.block = TransactionState::Open;
@@ -159,7 +160,9 @@ impl Session {
             | Kind::Execute(_)
             | Kind::Declare(_)
             | Kind::Fetch(_)
-            | Kind::Move(_) => return Err(SqlError::new("XX000", "query was dispatched as a utility statement")),
+            | Kind::Move(_) => {
+                return Err(SqlError::new(sqlstate::INTERNAL_ERROR, "query was dispatched as a utility statement"));
+            }
         };
         Ok(Outcome::Tag(tag.to_owned()))
     }
@@ -175,7 +178,8 @@ impl Session {
     ) -> Result<String, SqlError> {
         let result = run_command(shared, &self.identity, &self.settings, kind, text).await;
         let tag = result.map_err(|error| {
-            if pending.may_miss_lookups && ["42P01", "42703"].contains(&error.code) {
+            if pending.may_miss_lookups && [sqlstate::UNDEFINED_TABLE, sqlstate::UNDEFINED_COLUMN].contains(&error.code)
+            {
                 error.with_hint("DDL sees only committed lookup tables: run COMMIT first")
             } else {
                 error
@@ -194,7 +198,7 @@ impl Session {
         is_rollback: bool,
     ) -> Result<(), SqlError> {
         if !self.is_in_block() {
-            self.warn("25P01", "there is no transaction in progress");
+            self.warn(sqlstate::NO_ACTIVE_SQL_TRANSACTION, "there is no transaction in progress");
         }
         if std::mem::take(&mut self.has_applied_ddl) && is_rollback {
             self.warn_that_ddl_remains();
@@ -216,11 +220,17 @@ impl Session {
         if self.is_in_block() {
             return Ok(());
         }
-        Err(SqlError::new("25P01", format!("{command} can only be used in transaction blocks")))
+        Err(SqlError::new(
+            sqlstate::NO_ACTIVE_SQL_TRANSACTION,
+            format!("{command} can only be used in transaction blocks"),
+        ))
     }
 
     fn warn_that_ddl_remains(&mut self) {
-        self.warn("01000", "DDL statements take effect at once and are not rolled back; their changes remain");
+        self.warn(
+            sqlstate::WARNING,
+            "DDL statements take effect at once and are not rolled back; their changes remain",
+        );
     }
 
     /// Runs `SET`. A `value` of `None` stands for `DEFAULT`.
@@ -250,7 +260,10 @@ impl Session {
 
     fn discard_all(&self, objects: &mut dyn SessionObjects) -> Result<(), SqlError> {
         if self.is_in_block() {
-            return Err(SqlError::new("25001", "DISCARD ALL cannot run inside a transaction block"));
+            return Err(SqlError::new(
+                sqlstate::ACTIVE_SQL_TRANSACTION,
+                "DISCARD ALL cannot run inside a transaction block",
+            ));
         }
 
         self.lock_settings().reset_all();
@@ -264,12 +277,12 @@ impl Session {
 
 /// Returns the error (26000) for an unknown prepared statement.
 pub fn no_statement(name: &str) -> SqlError {
-    SqlError::new("26000", format!("prepared statement \"{name}\" does not exist"))
+    SqlError::new(sqlstate::INVALID_SQL_STATEMENT_NAME, format!("prepared statement \"{name}\" does not exist"))
 }
 
 /// Returns the error (34000) for an unknown cursor.
 pub fn no_cursor(name: &str) -> SqlError {
-    SqlError::new("34000", format!("cursor \"{name}\" does not exist"))
+    SqlError::new(sqlstate::INVALID_CURSOR_NAME, format!("cursor \"{name}\" does not exist"))
 }
 
 /// Builds a small batch of text columns, such as the result of `SHOW`.

@@ -1,6 +1,7 @@
 //! Parses `DECLARE`, `FETCH` and `MOVE`.
 
 use datafusion::sql::sqlparser::tokenizer::Token;
+use galoo_pgtypes::sqlstate;
 
 use super::{Keywords, Kind, RawStatement, classify, single, syntax_error};
 use crate::SqlError;
@@ -62,7 +63,7 @@ pub(super) fn declare(piece: &RawStatement) -> Result<Kind, SqlError> {
     }
     let query = piece.text[piece.offsets()?[at + 1]..].to_owned();
     if classify(&single(&query)?) != Kind::Query {
-        return Err(SqlError::new("0A000", "the query of a cursor cannot write"));
+        return Err(SqlError::new(sqlstate::FEATURE_NOT_SUPPORTED, "the query of a cursor cannot write"));
     }
     Ok(Kind::Declare(Declare { name, is_binary, is_held, query }))
 }

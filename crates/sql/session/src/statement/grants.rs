@@ -8,6 +8,7 @@
 
 use datafusion::sql::sqlparser::tokenizer::Token;
 use galoo_auth::check_user_name;
+use galoo_pgtypes::sqlstate;
 use galoo_proto::access::{Grant, Role, Subject, grant::Target, subject::Kind};
 
 use super::{Keywords, UserChange, syntax_error};
@@ -28,8 +29,11 @@ pub(super) fn parse(words: &Keywords<'_>) -> Result<UserChange, SqlError> {
         _ => words.identifier(at),
     };
     let role = ROLES.into_iter().find(|role| words.identifier(1).as_deref() == Some(role.name())).ok_or_else(|| {
-        SqlError::new("0A000", format!("{verb} of privileges or of this role is not supported by galoo"))
-            .with_hint("the roles are ingest, backend, analyst, export and operator")
+        SqlError::new(
+            sqlstate::FEATURE_NOT_SUPPORTED,
+            format!("{verb} of privileges or of this role is not supported by galoo"),
+        )
+        .with_hint("the roles are ingest, backend, analyst, export and operator")
     })?;
     let invalid = || {
         let target = "[ON GAME name | ON TOPICS 'pattern' | ON DESTINATION 'prefix']";
@@ -53,7 +57,7 @@ pub(super) fn parse(words: &Keywords<'_>) -> Result<UserChange, SqlError> {
         _ => return Err(invalid()),
     };
     let grant = Grant { role: role.into(), target };
-    grant.check().map_err(|error| SqlError::new("22023", error.to_string()))?;
+    grant.check().map_err(|error| SqlError::new(sqlstate::INVALID_PARAMETER_VALUE, error.to_string()))?;
     Ok(if is_grant { UserChange::Grant(subject, grant) } else { UserChange::Revoke(subject, grant) })
 }
 

@@ -6,6 +6,7 @@
 use std::ops::Range;
 
 use datafusion::sql::sqlparser::tokenizer::Token;
+use galoo_pgtypes::sqlstate;
 
 use super::{Keywords, Kind, RawStatement, classify, single, syntax_error};
 use crate::SqlError;
@@ -78,7 +79,7 @@ fn substitute(text: &str, replacements: &[String], bytes_max: usize) -> Result<S
         copied = offset + name.len();
         if result.len() > bytes_max {
             let message = format!("the statement with its arguments exceeds the limit of {bytes_max} bytes");
-            return Err(SqlError::new("54000", message));
+            return Err(SqlError::new(sqlstate::PROGRAM_LIMIT_EXCEEDED, message));
         }
     }
     Ok(result + &piece.text[copied..])
@@ -150,7 +151,7 @@ pub(super) fn execute(piece: &RawStatement, at: usize) -> Result<Kind, SqlError>
     let name = Keywords(&piece.tokens).identifier(at + 1).ok_or_else(invalid)?;
     let (items, _) = list(&piece.tokens, at + 2).filter(|(_, end)| *end == piece.tokens.len()).ok_or_else(invalid)?;
     if let Some(parameter) = piece.tokens.iter().find(|token| matches!(token, Token::Placeholder(_))) {
-        return Err(SqlError::new("42P02", format!("there is no parameter {parameter}")));
+        return Err(SqlError::new(sqlstate::UNDEFINED_PARAMETER, format!("there is no parameter {parameter}")));
     }
     let offsets = piece.offsets()?;
     let arguments = items.into_iter().map(|item| piece.text[offsets[item.start]..offsets[item.end]].to_owned());

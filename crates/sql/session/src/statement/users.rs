@@ -6,6 +6,7 @@ use std::fmt;
 
 use datafusion::sql::sqlparser::tokenizer::Token;
 use galoo_auth::{Verifier, check_user_name};
+use galoo_pgtypes::sqlstate;
 use galoo_proto::access::{Grant, Subject};
 
 use crate::{
@@ -121,7 +122,7 @@ impl UserChange {
             [] => return Err(syntax_error("a user needs a password: PASSWORD 'text'")),
             _ => {
                 let message = "the only supported user option is PASSWORD with a non-empty string";
-                return Err(SqlError::new("0A000", message));
+                return Err(SqlError::new(sqlstate::FEATURE_NOT_SUPPORTED, message));
             }
         };
         Ok(if verb == "create" { Self::Create(name, password) } else { Self::Alter(name, password) })

@@ -8,7 +8,7 @@
 use std::borrow::Cow;
 
 use bigdecimal::{BigDecimal, RoundingMode, num_bigint::BigInt};
-use galoo_pgtypes::{Interval, Type, Value};
+use galoo_pgtypes::{Interval, Type, Value, sqlstate};
 
 use super::{
     convert::Datum,
@@ -73,7 +73,9 @@ pub(super) fn datum(field: Option<&[u8]>, kind: Option<Type>) -> Result<Datum<'_
         Type::Array(_) => return Err(unsupported("binary COPY into an array column")),
         _ => fixed(&mut data, kind),
     };
-    let invalid = || SqlError::new("22P03", format!("incorrect binary data format for type {kind}"));
+    let invalid = || {
+        SqlError::new(sqlstate::INVALID_BINARY_REPRESENTATION, format!("incorrect binary data format for type {kind}"))
+    };
     Ok((value.filter(|_| data.is_empty()).ok_or_else(invalid)?, kind))
 }
 

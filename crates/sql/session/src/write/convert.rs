@@ -10,7 +10,7 @@ use datafusion::{
     },
     common::ScalarValue,
 };
-use galoo_pgtypes::{Type, Value, Zone, arrow, format, parse};
+use galoo_pgtypes::{Type, Value, Zone, arrow, format, parse, sqlstate};
 
 use super::{definition::Rule, unsupported};
 use crate::SqlError;
@@ -106,7 +106,7 @@ pub(super) fn assign<'a>(datum: Datum<'a>, to: Type, column: &str, zone: &Zone) 
         }
         _ => {
             let message = format!("column \"{column}\" is of type {to} but expression is of type {from}");
-            return Err(SqlError::new("42804", message).with_hint("rewrite or cast the expression"));
+            return Err(SqlError::new(sqlstate::DATATYPE_MISMATCH, message).with_hint("rewrite or cast the expression"));
         }
     };
     Ok(parse(&text, to, zone)?)
@@ -118,14 +118,17 @@ pub(super) fn limited<'a>(value: Value<'a>, rule: &Rule) -> Result<Value<'a>, Sq
     let end = text.char_indices().nth(length as usize).map_or(text.len(), |(at, _)| at);
     if text[end..].bytes().any(|byte| byte != b' ') {
         let name = if rule.is_char { "character" } else { "character varying" };
-        return Err(SqlError::new("22001", format!("value too long for type {name}({length})")));
+        return Err(SqlError::new(
+            sqlstate::STRING_DATA_RIGHT_TRUNCATION,
+            format!("value too long for type {name}({length})"),
+        ));
     }
     Ok(Value::from(if rule.is_char { text[..end].trim_end_matches(' ') } else { &text[..end] }.to_owned()))
 }
 
 /// Converts the result of [`assign`] to a column's Arrow type.
 pub(super) fn scalar(value: Value<'_>, data_type: &DataType) -> Result<ScalarValue, SqlError> {
-    let overflow = || SqlError::new("22003", "numeric field overflow");
+    let overflow = || SqlError::new(sqlstate::NUMERIC_VALUE_OUT_OF_RANGE, "numeric field overflow");
     Ok(match (value, data_type) {
         (Value::Null, _) => ScalarValue::try_from(data_type)?,
         (Value::Bool(value), _) => ScalarValue::Boolean(Some(value)),
@@ -153,8 +156,10 @@ pub(super) fn scalar(value: Value<'_>, data_type: &DataType) -> Result<ScalarVal
             ScalarValue::TimestampMicrosecond(Some(micros), zone.clone())
         }
         (Value::Interval(value), _) => {
-            let nanos =
-                value.micros.checked_mul(1_000).ok_or_else(|| SqlError::new("22008", "interval out of range"))?;
+            let nanos = value
+                .micros
+                .checked_mul(1_000)
+                .ok_or_else(|| SqlError::new(sqlstate::DATETIME_FIELD_OVERFLOW, "interval out of range"))?;
             ScalarValue::IntervalMonthDayNano(Some(IntervalMonthDayNano::new(value.months, value.days, nanos)))
         }
         (Value::Array(items), DataType::List(element)) => {

@@ -1,7 +1,7 @@
 //! Runs `COPY ... FROM STDIN` over data that the protocol supplies in pieces.
 
 use datafusion::arrow::datatypes::SchemaRef;
-use galoo_pgtypes::{Type, Value};
+use galoo_pgtypes::{Type, Value, sqlstate};
 
 use super::{
     binary,
@@ -92,7 +92,7 @@ impl<'a> CopyIn<'a> {
         buffer.drain(..consumed);
         if buffer.len() > ROW_BYTES_MAX {
             let message = format!("COPY line {} exceeds the limit of {ROW_BYTES_MAX} bytes", self.line + 1);
-            return Err(SqlError::new("54000", message));
+            return Err(SqlError::new(sqlstate::PROGRAM_LIMIT_EXCEEDED, message));
         }
         self.rest = buffer;
         Ok(())

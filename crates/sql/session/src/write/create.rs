@@ -4,7 +4,7 @@ use datafusion::{
     arrow::datatypes::{DataType, Field},
     sql::sqlparser::tokenizer::Token,
 };
-use galoo_pgtypes::Type;
+use galoo_pgtypes::{Type, sqlstate};
 
 use super::{
     convert,
@@ -76,7 +76,10 @@ pub(super) fn parse(mut rest: Tokens<'_>) -> Result<Action, SqlError> {
     };
     let is_temp = is_temp || table.qualifiers.last().is_some_and(|schema| schema == super::TEMP_SCHEMA);
     if on_commit.is_some() && !is_temp {
-        return Err(SqlError::new("42P16", "ON COMMIT can only be used on temporary tables"));
+        return Err(SqlError::new(
+            sqlstate::INVALID_TABLE_DEFINITION,
+            "ON COMMIT can only be used on temporary tables",
+        ));
     }
     let contents = if rest.eat("as") {
         let text = rest.until(&["with data", "with no data"]).required()?;
@@ -173,7 +176,10 @@ fn definition(table: &str, columns: Tokens<'_>) -> Result<Definition, SqlError> 
         fields.iter_mut().filter(|field| names.contains(field.name())).for_each(|field| field.set_nullable(false));
     }
     if primaries.next().is_some() {
-        return Err(SqlError::new("42P16", format!("multiple primary keys for table \"{table}\" are not allowed")));
+        return Err(SqlError::new(
+            sqlstate::INVALID_TABLE_DEFINITION,
+            format!("multiple primary keys for table \"{table}\" are not allowed"),
+        ));
     }
     let mut definition = Definition::new(fields, rules)?;
     for (own, names, is_primary) in keys {

@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use galoo_pgtypes::sqlstate;
+
 use super::{
     TEMP_SCHEMA,
     convert::stored_field,
@@ -27,11 +29,14 @@ impl Run<'_> {
         let (name, is_temp) = (&table.table, *is_temp);
         self.check_writable("CREATE TABLE")?;
         if self.schema_of(table)? == Some(PUBLIC) && is_temp {
-            return Err(SqlError::new("42P16", "cannot create temporary relation in non-temporary schema"));
+            return Err(SqlError::new(
+                sqlstate::INVALID_TABLE_DEFINITION,
+                "cannot create temporary relation in non-temporary schema",
+            ));
         }
         if !(1..=NAME_BYTES_MAX).contains(&name.len()) || name.starts_with("pg_") {
             let message = format!("invalid table name {name:?}: use 1 to {NAME_BYTES_MAX} bytes, and no prefix pg_");
-            return Err(SqlError::new("42602", message));
+            return Err(SqlError::new(sqlstate::INVALID_NAME, message));
         }
         if !is_temp {
             self.writer.backend()?.check_create()?;
@@ -40,18 +45,18 @@ impl Run<'_> {
         match self.find(Some(if is_temp { TEMP_SCHEMA } else { PUBLIC }), name).await? {
             Found::Missing => {}
             _ if *if_not_exists => return Ok(tag.to_owned()),
-            _ => return Err(SqlError::new("42P07", format!("relation \"{name}\" already exists"))),
+            _ => return Err(SqlError::new(sqlstate::DUPLICATE_TABLE, format!("relation \"{name}\" already exists"))),
         }
         if is_temp && self.writer.state(|state| state.tables.temp.len()) >= TEMP_TABLES_MAX {
             let message = format!("a connection may have at most {TEMP_TABLES_MAX} temporary tables");
-            return Err(SqlError::new("54000", message));
+            return Err(SqlError::new(sqlstate::PROGRAM_LIMIT_EXCEEDED, message));
         }
         let (definition, query) = match contents {
             Contents::Columns(definition) => (definition.clone(), None),
             Contents::Query { text, names, has_data } => {
                 let (planned, columns) = self.plan(text, Entries::new(), *has_data).await?;
                 if names.len() > columns.fields.len() {
-                    return Err(SqlError::new("42601", "too many column names were specified"));
+                    return Err(SqlError::new(sqlstate::SYNTAX_ERROR, "too many column names were specified"));
                 }
                 let mut fields = Vec::new();
                 for (at, (shown, field)) in columns.fields.iter().zip(planned.plan.schema().fields().iter()).enumerate()
@@ -98,10 +103,15 @@ impl Run<'_> {
             let name = &table.table;
             match self.find(self.schema_of(table)?, name).await? {
                 Found::Missing if if_exists => {}
-                Found::Missing => return Err(SqlError::new("42P01", format!("table \"{name}\" does not exist"))),
+                Found::Missing => {
+                    return Err(SqlError::new(sqlstate::UNDEFINED_TABLE, format!("table \"{name}\" does not exist")));
+                }
                 Found::Events | Found::Other => {
-                    return Err(SqlError::new("42809", format!("\"{name}\" is not a lookup table or temporary table"))
-                        .with_hint("use DROP VIEW for a view and DROP ROLLUP for a rollup"));
+                    return Err(SqlError::new(
+                        sqlstate::WRONG_OBJECT_TYPE,
+                        format!("\"{name}\" is not a lookup table or temporary table"),
+                    )
+                    .with_hint("use DROP VIEW for a view and DROP ROLLUP for a rollup"));
                 }
                 Found::Table(handle) => {
                     if !handle.is_temp {

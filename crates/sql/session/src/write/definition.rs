@@ -3,6 +3,7 @@
 use std::{collections::HashSet, sync::Arc};
 
 use datafusion::arrow::datatypes::{Field, Schema, SchemaRef};
+use galoo_pgtypes::sqlstate;
 use serde::{Deserialize, Serialize};
 
 use crate::SqlError;
@@ -50,7 +51,9 @@ pub(super) struct Key {
 pub(super) fn check_distinct<'a>(names: impl IntoIterator<Item = &'a String>) -> Result<(), SqlError> {
     let mut seen = HashSet::new();
     match names.into_iter().find(|name| !seen.insert(*name)) {
-        Some(name) => Err(SqlError::new("42701", format!("column \"{name}\" specified more than once"))),
+        Some(name) => {
+            Err(SqlError::new(sqlstate::DUPLICATE_COLUMN, format!("column \"{name}\" specified more than once")))
+        }
         None => Ok(()),
     }
 }
@@ -60,7 +63,7 @@ impl Definition {
     pub(super) fn new(fields: Vec<Field>, rules: Vec<Rule>) -> Result<Self, SqlError> {
         if !(1..=COLUMNS_MAX).contains(&fields.len()) {
             let message = format!("a table must have 1 to {COLUMNS_MAX} columns, but this one has {}", fields.len());
-            return Err(SqlError::new("54011", message));
+            return Err(SqlError::new(sqlstate::TOO_MANY_COLUMNS, message));
         }
         check_distinct(fields.iter().map(Field::name))?;
         Ok(Self { schema: Arc::new(Schema::new(fields)), constraints: Constraints { rules, keys: Vec::new() } })
@@ -68,7 +71,10 @@ impl Definition {
 
     pub(super) fn add_key(&mut self, key: Key) -> Result<(), SqlError> {
         if self.constraints.keys.len() >= KEYS_MAX {
-            return Err(SqlError::new("54000", format!("a table may have at most {KEYS_MAX} unique constraints")));
+            return Err(SqlError::new(
+                sqlstate::PROGRAM_LIMIT_EXCEEDED,
+                format!("a table may have at most {KEYS_MAX} unique constraints"),
+            ));
         }
         self.constraints.keys.push(key);
         Ok(())
@@ -78,6 +84,11 @@ impl Definition {
     pub(super) fn positions(&self, table: &str, names: &[String]) -> Result<Vec<usize>, SqlError> {
         check_distinct(names)?;
         let missing = |name: &str| format!("column \"{name}\" of relation \"{table}\" does not exist");
-        names.iter().map(|name| self.schema.index_of(name).map_err(|_| SqlError::new("42703", missing(name)))).collect()
+        names
+            .iter()
+            .map(|name| {
+                self.schema.index_of(name).map_err(|_| SqlError::new(sqlstate::UNDEFINED_COLUMN, missing(name)))
+            })
+            .collect()
     }
 }

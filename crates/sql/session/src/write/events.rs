@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use datafusion::arrow::datatypes::Schema;
-use galoo_pgtypes::{Type, Value, Zone, format};
+use galoo_pgtypes::{Type, Value, Zone, format, sqlstate};
 use galoo_proto::{validate, value::Event};
 use galoo_query::EVENT_COLUMNS;
 use galoo_storage::properties;
@@ -53,7 +53,10 @@ impl EventColumns {
                 "properties" => Column::Properties,
                 "seq" | "ingest_time" if is_header => Column::Ignored,
                 "seq" | "ingest_time" => {
-                    return Err(SqlError::new("428C9", format!("cannot insert into column \"{name}\"")));
+                    return Err(SqlError::new(
+                        sqlstate::GENERATED_ALWAYS,
+                        format!("cannot insert into column \"{name}\""),
+                    ));
                 }
                 _ => {
                     let is_prefixed = EVENT_COLUMNS.contains(&name.trim_start_matches(PROPERTY_PREFIX));
@@ -91,7 +94,7 @@ impl EventColumns {
         let null = |column: &str| {
             let message =
                 format!("null value in column \"{column}\" of relation \"events\" violates not-null constraint");
-            SqlError::new("23502", message)
+            SqlError::new(sqlstate::NOT_NULL_VIOLATION, message)
         };
         let (mut player, mut event_type, mut object) = (None, None, None);
         let (mut event_time_ms, mut named) = (self.now_ms, Vec::new());
@@ -117,14 +120,14 @@ impl EventColumns {
             properties: merged(object, named)?,
             ..Event::default()
         };
-        validate::event(&event).map_err(|error| SqlError::new("22023", error.to_string()))?;
+        validate::event(&event).map_err(|error| SqlError::new(sqlstate::INVALID_PARAMETER_VALUE, error.to_string()))?;
         properties::check(&event.properties).map_err(|error| invalid_properties(&error))?;
         Ok(event)
     }
 }
 
 fn invalid_properties(error: &dyn std::fmt::Display) -> SqlError {
-    SqlError::new("22P02", format!("invalid event properties: {error}"))
+    SqlError::new(sqlstate::INVALID_TEXT_REPRESENTATION, format!("invalid event properties: {error}"))
 }
 
 fn text(datum: Datum<'_>, zone: &Zone) -> Result<Option<String>, SqlError> {

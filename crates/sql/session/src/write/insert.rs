@@ -11,7 +11,7 @@ use datafusion::{
     common::ScalarValue,
 };
 use futures::TryStreamExt;
-use galoo_pgtypes::{Type, Value, Zone, parse};
+use galoo_pgtypes::{Type, Value, Zone, parse, sqlstate};
 
 use super::{
     convert::{self, Datum, assign, datum, limited, scalar},
@@ -124,10 +124,10 @@ impl Loader {
     /// Checks the number of values per row.
     fn fit(&mut self, width: usize) -> Result<(), SqlError> {
         if width > self.width() {
-            return Err(SqlError::new("42601", "INSERT has more expressions than target columns"));
+            return Err(SqlError::new(sqlstate::SYNTAX_ERROR, "INSERT has more expressions than target columns"));
         }
         if width < self.width() && self.is_listed {
-            return Err(SqlError::new("42601", "INSERT has more target columns than expressions"));
+            return Err(SqlError::new(sqlstate::SYNTAX_ERROR, "INSERT has more target columns than expressions"));
         }
         if let Sink::Table(_, builders) = &mut self.sink {
             builders.truncate(width);
@@ -323,7 +323,8 @@ impl Run<'_> {
     fn parameter(&self, cell: &Cell) -> Result<Option<(ArrayRef, Type)>, SqlError> {
         let Cell::Parameter(name) = cell else { return Ok(None) };
         let value = self.values.and_then(|values| values.get_placeholders_with_values(name).ok());
-        let value = value.ok_or_else(|| SqlError::new("42P02", format!("there is no parameter {name}")))?;
+        let value = value
+            .ok_or_else(|| SqlError::new(sqlstate::UNDEFINED_PARAMETER, format!("there is no parameter {name}")))?;
         let field = Field::new(name, value.value.data_type(), true);
         let field = match &value.metadata {
             Some(metadata) => metadata.add_to_field(field),

@@ -2,6 +2,8 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use galoo_pgtypes::sqlstate;
+
 use crate::SqlError;
 
 /// Maximum bytes of all charges in the process.
@@ -23,7 +25,8 @@ impl Charge {
         if USED.fetch_add(bytes, Ordering::Relaxed) + bytes > BYTES_MAX {
             USED.fetch_sub(bytes, Ordering::Relaxed);
             let message = format!("temporary tables and uncommitted writes on this node exceed {BYTES_MAX} bytes");
-            return Err(SqlError::new("53200", message).with_hint("commit more often, or drop temporary tables"));
+            return Err(SqlError::new(sqlstate::OUT_OF_MEMORY, message)
+                .with_hint("commit more often, or drop temporary tables"));
         }
         self.0 += bytes;
         Ok(())

@@ -11,6 +11,7 @@ use datafusion::arrow::{
     datatypes::{DataType, Field, Schema, UInt64Type},
 };
 use futures::TryStreamExt;
+use galoo_pgtypes::sqlstate;
 
 use super::{
     convert::{self, datum},
@@ -84,7 +85,7 @@ impl Handle {
         if let Some(name) = &conflict.constraint {
             let found = keys.iter().position(|key| key.name == *name).map(|at| vec![at]);
             let message = format!("constraint \"{name}\" for table \"{}\" does not exist", self.name);
-            return found.ok_or_else(|| SqlError::new("42704", message));
+            return found.ok_or_else(|| SqlError::new(sqlstate::UNDEFINED_OBJECT, message));
         }
         if conflict.columns.is_empty() {
             return Ok((0..keys.len()).collect());
@@ -93,7 +94,7 @@ impl Handle {
         let is_same = |own: &[usize]| own.len() == columns.len() && own.iter().all(|at| columns.contains(at));
         let found = keys.iter().position(|key| is_same(&key.columns)).map(|at| vec![at]);
         let message = "there is no unique or exclusion constraint matching the ON CONFLICT specification";
-        found.ok_or_else(|| SqlError::new("42P10", message))
+        found.ok_or_else(|| SqlError::new(sqlstate::INVALID_COLUMN_REFERENCE, message))
     }
 }
 
@@ -170,7 +171,7 @@ impl Run<'_> {
                 }
                 _ => {
                     return Err(SqlError::new(
-                        "21000",
+                        sqlstate::CARDINALITY_VIOLATION,
                         "ON CONFLICT DO UPDATE command cannot affect row a second time",
                     ));
                 }

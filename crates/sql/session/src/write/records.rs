@@ -2,6 +2,8 @@
 //!
 //! General CSV libraries do not report whether a field was quoted, which distinguishes null from an empty string.
 
+use galoo_pgtypes::sqlstate;
+
 use crate::{
     SqlError,
     copy::{Copy, Format},
@@ -35,13 +37,15 @@ impl Scanner {
 }
 
 pub(super) fn malformed(message: impl Into<String>) -> SqlError {
-    SqlError::new("22P04", message)
+    SqlError::new(sqlstate::BAD_COPY_FILE_FORMAT, message)
 }
 
 /// Decodes UTF-8 without null characters, or fails with 22021.
 pub(super) fn utf8(bytes: Vec<u8>) -> Result<String, SqlError> {
     let text = String::from_utf8(bytes).ok().filter(|text| !text.contains('\0'));
-    text.ok_or_else(|| SqlError::new("22021", "invalid byte sequence for encoding \"UTF8\""))
+    text.ok_or_else(|| {
+        SqlError::new(sqlstate::CHARACTER_NOT_IN_REPERTOIRE, "invalid byte sequence for encoding \"UTF8\"")
+    })
 }
 
 /// Splits a record without its line ending into fields. `None` is null.

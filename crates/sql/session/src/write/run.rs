@@ -7,7 +7,7 @@ use datafusion::{
     execution::SendableRecordBatchStream,
     logical_expr::{LogicalPlan, Union},
 };
-use galoo_pgtypes::Zone;
+use galoo_pgtypes::{Zone, sqlstate};
 
 use super::{
     Relation, TEMP_SCHEMA, Writer,
@@ -61,12 +61,12 @@ pub(super) fn quoted(name: &str) -> String {
 }
 
 pub(super) fn missing(name: &str) -> SqlError {
-    SqlError::new("42P01", format!("relation \"{name}\" does not exist"))
+    SqlError::new(sqlstate::UNDEFINED_TABLE, format!("relation \"{name}\" does not exist"))
 }
 
 /// Returns the error (25006) for a relation that the statement `verb` cannot change.
 pub(super) fn not_writable(verb: &str, name: &str) -> SqlError {
-    SqlError::new("25006", format!("cannot execute {verb} on \"{name}\""))
+    SqlError::new(sqlstate::READ_ONLY_SQL_TRANSACTION, format!("cannot execute {verb} on \"{name}\""))
         .with_hint("SQL can add rows to events, and change lookup tables and temporary tables")
 }
 
@@ -111,7 +111,9 @@ impl<'a> Run<'a> {
                 });
                 "DISCARD TEMP".to_owned()
             }
-            Action::Copy { .. } => return Err(SqlError::new("XX000", "COPY FROM STDIN was run without its data")),
+            Action::Copy { .. } => {
+                return Err(SqlError::new(sqlstate::INTERNAL_ERROR, "COPY FROM STDIN was run without its data"));
+            }
         })
     }
 
@@ -171,7 +173,7 @@ impl<'a> Run<'a> {
         match schema.as_str() {
             PUBLIC | TEMP_SCHEMA => Ok(Some(schema.as_str())),
             "galoo" | "pg_catalog" | "information_schema" => Err(not_writable("this statement", schema)),
-            _ => Err(SqlError::new("3F000", format!("schema \"{schema}\" does not exist"))),
+            _ => Err(SqlError::new(sqlstate::INVALID_SCHEMA_NAME, format!("schema \"{schema}\" does not exist"))),
         }
     }
 

@@ -10,9 +10,11 @@ use std::{
 
 use datafusion::{
     common::ParamValues,
-    sql::sqlparser::ast::{Ident, Statement, visit_relations},
+    sql::sqlparser::ast::{Ident, Statement},
 };
+use galoo_pgtypes::sqlstate;
 use galoo_proto::{meta::LookupChange, validate::event_bytes, value::Event};
+use galoo_query::visit::visit_relations;
 
 use super::{
     TEMP_SCHEMA,
@@ -85,7 +87,8 @@ impl State {
         let bytes = event_bytes(&event) + EVENT_BYTES;
         if self.events_charge.bytes() + bytes > EVENTS_BYTES_MAX {
             let message = format!("a transaction may hold at most {EVENTS_BYTES_MAX} bytes of events");
-            return Err(SqlError::new("54000", message).with_hint("commit more often, or use galoo import"));
+            return Err(SqlError::new(sqlstate::PROGRAM_LIMIT_EXCEEDED, message)
+                .with_hint("commit more often, or use galoo import"));
         }
         self.events_charge.grow(bytes)?;
         self.events.push(event);
@@ -142,7 +145,9 @@ impl State {
 
     fn savepoint(&self, name: &str) -> Result<usize, SqlError> {
         let found = self.savepoints.iter().rposition(|(saved_name, ..)| saved_name == name);
-        found.ok_or_else(|| SqlError::new("3B001", format!("savepoint \"{name}\" does not exist")))
+        found.ok_or_else(|| {
+            SqlError::new(sqlstate::INVALID_SAVEPOINT_SPECIFICATION, format!("savepoint \"{name}\" does not exist"))
+        })
     }
 }
 

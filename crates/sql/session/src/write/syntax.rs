@@ -1,6 +1,7 @@
 //! Parses write statements. `CREATE TABLE` continues in [`super::create`].
 
 use datafusion::sql::sqlparser::tokenizer::Token;
+use galoo_pgtypes::sqlstate;
 
 use super::{
     create::{self, Create},
@@ -243,7 +244,7 @@ fn change(mut rest: Tokens<'_>, alias: String, has_set: bool) -> Result<Change, 
                 item.end()?;
             }
             if values.len() != columns.len() {
-                return Err(SqlError::new("42601", "number of columns does not match number of values"));
+                return Err(SqlError::new(sqlstate::SYNTAX_ERROR, "number of columns does not match number of values"));
             }
             for (column, value) in columns.into_iter().zip(values) {
                 let text = value.required()?;
@@ -303,7 +304,7 @@ fn values(mut rest: Tokens<'_>) -> Result<Option<Vec<Vec<Cell>>>, SqlError> {
         let Some(cells) = row.group().filter(|_| row.is_empty()) else { return Ok(None) };
         let cells = cells.list().into_iter().map(Cell::of).collect::<Result<Vec<_>, _>>()?;
         if rows.first().is_some_and(|first| first.len() != cells.len()) {
-            return Err(SqlError::new("42601", "VALUES lists must all be the same length"));
+            return Err(SqlError::new(sqlstate::SYNTAX_ERROR, "VALUES lists must all be the same length"));
         }
         rows.push(cells);
     }

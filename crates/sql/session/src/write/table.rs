@@ -22,6 +22,7 @@ use datafusion::arrow::{
     row::{RowConverter, SortField},
     util::display::array_value_to_string,
 };
+use galoo_pgtypes::sqlstate;
 use galoo_proto::meta::LookupTable;
 
 use super::{
@@ -72,7 +73,7 @@ pub(super) struct Table {
 
 /// Returns the error (54000) for a table above [`TABLE_BYTES_MAX`].
 pub(super) fn too_large() -> SqlError {
-    SqlError::new("54000", format!("a table may hold at most {TABLE_BYTES_MAX} bytes"))
+    SqlError::new(sqlstate::PROGRAM_LIMIT_EXCEEDED, format!("a table may hold at most {TABLE_BYTES_MAX} bytes"))
 }
 
 /// Returns the bytes that an array's values take.
@@ -86,7 +87,7 @@ pub(super) fn batch_of(table: &str, schema: &SchemaRef, columns: Vec<ArrayRef>) 
     if let Some((field, _)) = pairs.find(|(field, column)| !field.is_nullable() && column.null_count() > 0) {
         let column = field.name();
         let message = format!("null value in column \"{column}\" of relation \"{table}\" violates not-null constraint");
-        return Err(SqlError::new("23502", message));
+        return Err(SqlError::new(sqlstate::NOT_NULL_VIOLATION, message));
     }
     Ok(RecordBatch::try_new(schema.clone(), columns)?)
 }
@@ -106,8 +107,11 @@ fn duplicate(batch: &RecordBatch, row: usize, key: &Key) -> SqlError {
     let names: Vec<_> = key.columns.iter().map(|at| batch.schema_ref().field(*at).name().as_str()).collect();
     let values = key.columns.iter().map(|at| array_value_to_string(batch.column(*at), row).unwrap_or_default());
     let values: String = values.collect::<Vec<_>>().join(", ").chars().take(200).collect();
-    SqlError::new("23505", format!("duplicate key value violates unique constraint \"{}\"", key.name))
-        .with_hint(format!("key ({})=({values}) already exists", names.join(", ")))
+    SqlError::new(
+        sqlstate::UNIQUE_VIOLATION,
+        format!("duplicate key value violates unique constraint \"{}\"", key.name),
+    )
+    .with_hint(format!("key ({})=({values}) already exists", names.join(", ")))
 }
 
 impl Table {
@@ -222,7 +226,7 @@ impl Table {
 }
 
 fn corrupt(name: &str, error: &serde_json::Error) -> SqlError {
-    SqlError::new("XX001", format!("the definition of table \"{name}\" is corrupt: {error}"))
+    SqlError::new(sqlstate::DATA_CORRUPTED, format!("the definition of table \"{name}\" is corrupt: {error}"))
 }
 
 #[cfg(test)]

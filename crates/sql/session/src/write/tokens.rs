@@ -9,6 +9,7 @@ use datafusion::sql::sqlparser::{
     dialect::PostgreSqlDialect,
     tokenizer::{Token, TokenWithSpan, Tokenizer},
 };
+use galoo_pgtypes::sqlstate;
 
 use crate::{
     SqlError,
@@ -70,7 +71,7 @@ impl<'a> Tokens<'a> {
     /// Returns a syntax error at the next token.
     pub(crate) fn unexpected(&self) -> SqlError {
         match self.items.first() {
-            Some((token, _)) => SqlError::new("42601", format!("syntax error at or near \"{token}\"")),
+            Some((token, _)) => SqlError::new(sqlstate::SYNTAX_ERROR, format!("syntax error at or near \"{token}\"")),
             None => syntax_error("a clause is incomplete"),
         }
     }

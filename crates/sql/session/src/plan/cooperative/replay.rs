@@ -5,27 +5,21 @@
 //! others can return wrong rows. The second execution therefore runs on a fresh copy of the input. Where that would not
 //! give the right result, the statement fails as out of memory.
 
-use std::{
-    fmt,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, Ordering},
 };
 
 use datafusion::{
-    common::{
-        JoinType,
-        tree_node::{TreeNode, TreeNodeRecursion},
-    },
+    common::{JoinType, tree_node::TreeNode},
     error::{DataFusionError, Result},
     execution::{SendableRecordBatchStream, TaskContext},
     physical_plan::{
-        DisplayAs, DisplayFormatType, ExecutionPlan, ExecutionPlanProperties, PhysicalExpr, PlanProperties,
-        execution_plan::reset_plan_states, joins::NestedLoopJoinExec,
+        ExecutionPlan, ExecutionPlanProperties, execution_plan::reset_plan_states, joins::NestedLoopJoinExec,
     },
 };
 use datafusion_distributed::NetworkBoundaryExt;
+use galoo_query::pass_through::{PassThrough, PassThroughExec};
 
 /// Returns the left input to use for `join`, which is `left` itself unless `join` is a nested-loop join.
 pub(super) fn left_input(
@@ -44,66 +38,38 @@ pub(super) fn left_input(
         Ok(node.is_network_boundary() || matches!(node.name(), "WorkTableExec" | "RecursiveQueryExec"))
     })?;
     let can_repeat = !miscounts && !is_consumed;
-    Ok(Arc::new(ReplayExec { input: Arc::clone(left), can_repeat, was_executed: AtomicBool::new(false) }))
+    Ok(PassThroughExec::wrap(Arc::clone(left), Replay { can_repeat, was_executed: AtomicBool::new(false) }))
 }
 
 /// Passes through an input with one partition.
 #[derive(Debug)]
-struct ReplayExec {
-    input: Arc<dyn ExecutionPlan>,
+struct Replay {
     can_repeat: bool,
     was_executed: AtomicBool,
 }
 
-impl DisplayAs for ReplayExec {
-    fn fmt_as(&self, _: DisplayFormatType, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.write_str("Replay")
-    }
-}
+impl PassThrough for Replay {
+    const NAME: &'static str = "Replay";
 
-impl ExecutionPlan for ReplayExec {
-    fn name(&self) -> &str {
-        "Replay"
+    fn for_new_input(&self) -> Self {
+        Self { can_repeat: self.can_repeat, was_executed: AtomicBool::new(false) }
     }
 
-    fn properties(&self) -> &Arc<PlanProperties> {
-        self.input.properties()
-    }
-
-    fn maintains_input_order(&self) -> Vec<bool> {
-        vec![true]
-    }
-
-    fn children(&self) -> Vec<&Arc<dyn ExecutionPlan>> {
-        vec![&self.input]
-    }
-
-    fn apply_expressions(
+    fn execute(
         &self,
-        _: &mut dyn FnMut(&Arc<dyn PhysicalExpr>) -> Result<TreeNodeRecursion>,
-    ) -> Result<TreeNodeRecursion> {
-        Ok(TreeNodeRecursion::Continue)
-    }
-
-    fn with_new_children(self: Arc<Self>, children: Vec<Arc<dyn ExecutionPlan>>) -> Result<Arc<dyn ExecutionPlan>> {
-        match <[_; 1]>::try_from(children) {
-            Ok([input]) => {
-                Ok(Arc::new(Self { input, can_repeat: self.can_repeat, was_executed: AtomicBool::new(false) }))
-            }
-            Err(children) => Err(DataFusionError::Internal(format!("Replay has {} children", children.len()))),
-        }
-    }
-
-    fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
+        input: &Arc<dyn ExecutionPlan>,
+        partition: usize,
+        context: Arc<TaskContext>,
+    ) -> Result<SendableRecordBatchStream> {
         if !self.was_executed.swap(true, Ordering::Relaxed) {
-            return self.input.execute(partition, context);
+            return input.execute(partition, context);
         }
         if !self.can_repeat {
             return Err(DataFusionError::ResourcesExhausted(
                 "an input of a join without an equality condition does not fit in the query's memory".to_owned(),
             ));
         }
-        reset_plan_states(Arc::clone(&self.input))?.execute(partition, context)
+        reset_plan_states(Arc::clone(input))?.execute(partition, context)
     }
 }
 
