@@ -1,8 +1,8 @@
 //! Authenticates every Flight call before its body is read, and puts an [`Access`] into the request's extensions.
 //!
 //! A call presents an API key, a user and password, a token from a handshake ([`crate::tokens`]) or a certificate.
-//! Drivers insist on sending some user and password, so outside secure mode these are ignored where the node cannot check
-//! them or promises not to: without certificates, and while no user exists.
+//! Drivers insist on sending some user and password, so outside secure mode these are ignored where the node cannot
+//! check them or promises not to: without certificates, and while no user exists.
 
 use std::{
     convert::Infallible,
@@ -102,7 +102,8 @@ where
         let (Self { inner, node_handle, tokens }, call) = (self.clone(), Call::begin(request.uri().path()));
         let is_handshake = call.name == HANDSHAKE;
         let serve = async move {
-            let (node, origin) = (node_handle.node()?.clone(), origin_of(request.extensions())?);
+            let node = node_handle.node()?.clone();
+            let origin = origin_of(request.extensions())?;
             let header = request.headers_mut().remove(AUTHORIZATION);
             let (client, login_s) = authenticate(&node, &tokens, origin, header).await?;
             let now_s = tokens.now_s();

@@ -2,8 +2,8 @@
 //!
 //! It accepts the same SQL as the Postgres protocol ([`galoo_sql::Queries`]). The `database` header selects the game,
 //! and may be omitted if there is exactly one. The service is stateless: a ticket or prepared statement handle contains
-//! the SQL text and the parameter values. It has no result and no identity, so it runs with the permissions of the client
-//! that presents it.
+//! the SQL text and the parameter values. It has no result and no identity, so it runs with the permissions of the
+//! client that presents it.
 
 mod runner;
 

@@ -1,8 +1,8 @@
 //! The message loop of a connection, and the simple query protocol.
 //!
 //! A simple query is parsed completely before its first statement runs, and an error skips the remaining statements.
-//! Both the simple and the extended protocol pass utility statements (`SET`, `BEGIN`, ...) to the [`Session`] from here,
-//! and encode their outcome.
+//! Both the simple and the extended protocol pass utility statements (`SET`, `BEGIN`, ...) to the [`Session`] from
+//! here, and encode their outcome.
 
 use std::{
     net::SocketAddr,

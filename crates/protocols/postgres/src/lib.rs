@@ -92,7 +92,8 @@ pub async fn serve(
     tls: Option<Arc<Tls>>,
 ) -> std::io::Result<()> {
     let grace = limits.shutdown_grace;
-    let (handshakes, sessions) = (Slots::new(limits.handshakes_max), Arc::new(Slots::new(limits.connections_max)));
+    let handshakes = Slots::new(limits.handshakes_max);
+    let sessions = Arc::new(Slots::new(limits.connections_max));
     let logins = Logins(backend.node().cloned());
     let sql = galoo_sql::Shared::new(backend, activity, limits);
     let shared = Arc::new(Shared { sql, logins, tls, handshakes, sessions });

@@ -2,9 +2,9 @@
 //!
 //! Between statements, a connection waits for input or for server shutdown. During a statement, it waits for the query
 //! engine or for the socket to accept rows, and also for any event that ends the statement early: a cancel request,
-//! `statement_timeout`, a revocation, shutdown or a client disconnect. Pipelined messages that arrive meanwhile are buffered up to
-//! [`AHEAD_BYTES_MAX`]. Beyond that limit, input stays in the kernel, and a disconnect is detected only after the
-//! statement.
+//! `statement_timeout`, a revocation, shutdown or a client disconnect. Pipelined messages that arrive meanwhile are
+//! buffered up to [`AHEAD_BYTES_MAX`]. Beyond that limit, input stays in the kernel, and a disconnect is detected only
+//! after the statement.
 
 use std::{future::Future, panic::AssertUnwindSafe, pin::pin, sync::Arc, time::Duration};
 
@@ -130,7 +130,8 @@ impl ConnectionReader {
 
     /// Returns the next frame of a `COPY FROM STDIN`, which a cancel request or the statement's deadline interrupts.
     pub(super) async fn next_copy_frame(&mut self) -> Result<(u8, Bytes), Failure> {
-        let (mut cancels, deadline) = (self.cancels.clone(), self.deadline);
+        let mut cancels = self.cancels.clone();
+        let deadline = self.deadline;
         tokio::select! {
             biased;
             Ok(()) = cancels.changed() => Err(canceled("user request").into()),

@@ -24,7 +24,8 @@ pub(super) async fn admit(
     peer: SocketAddr,
     shared: &Shared,
 ) -> Result<Access, SqlError> {
-    let (user, logins) = (startup.user()?.to_owned(), &shared.logins);
+    let user = startup.user()?.to_owned();
+    let logins = &shared.logins;
     // The name would appear in errors, logs and activity views.
     if ApiKeyHash::of(&user).is_some() {
         return Err(SqlError::new(sqlstate::INVALID_AUTHORIZATION_SPECIFICATION, "the user name is an API key")

@@ -227,7 +227,9 @@ fn elements(mut bytes: &[u8]) -> Option<Vec<Option<&[u8]>>> {
         *bytes = rest;
         Some(i32::from_be_bytes(*first))
     }
-    let (dimensions, _has_nulls, _element) = (word(&mut bytes)?, word(&mut bytes)?, word(&mut bytes)?);
+    let dimensions = word(&mut bytes)?;
+    let _has_nulls = word(&mut bytes)?;
+    let _element = word(&mut bytes)?;
     let (count, _lower_bound) = match dimensions {
         0 => (0, 1),
         1 => (word(&mut bytes)?, word(&mut bytes)?),

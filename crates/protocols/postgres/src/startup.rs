@@ -73,7 +73,8 @@ pub(super) async fn handshake(socket: TcpStream, peer: SocketAddr, shared: &Shar
             })?;
             start_session(startup, access, database, is_game, permit, shared)
         };
-        let (began, client) = (Instant::now(), log_in.await);
+        let began = Instant::now();
+        let client = log_in.await;
         let outcome = client.as_ref().map_or_else(|error| error.status_code().into(), |_| CallOutcome::Ok);
         record_call(PROTOCOL, "login", outcome, began.elapsed());
         Some((client, stream))

@@ -64,7 +64,8 @@ fn times<T: ArrowTimestampType, const SECOND: i64>(array: &ArrayRef) -> TextEnco
     let times = array.as_primitive::<T>().clone();
     let zone: &[u8] = if times.timezone().is_some() { b"+00" } else { b"" };
     // Cache the date and minute, because most timestamps share them with the previous row.
-    let (mut minute, mut prefix) = (i64::MIN, None);
+    let mut minute = i64::MIN;
+    let mut prefix = None;
     Box::new(move |out, row| {
         let value = times.value(row);
         if minute != value.div_euclid(60 * SECOND) {
@@ -103,7 +104,8 @@ fn put_text(out: &mut BytesMut, text: &str) {
 
 fn put_integer(out: &mut BytesMut, value: i64) {
     let mut digits = [0u8; 20];
-    let (mut left, mut at) = (value.unsigned_abs(), digits.len());
+    let mut left = value.unsigned_abs();
+    let mut at = digits.len();
     loop {
         at -= 1;
         digits[at] = b'0' + (left % 10) as u8;
@@ -128,7 +130,8 @@ fn digits(number: u32) -> [u8; 2] {
 /// Formats minutes since the Unix epoch as `YYYY-MM-DD HH:MM`. Returns `None` outside the years 1 to 9999.
 fn minute_text(minute: i64) -> Option<[u8; 16]> {
     let (year, month, date) = civil(minute.div_euclid(DAY_MINUTES))?;
-    let (minute, mut text) = (minute.rem_euclid(DAY_MINUTES) as u32, *b"0000-00-00 00:00");
+    let minute = minute.rem_euclid(DAY_MINUTES) as u32;
+    let mut text = *b"0000-00-00 00:00";
     for (at, number) in [(0, year / 100), (2, year), (5, month), (8, date), (11, minute / 60), (14, minute % 60)] {
         text[at..][..2].copy_from_slice(&digits(number));
     }
@@ -142,7 +145,8 @@ fn civil(day: i64) -> Option<(u32, u32, u32)> {
     const ERA_DAYS: i64 = 146_097;
     // Count from 0000-03-01, so that the leap day is the last day of a year.
     let day = day.checked_add(719_468)?;
-    let (era, in_era) = (day.div_euclid(ERA_DAYS), day.rem_euclid(ERA_DAYS) as u32);
+    let era = day.div_euclid(ERA_DAYS);
+    let in_era = day.rem_euclid(ERA_DAYS) as u32;
     let year = (in_era - in_era / 1_460 + in_era / 36_524 - in_era / 146_096) / 365;
     let in_year = in_era - (365 * year + year / 4 - year / 100);
     let march = (5 * in_year + 2) / 153;

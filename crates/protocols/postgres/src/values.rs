@@ -68,7 +68,8 @@ pub(super) struct ValueEncoder {
 impl ValueEncoder {
     pub(super) fn new(field: &Field, info: &FieldInfo) -> Self {
         let (own, scale) = type_of_field(field).unwrap_or((Type::Text, None));
-        let (sent, is_binary) = (sql_type(info.datatype()).unwrap_or(own), info.format() == FieldFormat::Binary);
+        let sent = sql_type(info.datatype()).unwrap_or(own);
+        let is_binary = info.format() == FieldFormat::Binary;
         let has_digits = own.element() == Type::Numeric && sent.element() == Type::Float8;
         let shown = if has_digits && (!is_binary || scale.is_some()) { own } else { sent };
         Self { wire: info.datatype().clone(), is_binary, sent, shown, scale }

@@ -97,13 +97,15 @@ pub(super) fn parse(tag: u8, body: Bytes) -> Result<Frontend, SqlError> {
     let message = match tag {
         b'Q' => Frontend::Query(body.string()?),
         b'P' => {
-            let (name, sql) = (body.string()?, body.string()?);
+            let name = body.string()?;
+            let sql = body.string()?;
             let count = body.count()?;
             let oids = (0..count).map(|_| body.u32()).collect::<Result<_, _>>()?;
             Frontend::Parse { name, sql, oids }
         }
         b'B' => {
-            let (portal, statement) = (body.string()?, body.string()?);
+            let portal = body.string()?;
+            let statement = body.string()?;
             let parameter_formats = body.formats()?;
             let count = body.count()?;
             let parameters = (0..count).map(|_| body.value()).collect::<Result<_, _>>()?;

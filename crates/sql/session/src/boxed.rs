@@ -2,7 +2,8 @@
 //!
 //! `#[async_trait]` gives each method where-clauses on its lifetimes, and rustc does not use its global trait cache in
 //! a function that has them. Each method therefore proves again that everything its future holds is `Send`, which for
-//! a node or a DataFusion plan is a very large graph of types. In a function without where-clauses, the proof is cached.
+//! a node or a DataFusion plan is a very large graph of types. In a function without where-clauses, the proof is
+//! cached.
 //!
 //! For that reason, the large entry points of this crate, such as [`crate::plan::plan`], are plain functions that
 //! return a `BoxFuture`, and trait methods that hold a node or a plan are defined with `forward_async!`.

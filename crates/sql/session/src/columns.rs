@@ -61,7 +61,7 @@ impl Columns {
         Self { has_oid_lists: parsed.is_of_catalog(), ..Self::new(plan.schema().as_arrow(), &parsed.names) }
     }
 
-    /// Returns the Postgres type that clients are told for one of [`fields`](Self::fields).
+    /// Returns the Postgres type that is reported to clients for one of [`fields`](Self::fields).
     pub fn pg_type(field: &FieldRef) -> WireType {
         let (is_list, element) = match field.data_type() {
             DataType::List(element) => (true, element.data_type()),

@@ -133,7 +133,8 @@ impl Copy {
 fn query_in(sql: &str) -> Result<Option<Range<usize>>, SqlError> {
     let tokens = Tokenizer::new(&PostgreSqlDialect {}, sql).tokenize_with_location()?;
     let mut offsets = Offsets::new(sql);
-    let (mut start, mut depth) = (None, 0);
+    let mut start = None;
+    let mut depth = 0;
     for (index, TokenWithSpan { token, span }) in
         tokens.iter().filter(|spanned| !matches!(spanned.token, Token::Whitespace(_))).enumerate()
     {

@@ -203,7 +203,8 @@ pub fn split(sql: &str) -> Result<Vec<RawStatement>, SqlError> {
 /// that has passed this check.
 fn tokenize(sql: &str) -> Result<Vec<TokenWithSpan>, SqlError> {
     struct TooManyTokens;
-    let (mut tokens, mut count) = (Vec::new(), 0);
+    let mut tokens = Vec::new();
+    let mut count = 0;
     // sqlparser's tokenizer is not incremental and its callback cannot fail, so only unwinding stops it. Unlike a
     // panic, `resume_unwind` does not run the panic hook.
     let counted = |token: TokenWithSpan| {
@@ -461,7 +462,8 @@ fn syntax(message: &str) -> Kind {
 /// Classifies a statement by the `ISOLATION LEVEL` among its transaction modes. See also [`access_mode`].
 fn with_isolation(words: &Keywords<'_>, kind: impl FnOnce(Option<Isolation>) -> Kind) -> Kind {
     let Some(at) = (0..words.0.len()).rfind(|at| words.is(*at, "isolation")) else { return kind(None) };
-    let (first, second) = (words.at(at + 2), words.at(at + 3));
+    let first = words.at(at + 2);
+    let second = words.at(at + 3);
     match Isolation::parse(&first).or_else(|| Isolation::parse(&format!("{first} {second}"))) {
         Some(level) if words.is(at + 1, "level") => kind(Some(level)),
         _ => syntax("expected ISOLATION LEVEL SERIALIZABLE, REPEATABLE READ, READ COMMITTED or READ UNCOMMITTED"),

@@ -1,8 +1,8 @@
 //! Isolation levels, and the snapshot that a transaction holds.
 //!
 //! Under `READ COMMITTED`, the default, each statement reads its own snapshot. Under `REPEATABLE READ` and
-//! `SERIALIZABLE`, the first query opens a snapshot that all later ones read. Both levels are snapshot isolation: a commit
-//! fails if another transaction has changed a lookup table that this one changed.
+//! `SERIALIZABLE`, the first query opens a snapshot that all later ones read. Both levels are snapshot isolation: a
+//! commit fails if another transaction has changed a lookup table that this one changed.
 
 use std::{fmt, sync::Arc};
 

@@ -128,8 +128,8 @@ impl Requirements {
             _ => change.to_string(),
         };
         let resumed = matches!(change.action, pipes::Action::SetPaused(_, false)).then(|| change.name.clone());
-        let (action, is_of_cluster) =
-            (change.tag().to_ascii_lowercase().replace(' ', "_"), matches!(own, Need::Topic(..)));
+        let action = change.tag().to_ascii_lowercase().replace(' ', "_");
+        let is_of_cluster = matches!(own, Need::Topic(..));
         Self { needs: [own].into_iter().chain(other).collect(), audit: Some((action, detail)), is_of_cluster, resumed }
     }
 
@@ -159,8 +159,8 @@ impl Requirements {
     }
 }
 
-/// Returns the audit action and detail of a statement about a view, a rollup or the game metrics. The detail ends before
-/// the statement's query, which may name players.
+/// Returns the audit action and detail of a statement about a view, a rollup or the game metrics. The detail ends
+/// before the statement's query, which may name players.
 fn analysis_definition(text: &str) -> Option<(String, String)> {
     let piece = statement::single(text).ok()?;
     let words = Keywords(&piece.tokens);

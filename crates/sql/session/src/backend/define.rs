@@ -176,11 +176,13 @@ impl NodeSql {
     /// run. Nothing is created if a user-defined rollup or view has one of the names, or if an existing metric rollup
     /// has different options.
     async fn create_metrics(&self, game: &str, parts: Vec<MetricObject>) -> Result<&'static str, SqlError> {
-        let (known_rollups, known_views) = (self.rollups(game), self.node.named_queries(game));
+        let known_rollups = self.rollups(game);
+        let known_views = self.node.named_queries(game);
         let taken = |name: &str, detail: &str| {
             SqlError::new(sqlstate::DUPLICATE_TABLE, format!("relation {name:?} already exists {detail}"))
         };
-        let (mut rollups, mut views) = (Vec::new(), Vec::new());
+        let mut rollups = Vec::new();
+        let mut views = Vec::new();
         for part in parts {
             let name = part.name();
             let known_rollup = known_rollups.iter().find(|rollup| rollup.name == name);
@@ -210,7 +212,8 @@ impl NodeSql {
 
     /// Drops the game metrics, unless a user-defined view depends on them.
     async fn drop_metrics(&self, game: &str) -> Result<&'static str, SqlError> {
-        let (mut rollups, views) = (self.rollups(game), self.node.named_queries(game));
+        let mut rollups = self.rollups(game);
+        let views = self.node.named_queries(game);
         rollups.retain(|rollup| rollup.is_metric);
         let views: Vec<String> = views.into_iter().filter(|view| view.is_metric).map(|view| view.name).collect();
         if rollups.is_empty() && views.is_empty() {

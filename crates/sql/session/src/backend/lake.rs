@@ -62,7 +62,8 @@ impl Published {
     /// Selects the next batch to publish. It consists of whole chunks and segments, so no two batches read the same
     /// one.
     fn next(&self, shards: &[View]) -> galoo_storage::Result<PublishBatch> {
-        let (published, seqs) = (Self { seqs: BTreeMap::new(), ..self.clone() }, Vec::new());
+        let published = Self { seqs: BTreeMap::new(), ..self.clone() };
+        let seqs = Vec::new();
         let mut part = PublishBatch { published, seqs, times_ms: None, is_last: true };
         let mut events_left = EVENTS_ADDED;
         for shard in shards {
@@ -132,10 +133,12 @@ impl NodeSql {
     /// Publishes the next batch. Returns its number of events and whether it was the last batch.
     async fn publish_next(&self, game: &str, target: &str, table: &mut Table) -> Result<(u64, bool), SqlError> {
         let snapshot = self.read_snapshot(game, None).await?;
-        let (shards, router) = (snapshot.shards.clone(), self.node.router());
+        let shards = snapshot.shards.clone();
+        let router = self.node.router();
         let record = router.game(game).filter(|_| !shards.is_empty());
         let record = record.ok_or_else(|| sql_error(&NodeError::UnknownGame(game.to_owned())))?;
-        let (cluster, game_id) = (self.node.identity().cluster_id.clone(), record.record.id);
+        let cluster = self.node.identity().cluster_id.clone();
+        let game_id = record.record.id;
         let new = Published { cluster, game: game_id, ..Published::default() };
         let progress = table.property(PUBLISHED).map(serde_json::from_str::<Published>).transpose();
         let progress = progress.map_err(|error| {
@@ -169,7 +172,8 @@ impl NodeSql {
             })?);
         let schema = schema_of(&events);
         let times = part.times(days_at_once(schema.fields().len()));
-        let (node, is_local) = (self.node.clone(), !target.contains("://"));
+        let node = self.node.clone();
+        let is_local = !target.contains("://");
         let rows = rows_of(context, events, times).map(move |rows: datafusion::error::Result<RecordBatch>| {
             if is_local {
                 disk_capacity(&node).map_err(|error| Error::Rows(Box::new(error)))?;
@@ -218,7 +222,8 @@ fn rows_of(
     times: impl Iterator<Item = Range<i64>> + Send + 'static,
 ) -> BoxStream<'static, datafusion::error::Result<RecordBatch>> {
     let read = move |times_ms: Range<i64>| {
-        let (context, events) = (context.clone(), events.clone());
+        let context = context.clone();
+        let events = events.clone();
         async move {
             let at = |time_ms| lit(ScalarValue::TimestampMillisecond(Some(time_ms), None));
             let time = || col("event_time");

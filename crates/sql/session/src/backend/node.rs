@@ -64,7 +64,8 @@ const RUNNING_WAIT: Duration = Duration::from_secs(10);
 impl NodeSql {
     /// Creates the backend from the node, the shared query engine, the activity registry and the query limits.
     pub fn new(node: Arc<Node>, engine: Arc<Engine>, activity: Arc<Activity>, limits: &QueryConfig) -> Self {
-        let (running_max, copies) = (limits.running_max, limits.copies.clone());
+        let running_max = limits.running_max;
+        let copies = limits.copies.clone();
         let limiter = node.clone();
         let share = Share::new(move || limiter.query_cpu_percent());
         Self {

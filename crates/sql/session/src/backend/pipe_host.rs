@@ -49,7 +49,8 @@ struct PipeHost {
 
 impl PipeHost {
     async fn open(&self, location: &str) -> Result<ExportDir, String> {
-        let (location, copies) = (location.to_owned(), self.sql.copies.clone());
+        let location = location.to_owned();
+        let copies = self.sql.copies.clone();
         // Opening syncs directories or loads root certificates.
         let opened = tokio::task::spawn_blocking(move || destinations::open(&location, &copies)).await;
         let opened = opened.map_err(|_| "opening the location ended abnormally".to_owned())?;
@@ -58,7 +59,9 @@ impl PipeHost {
 
     /// Implements [`Host::query`].
     async fn run_query(&self, game: &str, sql: &str, limits: QueryLimits) -> Result<QueryRows, String> {
-        let (shared, game, sql) = (self.shared.clone(), game.to_owned(), sql.to_owned());
+        let shared = self.shared.clone();
+        let game = game.to_owned();
+        let sql = sql.to_owned();
         let work = Box::pin(async move { run(&shared, game, &sql, limits).await });
         // Dropping the set aborts the query.
         let mut task = JoinSet::new();
@@ -155,7 +158,8 @@ async fn select(shared: &Shared, identity: &Identity, sql: &str, limits: QueryLi
     check_functions(&planned.plan)?;
     let mut rows = JsonRows::new(Columns::of_query(&planned.plan, &parsed), limits.rows_max);
     let mut batches = plan::execute(shared, planned).await?;
-    let (mut rows_left, mut is_truncated) = (limits.rows_max, false);
+    let mut rows_left = limits.rows_max;
+    let mut is_truncated = false;
     while !is_truncated && let Some(batch) = batches.next().await {
         let batch = batch?;
         let taken = batch.num_rows().min(rows_left);
@@ -189,7 +193,8 @@ fn objects(text: &str, is_truncated: bool, bytes_max: usize) -> Result<QueryRows
         }
         _ => None,
     };
-    let (mut rows, mut bytes) = (Vec::new(), 0);
+    let mut rows = Vec::new();
+    let mut bytes = 0;
     for row in &table.rows {
         let members = table.columns.iter().zip(row).map(|(column, value)| format!("{}:{value}", column.name));
         let object = format!("{{{}}}", members.collect::<Vec<_>>().join(","));

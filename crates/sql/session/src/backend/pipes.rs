@@ -36,7 +36,8 @@ impl NodeSql {
                 if let Definition::Sink(sink) = &mut definition {
                     self.resolve_sink(game, sink).await?;
                 }
-                let (game_name, definition) = (game.to_owned(), Some(definition));
+                let game_name = game.to_owned();
+                let definition = Some(definition);
                 let pipe = Pipe { game: game_name, name: name.clone(), definition, ..Pipe::default() };
                 return match galoo_pipes::create(node, pipe).await {
                     Err(NodeError::PipeExists(_)) if *is_conditional && self.has_pipe(game, *kind, name).await? => {
@@ -46,13 +47,17 @@ impl NodeSql {
                 };
             }
             Action::SetPaused(kind, paused) => {
-                let (game, name, kind) = (game.to_owned(), name.clone(), (*kind).into());
+                let game = game.to_owned();
+                let name = name.clone();
+                let kind = (*kind).into();
                 galoo_pipes::set_paused(node, SetPipePausedRequest { game, name, kind, paused: *paused })
                     .await
                     .map(drop)
             }
             Action::Drop(kind) => {
-                let (game, name, kind) = (game.to_owned(), name.clone(), (*kind).into());
+                let game = game.to_owned();
+                let name = name.clone();
+                let kind = (*kind).into();
                 galoo_pipes::drop_pipe(node, DropPipeRequest { game, name, kind }).await.map(drop)
             }
         };

@@ -440,7 +440,8 @@ impl SystemTables {
 
     fn rollups(&self) -> galoo_storage::Result<Vec<RollupTier>> {
         let rollups = self.views.first().map_or_else(|| Ok(Arc::default()), View::rollups)?;
-        let (mut all, mut changes) = (Vec::new(), type_changes(&self.views)?);
+        let mut all = Vec::new();
+        let mut changes = type_changes(&self.views)?;
         for rollup in rollups.iter().filter(|rollup| !rollup.is_replaced(rollups.iter())) {
             let mut status = rollup_status(rollup, &self.views)?;
             status.type_change = changes.remove(&rollup.name);

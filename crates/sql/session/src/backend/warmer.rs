@@ -22,7 +22,8 @@ pub async fn run(node: Arc<Node>, share: Arc<Share>, mut stopped: watch::Receive
     let passes = async {
         loop {
             node.applies().await;
-            let (node, began) = (node.clone(), Instant::now());
+            let node = node.clone();
+            let began = Instant::now();
             let reads = node.rollup_cache().last_reads().expected(began);
             if !reads.is_empty() {
                 share.run_awaited(move |cancel_check| warm_reads(&node, reads, cancel_check)).await;

@@ -112,7 +112,8 @@ impl NodeSql {
         if let Some(producer) = idle {
             return Ok(producer);
         }
-        let (producer_id, started) = (format!("sql:{:032x}", rand::random::<u128>()), Instant::now());
+        let producer_id = format!("sql:{:032x}", rand::random::<u128>());
+        let started = Instant::now();
         let registered_at = loop {
             match self.node.register_producer(game, &producer_id).await {
                 Ok(time) => break time.0,
@@ -133,7 +134,8 @@ impl NodeSql {
 
     /// Sends a batch until every shard has stored its part. Shards recognize a repeated part by the batch's id.
     async fn send(&self, request: AppendRequest) -> Result<(), Failed> {
-        let (deadline, mut is_partial) = (Instant::now() + RETRY_TIME_MAX, false);
+        let deadline = Instant::now() + RETRY_TIME_MAX;
+        let mut is_partial = false;
         loop {
             let mut failure = None;
             let results = match self.node.append(request.clone()).await {
@@ -193,9 +195,12 @@ impl NodeSql {
     /// Implements [`WriteBackend::append`].
     async fn append_events(&self, game: &str, events: Vec<Event>) -> Result<(), SqlError> {
         let mut producer = self.producer(game).await?;
-        let (total, mut events, mut stored) = (events.len(), events.into_iter().peekable(), 0);
+        let total = events.len();
+        let mut events = events.into_iter().peekable();
+        let mut stored = 0;
         while stored < total {
-            let (mut batch, mut bytes) = (Vec::<Event>::new(), 0usize);
+            let mut batch = Vec::<Event>::new();
+            let mut bytes = 0usize;
             while let Some(event) = events.next_if(|event| {
                 batch.is_empty()
                     || (batch.len() < BATCH_EVENTS_MAX && bytes + event_bytes(event) <= BATCH_BYTES_MAX / 2)

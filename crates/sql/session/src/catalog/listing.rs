@@ -162,7 +162,8 @@ impl PartitionStream for Scan {
     }
 
     fn execute(&self, context: Arc<TaskContext>) -> SendableRecordBatchStream {
-        let (scan, mut rows) = (Arc::new(self.clone()), self.rows.execute(context));
+        let scan = Arc::new(self.clone());
+        let mut rows = self.rows.execute(context);
         let polled = scan.clone();
         let rows = poll_fn(move |task| CURRENT.sync_scope(polled.clone(), || rows.poll_next_unpin(task)));
         let rows = rows.map(move |batch| scan.without_other_schemas(batch?));

@@ -30,7 +30,8 @@ fn convert() -> Result<RecordBatch> {
     let tables = super::static_tables().map_err(|error| DataFusionError::External(Box::new(error)))?;
     let schema = tables.pg_proc.schema();
     let rows = concat_batches(&schema, tables.pg_proc.data())?;
-    let (mut fields, mut columns) = (Vec::new(), Vec::new());
+    let mut fields = Vec::new();
+    let mut columns = Vec::new();
     for (field, column) in schema.fields().iter().zip(rows.columns()) {
         let column = match field.name().as_str() {
             "proargnames" | "proargmodes" => lists(column, DataType::Utf8)?,

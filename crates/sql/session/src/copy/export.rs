@@ -134,7 +134,10 @@ impl Export {
         let tokens = Tokenizer::new(&PostgreSqlDialect {}, sql).tokenize_with_location().ok()?;
         let tokens: Vec<_> =
             tokens.into_iter().filter(|spanned| !matches!(spanned.token, Token::Whitespace(_))).collect();
-        let is = |at: usize, wanted: &str| matches!(&tokens[at].token, Token::Word(word) if word.quote_style.is_none() && word.value.eq_ignore_ascii_case(wanted));
+        let is = |at: usize, keyword: &str| match &tokens[at].token {
+            Token::Word(word) => word.quote_style.is_none() && word.value.eq_ignore_ascii_case(keyword),
+            _ => false,
+        };
         let mut depth = 0;
         let to = (1..tokens.len().saturating_sub(1)).find(|at| {
             match tokens[*at].token {
@@ -146,7 +149,8 @@ impl Export {
         })?;
         let Token::SingleQuotedString(target) = &tokens[to + 1].token else { return None };
         let mut offsets = Offsets::new(sql);
-        let (start, end) = (offsets.of(tokens[1].span.start), offsets.of(tokens[to].span.start));
+        let start = offsets.of(tokens[1].span.start);
+        let end = offsets.of(tokens[to].span.start);
         let source = sql[start..end].trim();
         let inner = source.strip_prefix('(').and_then(|rest| rest.strip_suffix(')'));
         let query = inner.map_or_else(|| format!("SELECT * FROM {source}"), |query| query.trim().to_owned());

@@ -1,4 +1,5 @@
-//! `to_char(timestamp, pattern)` with `strftime` patterns such as `%Y`, which release 0.1.0 accepts besides PostgreSQL's.
+//! `to_char(timestamp, pattern)` with `strftime` patterns such as `%Y`, which release 0.1.0 accepts besides
+//! PostgreSQL's.
 //!
 //! The plans of nodes of that release also call this function with PostgreSQL's patterns.
 
@@ -23,7 +24,8 @@ use crate::SqlError;
 fn format(micros: i64, pattern: &str) -> Option<String> {
     let function =
         overloads("to_char").iter().find(|function| function.parameters.first() == Some(&Type::Timestamp))?;
-    let (args, zone) = ([Value::Timestamp(micros), Value::Text(pattern.into())], Zone::default());
+    let args = [Value::Timestamp(micros), Value::Text(pattern.into())];
+    let zone = Zone::default();
     match (function.kernel)(&Call { args: &args, zone: &zone }) {
         Ok(Value::Text(text)) => Some(text.into_owned()),
         _ => None,

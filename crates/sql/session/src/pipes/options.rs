@@ -38,7 +38,7 @@ pub(super) fn invalid(name: &str, expected: &str) -> SqlError {
 #[derive(Default)]
 pub(super) struct Options {
     values: BTreeMap<String, String>,
-    /// The names that the statement has asked for, which are the valid ones.
+    /// The names that the parser has looked up, which are the valid ones.
     accepted: Vec<&'static str>,
 }
 

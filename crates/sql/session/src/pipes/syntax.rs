@@ -148,7 +148,8 @@ fn source(rest: &mut Tokens<'_>) -> Result<Source, SqlError> {
 
 /// Reads the options that the webhooks of sinks and alerts share.
 fn webhook(url: String, options: &mut Options) -> Result<Webhook, SqlError> {
-    let (secret, attempts_max) = (options.text("secret"), options.integer("attempts", 1)?);
+    let secret = options.text("secret");
+    let attempts_max = options.integer("attempts", 1)?;
     Ok(Webhook {
         url,
         secret: secret.unwrap_or_default(),

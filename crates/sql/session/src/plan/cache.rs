@@ -53,7 +53,8 @@ impl PlanCache {
     /// Caches the plan of `statement` if other sessions can reuse it, and otherwise clears the cache.
     pub(crate) async fn store(&self, session: &SessionState, statement: &Statement, plan: &LogicalPlan) {
         let cached = async {
-            let (mut tables, mut sources) = (Vec::new(), Sources::new());
+            let mut tables = Vec::new();
+            let mut sources = Sources::new();
             for name in session.resolve_table_references(statement).ok()? {
                 let columns = table(session, &name).await?.schema();
                 sources.insert(name.clone(), Arc::new(LogicalTableSource::new(columns.clone())));

@@ -132,7 +132,8 @@ impl QueryCoalescer {
             match self.assign_role(&key) {
                 FlightRole::First => break,
                 FlightRole::Next(flight) => {
-                    let (mut state, leader) = (flight.0.subscribe(), leader(flight));
+                    let mut state = flight.0.subscribe();
+                    let leader = leader(flight);
                     let _late = timeout(WAIT_MAX, state.wait_for(|state| !matches!(state, State::Waits))).await;
                     return leader.begin();
                 }

@@ -45,7 +45,8 @@ pub(super) fn declare(piece: &RawStatement) -> Result<Kind, SqlError> {
     let invalid = || syntax_error("expected DECLARE name [options] CURSOR [WITH HOLD] FOR query");
     let words = Keywords(&piece.tokens);
     let name = words.identifier(1).ok_or_else(invalid)?;
-    let (mut at, mut is_binary) = (2, false);
+    let mut at = 2;
+    let mut is_binary = false;
     loop {
         match words.at(at).as_str() {
             "binary" => is_binary = true,

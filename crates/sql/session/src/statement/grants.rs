@@ -46,7 +46,8 @@ pub(super) fn parse(words: &Keywords<'_>) -> Result<UserChange, SqlError> {
         (_, "destination", Some(prefix)) => Some(Target::Destination(prefix)),
         _ => return Err(invalid()),
     };
-    let (at, last) = (if target.is_some() { 5 } else { 2 }, words.0.len() - 1);
+    let at = if target.is_some() { 5 } else { 2 };
+    let last = words.0.len() - 1;
     let grantee = name(last).filter(|_| words.at(at).eq_ignore_ascii_case(preposition)).ok_or_else(invalid)?;
     let subject = match (last.saturating_sub(at), words.at(at + 1).as_str()) {
         (1, _) | (2, "user") if check_user_name(&grantee).is_ok() => Subject::new(Kind::User, &grantee),

@@ -70,7 +70,8 @@ fn cast(expr: &str, to: Option<&String>) -> String {
 /// Replaces `$1`, `$2` and so on with `replacements`. Other parameters remain.
 fn substitute(text: &str, replacements: &[String], bytes_max: usize) -> Result<String, SqlError> {
     let piece = single(text)?;
-    let (mut result, mut copied) = (String::new(), 0);
+    let mut result = String::new();
+    let mut copied = 0;
     for (token, offset) in piece.tokens.iter().zip(piece.offsets()?) {
         let Token::Placeholder(name) = token else { continue };
         let index = name.strip_prefix('$').and_then(|digits| digits.parse::<usize>().ok()?.checked_sub(1));
@@ -90,7 +91,9 @@ fn list(tokens: &[Token], start: usize) -> Option<(Vec<Range<usize>>, usize)> {
     if tokens.get(start) != Some(&Token::LParen) {
         return Some((Vec::new(), start));
     }
-    let (mut items, mut first, mut depth) = (Vec::new(), start + 1, 0_usize);
+    let mut items = Vec::new();
+    let mut first = start + 1;
+    let mut depth = 0_usize;
     for (at, token) in tokens.iter().enumerate().skip(start + 1) {
         match token {
             Token::Comma | Token::RParen if depth == 0 => {

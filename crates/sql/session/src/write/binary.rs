@@ -99,12 +99,16 @@ fn fixed(data: &mut &[u8], kind: Type) -> Option<Value<'static>> {
         }
         Type::Time => Value::Time(Some(i64::from_be_bytes(take(data)?)).filter(|at| (0..=DAY_MICROS).contains(at))?),
         Type::Interval => {
-            let (micros, days) = (i64::from_be_bytes(take(data)?), i32::from_be_bytes(take(data)?));
+            let micros = i64::from_be_bytes(take(data)?);
+            let days = i32::from_be_bytes(take(data)?);
             Value::Interval(Interval { months: i32::from_be_bytes(take(data)?), days, micros })
         }
         Type::Numeric => {
             let mut next = || take(data).map(|bytes| i64::from(i16::from_be_bytes(bytes)));
-            let (count, weight, sign, scale) = (next()?, next()?, next()?, next()?);
+            let count = next()?;
+            let weight = next()?;
+            let sign = next()?;
+            let scale = next()?;
             if count.max(weight.abs()).max(scale.abs() / 4) > NUMERIC_DIGITS_MAX || ![0, 0x4000].contains(&sign) {
                 return None;
             }

@@ -131,7 +131,8 @@ fn end(rest: Tokens<'_>) -> Result<(), SqlError> {
 }
 
 fn definition(table: &str, columns: Tokens<'_>) -> Result<Definition, SqlError> {
-    let (mut fields, mut rules) = (Vec::new(), Vec::new());
+    let mut fields = Vec::new();
+    let mut rules = Vec::new();
     // The name and columns of each key, and whether it is the primary key.
     let mut keys: Vec<(Option<String>, Vec<String>, bool)> = Vec::new();
     for mut item in columns.list() {
@@ -200,7 +201,9 @@ fn typed(column: &str, mut rest: Tokens<'_>) -> Result<(Field, Rule), SqlError> 
              timestamp, timestamptz, interval, json or jsonb",
         )
     };
-    let (mut words, mut numbers, mut is_array) = (Vec::new(), Vec::<u32>::new(), false);
+    let mut words = Vec::new();
+    let mut numbers = Vec::<u32>::new();
+    let mut is_array = false;
     while !rest.is_empty() {
         if let Some(group) = rest.group() {
             numbers =

@@ -26,7 +26,8 @@ impl Run<'_> {
     /// Creates a table and returns the command tag.
     pub(super) async fn create(&self, create: &Create) -> Result<String, SqlError> {
         let Create { table, is_temp, if_not_exists, on_commit, contents } = create;
-        let (name, is_temp) = (&table.table, *is_temp);
+        let name = &table.table;
+        let is_temp = *is_temp;
         self.check_writable("CREATE TABLE")?;
         if self.schema_of(table)? == Some(PUBLIC) && is_temp {
             return Err(SqlError::new(

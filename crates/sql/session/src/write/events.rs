@@ -96,8 +96,11 @@ impl EventColumns {
                 format!("null value in column \"{column}\" of relation \"events\" violates not-null constraint");
             SqlError::new(sqlstate::NOT_NULL_VIOLATION, message)
         };
-        let (mut player, mut event_type, mut object) = (None, None, None);
-        let (mut event_time_ms, mut named) = (self.now_ms, Vec::new());
+        let mut player = None;
+        let mut event_type = None;
+        let mut object = None;
+        let mut event_time_ms = self.now_ms;
+        let mut named = Vec::new();
         for (column, datum) in self.columns.iter().zip(row) {
             match column {
                 Column::Player => player = text(datum, zone)?,

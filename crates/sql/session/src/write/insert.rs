@@ -45,8 +45,10 @@ pub(super) struct ColumnBuilder {
 impl ColumnBuilder {
     pub(super) fn new(handle: &Handle, column: usize) -> Result<Self, SqlError> {
         let field = handle.definition.schema.field(column);
-        let (kind, arrays) = (convert::type_of(field)?, vec![new_empty_array(field.data_type())]);
-        let (handle, charge) = (handle.clone(), Charge::default());
+        let kind = convert::type_of(field)?;
+        let arrays = vec![new_empty_array(field.data_type())];
+        let handle = handle.clone();
+        let charge = Charge::default();
         Ok(Self { handle, column, kind, pending: Vec::new(), pending_bytes: 0, arrays, charge })
     }
 
@@ -148,7 +150,8 @@ impl Loader {
 
     /// Returns the queries that evaluate the expressions among `rows`, in order.
     fn queries(&self, rows: &[Vec<Cell>], has_parameters: bool) -> Result<Vec<String>, SqlError> {
-        let (mut items, is_table) = (Vec::new(), matches!(self.sink, Sink::Table(..)));
+        let mut items = Vec::new();
+        let is_table = matches!(self.sink, Sink::Table(..));
         for (at, cell) in rows.iter().flat_map(|row| row.iter().enumerate()) {
             let item = match self.resolved(cell, at)?.as_ref() {
                 Cell::Expression(text) => cast(text, self.kind(at).filter(|_| is_table)),
@@ -191,7 +194,8 @@ pub(super) fn kinds_of(schema: &Schema) -> Result<Vec<Type>, SqlError> {
 impl Run<'_> {
     /// Returns the columns that `events` has now.
     pub(super) async fn event_schema(&self) -> Result<SchemaRef, SqlError> {
-        let (backend, game) = (&self.writer.shared.backend, &self.writer.identity.database);
+        let backend = &self.writer.shared.backend;
+        let game = &self.writer.identity.database;
         let context = backend.context(game, SessionRequest::default()).await?;
         Ok(context.table_provider(EVENTS).await?.schema())
     }
@@ -362,7 +366,8 @@ impl Run<'_> {
     /// Evaluates a column's default for a number of rows.
     pub(super) async fn defaults(&self, handle: &Handle, column: usize, rows: usize) -> Result<ArrayRef, SqlError> {
         let default = handle.definition.constraints.rules[column].default.as_deref();
-        let (cell, mut builder) = (Cell::of_default(default)?, ColumnBuilder::new(handle, column)?);
+        let cell = Cell::of_default(default)?;
+        let mut builder = ColumnBuilder::new(handle, column)?;
         if let Some(value) = literal(&cell, &self.zone)? {
             (0..rows).try_for_each(|_| builder.push(value.clone(), &self.zone))?;
             return builder.finish();

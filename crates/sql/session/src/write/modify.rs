@@ -52,7 +52,8 @@ impl Handle {
     }
 
     fn query(&self, change: &Change, has_excluded: bool) -> Result<String, SqlError> {
-        let (alias, row) = (quoted(&change.alias), quoted(ROW));
+        let alias = quoted(&change.alias);
+        let row = quoted(ROW);
         let mut sql = format!("SELECT {alias}.{row}");
         for (column, (_, value)) in self.assigned(change)?.into_iter().zip(&change.assignments) {
             let value = value.as_deref().or(self.definition.constraints.rules[column].default.as_deref());
@@ -118,7 +119,8 @@ impl Run<'_> {
         let kinds = kinds_of(planned.plan.schema().as_arrow())?;
         let builders = handle.assigned(change)?.into_iter().map(|column| ColumnBuilder::new(handle, column));
         let mut builders = builders.collect::<Result<Vec<_>, _>>()?;
-        let (mut affected, mut seen) = (Vec::new(), HashSet::new());
+        let mut affected = Vec::new();
+        let mut seen = HashSet::new();
         let mut stream = self.stream(planned).await?;
         while let Some(batch) = stream.try_next().await? {
             let numbers = cast_array(batch.column(0), &DataType::UInt64)?;
@@ -160,7 +162,10 @@ impl Run<'_> {
         conflict: &Conflict,
     ) -> Result<usize, SqlError> {
         let collisions = self.read(handle)?.collisions(batch, &handle.arbiters(conflict)?)?;
-        let (mut fresh, mut rejected, mut stored, mut seen) = (Vec::new(), Vec::new(), Vec::new(), HashSet::new());
+        let mut fresh = Vec::new();
+        let mut rejected = Vec::new();
+        let mut stored = Vec::new();
+        let mut seen = HashSet::new();
         for (row, collision) in (0u64..).zip(collisions) {
             match collision {
                 Collision::None => fresh.push(row),

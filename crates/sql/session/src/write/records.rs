@@ -51,7 +51,11 @@ pub(super) fn utf8(bytes: Vec<u8>) -> Result<String, SqlError> {
 /// Splits a record without its line ending into fields. `None` is null.
 pub(super) fn fields(line: &[u8], options: &Copy) -> Result<Vec<Option<String>>, SqlError> {
     let is_csv = options.format == Format::Csv;
-    let (mut fields, mut value, mut start, mut at, mut is_quoted) = (Vec::new(), Vec::new(), 0, 0, false);
+    let mut fields = Vec::new();
+    let mut value = Vec::new();
+    let mut start = 0;
+    let mut at = 0;
+    let mut is_quoted = false;
     loop {
         let next = line.get(at).copied();
         at += 1;

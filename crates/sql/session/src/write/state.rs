@@ -171,7 +171,8 @@ impl SessionWrites {
     /// Discards the transaction's writes. Returns the number of its events that were stored already and remain.
     pub fn roll_back(&self) -> usize {
         self.with(|state| {
-            let (stored, temp) = (state.stored_events, std::mem::take(&mut state.committed));
+            let stored = state.stored_events;
+            let temp = std::mem::take(&mut state.committed);
             state.begin(temp);
             stored
         })
@@ -218,7 +219,8 @@ impl SessionWrites {
 
     /// Returns the connection's own tables as a query sees them. `runs` is false if the query is only described.
     pub(crate) fn visible(&self, statement: Option<&Statement>, runs: bool) -> Result<VisibleTables, SqlError> {
-        let (mut relations, mut qualified) = (BTreeSet::<String>::new(), Vec::<String>::new());
+        let mut relations = BTreeSet::<String>::new();
+        let mut qualified = Vec::<String>::new();
         let folded = |name: &Ident| name.quote_style.map_or_else(|| name.value.to_lowercase(), |_| name.value.clone());
         if let Some(statement) = statement {
             let _all = visit_relations(statement, |name| {

@@ -175,7 +175,8 @@ fn statement(mut rest: Tokens<'_>) -> Result<Write, SqlError> {
         end_of_drop(rest)?;
         Action::Drop { tables, if_exists }
     } else if rest.eat("copy") {
-        let (table, columns) = (name(&mut rest)?, rest.names()?);
+        let table = name(&mut rest)?;
+        let columns = rest.names()?;
         rest.expect("from stdin")?;
         let (_, options) = Copy::parse(&format!("COPY t TO STDOUT {}", rest.text()))?;
         Action::Copy { table, columns, options }

@@ -174,7 +174,8 @@ impl Table {
 
     /// Adds a unique constraint, which the existing rows must satisfy.
     pub(super) fn add_key(&mut self, key: Key) -> Result<(), SqlError> {
-        let (rows, mut definition) = (self.rows()?, Definition::clone(&self.definition));
+        let rows = self.rows()?;
+        let mut definition = Definition::clone(&self.definition);
         definition.add_key(key)?;
         *self = Self::new(Arc::new(definition), self.on_commit);
         self.append(rows)

@@ -30,7 +30,9 @@ pub(crate) fn nesting(token: &Token) -> i32 {
 
 /// Tokenizes a statement, without whitespace and comments. Fails if its parentheses are unbalanced.
 pub(crate) fn tokenize(text: &str) -> Result<Vec<Located>, SqlError> {
-    let (mut offsets, mut items, mut depth) = (Offsets::new(text), Vec::new(), 0);
+    let mut offsets = Offsets::new(text);
+    let mut items = Vec::new();
+    let mut depth = 0;
     for TokenWithSpan { token, span } in Tokenizer::new(&PostgreSqlDialect {}, text).tokenize_with_location()? {
         depth += nesting(&token);
         if depth < 0 {
