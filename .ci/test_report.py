@@ -4,8 +4,8 @@
 Usage: .ci/test_report.py JUNIT_FILE
 
 A test that lacks a program or a data set prints a line "SKIPPED subject: reason" and passes, so nextest would hide it.
-With CI=true, the exit status is 1 unless .ci/allowed-skips lists each reason. The reason "no PROGRAM ..." is also allowed
-for the programs in GALOO_UNAVAILABLE.
+With CI=true, the exit status is 1 unless .ci/allowed-skips lists each reason. The reason "no PROGRAM ..." is also
+allowed for the programs in GALOO_UNAVAILABLE.
 """
 
 import os

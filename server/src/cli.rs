@@ -1,6 +1,6 @@
 //! The command line: the client commands of [`galoo_cli`], and the commands that need the server's code.
 
-use std::process::ExitCode;
+use std::{process::ExitCode, sync::LazyLock};
 
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use galoo_cli::{Failure, output};
@@ -8,9 +8,24 @@ use tracing_subscriber::filter::LevelFilter;
 
 use crate::{debug, generate, recover, serve, telemetry};
 
+/// The text that `--version` prints after the program's name.
+///
+/// Packaged builds set `GALOO_COMMIT`. Only this file reads it, so that a commit recompiles no other crate.
+static VERSION: LazyLock<String> = LazyLock::new(|| version_text(option_env!("GALOO_COMMIT")));
+
+/// Returns `1.2.3 (abc1234)`, or `1.2.3` if the commit is absent or empty.
+fn version_text(commit: Option<&str>) -> String {
+    let version = env!("CARGO_PKG_VERSION");
+    match commit {
+        None | Some("") => version.to_owned(),
+        Some(commit) => format!("{version} ({commit})"),
+    }
+}
+
 /// Galoo: a distributed storage engine for game events.
 #[derive(Parser)]
-#[command(name = "galoo", version, after_help = "Example: galoo demo --once", propagate_version = true)]
+#[command(name = "galoo", after_help = "Example: galoo demo --once")]
+#[command(version = VERSION.as_str(), propagate_version = true)]
 struct Cli {
     #[command(subcommand)]
     command: Command,
@@ -80,7 +95,7 @@ pub fn run() -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
             if !matches!(failure, Failure::BrokenPipe | Failure::Check(_)) {
-                output::say(format_args!("galoo: {failure}"));
+                output::stderr_line(format_args!("galoo: {failure}"));
             }
             ExitCode::from(failure.exit_code())
         }
@@ -92,25 +107,32 @@ mod tests {
     use super::*;
 
     /// Checks the help of a command and of all its subcommands, and returns the number of commands checked.
-    fn helped(mut command: clap::Command) -> usize {
+    fn check_help(mut command: clap::Command) -> usize {
         for help in [command.render_help(), command.render_long_help()] {
             let help = help.to_string();
             assert!(help.contains("Example: galoo "), "{} has no example: {help}", command.get_name());
             assert!(help.contains(EXIT_CODES), "{} has no exit codes: {help}", command.get_name());
         }
         // Rendering adds clap's `help` subcommand, which has no example.
-        let below = command.get_subcommands().filter(|command| command.get_name() != "help").cloned();
-        1 + below.map(helped).sum::<usize>()
+        let children = command.get_subcommands().filter(|command| command.get_name() != "help").cloned();
+        1 + children.map(check_help).sum::<usize>()
     }
 
     #[test]
     fn every_help_ends_with_an_example_and_the_exit_codes() {
-        let commands = helped(with_exit_codes(Cli::command()));
+        let commands = check_help(with_exit_codes(Cli::command()));
         assert!(commands > 20, "{commands} commands");
     }
 
     #[test]
     fn the_version_is_that_of_galoo() {
-        assert_eq!(Cli::command().render_version(), concat!("galoo ", env!("CARGO_PKG_VERSION"), "\n"));
+        assert_eq!(Cli::command().render_version(), format!("galoo {}\n", VERSION.as_str()));
+    }
+
+    #[test]
+    fn the_version_includes_the_commit_if_the_build_has_one() {
+        assert_eq!(version_text(Some("abc1234")), concat!(env!("CARGO_PKG_VERSION"), " (abc1234)"));
+        assert_eq!(version_text(Some("")), env!("CARGO_PKG_VERSION"));
+        assert_eq!(version_text(None), env!("CARGO_PKG_VERSION"));
     }
 }

@@ -224,7 +224,8 @@ impl Server {
             spill: Some(Spill::new(&config.node.data_dir.join("spill"), config.queries.spill_bytes_max)?),
             ..Default::default()
         };
-        let engine = galoo_query::Engine::new(options, node.rollup_cache().clone(), vec![galoo_sql::to_char()])?;
+        let engine =
+            galoo_query::Engine::new(options, node.reads().rollup_cache().clone(), vec![galoo_sql::to_char()])?;
         let cluster: Arc<dyn Cluster> = Arc::new(NodeCluster(node.clone()));
         let (engine, worker) = engine.in_cluster(&cluster);
         // The sweeper holds the node, so `stop` must wait for it as it does for the listeners.

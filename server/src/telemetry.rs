@@ -84,7 +84,7 @@ pub async fn prune_metrics(node: Arc<Node>, mut stopped: watch::Receiver<bool>) 
     while tokio::time::timeout(PRUNE_INTERVAL, stopped.wait_for(|stopped| *stopped)).await.is_err() {
         REGISTRY.prune(|label, value| match label {
             "game" => node.meta().game(value).is_none(),
-            "group" => value.parse().is_ok_and(|group| node.driver().role(GroupId(group)).is_none()),
+            "group" => value.parse().is_ok_and(|group| node.local().driver().role(GroupId(group)).is_none()),
             "peer" | "to" => value.strip_prefix('n').and_then(|id| id.parse().ok()).is_some_and(|id| {
                 node.meta().node(galoo_proto::NodeId(id)).is_none_or(|peer| peer.state() == NodeState::NodeRemoved)
             }),

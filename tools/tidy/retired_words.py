@@ -25,6 +25,7 @@ TOKEN = re.compile(
       | \d\w* | (?P<identifier>[A-Za-z_]\w*)""",
     re.DOTALL | re.VERBOSE,
 )
+IMPORT = re.compile(r"^\s*(pub )?use ", re.MULTILINE)
 WORD = re.compile(r"[A-Z]+(?![a-z])|[A-Z]?[a-z]+")
 
 
@@ -65,10 +66,11 @@ def load_vocabulary() -> Vocabulary:
 
 
 def is_member(source: str, start: int, end: int) -> bool:
-    """Returns whether the identifier at this span is a type, constant, field or function, and not a variable."""
+    """Returns whether the identifier at this span is an item, a field or an import, and not a variable."""
     before = source[max(0, start - 4) : start]
     is_qualified = before.endswith((".", "::")) and not before.endswith("..")
-    return source[start].isupper() or is_qualified or source.startswith((":", "("), end)
+    is_imported = IMPORT.search(source, source.rfind(";", 0, start) + 1, start) is not None
+    return source[start].isupper() or is_qualified or is_imported or source.startswith((":", "("), end)
 
 
 def findings(source: str, vocabulary: Vocabulary) -> Iterator[tuple[int, str, str]]:

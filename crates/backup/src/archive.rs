@@ -131,8 +131,8 @@ impl Archive {
     }
 
     async fn start_chain(&mut self) -> Result<()> {
-        let closed = self.node.last_closable_time();
-        let meta = self.node.meta_for_backup().await?;
+        let closed = self.node.backups().last_closable_time();
+        let meta = self.node.backups().meta_for_backup().await?;
         let positions = LogStatus::take(&self.node, None).await.indexes(&logs::live_groups(&meta))?;
         let chain = closed.millis().max(self.next.chain + 1);
         let groups_from = meta.next_shard().0;
@@ -160,12 +160,12 @@ impl Archive {
     /// Runs a round. After an error, the archive must be opened again.
     pub(crate) async fn round(&mut self) -> Result<Round> {
         let node = self.node.clone();
-        let closed = node.last_closable_time();
+        let closed = node.backups().last_closable_time();
         let close = Request::Close(Close { pause: 0, hlc: closed.0 });
         let responses = peers::call_each(&node, &peers::reachable(&node), close).await;
         let confirmed: Vec<_> =
             responses.into_iter().filter(|(_, response)| response.is_ok()).map(|(id, _)| id).collect();
-        let meta = node.meta_for_backup().await?;
+        let meta = node.backups().meta_for_backup().await?;
         let log_status = LogStatus::take(&node, Some(self.next.groups_from)).await;
         let live = logs::live_groups(&meta);
         let copied = self.copy(&meta, &live, &log_status).await?;

@@ -52,7 +52,7 @@ const ERASURE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Runs this node's part of the background work until `stopping` is true.
 pub async fn run(node: Arc<Node>, mut stopping: watch::Receiver<bool>) {
-    let leads = || node.leads(ShardId(META_GROUP));
+    let leads = || node.local().leads(ShardId(META_GROUP));
     let coordinate = async {
         loop {
             until(leads).await;
@@ -65,8 +65,8 @@ pub async fn run(node: Arc<Node>, mut stopping: watch::Receiver<bool>) {
     };
     let observe = async {
         loop {
-            node.release_backup_snapshot(None);
-            publish_metrics(&node.meta(), node.backup_report());
+            node.backups().release_backup_snapshot(None);
+            publish_metrics(&node.meta(), node.backups().backup_report());
             sleep(2 * POLL_INTERVAL).await;
         }
     };
@@ -143,10 +143,10 @@ struct Coordinator {
 impl Coordinator {
     async fn run(&self) -> Infallible {
         // A new leader may not have applied the latest changes yet.
-        while self.node.meta_for_backup().await.is_err() {
+        while self.node.backups().meta_for_backup().await.is_err() {
             sleep(POLL_INTERVAL).await;
         }
-        let archived_ms = self.node.backup_report().map_or(0, |report| report.archived_ms);
+        let archived_ms = self.node.backups().backup_report().map_or(0, |report| report.archived_ms);
         self.report.update(|report| (report.node, report.archived_ms) = (self.node.identity().node().0, archived_ms));
         tokio::select! {
             never = self.run_jobs() => never,
@@ -219,7 +219,7 @@ impl Coordinator {
         }
         // The caller stops this once the meta state shows that the job has ended.
         loop {
-            let _ = self.node.change_backups(Change::EndJob(result.clone())).await;
+            let _ = self.node.backups().change_backups(Change::EndJob(result.clone())).await;
             sleep(POLL_INTERVAL).await;
         }
     }
@@ -239,19 +239,19 @@ impl Coordinator {
         let mut sweep = true;
         while self.state(|state| state.job.is_none()) {
             if retained_at.is_none_or(|at: Instant| at.elapsed() >= interval) {
-                let expiry = Hlc::from_millis(self.node.expiry_time_ms().saturating_sub(schedule.keep_ms));
+                let expiry = Hlc::from_millis(self.node.clock().expiry_time_ms().saturating_sub(schedule.keep_ms));
                 let error = retention::apply(&repository, expiry, sweep).await.err();
                 (sweep, retained_at) = (error.is_some(), Some(Instant::now()));
                 self.report.set_error("retention", error.map(|error| error.to_string()), |it| &mut it.retention_error);
             }
             let chain = self.chain.load(Ordering::Relaxed);
-            let now_ms = self.node.cluster_time_ms();
+            let now_ms = self.node.clock().cluster_time_ms();
             if self.state(|state| state.job.is_none() && is_due(state, schedule, newest, chain, now_ms)) {
                 let location = schedule.location.clone();
                 let bytes_per_second = schedule.bytes_per_second;
                 // If an operator has started a backup in the meantime, this one is refused.
                 let job = Job { id: 0, location, bytes_per_second, full: false };
-                let _ = self.node.change_backups(Change::StartJob(job)).await;
+                let _ = self.node.backups().change_backups(Change::StartJob(job)).await;
             }
             sleep(POLL_INTERVAL).await;
         }
@@ -315,7 +315,7 @@ impl Coordinator {
         let written = ErasuresWritten { repository: to.id, through: meta.backups().last_erasure };
         let deliver = async {
             registered_repository(&self.node, &to.location).await?.put_erasures(&part).await?;
-            self.node.change_backups(Change::ErasuresWritten(written)).await?;
+            self.node.backups().change_backups(Change::ErasuresWritten(written)).await?;
             Ok::<_, Error>(())
         };
         match timeout(ERASURE_TIMEOUT, deliver).await {

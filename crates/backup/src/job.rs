@@ -214,7 +214,7 @@ impl Backup<'_> {
 
     async fn copy_snapshots(&mut self) -> Result<()> {
         self.tail.follow().await?;
-        for id in self.missing_groups(&*self.node.meta_for_backup().await?) {
+        for id in self.missing_groups(&*self.node.backups().meta_for_backup().await?) {
             let copied = self.copy_snapshot(id).await.inspect_err(|_| *self.failures.entry(id).or_default() += 1)?;
             self.copied.insert(id, copied);
             self.report.update(|report| {
@@ -291,7 +291,7 @@ impl Backup<'_> {
         let games: BTreeSet<_> = meta.games().map(|game| game.name.clone()).collect();
         Ok(Manifest {
             id: self.job.id,
-            cluster_version: self.node.cluster_version().number(),
+            cluster_version: self.node.local().cluster_version().number(),
             closed_hlc: hlc.0,
             groups: groups.map(|(copied, index)| Group { cut: *index, ..copied.group.clone() }).collect(),
             log: self.tail.objects.clone(),
@@ -319,7 +319,7 @@ impl Backup<'_> {
             manifest.bytes += object.stored_bytes;
             manifest.bytes_new += if object.backup == manifest.id { object.stored_bytes } else { 0 };
         }
-        if self.node.meta_for_backup().await?.backups().job.as_ref() != Some(self.job) {
+        if self.node.backups().meta_for_backup().await?.backups().job.as_ref() != Some(self.job) {
             return Err(Error::Refused("the backup was cancelled".to_owned()));
         }
         match self.repository.put_new(&format::manifest_name(manifest.id), &manifest).await? {

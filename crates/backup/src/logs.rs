@@ -110,7 +110,7 @@ impl Cut {
     /// anything between them, so the result depends on no clock, and holds even if a leader ignores the pause.
     pub(crate) async fn take(node: &Arc<Node>) -> Result<Self> {
         // Writes are paused only if that is likely to succeed, and a node that does not respond is left out.
-        let groups = live_groups(&*node.meta_for_backup().await?);
+        let groups = live_groups(&*node.backups().meta_for_backup().await?);
         let log_status = LogStatus::take(node, None).await;
         log_status.indexes(&groups)?;
         let leaders: BTreeSet<_> = log_status.ends.values().map(|end| end.node).collect();
@@ -128,7 +128,7 @@ impl Cut {
         let began = Instant::now();
         let mut before = LogStatus::of(node, leaders, request).await;
         loop {
-            let meta = node.meta_for_backup().await?;
+            let meta = node.backups().meta_for_backup().await?;
             let groups = live_groups(&meta);
             let log_status = LogStatus::of(node, leaders, request).await;
             let indexes = log_status.indexes(&groups)?;

@@ -37,17 +37,17 @@ impl BackupPeer for PeerService {
 async fn serve(node: &Arc<Node>, request: Request) -> Result<BackupPeerResponse, Status> {
     let mut response = BackupPeerResponse::default();
     match request {
-        Request::Survey(log_query) => response = node.report_log_ends(log_query).await?,
-        Request::Close(close) => node.close_for_backup(close),
-        Request::ReadLog(read) => response.entries = node.read_committed(read).await?,
-        Request::Hold(hold) => node.hold_logs(hold),
+        Request::Survey(log_query) => response = node.backups().report_log_ends(log_query).await?,
+        Request::Close(close) => node.backups().close_for_backup(close),
+        Request::ReadLog(read) => response.entries = node.backups().read_committed(read).await?,
+        Request::Hold(hold) => node.backups().hold_logs(hold),
         Request::OpenSnapshot(open) => {
-            (response.snapshot, response.applied) = node.open_backup_snapshot(GroupId(open.group)).await?;
+            (response.snapshot, response.applied) = node.backups().open_backup_snapshot(GroupId(open.group)).await?;
         }
-        Request::ReadSnapshot(read) => response.block = node.read_backup_snapshot(read).await?,
-        Request::CloseSnapshot(snapshot) => node.release_backup_snapshot(Some(snapshot)),
+        Request::ReadSnapshot(read) => response.block = node.backups().read_backup_snapshot(read).await?,
+        Request::CloseSnapshot(snapshot) => node.backups().release_backup_snapshot(Some(snapshot)),
         Request::Probe(location) => response.repository = Repository::open(&location).await?.marker().id,
-        Request::Report(report) => node.set_backup_report(report),
+        Request::Report(report) => node.backups().set_backup_report(report),
     }
     Ok(response)
 }
@@ -62,7 +62,7 @@ pub(crate) async fn call(node: &Arc<Node>, to: NodeId, request: Request) -> Resu
         if to == node.identity().node() {
             return serve(node, request).await;
         }
-        let peer = node.transport().peer(to).ok_or_else(|| Status::unavailable("it is not a member"))?;
+        let peer = node.local().transport().peer(to).ok_or_else(|| Status::unavailable("it is not a member"))?;
         let channel = peer.channel().map_err(|error| Status::unavailable(error.to_string()))?;
         let mut client = BackupPeerClient::new(channel).max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX);
         Ok(client.serve(peer.request(BackupPeerRequest { request: Some(request) })).await?.into_inner())
@@ -78,7 +78,7 @@ pub(crate) fn failed(to: NodeId, status: &Status) -> Error {
 
 /// Returns this node and those that it is connected to.
 pub(crate) fn reachable(node: &Node) -> Vec<NodeId> {
-    let peers = node.transport().peers().into_iter().filter(|peer| peer.is_connected());
+    let peers = node.local().transport().peers().into_iter().filter(|peer| peer.is_connected());
     peers.map(|peer| peer.id()).chain([node.identity().node()]).collect()
 }
 

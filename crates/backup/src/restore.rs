@@ -116,7 +116,7 @@ fn check(request: &StartRestoreRequest) -> Result<(), Status> {
 
 async fn audit(node: &Node, client: Option<&Client>, action: &str, game: &str, detail: &str, code: Code) {
     if let Some(client) = client {
-        node.audit(AuditEntry::new(client, action, game, detail, code)).await;
+        node.access().audit(AuditEntry::new(client, action, game, detail, code)).await;
     }
 }
 
@@ -143,7 +143,8 @@ impl RestoreService {
     async fn clean_up(&self) {
         loop {
             if let Ok(node) = self.node_handle.node() {
-                metrics::gauge!("galoo_retention_paused_games").set(node.games_with_paused_retention().len() as f64);
+                metrics::gauge!("galoo_retention_paused_games")
+                    .set(node.staging().games_with_paused_retention().len() as f64);
                 if let Ok(_guard) = self.start_lock.try_lock()
                     && let Err(failure) = job::remove_remains(node).await
                 {
@@ -160,7 +161,7 @@ impl RestoreService {
 
     fn admit(&self, node: &Node, request: &StartRestoreRequest) -> Result<Arc<Progress>, Status> {
         check(request)?;
-        node.require_version(ClusterVersion::V2, "a restore")?;
+        node.local().require_version(ClusterVersion::V2, "a restore")?;
         let mut latest = self.latest();
         if latest.as_ref().is_some_and(|progress| progress.is_running()) {
             return Err(Status::failed_precondition(
@@ -215,7 +216,7 @@ impl Restore for RestoreService {
     }
 
     async fn get_restore(&self, _: Request<GetRestoreRequest>) -> Result<Response<GetRestoreResponse>, Status> {
-        let paused = self.node_handle.node()?.games_with_paused_retention().into_iter().map(|game| game.name);
+        let paused = self.node_handle.node()?.staging().games_with_paused_retention().into_iter().map(|game| game.name);
         let restore = self.latest().as_ref().map(|progress| progress.status());
         Ok(Response::new(GetRestoreResponse { restore, retention_paused: paused.collect() }))
     }
@@ -244,13 +245,15 @@ impl Restore for RestoreService {
 
 /// Resumes the retention of the game `name`, or of all games if that is empty. Returns those that were paused.
 async fn resume_retention(node: &Arc<Node>, name: &str) -> Result<Vec<String>, NodeError> {
-    node.refresh_meta().await?;
+    node.catalog().refresh_meta().await?;
     if !name.is_empty() && node.meta().game(name).is_none() {
         return Err(NodeError::UnknownGame(name.to_owned()));
     }
     let mut resumed = Vec::new();
-    for game in node.games_with_paused_retention().into_iter().filter(|game| name.is_empty() || game.name == name) {
-        node.resume_retention(&game).await?;
+    for game in
+        node.staging().games_with_paused_retention().into_iter().filter(|game| name.is_empty() || game.name == name)
+    {
+        node.staging().resume_retention(&game).await?;
         resumed.push(game.name);
     }
     Ok(resumed)

@@ -62,7 +62,7 @@ fn rate(bytes_per_second: u64) -> Result<u64> {
 /// Creates the repository if necessary, checks that all reachable nodes see it, and registers it for erasures. Returns
 /// its normalized location.
 async fn prepare(node: &Arc<Node>, location: &str) -> Result<String> {
-    node.require_version(ClusterVersion::V2, "backups")?;
+    node.local().require_version(ClusterVersion::V2, "backups")?;
     let location = normalized(location)?;
     let id = Repository::create(&location, &node.identity().cluster_id).await?.marker().id;
     let probe = backup_peer_request::Request::Probe(location.clone());
@@ -79,12 +79,15 @@ async fn prepare(node: &Arc<Node>, location: &str) -> Result<String> {
         )));
     }
     let record = RepositoryRecord { location: location.clone(), id, ..Default::default() };
-    node.change_backups(Change::Register(record)).await?;
+    node.backups().change_backups(Change::Register(record)).await?;
     Ok(location)
 }
 
 async fn status(node: &Node) -> Result<BackupStatus> {
-    Ok(BackupStatus { state: Some(node.meta_for_backup().await?.backups().clone()), report: node.backup_report() })
+    Ok(BackupStatus {
+        state: Some(node.backups().meta_for_backup().await?.backups().clone()),
+        report: node.backups().backup_report(),
+    })
 }
 
 async fn checked_schedule(node: &Arc<Node>, schedule: &Schedule) -> Result<Schedule> {
@@ -109,7 +112,7 @@ async fn audited<T, R>(
     if let Some(client) = request.extensions().get::<Client>() {
         let code = result.as_ref().map_or_else(Status::code, |_| Code::Ok);
         let detail = format!("{} {detail}", normalized(location).unwrap_or_default());
-        node.audit(AuditEntry::new(client, action, "", detail.trim(), code)).await;
+        node.access().audit(AuditEntry::new(client, action, "", detail.trim(), code)).await;
     }
     result.map(Response::new)
 }
@@ -146,7 +149,7 @@ impl Backup for BackupService {
             let bytes_per_second = rate(create.bytes_per_second)?;
             let job =
                 Job { id: 0, location: prepare(node, &create.location).await?, bytes_per_second, full: create.full };
-            match node.change_backups(Change::StartJob(job)).await {
+            match node.backups().change_backups(Change::StartJob(job)).await {
                 Err(NodeError::InvalidState(reason)) => Err(Error::Running(reason)),
                 outcome => Ok(outcome?.job.unwrap_or_default()),
             }
@@ -157,10 +160,10 @@ impl Backup for BackupService {
     async fn cancel_backup(&self, request: Request<CancelBackupRequest>) -> Result<Response<Job>, Status> {
         let node = self.0.node()?;
         let cancelled = async {
-            let job = node.meta_for_backup().await?.backups().job.clone();
+            let job = node.backups().meta_for_backup().await?.backups().job.clone();
             let job = job.ok_or_else(|| Error::Refused("no backup is running".to_owned()))?;
             let result = JobResult { job: Some(job.clone()), error: "cancelled".to_owned(), ..Default::default() };
-            node.change_backups(Change::EndJob(result)).await?;
+            node.backups().change_backups(Change::EndJob(result)).await?;
             Ok(job)
         };
         audited(node, &request, "cancel_backup", ("", ""), cancelled.await).await
@@ -203,7 +206,7 @@ impl Backup for BackupService {
                 Some(schedule) => Some(checked_schedule(node, schedule).await?),
                 None => None,
             };
-            node.change_backups(Change::SetSchedule(SetBackupScheduleRequest { schedule })).await?;
+            node.backups().change_backups(Change::SetSchedule(SetBackupScheduleRequest { schedule })).await?;
             status(node).await
         };
         let (location, detail) = wanted.map_or(("", "off".to_owned()), |schedule| {
@@ -221,7 +224,7 @@ impl Backup for BackupService {
         let node = self.0.node()?;
         let location = &request.get_ref().location;
         let released = async {
-            node.change_backups(Change::Release(normalized(location)?)).await?;
+            node.backups().change_backups(Change::Release(normalized(location)?)).await?;
             status(node).await
         };
         audited(node, &request, "release_repository", (location, ""), released.await).await

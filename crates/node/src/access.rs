@@ -1,7 +1,7 @@
 //! Authentication, authorization, rate limits and the audit log, for all protocols.
 //!
-//! A protocol turns a client's credentials into a [`Principal`] ([`login`]), and calls [`Node::authorize`] or
-//! [`Node::admit_client`] before each operation. A principal holds only an identity: every check reads the current
+//! A protocol turns a client's credentials into a [`Principal`] ([`login`]), and calls [`crate::Access::authorize`] or
+//! [`crate::Access::admit_client`] before each operation. A principal holds only an identity: every check reads the current
 //! grants, so a revocation also affects open connections.
 //!
 //! Checks read the local meta replica, which may lag. A request is permitted only if the replica was current at most
@@ -32,7 +32,7 @@ pub use self::{
     login::{Credentials, PasswordLogin},
     player_limit::only_player,
 };
-use crate::{Node, NodeError, replication::DriverError};
+use crate::{Catalog, Clock, Dispatcher, LocalNode, NodeError, Writes, replication::DriverError};
 
 /// Maximum time for which a node permits an operation after its grant was revoked.
 const REVOCATION_DELAY_MAX: Duration = Duration::from_secs(5);
@@ -126,17 +126,6 @@ pub struct Client {
     pub ip: IpAddr,
 }
 
-/// The access state that a node holds in memory.
-#[derive(Default)]
-pub(crate) struct AccessState {
-    freshness: freshness::MetaFreshness,
-    buckets: rate_limit::Buckets,
-    player_buckets: player_limit::PlayerBuckets,
-    failures: throttle::LoginFailures,
-    verified: login::VerifiedPasswords,
-    pub(crate) audit: audit::AuditQueue,
-}
-
 fn verifier_hash(verifier: &str) -> u128 {
     xxhash_rust::xxh3::xxh3_128(verifier.as_bytes())
 }
@@ -160,7 +149,44 @@ fn decide(meta: &MetaState, principal: &Principal, permission: Permission<'_>) -
     }
 }
 
-impl Node {
+/// Authenticates clients, checks their permissions and rate limits, and writes the audit log.
+pub struct Access {
+    local: Arc<LocalNode>,
+    clock: Arc<Clock>,
+    dispatcher: Arc<Dispatcher>,
+    catalog: Arc<Catalog>,
+    writes: Arc<Writes>,
+    freshness: freshness::MetaFreshness,
+    buckets: rate_limit::Buckets,
+    player_buckets: player_limit::PlayerBuckets,
+    failures: throttle::LoginFailures,
+    verified: login::VerifiedPasswords,
+    audit: audit::AuditQueue,
+}
+
+impl Access {
+    pub(crate) fn new(
+        local: &Arc<LocalNode>,
+        clock: &Arc<Clock>,
+        dispatcher: &Arc<Dispatcher>,
+        catalog: &Arc<Catalog>,
+        writes: &Arc<Writes>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            local: local.clone(),
+            clock: clock.clone(),
+            dispatcher: dispatcher.clone(),
+            catalog: catalog.clone(),
+            writes: writes.clone(),
+            freshness: freshness::MetaFreshness::default(),
+            buckets: rate_limit::Buckets::default(),
+            player_buckets: player_limit::PlayerBuckets::default(),
+            failures: throttle::LoginFailures::default(),
+            verified: login::VerifiedPasswords::default(),
+            audit: audit::AuditQueue::default(),
+        })
+    }
+
     /// Checks that `principal` has `permission`.
     ///
     /// # Errors
@@ -197,7 +223,7 @@ impl Node {
     /// Returns whether the local metadata gives `principal` the permission. Use it to filter listings, after
     /// [`Self::authorize`] has checked the request.
     pub fn permits(&self, principal: &Principal, permission: Permission<'_>) -> bool {
-        decide(&self.meta.borrow(), principal, permission) == Some(true)
+        decide(&self.local.meta_watch().borrow(), principal, permission) == Some(true)
     }
 
     /// Waits until `principal` no longer has `permission`, and returns the error that ends its stream or statement.
@@ -215,7 +241,7 @@ impl Node {
 
     /// Confirms on request that the meta replica is current. Every check depends on this task.
     pub(crate) async fn confirm_freshness(self: Arc<Self>) {
-        self.access.freshness.serve(|| async { self.sync_catalog().await.is_ok() }).await;
+        self.freshness.serve(|| async { self.catalog.sync_catalog().await.is_ok() }).await;
     }
 
     /// Evaluates `check` on a meta state that is recent enough for its result: see the module documentation.
@@ -226,18 +252,18 @@ impl Node {
     ) -> Result<T, NodeError> {
         let began = Instant::now();
         // The age is read first, so that it applies to the state that is checked.
-        if self.access.freshness.was_current(began, REVOCATION_DELAY_MAX) {
-            let result = check(&self.meta.borrow());
+        if self.freshness.was_current(began, REVOCATION_DELAY_MAX) {
+            let result = check(&self.local.meta_watch().borrow());
             if is_permitted(&result) {
                 return Ok(result);
             }
         }
-        let confirmed = self.access.freshness.confirm(began);
+        let confirmed = self.freshness.confirm(began);
         // Boxed, so that this rare path does not enlarge the future of every request.
         Box::pin(tokio::time::timeout(QUORUM_WAIT, confirmed)).await.map_err(|_| NodeError::Unavailable {
             shard: ShardId(META_GROUP),
             reason: DriverError::NotReady("this node cannot check credentials without a quorum"),
         })?;
-        Ok(check(&self.meta.borrow()))
+        Ok(check(&self.local.meta_watch().borrow()))
     }
 }

@@ -14,3 +14,40 @@ pub(crate) mod rollups;
 pub(crate) mod topics;
 pub(crate) mod users;
 pub(crate) mod views;
+
+use std::{
+    collections::HashMap,
+    sync::{Arc, Mutex},
+};
+
+use galoo_proto::RollupId;
+
+use self::rollups::Verified;
+use crate::{Clock, Dispatcher, LocalNode, Reads};
+
+/// Reads and changes the definitions in the meta group, and propagates them to the shards.
+pub struct Catalog {
+    local: Arc<LocalNode>,
+    clock: Arc<Clock>,
+    dispatcher: Arc<Dispatcher>,
+    reads: Arc<Reads>,
+    /// The latest verification result of each rollup and tier.
+    verified: Mutex<HashMap<(RollupId, usize), Verified>>,
+}
+
+impl Catalog {
+    pub(crate) fn new(
+        local: &Arc<LocalNode>,
+        clock: &Arc<Clock>,
+        dispatcher: &Arc<Dispatcher>,
+        reads: &Arc<Reads>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            local: local.clone(),
+            clock: clock.clone(),
+            dispatcher: dispatcher.clone(),
+            reads: reads.clone(),
+            verified: Mutex::default(),
+        })
+    }
+}

@@ -21,7 +21,7 @@ use tonic::Code;
 use tracing::{debug, error, info};
 
 use crate::{
-    Node, NodeError,
+    LocalNode, NodeError,
     background::{gauges, scheduler::Change},
     unix_ms,
 };
@@ -38,7 +38,8 @@ const SAVE_INTERVAL: Duration = Duration::from_secs(60);
 const EXPIRY_STEP_MS: u64 = 60_000;
 
 /// A node's cluster time and hybrid logical clock (HLC).
-pub(crate) struct NodeClock {
+pub struct Clock {
+    local: Arc<LocalNode>,
     started: Instant,
     state: Mutex<ClockState>,
 }
@@ -61,20 +62,14 @@ enum PeerState {
     Healthy,
 }
 
-impl NodeClock {
+impl Clock {
     /// Creates the clock from the record in the data directory.
-    pub(crate) fn open(data_dir: &Path, limits: ClockLimits) -> Self {
-        let cluster =
-            ClusterClock::new(limits, record::read(data_dir), LocalTime { wall_ms: unix_ms(), monotonic_ms: 0 });
-        Self {
-            started: Instant::now(),
-            state: Mutex::new(ClockState {
-                cluster,
-                hlc: Hlc(0),
-                peers: HashMap::new(),
-                missed_probes: HashMap::new(),
-            }),
-        }
+    pub(crate) fn open(local: &Arc<LocalNode>) -> Arc<Self> {
+        let config = local.config();
+        let now = LocalTime { wall_ms: unix_ms(), monotonic_ms: 0 };
+        let cluster = ClusterClock::new(config.clock, record::read(&config.data_dir), now);
+        let state = ClockState { cluster, hlc: Hlc(0), peers: HashMap::new(), missed_probes: HashMap::new() };
+        Arc::new(Self { local: local.clone(), started: Instant::now(), state: Mutex::new(state) })
     }
 
     /// Returns the milliseconds since the node started.
@@ -129,22 +124,22 @@ fn describe(problem: ClockProblem) -> String {
     }
 }
 
-impl Node {
+impl Clock {
     /// Returns cluster time in Unix milliseconds. It is the wall clock, unless that is known or suspected to be wrong.
     pub fn cluster_time_ms(&self) -> u64 {
-        let (state, now) = self.clock.lock();
+        let (state, now) = self.lock();
         state.cluster.time_ms(now)
     }
 
     /// Returns the current HLC time without advancing the clock. Reads use it to decide which cells have expired.
     pub(crate) fn now(&self) -> Hlc {
-        let (state, now) = self.clock.lock();
+        let (state, now) = self.lock();
         state.hlc.max(Hlc::from_millis(state.cluster.time_ms(now)))
     }
 
     /// Returns the time for retention and garbage collection, or `None` if this node must not expire anything.
     pub(crate) fn expiry_time(&self) -> Option<Hlc> {
-        let (state, now) = self.clock.lock();
+        let (state, now) = self.lock();
         state.cluster.expiry_time_ms(now).map(Hlc::from_millis)
     }
 
@@ -155,14 +150,14 @@ impl Node {
 
     /// Returns why this node does not use its wall clock, and how to fix that.
     pub fn clock_problem(&self) -> Option<String> {
-        let (state, now) = self.clock.lock();
+        let (state, now) = self.lock();
         state.cluster.problem(now).map(describe)
     }
 
     /// Returns whether a node's clock is known to differ from the majority's, so that it refuses to lead.
     pub(crate) fn has_bad_clock(&self, node: NodeId) -> bool {
-        let (state, _) = self.clock.lock();
-        match node == self.identity.node() {
+        let (state, _) = self.lock();
+        match node == self.local.identity().node() {
             true => state.cluster.agreement() == Agreement::Skewed,
             false => state.peers.get(&node) == Some(&PeerState::Skewed),
         }
@@ -170,21 +165,21 @@ impl Node {
 
     /// Returns whether a member was last seen with a binary that supports only cluster version 1.
     pub(crate) fn has_old_peer(&self) -> bool {
-        self.cluster_version() == ClusterVersion::V1
-            && self.clock.lock().0.peers.values().any(|peer| *peer == PeerState::Old)
+        self.local.cluster_version() == ClusterVersion::V1
+            && self.lock().0.peers.values().any(|peer| *peer == PeerState::Old)
     }
 
     /// Accepts the wall clock after a jump or a long downtime, and returns the time in Unix milliseconds.
     pub async fn confirm_clock(&self) -> Result<u64, NodeError> {
         let is_confirmed = {
-            let (mut state, now) = self.clock.lock();
+            let (mut state, now) = self.lock();
             state.cluster.confirm(now)
         };
         if !is_confirmed {
             let reason = self.clock_problem().unwrap_or_else(|| "the other nodes have not confirmed it".to_owned());
             return Err(NodeError::InvalidState(format!(
                 "cannot confirm the clock of {}: {reason}",
-                self.identity.node()
+                self.local.identity().node()
             )));
         }
         info!("the operator confirmed the system clock");
@@ -194,12 +189,12 @@ impl Node {
 
     /// Returns the response to another node's probe.
     pub(crate) fn respond_to_probe(&self) -> ProbeResponse {
-        let (state, now) = self.clock.lock();
+        let (state, now) = self.lock();
         let agreement = state.cluster.agreement();
         let record = state.cluster.record();
         ProbeResponse {
             version_max: ClusterVersion::NEWEST.number(),
-            version: self.recorded_version().number(),
+            version: self.local.recorded_version().number(),
             wall_ms: now.wall_ms,
             verified: agreement == Agreement::Verified,
             skewed: agreement == Agreement::Skewed,
@@ -210,23 +205,23 @@ impl Node {
 
     /// Returns whether a peer has stopped answering probes. The connection to a hung node stays open much longer.
     pub(crate) fn is_silent(&self, node: NodeId) -> bool {
-        self.clock.lock().0.missed_probes.get(&node).is_some_and(|missed| *missed >= SILENT_PROBES)
+        self.lock().0.missed_probes.get(&node).is_some_and(|missed| *missed >= SILENT_PROBES)
     }
 
     /// Probes the other members once and updates cluster time.
     pub(crate) async fn check_clock(&self) {
-        let meta = self.meta();
-        let me = self.identity.node();
+        let meta = self.local.meta();
+        let me = self.local.identity().node();
         let members = meta.nodes().filter(|node| node.state() != NodeState::NodeRemoved).map(|node| NodeId(node.id));
         let others: Vec<_> = members.filter(|node| *node != me).collect();
-        let probes = others.iter().filter_map(|node| self.transport.peer(*node)).map(|peer| async move {
-            let sent_ms = self.clock.monotonic_ms();
+        let probes = others.iter().filter_map(|node| self.local.transport().peer(*node)).map(|peer| async move {
+            let sent_ms = self.monotonic_ms();
             let response = peer.probe().await;
-            (peer.id(), response, sent_ms, self.clock.monotonic_ms())
+            (peer.id(), response, sent_ms, self.monotonic_ms())
         });
         let responses = join_all(probes).await;
 
-        let (mut state, now) = self.clock.lock();
+        let (mut state, now) = self.lock();
         let mut round = ProbeRound { members: others.len() + 1, ..Default::default() };
         state.peers.retain(|node, _| others.contains(node));
         state.missed_probes.retain(|node, _| others.contains(node));
@@ -255,7 +250,7 @@ impl Node {
             state.hlc = state.hlc.min(Hlc::from_millis(state.cluster.time_ms(now)));
         }
         if state.cluster.may_lead() != could_lead {
-            self.driver.set_may_lead(!could_lead);
+            self.local.driver().set_may_lead(!could_lead);
         }
     }
 
@@ -267,7 +262,7 @@ impl Node {
         loop {
             self.check_clock().await;
             let (cluster, now) = {
-                let (state, now) = self.clock.lock();
+                let (state, now) = self.lock();
                 (state.cluster.clone(), now)
             };
             publish_metrics(&cluster, now);
@@ -275,9 +270,10 @@ impl Node {
                 && expiry_ms.replace(now_ms).is_some_and(|before_ms| now_ms > before_ms + EXPIRY_STEP_MS)
             {
                 // Idle shards are otherwise visited only after minutes.
-                self.open_shards()
+                self.local
+                    .open_shards()
                     .into_iter()
-                    .for_each(|(shard, _)| self.store.changes.notify_change(shard, Change::Minor));
+                    .for_each(|(shard, _)| self.local.store().changes.notify_change(shard, Change::Minor));
             }
             let problem = cluster.problem(now);
             if problem.as_ref().map(std::mem::discriminant) != reported {
@@ -298,10 +294,15 @@ impl Node {
     }
 
     async fn save_clock(&self) -> Result<(), String> {
-        let Some(clock) = self.clock.lock().0.cluster.record() else { return Ok(()) };
-        let dir = self.config.data_dir.clone();
+        let Some(clock) = self.lock().0.cluster.record() else { return Ok(()) };
+        let dir = self.local.config().data_dir.clone();
         let written = spawn_blocking(move || record::write(&dir, clock)).await;
         written.map_err(|failure| failure.to_string())?.map_err(|failure| failure.to_string())
+    }
+
+    /// Returns whether `time` is so far ahead that no clock in the cluster has reached it.
+    pub(super) fn is_future(&self, time: Hlc) -> bool {
+        time.millis() > self.cluster_time_ms().saturating_add(self.local.config().clock.offset_max_ms)
     }
 }
 

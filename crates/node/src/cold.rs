@@ -29,7 +29,7 @@ use xxhash_rust::xxh3::Xxh3;
 
 use crate::{
     Config,
-    lifecycle::data_dir::{self, Identity},
+    lifecycle::{data_dir, data_dir::Identity},
 };
 
 const OWNER_FILE: &str = "cold-owner";

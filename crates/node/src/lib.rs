@@ -1,60 +1,94 @@
 //! One running Galoo node, as a library. It has no client protocol and no SQL engine.
 //!
+//! A [`Node`] consists of components. Each owns its state, and uses only components that are listed before it.
+//!
+//! | component | responsibility |
+//! |---|---|
+//! | [`LocalNode`] | identity, configuration, storage, Raft groups, and the local copy of the metadata |
+//! | [`Clock`] | cluster time, timestamps and the probes that check the wall clock |
+//! | [`Activity`] | the recent load of shards and players |
+//! | [`Dispatcher`] | admission control, and proposals and read barriers on the leaders |
+//! | [`Reads`] | views of local and remote shards, and snapshots of games |
+//! | [`Backups`] | serving snapshots and log entries to the coordinator of backups |
+//! | [`Catalog`] | games, families, properties, rollups, views, topics and users |
+//! | [`Writes`] | appends, mutations, transactions, topic partitions and erasures |
+//! | [`Access`] | authentication, authorization, rate limits and the audit log |
+//! | [`Maintenance`] | manual compactions, offloading and integrity checks |
+//! | [`Transfers`] | snapshot transfers and rebuilds of replicas |
+//! | [`StatusReporter`] | the status of this node and of the cluster |
+//! | [`Placement`] | members, replicas, splits, merges and leaders |
+//! | [`Staging`] | hidden games that a restore fills, replicates and publishes |
+//!
 //! | module | responsibility |
 //! |---|---|
 //! | [`lifecycle`] | the data directory; bootstrapping, joining and rejoining a cluster |
-//! | [`service`] | the operations that protocols call |
-//! | [`access`] | authentication, authorization, rate limits and the audit log |
-//! | `catalog` | games, families, properties, rollups, views and users |
-//! | `clock` | cluster time, timestamps and the probes that check the wall clock |
-//! | [`cold`] | the object store for old segments |
-//! | `placement` | replica membership, splits, merges and the balancer |
+//! | [`service`] | requests that are forwarded to other nodes or streamed |
+//! | `background` | the workers: compaction, rollup materialization, scrubbing and repair |
+//! | `supervisor` | ending the process when a worker or another long-lived task panics |
 //! | `replication` | the Raft thread and the apply threads |
 //! | [`transport`] | connections to and from other nodes |
-//! | `remote_read` | reads of shards that have no replica on this node |
-//! | `background` | compaction, rollup materialization, scrubbing and repair |
-//! | [`staging`] | hidden games that a restore fills, replicates and publishes |
-//! | `backup` | serving snapshots and log entries to the coordinator of backups |
+//! | [`cold`] | the object store for old segments |
 //! | `resources` | disk, memory and file descriptor limits |
 //! | [`recovery`] | rebuilding a cluster from a surviving minority |
-//! | `token_bucket` | the arithmetic that the rate limits share |
 //! | `readiness` | whether the node should receive client traffic |
 //!
 //! To run a node, call [`NodeHandle::open`] with a [`Config`], then [`NodeHandle::start_node`] and [`Workers::spawn`].
 
 pub mod access;
+mod activity;
 mod background;
 mod backup;
 mod catalog;
 mod clock;
 pub mod cold;
 pub mod config;
+mod dispatcher;
 mod error;
 pub mod lifecycle;
+mod local;
 mod node;
 mod placement;
 mod readiness;
+mod reads;
 pub mod recovery;
-mod remote_read;
 mod replication;
 mod resources;
 pub mod service;
 pub mod staging;
+mod status;
+mod supervisor;
 mod token_bucket;
 pub mod transport;
+mod writes;
 
 pub use galoo_proto::meta::ApiKeyScope;
 
 pub use self::{
-    background::{Workers, retention_hold::periodic_table},
-    catalog::api_keys::ApiKeyGrant,
-    catalog::rollup_types::type_changes,
-    catalog::rollups::{Verified, rollup_status, tier_of},
-    catalog::topics::SYSTEM_EVENTS_RETENTION_MS,
+    access::Access,
+    activity::Activity,
+    background::{Maintenance, retention_hold::periodic_table, workers::Workers},
+    backup::Backups,
+    catalog::{
+        Catalog,
+        api_keys::ApiKeyGrant,
+        rollup_types::type_changes,
+        rollups::{Verified, rollup_status, tier_of},
+        topics::SYSTEM_EVENTS_RETENTION_MS,
+    },
+    clock::Clock,
     config::Config,
+    dispatcher::Dispatcher,
     error::{ErrorKind, NodeError},
     lifecycle::NodeHandle,
+    local::LocalNode,
     node::{Node, unix_ms},
+    placement::Placement,
+    reads::Reads,
+    replication::transfer::Transfers,
     resources::{capacity::CapacityError, descriptors::ConnectionLimits, disk::DiskFull, memory::QueryMemory},
+    staging::Staging,
+    status::StatusReporter,
+    supervisor::Supervisor,
     token_bucket::TokenBucket,
+    writes::Writes,
 };

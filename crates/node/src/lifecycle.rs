@@ -15,7 +15,6 @@ mod join;
 pub(crate) mod lineage;
 pub mod rejoin;
 mod restore;
-mod upgrade;
 
 use std::{
     sync::{Arc, OnceLock},
@@ -41,7 +40,7 @@ use self::{
     data_dir::{DataDir, DataDirError, Identity, RejoinMarker},
     lineage::Fence,
 };
-use crate::{Node, config::Config};
+use crate::{Node, Supervisor, config::Config};
 
 /// How long a peer's stream waits for this node to open its data.
 const ENTER_WAIT: Duration = Duration::from_secs(10);
@@ -156,9 +155,7 @@ impl NodeHandle {
             return Err(rejoin::after_restore(&self.config, &identity, marker).await.into());
         }
         let found = self.find_peers().await?;
-        let node = Node::start(self, identity, found).await?;
-        tokio::spawn(node.clone().drop_removed_peers());
-        Ok(node)
+        Node::start(self, identity, found).await
     }
 
     /// Registers the starting node, so that peer requests reach it. Panics if called twice.
@@ -199,6 +196,11 @@ impl NodeHandle {
         self.serving.subscribe()
     }
 
+    /// Returns the supervisor for tasks that the node cannot do without.
+    pub fn supervisor(&self) -> Supervisor {
+        Supervisor::new(self.stopping())
+    }
+
     /// Returns a watch that becomes true at shutdown. Unbounded streams must end then.
     pub fn stopping(&self) -> watch::Receiver<bool> {
         self.stopping.clone()
@@ -219,7 +221,7 @@ impl NodeHandle {
     /// Verifies that `caller` is a member of this cluster. Returns the node and the caller's id.
     pub fn verify_caller(&self, caller: &Caller) -> Result<(&Arc<Node>, NodeId), Status> {
         let node = self.starting_node()?;
-        let from = node.transport().check(caller).inspect_err(|status| {
+        let from = node.local().transport().check(caller).inspect_err(|status| {
             warn!(reason = status.message(), "rejected a peer request");
         })?;
         Ok((node, from))
@@ -227,8 +229,8 @@ impl NodeHandle {
 
     /// Returns the node for client requests, or `UNAVAILABLE` until it accepts them and after its removal.
     pub fn node(&self) -> Result<&Arc<Node>, Status> {
-        if let Some(node) = self.node.get().filter(|node| node.is_removed()) {
-            return Err(Status::unavailable(node.removal_message()));
+        if let Some(node) = self.node.get().filter(|node| node.local().is_removed()) {
+            return Err(Status::unavailable(node.local().removal_message()));
         }
         if *self.serving.borrow() {
             return self.starting_node();

@@ -11,5 +11,47 @@ pub(crate) mod members;
 pub(crate) mod merges;
 pub(crate) mod reconcile;
 pub(crate) mod regrowth;
-pub(crate) mod removal;
 pub(crate) mod splits;
+mod upgrade;
+
+use std::{
+    collections::HashSet,
+    sync::{Arc, Mutex},
+};
+
+use galoo_proto::ShardId;
+
+use crate::{Backups, Dispatcher, LocalNode, Reads, StatusReporter, Transfers};
+
+/// Changes the members of the cluster and the replicas, ranges and leaders of its shards.
+pub struct Placement {
+    local: Arc<LocalNode>,
+    dispatcher: Arc<Dispatcher>,
+    reads: Arc<Reads>,
+    backups: Arc<Backups>,
+    transfers: Arc<Transfers>,
+    status: Arc<StatusReporter>,
+    /// Child shards of planned splits that are prepared on this node.
+    split_ready: Mutex<HashSet<ShardId>>,
+}
+
+impl Placement {
+    pub(crate) fn new(
+        local: &Arc<LocalNode>,
+        dispatcher: &Arc<Dispatcher>,
+        reads: &Arc<Reads>,
+        backups: &Arc<Backups>,
+        transfers: &Arc<Transfers>,
+        status: &Arc<StatusReporter>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            local: local.clone(),
+            dispatcher: dispatcher.clone(),
+            reads: reads.clone(),
+            backups: backups.clone(),
+            transfers: transfers.clone(),
+            status: status.clone(),
+            split_ready: Mutex::default(),
+        })
+    }
+}

@@ -26,7 +26,7 @@ impl NodeHandle {
         }
         let node = match self
             .node()
-            .or_else(|status| self.starting_node().ok().filter(|node| node.is_removed()).ok_or(status))
+            .or_else(|status| self.starting_node().ok().filter(|node| node.local().is_removed()).ok_or(status))
         {
             Ok(node) => node,
             Err(status) => {
@@ -35,10 +35,10 @@ impl NodeHandle {
             }
         };
         // A linearizable read proves that the meta group has a quorum and that this node's copy of it is current.
-        let barrier = tokio::time::timeout(QUORUM_WAIT, node.wait_for_barrier(ShardId(META_GROUP))).await;
+        let barrier = tokio::time::timeout(QUORUM_WAIT, node.dispatcher().wait_for_barrier(ShardId(META_GROUP))).await;
         let has_quorum = matches!(barrier, Ok(Ok(_)));
         let me = node.identity().node();
-        let is_removed = node.is_removed()
+        let is_removed = node.local().is_removed()
             || match node.meta().node(me) {
                 Some(record) => record.state() == NodeState::NodeRemoved,
                 // A node that has just joined also lacks its record, until it has caught up.
@@ -51,10 +51,10 @@ impl NodeHandle {
             let message = format!("{me} did not reach a quorum of the meta group within {QUORUM_WAIT:?}");
             problems.push(critical("no_quorum", message));
         }
-        if let Err(full) = node.disk_capacity() {
+        if let Err(full) = node.local().disk_capacity() {
             problems.push(critical("disk_full", full.to_string()));
         }
-        if let Some(message) = node.clock_problem() {
+        if let Some(message) = node.clock().clock_problem() {
             problems.push(ReadinessProblem { reason: "clock".to_owned(), message, critical: false });
         }
         problems

@@ -40,7 +40,8 @@ use galoo_storage::{
 use self::{choice::Replica, survivor::Survivor};
 use crate::{
     lifecycle::{
-        data_dir::{self, DataDir, Identity},
+        data_dir,
+        data_dir::{DataDir, Identity},
         new_cluster_id,
     },
     node::KEYSPACES_PER_GROUP,

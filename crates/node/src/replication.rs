@@ -54,7 +54,7 @@ use self::{
     log_latency::LogWriteLatency,
     raft::{RaftThread, boot_time, count_read},
 };
-use crate::{resources::capacity::CapacityError, transport::Transport};
+use crate::{resources::capacity::CapacityError, supervisor::end_process, transport::Transport};
 
 /// The duration of one Raft tick.
 pub const TICK: Duration = Duration::from_millis(100);
@@ -530,12 +530,6 @@ impl Driver {
         // After shutdown the input and its reply channel are dropped, which the caller sees as an error.
         let _ = self.inputs.send(input);
     }
-}
-
-/// Logs the failure and aborts the process, without notifying clients or peers.
-fn end_process(cause: &'static str, failure: &dyn std::fmt::Display) -> ! {
-    error!(%failure, "{cause}; aborting, the node recovers when it is restarted");
-    std::process::abort()
 }
 
 /// A guard that aborts the process if its thread panics.

@@ -37,7 +37,10 @@ use galoo_storage::{
 use tokio::task::spawn_blocking;
 use tracing::{debug, info};
 
-use crate::{Node, NodeError, error::unexpected, node::DEADLINE, placement::members::refusal};
+use crate::{
+    Catalog, Clock, Dispatcher, LocalNode, NodeError, Placement, Transfers, error::unexpected, node::DEADLINE,
+    placement::members::refusal,
+};
 
 /// Maximum attempts of an idempotent meta command whose outcome is unknown or that found no leader.
 const ATTEMPTS_MAX: u32 = 5;
@@ -55,28 +58,57 @@ fn discarded() -> NodeError {
     NodeError::ObjectMissing("the restored data was discarded by another restore or by an operator".to_owned())
 }
 
-impl Node {
+/// Creates, fills, replicates and publishes the hidden games of a restore.
+pub struct Staging {
+    local: Arc<LocalNode>,
+    clock: Arc<Clock>,
+    dispatcher: Arc<Dispatcher>,
+    catalog: Arc<Catalog>,
+    transfers: Arc<Transfers>,
+    placement: Arc<Placement>,
+}
+
+impl Staging {
+    pub(crate) fn new(
+        local: &Arc<LocalNode>,
+        clock: &Arc<Clock>,
+        dispatcher: &Arc<Dispatcher>,
+        catalog: &Arc<Catalog>,
+        transfers: &Arc<Transfers>,
+        placement: &Arc<Placement>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            local: local.clone(),
+            clock: clock.clone(),
+            dispatcher: dispatcher.clone(),
+            catalog: catalog.clone(),
+            transfers: transfers.clone(),
+            placement: placement.clone(),
+        })
+    }
+
     async fn propose_idempotent(self: &Arc<Self>, body: Body) -> Result<MetaOutcome, NodeError> {
-        self.require_version(ClusterVersion::V2, "a restore")?;
+        self.local.require_version(ClusterVersion::V2, "a restore")?;
         for _ in 1..ATTEMPTS_MAX {
-            match self.propose_meta(body.clone()).await {
+            match self.dispatcher.propose_meta(body.clone()).await {
                 Err(NodeError::OutcomeUnknown { .. } | NodeError::Unavailable { .. } | NodeError::Busy { .. }) => {}
                 outcome => return outcome,
             }
             tokio::time::sleep(ATTEMPT_DELAY).await;
         }
-        self.propose_meta(body).await
+        self.dispatcher.propose_meta(body).await
     }
 
     /// Returns whether a node is this one, or responds to this one.
     pub fn is_reachable(&self, node: NodeId) -> bool {
-        node == self.identity.node()
-            || (self.transport.peer(node).is_some_and(|peer| peer.is_connected()) && !self.is_silent(node))
+        node == self.local.identity().node()
+            || (self.local.transport().peer(node).is_some_and(|peer| peer.is_connected())
+                && !self.clock.is_silent(node))
     }
 
     /// Returns the reachable active nodes, ordered so that neighbours are in different zones where possible.
     pub fn placement_candidates(&self) -> Vec<u64> {
-        let (meta, mut ranks) = (self.meta(), HashMap::<&str, usize>::new());
+        let (meta, mut ranks) = (self.local.meta(), HashMap::<&str, usize>::new());
         let is_candidate = |id, state| state == NodeState::NodeActive && self.is_reachable(NodeId(id));
         let mut nodes = Vec::new();
         for node in meta.nodes().filter(|node| is_candidate(node.id, node.state())) {
@@ -91,7 +123,7 @@ impl Node {
     /// Adds a hidden game. Returns false if one of its ids is no longer free.
     pub async fn stage_game(self: &Arc<Self>, stage: StageGame) -> Result<bool, NodeError> {
         let outcome = self.propose_idempotent(Body::StageGame(stage)).await?;
-        self.refresh_meta().await?;
+        self.catalog.refresh_meta().await?;
         match rejection(&outcome) {
             None => Ok(true),
             Some(Reason::IdsTaken) => Ok(false),
@@ -140,30 +172,38 @@ impl Node {
         group: ShardId,
         export: Export,
     ) -> Result<(), NodeError> {
-        let node = self.clone();
-        let keyspace = Keyspace(self.reserve_keyspaces());
+        let staging = self.clone();
+        let keyspace = Keyspace(self.local.reserve_keyspaces());
         let fill = move || {
-            let mut import = Import::new(node.engine.clone(), keyspace, Some(node.files.clone()))?;
+            let mut import =
+                Import::new(staging.local.engine().clone(), keyspace, Some(staging.local.files().clone()))?;
             while let Some(cursor) = import.cursor() {
-                node.disk_capacity().map_err(crate::CapacityError::Disk)?;
+                staging.local.disk_capacity().map_err(crate::CapacityError::Disk)?;
                 let block = export.block(cursor)?;
                 import.take(&block)?;
             }
             import.finish_shard(group, RESTORED_INDEX)?;
-            Ok(Shard::open(node.engine.clone(), node.files.clone(), keyspace, group, game, TokenRange::FULL)?)
+            Ok(Shard::open(
+                staging.local.engine().clone(),
+                staging.local.files().clone(),
+                keyspace,
+                group,
+                game,
+                TokenRange::FULL,
+            )?)
         };
         let installed = async {
             let filled: Result<Shard, NodeError> = spawn_blocking(fill).await.map_err(|_| NodeError::Stopping)?;
             let machine = Machine::Shard(Box::new(filled?));
-            self.meta().shard(group).ok_or_else(discarded)?;
-            let nodes = vec![self.identity.node().0];
+            self.local.meta().shard(group).ok_or_else(discarded)?;
+            let nodes = vec![self.local.identity().node().0];
             let record = record_of(&Child { shard: group, keyspace, index: RESTORED_INDEX, nodes });
-            let opened = self.driver.open(GroupId(group.0), Some(record), machine).await;
+            let opened = self.local.driver().open(GroupId(group.0), Some(record), machine).await;
             opened.map_err(|failure| NodeError::Internal(format!("cannot open {group}: {failure}")))
         };
         let installed = installed.await;
-        if installed.is_err() && self.log.record(GroupId(group.0)).is_ok_and(|record| record.is_none()) {
-            self.remove_keyspace(keyspace);
+        if installed.is_err() && self.local.log().record(GroupId(group.0)).is_ok_and(|record| record.is_none()) {
+            self.transfers.remove_keyspace(keyspace);
         }
         installed
     }
@@ -171,7 +211,7 @@ impl Node {
     /// Starts the membership changes that a staged game still needs. Returns the number of its groups that have their
     /// full replication, and the number of all its groups.
     pub async fn replicate_staged(self: &Arc<Self>, game: GameId) -> Result<(usize, usize), NodeError> {
-        let meta = self.meta();
+        let meta = self.local.meta();
         let replicas = meta.game_with_id(game).ok_or_else(discarded)?.replicas as usize;
         let nodes = self.placement_candidates();
         let mut done = 0;
@@ -186,7 +226,7 @@ impl Node {
             let target: Vec<u64> = (0..replicas).map(node).collect();
             if is_placed || target == shard.voters {
                 done += 1;
-            } else if let Err(failure) = self.set_replicas(ShardId(shard.id), target).await {
+            } else if let Err(failure) = self.placement.set_replicas(ShardId(shard.id), target).await {
                 debug!(shard = shard.id, %failure, "cannot place a restored shard yet");
             }
         }
@@ -195,11 +235,11 @@ impl Node {
 
     /// Erases a player in a staged game.
     pub async fn forget_in_staged(self: &Arc<Self>, game: GameId, player: &str) -> Result<(), NodeError> {
-        let meta = self.meta();
+        let meta = self.local.meta();
         let owner = meta.shards().find(|shard| shard.game == game.0 && range(shard).contains(Token::of(player)));
         let (shard, range) = owner.map(|shard| (ShardId(shard.id), range(shard))).ok_or_else(discarded)?;
         let forget = ForgetPlayer { range: Some(range.into()), player_id: player.to_owned() };
-        let outcome = self.propose(shard, command::Body::ForgetPlayer(forget)).await?;
+        let outcome = self.dispatcher.propose(shard, command::Body::ForgetPlayer(forget)).await?;
         match outcome.result {
             Some(outcome::Result::PlayerForgotten(_)) => Ok(()),
             _ => Err(unexpected(shard, &outcome)),
@@ -208,10 +248,10 @@ impl Node {
 
     /// Publishes staged games once each of their groups has a leader. Returns when this node routes to them.
     pub async fn publish_games(self: &Arc<Self>, publish: PublishGames) -> Result<(), NodeError> {
-        let meta = self.meta();
+        let meta = self.local.meta();
         let games = publish.games.clone();
         for shard in meta.shards().filter(|shard| shard.group == 0 && games.iter().any(|game| game.id == shard.game)) {
-            self.read_index(ShardId(shard.id)).await?;
+            self.dispatcher.read_index(ShardId(shard.id)).await?;
         }
         let refused = |reason: &str| Err(NodeError::ObjectExists(format!("{reason} was created during the restore")));
         match rejection(&self.propose_idempotent(Body::PublishGames(publish)).await?) {
@@ -220,7 +260,7 @@ impl Node {
             Some(Reason::TopicExists) => return refused("a topic, source, sink or alert"),
             Some(_) => return Err(discarded()),
         }
-        let mut router = self.router.subscribe();
+        let mut router = self.local.router_watch().subscribe();
         let routed = router.wait_for(|router| {
             games.iter().all(|named| router.game(&named.name).is_some_and(|game| game.record.id == named.id))
         });
@@ -232,7 +272,7 @@ impl Node {
     /// Drops the staged games whose restoring node `is_abandoned`.
     pub async fn discard_staged(self: &Arc<Self>, is_abandoned: impl Fn(NodeId) -> bool) -> Result<(), NodeError> {
         let node_of = |game: &GameRecord| NodeId(game.restored.as_ref().map_or(0, |restored| restored.staging_node));
-        let meta = self.meta();
+        let meta = self.local.meta();
         let names: Vec<_> =
             meta.staged_games().filter(|game| is_abandoned(node_of(game))).map(|game| game.name.clone()).collect();
         for name in names {
@@ -246,13 +286,13 @@ impl Node {
     /// Returns the games whose retention a restore has paused.
     pub fn games_with_paused_retention(&self) -> Vec<GameRecord> {
         let is_paused = |game: &&GameRecord| game.restored.as_ref().is_some_and(|restored| restored.retention_paused);
-        self.meta().games().filter(is_paused).cloned().collect()
+        self.local.meta().games().filter(is_paused).cloned().collect()
     }
 
     /// Resumes the retention of a restored game.
     pub async fn resume_retention(self: &Arc<Self>, game: &GameRecord) -> Result<(), NodeError> {
         match rejection(&self.propose_idempotent(Body::ResumeRetention(ResumeRetention { game: game.id })).await?) {
-            None => self.refresh_meta().await,
+            None => self.catalog.refresh_meta().await,
             Some(_) => Err(NodeError::UnknownGame(game.name.clone())),
         }
     }

@@ -47,6 +47,7 @@ pub use self::{
     service::peer_service,
 };
 use crate::{
+    Supervisor,
     access::Security,
     lifecycle::lineage::{Fence, Lineage},
     placement::location,
@@ -67,6 +68,7 @@ pub struct Transport {
     peers: RwLock<HashMap<NodeId, Arc<Peer>>>,
     tasks: Mutex<HashMap<NodeId, AbortHandle>>,
     incoming: Arc<Semaphore>,
+    supervisor: Supervisor,
 }
 
 /// The identity that this node sends with every call.
@@ -126,7 +128,8 @@ pub fn was_forwarded(metadata: &MetadataMap) -> bool {
 impl Transport {
     /// Creates the transport of a node without certificates that advertises `addr`.
     pub fn new(cluster_id: String, node: NodeId, addr: String) -> Self {
-        Self::with_lineage(cluster_id, node, addr, Arc::default(), Security::Insecure)
+        let supervisor = Supervisor::new(tokio::sync::watch::channel(false).1);
+        Self::with_lineage(cluster_id, node, addr, Arc::default(), Security::Insecure, supervisor)
     }
 
     /// Like [`Transport::new`], for a node that reports its runs and checks those of its peers.
@@ -136,10 +139,11 @@ impl Transport {
         addr: String,
         lineage: Arc<Lineage>,
         security: Security,
+        supervisor: Supervisor,
     ) -> Self {
         let stated = Arc::new(CallerIdentity { cluster_id, node, addr, lineage, security });
         let incoming = Arc::new(Semaphore::new(INCOMING_BYTES_MAX));
-        Self { stated, peers: RwLock::default(), tasks: Mutex::default(), incoming }
+        Self { stated, peers: RwLock::default(), tasks: Mutex::default(), incoming, supervisor }
     }
 
     /// Returns the address that this node advertises.
@@ -167,7 +171,7 @@ impl Transport {
             if let Some(peer) = peers.get(&node) {
                 peer.set_registered_addr(addr);
             } else {
-                let (peer, task) = Peer::start(node, addr, self.stated.clone());
+                let (peer, task) = Peer::start(node, addr, self.stated.clone(), &self.supervisor);
                 peers.insert(node, peer);
                 self.tasks.lock().expect("peer task list lock poisoned").insert(node, task);
             }

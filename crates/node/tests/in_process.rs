@@ -32,9 +32,9 @@ async fn a_node_stores_and_scans_events() {
         ..Event::default()
     };
     let append = AppendRequest { game: "g".into(), producer: None, events: vec![login(2), login(1)] };
-    assert_eq!(node.append(append.clone()).await.err().map(|error| error.kind()), Some(ErrorKind::NotFound));
-    node.create_game("g", 2, 1, 0).await.unwrap();
-    node.append(append).await.unwrap();
+    assert_eq!(node.writes().append(append.clone()).await.err().map(|error| error.kind()), Some(ErrorKind::NotFound));
+    node.catalog().create_game("g", 2, 1, 0).await.unwrap();
+    node.writes().append(append).await.unwrap();
 
     let scan = ScanPlayerRequest { game: "g".into(), player_id: "ann".into(), ..ScanPlayerRequest::default() };
     let pages: Vec<_> =

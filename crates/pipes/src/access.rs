@@ -28,9 +28,9 @@ pub async fn authorize_resume(node: &Node, principal: &Principal, game: &str, na
     if principal.is_unrestricted() {
         return Ok(());
     }
-    node.refresh_meta().await?;
+    node.catalog().refresh_meta().await?;
     match node.meta().pipe(game, name) {
-        Some(pipe) => node.authorize(principal, other_end(pipe)).await,
+        Some(pipe) => node.access().authorize(principal, other_end(pipe)).await,
         None => Ok(()),
     }
 }

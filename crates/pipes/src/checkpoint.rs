@@ -99,7 +99,7 @@ struct Row {
 
 async fn read_row(node: &Arc<Node>, pipe: u64) -> Result<Row, NodeError> {
     let row = row(pipe);
-    let rows = node.read_rows(SYSTEM_GAME, std::slice::from_ref(&row), RowConsistency::PerRow).await?;
+    let rows = node.reads().read_rows(SYSTEM_GAME, std::slice::from_ref(&row), RowConsistency::PerRow).await?;
     blocking(move || {
         let cell =
             |qualifier| Ok::<_, NodeError>(rows.cell(&row, FAMILY, qualifier)?.and_then(|cell| cell.value?.kind));
@@ -135,7 +135,7 @@ fn is_retryable(error: &NodeError) -> bool {
 pub(crate) async fn fence(node: &Arc<Node>, pipe: u64) -> Result<u64, NodeError> {
     let mut attempt = 1;
     loop {
-        match node.mutate(request(pipe, EPOCH, CellChange::Increment(1))).await {
+        match node.writes().mutate(request(pipe, EPOCH, CellChange::Increment(1))).await {
             Ok(Ok(mutated)) => return Ok(mutated.version),
             Ok(Err(rejection)) => return Err(NodeError::Internal(rejection.detail)),
             Err(error) if is_retryable(&error) && attempt < ATTEMPTS_MAX => tokio::time::sleep(RETRY_DELAY).await,
@@ -157,7 +157,7 @@ impl Checkpoint {
     pub(crate) async fn load(node: &Arc<Node>, pipe: &Pipe) -> Result<Self, PipeError> {
         let version = fence(node, pipe.id).await?;
         let row = read_row(node, pipe.id).await?;
-        node.refresh_meta().await?;
+        node.catalog().refresh_meta().await?;
         let checkpoint = Self { node: node.clone(), pipe: pipe.clone(), row };
         checkpoint.check_declaration()?;
         if checkpoint.row.version == version { Ok(checkpoint) } else { Err(PipeError::Superseded) }
@@ -228,7 +228,7 @@ impl Checkpoint {
     async fn write(&self, request: MutateRequest, progress: &Progress) -> Result<u64, PipeError> {
         let mut attempt = 1;
         loop {
-            match self.node.mutate(request.clone()).await {
+            match self.node.writes().mutate(request.clone()).await {
                 Ok(Ok(mutated)) => return Ok(mutated.version),
                 Ok(Err(rejection)) if rejection.reason() == Reason::PreconditionFailed => {
                     // An earlier attempt may be the one that changed the version.

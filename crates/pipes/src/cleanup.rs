@@ -28,9 +28,9 @@ pub(crate) async fn run(node: Arc<Node>) {
         let pipes: BTreeSet<u64> = meta.pipes().map(|pipe| pipe.id).collect();
         // The next id reveals a pipe that was created and dropped between two rounds.
         let next_id = (searched.as_ref().map_or(1, |(_, _, next_id)| *next_id)..).find(|id| !meta.knows_stream_id(*id));
-        let system = node.router().game(SYSTEM_GAME).cloned();
+        let system = node.local().router().game(SYSTEM_GAME).cloned();
         let shards = system.iter().flat_map(|game| game.shards.iter()).map(|(shard, _)| shard);
-        let seen = (pipes, shards.filter(|shard| node.leads(*shard)).collect::<Vec<_>>(), next_id.unwrap_or(1));
+        let seen = (pipes, shards.filter(|shard| node.local().leads(*shard)).collect::<Vec<_>>(), next_id.unwrap_or(1));
         drop(meta);
         sleep(ROUND).await;
         if searched.as_ref() == Some(&seen) && searched_at.elapsed() < SEARCH_INTERVAL {
@@ -46,16 +46,16 @@ pub(crate) async fn run(node: Arc<Node>) {
 
 async fn remove(node: &Arc<Node>, shards: &[ShardId], is_dropped: impl Fn(u64) -> bool) -> Result<(), NodeError> {
     for shard in shards {
-        let mut next = node.range(*shard).map(|range| Token(range.start));
+        let mut next = node.local().range(*shard).map(|range| Token(range.start));
         while let Some(from) = next {
-            let view = node.stale_view(*shard)?;
+            let view = node.reads().stale_view(*shard)?;
             let page =
                 blocking(move || Ok::<_, NodeError>(view.family_page(checkpoint::FAMILY, from, PAGE_ROWS)?)).await?;
             next = page.next;
             let rows: BTreeSet<String> = page.cells.into_iter().map(|(row, _)| row).collect();
             for row in rows {
                 if checkpoint::pipe_of(&row).is_some_and(&is_dropped) {
-                    node.forget_player(SYSTEM_GAME, &row).await?;
+                    node.writes().forget_player(SYSTEM_GAME, &row).await?;
                 }
             }
         }

@@ -179,7 +179,7 @@ impl<T: Send + 'static> Pages<T> {
     pub(crate) async fn next_sized(&mut self) -> Result<Option<(Vec<T>, usize)>, NodeError> {
         while let Some(pipe) = self.pipes.front().cloned() {
             let row = checkpoint::row(pipe.id);
-            let views = self.node.game_views(SYSTEM_GAME).await?;
+            let views = self.node.reads().game_views(SYSTEM_GAME).await?;
             let view = views.into_iter().find(|view| view.range().contains(galoo_proto::Token::of(&row)));
             let view = view.ok_or_else(|| NodeError::Internal(format!("no shard holds the row {row:?}")))?;
             let filter =

@@ -42,13 +42,13 @@ pub async fn create(node: &Arc<Node>, mut pipe: Pipe) -> Result<Pipe, NodeError>
         Some(Definition::Alert(alert)) => alert::check(node, alert)?,
         None => return Err(NodeError::InvalidRequest("a pipe needs a source, sink or alert definition".to_owned())),
     }
-    Ok(redacted(node.declare_pipe(pipe).await?))
+    Ok(redacted(node.catalog().declare_pipe(pipe).await?))
 }
 
 async fn prepare_source(node: &Arc<Node>, source: &mut Source) -> Result<(), NodeError> {
     source::check(source)?;
     let topic = ensure_topic(node, &source.topic).await?;
-    let partitions = node.partition_statuses(&topic).await?;
+    let partitions = node.writes().partition_statuses(&topic).await?;
     let start = |status: &galoo_proto::pipes::PartitionStatus| {
         if source.from_end { status.end_offset } else { status.start_offset }
     };
@@ -68,17 +68,17 @@ async fn prepare_sink(node: &Arc<Node>, game: &str, sink: &mut Sink) -> Result<(
             ));
         }
     }
-    sink.start_positions = if sink.from_start { Vec::new() } else { sink::ends(&node.game_views(game).await?) };
+    sink.start_positions = if sink.from_start { Vec::new() } else { sink::ends(&node.reads().game_views(game).await?) };
     Ok(())
 }
 
 async fn ensure_topic(node: &Arc<Node>, name: &str) -> Result<Arc<Topic>, NodeError> {
-    match node.topic(name).await {
+    match node.catalog().topic(name).await {
         Err(NodeError::UnknownTopic(_)) => {}
         found => return found,
     }
-    match node.create_topic(name, TopicSettings::default()).await {
-        Ok(_) | Err(NodeError::TopicExists(_)) => node.topic(name).await,
+    match node.catalog().create_topic(name, TopicSettings::default()).await {
+        Ok(_) | Err(NodeError::TopicExists(_)) => node.catalog().topic(name).await,
         Err(error) => Err(error),
     }
 }
@@ -132,14 +132,14 @@ fn find_loop<'p>(pipes: &[&'p Pipe], new: &Pipe) -> Option<&'p Pipe> {
 
 /// Drops a pipe. No new batch starts after this returns. Its dead letters and history are deleted in the background.
 pub async fn drop_pipe(node: &Arc<Node>, request: DropPipeRequest) -> Result<Pipe, NodeError> {
-    let pipe = node.drop_pipe(request).await?;
+    let pipe = node.catalog().drop_pipe(request).await?;
     stop(node, &pipe).await?;
     Ok(redacted(pipe))
 }
 
 /// Pauses or resumes a pipe. No new batch starts after a pause returns, but one that has started may still arrive.
 pub async fn set_paused(node: &Arc<Node>, request: SetPipePausedRequest) -> Result<Pipe, NodeError> {
-    let pipe = node.set_pipe_paused(request).await?;
+    let pipe = node.catalog().set_pipe_paused(request).await?;
     if pipe.paused {
         stop(node, &pipe).await?;
     }
@@ -159,8 +159,8 @@ async fn stop(node: &Arc<Node>, pipe: &Pipe) -> Result<(), NodeError> {
 
 /// Returns a game's pipes of one kind, sorted by name.
 async fn declared(node: &Node, game: &str, kind: PipeKind) -> Result<Vec<Pipe>, NodeError> {
-    node.refresh_meta().await?;
-    node.game(game).await?;
+    node.catalog().refresh_meta().await?;
+    node.dispatcher().game(game).await?;
     let meta = node.meta();
     let mut pipes: Vec<_> =
         meta.pipes().filter(|pipe| pipe.game == game && pipe.is(kind)).map(|pipe| Pipe::clone(pipe)).collect();

@@ -65,7 +65,7 @@ impl Context {
 pub async fn run(node: Arc<Node>, host: Arc<dyn Host>, mut stopped: watch::Receiver<bool>) {
     let budget = Arc::new(Budget::new());
     let mut tasks = JoinSet::new();
-    tasks.spawn(cleanup::run(node.clone()));
+    tasks.spawn(node.local().supervisor().watch("pipe_cleanup", cleanup::run(node.clone())));
     let mut running: HashMap<(u64, bool), (Arc<Context>, AbortHandle)> = HashMap::new();
     loop {
         while tasks.try_join_next().is_some() {}
@@ -106,7 +106,7 @@ pub async fn run(node: Arc<Node>, host: Arc<dyn Host>, mut stopped: watch::Recei
 }
 
 fn is_led_here(node: &Node, pipe: u64) -> bool {
-    node.system_placement(Token::of(&checkpoint::row(pipe))).leader == Some(node.identity().node())
+    node.writes().system_placement(Token::of(&checkpoint::row(pipe))).leader == Some(node.identity().node())
 }
 
 /// Restarts a pipe's run until it completes, which only that of a paused source does.

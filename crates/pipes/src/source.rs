@@ -89,14 +89,14 @@ pub(crate) fn check(source: &Source) -> Result<(), NodeError> {
 
 /// Returns the number of records that a source has not processed, and when the oldest was stored in Unix milliseconds.
 pub(crate) async fn lag(node: &Arc<Node>, source: &Source, state: &[u8]) -> Result<(u64, Option<u64>), NodeError> {
-    let topic = node.topic(&source.topic).await?;
+    let topic = node.catalog().topic(&source.topic).await?;
     let offsets = decode(source, &topic, state)?.offsets;
     let starts: Vec<_> =
         (0..).zip(offsets).filter_map(|(index, offset)| Some((topic.partition(index)?, offset))).collect();
     let of_partition = |(id, offset)| async move {
-        let mut page = node.read_partition(id, offset, 0).await?;
+        let mut page = node.writes().read_partition(id, offset, 0).await?;
         if offset < page.start_offset {
-            page = node.read_partition(id, page.start_offset, 0).await?;
+            page = node.writes().read_partition(id, page.start_offset, 0).await?;
         }
         let oldest_ms = page.batches.first().map(|batch| Hlc(batch.hlc).millis());
         Ok::<_, NodeError>((page.end_offset.saturating_sub(offset.max(page.start_offset)), oldest_ms))
@@ -107,7 +107,7 @@ pub(crate) async fn lag(node: &Arc<Node>, source: &Source, state: &[u8]) -> Resu
 
 /// Loads records until an error occurs or the call is cancelled. A paused source only completes its open batch.
 pub(crate) async fn run(context: &Context, source: &Source, checkpoint: &mut Checkpoint) -> Result<(), PipeError> {
-    let topic = context.node.topic(&source.topic).await?;
+    let topic = context.node.catalog().topic(&source.topic).await?;
     let mapper = mapper(source)?;
     let state = decode(source, &topic, checkpoint.state())?;
     let mut partitions = Partitions::new(context, topic, mapper);
@@ -176,7 +176,7 @@ impl Loader<'_> {
     async fn register(&mut self) -> Result<(), PipeError> {
         self.state.producers += 1;
         let Context { node, pipe, .. } = self.context;
-        self.state.registered_at = node.register_producer(&pipe.game, &self.producer_id()).await?.0;
+        self.state.registered_at = node.writes().register_producer(&pipe.game, &self.producer_id()).await?.0;
         Ok(())
     }
 
@@ -255,7 +255,7 @@ impl Loader<'_> {
             events: events.iter().map(|loaded| loaded.event.clone()).collect(),
         };
         let mut responses = Responses::default();
-        for part in self.context.node.append(request).await? {
+        for part in self.context.node.writes().append(request).await? {
             let repeated = match part.result {
                 Ok(Ok(appended)) => appended.repeated.into(),
                 // The shard stored this batch before retention removed some of its records.

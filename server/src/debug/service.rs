@@ -51,12 +51,12 @@ impl Diagnostics for DiagnosticsService {
         let node = self.node_handle.starting_node().cloned().map_err(|status| status.message().to_owned());
         let audit = async {
             if let (Ok(node), Some(client)) = (&node, request.extensions().get::<Client>()) {
-                node.audit(AuditEntry::new(client, "debug_bundle", "", "", Code::Ok)).await;
+                node.access().audit(AuditEntry::new(client, "debug_bundle", "", "", Code::Ok)).await;
             }
         };
         let status = async { status_report(&node.clone()?).await };
         let (status, readiness, ()) = tokio::join!(limited(status), limited(self.readiness_report()), audit);
-        let topology = node.as_ref().map(|node| node.topology()).map_err(String::clone);
+        let topology = node.as_ref().map(|node| node.status().topology()).map_err(String::clone);
         let reports: [_; REPORTS] = [
             ("config.txt", Ok(self.config.clone())),
             ("log.txt", Ok(recent_logs::text())),
@@ -87,8 +87,8 @@ async fn limited(report: impl Future<Output = Result<String, String>>) -> Result
 }
 
 async fn status_report(node: &Arc<Node>) -> Result<String, String> {
-    let mut status = node.own_status().await.map_err(|error| error.to_string())?;
-    node.complete_status(&mut status).await;
+    let mut status = node.status().own_status().await.map_err(|error| error.to_string())?;
+    node.status().complete_status(&mut status).await;
     for problem in status.damaged.iter_mut().chain(&mut status.failed_replicas) {
         *problem = recent_logs::without_quoted(problem);
     }

@@ -5,7 +5,7 @@
 
 mod access;
 mod analytics;
-mod answers;
+mod query_results;
 mod apply_failure;
 mod backup;
 mod clients;

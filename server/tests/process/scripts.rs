@@ -16,4 +16,6 @@ pub fn run_script(script: &str, imports: &str, arguments: &[&str]) {
     let output = support::output(command, Duration::from_secs(tier::pick(540, 3300)));
     let (stdout, stderr) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
     assert!(output.status.success(), "{stdout}{stderr}");
+    // The report of the test run looks for parts that the script has skipped.
+    print!("{stdout}");
 }

@@ -27,7 +27,13 @@ fn related_games(node: &Node, source: &Source, original: &GameRecord) -> Vec<Str
     };
     let wanted = origins(source.cluster_id(), original);
     let is_related = |game: &GameRecord| !origins(&node.identity().cluster_id, game).is_disjoint(&wanted);
-    node.games().into_iter().filter(is_related).map(|game| game.name).filter(|name| name != SYSTEM_GAME).collect()
+    node.catalog()
+        .games()
+        .into_iter()
+        .filter(is_related)
+        .map(|game| game.name)
+        .filter(|name| name != SYSTEM_GAME)
+        .collect()
 }
 
 fn is_of_game(erasure: &Erasure, game: &GameRecord, related: &[String]) -> bool {
@@ -41,7 +47,7 @@ pub(super) async fn journal(
     request: &StartRestoreRequest,
 ) -> Result<Vec<Erasure>, RestoreError> {
     // The queue is read first, because an erasure leaves it once it is in the journal.
-    node.refresh_meta().await?;
+    node.catalog().refresh_meta().await?;
     let meta = node.meta();
     let id = source.repository.marker().id;
     let record = meta.backups().repositories.iter().find(|repository| repository.id == id);
@@ -95,7 +101,7 @@ pub(super) async fn pending(
     let related = related_games(node, source, original);
     for game in &related {
         let read = async {
-            let views = node.game_views(game).await?;
+            let views = node.reads().game_views(game).await?;
             blocking(move || {
                 let mut found = Vec::new();
                 for view in views {
@@ -126,7 +132,7 @@ pub(super) async fn keep_reporting(node: &Arc<Node>, source: &Source, progress: 
         return;
     }
     let record = RepositoryRecord { location, id, ..RepositoryRecord::default() };
-    progress.note(match node.change_backups(Change::Register(record)).await {
+    progress.note(match node.backups().change_backups(Change::Register(record)).await {
         Ok(_) => "this cluster now adds its erasures to the repository; `galoo backup release` stops that".to_owned(),
         Err(failure) => format!("this cluster's future erasures will not reach the repository: {failure}"),
     });

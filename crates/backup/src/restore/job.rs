@@ -84,7 +84,7 @@ pub(super) async fn remove_remains(node: &Arc<Node>) -> Result<(), RestoreError>
         _ => Ok(()),
     });
     let removed = removed.await;
-    node.discard_staged(|owner| owner == me || meta.was_removed(owner)).await?;
+    node.staging().discard_staged(|owner| owner == me || meta.was_removed(owner)).await?;
     removed
 }
 
@@ -93,7 +93,7 @@ pub(super) async fn run(
     request: &StartRestoreRequest,
     progress: &Progress,
 ) -> Result<(), RestoreError> {
-    node.refresh_meta().await?;
+    node.catalog().refresh_meta().await?;
     remove_remains(node).await?;
     check_target(node, request)?;
     let source = Source::choose(node, request, progress).await?;
@@ -108,7 +108,7 @@ pub(super) async fn run(
     }
 
     check_target(node, request)?;
-    node.discard_staged(|owner| !node.is_reachable(owner)).await?;
+    node.staging().discard_staged(|owner| !node.staging().is_reachable(owner)).await?;
     progress.begin(Phase::Installing, games.iter().map(|game| game.groups().len()).sum());
     let mut staged = Vec::new();
     for game in games {
@@ -119,7 +119,7 @@ pub(super) async fn run(
     job.replicate(&publish.games).await?;
     for (record, id) in staged {
         for player in erasures::pending(node, &source, record, &journal, progress).await {
-            node.forget_in_staged(id, &player).await?;
+            node.staging().forget_in_staged(id, &player).await?;
         }
     }
     job.publish(publish).await?;
@@ -135,7 +135,8 @@ fn check_target(node: &Node, request: &StartRestoreRequest) -> Result<(), Restor
     let meta = node.meta();
     let name = restored_name(request);
     let owners = meta.staged_games().filter_map(|game| Some(NodeId(game.restored.as_ref()?.staging_node)));
-    if let Some(owner) = owners.filter(|owner| *owner != node.identity().node()).find(|owner| node.is_reachable(*owner))
+    if let Some(owner) =
+        owners.filter(|owner| *owner != node.identity().node()).find(|owner| node.staging().is_reachable(*owner))
     {
         return refused(format!("{owner} is running a restore; wait for it, or cancel it on that node"));
     }
@@ -171,7 +172,7 @@ struct Job<'a> {
 
 impl<'a> Job<'a> {
     fn replicas(&self, game: &GameRecord) -> Result<u32, RestoreError> {
-        let nodes = self.node.placement_candidates().len();
+        let nodes = self.node.staging().placement_candidates().len();
         let wanted = self.request.replicas;
         let fits = |replicas: &u32| *replicas as usize <= nodes;
         let replicas =
@@ -219,7 +220,7 @@ impl<'a> Job<'a> {
     /// Fails if restored timestamps are in this cluster's future. New writes would get those timestamps too.
     fn check_clock(&self, game: &ReplayedGame<'_>) -> Result<(), RestoreError> {
         let newest_ms = game.shards.iter().map(|(_, view)| view.hlc().millis()).max().unwrap_or(0);
-        let ahead_ms = newest_ms.saturating_sub(self.node.cluster_time_ms());
+        let ahead_ms = newest_ms.saturating_sub(self.node.clock().cluster_time_ms());
         if ahead_ms > self.node.config().clock.offset_max_ms {
             return refused(format!(
                 "game {:?} has timestamps {ahead_ms} ms ahead of this cluster's time; correct the clocks, run \
@@ -271,17 +272,17 @@ impl<'a> Job<'a> {
         for _ in 0..STAGE_ATTEMPTS_MAX {
             let (stage, ids) = self.stage_command(game)?;
             let name = stage.game.as_ref().map(|game| game.name.clone()).unwrap_or_default();
-            if !self.node.stage_game(stage).await? {
+            if !self.node.staging().stage_game(stage).await? {
                 continue;
             }
-            self.node.stage_tables(&name, &self.source.catalogs.at, GameId(game.record.id)).await?;
+            self.node.staging().stage_tables(&name, &self.source.catalogs.at, GameId(game.record.id)).await?;
             let ids = Arc::new(ids);
             for group in game.groups() {
                 self.progress.check()?;
                 let replay = game.replay.clone();
                 let new_ids = ids.clone();
                 let export = blocking(move || Ok(replay.export(group, &new_ids)?)).await?;
-                self.node.install_group(ids.game, ShardId(ids.shard(group.0)?), export).await?;
+                self.node.staging().install_group(ids.game, ShardId(ids.shard(group.0)?), export).await?;
                 self.progress.finish_group();
             }
             return Ok(ids.game);
@@ -298,7 +299,7 @@ impl<'a> Job<'a> {
             let mut done = 0;
             let mut all = 0;
             for game in games {
-                let counts = self.node.replicate_staged(GameId(game.id)).await?;
+                let counts = self.node.staging().replicate_staged(GameId(game.id)).await?;
                 (done, all) = (done + counts.0 as u64, all + counts.1 as u64);
             }
             {
@@ -321,13 +322,13 @@ impl<'a> Job<'a> {
     async fn publish(&self, publish: PublishGames) -> Result<(), RestoreError> {
         let replaces_system_game = publish.games.iter().any(|game| game.name == SYSTEM_GAME);
         if !replaces_system_game && !publish.pipes.is_empty() {
-            self.node.ensure_system_game().await?;
+            self.node.catalog().ensure_system_game().await?;
         }
         let audit = if replaces_system_game { self.read_audit_log().await? } else { Vec::new() };
         self.progress.check()?;
-        self.node.publish_games(publish.clone()).await?;
+        self.node.staging().publish_games(publish.clone()).await?;
 
-        if let Err(failure) = self.node.copy_audit(&audit).await {
+        if let Err(failure) = self.node.access().copy_audit(&audit).await {
             self.progress
                 .note(format!("this cluster's earlier audit entries remain only in the nodes' logs: {failure}"));
         }

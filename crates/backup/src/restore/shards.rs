@@ -52,7 +52,7 @@ fn open_scratch(dir: &Path) -> Result<(Arc<dyn Engine>, Arc<SegmentFiles>), Rest
 fn advance(node: &Node, progress: &Progress, bytes: usize) -> Result<(), RestoreError> {
     progress.lock().bytes_read += bytes as u64;
     progress.check()?;
-    Ok(node.disk_capacity().map_err(|full| NodeError::from(CapacityError::Disk(full)))?)
+    Ok(node.local().disk_capacity().map_err(|full| NodeError::from(CapacityError::Disk(full)))?)
 }
 
 fn bytes_of(run: &LogRun) -> usize {

@@ -161,11 +161,11 @@ impl Source {
         let is_own = node.meta().backups().schedule.as_ref().is_some_and(|schedule| schedule.location == location)
             && repository.marker().cluster_id == node.identity().cluster_id;
         if is_own && request.backup == 0 {
-            let now_ms = node.cluster_time_ms();
+            let now_ms = node.clock().cluster_time_ms();
             // The archive of an idle cluster rarely advances. This changes nothing, but adds an entry to archive.
             let record =
                 RepositoryRecord { location: location.clone(), id: repository.marker().id, ..Default::default() };
-            node.change_backups(Change::Register(record)).await?;
+            node.backups().change_backups(Change::Register(record)).await?;
             wait_for_archive(&repository, request.at_ms.map_or(now_ms, |at_ms| at_ms.min(now_ms)), progress).await?;
         }
         let mut point = repository.restore_point(target).await?;

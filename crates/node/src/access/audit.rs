@@ -28,7 +28,7 @@ use tokio::{
 use tracing::{debug, info};
 
 use super::Client;
-use crate::{Node, NodeError};
+use crate::{Access, Node, NodeError};
 
 const ROW: &str = "audit";
 const EVENT_TYPE: &str = "audit.v1";
@@ -156,7 +156,7 @@ fn count_dropped() {
     metrics::counter!("galoo_audit_entries_dropped_total").increment(1);
 }
 
-impl Node {
+impl Access {
     /// Records an entry, and waits up to two seconds until it is stored. Does nothing on a node without certificates.
     pub async fn audit(&self, entry: AuditEntry) {
         // Any user can cause denials, so they share the limit of failed logins.
@@ -175,10 +175,10 @@ impl Node {
     }
 
     fn audit_denial(&self, entry: AuditEntry) {
-        if self.config.security.certificates().is_none() {
+        if self.local.config().security.certificates().is_none() {
             return;
         }
-        let queue = &self.access.audit;
+        let queue = &self.audit;
         let mut second = queue.failed_logins.lock().expect("audit lock poisoned");
         if second.0.elapsed() >= Duration::from_secs(1) {
             *second = (Instant::now(), 0);
@@ -191,15 +191,15 @@ impl Node {
     }
 
     fn enqueue_audit(&self, entry: AuditEntry) -> Option<oneshot::Receiver<()>> {
-        self.config.security.certificates()?;
-        let entry = AuditEntry { node: self.identity.node().0, ..entry };
+        self.local.config().security.certificates()?;
+        let entry = AuditEntry { node: self.local.identity().node().0, ..entry };
         let AuditEntry { principal, protocol, address, action, game, detail, outcome, .. } = &entry;
         info!(target: "audit", principal, protocol, address, action, game, detail, outcome, "audit");
         // A cluster of version 1 has no system game, so the log line is the only record.
-        self.require_version(ClusterVersion::V2, "the audit log").ok()?;
-        let event = event(&entry, self.cluster_time_ms().cast_signed());
+        self.local.require_version(ClusterVersion::V2, "the audit log").ok()?;
+        let event = event(&entry, self.clock.cluster_time_ms().cast_signed());
         let (stored, waiting) = oneshot::channel();
-        self.access.audit.sender.try_send((event, stored)).map(|()| waiting).map_err(|_| count_dropped()).ok()
+        self.audit.sender.try_send((event, stored)).map(|()| waiting).map_err(|_| count_dropped()).ok()
     }
 
     /// Stores entries again that were read from a system game which a restore has replaced.
@@ -213,19 +213,19 @@ impl Node {
     }
 
     async fn store_audit(self: &Arc<Self>, events: Vec<Event>) -> Result<bool, NodeError> {
-        self.ensure_system_game().await?;
-        let parts = self.append(AppendRequest { game: SYSTEM_GAME.to_owned(), producer: None, events }).await?;
+        self.catalog.ensure_system_game().await?;
+        let parts = self.writes.append(AppendRequest { game: SYSTEM_GAME.to_owned(), producer: None, events }).await?;
         Ok(parts.iter().all(|part| matches!(part.result, Ok(Ok(_)))))
     }
 }
 
 /// Stores queued entries until `stopped` becomes true.
-pub(crate) async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
+pub(crate) async fn run(access: Arc<Access>, mut stopped: watch::Receiver<bool>) {
     let store = async {
-        let (mut queue, mut batch) = (node.access.audit.receiver.lock().await, Vec::new());
+        let (mut queue, mut batch) = (access.audit.receiver.lock().await, Vec::new());
         while queue.recv_many(&mut batch, BATCH_MAX).await > 0 {
             loop {
-                match node.store_audit(batch.iter().map(|(event, _)| event.clone()).collect()).await {
+                match access.store_audit(batch.iter().map(|(event, _)| event.clone()).collect()).await {
                     Ok(true) => break,
                     // Only a wrong clock makes an entry invalid, and a retry would block all later ones.
                     Err(NodeError::Invalid(_)) => break batch.iter().for_each(|_| count_dropped()),
@@ -261,7 +261,7 @@ impl AuditPages {
         if self.is_done {
             return Ok(None);
         }
-        let views = match self.node.game_views(SYSTEM_GAME).await {
+        let views = match self.node.reads().game_views(SYSTEM_GAME).await {
             Err(NodeError::UnknownGame(_)) => return Ok(None),
             views => views?,
         };

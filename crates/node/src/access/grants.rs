@@ -15,7 +15,7 @@ use galoo_proto::{
 };
 
 use super::Principal;
-use crate::{Node, NodeError};
+use crate::{Access, NodeError};
 
 /// Returns the grant that an API key's scope stands for.
 fn scope_grant(key: &ApiKeyRecord) -> Grant {
@@ -23,7 +23,7 @@ fn scope_grant(key: &ApiKeyRecord) -> Grant {
     Grant { role: key.role().into(), target }
 }
 
-impl Node {
+impl Access {
     /// Adds or removes a grant, or sets a rate limit. Returns the subject's new record.
     pub async fn change_access(self: &Arc<Self>, request: ChangeAccessRequest) -> Result<AccessRecord, NodeError> {
         let subject = request.subject.clone().unwrap_or_default();
@@ -51,17 +51,17 @@ impl Node {
                 }
             }
         }
-        self.require_version(ClusterVersion::V2, "a role or a rate limit")?;
+        self.local.require_version(ClusterVersion::V2, "a role or a rate limit")?;
         if let (Kind::Key, Some(Change::Revoke(grant))) = (subject.kind(), &request.change) {
-            self.sync_catalog().await?;
-            if self.meta().api_key(&subject.name).is_some_and(|key| scope_grant(key) == *grant) {
+            self.catalog.sync_catalog().await?;
+            if self.local.meta().api_key(&subject.name).is_some_and(|key| scope_grant(key) == *grant) {
                 return refused("this role is the key's scope, which cannot change; revoke the key instead");
             }
         }
-        let rejection = match self.propose_meta(Body::ChangeAccess(request)).await?.result {
+        let rejection = match self.dispatcher.propose_meta(Body::ChangeAccess(request)).await?.result {
             Some(meta_outcome::Result::Access(record)) => {
                 // The change is committed, so a lagging local replica is no reason to report a failure.
-                let _lags = self.sync_catalog().await;
+                let _lags = self.catalog.sync_catalog().await;
                 return Ok(record);
             }
             Some(meta_outcome::Result::Rejected(rejection)) => rejection,
@@ -80,8 +80,8 @@ impl Node {
 
     /// Returns the record of every user, followed by those of the keys and games that have a grant or a limit.
     pub async fn list_access(&self) -> Result<Vec<AccessRecord>, NodeError> {
-        self.sync_catalog().await?;
-        let meta = self.meta();
+        self.catalog.sync_catalog().await?;
+        let meta = self.local.meta();
         let users = meta.users().map(|user| meta.effective_access(&Subject::new(Kind::User, &user.name)));
         let others = meta.access_records().filter(|record| {
             record.subject.as_ref().is_some_and(|subject| subject.kind() != Kind::User)
@@ -92,7 +92,7 @@ impl Node {
 
     /// Returns all grants of a principal, including the scope of a key.
     pub fn grants_of(&self, principal: &Principal) -> Vec<Grant> {
-        let meta = self.meta();
+        let meta = self.local.meta();
         match principal {
             Principal::Trusted | Principal::Certificate(_) => vec![Grant::operator()],
             Principal::User { name, .. } => meta.effective_access(&Subject::new(Kind::User, name)).grants,

@@ -11,11 +11,12 @@ use std::{
 
 use base64::{Engine, prelude::BASE64_STANDARD_NO_PAD};
 use galoo_auth::{ApiKeyHash, PasswordDigest, Verifier};
+use galoo_cluster::meta::MetaState;
 use galoo_proto::{access::subject::Kind, limits::USERS_MAX};
 use tokio::{sync::Semaphore, time::Instant};
 
 use super::{AuditEntry, Client, Origin, Principal, verifier_hash};
-use crate::{Node, NodeError};
+use crate::{Access, NodeError};
 
 /// Maximum passwords that are hashed at once, which leaves CPU time for requests during a flood of logins.
 const HASHING_MAX: usize = 1;
@@ -71,7 +72,7 @@ impl VerifiedPasswords {
     }
 }
 
-/// A password login in progress. Pass it to [`Node::finish_login`] with the result of the exchange.
+/// A password login in progress. Pass it to [`crate::Access::finish_login`] with the result of the exchange.
 pub struct PasswordLogin {
     /// The verifier to check the client against. For an unknown user it is a mock that accepts no password.
     pub verifier: Verifier,
@@ -82,7 +83,7 @@ pub struct PasswordLogin {
     ip: IpAddr,
 }
 
-impl Node {
+impl Access {
     /// Authenticates a client. Credentials take precedence over a certificate.
     ///
     /// # Errors
@@ -95,7 +96,7 @@ impl Node {
     ) -> Result<Client, NodeError> {
         let ip = origin.ip;
         let principal = match credentials {
-            Credentials::None => self.config.security.without_credentials(origin)?,
+            Credentials::None => self.local.config().security.without_credentials(origin)?,
             Credentials::Password(name, password) if ApiKeyHash::of(password).is_none() => {
                 Box::pin(self.check_password(protocol, ip, name, password)).await?
             }
@@ -120,9 +121,9 @@ impl Node {
         name: &str,
         password: &str,
     ) -> Result<Principal, NodeError> {
-        self.access.failures.check(ip, name, Instant::now())?;
+        self.failures.check(ip, name, Instant::now())?;
         let login = self.look_up_user(protocol, ip, name, true).await?;
-        let cache = &self.access.verified;
+        let cache = &self.verified;
         let digest = login.verifier.digest(password);
         let of_this_password = |(principal, _): &&(Principal, _)| login.principal.as_ref() == Some(principal);
         let matches = cache.lock().get(name).filter(of_this_password).map(|(_, cached)| cached.matches(&digest));
@@ -136,7 +137,7 @@ impl Node {
         let permit = cache.hashing.clone().acquire_owned().await.map_err(|_| NodeError::Stopping)?;
         if matches.is_none() {
             // Logins that were queued together must not all get an attempt.
-            self.access.failures.check(ip, name, Instant::now())?;
+            self.failures.check(ip, name, Instant::now())?;
         }
         if cache.lock().get(name).is_some_and(|(_, cached)| cached.matches(&digest)) {
             // An earlier login in the queue had the same password.
@@ -171,7 +172,7 @@ impl Node {
         ip: IpAddr,
         name: &str,
     ) -> Result<PasswordLogin, NodeError> {
-        self.access.failures.check(ip, name, Instant::now())?;
+        self.failures.check(ip, name, Instant::now())?;
         self.look_up_user(protocol, ip, name, false).await
     }
 
@@ -182,11 +183,11 @@ impl Node {
         name: &str,
         may_lag: bool,
     ) -> Result<PasswordLogin, NodeError> {
-        let is_insecure = self.config.security.certificates().is_none();
+        let is_insecure = self.local.config().security.certificates().is_none();
         // Release 0.1.0 checks a password without a quorum, and leaves the session open when the user is dropped.
-        let is_legacy = is_insecure && self.meta.borrow().access(Kind::User, name).is_none();
+        let is_legacy = is_insecure && self.local.meta_watch().borrow().access(Kind::User, name).is_none();
         let user = match is_legacy {
-            true => self.meta.borrow().user(name).cloned(),
+            true => self.local.meta_watch().borrow().user(name).cloned(),
             // An unknown user takes the same path as a known one, so that the delay does not reveal it.
             false => self.check_on_fresh_meta(|meta| meta.user(name).cloned(), |_| may_lag).await?,
         };
@@ -196,7 +197,7 @@ impl Node {
         });
         let (verifier, principal) = match existing {
             Some((verifier, principal)) => (verifier, Some(principal)),
-            None => (Verifier::mock_for_unknown_user(name, &self.identity.cluster_id), None),
+            None => (Verifier::mock_for_unknown_user(name, &self.local.identity().cluster_id), None),
         };
         Ok(PasswordLogin { verifier, name: name.to_owned(), principal, protocol, ip })
     }
@@ -204,7 +205,7 @@ impl Node {
     /// Completes a password login. A failure is throttled and audited.
     pub fn finish_login(&self, login: PasswordLogin, is_accepted: bool) -> Result<Principal, NodeError> {
         // Exchanges that began together must not all get an answer.
-        self.access.failures.check(login.ip, &login.name, Instant::now())?;
+        self.failures.check(login.ip, &login.name, Instant::now())?;
         login.principal.clone().filter(|_| is_accepted).ok_or_else(|| {
             self.count_failure(&login);
             NodeError::Unauthenticated(WRONG_PASSWORD)
@@ -212,10 +213,24 @@ impl Node {
     }
 
     fn count_failure(&self, PasswordLogin { name, principal, protocol, ip, .. }: &PasswordLogin) {
-        self.access.failures.record(*ip, name, Instant::now());
+        self.failures.record(*ip, name, Instant::now());
         // An unknown name may be a password that was typed into the wrong field.
         let shown = if principal.is_some() { format!("user {name}") } else { "unknown user".to_owned() };
         self.audit_failed_login(AuditEntry::failed_login(protocol, *ip, shown));
+    }
+
+    /// Returns the access that a secret gives, or `None` if its key is unknown or disabled.
+    ///
+    /// # Errors
+    /// [`NodeError::Unavailable`] if the node cannot confirm within five seconds that its list of keys is current.
+    pub async fn check_api_key(&self, secret: &str) -> Result<Option<ApiKeyGrant>, NodeError> {
+        let Some(hash) = ApiKeyHash::of(secret) else { return Ok(None) };
+        let id = hash.id();
+        let find = |meta: &MetaState| {
+            let record = meta.api_key(&id).filter(|record| record.enabled && hash.matches(&record.hash))?;
+            Some(ApiKeyGrant { id: id.clone(), game: record.game.clone(), scope: record.scope() })
+        };
+        self.check_on_fresh_meta(find, Option::is_some).await
     }
 }
 

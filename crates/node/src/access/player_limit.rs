@@ -14,7 +14,7 @@ use galoo_auth::CertificateRole;
 use tokio::time::Instant;
 
 use super::{Principal, rate_limit::BURST};
-use crate::{Node, NodeError, TokenBucket};
+use crate::{Access, NodeError, TokenBucket};
 
 /// The retry delay is at least this long. Otherwise every waiting client would retry for each request that is admitted.
 const RETRY_AFTER_MIN: Duration = Duration::from_millis(100);
@@ -63,15 +63,15 @@ impl PlayerBuckets {
     }
 }
 
-impl Node {
+impl Access {
     /// Counts an authorized request against the limit of its [`only_player`], if it has one.
     ///
     /// Call this before [`Self::limit_rate`], so that a player's rejected requests do not use up the game's limit.
     pub fn limit_player(&self, principal: &Principal, game: &str, player: Option<&str>) -> Result<(), NodeError> {
-        let limit = self.config.player_requests_per_second;
+        let limit = self.local.config().player_requests_per_second;
         let is_limited = limit > 0 && *principal != Principal::Certificate(CertificateRole::Node);
         let Some(player) = player.filter(|_| is_limited) else { return Ok(()) };
-        self.access.player_buckets.take(game, player, limit, Instant::now()).map_err(|retry_after| {
+        self.player_buckets.take(game, player, limit, Instant::now()).map_err(|retry_after| {
             metrics::counter!("galoo_rate_limited_total").increment(1);
             let cause = format!("the player exceeds cluster.player_requests_per_second ({limit})");
             NodeError::RateLimited { cause, retry_after }

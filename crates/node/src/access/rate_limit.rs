@@ -10,7 +10,7 @@ use galoo_proto::access::{Subject, subject::Kind};
 use tokio::time::Instant;
 
 use super::Principal;
-use crate::{Node, NodeError, TokenBucket};
+use crate::{Access, NodeError, TokenBucket};
 
 pub(super) const BURST: Duration = Duration::from_secs(1);
 /// The number of buckets above which full ones are removed.
@@ -52,7 +52,7 @@ impl Buckets {
     }
 }
 
-impl Node {
+impl Access {
     /// Counts `operations` against the rate limits of the principal and of `game`. An event, a record, a player that is
     /// read or written, a Redis command and a SQL statement are one operation each.
     ///
@@ -65,14 +65,14 @@ impl Node {
             Principal::Key(id) => Some((Kind::Key, &**id)),
         };
         let limits: Vec<(Subject, u64)> = {
-            let meta = self.meta.borrow();
+            let meta = self.local.meta_watch().borrow();
             let limit = |(kind, name)| {
                 let limit = meta.access(kind, name)?.operations_per_second;
                 (limit > 0).then(|| (Subject::new(kind, name), limit))
             };
             own.into_iter().chain(game.map(|game| (Kind::Game, game))).filter_map(limit).collect()
         };
-        if limits.is_empty() { Ok(()) } else { self.access.buckets.take(limits, operations.max(1), Instant::now()) }
+        if limits.is_empty() { Ok(()) } else { self.buckets.take(limits, operations.max(1), Instant::now()) }
     }
 }
 

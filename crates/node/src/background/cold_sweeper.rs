@@ -16,9 +16,11 @@ use tokio::{sync::watch, task::spawn_blocking, time::sleep};
 use tracing::{info, warn};
 
 use crate::{
-    Node,
+    background::components,
     cold::{ColdStorage, node_of},
 };
+
+components!(local: LocalNode, dispatcher: Dispatcher);
 
 /// Pause between two rounds.
 const ROUND: Duration = Duration::from_secs(1);
@@ -34,8 +36,8 @@ const DELETES_MAX: usize = 64;
 const CLAIM: &str = "claim";
 
 /// Runs the sweeper until `stopped` becomes true. Returns at once without cold storage.
-pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
-    let (Some(storage), Some(tier)) = (node.cold.clone(), node.files().cold().cloned()) else { return };
+pub(crate) async fn run(node: Arc<Components>, mut stopped: watch::Receiver<bool>) {
+    let (Some(storage), Some(tier)) = (node.local.cold().cloned(), node.local.files().cold().cloned()) else { return };
     let publish_all = async {
         loop {
             publish(tier.stats());
@@ -55,7 +57,7 @@ pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
         let mut checked = None::<(BTreeSet<u64>, Instant)>;
         let mut delay = ROUND;
         loop {
-            let members: BTreeSet<u64> = node.meta().nodes().map(|node| node.id).collect();
+            let members: BTreeSet<u64> = node.local.meta().nodes().map(|node| node.id).collect();
             if checked.as_ref().is_none_or(|(before, at)| *before != members || at.elapsed() >= LIST_INTERVAL) {
                 let swept = sweep_removed_nodes(&node, &storage, &tier).await;
                 checked = swept.is_ok().then(|| (members, Instant::now()));
@@ -145,8 +147,12 @@ fn abandoned(prefixes: Vec<String>, is_member: impl Fn(NodeId) -> bool) -> Resul
 }
 
 /// Deletes the objects of nodes whose replicas have been replaced and whose records are gone.
-async fn sweep_removed_nodes(node: &Arc<Node>, storage: &Arc<ColdStorage>, tier: &Arc<ColdTier>) -> anyhow::Result<()> {
-    let cluster = &node.identity().cluster_id;
+async fn sweep_removed_nodes(
+    node: &Arc<Components>,
+    storage: &Arc<ColdStorage>,
+    tier: &Arc<ColdTier>,
+) -> anyhow::Result<()> {
+    let cluster = &node.local.identity().cluster_id;
     let lister = storage.clone();
     let tier = tier.clone();
     let parent = cluster.clone();
@@ -156,8 +162,8 @@ async fn sweep_removed_nodes(node: &Arc<Node>, storage: &Arc<ColdStorage>, tier:
     };
     let prefixes = spawn_blocking(list).await??;
     // A node writes only after it has joined, so metadata that is newer than the listing has every listed member.
-    node.wait_for_barrier(ShardId(META_GROUP)).await?;
-    let meta = node.meta();
+    node.dispatcher.wait_for_barrier(ShardId(META_GROUP)).await?;
+    let meta = node.local.meta();
     let prefixes = abandoned(prefixes, |listed| meta.node(listed).is_some()).unwrap_or_else(|copied| {
         warn!(
             node = %copied,

@@ -34,7 +34,9 @@ use super::{
     history_gc::HistoryGc, retention_hold::RetentionHolds, scheduler::ShardScheduler, throttle,
     throttle::ThrottledWorker,
 };
-use crate::{Node, NodeError};
+use crate::{NodeError, background::components};
+
+components!(local: LocalNode, clock: Clock, dispatcher: Dispatcher, reads: Reads, backups: Backups, catalog: Catalog, writes: Writes, maintenance: Maintenance);
 
 /// Interval between rounds over the shards.
 const ROUND: Duration = Duration::from_millis(250);
@@ -96,15 +98,15 @@ struct CompactorState {
 }
 
 /// Runs the compactor until `stopped` becomes true.
-pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
+pub(crate) async fn run(node: Arc<Components>, mut stopped: watch::Receiver<bool>) {
     let mut dead_bytes = 0;
     let mut dropped_at = Instant::now();
     let mut compacted_ranges = Vec::new();
     let activity = WriteActivity::new(Instant::now());
-    let builder = ThrottledWorker::new(node.throttle().clone(), PAUSE_FACTOR);
+    let builder = ThrottledWorker::new(node.local.throttle().clone(), PAUSE_FACTOR);
     let holds = RetentionHolds::default();
     let mut work = CompactorState {
-        scheduler: node.new_scheduler(ROUND),
+        scheduler: node.local.new_scheduler(ROUND),
         activity,
         builder,
         built: false,
@@ -112,14 +114,14 @@ pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
         history: HistoryGc::default(),
         stopped: stopped.clone(),
     };
-    let mut truncator = LogTruncator { scheduler: node.new_scheduler(ROUND), bytes: 0, flushed_at_bytes: 0 };
+    let mut truncator = LogTruncator { scheduler: node.local.new_scheduler(ROUND), bytes: 0, flushed_at_bytes: 0 };
 
     loop {
-        work.activity.round(Instant::now(), node.entries_applied());
+        work.activity.round(Instant::now(), node.local.entries_applied());
         work.built = false;
-        node.throttle().set_busy(work.activity.write);
+        node.local.throttle().set_busy(work.activity.write);
 
-        for (shard, keyspace) in node.take_due_shards(&mut work.scheduler) {
+        for (shard, keyspace) in node.local.take_due_shards(&mut work.scheduler) {
             let compacted = compact(&node, shard, keyspace, &mut work).await;
             if *stopped.borrow() {
                 return;
@@ -140,7 +142,7 @@ pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
         // Compact at most one range in which reads skipped many dead cells.
         compacted_ranges.retain(|(_, at): &(Range<Vec<u8>>, Instant)| at.elapsed() < SPARSE_REPEAT_DELAY);
         if compacted_ranges.last().is_none_or(|(_, at)| at.elapsed() >= SPARSE_DELAY)
-            && let Some(range) = node.sparse().take()
+            && let Some(range) = node.reads.sparse().take()
             && !compacted_ranges.iter().any(|(earlier, _)| *earlier == range)
         {
             compacted_ranges.push((range.clone(), Instant::now()));
@@ -162,12 +164,12 @@ pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
 ///
 /// Shutdown does not wait for the compaction; [`Node::stop`] cancels it.
 async fn compact_engine(
-    node: &Node,
+    node: &Components,
     family: Family,
     range: Option<Range<Vec<u8>>>,
     stopped: &mut watch::Receiver<bool>,
 ) {
-    let engine = node.engine().clone();
+    let engine = node.local.engine().clone();
     let rewrite = move || engine.compact(family, range.as_ref().map(|range| &*range.start..&*range.end));
     let result = tokio::select! {
         result = spawn_blocking(rewrite) => result,
@@ -182,13 +184,13 @@ async fn compact_engine(
 
 /// Runs one shard's pending compaction and leader maintenance. Returns the bytes of the chunks that were dropped.
 async fn compact(
-    node: &Arc<Node>,
+    node: &Arc<Components>,
     shard: ShardId,
     keyspace: Keyspace,
     work: &mut CompactorState,
 ) -> anyhow::Result<u64> {
     let mut dropped_bytes = 0;
-    let view = match node.stale_view(shard) {
+    let view = match node.reads.stale_view(shard) {
         // The replica has not applied any entry yet.
         Err(error) if error.is_transient() => return Ok(0),
         view => view?.with_cancel_check(throttle::until(&work.stopped)),
@@ -206,17 +208,17 @@ async fn compact(
     }
 
     // A manual compaction does not wait for its chunks to age.
-    let mut policy = node.config().compaction.clone();
-    if let Some(through) = node.manual_compactions().through(shard)
+    let mut policy = node.local.config().compaction.clone();
+    if let Some(through) = node.maintenance.manual_compactions().through(shard)
         && chunks.iter().chain([&open]).any(|chunk| chunk.first_seq <= through.0)
     {
         policy = Policy { seal_age_ms: 0, segment_age_ms: 0, ..policy };
     }
 
     let mut is_idle = chunks.is_empty() && open.bytes == 0 && view.state().state_hlc <= view.state().gc_hlc;
-    for choice in compaction::choose(&policy, &open, &chunks, Hlc::from_millis(node.cluster_time_ms())) {
+    for choice in compaction::choose(&policy, &open, &chunks, Hlc::from_millis(node.clock.cluster_time_ms())) {
         match choice {
-            Choice::Seal(chunk) if node.leads(shard) => match node.seal_chunk(shard, chunk).await {
+            Choice::Seal(chunk) if node.local.leads(shard) => match node.writes.seal_chunk(shard, chunk).await {
                 Ok(closed) => debug!(%shard, %chunk, closed, "chunk sealed"),
                 Err(NodeError::Unavailable { .. }) => {}
                 Err(failure) => return Err(failure.into()),
@@ -228,7 +230,7 @@ async fn compact(
             }
             Choice::Build { first, last, gives_way } => {
                 let view = view.clone();
-                let files = node.files().clone();
+                let files = node.local.files().clone();
                 let started = Instant::now();
                 work.builder.begin();
                 let build = move || compaction::build_segment(&view, &files, keyspace, first, last);
@@ -238,18 +240,18 @@ async fn compact(
                     work.builder.charge(built.event_bytes);
                 }
                 work.built = true;
-                let engine = node.engine().clone();
+                let engine = node.local.engine().clone();
 
                 let rows = built.rows;
                 let segment = SegmentId(built.id);
                 let commit = move || compaction::commit_segment(&engine, keyspace, &built);
-                let committed = node.commit_to_shard(shard, keyspace, commit).await?;
+                let committed = node.local.commit_to_shard(shard, keyspace, commit).await?;
                 if committed {
                     let built = chunks.iter().filter(|chunk| (first.0..=last.0).contains(&chunk.id));
                     dropped_bytes += built.map(|chunk| chunk.bytes).sum::<u64>();
                 } else {
                     // No record refers to the new file.
-                    node.files().remove(keyspace, segment)?;
+                    node.local.files().remove(keyspace, segment)?;
                 }
                 debug!(%shard, %first, %last, rows, committed, took = ?started.elapsed(), "built a segment");
             }
@@ -257,27 +259,27 @@ async fn compact(
     }
 
     // Retention and catalog changes are replicated commands, so only the leader proposes them.
-    if node.leads(shard) {
+    if node.local.leads(shard) {
         let game = GameId(view.state().game);
-        is_idle &= match node.expiry_time() {
+        is_idle &= match node.clock.expiry_time() {
             // Resuming changes the game's record, which causes another visit.
-            Some(_) if node.meta().is_retention_paused(game) => true,
+            Some(_) if node.local.meta().is_retention_paused(game) => true,
             Some(now) => expire(node, &view, now, work).await?,
             None => false,
         };
 
         // Resend the catalog changes that did not reach this shard.
-        let mut missing = node.missing_families(game, &view.families()?);
-        missing.extend(node.missing_invariants(game, &view)?);
-        missing.extend(node.missing_rollups(game, &view.rollups()?));
-        missing.extend(node.missing_leaderboards(game, &view)?);
-        match node.missing_event_id_window(game, view.state().event_ids).await {
+        let mut missing = node.catalog.missing_families(game, &view.families()?);
+        missing.extend(node.catalog.missing_invariants(game, &view)?);
+        missing.extend(node.catalog.missing_rollups(game, &view.rollups()?));
+        missing.extend(node.catalog.missing_leaderboards(game, &view)?);
+        match node.catalog.missing_event_id_window(game, view.state().event_ids).await {
             Err(failure) if failure.is_transient() => is_idle = false,
             window => missing.extend(window?),
         }
-        missing.extend(node.missing_declarations(game, &view)?);
+        missing.extend(node.catalog.missing_declarations(game, &view)?);
         for body in missing {
-            node.propagate_to_shard(shard, body).await?;
+            node.catalog.propagate_to_shard(shard, body).await?;
         }
     }
 
@@ -288,31 +290,31 @@ async fn compact(
 }
 
 /// Proposes the garbage collection and retention that are due at `now`. Returns whether all of it succeeded.
-async fn expire(node: &Arc<Node>, view: &View, now: Hlc, work: &mut CompactorState) -> anyhow::Result<bool> {
+async fn expire(node: &Arc<Components>, view: &View, now: Hlc, work: &mut CompactorState) -> anyhow::Result<bool> {
     let shard = view.shard();
     let game = GameId(view.state().game);
     let mut is_complete = true;
     if let Some(to) = work.history.next_time(node, view, now).await {
-        is_complete &= has_succeeded(node.move_gc_time(shard, to).await)?;
+        is_complete &= has_succeeded(node.writes.move_gc_time(shard, to).await)?;
     }
 
     if view.state().erased_slice > 0 {
         is_complete = false;
         if let Some(ids) = view.state().event_ids.filter(|_| is_expiry_due(view.state(), now)) {
             let unchanged = SetEventIdWindow { window_ms: ids.window_ms };
-            has_succeeded(node.propagate_to_shard(shard, Body::SetEventIdWindow(unchanged)).await)?;
+            has_succeeded(node.catalog.propagate_to_shard(shard, Body::SetEventIdWindow(unchanged)).await)?;
         }
     }
 
-    let retention_ms = node.events_retention_ms(game);
+    let retention_ms = node.catalog.events_retention_ms(game);
     if retention_ms > 0
         && let Some(from_ms) = compaction::events_from(retention_ms, view, now)?
     {
         is_complete &= work.holds.drop_events_before(node, view, from_ms).await?;
     }
 
-    for drop in expiry::cuts(view, now)? {
-        is_complete &= has_succeeded(node.propagate_to_shard(shard, Body::DropBuckets(drop)).await)?;
+    for drop in expiry::expired_buckets(view, now)? {
+        is_complete &= has_succeeded(node.catalog.propagate_to_shard(shard, Body::DropBuckets(drop)).await)?;
     }
     Ok(is_complete)
 }
@@ -336,33 +338,33 @@ struct LogTruncator {
 
 impl LogTruncator {
     /// Runs one round of truncation. Flushes the engine first if [`compaction::choose_flush`] requires it.
-    async fn next(&mut self, node: &Arc<Node>) -> anyhow::Result<()> {
-        let mut shards = node.take_due_shards(&mut self.scheduler);
-        let bytes = node.log().bytes();
+    async fn next(&mut self, node: &Arc<Components>) -> anyhow::Result<()> {
+        let mut shards = node.local.take_due_shards(&mut self.scheduler);
+        let bytes = node.local.log().bytes();
         if shards.is_empty() && bytes == self.bytes {
             return Ok(());
         }
 
-        let is_too_large = bytes > node.config().log_bytes;
+        let is_too_large = bytes > node.local.config().log_bytes;
         self.flushed_at_bytes = bytes.min(self.flushed_at_bytes);
-        let flushes = compaction::choose_flush(bytes, node.config().log_bytes, self.flushed_at_bytes);
+        let flushes = compaction::choose_flush(bytes, node.local.config().log_bytes, self.flushed_at_bytes);
         if flushes {
             self.flushed_at_bytes = bytes;
-            let engine = node.engine().clone();
+            let engine = node.local.engine().clone();
             spawn_blocking(move || engine.flush()).await??;
             // An idle shard may be pinning the oldest log files.
-            shards = node.open_shards();
+            shards = node.local.open_shards();
         }
 
         for (shard, _) in shards.into_iter().chain([(ShardId(META_GROUP), META_KEYSPACE)]) {
             let group = GroupId(shard.0);
             let read_persisted = |machine: &mut Machine| (machine.keyspace(), machine.persisted());
-            if let Some((keyspace, persisted)) = node.driver().with_machine(group, read_persisted).await {
+            if let Some((keyspace, persisted)) = node.local.driver().with_machine(group, read_persisted).await {
                 let entries_min = if is_too_large { 1 } else { TRUNCATE_ENTRIES_MIN };
 
                 // Keep the entries that a crash would replay, and those that a backup has not copied.
-                let index = persisted?.min(node.backup_truncation_limit(group));
-                node.driver().truncate_log(group, keyspace.0, index, entries_min);
+                let index = persisted?.min(node.backups.backup_truncation_limit(group));
+                node.local.driver().truncate_log(group, keyspace.0, index, entries_min);
             }
             if !is_too_large {
                 // Entries that become durable later are truncated after the next flush that the log size triggers.
@@ -373,12 +375,12 @@ impl LogTruncator {
         // Purge only in the round after a flush, when all truncations have been written. Purging rewrites the remaining
         // entries one by one, which takes minutes for a thousand shards.
         if is_too_large && !flushes {
-            let log = node.log().clone();
+            let log = node.local.log().clone();
             spawn_blocking(move || log.purge()).await??;
         }
 
         // After a flush, the next round must run even if no shard changes.
-        self.bytes = if flushes { 0 } else { node.log().bytes() };
+        self.bytes = if flushes { 0 } else { node.local.log().bytes() };
         Ok(())
     }
 }

@@ -7,7 +7,9 @@ use std::{sync::Arc, time::Duration};
 use tokio::sync::watch;
 use tracing::warn;
 
-use crate::Node;
+use crate::background::components;
+
+components!(catalog: Catalog);
 
 /// Interval between checks of the versions whose replacements are being backfilled.
 const ROUND: Duration = Duration::from_secs(1);
@@ -15,14 +17,14 @@ const ROUND: Duration = Duration::from_secs(1);
 const ENDED_ROUNDS: u64 = 60;
 
 /// Runs cutovers until `stopped` becomes true.
-pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
+pub(crate) async fn run(node: Arc<Components>, mut stopped: watch::Receiver<bool>) {
     for round in 0_u64.. {
         tokio::select! {
             () = tokio::time::sleep(ROUND) => {}
             _ = stopped.wait_for(|stopped| *stopped) => return,
         }
-        for game in node.replaced_rollups(round % ENDED_ROUNDS == 0) {
-            match node.end_rollups(&game).await {
+        for game in node.catalog.replaced_rollups(round % ENDED_ROUNDS == 0) {
+            match node.catalog.end_rollups(&game).await {
                 Err(failure) if !failure.is_transient() => {
                     warn!(game, %failure, "rollup cutover failed; retrying");
                 }

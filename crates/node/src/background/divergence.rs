@@ -29,7 +29,9 @@ use tonic::{Code, Status};
 use tracing::{debug, error, info};
 
 use super::throttle::ThrottledWorker;
-use crate::{Node, NodeError};
+use crate::{LocalNode, Maintenance, NodeError, background::components};
+
+components!(local: LocalNode, reads: Reads, maintenance: Maintenance);
 
 /// Minimum pause before each pass over the changed shards.
 const PAUSE_MIN: Duration = Duration::from_secs(10);
@@ -80,13 +82,13 @@ fn position(view: &View) -> Option<u64> {
 
 /// Computes a view's checksum at the scrubber's rate, until the node stops or `is_cancelled` returns true.
 async fn checksum(
-    node: &Node,
+    local: &LocalNode,
     view: View,
     stopping: watch::Receiver<bool>,
     is_cancelled: impl Fn() -> bool + Send + 'static,
 ) -> Result<Checksum, NodeError> {
-    let rate = node.config().scrub_bytes_per_second;
-    let mut worker = ThrottledWorker::new(node.throttle().clone(), BUSY_PAUSE_FACTOR).with_rate(rate);
+    let rate = local.config().scrub_bytes_per_second;
+    let mut worker = ThrottledWorker::new(local.throttle().clone(), BUSY_PAUSE_FACTOR).with_rate(rate);
     let computed = spawn_blocking(move || {
         let mut throttle = |bytes: usize| if is_cancelled() { Step::Cancel } else { worker.pause(bytes, &stopping) };
         Checksum::throttled(&view, &mut throttle)
@@ -95,8 +97,8 @@ async fn checksum(
 }
 
 /// Compares replicas until `stopped` becomes true. Returns at once if scrubbing is disabled.
-pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
-    if node.config().scrub_bytes_per_second == 0 {
+pub(crate) async fn run(node: Arc<Components>, mut stopped: watch::Receiver<bool>) {
+    if node.local.config().scrub_bytes_per_second == 0 {
         return;
     }
     let mut comparer =
@@ -125,7 +127,7 @@ struct Comparison {
 }
 
 struct Comparer {
-    node: Arc<Node>,
+    node: Arc<Components>,
     stopping: watch::Receiver<bool>,
     /// The latest change number that `pending` reflects.
     change: u64,
@@ -139,21 +141,21 @@ impl Comparer {
     /// Compares the changed shards that this node leads, and the replicas that it has reported as diverged.
     async fn pass(&mut self) {
         let node = self.node.clone();
-        self.pending.extend(node.store.changes.since(&mut self.change).into_iter().map(|(shard, _)| shard));
+        self.pending.extend(node.local.store().changes.since(&mut self.change).into_iter().map(|(shard, _)| shard));
         let is_shared = |&(shard, peer): &(ShardId, NodeId)| {
-            node.keyspace(shard).is_some() && node.other_replicas(shard).contains(&peer)
+            node.local.keyspace(shard).is_some() && node.local.other_replicas(shard).contains(&peer)
         };
         self.agreed.retain(|pair, _| is_shared(pair));
-        node.divergence.lock().retain(|pair, _| is_shared(pair));
-        let mut pairs: BTreeSet<(ShardId, NodeId)> = node.divergence.lock().keys().copied().collect();
+        node.maintenance.divergence().lock().retain(|pair, _| is_shared(pair));
+        let mut pairs: BTreeSet<(ShardId, NodeId)> = node.maintenance.divergence().lock().keys().copied().collect();
         // A change of leader counts as a change, so a shard that is dropped here returns when this node leads it.
-        for shard in std::mem::take(&mut self.pending).into_iter().filter(|shard| node.leads(*shard)) {
-            pairs.extend(node.other_replicas(shard).into_iter().map(|peer| (shard, peer)));
+        for shard in std::mem::take(&mut self.pending).into_iter().filter(|shard| node.local.leads(*shard)) {
+            pairs.extend(node.local.other_replicas(shard).into_iter().map(|peer| (shard, peer)));
         }
         let mut previous: Option<(ShardId, Comparison)> = None;
         for (shard, peer) in pairs {
             // A shard without a view has never been written, or has left this node.
-            let Ok(now) = node.stale_view(shard).map(|view| position(&view)) else { continue };
+            let Ok(now) = node.reads.stale_view(shard).map(|view| position(&view)) else { continue };
             if now.is_some() && now == self.agreed.get(&(shard, peer)).copied() {
                 continue;
             }
@@ -175,17 +177,17 @@ impl Comparer {
     }
 
     fn publish(&self) {
-        metrics::gauge!("galoo_replicas_diverged").set(self.node.divergence.lock().len() as f64);
+        metrics::gauge!("galoo_replicas_diverged").set(self.node.maintenance.divergence().lock().len() as f64);
     }
 
     fn record(&mut self, shard: ShardId, peer: NodeId, Comparison { position, own, agrees }: Comparison) {
         metrics::counter!("galoo_replica_comparisons_total").increment(1);
         if agrees {
             self.agreed.insert((shard, peer), position);
-            if self.node.divergence.lock().remove(&(shard, peer)).is_some() {
+            if self.node.maintenance.divergence().lock().remove(&(shard, peer)).is_some() {
                 info!(%shard, %peer, "replicas agree again");
             }
-        } else if self.node.divergence.lock().insert((shard, peer), own.applied).is_none() {
+        } else if self.node.maintenance.divergence().lock().insert((shard, peer), own.applied).is_none() {
             error!(%shard, %peer, applied = own.applied, "replicas have diverged: their checksums differ");
         }
         self.publish();
@@ -198,13 +200,14 @@ impl Comparer {
             if first.agrees { Ok(first) } else { self.compare(shard, peer, None).await }
         };
         // Each comparison holds a read snapshot, which expires after `read_age_max`.
-        let compared: Result<Result<Comparison, Status>, _> = timeout(self.node.config().read_age_max * 2, both).await;
+        let compared: Result<Result<Comparison, Status>, _> =
+            timeout(self.node.local.config().read_age_max * 2, both).await;
         compared.map_err(|_| Status::deadline_exceeded("the comparison outlasted its read snapshots"))?
     }
 
     /// Compares two replicas once. Reuses this node's checksum from `cached` if the position is the same.
     async fn compare(&self, shard: ShardId, peer: NodeId, cached: Option<Comparison>) -> Result<Comparison, Status> {
-        let peer = self.node.transport().peer(peer).ok_or_else(|| Status::unavailable("the peer is unknown"))?;
+        let peer = self.node.local.transport().peer(peer).ok_or_else(|| Status::unavailable("the peer is unknown"))?;
         let mut client = PeerClient::new(peer.channel().map_err(|error| Status::unavailable(error.to_string()))?);
         let incomplete = || Status::unavailable("the peer's response is incomplete");
         for offer in 0..OFFERS_MAX {
@@ -221,7 +224,7 @@ impl Comparer {
             drop(views);
             let own = match cached.filter(|cached| cached.position == position) {
                 Some(cached) => cached.own,
-                None => checksum(&self.node, view, self.stopping.clone(), || false).await?,
+                None => checksum(&self.node.local, view, self.stopping.clone(), || false).await?,
             };
             let theirs = responses.message().await?.ok_or_else(incomplete)?;
             let agrees = (own.events, own.sum) == (theirs.events, theirs.checksum);
@@ -237,7 +240,7 @@ impl Comparer {
             if sample > 0 {
                 sleep(SAMPLE_INTERVAL).await;
             }
-            let view = self.node.stale_view(shard)?;
+            let view = self.node.reads.stale_view(shard)?;
             if let Some(position) = position(&view) {
                 views.insert(position, view);
             }
@@ -246,10 +249,10 @@ impl Comparer {
     }
 }
 
-impl Node {
+impl Maintenance {
     /// Describes each pair of replicas that this node has found to differ.
     pub(crate) fn describe_divergence(&self) -> Vec<String> {
-        let me = self.identity.node();
+        let me = self.local.identity().node();
         let describe = |((shard, peer), applied): (&(ShardId, NodeId), &u64)| {
             format!("{shard} differs between {me} and {peer} at log index {applied}")
         };
@@ -262,19 +265,19 @@ impl Node {
         request: ChecksumReplicaRequest,
         stopping: watch::Receiver<bool>,
     ) -> Result<ChecksumStream, Status> {
-        if request.version != Checksum::VERSION || self.config.scrub_bytes_per_second == 0 {
+        if request.version != Checksum::VERSION || self.local.config().scrub_bytes_per_second == 0 {
             return Err(Status::unimplemented("this node has scrubbing disabled, or another checksum version"));
         }
         let permit = self.divergence.serving.clone().try_acquire_owned();
         let permit = permit.map_err(|_| Status::resource_exhausted("too many checksums are being computed"))?;
         let reached = self.view_at_any(ShardId(request.shard), &request.positions).await?;
         let (position, view) = reached.ok_or_else(|| Status::aborted("the replica is at none of the positions"))?;
-        let (node, (sender, responses)) = (self.clone(), mpsc::channel(2));
+        let (maintenance, (sender, responses)) = (self.clone(), mpsc::channel(2));
         tokio::spawn(async move {
             // A failed send means that the caller is gone, which also cancels the checksum.
             let _ = sender.send(Ok(ChecksumReplicaResponse { position, events: 0, checksum: 0 })).await;
             let watched = sender.clone();
-            let computed = checksum(&node, view, stopping, move || watched.is_closed()).await;
+            let computed = checksum(&maintenance.local, view, stopping, move || watched.is_closed()).await;
             drop(permit);
             let response =
                 computed.map(|own| ChecksumReplicaResponse { position, events: own.events, checksum: own.sum });
@@ -286,7 +289,7 @@ impl Node {
     /// Waits briefly for a local shard to be at one of `positions`, and returns that position and the view.
     async fn view_at_any(&self, shard: ShardId, positions: &[u64]) -> Result<Option<(u64, View)>, NodeError> {
         for _ in 0..FOLLOWER_SAMPLES {
-            let view = self.stale_view(shard)?;
+            let view = self.reads.stale_view(shard)?;
             match position(&view) {
                 Some(now) if positions.contains(&now) => return Ok(Some((now, view))),
                 Some(now) if positions.iter().all(|offered| *offered < now) => break,

@@ -22,13 +22,15 @@ use galoo_proto::{NodeId, meta::NodeState};
 use metrics::gauge;
 use tokio::{sync::watch, time::sleep};
 
-use crate::Node;
+use crate::background::components;
+
+components!(local: LocalNode, clock: Clock, reads: Reads);
 
 /// Interval between updates.
 const INTERVAL: Duration = Duration::from_secs(2);
 
 /// Runs the worker until `stopped` becomes true.
-pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
+pub(crate) async fn run(node: Arc<Components>, mut stopped: watch::Receiver<bool>) {
     // Each loop can block on a hung disk, and must not freeze the gauges of the others.
     let membership = async {
         loop {
@@ -78,14 +80,19 @@ fn peers(meta: &MetaState, me: u64) -> impl Iterator<Item = NodeId> {
 }
 
 /// Returns the ids of this node and of the peers that respond.
-fn reachable_nodes(node: &Node) -> HashSet<u64> {
-    let peers = node.transport.peers().into_iter().filter(|peer| peer.is_connected() && !node.is_silent(peer.id()));
-    peers.map(|peer| peer.id().0).chain([node.identity().node().0]).collect()
+fn reachable_nodes(node: &Components) -> HashSet<u64> {
+    let peers = node
+        .local
+        .transport()
+        .peers()
+        .into_iter()
+        .filter(|peer| peer.is_connected() && !node.clock.is_silent(peer.id()));
+    peers.map(|peer| peer.id().0).chain([node.local.identity().node().0]).collect()
 }
 
-fn publish_membership(node: &Node) {
-    let meta = node.meta();
-    let me = node.identity().node().0;
+fn publish_membership(node: &Components) {
+    let meta = node.local.meta();
+    let me = node.local.identity().node().0;
     let up = reachable_nodes(node);
     for peer in peers(&meta, me) {
         gauge!("galoo_peer_up", "peer" => peer.to_string()).set(u8::from(up.contains(&peer.0)));
@@ -94,7 +101,7 @@ fn publish_membership(node: &Node) {
         }
     }
 
-    let roles = node.driver.roles().borrow().clone();
+    let roles = node.local.driver().roles().borrow().clone();
     let mut games: HashMap<u64, ShardCounts> = HashMap::new();
     for shard in meta.shards() {
         let role = roles.get(&GroupId(meta::group(shard).0)).filter(|_| shard.voters.contains(&me));
@@ -109,25 +116,25 @@ fn publish_membership(node: &Node) {
         gauge!("galoo_shards_under_replicated", &labels).set(counts.under_replicated);
     }
 
-    gauge!("galoo_cluster_version").set(node.cluster_version().number());
+    gauge!("galoo_cluster_version").set(node.local.cluster_version().number());
     gauge!("galoo_node_info", "node" => NodeId(me).to_string(), "version" => env!("CARGO_PKG_VERSION")).set(1);
-    gauge!("galoo_security_enforced").set(u8::from(node.config.security.is_enforced()));
+    gauge!("galoo_security_enforced").set(u8::from(node.local.config().security.is_enforced()));
 }
 
 #[expect(clippy::cast_precision_loss, reason = "a gauge is a float")]
-async fn publish_replication(node: &Node) {
-    let Some(progress) = node.driver.progress().await else { return };
+async fn publish_replication(node: &Components) {
+    let Some(progress) = node.local.driver().progress().await else { return };
     gauge!("galoo_raft_groups", "state" => "active").set(progress.active as f64);
     gauge!("galoo_raft_groups", "state" => "hibernating").set(progress.hibernating as f64);
     gauge!("galoo_apply_lag_entries").set(progress.unapplied_entries as f64);
-    for peer in peers(&node.meta(), node.identity().node().0) {
+    for peer in peers(&node.local.meta(), node.local.identity().node().0) {
         let entries = progress.lag_entries.get(&peer.0).copied().unwrap_or(0);
         gauge!("galoo_replication_lag_entries", "peer" => peer.to_string()).set(entries as f64);
     }
 
-    let Some((members, _)) = node.driver.members(GroupId(META_GROUP)).await else { return };
+    let Some((members, _)) = node.local.driver().members(GroupId(META_GROUP)).await else { return };
     let mut meta_group = ShardCounts::default();
-    meta_group.add(&members.voters, &reachable_nodes(node), node.driver.role(GroupId(META_GROUP)).as_ref());
+    meta_group.add(&members.voters, &reachable_nodes(node), node.local.driver().role(GroupId(META_GROUP)).as_ref());
     gauge!("galoo_meta_leader").set(u8::from(meta_group.led > 0 && meta_group.unavailable == 0));
 }
 

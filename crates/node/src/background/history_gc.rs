@@ -12,7 +12,7 @@ use galoo_storage::{
     view::View,
 };
 
-use crate::Node;
+use super::compactor::Components;
 
 /// Timeout of the read barrier. It is short, because the compactor visits no other shard meanwhile.
 const BARRIER_WAIT: Duration = Duration::from_millis(500);
@@ -30,10 +30,11 @@ pub(super) struct HistoryGc {
 
 impl HistoryGc {
     /// Returns the shard's new GC time, or `None` if it must not advance at `now`.
-    pub(super) async fn next_time(&mut self, node: &Node, view: &View, now: Hlc) -> Option<Hlc> {
+    pub(super) async fn next_time(&mut self, node: &Components, view: &View, now: Hlc) -> Option<Hlc> {
         due_time(node, view, now)?;
         if self.barrier.is_none_or(|(until, _)| until <= Instant::now()) {
-            let barrier = tokio::time::timeout(BARRIER_WAIT, node.wait_for_barrier(ShardId(META_GROUP))).await;
+            let barrier =
+                tokio::time::timeout(BARRIER_WAIT, node.dispatcher.wait_for_barrier(ShardId(META_GROUP))).await;
             let succeeded = matches!(barrier, Ok(Ok(_)));
             let reuse = if succeeded { SUCCESS_REUSE } else { FAILURE_DELAY };
             self.barrier = Some((Instant::now() + reuse, succeeded));
@@ -43,9 +44,9 @@ impl HistoryGc {
 }
 
 /// Returns the new GC time according to this node's meta replica.
-fn due_time(node: &Node, view: &View, now: Hlc) -> Option<Hlc> {
-    let policy = &node.config().compaction;
-    let retention_ms = node.meta().game_with_id(GameId(view.state().game))?.history_retention_ms;
+fn due_time(node: &Components, view: &View, now: Hlc) -> Option<Hlc> {
+    let policy = &node.local.config().compaction;
+    let retention_ms = node.local.meta().game_with_id(GameId(view.state().game))?.history_retention_ms;
     let history_ms = if retention_ms == 0 { policy.history_ms } else { retention_ms };
     compaction::gc_time(&Policy { history_ms, ..policy.clone() }, view.state(), now)
 }

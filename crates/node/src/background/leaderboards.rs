@@ -14,7 +14,9 @@ use galoo_storage::leaderboard::maintenance::{STEP_PLAYERS, plan};
 use tokio::{sync::watch, task::spawn_blocking};
 use tracing::warn;
 
-use crate::{Node, NodeError};
+use crate::{NodeError, background::components};
+
+components!(local: LocalNode, clock: Clock, dispatcher: Dispatcher, reads: Reads);
 
 /// Interval between rounds over the shards while no step is due.
 const ROUND: Duration = Duration::from_millis(250);
@@ -27,11 +29,11 @@ enum NextVisit {
 }
 
 /// Runs the maintenance until `stopped` becomes true.
-pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
-    let mut scheduler = node.new_scheduler(ROUND);
+pub(crate) async fn run(node: Arc<Components>, mut stopped: watch::Receiver<bool>) {
+    let mut scheduler = node.local.new_scheduler(ROUND);
     loop {
         let mut delay = ROUND;
-        for (shard, _) in node.take_due_shards(&mut scheduler) {
+        for (shard, _) in node.local.take_due_shards(&mut scheduler) {
             let visited = tokio::select! {
                 visited = visit(&node, shard) => visited,
                 _ = stopped.wait_for(|stopped| *stopped) => return,
@@ -55,22 +57,23 @@ pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
 }
 
 /// Proposes the steps that are due for a shard.
-async fn visit(node: &Arc<Node>, shard: ShardId) -> Result<NextVisit, NodeError> {
+async fn visit(node: &Arc<Components>, shard: ShardId) -> Result<NextVisit, NodeError> {
     // A leader change counts as a change of the shard.
-    if !node.leads(shard) {
+    if !node.local.leads(shard) {
         return Ok(NextVisit::AfterChange);
     }
-    let view = node.stale_view(shard)?;
+    let view = node.reads.stale_view(shard)?;
     if view.leaderboards_revision()? == 0 {
         return Ok(NextVisit::AfterChange);
     }
-    let expiry_time = node.expiry_time().filter(|_| !node.meta().is_retention_paused(GameId(view.state().game)));
+    let expiry_time =
+        node.clock.expiry_time().filter(|_| !node.local.meta().is_retention_paused(GameId(view.state().game)));
     let planned = spawn_blocking(move || plan(&view, expiry_time, STEP_PLAYERS)).await;
     let planned = planned.map_err(|_| NodeError::Stopping)??;
     let mut changed = false;
     for step in planned.steps {
         // A step changes nothing if the view was outdated, or if the shard is frozen for a merge.
-        let result = node.propose(shard, Body::MaintainLeaderboard(step)).await?.result;
+        let result = node.dispatcher.propose(shard, Body::MaintainLeaderboard(step)).await?.result;
         changed |= matches!(result, Some(outcome::Result::Done(done)) if done.changed);
     }
     Ok(match (planned.has_backlog, planned.has_expiries) {

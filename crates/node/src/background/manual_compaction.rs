@@ -12,7 +12,7 @@ use galoo_consensus::GroupId;
 use galoo_proto::{Seq, ShardId, admin::CompactResponse};
 use galoo_storage::view::{Source, View};
 
-use crate::{Node, NodeError};
+use crate::{Maintenance, NodeError, background::manual_compaction::ManualCompactions};
 
 /// The manual compactions that are running, or have failed, on this node.
 #[derive(Debug, Default)]
@@ -62,28 +62,16 @@ impl ManualCompactions {
     }
 }
 
-impl Node {
-    /// Returns the shards of a game that have a replica on this node.
-    pub(crate) async fn list_local_shards(&self, game: &str) -> Result<Vec<ShardId>, NodeError> {
-        let game = self.game(game).await?;
-        Ok(game.shards.iter().map(|(shard, _)| shard).filter(|shard| self.keyspace(*shard).is_some()).collect())
-    }
-
-    /// Returns possibly stale views of this node's replicas of a game, skipping those that have applied nothing.
-    pub(crate) async fn open_replica_views(&self, game: &str) -> Result<Vec<View>, NodeError> {
-        let views = self.list_local_shards(game).await?.into_iter().map(|shard| self.stale_view(shard));
-        views.filter(|view| !matches!(view, Err(error) if error.is_transient())).collect()
-    }
-
+impl Maintenance {
     /// Starts compacting this node's replicas of a game, up to their current last event.
     pub async fn begin_manual_compaction(&self, game: &str) -> Result<(), NodeError> {
-        for shard in self.list_local_shards(game).await? {
+        for shard in self.reads.list_local_shards(game).await? {
             // An empty job makes a follower apply the committed entries that it is still batching.
-            self.driver.with_machine(GroupId(shard.0), |_| ()).await;
+            self.local.driver().with_machine(GroupId(shard.0), |_| ()).await;
         }
-        for view in self.open_replica_views(game).await? {
+        for view in self.reads.open_replica_views(game).await? {
             self.manual_compactions.begin(view.shard(), Seq(view.state().last_seq));
-            self.store.changes.notify_major_change(view.shard());
+            self.local.store().changes.notify_major_change(view.shard());
         }
         Ok(())
     }
@@ -91,7 +79,7 @@ impl Node {
     /// Returns the progress of a game's manual compaction on this node.
     pub async fn manual_compaction_progress(&self, game: &str) -> Result<CompactResponse, NodeError> {
         let mut response = CompactResponse::default();
-        for view in self.open_replica_views(game).await? {
+        for view in self.reads.open_replica_views(game).await? {
             response.shards_failed += u64::from(self.manual_compactions.has_failed(view.shard()));
             response.shards_left += u64::from(self.manual_compactions.through(view.shard()).is_some());
             for source in view.sources()? {
@@ -104,5 +92,10 @@ impl Node {
             }
         }
         Ok(response)
+    }
+
+    /// Returns the pending manual compactions.
+    pub fn manual_compactions(&self) -> &ManualCompactions {
+        &self.manual_compactions
     }
 }

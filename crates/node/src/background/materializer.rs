@@ -26,7 +26,9 @@ use tokio::{sync::watch, task::spawn_blocking};
 use tracing::{debug, warn};
 
 use super::throttle;
-use crate::Node;
+use crate::background::components;
+
+components!(local: LocalNode, reads: Reads, catalog: Catalog);
 
 /// Pause after a round over the shards that materialized nothing.
 const ROUND: Duration = Duration::from_millis(250);
@@ -35,14 +37,14 @@ const ROUND: Duration = Duration::from_millis(250);
 const PACK_ROUND: Duration = Duration::from_secs(60);
 
 /// Runs the materializer until `stopped` becomes true.
-pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
+pub(crate) async fn run(node: Arc<Components>, mut stopped: watch::Receiver<bool>) {
     let mut first = Priority::Materialize;
     // When each shard was last checked for old cells to pack.
     let mut packed: HashMap<ShardId, Instant> = HashMap::new();
-    let mut scheduler = node.new_scheduler(ROUND);
+    let mut scheduler = node.local.new_scheduler(ROUND);
     loop {
         let mut covered = false;
-        for (shard, keyspace) in node.take_due_shards(&mut scheduler) {
+        for (shard, keyspace) in node.local.take_due_shards(&mut scheduler) {
             let done = match materialize_next(&node, shard, keyspace, first, &stopped).await {
                 // Pack only when nothing is left to materialize.
                 Ok(false) if packed.get(&shard).is_none_or(|packed| packed.elapsed() >= PACK_ROUND) => {
@@ -75,20 +77,20 @@ pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
 }
 
 /// Returns whether all of a shard's events are materialized in every rollup, so that only a change creates work.
-fn is_materialized(node: &Node, shard: ShardId) -> bool {
-    let Ok(view) = node.stale_view(shard) else { return false };
+fn is_materialized(node: &Components, shard: ShardId) -> bool {
+    let Ok(view) = node.reads.stale_view(shard) else { return false };
     covered_seq(&view).is_ok_and(|covered| covered >= view.state().last_seq)
 }
 
 /// Runs the next step for each of a shard's rollups. Returns whether any step was committed.
 async fn materialize_next(
-    node: &Arc<Node>,
+    node: &Arc<Components>,
     shard: ShardId,
     keyspace: Keyspace,
     first: Priority,
     stopped: &watch::Receiver<bool>,
 ) -> anyhow::Result<bool> {
-    let view = match node.stale_view(shard) {
+    let view = match node.reads.stale_view(shard) {
         // The replica has not applied any entry yet.
         Err(error) if error.is_transient() => return Ok(false),
         view => view?.with_cancel_check(throttle::until(stopped)),
@@ -99,9 +101,12 @@ async fn materialize_next(
     }
     let definitions = rollups.iter().map(Definition::parse).collect::<Result<Vec<_>, _>>()?;
     // On a full disk no chunk becomes a segment, so do not wait for segments.
-    let awaited_max =
-        if node.disk_capacity().is_ok() { AWAITED_BYTES_MAX / node.open_shard_count().max(1) as u64 } else { 0 };
-    let awaited = node.config().compaction.segment_bytes_min..awaited_max;
+    let awaited_max = if node.local.disk_capacity().is_ok() {
+        AWAITED_BYTES_MAX / node.local.open_shard_count().max(1) as u64
+    } else {
+        0
+    };
+    let awaited = node.local.config().compaction.segment_bytes_min..awaited_max;
     let node = node.clone();
     let stopped = stopped.clone();
     let piece = StepLimits { awaited, ..StepLimits::default() };
@@ -121,11 +126,11 @@ async fn materialize_next(
                     return ControlFlow::Continue(());
                 }
             };
-            let engine = node.engine().clone();
+            let engine = node.local.engine().clone();
             let through = prepared.to.seq;
             let cells = prepared.rows();
             let other = prepared.other;
-            let commit = node.commit_to_shard(shard, keyspace, move || materialize::commit(&engine, keyspace, prepared));
+            let commit = node.local.commit_to_shard(shard, keyspace, move || materialize::commit(&engine, keyspace, prepared));
             let committed = match runtime.block_on(commit) {
                 Ok(committed) => committed,
                 Err(failure) => {
@@ -136,7 +141,7 @@ async fn materialize_next(
             debug!(%shard, rollup = name(id), through, cells, committed, took = ?started.elapsed(), "rollup materialized");
             started = Instant::now();
             if committed && other > 0 {
-                let game = node.games().into_iter().find(|game| game.id == view.state().game);
+                let game = node.catalog.games().into_iter().find(|game| game.id == view.state().game);
                 let game = game.map_or_else(String::new, |game| game.name);
                 let labels = [("game", game), ("rollup", name(id).to_owned())];
                 metrics::counter!("galoo_rollup_other_events_total", &labels).increment(other);
@@ -150,8 +155,8 @@ async fn materialize_next(
 }
 
 /// Packs some old cells of each of a shard's rollups. Returns whether any were packed.
-async fn pack_next(node: &Arc<Node>, shard: ShardId, keyspace: Keyspace) -> anyhow::Result<bool> {
-    let view = match node.stale_view(shard) {
+async fn pack_next(node: &Arc<Components>, shard: ShardId, keyspace: Keyspace) -> anyhow::Result<bool> {
+    let view = match node.reads.stale_view(shard) {
         Err(error) if error.is_transient() => return Ok(false),
         view => view?,
     };
@@ -160,10 +165,12 @@ async fn pack_next(node: &Arc<Node>, shard: ShardId, keyspace: Keyspace) -> anyh
         let (view, packing) = (view.clone(), Packing::at(view.hlc().millis().cast_signed()));
         let work = move || packed::prepare(&view, &Definition::parse(&rollup)?, &packing).map_err(anyhow::Error::from);
         let Some(prepared) = spawn_blocking(work).await?? else { continue };
-        let engine = node.engine().clone();
+        let engine = node.local.engine().clone();
         let rows = prepared.rows();
-        let committed =
-            node.commit_to_shard(shard, keyspace, move || materialize::commit(&engine, keyspace, prepared)).await?;
+        let committed = node
+            .local
+            .commit_to_shard(shard, keyspace, move || materialize::commit(&engine, keyspace, prepared))
+            .await?;
         debug!(%shard, rows, committed, "packed old cells of a rollup");
         more |= committed;
     }

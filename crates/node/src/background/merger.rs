@@ -14,7 +14,7 @@ use galoo_proto::{Hlc, Keyspace, SegmentId, Seq, ShardId, Token, record};
 use galoo_storage::{
     compaction::{
         ExpiryAction, MergeMode, RetiredFiles, choose_erasure, choose_expired, choose_merge, clean, commit_clean,
-        commit_drop, commit_merge, covered_seq, kept, merge_segments, rewrite_rows,
+        commit_drop, commit_merge, covered_seq, retain_filter, merge_segments, rewrite_rows,
     },
     engine::Family,
     key,
@@ -25,7 +25,9 @@ use tokio::{sync::watch, task::spawn_blocking};
 use tracing::{debug, warn};
 
 use super::throttle::ThrottledWorker;
-use crate::Node;
+use crate::background::components;
+
+components!(local: LocalNode, reads: Reads, maintenance: Maintenance);
 
 /// Pause after a round over the shards that merged nothing.
 const ROUND: Duration = Duration::from_secs(1);
@@ -44,25 +46,25 @@ const PAUSE_FACTOR_URGENT: u32 = 3;
 const SEGMENTS_MANY: usize = 128;
 
 /// Runs the merger until `stopped` becomes true.
-pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
+pub(crate) async fn run(node: Arc<Components>, mut stopped: watch::Receiver<bool>) {
     let mut retired = RetiredFiles::default();
     // When each shard was last checked for erased events.
     let mut erasures_checked_at: HashMap<ShardId, Instant> = HashMap::new();
     let mut states: HashMap<ShardId, ShardMergeState> = HashMap::new();
     // Retry times of the shards whose merge failed.
     let mut failed: HashMap<ShardId, Instant> = HashMap::new();
-    let mut scheduler = node.new_scheduler(ROUND);
+    let mut scheduler = node.local.new_scheduler(ROUND);
     loop {
         let mut merged = false;
         let mut erasure_waits = false;
         let now = Instant::now();
         failed.retain(|_, again_at| *again_at > now);
-        for (shard, keyspace) in node.take_due_shards(&mut scheduler) {
+        for (shard, keyspace) in node.local.take_due_shards(&mut scheduler) {
             if failed.contains_key(&shard) {
                 continue;
             }
             // Merged data occupies the disk twice until its old files are removed.
-            let has_capacity = retired.bytes() <= RETIRED_BYTES_MAX && node.disk_capacity().is_ok();
+            let has_capacity = retired.bytes() <= RETIRED_BYTES_MAX && node.local.disk_capacity().is_ok();
             let checks_erasures = erasures_checked_at.get(&shard).is_none_or(|at| at.elapsed() >= ERASURE_ROUND);
             let shard_state = states.entry(shard).or_insert(ShardMergeState {
                 last: 0,
@@ -88,7 +90,7 @@ pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
             }
             match done {
                 Ok(Some(segments)) => {
-                    retired.add(node.engine().as_ref(), keyspace, &segments, Instant::now());
+                    retired.add(node.local.engine().as_ref(), keyspace, &segments, Instant::now());
                     merged = true;
                 }
                 Ok(None) => {
@@ -104,7 +106,7 @@ pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
                 }
                 Err(failure) => {
                     warn!(%shard, %failure, retry_in = ?FAILED_DELAY, "segment merge failed; retrying");
-                    node.manual_compactions().failed(shard);
+                    node.maintenance.manual_compactions().failed(shard);
                     failed.insert(shard, Instant::now() + FAILED_DELAY);
                 }
             }
@@ -148,7 +150,7 @@ fn all_clean(view: &View) -> galoo_storage::Result<HashSet<Forgotten>> {
 
 /// One visit of the merger to a shard. No other task rewrites the shard's segments meanwhile.
 struct MergeContext<'w> {
-    node: &'w Arc<Node>,
+    node: &'w Arc<Components>,
     shard: ShardId,
     keyspace: Keyspace,
     /// Whether new files may be written. Expired sources are dropped even when this is false.
@@ -165,7 +167,7 @@ impl MergeContext<'_> {
     async fn next(&self, shard_state: &mut ShardMergeState) -> anyhow::Result<Option<Vec<record::Segment>>> {
         shard_state.is_idle = false;
         self.compact_deleted_entries(shard_state).await?;
-        let view = match self.node.stale_view(self.shard) {
+        let view = match self.node.reads.stale_view(self.shard) {
             // The replica has not applied any entry yet.
             Err(error) if error.is_transient() => return Ok(None),
             view => view?,
@@ -200,7 +202,7 @@ impl MergeContext<'_> {
         if shard_state.last != last {
             (shard_state.last, shard_state.since) = (last, Instant::now());
         }
-        let quiescent_after = Duration::from_millis(self.node.config().compaction.merge_rest_ms);
+        let quiescent_after = Duration::from_millis(self.node.local.config().compaction.merge_rest_ms);
         let is_quiescent = self.is_first && shard_state.since.elapsed() >= quiescent_after;
         let can_merge = view.sources()?.iter().filter(|source| source.rows() > 0).count() > 1;
         let merged = self.merge(view, is_quiescent).await?;
@@ -213,7 +215,7 @@ impl MergeContext<'_> {
     ///
     /// The engine retains every row that a snapshot can see, so this waits until older snapshots are released.
     async fn clean(&self, view: View, shard_state: &mut ShardMergeState) -> anyhow::Result<()> {
-        let engine = self.node.engine().clone();
+        let engine = self.node.local.engine().clone();
         let shard = self.shard;
         let keyspace = self.keyspace;
         if shard_state.clean.as_ref().is_some_and(|(mark, _)| engine.has_snapshot_before(*mark)) {
@@ -247,10 +249,10 @@ impl MergeContext<'_> {
         }
         shard_state.has_deleted_entries = true;
         for player in players {
-            let engine = self.node.engine().clone();
+            let engine = self.node.local.engine().clone();
             let view = view.clone();
             let commit = move || commit_clean(&engine, &view, &player);
-            let committed = self.node.commit_to_shard(shard, keyspace, commit).await?;
+            let committed = self.node.local.commit_to_shard(shard, keyspace, commit).await?;
             debug!(%shard, committed, "player erasure completed");
         }
         // The erasure entries contain player ids too, and the engine retains them while this view can see them.
@@ -262,7 +264,9 @@ impl MergeContext<'_> {
     ///
     /// Only objects that existed at the first call count, so that later rewrites cannot delay the erasure indefinitely.
     fn has_cold_copies(&self, view: &View, shard_state: &mut ShardMergeState) -> anyhow::Result<bool> {
-        let (Some(tier), Some((_, players))) = (self.node.files().cold(), &shard_state.clean) else { return Ok(false) };
+        let (Some(tier), Some((_, players))) = (self.node.local.files().cold(), &shard_state.clean) else {
+            return Ok(false);
+        };
         let tokens: Vec<_> = players.iter().map(|(player, _)| Token::of(player)).collect();
         let Some(mut copies) = tier.copies(view, &tokens)? else { return Ok(true) };
         if let Some(before) = &shard_state.cold_copies {
@@ -275,7 +279,7 @@ impl MergeContext<'_> {
     /// Compacts deleted erasure entries out of the engine, if there are any. After a failure, the next visit retries.
     async fn compact_deleted_entries(&self, shard_state: &mut ShardMergeState) -> anyhow::Result<()> {
         if shard_state.has_deleted_entries {
-            let engine = self.node.engine().clone();
+            let engine = self.node.local.engine().clone();
             let entries = key::erasures(self.keyspace);
             spawn_blocking(move || engine.compact(Family::Meta, Some(&entries.start..&entries.end))).await??;
             shard_state.has_deleted_entries = false;
@@ -286,16 +290,16 @@ impl MergeContext<'_> {
     /// Drops chunks and segments whose events have all expired.
     async fn drop_sources(&self, view: View, sources: Vec<Source>) -> anyhow::Result<Option<Vec<record::Segment>>> {
         let events: u64 = sources.iter().map(Source::rows).sum();
-        let engine = self.node.engine().clone();
+        let engine = self.node.local.engine().clone();
         let commit = move || commit_drop(&engine, &view, &sources);
-        let dropped = self.node.commit_to_shard(self.shard, self.keyspace, commit).await?;
+        let dropped = self.node.local.commit_to_shard(self.shard, self.keyspace, commit).await?;
         debug!(shard = %self.shard, events, committed = dropped.is_some(), "dropped expired events");
         Ok(dropped)
     }
 
     /// Merges segments. If `is_quiescent` is true, the shard is idle and even a few segments are merged.
     async fn merge(&self, view: View, is_quiescent: bool) -> anyhow::Result<Option<Vec<record::Segment>>> {
-        let manual_through = self.node.manual_compactions().through(self.shard);
+        let manual_through = self.node.maintenance.manual_compactions().through(self.shard);
         let mut segments = Vec::new();
         let mut is_built = true;
         for source in view.sources()? {
@@ -317,7 +321,7 @@ impl MergeContext<'_> {
             None => MergeMode::WhenMany,
         };
         // A cold segment counts as full, so that no merge downloads it.
-        let policy = &self.node.config().compaction;
+        let policy = &self.node.local.config().compaction;
         let mut count = segments.len();
         for segment in segments.iter_mut().filter(|segment| self.is_cold(segment)) {
             segment.event_bytes = policy.merged_bytes_max;
@@ -325,7 +329,7 @@ impl MergeContext<'_> {
         }
         let Some(chosen) = choose_merge(policy, &segments, mode) else {
             if let Some(through) = manual_through.filter(|_| is_built) {
-                self.node.manual_compactions().done(self.shard, through);
+                self.node.maintenance.manual_compactions().done(self.shard, through);
             }
             return Ok(None);
         };
@@ -337,7 +341,7 @@ impl MergeContext<'_> {
     }
 
     fn is_cold(&self, segment: &record::Segment) -> bool {
-        segment.rows > 0 && self.node.files().is_cold(self.keyspace, SegmentId(segment.id))
+        segment.rows > 0 && self.node.local.files().is_cold(self.keyspace, SegmentId(segment.id))
     }
 
     /// Rewrites `segments` as one segment with the events that `retain_filter` retains.
@@ -349,10 +353,10 @@ impl MergeContext<'_> {
     ) -> anyhow::Result<Option<Vec<record::Segment>>> {
         let shard = self.shard;
         let keyspace = self.keyspace;
-        let files = self.node.files().clone();
+        let files = self.node.local.files().clone();
         let inputs = segments.clone();
         let stopping = self.stopped.clone();
-        let throttle = self.node.throttle().clone();
+        let throttle = self.node.local.throttle().clone();
         let started = Instant::now();
         let work = move || {
             let mut worker = ThrottledWorker::new(throttle, pause_factor);
@@ -361,23 +365,23 @@ impl MergeContext<'_> {
             })
         };
         let Some(merged) = spawn_blocking(work).await?? else { return Ok(None) };
-        let engine = self.node.engine().clone();
+        let engine = self.node.local.engine().clone();
         let inputs = segments.clone();
         let record = merged.clone();
         let commit = move || commit_merge(&engine, keyspace, &inputs, &record);
-        let committed = self.node.commit_to_shard(self.shard, keyspace, commit).await?;
+        let committed = self.node.local.commit_to_shard(self.shard, keyspace, commit).await?;
         let count = segments.len();
         let rows = merged.rows;
         let bytes = merged.file_bytes;
         let took = started.elapsed();
         debug!(shard = %self.shard, count, rows, bytes, committed, ?took, "merged segments");
         if !committed {
-            self.node.files().remove(keyspace, SegmentId(merged.id))?;
+            self.node.local.files().remove(keyspace, SegmentId(merged.id))?;
         } else if segments.iter().all(|segment| self.is_cold(segment)) {
             // Rewriting all of a shard's history, as after a split, must not fill the local disk.
             let mut stopped = self.stopped.clone();
             tokio::select! {
-                () = self.node.offload_now(shard, keyspace, merged, true) => {}
+                () = self.node.maintenance.offload_now(shard, keyspace, merged, true) => {}
                 _ = stopped.wait_for(|stopped| *stopped) => {}
             }
         }
@@ -386,17 +390,17 @@ impl MergeContext<'_> {
 }
 
 /// Removes obsolete files. If `erasure_waits` for their cold objects, flushes the engine at once to release them.
-async fn sweep(node: &Arc<Node>, retired: &mut RetiredFiles, erasure_waits: bool) -> anyhow::Result<()> {
+async fn sweep(node: &Arc<Components>, retired: &mut RetiredFiles, erasure_waits: bool) -> anyhow::Result<()> {
     if retired.is_empty() {
         return Ok(());
     }
     if retired.wants_flush(Instant::now()) || (erasure_waits && retired.has_unflushed()) {
-        let engine = node.engine().clone();
+        let engine = node.local.engine().clone();
         let count = retired.len();
         spawn_blocking(move || engine.flush()).await??;
         retired.flushed(count);
     }
-    let removed = retired.sweep(node.engine().as_ref(), node.files())?;
+    let removed = retired.sweep(node.local.engine().as_ref(), node.local.files())?;
     if removed > 0 {
         debug!(removed, left = retired.len(), "removed files of merged segments");
     }

@@ -1,7 +1,7 @@
 //! The offloader: moves old segments to cold storage, one at a time.
 //!
 //! Cold segments are not merged, so a segment should not move while the merger is likely to replace it. The merger and
-//! snapshot transfers also move the history that they write ([`Node::offload_now`]), so that it does not accumulate on
+//! snapshot transfers also move the history that they write ([`crate::Maintenance::offload_now`]), so that it does not accumulate on
 //! the local disk.
 
 use std::{
@@ -16,7 +16,9 @@ use tokio::{sync::watch, task::spawn_blocking, time::sleep};
 use tracing::{debug, warn};
 
 use super::throttle::ThrottledWorker;
-use crate::Node;
+use crate::{Maintenance, background::components};
+
+components!(local: LocalNode, reads: Reads, maintenance: Maintenance);
 
 /// Pause between two rounds over the due shards.
 const ROUND: Duration = Duration::from_secs(1);
@@ -36,22 +38,22 @@ fn is_due(after: Duration, events_age: Duration, file_age: Duration, may_wait: b
 }
 
 /// Runs the offloader until `stopped` becomes true. Returns at once without cold storage.
-pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
-    let Some(after) = node.config().cold.as_ref().map(|cold| cold.after) else { return };
-    if let Err(refusal) = node.require_version(ClusterVersion::V2, "cold storage") {
+pub(crate) async fn run(node: Arc<Components>, mut stopped: watch::Receiver<bool>) {
+    let Some(after) = node.local.config().cold.as_ref().map(|cold| cold.after) else { return };
+    if let Err(refusal) = node.local.require_version(ClusterVersion::V2, "cold storage") {
         warn!(%refusal, "segments stay on the local disk");
     }
     let stopping = stopped.clone();
     let offload_loop = async {
-        let mut scheduler = node.new_scheduler(ROUND);
+        let mut scheduler = node.local.new_scheduler(ROUND);
         let mut delay = ROUND;
         loop {
             sleep(delay).await;
-            if !node.may_offload() {
+            if !node.maintenance.may_offload() {
                 continue;
             }
             let mut last_failure = None;
-            for (shard, _) in node.take_due_shards(&mut scheduler) {
+            for (shard, _) in node.local.take_due_shards(&mut scheduler) {
                 match visit(&node, shard, after, &stopping).await {
                     Ok(false) => continue,
                     Ok(true) => {}
@@ -73,7 +75,7 @@ pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
 
 /// Moves the shard's segments that are due. Returns whether any moved.
 async fn visit(
-    node: &Arc<Node>,
+    node: &Arc<Components>,
     shard: ShardId,
     after: Duration,
     stopping: &watch::Receiver<bool>,
@@ -83,10 +85,10 @@ async fn visit(
         return Ok(false);
     };
     let mut has_moved = false;
-    let mut worker = ThrottledWorker::new(node.throttle().clone(), PAUSE_FACTOR);
+    let mut worker = ThrottledWorker::new(node.local.throttle().clone(), PAUSE_FACTOR);
     for segment in due {
         worker.begin();
-        match node.offload_segment(shard, keyspace, record::Segment::clone(&segment), true).await {
+        match node.maintenance.offload_segment(shard, keyspace, record::Segment::clone(&segment), true).await {
             // The segment is quarantined and awaits repair. It must not hold back the others.
             Err(failure) if matches!(failure.downcast_ref(), Some(Error::CorruptSegment(_))) => continue,
             moved => has_moved |= moved?,
@@ -101,24 +103,24 @@ async fn visit(
 /// A shard's keyspace and its segments that should move.
 type DueSegments = (Keyspace, Vec<Arc<record::Segment>>);
 
-fn choose(node: &Node, shard: ShardId, after: Duration) -> anyhow::Result<Option<DueSegments>> {
+fn choose(node: &Components, shard: ShardId, after: Duration) -> anyhow::Result<Option<DueSegments>> {
     // A shard without a view has never been written, or has left this node.
-    let (Ok(view), Some(tier)) = (node.stale_view(shard), node.files().cold()) else { return Ok(None) };
+    let (Ok(view), Some(tier)) = (node.reads.stale_view(shard), node.local.files().cold()) else { return Ok(None) };
     let keyspace = view.keyspace();
     let covered = covered_seq(&view)?;
-    let has_disk = node.disk_capacity().is_ok();
-    let merged_bytes_max = node.config().compaction.merged_bytes_max;
+    let has_disk = node.local.disk_capacity().is_ok();
+    let merged_bytes_max = node.local.config().compaction.merged_bytes_max;
     let should_move = |segment: &record::Segment| {
         let id = SegmentId(segment.id);
         if tier.holds(keyspace, id) {
             return tier.is_inherited(keyspace, id);
         }
-        let modified = node.files().path(keyspace, id).metadata().and_then(|file| file.modified());
+        let modified = node.local.files().path(keyspace, id).metadata().and_then(|file| file.modified());
         let file_age = modified.ok().and_then(|at| at.elapsed().ok()).unwrap_or_default();
         let may_wait = has_disk && segment.event_bytes < merged_bytes_max / 2;
         // A pending materialization, or the rewrite after a split, would download the segment again.
         let is_final = segment.last_seq <= covered && view.range().holds(&(segment.token_min..=segment.token_max));
-        is_final && is_due(after, node.events_age(segment), file_age, may_wait)
+        is_final && is_due(after, node.maintenance.events_age(segment), file_age, may_wait)
     };
     let due = view.sources()?.iter().filter_map(|source| match source {
         Source::Segment(segment) if segment.rows > 0 && should_move(segment) => Some(segment.clone()),
@@ -127,20 +129,20 @@ fn choose(node: &Node, shard: ShardId, after: Duration) -> anyhow::Result<Option
     Ok(Some((keyspace, due.collect())))
 }
 
-impl Node {
+impl Maintenance {
     /// Returns whether segments may move. The data directory must have the version that older binaries refuse, because
     /// they would delete the markers.
     fn may_offload(&self) -> bool {
-        self.cold.is_some() && self.recorded_version() >= ClusterVersion::V2
+        self.local.cold().is_some() && self.local.recorded_version() >= ClusterVersion::V2
     }
 
     fn events_age(&self, segment: &record::Segment) -> Duration {
-        Duration::from_millis(self.cluster_time_ms().saturating_sub(segment.time_max_ms.max(0).cast_unsigned()))
+        Duration::from_millis(self.clock.cluster_time_ms().saturating_sub(segment.time_max_ms.max(0).cast_unsigned()))
     }
 
     /// Returns whether a segment has only events that are old enough for cold storage.
     pub(crate) fn has_only_old_events(&self, segment: &record::Segment) -> bool {
-        self.config.cold.as_ref().is_some_and(|cold| self.events_age(segment) >= cold.after)
+        self.local.config().cold.as_ref().is_some_and(|cold| self.events_age(segment) >= cold.after)
     }
 
     /// Moves a segment that was just written. After a failure it stays local, and the offloader retries.
@@ -168,9 +170,9 @@ impl Node {
         segment: record::Segment,
         is_committed: bool,
     ) -> anyhow::Result<bool> {
-        let Some(game) = self.meta().shard(shard).map(|shard| GameId(shard.game)) else { return Ok(false) };
-        let engine = self.engine.clone();
-        let files = self.files.clone();
+        let Some(game) = self.local.meta().shard(shard).map(|shard| GameId(shard.game)) else { return Ok(false) };
+        let engine = self.local.engine().clone();
+        let files = self.local.files().clone();
         let id = SegmentId(segment.id);
         let bytes = segment.file_bytes;
         let started = Instant::now();

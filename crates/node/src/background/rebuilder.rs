@@ -15,23 +15,25 @@ use galoo_storage::rollup::maintain::rebuild;
 use tokio::sync::watch;
 use tracing::warn;
 
-use crate::Node;
+use crate::background::components;
+
+components!(local: LocalNode, reads: Reads, catalog: Catalog);
 
 /// Interval between checks of a shard, and between attempts to start a rebuild.
 const ROUND: Duration = Duration::from_secs(5);
 
 /// Runs the rebuilder until `stopped` becomes true.
-pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
-    let mut scheduler = node.new_scheduler(ROUND);
+pub(crate) async fn run(node: Arc<Components>, mut stopped: watch::Receiver<bool>) {
+    let mut scheduler = node.local.new_scheduler(ROUND);
     loop {
         tokio::select! {
             () = tokio::time::sleep(ROUND) => {}
             _ = stopped.wait_for(|stopped| *stopped) => return,
         }
         let mut due: BTreeSet<(u64, u64)> = BTreeSet::new();
-        for (shard, _) in node.take_due_shards(&mut scheduler) {
+        for (shard, _) in node.local.take_due_shards(&mut scheduler) {
             // The materializer reports shards that cannot be read.
-            let Ok(view) = node.stale_view(shard) else { continue };
+            let Ok(view) = node.reads.stale_view(shard) else { continue };
             let Ok(rollups) = rebuild::due(&view) else { continue };
             if rollups.is_empty() {
                 scheduler.postpone_until_change(shard, Instant::now());
@@ -41,8 +43,8 @@ pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
             due.extend(rollups.into_iter().map(|rollup| (view.state().game, rollup.0)));
         }
         for (game, rollup) in due {
-            let Some(game) = node.games().into_iter().find(|record| record.id == game) else { continue };
-            match node.rebuild_rollup(&game.name, RollupId(rollup)).await {
+            let Some(game) = node.catalog.games().into_iter().find(|record| record.id == game) else { continue };
+            match node.catalog.rebuild_rollup(&game.name, RollupId(rollup)).await {
                 Err(failure) if !failure.is_transient() => {
                     warn!(game = %game.name, rollup, %failure, "rollup rebuild after an erasure failed; retrying");
                 }

@@ -13,7 +13,9 @@ use galoo_storage::{segment::QuarantinedSegment, view::Source};
 use tokio::sync::watch;
 use tracing::{error, info, warn};
 
-use crate::Node;
+use crate::{Maintenance, background::components};
+
+components!(local: LocalNode, maintenance: Maintenance, transfers: Transfers);
 
 /// Interval between checks for quarantined segments.
 const ROUND: Duration = Duration::from_secs(1);
@@ -21,7 +23,7 @@ const ROUND: Duration = Duration::from_secs(1);
 const REST: Duration = Duration::from_secs(30);
 
 /// Repairs shards until `stopped` becomes true.
-pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
+pub(crate) async fn run(node: Arc<Components>, mut stopped: watch::Receiver<bool>) {
     let mut reported = BTreeSet::new();
     let mut tried: HashMap<ShardId, Instant> = HashMap::new();
     loop {
@@ -29,8 +31,8 @@ pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
             () = tokio::time::sleep(ROUND) => {}
             _ = stopped.wait_for(|stopped| *stopped) => return,
         }
-        node.release_served_states();
-        let corrupt = node.list_corrupt_segments();
+        node.transfers.release_served_states();
+        let corrupt = node.maintenance.list_corrupt_segments();
         for failure in &corrupt {
             if reported.insert((failure.keyspace, failure.segment)) {
                 metrics::counter!("galoo_damage_found_total").increment(1);
@@ -56,14 +58,14 @@ pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
 }
 
 /// Rebuilds a shard, trying its other replicas in order until one succeeds.
-async fn rebuild(node: &Arc<Node>, shard: ShardId) {
-    let others = node.other_replicas(shard);
+async fn rebuild(node: &Arc<Components>, shard: ShardId) {
+    let others = node.local.other_replicas(shard);
     if others.is_empty() {
         error!(%shard, "corrupt shard has no other replica and cannot be repaired");
     }
     for from in others {
         let started = Instant::now();
-        match node.rebuild_replica(shard, from).await {
+        match node.transfers.rebuild_replica(shard, from).await {
             Ok(bytes) => {
                 info!(%shard, %from, bytes, took = ?started.elapsed(), "shard rebuilt from another replica");
                 metrics::counter!("galoo_shards_rebuilt_total").increment(1);
@@ -74,18 +76,18 @@ async fn rebuild(node: &Arc<Node>, shard: ShardId) {
     }
 }
 
-impl Node {
+impl Maintenance {
     /// Returns the quarantined segments of this node's open shards.
     ///
     /// Clears the quarantine of segments that have since been merged, dropped or moved off this node.
     pub fn list_corrupt_segments(&self) -> Vec<QuarantinedSegment> {
-        let mut corrupt = self.files().damaged();
+        let mut corrupt = self.local.files().damaged();
         if corrupt.is_empty() {
             return Vec::new();
         }
-        let shards = self.open_shards();
+        let shards = self.local.open_shards();
         let is_named = |entry: &QuarantinedSegment| {
-            let Ok(view) = self.stale_view(entry.shard) else { return true };
+            let Ok(view) = self.reads.stale_view(entry.shard) else { return true };
             let names = |source: &Source| {
                 matches!(source, Source::Segment(segment) if segment.id == entry.segment.0) && source.rows() > 0
             };
@@ -94,7 +96,7 @@ impl Node {
         corrupt.retain(|entry| {
             let stays = shards.contains(&(entry.shard, entry.keyspace)) && is_named(entry);
             if !stays {
-                self.files().forget(entry.keyspace, entry.segment);
+                self.local.files().forget(entry.keyspace, entry.segment);
             }
             stays
         });

@@ -20,7 +20,8 @@ use galoo_storage::view::View;
 use tokio::task::spawn_blocking;
 use tracing::warn;
 
-use crate::{Node, NodeError};
+use super::compactor::Components;
+use crate::{Catalog, NodeError};
 
 /// Interval at which a continuing hold is checked, logged and counted again.
 const REPORT_INTERVAL: Duration = Duration::from_secs(10 * 60);
@@ -44,7 +45,7 @@ fn published_seq(table: &PublishedTable, start: u64) -> Seq {
     Seq(table.ranges.iter().rfind(|range| range.start <= start).map_or(0, |range| range.seq))
 }
 
-impl Node {
+impl Catalog {
     /// Records which events of a game the Iceberg table at `location` has, so that retention waits for the others.
     ///
     /// `seqs` maps the first token of each range to its last published sequence number. Only a publication that
@@ -57,10 +58,10 @@ impl Node {
         succeeded: bool,
     ) -> Result<(), NodeError> {
         let Some(game) = self.game_with_holds(game) else { return Ok(()) };
-        let (location, now_ms) = (location.trim_end_matches('/').to_owned(), self.cluster_time_ms());
+        let (location, now_ms) = (location.trim_end_matches('/').to_owned(), self.clock.cluster_time_ms());
         let ranges: Vec<_> = seqs.iter().map(|(&start, &seq)| PublishedRange { start, seq }).collect();
         let published = game.published_tables.iter().find(|published| published.location == location);
-        let renew_after = self.config().iceberg_hold_max / RENEWAL_DIVISOR;
+        let renew_after = self.local.config().iceberg_hold_max / RENEWAL_DIVISOR;
         if published
             .is_some_and(|published| published.ranges == ranges && (!succeeded || age(published, now_ms) < renew_after))
         {
@@ -69,15 +70,15 @@ impl Node {
         let published_ms = published.filter(|_| !succeeded).map_or(now_ms, |published| published.published_ms);
         let table = Some(PublishedTable { location, ranges, published_ms });
         let record = RecordPublication { game: game.id, table, if_absent: false };
-        self.propose_meta(Body::RecordPublication(record)).await.map(drop)
+        self.dispatcher.propose_meta(Body::RecordPublication(record)).await.map(drop)
     }
 
     /// Returns a game's record, or `None` if the game is unknown or holds are disabled.
     fn game_with_holds(&self, game: GameId) -> Option<GameRecord> {
-        if self.cluster_version() < ClusterVersion::V2 || self.config().iceberg_hold_max.is_zero() {
+        if self.local.cluster_version() < ClusterVersion::V2 || self.local.config().iceberg_hold_max.is_zero() {
             return None;
         }
-        let meta = self.meta();
+        let meta = self.local.meta();
         meta.games().find(|record| record.id == game.0).cloned()
     }
 }
@@ -99,7 +100,7 @@ impl RetentionHolds {
     /// Returns whether it reached `from_ms`. Otherwise, including after a transient error, the caller retries later.
     pub(super) async fn drop_events_before(
         &mut self,
-        node: &Arc<Node>,
+        node: &Arc<Components>,
         view: &View,
         from_ms: i64,
     ) -> anyhow::Result<bool> {
@@ -109,26 +110,26 @@ impl RetentionHolds {
         }
     }
 
-    async fn advance(&mut self, node: &Arc<Node>, view: &View, from_ms: i64) -> anyhow::Result<bool> {
+    async fn advance(&mut self, node: &Arc<Components>, view: &View, from_ms: i64) -> anyhow::Result<bool> {
         let shard = view.shard();
         let start = view.range().start;
-        let game = node.game_with_holds(GameId(view.state().game)).unwrap_or_default();
+        let game = node.catalog.game_with_holds(GameId(view.state().game)).unwrap_or_default();
         // Periodic publishing holds retention even before its first attempt.
-        if let Some(dir) = node.config().iceberg_dir.as_ref().filter(|_| !game.name.is_empty()) {
+        if let Some(dir) = node.local.config().iceberg_dir.as_ref().filter(|_| !game.name.is_empty()) {
             let location = periodic_table(dir, &game.name);
             if game.published_tables.iter().all(|table| table.location != location) {
-                let table = PublishedTable { location, ranges: Vec::new(), published_ms: node.cluster_time_ms() };
+                let table = PublishedTable { location, ranges: Vec::new(), published_ms: node.clock.cluster_time_ms() };
                 let record = RecordPublication { game: game.id, table: Some(table), if_absent: true };
-                node.propose_meta(Body::RecordPublication(record)).await?;
+                node.dispatcher.propose_meta(Body::RecordPublication(record)).await?;
                 return Ok(false);
             }
         }
         if game.published_tables.is_empty() {
-            node.drop_events_before(shard, from_ms).await?;
+            node.writes.drop_events_before(shard, from_ms).await?;
             return Ok(true);
         }
-        let now_ms = node.cluster_time_ms();
-        let hold_max = node.config().iceberg_hold_max;
+        let now_ms = node.clock.cluster_time_ms();
+        let hold_max = node.local.config().iceberg_hold_max;
         let holding = game.published_tables.iter().filter(|table| age(table, now_ms) < hold_max);
         let slowest = holding.map(|table| (published_seq(table, start), table)).min_by_key(|(seq, _)| *seq);
         if let Some((hold, (seq, _))) = self.0.get(&shard).zip(slowest)
@@ -153,7 +154,7 @@ impl RetentionHolds {
         }
         let cutoff_ms = oldest_ms.unwrap_or(from_ms);
         if cutoff_ms > view.state().events_from_ms {
-            node.drop_events_before(shard, cutoff_ms).await?;
+            node.writes.drop_events_before(shard, cutoff_ms).await?;
         }
         let Some((seq, table)) = slowest.filter(|_| oldest_ms.is_some()) else { return Ok(true) };
         metrics::counter!("galoo_retention_holds_total", "game" => game.name.clone()).increment(1);

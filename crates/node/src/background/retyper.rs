@@ -1,4 +1,4 @@
-//! The retyper: starts the rollup rebuilds that changes of property types require ([`Node::retype_rollups`]).
+//! The retyper: starts the rollup rebuilds that changes of property types require ([`crate::Catalog::retype_rollups`]).
 //!
 //! Every replica watches its own property catalog and rollup definitions, and checks the game when they change, so idle
 //! shards are not woken. Reads are correct without this task, but slow, and only while the events are retained.
@@ -14,7 +14,9 @@ use galoo_storage::{rollup::Definition, view::View};
 use tokio::sync::watch;
 use tracing::warn;
 
-use crate::{Node, NodeError};
+use crate::{NodeError, background::components};
+
+components!(local: LocalNode, reads: Reads, catalog: Catalog);
 
 /// Interval between checks of a shard, and between attempts to start a rebuild.
 const ROUND: Duration = Duration::from_secs(1);
@@ -33,22 +35,22 @@ fn changed(version: ClusterVersion, view: &View, checked: Option<&Inputs>) -> Op
 }
 
 /// Runs the retyper until `stopped` becomes true.
-pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
-    let mut scheduler = node.new_scheduler(ROUND);
+pub(crate) async fn run(node: Arc<Components>, mut stopped: watch::Receiver<bool>) {
+    let mut scheduler = node.local.new_scheduler(ROUND);
     let mut checked: HashMap<ShardId, Inputs> = HashMap::new();
-    let mut version = node.cluster_version();
+    let mut version = node.local.cluster_version();
     loop {
         tokio::select! {
             () = tokio::time::sleep(ROUND) => {}
             _ = stopped.wait_for(|stopped| *stopped) => return,
         }
-        if version != node.cluster_version() {
-            version = node.cluster_version();
+        if version != node.local.cluster_version() {
+            version = node.local.cluster_version();
             checked.keys().for_each(|shard| scheduler.reschedule_now(*shard, Instant::now()));
         }
         let mut due: BTreeMap<u64, Vec<(ShardId, Inputs)>> = BTreeMap::new();
-        for (shard, _) in node.take_due_shards(&mut scheduler) {
-            let Ok(view) = node.stale_view(shard) else { continue };
+        for (shard, _) in node.local.take_due_shards(&mut scheduler) {
+            let Ok(view) = node.reads.stale_view(shard) else { continue };
             match changed(version, &view, checked.get(&shard)) {
                 Some(inputs) => {
                     scheduler.reschedule_now(shard, Instant::now());
@@ -58,12 +60,12 @@ pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
             }
         }
         for (game, shards) in due {
-            let Some(game) = node.games().into_iter().find(|record| record.id == game) else { continue };
+            let Some(game) = node.catalog.games().into_iter().find(|record| record.id == game) else { continue };
             let outcome = tokio::select! {
-                outcome = node.retype_rollups(&game.name) => outcome,
+                outcome = node.catalog.retype_rollups(&game.name) => outcome,
                 _ = stopped.wait_for(|stopped| *stopped) => return,
             };
-            checked.retain(|shard, _| node.range(*shard).is_some());
+            checked.retain(|shard, _| node.local.range(*shard).is_some());
             match outcome {
                 Ok(true) => checked.extend(shards),
                 // Another node was first, or the game has too many rollups. Either ends with a change of the rollups.

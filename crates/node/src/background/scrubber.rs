@@ -18,7 +18,9 @@ use tokio::{sync::watch, task::spawn_blocking};
 use tracing::{debug, error, warn};
 
 use super::throttle::ThrottledWorker;
-use crate::Node;
+use crate::background::components;
+
+components!(local: LocalNode, reads: Reads);
 
 /// Interval between the starts of two passes.
 const PASS_INTERVAL: Duration = Duration::from_secs(24 * 60 * 60);
@@ -33,8 +35,8 @@ pub const LOG_ADVICE: &str = "do not stop this node, because it cannot restart w
     running until log truncation removes the file, and check its disk";
 
 /// Scrubs until `stopped` becomes true. Returns at once if scrubbing is disabled.
-pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
-    let rate = node.config().scrub_bytes_per_second;
+pub(crate) async fn run(node: Arc<Components>, mut stopped: watch::Receiver<bool>) {
+    let rate = node.local.config().scrub_bytes_per_second;
     if rate == 0 {
         return;
     }
@@ -47,7 +49,7 @@ pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
         let began = Instant::now();
         let node = node.clone();
         let stopping = stopped.clone();
-        let reader = ThrottledWorker::new(node.throttle().clone(), REST).with_rate(rate);
+        let reader = ThrottledWorker::new(node.local.throttle().clone(), REST).with_rate(rate);
         let pass = spawn_blocking(move || pass(&node, reader, &stopping)).await;
         match pass {
             Ok(bytes) => debug!(bytes, took = ?began.elapsed(), "scrub pass completed"),
@@ -58,19 +60,19 @@ pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
 }
 
 /// Reads all segments, the log and the engine once. Returns the bytes read.
-fn pass(node: &Arc<Node>, mut reader: ThrottledWorker, stopping: &watch::Receiver<bool>) -> u64 {
+fn pass(node: &Arc<Components>, mut reader: ThrottledWorker, stopping: &watch::Receiver<bool>) -> u64 {
     let mut total = 0;
     let mut take = |bytes: usize| {
         total += bytes as u64;
         metrics::counter!("galoo_scrubbed_bytes_total").increment(bytes as u64);
         reader.pause(bytes, stopping)
     };
-    for (shard, keyspace) in node.open_shards() {
+    for (shard, keyspace) in node.local.open_shards() {
         if !segments(node, shard, keyspace, &mut take) {
             return total;
         }
     }
-    let scrubbed = node.log().scrub(&mut |bytes| match take(bytes) {
+    let scrubbed = node.local.log().scrub(&mut |bytes| match take(bytes) {
         Step::Continue => ControlFlow::Continue(()),
         Step::Cancel => ControlFlow::Break(()),
     });
@@ -83,11 +85,11 @@ fn pass(node: &Arc<Node>, mut reader: ThrottledWorker, stopping: &watch::Receive
         }
         Err(failure) => warn!(%failure, "the Raft log could not be scrubbed"),
     }
-    match node.engine().scrub(&mut take) {
+    match node.local.engine().scrub(&mut take) {
         Ok(_) => {}
         Err(failure @ Error::CorruptEngine(_)) => {
             metrics::counter!("galoo_damage_found_total").increment(1);
-            node.report_engine_corruption(&failure);
+            node.local.report_engine_corruption(&failure);
         }
         Err(failure) => warn!(%failure, "the engine could not be scrubbed"),
     }
@@ -95,8 +97,8 @@ fn pass(node: &Arc<Node>, mut reader: ThrottledWorker, stopping: &watch::Receive
 }
 
 /// Scrubs a shard's segments. Returns false if the node is stopping.
-fn segments(node: &Arc<Node>, shard: ShardId, keyspace: Keyspace, take: &mut dyn FnMut(usize) -> Step) -> bool {
-    let Ok(view) = node.stale_view(shard) else { return true };
+fn segments(node: &Arc<Components>, shard: ShardId, keyspace: Keyspace, take: &mut dyn FnMut(usize) -> Step) -> bool {
+    let Ok(view) = node.reads.stale_view(shard) else { return true };
     let segments: Vec<_> = match view.sources() {
         Err(failure) => {
             error!(%shard, %failure, "failed to list a shard's segments");
@@ -113,13 +115,13 @@ fn segments(node: &Arc<Node>, shard: ShardId, keyspace: Keyspace, take: &mut dyn
     // An open view would pin the files of segments that are merged meanwhile.
     drop(view);
     for segment in segments {
-        let scrubbed = if node.files().is_cold(keyspace, SegmentId(segment.id)) {
+        let scrubbed = if node.local.files().is_cold(keyspace, SegmentId(segment.id)) {
             match take(PROBE_BYTES) {
-                Step::Continue => node.files().probe(shard, keyspace, &segment).map(|()| true),
+                Step::Continue => node.local.files().probe(shard, keyspace, &segment).map(|()| true),
                 Step::Cancel => Ok(false),
             }
         } else {
-            node.files().scrub(shard, keyspace, &segment, take)
+            node.local.files().scrub(shard, keyspace, &segment, take)
         };
         match scrubbed {
             Ok(true) => {}

@@ -26,7 +26,9 @@ use galoo_storage::{scan::Step, view::CancelCheck};
 use tokio::sync::watch;
 
 use self::latencies::Latencies;
-use crate::Node;
+use crate::background::components;
+
+components!(local: LocalNode);
 
 /// The floor of the shared rate limit of background workers.
 pub const BYTES_PER_SECOND_MIN: u64 = 8 << 20;
@@ -133,8 +135,8 @@ pub fn until(stopped: &watch::Receiver<bool>) -> CancelCheck {
 }
 
 /// Adjusts the background rate and the query CPU limit to the write latency, until `stopped` becomes true.
-pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
-    let throttle = node.throttle();
+pub(crate) async fn run(node: Arc<Components>, mut stopped: watch::Receiver<bool>) {
+    let throttle = node.local.throttle();
     let mut rate = AdaptiveRate::new(throttle.bytes_per_second_max);
     loop {
         tokio::select! {
@@ -144,8 +146,8 @@ pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
         let p99 = throttle.writes.take_p99();
         let bytes_per_second = rate.next(p99);
         throttle.bytes_per_second.store(bytes_per_second, Ordering::Relaxed);
-        node.query_limit.update(p99);
-        metrics::gauge!("galoo_query_cpu_limit_percent").set(node.query_limit.percent());
+        node.local.query_limit().update(p99);
+        metrics::gauge!("galoo_query_cpu_limit_percent").set(node.local.query_limit().percent());
         metrics::gauge!("galoo_write_p99_seconds").set(p99.unwrap_or_default().as_secs_f64());
         metrics::gauge!("galoo_background_limit_bytes_per_second").set(bytes_per_second as f64);
     }

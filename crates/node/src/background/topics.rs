@@ -14,7 +14,9 @@ use galoo_storage::view::View;
 use tokio::{sync::watch, task::spawn_blocking};
 use tracing::{debug, warn};
 
-use crate::{Node, NodeError};
+use crate::{NodeError, background::components};
+
+components!(local: LocalNode, clock: Clock, reads: Reads, catalog: Catalog, writes: Writes);
 
 /// Interval between rounds.
 const ROUND: Duration = Duration::from_secs(1);
@@ -22,10 +24,10 @@ const ROUND: Duration = Duration::from_secs(1);
 const PRODUCER_ROUNDS: u64 = 600;
 
 /// Runs until `stopped` becomes true.
-pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
+pub(crate) async fn run(node: Arc<Components>, mut stopped: watch::Receiver<bool>) {
     let trim_loop = async {
         for round in 0_u64.. {
-            if let Err(failure) = node.announce_broker().await {
+            if let Err(failure) = node.catalog.announce_broker().await {
                 debug!(%failure, "cannot announce the Kafka listener yet");
             }
             match trim(&node, round).await {
@@ -41,12 +43,14 @@ pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
     }
 }
 
-async fn trim(node: &Arc<Node>, round: u64) -> Result<(), NodeError> {
-    let (Some(game), Some(now)) = (node.router().game(SYSTEM_GAME).cloned(), node.expiry_time()) else { return Ok(()) };
-    for (shard, _) in game.shards.iter().filter(|(shard, _)| node.leads(*shard)) {
+async fn trim(node: &Arc<Components>, round: u64) -> Result<(), NodeError> {
+    let (Some(game), Some(now)) = (node.local.router().game(SYSTEM_GAME).cloned(), node.clock.expiry_time()) else {
+        return Ok(());
+    };
+    for (shard, _) in game.shards.iter().filter(|(shard, _)| node.local.leads(*shard)) {
         let due = || async {
-            let view = node.stale_view(shard)?;
-            let meta = node.meta();
+            let view = node.reads.stale_view(shard)?;
+            let meta = node.local.meta();
             let planned = spawn_blocking(move || plan(&view, &meta, now, round)).await;
             Ok::<_, NodeError>(planned.map_err(|_| NodeError::Stopping)??)
         };
@@ -54,9 +58,9 @@ async fn trim(node: &Arc<Node>, round: u64) -> Result<(), NodeError> {
             continue;
         }
         // Deletion is irreversible, and a lagging meta replica may lack a longer retention.
-        node.refresh_meta().await?;
+        node.catalog.refresh_meta().await?;
         for (id, action) in due().await? {
-            node.trim_partition(id, action).await?;
+            node.writes.trim_partition(id, action).await?;
         }
     }
     Ok(())

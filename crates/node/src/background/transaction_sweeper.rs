@@ -18,7 +18,9 @@ use galoo_proto::{
 use tokio::sync::watch;
 use tracing::{debug, warn};
 
-use crate::{Node, NodeError, node::DEADLINE, service::locks::locks_in};
+use crate::{NodeError, background::components, node::DEADLINE, reads::locks::locks_in};
+
+components!(local: LocalNode, clock: Clock, dispatcher: Dispatcher, reads: Reads, catalog: Catalog);
 
 /// Interval between rounds. A lock that is seen in two rounds is abandoned.
 const ROUND: Duration = Duration::from_millis(ABANDONED_MS);
@@ -33,27 +35,27 @@ struct GameWork {
 }
 
 /// Runs the sweeper until `stopped` becomes true.
-pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
+pub(crate) async fn run(node: Arc<Components>, mut stopped: watch::Receiver<bool>) {
     tokio::select! {
         () = sweep_rounds(&node) => {}
         _ = stopped.wait_for(|stopped| *stopped) => {}
     }
 }
 
-async fn sweep_rounds(node: &Arc<Node>) {
-    let mut scheduler = node.new_scheduler(ROUND);
+async fn sweep_rounds(node: &Arc<Components>) {
+    let mut scheduler = node.local.new_scheduler(ROUND);
     let mut seen: HashMap<ShardId, Vec<Lock>> = HashMap::new();
     for round in 0u64.. {
         tokio::time::sleep(ROUND).await;
         let (earlier, mut games) = (std::mem::take(&mut seen), BTreeMap::<u64, GameWork>::new());
-        for (shard, _) in node.take_due_shards(&mut scheduler) {
-            let Ok(view) = node.stale_view(shard) else { continue };
+        for (shard, _) in node.local.take_due_shards(&mut scheduler) {
+            let Ok(view) = node.reads.stale_view(shard) else { continue };
             if !view.has_locks() && !has_records(view.state()) {
                 scheduler.postpone_until_change(shard, Instant::now());
                 continue;
             }
             scheduler.reschedule_now(shard, Instant::now());
-            let Some(locks) = view.locks().ok().filter(|_| node.leads(shard)) else { continue };
+            let Some(locks) = view.locks().ok().filter(|_| node.local.leads(shard)) else { continue };
             let was_seen = |lock: &&Lock| earlier.get(&shard).is_some_and(|earlier| earlier.contains(lock));
             let mut abandoned: Vec<Lock> = locks.iter().filter(was_seen).copied().collect();
             abandoned.dedup_by_key(|lock| lock.id);
@@ -64,7 +66,7 @@ async fn sweep_rounds(node: &Arc<Node>) {
             }
             seen.insert(shard, locks);
         }
-        let records = node.games();
+        let records = node.catalog.games();
         let sweeps = records.iter().filter_map(|game| Some(sweep(node, &game.name, games.remove(&game.id)?)));
         for failure in join_all(sweeps.collect::<Vec<_>>()).await.into_iter().filter_map(Result::err) {
             if failure.is_transient() || matches!(failure, NodeError::OutcomeUnknown { .. }) {
@@ -76,17 +78,17 @@ async fn sweep_rounds(node: &Arc<Node>) {
     }
 }
 
-async fn sweep(node: &Arc<Node>, game: &str, work: GameWork) -> Result<(), NodeError> {
+async fn sweep(node: &Arc<Components>, game: &str, work: GameWork) -> Result<(), NodeError> {
     let deadline = tokio::time::Instant::now() + DEADLINE;
-    let recoveries = work.abandoned.into_iter().map(|lock| node.recover_lock(game, lock, deadline));
+    let recoveries = work.abandoned.into_iter().map(|lock| node.reads.recover_lock(game, lock, deadline));
     join_all(recoveries).await.into_iter().collect::<Result<(), _>>()?;
-    let Some(now) = node.expiry_time() else { return Ok(()) };
+    let Some(now) = node.clock.expiry_time() else { return Ok(()) };
     if !work.with_records.iter().any(|state| collection(state, &[], now).is_some()) {
         return Ok(());
     }
-    let locks = locks_in(&node.game_views(game).await?).await?;
+    let locks = locks_in(&node.reads.game_views(game).await?).await?;
     let commands = work.with_records.iter().filter_map(|state| {
-        Some(node.propose(ShardId(state.shard), Body::CollectTransactions(collection(state, &locks, now)?)))
+        Some(node.dispatcher.propose(ShardId(state.shard), Body::CollectTransactions(collection(state, &locks, now)?)))
     });
     join_all(commands.collect::<Vec<_>>()).await.into_iter().try_for_each(|outcome| outcome.map(drop))
 }

@@ -14,7 +14,7 @@ use galoo_cluster::META_GROUP;
 use galoo_consensus::{GroupId, log_store::LogStore};
 use galoo_proto::{ShardId, backup_peer::LogHold};
 
-use crate::Node;
+use crate::Backups;
 
 /// Entries are retained until the log reaches this multiple of its configured size.
 const LOG_GROWTH_MAX: u64 = 4;
@@ -31,30 +31,31 @@ pub(super) struct Holds {
     delayed: HashMap<GroupId, Instant>,
 }
 
-impl Node {
+impl Backups {
     /// Records the positions of the log archive or of a backup.
     pub fn hold_logs(&self, hold: LogHold) {
-        let holds = &mut self.backup.lock().holds;
+        let holds = &mut self.lock().holds;
         if hold.job == 0 { holds.archive = Some(hold) } else { holds.job = Some(hold) }
     }
 
     /// Returns the index after which the log archive needs a group's entries, if it needs any.
     fn archived_index(&self, group: GroupId) -> Option<u64> {
-        let meta = self.meta();
+        let meta = self.local.meta();
         meta.backups().schedule.as_ref()?;
         let is_live = group.0 == META_GROUP || meta.shard(ShardId(group.0)).is_some_and(|shard| shard.group == 0);
-        let state = self.backup.lock();
+        let state = self.lock();
         let Some(hold) = &state.holds.archive else { return Some(0) };
         hold.positions.get(&group.0).copied().or((is_live || group.0 >= hold.groups_from).then_some(0))
     }
 
     /// Returns the highest index up to which backups allow a group's log to be truncated.
     pub(crate) fn backup_truncation_limit(&self, group: GroupId) -> u64 {
-        let job = self.meta.borrow().backups().job.as_ref().map(|job| job.id);
+        let job = self.local.meta_watch().borrow().backups().job.as_ref().map(|job| job.id);
         let of_job = |hold: &LogHold| hold.positions.get(&group.0).copied().filter(|_| Some(hold.job) == job);
-        let copied = self.backup.lock().holds.job.as_ref().and_then(of_job);
+        let copied = self.lock().holds.job.as_ref().and_then(of_job);
         let has_capacity = |_: &u64| {
-            self.log.bytes() <= self.config.log_bytes.saturating_mul(LOG_GROWTH_MAX) && self.disk_capacity().is_ok()
+            self.local.log().bytes() <= self.local.config().log_bytes.saturating_mul(LOG_GROWTH_MAX)
+                && self.local.disk_capacity().is_ok()
         };
         self.archived_index(group).into_iter().chain(copied).min().filter(has_capacity).unwrap_or(u64::MAX)
     }
@@ -64,9 +65,9 @@ impl Node {
     /// If the group continues on other nodes (`is_moved`), the replica is needed only for entries that are not
     /// archived. The replicas of a group that ends stay until the archive has learned the group's last index from them.
     pub(crate) fn archive_needs_replica(&self, group: GroupId, is_moved: bool) -> bool {
-        let last = || self.log.bounds(group).ok().flatten().map_or(0, |(_, last)| last);
+        let last = || self.local.log().bounds(group).ok().flatten().map_or(0, |(_, last)| last);
         let is_needed = self.archived_index(group).is_some_and(|archived| !is_moved || archived < last());
-        let delayed = &mut self.backup.lock().holds.delayed;
+        let delayed = &mut self.lock().holds.delayed;
         if is_needed && delayed.entry(group).or_insert_with(Instant::now).elapsed() < REMOVAL_DELAY_MAX {
             return true;
         }

@@ -12,7 +12,7 @@ use galoo_proto::{
     validate::{self, Invalid},
 };
 
-use crate::{Node, NodeError};
+use crate::{Catalog, NodeError};
 
 /// The length of a key's id.
 const ID_BYTES: usize = 16;
@@ -60,7 +60,7 @@ fn record_of(game: &str, id: &str, outcome: MetaOutcome) -> Result<ApiKeyRecord,
     })
 }
 
-impl Node {
+impl Catalog {
     /// Creates an API key. The response is the only copy of its secret.
     pub async fn create_api_key(
         self: &Arc<Self>,
@@ -79,7 +79,7 @@ impl Node {
                 return Err(Invalid::Pattern { field: "scope", value: scope.to_string(), pattern }.into());
             }
         }
-        self.require_version(ClusterVersion::V2, "an API key")?;
+        self.local.require_version(ClusterVersion::V2, "an API key")?;
         let (secret, hash) = ApiKeyHash::generate();
         let record = ApiKeyRecord {
             id: hash.id(),
@@ -91,7 +91,7 @@ impl Node {
             enabled: true,
             ..ApiKeyRecord::default()
         };
-        let record = record_of(&game, &hash.id(), self.propose_meta(Body::CreateApiKey(record)).await?)?;
+        let record = record_of(&game, &hash.id(), self.dispatcher.propose_meta(Body::CreateApiKey(record)).await?)?;
         if !hash.matches(&record.hash) {
             return Err(NodeError::ObjectExists("the random id of the new API key is in use; try again".to_owned()));
         }
@@ -102,7 +102,7 @@ impl Node {
     pub async fn api_keys(&self, game: &str) -> Result<Vec<ApiKey>, NodeError> {
         let meta = if game.is_empty() {
             self.sync_catalog().await?;
-            self.meta()
+            self.local.meta()
         } else {
             validate::game_name(game)?;
             self.read_latest_meta(game).await?.0
@@ -135,25 +135,11 @@ impl Node {
         if id.len() > ID_BYTES {
             return Err(Invalid::TooLong { field: "key id", bytes: id.len(), bytes_max: ID_BYTES }.into());
         }
-        self.require_version(ClusterVersion::V2, "an API key")?;
+        self.local.require_version(ClusterVersion::V2, "an API key")?;
         let change = ChangeApiKey { game: game.to_owned(), id: id.to_owned(), enabled };
-        let record = record_of(game, id, self.propose_meta(Body::ChangeApiKey(change)).await?)?;
+        let record = record_of(game, id, self.dispatcher.propose_meta(Body::ChangeApiKey(change)).await?)?;
         // The change is committed, so a lagging local replica is no reason to report a failure.
         let _lags = self.sync_catalog().await;
         Ok(without_hash(record))
-    }
-
-    /// Returns the access that a secret gives, or `None` if its key is unknown or disabled.
-    ///
-    /// # Errors
-    /// [`NodeError::Unavailable`] if the node cannot confirm within five seconds that its list of keys is current.
-    pub async fn check_api_key(&self, secret: &str) -> Result<Option<ApiKeyGrant>, NodeError> {
-        let Some(hash) = ApiKeyHash::of(secret) else { return Ok(None) };
-        let id = hash.id();
-        let find = |meta: &MetaState| {
-            let record = meta.api_key(&id).filter(|record| record.enabled && hash.matches(&record.hash))?;
-            Some(ApiKeyGrant { id: id.clone(), game: record.game.clone(), scope: record.scope() })
-        };
-        self.check_on_fresh_meta(find, Option::is_some).await
     }
 }

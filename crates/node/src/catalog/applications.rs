@@ -12,7 +12,7 @@ use galoo_proto::{
 };
 
 use super::api_keys::check_labels;
-use crate::{Node, NodeError};
+use crate::{Catalog, NodeError};
 
 fn check(application: &Application) -> Result<(), Invalid> {
     check_labels(&application.name, &application.description)?;
@@ -28,7 +28,7 @@ fn check(application: &Application) -> Result<(), Invalid> {
     Ok(())
 }
 
-impl Node {
+impl Catalog {
     /// Creates a game with a random name and default settings, and registers it. Returns the name and the registration.
     ///
     /// These are two commands, so a failure can leave an empty game that is not an application.
@@ -37,7 +37,7 @@ impl Node {
         application: Application,
     ) -> Result<(String, Application), NodeError> {
         check(&application)?;
-        self.require_version(ClusterVersion::V2, "an application")?;
+        self.local.require_version(ClusterVersion::V2, "an application")?;
         let game = format!("app_{:016x}", rand::random::<u64>());
         self.create_game(&game, 0, 0, 0).await?;
         let application = self.register_application(&game, application).await?;
@@ -65,9 +65,9 @@ impl Node {
         application: Option<Application>,
     ) -> Result<Option<Application>, NodeError> {
         validate::game_name(game)?;
-        self.require_version(ClusterVersion::V2, "an application")?;
+        self.local.require_version(ClusterVersion::V2, "an application")?;
         let set = SetApplication { game: game.to_owned(), application };
-        match self.propose_meta(Body::SetApplication(set)).await?.result {
+        match self.dispatcher.propose_meta(Body::SetApplication(set)).await?.result {
             Some(meta_outcome::Result::Game(record)) => {
                 // The change is committed, so a lagging local replica is no reason to report a failure.
                 let _lags = self.sync_catalog().await;
@@ -78,8 +78,8 @@ impl Node {
         }
     }
 
-    /// Returns a game's registration from this node's meta replica, which may lag. See [`Node::sync_catalog`].
+    /// Returns a game's registration from this node's meta replica, which may lag. See [`crate::Catalog::sync_catalog`].
     pub fn application(&self, game: &str) -> Option<Application> {
-        self.meta.borrow().game(game)?.application.clone()
+        self.local.meta_watch().borrow().game(game)?.application.clone()
     }
 }

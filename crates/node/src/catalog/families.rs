@@ -11,9 +11,9 @@ use galoo_proto::{
     value::FamilyDefinition,
 };
 
-use crate::{Node, NodeError};
+use crate::{Catalog, NodeError};
 
-impl Node {
+impl Catalog {
     /// Declares or redeclares a family. Returns once every shard of the game has the definition.
     pub async fn define_family(
         self: &Arc<Self>,
@@ -23,7 +23,7 @@ impl Node {
         validate::family(&family)?;
         let name = family.name.clone();
         let define = DefineFamily { game: game.to_owned(), family: Some(family) };
-        let outcome = self.propose_meta(meta_command::Body::DefineFamily(define)).await?;
+        let outcome = self.dispatcher.propose_meta(meta_command::Body::DefineFamily(define)).await?;
         let family = declared(game, &name, outcome)?;
         self.propagate_to_shards(game, &command::command::Body::DefineFamily(family.clone())).await?;
         Ok(family)
@@ -32,7 +32,7 @@ impl Node {
     /// Removes a family's declaration. Its cells remain.
     pub async fn drop_family(self: &Arc<Self>, game: &str, name: &str) -> Result<(), NodeError> {
         let drop = DropFamily { game: game.to_owned(), name: name.to_owned() };
-        let outcome = self.propose_meta(meta_command::Body::DropFamily(drop)).await?;
+        let outcome = self.dispatcher.propose_meta(meta_command::Body::DropFamily(drop)).await?;
         let gone = declared(game, name, outcome)?;
         self.propagate_to_shards(game, &command::command::Body::DropFamily(dropped(&gone))).await
     }
@@ -49,7 +49,7 @@ impl Node {
         game: GameId,
         defined: &BTreeMap<String, FamilyDefinition>,
     ) -> Vec<command::command::Body> {
-        let meta = self.meta.borrow().clone();
+        let meta = self.local.meta_watch().borrow().clone();
         let is_new = |family: &&FamilyDefinition| {
             defined.get(&family.name).is_none_or(|current| current.revision < family.revision)
         };

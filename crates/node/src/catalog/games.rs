@@ -16,7 +16,7 @@ use galoo_proto::{
     validate::{self, Invalid},
 };
 
-use crate::{Node, NodeError, node::DEADLINE};
+use crate::{Catalog, NodeError, node::DEADLINE};
 
 /// Default number of shards of a game.
 const DEFAULT_SHARDS: u32 = 8;
@@ -27,7 +27,7 @@ const DEFAULT_GROUPS_MAX: u32 = 64;
 /// Maximum concurrent readiness probes to the leaders of a new game's groups.
 const CONCURRENT_PROBES_MAX: usize = 64;
 
-impl Node {
+impl Catalog {
     /// Creates a game. Returns once its shards accept writes.
     ///
     /// A value of 0 for `shards`, `replicas` or `groups` selects the default.
@@ -58,9 +58,9 @@ impl Node {
         }
         if replicas == 0 {
             // The default depends on the number of nodes, and the local meta state may lack one that has just joined.
-            self.wait_for_barrier(ShardId(META_GROUP)).await?;
+            self.dispatcher.wait_for_barrier(ShardId(META_GROUP)).await?;
         }
-        let nodes = u32::try_from(self.meta.borrow().nodes().count()).unwrap_or(u32::MAX);
+        let nodes = u32::try_from(self.local.meta_watch().borrow().nodes().count()).unwrap_or(u32::MAX);
         let default = if nodes >= DEFAULT_REPLICAS { DEFAULT_REPLICAS } else { 1 };
         let replicas = if replicas == 0 { default } else { replicas };
         if ![1, 3, 5].contains(&replicas) {
@@ -75,7 +75,7 @@ impl Node {
             return Err(Invalid::Count { field: "groups", count, min, max }.into());
         }
         let create = CreateGame { name: name.to_owned(), shards, replicas, groups };
-        let game = game(name, self.propose_meta(Body::CreateGame(create)).await?)?;
+        let game = game(name, self.dispatcher.propose_meta(Body::CreateGame(create)).await?)?;
         self.wait_for_game(name).await?;
         Ok(game)
     }
@@ -88,7 +88,7 @@ impl Node {
         let window_ms = alter.event_id_window_ms;
         alter.events_retention_ms.map_or(Ok(()), validate::events_retention)?;
         window_ms.map_or(Ok(()), validate::event_id_window)?;
-        let game = game(&name, self.propose_meta(Body::AlterGame(alter)).await?)?;
+        let game = game(&name, self.dispatcher.propose_meta(Body::AlterGame(alter)).await?)?;
         if let Some(window_ms) = window_ms {
             self.propagate_to_shards(&name, &command::Body::SetEventIdWindow(SetEventIdWindow { window_ms })).await?;
         }
@@ -103,7 +103,7 @@ impl Node {
     ) -> Result<Option<command::Body>, NodeError> {
         let current_window_ms = ids.unwrap_or_default().window_ms;
         let differs = || {
-            let meta = self.meta.borrow();
+            let meta = self.local.meta_watch().borrow();
             let window_ms = meta.games().find(|record| record.id == game.0)?.event_id_window_ms;
             (current_window_ms != window_ms).then_some(command::Body::SetEventIdWindow(SetEventIdWindow { window_ms }))
         };
@@ -111,14 +111,14 @@ impl Node {
             return Ok(None);
         }
         // The shard may have a change that this node's meta replica has not applied yet.
-        self.wait_for_barrier(ShardId(META_GROUP)).await?;
+        self.dispatcher.wait_for_barrier(ShardId(META_GROUP)).await?;
         Ok(differs())
     }
 
     /// Returns the meta state after a linearizable read barrier, and the id of `game` in it.
     pub(crate) async fn read_latest_meta(&self, game: &str) -> Result<(Arc<MetaState>, GameId), NodeError> {
-        self.wait_for_barrier(ShardId(META_GROUP)).await?;
-        let meta = self.meta.borrow().clone();
+        self.dispatcher.wait_for_barrier(ShardId(META_GROUP)).await?;
+        let meta = self.local.meta_watch().borrow().clone();
         let game = meta.game(game).ok_or_else(|| NodeError::UnknownGame(game.to_owned()))?;
         let id = GameId(game.id);
         Ok((meta, id))
@@ -126,7 +126,7 @@ impl Node {
 
     /// Returns a game's event retention in milliseconds. 0 means forever.
     pub fn events_retention_ms(&self, game: GameId) -> u64 {
-        let meta = self.meta.borrow();
+        let meta = self.local.meta_watch().borrow();
         meta.games().find(|record| record.id == game.0).map_or(0, |record| record.events_retention_ms)
     }
 
@@ -137,8 +137,8 @@ impl Node {
                 "game {name:?} stores topics and pipes, and cannot be dropped"
             )));
         }
-        let game = game(name, self.propose_meta(Body::DropGame(DropGame { name: name.to_owned() })).await?)?;
-        let mut router = self.router.subscribe();
+        let game = game(name, self.dispatcher.propose_meta(Body::DropGame(DropGame { name: name.to_owned() })).await?)?;
+        let mut router = self.local.router_watch().subscribe();
         let gone = router.wait_for(|router| router.game(name).is_none());
         let _ = tokio::time::timeout(DEADLINE, gone).await;
         Ok(game)
@@ -146,15 +146,15 @@ impl Node {
 
     /// Returns all games, sorted by name.
     pub fn games(&self) -> Vec<GameRecord> {
-        self.meta.borrow().games().cloned().collect()
+        self.local.meta_watch().borrow().games().cloned().collect()
     }
 
     /// Waits until this node can route to the game and each of its groups has a leader that accepts writes.
     async fn wait_for_game(&self, name: &str) -> Result<(), NodeError> {
-        let game = self.game(name).await?;
+        let game = self.dispatcher.game(name).await?;
         // A leader that serves a read index has committed an entry in its own term, so it accepts writes.
-        let groups: BTreeSet<_> = game.shards.iter().map(|(shard, _)| self.group(shard)).collect();
-        let led = groups.into_iter().map(|group| self.read_index(ShardId(group.0)));
+        let groups: BTreeSet<_> = game.shards.iter().map(|(shard, _)| self.local.group(shard)).collect();
+        let led = groups.into_iter().map(|group| self.dispatcher.read_index(ShardId(group.0)));
         futures::stream::iter(led)
             .buffer_unordered(CONCURRENT_PROBES_MAX)
             .try_for_each(|_| std::future::ready(Ok(())))

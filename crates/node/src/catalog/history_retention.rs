@@ -10,9 +10,9 @@ use galoo_proto::{
     validate,
 };
 
-use crate::{Node, NodeError};
+use crate::{Catalog, NodeError};
 
-impl Node {
+impl Catalog {
     /// Sets a game's history retention in milliseconds. 0 selects the nodes' setting `storage.history_ms`.
     pub async fn set_history_retention(
         self: &Arc<Self>,
@@ -20,9 +20,9 @@ impl Node {
         retention_ms: u64,
     ) -> Result<GameRecord, NodeError> {
         validate::history_retention(retention_ms)?;
-        self.require_version(ClusterVersion::V2, "a game's history retention")?;
+        self.local.require_version(ClusterVersion::V2, "a game's history retention")?;
         let set = SetHistoryRetention { game: game.to_owned(), retention_ms };
-        match self.propose_meta(Body::SetHistoryRetention(set)).await?.result {
+        match self.dispatcher.propose_meta(Body::SetHistoryRetention(set)).await?.result {
             Some(meta_outcome::Result::Game(record)) => Ok(record),
             Some(meta_outcome::Result::Rejected(_)) => Err(NodeError::UnknownGame(game.to_owned())),
             _ => Err(NodeError::OutcomeUnknown { shard: ShardId(META_GROUP) }),

@@ -14,12 +14,12 @@ use galoo_proto::{
 };
 use galoo_storage::view::View;
 
-use crate::{Node, NodeError};
+use crate::{Catalog, NodeError};
 
 /// Maximum rounds of propagation. Each round after the first reaches the children of concurrent splits.
 const PROPAGATION_ROUNDS_MAX: usize = 8;
 
-impl Node {
+impl Catalog {
     /// Declares an invariant, or replaces the one with its name. Returns once every shard of the game enforces it.
     pub async fn set_invariant(self: &Arc<Self>, game: &str, invariant: Invariant) -> Result<(), NodeError> {
         validate::invariant(&invariant)?;
@@ -44,7 +44,7 @@ impl Node {
     ///
     /// Reads nothing from the shard if the game has never had an invariant.
     pub(crate) fn missing_invariants(&self, game: GameId, view: &View) -> Result<Option<Body>, NodeError> {
-        let meta = self.meta();
+        let meta = self.local.meta();
         let Some(declared) = meta.game_with_id(game).and_then(|record| record.invariants.as_ref()) else {
             return Ok(None);
         };
@@ -58,8 +58,8 @@ impl Node {
         name: &str,
         change: meta_command::Body,
     ) -> Result<(), NodeError> {
-        self.require_version(ClusterVersion::V2, "an invariant")?;
-        match self.propose_meta(change).await?.result {
+        self.local.require_version(ClusterVersion::V2, "an invariant")?;
+        match self.dispatcher.propose_meta(change).await?.result {
             Some(meta_outcome::Result::Game(record)) => {
                 self.propagate_invariants(game, record.invariants.unwrap_or_default()).await
             }
@@ -80,13 +80,14 @@ impl Node {
     /// Sends the list to every shard. A child that splits off before its parent has applied the list does not inherit
     /// it, so the shards are listed again afterwards, from linearizable views that cover the token ring.
     async fn propagate_invariants(self: &Arc<Self>, game: &str, declared: Invariants) -> Result<(), NodeError> {
-        let mut pending: Vec<ShardId> = self.game(game).await?.shards.iter().map(|(shard, _)| shard).collect();
+        let mut pending: Vec<ShardId> =
+            self.dispatcher.game(game).await?.shards.iter().map(|(shard, _)| shard).collect();
         let body = Body::DeclareInvariants(declared);
         let mut reached = BTreeSet::new();
         for _ in 0..PROPAGATION_ROUNDS_MAX {
             try_join_all(pending.iter().map(|shard| self.propagate_to_shard(*shard, body.clone()))).await?;
             reached.extend(pending);
-            let views = self.game_views(game).await?;
+            let views = self.reads.game_views(game).await?;
             pending = views.iter().map(View::shard).filter(|shard| !reached.contains(shard)).collect();
             if pending.is_empty() {
                 return Ok(());

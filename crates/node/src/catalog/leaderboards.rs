@@ -15,14 +15,14 @@ use galoo_proto::{
 use galoo_storage::{leaderboard::Leaderboards, view::View};
 use tokio::{task::spawn_blocking, time::Instant};
 
-use crate::{Node, NodeError};
+use crate::{Catalog, NodeError};
 
 /// How long a creation waits for the backfill. It is well below the client's timeout.
 const READY_WAIT_MAX: Duration = Duration::from_secs(10);
 /// Interval between checks of the backfill.
 const READY_POLL: Duration = Duration::from_millis(50);
 
-impl Node {
+impl Catalog {
     /// Creates a leaderboard. Returns once it is ready, or after ten seconds while the backfill continues.
     pub async fn create_leaderboard(
         self: &Arc<Self>,
@@ -61,7 +61,7 @@ impl Node {
 
     /// Returns the command that brings a shard up to date with its game's leaderboards, if it is behind.
     pub(crate) fn missing_leaderboards(&self, game: GameId, view: &View) -> Result<Option<Body>, NodeError> {
-        let meta = self.meta.borrow().clone();
+        let meta = self.local.meta_watch().borrow().clone();
         let Some(declared) = meta.leaderboards(game) else { return Ok(None) };
         Ok((view.leaderboards_revision()? < declared.revision).then(|| Body::DeclareLeaderboards(declared.clone())))
     }
@@ -74,7 +74,7 @@ impl Node {
         if definitions.is_empty() {
             return Ok(Vec::new());
         }
-        let views = self.game_views(game).await?;
+        let views = self.reads.game_views(game).await?;
         let opened = spawn_blocking(move || Leaderboards::open(views.into())).await;
         let boards = opened.map_err(|_| NodeError::Stopping)??;
         let status =
@@ -89,9 +89,9 @@ impl Node {
         name: &str,
         change: meta_command::Body,
     ) -> Result<value::Leaderboards, NodeError> {
-        self.require_version(ClusterVersion::V2, "a leaderboard")?;
+        self.local.require_version(ClusterVersion::V2, "a leaderboard")?;
         let unknown = NodeError::OutcomeUnknown { shard: ShardId(META_GROUP) };
-        let declared = match self.propose_meta(change).await?.result {
+        let declared = match self.dispatcher.propose_meta(change).await?.result {
             Some(meta_outcome::Result::Leaderboards(record)) => record.declared.unwrap_or_default(),
             Some(meta_outcome::Result::Rejected(rejection)) => {
                 return Err(match rejection.reason() {

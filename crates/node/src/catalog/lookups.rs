@@ -10,23 +10,23 @@ use galoo_proto::{
 };
 use prost::Message;
 
-use crate::{Node, NodeError};
+use crate::{Catalog, NodeError};
 
-impl Node {
+impl Catalog {
     /// Returns a game's lookup tables from this node's meta replica, sorted by name.
     pub fn lookup_tables(&self, game: &str) -> Vec<Arc<LookupTable>> {
-        let meta = self.meta.borrow();
+        let meta = self.local.meta_watch().borrow();
         meta.game(game).map_or_else(Vec::new, |game| meta.lookup_tables(GameId(game.id)).cloned().collect())
     }
 
     /// Waits until this node's meta replica has every acknowledged change.
     pub async fn sync_catalog(&self) -> Result<(), NodeError> {
-        self.wait_for_barrier(ShardId(META_GROUP)).await.map(drop)
+        self.dispatcher.wait_for_barrier(ShardId(META_GROUP)).await.map(drop)
     }
 
     /// Fails if the cluster version has no lookup tables.
     pub fn require_lookup_tables(&self) -> Result<(), NodeError> {
-        self.require_version(ClusterVersion::V2, "a lookup table")
+        self.local.require_version(ClusterVersion::V2, "a lookup table")
     }
 
     /// Creates, replaces and drops lookup tables atomically. Returns `false`, and changes nothing, if a table does not
@@ -45,7 +45,7 @@ impl Node {
                 "the changed lookup tables take {bytes} bytes after compression; the limit is {LOOKUP_COMMIT_BYTES_MAX}"
             )));
         }
-        let outcome = self.propose_meta(meta_command::Body::ChangeLookupTables(command)).await?;
+        let outcome = self.dispatcher.propose_meta(meta_command::Body::ChangeLookupTables(command)).await?;
         let Some(meta_outcome::Result::Rejected(rejection)) = outcome.result else {
             // The change is committed, so a lagging local replica is no reason to report a failure.
             let _lags = self.sync_catalog().await;

@@ -22,15 +22,15 @@ use galoo_storage::{
     view::{Catalog, Source, View},
 };
 
-use crate::{Node, NodeError};
+use crate::{Catalog, NodeError};
 
-impl Node {
+impl Catalog {
     /// Declares a property's type, or removes the declaration. Returns once every shard of the game has the change.
     pub async fn declare_property(self: &Arc<Self>, game: &str, property: PropertyDefinition) -> Result<(), NodeError> {
         validate::property(&property)?;
         let name = property.name.clone();
         let declare = DeclareProperty { game: game.to_owned(), property: Some(property) };
-        let outcome = self.propose_meta(meta_command::Body::DeclareProperty(declare)).await?;
+        let outcome = self.dispatcher.propose_meta(meta_command::Body::DeclareProperty(declare)).await?;
         let declared = match outcome.result {
             Some(meta_outcome::Result::Properties(record)) => record.declared.unwrap_or_default(),
             Some(meta_outcome::Result::Rejected(rejection)) => {
@@ -52,15 +52,15 @@ impl Node {
     ///
     /// Reads nothing from the shard if the game has no declarations.
     pub fn missing_declarations(&self, game: GameId, view: &View) -> Result<Option<Body>, NodeError> {
-        let Some(declared) = self.meta.borrow().properties(game).cloned() else { return Ok(None) };
+        let Some(declared) = self.local.meta_watch().borrow().properties(game).cloned() else { return Ok(None) };
         let is_new = view.declared()?.revision < declared.revision;
         Ok(is_new.then_some(Body::DeclareProperties(declared)))
     }
 
     /// Lists the properties of a game's events, with counts from one read snapshot of its shards.
     pub async fn properties(&self, game: &str) -> Result<ListPropertiesResponse, NodeError> {
-        let views = self.game_views(game).await?;
-        self.full_scan(views, count).await
+        let views = self.reads.game_views(game).await?;
+        self.reads.full_scan(views, count).await
     }
 }
 

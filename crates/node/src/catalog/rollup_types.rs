@@ -13,7 +13,7 @@ use galoo_storage::{
 use tokio::task::spawn_blocking;
 use tracing::warn;
 
-use crate::{Node, NodeError};
+use crate::{Catalog, NodeError};
 
 /// Returns the versions that serve reads of a rollup with the current property types, and their drift.
 pub(crate) fn with_current_types(
@@ -38,7 +38,7 @@ pub fn type_changes(views: &[View]) -> galoo_storage::Result<HashMap<String, Str
     Ok(changes)
 }
 
-impl Node {
+impl Catalog {
     /// Replaces the outdated rollups of a game with versions that have the current property types. Returns false if one
     /// of them must wait until an earlier replacement is backfilled.
     pub(crate) async fn retype_rollups(self: &Arc<Self>, game: &str) -> Result<bool, NodeError> {
@@ -46,9 +46,9 @@ impl Node {
         // replacement, so an older catalog never overrides a newer one.
         let (meta, game_id) = self.read_latest_meta(game).await?;
         let rollups: Vec<Rollup> = meta.rollups(game_id).cloned().collect();
-        let views = self.game_views(game).await?;
+        let views = self.reads.game_views(game).await?;
         let catalog = spawn_blocking(move || Catalog::of(&views)).await.map_err(|_| NodeError::Stopping)??;
-        let is_upgraded = self.cluster_version() >= ClusterVersion::V2;
+        let is_upgraded = self.local.cluster_version() >= ClusterVersion::V2;
         let mut is_done = true;
         for rollup in &rollups {
             if rollup.is_replaced(rollups.iter()) {
@@ -58,7 +58,7 @@ impl Node {
                 Definition::parse(rollup).map(|definition| definition.changes(&catalog)).unwrap_or_default()
             };
             let Some(change) = changes(rollup).into_iter().next() else { continue };
-            let Some(next) = retype::successor(rollup, &catalog) else {
+            let Some(next) = retype::next_version(rollup, &catalog) else {
                 warn!(game, rollup = %rollup.name, %change, "rollup cannot be read; see `galoo rollup list`");
                 continue;
             };

@@ -1,7 +1,7 @@
 //! Rollup definitions. They are created and dropped in the meta group, then propagated to every shard of the game.
 //!
 //! The meta group is authoritative. If the requesting node fails during propagation, each shard's leader sends the
-//! missing change ([`Node::missing_rollups`]).
+//! missing change ([`crate::Catalog::missing_rollups`]).
 
 use std::{
     collections::HashMap,
@@ -37,7 +37,7 @@ use tokio::task::spawn_blocking;
 use tracing::info;
 
 use super::rollup_types::{type_changes, with_current_types};
-use crate::{Node, NodeError, error::unexpected, unix_ms};
+use crate::{Catalog, NodeError, error::unexpected, unix_ms};
 
 /// The result of verifying a rollup table against the raw events.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,17 +50,17 @@ pub struct Verified {
     pub different: u64,
 }
 
-impl Node {
+impl Catalog {
     /// Creates a rollup or a new version of one. Returns once every shard of the game has the definition.
     pub async fn create_rollup(self: &Arc<Self>, game: &str, rollup: Rollup) -> Result<(), NodeError> {
         let name = rollup.name.clone();
         if rollup.version >= galoo_storage::rollup::COMPUTED_VERSION {
-            self.require_version(ClusterVersion::V2, "a rollup with expressions or calendar buckets")?;
+            self.local.require_version(ClusterVersion::V2, "a rollup with expressions or calendar buckets")?;
         }
         // Release 0.1.0 ignores the flag, so its replicas would compute other cells.
-        let rollup = Rollup { converts_values: self.cluster_version() >= ClusterVersion::V2, ..rollup };
+        let rollup = Rollup { converts_values: self.local.cluster_version() >= ClusterVersion::V2, ..rollup };
         let create = CreateRollup { game: game.to_owned(), rollup: Some(rollup) };
-        let outcome = self.propose_meta(meta_command::Body::CreateRollup(create)).await?;
+        let outcome = self.dispatcher.propose_meta(meta_command::Body::CreateRollup(create)).await?;
         let rollup = self.rollup_record(game, &name, outcome)?.rollup.unwrap_or_default();
         self.propagate_to_shards(game, &command::command::Body::DefineRollup(rollup)).await
     }
@@ -70,7 +70,7 @@ impl Node {
     pub(crate) async fn rebuild_rollup(self: &Arc<Self>, game: &str, id: RollupId) -> Result<(), NodeError> {
         let (meta, game_id) = self.read_latest_meta(game).await?;
         let Some(rollup) = meta.rollups(game_id).find(|version| version.id == id.0).cloned() else { return Ok(()) };
-        let created = self.create_rollup(game, rebuild::successor(&rollup)).await;
+        let created = self.create_rollup(game, rebuild::next_version(&rollup)).await;
         if created.is_ok() {
             info!(game, rollup = %rollup.name, "rollup rebuild started after an erasure in a split shard");
         }
@@ -89,7 +89,7 @@ impl Node {
     pub async fn drop_rollup(self: &Arc<Self>, game: &str, name: &str) -> Result<(), NodeError> {
         let (meta, game_id) = self.read_latest_meta(game).await?;
         let drop = DropRollup { game: game.to_owned(), name: name.to_owned() };
-        let outcome = self.propose_meta(meta_command::Body::DropRollup(drop)).await?;
+        let outcome = self.dispatcher.propose_meta(meta_command::Body::DropRollup(drop)).await?;
         let newest = self.rollup_record(game, name, outcome)?.rollup.unwrap_or_default().id;
         let earlier = meta
             .rollups(game_id)
@@ -111,7 +111,7 @@ impl Node {
 
     /// Ends or drops the replaced rollup versions of a game whose replacements have the data to take over.
     pub async fn end_rollups(self: &Arc<Self>, game: &str) -> Result<(), NodeError> {
-        let views = self.game_views(game).await?;
+        let views = self.reads.game_views(game).await?;
         let endings = spawn_blocking(move || -> galoo_storage::Result<_> {
             let mut endings = Vec::new();
             for rollup in RollupVersions::all(&views)? {
@@ -122,7 +122,7 @@ impl Node {
         });
         for (name, id, ends_ms) in endings.await.map_err(|_| NodeError::Stopping)?? {
             let end = EndRollup { game: game.to_owned(), id: id.0, ends_ms };
-            let outcome = self.propose_meta(meta_command::Body::EndRollup(end)).await?;
+            let outcome = self.dispatcher.propose_meta(meta_command::Body::EndRollup(end)).await?;
             let record = self.rollup_record(game, &name, outcome)?.rollup.unwrap_or_default();
             let body = match ends_ms {
                 Some(_) => command::command::Body::DefineRollup(record),
@@ -137,14 +137,14 @@ impl Node {
     ///
     /// Versions that have already ended count only if `all` is true.
     pub fn replaced_rollups(&self, all: bool) -> Vec<String> {
-        let (meta, router) = (self.meta.borrow().clone(), self.router());
+        let (meta, router) = (self.local.meta_watch().borrow().clone(), self.local.router());
         let is_replaced = |game: &GameRecord| {
             let mut rollups = meta.rollups(GameId(game.id)).filter(|version| all || version.ends_ms.is_none());
             rollups.any(|version| version.is_replaced(meta.rollups(GameId(game.id))))
         };
         let is_led = |game: &GameRecord| {
             let first = router.game(&game.name).and_then(|game| game.shards.iter().next());
-            first.is_some_and(|(shard, _)| self.leads(shard))
+            first.is_some_and(|(shard, _)| self.local.leads(shard))
         };
         meta.games().filter(|game| is_replaced(game) && is_led(game)).map(|game| game.name.clone()).collect()
     }
@@ -155,7 +155,7 @@ impl Node {
         game: &str,
         body: &command::command::Body,
     ) -> Result<(), NodeError> {
-        let shards: Vec<ShardId> = self.game(game).await?.shards.iter().map(|(shard, _)| shard).collect();
+        let shards: Vec<ShardId> = self.dispatcher.game(game).await?.shards.iter().map(|(shard, _)| shard).collect();
         try_join_all(shards.into_iter().map(|shard| self.propagate_to_shard(shard, body.clone()))).await?;
         Ok(())
     }
@@ -166,7 +166,7 @@ impl Node {
         shard: ShardId,
         body: command::command::Body,
     ) -> Result<(), NodeError> {
-        let outcome = self.propose(shard, body).await?;
+        let outcome = self.dispatcher.propose(shard, body).await?;
         match &outcome.result {
             Some(
                 command::outcome::Result::RollupChanged(_)
@@ -191,7 +191,7 @@ impl Node {
                 )),
                 Reason::RollupUnknown => NodeError::UnknownRollup(name.to_owned()),
                 Reason::TableIsRead => {
-                    let router = self.router();
+                    let router = self.local.router();
                     let rollups = router.game(game).into_iter().flat_map(|game| &game.rollups);
                     let tables: Vec<_> =
                         rollups.filter(|rollup| rollup.name == name).flat_map(Rollup::tables).collect();
@@ -210,8 +210,8 @@ impl Node {
 
     /// Returns a game's rollups and their materialization progress on this node's replicas.
     pub async fn rollups(&self, game: &str) -> Result<ListRollupsResponse, NodeError> {
-        let views = self.open_replica_views(game).await?;
-        let game = self.game(game).await?;
+        let views = self.reads.open_replica_views(game).await?;
+        let game = self.dispatcher.game(game).await?;
         let all = move || -> galoo_storage::Result<Vec<_>> {
             let changes = type_changes(&views)?;
             let status = |rollup: &Rollup| {
@@ -221,16 +221,17 @@ impl Node {
             game.rollups.iter().map(status).collect()
         };
         let rollups = spawn_blocking(all).await.map_err(|_| NodeError::Stopping)??;
-        Ok(ListRollupsResponse { node: self.identity.node().0, rollups })
+        Ok(ListRollupsResponse { node: self.local.identity().node().0, rollups })
     }
 
     /// Verifies a rollup table against the raw events, in one read snapshot of the game's shards.
     pub async fn verify_rollup(&self, request: &VerifyRollupRequest) -> Result<VerifyRollupResponse, NodeError> {
-        let views = self.game_views(&request.game).await?;
+        let views = self.reads.game_views(&request.game).await?;
         let (rollup, tier) = tier_of(&views, &request.table)?;
         let definition = rollup.newest.clone();
         let buckets_ms = request.from_ms.unwrap_or(i64::MIN)..request.to_ms.unwrap_or(i64::MAX);
         let (verified, omitted) = self
+            .reads
             .full_scan(views, move |views| {
                 // Compare the version that serves queries, which reads the properties as raw SQL does.
                 let (rollup, drift) = with_current_types(views, rollup)?;
@@ -241,7 +242,7 @@ impl Node {
             .await?;
         let buckets = verified.buckets;
         let different = verified.different;
-        let meta = self.meta.borrow().clone();
+        let meta = self.local.meta_watch().borrow().clone();
         let mut verified = self.lock_verified();
         verified.retain(|(rollup, _), _| !meta.was_rollup_dropped(*rollup));
         verified.insert((definition.id, tier), Verified { at_ms: unix_ms(), buckets, different });
@@ -271,7 +272,7 @@ impl Node {
 
     /// Returns the commands that bring a shard with the `defined` rollups up to date with its game.
     pub fn missing_rollups(&self, game: GameId, defined: &[Rollup]) -> Vec<command::command::Body> {
-        self.meta.borrow().missing_rollups(game, defined)
+        self.local.meta_watch().borrow().missing_rollups(game, defined)
     }
 }
 

@@ -15,7 +15,7 @@ use galoo_proto::{
 };
 use prost::Message;
 
-use crate::{Node, NodeError};
+use crate::{Catalog, NodeError};
 
 /// How long the system game retains its events, which are dead letters and the history of alerts: 14 days.
 pub const SYSTEM_EVENTS_RETENTION_MS: u64 = 14 * 86_400_000;
@@ -24,18 +24,18 @@ fn unknown() -> NodeError {
     NodeError::OutcomeUnknown { shard: ShardId(META_GROUP) }
 }
 
-impl Node {
-    /// Waits until [`Self::meta`] includes every change that was acknowledged before the call.
+impl Catalog {
+    /// Waits until [`crate::LocalNode::meta`] includes every change that was acknowledged before the call.
     pub async fn refresh_meta(&self) -> Result<(), NodeError> {
-        self.wait_for_barrier(ShardId(META_GROUP)).await.map(drop)
+        self.dispatcher.wait_for_barrier(ShardId(META_GROUP)).await.map(drop)
     }
 
     /// Creates the system game unless it exists. It is replicated like a game with the default settings.
     pub async fn ensure_system_game(self: &Arc<Self>) -> Result<(), NodeError> {
-        if self.meta().game(SYSTEM_GAME).is_some_and(|game| game.events_retention_ms != 0) {
+        if self.local.meta().game(SYSTEM_GAME).is_some_and(|game| game.events_retention_ms != 0) {
             return Ok(());
         }
-        self.require_version(ClusterVersion::V2, "a topic, a consumer group, a source, a sink or an alert")?;
+        self.local.require_version(ClusterVersion::V2, "a topic, a consumer group, a source, a sink or an alert")?;
         match self.create_any_game(SYSTEM_GAME, 0, 0, 0).await {
             Ok(_) | Err(NodeError::GameExists(_)) => {}
             Err(error) => return Err(error),
@@ -49,10 +49,10 @@ impl Node {
     /// Looks up a topic, after catching up with the meta group if it is unknown.
     pub async fn topic(&self, name: &str) -> Result<Arc<Topic>, NodeError> {
         topic::check_topic_name(name)?;
-        if self.meta().topic(name).is_none() {
+        if self.local.meta().topic(name).is_none() {
             self.refresh_meta().await?;
         }
-        self.meta().topic(name).cloned().ok_or_else(|| NodeError::UnknownTopic(name.to_owned()))
+        self.local.meta().topic(name).cloned().ok_or_else(|| NodeError::UnknownTopic(name.to_owned()))
     }
 
     /// Creates a topic. Absent settings select this node's defaults.
@@ -60,7 +60,7 @@ impl Node {
         topic::check_topic_name(name)?;
         topic::check_settings(&settings)?;
         self.ensure_system_game().await?;
-        let topic = Topic::named(name).with(&self.config().topic_defaults).with(&settings);
+        let topic = Topic::named(name).with(&self.local.config().topic_defaults).with(&settings);
         self.change_topic(name, Body::CreateTopic(topic)).await
     }
 
@@ -91,7 +91,7 @@ impl Node {
             }
             reason => NodeError::InvalidState(match reason {
                 Reason::TopicInUse => {
-                    let meta = self.meta();
+                    let meta = self.local.meta();
                     let users = meta.pipes().filter(|pipe| pipe.topic() == Some(name));
                     let users: Vec<_> = users
                         .map(|pipe| format!("{} {:?} of game {:?}", pipe.kind().noun(), pipe.name, pipe.game))
@@ -108,8 +108,8 @@ impl Node {
 
     /// Commits a change, and waits until this node's meta state shows it.
     async fn commit_topic_change(self: &Arc<Self>, change: Body) -> Result<meta_outcome::Result, NodeError> {
-        self.require_version(ClusterVersion::V2, "a topic, a source, a sink or an alert")?;
-        let result = self.propose_meta(change).await?.result.ok_or_else(unknown)?;
+        self.local.require_version(ClusterVersion::V2, "a topic, a source, a sink or an alert")?;
+        let result = self.dispatcher.propose_meta(change).await?.result.ok_or_else(unknown)?;
         // The change is committed, so a failed wait must not look like a failed change.
         let _ = self.refresh_meta().await;
         Ok(result)
@@ -117,10 +117,10 @@ impl Node {
 
     /// Announces the address of this node's Kafka listener, or that it has none. Does nothing if that is known.
     pub(crate) async fn announce_broker(self: &Arc<Self>) -> Result<(), NodeError> {
-        let node = self.identity().node().0;
+        let node = self.local.identity().node().0;
         let wanted =
-            self.config().kafka_advertised.clone().map(|(host, port)| Broker { node, host, port: port.into() });
-        if self.meta().brokers().find(|broker| broker.node == node) == wanted.as_ref() {
+            self.local.config().kafka_advertised.clone().map(|(host, port)| Broker { node, host, port: port.into() });
+        if self.local.meta().brokers().find(|broker| broker.node == node) == wanted.as_ref() {
             return Ok(());
         }
         self.commit_topic_change(Body::SetBroker(wanted.unwrap_or(Broker { node, ..Broker::default() })))
@@ -130,16 +130,19 @@ impl Node {
 
     /// Returns the Kafka listeners of this node and of the members that respond to it, in node order.
     pub fn live_brokers(&self) -> Vec<Broker> {
-        let meta = self.meta();
-        let me = self.identity().node();
+        let meta = self.local.meta();
+        let me = self.local.identity().node();
         let is_live = |node: NodeId| {
             meta.node(node).is_some_and(|record| record.state() != NodeState::NodeRemoved)
-                && self.transport.peer(node).is_some_and(|peer| peer.is_connected())
-                && !self.is_silent(node)
+                && self.local.transport().peer(node).is_some_and(|peer| peer.is_connected())
+                && !self.clock.is_silent(node)
         };
         let others = meta.brokers().filter(|broker| broker.node != me.0 && is_live(NodeId(broker.node))).cloned();
-        let own =
-            self.config().kafka_advertised.clone().map(|(host, port)| Broker { node: me.0, host, port: port.into() });
+        let own = self.local.config().kafka_advertised.clone().map(|(host, port)| Broker {
+            node: me.0,
+            host,
+            port: port.into(),
+        });
         let mut brokers: Vec<_> = others.chain(own).collect();
         brokers.sort_by_key(|broker| broker.node);
         brokers
@@ -171,7 +174,7 @@ impl Node {
 
     async fn change_pipe(self: &Arc<Self>, named: &Pipe, kind: PipeKind, change: Body) -> Result<Pipe, NodeError> {
         topic::check_pipe_name(&named.name)?;
-        self.game(&named.game).await?;
+        self.dispatcher.game(&named.game).await?;
         let rejection = match self.commit_topic_change(change).await? {
             meta_outcome::Result::Pipe(pipe) => return Ok(pipe),
             meta_outcome::Result::Rejected(rejection) => rejection,

@@ -12,9 +12,9 @@ use galoo_proto::{
     meta::{DropUser, MetaOutcome, SetUser, UserRecord, meta_command, meta_outcome, rejection::Reason},
 };
 
-use crate::{Node, NodeError};
+use crate::{Catalog, NodeError};
 
-impl Node {
+impl Catalog {
     /// Creates a user or changes a password. A new user has no role if this node has certificates, and otherwise the
     /// operator role.
     ///
@@ -26,35 +26,37 @@ impl Node {
         exists: Option<bool>,
     ) -> Result<(), NodeError> {
         let user = Some(UserRecord { name: name.to_owned(), verifier: verifier.to_string() });
-        let without_roles = self.config.security.certificates().is_some();
-        if without_roles && self.meta().user(name).is_none() {
-            self.require_version(ClusterVersion::V2, "a new user in secure mode")?;
+        let without_roles = self.local.config().security.certificates().is_some();
+        if without_roles && self.local.meta().user(name).is_none() {
+            self.local.require_version(ClusterVersion::V2, "a new user in secure mode")?;
         }
         let set = SetUser {
             user,
             exists,
-            without_roles: without_roles && self.meta().cluster_version() >= ClusterVersion::V2,
+            without_roles: without_roles && self.local.meta().cluster_version() >= ClusterVersion::V2,
         };
-        let outcome = self.propose_meta(meta_command::Body::SetUser(set)).await?;
+        let outcome = self.dispatcher.propose_meta(meta_command::Body::SetUser(set)).await?;
         self.user_changed(name, outcome).await
     }
 
     /// Drops a user.
     pub async fn drop_user(self: &Arc<Self>, name: &str) -> Result<(), NodeError> {
         let drop = DropUser { name: name.to_owned() };
-        let outcome = self.propose_meta(meta_command::Body::DropUser(drop)).await?;
+        let outcome = self.dispatcher.propose_meta(meta_command::Body::DropUser(drop)).await?;
         self.user_changed(name, outcome).await
     }
 
     /// Returns the names of all users.
     pub async fn users(&self) -> Result<Vec<String>, NodeError> {
-        self.wait_for_barrier(ShardId(META_GROUP)).await?;
-        Ok(self.meta.borrow().users().map(|user| user.name.clone()).collect())
+        self.dispatcher.wait_for_barrier(ShardId(META_GROUP)).await?;
+        Ok(self.local.meta_watch().borrow().users().map(|user| user.name.clone()).collect())
     }
 
     async fn user_changed(&self, name: &str, outcome: MetaOutcome) -> Result<(), NodeError> {
         let rejection = match outcome.result {
-            Some(meta_outcome::Result::User(_)) => return self.wait_for_barrier(ShardId(META_GROUP)).await.map(drop),
+            Some(meta_outcome::Result::User(_)) => {
+                return self.dispatcher.wait_for_barrier(ShardId(META_GROUP)).await.map(drop);
+            }
             Some(meta_outcome::Result::Rejected(rejection)) => rejection,
             _ => return Err(NodeError::OutcomeUnknown { shard: ShardId(META_GROUP) }),
         };

@@ -9,9 +9,9 @@ use galoo_proto::{
     meta::{CreateView, DropViews, MetaOutcome, ViewDefinition, meta_command, meta_outcome, rejection::Reason},
 };
 
-use crate::{Node, NodeError};
+use crate::{Catalog, NodeError};
 
-impl Node {
+impl Catalog {
     /// Creates a view, or replaces one of the same name if `replace` is true.
     ///
     /// The view is visible on this node when the call returns, and shortly afterwards on the others.
@@ -29,26 +29,26 @@ impl Node {
         }
         let names = vec![view.name.clone()];
         let create = CreateView { game: game.to_owned(), view: Some(view), replace };
-        let outcome = self.propose_meta(meta_command::Body::CreateView(create)).await?;
+        let outcome = self.dispatcher.propose_meta(meta_command::Body::CreateView(create)).await?;
         self.views_changed(game, &names, outcome).await
     }
 
     /// Drops views atomically.
     pub async fn drop_views(self: &Arc<Self>, game: &str, names: Vec<String>) -> Result<(), NodeError> {
         let drop = DropViews { game: game.to_owned(), names: names.clone() };
-        let outcome = self.propose_meta(meta_command::Body::DropViews(drop)).await?;
+        let outcome = self.dispatcher.propose_meta(meta_command::Body::DropViews(drop)).await?;
         self.views_changed(game, &names, outcome).await
     }
 
     /// Returns a game's views from this node's meta replica, sorted by name.
     pub fn named_queries(&self, game: &str) -> Vec<ViewDefinition> {
-        let meta = self.meta.borrow();
+        let meta = self.local.meta_watch().borrow();
         meta.game(game).map_or_else(Vec::new, |game| meta.views(GameId(game.id)).cloned().collect())
     }
 
     /// Returns an error that names a view that depends on one of `tables`, if there is such a view.
     pub fn dependent_view(&self, game: &str, tables: &[String]) -> Option<NodeError> {
-        let meta = self.meta.borrow();
+        let meta = self.local.meta_watch().borrow();
         let (name, by) = meta.reader_of(GameId(meta.game(game)?.id), tables)?;
         Some(NodeError::HasDependents { name: name.to_owned(), by: by.to_owned() })
     }
@@ -56,7 +56,9 @@ impl Node {
     async fn views_changed(&self, game: &str, names: &[String], outcome: MetaOutcome) -> Result<(), NodeError> {
         let rejection = match outcome.result {
             // Wait until the change is applied locally, so that the next request to this node sees it.
-            Some(meta_outcome::Result::View(_)) => return self.wait_for_barrier(ShardId(META_GROUP)).await.map(drop),
+            Some(meta_outcome::Result::View(_)) => {
+                return self.dispatcher.wait_for_barrier(ShardId(META_GROUP)).await.map(drop);
+            }
             Some(meta_outcome::Result::Rejected(rejection)) => rejection,
             _ => return Err(NodeError::OutcomeUnknown { shard: ShardId(META_GROUP) }),
         };

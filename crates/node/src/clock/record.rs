@@ -12,7 +12,7 @@ use galoo_cluster::clock::ClockRecord;
 use serde::Deserialize;
 use tracing::warn;
 
-use crate::lifecycle::data_dir::{self, DataDirError};
+use crate::lifecycle::{data_dir, data_dir::DataDirError};
 
 const NAME: &str = "clock.json";
 

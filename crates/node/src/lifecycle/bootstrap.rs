@@ -205,7 +205,7 @@ impl NodeHandle {
     /// Returns the response for a cluster that is already bootstrapped.
     fn formed_already(&self, identity: Identity) -> InitClusterResponse {
         let nodes = match self.starting_node() {
-            Ok(node) => node.topology().nodes,
+            Ok(node) => node.status().topology().nodes,
             Err(_) => (1..).zip(identity.addrs).map(|(id, addr)| NodeAddr { id, addr }).collect(),
         };
         InitClusterResponse { cluster_id: identity.cluster_id, nodes, formed: false }

@@ -35,7 +35,7 @@ use prost::Message;
 use tokio::sync::watch;
 
 use self::witnessed::Witnessed;
-use super::data_dir::{self, DataDirError};
+use super::{data_dir, data_dir::DataDirError};
 
 const RUNS_FILE: &str = "runs";
 /// Number of runs that a data directory remembers. A peer's record of an older run cannot be checked and is accepted.
@@ -113,7 +113,7 @@ impl Lineage {
         // Opened first, so that the directory sync of the next write covers a new file.
         let witnessed = Arc::new(Witnessed::open(dir, cluster_id)?);
         data_dir::write(dir, RUNS_FILE, &encode(&runs))?;
-        tokio::spawn(witnessed.clone().save_changes());
+        self.supervisor().spawn("save_witnessed_runs", witnessed.clone().save_changes());
         Ok(Self { runs, log_writes, witnessed, fence })
     }
 

@@ -22,7 +22,9 @@ use super::{
     DuplicateNode, data_dir,
     data_dir::{Identity, RejoinMarker},
 };
-use crate::{Node, config::Config, transport};
+use crate::{background::components, config::Config, transport};
+
+components!(local: LocalNode, placement: Placement);
 
 /// Interval between checks of whether the node can be wiped, or whether its former id has been removed.
 const LOOK_EVERY: Duration = Duration::from_secs(5);
@@ -36,18 +38,18 @@ const RESTORED_ADVICE: &str = "start the other nodes, or see \"Restored data dir
     several nodes were restored or this node holds the only replica of a shard";
 
 /// Waits until the running node's engine is reported corrupt, then wipes and rejoins as soon as that is safe.
-pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
-    let mut corruption = node.engine_corruption();
+pub(crate) async fn run(node: Arc<Components>, mut stopped: watch::Receiver<bool>) {
+    let mut corruption = node.local.engine_corruption();
     let reason = tokio::select! {
         found = corruption.wait_for(Option::is_some) => found.ok().and_then(|found| found.clone()).unwrap_or_default(),
         _ = stopped.wait_for(|stopped| *stopped) => return,
     };
     let mut logged_reason = None;
     loop {
-        let me = node.identity().node();
+        let me = node.local.identity().node();
         let others =
-            node.meta().nodes().filter(|other| other.id != me.0).map(|other| other.grpc_addr.clone()).collect();
-        let why = begin(node.config(), node.identity(), others, &reason).await;
+            node.local.meta().nodes().filter(|other| other.id != me.0).map(|other| other.grpc_addr.clone()).collect();
+        let why = begin(node.local.config(), node.local.identity(), others, &reason).await;
         if logged_reason.as_ref() != Some(&why) {
             error!(reason, why, "the engine is corrupt, and the node cannot wipe and rejoin yet");
             logged_reason = Some(why);
@@ -182,15 +184,15 @@ fn spared(status: &StatusResponse, me: NodeId) -> Result<(), String> {
 }
 
 /// Marks this node's former ids as removed, and deletes their data once the cluster has replaced their replicas.
-pub async fn replace_former_node(node: Arc<Node>) {
-    let dir = node.config().data_dir.clone();
+pub(crate) async fn replace_former_node(node: Arc<Components>) {
+    let dir = node.local.config().data_dir.clone();
     let formers = match data_dir::former_identities(&dir) {
         Ok(formers) => formers,
         Err(failure) => return warn!(%failure, "failed to list the data of former node ids"),
     };
     for (former, path) in formers {
-        while node.is_known(former).await {
-            if let Err(failure) = node.set_node_state(former, NodeState::NodeRemoved).await {
+        while node.placement.is_known(former).await {
+            if let Err(failure) = node.placement.set_node_state(former, NodeState::NodeRemoved).await {
                 warn!(%former, %failure, "failed to mark the former node id as removed; retrying");
             }
             tokio::time::sleep(LOOK_EVERY).await;

@@ -24,11 +24,12 @@ use tracing::error;
 use super::{
     NodeHandle,
     bootstrap::identify,
-    data_dir::{self, DataDirError, Identity, RejoinMarker},
+    data_dir,
+    data_dir::{DataDirError, Identity, RejoinMarker},
     lineage::{Fence, Lineage},
     rejoin,
 };
-use crate::{Config, Node};
+use crate::{Config, LocalNode};
 
 const MARKER: &str = "restored.json";
 
@@ -68,7 +69,7 @@ async fn other_run_responds(config: &Config, addr: &str, cluster_id: &str, node:
         .is_ok_and(|who| who.cluster_id == cluster_id && who.node_id == node.0 && who.instance != run_id)
 }
 
-impl Node {
+impl LocalNode {
     /// Checks both nodes of a Raft handshake against each other's records. Returns the rejection, if there is one.
     pub(crate) async fn check_runs(&self, caller: &Caller) -> Option<Welcome> {
         let me = self.identity.node();
@@ -157,7 +158,9 @@ impl NodeHandle {
         let node = identity.node().0;
         let mut addrs: BTreeSet<String> = identity.addrs.into_iter().collect();
         addrs.extend(self.addrs_at_start.get().into_iter().flatten().cloned());
-        addrs.extend(self.node.get().into_iter().flat_map(|node| node.transport.peers()).map(|peer| peer.addr()));
+        addrs.extend(
+            self.node.get().into_iter().flat_map(|node| node.local().transport().peers()).map(|peer| peer.addr()),
+        );
         let marker = RejoinMarker { node, reason, addrs: addrs.into_iter().collect() };
         Ok(data_dir::write(&self.config.data_dir, MARKER, &serde_json::to_vec(&marker)?)?)
     }

@@ -24,7 +24,9 @@ use galoo_proto::{
 use tokio::sync::watch;
 use tracing::{info, warn};
 
-use crate::{Node, NodeError};
+use crate::{NodeError, Placement, background::components};
+
+components!(local: LocalNode, clock: Clock, status: StatusReporter, placement: Placement);
 
 /// Minimum interval between polls of the cluster.
 const LOOK_EVERY: Duration = Duration::from_secs(5);
@@ -87,8 +89,8 @@ impl BalancerState {
 
 impl BalancerState {
     /// Returns the next merge as `(shard, into)`, if one is due.
-    fn merge(&mut self, status: &StatusResponse, node: &Node) -> Option<(ShardId, ShardId)> {
-        let state = node.meta();
+    fn merge(&mut self, status: &StatusResponse, node: &Components) -> Option<(ShardId, ShardId)> {
+        let state = node.local.meta();
         if state.shards().any(|shard| merging(shard).is_some()) {
             return None;
         }
@@ -110,37 +112,37 @@ impl BalancerState {
         };
         let games = shards.chunk_by(|left, right| left.game == right.game);
         let games = games.map(|game| game.iter().map(neighbour).collect::<Vec<_>>());
-        let bytes_max = node.config().split_bytes / MERGED_PART;
+        let bytes_max = node.local.config().split_bytes / MERGED_PART;
         let found: Vec<_> = games.flat_map(|game| merges(&game, bytes_max)).collect();
         let now = Instant::now();
         let before = std::mem::take(&mut self.cold);
         self.cold = found.iter().map(|pair| (*pair, before.get(pair).copied().unwrap_or(now))).collect();
-        let is_due = |(_, since): &(&(ShardId, ShardId), &Instant)| now - **since >= node.config().merge_after;
+        let is_due = |(_, since): &(&(ShardId, ShardId), &Instant)| now - **since >= node.local.config().merge_after;
         self.cold.iter().find(is_due).map(|(pair, _)| *pair)
     }
 }
 
 /// Balances the cluster while this node leads the meta group, until `stopped` becomes true.
-pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
+pub(crate) async fn run(node: Arc<Components>, mut stopped: watch::Receiver<bool>) {
     let mut watch = BalancerState::default();
     let mut worked = Duration::ZERO;
-    while node.config().balance {
+    while node.local.config().balance {
         tokio::select! {
             () = tokio::time::sleep((worked * PAUSE_FACTOR).clamp(LOOK_EVERY, PAUSE_MAX)) => {}
             _ = stopped.wait_for(|stopped| *stopped) => return,
         }
-        if !node.leads(ShardId(META_GROUP)) {
+        if !node.local.leads(ShardId(META_GROUP)) {
             watch = BalancerState::default();
             continue;
         }
         let began = Instant::now();
-        let Ok(mut status) = node.own_status().await else { continue };
+        let Ok(mut status) = node.status.own_status().await else { continue };
         worked = began.elapsed();
-        node.complete_status(&mut status).await;
+        node.status.complete_status(&mut status).await;
         let began = Instant::now();
-        let mut view = watch.view(&status, node.config().replace_after);
+        let mut view = watch.view(&status, node.local.config().replace_after);
         for (id, load) in &mut view.nodes {
-            load.slow |= node.has_bad_clock(*id);
+            load.slow |= node.clock.has_bad_clock(*id);
         }
         let mut steps = balance(&view, &Limits::default(), &mut watch.hysteresis);
         // A leader without free space would reject its group's writes.
@@ -150,13 +152,13 @@ pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
         if let Some((shard, into)) = merge {
             // If the merge is cancelled, it is retried only after another full idle period.
             watch.cold.remove(&(shard, into));
-            match node.plan_merge(shard, into).await {
+            match node.placement.plan_merge(shard, into).await {
                 Ok(_) => info!(%shard, %into, "merge of small idle shards planned"),
                 Err(failure) => warn!(%shard, %into, %failure, "failed to plan a shard merge"),
             }
         }
         for mut step in steps {
-            if step.change == Change::Leader && node.has_bad_clock(step.from) {
+            if step.change == Change::Leader && node.clock.has_bad_clock(step.from) {
                 step.reason = format!("the clock of {} is wrong", step.from);
             }
             let Step { change, shard, from, to, reason } = &step;
@@ -168,11 +170,11 @@ pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
     }
 }
 
-impl Node {
+impl Placement {
     /// Returns the steps that would drain `node`. Unreachable nodes count as dead.
     pub async fn plan_drain(self: &Arc<Self>, node: NodeId) -> Result<PlanDrainResponse, NodeError> {
-        let mut status = self.own_status().await?;
-        self.complete_status(&mut status).await;
+        let mut status = self.status.own_status().await?;
+        self.status.complete_status(&mut status).await;
         let forecast = tokio::task::spawn_blocking(move || {
             balance::drain(&balance::view(&status, |node| !node.reachable), node, &Limits::default())
         });
@@ -189,17 +191,17 @@ impl Node {
     }
 }
 
-async fn take(node: &Arc<Node>, view: &View, step: &Step) -> Result<(), NodeError> {
+async fn take(node: &Arc<Components>, view: &View, step: &Step) -> Result<(), NodeError> {
     let Step { change, shard, from, to, .. } = step;
     match change {
         Change::Replica => {
             let nodes = view.shards[shard].wanted.iter().map(|node| if node == from { to.0 } else { node.0 });
-            node.set_replicas(*shard, nodes.collect()).await.map(drop)
+            node.placement.set_replicas(*shard, nodes.collect()).await.map(drop)
         }
-        Change::Leader if node.leads(*shard) => node.transfer_leader(*shard, *to).await,
+        Change::Leader if node.local.leads(*shard) => node.placement.transfer_leader(*shard, *to).await,
         Change::Leader => {
             let unreachable = || NodeError::InvalidState(format!("{from} cannot be reached"));
-            let peer = node.transport().peer(*from).ok_or_else(unreachable)?;
+            let peer = node.local.transport().peer(*from).ok_or_else(unreachable)?;
             let mut client = AdminClient::new(peer.channel().map_err(|_| unreachable())?);
             let call = client.transfer_leader(peer.request(TransferLeaderRequest { shard: shard.0, to: to.0 }));
             let call = tokio::time::timeout(LOOK_EVERY, call).await.map_err(|_| unreachable())?;

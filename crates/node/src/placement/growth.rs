@@ -12,7 +12,7 @@ use galoo_proto::{ShardId, meta::ShardRecord};
 use tokio::task::spawn_blocking;
 use tracing::{info, warn};
 
-use crate::{Node, NodeError, replication::OpenShard};
+use crate::{NodeError, Placement, replication::OpenShard};
 
 /// Interval between checks of the shards.
 const LOOK_EVERY: Duration = Duration::from_secs(10);
@@ -37,24 +37,24 @@ enum GrowthCheck {
     Perhaps,
 }
 
-impl Node {
+impl Placement {
     /// Splits shards that are too large or too busy, for as long as the node runs.
     pub(crate) async fn split_grown(self: Arc<Self>) {
-        if !self.config.balance {
+        if !self.local.config().balance {
             return;
         }
         let mut seen: HashMap<ShardId, GrowthSample> = HashMap::new();
-        let mut scheduler = self.new_scheduler(LOOK_EVERY);
+        let mut scheduler = self.local.new_scheduler(LOOK_EVERY);
         loop {
             tokio::time::sleep(LOOK_EVERY).await;
-            let state = self.meta.borrow().clone();
+            let state = self.local.meta_watch().borrow().clone();
             for id in scheduler.take_due(Instant::now()) {
                 let Some(shard) = state.shard(id) else {
                     scheduler.forget(id);
                     seen.remove(&id);
                     continue;
                 };
-                if !self.leads(id) {
+                if !self.local.leads(id) {
                     continue;
                 }
                 match self.split_if_grown(shard, seen.entry(id).or_default()).await {
@@ -72,25 +72,25 @@ impl Node {
         seen: &mut GrowthSample,
     ) -> Result<GrowthCheck, NodeError> {
         let id = ShardId(shard.id);
-        let Some(OpenShard { range, recent, .. }) = self.lock_open().get(&id).cloned() else {
+        let Some(OpenShard { range, recent, .. }) = self.local.lock_open().get(&id).cloned() else {
             return Ok(GrowthCheck::Perhaps);
         };
         let written = recent.writes().saturating_sub(seen.writes);
         let since = seen.at.replace(Instant::now()).map(|at| at.elapsed()).unwrap_or_default();
         let writes = written / since.max(LOOK_EVERY).as_secs();
         seen.writes = recent.writes();
-        seen.busy = if writes > self.config.split_writes { seen.busy + 1 } else { 0 };
+        seen.busy = if writes > self.local.config().split_writes { seen.busy + 1 } else { 0 };
         if written == 0 && seen.fits {
             return Ok(GrowthCheck::Nothing);
         }
         if shard.planned.is_some() || !shard.wanted.is_empty() {
             return Ok(GrowthCheck::Perhaps);
         }
-        let node = self.clone();
-        let bytes = spawn_blocking(move || node.bytes_of(id)).await.map_err(|_| NodeError::Stopping)??;
+        let placement = self.clone();
+        let bytes = spawn_blocking(move || placement.status.bytes_of(id)).await.map_err(|_| NodeError::Stopping)??;
         let writes = if seen.busy >= BUSY_LOOKS { writes } else { 0 };
         let growth = ShardStats { range: range.get(), bytes, writes, tokens: recent.tokens() };
-        let split_point = cut(&growth, self.config.split_bytes, self.config.split_writes);
+        let split_point = cut(&growth, self.local.config().split_bytes, self.local.config().split_writes);
         seen.fits = split_point.is_none();
         let start = match split_point {
             None => return Ok(GrowthCheck::Perhaps),

@@ -3,18 +3,18 @@
 use galoo_cluster::META_GROUP;
 use galoo_proto::{NodeId, ShardId};
 
-use crate::{Node, NodeError, replication::DriverError};
+use crate::{NodeError, Placement, replication::DriverError};
 
-impl Node {
+impl Placement {
     /// Starts transferring the leadership of a shard from this node to `to`. Does not wait for the transfer.
     pub async fn transfer_leader(&self, shard: ShardId, to: NodeId) -> Result<(), NodeError> {
         // The local meta state may lack a move or a split that has just completed. Only a rejection needs the current
         // state, so a valid transfer also works while the meta group has no quorum.
-        if !self.voters(self.group(shard)).contains(&to) {
-            self.wait_for_barrier(ShardId(META_GROUP)).await?;
+        if !self.local.voters(self.local.group(shard)).contains(&to) {
+            self.dispatcher.wait_for_barrier(ShardId(META_GROUP)).await?;
         }
-        let group = self.group(shard);
-        let voters = self.voters(group);
+        let group = self.local.group(shard);
+        let voters = self.local.voters(group);
         if !voters.contains(&to) {
             let voters: Vec<_> = voters.iter().map(NodeId::to_string).collect();
             let refused = match voters.as_slice() {
@@ -23,11 +23,11 @@ impl Node {
             };
             return Err(NodeError::InvalidRequest(refused));
         }
-        if !self.leads(shard) {
-            let leader = self.driver.role(group).map_or(0, |role| role.leader);
+        if !self.local.leads(shard) {
+            let leader = self.local.driver().role(group).map_or(0, |role| role.leader);
             return Err(NodeError::Unavailable { shard, reason: DriverError::NotLeader { leader } });
         }
-        self.driver.transfer_leader(group, to.0);
+        self.local.driver().transfer_leader(group, to.0);
         Ok(())
     }
 }
@@ -63,22 +63,22 @@ mod tests {
             blocking.await;
         });
         is_blocked.await.unwrap();
-        let before = node.own_read_index(meta).await.unwrap();
+        let before = node.dispatcher().own_read_index(meta).await.unwrap();
         let creator = node.clone();
         let create = CreateGame { name: "g".to_owned(), shards: 1, replicas: 1, groups: 0 };
         tokio::spawn(async move { creator.propose_meta(Body::CreateGame(create)).await.is_ok() });
-        while node.own_read_index(meta).await.unwrap() == before {
+        while node.dispatcher().own_read_index(meta).await.unwrap() == before {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
 
-        let mut transfer = pin!(node.transfer_leader(ShardId(2), NodeId(1)));
+        let mut transfer = pin!(node.placement().transfer_leader(ShardId(2), NodeId(1)));
         let early = transfer.as_mut().now_or_never();
         assert!(early.is_none(), "decided from the stale state: {early:?}");
         drop(release);
         // The new group may not have a leader yet, which is a transient error.
         let result = transfer.await;
         assert!(result.as_ref().err().is_none_or(NodeError::is_transient), "{result:?}");
-        let unknown = node.transfer_leader(ShardId(9), NodeId(1)).await.unwrap_err();
+        let unknown = node.placement().transfer_leader(ShardId(9), NodeId(1)).await.unwrap_err();
         assert_eq!(unknown.to_string(), "s9 does not exist");
         let stopping = node.clone();
         tokio::task::spawn_blocking(move || stopping.stop()).await.unwrap();

@@ -17,7 +17,7 @@ use galoo_proto::{
 use tokio::net::UdpSocket;
 use tracing::{info, warn};
 
-use crate::Node;
+use crate::Placement;
 
 /// Delay between attempts to register this node's address.
 const ANNOUNCE_DELAY: Duration = Duration::from_secs(1);
@@ -97,7 +97,7 @@ async fn registered_addr(meta: &MetaState, me: NodeId, served: SocketAddr) -> St
     if leads_here { recorded } else { served.to_string() }
 }
 
-impl Node {
+impl Placement {
     /// Drops the peers that have left both the meta state and the meta group, for as long as the node runs.
     ///
     /// A removed node leaves the meta state first, and the meta group may need its vote until it has left that too.
@@ -105,13 +105,13 @@ impl Node {
         loop {
             tokio::time::sleep(REMOVED_PEERS_INTERVAL).await;
             // The peers are listed first, so that the meta state is at least as new as each of them.
-            let peers = self.transport.peers();
-            let meta = self.meta();
+            let peers = self.local.transport().peers();
+            let meta = self.local.meta();
             for node in peers.iter().map(|peer| peer.id()).filter(|node| meta.node(*node).is_none()).collect::<Vec<_>>()
             {
-                let members = self.driver.members(GroupId(META_GROUP)).await;
+                let members = self.local.driver().members(GroupId(META_GROUP)).await;
                 if members.is_some_and(|(members, _)| !members.contains(node.0)) {
-                    self.transport.remove(node);
+                    self.local.transport().remove(node);
                     info!(peer = %node, "dropped the connections to a removed node");
                 }
             }
@@ -120,16 +120,17 @@ impl Node {
 
     /// Updates this node's address and zone in the meta group if they have changed.
     pub(crate) async fn announce_address(self: Arc<Self>) {
-        let me = self.identity.node().0;
+        let me = self.local.identity().node().0;
         loop {
-            let recorded = self.meta.borrow().nodes().find(|node| node.id == me).cloned();
-            let grpc_addr = self.transport.addr().to_owned();
-            let zone = self.config.zone.clone();
+            let recorded = self.local.meta_watch().borrow().nodes().find(|node| node.id == me).cloned();
+            let grpc_addr = self.local.transport().addr().to_owned();
+            let zone = self.local.config().zone.clone();
             if recorded.as_ref().is_some_and(|recorded| (&recorded.grpc_addr, &recorded.zone) == (&grpc_addr, &zone)) {
                 return;
             }
             let node = NodeRecord { id: me, grpc_addr, zone, ..Default::default() };
             match self
+                .dispatcher
                 .propose_meta(Body::UpdateNode(UpdateNode { node: Some(node) }))
                 .await
                 .map(|outcome| outcome.result)

@@ -8,7 +8,7 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use galoo_proto::{NodeId, ShardId, admin::NodeStatus};
 use tracing::info;
 
-use crate::Node;
+use crate::Placement;
 
 /// The pause between two attempts.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -19,22 +19,24 @@ fn choose_new_leader(voters: &[u64], with_space: &BTreeSet<u64>, rotation: usize
     (candidates.len() * 2 > voters.len()).then(|| NodeId(*candidates[rotation % candidates.len()]))
 }
 
-impl Node {
+impl Placement {
     /// Transfers leaderships whenever the disk is low, until the future is dropped.
     pub(crate) async fn yield_leaderships_on_low_disk(self: Arc<Self>) {
         for attempt in 0usize.. {
             tokio::time::sleep(INTERVAL).await;
-            if self.disk_capacity().is_ok() || !self.meta().shards().any(|shard| self.leads(ShardId(shard.id))) {
+            if self.local.disk_capacity().is_ok()
+                || !self.local.meta().shards().any(|shard| self.local.leads(ShardId(shard.id)))
+            {
                 continue;
             }
-            let Ok(mut status) = self.own_status().await else { continue };
-            self.complete_status(&mut status).await;
+            let Ok(mut status) = self.status.own_status().await else { continue };
+            self.status.complete_status(&mut status).await;
             let has_space = |node: &&NodeStatus| node.id != status.node_id && node.bytes_free > 0;
             let with_space = status.nodes.iter().filter(has_space).map(|node| node.id).collect();
             for (index, group) in status.shards.iter().filter(|shard| shard.group == shard.shard).enumerate() {
                 let shard = ShardId(group.shard);
                 // Each attempt tries another voter, because one with a wrong clock or a failed replica cannot lead.
-                if self.leads(shard)
+                if self.local.leads(shard)
                     && let Some(to) = choose_new_leader(&group.voters, &with_space, attempt + index)
                     && self.transfer_leader(shard, to).await.is_ok()
                 {

@@ -18,7 +18,7 @@ use galoo_proto::{
 };
 use tracing::{info, warn};
 
-use crate::{Node, NodeError};
+use crate::{NodeError, Placement};
 
 /// Interval between comparisons of the actual and the target members.
 const RECONCILE_INTERVAL: Duration = Duration::from_millis(250);
@@ -84,7 +84,7 @@ impl AnyShard {
     }
 }
 
-impl Node {
+impl Placement {
     /// Moves the groups that this node leads towards their target members, for as long as the node runs.
     pub(crate) async fn reconcile_members(self: Arc<Self>) {
         let mut moving = AnyShard::default();
@@ -94,12 +94,12 @@ impl Node {
         let mut targeted = None;
         loop {
             tokio::time::sleep(RECONCILE_INTERVAL).await;
-            let now = (self.meta(), self.leads_in(GroupId(META_GROUP)));
+            let now = (self.local.meta(), self.leads_in(GroupId(META_GROUP)));
             let is_known = |(state, term): &(Arc<MetaState>, _)| Arc::ptr_eq(state, &now.0) && *term == now.1;
             if !fits.as_ref().is_some_and(is_known) && self.reconcile_meta_group(&mut targeted).await {
                 fits = Some(now);
             }
-            if moving.is(&self.meta(), members::is_moving) {
+            if moving.is(&self.local.meta(), members::is_moving) {
                 self.reconcile_shard_members().await;
             }
         }
@@ -107,11 +107,11 @@ impl Node {
 
     /// Returns the current term if this node leads `group`.
     fn leads_in(&self, group: GroupId) -> Option<u64> {
-        self.driver.role(group).filter(|role| role.leads).map(|role| role.term)
+        self.local.driver().role(group).filter(|role| role.leads).map(|role| role.term)
     }
 
     async fn group_membership(&self, group: GroupId) -> Option<Membership> {
-        let (members, is_converged) = self.driver.members(group).await?;
+        let (members, is_converged) = self.local.driver().members(group).await?;
         Some(Membership { members, is_converged })
     }
 
@@ -120,33 +120,34 @@ impl Node {
         let group = GroupId(META_GROUP);
         let Some(term) = self.leads_in(group) else { return true };
         let Some(current) = self.group_membership(group).await else { return false };
-        let target = || members::step(&self.meta(), group, &current).map(|step| step.target);
+        let target = || members::step(&self.local.meta(), group, &current).map(|step| step.target);
         // A target that was set earlier in this term must be replaced even if the members have not changed yet.
         if *targeted != Some(term) && target().as_ref() == Some(&current.members) {
             return true;
         }
-        if self.wait_for_barrier(ShardId(META_GROUP)).await.is_err() {
+        if self.dispatcher.wait_for_barrier(ShardId(META_GROUP)).await.is_err() {
             return false;
         }
         let Some(target) = target() else { return true };
         let is_reached = target == current.members;
-        self.driver.set_target_members(group, term, target);
+        self.local.driver().set_target_members(group, term, target);
         *targeted = Some(term);
         is_reached
     }
 
     async fn reconcile_shard_members(self: &Arc<Self>) {
         // Read the terms before the barrier, so that the meta state is newer than each election.
-        let led: Vec<_> =
-            members::moving_groups(&self.meta()).filter_map(|group| Some((group, self.leads_in(group)?))).collect();
-        if led.is_empty() || self.wait_for_barrier(ShardId(META_GROUP)).await.is_err() {
+        let led: Vec<_> = members::moving_groups(&self.local.meta())
+            .filter_map(|group| Some((group, self.leads_in(group)?)))
+            .collect();
+        if led.is_empty() || self.dispatcher.wait_for_barrier(ShardId(META_GROUP)).await.is_err() {
             return;
         }
-        let state = self.meta();
+        let state = self.local.meta();
         for (group, term) in led {
             let Some(current) = self.group_membership(group).await else { continue };
             let Some(step) = members::step(&state, group, &current) else { continue };
-            self.driver.set_target_members(group, term, step.target);
+            self.local.driver().set_target_members(group, term, step.target);
             if let Some(shard) = step.reached {
                 self.finalize_replicas(shard).await;
             }
@@ -156,12 +157,12 @@ impl Node {
     /// Confirms this node's leadership, then reports a completed membership change to the meta group.
     async fn finalize_replicas(self: &Arc<Self>, shard: &ShardRecord) {
         let group = GroupId(shard.id);
-        if self.own_read_index(group).await.is_err() {
+        if self.dispatcher.own_read_index(group).await.is_err() {
             return;
         }
         let current = self.group_membership(group).await;
         let Some(completion) = current.and_then(|current| members::completion(shard, &current)) else { return };
-        match self.propose_meta(Body::SettleReplicas(completion)).await {
+        match self.dispatcher.propose_meta(Body::SettleReplicas(completion)).await {
             Ok(_) => info!(shard = %ShardId(shard.id), nodes = ?shard.wanted, "shard membership change completed"),
             Err(failure) => {
                 warn!(shard = %ShardId(shard.id), %failure, "failed to record a membership change; retrying")
@@ -172,8 +173,8 @@ impl Node {
     /// Reports to the meta group that this node has removed its replica of a shard.
     pub(crate) async fn report_replica_removed(self: &Arc<Self>, shard: Option<&ShardRecord>) -> Result<(), NodeError> {
         let Some(ShardRecord { id, generation, .. }) = shard else { return Ok(()) };
-        let gone = ReplicaGone { shard: *id, node: self.identity.node().0, generation: *generation };
-        self.propose_meta(Body::ReplicaGone(gone)).await.map(drop)
+        let gone = ReplicaGone { shard: *id, node: self.local.identity().node().0, generation: *generation };
+        self.dispatcher.propose_meta(Body::ReplicaGone(gone)).await.map(drop)
     }
 
     /// Admits a node to the cluster. Returns its id and the other nodes.
@@ -186,28 +187,29 @@ impl Node {
         instance: u64,
         version_max: u32,
     ) -> Result<(NodeId, Vec<NodeRecord>), NodeError> {
-        let outcome = self.propose_meta(Body::AdmitNode(AdmitNode { grpc_addr, zone, instance, version_max })).await?;
+        let outcome =
+            self.dispatcher.propose_meta(Body::AdmitNode(AdmitNode { grpc_addr, zone, instance, version_max })).await?;
         let Some(meta_outcome::Result::Node(node)) = outcome.result else { return Err(refusal(&outcome)) };
-        self.wait_for_barrier(ShardId(META_GROUP)).await?;
-        let others = self.meta.borrow().nodes().filter(|other| other.id != node.id).cloned().collect();
+        self.dispatcher.wait_for_barrier(ShardId(META_GROUP)).await?;
+        let others = self.local.meta_watch().borrow().nodes().filter(|other| other.id != node.id).cloned().collect();
         info!(node = %NodeId(node.id), addr = node.grpc_addr, "a node joined the cluster");
         Ok((NodeId(node.id), others))
     }
 
     /// Starts moving a shard's replicas to `nodes`. Does not wait for the move; the shard's record shows its progress.
     pub async fn set_replicas(self: &Arc<Self>, shard: ShardId, nodes: Vec<u64>) -> Result<ShardRecord, NodeError> {
-        self.wait_for_barrier(ShardId(META_GROUP)).await?;
-        let generation = self.meta.borrow().shard(shard).map_or(0, |record| record.generation);
+        self.dispatcher.wait_for_barrier(ShardId(META_GROUP)).await?;
+        let generation = self.local.meta_watch().borrow().shard(shard).map_or(0, |record| record.generation);
         let set = SetReplicas { shard: shard.0, nodes, generation };
         self.change_shard(Body::SetReplicas(set)).await
     }
 
     /// Proposes a change to a shard's record and waits until it is applied on this node.
     pub(crate) async fn change_shard(self: &Arc<Self>, change: Body) -> Result<ShardRecord, NodeError> {
-        let outcome = self.propose_meta(change).await?;
+        let outcome = self.dispatcher.propose_meta(change).await?;
         match outcome.result {
             Some(meta_outcome::Result::Shard(record)) => {
-                self.wait_for_barrier(ShardId(META_GROUP)).await?;
+                self.dispatcher.wait_for_barrier(ShardId(META_GROUP)).await?;
                 Ok(record)
             }
             _ => Err(refusal(&outcome)),
@@ -216,13 +218,14 @@ impl Node {
 
     /// Returns whether `node` is in the meta state. Also returns true if the meta group is unavailable.
     pub async fn is_known(&self, node: NodeId) -> bool {
-        self.wait_for_barrier(ShardId(META_GROUP)).await.is_err() || self.meta.borrow().node(node).is_some()
+        self.dispatcher.wait_for_barrier(ShardId(META_GROUP)).await.is_err()
+            || self.local.meta_watch().borrow().node(node).is_some()
     }
 
     /// Marks a node as active, draining or permanently removed.
     pub async fn set_node_state(self: &Arc<Self>, node: NodeId, state: NodeState) -> Result<NodeRecord, NodeError> {
         let set = SetNodeState { node: node.0, state: state.into() };
-        let outcome = self.propose_meta(Body::SetNodeState(set)).await?;
+        let outcome = self.dispatcher.propose_meta(Body::SetNodeState(set)).await?;
         match outcome.result {
             Some(meta_outcome::Result::Node(record)) => Ok(record),
             _ => Err(refusal(&outcome)),

@@ -20,20 +20,20 @@ use tokio::task::spawn_blocking;
 use tracing::{info, warn};
 
 use super::members::AnyShard;
-use crate::{Node, NodeError, error::unexpected};
+use crate::{NodeError, Placement, error::unexpected};
 
 /// Interval between checks for pending merges.
 const RECONCILE_INTERVAL: Duration = Duration::from_millis(250);
 /// Interval between checks that every replica is frozen.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-impl Node {
+impl Placement {
     /// Drives pending merges for as long as the node runs.
     pub(crate) async fn reconcile_merges(self: Arc<Self>) {
         let mut any = AnyShard::default();
         loop {
             tokio::time::sleep(RECONCILE_INTERVAL).await;
-            let state = self.meta();
+            let state = self.local.meta();
             if !any.is(&state, |shard| merging(shard).is_some()) {
                 continue;
             }
@@ -48,16 +48,17 @@ impl Node {
 
     /// Runs one attempt to finish the merge of a shard, if this node drives it.
     async fn advance_merge(self: &Arc<Self>, id: ShardId) -> Result<(), NodeError> {
-        let state = self.meta();
+        let state = self.local.meta();
         let origin = Instant::now();
         let Some(shard) = state.shard(id) else { return Ok(()) };
-        if !driven_by(shard).is_some_and(|driver| self.leads(driver)) {
+        if !driven_by(shard).is_some_and(|driver| self.local.leads(driver)) {
             return Ok(());
         }
         let is_connected = |node: NodeId| {
-            node == self.identity.node() || self.transport.peer(node).is_some_and(|peer| peer.is_connected())
+            node == self.local.identity().node()
+                || self.local.transport().peer(node).is_some_and(|peer| peer.is_connected())
         };
-        let mut next = MergeAttempt::begin(&state, shard, self.range(id), is_connected);
+        let mut next = MergeAttempt::begin(&state, shard, self.local.range(id), is_connected);
         while let Some(attempt) = next {
             let into = ShardId(attempt.merge().into);
             let number = attempt.merge().number;
@@ -69,7 +70,7 @@ impl Node {
                     }
                 }
                 MergeAction::Freeze(freeze) => {
-                    self.propose(id, command::Body::Freeze(freeze)).await?;
+                    self.dispatcher.propose(id, command::Body::Freeze(freeze)).await?;
                 }
                 MergeAction::PollFrozen => {
                     let all_frozen = self.is_frozen_everywhere(shard, number).await;
@@ -84,15 +85,15 @@ impl Node {
                     self.change_shard(Body::DecideMerge(decide)).await?;
                 }
                 MergeAction::Join(join) => {
-                    let outcome = self.propose(into, command::Body::Join(join)).await?;
+                    let outcome = self.dispatcher.propose(into, command::Body::Join(join)).await?;
                     if !matches!(outcome.result, Some(outcome::Result::MergeStepped(_))) {
                         return Err(unexpected(into, &outcome));
                     }
                 }
                 MergeAction::Thaw(thaw) => {
-                    self.propose(id, command::Body::Thaw(thaw)).await?;
+                    self.dispatcher.propose(id, command::Body::Thaw(thaw)).await?;
                 }
-                MergeAction::Settle(completion) => {
+                MergeAction::Finalize(completion) => {
                     self.change_shard(Body::SettleMerge(completion)).await?;
                     if let Some(frozen_for) = attempt.frozen_for(origin.elapsed()) {
                         info!(shard = %id, %into, ?frozen_for, "shard merge completed");
@@ -112,10 +113,10 @@ impl Node {
     async fn is_frozen_everywhere(&self, shard: &ShardRecord, merge: u64) -> bool {
         let id = ShardId(shard.id);
         let requests = shard.voters.iter().copied().map(NodeId).map(async |node| {
-            if node == self.identity.node() {
+            if node == self.local.identity().node() {
                 return self.is_frozen_for_merge(id, merge).await.unwrap_or(false);
             }
-            match self.transport.peer(node) {
+            match self.local.transport().peer(node) {
                 Some(peer) => peer.merge_ready(id, merge).await.unwrap_or(false),
                 None => false,
             }
@@ -126,9 +127,9 @@ impl Node {
     /// Flushes the engine and returns whether this node's replica of a shard is frozen for `merge`.
     pub async fn is_frozen_for_merge(&self, shard: ShardId, merge: u64) -> Result<bool, NodeError> {
         // The barrier makes a follower apply all committed entries at once.
-        self.wait_for_barrier(shard).await?;
-        let Some(keyspace) = self.keyspace(shard) else { return Ok(false) };
-        let engine = self.engine.clone();
+        self.dispatcher.wait_for_barrier(shard).await?;
+        let Some(keyspace) = self.local.keyspace(shard) else { return Ok(false) };
+        let engine = self.local.engine().clone();
         let task = spawn_blocking(move || {
             engine.flush()?;
             shard::is_frozen_for_merge(engine.as_ref(), keyspace, merge)

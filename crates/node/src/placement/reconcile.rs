@@ -19,24 +19,24 @@ use galoo_storage::shard::Shard;
 use tracing::{error, info};
 
 use super::location;
-use crate::{Node, node::RETRY_DELAY, replication::StateEvent};
+use crate::{Placement, node::RETRY_DELAY, replication::StateEvent};
 
 /// Delay before a failed or incomplete reconciliation is retried.
 const RECONCILE_RETRY_DELAY: Duration = Duration::from_secs(5);
 /// Maximum replicas that are opened concurrently.
 const OPENING_MAX: usize = 256;
 
-impl Node {
+impl Placement {
     /// Reconciles this node's replicas after every change to the meta state.
     pub(crate) async fn follow_meta(self: Arc<Self>) {
-        let mut meta = self.meta.clone();
+        let mut meta = self.local.meta_watch().clone();
         let mut again = false;
         let mut is_current = false;
         // The meta state of which the background workers were last notified.
-        let mut previous = self.meta.borrow().clone();
-        let node = self.clone();
+        let mut previous = self.local.meta_watch().borrow().clone();
+        let placement = self.clone();
         let heard = async move {
-            while node.wait_for_barrier(ShardId(META_GROUP)).await.is_err() {
+            while placement.dispatcher.wait_for_barrier(ShardId(META_GROUP)).await.is_err() {
                 tokio::time::sleep(RETRY_DELAY).await;
             }
         };
@@ -47,14 +47,14 @@ impl Node {
                 () = &mut heard, if !is_current => is_current = true,
                 () = tokio::time::sleep(RECONCILE_RETRY_DELAY), if again => {}
             }
-            self.transport.set_nodes(location::addrs(&meta.borrow_and_update()));
+            self.local.transport().set_nodes(location::addrs(&meta.borrow_and_update()));
             let reconciled = self.reconcile(is_current).await;
-            let state = self.meta.borrow().clone();
+            let state = self.local.meta_watch().borrow().clone();
             for game in state.games().filter(|game| !state.defines_as(&previous, game)) {
                 state
                     .shards()
                     .filter(|shard| shard.game == game.id)
-                    .for_each(|shard| self.store.changes.notify_major_change(ShardId(shard.id)));
+                    .for_each(|shard| self.local.store().changes.notify_major_change(ShardId(shard.id)));
             }
             previous = state;
             again = *reconciled.as_ref().unwrap_or(&true);
@@ -68,27 +68,28 @@ impl Node {
     ///
     /// Returns whether another pass is needed even if the meta state does not change.
     pub(crate) async fn reconcile(self: &Arc<Self>, is_current: bool) -> anyhow::Result<bool> {
-        let state = self.meta.borrow().clone();
-        let records = self.log.groups()?.into_iter().collect();
-        let todo = replicas::todo(&state, self.identity.node(), &records, self.engine.as_ref(), is_current)?;
+        let state = self.local.meta_watch().borrow().clone();
+        let records = self.local.log().groups()?.into_iter().collect();
+        let todo =
+            replicas::todo(&state, self.local.identity().node(), &records, self.local.engine().as_ref(), is_current)?;
         let is_pending = todo.iter().any(|(_, todo)| todo.needs_another_pass());
         let (mine, left): (Vec<_>, Vec<_>) = todo.into_iter().partition(|(_, todo)| todo.opens());
-        let closed = mine.into_iter().filter(|(shard, _)| self.keyspace(*shard).is_none());
+        let closed = mine.into_iter().filter(|(shard, _)| self.local.keyspace(*shard).is_none());
         let opening = closed.filter_map(|(shard, todo)| {
-            let node = self.clone();
+            let placement = self.clone();
             let shard = state.shard(shard)?.clone();
             // One task per replica, so that opening uses all cores.
-            Some(async move { tokio::spawn(async move { node.open_replica(&shard, todo).await }).await? })
+            Some(async move { tokio::spawn(async move { placement.open_replica(&shard, todo).await }).await? })
         });
         // Run every open to completion even if another fails. One that is cancelled halfway would count as open.
         let opened: Vec<_> = stream::iter(opening).buffer_unordered(OPENING_MAX).collect().await;
         opened.into_iter().collect::<anyhow::Result<()>>()?;
-        self.router.send_replace(Arc::new(Router::new(&state)));
+        self.local.router_watch().send_replace(Arc::new(Router::new(&state)));
         for (shard, todo) in left {
             match todo {
                 // A later pass destroys it.
                 ReplicaAction::Destroy(_)
-                    if self.archive_needs_replica(GroupId(shard.0), !state.was_dropped(shard)) => {}
+                    if self.backups.archive_needs_replica(GroupId(shard.0), !state.was_dropped(shard)) => {}
                 ReplicaAction::Destroy(record) => {
                     self.destroy_replica(shard, &record, state.was_dropped(shard)).await?
                 }
@@ -102,22 +103,22 @@ impl Node {
     async fn open_replica(&self, shard: &ShardRecord, todo: ReplicaAction) -> anyhow::Result<()> {
         let id = ShardId(shard.id);
         let group = GroupId(shard.id);
-        let (keyspace, record) = todo.into_opening(|| self.reserve_keyspaces());
+        let (keyspace, record) = todo.into_opening(|| self.local.reserve_keyspaces());
         // A replica that waits for a snapshot receives its co-located shards in that snapshot.
         if record.as_ref().is_some_and(GroupRecord::has_state) {
-            replicas::record_colocated(&self.meta.borrow(), id, keyspace, self.engine.as_ref())?;
+            replicas::record_colocated(&self.local.meta_watch().borrow(), id, keyspace, self.local.engine().as_ref())?;
         }
-        let engine = self.engine.clone();
-        let files = self.files.clone();
+        let engine = self.local.engine().clone();
+        let files = self.local.files().clone();
         let range = first_range(shard);
         let machine = Shard::open(engine, files, keyspace, id, GameId(shard.game), range)?;
         if machine.has_joined() {
             // The shard has joined another group, whose primary shard opens it. This node's meta state lags.
             return Ok(());
         }
-        self.driver.open(group, record, Machine::Shard(Box::new(machine))).await?;
+        self.local.driver().open(group, record, Machine::Shard(Box::new(machine))).await?;
         // Wait until the apply thread has opened the group's co-located shards.
-        self.driver.with_machine(group, |_| ()).await;
+        self.local.driver().with_machine(group, |_| ()).await;
         Ok(())
     }
 
@@ -129,18 +130,18 @@ impl Node {
     ) -> anyhow::Result<()> {
         let group = GroupId(shard.0);
         let mut keyspaces = BTreeSet::from([Keyspace(record.keyspace)]);
-        keyspaces.extend(self.keyspace(shard));
-        self.driver.destroy(group).await?;
+        keyspaces.extend(self.local.keyspace(shard));
+        self.local.driver().destroy(group).await?;
         // Wait for the queued apply work, which may install a snapshot in another keyspace.
-        self.driver.with_machine(group, |_| ()).await;
-        keyspaces.extend(self.store.closed(group).map(|open| open.keyspace));
+        self.local.driver().with_machine(group, |_| ()).await;
+        keyspaces.extend(self.local.store().closed(group).map(|open| open.keyspace));
         info!(%shard, "replica destroyed");
         for keyspace in keyspaces {
             if was_dropped {
-                self.remove_keyspace(keyspace);
+                self.transfers.remove_keyspace(keyspace);
             } else {
                 // The shard has moved to other nodes, and reads of it may still be running here.
-                let _ = self.store.moves.send(StateEvent::Left(keyspace));
+                let _ = self.local.store().moves.send(StateEvent::Left(keyspace));
             }
         }
         Ok(())

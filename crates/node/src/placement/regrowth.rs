@@ -9,7 +9,9 @@ use galoo_proto::{NodeId, ShardId, meta::NodeState};
 use tokio::sync::watch;
 use tracing::{debug, info};
 
-use crate::Node;
+use crate::background::components;
+
+components!(local: LocalNode, placement: Placement);
 
 const ROUND: Duration = Duration::from_millis(500);
 /// Maximum groups whose replicas move at once.
@@ -46,17 +48,19 @@ fn plan(state: &MetaState, is_connected: impl Fn(NodeId) -> bool) -> Vec<(ShardI
 }
 
 /// Runs while this node leads the meta group, until `stopped` becomes true.
-pub(crate) async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
+pub(crate) async fn run(node: Arc<Components>, mut stopped: watch::Receiver<bool>) {
     let regrowth_loop = async {
         loop {
             tokio::time::sleep(ROUND).await;
-            if !node.leads(ShardId(META_GROUP)) {
+            if !node.local.leads(ShardId(META_GROUP)) {
                 continue;
             }
-            let is_connected =
-                |id| id == node.identity.node() || node.transport.peer(id).is_some_and(|peer| peer.is_connected());
-            for (shard, nodes) in plan(&node.meta(), is_connected) {
-                match node.set_replicas(shard, nodes.clone()).await {
+            let is_connected = |id| {
+                id == node.local.identity().node()
+                    || node.local.transport().peer(id).is_some_and(|peer| peer.is_connected())
+            };
+            for (shard, nodes) in plan(&node.local.meta(), is_connected) {
+                match node.placement.set_replicas(shard, nodes.clone()).await {
                     Ok(_) => info!(%shard, ?nodes, "adding replicas to a recovered shard"),
                     Err(failure) => debug!(%shard, %failure, "cannot add replicas to a recovered shard; retrying"),
                 }

@@ -18,7 +18,7 @@ use tokio::task::spawn_blocking;
 use tracing::{info, warn};
 
 use super::members::AnyShard;
-use crate::{Node, NodeError};
+use crate::{NodeError, Placement};
 
 /// Interval between checks for planned splits.
 const RECONCILE_INTERVAL: Duration = Duration::from_millis(250);
@@ -27,7 +27,7 @@ const PIECE_BYTES: usize = 256 << 10;
 /// After each piece, the copy pauses for this multiple of the time that the piece took.
 const REST: u32 = 3;
 
-impl Node {
+impl Placement {
     /// Drives planned splits for as long as the node runs.
     pub(crate) async fn reconcile_splits(self: Arc<Self>) {
         let mut splits = SplitCoordinator::default();
@@ -35,7 +35,7 @@ impl Node {
         let mut splitting = AnyShard::default();
         loop {
             tokio::time::sleep(RECONCILE_INTERVAL).await;
-            let state = self.meta();
+            let state = self.local.meta();
             if !splitting.is(&state, |shard| shard.planned.is_some() || shard.parent != 0) && splits.is_idle() {
                 continue;
             }
@@ -47,7 +47,7 @@ impl Node {
             }
             for shard in state.shards().filter(|shard| shard.planned.is_some()) {
                 let id = ShardId(shard.id);
-                if self.keyspace(id).is_none() {
+                if self.local.keyspace(id).is_none() {
                     continue;
                 }
                 if let Some(planned) = splits.pending_copy(shard)
@@ -56,7 +56,7 @@ impl Node {
                     self.lock_ready().insert(ShardId(planned.shard));
                     splits.mark_prepared(id, origin.elapsed());
                 }
-                let Some(child) = splits.pending_poll(shard, self.leads(id)) else { continue };
+                let Some(child) = splits.pending_poll(shard, self.local.leads(id)) else { continue };
                 let prepared = self.ready_nodes(shard, SplitReadyRequest { child: child.0, flush: false }).await;
                 if let Some(split) = splits.decide(shard, prepared, origin.elapsed()) {
                     self.ready_nodes(shard, SplitReadyRequest { child: child.0, flush: true }).await;
@@ -81,7 +81,7 @@ impl Node {
 
     /// Flushes the engine. A child shard opens only when its data is durable, so this shortens the final flush.
     async fn flush_for(&self, child: ShardId) {
-        let engine = self.engine.clone();
+        let engine = self.local.engine().clone();
         if let Ok(Err(failure)) = spawn_blocking(move || engine.flush()).await {
             warn!(%child, %failure, "failed to flush the data copied for a split");
         }
@@ -97,7 +97,7 @@ impl Node {
             Machine::Shard(shard) => job(shard).map(Some),
             Machine::Meta(_) => Ok(None),
         };
-        match self.driver.with_machine(GroupId(shard.0), job).await? {
+        match self.local.driver().with_machine(GroupId(shard.0), job).await? {
             Ok(done) => done,
             Err(failure) => {
                 warn!(%shard, %failure, "failed to prepare a shard split; retrying");
@@ -111,7 +111,8 @@ impl Node {
         let child = ShardId(planned.shard);
         let start = Token(planned.start);
         let began = Instant::now();
-        let is_planned = || self.meta.borrow().shard(shard).and_then(|record| record.planned) == Some(planned);
+        let is_planned =
+            || self.local.meta_watch().borrow().shard(shard).and_then(|record| record.planned) == Some(planned);
         while is_planned() {
             let started = Instant::now();
             match self.with_shard(shard, move |shard| shard.copy_on(child, start, PIECE_BYTES)).await {
@@ -129,10 +130,11 @@ impl Node {
 
     /// Queries all replicas of a shard concurrently and returns how many are prepared.
     async fn ready_nodes(&self, shard: &ShardRecord, request: SplitReadyRequest) -> usize {
-        let requests = shard.voters.iter().copied().map(NodeId).map(async |node| match self.transport.peer(node) {
-            Some(peer) => peer.split_ready(request).await.unwrap_or(false),
-            None => node == self.identity.node() && self.split_ready(request).await,
-        });
+        let requests =
+            shard.voters.iter().copied().map(NodeId).map(async |node| match self.local.transport().peer(node) {
+                Some(peer) => peer.split_ready(request).await.unwrap_or(false),
+                None => node == self.local.identity().node() && self.split_ready(request).await,
+            });
         join_all(requests).await.into_iter().filter(|ready| *ready).count()
     }
 
@@ -140,7 +142,12 @@ impl Node {
     /// unavailable between the two.
     async fn decide_split(self: &Arc<Self>, split: SplitShard) {
         let shard = ShardId(split.shard);
-        match self.propose_meta(meta::meta_command::Body::SplitShard(split)).await.map(|outcome| outcome.result) {
+        match self
+            .dispatcher
+            .propose_meta(meta::meta_command::Body::SplitShard(split))
+            .await
+            .map(|outcome| outcome.result)
+        {
             Ok(Some(meta_outcome::Result::Shard(child))) => self.record_split(shard, split_off(&child)).await,
             // The split was cancelled, or a previous leader completed it.
             Ok(_) => {}
@@ -150,8 +157,10 @@ impl Node {
 
     /// Proposes the decided splits that are missing from the logs of the shards that this node leads.
     async fn record_splits(self: &Arc<Self>) {
-        let state = self.meta.borrow().clone();
-        let has = |shard, token| self.leads(shard) && self.range(shard).is_some_and(|range| range.contains(token));
+        let state = self.local.meta_watch().borrow().clone();
+        let has = |shard, token| {
+            self.local.leads(shard) && self.local.range(shard).is_some_and(|range| range.contains(token))
+        };
         for (parent, split) in state.splits_due(has) {
             self.record_split(parent, split).await;
         }
@@ -159,7 +168,7 @@ impl Node {
 
     async fn record_split(self: &Arc<Self>, parent: ShardId, split: Split) {
         let child = ShardId(split.shard);
-        match self.propose(parent, Body::Split(split)).await {
+        match self.dispatcher.propose(parent, Body::Split(split)).await {
             Ok(_) => info!(%parent, %child, "shard split completed"),
             Err(failure) => warn!(%parent, %failure, "failed to commit a split to the parent shard's log; retrying"),
         }
@@ -167,7 +176,7 @@ impl Node {
 
     /// Returns the token that divides a shard's data in half. The shard must have a replica on this node.
     pub async fn find_split_token(&self, shard: ShardId) -> Result<Token, NodeError> {
-        let view = self.view(shard).await?;
+        let view = self.reads.view(shard).await?;
         Ok(spawn_blocking(move || view.middle()).await.map_err(|_| NodeError::Stopping)??)
     }
 

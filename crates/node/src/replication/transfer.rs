@@ -35,7 +35,7 @@ use tokio::{
 use tracing::{error, info, warn};
 
 use super::{DriverError, RelocateOutcome, StateEvent};
-use crate::{Node, NodeError};
+use crate::{Backups, LocalNode, Maintenance, NodeError};
 
 /// Maximum concurrent snapshot fetches by followers. Further fetches wait.
 const FETCHES_MAX: usize = 2;
@@ -95,14 +95,25 @@ const REMOVE_TRIES_MAX: u32 = 10;
 /// Delay between attempts to remove an unused keyspace.
 const REMOVE_RETRY_DELAY: Duration = Duration::from_secs(10);
 
-impl Node {
+/// Moves shard state between nodes and keyspaces: snapshot transfers, rebuilds and the removal of old data.
+pub struct Transfers {
+    local: Arc<LocalNode>,
+    backups: Arc<Backups>,
+    maintenance: Arc<Maintenance>,
+}
+
+impl Transfers {
+    pub(crate) fn new(local: &Arc<LocalNode>, backups: &Arc<Backups>, maintenance: &Arc<Maintenance>) -> Arc<Self> {
+        Arc::new(Self { local: local.clone(), backups: backups.clone(), maintenance: maintenance.clone() })
+    }
+
     /// Exports a snapshot of a group for a node that is repairing its replica. Returns its name and applied index.
     pub async fn serve_state(&self, group: GroupId) -> Result<(Bytes, u64), NodeError> {
         let unavailable = |reason| NodeError::Unavailable { shard: ShardId(group.0), reason };
-        if !self.store.snapshots.has_capacity() {
+        if !self.local.store().snapshots.has_capacity() {
             return Err(unavailable(DriverError::NotReady("too many snapshot transfers are in progress")));
         }
-        let store = self.store.clone();
+        let store = self.local.store().clone();
         let freeze = move |machine: &mut Machine| {
             if machine.is_colocated() {
                 // The shard has joined another group, so its own group no longer exists.
@@ -111,7 +122,7 @@ impl Node {
             let export = machine.freeze(store.engine.as_ref(), &store.files)?;
             Ok(Some((store.snapshots.register_for_repair(group, export), machine.applied())))
         };
-        match self.driver.with_machine(group, freeze).await {
+        match self.local.driver().with_machine(group, freeze).await {
             Some(Ok(Some(served))) => Ok(served),
             Some(Err(MachineError::Storage(failure))) => Err(failure.into()),
             Some(Ok(None) | Err(_)) | None => Err(unavailable(DriverError::NotReady("it is not on this node"))),
@@ -120,22 +131,22 @@ impl Node {
 
     /// Releases the repair snapshots that other nodes have stopped fetching.
     pub fn release_served_states(&self) {
-        self.store.snapshots.release_idle();
+        self.local.store().snapshots.release_idle();
     }
 
     /// Replaces this node's replica of a shard with a snapshot from node `from`. Returns the bytes fetched.
     ///
     /// The snapshot may be older than the local state. The local log is replayed from its index.
     pub async fn rebuild_replica(self: &Arc<Self>, shard: ShardId, from: NodeId) -> anyhow::Result<u64> {
-        let group = self.group(shard);
-        let peer = self.transport.peer(from).ok_or_else(|| anyhow::anyhow!("unknown node {from}"))?;
+        let group = self.local.group(shard);
+        let peer = self.local.transport().peer(from).ok_or_else(|| anyhow::anyhow!("unknown node {from}"))?;
         let offered = peer.freeze_state(group).await;
         let (name, index) = offered.map_err(|status| anyhow::anyhow!("{from}: {}", status.message()))?;
-        self.driver.retain_log_from(group, Some(index));
-        let keyspace = Keyspace(self.reserve_keyspaces());
+        self.local.driver().retain_log_from(group, Some(index));
+        let keyspace = Keyspace(self.local.reserve_keyspaces());
         let fetch = SnapshotFetch { from: from.0, index, term: 0, data: name.into() };
         let rebuilt = self.fill_and_relocate(group, &fetch, keyspace).await;
-        self.driver.retain_log_from(group, None);
+        self.local.driver().retain_log_from(group, None);
         if rebuilt.is_err() {
             self.remove_keyspace(keyspace);
         }
@@ -150,7 +161,7 @@ impl Node {
     ) -> anyhow::Result<u64> {
         let bytes = self.fetch_into_keyspace(group, fetch, keyspace).await?;
         for _ in 0..RELOCATE_TRIES_MAX {
-            match self.driver.relocate(group, fetch.index, keyspace.0).await {
+            match self.local.driver().relocate(group, fetch.index, keyspace.0).await {
                 RelocateOutcome::Done => return Ok(bytes),
                 RelocateOutcome::NotYet => tokio::time::sleep(RELOCATE_RETRY_DELAY).await,
                 RelocateOutcome::Never(reason) => anyhow::bail!(reason),
@@ -168,22 +179,22 @@ impl Node {
     pub(crate) async fn follow_moves(self: Arc<Self>, mut moves: mpsc::UnboundedReceiver<StateEvent>) {
         let fetches = Arc::new(Semaphore::new(FETCHES_MAX));
         while let Some(wanted) = moves.recv().await {
-            let node = self.clone();
+            let transfers = self.clone();
             let fetches = fetches.clone();
             tokio::spawn(async move {
                 match wanted {
                     StateEvent::Fetch(group, fetch) => {
                         let Ok(_permit) = fetches.acquire().await else { return };
-                        node.fetch_snapshot(group, fetch).await;
+                        transfers.fetch_snapshot(group, fetch).await;
                     }
                     StateEvent::Left(keyspace) => {
                         tokio::time::sleep(OLD_STATE_GRACE).await;
-                        node.remove_keyspace(keyspace);
+                        transfers.remove_keyspace(keyspace);
                     }
-                    StateEvent::Discard(keyspace) => node.remove_keyspace(keyspace),
-                    StateEvent::SplitOff(parent, child) => node.open_child(parent, child).await,
-                    StateEvent::Joined(shard) => node.release_former_group(shard).await,
-                    StateEvent::Corrupt(failure) => node.report_engine_corruption(&failure),
+                    StateEvent::Discard(keyspace) => transfers.remove_keyspace(keyspace),
+                    StateEvent::SplitOff(parent, child) => transfers.open_child(parent, child).await,
+                    StateEvent::Joined(shard) => transfers.release_former_group(shard).await,
+                    StateEvent::Corrupt(failure) => transfers.local.report_engine_corruption(&failure),
                 }
             });
         }
@@ -191,15 +202,18 @@ impl Node {
 
     /// Opens a child shard after a split and creates its group.
     async fn open_child(&self, parent: GroupId, child: Child) {
-        let engine = self.engine.clone();
-        let files = self.files.clone();
+        let engine = self.local.engine().clone();
+        let files = self.local.files().clone();
         let new = child.clone();
         match spawn_blocking(move || Shard::open_child(engine, files, &new)).await {
-            Ok(Ok(Some(shard))) => self.driver.split_off(parent, child, shard),
+            Ok(Ok(Some(shard))) => self.local.driver().split_off(parent, child, shard),
             Ok(Ok(None)) => {}
             Ok(Err(failure)) => {
                 error!(%parent, child = %child.shard, %failure, "failed to open a child shard; it stays closed until the next start");
-                self.driver.failures.set(GroupId(child.shard.0), Some(format!("not opened after a split: {failure}")));
+                self.local
+                    .driver()
+                    .failures
+                    .set(GroupId(child.shard.0), Some(format!("not opened after a split: {failure}")));
             }
             // The node is stopping.
             Err(_) => {}
@@ -210,17 +224,17 @@ impl Node {
     async fn release_former_group(self: &Arc<Self>, shard: ShardId) {
         let group = GroupId(shard.0);
         let released = async {
-            let record = self.log.record(group)?.filter(|record| !record.destroyed);
-            let (Some(record), Some(keyspace)) = (record, self.keyspace(shard)) else { return Ok(()) };
+            let record = self.local.log().record(group)?.filter(|record| !record.destroyed);
+            let (Some(record), Some(keyspace)) = (record, self.local.keyspace(shard)) else { return Ok(()) };
             // Flush first: until the other group's state is durable, only this record refers to the shard's keyspace.
-            let engine = self.engine.clone();
+            let engine = self.local.engine().clone();
             spawn_blocking(move || engine.flush()).await??;
             if record.keyspace == keyspace.0 {
-                self.merged_log_archived(group).await;
-                return self.driver.release(group).await;
+                self.backups.merged_log_archived(group).await;
+                return self.local.driver().release(group).await;
             }
             // The shard arrived in a snapshot of the other group, so its old keyspace is unused.
-            self.driver.destroy(group).await?;
+            self.local.driver().destroy(group).await?;
             self.remove_keyspace(Keyspace(record.keyspace));
             anyhow::Ok(())
         };
@@ -236,8 +250,8 @@ impl Node {
 
     async fn try_to_remove(self: Arc<Self>, keyspace: Keyspace) {
         for tries_left in (0..REMOVE_TRIES_MAX).rev() {
-            let engine = self.engine.clone();
-            let files = self.files.clone();
+            let engine = self.local.engine().clone();
+            let files = self.local.files().clone();
             let removed = spawn_blocking(move || {
                 let removed = compaction::destroy_keyspace(&engine, keyspace)?;
                 removed.iter().try_for_each(|keyspace| {
@@ -261,7 +275,7 @@ impl Node {
     }
 
     async fn fetch_snapshot(self: &Arc<Self>, group: GroupId, fetch: SnapshotFetch) {
-        let keyspace = Keyspace(self.reserve_keyspaces());
+        let keyspace = Keyspace(self.local.reserve_keyspaces());
         let started = Instant::now();
         match self.fetch_into_keyspace(group, &fetch, keyspace).await {
             Ok(bytes) => {
@@ -269,12 +283,12 @@ impl Node {
                 let index = fetch.index;
                 info!(%group, %from, index, bytes, %keyspace, took = ?started.elapsed(), "snapshot fetched");
                 metrics::counter!("galoo_snapshot_bytes_pulled_total").increment(bytes);
-                self.driver.install(group, fetch.index, keyspace.0);
+                self.local.driver().install(group, fetch.index, keyspace.0);
             }
             Err(failure) => {
                 warn!(%group, %failure, "snapshot fetch failed; retrying");
                 self.remove_keyspace(keyspace);
-                self.driver.abandon(group);
+                self.local.driver().abandon(group);
             }
         }
     }
@@ -287,14 +301,14 @@ impl Node {
         keyspace: Keyspace,
     ) -> anyhow::Result<u64> {
         let is_shard = group != GroupId(META_GROUP);
-        let engine = self.engine.clone();
-        let files = is_shard.then(|| self.files.clone());
+        let engine = self.local.engine().clone();
+        let files = is_shard.then(|| self.local.files().clone());
         let mut import = spawn_blocking(move || Import::new(engine, keyspace, files)).await??;
         let started = Instant::now();
         let mut bytes = 0u64;
         while let Some(cursor) = import.cursor().map(<[u8]>::to_vec) {
             // The snapshot needs disk space in addition to the existing state.
-            self.disk_capacity()?;
+            self.local.disk_capacity()?;
             let block = self.fetch_snapshot_block(group, fetch, cursor).await?;
             bytes += block.len() as u64;
             let before = (import.received().0, import.received().1.len());
@@ -302,8 +316,8 @@ impl Node {
             // Old segments move to cold storage as they arrive, so the replica needs no disk space for all of them.
             let (filling, received) = import.received();
             let completed = received.last().filter(|_| (filling, received.len()) != before).cloned();
-            if let Some(segment) = completed.filter(|segment| self.has_only_old_events(segment)) {
-                self.offload_now(ShardId(group.0), filling, segment, false).await;
+            if let Some(segment) = completed.filter(|segment| self.maintenance.has_only_old_events(segment)) {
+                self.maintenance.offload_now(ShardId(group.0), filling, segment, false).await;
             }
             #[expect(clippy::cast_precision_loss, reason = "a rate limit need not be exact")]
             let due = started + Duration::from_secs_f64(bytes as f64 / FETCH_BYTES_PER_SECOND);
@@ -324,7 +338,7 @@ impl Node {
         let mut tries = 0;
         loop {
             let from = NodeId(fetch.from);
-            let peer = self.transport.peer(from).ok_or_else(|| anyhow::anyhow!("unknown node {from}"))?;
+            let peer = self.local.transport().peer(from).ok_or_else(|| anyhow::anyhow!("unknown node {from}"))?;
             match peer.pull_snapshot(group, fetch.data.to_vec(), cursor.clone()).await {
                 Ok(block) => return Ok(block),
                 Err(status) => {

@@ -22,7 +22,9 @@ use tokio::{
 use tracing::{info, warn};
 
 use super::capacity::CapacityError;
-use crate::Node;
+use crate::background::components;
+
+components!(local: LocalNode, reads: Reads);
 
 /// Interval between polls of the engine. Rows written within one interval are not yet counted.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -136,9 +138,13 @@ fn show(parts: &[MemoryComponent]) {
 }
 
 /// Publishes memory metrics, polls the engine's load and releases expired read snapshots, until `stopped` becomes true.
-pub async fn run(node: Arc<Node>, queries: Option<Arc<dyn QueryMemory>>, mut stopped: watch::Receiver<bool>) {
-    let config = node.config();
-    let memtables = node.memtables();
+pub(crate) async fn run(
+    node: Arc<Components>,
+    queries: Option<Arc<dyn QueryMemory>>,
+    mut stopped: watch::Receiver<bool>,
+) {
+    let config = node.local.config();
+    let memtables = node.local.memtables();
     let mut load = Load::default();
     let mut flush: Option<JoinHandle<()>> = None;
     let mut entries = 0;
@@ -146,22 +152,22 @@ pub async fn run(node: Arc<Node>, queries: Option<Arc<dyn QueryMemory>>, mut sto
         load = memtables.poll_load().unwrap_or(load);
         // Flush explicitly: only a write triggers a flush in RocksDB, and writes are being rejected.
         if load.memtable_bytes > memtables.bytes_max && flush.as_ref().is_none_or(JoinHandle::is_finished) {
-            let engine = node.engine().clone();
+            let engine = node.local.engine().clone();
             flush = Some(spawn_blocking(move || {
                 if let Err(failure) = engine.flush() {
                     warn!(%failure, "memtable flush failed");
                 }
             }));
         }
-        let (rollups, rollups_max) = node.rollup_cache().memory();
+        let (rollups, rollups_max) = node.reads.rollup_cache().memory();
         let (queried, queried_max) = queries.as_ref().map_or((0, 0), |queries| queries.memory_bytes());
         if let Some(queries) = &queries {
-            queries.limit_spill(node.disk_bytes_free());
+            queries.limit_spill(node.local.disk_bytes_free());
         }
-        let (indexes, indexes_max) = node.chunk_index_memory();
-        let (remote, remote_max) = node.remote_cache().memory();
-        let (readers, readers_max) = node.files().memory();
-        let (pages, pages_max) = node.files().page_memory();
+        let (indexes, indexes_max) = node.reads.chunk_index_memory();
+        let (remote, remote_max) = node.reads.remote_cache().memory();
+        let (readers, readers_max) = node.local.files().memory();
+        let (pages, pages_max) = node.local.files().page_memory();
         show(&[
             MemoryComponent { name: "memtables", bytes: load.memtable_bytes, bytes_max: Some(config.memory.memtables) },
             MemoryComponent {
@@ -179,7 +185,7 @@ pub async fn run(node: Arc<Node>, queries: Option<Arc<dyn QueryMemory>>, mut sto
             MemoryComponent { name: "queries", bytes: queried as u64, bytes_max: Some(queried_max) },
         ]);
         metrics::gauge!("galoo_engine_writes_stopped").set(f64::from(u8::from(load.writes_stopped)));
-        let oldest = node.engine().release_expired(config.read_age_max).unwrap_or_default();
+        let oldest = node.local.engine().release_expired(config.read_age_max).unwrap_or_default();
         metrics::gauge!("galoo_oldest_read_seconds").set(oldest.as_secs_f64());
         #[expect(clippy::cast_precision_loss, reason = "a gauge is a float")]
         metrics::gauge!("galoo_engine_slowed_to_bytes_per_second").set(load.slowed_to as f64);
@@ -187,10 +193,10 @@ pub async fn run(node: Arc<Node>, queries: Option<Arc<dyn QueryMemory>>, mut sto
             let counter = metrics::counter!("galoo_engine_stalled_milliseconds_total");
             counter.increment(POLL_INTERVAL.as_millis().try_into().unwrap_or(0));
         }
-        let idle = std::mem::replace(&mut entries, node.entries_applied()) == entries && !load.writes_stopped;
+        let idle = std::mem::replace(&mut entries, node.local.entries_applied()) == entries && !load.writes_stopped;
         tokio::select! {
             () = tokio::time::sleep(if idle { POLL_INTERVAL_IDLE } else { POLL_INTERVAL }) => {}
-            () = node.wait_for_next_apply(), if idle => {}
+            () = node.local.wait_for_next_apply(), if idle => {}
             _ = stopped.wait_for(|stopped| *stopped) => return,
         }
     }

@@ -3,12 +3,11 @@
 
 use std::sync::Arc;
 
-use galoo_cluster::pipeline::{Finished, Pipeline, Plan, Ticket, Turn};
+use galoo_cluster::pipeline::{Finished, Pipeline, Plan, Ticket, Readiness};
 use galoo_proto::{ShardId, TokenRange, data::AppendRequest};
 use tokio::sync::watch;
 
-use super::append::PartResult;
-use crate::{Node, NodeError, replication::DriverError};
+use crate::{Node, NodeError, replication::DriverError, writes::append::PartResult};
 
 /// A pipeline of batches from one client, in which each player's events keep their order. Clones share the pipeline.
 #[derive(Clone)]
@@ -42,7 +41,7 @@ impl AppendStream {
         self.pipeline.send_modify(|pipeline| ticket = Some(pipeline.begin(&request.game, request.producer.as_ref())));
         let ticket = ticket.expect("send_modify calls its closure");
         let position = StreamPosition { pipeline: self.pipeline.clone(), ticket };
-        let begun = self.node.begin_append(request, None, Some(position.clone())).await;
+        let begun = self.node.writes().begin_append(request, None, Some(position.clone())).await;
         let results = match begun {
             Ok(results) => results,
             Err(error) => {
@@ -68,7 +67,7 @@ pub(crate) struct StreamPosition {
 impl StreamPosition {
     /// Decides how to propose the batch, given the ranges of its parts in token order.
     pub(crate) fn plan(&self, ranges: &[TokenRange], shards_check_order: bool) -> Plan {
-        let mut plan = Plan::InTurn;
+        let mut plan = Plan::Deferred;
         self.pipeline.send_modify(|pipeline| plan = pipeline.plan(self.ticket, ranges, shards_check_order));
         plan
     }
@@ -78,11 +77,11 @@ impl StreamPosition {
     pub(crate) async fn wait_for_predecessors(&self) -> Result<(), Blocked> {
         let mut changes = self.pipeline.subscribe();
         loop {
-            let readiness = changes.borrow_and_update().turn(self.ticket);
+            let readiness = changes.borrow_and_update().readiness(self.ticket);
             match readiness {
-                Turn::Go => return Ok(()),
-                Turn::Blocked => return Err(Blocked),
-                Turn::Wait => changes.changed().await.map_err(|_| Blocked)?,
+                Readiness::Go => return Ok(()),
+                Readiness::Blocked => return Err(Blocked),
+                Readiness::Wait => changes.changed().await.map_err(|_| Blocked)?,
             }
         }
     }

@@ -18,10 +18,12 @@ use tonic::Status;
 
 use super::{
     RequestContext, Service,
-    reads::{check_response_size, query},
     routing::{data_client, not_here_yet},
 };
-use crate::{Node, NodeError};
+use crate::{
+    Node, NodeError,
+    reads::views::{check_response_size, query},
+};
 
 /// Shards that one request reads concurrently.
 const SHARDS_READ_MAX: usize = 8;
@@ -47,13 +49,16 @@ impl Service {
         let node = self.node()?;
         let of_each = validate::get_many(&request).map_err(NodeError::from)?;
         if context.is_forwarded {
-            for (shard, _) in node.partition_players(&of_each.game, &request.player_ids).await? {
-                node.forward_target(shard)?.map_or(Ok(()), |_| Err(not_here_yet()))?;
+            for (shard, _) in partition_players(node, &of_each.game, &request.player_ids).await? {
+                node.dispatcher().forward_target(shard)?.map_or(Ok(()), |_| Err(not_here_yet()))?;
             }
-            return Ok(node.get_local(of_each.clone(), request.player_ids.clone()).await?);
+            return Ok(get_local(node, of_each.clone(), request.player_ids.clone()).await?);
         }
-        node.count_operations(&*node.game(&of_each.game).await?, request.player_ids.iter().map(String::as_str));
-        let is_closed = of_each.as_of != 0 && !node.is_future(Hlc(of_each.as_of));
+        node.activity().count_operations(
+            &*node.dispatcher().game(&of_each.game).await?,
+            request.player_ids.iter().map(String::as_str),
+        );
+        let is_closed = of_each.as_of != 0 && !node.clock().is_future(Hlc(of_each.as_of));
         let mut previous = None;
         for _ in 0..ROUNDS_MAX {
             let round = read_round(node, of_each, &request.player_ids).await?;
@@ -65,18 +70,18 @@ impl Service {
             previous = Some(round);
         }
         let tokens: Vec<Token> = request.player_ids.iter().map(|player| Token::of(player)).collect();
-        let views = node.open_consistent_views(&of_each.game, Some(&tokens)).await?;
+        let views = node.reads().open_consistent_views(&of_each.game, Some(&tokens)).await?;
         Ok(GetManyResponse { change_token: 0, ..read_views(views, of_each.clone(), request.player_ids.clone()).await? })
     }
 }
 
 /// Reads each shard's players, on this node or on one that has the shard.
 async fn read_round(node: &Arc<Node>, of_each: &GetRequest, player_ids: &[String]) -> Result<ReadRound, Status> {
-    let parts = node.partition_players(&of_each.game, player_ids).await?;
+    let parts = partition_players(node, &of_each.game, player_ids).await?;
     let reads = parts.into_iter().map(|(shard, indexes)| async move {
         let player_ids: Vec<_> = indexes.iter().map(|index| player_ids[*index].clone()).collect();
-        let response = match node.forward_target(shard)? {
-            None => node.get_local(of_each.clone(), player_ids).await?,
+        let response = match node.dispatcher().forward_target(shard)? {
+            None => get_local(node, of_each.clone(), player_ids).await?,
             Some(peer) => {
                 let request = GetManyRequest { of_each: Some(of_each.clone()), player_ids };
                 data_client(&peer)?.get_many(peer.request(request)).await?.into_inner()
@@ -141,27 +146,25 @@ async fn read_views(
     read.await.map_err(|_| NodeError::Stopping)?
 }
 
-impl Node {
-    /// Partitions players by shard. Returns each shard with the indexes of its players in `players`.
-    async fn partition_players(&self, game: &str, players: &[String]) -> Result<Vec<(ShardId, Vec<usize>)>, NodeError> {
-        let game = self.game(game).await?;
-        let partitioned = game.partition(players.iter().map(String::as_str));
-        Ok(partitioned.parts().map(|part| (part.shard, part.places().collect())).collect())
-    }
+/// Partitions players by shard. Returns each shard with the indexes of its players in `players`.
+async fn partition_players(
+    node: &Node,
+    game: &str,
+    players: &[String],
+) -> Result<Vec<(ShardId, Vec<usize>)>, NodeError> {
+    let game = node.dispatcher().game(game).await?;
+    let partitioned = game.partition(players.iter().map(String::as_str));
+    Ok(partitioned.parts().map(|part| (part.shard, part.places().collect())).collect())
+}
 
-    /// Reads players of one local shard.
-    async fn get_local(
-        self: &Arc<Self>,
-        of_each: GetRequest,
-        player_ids: Vec<String>,
-    ) -> Result<GetManyResponse, NodeError> {
-        let mut views: Vec<View> = Vec::new();
-        for player in &player_ids {
-            let token = Token::of(player);
-            if !views.iter().any(|view| view.range().contains(token)) {
-                views.push(self.view_as_of(&of_each.game, token, of_each.as_of).await?);
-            }
+/// Reads players of one local shard.
+async fn get_local(node: &Node, of_each: GetRequest, player_ids: Vec<String>) -> Result<GetManyResponse, NodeError> {
+    let mut views: Vec<View> = Vec::new();
+    for player in &player_ids {
+        let token = Token::of(player);
+        if !views.iter().any(|view| view.range().contains(token)) {
+            views.push(node.reads().view_as_of(&of_each.game, token, of_each.as_of).await?);
         }
-        read_views(views, of_each, player_ids).await
     }
+    read_views(views, of_each, player_ids).await
 }

@@ -36,7 +36,7 @@ impl Service {
         if let Some(peer) = self.route_player(context, &request.game, &request.player_id).await? {
             return Ok(admin_client(&peer)?.player_history(peer.request(request)).await?.into_inner());
         }
-        let view = self.node()?.player_view(&request.game, &request.player_id).await?;
+        let view = self.node()?.reads().player_view(&request.game, &request.player_id).await?;
         let read = tokio::task::spawn_blocking(move || read_page(&view, &request));
         Ok(read.await.map_err(|_| NodeError::Stopping)??)
     }

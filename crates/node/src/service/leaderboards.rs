@@ -22,7 +22,7 @@ impl Service {
         if let Some(peer) = self.route_game(context, &request.game).await? {
             return Ok(data_client(&peer)?.read_leaderboard(peer.request(request)).await?.into_inner());
         }
-        let views = self.node()?.game_snapshot(&request.game).await?;
+        let views = self.node()?.reads().game_snapshot(&request.game).await?;
         let read = spawn_blocking(move || -> Result<ReadLeaderboardResponse, NodeError> {
             let response = Leaderboards::open(views.into())?.read(&request)?;
             response.ok_or(NodeError::UnknownLeaderboard(request.leaderboard))

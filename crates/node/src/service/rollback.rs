@@ -49,7 +49,7 @@ impl Service {
     ) -> Result<RollbackPlayerResponse, Status> {
         validate::rollback(&request).map_err(NodeError::from)?;
         let node = self.node()?;
-        node.require_version(ClusterVersion::V2, "a rollback")?;
+        node.local().require_version(ClusterVersion::V2, "a rollback")?;
         if let Some(peer) = self.route_player(context, &request.game, &request.player_id).await? {
             return Ok(admin_client(&peer)?.rollback_player(peer.request(request)).await?.into_inner());
         }
@@ -59,21 +59,21 @@ impl Service {
 
 async fn roll_back(node: &Arc<Node>, request: RollbackPlayerRequest) -> Result<RollbackPlayerResponse, NodeError> {
     let to = end_of_millisecond(request.to_ms);
-    if node.is_future(to) {
+    if node.clock().is_future(to) {
         let to_ms = request.to_ms;
-        let now_ms = node.cluster_time_ms();
+        let now_ms = node.clock().cluster_time_ms();
         let message = format!("cannot roll back to {to_ms} (Unix milliseconds): it is in the future; now is {now_ms}");
         return Err(NodeError::InvalidRequest(message));
     }
     for _ in 0..ATTEMPTS_MAX {
-        let view = node.view_as_of(&request.game, Token::of(&request.player_id), to.0).await?;
+        let view = node.reads().view_as_of(&request.game, Token::of(&request.player_id), to.0).await?;
         let copy = request.clone();
         let erased = view.erased();
         let planned = tokio::task::spawn_blocking(move || plan_attempt(&view, &copy, to));
         let (mut response, transaction) = planned.await.map_err(|_| NodeError::Stopping)??;
         let Some(transaction) = transaction else { return Ok(response) };
         let guard = erasure_guard(&transaction, erased);
-        let rejection = match node.transact_unless_erased(transaction, guard).await? {
+        let rejection = match node.writes().transact_unless_erased(transaction, guard).await? {
             Ok(committed) => {
                 response.version = committed.version;
                 response.changes.iter_mut().for_each(|change| change.version = committed.version);

@@ -62,7 +62,7 @@ impl Service {
         game: &str,
         player: &str,
     ) -> Result<Option<Arc<Peer>>, Status> {
-        match self.node()?.forward_target_of(game, player).await? {
+        match self.node()?.reads().forward_target_of(game, player).await? {
             // The sender's routing is stale. Forwarding again could loop, so the client retries.
             Some(_) if context.is_forwarded => Err(not_here_yet()),
             peer => Ok(peer),
@@ -76,7 +76,7 @@ impl Service {
         if context.is_forwarded {
             return Ok(None);
         }
-        Ok(self.node()?.forward_target_of_game(game).await?)
+        Ok(self.node()?.reads().forward_target_of_game(game).await?)
     }
 
     /// Reads cells of one player.
@@ -84,7 +84,7 @@ impl Service {
         if let Some(peer) = self.route_player(context, &request.game, &request.player_id).await? {
             return Ok(data_client(&peer)?.get(peer.request(request)).await?.into_inner());
         }
-        Ok(GetResponse { cells: self.node()?.get(&request).await? })
+        Ok(GetResponse { cells: self.node()?.reads().get(&request).await? })
     }
 
     /// Lists the registered producers of a producer group.
@@ -96,7 +96,9 @@ impl Service {
         if let Some(peer) = self.route_player(context, &request.game, &request.group).await? {
             return Ok(data_client(&peer)?.list_producers(peer.request(request)).await?.into_inner());
         }
-        Ok(ListProducersResponse { producer_ids: self.node()?.list_producers(&request.game, &request.group).await? })
+        Ok(ListProducersResponse {
+            producer_ids: self.node()?.reads().list_producers(&request.game, &request.group).await?,
+        })
     }
 
     /// Erases a player. Runs on a replica of the player's shard, which counts the erased data for the receipt.
@@ -108,13 +110,13 @@ impl Service {
         if let Some(peer) = self.route_player(context, &request.game, &request.player_id).await? {
             return Ok(admin_client(&peer)?.forget_player(peer.request(request)).await?.into_inner());
         }
-        Ok(self.node()?.forget_player(&request.game, &request.player_id).await?)
+        Ok(self.node()?.writes().forget_player(&request.game, &request.player_id).await?)
     }
 
     /// Returns the token that halves a shard's data. Runs on a replica of the shard.
     pub async fn split_point(&self, context: RequestContext, shard: ShardId) -> Result<Token, Status> {
-        match self.node()?.forward_target(shard)? {
-            None => Ok(self.node()?.find_split_token(shard).await?),
+        match self.node()?.dispatcher().forward_target(shard)? {
+            None => Ok(self.node()?.placement().find_split_token(shard).await?),
             Some(_) if context.is_forwarded => Err(not_here_yet()),
             Some(peer) => {
                 // A dry run returns the split point without splitting.
@@ -132,11 +134,11 @@ impl Service {
     ) -> Result<ChecksumResponse, Status> {
         let node = self.node()?;
         let checksums = if request.local {
-            node.local_checksums(&request.game).await?
+            node.reads().local_checksums(&request.game).await?
         } else if let Some(peer) = self.route_game(context, &request.game).await? {
             return Ok(admin_client(&peer)?.checksum(peer.request(request)).await?.into_inner());
         } else {
-            node.checksums(&request.game).await?
+            node.reads().checksums(&request.game).await?
         };
 
         let shards = checksums.into_iter().map(|(shard, sum)| ShardChecksum {

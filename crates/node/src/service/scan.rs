@@ -156,7 +156,7 @@ impl Service {
         if let Some(peer) = self.route_player(context, &request.game, &request.player_id).await? {
             return Ok(Box::pin(data_client(&peer)?.scan_player(peer.request(request)).await?.into_inner()));
         }
-        let view = self.node()?.player_view(&request.game, &request.player_id).await?;
+        let view = self.node()?.reads().player_view(&request.game, &request.player_id).await?;
         let direction = direction(request.newest_first);
         let after = Order(direction).parse(&request.cursor)?;
         let after = after.map(|(time_ms, seq)| (time_ms.cast_signed(), Seq(seq)));
@@ -175,7 +175,7 @@ impl Service {
             return Ok(Box::pin(data_client(&peer)?.export_player(peer.request(request)).await?.into_inner()));
         }
         let ExportPlayerRequest { game, player_id } = request;
-        let view = self.node()?.player_view(&game, &player_id).await?;
+        let view = self.node()?.reads().player_view(&game, &player_id).await?;
         Ok(scan(move |sink| {
             let query = CellQuery { versions: usize::MAX, ..Selection::Row.into() };
             let mut cells = view.cells(&player_id, &query)?.into_iter().peekable();
@@ -211,7 +211,7 @@ impl Service {
         let (filter, columns) = scanned(request.filter, request.projection.as_ref())?;
         let direction = direction(request.newest_first);
         let position = GameScanPosition::parse(direction, &request.cursor)?;
-        let mut left = position.left(self.node()?.game_snapshot(&request.game).await?, View::range);
+        let mut left = position.left(self.node()?.reads().game_snapshot(&request.game).await?, View::range);
         Ok(scan(move |sink| {
             let mut pager = Pager::new(sink, request.limit);
             while let Some((view, after)) = left.pop_front() {

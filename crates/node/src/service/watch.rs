@@ -75,7 +75,7 @@ impl Watcher {
         let full =
             |_| NodeError::InvalidState(format!("too many rollup watchers on this node; the limit is {WATCHERS_MAX}"));
         let permit = WATCHER_SLOTS.try_acquire().map_err(full)?;
-        watched(&node.game_views(&request.game).await?, &request)?;
+        watched(&node.reads().game_views(&request.game).await?, &request)?;
         let (sent, seen, took, delay) = Default::default();
         Ok(Self { node, request, sent, seen, took, delay, _permit: permit })
     }
@@ -100,14 +100,14 @@ impl Watcher {
         loop {
             tokio::time::sleep(self.delay).await;
             let began = Instant::now();
-            let shards = self.node.game_views(&self.request.game).await?;
+            let shards = self.node.reads().game_views(&self.request.game).await?;
             let seen = shards.iter().map(|shard| (shard.shard(), shard.hlc().0)).collect();
             self.delay = POLL_INTERVAL;
             if self.seen == seen {
                 continue;
             }
             let watched = watched(&shards, &self.request)?;
-            let cache = self.node.rollup_cache().clone();
+            let cache = self.node.reads().rollup_cache().clone();
             let from_ms = watched.2.start;
             let read = spawn_blocking(move || read(&shards, &watched, &cache));
             let buckets = read.await.map_err(|_| NodeError::Stopping)??;

@@ -89,7 +89,7 @@ async fn serve(node_handle: &NodeHandle, stream: Socket) -> Result<(), Status> {
     caller.addr = location::replace_wildcard(&caller.addr, source);
     let entered = node_handle.wait_for_registration(&caller).await.and_then(|()| node_handle.starting_node());
     if let Ok(node) = &entered
-        && let Some(rejection) = node.check_runs(&caller).await
+        && let Some(rejection) = node.local().check_runs(&caller).await
     {
         warn!(reason = rejection.refused, "rejected a Raft connection");
         return Ok(incoming.respond(&rejection).await?);
@@ -102,7 +102,7 @@ async fn serve(node_handle: &NodeHandle, stream: Socket) -> Result<(), Status> {
         }
     };
     incoming.respond(&Welcome::default()).await?;
-    let lineage = node.transport().lineage();
+    let lineage = node.local().transport().lineage();
     let mut stopping = node_handle.stopping();
     loop {
         let batch = tokio::select! {
@@ -137,8 +137,8 @@ async fn step(node: &Node, from: NodeId, batch: RaftBatch) -> Result<(), Status>
         Ok((GroupId(message.group), decoded))
     };
     let messages = batch.messages.into_iter().map(decode).collect::<Result<Vec<_>, _>>()?;
-    let permit = node.transport().incoming().clone().acquire_many_owned(bytes).await;
+    let permit = node.local().transport().incoming().clone().acquire_many_owned(bytes).await;
     let permit = permit.map_err(|_closed| Status::unavailable("the node is stopping"))?;
-    node.driver().step(messages, permit);
+    node.local().driver().step(messages, permit);
     Ok(())
 }

@@ -35,6 +35,7 @@ use tracing::{info, warn};
 
 use super::{CallerIdentity, dial, frames, outbox::Outbox};
 use crate::{
+    Supervisor,
     replication::DriverError,
     resources::{
         disk::DiskFull,
@@ -117,7 +118,12 @@ fn not_done(response: NotDone) -> DriverError {
 }
 
 impl Peer {
-    pub(super) fn start(id: NodeId, addr: String, stated: Arc<CallerIdentity>) -> (Arc<Self>, AbortHandle) {
+    pub(super) fn start(
+        id: NodeId,
+        addr: String,
+        stated: Arc<CallerIdentity>,
+        supervisor: &Supervisor,
+    ) -> (Arc<Self>, AbortHandle) {
         let (commands, waiting) = mpsc::unbounded_channel();
         let peer = Arc::new(Self {
             id,
@@ -130,7 +136,7 @@ impl Peer {
             pool: watch::channel(None).0,
             heard: Notify::new(),
         });
-        let task = tokio::spawn(peer.clone().run(waiting)).abort_handle();
+        let task = supervisor.spawn("peer", peer.clone().run(waiting)).abort_handle();
         (peer, task)
     }
 

@@ -119,14 +119,19 @@ impl Peer for PeerService {
     async fn admit(&self, request: Request<AdmitRequest>) -> Result<Response<AdmitResponse>, Status> {
         let reached_at = request.local_addr();
         let (node, AdmitRequest { instance, addr, zone, version_max }) = (self.0.node()?, request.into_inner());
-        let (id, mut others) = node.admit_node(addr, zone, instance, version_max).await?;
+        let (id, mut others) = node.placement().admit_node(addr, zone, instance, version_max).await?;
         // A node that started alone on a wildcard address has registered that address.
         let own = others.iter_mut().find(|other| other.id == node.identity().node().0);
         if let (Some(own), Some(reached_at)) = (own, reached_at) {
             own.grpc_addr = location::replace_wildcard(&own.grpc_addr, reached_at.ip());
         }
         let cluster_id = node.identity().cluster_id.clone();
-        Ok(Response::new(AdmitResponse { cluster_id, node_id: id.0, others, version: node.cluster_version().number() }))
+        Ok(Response::new(AdmitResponse {
+            cluster_id,
+            node_id: id.0,
+            others,
+            version: node.local().cluster_version().number(),
+        }))
     }
 
     async fn was_removed(&self, request: Request<WasRemovedRequest>) -> Result<Response<WasRemovedResponse>, Status> {
@@ -144,7 +149,7 @@ impl Peer for PeerService {
         self.0.wait_for_registration(&caller).await?;
         let (node, from) = self.0.verify_caller(&caller)?;
         // A copy of a node must not propose anything, least of all its own address.
-        let accepted = node.transport().lineage().accepted(from, caller.run_id);
+        let accepted = node.local().transport().lineage().accepted(from, caller.run_id);
         let accepted = tokio::time::timeout(HANDSHAKE_WAIT, accepted).await;
         accepted.map_err(|_| Status::unavailable("the caller's Raft connection has not been accepted"))?;
         let node = node.clone();
@@ -160,7 +165,8 @@ impl Peer for PeerService {
                 if wire::crc(&command) != crc {
                     return Err(Status::data_loss("a forwarded command is corrupt: CRC mismatch"));
                 }
-                Ok((id, node.begin_forwarded(GroupId(group), &command).await))
+                let check_erasure = |shard, player: &str| node.writes().may_forget(shard, player);
+                Ok((id, node.dispatcher().begin_forwarded(GroupId(group), &command, &check_erasure).await))
             }
         });
         let responses = begun.map(|begun| async move {
@@ -183,7 +189,7 @@ impl Peer for PeerService {
         request: Request<FreezeStateRequest>,
     ) -> Result<Response<FreezeStateResponse>, Status> {
         let node = self.checked(request.metadata())?;
-        let (snapshot, index) = node.serve_state(GroupId(request.get_ref().group)).await?;
+        let (snapshot, index) = node.transfers().serve_state(GroupId(request.get_ref().group)).await?;
         Ok(Response::new(FreezeStateResponse { snapshot: snapshot.into(), index }))
     }
 
@@ -194,18 +200,20 @@ impl Peer for PeerService {
         request: Request<ChecksumReplicaRequest>,
     ) -> Result<Response<Self::ChecksumReplicaStream>, Status> {
         let node = self.checked(request.metadata())?;
-        node.checksum_replica(request.into_inner(), self.0.stopping()).await.map(Response::new)
+        node.maintenance().checksum_replica(request.into_inner(), self.0.stopping()).await.map(Response::new)
     }
 
     async fn split_ready(&self, request: Request<SplitReadyRequest>) -> Result<Response<SplitReadyResponse>, Status> {
         let node = self.checked(request.metadata())?;
-        Ok(Response::new(SplitReadyResponse { ready: node.split_ready(request.into_inner()).await }))
+        Ok(Response::new(SplitReadyResponse { ready: node.placement().split_ready(request.into_inner()).await }))
     }
 
     async fn merge_ready(&self, request: Request<MergeReadyRequest>) -> Result<Response<MergeReadyResponse>, Status> {
         let node = self.checked(request.metadata())?;
         let MergeReadyRequest { shard, merge } = request.into_inner();
-        Ok(Response::new(MergeReadyResponse { ready: node.is_frozen_for_merge(ShardId(shard), merge).await? }))
+        Ok(Response::new(MergeReadyResponse {
+            ready: node.placement().is_frozen_for_merge(ShardId(shard), merge).await?,
+        }))
     }
 
     async fn pull_snapshot(
@@ -213,7 +221,7 @@ impl Peer for PeerService {
         request: Request<PullSnapshotRequest>,
     ) -> Result<Response<PullSnapshotResponse>, Status> {
         let block = |node: &Node, PullSnapshotRequest { group, snapshot, cursor }: &PullSnapshotRequest| {
-            let export = node.driver().renew_snapshot(GroupId(*group), snapshot);
+            let export = node.local().driver().renew_snapshot(GroupId(*group), snapshot);
             let export = export.ok_or_else(|| Status::not_found("the snapshot is no longer offered"))?;
             let block = export.block(cursor).map_err(|error| Status::data_loss(error.to_string()))?;
             Ok(PullSnapshotResponse { block: block.into() })
@@ -224,31 +232,31 @@ impl Peer for PeerService {
     async fn open_cut(&self, request: Request<OpenCutRequest>) -> Result<Response<OpenCutResponse>, Status> {
         let node = self.checked(request.metadata())?;
         let shards: Vec<_> = request.get_ref().shards.iter().copied().map(ShardId).collect();
-        Ok(Response::new(node.serve_snapshot(&shards).await?))
+        Ok(Response::new(node.reads().serve_snapshot(&shards).await?))
     }
 
     async fn close_cut(&self, request: Request<CloseCutRequest>) -> Result<Response<CloseCutResponse>, Status> {
-        self.checked(request.metadata())?.served().close(request.get_ref().cut);
+        self.checked(request.metadata())?.reads().served().close(request.get_ref().cut);
         Ok(Response::new(CloseCutResponse {}))
     }
 
     async fn get_rows(&self, request: Request<GetRowsRequest>) -> Result<Response<GetRowsResponse>, Status> {
-        self.read(request, Node::served_rows).await
+        self.read(request, |node, request| node.reads().served_rows(request)).await
     }
 
     async fn scan_rows(&self, request: Request<ScanRowsRequest>) -> Result<Response<ScanRowsResponse>, Status> {
-        self.read(request, Node::scan_served).await
+        self.read(request, |node, request| node.reads().scan_served(request)).await
     }
 
     async fn read_segment(
         &self,
         request: Request<ReadSegmentRequest>,
     ) -> Result<Response<ReadSegmentResponse>, Status> {
-        self.read(request, |node, request| Ok(ReadSegmentResponse { bytes: node.served_file(request)? })).await
+        self.read(request, |node, request| Ok(ReadSegmentResponse { bytes: node.reads().served_file(request)? })).await
     }
 
     async fn fold_events(&self, request: Request<FoldEventsRequest>) -> Result<Response<FoldEventsResponse>, Status> {
-        self.read(request, Node::fold_served).await
+        self.read(request, |node, request| node.reads().fold_served(request)).await
     }
 
     async fn read_indexes(
@@ -256,8 +264,8 @@ impl Peer for PeerService {
         request: Request<ReadIndexesRequest>,
     ) -> Result<Response<ReadIndexesResponse>, Status> {
         let node = self.checked(request.metadata())?;
-        let response = node.own_read_indexes(request.into_inner()).await;
-        response.indexes.iter().for_each(|read| node.driver().announce_commit(GroupId(read.group), read.index));
+        let response = node.dispatcher().own_read_indexes(request.into_inner()).await;
+        response.indexes.iter().for_each(|read| node.local().driver().announce_commit(GroupId(read.group), read.index));
         Ok(Response::new(response))
     }
 
@@ -265,19 +273,19 @@ impl Peer for PeerService {
         &self,
         request: Request<ResumeWritesRequest>,
     ) -> Result<Response<ResumeWritesResponse>, Status> {
-        Ok(Response::new(self.checked(request.metadata())?.resume_writes(request.into_inner())))
+        Ok(Response::new(self.checked(request.metadata())?.dispatcher().resume_writes(request.into_inner())))
     }
 
     async fn probe(&self, request: Request<ProbeRequest>) -> Result<Response<ProbeResponse>, Status> {
-        Ok(Response::new(self.checked(request.metadata())?.respond_to_probe()))
+        Ok(Response::new(self.checked(request.metadata())?.clock().respond_to_probe()))
     }
 
     async fn read_index(&self, request: Request<ReadIndexRequest>) -> Result<Response<ReadIndexResponse>, Status> {
         let node = self.checked(request.metadata())?;
         let group = GroupId(request.get_ref().group);
-        let result = match node.own_read_index(group).await {
+        let result = match node.dispatcher().own_read_index(group).await {
             Ok(index) => {
-                node.driver().announce_commit(group, index);
+                node.local().driver().announce_commit(group, index);
                 read_index_response::Result::Index(index)
             }
             Err(error) => read_index_response::Result::NotDone(not_done(error)),

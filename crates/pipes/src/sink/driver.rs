@@ -111,7 +111,7 @@ impl State {
 /// Returns the number of events that a sink has not processed, and when the oldest was stored in Unix milliseconds.
 pub(crate) async fn lag(node: &Node, game: &str, sink: &Sink, state: &[u8]) -> Result<(u64, Option<u64>), NodeError> {
     let state = decode(sink, state)?.with_restored_ids(node, game);
-    let views = node.game_views(game).await?;
+    let views = node.reads().game_views(game).await?;
     blocking(move || Ok(reader::lag(&views, &state.position)?)).await
 }
 
@@ -127,7 +127,7 @@ pub(crate) async fn run(
     if state.caught_up_ms == 0 {
         state.caught_up_ms = Hlc(context.pipe.created_hlc).millis().max(1);
         if sink.from_start {
-            state.backlog = positions::ends(&context.node.game_views(&context.pipe.game).await?);
+            state.backlog = positions::ends(&context.node.reads().game_views(&context.pipe.game).await?);
         }
     }
     let scanner = Arc::new(Scanner {
@@ -170,7 +170,7 @@ impl Driver<'_> {
     }
 
     async fn views(&self) -> Result<Vec<View>, PipeError> {
-        let views = self.context.node.game_views(&self.context.pipe.game).await?;
+        let views = self.context.node.reads().game_views(&self.context.pipe.game).await?;
         // The game may have been dropped, and its name reused.
         self.checkpoint.check_declaration()?;
         Ok(views)
@@ -331,8 +331,11 @@ impl Driver<'_> {
 async fn changed(node: &Node, pipe: &Pipe, position: &[ShardPosition]) {
     let mut waits = Vec::new();
     for ShardPosition { shard, seq } in position.iter().copied() {
-        let followed =
-            if node.has_local_replica(ShardId(shard)) { node.watch_last_seq(ShardId(shard)).await.ok() } else { None };
+        let followed = if node.local().has_local_replica(ShardId(shard)) {
+            node.reads().watch_last_seq(ShardId(shard)).await.ok()
+        } else {
+            None
+        };
         waits.push(Box::pin(async move {
             let is_followed = match followed {
                 Some(mut last) => last.wait_for(|last| last.0 > seq).await.is_ok(),
@@ -346,7 +349,7 @@ async fn changed(node: &Node, pipe: &Pipe, position: &[ShardPosition]) {
     let was_split = async {
         loop {
             sleep(POLL).await;
-            if node.router().game(&pipe.game).is_none_or(|game| game.shards.iter().count() != position.len()) {
+            if node.local().router().game(&pipe.game).is_none_or(|game| game.shards.iter().count() != position.len()) {
                 return;
             }
         }

@@ -41,7 +41,7 @@ impl TopicSink {
     }
 
     async fn append(&self, batch: Batch) -> Result<(), NodeError> {
-        let topic = self.node.topic(&self.topic).await?;
+        let topic = self.node.catalog().topic(&self.topic).await?;
         let mark = PipeMark { pipe: self.pipe, number: batch.number };
         let settings = topic.clone();
         let partitions = blocking(move || Ok::<_, NodeError>(encode(&settings, &batch))).await?;
@@ -49,7 +49,7 @@ impl TopicSink {
             let node = self.node.clone();
             let topic = topic.clone();
             async move {
-                let appended = node.append_records(&topic, index, batches, Some(mark)).await?;
+                let appended = node.writes().append_records(&topic, index, batches, Some(mark)).await?;
                 let mut statuses = appended.results.iter().map(|result| result.status());
                 match statuses.find(|status| !matches!(status, Status::Stored | Status::Duplicate)) {
                     Some(status) => {

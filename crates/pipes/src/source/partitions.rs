@@ -56,10 +56,10 @@ impl<'a> Partitions<'a> {
         let node = &self.context.node;
         let id = self.id(index);
         self.waiting.push(Box::pin(async move {
-            if is_idle && !node.system_placement(id.token()).replicas.contains(&node.identity().node()) {
+            if is_idle && !node.writes().system_placement(id.token()).replicas.contains(&node.identity().node()) {
                 sleep(REMOTE_IDLE_DELAY).await;
             }
-            let _ = timeout(IDLE_MAX, node.wait_for_record(id, offset)).await;
+            let _ = timeout(IDLE_MAX, node.writes().wait_for_record(id, offset)).await;
             index
         }));
     }
@@ -122,7 +122,8 @@ impl<'a> Partitions<'a> {
         page_bytes: usize,
     ) -> Result<(Draft, Vec<(u64, u64)>), PipeError> {
         let context = self.context;
-        let read = |range: &Range| context.node.read_partition(self.id(range.partition), range.start, page_bytes);
+        let read =
+            |range: &Range| context.node.writes().read_partition(self.id(range.partition), range.start, page_bytes);
         let reads: Vec<_> = ranges.iter().map(read).collect();
         let pages: Vec<(Range, PartitionPage)> = ranges.iter().copied().zip(try_join_all(reads).await?).collect();
         let add = move || {

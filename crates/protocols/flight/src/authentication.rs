@@ -66,7 +66,7 @@ async fn authenticate(
     let credentials = match Credentials::of_header(header.as_ref().map(HeaderValue::as_bytes)) {
         Ok(Credentials::Key(token)) if token.starts_with(tokens::PREFIX) => {
             let (principal, login_s) = tokens.check(&token, tokens.now_s())?;
-            node.authorize(&principal, Permission::Login).await?;
+            node.access().authorize(&principal, Permission::Login).await?;
             return Ok((Client { principal, protocol: PROTOCOL, ip: origin.ip }, Some(login_s)));
         }
         Ok(Credentials::Key(key) | Credentials::Password(_, key)) if ApiKeyHash::of(&key).is_some() => {
@@ -77,7 +77,7 @@ async fn authenticate(
         Ok(Credentials::Password(..)) if !security.is_enforced() && node.meta().users().len() == 0 => Credentials::None,
         credentials => credentials?,
     };
-    Ok((node.authenticate(PROTOCOL, origin, &credentials).await?, None))
+    Ok((node.access().authenticate(PROTOCOL, origin, &credentials).await?, None))
 }
 
 fn origin_of(extensions: &http::Extensions) -> Result<Origin, Status> {

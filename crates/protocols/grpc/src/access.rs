@@ -14,16 +14,19 @@ pub(super) struct AccessService(pub(super) Service);
 #[tonic::async_trait]
 impl Access for AccessService {
     async fn change_access(&self, request: Request<ChangeAccessRequest>) -> Result<Response<AccessRecord>, Status> {
-        Ok(Response::new(self.0.node()?.change_access(request.into_inner()).await?))
+        Ok(Response::new(self.0.node()?.access().change_access(request.into_inner()).await?))
     }
 
     async fn list_access(&self, _: Request<ListAccessRequest>) -> Result<Response<ListAccessResponse>, Status> {
-        Ok(Response::new(ListAccessResponse { records: self.0.node()?.list_access().await? }))
+        Ok(Response::new(ListAccessResponse { records: self.0.node()?.access().list_access().await? }))
     }
 
     async fn who_am_i(&self, request: Request<WhoAmIRequest>) -> Result<Response<WhoAmIResponse>, Status> {
         let (node, principal) = (self.0.node()?, gate::client(&request)?.principal);
-        node.refresh_meta().await?;
-        Ok(Response::new(WhoAmIResponse { principal: principal.to_string(), grants: node.grants_of(&principal) }))
+        node.catalog().refresh_meta().await?;
+        Ok(Response::new(WhoAmIResponse {
+            principal: principal.to_string(),
+            grants: node.access().grants_of(&principal),
+        }))
     }
 }

@@ -43,7 +43,7 @@ impl Admin for AdminService {
     async fn create_game(&self, request: Request<CreateGameRequest>) -> Result<Response<CreateGameResponse>, Status> {
         let request = request.into_inner();
         let CreateGameRequest { name, shards, replicas, groups } = &request;
-        let record = self.0.node()?.create_game(name, *shards, *replicas, *groups).await?;
+        let record = self.0.node()?.catalog().create_game(name, *shards, *replicas, *groups).await?;
         Ok(Response::new(CreateGameResponse { game: Some(record.into()) }))
     }
 
@@ -51,7 +51,7 @@ impl Admin for AdminService {
         check_writable(&request.get_ref().name)?;
         let AlterGameRequest { name, events_retention_ms, event_id_window_ms } = request.into_inner();
         let alter = AlterGame { name, events_retention_ms, event_id_window_ms };
-        let record = self.0.node()?.alter_game(alter).await?;
+        let record = self.0.node()?.catalog().alter_game(alter).await?;
         Ok(Response::new(AlterGameResponse { game: Some(record.into()) }))
     }
 
@@ -61,7 +61,8 @@ impl Admin for AdminService {
     ) -> Result<Response<AlterGameResponse>, Status> {
         check_writable(&request.get_ref().game)?;
         let request = request.into_inner();
-        let record = self.0.node()?.set_history_retention(&request.game, request.history_retention_ms).await?;
+        let record =
+            self.0.node()?.catalog().set_history_retention(&request.game, request.history_retention_ms).await?;
         Ok(Response::new(AlterGameResponse { game: Some(record.into()) }))
     }
 
@@ -71,7 +72,7 @@ impl Admin for AdminService {
     ) -> Result<Response<galoo_proto::admin::SetInvariantResponse>, Status> {
         check_writable(&request.get_ref().game)?;
         let request = request.into_inner();
-        self.0.node()?.set_invariant(&request.game, request.invariant.unwrap_or_default()).await?;
+        self.0.node()?.catalog().set_invariant(&request.game, request.invariant.unwrap_or_default()).await?;
         Ok(Response::new(galoo_proto::admin::SetInvariantResponse {}))
     }
 
@@ -79,7 +80,7 @@ impl Admin for AdminService {
         &self,
         request: Request<galoo_proto::admin::ListInvariantsRequest>,
     ) -> Result<Response<galoo_proto::admin::ListInvariantsResponse>, Status> {
-        let invariants = self.0.node()?.list_invariants(&request.into_inner().game).await?;
+        let invariants = self.0.node()?.catalog().list_invariants(&request.into_inner().game).await?;
         Ok(Response::new(galoo_proto::admin::ListInvariantsResponse { invariants }))
     }
 
@@ -89,7 +90,7 @@ impl Admin for AdminService {
     ) -> Result<Response<galoo_proto::admin::DropInvariantResponse>, Status> {
         check_writable(&request.get_ref().game)?;
         let request = request.into_inner();
-        self.0.node()?.drop_invariant(&request.game, &request.name).await?;
+        self.0.node()?.catalog().drop_invariant(&request.game, &request.name).await?;
         Ok(Response::new(galoo_proto::admin::DropInvariantResponse {}))
     }
 
@@ -120,34 +121,35 @@ impl Admin for AdminService {
         &self,
         request: Request<ListErasuresRequest>,
     ) -> Result<Response<ListErasuresResponse>, Status> {
-        Ok(Response::new(self.0.node()?.erasures(&request.into_inner().game).await?))
+        Ok(Response::new(self.0.node()?.writes().list_erasures(&request.into_inner().game).await?))
     }
 
     async fn list_rollups(
         &self,
         request: Request<ListRollupsRequest>,
     ) -> Result<Response<ListRollupsResponse>, Status> {
-        Ok(Response::new(self.0.node()?.rollups(&request.into_inner().game).await?))
+        Ok(Response::new(self.0.node()?.catalog().rollups(&request.into_inner().game).await?))
     }
 
     async fn verify_rollup(
         &self,
         request: Request<VerifyRollupRequest>,
     ) -> Result<Response<VerifyRollupResponse>, Status> {
-        Ok(Response::new(self.0.node()?.verify_rollup(&request.into_inner()).await?))
+        Ok(Response::new(self.0.node()?.catalog().verify_rollup(&request.into_inner()).await?))
     }
 
     async fn list_games(&self, request: Request<ListGamesRequest>) -> Result<Response<ListGamesResponse>, Status> {
         let (node, principal) = (self.0.node()?, gate::client(&request)?.principal);
-        let is_shown =
-            |game: &str| game != SYSTEM_GAME && node.permits(&principal, Permission::Game(game, Action::Describe));
-        let games = node.games().into_iter().filter(|game| is_shown(&game.name));
+        let is_shown = |game: &str| {
+            game != SYSTEM_GAME && node.access().permits(&principal, Permission::Game(game, Action::Describe))
+        };
+        let games = node.catalog().games().into_iter().filter(|game| is_shown(&game.name));
         Ok(Response::new(ListGamesResponse { games: games.map(Into::into).collect() }))
     }
 
     async fn drop_game(&self, request: Request<DropGameRequest>) -> Result<Response<DropGameResponse>, Status> {
         check_writable(&request.get_ref().name)?;
-        self.0.node()?.drop_game(&request.into_inner().name).await?;
+        self.0.node()?.catalog().drop_game(&request.into_inner().name).await?;
         Ok(Response::new(DropGameResponse {}))
     }
 
@@ -157,7 +159,7 @@ impl Admin for AdminService {
     ) -> Result<Response<DeclarePropertyResponse>, Status> {
         check_writable(&request.get_ref().game)?;
         let DeclarePropertyRequest { game, property } = request.into_inner();
-        self.0.node()?.declare_property(&game, property.unwrap_or_default()).await?;
+        self.0.node()?.catalog().declare_property(&game, property.unwrap_or_default()).await?;
         Ok(Response::new(DeclarePropertyResponse {}))
     }
 
@@ -165,7 +167,7 @@ impl Admin for AdminService {
         &self,
         request: Request<ListPropertiesRequest>,
     ) -> Result<Response<ListPropertiesResponse>, Status> {
-        Ok(Response::new(self.0.node()?.properties(&request.into_inner().game).await?))
+        Ok(Response::new(self.0.node()?.catalog().properties(&request.into_inner().game).await?))
     }
 
     async fn define_family(
@@ -174,7 +176,7 @@ impl Admin for AdminService {
     ) -> Result<Response<DefineFamilyResponse>, Status> {
         check_writable(&request.get_ref().game)?;
         let DefineFamilyRequest { game, family } = request.into_inner();
-        let family = self.0.node()?.define_family(&game, family.unwrap_or_default()).await?;
+        let family = self.0.node()?.catalog().define_family(&game, family.unwrap_or_default()).await?;
         Ok(Response::new(DefineFamilyResponse { family: Some(family) }))
     }
 
@@ -184,7 +186,7 @@ impl Admin for AdminService {
     ) -> Result<Response<CreateLeaderboardResponse>, Status> {
         check_writable(&request.get_ref().game)?;
         let CreateLeaderboardRequest { game, leaderboard } = request.into_inner();
-        let status = self.0.node()?.create_leaderboard(&game, leaderboard.unwrap_or_default()).await?;
+        let status = self.0.node()?.catalog().create_leaderboard(&game, leaderboard.unwrap_or_default()).await?;
         Ok(Response::new(CreateLeaderboardResponse { status: Some(status) }))
     }
 
@@ -192,7 +194,7 @@ impl Admin for AdminService {
         &self,
         request: Request<ListLeaderboardsRequest>,
     ) -> Result<Response<ListLeaderboardsResponse>, Status> {
-        let leaderboards = self.0.node()?.leaderboards(&request.into_inner().game).await?;
+        let leaderboards = self.0.node()?.catalog().leaderboards(&request.into_inner().game).await?;
         Ok(Response::new(ListLeaderboardsResponse { leaderboards }))
     }
 
@@ -202,7 +204,7 @@ impl Admin for AdminService {
     ) -> Result<Response<DropLeaderboardResponse>, Status> {
         check_writable(&request.get_ref().game)?;
         let DropLeaderboardRequest { game, name } = request.into_inner();
-        self.0.node()?.drop_leaderboard(&game, &name).await?;
+        self.0.node()?.catalog().drop_leaderboard(&game, &name).await?;
         Ok(Response::new(DropLeaderboardResponse {}))
     }
 
@@ -210,14 +212,14 @@ impl Admin for AdminService {
         &self,
         request: Request<ListFamiliesRequest>,
     ) -> Result<Response<ListFamiliesResponse>, Status> {
-        let families = self.0.node()?.families(&request.into_inner().game).await?;
+        let families = self.0.node()?.catalog().families(&request.into_inner().game).await?;
         Ok(Response::new(ListFamiliesResponse { families }))
     }
 
     async fn drop_family(&self, request: Request<DropFamilyRequest>) -> Result<Response<DropFamilyResponse>, Status> {
         check_writable(&request.get_ref().game)?;
         let DropFamilyRequest { game, name } = request.into_inner();
-        self.0.node()?.drop_family(&game, &name).await?;
+        self.0.node()?.catalog().drop_family(&game, &name).await?;
         Ok(Response::new(DropFamilyResponse {}))
     }
 
@@ -226,16 +228,16 @@ impl Admin for AdminService {
         check_user_name(&name).map_err(|error| Status::invalid_argument(error.to_string()))?;
         let verifier: Verifier =
             verifier.parse().map_err(|error| Status::invalid_argument(format!("invalid verifier: {error}")))?;
-        self.0.node()?.set_user(&name, &verifier, None).await?;
+        self.0.node()?.catalog().set_user(&name, &verifier, None).await?;
         Ok(Response::new(SetUserResponse {}))
     }
 
     async fn list_users(&self, _: Request<ListUsersRequest>) -> Result<Response<ListUsersResponse>, Status> {
-        Ok(Response::new(ListUsersResponse { names: self.0.node()?.users().await? }))
+        Ok(Response::new(ListUsersResponse { names: self.0.node()?.catalog().users().await? }))
     }
 
     async fn drop_user(&self, request: Request<DropUserRequest>) -> Result<Response<DropUserResponse>, Status> {
-        self.0.node()?.drop_user(&request.into_inner().name).await?;
+        self.0.node()?.catalog().drop_user(&request.into_inner().name).await?;
         Ok(Response::new(DropUserResponse {}))
     }
 
@@ -243,14 +245,14 @@ impl Admin for AdminService {
         &self,
         request: Request<admin::CreateApiKeyRequest>,
     ) -> Result<Response<admin::CreateApiKeyResponse>, Status> {
-        Ok(Response::new(self.0.node()?.create_api_key(request.into_inner()).await?))
+        Ok(Response::new(self.0.node()?.catalog().create_api_key(request.into_inner()).await?))
     }
 
     async fn list_api_keys(
         &self,
         request: Request<admin::ListApiKeysRequest>,
     ) -> Result<Response<admin::ListApiKeysResponse>, Status> {
-        let keys = self.0.node()?.api_keys(&request.into_inner().game).await?;
+        let keys = self.0.node()?.catalog().api_keys(&request.into_inner().game).await?;
         Ok(Response::new(admin::ListApiKeysResponse { keys }))
     }
 
@@ -259,7 +261,7 @@ impl Admin for AdminService {
         request: Request<admin::EnableApiKeyRequest>,
     ) -> Result<Response<admin::EnableApiKeyResponse>, Status> {
         let admin::EnableApiKeyRequest { game, id, enabled } = request.into_inner();
-        self.0.node()?.enable_api_key(&game, &id, enabled).await?;
+        self.0.node()?.catalog().enable_api_key(&game, &id, enabled).await?;
         Ok(Response::new(admin::EnableApiKeyResponse {}))
     }
 
@@ -268,7 +270,7 @@ impl Admin for AdminService {
         request: Request<admin::RevokeApiKeyRequest>,
     ) -> Result<Response<admin::RevokeApiKeyResponse>, Status> {
         let admin::RevokeApiKeyRequest { game, id } = request.into_inner();
-        self.0.node()?.revoke_api_key(&game, &id).await?;
+        self.0.node()?.catalog().revoke_api_key(&game, &id).await?;
         Ok(Response::new(admin::RevokeApiKeyResponse {}))
     }
 
@@ -284,14 +286,18 @@ impl Admin for AdminService {
         request: Request<admin::ActivityRequest>,
     ) -> Result<Response<admin::ActivityResponse>, Status> {
         let node = self.0.node()?;
-        Ok(Response::new(if request.get_ref().local { node.own_activity() } else { node.cluster_activity().await }))
+        Ok(Response::new(if request.get_ref().local {
+            node.activity().own_activity()
+        } else {
+            node.activity().cluster_activity().await
+        }))
     }
 
     async fn plan_drain(
         &self,
         request: Request<admin::PlanDrainRequest>,
     ) -> Result<Response<admin::PlanDrainResponse>, Status> {
-        Ok(Response::new(self.0.node()?.plan_drain(NodeId(request.get_ref().node)).await?))
+        Ok(Response::new(self.0.node()?.placement().plan_drain(NodeId(request.get_ref().node)).await?))
     }
 
     async fn status(&self, request: Request<StatusRequest>) -> Result<Response<StatusResponse>, Status> {
@@ -310,9 +316,9 @@ impl Admin for AdminService {
             }));
         }
         let node = self.0.node_handle().starting_node()?;
-        let mut status = node.own_status().await?;
+        let mut status = node.status().own_status().await?;
         if !request.get_ref().local && !RequestContext::of(&request).is_forwarded {
-            node.complete_status(&mut status).await;
+            node.status().complete_status(&mut status).await;
         }
         Ok(Response::new(status))
     }
@@ -321,11 +327,11 @@ impl Admin for AdminService {
         &self,
         _: Request<UpgradeClusterRequest>,
     ) -> Result<Response<UpgradeClusterResponse>, Status> {
-        Ok(Response::new(self.0.node()?.upgrade_cluster().await?))
+        Ok(Response::new(self.0.node()?.placement().upgrade_cluster().await?))
     }
 
     async fn confirm_clock(&self, _: Request<ConfirmClockRequest>) -> Result<Response<ConfirmClockResponse>, Status> {
-        Ok(Response::new(ConfirmClockResponse { time_ms: self.0.node()?.confirm_clock().await? }))
+        Ok(Response::new(ConfirmClockResponse { time_ms: self.0.node()?.clock().confirm_clock().await? }))
     }
 
     async fn init_cluster(&self, _: Request<InitClusterRequest>) -> Result<Response<InitClusterResponse>, Status> {
@@ -339,8 +345,8 @@ impl Admin for AdminService {
 
     async fn topology(&self, request: Request<TopologyRequest>) -> Result<Response<TopologyResponse>, Status> {
         let (node, principal) = (self.0.node()?, gate::client(&request)?.principal);
-        let mut topology = node.topology();
-        topology.games.retain(|game| node.permits(&principal, Permission::Game(&game.name, Action::Describe)));
+        let mut topology = node.status().topology();
+        topology.games.retain(|game| node.access().permits(&principal, Permission::Game(&game.name, Action::Describe)));
         Ok(Response::new(topology))
     }
 
@@ -348,9 +354,9 @@ impl Admin for AdminService {
         let CompactRequest { game, begin } = request.into_inner();
         let node = self.0.node()?;
         if begin {
-            node.begin_compacting(&game).await?;
+            node.maintenance().begin_manual_compaction(&game).await?;
         }
-        Ok(Response::new(node.compacting(&game).await?))
+        Ok(Response::new(node.maintenance().manual_compaction_progress(&game).await?))
     }
 
     async fn transfer_leader(
@@ -358,7 +364,7 @@ impl Admin for AdminService {
         request: Request<TransferLeaderRequest>,
     ) -> Result<Response<TransferLeaderResponse>, Status> {
         let TransferLeaderRequest { shard, to } = request.into_inner();
-        self.0.node()?.transfer_leader(ShardId(shard), NodeId(to)).await?;
+        self.0.node()?.placement().transfer_leader(ShardId(shard), NodeId(to)).await?;
         Ok(Response::new(TransferLeaderResponse {}))
     }
 
@@ -367,7 +373,7 @@ impl Admin for AdminService {
         request: Request<SetReplicasRequest>,
     ) -> Result<Response<SetReplicasResponse>, Status> {
         let SetReplicasRequest { shard, nodes } = request.into_inner();
-        self.0.node()?.set_replicas(ShardId(shard), nodes).await?;
+        self.0.node()?.placement().set_replicas(ShardId(shard), nodes).await?;
         Ok(Response::new(SetReplicasResponse {}))
     }
 
@@ -380,13 +386,15 @@ impl Admin for AdminService {
             None => {
                 // A read of an unknown shard would wait for a leader, and then fail as a transient error.
                 if node.meta().shard(shard).is_none() {
-                    node.refresh_meta().await?;
-                    node.meta().shard(shard).ok_or_else(|| NodeError::Refused(format!("{shard} does not exist")))?;
+                    node.catalog().refresh_meta().await?;
+                    node.meta()
+                        .shard(shard)
+                        .ok_or_else(|| NodeError::ObjectMissing(format!("{shard} does not exist")))?;
                 }
                 self.0.split_point(context, shard).await?
             }
         };
-        let planned = if dry_run { None } else { node.plan_split(shard, start).await?.planned };
+        let planned = if dry_run { None } else { node.placement().plan_split(shard, start).await?.planned };
         Ok(Response::new(SplitShardResponse { child: planned.map_or(0, |planned| planned.shard), start: start.0 }))
     }
 
@@ -394,13 +402,13 @@ impl Admin for AdminService {
         &self,
         request: Request<CancelSplitRequest>,
     ) -> Result<Response<CancelSplitResponse>, Status> {
-        self.0.node()?.cancel_split(ShardId(request.into_inner().shard)).await?;
+        self.0.node()?.placement().cancel_split(ShardId(request.into_inner().shard)).await?;
         Ok(Response::new(CancelSplitResponse {}))
     }
 
     async fn merge_shard(&self, request: Request<MergeShardRequest>) -> Result<Response<MergeShardResponse>, Status> {
         let MergeShardRequest { shard, into } = request.into_inner();
-        self.0.node()?.plan_merge(ShardId(shard), ShardId(into)).await?;
+        self.0.node()?.placement().plan_merge(ShardId(shard), ShardId(into)).await?;
         Ok(Response::new(MergeShardResponse {}))
     }
 
@@ -408,7 +416,7 @@ impl Admin for AdminService {
         &self,
         request: Request<CancelMergeRequest>,
     ) -> Result<Response<CancelMergeResponse>, Status> {
-        self.0.node()?.cancel_merge(ShardId(request.into_inner().shard)).await?;
+        self.0.node()?.placement().cancel_merge(ShardId(request.into_inner().shard)).await?;
         Ok(Response::new(CancelMergeResponse {}))
     }
 
@@ -417,7 +425,7 @@ impl Admin for AdminService {
         request: Request<SetNodeStateRequest>,
     ) -> Result<Response<SetNodeStateResponse>, Status> {
         let request = request.into_inner();
-        self.0.node()?.set_node_state(NodeId(request.node), request.state()).await?;
+        self.0.node()?.placement().set_node_state(NodeId(request.node), request.state()).await?;
         Ok(Response::new(SetNodeStateResponse {}))
     }
 

@@ -48,8 +48,8 @@ impl DataService {
         check_writable(&request.game)?;
 
         let parts = match key {
-            None => self.0.node()?.append(request).await?,
-            Some(key) => Box::pin(self.0.node()?.append_once(request, &key)).await?,
+            None => self.0.node()?.writes().append(request).await?,
+            Some(key) => Box::pin(self.0.node()?.writes().append_once(request, &key)).await?,
         };
         Ok(AppendResponse { parts: parts.into_iter().map(part_response).collect(), error: None })
     }
@@ -65,8 +65,8 @@ impl DataService {
         check_writable(&request.game)?;
 
         let result = match key {
-            None => self.0.node()?.mutate(request).await?,
-            Some(key) => Box::pin(self.0.node()?.mutate_once(request, &key)).await?,
+            None => self.0.node()?.writes().mutate(request).await?,
+            Some(key) => Box::pin(self.0.node()?.writes().mutate_once(request, &key)).await?,
         };
 
         // A rejection, such as a failed precondition, is a regular response and not an error status.
@@ -84,7 +84,7 @@ impl DataService {
         self.admit_player(client, (&request.game, player), Action::Write, operations).await?;
         check_writable(&request.game)?;
 
-        let result = match self.0.node()?.transact(request).await? {
+        let result = match self.0.node()?.writes().transact(request).await? {
             Ok(committed) => transact_response::Result::Committed(committed),
             Err(rejection) => transact_response::Result::Rejected(rejection),
         };
@@ -293,7 +293,7 @@ impl Data for DataService {
         let code = reader.as_ref().map_or_else(Status::code, |_| Code::Ok);
         if !gate::is_node(&client) && matches!(code, Code::Ok | Code::PermissionDenied) {
             let player = AuditEntry::player(&request.get_ref().player_id);
-            self.0.node()?.audit(AuditEntry::new(&client, "export_player", game, &player, code)).await;
+            self.0.node()?.access().audit(AuditEntry::new(&client, "export_player", game, &player, code)).await;
         }
 
         let reader = reader?;
@@ -336,7 +336,7 @@ impl Data for DataService {
         let request = request.into_inner();
         check_writable(&request.game)?;
 
-        let registered_at = self.0.node()?.register_producer(&request.game, &request.producer_id).await?.0;
+        let registered_at = self.0.node()?.writes().register_producer(&request.game, &request.producer_id).await?.0;
         Ok(Response::new(RegisterProducerResponse { registered_at }))
     }
 

@@ -110,7 +110,7 @@ async fn authenticate(node_handle: &NodeHandle, origin: Origin, headers: &Header
             };
             Client { principal, protocol: PROTOCOL, ip: origin.ip }
         }
-        credentials => node_handle.node()?.authenticate(PROTOCOL, origin, &credentials).await?,
+        credentials => node_handle.node()?.access().authenticate(PROTOCOL, origin, &credentials).await?,
     })
 }
 
@@ -120,9 +120,9 @@ async fn require_operator(node_handle: &NodeHandle, client: &Client, method: Opt
         return Ok(());
     }
     let node = node_handle.node()?;
-    let Err(denial) = node.authorize(&client.principal, Permission::Operate).await else { return Ok(()) };
+    let Err(denial) = node.access().authorize(&client.principal, Permission::Operate).await else { return Ok(()) };
     let (denial, action) = (Status::from(denial), snake_case(method.unwrap_or_default()));
-    node.audit(AuditEntry::new(client, &action, "", "", denial.code())).await;
+    node.access().audit(AuditEntry::new(client, &action, "", "", denial.code())).await;
     Err(denial)
 }
 

@@ -38,28 +38,29 @@ fn known_kind(kind: i32) -> Result<PipeKind, Status> {
 impl Pipes for PipesService {
     async fn create_topic(&self, request: Request<CreateTopicRequest>) -> Result<Response<Topic>, Status> {
         let CreateTopicRequest { name, settings } = request.into_inner();
-        Ok(Response::new(self.0.node()?.create_topic(&name, settings.unwrap_or_default()).await?))
+        Ok(Response::new(self.0.node()?.catalog().create_topic(&name, settings.unwrap_or_default()).await?))
     }
 
     async fn alter_topic(&self, request: Request<AlterTopicRequest>) -> Result<Response<Topic>, Status> {
         let AlterTopicRequest { name, settings } = request.into_inner();
-        Ok(Response::new(self.0.node()?.alter_topic(&name, settings.unwrap_or_default()).await?))
+        Ok(Response::new(self.0.node()?.catalog().alter_topic(&name, settings.unwrap_or_default()).await?))
     }
 
     async fn drop_topic(&self, request: Request<DropTopicRequest>) -> Result<Response<Topic>, Status> {
-        Ok(Response::new(self.0.node()?.drop_topic(&request.into_inner().name).await?))
+        Ok(Response::new(self.0.node()?.catalog().drop_topic(&request.into_inner().name).await?))
     }
 
     async fn list_topics(&self, request: Request<ListTopicsRequest>) -> Result<Response<ListTopicsResponse>, Status> {
         let node = self.0.node()?;
-        node.refresh_meta().await?;
+        node.catalog().refresh_meta().await?;
         let mut declared: Vec<Topic> = node.meta().topics().map(|topic| Topic::clone(topic)).collect();
         let principal = gate::client(&request)?.principal;
-        declared.retain(|topic| node.permits(&principal, Permission::Topic(&topic.name, Action::Describe)));
+        declared.retain(|topic| node.access().permits(&principal, Permission::Topic(&topic.name, Action::Describe)));
         declared.sort_by(|a, b| a.name.cmp(&b.name));
         let mut topics = Vec::new();
         for topic in declared {
-            topics.push(TopicStatus { partitions: node.partition_statuses(&topic).await?, topic: Some(topic) });
+            topics
+                .push(TopicStatus { partitions: node.writes().partition_statuses(&topic).await?, topic: Some(topic) });
         }
         Ok(Response::new(ListTopicsResponse { topics }))
     }
@@ -95,7 +96,7 @@ impl Pipes for PipesService {
         let (node, principal) = (self.0.node()?, gate::client(&request)?.principal);
         let ListPipesRequest { game, kind } = request.into_inner();
         let mut pipes = galoo_pipes::statuses(node, &game, known_kind(kind)?).await?;
-        let is_shown = |pipe: &Pipe| node.permits(&principal, Permission::Game(&pipe.game, Action::Read));
+        let is_shown = |pipe: &Pipe| node.access().permits(&principal, Permission::Game(&pipe.game, Action::Read));
         pipes.retain(|status| status.pipe.as_ref().is_some_and(is_shown));
         for status in &mut pipes {
             status.pipe = status.pipe.take().map(without_query_string);

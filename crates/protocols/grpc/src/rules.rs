@@ -94,11 +94,11 @@ impl Rule<'_> {
         if !client.principal.is_unrestricted() {
             let node = service.node()?;
             for permission in &self.needs {
-                node.authorize(&client.principal, *permission).await?;
+                node.access().authorize(&client.principal, *permission).await?;
             }
             // An operator must be able to lift its own limit.
             if !self.needs.contains(&Permission::Operate) {
-                node.limit_rate(&client.principal, None, 1)?;
+                node.access().limit_rate(&client.principal, None, 1)?;
             }
         }
         Ok(())
@@ -130,7 +130,7 @@ where
         let result = async { call?.await }.await;
         if let Ok(node) = service.node() {
             let code = result.as_ref().map_or_else(Status::code, |_| Code::Ok);
-            node.audit(AuditEntry::new(&client, action, &game, &detail, code)).await;
+            node.access().audit(AuditEntry::new(&client, action, &game, &detail, code)).await;
         }
         result
     });

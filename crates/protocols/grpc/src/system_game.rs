@@ -9,7 +9,7 @@ use galoo_proto::topic::SYSTEM_GAME;
 /// Fails if clients may not change `game`.
 pub(super) fn check_writable(game: &str) -> Result<(), NodeError> {
     if game == SYSTEM_GAME {
-        return Err(NodeError::Refused(format!("game {game:?} stores Galoo's own data and is read-only")));
+        return Err(NodeError::InvalidRequest(format!("game {game:?} stores Galoo's own data and is read-only")));
     }
     Ok(())
 }

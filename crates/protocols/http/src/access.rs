@@ -150,7 +150,7 @@ pub(crate) async fn authenticate(context: &Context, headers: &HeaderMap, origin:
             return Ok(Client { principal, protocol: PROTOCOL, ip: origin.ip });
         }
     };
-    context.service.node()?.authenticate(PROTOCOL, origin, &credentials).await.map_err(|error| match error {
+    context.service.node()?.access().authenticate(PROTOCOL, origin, &credentials).await.map_err(|error| match error {
         NodeError::Unauthenticated(reason) if !has_certificates => ApiError::denied(reason),
         error => error.into(),
     })
@@ -168,7 +168,7 @@ pub(crate) async fn authorize(
         return Err(ApiError::denied(format!("game {game:?} stores Galoo's own data and has no HTTP routes")));
     }
     if !client.principal.is_unrestricted() {
-        context.service.node()?.authorize(&client.principal, Permission::Game(game, action)).await?;
+        context.service.node()?.access().authorize(&client.principal, Permission::Game(game, action)).await?;
     }
     Ok(client)
 }
@@ -177,7 +177,7 @@ pub(crate) async fn authorize(
 pub(crate) fn limit_rate(context: &Context, client: &Client, game: &str, operations: usize) -> Result<(), ApiError> {
     // A request to a node that is not running fails later, after it has been validated.
     let Ok(node) = context.service.node() else { return Ok(()) };
-    Ok(node.limit_rate(&client.principal, Some(game), operations as u64)?)
+    Ok(node.access().limit_rate(&client.principal, Some(game), operations as u64)?)
 }
 
 /// Counts a request against the limit of `player`, if that is its only one. Call it before [`limit_rate`].
@@ -188,7 +188,7 @@ pub(crate) fn limit_player(
     player: Option<&str>,
 ) -> Result<(), ApiError> {
     let Ok(node) = context.service.node() else { return Ok(()) };
-    Ok(node.limit_player(&client.principal, game, player)?)
+    Ok(node.access().limit_player(&client.principal, game, player)?)
 }
 
 /// Like [`admit_read`], for a read that also counts against the limit of `player`.
@@ -217,7 +217,8 @@ pub(crate) fn until_revoked<T, E: From<NodeError>>(
     principal: Principal,
     game: String,
 ) -> impl Stream<Item = Result<T, E>> {
-    let revoked = async move { node.revoked(&principal, Permission::Game(&game, Action::Read)).await };
+    let revoked =
+        async move { node.access().wait_until_revoked(&principal, Permission::Game(&game, Action::Read)).await };
     stream::unfold(Some((Box::pin(items), Box::pin(revoked))), |state| async move {
         let (mut items, mut revoked) = state?;
         let item = tokio::select! {
@@ -258,7 +259,12 @@ impl Post {
                 let body = body::read(context, request).await?;
                 // The permission may have been revoked while the body arrived.
                 if !client.principal.is_unrestricted() {
-                    context.service.node()?.authorize(&client.principal, Permission::Game(game, action)).await?;
+                    context
+                        .service
+                        .node()?
+                        .access()
+                        .authorize(&client.principal, Permission::Game(game, action))
+                        .await?;
                 }
                 Ok(Self { client, body, headers: caller.headers, is_ndjson })
             }

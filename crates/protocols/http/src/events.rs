@@ -43,10 +43,10 @@ async fn append(
     let Path(game) = path?;
     let post = Post::accept(&context, &game, Action::Append, request).await?;
     let (node, key) = (context.service.node()?, post.idempotency_key()?);
-    let now_ms = node.cluster_time_ms().cast_signed();
+    let now_ms = node.clock().cluster_time_ms().cast_signed();
     let store = |events: Vec<Event>| {
         let key = key.filter(|_| !events.is_empty());
-        node.append_stamped(AppendRequest { game: game.clone(), producer: None, events }, key, now_ms)
+        node.writes().append_stamped(AppendRequest { game: game.clone(), producer: None, events }, key, now_ms)
     };
     let parse::Parsed { events, is_single } = parse::events(&post.body, post.is_ndjson)?;
     let player = only_player(events.iter().flatten().map(|event| event.player_id.as_str()));

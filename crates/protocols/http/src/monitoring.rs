@@ -68,7 +68,7 @@ impl Scrapers {
         let cached =
             self.lock().get(&id).filter(|(_, at)| at.elapsed() < GRACE).map(|(principal, _)| principal.clone());
         let is_valid = |principal: &Principal| {
-            context.service.node().ok().is_none_or(|node| node.permits(principal, Permission::Login))
+            context.service.node().ok().is_none_or(|node| node.access().permits(principal, Permission::Login))
         };
         let confirmed = if cached.as_ref().is_some_and(is_valid) {
             match timeout(CONFIRMATION_WAIT, confirm(context, caller)).await {
@@ -89,7 +89,7 @@ async fn confirm(context: &Context, caller: &Caller) -> Result<Principal, ApiErr
     let client = authenticate(context, &caller.headers, caller.origin).await?;
     let credentials = Credentials::of_header(caller.headers.get(AUTHORIZATION).map(HeaderValue::as_bytes))?;
     if let Credentials::Key(secret) | Credentials::Password(_, secret) = credentials
-        && let Some(key) = context.service.node()?.check_api_key(&secret).await?
+        && let Some(key) = context.service.node()?.access().check_api_key(&secret).await?
         && key.scope == ApiKeyScope::Ingest
     {
         return Err(ApiError::denied("an ingest key cannot read the metrics; use a user or another key"));

@@ -120,7 +120,7 @@ pub(crate) async fn log_in(
     let Some(name) = &user else {
         return Err(failure("28000", "SQL requires a user's Basic credentials or an API key".to_owned()));
     };
-    match node.authenticate(PROTOCOL, origin, &credentials).await {
+    match node.access().authenticate(PROTOCOL, origin, &credentials).await {
         Err(NodeError::Unauthenticated(_)) => {
             Err(failure("28P01", format!("password authentication failed for user \"{name}\"")))
         }
@@ -140,11 +140,11 @@ async fn run(
     let post = Post::accept(&context, &game, Action::Describe, request).await?;
     let node = context.service.node()?;
     let (client, user) = log_in(node, &post.client, &post.headers, peer.connection.origin()).await?;
-    node.authorize(&client.principal, Permission::Game(&game, Action::Describe)).await?;
+    node.access().authorize(&client.principal, Permission::Game(&game, Action::Describe)).await?;
     let SqlJson { query, parameters } = json::parse(&post.body)?;
     let parameters = parameters.convert("parameters", value::decode)?;
     // SQL sees only the games that this node already knows, and the game may have just been created on another.
-    node.game(&game).await?;
+    node.dispatcher().game(&game).await?;
     let result = runner.run(SqlRequest { game, addr: peer.addr, client, user, query, parameters }).await?;
     body::respond(&context, result)
 }

@@ -146,7 +146,7 @@ async fn commit(
     limit_player(context, &post.client, &request.game, player)?;
     limit_rate(context, &post.client, &request.game, operations)?;
     request.idempotency_key = key.unwrap_or_default().to_owned();
-    let outcome = node.transact_stamped(request, node.cluster_time_ms().cast_signed()).await;
+    let outcome = node.writes().transact_stamped(request, node.clock().cluster_time_ms().cast_signed()).await;
     outcome.map_err(|error| ApiError::of_write(error, key.is_some()))
 }
 

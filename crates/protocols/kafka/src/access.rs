@@ -84,7 +84,7 @@ impl<'a> Rights<'a> {
         // A denial makes the node catch up with the meta group, which then holds for the other topics too.
         let denied = topics.into_iter().find(|topic| !rights.permits(topic));
         let permission = denied.map_or(Permission::Login, |topic| Permission::Topic(topic, action));
-        match node.authorize(&client.principal, permission).await {
+        match node.access().authorize(&client.principal, permission).await {
             Ok(()) | Err(NodeError::PermissionDenied(_)) => Ok(rights),
             Err(error) => Err(error),
         }
@@ -97,7 +97,7 @@ impl<'a> Rights<'a> {
 
     pub(crate) fn permits(&self, topic: &str) -> bool {
         let principal = &self.client.principal;
-        principal.is_unrestricted() || self.node.permits(principal, Permission::Topic(topic, self.action))
+        principal.is_unrestricted() || self.node.access().permits(principal, Permission::Topic(topic, self.action))
     }
 
     pub(crate) fn check(&self, topic: &str) -> Result<(), Failure> {
@@ -110,7 +110,7 @@ impl<'a> Rights<'a> {
 
     /// Returns whether the credentials are still valid, and the node's grants still current.
     pub(crate) async fn are_current(&self) -> bool {
-        self.node.authorize(&self.client.principal, Permission::Login).await.is_ok()
+        self.node.access().authorize(&self.client.principal, Permission::Login).await.is_ok()
     }
 
     /// Waits until the action may no longer be performed on one of `topics`.
@@ -125,7 +125,7 @@ impl<'a> Rights<'a> {
 
     /// Counts records against the client's rate limit. If it is exceeded, returns the delay before the next attempt.
     pub(crate) fn count(&self, records: u64) -> Result<(), Duration> {
-        match self.node.limit_rate(&self.client.principal, None, records) {
+        match self.node.access().limit_rate(&self.client.principal, None, records) {
             Err(NodeError::RateLimited { retry_after, .. }) => Err(retry_after.min(THROTTLE_MAX)),
             _ => Ok(()),
         }

@@ -59,7 +59,8 @@ pub(crate) async fn create_topics(
             Err(failure) => Err(failure),
             Ok(settings) if request.validate_only => check_capacity(broker, &settings),
             Ok(settings) => {
-                let create = async { broker.node.create_topic(name, settings).await.map_err(Failure::of_admin) };
+                let create =
+                    async { broker.node.catalog().create_topic(name, settings).await.map_err(Failure::of_admin) };
                 before(deadline, create).await.map(drop)
             }
         };
@@ -122,7 +123,7 @@ pub(crate) async fn delete_topics(
         } else if check_topic_name(&name).is_err() {
             Err(ResponseError::UnknownTopicOrPartition.into())
         } else {
-            before(deadline, async { broker.node.drop_topic(&name).await.map_err(Failure::of_admin) }).await
+            before(deadline, async { broker.node.catalog().drop_topic(&name).await.map_err(Failure::of_admin) }).await
         };
         let (code, message) = code_and_message(result);
         if code == ResponseError::PolicyViolation.code() {

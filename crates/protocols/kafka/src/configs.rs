@@ -188,7 +188,8 @@ async fn change_all(
         };
         results.push(match checked {
             Ok(settings) if !validate_only => {
-                let alter = async { broker.node.alter_topic(name, settings).await.map_err(Failure::of_admin) };
+                let alter =
+                    async { broker.node.catalog().alter_topic(name, settings).await.map_err(Failure::of_admin) };
                 before(deadline, alter).await.map(drop)
             }
             checked => checked.map(drop),

@@ -112,7 +112,7 @@ async fn serve(broker: &Broker, socket: &TcpStream, ip: IpAddr) -> Result<(), Cl
 async fn while_logged_in<T>(broker: &Broker, client: &Client, work: impl Future<Output = T>) -> Result<T, Closed> {
     tokio::select! {
         done = broker.unless_stopped(work) => done.ok_or(Closed::Stopping),
-        error = broker.node.revoked(&client.principal, Permission::Login) => Err(Closed::Revoked(error.into())),
+        error = broker.node.access().wait_until_revoked(&client.principal, Permission::Login) => Err(Closed::Revoked(error.into())),
     }
 }
 

@@ -209,7 +209,7 @@ async fn probe(node: &Node, slots: &mut [Slot]) {
             let (id, limit) = (slot.id, limits.of(node, slot.id));
             probes.push(async move {
                 let _turn = limit.reserve(1).await;
-                (position, Box::pin(node.read_partition(id, u64::MAX, 0)).await)
+                (position, Box::pin(node.writes().read_partition(id, u64::MAX, 0)).await)
             });
             slot.offsets = Err(ResponseError::NotLeaderOrFollower);
         }
@@ -234,7 +234,7 @@ async fn read(broker: &Broker, slots: &mut [Slot], bytes_max: usize) -> (Filled,
             let patience = if Some(position) == last { STALL_TIMEOUT } else { GRACE };
             (wanted, read_bytes_max) = (wanted.saturating_add(limit), read_bytes_max.max(limit));
             reads.push(async move {
-                (position, timeout(patience, Box::pin(broker.node.read_partition(id, offset, limit))).await)
+                (position, timeout(patience, Box::pin(broker.node.writes().read_partition(id, offset, limit))).await)
             });
         }
     }
@@ -276,7 +276,7 @@ async fn read(broker: &Broker, slots: &mut [Slot], bytes_max: usize) -> (Filled,
 async fn wait_for_change(rights: Rights<'_>, slots: &[Slot]) {
     let mut waits = FuturesUnordered::new();
     for slot in slots {
-        waits.push(rights.node.wait_for_record(slot.id, slot.offsets.map_or(0, |(_, end)| end)));
+        waits.push(rights.node.writes().wait_for_record(slot.id, slot.offsets.map_or(0, |(_, end)| end)));
     }
     let names: Vec<_> = slots.iter().map(|slot| &slot.name).collect();
     tokio::select! {

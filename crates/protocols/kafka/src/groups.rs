@@ -73,14 +73,14 @@ impl Groups {
     pub(crate) async fn run(self: Arc<Self>, mut stopped: watch::Receiver<bool>) {
         let sweeps = async {
             loop {
-                let due_ms = self.node.expiry_time_ms() + SWEEP_INTERVAL_SECONDS * 1_000;
+                let due_ms = self.node.clock().expiry_time_ms() + SWEEP_INTERVAL_SECONDS * 1_000;
                 if let Err(error) = self.sweep().await {
                     debug!(%error, "sweep of consumer groups failed");
                 }
                 // The expiry time jumps when the node or the operator accepts the clock.
                 for _ in 0..SWEEP_INTERVAL_SECONDS {
                     tokio::time::sleep(Duration::from_secs(1)).await;
-                    if self.node.expiry_time_ms() >= due_ms {
+                    if self.node.clock().expiry_time_ms() >= due_ms {
                         break;
                     }
                 }
@@ -103,7 +103,7 @@ impl Groups {
         let heads = self.heads().await?;
         self.registry.set_stored_groups(heads.len());
         let (me, live) = (self.node.identity().node().0, ownership::live_nodes(&self.node));
-        let expiry_time_ms = self.node.expiry_time_ms();
+        let expiry_time_ms = self.node.clock().expiry_time_ms();
         let due = heads.into_iter().filter_map(|(group, head)| {
             let may_be_mine = head.owner == me || !live.contains(&head.owner);
             let is_abandoned = head.has_members && !self.registry.is_loaded(&group);

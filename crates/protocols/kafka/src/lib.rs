@@ -112,7 +112,7 @@ impl Broker {
 /// Requests that have arrived by then get three seconds to finish. A failed `accept` is logged and retried.
 pub async fn serve(node: Arc<Node>, listener: TcpListener, config: Config, stopped: watch::Receiver<bool>) {
     let groups = Groups::new(node.clone());
-    let timers = tokio::spawn(groups.clone().run(stopped.clone()));
+    let timers = node.local().supervisor().spawn("kafka_group_timers", groups.clone().run(stopped.clone()));
     let broker = Arc::new(Broker { node, config, budget: Budget::default(), groups, stopped });
     let mut connections = JoinSet::new();
     broker.unless_stopped(accept(&broker, listener, &mut connections)).await;

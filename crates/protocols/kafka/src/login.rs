@@ -236,11 +236,11 @@ async fn evaluate(
         Expected::Plain => {
             let malformed = Rejection::Malformed("expected a user and a password, and no other authorization identity");
             let credentials = plain_credentials(token).ok_or(malformed)?;
-            Ok((Progress::Done(node.authenticate(PROTOCOL, origin, &credentials).await?), String::new()))
+            Ok((Progress::Done(node.access().authenticate(PROTOCOL, origin, &credentials).await?), String::new()))
         }
         Expected::ScramFirst => {
             let user = scram_user(token).ok_or(Rejection::Malformed("the SCRAM message has no user name"))?;
-            let login = node.begin_login(PROTOCOL, origin.ip, &user).await?;
+            let login = node.access().begin_login(PROTOCOL, origin.ip, &user).await?;
             let nonce = format!("{:032x}", rand::random::<u128>());
             let (exchange, reply) = Exchange::begin(login.verifier.clone(), token, &nonce)?;
             Ok((Progress::Continue(Expected::ScramFinal(Box::new((exchange, login)))), reply))
@@ -248,7 +248,7 @@ async fn evaluate(
         Expected::ScramFinal(pending) => {
             let (exchange, login) = *pending;
             let signature = exchange.finish(token)?;
-            let principal = node.finish_login(login, signature.is_some())?;
+            let principal = node.access().finish_login(login, signature.is_some())?;
             let client = Client { principal, protocol: PROTOCOL, ip: origin.ip };
             Ok((Progress::Done(client), signature.unwrap_or_default()))
         }

@@ -5,7 +5,7 @@
 
 use std::{collections::HashSet, sync::Arc};
 
-use galoo_node::{NodeError, access::Action, service::Placement};
+use galoo_node::{NodeError, access::Action, service::PartitionPlacement};
 use galoo_proto::{
     pipes::{Topic, TopicSettings},
     topic::check_topic_name,
@@ -55,7 +55,7 @@ pub(crate) async fn metadata(
         }
     }
 
-    let live = node.live_brokers();
+    let live = node.catalog().live_brokers();
     let ids: Vec<_> = live.iter().map(|broker| broker_id(broker.node)).collect();
     let describe = |(name, topic): (TopicName, Result<Arc<Topic>, ResponseError>)| {
         let described = MetadataResponseTopic::default().with_name(Some(name));
@@ -65,7 +65,7 @@ pub(crate) async fn metadata(
         };
         let partitions = (0..topic.partitions).filter_map(|index| topic.partition(index));
         described.with_partitions(
-            partitions.map(|id| partition(id.index, &node.system_placement(id.token()), &ids)).collect(),
+            partitions.map(|id| partition(id.index, &node.writes().system_placement(id.token()), &ids)).collect(),
         )
     };
     let address = |broker: galoo_proto::pipes::Broker| {
@@ -92,12 +92,12 @@ async fn find(
     if let Some(deadline) = create_before.filter(|_| found.is_err()) {
         rights.to(Action::Define).check(name).map_err(|denied| denied.code)?;
         let create = async {
-            match broker.node.create_topic(name, TopicSettings::default()).await {
+            match broker.node.catalog().create_topic(name, TopicSettings::default()).await {
                 Ok(topic) => {
                     is_created = true;
                     Ok(Arc::new(topic))
                 }
-                Err(NodeError::TopicExists(_)) => Ok(broker.node.topic(name).await?),
+                Err(NodeError::TopicExists(_)) => Ok(broker.node.catalog().topic(name).await?),
                 Err(error) => {
                     // The response has no field for the reason.
                     tracing::info!(topic = name, %error, "cannot create a topic automatically");
@@ -124,7 +124,7 @@ pub(crate) fn broker_id(node: u64) -> BrokerId {
 }
 
 /// Describes a partition. Its leader is the Raft leader, another replica or any node: the first that is in `live`.
-fn partition(index: u32, placement: &Placement, live: &[BrokerId]) -> MetadataResponsePartition {
+fn partition(index: u32, placement: &PartitionPlacement, live: &[BrokerId]) -> MetadataResponsePartition {
     let mut replicas: Vec<_> = placement.replicas.iter().map(|node| broker_id(node.0)).collect();
     replicas.sort();
     let mut in_sync: Vec<_> = replicas.iter().copied().filter(|id| live.contains(id)).collect();
@@ -150,7 +150,7 @@ mod tests {
 
     #[test]
     fn the_leader_is_always_a_live_broker() {
-        let placement = Placement { leader: Some(NodeId(2)), replicas: [3, 2, 1].map(NodeId).into() };
+        let placement = PartitionPlacement { leader: Some(NodeId(2)), replicas: [3, 2, 1].map(NodeId).into() };
         let leaders = |live: &[i32]| {
             let live: Vec<_> = live.iter().copied().map(BrokerId).collect();
             [0, 1].map(|index| partition(index, &placement, &live).leader_id.0)

@@ -80,7 +80,7 @@ pub(crate) async fn list_offsets(
 /// Returns the offset and the timestamp of the first record with at least `timestamp`, or an end of the partition.
 async fn look_up(broker: &Broker, id: PartitionId, timestamp: i64) -> Result<Option<(u64, i64)>, Failure> {
     // This also keeps a partition that is unavailable from holding memory.
-    let page = broker.node.read_partition(id, u64::MAX, 0).await?;
+    let page = broker.node.writes().read_partition(id, u64::MAX, 0).await?;
     match timestamp {
         LATEST => return Ok(Some((page.end_offset, -1))),
         EARLIEST => return Ok(Some((page.start_offset, -1))),
@@ -89,7 +89,7 @@ async fn look_up(broker: &Broker, id: PartitionId, timestamp: i64) -> Result<Opt
     let mut from = page.start_offset;
     loop {
         let memory = broker.budget.records.reserve(APPEND_BYTES_MAX).await;
-        let read = timeout(SEARCH_TIMEOUT, broker.node.read_partition_at_time(id, from, timestamp)).await;
+        let read = timeout(SEARCH_TIMEOUT, broker.node.writes().read_partition_at_time(id, from, timestamp)).await;
         let mut page = read.map_err(|_| ResponseError::NotLeaderOrFollower)??;
         let Some(batch) = page.batches.pop() else { return Ok(None) };
         from = batch.base_offset + u64::from(batch.count);
@@ -157,11 +157,11 @@ pub(crate) async fn delete_records(
 
 /// Deletes the records before an offset, and returns the partition's new start offset.
 async fn delete_before(broker: &Broker, id: PartitionId, offset: i64) -> Result<u64, Failure> {
-    let page = broker.node.read_partition(id, u64::MAX, 0).await?;
+    let page = broker.node.writes().read_partition(id, u64::MAX, 0).await?;
     let offset = if offset == LATEST { Some(page.end_offset) } else { u64::try_from(offset).ok() };
     let offset = offset.filter(|offset| *offset <= page.end_offset).ok_or(ResponseError::OffsetOutOfRange)?;
     if offset > page.start_offset {
-        broker.node.delete_records(id, offset).await?;
+        broker.node.writes().delete_records(id, offset).await?;
     }
     Ok(offset.max(page.start_offset))
 }

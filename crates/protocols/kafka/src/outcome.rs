@@ -124,5 +124,5 @@ pub(crate) async fn audit(rights: Rights<'_>, action: &str, results: Vec<(String
         entries.push((objects, if is_denied { Code::PermissionDenied } else { Code::Aborted }));
     }
     let entries = entries.into_iter().map(|(detail, code)| AuditEntry::new(rights.client, action, "", &detail, code));
-    join_all(entries.map(|entry| rights.node.audit(entry))).await;
+    join_all(entries.map(|entry| rights.node.access().audit(entry))).await;
 }

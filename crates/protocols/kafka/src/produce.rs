@@ -73,7 +73,7 @@ pub(crate) async fn init_producer_id(broker: &Broker, request: InitProducerIdReq
     if request.transactional_id.is_some() {
         return refusal(no_transactions().code);
     }
-    match before(Instant::now() + REQUEST_TIMEOUT, async { Ok(broker.node.new_producer_id().await?) }).await {
+    match before(Instant::now() + REQUEST_TIMEOUT, async { Ok(broker.node.writes().new_producer_id().await?) }).await {
         Ok(id) => InitProducerIdResponse::default().with_producer_id(signed(id).into()),
         Err(Failure { code: ResponseError::PolicyViolation, .. }) => refusal(ResponseError::PolicyViolation),
         // An unused id is harmless, so the client may retry even an unknown outcome.
@@ -258,7 +258,7 @@ async fn append(
     while !batches.is_empty() {
         let command: Vec<_> = batches.drain(..command_length(&batches)).collect();
         let sizes: Vec<_> = command.iter().map(|batch| (batch.count, batch.data.len())).collect();
-        let append = async { Ok(Box::pin(broker.node.append_records(topic, index, command, None)).await?) };
+        let append = async { Ok(Box::pin(broker.node.writes().append_records(topic, index, command, None)).await?) };
         let appended = match before(deadline, append).await {
             Ok(appended) => appended,
             Err(failure) => {

@@ -32,7 +32,10 @@ pub(crate) struct Topics<'a> {
 impl<'a> Topics<'a> {
     /// Catches up with the meta group. Known topics stay usable while that group is unavailable.
     pub(crate) async fn current(rights: Rights<'a>) -> Self {
-        Self { rights, is_current: matches!(timeout(REFRESH_TIMEOUT, rights.node.refresh_meta()).await, Ok(Ok(()))) }
+        Self {
+            rights,
+            is_current: matches!(timeout(REFRESH_TIMEOUT, rights.node.catalog().refresh_meta()).await, Ok(Ok(()))),
+        }
     }
 
     /// Catches up with the meta group only if one of the names is unknown.
@@ -71,7 +74,7 @@ pub(crate) struct ShardLimits(HashMap<Option<ShardId>, Pool>);
 impl ShardLimits {
     /// Returns the pool from which a read of the partition reserves 1.
     pub(crate) fn of(&mut self, node: &Node, id: PartitionId) -> Pool {
-        let shard = node.router().game(SYSTEM_GAME).map(|game| game.shards.find(id.token()).0);
+        let shard = node.local().router().game(SYSTEM_GAME).map(|game| game.shards.find(id.token()).0);
         self.0.entry(shard).or_insert_with(|| Pool::new(SHARD_READS_MAX)).clone()
     }
 }

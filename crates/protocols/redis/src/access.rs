@@ -87,7 +87,7 @@ impl Access {
     /// Replaces the identity. After a failure it stays as it was.
     pub async fn log_in(&mut self, credentials: &Credentials) -> Result<(), Error> {
         let origin = Origin { ip: self.ip, certificate: None };
-        match self.executor.database.node.authenticate(PROTOCOL, origin, credentials).await {
+        match self.executor.database.node.access().authenticate(PROTOCOL, origin, credentials).await {
             Ok(client) => self.client = Some(client),
             Err(NodeError::Unauthenticated(_)) => return Err(WRONG_PASSWORD),
             Err(error) => return Err(refusal(error)),
@@ -112,7 +112,10 @@ impl Access {
                 return "login";
             };
             // Without a quorum, commands fail but the connection stays open.
-            while !matches!(node.revoked(&principal, Permission::Login).await, NodeError::Unauthenticated(_)) {}
+            while !matches!(
+                node.access().wait_until_revoked(&principal, Permission::Login).await,
+                NodeError::Unauthenticated(_)
+            ) {}
             "revoked"
         }
     }
@@ -122,10 +125,10 @@ impl Access {
         let (database, client) = (&self.executor.database, self.client.as_ref().ok_or(NO_LOGIN)?);
         let permission = action.map_or(Permission::Login, |action| Permission::Game(&database.game, action));
         let (node, game) = (&database.node, &database.game);
-        node.authorize(&client.principal, permission).await.map_err(|error| match error {
+        node.access().authorize(&client.principal, permission).await.map_err(|error| match error {
             // A missing game has no grants. The hint is the same if the game exists, so that it reveals nothing.
             NodeError::PermissionDenied(_)
-                if !node.permits(&client.principal, Permission::Game(game, Action::Describe)) =>
+                if !node.access().permits(&client.principal, Permission::Game(game, Action::Describe)) =>
             {
                 let hint =
                     format!("if the game does not exist yet, an operator must first run: galoo game create {game}");
@@ -133,7 +136,7 @@ impl Access {
             }
             error => refusal(error),
         })?;
-        if action.is_some() && self.checks_credentials() && node.router().game(game).is_none() {
+        if action.is_some() && self.checks_credentials() && node.local().router().game(game).is_none() {
             return Box::pin(self.create_game(client)).await;
         }
         Ok(())
@@ -141,7 +144,7 @@ impl Access {
 
     async fn create_game(&self, client: &Client) -> Result<(), Error> {
         let database = &self.executor.database;
-        if database.open_game(database.node.permits(&client.principal, Permission::Operate)).await? {
+        if database.open_game(database.node.access().permits(&client.principal, Permission::Operate)).await? {
             self.audit("create_game", Code::Ok).await;
         }
         Ok(())
@@ -150,7 +153,7 @@ impl Access {
     /// Counts commands against the rate limits of the client and the game.
     pub fn limit_rate(&self, commands: usize) -> Result<(), Error> {
         let (database, client) = (&self.executor.database, self.client.as_ref().ok_or(NO_LOGIN)?);
-        database.node.limit_rate(&client.principal, Some(&database.game), commands as u64).map_err(refusal)
+        database.node.access().limit_rate(&client.principal, Some(&database.game), commands as u64).map_err(refusal)
     }
 
     /// Audits an administrative command by its reply. One that failed may have been done in part.
@@ -167,7 +170,7 @@ impl Access {
     async fn audit(&self, action: &str, code: Code) {
         let database = &self.executor.database;
         if let Some(client) = &self.client {
-            database.node.audit(AuditEntry::new(client, action, &database.game, "", code)).await;
+            database.node.access().audit(AuditEntry::new(client, action, &database.game, "", code)).await;
         }
     }
 }

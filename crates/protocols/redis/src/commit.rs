@@ -53,7 +53,7 @@ impl Committer {
             Err(writes) => writes,
         };
         let request = TransactRequest { game, writes, idempotency_key: unique_id(), source: false, sink: false };
-        until_known(deadline, || self.node.transact(request.clone())).await
+        until_known(deadline, || self.node.writes().transact(request.clone())).await
     }
 
     async fn mutate(&self, write: PlayerWrite, deadline: Instant) -> Result<(), CommitError> {
@@ -72,7 +72,7 @@ impl Committer {
             mutations,
             events,
         };
-        let result = until_known(deadline, || self.node.mutate(request.clone())).await;
+        let result = until_known(deadline, || self.node.writes().mutate(request.clone())).await;
         if !matches!(&result, Err(CommitError::Rejected(rejection)) if rejection.reason() == Reason::ProducerExpired) {
             self.idle_producers.lock().unwrap_or_else(PoisonError::into_inner).push(next);
         }
@@ -81,7 +81,7 @@ impl Committer {
 
     async fn register(&self) -> Result<BatchId, NodeError> {
         let producer_id = unique_id();
-        let registered_at = self.node.register_producer(&self.game, &producer_id).await?.0;
+        let registered_at = self.node.writes().register_producer(&self.game, &producer_id).await?.0;
         Ok(BatchId { producer_id, registered_at, ..BatchId::default() })
     }
 }

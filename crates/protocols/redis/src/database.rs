@@ -97,16 +97,16 @@ impl Database {
 
     /// Checks that the game exists or creates it, and returns whether it was created.
     pub async fn open_game(&self, may_create: bool) -> Result<bool, NodeError> {
-        self.node.require_version(ClusterVersion::V2, "the Redis protocol")?;
-        if self.node.router().game(&self.game).is_some() {
+        self.node.local().require_version(ClusterVersion::V2, "the Redis protocol")?;
+        if self.node.local().router().game(&self.game).is_some() {
             return Ok(false);
         }
         let _only_creator = self.creating.lock().await;
-        match self.node.game(&self.game).await {
+        match self.node.dispatcher().game(&self.game).await {
             Err(NodeError::UnknownGame(_)) if may_create => {}
             found => return found.map(|_| false),
         }
-        match Box::pin(self.node.create_game(&self.game, 0, 0, 0)).await {
+        match Box::pin(self.node.catalog().create_game(&self.game, 0, 0, 0)).await {
             Ok(_) => Ok(true),
             Err(NodeError::GameExists(_)) => Ok(false),
             Err(error) => Err(error),
@@ -153,7 +153,7 @@ impl Database {
         let (players, may_write) = (players_of(units), units.iter().any(|unit| unit.is_write));
         let is_instant = progress.needs_instant || !may_write || players.len() <= 1;
         let consistency = if is_instant { RowConsistency::Instant } else { RowConsistency::PerRow };
-        let rows = self.node.read_rows(&self.game, &players, consistency).await?;
+        let rows = self.node.reads().read_rows(&self.game, &players, consistency).await?;
         let Evaluated { replies, mutations } = match self.evaluate(&rows, units).await {
             Ok(evaluated) => evaluated,
             Err(Stop::Limit(error)) => return Ok(Attempt::Done(vec![error.into()])),

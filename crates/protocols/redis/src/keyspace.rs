@@ -77,7 +77,8 @@ impl KeyspaceCommand {
 
 async fn page(executor: &Executor, from: Token, players_max: usize) -> Result<Page, Error> {
     let database = &executor.database;
-    let scan = database.node.scan_family(&database.game, HEADERS, from, players_max.min(PAGE_PLAYERS_MAX)).await?;
+    let scan =
+        database.node.reads().scan_family(&database.game, HEADERS, from, players_max.min(PAGE_PLAYERS_MAX)).await?;
     let mut keys = Vec::with_capacity(scan.cells.len());
     for (_, cell) in scan.cells {
         // A cell that another client has put into the family is not a key.

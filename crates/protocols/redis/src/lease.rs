@@ -59,7 +59,7 @@ impl Lease {
     pub async fn claim(self, node: &Arc<Node>, game: &str, player: &str, length: Duration) -> Claim {
         let length_ms = length.min(Duration::from_millis(LENGTH_MS_MAX)).as_millis() as i64;
         let put = mutation(Change::Put(Value { kind: Some(Kind::Int(length_ms)) }), Some(TTL_MS));
-        match node.mutate(self.replacement(game, player, put)).await {
+        match node.writes().mutate(self.replacement(game, player, put)).await {
             Ok(Ok(mutated)) => Claim::Won(Self { version: mutated.version, is_taken: true }),
             Ok(Err(rejection)) if rejection.reason() == Reason::PreconditionFailed => Claim::Lost,
             _ => Claim::Failed,
@@ -69,7 +69,7 @@ impl Lease {
     /// Ends a lease that no commit has ended.
     pub async fn release(self, node: &Arc<Node>, game: &str, player: &str) {
         // After a failure, the lease runs out.
-        let _ = node.mutate(self.replacement(game, player, Self::end())).await;
+        let _ = node.writes().mutate(self.replacement(game, player, Self::end())).await;
     }
 
     fn replacement(self, game: &str, player: &str, mutation: Mutation) -> MutateRequest {

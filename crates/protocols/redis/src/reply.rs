@@ -252,7 +252,9 @@ mod tests {
     fn only_transient_node_failures_are_retryable() {
         let reply = |error: NodeError| Reply::from(Error::Node(error));
         assert!(matches!(reply(NodeError::Stopping), Reply::Error(text) if text.starts_with("TRYAGAIN ")));
-        assert!(matches!(reply(NodeError::Refused("no".into())), Reply::Error(text) if text.starts_with("ERR ")));
+        assert!(
+            matches!(reply(NodeError::InvalidRequest("no".into())), Reply::Error(text) if text.starts_with("ERR "))
+        );
     }
 
     #[test]

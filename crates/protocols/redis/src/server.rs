@@ -40,8 +40,9 @@ pub struct Config {
 /// Serves Redis clients until `stopped` is true, and returns once all its tasks have released the node.
 pub async fn serve(node: Arc<Node>, listener: TcpListener, config: Config, mut stopped: watch::Receiver<bool>) {
     let (abort, aborted) = watch::channel(false);
+    let supervisor = node.local().supervisor().clone();
     let executor = Executor::new(Database::new(node, config.game), aborted);
-    let sweeper = tokio::spawn(sweep::run(executor.clone()));
+    let sweeper = supervisor.spawn("redis_sweeper", sweep::run(executor.clone()));
     let (mut connections, mut next_id, open) = (JoinSet::new(), 1, metrics::gauge!("galoo_redis_connections"));
     let connection_stopped = stopped.clone();
     loop {

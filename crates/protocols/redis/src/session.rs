@@ -350,7 +350,7 @@ impl Session {
     }
 
     async fn run_alone(&mut self, barrier: Barrier) -> Result<Reply, Error> {
-        self.client.now_ms = self.executor.database.node.cluster_time_ms();
+        self.client.now_ms = self.executor.database.node.clock().cluster_time_ms();
         match barrier {
             Barrier::Exec(unit, locals) => match self.executor.execute_one(unit).await {
                 Reply::Array(keyed) => Ok(Reply::Array(self.merge_locals(keyed, locals))),

@@ -45,14 +45,14 @@ pub(crate) async fn run(executor: Arc<Executor>) {
     let (node, mut scanned) = (&executor.database.node, HashMap::<ShardId, Scanned>::new());
     loop {
         sleep(INTERVAL).await;
-        let Some(game) = node.router().game(&executor.database.game).cloned() else { continue };
-        let led: HashMap<_, _> = game.shards.iter().filter(|(shard, _)| node.leads(*shard)).collect();
+        let Some(game) = node.local().router().game(&executor.database.game).cloned() else { continue };
+        let led: HashMap<_, _> = game.shards.iter().filter(|(shard, _)| node.local().leads(*shard)).collect();
         scanned.retain(|shard, _| led.contains_key(shard));
         for (shard, range) in led {
-            let Ok(state_hlc) = node.stale_view(shard).map(|view| view.state().state_hlc) else { continue };
+            let Ok(state_hlc) = node.reads().stale_view(shard).map(|view| view.state().state_hlc) else { continue };
             if scanned
                 .get(&shard)
-                .is_some_and(|last| last.state_hlc == state_hlc && last.due_ms > node.expiry_time_ms())
+                .is_some_and(|last| last.state_hlc == state_hlc && last.due_ms > node.clock().expiry_time_ms())
             {
                 continue;
             }
@@ -68,10 +68,10 @@ pub(crate) async fn run(executor: Arc<Executor>) {
 async fn sweep(executor: &Arc<Executor>, shard: ShardId, start: Token) -> Result<u64, Error> {
     let (node, mut next, mut due_ms) = (&executor.database.node, Some(start), u64::MAX);
     while let Some(from) = next {
-        let (began, view) = (Instant::now(), node.stale_view(shard)?);
+        let (began, view) = (Instant::now(), node.reads().stale_view(shard)?);
         let page = spawn_blocking(move || view.family_page(HEADERS, from, PAGE_PLAYERS_MAX)).await;
         let page = page.map_err(Error::new)?.map_err(Error::new)?;
-        let (pause, now_ms, mut expired) = (began.elapsed() * PAUSE_FACTOR, node.expiry_time_ms(), Vec::new());
+        let (pause, now_ms, mut expired) = (began.elapsed() * PAUSE_FACTOR, node.clock().expiry_time_ms(), Vec::new());
         for (_, cell) in page.cells.iter().filter(|(_, cell)| cell.expires_ms == 0) {
             match Header::of(cell).ok().and_then(|header| header.expires_ms) {
                 Some(expires_ms) if expires_ms <= now_ms => expired.extend(layout::unescape(&cell.qualifier)),

@@ -61,11 +61,11 @@ impl Fixture {
             vec![Mutation { family: family.into(), qualifier: qualifier.into(), change, ..Mutation::default() }];
         let request =
             MutateRequest { game: "redis".into(), player_id: "ann".into(), mutations, ..MutateRequest::default() };
-        self.node.mutate(request).await.unwrap().unwrap();
+        self.node.writes().mutate(request).await.unwrap().unwrap();
     }
 
     async fn read(&self, player: &str, family: &str, qualifier: &str) -> Option<Kind> {
-        let rows = self.node.read_rows("redis", &[player.into()], RowConsistency::Instant).await.unwrap();
+        let rows = self.node.reads().read_rows("redis", &[player.into()], RowConsistency::Instant).await.unwrap();
         rows.cell(player, family, qualifier).unwrap()?.value?.kind
     }
 }
@@ -156,7 +156,7 @@ async fn a_hash_is_its_family_whichever_client_writes_it() {
         // A rejected command does not take the rest of its pipeline with it.
         let floor =
             Invariant { name: "solvent".into(), family: "wallet".into(), floor: Some(0), ..Invariant::default() };
-        fixture.node.set_invariant("redis", floor).await.unwrap();
+        fixture.node.catalog().set_invariant("redis", floor).await.unwrap();
         client
             .check("INCR a => :1\nHINCRBY {ann}:wallet gold -9 => -ERR\nINCR a => :2\nHGET {ann}:wallet gold => 8")
             .await;
@@ -196,7 +196,7 @@ async fn a_key_that_an_invariant_keeps_does_not_stop_the_sweep() {
         client.check("HSET {ann}:bank coins 5 => :1\nSADD {ann}:set a => :1").await;
         let conserved =
             Invariant { name: "coins".into(), family: "bank".into(), conserved: true, ..Invariant::default() };
-        fixture.node.set_invariant("redis", conserved).await.unwrap();
+        fixture.node.catalog().set_invariant("redis", conserved).await.unwrap();
         client.check("PEXPIRE {ann}:bank 1 => :1\nPEXPIRE {ann}:set 50 => :1").await;
         eventually(async || fixture.read("ann", HEADERS, "{ann}:set").await.is_none()).await;
         assert_eq!(fixture.read("ann", "bank", "coins").await, Some(Kind::Int(5)));

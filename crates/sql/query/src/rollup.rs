@@ -30,7 +30,7 @@ use galoo_storage::{
     rollup::{
         Aggregate, Definition, Operand, OutputColumn,
         aggregate::{accumulator::SumTooLarge, cell::Value},
-        definition::{drift::Drift, retype::whole, versions::RollupVersions},
+        definition::{drift::Drift, retype::exact_integer, versions::RollupVersions},
         maintain::watermark,
         read::{Edges, Parts, RollupRows, Slice, cache::RollupCache},
     },
@@ -364,7 +364,7 @@ impl Builder {
             (Self::Float(_), Value::Int(value)) => Property::Float(*value as f64),
             (_, Value::Int(value)) => Property::Int(*value),
             (Self::Int(_) | Self::Decimal(_), Value::Float(value)) => {
-                whole(*value).map_or(Property::Null, Property::Int)
+                exact_integer(*value).map_or(Property::Null, Property::Int)
             }
             (_, Value::Float(value)) => Property::Float(*value),
             (_, Value::Text(text)) => Property::String(Cow::Borrowed(&**text)),

@@ -153,7 +153,7 @@ impl Access {
     pub async fn connect(&self, game: &str) -> Result<(), SqlError> {
         let Some((node, principal)) = self.restricted() else { return Ok(()) };
         let permission = Permission::Game(game, Action::Describe);
-        Box::pin(node.authorize(&principal, permission)).await.map_err(|error| sql_error(&error))?;
+        Box::pin(node.access().authorize(&principal, permission)).await.map_err(|error| sql_error(&error))?;
         self.state().connection = Need::of(permission);
         Ok(())
     }
@@ -167,7 +167,7 @@ impl Access {
     /// Checks a permission, and remembers it until [`Self::release`].
     pub(crate) async fn require(&self, permission: Permission<'_>) -> Result<(), SqlError> {
         let Some((node, principal)) = self.restricted() else { return Ok(()) };
-        Box::pin(node.authorize(&principal, permission)).await.map_err(|error| sql_error(&error))?;
+        Box::pin(node.access().authorize(&principal, permission)).await.map_err(|error| sql_error(&error))?;
         let mut state = self.state();
         if state.used.iter().all(|need| need.permission() != permission) {
             state.used.push(Need::of(permission));
@@ -177,7 +177,7 @@ impl Access {
 
     /// Returns whether the local metadata gives the permission. It filters the rows of an admitted statement.
     pub(crate) fn permits(&self, permission: Permission<'_>) -> bool {
-        self.restricted().is_none_or(|(node, principal)| node.permits(&principal, permission))
+        self.restricted().is_none_or(|(node, principal)| node.access().permits(&principal, permission))
     }
 
     /// Removes the games on which the client has no role.
@@ -208,7 +208,7 @@ impl Access {
             [&state.connection].into_iter().chain(&state.used).cloned().collect()
         };
         for need in &needs {
-            Box::pin(node.authorize(&principal, need.permission())).await?;
+            Box::pin(node.access().authorize(&principal, need.permission())).await?;
         }
         Ok(())
     }
@@ -236,10 +236,10 @@ impl Access {
     async fn keep_login(&self, name: &str, verifier: &Verifier) {
         let (Some(node), client) = (&self.0.node, self.state().client.clone()) else { return };
         if matches!(&client.principal, Principal::User { name: own, .. } if **own == *name)
-            && let Ok(login) = node.begin_login(client.protocol, client.ip, name).await
+            && let Ok(login) = node.access().begin_login(client.protocol, client.ip, name).await
             // An operator may have set yet another password in the meantime.
             && login.verifier == *verifier
-            && let Ok(principal @ Principal::User { .. }) = node.finish_login(login, true)
+            && let Ok(principal @ Principal::User { .. }) = node.access().finish_login(login, true)
         {
             self.state().client.principal = principal;
         }
@@ -247,7 +247,7 @@ impl Access {
 
     /// Counts `operations` against the rate limits of the client and of its game.
     fn limit_rate(&self, game: Option<&str>, operations: u64) -> Result<(), NodeError> {
-        self.0.node.as_ref().map_or(Ok(()), |node| node.limit_rate(&self.principal(), game, operations))
+        self.0.node.as_ref().map_or(Ok(()), |node| node.access().limit_rate(&self.principal(), game, operations))
     }
 
     /// Counts written rows against the rate limits.
@@ -291,7 +291,7 @@ impl PendingAudit {
     pub(crate) async fn finish(mut self, error: Option<SqlError>) {
         self.code = error.map_or(Code::Ok, |error| error.status_code());
         if let Some((node, entry)) = self.take() {
-            node.audit(entry).await;
+            node.access().audit(entry).await;
         }
     }
 
@@ -304,7 +304,7 @@ impl PendingAudit {
 impl Drop for PendingAudit {
     fn drop(&mut self) {
         if let (Some((node, entry)), Ok(runtime)) = (self.take(), Handle::try_current()) {
-            runtime.spawn(async move { node.audit(entry).await });
+            runtime.spawn(async move { node.access().audit(entry).await });
         }
     }
 }

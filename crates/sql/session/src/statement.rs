@@ -572,7 +572,8 @@ impl Keywords<'_> {
         };
         let mut next = index + 1;
         while let (Some(Token::Period), Some(Token::Word(word))) = (self.0.get(next), self.0.get(next + 1)) {
-            name = format!("{name}.{}", word.value);
+            name.push('.');
+            name.push_str(&word.value);
             next += 2;
         }
         (name, next)

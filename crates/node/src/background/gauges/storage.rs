@@ -17,8 +17,8 @@ use galoo_storage::{
 use metrics::gauge;
 use tokio::{task::spawn_blocking, time::sleep};
 
-use super::INTERVAL;
-use crate::{Node, NodeError, background::scheduler::ShardScheduler};
+use super::{Components, INTERVAL};
+use crate::{NodeError, background::scheduler::ShardScheduler};
 
 /// The pending background work of one local replica, as of its last change.
 struct Backlog {
@@ -31,8 +31,8 @@ struct Backlog {
 }
 
 impl Backlog {
-    fn read(node: &Node, shard: ShardId) -> Result<Self, NodeError> {
-        let view = node.stale_view(shard)?;
+    fn read(node: &Components, shard: ShardId) -> Result<Self, NodeError> {
+        let view = node.reads.stale_view(shard)?;
         let open = view.state().open.map(|open| open.id);
         let mut backlog = Self { game: view.state().game, sealed: Vec::new(), segments: 0, rollups: Vec::new() };
         let mut sealed_seq = 0;
@@ -60,9 +60,9 @@ struct Sampler {
 }
 
 /// Updates the gauges until the future is dropped.
-pub(super) async fn run(node: &Arc<Node>) {
+pub(super) async fn run(node: &Arc<Components>) {
     let mut sampler =
-        Sampler { scheduler: node.new_scheduler(INTERVAL), shards: HashMap::new(), published: HashSet::new() };
+        Sampler { scheduler: node.local.new_scheduler(INTERVAL), shards: HashMap::new(), published: HashSet::new() };
     loop {
         let node = node.clone();
         let round = spawn_blocking(move || {
@@ -79,12 +79,12 @@ pub(super) async fn run(node: &Arc<Node>) {
 }
 
 #[expect(clippy::cast_precision_loss, reason = "a gauge is a float")]
-fn publish_files(node: &Node) {
-    gauge!("galoo_disk_reserve_bytes").set(node.config.disk_reserve_bytes as f64);
-    if let Ok(disk) = rustix::fs::statvfs(&node.config.data_dir) {
+fn publish_files(node: &Components) {
+    gauge!("galoo_disk_reserve_bytes").set(node.local.config().disk_reserve_bytes as f64);
+    if let Ok(disk) = rustix::fs::statvfs(&node.local.config().data_dir) {
         gauge!("galoo_disk_size_bytes").set(disk.f_blocks.saturating_mul(disk.f_frsize) as f64);
     }
-    if let Some(expiry) = node.config.security.certificates().map(|certificates| certificates.expiry()) {
+    if let Some(expiry) = node.local.config().security.certificates().map(|certificates| certificates.expiry()) {
         for (certificate, at_s) in [("node", expiry.node_s), ("ca", expiry.ca_s)] {
             gauge!("galoo_certificate_expiry_timestamp_seconds", "certificate" => certificate).set(at_s as f64);
         }
@@ -92,22 +92,22 @@ fn publish_files(node: &Node) {
 }
 
 impl Sampler {
-    fn refresh(&mut self, node: &Node) {
-        for (shard, _) in node.take_due_shards(&mut self.scheduler) {
+    fn refresh(&mut self, node: &Components) {
+        for (shard, _) in node.local.take_due_shards(&mut self.scheduler) {
             // A shard that cannot be read stays on the schedule. The workers that need its data report the error.
             if let Ok(backlog) = Backlog::read(node, shard) {
                 self.shards.insert(shard, backlog);
                 self.scheduler.postpone_until_change(shard, Instant::now());
             }
         }
-        let open = node.lock_open();
+        let open = node.local.lock_open();
         self.shards.retain(|shard, _| open.contains_key(shard));
     }
 
     #[expect(clippy::cast_precision_loss, reason = "a gauge is a float")]
-    fn publish(&mut self, node: &Node) {
-        let meta = node.meta();
-        let now = Hlc::from_millis(node.cluster_time_ms());
+    fn publish(&mut self, node: &Components) {
+        let meta = node.local.meta();
+        let now = Hlc::from_millis(node.clock.cluster_time_ms());
         let names: HashMap<u64, &str> = meta.games().map(|game| (game.id, game.name.as_str())).collect();
         let mut debt_bytes = 0;
         let mut segments = 0;
@@ -115,7 +115,7 @@ impl Sampler {
         for backlog in self.shards.values() {
             segments += backlog.segments;
             // Chunks that are still too small and too young for a segment are not debt.
-            let choices = compaction::choose(&node.config.compaction, &Chunk::default(), &backlog.sealed, now);
+            let choices = compaction::choose(&node.local.config().compaction, &Chunk::default(), &backlog.sealed, now);
             if choices.iter().any(|choice| matches!(choice, Choice::Build { .. })) {
                 debt_bytes += backlog.sealed.iter().map(|chunk| chunk.bytes).sum::<u64>();
             }

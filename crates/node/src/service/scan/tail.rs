@@ -86,7 +86,7 @@ pub(super) async fn tail(
     was_forwarded: bool,
     mut stopping: watch::Receiver<bool>,
 ) -> Result<Pages, NodeError> {
-    let stretches = stretches(&request, &node.game_views(&request.game).await?)?;
+    let stretches = stretches(&request, &node.reads().game_views(&request.game).await?)?;
     let (sink, pages) = mpsc::channel(PAGES_AHEAD_MAX);
     tokio::spawn(async move {
         let begin = |stretch: &TailRange| ShardPosition { shard: stretch.shard.0, seq: stretch.after.0 };
@@ -123,15 +123,15 @@ impl Tail<'_> {
     /// Streams the requested events of one shard as they are applied.
     async fn follow(self, wanted: TailRange) -> Result<(), NodeError> {
         let TailRange { shard, range, mut after, through } = wanted;
-        if !self.node.has_local_replica(shard) {
+        if !self.node.local().has_local_replica(shard) {
             return self.pass_on(wanted).await;
         }
-        let mut last = self.node.watch_last_seq(shard).await?;
+        let mut last = self.node.reads().watch_last_seq(shard).await?;
         while after < through {
             let is_behind = *last.borrow_and_update() > after;
-            if is_behind || self.node.range(shard) != Some(range) {
+            if is_behind || self.node.local().range(shard) != Some(range) {
                 let guard = self.reading.lock().await;
-                let view = self.node.stale_view(shard)?;
+                let view = self.node.reads().stale_view(shard)?;
                 if view.range() != range {
                     drop(guard);
                     return Box::pin(self.follow_parts(TailRange { after, ..wanted }, view.range())).await;
@@ -157,7 +157,7 @@ impl Tail<'_> {
     /// Relays the requested events of a shard from a node that has a replica.
     async fn pass_on(self, TailRange { shard, after, through, .. }: TailRange) -> Result<(), NodeError> {
         let ended = |why| NodeError::Unavailable { shard, reason: DriverError::NotReady(why) };
-        let peer = self.node.forward_target(shard)?.filter(|_| !self.was_forwarded);
+        let peer = self.node.dispatcher().forward_target(shard)?.filter(|_| !self.was_forwarded);
         let peer = peer.ok_or_else(|| ended("it has left this node"))?;
         let at = |seq: Seq| vec![ShardPosition { shard: shard.0, seq: seq.0 }];
         let request =
@@ -176,7 +176,7 @@ impl Tail<'_> {
     /// Continues after a split: in the parent, which now owns only `range`, and in the shards that own the rest.
     async fn follow_parts(self, parent: TailRange, range: TokenRange) -> Result<(), NodeError> {
         let others = TokenRange { start: range.end, end: parent.range.end };
-        let others = self.node.shards_in(self.game, others).await?;
+        let others = self.node.reads().shards_in(self.game, others).await?;
         let of = |(shard, range)| TailRange { shard, range, ..parent };
         let parts: Vec<_> = std::iter::once((parent.shard, range)).chain(others).map(of).collect();
         let begin = |part: &TailRange| ShardPosition { shard: part.shard.0, seq: part.after.0 };

@@ -38,7 +38,7 @@ impl DataService {
         action: Action,
         operations: usize,
     ) -> Result<(), Status> {
-        Ok(self.0.node()?.admit_client(&client.principal, game, action, operations as u64).await?)
+        Ok(self.0.node()?.access().admit_client(&client.principal, game, action, operations as u64).await?)
     }
 
     /// Like [`Self::admit`], for a call that also counts against the limit of `player`, if that is its only one.
@@ -50,9 +50,9 @@ impl DataService {
         operations: usize,
     ) -> Result<(), Status> {
         let (node, principal) = (self.0.node()?, &client.principal);
-        node.authorize(principal, Permission::Game(game, action)).await?;
-        node.limit_player(principal, game, player)?;
-        Ok(node.limit_rate(principal, Some(game), operations as u64)?)
+        node.access().authorize(principal, Permission::Game(game, action)).await?;
+        node.access().limit_player(principal, game, player)?;
+        Ok(node.access().limit_rate(principal, Some(game), operations as u64)?)
     }
 
     /// Authorizes a streaming read of `game`. Pass the stream to [`Reader::guard`].
@@ -91,8 +91,8 @@ impl Reader {
             let (principal, permission) = (&reader.client.principal, Permission::Game(&reader.game, Action::Read));
             // Each response is checked too, because a stream that the client does not read is not polled.
             let next = tokio::select! {
-                response = responses.next() => reader.node.authorize(principal, permission).await.map(|()| response),
-                revoked = reader.node.revoked(principal, permission) => Err(revoked),
+                response = responses.next() => reader.node.access().authorize(principal, permission).await.map(|()| response),
+                revoked = reader.node.access().wait_until_revoked(principal, permission) => Err(revoked),
             };
             match next {
                 Ok(response) => Some((response?, Some((reader, responses)))),
@@ -106,7 +106,7 @@ impl Reader {
 /// later batch overtake it.
 pub(super) async fn admit_in_order(node: &Node, principal: &Principal, batch: &AppendRequest) -> Result<(), NodeError> {
     loop {
-        match node.admit_client(principal, &batch.game, action_of(batch), batch.events.len() as u64).await {
+        match node.access().admit_client(principal, &batch.game, action_of(batch), batch.events.len() as u64).await {
             Err(NodeError::RateLimited { retry_after, .. }) => tokio::time::sleep(retry_after.min(DELAY_MAX)).await,
             admitted => return admitted,
         }

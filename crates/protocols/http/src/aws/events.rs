@@ -44,7 +44,7 @@ pub(super) async fn append(
     };
     let node = context.service.node()?;
     let bytes = body::read(&context, request).await?;
-    let player_path = node.application(&game).unwrap_or_default().player_path;
+    let player_path = node.catalog().application(&game).unwrap_or_default().player_path;
     let events = mapping::events(utf8(&bytes)?.as_bytes(), &game, &player_path)
         .map_err(|detail| AwsError::new(StatusCode::BAD_REQUEST, detail))?;
     access::limit_rate(&context, &client, &game, events.len())?;
@@ -74,8 +74,8 @@ async fn authorize(context: &Context, caller: &Caller, game: &str) -> Result<Cli
     let node = context.service.node()?;
     let key = Credentials::Key(presented_key(&caller.headers).unwrap_or_default().to_owned());
     let checked = async {
-        let client = node.authenticate(PROTOCOL, caller.origin, &key).await?;
-        node.authorize(&client.principal, Permission::Game(game, Action::Append)).await?;
+        let client = node.access().authenticate(PROTOCOL, caller.origin, &key).await?;
+        node.access().authorize(&client.principal, Permission::Game(game, Action::Append)).await?;
         Ok::<_, NodeError>(client)
     };
     match checked.await {
@@ -107,7 +107,7 @@ fn batches(events: Vec<Event>) -> Vec<Vec<Event>> {
 /// Appends one batch, and returns the result of each event.
 async fn store(node: &Arc<Node>, game: &str, events: Vec<Event>) -> Vec<Result<(), AwsError>> {
     let tokens: Vec<Token> = events.iter().map(|event| Token::of(&event.player_id)).collect();
-    let parts = match node.append(AppendRequest { game: game.to_owned(), producer: None, events }).await {
+    let parts = match node.writes().append(AppendRequest { game: game.to_owned(), producer: None, events }).await {
         Ok(parts) => parts,
         Err(error) => return vec![Err(error.into()); tokens.len()],
     };

@@ -75,7 +75,7 @@ pub(super) async fn apply(
     let is_read = request.method().is_safe();
     // The task outlives a disconnected client, so that no change is missing from the audit log.
     let task = tokio::spawn(async move {
-        let response = match node.authorize(&client.principal, Permission::Operate).await {
+        let response = match node.access().authorize(&client.principal, Permission::Operate).await {
             Ok(()) => next.run(request).await,
             Err(error) => {
                 body::discard(request.into_body().into_data_stream()).await;
@@ -92,7 +92,7 @@ pub(super) async fn apply(
             let reported = response.extensions().get::<Affected>().cloned().unwrap_or_default();
             let game = reported.game.or(named.game).unwrap_or_default();
             let detail = reported.key.or(named.key).unwrap_or_default();
-            node.audit(AuditEntry::new(&client, action, &game, &detail, code)).await;
+            node.access().audit(AuditEntry::new(&client, action, &game, &detail, code)).await;
         }
         response
     });

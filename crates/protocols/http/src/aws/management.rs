@@ -31,7 +31,7 @@ impl FromRequestParts<Context> for Manager {
 
     async fn from_request_parts(_: &mut Parts, context: &Context) -> Result<Self, AwsError> {
         let node = context.service.node()?;
-        node.sync_catalog().await?;
+        node.catalog().sync_catalog().await?;
         Ok(Self(node.clone()))
     }
 }
@@ -58,7 +58,7 @@ async fn parse<T: DeserializeOwned>(context: &Context, request: Request) -> Resu
         .ok_or_else(|| AwsError::new(StatusCode::INTERNAL_SERVER_ERROR, "the request was not authenticated"))?;
     let bytes = body::read(context, request).await?;
     // The role may have been revoked while the body arrived.
-    context.service.node()?.authorize(&principal, Permission::Operate).await?;
+    context.service.node()?.access().authorize(&principal, Permission::Operate).await?;
     serde_json::from_str(utf8(&bytes)?).map_err(|error| {
         if error.is_data() { AwsError::invalid_parameter(error) } else { AwsError::new(StatusCode::BAD_REQUEST, error) }
     })
@@ -107,16 +107,17 @@ fn key_json(key: &ApiKey) -> Value {
 }
 
 fn application_of(node: &Node, id: &str) -> Result<Application, AwsError> {
-    node.application(id)
+    node.catalog()
+        .application(id)
         .ok_or_else(|| AwsError::new(StatusCode::NOT_FOUND, format!("application {id:?} does not exist")))
 }
 
 /// Returns the ingest keys of a game, or none if it is not an application. These routes never touch a backend key.
 async fn authorizations(node: &Node, id: &str) -> Result<Vec<ApiKey>, AwsError> {
-    if node.application(id).is_none() {
+    if node.catalog().application(id).is_none() {
         return Ok(Vec::new());
     }
-    let mut keys = node.api_keys(id).await?;
+    let mut keys = node.catalog().api_keys(id).await?;
     keys.retain(|key| key.scope() == ApiKeyScope::Ingest);
     Ok(keys)
 }
@@ -132,12 +133,12 @@ pub(super) async fn create_application(
     request: Request,
 ) -> Result<Reply, AwsError> {
     let labels = parse_labels(&context, request).await?;
-    let (id, application) = node.create_application(labels).await?;
+    let (id, application) = node.catalog().create_application(labels).await?;
     Ok(Reply(application_json(&id, &application)))
 }
 
 pub(super) async fn list_applications(Manager(node): Manager) -> Reply {
-    let games = node.games().into_iter();
+    let games = node.catalog().games().into_iter();
     let all: Vec<Value> =
         games.filter_map(|game| Some(application_json(&game.name, game.application.as_ref()?))).collect();
     Reply(json!({"Count": all.len(), "Applications": all}))
@@ -155,14 +156,14 @@ pub(super) async fn put_application(
     request: Request,
 ) -> Result<Reply, AwsError> {
     let labels = parse_labels(&context, request).await?;
-    let application = node.register_application(&id, labels).await?;
+    let application = node.catalog().register_application(&id, labels).await?;
     Ok(Reply(application_json(&id, &application)))
 }
 
 /// Deletes the registration and its keys. As on AWS, the events remain, and a missing application is no error.
 pub(super) async fn delete_application(Manager(node): Manager, Path(id): Path<String>) -> Result<Reply, AwsError> {
-    if node.application(&id).is_some() {
-        node.deregister_application(&id).await?;
+    if node.catalog().application(&id).is_some() {
+        node.catalog().deregister_application(&id).await?;
     }
     Ok(Reply(json!("Delete successful")))
 }
@@ -176,7 +177,7 @@ pub(super) async fn create_key(
     let Application { name, description, .. } = parse_labels(&context, request).await?;
     application_of(&node, &id)?;
     let request = CreateApiKeyRequest { game: id, scope: ApiKeyScope::Ingest.into(), name, description };
-    let created = node.create_api_key(request).await?;
+    let created = node.catalog().create_api_key(request).await?;
     let mut object = key_json(&created.key.unwrap_or_default());
     object["ApiKeyValue"] = Value::from(created.secret);
     Ok(Reply(object))
@@ -202,7 +203,7 @@ pub(super) async fn put_key(
 ) -> Result<Reply, AwsError> {
     let state: KeyState = parse(&context, request).await?;
     authorization(&node, &id, &key_id).await?;
-    Ok(Reply(key_json(&node.enable_api_key(&id, &key_id, state.enabled).await?)))
+    Ok(Reply(key_json(&node.catalog().enable_api_key(&id, &key_id, state.enabled).await?)))
 }
 
 /// Revokes a key. As on AWS, a missing authorization is no error.
@@ -212,7 +213,7 @@ pub(super) async fn delete_key(
 ) -> Result<Reply, AwsError> {
     let keys = authorizations(&node, &id).await?;
     if keys.iter().any(|key| key.id == key_id) {
-        match node.revoke_api_key(&id, &key_id).await {
+        match node.catalog().revoke_api_key(&id, &key_id).await {
             Ok(_) | Err(NodeError::UnknownApiKey(_)) => {}
             Err(error) => return Err(error.into()),
         }

@@ -29,7 +29,7 @@ const ALL_TOPICS: &str = "*";
 const LIST_TIMEOUT: Duration = Duration::from_secs(15);
 
 pub(super) fn may_read(node: &Node, principal: &Principal, topic: &str) -> bool {
-    principal.is_unrestricted() || node.permits(principal, Permission::Topic(topic, Action::Read))
+    principal.is_unrestricted() || node.access().permits(principal, Permission::Topic(topic, Action::Read))
 }
 
 /// The topics that members subscribe to. An unreadable subscription stands for all topics.

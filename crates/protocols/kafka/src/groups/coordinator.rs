@@ -185,7 +185,7 @@ impl Coordinator {
         // A stale catalog would map the name of a recreated topic to its former id, or miss a new grant.
         if batch.iter().any(|queued| queued.request.names_topics() || !self.permits(&queued.principal, &queued.request))
         {
-            timed(self.groups.node.refresh_meta()).await?;
+            timed(self.groups.node.catalog().refresh_meta()).await?;
         }
         let must_confirm = self.confirmed_at.elapsed() >= CONFIRM_INTERVAL
             || batch.iter().any(|queued| queued.request.is_linearizable());
@@ -241,7 +241,7 @@ impl Coordinator {
         let (offsets, roster) = (self.offsets.take_changes(), self.membership.take_roster());
         let is_creation = self.exists && !self.row.exists();
         if mem::take(&mut self.has_commit) || roster.is_some() || is_creation {
-            self.head.active_ms = self.head.active_ms.max(self.groups.node.cluster_time_ms());
+            self.head.active_ms = self.head.active_ms.max(self.groups.node.clock().cluster_time_ms());
         } else if offsets.is_empty() {
             return Ok(is_deletion);
         }

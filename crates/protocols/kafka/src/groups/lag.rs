@@ -51,7 +51,7 @@ impl Groups {
             lags.iter().for_each(|(series, records)| set(series, *records as f64));
             let report =
                 lags.clone().into_iter().map(|((group, topic), records)| ConsumerLag { group, topic, records });
-            self.node.set_consumer_lag(report.collect());
+            self.node.activity().set_consumer_lag(report.collect());
             published = lags;
         }
     }
@@ -73,7 +73,7 @@ impl Groups {
                 let Some(topic) = topics.get(&topic) else { continue };
                 let partitions = match statuses.entry(topic.id) {
                     Entry::Occupied(cached) => cached.into_mut(),
-                    Entry::Vacant(new) => new.insert(timed(self.node.partition_statuses(topic)).await?),
+                    Entry::Vacant(new) => new.insert(timed(self.node.writes().partition_statuses(topic)).await?),
                 };
                 let series = (group.clone(), topic.name.clone());
                 if lags.len() >= SERIES_MAX && !lags.contains_key(&series) {

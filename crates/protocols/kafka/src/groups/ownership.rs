@@ -33,7 +33,7 @@ pub(super) struct Situation {
 
 /// Returns the nodes whose Kafka listener is up as far as this node knows, in node order.
 pub(super) fn live_nodes(node: &Node) -> Vec<u64> {
-    node.live_brokers().iter().map(|broker| broker.node).collect()
+    node.catalog().live_brokers().iter().map(|broker| broker.node).collect()
 }
 
 fn by_hash(token: Token, live: &[u64]) -> Option<u64> {
@@ -48,7 +48,7 @@ pub(super) fn lister(group: &str, head: &Head, live: &[u64]) -> Option<u64> {
 impl Situation {
     pub(super) fn new(node: &Node, opened: &Opened) -> Self {
         let token = opened.row.token();
-        let placement = node.system_placement(token);
+        let placement = node.writes().system_placement(token);
         Self {
             me: node.identity().node().0,
             live: live_nodes(node),
@@ -56,7 +56,7 @@ impl Situation {
             leader: placement.leader.map(|leader| leader.0),
             token,
             head: opened.head.clone(),
-            quiet_ms: node.cluster_time_ms().saturating_sub(opened.row.written_ms()),
+            quiet_ms: node.clock().cluster_time_ms().saturating_sub(opened.row.written_ms()),
         }
     }
 

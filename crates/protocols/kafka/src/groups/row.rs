@@ -99,13 +99,13 @@ async fn read<T: Send + 'static>(
 }
 
 async fn snapshot(node: &Arc<Node>, player: &str) -> Result<RowSnapshot, Failure> {
-    timed(node.read_rows(SYSTEM_GAME, &[player.to_owned()], RowConsistency::PerRow)).await
+    timed(node.reads().read_rows(SYSTEM_GAME, &[player.to_owned()], RowConsistency::PerRow)).await
 }
 
 impl Opened {
     /// Reads a group's head, after creating the system game if this is its first use.
     pub(super) async fn new(node: &Arc<Node>, group: &str) -> Result<Self, Failure> {
-        timed(node.ensure_system_game()).await?;
+        timed(node.catalog().ensure_system_game()).await?;
         let player = row_of(group);
         let snapshot = snapshot(node, &player).await?;
         let (version, cell) = read(&snapshot, &player, |snapshot, player| {
@@ -199,10 +199,10 @@ impl Row {
         let (game, player_id) = (SYSTEM_GAME.to_owned(), self.player.clone());
         let request = MutateRequest { game, player_id, preconditions, mutations, ..MutateRequest::default() };
         metrics::counter!("galoo_kafka_group_writes_total").increment(1);
-        match timed(self.node.mutate(request)).await? {
+        match timed(self.node.writes().mutate(request)).await? {
             Ok(mutated) => self.version = mutated.version,
             Err(rejection) if rejection.reason() == Reason::PreconditionFailed => return Err(Failure::Fenced),
-            Err(rejection) => return Err(NodeError::Refused(rejection.detail).into()),
+            Err(rejection) => return Err(NodeError::InvalidState(rejection.detail).into()),
         }
         Ok(())
     }
@@ -212,7 +212,7 @@ impl Row {
 pub(super) async fn scan_heads(node: &Arc<Node>) -> Result<Vec<(String, Head)>, Failure> {
     let (mut heads, mut next) = (Vec::new(), Some(Token(0)));
     while let Some(from) = next {
-        let page = match timed(node.scan_family(SYSTEM_GAME, HEAD_FAMILY, from, PAGE_ROWS)).await {
+        let page = match timed(node.reads().scan_family(SYSTEM_GAME, HEAD_FAMILY, from, PAGE_ROWS)).await {
             Err(Failure::Node(NodeError::UnknownGame(_))) => break,
             page => page?,
         };

@@ -43,7 +43,7 @@ use datafusion::{
 use galoo_storage::rollup::{
     Aggregate, Definition, Group, Operand, OutputColumn,
     definition::Predicate,
-    read::{Edges, Parts, RollupRows, Slice, answers_from, full_buckets, without_bounds},
+    read::{Edges, Parts, RollupRows, Slice, servable_from, full_buckets, without_bounds},
 };
 
 use self::plan::{BUCKET, column, group_name, part_name, parts};
@@ -341,7 +341,7 @@ impl<'a> AggregateQuery<'a> {
 
         // The rollup must have either the aggregates themselves or their mergeable parts, such as the sum and the count
         // of an average.
-        let provides = |aggregates| definition.showing(aggregates, Vec::new()).is_some();
+        let provides = |aggregates| definition.with_outputs(aggregates, Vec::new()).is_some();
         let mergeable = self.aggregates.iter().map(parts).collect::<Option<Vec<_>>>();
         if !provides(self.aggregates.clone()) && !mergeable.is_some_and(|parts| provides(parts.concat())) {
             return not("its aggregates do not match");
@@ -349,7 +349,7 @@ impl<'a> AggregateQuery<'a> {
 
         let views = &self.events.views;
         let cache = &self.events.cache;
-        let from_ms = match answers_from(views, definition, &self.time_ms, cache).map_err(external)? {
+        let from_ms = match servable_from(views, definition, &self.time_ms, cache).map_err(external)? {
             Ok(from_ms) => from_ms,
             Err(unready) => return Ok(Err(unready.to_string().into())),
         };
@@ -390,7 +390,7 @@ impl<'a> AggregateQuery<'a> {
             let shown = (0..wanted.len()).map(|index| (part_name(index), OutputColumn::Aggregate(index)));
             let columns =
                 std::iter::once((BUCKET.to_owned(), OutputColumn::Bucket)).chain(groups).chain(shown).collect();
-            let Some(definition) = definition.showing(wanted, columns) else {
+            let Some(definition) = definition.with_outputs(wanted, columns) else {
                 return not("its aggregates do not match");
             };
 

@@ -28,7 +28,7 @@ async fn failure(world: &Fixture, sql: &str) -> String {
 /// Stores the version that the node would create for the newest rollup, and completes the cutover.
 fn rebuild(world: &mut Fixture, id: u64) {
     let newest = world.view().rollups().expect("reads").last().expect("a rollup").clone();
-    let next = retype::successor(&newest, &Catalog::of(&[world.view()]).expect("reads")).expect("can be computed");
+    let next = retype::next_version(&newest, &Catalog::of(&[world.view()]).expect("reads")).expect("can be computed");
     world.apply(Body::DefineRollup(Rollup { id, ..next }));
     world.materialize();
     world.end_rollups();

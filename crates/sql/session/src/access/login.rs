@@ -73,12 +73,12 @@ impl Logins {
         if !is_enforced && meta.users().len() == 0 {
             return self.access(Principal::Trusted, ip).map(LoginMethod::Trust);
         }
-        node.begin_login(PROTOCOL, ip, user).await.map(LoginMethod::Scram).map_err(|error| sql_error(&error))
+        node.access().begin_login(PROTOCOL, ip, user).await.map(LoginMethod::Scram).map_err(|error| sql_error(&error))
     }
 
     /// Completes a SCRAM login. Returns `None` if the user or the password is wrong.
     pub fn finish(&self, login: PasswordLogin, ip: IpAddr, is_proved: bool) -> Result<Option<Access>, SqlError> {
-        match self.node()?.finish_login(login, is_proved) {
+        match self.node()?.access().finish_login(login, is_proved) {
             Ok(principal) => self.access(principal, ip).map(Some),
             Err(NodeError::Unauthenticated(_)) => Ok(None),
             Err(error) => Err(sql_error(&error)),
@@ -88,7 +88,7 @@ impl Logins {
     /// Completes a login with the secret of an API key.
     pub async fn check_key(&self, ip: IpAddr, secret: &str) -> Result<Access, SqlError> {
         let credentials = Credentials::Key(secret.to_owned());
-        match self.node()?.authenticate(PROTOCOL, Origin { ip, certificate: None }, &credentials).await {
+        match self.node()?.access().authenticate(PROTOCOL, Origin { ip, certificate: None }, &credentials).await {
             Ok(client) => self.access(client.principal, ip),
             Err(error @ NodeError::Unauthenticated(_)) => {
                 Err(SqlError { code: sqlstate::INVALID_PASSWORD, ..sql_error(&error) })

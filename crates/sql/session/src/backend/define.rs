@@ -63,12 +63,12 @@ impl NodeSql {
     async fn define_rollup(&self, game: &str, statement: Statement) -> Result<&'static str, SqlError> {
         match statement {
             Statement::Create { rollup, if_not_exists } => {
-                let created = self.node.create_rollup(game, self.plan_rollup(game, &rollup).await?).await;
+                let created = self.node.catalog().create_rollup(game, self.plan_rollup(game, &rollup).await?).await;
                 passed(created, |error| if_not_exists && matches!(error, NodeError::RollupExists(_)))?;
                 Ok("CREATE ROLLUP")
             }
             Statement::Alter { name, added, if_exists } => {
-                match self.node.rollup(game, &name).await.map_err(|error| sql_error(&error))? {
+                match self.node.catalog().rollup(game, &name).await.map_err(|error| sql_error(&error))? {
                     Some(rollup) => self.alter_rollup(game, &rollup, &added).await?,
                     None if if_exists => {}
                     None => return Err(sql_error(&NodeError::UnknownRollup(name))),
@@ -76,7 +76,7 @@ impl NodeSql {
                 Ok("ALTER ROLLUP")
             }
             Statement::Drop { name, if_exists } => {
-                let dropped = self.node.drop_rollup(game, &name).await;
+                let dropped = self.node.catalog().drop_rollup(game, &name).await;
                 passed(dropped, |error| if_exists && matches!(error, NodeError::UnknownRollup(_)))?;
                 Ok("DROP ROLLUP")
             }
@@ -92,13 +92,13 @@ impl NodeSql {
         let context = self.context_of(game, self.read_snapshot(game, None).await?)?;
         let more = define::extend(&context, rollup, added).await.map_err(define_error)?;
         self.check_views(game, rollup, &more)?;
-        self.node.create_rollup(game, more).await.map_err(|error| sql_error(&error))
+        self.node.catalog().create_rollup(game, more).await.map_err(|error| sql_error(&error))
     }
 
     /// Rejects new rollup columns that could change the result of a dependent view.
     fn check_views(&self, game: &str, rollup: &Rollup, more: &Rollup) -> Result<(), SqlError> {
         let added: Vec<_> = more.columns.iter().skip(rollup.columns.len()).map(|column| column.name.as_str()).collect();
-        for view in self.node.named_queries(game) {
+        for view in self.node.catalog().named_queries(game) {
             let reads = |table: String| view.reads.contains(&table);
             if rollup.tables().any(reads) && views::is_changed_by(&view, &added).map_err(define_error)? {
                 let message = format!(
@@ -120,17 +120,19 @@ impl NodeSql {
     async fn define_view(&self, game: &str, statement: views::Statement) -> Result<&'static str, SqlError> {
         match statement {
             views::Statement::Create { view, replace, if_not_exists } => {
-                if !if_not_exists || self.node.named_queries(game).iter().all(|existing| existing.name != view.name) {
+                if !if_not_exists
+                    || self.node.catalog().named_queries(game).iter().all(|existing| existing.name != view.name)
+                {
                     self.create_view(game, view, replace, false).await?;
                 }
                 Ok("CREATE VIEW")
             }
             views::Statement::Drop { mut names, if_exists } => {
                 if if_exists {
-                    let existing = self.node.named_queries(game);
+                    let existing = self.node.catalog().named_queries(game);
                     names.retain(|name| existing.iter().any(|view| view.name == *name));
                 }
-                self.node.drop_views(game, names).await.map_err(|error| sql_error(&error))?;
+                self.node.catalog().drop_views(game, names).await.map_err(|error| sql_error(&error))?;
                 Ok("DROP VIEW")
             }
         }
@@ -144,7 +146,7 @@ impl NodeSql {
         if replace {
             self.check_readers(game, snapshot, &view).await?;
         }
-        self.node.create_view(game, view, replace).await.map_err(|error| sql_error(&error))
+        self.node.catalog().create_view(game, view, replace).await.map_err(|error| sql_error(&error))
     }
 
     /// Rejects a view replacement if any direct or indirect dependent view would no longer plan.
@@ -167,7 +169,7 @@ impl NodeSql {
 
     /// Returns a game's rollups from this node's routing table.
     fn rollups(&self, game: &str) -> Vec<Rollup> {
-        self.node.router().game(game).map_or_else(Vec::new, |game| game.rollups.clone())
+        self.node.local().router().game(game).map_or_else(Vec::new, |game| game.rollups.clone())
     }
 
     /// Creates the rollups and views of the game metrics.
@@ -177,7 +179,7 @@ impl NodeSql {
     /// has different options.
     async fn create_metrics(&self, game: &str, parts: Vec<MetricObject>) -> Result<&'static str, SqlError> {
         let known_rollups = self.rollups(game);
-        let known_views = self.node.named_queries(game);
+        let known_views = self.node.catalog().named_queries(game);
         let taken = |name: &str, detail: &str| {
             SqlError::new(sqlstate::DUPLICATE_TABLE, format!("relation {name:?} already exists {detail}"))
         };
@@ -202,7 +204,7 @@ impl NodeSql {
             }
         }
         for rollup in rollups {
-            self.node.create_rollup(game, rollup).await.map_err(|error| sql_error(&error))?;
+            self.node.catalog().create_rollup(game, rollup).await.map_err(|error| sql_error(&error))?;
         }
         for view in views {
             self.create_view(game, view, true, true).await?;
@@ -213,19 +215,19 @@ impl NodeSql {
     /// Drops the game metrics, unless a user-defined view depends on them.
     async fn drop_metrics(&self, game: &str) -> Result<&'static str, SqlError> {
         let mut rollups = self.rollups(game);
-        let views = self.node.named_queries(game);
+        let views = self.node.catalog().named_queries(game);
         rollups.retain(|rollup| rollup.is_metric);
         let views: Vec<String> = views.into_iter().filter(|view| view.is_metric).map(|view| view.name).collect();
         if rollups.is_empty() && views.is_empty() {
             return Err(SqlError::new(sqlstate::UNDEFINED_TABLE, format!("game {game:?} has no game metrics")));
         }
         let tables: Vec<String> = rollups.iter().flat_map(Rollup::tables).chain(views.iter().cloned()).collect();
-        if let Some(error) = self.node.dependent_view(game, &tables) {
+        if let Some(error) = self.node.catalog().dependent_view(game, &tables) {
             return Err(sql_error(&error));
         }
-        self.node.drop_views(game, views).await.map_err(|error| sql_error(&error))?;
+        self.node.catalog().drop_views(game, views).await.map_err(|error| sql_error(&error))?;
         for rollup in rollups {
-            self.node.drop_rollup(game, &rollup.name).await.map_err(|error| sql_error(&error))?;
+            self.node.catalog().drop_rollup(game, &rollup.name).await.map_err(|error| sql_error(&error))?;
         }
         Ok("DROP GAME METRICS")
     }

@@ -134,7 +134,7 @@ impl NodeSql {
     async fn publish_next(&self, game: &str, target: &str, table: &mut Table) -> Result<(u64, bool), SqlError> {
         let snapshot = self.read_snapshot(game, None).await?;
         let shards = snapshot.shards.clone();
-        let router = self.node.router();
+        let router = self.node.local().router();
         let record = router.game(game).filter(|_| !shards.is_empty());
         let record = record.ok_or_else(|| sql_error(&NodeError::UnknownGame(game.to_owned())))?;
         let cluster = self.node.identity().cluster_id.clone();
@@ -161,8 +161,8 @@ impl NodeSql {
         if is_complete {
             return Ok((0, true));
         }
-        let now_ms = self.node.cluster_time_ms().cast_signed();
-        table.limit_expiry(self.node.expiry_time_ms().cast_signed());
+        let now_ms = self.node.clock().cluster_time_ms().cast_signed();
+        table.limit_expiry(self.node.clock().expiry_time_ms().cast_signed());
         let context = self.context_of(game, snapshot)?;
         let events = context.table_provider("events").await?;
         let events = events.downcast_ref::<EventsTable>().map(|events| events.with_seqs(part.seqs.clone()));
@@ -191,7 +191,7 @@ impl NodeSql {
     /// Reports a table's progress to retention. A failure is only logged, because the next publication reports again.
     async fn record_progress(&self, target: &str, published: &Published, succeeded: bool) {
         let game = GameId(published.game);
-        if let Err(error) = self.node.record_publication(game, target, &published.seqs, succeeded).await {
+        if let Err(error) = self.node.catalog().record_publication(game, target, &published.seqs, succeeded).await {
             tracing::warn!(table = target, %error, "failed to record Iceberg publishing progress for retention");
         }
     }
@@ -255,10 +255,10 @@ pub async fn publish(sql: Arc<NodeSql>, dir: String, every: Duration, mut stoppi
     let publishing = async {
         loop {
             tokio::time::sleep(every).await;
-            let router = sql.node.router();
+            let router = sql.node.local().router();
             for game in sql.games() {
                 let first = router.game(&game).and_then(|game| game.shards.iter().next().map(|(shard, _)| shard));
-                if !first.is_some_and(|shard| sql.node.leads(shard)) {
+                if !first.is_some_and(|shard| sql.node.local().leads(shard)) {
                     continue;
                 }
                 match sql.publish_events(&game, &periodic_table(&dir, &game)).await {

@@ -122,7 +122,13 @@ pub(crate) fn sql_error(error: &NodeError) -> SqlError {
             sqlstate::DUPLICATE_OBJECT
         }
         NodeError::HasDependents { .. } => sqlstate::DEPENDENT_OBJECTS_STILL_EXIST,
-        NodeError::Invalid(_) | NodeError::Refused(_) | NodeError::GameExists(_) => sqlstate::INVALID_PARAMETER_VALUE,
+        NodeError::Invalid(_)
+        | NodeError::InvalidRequest(_)
+        | NodeError::ObjectMissing(_)
+        | NodeError::ObjectExists(_)
+        | NodeError::InvalidState(_)
+        | NodeError::GameExists(_) => sqlstate::INVALID_PARAMETER_VALUE,
+        NodeError::Internal(_) => sqlstate::INTERNAL_ERROR,
         NodeError::ResourceExhausted(CapacityError::Disk(_)) => sqlstate::DISK_FULL,
         NodeError::ResourceExhausted(CapacityError::Memtables(_) | CapacityError::Stalled(_)) => {
             sqlstate::OUT_OF_MEMORY
@@ -138,7 +144,7 @@ pub(crate) fn sql_error(error: &NodeError) -> SqlError {
 
 /// Fails with 53100 if this node's disk is too full for more export data.
 pub(super) fn disk_capacity(node: &Node) -> Result<(), SqlError> {
-    node.disk_capacity().map_err(|full| sql_error(&NodeError::ResourceExhausted(full.into())))
+    node.local().disk_capacity().map_err(|full| sql_error(&NodeError::ResourceExhausted(full.into())))
 }
 
 fn code_of_storage(failure: &galoo_storage::Error) -> &'static str {
@@ -162,7 +168,7 @@ impl NodeSql {
     pub(super) async fn read_snapshot(&self, game: &str, as_of_ms: Option<i64>) -> Result<ReadSnapshot, SqlError> {
         let snapshot = self.scoped_snapshot(game, as_of_ms, &SnapshotScope::Statement).await?;
         Ok(ReadSnapshot {
-            lookups: VisibleTables::default().lookups(&self.node.lookup_tables(game).into()),
+            lookups: VisibleTables::default().lookups(&self.node.catalog().lookup_tables(game).into()),
             ..snapshot
         })
     }
@@ -177,17 +183,19 @@ impl NodeSql {
         let node = &self.node;
         let shards: Result<Arc<[View]>, NodeError> = match (as_of, scope) {
             _ if !self.has_game(game) => Ok(Arc::default()),
-            (Some(time), _) => node.game_views_closed_at(game, time).await.map(Arc::from),
-            (None, SnapshotScope::Shard) => node.resolved_game_views(game).await.map(Arc::from),
-            (None, SnapshotScope::Statement) => node.game_snapshot(game).await.map(Arc::from),
-            (None, SnapshotScope::Transaction(transaction)) => {
-                transaction.0.get_or_try_init(|| async { node.game_snapshot(game).await.map(Arc::from) }).await.cloned()
-            }
+            (Some(time), _) => node.reads().game_views_closed_at(game, time).await.map(Arc::from),
+            (None, SnapshotScope::Shard) => node.reads().resolved_game_views(game).await.map(Arc::from),
+            (None, SnapshotScope::Statement) => node.reads().game_snapshot(game).await.map(Arc::from),
+            (None, SnapshotScope::Transaction(transaction)) => transaction
+                .0
+                .get_or_try_init(|| async { node.reads().game_snapshot(game).await.map(Arc::from) })
+                .await
+                .cloned(),
         };
         let shards = shards.map_err(|error| sql_error(&error))?;
         Ok(ReadSnapshot {
             shards,
-            views: node.named_queries(game).into(),
+            views: node.catalog().named_queries(game).into(),
             lookups: None,
             as_of,
             time_zone: String::new(),
@@ -195,7 +203,7 @@ impl NodeSql {
     }
 
     fn has_game(&self, game: &str) -> bool {
-        game != SYSTEM_GAME && self.node.router().game(game).is_some()
+        game != SYSTEM_GAME && self.node.local().router().game(game).is_some()
     }
 
     pub(super) fn context_of(&self, game: &str, snapshot: ReadSnapshot) -> Result<SessionContext, SqlError> {
@@ -207,22 +215,28 @@ impl NodeSql {
         if !self.has_game(game) {
             return Ok(None);
         }
-        Ok(self.node.snapshot_time_ms(game).await.map_err(|error| sql_error(&error))?.map(u64::cast_signed))
+        Ok(self.node.reads().snapshot_time_ms(game).await.map_err(|error| sql_error(&error))?.map(u64::cast_signed))
     }
 
     /// Implements [`SqlBackend::change_user`].
     async fn apply_user_change(&self, change: UserChange) -> Result<(), SqlError> {
         let request = |subject, change| ChangeAccessRequest { subject: Some(subject), change: Some(change) };
         let changed = match change {
-            UserChange::Create(name, password) => self.node.set_user(&name, &password.verifier(), Some(false)).await,
-            UserChange::Alter(name, password) => self.node.set_user(&name, &password.verifier(), Some(true)).await,
-            UserChange::Drop { name, if_exists } => match self.node.drop_user(&name).await {
+            UserChange::Create(name, password) => {
+                self.node.catalog().set_user(&name, &password.verifier(), Some(false)).await
+            }
+            UserChange::Alter(name, password) => {
+                self.node.catalog().set_user(&name, &password.verifier(), Some(true)).await
+            }
+            UserChange::Drop { name, if_exists } => match self.node.catalog().drop_user(&name).await {
                 Err(NodeError::UnknownUser(_)) if if_exists => Ok(()),
                 dropped => dropped,
             },
-            UserChange::Grant(to, grant) => self.node.change_access(request(to, Change::Grant(grant))).await.map(drop),
+            UserChange::Grant(to, grant) => {
+                self.node.access().change_access(request(to, Change::Grant(grant))).await.map(drop)
+            }
             UserChange::Revoke(from, grant) => {
-                self.node.change_access(request(from, Change::Revoke(grant))).await.map(drop)
+                self.node.access().change_access(request(from, Change::Revoke(grant))).await.map(drop)
             }
         };
         changed.map_err(|error| sql_error(&error))
@@ -271,11 +285,11 @@ impl NodeSql {
 
 impl SqlBackend for NodeSql {
     fn games(&self) -> Vec<String> {
-        self.node.router().names().into_iter().filter(|game| game != SYSTEM_GAME).collect()
+        self.node.local().router().names().into_iter().filter(|game| game != SYSTEM_GAME).collect()
     }
 
     fn now_ms(&self) -> i64 {
-        self.node.cluster_time_ms().cast_signed()
+        self.node.clock().cluster_time_ms().cast_signed()
     }
 
     forward_async!(

@@ -19,10 +19,10 @@ impl NodeSql {
     pub(super) async fn apply_pipe_change(&self, game: &str, change: &PipeChange) -> Result<(), SqlError> {
         let (node, PipeChange { name, is_conditional, action }) = (&self.node, change);
         let changed = match action {
-            Action::CreateTopic(settings) => node.create_topic(name, *settings).await.map(drop),
-            Action::AlterTopic(settings) => node.alter_topic(name, *settings).await.map(drop),
-            Action::DropTopic => match node.drop_topic(name).await {
-                Err(NodeError::Refused(message)) if node.meta().pipes().any(|pipe| pipe.topic() == Some(name)) => {
+            Action::CreateTopic(settings) => node.catalog().create_topic(name, *settings).await.map(drop),
+            Action::AlterTopic(settings) => node.catalog().alter_topic(name, *settings).await.map(drop),
+            Action::DropTopic => match node.catalog().drop_topic(name).await {
+                Err(NodeError::InvalidState(message)) if node.meta().pipes().any(|pipe| pipe.topic() == Some(name)) => {
                     return Err(SqlError::new(sqlstate::DEPENDENT_OBJECTS_STILL_EXIST, message));
                 }
                 dropped => dropped.map(drop),
@@ -72,7 +72,7 @@ impl NodeSql {
     }
 
     async fn has_pipe(&self, game: &str, kind: PipeKind, name: &str) -> Result<bool, SqlError> {
-        self.node.refresh_meta().await.map_err(|error| sql_error(&error))?;
+        self.node.catalog().refresh_meta().await.map_err(|error| sql_error(&error))?;
         Ok(self.node.meta().pipes().any(|pipe| pipe.game == game && pipe.name == name && pipe.is(kind)))
     }
 
@@ -84,7 +84,7 @@ impl NodeSql {
             destinations::open(&files.location, &self.copies).map_err(reworded)?;
         }
         if !sink.filter_text.is_empty() {
-            let observed = self.node.properties(game).await.map_err(|error| sql_error(&error))?;
+            let observed = self.node.catalog().properties(game).await.map_err(|error| sql_error(&error))?;
             sink.filter = Some(filter::convert(&sink.filter_text, &observed.properties)?);
         }
         Ok(())

@@ -376,8 +376,8 @@ impl SystemTables {
         let failed = |error: NodeError| DataFusionError::External(Box::new(error));
         match table {
             Table::Nodes | Table::Shards => {
-                let mut status = self.node.own_status().await.map_err(failed)?;
-                self.node.complete_status(&mut status).await;
+                let mut status = self.node.status().own_status().await.map_err(failed)?;
+                self.node.status().complete_status(&mut status).await;
                 status.shards.retain(|shard| shard.game == self.game);
                 match table {
                     Table::Nodes => batch_of(&nodes(), &status.nodes),
@@ -387,7 +387,7 @@ impl SystemTables {
             Table::Segments => batch_of(&segments(), &self.read(Self::segments).await.map_err(failed)?),
             Table::Rollups => batch_of(&rollups(), &self.read(Self::rollups).await.map_err(failed)?),
             Table::Properties => {
-                let response = self.node.properties(&self.game).await.map_err(failed)?;
+                let response = self.node.catalog().properties(&self.game).await.map_err(failed)?;
                 let all = response.properties.into_iter().map(|property| (property, response.events));
                 batch_of(&properties(), &all.collect::<Vec<_>>())
             }
@@ -410,7 +410,7 @@ impl SystemTables {
             }
             Table::Verified(request) => {
                 self.require(Permission::Game(&self.game, Action::Analyze)).await?;
-                let report = self.node.verify_rollup(request).await.map_err(failed)?;
+                let report = self.node.catalog().verify_rollup(request).await.map_err(failed)?;
                 batch_of(&verified(), &[report])
             }
         }
@@ -446,7 +446,7 @@ impl SystemTables {
             let mut status = rollup_status(rollup, &self.views)?;
             status.type_change = changes.remove(&rollup.name);
             for (tier_index, (table, tier)) in rollup.tables().zip(rollup.tiers.clone()).enumerate() {
-                let verified = self.node.verified(RollupId(rollup.id), tier_index);
+                let verified = self.node.catalog().last_verification(RollupId(rollup.id), tier_index);
                 all.push(RollupTier { rollup: rollup.clone(), table, tier, status: status.clone(), verified });
             }
         }

@@ -21,10 +21,10 @@ const PAUSE_FACTOR: u32 = 2;
 pub async fn run(node: Arc<Node>, share: Arc<Share>, mut stopped: watch::Receiver<bool>) {
     let passes = async {
         loop {
-            node.applies().await;
+            node.local().wait_for_next_apply().await;
             let node = node.clone();
             let began = Instant::now();
-            let reads = node.rollup_cache().last_reads().expected(began);
+            let reads = node.reads().rollup_cache().last_reads().expected(began);
             if !reads.is_empty() {
                 share.run_awaited(move |cancel_check| warm_reads(&node, reads, cancel_check)).await;
             }
@@ -38,13 +38,13 @@ pub async fn run(node: Arc<Node>, share: Arc<Share>, mut stopped: watch::Receive
 }
 
 fn warm_reads(node: &Node, mut reads: Vec<RecentRead>, cancel_check: &CancelCheck) {
-    let cache = node.rollup_cache();
+    let cache = node.reads().rollup_cache();
     reads.sort_by(|left, right| left.shards.cmp(&right.shards));
     for game_reads in reads.chunk_by(|left, right| left.shards == right.shards) {
         let views: Result<Vec<_>, NodeError> = game_reads[0]
             .shards
             .iter()
-            .map(|shard| Ok(node.stale_view(*shard)?.with_cancel_check(cancel_check.clone())))
+            .map(|shard| Ok(node.reads().stale_view(*shard)?.with_cancel_check(cancel_check.clone())))
             .collect();
         let warmed = views.and_then(|views| Ok(game_reads.iter().try_for_each(|read| read.warm(&views, cache))?));
         if let Err(failure) = warmed {

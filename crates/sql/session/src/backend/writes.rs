@@ -49,8 +49,8 @@ impl NodeSql {
     /// Lets this node learn of new lookup tables. Gives up soon, so that a statement that needs none still runs while
     /// the meta group is unavailable.
     pub(super) async fn try_sync_catalog(&self) {
-        if self.node.require_lookup_tables().is_ok() {
-            let _unavailable = timeout(SYNC_WAIT, self.node.sync_catalog()).await;
+        if self.node.catalog().require_lookup_tables().is_ok() {
+            let _unavailable = timeout(SYNC_WAIT, self.node.catalog().sync_catalog()).await;
         }
     }
 
@@ -60,7 +60,7 @@ impl NodeSql {
     }
 
     fn is_rollup_table(&self, game: &str, name: &str) -> bool {
-        let router = self.node.router();
+        let router = self.node.local().router();
         router.game(game).is_some_and(|game| game.rollups.iter().flat_map(Rollup::tables).any(|table| table == name))
     }
 
@@ -71,7 +71,7 @@ impl NodeSql {
         scope: &SnapshotScope,
         relations: &BTreeSet<String>,
     ) -> Result<Lookups, SqlError> {
-        let cached = self.node.lookup_tables(game);
+        let cached = self.node.catalog().lookup_tables(game);
         if let SnapshotScope::Transaction(transaction) = scope {
             return transaction.1.get_or_try_init(|| self.synced_lookups(game, !cached.is_empty())).await.cloned();
         }
@@ -80,7 +80,7 @@ impl NodeSql {
         if others.is_empty() {
             return Ok(cached.into());
         }
-        let views = self.node.named_queries(game);
+        let views = self.node.catalog().named_queries(game);
         let is_lookup = |name: &str| cached.iter().any(|table| table.name == name);
         let is_view = |name: &str| views.iter().any(|view| view.name == name);
         let has_reader = views.iter().any(|view| view.reads.iter().any(|name| is_lookup(name)));
@@ -93,16 +93,16 @@ impl NodeSql {
 
     async fn synced_lookups(&self, game: &str, is_needed: bool) -> Result<Lookups, SqlError> {
         if is_needed {
-            self.node.sync_catalog().await.map_err(|error| sql_error(&error))?;
+            self.node.catalog().sync_catalog().await.map_err(|error| sql_error(&error))?;
         } else {
             self.try_sync_catalog().await;
         }
-        Ok(self.node.lookup_tables(game).into())
+        Ok(self.node.catalog().lookup_tables(game).into())
     }
 
     /// Takes an idle producer of a game, or registers a new one.
     async fn producer(&self, game: &str) -> Result<Producer, SqlError> {
-        let id = self.node.router().game(game).map_or(0, |game| game.record.id);
+        let id = self.node.local().router().game(game).map_or(0, |game| game.record.id);
         let idle = {
             let mut producers = self.producers.lock().unwrap_or_else(PoisonError::into_inner);
             producers.retain(|producer| producer.registered.elapsed() < PRODUCER_AGE_MAX);
@@ -115,7 +115,7 @@ impl NodeSql {
         let producer_id = format!("sql:{:032x}", rand::random::<u128>());
         let started = Instant::now();
         let registered_at = loop {
-            match self.node.register_producer(game, &producer_id).await {
+            match self.node.writes().register_producer(game, &producer_id).await {
                 Ok(time) => break time.0,
                 Err(error) if is_transient(&error) && started.elapsed() < RETRY_TIME_MAX => sleep(RETRY_DELAY).await,
                 // No event has been sent, so the outcome is known.
@@ -138,7 +138,7 @@ impl NodeSql {
         let mut is_partial = false;
         loop {
             let mut failure = None;
-            let results = match self.node.append(request.clone()).await {
+            let results = match self.node.writes().append(request.clone()).await {
                 Ok(parts) => parts.into_iter().map(|part| part.result).collect(),
                 Err(error) => vec![Err(error)],
             };
@@ -175,7 +175,7 @@ impl NodeSql {
         if let Some(table) = lookups.iter().find(|table| table.name == name) {
             return Ok(Relation::Lookup(table.clone()));
         }
-        let is_view = self.node.named_queries(game).iter().any(|view| view.name == name);
+        let is_view = self.node.catalog().named_queries(game).iter().any(|view| view.name == name);
         let is_leaderboards = name == galoo_proto::leaderboard::SQL_TABLE && self.has_leaderboards_table(game);
         let is_other = is_view || is_leaderboards || BUILT_IN.contains(&name) || self.is_rollup_table(game, name);
         Ok(if is_other { Relation::Other } else { Relation::Missing })
@@ -183,11 +183,13 @@ impl NodeSql {
 
     /// Implements [`WriteBackend::change_tables`].
     async fn apply_lookup_changes(&self, game: &str, changes: Vec<LookupChange>) -> Result<(), SqlError> {
-        match self.node.change_lookup_tables(game, changes).await {
+        match self.node.catalog().change_lookup_tables(game, changes).await {
             Ok(true) => Ok(()),
             Ok(false) => Err(SqlError::new(CONFLICT, "could not serialize access due to concurrent update")
                 .with_hint("another transaction changed the same lookup table; retry this transaction")),
-            Err(NodeError::Refused(message)) => Err(SqlError::new(sqlstate::PROGRAM_LIMIT_EXCEEDED, message)),
+            Err(NodeError::InvalidRequest(message) | NodeError::InvalidState(message)) => {
+                Err(SqlError::new(sqlstate::PROGRAM_LIMIT_EXCEEDED, message))
+            }
             Err(error) => Err(sql_error(&error)),
         }
     }
@@ -248,12 +250,13 @@ impl WriteBackend for NodeSql {
 
     fn check_create(&self) -> Result<(), SqlError> {
         self.node
+            .catalog()
             .require_lookup_tables()
             .map_err(|error| SqlError::new(sqlstate::OBJECT_NOT_IN_PREREQUISITE_STATE, error.to_string()))
     }
 
     fn check_drop(&self, game: &str, name: &str) -> Result<(), SqlError> {
-        self.node.dependent_view(game, &[name.to_owned()]).map_or(Ok(()), |error| Err(sql_error(&error)))
+        self.node.catalog().dependent_view(game, &[name.to_owned()]).map_or(Ok(()), |error| Err(sql_error(&error)))
     }
 
     forward_async!(

@@ -81,7 +81,7 @@ impl Groups {
         let unavailable = |message: String| (ResponseError::CoordinatorNotAvailable, message);
         let opened = Opened::new(&self.node, &request.key).await.map_err(|error| unavailable(error.to_string()))?;
         let chosen = Situation::new(&self.node, &opened).coordinator();
-        let (live, meta) = (self.node.live_brokers(), self.node.meta());
+        let (live, meta) = (self.node.catalog().live_brokers(), self.node.meta());
         let broker = live.iter().chain(meta.brokers()).find(|broker| Some(broker.node) == chosen).cloned();
         broker.ok_or_else(|| unavailable("the group's coordinator has no Kafka listener".to_owned()))
     }

@@ -163,7 +163,9 @@ impl Coordinator {
             Request::Expire(reply) => {
                 // The head does not show the changes of this batch yet.
                 let is_unchanged = !self.has_commit && self.membership.is_vacant() && self.row.exists();
-                if is_unchanged && self.head.has_expired(self.groups.node.expiry_time_ms()) && self.delete(now).is_ok()
+                if is_unchanged
+                    && self.head.has_expired(self.groups.node.clock().expiry_time_ms())
+                    && self.delete(now).is_ok()
                 {
                     metrics::counter!("galoo_kafka_groups_expired_total").increment(1);
                 }

@@ -79,7 +79,7 @@ pub(super) fn grants() -> Vec<Column<GrantRow>> {
 
 /// Returns the grants of every user and key and the limits of games. A client that is no operator gets only its own.
 pub(super) async fn grant_rows(node: &Node, access: &Access) -> Result<Vec<GrantRow>, NodeError> {
-    let records = node.list_access().await?;
+    let records = node.access().list_access().await?;
     let meta = node.meta();
     let subjects: Vec<Subject> = match access.principal() {
         _ if access.permits(Permission::Operate) => {
@@ -97,7 +97,8 @@ pub(super) async fn grant_rows(node: &Node, access: &Access) -> Result<Vec<Grant
     for subject in subjects {
         let record = meta.effective_access(&subject);
         let is_key = subject.kind() == Kind::Key;
-        let grants = if is_key { node.grants_of(&Principal::Key(subject.name.as_str().into())) } else { record.grants };
+        let grants =
+            if is_key { node.access().grants_of(&Principal::Key(subject.name.as_str().into())) } else { record.grants };
         let grants = if grants.is_empty() { vec![None] } else { grants.into_iter().map(Some).collect() };
         let operations_per_second = record.operations_per_second;
         rows.extend(grants.into_iter().map(|grant| GrantRow {

@@ -178,13 +178,13 @@ fn failed(error: NodeError) -> DataFusionError {
 }
 
 async fn topic_rows(node: &Node, access: &Access) -> Result<Vec<TopicRow>> {
-    node.refresh_meta().await.map_err(failed)?;
+    node.catalog().refresh_meta().await.map_err(failed)?;
     let mut declared: Vec<_> = node.meta().topics().cloned().collect();
     declared.retain(|topic| access.permits(Permission::Topic(&topic.name, Action::Describe)));
     declared.sort_by(|a, b| a.name.cmp(&b.name));
     let mut rows = Vec::new();
     for topic in declared {
-        let partitions = node.partition_statuses(&topic).await.map_err(failed)?;
+        let partitions = node.writes().partition_statuses(&topic).await.map_err(failed)?;
         rows.push((topic, partitions));
     }
     Ok(rows)

@@ -9,7 +9,7 @@ use galoo_proto::{Token, validate, value::Cell};
 use galoo_storage::{key::Selection, view::View};
 use tokio::task::spawn_blocking;
 
-use crate::{Node, NodeError};
+use crate::{NodeError, Reads};
 
 /// Rounds of reads before a snapshot of several shards pauses writes.
 const ROUNDS_MAX: usize = 4;
@@ -23,11 +23,11 @@ pub enum RowConsistency {
     Instant,
 }
 
-/// The state of the players that [`Node::read_rows`] was given. It pins storage, so drop it soon.
+/// The state of the players that [`crate::Reads::read_rows`] was given. It pins storage, so drop it soon.
 #[derive(Clone)]
 pub struct RowSnapshot(Vec<View>);
 
-/// A page of [`Node::scan_family`].
+/// A page of [`crate::Reads::scan_family`].
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct FamilyScan {
     /// Each live cell with its player, ordered by (token, player, qualifier).
@@ -96,7 +96,7 @@ impl RowSnapshot {
     }
 }
 
-impl Node {
+impl Reads {
     /// Opens a snapshot of one or more players' rows, on any node.
     pub async fn read_rows(
         self: &Arc<Self>,
@@ -105,7 +105,7 @@ impl Node {
         consistency: RowConsistency,
     ) -> Result<RowSnapshot, NodeError> {
         players.iter().try_for_each(|player| validate::player_id(player))?;
-        self.count_operations(&*self.game(game).await?, players.iter().map(String::as_str));
+        self.activity.count_operations(&*self.dispatcher.game(game).await?, players.iter().map(String::as_str));
         let tokens: Vec<Token> = players.iter().map(|player| Token::of(player)).collect();
         let mut previous = None;
         for _ in 0..ROUNDS_MAX {

@@ -19,9 +19,10 @@ use galoo_proto::{
 use galoo_storage::view::View;
 use tokio::{task::spawn_blocking, time::Instant};
 
-use super::{forward::Leader, reroute::is_rerouted};
+use super::reroute::is_rerouted;
 use crate::{
-    Node, NodeError,
+    NodeError, Writes,
+    dispatcher::forward::Leader,
     node::{DEADLINE, RETRY_DELAY},
     replication::DriverError,
 };
@@ -45,31 +46,31 @@ pub struct PartitionPage {
 
 /// The nodes that hold a token of the system game.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Placement {
+pub struct PartitionPlacement {
     /// The leader, as far as this node knows.
     pub leader: Option<NodeId>,
     /// The nodes with a replica.
     pub replicas: Vec<NodeId>,
 }
 
-impl Node {
+impl Writes {
     /// Returns where a token of the system game is stored, without contacting other nodes.
-    pub fn system_placement(&self, token: Token) -> Placement {
-        let Some((shard, _)) = self.router().game(SYSTEM_GAME).map(|game| game.shards.find(token)) else {
-            return Placement::default();
+    pub fn system_placement(&self, token: Token) -> PartitionPlacement {
+        let Some((shard, _)) = self.local.router().game(SYSTEM_GAME).map(|game| game.shards.find(token)) else {
+            return PartitionPlacement::default();
         };
-        let group = self.group(shard);
-        let leader = match self.find_leader(group, 0) {
-            Leader::Local => Some(self.identity.node()),
+        let group = self.local.group(shard);
+        let leader = match self.dispatcher.find_leader(group, 0) {
+            Leader::Local => Some(self.local.identity().node()),
             Leader::Remote(peer) => Some(peer.id()),
             Leader::Unknown(_) => None,
         };
-        Placement { leader, replicas: self.voters(group) }
+        PartitionPlacement { leader, replicas: self.local.voters(group) }
     }
 
     /// Returns an id for an idempotent Kafka producer. Ids are timestamps of one row, so they are unique and increase.
     pub async fn new_producer_id(self: &Arc<Self>) -> Result<u64, NodeError> {
-        self.ensure_system_game().await?;
+        self.catalog.ensure_system_game().await?;
         let family = format!("{INTERNAL_FAMILY_PREFIX}kafka");
         let qualifier = "count".to_owned();
         let count = Mutation { family, qualifier, change: Some(Change::Increment(1)), ..Mutation::default() };
@@ -120,7 +121,7 @@ impl Node {
 
     async fn change_partition(self: &Arc<Self>, id: PartitionId, body: Body) -> Result<outcome::Result, NodeError> {
         let (shard, outcome) = self.propose_for(SYSTEM_GAME, id.token(), body).await?;
-        self.count_shards(std::iter::once((shard, 1)));
+        self.activity.count_shards(std::iter::once((shard, 1)));
         if is_rerouted(&outcome) {
             return Err(NodeError::Unavailable { shard, reason: DriverError::NotReady("it is being split or merged") });
         }
@@ -143,7 +144,7 @@ impl Node {
         id: PartitionId,
         read: impl FnOnce(&View) -> galoo_storage::Result<T> + Send + 'static,
     ) -> Result<T, NodeError> {
-        let view = self.open_views(SYSTEM_GAME, Some(&[id.token()]), &BTreeMap::new()).await?.views.remove(0);
+        let view = self.reads.open_views(SYSTEM_GAME, Some(&[id.token()]), &BTreeMap::new()).await?.views.remove(0);
         Ok(spawn_blocking(move || read(&view)).await.map_err(|_| NodeError::Stopping)??)
     }
 
@@ -195,12 +196,12 @@ impl Node {
 
     /// Waits for a record in the local replica. Returns `None` if there is no such replica, or it has left.
     async fn follow_partition(&self, id: PartitionId, offset: u64) -> Option<()> {
-        let (shard, _) = self.router().game(SYSTEM_GAME)?.shards.find(id.token());
-        self.keyspace(shard)?;
-        let mut applied = self.watch_last_seq(shard).await.ok()?;
+        let (shard, _) = self.local.router().game(SYSTEM_GAME)?.shards.find(id.token());
+        self.local.keyspace(shard)?;
+        let mut applied = self.reads.watch_last_seq(shard).await.ok()?;
         loop {
             applied.mark_unchanged();
-            let view = self.stale_view(shard).ok().filter(|view| view.range().contains(id.token()))?;
+            let view = self.reads.stale_view(shard).ok().filter(|view| view.range().contains(id.token()))?;
             if view.partition(id).ok()?.end_offset > offset {
                 return Some(());
             }

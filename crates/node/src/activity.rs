@@ -20,8 +20,7 @@ use galoo_proto::{
 };
 
 use self::meter::{INTERVAL_MS, INTERVALS, Meter, PLAYER_INTERVALS, SAMPLE_ONE_IN};
-use super::{routing::admin_client, status::STATUS_TIMEOUT};
-use crate::{Node, transport::Peer};
+use crate::{Clock, LocalNode, service::routing::admin_client, status::STATUS_TIMEOUT, transport::Peer};
 
 /// Maximum players in one node's report. It exceeds [`PLAYERS_MAX`], because a player's load can be spread over nodes.
 const LOCAL_PLAYERS_MAX: usize = 200;
@@ -29,16 +28,26 @@ const LOCAL_PLAYERS_MAX: usize = 200;
 const PLAYERS_MAX: usize = 20;
 
 /// This node's share of the cluster's activity.
-#[derive(Default)]
-pub(crate) struct Activity {
+pub struct Activity {
+    local: Arc<LocalNode>,
+    clock: Arc<Clock>,
     meter: Mutex<Meter>,
     consumers: Mutex<Vec<ConsumerLag>>,
 }
 
-impl Node {
+impl Activity {
+    pub(crate) fn new(local: &Arc<LocalNode>, clock: &Arc<Clock>) -> Arc<Self> {
+        Arc::new(Self {
+            local: local.clone(),
+            clock: clock.clone(),
+            meter: Mutex::default(),
+            consumers: Mutex::default(),
+        })
+    }
+
     /// Returns the current interval and the meter.
     fn lock_meter(&self) -> (u64, MutexGuard<'_, Meter>) {
-        (self.cluster_time_ms() / INTERVAL_MS, self.activity.meter.lock().expect("activity lock poisoned"))
+        (self.clock.cluster_time_ms() / INTERVAL_MS, self.meter.lock().expect("activity lock poisoned"))
     }
 
     /// Removes old counts periodically, so that an idle node does not keep the id of an erased player.
@@ -77,7 +86,7 @@ impl Node {
 
     /// Replaces the lag of the consumer groups that this node measures.
     pub fn set_consumer_lag(&self, consumers: Vec<ConsumerLag>) {
-        *self.activity.consumers.lock().expect("consumer lag lock poisoned") = consumers;
+        *self.consumers.lock().expect("consumer lag lock poisoned") = consumers;
     }
 
     /// Returns this node's share of the activity.
@@ -88,8 +97,8 @@ impl Node {
             (now, meter.shards.clone(), meter.players())
         };
         let first = (now + 1).saturating_sub(INTERVALS.into());
-        let meta = self.meta();
-        let router = self.router.borrow().clone();
+        let meta = self.local.meta();
+        let router = self.local.router_watch().borrow().clone();
         let games: BTreeMap<u64, _> =
             meta.games().filter_map(|game| Some((game.id, router.game(&game.name)?))).collect();
         let shards = meta.shards().filter_map(|shard| {
@@ -110,14 +119,14 @@ impl Node {
             shards: shards.collect(),
             players: busiest(players.collect(), LOCAL_PLAYERS_MAX),
             players_window_ms: PLAYER_INTERVALS * INTERVAL_MS,
-            consumers: self.activity.consumers.lock().expect("consumer lag lock poisoned").clone(),
+            consumers: self.consumers.lock().expect("consumer lag lock poisoned").clone(),
             missing_nodes: Vec::new(),
         }
     }
 
     /// Returns the activity of all nodes that respond.
     pub async fn cluster_activity(&self) -> ActivityResponse {
-        let peers = self.transport.peers();
+        let peers = self.local.transport().peers();
         let shares = futures::future::join_all(peers.iter().map(|peer| activity_of(peer))).await;
         let mut all = self.own_activity();
         for (peer, share) in peers.iter().zip(shares) {

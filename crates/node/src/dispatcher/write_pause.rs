@@ -19,7 +19,7 @@ use galoo_proto::{
 use tokio::sync::oneshot;
 
 use super::forward::resolves_transaction;
-use crate::{Node, replication::DriverError};
+use crate::{Dispatcher, replication::DriverError};
 
 /// A command that waits for its group to resume. Admission control limits the bytes of these commands.
 struct DeferredCommand {
@@ -38,7 +38,7 @@ impl Pauses {
     }
 }
 
-impl Node {
+impl Dispatcher {
     /// Timestamps and proposes a command, at once or when its group resumes. Consecutive calls keep their order.
     pub(super) fn propose_unless_paused(
         &self,
@@ -49,7 +49,7 @@ impl Node {
         // The reader that paused the group needs committed transactions to finish.
         let Some(deferred) = pauses.deferred(group).filter(|_| !resolves_transaction(command)) else {
             drop(pauses);
-            return Either::Left(self.driver.propose(group, self.append_timestamp(command)));
+            return Either::Left(self.local.driver().propose(group, self.append_timestamp(command)));
         };
         let (proposed, outcome) = oneshot::channel();
         deferred.push(DeferredCommand { command: command.to_vec(), proposed });
@@ -61,7 +61,7 @@ impl Node {
         for (group, commands) in pauses.take_resumed(self.clock.monotonic_ms()) {
             for DeferredCommand { command, proposed } in commands {
                 // The command is proposed even if its client has left, like a command that was never deferred.
-                let _ = proposed.send(self.driver.propose(group, self.append_timestamp(&command)).boxed());
+                let _ = proposed.send(self.local.driver().propose(group, self.append_timestamp(&command)).boxed());
             }
         }
     }
@@ -96,13 +96,15 @@ impl Node {
     pub(crate) fn resume_writes(&self, request: ResumeWritesRequest) -> ResumeWritesResponse {
         let mut pauses = self.pauses.lock();
         // A future time would expire data in every game, so no request can move the clock there.
-        let closes = !self.is_future(Hlc(request.closed_hlc));
+        let closes = !self.clock.is_future(Hlc(request.closed_hlc));
         if closes {
             self.clock.close(Hlc(request.closed_hlc));
         }
         let paused = pauses.resume(request.pause);
         self.propose_resumed(&mut pauses);
-        let led = paused.into_iter().filter(|group| closes && self.driver.role(*group).is_some_and(|role| role.leads));
+        let led = paused
+            .into_iter()
+            .filter(|group| closes && self.local.driver().role(*group).is_some_and(|role| role.leads));
         ResumeWritesResponse { groups: led.map(|group| group.0).collect() }
     }
 }

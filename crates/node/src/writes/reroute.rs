@@ -16,15 +16,13 @@ use galoo_proto::{
 use prost::Message;
 use tokio::time::Instant;
 
-use super::{
-    append::{PartResult, PartTarget, part_result},
-    append_stream::StreamPosition,
-    forward::CapacityCheck,
-    locks::LockWaiter,
-};
+use super::append::{PartResult, PartTarget, part_result};
 use crate::{
-    Node, NodeError,
+    NodeError, Writes,
+    dispatcher::forward::CapacityCheck,
     node::{DEADLINE, RETRY_DELAY},
+    reads::locks::LockWaiter,
+    service::append_stream::StreamPosition,
 };
 
 /// Returns whether a shard rejected a command because of a stale token range.
@@ -72,7 +70,7 @@ fn cut_for(body: &mut Body, range: TokenRange) {
     }
 }
 
-impl Node {
+impl Writes {
     /// Proposes a command to the shard that owns `token`, following splits and waiting for locks. Returns that
     /// shard and the outcome.
     pub(crate) async fn propose_for(
@@ -84,13 +82,13 @@ impl Node {
         let deadline = Instant::now() + DEADLINE;
         let mut waiter = LockWaiter::until(deadline);
         loop {
-            let (shard, range) = self.game(game).await?.shards.find(token);
+            let (shard, range) = self.dispatcher.game(game).await?.shards.find(token);
             cut_for(&mut body, range);
             let capacity = CapacityCheck::of(&body);
-            let command = Self::encode_command(self.cluster_version(), shard, body);
-            let outcome = self.propose_encoded(shard, command.clone(), capacity).await?;
+            let command = Self::encode_command(self.local.cluster_version(), shard, body);
+            let outcome = self.dispatcher.propose_encoded(shard, command.clone(), capacity).await?;
             match outcome.result {
-                Some(outcome::Result::Locked(lock)) => waiter.wait(self, game, lock).await?,
+                Some(outcome::Result::Locked(lock)) => waiter.wait(&self.reads, game, lock).await?,
                 // Either this node's shard map or the shard has not applied a split yet.
                 _ if is_rerouted(&outcome) && Instant::now() < deadline => tokio::time::sleep(RETRY_DELAY).await,
                 _ => return Ok((shard, outcome)),
@@ -119,8 +117,8 @@ impl Node {
         let mut done = Vec::new();
         let mut left = vec![rejected];
         while let Some(rejected) = left.pop() {
-            let commands = match self.game(game).await {
-                Ok(game) => repartition(self.cluster_version(), &game, rejected),
+            let commands = match self.dispatcher.game(game).await {
+                Ok(game) => repartition(self.local.cluster_version(), &game, rejected),
                 Err(error) => {
                     let range = rejected.range.unwrap_or_default().into();
                     let events = rejected.events.len();
@@ -129,7 +127,8 @@ impl Node {
                 }
             };
             for (target, command) in commands {
-                let outcome = self.propose_encoded(target.shard, command.clone(), CapacityCheck::Required).await;
+                let outcome =
+                    self.dispatcher.propose_encoded(target.shard, command.clone(), CapacityCheck::Required).await;
                 if outcome.as_ref().is_ok_and(is_rerouted) && Instant::now() < deadline {
                     left.extend(parts_of(&command));
                     // Either this node's shard map or the shard has not applied a split yet.
@@ -159,7 +158,7 @@ fn repartition(version: ClusterVersion, game: &Game, mut rejected: AppendEvents)
             idempotency: rejected.idempotency,
         };
         let target = PartTarget { shard: part.shard, range: part.range, events: part.places().len() };
-        (target, Node::encode_command(version, part.shard, Body::Append(append)))
+        (target, crate::Dispatcher::encode_command(version, part.shard, Body::Append(append)))
     });
     commands.collect()
 }

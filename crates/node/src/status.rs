@@ -2,7 +2,7 @@
 
 use std::{
     collections::{BTreeMap, HashMap},
-    sync::Arc,
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
@@ -18,7 +18,10 @@ use galoo_proto::{
 };
 use galoo_storage::view::{Source, View};
 
-use crate::{Node, NodeError, background::scrubber::LOG_ADVICE, config::Config, transport::Peer};
+use crate::{
+    Catalog, Clock, Dispatcher, LocalNode, Maintenance, NodeError, Reads, background::scrubber::LOG_ADVICE,
+    config::Config, transport::Peer,
+};
 
 /// A node that does not report its status within this time is shown as unreachable.
 pub(super) const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
@@ -32,47 +35,88 @@ pub(crate) struct StorageStatsCache {
     shards: HashMap<ShardId, ShardStatus>,
 }
 
-impl Node {
-    /// Returns the other nodes that have a replica of a shard.
-    pub fn other_replicas(&self, shard: ShardId) -> Vec<NodeId> {
-        let me = self.identity.node().0;
-        let meta = self.meta.borrow();
-        let others = meta.shard(shard).into_iter().flat_map(|record| &record.voters).filter(|voter| **voter != me);
-        others.map(|voter| NodeId(*voter)).collect()
+/// Describes this node and the cluster.
+pub struct StatusReporter {
+    local: Arc<LocalNode>,
+    clock: Arc<Clock>,
+    dispatcher: Arc<Dispatcher>,
+    reads: Arc<Reads>,
+    catalog: Arc<Catalog>,
+    maintenance: Arc<Maintenance>,
+    /// Cached storage statistics of each shard.
+    stored: Mutex<StorageStatsCache>,
+}
+
+impl StatusReporter {
+    pub(crate) fn new(
+        local: &Arc<LocalNode>,
+        clock: &Arc<Clock>,
+        dispatcher: &Arc<Dispatcher>,
+        reads: &Arc<Reads>,
+        catalog: &Arc<Catalog>,
+        maintenance: &Arc<Maintenance>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            local: local.clone(),
+            clock: clock.clone(),
+            dispatcher: dispatcher.clone(),
+            reads: reads.clone(),
+            catalog: catalog.clone(),
+            maintenance: maintenance.clone(),
+            stored: Mutex::default(),
+        })
     }
 
-    /// Returns this node's part of the status. [`Node::complete_status`] adds the other nodes' parts.
+    /// Returns this node's part of the status. [`crate::StatusReporter::complete_status`] adds the other nodes' parts.
     pub async fn own_status(self: &Arc<Self>) -> Result<StatusResponse, NodeError> {
-        let Config { grpc, pg, http, .. } = &self.config;
-        let log = self.log.damaged().map(|file| format!("Raft log: {file}; {LOG_ADVICE}"));
-        let engine = self.engine_corruption.borrow().as_ref().map(|failure| format!("storage engine: {failure}"));
+        let Config { grpc, pg, http, .. } = self.local.config();
+        let log = self.local.log().damaged().map(|file| format!("Raft log: {file}; {LOG_ADVICE}"));
+        let engine =
+            self.local.engine_corruption().borrow().as_ref().map(|failure| format!("storage engine: {failure}"));
         let local = self.clone();
         let shards = tokio::task::spawn_blocking(move || local.shard_status()).await;
         Ok(StatusResponse {
             version: env!("CARGO_PKG_VERSION").to_owned(),
-            cluster_id: self.identity.cluster_id.clone(),
-            node_id: self.identity.node().0,
+            cluster_id: self.local.identity().cluster_id.clone(),
+            node_id: self.local.identity().node().0,
             grpc_addr: grpc.to_string(),
             pg_addr: pg.to_string(),
             http_addr: http.to_string(),
-            damaged: self.list_corrupt_segments().iter().map(ToString::to_string).chain(log).chain(engine).collect(),
-            failed_replicas: self.driver.failures().iter().map(|(group, cause)| format!("{group}: {cause}")).collect(),
-            diverged: self.describe_divergence(),
-            games: self.games().into_iter().map(Into::into).collect(),
+            damaged: self
+                .maintenance
+                .list_corrupt_segments()
+                .iter()
+                .map(ToString::to_string)
+                .chain(log)
+                .chain(engine)
+                .collect(),
+            failed_replicas: self
+                .local
+                .driver()
+                .failures()
+                .iter()
+                .map(|(group, cause)| format!("{group}: {cause}"))
+                .collect(),
+            diverged: self.maintenance.describe_divergence(),
+            games: self.catalog.games().into_iter().map(Into::into).collect(),
             shards: shards.map_err(|_| NodeError::Stopping)??,
-            bytes_free: self.disk.bytes_free(),
-            log_write_us: self.driver.log_write().map_or(0, |took| took.as_micros().try_into().unwrap_or(u64::MAX)),
+            bytes_free: self.local.disk().bytes_free(),
+            log_write_us: self
+                .local
+                .driver()
+                .log_write()
+                .map_or(0, |took| took.as_micros().try_into().unwrap_or(u64::MAX)),
             nodes: Vec::new(),
-            cluster_version: self.cluster_version().number(),
+            cluster_version: self.local.cluster_version().number(),
             cluster_version_max: galoo_proto::ClusterVersion::NEWEST.number(),
-            clock_problem: self.clock_problem().unwrap_or_default(),
+            clock_problem: self.clock.clock_problem().unwrap_or_default(),
         })
     }
 
     /// Returns the state of each shard as this node knows it, by id.
     pub fn shard_status(&self) -> Result<Vec<ShardStatus>, NodeError> {
-        let roles = self.driver.roles().borrow().clone();
-        let state = self.meta.borrow().clone();
+        let roles = self.local.driver().roles().borrow().clone();
+        let state = self.local.meta_watch().borrow().clone();
         let names: HashMap<u64, &str> = state.games().map(|game| (game.id, game.name.as_str())).collect();
         let mut stored = self.stored.lock().expect("storage statistics lock poisoned");
         self.describe_changed(&mut stored)?;
@@ -81,7 +125,7 @@ impl Node {
             let shard = ShardId(record.id);
             let group = meta::group(record).0;
             let role = roles.get(&GroupId(group)).copied().unwrap_or_default();
-            let here = stored.shards.get(&shard).filter(|_| self.keyspace(shard).is_some());
+            let here = stored.shards.get(&shard).filter(|_| self.local.keyspace(shard).is_some());
             let mut status = ShardStatus {
                 shard: shard.0,
                 game: names.get(&record.game).map(ToString::to_string).unwrap_or_default(),
@@ -97,7 +141,7 @@ impl Node {
                 ..here.cloned().unwrap_or_default()
             };
             if here.is_some() {
-                status.replicas = vec![ReplicaStatus { node: self.identity.node().0, applied: status.applied }];
+                status.replicas = vec![ReplicaStatus { node: self.local.identity().node().0, applied: status.applied }];
             }
             all.push(status);
         }
@@ -107,8 +151,8 @@ impl Node {
     /// Recomputes the statistics of the shards that changed.
     fn describe_changed(&self, stored: &mut StorageStatsCache) -> Result<(), NodeError> {
         let mut change = stored.change;
-        let is_here = |shard: &ShardId| self.keyspace(*shard).is_some();
-        for shard in self.store.changes.since(&mut change).into_iter().map(|(shard, _)| shard).filter(is_here) {
+        let is_here = |shard: &ShardId| self.local.keyspace(*shard).is_some();
+        for shard in self.local.store().changes.since(&mut change).into_iter().map(|(shard, _)| shard).filter(is_here) {
             match self.compute_storage_stats(shard) {
                 Ok(status) => drop(stored.shards.insert(shard, status)),
                 Err(error) if error.is_transient() => drop(stored.shards.insert(shard, ShardStatus::default())),
@@ -123,9 +167,11 @@ impl Node {
     /// Estimates the bytes of a local shard's own events. After a split, segment files also hold the other shard's
     /// events until they are rewritten.
     pub(crate) fn bytes_of(&self, shard: ShardId) -> Result<u64, NodeError> {
-        let open = self.open_shard(shard)?;
+        let open = self.local.open_shard(shard)?;
         // A shard that was never written has no view.
-        let Some(view) = View::open(self.engine.snapshot(), open.keyspace, self.files.clone())? else { return Ok(0) };
+        let Some(view) = View::open(self.local.engine().snapshot(), open.keyspace, self.local.files().clone())? else {
+            return Ok(0);
+        };
         let mut bytes = 0;
         let mut rows = 0;
         for source in view.sources()? {
@@ -138,7 +184,7 @@ impl Node {
 
     /// Computes the storage statistics of a local shard.
     fn compute_storage_stats(&self, shard: ShardId) -> Result<ShardStatus, NodeError> {
-        let view = self.stale_view(shard)?;
+        let view = self.reads.stale_view(shard)?;
         let applied = view.state().applied;
         let events = view.state().events;
         let mut status = ShardStatus { applied, events, ..Default::default() };
@@ -161,7 +207,7 @@ impl Node {
     /// Adds the other nodes' reports: their reachability, the progress of their replicas and the leaders of remote
     /// shards.
     pub async fn complete_status(&self, status: &mut StatusResponse) {
-        let peers = self.transport.peers();
+        let peers = self.local.transport().peers();
         let responses = futures::future::join_all(peers.iter().map(|peer| status_of(peer))).await;
         let mut reports: BTreeMap<u64, StatusResponse> =
             peers.iter().zip(responses).filter_map(|(peer, response)| Some((peer.id().0, response?))).collect();
@@ -196,17 +242,18 @@ impl Node {
             }
             shard.replicas.sort_by_key(|replica| replica.node);
         }
-        let meta = self.meta.borrow().clone();
+        let meta = self.local.meta_watch().borrow().clone();
         status.nodes = meta.nodes().map(|node| self.node_status(node.id, status, reports.get(&node.id))).collect();
         for (node, record) in status.nodes.iter_mut().zip(meta.nodes()) {
             (node.zone, node.state) = (record.zone.clone(), record.state);
-            if self.is_removed() && node.id == self.identity.node().0 {
+            if self.local.is_removed() && node.id == self.local.identity().node().0 {
                 node.set_state(galoo_proto::meta::NodeState::NodeRemoved);
             }
             node.grpc_addr = self
-                .transport
+                .local
+                .transport()
                 .peer(NodeId(node.id))
-                .map_or_else(|| self.transport.addr().to_owned(), |peer| peer.addr());
+                .map_or_else(|| self.local.transport().addr().to_owned(), |peer| peer.addr());
         }
         let writes = status.nodes.iter().filter(|node| node.log_write_us > 0);
         let slow = slow(&writes.map(|node| (NodeId(node.id), Duration::from_micros(node.log_write_us))).collect());
@@ -234,17 +281,17 @@ impl Node {
 
     /// Returns the node addresses and the shard placement known to this node.
     pub fn topology(&self) -> TopologyResponse {
-        let (state, roles) = (self.meta.borrow().clone(), self.driver.roles().borrow().clone());
+        let (state, roles) = (self.local.meta_watch().borrow().clone(), self.local.driver().roles().borrow().clone());
         // The transport keeps a removed node for a few seconds. A node that has no meta state yet lists every peer.
         let is_member = |peer: &Arc<Peer>| state.node(peer.id()).is_some() || state.nodes().next().is_none();
-        let members = self.transport.peers().into_iter().filter(is_member);
+        let members = self.local.transport().peers().into_iter().filter(is_member);
         let mut nodes: Vec<_> = members.map(|peer| NodeAddr { id: peer.id().0, addr: peer.addr() }).collect();
-        nodes.push(NodeAddr { id: self.identity.node().0, addr: self.transport.addr().to_owned() });
+        nodes.push(NodeAddr { id: self.local.identity().node().0, addr: self.local.transport().addr().to_owned() });
         nodes.sort_by_key(|node| node.id);
         let shards = |game: u64| {
             state.shards().filter(move |shard| shard.game == game).map(|shard| {
                 let group = GroupId(meta::group(shard).0);
-                let cached_leader = self.lock_leaders().get(&group).map_or(0, |node| node.0);
+                let cached_leader = self.dispatcher.lock_leaders().get(&group).map_or(0, |node| node.0);
                 let leader = roles.get(&group).map_or(cached_leader, |role| role.leader);
                 let start = shard.start;
                 let end = shard.end;
@@ -255,7 +302,7 @@ impl Node {
         let games =
             state.games().map(|game| GameTopology { name: game.name.clone(), shards: shards(game.id).collect() });
         let cluster_version = state.cluster_version().number();
-        let pg_addr = self.config.pg.to_string();
+        let pg_addr = self.local.config().pg.to_string();
         TopologyResponse { version: state.version(), nodes, games: games.collect(), cluster_version, pg_addr }
     }
 }

@@ -8,12 +8,12 @@ use galoo_storage::{
 };
 use tokio::task::spawn_blocking;
 
-use crate::{Node, NodeError};
+use crate::{NodeError, Reads};
 
 /// Retry delay for a request that is rejected because another full scan is running.
 const FULL_SCAN_RETRY_AFTER: Duration = Duration::from_secs(1);
 
-impl Node {
+impl Reads {
     /// Runs a full scan on a blocking thread. A node runs one at a time. Dropping the future cancels the scan.
     pub(crate) async fn full_scan<T: Send + 'static>(
         &self,

@@ -23,11 +23,11 @@ use prost::Message;
 use tokio::{sync::watch, time::Instant};
 use tracing::debug;
 
-use super::forward::Barrier;
+use super::remote::UNREACHABLE;
 use crate::{
-    Node, NodeError,
+    NodeError, Reads,
+    dispatcher::forward::Barrier,
     node::{DEADLINE, RETRY_DELAY},
-    remote_read::UNREACHABLE,
     replication::{DriverError, OpenShard},
     transport::Peer,
 };
@@ -109,19 +109,10 @@ pub fn check_response_size(bytes: usize) -> Result<(), NodeError> {
     Err(NodeError::InvalidRequest(message))
 }
 
-impl Node {
-    /// Returns the location of a local shard.
-    ///
-    /// Call this before taking the engine snapshot. A keyspace is complete once a shard is registered in it, and
-    /// remains for a grace period after the shard leaves it.
-    pub(crate) fn open_shard(&self, shard: ShardId) -> Result<OpenShard, NodeError> {
-        let open = self.lock_open().get(&shard).cloned();
-        open.ok_or_else(|| NodeError::NotLocal { shard, here: self.identity.node() })
-    }
-
+impl Reads {
     /// Opens a view of a local shard.
     fn open_local_view(&self, shard: ShardId, open: &OpenShard, snapshot: Arc<dyn Reader>) -> Result<View, NodeError> {
-        Ok(self.open_view(shard, open.keyspace, snapshot, &self.files)?.with_sparse(self.sparse.clone()))
+        Ok(self.open_view(shard, open.keyspace, snapshot, self.local.files())?.with_sparse(self.sparse.clone()))
     }
 
     /// Opens a view of a shard whose segments are in `files`.
@@ -138,20 +129,20 @@ impl Node {
 
     /// Attaches this node's chunk indexes and the current time to a view.
     pub(crate) fn attach_indexes_and_time(&self, view: View) -> View {
-        view.with_indexes(self.indexes.clone()).at(self.now())
+        view.with_indexes(self.indexes.clone()).at(self.clock.now())
     }
 
     /// Returns another node that has all of `shards`, preferably a connected one.
     fn find_peer_with_shards(&self, shards: &[ShardId]) -> Option<Arc<Peer>> {
-        let holders: Vec<_> = shards.iter().map(|shard| self.voters(GroupId(shard.0))).collect();
+        let holders: Vec<_> = shards.iter().map(|shard| self.local.voters(GroupId(shard.0))).collect();
         let has_all = |peer: &Arc<Peer>| holders.iter().all(|voters| voters.contains(&peer.id()));
-        self.transport.peers().into_iter().filter(has_all).max_by_key(|peer| peer.is_connected())
+        self.local.transport().peers().into_iter().filter(has_all).max_by_key(|peer| peer.is_connected())
     }
 
     /// Returns a connected node with all shards of a game, if this node lacks any of them and such a node exists.
     pub async fn forward_target_of_game(&self, game: &str) -> Result<Option<Arc<Peer>>, NodeError> {
-        let shards: Vec<ShardId> = self.game(game).await?.shards.iter().map(|(shard, _)| shard).collect();
-        if shards.iter().all(|shard| self.has_local_replica(*shard)) {
+        let shards: Vec<ShardId> = self.dispatcher.game(game).await?.shards.iter().map(|(shard, _)| shard).collect();
+        if shards.iter().all(|shard| self.local.has_local_replica(*shard)) {
             return Ok(None);
         }
         Ok(self.find_peer_with_shards(&shards).filter(|peer| peer.is_connected()))
@@ -161,7 +152,7 @@ impl Node {
     pub async fn view(&self, shard: ShardId) -> Result<View, NodeError> {
         let deadline = Instant::now() + DEADLINE;
         loop {
-            let barrier = self.wait_for_barrier(shard).await?;
+            let barrier = self.dispatcher.wait_for_barrier(shard).await?;
             if let Some(view) = self.open_view_at_barrier(shard, barrier).await? {
                 return Ok(view);
             }
@@ -176,8 +167,8 @@ impl Node {
     async fn open_view_at_barrier(&self, shard: ShardId, barrier: Barrier) -> Result<Option<View>, NodeError> {
         loop {
             // The location is read before the snapshot is taken: see `open_shard`.
-            let open = self.open_shard(shard)?;
-            let snapshot = self.engine.snapshot();
+            let open = self.local.open_shard(shard)?;
+            let snapshot = self.local.engine().snapshot();
             if !is_barrier_valid(&open, &barrier) {
                 return Ok(None);
             }
@@ -187,14 +178,14 @@ impl Node {
                 return Ok(Some(view));
             }
             // The shard had reached the barrier, but a repair then replaced its state with an older one.
-            self.wait_until_applied(shard, barrier).await?;
+            self.dispatcher.wait_until_applied(shard, barrier).await?;
         }
     }
 
     /// Returns a possibly stale view of a local shard, without contacting other nodes.
     pub fn stale_view(&self, shard: ShardId) -> Result<View, NodeError> {
-        let open = self.open_shard(shard)?;
-        self.open_local_view(shard, &open, self.engine.snapshot())
+        let open = self.local.open_shard(shard)?;
+        self.open_local_view(shard, &open, self.local.engine().snapshot())
     }
 
     /// Returns the shards of a game that exactly cover `tokens`. Waits for pending splits to complete on this node.
@@ -202,10 +193,17 @@ impl Node {
         let deadline = Instant::now() + DEADLINE;
         loop {
             let is_inside = |range: &TokenRange| tokens.contains(Token(range.start)) && tokens.holds_end_of(range);
-            let shards = self.game(game).await?.shards.iter().filter(|(_, range)| is_inside(range)).collect::<Vec<_>>();
+            let shards = self
+                .dispatcher
+                .game(game)
+                .await?
+                .shards
+                .iter()
+                .filter(|(_, range)| is_inside(range))
+                .collect::<Vec<_>>();
             let is_covered = shards.first().is_some_and(|(_, range)| range.start == tokens.start)
                 && shards.last().is_some_and(|(_, range)| range.end == tokens.end);
-            match shards.iter().find(|(shard, _)| self.is_pending_child(*shard)) {
+            match shards.iter().find(|(shard, _)| self.local.is_pending_child(*shard)) {
                 None if is_covered => return Ok(shards),
                 Some((shard, _)) if Instant::now() >= deadline => return Err(splitting_error(*shard)),
                 None if Instant::now() >= deadline => return Err(splitting_error(ShardId(0))),
@@ -218,10 +216,10 @@ impl Node {
     pub async fn watch_last_seq(&self, shard: ShardId) -> Result<watch::Receiver<Seq>, NodeError> {
         let deadline = Instant::now() + DEADLINE;
         loop {
-            match self.driver.follow(GroupId(shard.0)).await {
+            match self.local.driver().follow(GroupId(shard.0)).await {
                 Ok(followed) => return Ok(followed),
                 // A new child shard is readable before its group exists.
-                Err(_) if self.keyspace(shard).is_some() && Instant::now() < deadline => {
+                Err(_) if self.local.keyspace(shard).is_some() && Instant::now() < deadline => {
                     tokio::time::sleep(RETRY_DELAY).await;
                 }
                 Err(reason) => return Err(NodeError::Unavailable { shard, reason }),
@@ -248,7 +246,7 @@ impl Node {
     ) -> Result<ShardViews, NodeError> {
         let began = Instant::now();
         loop {
-            let routed = self.game(game).await?;
+            let routed = self.dispatcher.game(game).await?;
             let shards: BTreeSet<ShardId> = match tokens {
                 None => routed.shards.iter().map(|(shard, _)| shard).collect(),
                 Some(tokens) => tokens.iter().map(|token| routed.shards.find(*token).0).collect(),
@@ -276,26 +274,13 @@ impl Node {
         }
     }
 
-    /// Returns whether a child shard will open on this node as soon as its local parent applies the split.
-    fn is_pending_child(&self, shard: ShardId) -> bool {
-        let meta = self.meta.borrow();
-        let parent =
-            meta.shard(shard).filter(|shard| shard.parent != 0 && shard.voters.contains(&self.identity.node().0));
-        self.keyspace(shard).is_none() && parent.is_some_and(|shard| self.keyspace(ShardId(shard.parent)).is_some())
-    }
-
-    /// Returns whether a shard is on this node, or is about to be created here by a split. A replica that
-    /// has failed to apply its log does not count.
-    pub fn has_local_replica(&self, shard: ShardId) -> bool {
-        (self.keyspace(shard).is_some() || self.is_pending_child(shard)) && !self.driver.has_failed(self.group(shard))
-    }
-
     async fn open_shard_views(
         &self,
         shards: &BTreeSet<ShardId>,
         read_indexes: &BTreeMap<GroupId, u64>,
     ) -> Result<ShardViews, NodeError> {
-        let (here, remote_shards): (Vec<_>, Vec<_>) = shards.iter().partition(|shard| self.has_local_replica(**shard));
+        let (here, remote_shards): (Vec<_>, Vec<_>) =
+            shards.iter().partition(|shard| self.local.has_local_replica(**shard));
         let ((_, mut opened), remote) =
             try_join(self.local_views(&here, read_indexes), self.remote_views(&remote_shards)).await?;
         opened.views.extend(remote.views);
@@ -310,17 +295,22 @@ impl Node {
         shards: &[ShardId],
         read_indexes: &BTreeMap<GroupId, u64>,
     ) -> Result<(Arc<dyn Reader>, ShardViews), NodeError> {
-        let open = || shards.iter().map(|shard| self.open_shard(*shard)).collect::<Result<Vec<_>, _>>();
+        let open = || shards.iter().map(|shard| self.local.open_shard(*shard)).collect::<Result<Vec<_>, _>>();
         let deadline = Instant::now() + DEADLINE;
         loop {
             // Fail before requesting any read index if a shard is not on this node.
             open()?;
             // One barrier per group covers all its shards.
             let by_group: BTreeMap<GroupId, ShardId> =
-                shards.iter().map(|shard| (self.group(*shard), *shard)).collect();
+                shards.iter().map(|shard| (self.local.group(*shard), *shard)).collect();
             let barriers = by_group.into_iter().map(|(group, shard)| async move {
-                let Some(&index) = read_indexes.get(&group) else { return self.wait_for_barrier(shard).await };
-                self.wait_until_applied(shard, Barrier { group, index }).await.map(|()| Barrier { group, index })
+                let Some(&index) = read_indexes.get(&group) else {
+                    return self.dispatcher.wait_for_barrier(shard).await;
+                };
+                self.dispatcher
+                    .wait_until_applied(shard, Barrier { group, index })
+                    .await
+                    .map(|()| Barrier { group, index })
             });
             let barriers = try_join_all(barriers).await?;
             let barriers = barriers.into_iter().map(|barrier| (barrier.group, barrier)).collect();
@@ -346,7 +336,7 @@ impl Node {
             let mut views = ShardViews::default();
             let mut lagging = None;
             let open = open()?;
-            let snapshot = self.engine.snapshot();
+            let snapshot = self.local.engine().snapshot();
             for (shard, open) in shards.iter().zip(&open) {
                 let Some(barrier) = barriers.get(&open.group).filter(|barrier| is_barrier_valid(open, barrier)) else {
                     return Ok(Err(*shard));
@@ -362,20 +352,20 @@ impl Node {
 
             // All views must share one snapshot, so all are reopened once the lagging shard has caught up.
             let Some((shard, barrier)) = lagging else { return Ok(Ok((snapshot, views))) };
-            self.wait_until_applied(shard, barrier).await?;
+            self.dispatcher.wait_until_applied(shard, barrier).await?;
         }
     }
 
     /// Returns the node to forward to if the shard of a player (or producer group) has no replica on this node.
     pub async fn forward_target_of(&self, game: &str, player: &str) -> Result<Option<Arc<Peer>>, NodeError> {
-        let (shard, _) = self.game(game).await?.shards.find(Token::of(player));
-        self.forward_target(shard)
+        let (shard, _) = self.dispatcher.game(game).await?.shards.find(Token::of(player));
+        self.dispatcher.forward_target(shard)
     }
 
     /// Returns a linearizable view of the shard that holds a player.
     pub async fn player_view(self: &Arc<Self>, game: &str, player: &str) -> Result<View, NodeError> {
         validate::player_id(player)?;
-        self.count_operations(&*self.game(game).await?, std::iter::once(player));
+        self.activity.count_operations(&*self.dispatcher.game(game).await?, std::iter::once(player));
         self.resolved_view(game, Token::of(player)).await
     }
 
@@ -383,12 +373,12 @@ impl Node {
     pub(super) async fn open_token_view(&self, game: &str, token: Token) -> Result<View, NodeError> {
         let deadline = Instant::now() + DEADLINE;
         loop {
-            let (shard, _) = self.game(game).await?.shards.find(token);
+            let (shard, _) = self.dispatcher.game(game).await?.shards.find(token);
             match self.view(shard).await {
                 // During a split, the shard map can name a shard that no longer owns the token.
                 Ok(view) if view.range().contains(token) => return Ok(view),
                 Ok(_) if Instant::now() >= deadline => return Err(splitting_error(shard)),
-                Err(error) if Instant::now() >= deadline || !self.is_pending_child(shard) => return Err(error),
+                Err(error) if Instant::now() >= deadline || !self.local.is_pending_child(shard) => return Err(error),
                 Ok(_) | Err(_) => tokio::time::sleep(RETRY_DELAY).await,
             }
         }
@@ -396,7 +386,7 @@ impl Node {
 
     /// Returns a linearizable view of the shard that owns `token`, in which the time of a read of the past is closed.
     pub(super) async fn view_as_of(self: &Arc<Self>, game: &str, token: Token, as_of: u64) -> Result<View, NodeError> {
-        if as_of == 0 || self.is_future(Hlc(as_of)) {
+        if as_of == 0 || self.clock.is_future(Hlc(as_of)) {
             return self.resolved_view(game, token).await;
         }
         // Boxed, so that this rare path does not enlarge the future of every read.
@@ -410,24 +400,24 @@ impl Node {
         let query = query(request);
         let player = request.player_id.as_str();
         let token = Token::of(player);
-        let game = self.game(&request.game).await?;
-        self.count_operations(&game, std::iter::once(player));
+        let game = self.dispatcher.game(&request.game).await?;
+        self.activity.count_operations(&game, std::iter::once(player));
 
         // Fast paths for a current read of a local shard: a point lookup of one cell, or else a view if no transaction
         // has locked the player.
         let (shard, _) = game.shards.find(token);
-        let open = self.lock_open().get(&shard).cloned();
+        let open = self.local.lock_open().get(&shard).cloned();
         let mut view = None;
         if let Some(open) = open.filter(|_| request.as_of == 0) {
-            let barrier = self.wait_for_barrier(shard).await?;
+            let barrier = self.dispatcher.wait_for_barrier(shard).await?;
             let keyspace = open.keyspace;
             if let CellQuery { selection: Selection::Cell(family, qualifier), as_of: None, versions: 1 } = &query
                 // This check comes first: a transaction that locks the player afterwards commits after the read began.
-                && !is_locked(self.engine.as_ref(), keyspace, player)?
-                && let Some(cells) = newest(self.engine.as_ref(), keyspace, player, family, qualifier)?
+                && !is_locked(self.local.engine().as_ref(), keyspace, player)?
+                && let Some(cells) = newest(self.local.engine().as_ref(), keyspace, player, family, qualifier)?
                 // The lookup is invalid if the shard has moved to another keyspace, where it may lag the barrier, or if
                 // the player has moved to another shard. The old rows may be gone in both cases.
-                && self.keyspace(shard) == Some(keyspace)
+                && self.local.keyspace(shard) == Some(keyspace)
                 && open.range.get().contains(token)
                 && is_barrier_valid(&open, &barrier)
             {
@@ -490,5 +480,17 @@ impl Node {
             views.iter().map(|view| Ok((view.shard(), Checksum::of(view)?))).collect::<galoo_storage::Result<Vec<_>>>()
         });
         Ok(sums.await.map_err(|_| NodeError::Stopping)??)
+    }
+
+    /// Returns the shards of a game that have a replica on this node.
+    pub(crate) async fn list_local_shards(&self, game: &str) -> Result<Vec<ShardId>, NodeError> {
+        let game = self.dispatcher.game(game).await?;
+        Ok(game.shards.iter().map(|(shard, _)| shard).filter(|shard| self.local.keyspace(*shard).is_some()).collect())
+    }
+
+    /// Returns possibly stale views of this node's replicas of a game, skipping those that have applied nothing.
+    pub(crate) async fn open_replica_views(&self, game: &str) -> Result<Vec<View>, NodeError> {
+        let views = self.list_local_shards(game).await?.into_iter().map(|shard| self.stale_view(shard));
+        views.filter(|view| !matches!(view, Err(error) if error.is_transient())).collect()
     }
 }

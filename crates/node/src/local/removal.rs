@@ -16,14 +16,14 @@ use galoo_proto::{
 };
 use tracing::error;
 
-use crate::{Node, NodeError, transport};
+use crate::{LocalNode, NodeError, transport};
 
 /// Interval between requests. Each request goes to the next peer in turn.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Timeout of one request, including the connection.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
-impl Node {
+impl LocalNode {
     /// Returns whether this node knows that it was removed from the cluster.
     pub fn is_removed(&self) -> bool {
         self.removed.load(Ordering::Relaxed)

@@ -37,9 +37,9 @@ use galoo_storage::{
 use tonic::Status;
 use tracing::debug;
 
-pub use self::remote::RemoteCache;
-use super::{Node, NodeError};
-use crate::{replication::DriverError, service::reads::ShardViews};
+pub use self::reader::RemoteCache;
+use super::views::ShardViews;
+use crate::{NodeError, Reads, replication::DriverError};
 
 /// The reason why a read fails if this node has no connection to any replica of a shard.
 pub(crate) const UNREACHABLE: DriverError = DriverError::NotReady("none of its replicas can be reached");
@@ -114,7 +114,7 @@ fn failed(failure: Error) -> Status {
 }
 
 /// The serving side: requests from other nodes for this node's shards.
-impl Node {
+impl Reads {
     /// Returns the read snapshots that this node holds for other nodes.
     pub fn served(&self) -> &ServedSnapshots {
         &self.served
@@ -141,7 +141,8 @@ impl Node {
                 "too many read snapshots are open for other nodes; the limit is {SERVED_SNAPSHOTS_MAX}"
             ))
         };
-        let snapshot_id = self.served.insert(ServedSnapshot { reader: snapshot, now: self.now() }).ok_or_else(full)?;
+        let snapshot_id =
+            self.served.insert(ServedSnapshot { reader: snapshot, now: self.clock.now() }).ok_or_else(full)?;
         let keyspaces = keyspaces.iter().map(|keyspace| keyspace.0).collect();
         let positions = positions.into_iter().map(|(group, index)| GroupIndex { group: group.0, index }).collect();
         Ok(OpenCutResponse {
@@ -162,7 +163,9 @@ impl Node {
     fn served_view(&self, snapshot_id: u64, keyspace: Keyspace) -> Result<View, Error> {
         let gone = || Error::Remote("the read snapshot is no longer available".to_owned());
         let ServedSnapshot { reader, now } = self.served.get(snapshot_id).map_err(|_| gone())?;
-        Ok(self.attach_indexes_and_time(View::open(reader, keyspace, self.files.clone())?.ok_or_else(gone)?).at(now))
+        Ok(self
+            .attach_indexes_and_time(View::open(reader, keyspace, self.local.files().clone())?.ok_or_else(gone)?)
+            .at(now))
     }
 
     /// Folds a range of events of a served snapshot into rollup cells.
@@ -207,8 +210,8 @@ impl Node {
         let length = length as usize;
         // Try the current state first, because most requested segments are still live.
         let snapshots = || self.served.lock().values().map(|served| served.reader.clone()).collect::<Vec<_>>();
-        for snapshot in iter::once(self.engine.snapshot()).chain(iter::once_with(snapshots).flatten()) {
-            match self.files.lend(snapshot.as_ref(), keyspace, segment, offset, length) {
+        for snapshot in iter::once(self.local.engine().snapshot()).chain(iter::once_with(snapshots).flatten()) {
+            match self.local.files().serve_range(snapshot.as_ref(), keyspace, segment, offset, length) {
                 Ok(None) | Err(Error::SnapshotTooOld { .. }) => {}
                 Ok(Some(bytes)) => return Ok(bytes),
                 Err(failure) => return Err(failed(failure)),
@@ -219,7 +222,7 @@ impl Node {
 }
 
 /// The reading side: this node's requests for other nodes' shards.
-impl Node {
+impl Reads {
     /// Returns the cache of data read from other nodes.
     pub fn remote_cache(&self) -> &RemoteCache {
         &self.remote_cache
@@ -227,7 +230,7 @@ impl Node {
 
     /// Returns linearizable views of remote shards, choosing nodes greedily so that few are involved.
     pub(crate) async fn remote_views(&self, shards: &[ShardId]) -> Result<ShardViews, NodeError> {
-        let mut left: Vec<_> = shards.iter().map(|shard| (*shard, self.voters(GroupId(shard.0)))).collect();
+        let mut left: Vec<_> = shards.iter().map(|shard| (*shard, self.local.voters(GroupId(shard.0)))).collect();
         let mut views = ShardViews::default();
         let mut failed = HashSet::new();
         while let Some((shard, _)) = left.first() {
@@ -236,8 +239,9 @@ impl Node {
                 voters.iter().for_each(|node| assigned.entry(*node).or_default().push(*shard));
             }
             assigned.retain(|node, _| !failed.contains(node));
-            let reached =
-                assigned.into_iter().filter_map(|(node, assigned)| Some((self.transport.peer(node)?, assigned)));
+            let reached = assigned
+                .into_iter()
+                .filter_map(|(node, assigned)| Some((self.local.transport().peer(node)?, assigned)));
             let most = reached.filter(|(peer, _)| peer.is_connected()).max_by_key(|(_, assigned)| assigned.len());
             let Some((peer, assigned)) = most else {
                 let reason = if failed.is_empty() {
@@ -254,7 +258,7 @@ impl Node {
                     let there = opened.keyspaces.clone();
                     views.positions.extend(opened.positions.iter().map(|at| (GroupId(at.group), at.index)));
                     let (remote_snapshot, keyspaces) =
-                        self.remote_cache.open(&peer, opened, || Keyspace(self.reserve_keyspaces()));
+                        self.remote_cache.open(&peer, opened, || Keyspace(self.local.reserve_keyspaces()));
                     for (shard, (keyspace, there)) in assigned.into_iter().zip(keyspaces.into_iter().zip(there)) {
                         let view =
                             self.open_view(shard, keyspace, remote_snapshot.clone(), self.remote_cache.files())?;

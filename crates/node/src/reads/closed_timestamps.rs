@@ -16,7 +16,7 @@ use galoo_storage::view::View;
 use tokio::time::Instant;
 
 use super::locks::{LockWaiter, locks_in};
-use crate::{Node, NodeError, node::DEADLINE, replication::DriverError};
+use crate::{NodeError, Reads, node::DEADLINE, replication::DriverError};
 
 /// Maximum concurrent no-op commands of one read.
 const CLOSING_MAX: usize = 256;
@@ -26,15 +26,10 @@ pub fn end_of_millisecond(unix_ms: u64) -> Hlc {
     Hlc(Hlc::from_millis(unix_ms.saturating_add(1)).0 - 1)
 }
 
-impl Node {
-    /// Returns whether `time` is so far ahead that no clock in the cluster has reached it.
-    pub(super) fn is_future(&self, time: Hlc) -> bool {
-        time.millis() > self.cluster_time_ms().saturating_add(self.config.clock.offset_max_ms)
-    }
-
+impl Reads {
     /// Returns views of a game's shards in which `time` is closed. For a future time, returns a current snapshot.
     pub async fn game_views_closed_at(self: &Arc<Self>, game: &str, time: Hlc) -> Result<Vec<View>, NodeError> {
-        if self.is_future(time) {
+        if self.clock.is_future(time) {
             return self.game_snapshot(game).await;
         }
         self.closed_at(game, time, || self.game_views(game)).await
@@ -66,7 +61,8 @@ impl Node {
                 return Err(NodeError::Unavailable { shard, reason });
             }
             // Wait for this node's clock to pass the time, and then increasingly long for a leader with a slower clock.
-            let ahead = Duration::from_millis(time.millis().saturating_add(1).saturating_sub(self.now().millis()));
+            let ahead =
+                Duration::from_millis(time.millis().saturating_add(1).saturating_sub(self.clock.now().millis()));
             tokio::time::sleep(ahead + delay).await;
             delay = (2 * delay).clamp(Duration::from_millis(1), Duration::from_millis(250));
             let closing = stream::iter(shards).map(|shard| self.clone().advance_timestamp(shard));
@@ -76,7 +72,7 @@ impl Node {
 
     async fn advance_timestamp(self: Arc<Self>, shard: ShardId) -> Result<(), NodeError> {
         // Chunk ids start at 1, so this seals nothing.
-        match self.propose(shard, Body::Seal(Seal { chunk: 0 })).await {
+        match self.dispatcher.propose(shard, Body::Seal(Seal { chunk: 0 })).await {
             Ok(_) | Err(NodeError::OutcomeUnknown { .. }) => Ok(()),
             Err(error) => Err(error),
         }
@@ -88,15 +84,15 @@ impl Node {
     /// With writes paused, it picks a time at or above every shard's timestamp. The leaders timestamp later writes
     /// above that time. Returns `None` if a shard's timestamps are in the future, because a clock was once ahead.
     pub async fn snapshot_time_ms(self: &Arc<Self>, game: &str) -> Result<Option<u64>, NodeError> {
-        let node = self.clone();
+        let reads = self.clone();
         let game = game.to_owned();
-        self.run_on_request_threads(async move { node.close_snapshot_time(&game).await }).await
+        self.run_on_request_threads(async move { reads.close_snapshot_time(&game).await }).await
     }
 
     async fn close_snapshot_time(self: &Arc<Self>, game: &str) -> Result<Option<u64>, NodeError> {
         let newest_ms = |views: &[View]| {
-            let newest = views.iter().map(View::hlc).fold(self.now(), Hlc::max);
-            (!self.is_future(newest)).then_some(newest.millis())
+            let newest = views.iter().map(View::hlc).fold(self.clock.now(), Hlc::max);
+            (!self.clock.is_future(newest)).then_some(newest.millis())
         };
         let deadline = Instant::now() + DEADLINE;
         loop {

@@ -23,7 +23,7 @@ use tokio::time::{Instant, error::Elapsed};
 
 use super::admission::AdmissionPermit;
 use crate::{
-    Node, NodeError,
+    Dispatcher, NodeError,
     node::{ADMISSION_WAIT, DEADLINE, RETRY_DELAY, WAITING_BYTES_MAX},
     replication::DriverError,
     resources::capacity::CapacityError,
@@ -107,7 +107,7 @@ const SMALL_BYTES_MAX: usize = PLAYER_ID_BYTES_MAX + 75;
 pub(crate) struct Proposal {
     /// The target shard. A multi-shard command names its first shard; its shards share a group and never leave it.
     pub(crate) shard: ShardId,
-    /// The command, from [`Node::encode_command`].
+    /// The command, from [`crate::Dispatcher::encode_command`].
     pub(crate) command: Bytes,
     pub(crate) capacity: CapacityCheck,
 }
@@ -166,7 +166,7 @@ fn count_refused(full: &CapacityError) {
     metrics::counter!("galoo_refused_total", "reason" => reason).increment(1);
 }
 
-impl Node {
+impl Dispatcher {
     /// Appends a timestamp to an encoded command. This node's timestamps are strictly increasing.
     pub(super) fn append_timestamp(&self, command: &[u8]) -> Vec<u8> {
         [command, &[HLC_FIELD], &self.clock.stamp().0.to_le_bytes()].concat()
@@ -175,7 +175,7 @@ impl Node {
     /// Replicates a shard's command and returns its outcome.
     pub(crate) async fn propose(self: &Arc<Self>, shard: ShardId, body: Body) -> Result<Outcome, NodeError> {
         let capacity = CapacityCheck::of(&body);
-        self.propose_encoded(shard, Self::encode_command(self.cluster_version(), shard, body), capacity).await
+        self.propose_encoded(shard, Self::encode_command(self.local.cluster_version(), shard, body), capacity).await
     }
 
     /// Encodes a shard's command in the format of `version`, without its timestamp.
@@ -201,7 +201,7 @@ impl Node {
         self: &Arc<Self>,
         body: galoo_proto::meta::meta_command::Body,
     ) -> Result<MetaOutcome, NodeError> {
-        self.propose_meta_at(self.cluster_version(), body).await
+        self.propose_meta_at(self.local.cluster_version(), body).await
     }
 
     /// Replicates a meta command in the format of `version`, which every member must support.
@@ -222,7 +222,7 @@ impl Node {
     /// Waits until admission control admits a command of `bytes`.
     async fn admit_command(&self, shard: ShardId, bytes: usize) -> Result<AdmissionPermit, ProposeFailure> {
         // Meta group commands are charged to game id 0.
-        let game = GameId(self.meta.borrow().shard(shard).map_or(0, |shard| shard.game));
+        let game = GameId(self.local.meta_watch().borrow().shard(shard).map_or(0, |shard| shard.game));
 
         // A command above the limit is charged the limit, or it could never be admitted.
         let admitted = self.admission.admit(game, bytes.min(WAITING_BYTES_MAX));
@@ -242,7 +242,7 @@ impl Node {
     ) -> Result<impl Future<Output = Result<ApplyOutcome, ProposeFailure>> + use<>, ProposeFailure> {
         let admitted = self.admit_command(proposal.shard, proposal.command.len()).await?;
         let first = self.submit_to_leader(&proposal, 0);
-        let node = self.clone();
+        let dispatcher = self.clone();
         Ok(async move {
             // The bytes count against admission control until the outcome is known.
             let _admitted = admitted;
@@ -250,7 +250,7 @@ impl Node {
             match tokio::time::timeout_at(deadline, first).await {
                 Ok(Ok(response)) => Ok(response),
                 // Boxed, so that this rare path does not enlarge the future of every command.
-                failed => Box::pin(node.retry_proposal(&proposal, failed, deadline)).await,
+                failed => Box::pin(dispatcher.retry_proposal(&proposal, failed, deadline)).await,
             }
         })
     }
@@ -274,7 +274,7 @@ impl Node {
                 return Err(ProposeFailure::Failed(proposal.shard, reason));
             }
 
-            self.update_cached_leader(self.group(proposal.shard), reason);
+            self.update_cached_leader(self.local.group(proposal.shard), reason);
             tokio::time::sleep(RETRY_DELAY).await;
             attempt += 1;
             response = tokio::time::timeout_at(deadline, self.submit_to_leader(proposal, attempt)).await;
@@ -288,7 +288,7 @@ impl Node {
         command: &[u8],
     ) -> impl Future<Output = Result<ApplyOutcome, DriverError>> + use<> {
         let began = Instant::now();
-        let throttle = self.throttle.clone();
+        let throttle = self.local.throttle().clone();
         let response = self.propose_unless_paused(group, command);
         async move {
             let response = response.await;
@@ -305,9 +305,9 @@ impl Node {
         proposal: &Proposal,
         attempt: usize,
     ) -> BoxFuture<'static, Result<ApplyOutcome, DriverError>> {
-        let group = self.group(proposal.shard);
+        let group = self.local.group(proposal.shard);
         let peer = match self.find_leader(group, attempt) {
-            Leader::Local => match self.check_capacity() {
+            Leader::Local => match self.local.check_capacity() {
                 Err(full) if proposal.capacity == CapacityCheck::Required => {
                     count_refused(&full);
                     return std::future::ready(Err(DriverError::ResourceExhausted(full))).boxed();
@@ -336,8 +336,8 @@ impl Node {
     /// Returns the presumed leader of a group. Without a local replica or a cached leader, `attempt` selects one of the
     /// group's voters in turn.
     pub(super) fn find_leader(&self, group: GroupId, attempt: usize) -> Leader {
-        let me = self.identity.node();
-        let role = self.driver.role(group);
+        let me = self.local.identity().node();
+        let role = self.local.driver().role(group);
 
         // A local replica's view takes precedence. The cache is only for groups without one.
         let presumed = role.map(|role| role.leader).filter(|leader| *leader != 0).map(NodeId);
@@ -348,11 +348,11 @@ impl Node {
         if presumed == Some(me) {
             return Leader::Local;
         }
-        if let Some(peer) = presumed.and_then(|leader| self.transport.peer(leader)) {
+        if let Some(peer) = presumed.and_then(|leader| self.local.transport().peer(leader)) {
             return Leader::Remote(peer);
         }
 
-        if self.driver.has_failed(group) && role.is_some() {
+        if self.local.driver().has_failed(group) && role.is_some() {
             // The replica rejects the request, and its error says whether waiting for a leader is worthwhile.
             return Leader::Local;
         }
@@ -361,7 +361,8 @@ impl Node {
         }
 
         // Any voter either leads or names the leader in its rejection.
-        let peers: Vec<_> = self.voters(group).into_iter().filter_map(|node| self.transport.peer(node)).collect();
+        let peers: Vec<_> =
+            self.local.voters(group).into_iter().filter_map(|node| self.local.transport().peer(node)).collect();
         let reachable: Vec<_> = peers.into_iter().filter(|peer| peer.is_connected()).collect();
         match reachable.len() {
             0 => Leader::Unknown("none of its replicas can be reached"),
@@ -382,25 +383,15 @@ impl Node {
         self.leaders.lock().expect("leader cache lock poisoned")
     }
 
-    /// Returns the voters of a group according to the meta state.
-    pub(crate) fn voters(&self, group: GroupId) -> Vec<NodeId> {
-        let meta = self.meta.borrow();
-        match group {
-            GroupId(META_GROUP) => meta.nodes().map(|node| NodeId(node.id)).collect(),
-            GroupId(id) => {
-                let shard = meta.shard(ShardId(id));
-                shard.map_or_else(Vec::new, |shard| shard.voters.iter().copied().map(NodeId).collect())
-            }
-        }
-    }
-
     /// Proposes a command that another node forwarded, and returns a future of the encoded outcome.
     ///
-    /// The command is queued before this returns. It fails unless this node leads the group.
-    pub async fn begin_forwarded(
+    /// The command is queued before this returns. It fails unless this node leads the group. `check_erasure` decides
+    /// whether a shard can take the erasure of another player.
+    pub(crate) async fn begin_forwarded(
         self: &Arc<Self>,
         group: GroupId,
         command: &[u8],
+        check_erasure: &(dyn Fn(ShardId, &str) -> Result<(), DriverError> + Sync),
     ) -> Result<impl Future<Output = Result<Vec<u8>, DriverError>> + use<>, DriverError> {
         if group != GroupId(META_GROUP) {
             // A larger command adds data unless it resolves a transaction, so it need not be decoded here.
@@ -409,13 +400,13 @@ impl Node {
             if body.as_ref().map(CapacityCheck::of) != Some(CapacityCheck::FromReserve)
                 && !resolves_transaction(command)
             {
-                self.check_capacity().inspect_err(count_refused).map_err(DriverError::ResourceExhausted)?;
+                self.local.check_capacity().inspect_err(count_refused).map_err(DriverError::ResourceExhausted)?;
             }
 
             // The sender may have no replica of the shard, so the leader enforces the limits on pending erasures.
             if let Some(Body::ForgetPlayer(forget)) = body {
                 let shard = addressee(command).unwrap_or(ShardId(group.0));
-                self.may_forget(shard, &forget.player_id)?;
+                check_erasure(shard, &forget.player_id)?;
             }
         }
         let admitted = self
@@ -436,7 +427,7 @@ impl Node {
 
     /// Returns the read index of a group that this node leads.
     pub async fn own_read_index(&self, group: GroupId) -> Result<u64, DriverError> {
-        let response = tokio::time::timeout(READ_INDEX_TIMEOUT, self.driver.read_index(group)).await;
+        let response = tokio::time::timeout(READ_INDEX_TIMEOUT, self.local.driver().read_index(group)).await;
         response.unwrap_or(Err(DriverError::NotReady("no quorum responded in time")))
     }
 
@@ -445,7 +436,7 @@ impl Node {
         let deadline = Instant::now() + DEADLINE;
         let mut attempt = 0;
         loop {
-            let group = self.group(shard);
+            let group = self.local.group(shard);
             let read_index_result = match self.find_leader(group, attempt) {
                 Leader::Local => self.own_read_index(group).await,
                 Leader::Remote(peer) => peer.read_index(group).await,
@@ -470,7 +461,7 @@ impl Node {
             match self.wait_until_applied(shard, barrier).await {
                 Ok(()) => return Ok(barrier),
                 // The shard has joined another group, so it needs a read index of that group.
-                Err(_) if self.group(shard) != barrier.group => {}
+                Err(_) if self.local.group(shard) != barrier.group => {}
                 Err(error) => return Err(error),
             }
         }
@@ -479,11 +470,11 @@ impl Node {
     /// Waits until this node's replica of a shard has reached `barrier`.
     pub(crate) async fn wait_until_applied(&self, shard: ShardId, barrier: Barrier) -> Result<(), NodeError> {
         // A replica that has already applied the index needs no round trip to its apply thread.
-        if self.lock_open().get(&shard).is_some_and(|open| open.has_applied(barrier.group, barrier.index)) {
+        if self.local.lock_open().get(&shard).is_some_and(|open| open.has_applied(barrier.group, barrier.index)) {
             return Ok(());
         }
         let unavailable = |reason| NodeError::Unavailable { shard, reason };
-        match tokio::time::timeout(DEADLINE, self.driver.applied(barrier.group, barrier.index)).await {
+        match tokio::time::timeout(DEADLINE, self.local.driver().applied(barrier.group, barrier.index)).await {
             Ok(applied) => applied.map_err(unavailable),
             Err(_) => Err(unavailable(DriverError::NotReady("this node's replica is far behind"))),
         }
@@ -491,14 +482,14 @@ impl Node {
 
     /// Returns a connected node with a replica of `shard`, preferably the leader, or `None` if the shard is local.
     pub fn forward_target(&self, shard: ShardId) -> Result<Option<Arc<Peer>>, NodeError> {
-        if self.has_local_replica(shard) {
+        if self.local.has_local_replica(shard) {
             return Ok(None);
         }
         let unreachable = DriverError::NotReady("none of its replicas can be reached");
-        let group = self.group(shard);
+        let group = self.local.group(shard);
         match self.find_leader(group, 0) {
             Leader::Remote(peer) if peer.is_connected() => Ok(Some(peer)),
-            Leader::Local if self.driver.has_failed(group) => {
+            Leader::Local if self.local.driver().has_failed(group) => {
                 Err(NodeError::Unavailable { shard, reason: DriverError::ApplyFailed })
             }
             Leader::Remote(_) | Leader::Local | Leader::Unknown(_) => {
@@ -516,7 +507,7 @@ mod tests {
 
     #[test]
     fn a_resolve_is_recognized_by_its_field_number() {
-        let encoded = |body| Node::encode_command(ClusterVersion::NEWEST, ShardId(2), body);
+        let encoded = |body| crate::Dispatcher::encode_command(ClusterVersion::NEWEST, ShardId(2), body);
         assert!(resolves_transaction(&encoded(Body::ResolveTransaction(Default::default()))));
         assert!(!resolves_transaction(&encoded(Body::CommitTransaction(Default::default()))));
     }

@@ -1,4 +1,4 @@
-//! Raises the cluster version, and records it in the data directory.
+//! Raises the cluster version.
 //!
 //! Until the version is raised, every node writes only formats that the previous release reads, so any node can go back
 //! to that release.
@@ -16,12 +16,12 @@ use tokio::{task::spawn_blocking, time::Instant};
 use tonic::Code;
 use tracing::{info, warn};
 
-use super::data_dir;
+use super::members::refusal;
 use crate::{
-    Node, NodeError,
+    NodeError, Placement,
     clock::PROBE_INTERVAL,
+    lifecycle::data_dir,
     node::{DEADLINE, RETRY_DELAY},
-    placement::members::refusal,
 };
 
 /// The cluster versions that a node reports.
@@ -32,32 +32,11 @@ struct NodeVersions {
     recorded: ClusterVersion,
 }
 
-impl Node {
-    /// Returns the active cluster version as this node knows it, which may be stale.
-    pub fn cluster_version(&self) -> ClusterVersion {
-        self.meta.borrow().cluster_version()
-    }
-
-    /// Fails, naming the upgrade command, unless the cluster is at `version` or later.
-    pub fn require_version(&self, version: ClusterVersion, feature: &str) -> Result<(), NodeError> {
-        match self.cluster_version() {
-            active if active >= version => Ok(()),
-            active => Err(NodeError::InvalidState(format!(
-                "{feature} needs cluster version {version}, but the cluster is at version {active}; upgrade every \
-                 node, then run `galoo cluster upgrade`"
-            ))),
-        }
-    }
-
-    /// Returns the cluster version in this node's data directory.
-    pub(crate) fn recorded_version(&self) -> ClusterVersion {
-        ClusterVersion::from_number(self.recorded_version.load(Ordering::Acquire))
-    }
-
+impl Placement {
     /// Raises the cluster version to the newest one, and waits until every node has recorded it.
     pub async fn upgrade_cluster(self: &Arc<Self>) -> Result<UpgradeClusterResponse, NodeError> {
-        self.wait_for_barrier(ShardId(META_GROUP)).await?;
-        let meta = self.meta();
+        self.dispatcher.wait_for_barrier(ShardId(META_GROUP)).await?;
+        let meta = self.local.meta();
         let target = ClusterVersion::NEWEST;
         let response =
             UpgradeClusterResponse { previous_version: meta.cluster_version().number(), version: target.number() };
@@ -77,7 +56,7 @@ impl Node {
             )));
         }
         let raise = Body::RaiseVersion(RaiseVersion { version: target.number(), nodes: nodes.clone() });
-        let outcome = self.propose_meta_at(target, raise).await?;
+        let outcome = self.dispatcher.propose_meta_at(target, raise).await?;
         let Some(meta_outcome::Result::Version(_)) = outcome.result else { return Err(refusal(&outcome)) };
         info!(version = %target, "cluster version raised");
         // A node that fails now records the version when it returns, so a timeout is not an error.
@@ -91,11 +70,11 @@ impl Node {
 
     /// Requests a node's versions. Waits briefly for the connection, because the node has often just restarted.
     async fn request_versions(&self, node: NodeId) -> Result<NodeVersions, NodeError> {
-        if node == self.identity.node() {
-            return Ok(NodeVersions { supported: ClusterVersion::NEWEST, recorded: self.recorded_version() });
+        if node == self.local.identity().node() {
+            return Ok(NodeVersions { supported: ClusterVersion::NEWEST, recorded: self.local.recorded_version() });
         }
         let deadline = Instant::now() + 3 * PROBE_INTERVAL;
-        while let Some(peer) = self.transport.peer(node).filter(|_| Instant::now() < deadline) {
+        while let Some(peer) = self.local.transport().peer(node).filter(|_| Instant::now() < deadline) {
             match peer.probe().await {
                 Ok(report) => {
                     let [supported, recorded] = [report.version_max, report.version].map(ClusterVersion::from_number);
@@ -109,23 +88,5 @@ impl Node {
             "cannot raise the cluster version: {node} is unreachable, so its binary is unknown; start it, or run \
              `galoo node remove {node}`"
         )))
-    }
-
-    /// Records each new cluster version in the data directory, so that an older binary refuses to start on it.
-    pub(crate) async fn record_versions(self: Arc<Self>) {
-        let mut meta = self.meta.clone();
-        loop {
-            let raised = meta.wait_for(|meta| meta.cluster_version() > self.recorded_version()).await;
-            let Ok(version) = raised.map(|meta| meta.cluster_version()) else { return };
-            let dir = self.config.data_dir.clone();
-            match spawn_blocking(move || data_dir::record_version(&dir, version)).await {
-                Ok(Ok(())) => self.recorded_version.store(version.number(), Ordering::Release),
-                Ok(Err(failure)) => {
-                    warn!(%failure, "failed to record the cluster version; retrying");
-                    tokio::time::sleep(PROBE_INTERVAL).await;
-                }
-                Err(_) => return,
-            }
-        }
     }
 }

@@ -26,7 +26,7 @@ use galoo_storage::{
 use tokio::{task::spawn_blocking, time::timeout};
 use tracing::warn;
 
-use crate::{Node, NodeError, SYSTEM_EVENTS_RETENTION_MS, error::unexpected, replication::DriverError};
+use crate::{NodeError, SYSTEM_EVENTS_RETENTION_MS, Writes, error::unexpected, replication::DriverError};
 
 /// The receipt's description of when erased data leaves a node's files.
 const CLEAN_FILES: &str = "on each node, one minute after it stops listing the player as pending";
@@ -154,12 +154,12 @@ fn pipe_erasure_statuses(meta: &MetaState, game: &str, erased: Hlc) -> Vec<Erase
     statuses
 }
 
-impl Node {
+impl Writes {
     /// Erases a player. Returns once the data is no longer readable. The player's shard must have a replica on this
     /// node.
     pub async fn forget_player(self: &Arc<Self>, game: &str, player: &str) -> Result<ForgetPlayerResponse, NodeError> {
         validate::player_id(player)?;
-        let routed = self.game(game).await?;
+        let routed = self.dispatcher.game(game).await?;
         let (shard, _) = routed.shards.find(Token::of(player));
         self.may_forget(shard, player).map_err(|reason| NodeError::Unavailable { shard, reason })?;
         let footprint = self.count_player_data(shard, player).await?;
@@ -173,8 +173,8 @@ impl Node {
             erasure_status("state", Some(forgotten.cells.into()), "removed", CLEAN_FILES),
             erasure_status("events", footprint.as_ref().map(|footprint| footprint.events), "hidden", CLEAN_FILES),
         ];
-        statuses.extend(self.erase_in_backups(game, player, forgotten.hlc).await);
-        let meta = self.meta.borrow().clone();
+        statuses.extend(self.backups.erase_in_backups(game, player, forgotten.hlc).await);
+        let meta = self.local.meta_watch().borrow().clone();
         let record = meta.game(game);
         let id = record.map_or(GameId(0), |game| GameId(game.id));
         if meta.leaderboards(id).is_some() {
@@ -184,7 +184,7 @@ impl Node {
         let is_listed = |rollup: &&Rollup| names_players(rollup) || !rollup.is_replaced(meta.rollups(id));
         let rollups: Vec<&Rollup> = meta.rollups(id).filter(is_listed).collect();
         // The erasure is committed, so later failures are reported in the receipt.
-        let own = timeout(RECEIPT_WAIT_MAX, self.view(shard)).await.ok().and_then(Result::ok);
+        let own = timeout(RECEIPT_WAIT_MAX, self.reads.view(shard)).await.ok().and_then(Result::ok);
         let unsplit = own.filter(|view| view.state().split.is_none());
         let may_be_split = unsplit.is_none();
         let reaches: Reaches = if rollups.iter().any(|rollup| rollup.erasure() != Policy::Keep) {
@@ -207,7 +207,7 @@ impl Node {
         }
         let window_ms = record.map(|game| game.event_id_window_ms).filter(|window_ms| *window_ms > 0);
         let window = Duration::from_millis(window_ms.unwrap_or(EVENT_ID_WINDOW_MS_DEFAULT));
-        let log_mib = self.config.log_bytes >> 20;
+        let log_mib = self.local.config().log_bytes >> 20;
         statuses.extend([
             erasure_status(
                 "event ids",
@@ -252,7 +252,7 @@ impl Node {
             return Ok(reaches);
         }
         for id in missed {
-            if let Err(failure) = self.rebuild_rollup(game, id).await {
+            if let Err(failure) = self.catalog.rebuild_rollup(game, id).await {
                 warn!(game, rollup = id.0, %failure, "rollup rebuild after an erasure failed; retrying");
             }
         }
@@ -267,14 +267,14 @@ impl Node {
     ) -> Result<HashMap<String, RollupReach>, NodeError> {
         let views = match only {
             Some(view) => vec![view],
-            None => self.game_views(game).await?,
+            None => self.reads.game_views(game).await?,
         };
         Ok(spawn_blocking(move || read_reaches(&views)).await.map_err(|_| NodeError::Stopping)??)
     }
 
     /// Counts a player's readable data. Returns `None` if counting fails, because that must not prevent the erasure.
     async fn count_player_data(&self, shard: ShardId, player: &str) -> Result<Option<PlayerFootprint>, NodeError> {
-        let view = self.view(shard).await?;
+        let view = self.reads.view(shard).await?;
         let player = player.to_owned();
         let counted =
             spawn_blocking(move || PlayerFootprint::count(&view, &player)).await.map_err(|_| NodeError::Stopping)?;
@@ -288,7 +288,7 @@ impl Node {
     ///
     /// Succeeds if there is no local replica. The leader always has one and checks forwarded commands.
     pub(crate) fn may_forget(&self, shard: ShardId, player: &str) -> Result<(), DriverError> {
-        let Ok(erasures) = self.stale_view(shard).and_then(|view| Ok(view.erasures()?)) else { return Ok(()) };
+        let Ok(erasures) = self.reads.stale_view(shard).and_then(|view| Ok(view.erasures()?)) else { return Ok(()) };
         match (erasures.len() >= ERASURES_MAX, erasures.times(player) >= ERASURE_TIMES_MAX) {
             (true, _) => Err(DriverError::NotReady("too many player erasures are pending")),
             (_, true) => Err(DriverError::NotReady("too many earlier erasures of this player are pending")),
@@ -298,10 +298,10 @@ impl Node {
 
     /// Lists the erased players whose events may still be stored in this node's replicas of a game.
     pub async fn list_erasures(&self, game: &str) -> Result<ListErasuresResponse, NodeError> {
-        let mut response = ListErasuresResponse { node: self.identity.node().0, ..Default::default() };
-        let here = self.list_local_shards(game).await?;
+        let mut response = ListErasuresResponse { node: self.local.identity().node().0, ..Default::default() };
+        let here = self.reads.list_local_shards(game).await?;
         // Use linearizable views: a lagging replica would omit erased players whose data it still holds.
-        for view in try_join_all(here.into_iter().map(|shard| self.view(shard))).await? {
+        for view in try_join_all(here.into_iter().map(|shard| self.reads.view(shard))).await? {
             let erasures = view.erasures()?;
             let shard = view.shard().0;
             let players = erasures.players();

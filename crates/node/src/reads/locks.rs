@@ -9,7 +9,7 @@ use galoo_storage::view::View;
 use tokio::time::Instant;
 
 use crate::{
-    Node, NodeError,
+    NodeError, Reads,
     node::{DEADLINE, RETRY_DELAY},
     replication::DriverError,
 };
@@ -51,21 +51,21 @@ impl LockWaiter {
     }
 
     /// Returns when the request should try again. Fails once the deadline has passed.
-    pub(super) async fn wait(&mut self, node: &Arc<Node>, game: &str, lock: Lock) -> Result<(), NodeError> {
+    pub(super) async fn wait(&mut self, reads: &Arc<Reads>, game: &str, lock: Lock) -> Result<(), NodeError> {
         if Instant::now() >= self.deadline {
-            return Err(still_locked(node.game(game).await?.shards.find(Token(lock.token)).0));
+            return Err(still_locked(reads.dispatcher.game(game).await?.shards.find(Token(lock.token)).0));
         }
         metrics::counter!("galoo_lock_waits_total").increment(1);
-        match self.wait.delay_ms(&lock, node.clock.monotonic_ms()) {
+        match self.wait.delay_ms(&lock, reads.clock.monotonic_ms()) {
             Some(delay_ms) => tokio::time::sleep(Duration::from_millis(delay_ms)).await,
             // Boxed, so that this rare path does not enlarge the future of every request.
-            None => Box::pin(node.recover_lock(game, lock, self.deadline)).await?,
+            None => Box::pin(reads.recover_lock(game, lock, self.deadline)).await?,
         }
         Ok(())
     }
 }
 
-impl Node {
+impl Reads {
     /// Releases a lock of an abandoned transaction.
     pub(crate) async fn recover_lock(
         self: &Arc<Self>,
@@ -87,11 +87,11 @@ impl Node {
         let mut failure = None;
         let mut shard = ShardId(0);
         loop {
-            let routed = self.game(game).await?;
+            let routed = self.dispatcher.game(game).await?;
             match resolver.step(&std::mem::take(&mut responses), &routed.shards, Instant::now() >= deadline) {
                 Step::Send(requests) => {
                     shard = requests.first().map_or(shard, |request| request.shard);
-                    responses = self.send_requests(requests, &mut failure).await;
+                    responses = self.dispatcher.send_requests(requests, &mut failure).await;
                 }
                 Step::Blocked(_) | Step::Backoff => tokio::time::sleep(RETRY_DELAY).await,
                 Step::Done(true) => return Ok(()),

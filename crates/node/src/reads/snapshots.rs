@@ -24,8 +24,8 @@ use galoo_proto::{
 use galoo_storage::view::View;
 use tokio::time::Instant;
 
-use super::{forward::Leader, locks::read_locks, reads::ShardViews};
-use crate::{Node, NodeError, node::DEADLINE, replication::DriverError};
+use super::{locks::read_locks, views::ShardViews};
+use crate::{NodeError, Reads, dispatcher::forward::Leader, node::DEADLINE, replication::DriverError};
 
 /// The timeout of a read's first write pause. It doubles with each retry, up to [`PAUSE_MS_MAX`].
 const FIRST_PAUSE: Duration = Duration::from_millis(250);
@@ -93,7 +93,7 @@ impl Drop for QueuedRead<'_> {
 
 /// A write pause that this node has requested. Dropping it resumes the writes.
 pub(super) struct WritePause {
-    node: Arc<Node>,
+    reads: Arc<Reads>,
     id: u64,
     timeout: Duration,
     /// The nodes that received the pause request.
@@ -106,9 +106,9 @@ impl WritePause {
     pub(super) async fn close_at(mut self, closed: Hlc) -> BTreeSet<GroupId> {
         let request = ResumeWritesRequest { pause: self.id, closed_hlc: closed.0 };
         // Followers are included, because one of them may become the leader.
-        let peers = self.node.transport.peers();
+        let peers = self.reads.local.transport().peers();
         let remote = join_all(peers.iter().map(|peer| peer.resume_writes(request)));
-        let local = self.node.resume_writes(request);
+        let local = self.reads.dispatcher.resume_writes(request);
         let responses = remote.await.into_iter().flatten().chain([local]);
         self.leaders.clear();
         responses.flat_map(|response| response.groups).map(GroupId).collect()
@@ -119,10 +119,10 @@ impl Drop for WritePause {
     fn drop(&mut self) {
         let request = ResumeWritesRequest { pause: self.id, closed_hlc: 0 };
         for leader in &self.leaders {
-            match self.node.transport.peer(*leader) {
+            match self.reads.local.transport().peer(*leader) {
                 // If this request is lost, the pause expires.
                 Some(peer) => drop(tokio::spawn(async move { peer.resume_writes(request).await })),
-                None => drop(self.node.resume_writes(request)),
+                None => drop(self.reads.dispatcher.resume_writes(request)),
             }
         }
     }
@@ -133,7 +133,7 @@ async fn unresolved_in(views: &[View]) -> Result<Option<Vec<(Lock, Committed)>>,
     if views.iter().any(View::has_locks) { read_locks(views, unresolved).await } else { Ok(Some(Vec::new())) }
 }
 
-impl Node {
+impl Reads {
     /// Returns views of all shards of a game that show one instant between the call and its return. They contain
     /// each transaction completely or not at all.
     ///
@@ -176,11 +176,11 @@ impl Node {
         // A snapshot of the whole game also serves the reads that are waiting.
         let since = Instant::now();
         let tokens = tokens.filter(|_| queued.with(|schedule| schedule.readers == 1));
-        let node = self.clone();
+        let reads = self.clone();
         let name = game.to_owned();
         let owned = tokens.map(<[Token]>::to_vec);
         let paused = self.run_on_request_threads(async move {
-            Ok(node.open_views_under_pause(&name, owned.as_deref(), groups, began + DEADLINE).await?.0.views)
+            Ok(reads.open_views_under_pause(&name, owned.as_deref(), groups, began + DEADLINE).await?.0.views)
         });
         let views = paused.await;
 
@@ -200,12 +200,12 @@ impl Node {
         &self,
         work: impl Future<Output = Result<T, NodeError>> + Send + 'static,
     ) -> Result<T, NodeError> {
-        self.runtime.spawn(work).await.map_err(|_| NodeError::Stopping)?
+        self.local.runtime().spawn(work).await.map_err(|_| NodeError::Stopping)?
     }
 
     /// Returns whether the nodes support the check of `opened`. A node of cluster version 1 cannot pause writes.
     pub(super) fn can_verify(&self, opened: &ShardViews) -> bool {
-        opened.positions.len() == opened.views.len() && !self.has_old_peer()
+        opened.positions.len() == opened.views.len() && !self.clock.has_old_peer()
     }
 
     /// Pauses the writes of `groups`, which the shards were last seen in, until a consistent snapshot is open.
@@ -221,7 +221,7 @@ impl Node {
         while Instant::now() < deadline {
             let expires = Instant::now() + timeout;
             let id = rand::random_range(1..=u64::MAX);
-            let mut pause = WritePause { node: self.clone(), id, timeout, leaders: BTreeSet::new() };
+            let mut pause = WritePause { reads: self.clone(), id, timeout, leaders: BTreeSet::new() };
             let mut indexes = self.read_indexes(&groups, Some(&mut pause)).await?;
             // Each failed check means that commands from before the pause have committed, so few rounds are needed.
             while Instant::now() < expires {
@@ -262,8 +262,8 @@ impl Node {
     ) -> Result<BTreeMap<GroupId, u64>, NodeError> {
         let mut by_leader: BTreeMap<NodeId, Vec<u64>> = BTreeMap::new();
         for group in groups {
-            match self.find_leader(*group, 0) {
-                Leader::Local => by_leader.entry(self.identity.node()).or_default().push(group.0),
+            match self.dispatcher.find_leader(*group, 0) {
+                Leader::Local => by_leader.entry(self.local.identity().node()).or_default().push(group.0),
                 Leader::Remote(peer) => by_leader.entry(peer.id()).or_default().push(group.0),
                 Leader::Unknown(_) => {}
             }
@@ -280,9 +280,9 @@ impl Node {
         let requests = by_leader.into_iter().map(|(leader, groups)| {
             let request = ReadIndexesRequest { groups, ..template.clone() };
             async move {
-                match self.transport.peer(leader) {
+                match self.local.transport().peer(leader) {
                     Some(peer) => peer.read_indexes(request).await.unwrap_or_default(),
-                    None => self.own_read_indexes(request).await,
+                    None => self.dispatcher.own_read_indexes(request).await,
                 }
             }
         });
@@ -291,7 +291,8 @@ impl Node {
 
         // A single request finds the new leader, or waits for an election.
         let missing = groups.iter().filter(|group| !indexes.contains_key(group));
-        let barriers = try_join_all(missing.map(|group| self.read_index(ShardId(group.0))).collect::<Vec<_>>()).await?;
+        let barriers =
+            try_join_all(missing.map(|group| self.dispatcher.read_index(ShardId(group.0))).collect::<Vec<_>>()).await?;
         indexes.extend(barriers.into_iter().map(|barrier| (barrier.group, barrier.index)));
         Ok(indexes)
     }

@@ -16,11 +16,11 @@ use tokio::{sync::oneshot, time::Instant};
 use super::{
     append::{all_kinds, check_events, check_json},
     idempotency,
-    locks::{LockWaiter, still_locked},
 };
 use crate::{
-    Node, NodeError,
+    NodeError, Writes,
     node::{DEADLINE, RETRY_DELAY},
+    reads::locks::{LockWaiter, still_locked},
 };
 
 /// How often a waiting transaction checks whether its game has been dropped.
@@ -29,13 +29,13 @@ const DROP_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// A transaction's result, and the sequence number of its first event in the home shard.
 type Completed = Result<Result<(Transacted, u64), Rejection>, NodeError>;
 
-impl Node {
+impl Writes {
     /// Changes several players of a game, all or nothing.
     pub async fn transact(
         self: &Arc<Self>,
         request: TransactRequest,
     ) -> Result<Result<Transacted, Rejection>, NodeError> {
-        self.transact_stamped(request, self.cluster_time_ms().cast_signed()).await
+        self.transact_stamped(request, self.clock.cluster_time_ms().cast_signed()).await
     }
 
     /// Like [`Self::transact`]. Events without a time get `default_time_ms`, which a retry need not repeat.
@@ -54,7 +54,7 @@ impl Node {
         request: TransactRequest,
         erased: Option<Hlc>,
     ) -> Result<Result<Transacted, Rejection>, NodeError> {
-        let completed = self.run_transaction(request, self.cluster_time_ms().cast_signed(), erased).await?;
+        let completed = self.run_transaction(request, self.clock.cluster_time_ms().cast_signed(), erased).await?;
         Ok(completed.map(|(transacted, _)| transacted))
     }
 
@@ -70,7 +70,7 @@ impl Node {
         };
         let writes = vec![PlayerWrite { player_id, preconditions, mutations, events }];
         let request = TransactRequest { game, writes, idempotency_key: key.to_owned(), source: false, sink: false };
-        let completed = self.run_transaction(request, self.cluster_time_ms().cast_signed(), None).await?;
+        let completed = self.run_transaction(request, self.clock.cluster_time_ms().cast_signed(), None).await?;
         Ok(completed.map(|(Transacted { version, results, duplicate }, first_seq)| {
             let values = results.into_iter().flat_map(|result| result.values).collect();
             Mutated { version, values, duplicate, first_seq }
@@ -84,10 +84,10 @@ impl Node {
         erased: Option<Hlc>,
     ) -> Completed {
         let deadline = Instant::now() + DEADLINE;
-        let game = self.game(&request.game).await?;
-        self.require_version(ClusterVersion::V2, "a transaction or an idempotency key")?;
+        let game = self.dispatcher.game(&request.game).await?;
+        self.local.require_version(ClusterVersion::V2, "a transaction or an idempotency key")?;
         validate::transaction(&request)?;
-        self.count_operations(&game, request.writes.iter().map(|write| write.player_id.as_str()));
+        self.activity.count_operations(&game, request.writes.iter().map(|write| write.player_id.as_str()));
 
         // This comes before the events get default times, which differ between retries.
         let key = idempotency::of_transaction(&request);
@@ -112,13 +112,13 @@ impl Node {
         };
 
         let (home_shard, _) = game.shards.find(home);
-        let node = self.clone();
+        let writes = self.clone();
         let coordinator = Coordinator::new(plan, home, rand::random());
         let ((reply, completed), routed) = (oneshot::channel(), game.clone());
         // The coordinator must release its locks even if the client leaves.
-        self.runtime.spawn(async move {
+        self.local.runtime().spawn(async move {
             let mut coordinating =
-                std::pin::pin!(node.run_coordinator(&routed, coordinator, home_shard, deadline, reply));
+                std::pin::pin!(writes.run_coordinator(&routed, coordinator, home_shard, deadline, reply));
             // Once others may release this transaction's locks, it must not delay them with its latches either.
             let is_slow = tokio::time::timeout(Duration::from_millis(ABANDONED_MS), &mut coordinating).await.is_err();
             drop(latches);
@@ -154,7 +154,7 @@ impl Node {
             if let Ok(output) = tokio::time::timeout(DROP_CHECK_INTERVAL, &mut future).await {
                 return Ok(output);
             }
-            if self.meta().game_with_id(GameId(game.record.id)).is_none() {
+            if self.local.meta().game_with_id(GameId(game.record.id)).is_none() {
                 return Err(NodeError::UnknownGame(game.record.name.clone()));
             }
         }
@@ -174,8 +174,12 @@ impl Node {
         let mut waiter = LockWaiter::until(deadline);
         let mut failure = None;
         loop {
-            let step =
-                coordinator.step(&std::mem::take(&mut responses), &game.shards, self.now(), Instant::now() >= deadline);
+            let step = coordinator.step(
+                &std::mem::take(&mut responses),
+                &game.shards,
+                self.clock.now(),
+                Instant::now() >= deadline,
+            );
 
             // The client gets the verdict as soon as it is known, even if the coordinator has further steps.
             let verdict = if let Step::Done(verdict) = &step { Some(verdict) } else { coordinator.early_verdict() };
@@ -191,36 +195,23 @@ impl Node {
 
             match step {
                 Step::Send(requests) => {
-                    responses = self.send_requests(requests, &mut failure).await;
+                    responses = self.dispatcher.send_requests(requests, &mut failure).await;
                     continue;
                 }
                 // After an error the deadline has passed, which the next step handles.
-                Step::Blocked(lock) => drop(waiter.wait(self, &game.record.name, lock).await),
+                Step::Blocked(lock) => drop(waiter.wait(&self.reads, &game.record.name, lock).await),
                 Step::Backoff => tokio::time::sleep(RETRY_DELAY).await,
                 Step::Done(_) => return,
             }
 
             // If the game has been dropped, its shards stay unavailable until the deadline.
-            game =
-                self.game(&game.record.name).await.ok().filter(|now| now.record.id == game.record.id).unwrap_or(game);
+            game = self
+                .dispatcher
+                .game(&game.record.name)
+                .await
+                .ok()
+                .filter(|now| now.record.id == game.record.id)
+                .unwrap_or(game);
         }
-    }
-
-    /// Sends commands concurrently. Stores the error of one that definitely failed in `failure`.
-    pub(super) async fn send_requests(
-        self: &Arc<Self>,
-        requests: Vec<Request>,
-        failure: &mut Option<NodeError>,
-    ) -> Vec<Response> {
-        let outcomes = join_all(requests.into_iter().map(|Request { shard, body }| self.propose(shard, body))).await;
-        let response = |outcome| match outcome {
-            Ok(outcome) => Response::Applied(outcome),
-            Err(NodeError::OutcomeUnknown { .. }) => Response::Unknown,
-            Err(error) => {
-                *failure = Some(error);
-                Response::Failed
-            }
-        };
-        outcomes.into_iter().map(response).collect()
     }
 }

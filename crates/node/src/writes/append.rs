@@ -25,12 +25,15 @@ use prost::encoding::message::encoded_len_repeated;
 use serde::de::IgnoredAny;
 
 use super::{
-    append_stream::StreamPosition,
-    forward::{CapacityCheck, Proposal, ProposeFailure, outcome_of},
     idempotency,
     reroute::{is_out_of_order, is_rerouted, parts_of},
 };
-use crate::{Node, NodeError, error::unexpected};
+use crate::{
+    NodeError, Writes,
+    dispatcher::forward::{CapacityCheck, Proposal, ProposeFailure, outcome_of},
+    error::unexpected,
+    service::append_stream::StreamPosition,
+};
 
 /// The result of one shard's part of a batch.
 pub struct PartResult {
@@ -160,7 +163,7 @@ fn check_properties(event: &Event) -> Result<EventKinds<'_>, Invalid> {
     })
 }
 
-/// Checks one event as [`Node::append_stamped`] does, so that a protocol can reject it without its whole batch.
+/// Checks one event as [`crate::Writes::append_stamped`] does, so that a protocol can reject it without its whole batch.
 pub fn check_event(event: &Event) -> Result<(), Invalid> {
     validate::event_ids_and_size(event)?;
     if event.event_time_ms != EVENT_TIME_UNSET {
@@ -271,13 +274,13 @@ fn partition_batch(
             }),
             Err(parts) => Body::AppendParts(AppendParts { batch, properties, batch_events, parts, idempotency }),
         };
-        Parts { command: Node::encode_command(version, shards[0].shard, body), shards }
+        Parts { command: crate::Dispatcher::encode_command(version, shards[0].shard, body), shards }
     });
     let commands: Vec<Parts> = commands.collect();
     Ok((commands, plan))
 }
 
-impl Node {
+impl Writes {
     /// Stores a batch. Each shard's part is atomic and has its own result.
     ///
     /// # Errors
@@ -292,7 +295,7 @@ impl Node {
         request: data::AppendRequest,
         key: &str,
     ) -> Result<Vec<PartResult>, NodeError> {
-        self.append_stamped(request, Some(key), self.cluster_time_ms().cast_signed()).await
+        self.append_stamped(request, Some(key), self.clock.cluster_time_ms().cast_signed()).await
     }
 
     /// Like [`Self::append`], with an optional idempotency key. Events without a time get `default_time_ms`, which a
@@ -308,8 +311,8 @@ impl Node {
             if request.producer.is_some() {
                 return Err(Invalid::Together { fields: "producer and idempotency-key" }.into());
             }
-            self.game(&request.game).await?;
-            self.require_version(ClusterVersion::V2, "an idempotency key")?;
+            self.dispatcher.game(&request.game).await?;
+            self.local.require_version(ClusterVersion::V2, "an idempotency key")?;
         }
 
         let idempotency = key.map(|key| idempotency::of_append(key, &request.events));
@@ -329,16 +332,17 @@ impl Node {
         idempotency: Option<Idempotency>,
         position: Option<StreamPosition>,
     ) -> Result<impl Future<Output = Vec<PartResult>> + use<>, NodeError> {
-        let game = self.game(&request.game).await?;
+        let game = self.dispatcher.game(&request.game).await?;
         self.check_registration(&game, request.producer.as_ref())?;
 
-        let version = self.cluster_version();
-        self.sample_players(&game, request.events.iter().map(|event| event.player_id.as_str()));
+        let version = self.local.cluster_version();
+        self.activity.sample_players(&game, request.events.iter().map(|event| event.player_id.as_str()));
         let (commands, plan) = partition_batch(version, &game, request, idempotency, |ranges| match &position {
             Some(position) => position.plan(ranges, version >= ClusterVersion::V2),
             None => Plan::Now(Vec::new()),
         })?;
-        self.count_shards(commands.iter().flat_map(|parts| &parts.shards).map(|part| (part.shard, part.events)));
+        self.activity
+            .count_shards(commands.iter().flat_map(|parts| &parts.shards).map(|part| (part.shard, part.events)));
 
         // The plan names no predecessors, so the batch waits here to keep the order of its stream.
         if let (Plan::InTurn, Some(position), Some(first)) = (&plan, &position, commands.first()) {
@@ -352,13 +356,16 @@ impl Node {
         for parts in commands {
             let shard = parts.shards[0].shard;
             let command = parts.command.clone();
-            let node = self.clone();
+            let writes = self.clone();
             let game = game.clone();
             let position = position.clone();
-            let pending = self.replicate_proposal(Proposal { shard, command, capacity: CapacityCheck::Required }).await;
+            let pending = self
+                .dispatcher
+                .replicate_proposal(Proposal { shard, command, capacity: CapacityCheck::Required })
+                .await;
             submitted.push(async move {
                 let outcome = async { outcome_of(shard, pending?.await?) }.await;
-                node.collect_part_results(&game, parts, outcome, position.as_ref()).await
+                writes.collect_part_results(&game, parts, outcome, position.as_ref()).await
             });
         }
         Ok(async move {
@@ -418,13 +425,13 @@ impl Node {
     fn check_registration(&self, game: &Game, batch: Option<&BatchId>) -> Result<(), Invalid> {
         let latest = |time: Hlc| Hlc::from_millis(time.millis() + CLOCKS_APART_MS_MAX).0;
         let value = batch.map_or(0, |batch| batch.registered_at);
-        let now = self.now();
+        let now = self.clock.now();
         if value <= latest(now) {
             return Ok(());
         }
 
         // A shard whose HLC was advanced by a wrong clock stays ahead for a while, and so do its registration times.
-        let here = game.shards.iter().filter_map(|(shard, _)| self.stale_view(shard).ok());
+        let here = game.shards.iter().filter_map(|(shard, _)| self.reads.stale_view(shard).ok());
         let max = latest(here.map(|view| view.hlc()).fold(now, Ord::max));
         if value <= max { Ok(()) } else { Err(Invalid::TooLarge { field: "producer.registered_at", value, max }) }
     }
@@ -434,14 +441,14 @@ impl Node {
         self: &Arc<Self>,
         request: data::MutateRequest,
     ) -> Result<Result<Mutated, Rejection>, NodeError> {
-        let game = self.game(&request.game).await?;
+        let game = self.dispatcher.game(&request.game).await?;
         validate::change(&request)?;
         check_json(&request.mutations)?;
         check_batch(request.producer.as_ref())?;
         self.check_registration(&game, request.producer.as_ref())?;
         let properties = all_kinds(check_events(&request.events)?.iter().flatten())?;
 
-        self.count_operations(&game, std::iter::once(request.player_id.as_str()));
+        self.activity.count_operations(&game, std::iter::once(request.player_id.as_str()));
         let events = request.events.len() as u64;
         let token = Token::of(&request.player_id);
         let body = Body::Mutate(MutatePlayer {
@@ -480,7 +487,8 @@ impl Node {
 
     /// Advances a shard's GC time, before which its state can no longer be read.
     pub async fn move_gc_time(self: &Arc<Self>, shard: ShardId, to: Hlc) -> Result<(), NodeError> {
-        let outcome = self.propose(shard, Body::MoveGcTime(galoo_proto::command::MoveGcTime { to: to.0 })).await?;
+        let outcome =
+            self.dispatcher.propose(shard, Body::MoveGcTime(galoo_proto::command::MoveGcTime { to: to.0 })).await?;
         match &outcome.result {
             Some(outcome::Result::GcTimeMoved(_)) => Ok(()),
             _ => Err(unexpected(shard, &outcome)),
@@ -490,7 +498,7 @@ impl Node {
     /// Advances a shard's retention cutoff, before which its events can no longer be read.
     pub async fn drop_events_before(self: &Arc<Self>, shard: ShardId, time_ms: i64) -> Result<(), NodeError> {
         let body = Body::DropEventsBefore(galoo_proto::command::DropEventsBefore { time_ms });
-        let outcome = self.propose(shard, body).await?;
+        let outcome = self.dispatcher.propose(shard, body).await?;
         match &outcome.result {
             Some(outcome::Result::EventsDropped(_)) => Ok(()),
             _ => Err(unexpected(shard, &outcome)),
@@ -499,7 +507,7 @@ impl Node {
 
     /// Seals `chunk` if it is still the shard's open chunk. Returns whether it was sealed.
     pub async fn seal_chunk(self: &Arc<Self>, shard: ShardId, chunk: galoo_proto::ChunkId) -> Result<bool, NodeError> {
-        let outcome = self.propose(shard, Body::Seal(galoo_proto::command::Seal { chunk: chunk.0 })).await?;
+        let outcome = self.dispatcher.propose(shard, Body::Seal(galoo_proto::command::Seal { chunk: chunk.0 })).await?;
         match &outcome.result {
             Some(outcome::Result::Sealed(sealed)) => Ok(sealed.closed),
             _ => Err(unexpected(shard, &outcome)),

@@ -1,0 +1,75 @@
+//! Starts the background workers of a node under its [supervisor](crate::Supervisor).
+
+use std::sync::Arc;
+
+use futures::future::join_all;
+use tokio::{runtime::Handle, sync::watch, task::JoinHandle};
+
+use super::{
+    cold_sweeper, compactor, cutover, divergence, gauges, leaderboards, materializer, merger, offloader, rebuilder,
+    repair, retyper, scrubber, throttle, topics, transaction_sweeper,
+};
+use crate::{
+    Node,
+    access::audit,
+    lifecycle::rejoin,
+    placement::{balancer, regrowth},
+    resources::memory::{self, QueryMemory},
+};
+
+/// The background workers that a shutdown waits for.
+pub struct Workers(Vec<JoinHandle<()>>);
+
+impl Workers {
+    /// Starts all background workers. They run until `stopped` becomes true.
+    ///
+    /// Workers that read or rewrite stored data run on `low_priority`, and the others on the current runtime. `queries`
+    /// is the SQL engine, if the node has one.
+    pub fn spawn(
+        node: &Arc<Node>,
+        low_priority: &Handle,
+        queries: Option<Arc<dyn QueryMemory>>,
+        stopped: &watch::Receiver<bool>,
+    ) -> Self {
+        let supervisor = node.local().supervisor();
+        let current = &Handle::current();
+        macro_rules! start {
+            ($runtime:expr, $worker:ident) => {{
+                let task = $worker::run($worker::Components::of(node), stopped.clone());
+                supervisor.spawn_on(stringify!($worker), $runtime, task)
+            }};
+        }
+
+        // These wait for other nodes, so a shutdown does not wait for them.
+        start!(current, cutover);
+        start!(current, gauges);
+        start!(current, leaderboards);
+        start!(current, rebuilder);
+        start!(current, regrowth);
+        start!(current, retyper);
+        start!(current, topics);
+        start!(current, transaction_sweeper);
+        supervisor.spawn("audit", audit::run(node.access().clone(), stopped.clone()));
+        supervisor.spawn("replace_former_node", rejoin::replace_former_node(rejoin::Components::of(node)));
+
+        Self(vec![
+            start!(low_priority, cold_sweeper),
+            start!(low_priority, compactor),
+            start!(low_priority, divergence),
+            start!(low_priority, materializer),
+            start!(low_priority, merger),
+            start!(low_priority, offloader),
+            start!(low_priority, scrubber),
+            start!(current, balancer),
+            start!(current, rejoin),
+            start!(current, repair),
+            start!(current, throttle),
+            supervisor.spawn("memory", memory::run(memory::Components::of(node), queries, stopped.clone())),
+        ])
+    }
+
+    /// Waits until the workers have stopped.
+    pub async fn join(self) {
+        join_all(self.0).await;
+    }
+}

@@ -1,0 +1,143 @@
+//! Opens a node's storage and its connections, and starts the Raft thread with the meta group.
+
+use std::{
+    collections::{HashMap, HashSet},
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering},
+    },
+    time::{Duration, Instant, SystemTime, UNIX_EPOCH},
+};
+
+use galoo_cluster::{
+    META_GROUP,
+    machine::{META_KEYSPACE, Machine, MetaMachine},
+    meta::MetaState,
+    router::{Game, Router},
+};
+use galoo_consensus::{
+    GroupId,
+    log_store::{GroupRecord, LogStore, shared::SharedLog},
+    members::Members,
+    raft_loop::Timing,
+};
+use galoo_proto::{Keyspace, NodeId, RollupId, ShardId, TokenRange, limits::GROUP_SHARDS_MAX};
+use galoo_storage::{
+    chunk::index::ChunkIndexes,
+    engine::Engine,
+    rollup::read::cache::{Limits, RollupCache},
+    segment::SegmentFiles,
+    shard::keyspace_of_child,
+    view::SparseRanges,
+};
+use tokio::sync::{Notify, Semaphore, mpsc, watch};
+
+use crate::{
+    LocalNode, NodeHandle,
+    background::{query_limit::QueryLimit, throttle::Throttle},
+    config::Memory,
+    lifecycle::data_dir::Identity,
+    node::KEYSPACES_PER_GROUP,
+    placement::location,
+    replication::{Driver, Options, SnapshotRegistry, StateEvent, Store, transfer},
+    resources::{disk::Disk, memory::Memtables},
+    transport::Transport,
+};
+
+impl LocalNode {
+    /// Opens the log, the segment files and the meta group, in that order. No shard is open yet.
+    ///
+    /// Also returns the events of the apply threads, which [`crate::Transfers`] must follow.
+    pub(crate) async fn open(
+        node_handle: &NodeHandle,
+        identity: Identity,
+        found: Vec<(NodeId, String)>,
+    ) -> anyhow::Result<(Arc<Self>, mpsc::UnboundedReceiver<StateEvent>)> {
+        let config = node_handle.config().clone();
+        let engine = node_handle.engine().clone();
+        let disk = Disk::new(&config.data_dir, config.disk_reserve_bytes);
+        let memtables = Memtables::new(engine.clone(), config.memory.memtables);
+        let log = Arc::new(SharedLog::open(&node_handle.dir().join("log"), config.log_bytes)?);
+        let Memory { segment_pages, segment_readers, .. } = config.memory;
+        let (files, cold) = crate::cold::open_files(&config, &identity)?;
+        let files = Arc::new(files.with_pages(segment_pages).with_readers(segment_readers));
+        node_handle.dir().sync()?;
+
+        let records = log.groups()?;
+        let keyspace_of = |(_, record): &(GroupId, GroupRecord)| record.keyspace;
+        // Child shards of splits use a separate range of keyspace ids.
+        let numbered = records.iter().map(keyspace_of).filter(|keyspace| *keyspace < keyspace_of_child(ShardId(0)).0);
+        let next_keyspace = AtomicU64::new(numbered.max().unwrap_or(META_KEYSPACE.0) + KEYSPACES_PER_GROUP);
+        let stored_meta_keyspace = records.iter().find(|(group, _)| *group == GroupId(META_GROUP)).map(keyspace_of);
+        let meta_keyspace = stored_meta_keyspace.map_or(META_KEYSPACE, Keyspace);
+
+        // Open the meta state and remove orphans in parallel, because both take longer with more shards.
+        let meta_engine = engine.clone();
+        let opening = tokio::task::spawn_blocking(move || MetaMachine::open(meta_engine, meta_keyspace));
+        transfer::remove_orphans(&engine, &files, &records)?;
+        let (machine, meta) = opening.await??;
+
+        let me = identity.node();
+        let addr = location::own_addr(&meta.borrow(), me, config.grpc).await;
+        let nodes = location::addrs(&meta.borrow());
+        let lineage = node_handle.begin_run(&identity, &log, nodes).await?;
+        let security = config.security.clone();
+        let supervisor = node_handle.supervisor();
+        let cluster_id = identity.cluster_id.clone();
+        let transport = Arc::new(Transport::with_lineage(cluster_id, me, addr, lineage, security, supervisor.clone()));
+        transport.set_nodes(location::addrs(&meta.borrow()));
+        transport.found(found);
+
+        let throttle = Arc::new(Throttle::new(config.background_bytes_per_second));
+        let query_limit = QueryLimit::new(config.query_cpu_percent_min, config.write_p99_target);
+        let timing = Timing { seed: rand::random(), epoch: rand::random(), ..Timing::default() };
+        let (moves, state_events) = mpsc::unbounded_channel();
+        let store = Store {
+            engine: engine.clone(),
+            files: files.clone(),
+            open: Mutex::default(),
+            changes: Arc::default(),
+            entries: AtomicU64::new(0),
+            applies: Notify::new(),
+            snapshots: SnapshotRegistry::default(),
+            moves,
+            colocated_shards: Mutex::default(),
+        };
+        let store = Arc::new(store);
+        let options = Options { apply_threads: config.apply_threads, log_bytes: config.log_bytes };
+        let driver = Driver::start(me.0, log.clone(), timing, options, transport.clone(), store.clone())?;
+        // The node leads only after its clock has been checked.
+        driver.set_may_lead(false);
+
+        // A node admitted after bootstrap has records of the other nodes only, and joins the meta group without voters.
+        let is_first = meta.borrow().node(me).is_some();
+        let voters = meta.borrow().nodes().map(|node| node.id).filter(|_| is_first).collect();
+        let record = GroupRecord { keyspace: meta_keyspace.0, members: Members::voting(voters), ..Default::default() };
+        driver.open(GroupId(META_GROUP), Some(record), Machine::Meta(Box::new(machine))).await?;
+
+        let local = Self {
+            recorded_version: AtomicU32::new(identity.version().number()),
+            identity,
+            config,
+            engine,
+            log,
+            files,
+            cold,
+            transport,
+            driver,
+            store,
+            next_keyspace,
+            meta,
+            router: watch::Sender::default(),
+            runtime: tokio::runtime::Handle::current(),
+            supervisor,
+            throttle,
+            query_limit,
+            disk,
+            memtables,
+            removed: AtomicBool::new(false),
+            engine_corruption: watch::Sender::new(None),
+        };
+        Ok((Arc::new(local), state_events))
+    }
+}

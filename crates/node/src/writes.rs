@@ -1,0 +1,50 @@
+//! The write path: appends, mutations, transactions, topic partitions and erasures.
+
+pub(crate) mod append;
+pub(crate) mod erasures;
+pub(crate) mod idempotency;
+pub(crate) mod latches;
+pub(crate) mod partitions;
+pub(crate) mod reroute;
+pub(crate) mod transact;
+
+use std::sync::Arc;
+
+use self::latches::Latches;
+use crate::{Activity, Backups, Catalog, Clock, Dispatcher, LocalNode, Reads};
+
+/// Validates writes, turns them into commands, and follows them across splits and transaction locks.
+pub struct Writes {
+    local: Arc<LocalNode>,
+    clock: Arc<Clock>,
+    activity: Arc<Activity>,
+    dispatcher: Arc<Dispatcher>,
+    reads: Arc<Reads>,
+    backups: Arc<Backups>,
+    catalog: Arc<Catalog>,
+    /// Queues this node's transactions by player.
+    latches: Latches,
+}
+
+impl Writes {
+    pub(crate) fn new(
+        local: &Arc<LocalNode>,
+        clock: &Arc<Clock>,
+        activity: &Arc<Activity>,
+        dispatcher: &Arc<Dispatcher>,
+        reads: &Arc<Reads>,
+        backups: &Arc<Backups>,
+        catalog: &Arc<Catalog>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            local: local.clone(),
+            clock: clock.clone(),
+            activity: activity.clone(),
+            dispatcher: dispatcher.clone(),
+            reads: reads.clone(),
+            backups: backups.clone(),
+            catalog: catalog.clone(),
+            latches: Latches::default(),
+        })
+    }
+}
