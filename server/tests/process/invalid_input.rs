@@ -12,9 +12,8 @@ use std::{
 
 use galoo_client::{Client, Error, Producer, Stored};
 use galoo_proto::{
-    Hlc,
     admin::{CreateGameRequest, admin_client::AdminClient},
-    command::{BatchId, rejection::Reason},
+    command::rejection::Reason,
     data::{
         AppendRequest, AppendResponse, GetManyRequest, GetRequest, MutateRequest, append_part, data_client::DataClient,
     },
@@ -307,29 +306,6 @@ fn a_batch_cancelled_during_a_retry_is_not_skipped() {
     });
     let stored: Vec<_> = responses.iter().map(|response| (response.number, response.stored.stored)).collect();
     assert_eq!(stored, [(0, 1), (1, 1)]);
-    assert!(server.stop().success());
-}
-
-/// A registration time in the future is rejected, because evicting that producer would expire all producers that
-/// registered before that time.
-#[test]
-fn a_producer_registration_with_a_future_timestamp_is_rejected() {
-    let dir = tempfile::tempdir().expect("directory");
-    let server = Server::start(&dir.path().join("data"), &[]);
-    done(&server, &["game", "create", "g", "--shards", "1"]);
-    let runtime = tokio::runtime::Runtime::new().expect("runtime");
-    runtime.block_on(async {
-        let client = Client::connect(&server.grpc().to_string()).await.expect("connects");
-        let stamp = Producer::register(&client, "g", "source:shop").await.expect("registers").stamp(0, 0);
-        let append = async |registered_at: Hlc| {
-            let producer = Some(BatchId { registered_at: registered_at.0, ..stamp.clone() });
-            client.append(AppendRequest { game: "g".to_owned(), producer, events: vec![login()] }).await
-        };
-        let now = Hlc(stamp.registered_at).millis();
-        let error = append(Hlc::from_millis(now + 600_000)).await.expect_err("ten minutes ahead").to_string();
-        assert!(error.contains("producer.registered_at is") && error.contains("the limit is"), "{error}");
-        append(Hlc::from_millis(now + 1_000)).await.expect("of a node whose clock is ahead a little");
-    });
     assert!(server.stop().success());
 }
 

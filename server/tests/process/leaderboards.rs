@@ -19,9 +19,6 @@ use serde_json::{Value, json};
 
 use crate::support::{self, Server, done};
 
-/// The timeout for the node's background work.
-const WAIT_MAX: Duration = Duration::from_secs(60);
-
 /// Runs a command, given as words separated by spaces. Returns its exit code and its JSON lines.
 fn run(addr: &str, command: &str) -> (Option<i32>, Vec<Value>) {
     let arguments: Vec<&str> = command.split(' ').chain(["--json", "--addr", addr]).collect();
@@ -198,21 +195,4 @@ fn a_million_ranks_match_a_sorted_oracle_across_a_split() {
     let server = Server::start(&dir.path().join("data"), &[]);
     galoo(&server.grpc().to_string(), "game create g --shards 2");
     matches_the_oracle(&server.grpc().to_string(), server.pg().port(), 1_000_000, 500);
-}
-
-#[test]
-fn an_entry_of_a_latest_leaderboard_expires_with_its_cell() {
-    let dir = tempfile::tempdir().expect("directory");
-    let server = Server::start(&dir.path().join("data"), &[]);
-    let addr = &server.grpc().to_string();
-    galoo(addr, "game create g --shards 1");
-    galoo(addr, "leaderboard create g now --cell s:score --mode latest");
-    galoo(addr, "leaderboard create g ever --cell s:score");
-    galoo(addr, "put --game g ann s:score 1");
-    galoo(addr, "put --game g bob s:score 2 --ttl 200ms");
-    let since = Instant::now();
-    while ranks(addr, "top g now") != json!([[1, "ann", 1]]) {
-        assert!(since.elapsed() < WAIT_MAX, "the entry does not expire");
-    }
-    assert_eq!(ranks(addr, "top g ever"), json!([[1, "bob", 2], [2, "ann", 1]]));
 }

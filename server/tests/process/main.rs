@@ -21,7 +21,6 @@ mod demo;
 mod deploy;
 mod docs;
 mod drivers;
-mod dropped_game;
 mod escaping;
 mod examples;
 mod exports;

@@ -33,6 +33,8 @@ impl QueryMemory for PanickingEngine {
 }
 
 /// Runs the test `name` again in a child process and returns its output. In that child, runs `body` and returns `None`.
+///
+/// `name` must include the module path, or the child runs no test.
 async fn in_child_process(name: &str, body: impl AsyncFnOnce(&Path)) -> Option<Output> {
     if let Some(data_dir) = env::var_os(DATA_DIR_VARIABLE) {
         setrlimit(Resource::RLIMIT_CORE, 0, 0).expect("core dumps can be disabled");
@@ -48,7 +50,7 @@ async fn in_child_process(name: &str, body: impl AsyncFnOnce(&Path)) -> Option<O
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_worker_that_panics_ends_the_process() {
-    let child = in_child_process("a_worker_that_panics_ends_the_process", async |data_dir| {
+    let child = in_child_process("supervisor::a_worker_that_panics_ends_the_process", async |data_dir| {
         let (_stop, stopped) = watch::channel(false);
         let node_handle = NodeHandle::open(Config::new(data_dir.into()), stopped.clone()).expect("opens");
         let node = node_handle.start_node().await.expect("starts");
@@ -64,7 +66,7 @@ async fn a_worker_that_panics_ends_the_process() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_panic_during_the_shutdown_is_only_logged() {
-    let child = in_child_process("a_panic_during_the_shutdown_is_only_logged", async |data_dir| {
+    let child = in_child_process("supervisor::a_panic_during_the_shutdown_is_only_logged", async |data_dir| {
         let (stop, stopped) = watch::channel(false);
         let node_handle = NodeHandle::open(Config::new(data_dir.into()), stopped).expect("opens");
         stop.send_replace(true);

@@ -1,4 +1,4 @@
-//! A node without protocols and SQL, driven through its service layer.
+//! Starting, stopping and reopening a node.
 
 use std::sync::Arc;
 
@@ -13,6 +13,11 @@ use galoo_proto::{
 };
 use tokio::{runtime::Handle, sync::watch};
 use tonic::Code;
+
+use crate::{
+    harness::Cluster,
+    requests::{logins, players_and_times, put_score},
+};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_stores_and_scans_events() {
@@ -45,4 +50,21 @@ async fn a_node_stores_and_scans_events() {
     stop.send_replace(true);
     workers.join().await;
     tokio::task::spawn_blocking(move || node.stop()).await.unwrap();
+}
+
+#[test]
+fn a_reopened_node_has_its_identity_events_and_cells() {
+    let mut cluster = Cluster::with_game(1, 2);
+    let cluster_id = cluster[0].identity().cluster_id.clone();
+    cluster[0].append(logins(1..20));
+    cluster[0].mutate("ann", put_score(7));
+
+    cluster.stop(0);
+    cluster.reopen(0);
+
+    let node = &cluster[0];
+    assert_eq!(node.identity().cluster_id, cluster_id);
+    assert_eq!(node.score("ann"), Some(7));
+    node.append(logins(20..30));
+    assert_eq!(players_and_times(node.events()), players_and_times(logins(1..30)));
 }

@@ -1,0 +1,116 @@
+//! Three nodes: replication, failover, leadership transfers, splits and revocation.
+
+use galoo_node::{ErrorKind, access::Permission};
+use galoo_proto::{NodeId, ShardId, Token};
+
+use crate::{
+    access::{authenticate, authorize, create_key},
+    harness::{Cluster, wait_until},
+    requests::{GAME, batch, logins, players_and_times, put_score},
+};
+
+#[test]
+fn a_write_through_a_follower_is_read_on_every_node() {
+    let cluster = Cluster::with_game(3, 1);
+    cluster.wait_until_replicas_agree(1);
+    let leader = cluster.wait_for_leader(cluster[0].shards()[0]);
+    let follower = &cluster[(leader + 1) % 3];
+
+    // Reads are linearizable, so none of them waits for replication.
+    for score in 1..=10 {
+        follower.mutate("ann", put_score(score));
+        for node in cluster.running() {
+            assert_eq!(node.score("ann"), Some(score));
+        }
+    }
+    follower.append(logins(1..20));
+    for node in cluster.running() {
+        assert_eq!(players_and_times(node.events()), players_and_times(logins(1..20)));
+    }
+}
+
+#[test]
+fn writes_continue_without_the_leader_and_it_catches_up() {
+    let mut cluster = Cluster::with_game(3, 1);
+    cluster[0].append(logins(1..10));
+    cluster.wait_until_replicas_agree(1);
+    let leader = cluster.wait_for_leader(cluster[0].shards()[0]);
+
+    cluster.stop(leader);
+    let survivor = &cluster[(leader + 1) % 3];
+    // An attempt may go to the stopped leader. The idempotency key makes it safe to retry.
+    wait_until("a new leader stores the batch", || {
+        let parts = survivor.run(survivor.writes().append_once(batch(logins(10..20)), "k1")).ok()?;
+        parts.iter().all(|part| matches!(part.result, Ok(Ok(_)))).then_some(())
+    });
+
+    cluster.reopen(leader);
+    cluster.wait_until_replicas_agree(1);
+    assert_eq!(players_and_times(cluster[leader].events()), players_and_times(logins(1..20)));
+}
+
+#[test]
+fn leadership_is_transferred_only_to_a_replica() {
+    let cluster = Cluster::with_game(3, 1);
+    cluster.wait_until_replicas_agree(1);
+    let shard = cluster[0].shards()[0];
+
+    for (number, target) in (1..).zip([2, 0, 1]) {
+        let to = cluster[target].identity().node();
+        // Raft abandons a transfer that takes longer than an election timeout, so the request is repeated.
+        wait_until("the target leads the shard", || {
+            let leader = &cluster[cluster.wait_for_leader(shard)];
+            if let Err(error) = leader.run(leader.placement().transfer_leader(shard, to)) {
+                assert!(error.is_transient(), "{error}");
+            }
+            cluster[target].local().leads(shard).then_some(())
+        });
+        cluster[(target + 1) % 3].append(logins(number..number + 1));
+    }
+    let node = &cluster[0];
+    assert_eq!(players_and_times(node.events()), players_and_times(logins(1..4)));
+
+    for (shard, to, expected) in
+        [(ShardId(999), NodeId(1), "s999 does not exist"), (shard, NodeId(9), "n9 has no replica")]
+    {
+        let error = node.run(node.placement().transfer_leader(shard, to)).unwrap_err().to_string();
+        assert!(error.contains(expected), "{error}");
+    }
+}
+
+#[test]
+fn a_split_keeps_events_and_cells() {
+    let cluster = Cluster::with_game(3, 1);
+    let node = &cluster[0];
+    node.append(logins(1..30));
+    for number in 1..30 {
+        node.mutate(&format!("p{number}"), put_score(number));
+    }
+
+    node.run(node.placement().plan_split(node.shards()[0], Token(1 << 63))).unwrap();
+    cluster.wait_until_replicas_agree(2);
+
+    assert_eq!(node.append(logins(30..60)).len(), 2, "both shards accept writes");
+    for node in cluster.running() {
+        assert_eq!(players_and_times(node.events()), players_and_times(logins(1..60)));
+        for number in 1..30 {
+            assert_eq!(node.score(&format!("p{number}")), Some(number));
+        }
+    }
+}
+
+#[test]
+fn a_revoked_key_is_refused_on_every_node() {
+    let cluster = Cluster::with_game(3, 1);
+    let (id, secret) = create_key(&cluster[0]);
+    let principals: Vec<_> = cluster.running().map(|node| authenticate(node, &secret).unwrap()).collect();
+
+    cluster[1].run(cluster[1].catalog().revoke_api_key(GAME, &id)).unwrap();
+
+    for (node, key) in cluster.running().zip(&principals) {
+        wait_until("the existing login ends", || {
+            (authorize(node, key, Permission::Login) == Err(ErrorKind::Unauthenticated)).then_some(())
+        });
+        assert_eq!(authenticate(node, &secret), Err(ErrorKind::Unauthenticated));
+    }
+}

@@ -1,0 +1,15 @@
+//! Nodes inside the test's own process, without client protocols and SQL.
+//!
+//! Tests in `cluster` run three nodes, and `.config/nextest.toml` limits how many of them run at once. A test that
+//! needs SQL, the CLI, a protocol's encoding or a real crash belongs in `server/tests/process`.
+
+mod access;
+mod catalog;
+mod cluster;
+mod harness;
+mod leaderboards;
+mod lifecycle;
+mod producers;
+mod requests;
+mod supervisor;
+mod writes;
