@@ -1,10 +1,12 @@
-# Build in the root of the checkout: docker build -f deploy/docker/Dockerfile -t galoo:0.1.0 .
+# Build in the root of the checkout: docker build -f deploy/docker/Dockerfile -t galoo:0.3.0 .
+# With --build-arg GALOO_COMMIT=$(git rev-parse --short=7 HEAD), `galoo --version` also prints the commit.
 FROM rust:1.95-bookworm AS build
 RUN apt-get update \
     && apt-get install -y --no-install-recommends clang libclang-dev \
     && rm -rf /var/lib/apt/lists/*
 WORKDIR /src
 COPY . .
+ARG GALOO_COMMIT
 RUN --mount=type=cache,target=/usr/local/cargo/registry --mount=type=cache,target=/src/target \
     cargo install --locked --path server --root /out && strip /out/bin/galoo
 
