@@ -14,6 +14,7 @@ validation:
 
 theme:
   name: material
+  custom_dir: theme
   # The default fonts are on Google's servers.
   font: false
   logo: repository/console/src/icon.svg
@@ -22,6 +23,8 @@ theme:
   palette:
     - { media: "(prefers-color-scheme: light)", scheme: default, primary: black }
     - { media: "(prefers-color-scheme: dark)", scheme: slate, primary: black }
+
+extra_css: [wide.css]
 
 plugins: [search]
 
