@@ -43,7 +43,7 @@ RELEASE_DIR := $(CARGO_TARGET_DIR)/release
 enabled = $(filter-out 0,$($(1)))
 
 .PHONY: help setup dev-binary demo tuning build dist sdks check lint rustdoc unit doctest test test-full bench clean
-.PHONY: console jepsen chaos crash-points sim fuzz
+.PHONY: console docs jepsen chaos crash-points sim fuzz
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  make %-13s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -89,6 +89,9 @@ $(ANALYTICS:%=example-%): example-%: $(if $(GALOO_BIN),,dev-binary)
 console: ## regenerate console/dist, which the binary embeds
 	@.ci/setup node
 	console/build
+
+docs: ## build the manual as a static site in dist/docs
+	tools/docs/build
 
 tuning: prepare-build ## build bin/galoo for profiling: an optimised request path that rebuilds incrementally
 	$(CARGO) build $(CARGO_FLAGS) --profile tuning --bin galoo
