@@ -14,7 +14,7 @@ from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime
 
 import galoo
-from cluster import Cluster, expect, expect_equal, wait_until
+from galoo_nodes import Cluster, expect, expect_equal, wait_until
 
 GAME = "market"
 CLIENTS = 64

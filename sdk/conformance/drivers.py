@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Self
 
-from cluster import WAIT_SECONDS_MAX, Node, expect, spawn
+from galoo_nodes import WAIT_SECONDS_MAX, Node, expect, spawn
 
 SDK_DIRECTORY = Path(__file__).resolve().parent.parent
 NAMES = ("python", "python-async", "typescript", "go", "rust")
@@ -32,7 +32,7 @@ class Sdk:
 
     def port(self, node: Node) -> int:
         """Returns the node's port for this SDK's protocol."""
-        return node.grpc_port if self.uses_grpc else node.http_port
+        return node.ports["grpc"] if self.uses_grpc else node.ports["http"]
 
 
 def build(name: str, scratch: Path) -> Sdk:

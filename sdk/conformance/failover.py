@@ -15,7 +15,7 @@ from drivers import Driver, Sdk
 from relay import Relay
 
 import galoo
-from cluster import Cluster, Node, expect, expect_equal, wait_until
+from galoo_nodes import Cluster, Node, expect, expect_equal, wait_until
 
 INCREMENTS = 40
 TRANSFERS = 16

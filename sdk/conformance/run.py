@@ -8,6 +8,7 @@ from pathlib import Path
 
 # The suite's own client is the Python SDK of this checkout. The drivers use installed packages instead.
 sys.path.insert(0, str(Path(__file__).resolve().parent.parent / "python" / "src"))
+sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "tools/harness/python"))
 
 import chaos
 import drivers
@@ -16,7 +17,7 @@ import trade
 from scenarios import Scenarios
 from security import Security
 
-from cluster import expect, running
+from galoo_nodes import expect, running
 
 
 def conformance(binary: str, names: list[str], kills: int) -> None:

@@ -14,7 +14,7 @@ from typing import Any, ClassVar
 from drivers import Driver, Sdk
 
 import galoo
-from cluster import Cluster, reserve_ports
+from galoo_nodes import Cluster, reserve_ports
 
 Tagged = list[Any]
 

@@ -7,7 +7,7 @@ from typing import Any, ClassVar
 from drivers import Driver, Sdk
 from scenarios import event, op, write
 
-from cluster import Cluster, create_certificates
+from galoo_nodes import Cluster, create_certificates
 
 # The SDKs retry for 60 seconds, so an error that arrives sooner than this was not retried until the deadline.
 PROMPT_SECONDS_MAX = 40

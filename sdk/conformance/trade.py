@@ -14,7 +14,7 @@ from itertools import islice
 from typing import Any
 
 import galoo
-from cluster import Cluster, expect_equal
+from galoo_nodes import Cluster, expect_equal
 
 GAME = "trade"
 PLAYERS = 1000

@@ -9,51 +9,22 @@ first alone and then during continuous full backups.
 """
 
 import argparse
-import contextlib
 import json
 import random
-import socket
 import statistics
 import subprocess
+import sys
 import tempfile
 import time
-from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "harness/python"))
+from galoo_nodes import running
 
 # The write load, well below saturation, so that latency is not queueing time.
 WRITES = ["--batch", "10", "--rate", "500", "--in-flight", "16", "--warm-up-seconds", "1"]
 GOALS = {"write p99, backup / quiet": "<= 1.5", "import time / restore time": ">= 5"}
-
-
-def free_ports(count: int) -> list[int]:
-    with contextlib.ExitStack() as stack:
-        sockets = [stack.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(count)]
-        return [int(bound.getsockname()[1]) for bound in sockets]
-
-
-def wait_for(node: subprocess.Popen[str], prefix: str) -> None:
-    if not any(line.startswith(prefix) for line in node.stdout or []):
-        raise RuntimeError(f"a node exited without printing {prefix!r}")
-
-
-@contextlib.contextmanager
-def cluster(galoo: str, directory: str) -> Iterator[str]:
-    """Runs three nodes, and yields their gRPC addresses."""
-    addrs = [f"127.0.0.1:{port}" for port in free_ports(3)]
-    with contextlib.ExitStack() as stack:
-        nodes = []
-        for number, addr in enumerate(addrs):
-            command = [galoo, "server", "--data-dir", f"{directory}/{number}", "--join", ",".join(addrs)]
-            command += ["--grpc", addr, "--pg", "127.0.0.1:0", "--http", "127.0.0.1:0"]
-            node = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True)
-            nodes.append(stack.enter_context(node))
-            stack.callback(node.kill)
-            wait_for(node, "galoo waiting")
-        subprocess.run([galoo, "cluster", "init", "--addr", addrs[0]], check=True, capture_output=True)
-        for node in nodes:
-            wait_for(node, "galoo ready")
-        yield ",".join(addrs)
 
 
 def write_events(path: Path, count: int) -> None:
@@ -72,8 +43,9 @@ def write_events(path: Path, count: int) -> None:
 
 
 def measure(galoo: str, events: Path, seconds: int) -> dict[str, float]:
-    with tempfile.TemporaryDirectory(prefix="galoo-bench-") as directory, cluster(galoo, directory) as addrs:
-        repository, flags = f"{directory}/repository", ["--addr", addrs, "--json"]
+    with running(galoo, 3, config="") as cluster:
+        repository = str(cluster.scratch / "repository")
+        flags = ["--addr", ",".join(node.grpc for node in cluster.nodes), "--json"]
 
         def timed(*words: str) -> tuple[float, Any]:
             began = time.monotonic()

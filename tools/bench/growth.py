@@ -79,7 +79,7 @@ def elapsed_ms(query: Callable[[], Rows]) -> tuple[Rows, float]:
 
 def galoo_query(server: Galoo, sql: str) -> tuple[Rows, float]:
     """Returns the rows and the milliseconds, without the time to connect."""
-    with psycopg.connect(f"postgresql://galoo@{server.nodes[0].pg}/{GAME}", autocommit=True) as connection:
+    with psycopg.connect(f"postgresql://galoo@{server.nodes[0].address('pg')}/{GAME}", autocommit=True) as connection:
         return elapsed_ms(lambda: connection.execute(sql).fetchall())
 
 
@@ -129,7 +129,7 @@ def count_player_events(server: Galoo, duck: duckdb.DuckDBPyConnection, players:
 
 def measure_disk(server: Galoo, step: Step) -> None:
     ((events,),), _ = galoo_query(server, "SELECT count(*) FROM events")
-    directory = server.nodes[0].folder
+    directory = server.nodes[0].data
     step.add("segments, bytes/event", server.name, folder_bytes(f"{directory}/segments") / events)
     step.add("data directory with state and log, bytes/event", server.name, folder_bytes(directory) / events)
 
@@ -165,7 +165,7 @@ def measure_operations(servers: list[Galoo], generator: LoadGenerator, args: arg
 
 def measure_memory(server: Galoo, step: Step) -> None:
     for name, kind in (("RSS", "VmRSS"), ("peak RSS", "VmHWM")):
-        step.add(f"{name} / memory_bytes", server.name, server.nodes[0].memory_mib(kind) * 2**20 / MEMORY_BYTES)
+        step.add(f"{name} / memory_bytes", server.name, server.memory_mib(kind) * 2**20 / MEMORY_BYTES)
 
 
 def print_steps(steps: list[Step]) -> None:

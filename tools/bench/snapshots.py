@@ -8,17 +8,17 @@ runs both on a new three-node cluster, in alternating order, and the table shows
 The game has eight shards. 64 clients append single events, while one client runs a query that only opens every shard.
 """
 
-import contextlib
 import json
-import socket
 import statistics
 import subprocess
 import sys
-import tempfile
 import time
-from collections.abc import Iterator
+from pathlib import Path
 
 import psycopg
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "harness/python"))
+from galoo_nodes import running
 
 ROUNDS = 5
 SECONDS = 3
@@ -26,40 +26,6 @@ SECONDS = 3
 QUERY = "SELECT count(*) FROM state"
 # Seconds between the starts of two queries. None runs no query.
 LOADS: dict[str, float | None] = {"no queries": None, "10 queries/s": 0.1, "queries back to back": 0.0}
-
-
-def free_ports(count: int) -> list[int]:
-    with contextlib.ExitStack() as stack:
-        sockets = [stack.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(count)]
-        return [int(bound.getsockname()[1]) for bound in sockets]
-
-
-def wait_for(node: subprocess.Popen[str], prefix: str) -> None:
-    if not any(line.startswith(prefix) for line in node.stdout or []):
-        raise RuntimeError(f"a node exited without printing {prefix!r}")
-
-
-@contextlib.contextmanager
-def cluster(galoo: str) -> Iterator[tuple[str, int]]:
-    """Runs three nodes with the game `bench`. Yields their gRPC addresses and the first node's Postgres port."""
-    ports = free_ports(9)
-    addrs = ",".join(f"127.0.0.1:{port}" for port in ports[::3])
-    with contextlib.ExitStack() as stack:
-        directory = stack.enter_context(tempfile.TemporaryDirectory())
-        nodes = []
-        for first in range(0, 9, 3):
-            command = [galoo, "server", "--data-dir", f"{directory}/{first}", "--join", addrs]
-            for offset, flag in enumerate(["--grpc", "--pg", "--http"]):
-                command += [flag, f"127.0.0.1:{ports[first + offset]}"]
-            node = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True)
-            nodes.append(stack.enter_context(node))
-            stack.callback(node.kill)
-            wait_for(node, "galoo waiting")
-        subprocess.run([galoo, "cluster", "init", "--addr", addrs], check=True, capture_output=True)
-        for node in nodes:
-            wait_for(node, "galoo ready")
-        subprocess.run([galoo, "game", "create", "bench", "--addr", addrs], check=True, capture_output=True)
-        yield addrs, ports[1]
 
 
 def median_query_ms(port: int, interval: float, seconds: float) -> float:
@@ -75,7 +41,9 @@ def median_query_ms(port: int, interval: float, seconds: float) -> float:
 
 def measure(galoo: str) -> dict[str, float]:
     figures = {}
-    with cluster(galoo) as (addrs, port):
+    with running(galoo, 3, config="") as cluster:
+        cluster.cli("game", "create", "bench")
+        addrs, port = ",".join(node.grpc for node in cluster.nodes), cluster.nodes[0].ports["pg"]
         figures["query ms, no writes"] = median_query_ms(port, 0.0, 1)
         for load, interval in LOADS.items():
             command = [galoo, "bench", "append", "--addr", addrs, "--batch", "1", "--seconds", str(SECONDS), "--json"]

@@ -41,12 +41,12 @@ MEMORY_BYTES_PER_LOG_BYTE = 4
 SEGMENT_AGE_SECONDS = 600
 
 RESOURCES: dict[str, Callable[[Galoo], float]] = {
-    "RSS, MiB": lambda server: server.nodes[0].memory_mib(),
+    "RSS, MiB": lambda server: server.memory_mib(),
     "file descriptors": lambda server: len(os.listdir(f"/proc/{server.pids[0]}/fd")),
-    "disk, MiB": lambda server: folder_bytes(server.nodes[0].folder) / 2**20,
-    "segments, MiB": lambda server: folder_bytes(f"{server.nodes[0].folder}/segments") / 2**20,
-    "RocksDB, MiB": lambda server: folder_bytes(f"{server.nodes[0].folder}/data") / 2**20,
-    "Raft log, MiB": lambda server: folder_bytes(f"{server.nodes[0].folder}/log") / 2**20,
+    "disk, MiB": lambda server: folder_bytes(server.nodes[0].data) / 2**20,
+    "segments, MiB": lambda server: folder_bytes(f"{server.nodes[0].data}/segments") / 2**20,
+    "RocksDB, MiB": lambda server: folder_bytes(f"{server.nodes[0].data}/data") / 2**20,
+    "Raft log, MiB": lambda server: folder_bytes(f"{server.nodes[0].data}/log") / 2**20,
 }
 # The other resources are parts of the disk use.
 JUDGED = ["RSS, MiB", "file descriptors", "disk, MiB"]

@@ -9,14 +9,17 @@ import shutil
 import signal
 import socket
 import subprocess
+import sys
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Self
 
 import processes
 from harness import Tools, ask, create_game, free_ports, wait_until
 from peer_servers import CACHE, JAVA, KAFKA_PROPERTIES, REDIS_BIN
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "harness/python"))
+from galoo_nodes import Cluster
 
 GAME = "bench"
 START_SECONDS_MAX = 600
@@ -55,7 +58,7 @@ class Server(abc.ABC):
         self.directory = Path(parent, name)
         self.directory.mkdir()
         self.addresses: list[str] = []
-        self.children: list[subprocess.Popen[str]] = []
+        self.children: list[subprocess.Popen[bytes]] = []
 
     @abc.abstractmethod
     def describe(self) -> str:
@@ -73,27 +76,20 @@ class Server(abc.ABC):
     def pids(self) -> list[int]:
         return [child.pid for child in self.children if child.returncode is None]
 
-    def spawn(self, command: Sequence[str], log: str, pipe_stdout: bool = False) -> subprocess.Popen[str]:
+    def spawn(self, command: Sequence[str], log: str) -> None:
         # If a process group with a paused member is orphaned, as when the shell that started a benchmark exits, the
         # kernel sends SIGHUP to the whole group. Each server therefore has a group of its own.
         with open(self.directory / log, "a") as output:
-            stdout = subprocess.PIPE if pipe_stdout else output.fileno()
             child = subprocess.Popen(
-                command,
-                stdin=subprocess.DEVNULL,
-                stdout=stdout,
-                stderr=output,
-                cwd=self.directory,
-                text=True,
-                process_group=0,
+                command, stdin=subprocess.DEVNULL, stdout=output, stderr=output, cwd=self.directory, process_group=0
             )
         self.children.append(child)
-        return child
 
     def failure(self, message: str) -> SystemExit:
         """Returns an error with the exit codes and the ends of the logs, which are deleted with the directory."""
         codes = [child.returncode for child in self.children if child.poll() is not None]
-        logs = [log.read_text(errors="replace")[-3_000:] for log in sorted(self.directory.glob("*.log"))]
+        paths = sorted([*self.directory.glob("*.log"), *self.directory.glob("node*/log")])
+        logs = [path.read_text(errors="replace")[-3_000:] for path in paths]
         return SystemExit("\n".join([*logs, f"{self.name}: {message}" + (f"; exit codes {codes}" if codes else "")]))
 
     def await_start(self, is_ready: Callable[[], bool]) -> None:
@@ -140,16 +136,10 @@ class Server(abc.ABC):
             child.wait()
 
 
-@dataclass
-class GalooNode:
-    folder: str
-    grpc: str
-    process: subprocess.Popen[str]
-    pg: str = ""
-
-    def memory_mib(self, kind: str = "VmRSS") -> float:
-        status = Path(f"/proc/{self.process.pid}/status").read_text().splitlines()
-        return next(int(line.split()[1]) for line in status if line.startswith(kind)) / 1024
+class GalooCluster(Cluster):
+    start_seconds_max = START_SECONDS_MAX
+    # `Server.spawn` gives the reason.
+    has_process_groups = True
 
 
 class Galoo(Server):
@@ -162,14 +152,15 @@ class Galoo(Server):
     def __init__(self, name: str, parent: str, binary: str, count: int = 1, config: str = "") -> None:
         super().__init__(name, parent)
         self.tools = Tools(os.path.abspath(binary), None, None, None)
-        self.addresses = [f"127.0.0.1:{port}" for port in free_ports(count)]
+        self.cluster = GalooCluster(binary, count, is_standalone=count == 1, scratch=self.directory)
+        self.nodes = self.cluster.nodes
+        self.addresses = [node.grpc for node in self.nodes]
         self.config = config
-        self.nodes: list[GalooNode] = []
         self.configure()
 
     def configure(self, cluster: str = "") -> None:
         """Writes the configuration of the next start, with further lines for the `[cluster]` table."""
-        (self.directory / "config.toml").write_text(self.config + self.CLUSTER_CONFIG + cluster)
+        self.cluster.config.write_text(self.config + self.CLUSTER_CONFIG + cluster)
 
     def describe(self) -> str:
         synced = "fdatasync" if len(self.addresses) == 1 else "fdatasync on 2 of 3 nodes"
@@ -178,30 +169,29 @@ class Galoo(Server):
         return f"{output_of(self.tools.galoo, '--version')}; acknowledges after {synced}; 8 shards; {settings}"
 
     def start(self) -> None:
-        is_new, is_cluster = not self.nodes, len(self.addresses) > 1
-        flags = ["--config=config.toml", "--pg=127.0.0.1:0", "--http=127.0.0.1:0"]
-        if is_cluster:
-            flags.append(f"--join={','.join(self.addresses)}")
-        self.nodes = []
-        for index, address in enumerate(self.addresses):
-            folder = f"{self.directory}/n{index}"
-            command = [self.tools.galoo, "server", f"--data-dir={folder}", f"--grpc={address}", *flags]
-            self.nodes.append(GalooNode(folder, address, self.spawn(command, f"n{index}.log", pipe_stdout=True)))
-        if is_new and is_cluster:
-            for node in self.nodes:
-                self.await_line(node, "galoo ")
-            output_of(self.tools.galoo, "cluster", "init", "--addr", self.addresses[0])
-        for node in self.nodes:
-            node.pg = self.await_line(node, "galoo ready").split(" pg=")[1].split()[0]
+        is_new = not self.nodes[0].process
+        try:
+            if is_new:
+                self.cluster.form()
+            else:
+                self.cluster.restart(*self.nodes)
+        except AssertionError as error:
+            self.cluster.print_logs()
+            raise SystemExit(f"{self.name}: {error}") from None
+        finally:
+            self.children = [node.process for node in self.nodes if node.process]
         if is_new:
             create_game(self.tools, self.nodes, GAME, 8, len(self.nodes))
             self.command("leaderboard", "create", GAME, "scores", "--cell", "stats:score")
 
-    def await_line(self, node: GalooNode, prefix: str) -> str:
-        for line in node.process.stdout or ():
-            if line.startswith(prefix):
-                return line
-        raise self.failure("a node exited during the start")
+    def __exit__(self, *_: object) -> None:
+        super().__exit__()
+        self.cluster.close()
+
+    def memory_mib(self, kind: str = "VmRSS") -> float:
+        """Returns a field of the first node's /proc/PID/status."""
+        status = Path(f"/proc/{self.children[0].pid}/status").read_text().splitlines()
+        return next(int(line.split()[1]) for line in status if line.startswith(kind)) / 1024
 
     def command(self, *words: str) -> Any:
         return ask(self.tools, self.nodes, *words)

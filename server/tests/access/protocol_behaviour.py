@@ -131,7 +131,7 @@ def teams_see_only_their_topics_and_groups(world):
     expect_equal(theirs.call("JoinGroup", 3, **join_fields("joined", OTHER_TOPIC)).error_code, GROUP_DENIED, "theirs")
     expect_equal(theirs.coordinator("committed").commit("committed", OTHER_TOPIC, 1, ""), 0, "their commit")
     for connection, expected in [(ours, ["joined"]), (theirs, ["committed"])]:
-        brokers = [connection.another(f"127.0.0.1:{ports['kafka']}") for ports in world.node_ports]
+        brokers = [connection.another(node.address("kafka")) for node in world.nodes]
         listed = [group.group_id for broker in brokers for group in broker.call("ListGroups", 2).groups]
         expect_equal(listed, expected, "the groups")
     ours.call("LeaveGroup", 2, group_id="joined", member_id=joined.member_id)

@@ -16,7 +16,7 @@ from world import GAME, Denied
 
 def connect(world, identity, database=GAME, node=0, **options):
     options = {"sslmode": "verify-full", "sslrootcert": world.ca, "autocommit": True, **options}
-    user, port = identity.user or "galoo", world.node_ports[node]["pg"]
+    user, port = identity.user or "galoo", world.nodes[node].ports["pg"]
     try:
         return psycopg.connect(
             host="127.0.0.1", port=port, dbname=database, user=user, password=identity.secret, **options
@@ -94,7 +94,7 @@ class Flight:
         if identity.kind == "certificate":
             files |= {"cert_chain": "operator.crt", "private_key": "operator.key"}
         tls = {option: Path(world.certs / name).read_bytes() for option, name in files.items()}
-        self.client = flight.FlightClient(f"grpc+tls://localhost:{world.node_ports[node]['grpc']}", **tls)
+        self.client = flight.FlightClient(f"grpc+tls://localhost:{world.nodes[node].ports['grpc']}", **tls)
         self.identity, self.game, self.authorization = identity, game, identity.authorization
 
     @contextlib.contextmanager

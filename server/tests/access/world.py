@@ -5,15 +5,14 @@ import contextlib
 import os
 import subprocess
 import sys
-import tempfile
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 
-sys.path.insert(0, str(Path(__file__).parents[3] / "sdk" / "conformance"))
-from cluster import Cluster, expect, reserve_ports, spawn
-from cluster import expect_equal as expect_equal
-from cluster import wait_until as wait_until
+sys.path.insert(0, str(Path(__file__).resolve().parents[3] / "tools/harness/python"))
+from galoo_nodes import Cluster, expect
+from galoo_nodes import expect_equal as expect_equal
+from galoo_nodes import wait_until as wait_until
 
 # The game on which the roles are granted. It also stores the Redis keys.
 GAME = "rpg"
@@ -72,38 +71,18 @@ class Operation:
 class World(Cluster):
     """A secure cluster that serves every protocol. `ports[protocol]` belongs to the first node."""
 
-    PROTOCOLS = ("pg", "kafka", "redis", "ingest")
-
-    def __init__(self, binary, scratch, ports, arguments=()):
-        count = len(ports) // 6
-        super().__init__(binary, scratch, ports[: 2 * count])
-        self.node_ports = [
-            {
-                "grpc": node.grpc_port,
-                "http": node.http_port,
-                **dict(zip(self.PROTOCOLS, ports[2 * count + 4 * i :], strict=False)),
-            }
-            for i, node in enumerate(self.nodes)
-        ]
-        self.ports, self.arguments = self.node_ports[0], list(arguments)
+    def __init__(self, binary, count):
+        super().__init__(binary, count, listeners=("kafka", "redis", "ingest"))
+        self.ports = self.nodes[0].ports
         # A destination for webhooks that are defined but never called.
         self.hook = f"http://127.0.0.1:{self.ports['http']}/hooks"
-        self.certs = scratch / "certs"
+        self.certs = self.scratch / "certs"
         self.ca = str(self.certs / "ca.crt")
         subprocess.run([binary, "cert", "init", "--certs-dir", self.certs], check=True, capture_output=True)
+        self.flags += ["--certs-dir", str(self.certs), "--redis-game", GAME, "--webhook-allow", self.hook]
         # `cli` acts as the operator.
         os.environ["GALOO_CERTS_DIR"] = str(self.certs)
         self.identities = []
-
-    def _launch(self, node):
-        node.directory.mkdir(exist_ok=True)
-        command = [self.binary, "server", "--data-dir", str(node.directory / "data"), "--certs-dir", str(self.certs)]
-        command += ["--config", str(self.scratch / "galoo.toml"), "--join", ",".join(n.grpc for n in self.nodes)]
-        for protocol, port in self.node_ports[self.nodes.index(node)].items():
-            command += [f"--{protocol}", f"127.0.0.1:{port}"]
-        command += ["--redis-game", GAME, "--webhook-allow", self.hook, *self.arguments]
-        with open(node.directory / "stdout", "wb") as stdout, open(node.directory / "log", "ab") as log:
-            node.process = spawn(command, subprocess.DEVNULL, stdout, log)
 
     def user(self, name, role=None, game=GAME):
         """Creates a user with a role on a game and its topics."""
@@ -141,28 +120,13 @@ class World(Cluster):
         return next(identity for identity in self.identities if (identity.role, identity.kind) == (role, kind))
 
     def logs(self):
-        return "".join((node.directory / "log").read_text(errors="replace") for node in self.nodes)
+        return "".join(node.log() for node in self.nodes)
 
 
 @contextlib.contextmanager
-def running(binary, nodes=3, arguments=()):
+def running(binary, nodes=3):
     """Runs a populated secure cluster until the block ends."""
-    with contextlib.ExitStack() as stack:
-        scratch = Path(stack.enter_context(tempfile.TemporaryDirectory()))
-        world = World(binary, scratch, reserve_ports(stack, 6 * nodes), arguments)
-        try:
-            world.form()
-            world.populate()
-            yield world
-            world.check_running()
-        except Exception:
-            for log in sorted(scratch.glob("node*/log")):
-                print(
-                    f"--- last lines of {log.parent.name}:\n{log.read_text(errors='replace')[-1500:]}", file=sys.stderr
-                )
-            raise
-        finally:
-            for node in world.nodes:
-                if node.process:
-                    node.process.kill()
-                    node.process.wait()
+    with World(binary, nodes) as world:
+        world.form()
+        world.populate()
+        yield world

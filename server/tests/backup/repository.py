@@ -16,15 +16,15 @@ import time
 import urllib.request
 from pathlib import Path
 
-sys.path.insert(0, str(Path(__file__).parents[3] / "sdk" / "conformance"))
-from cluster import Cluster, expect, expect_equal, reserve_ports, running, spawn, wait_until
+sys.path.insert(0, str(Path(__file__).resolve().parents[3] / "tools/harness/python"))
+from galoo_nodes import NO_BALANCER, expect, expect_equal, reserve_ports, running, spawn, wait_until
 
 EXIT_FAILED, EXIT_REFUSED = 1, 3
 SLOWEST = ["--bytes-per-second", str(128 << 10)]
 
 
 def attempt(cluster, *words):
-    address = ",".join(node.grpc for node in cluster.nodes if node.process)
+    address = ",".join(node.grpc for node in cluster.live_nodes())
     return subprocess.run([cluster.binary, *words, "--addr", address], capture_output=True, text=True)
 
 
@@ -82,38 +82,8 @@ def wait_for_archive(cluster, location):
     wait_until(is_covered, "the archive to reach the present")
 
 
-@contextlib.contextmanager
-def configured(binary, nodes, configuration="", own_directories=False):
-    """Like `running`, with more configuration, or with a working directory for each node."""
-
-    class Configured(Cluster):
-        def _launch(self, node):
-            node.directory.mkdir(exist_ok=True)
-            with contextlib.chdir(node.directory if own_directories else "."):
-                super()._launch(node)
-
-    with contextlib.ExitStack() as stack:
-        scratch = Path(stack.enter_context(tempfile.TemporaryDirectory()))
-        cluster = Configured(binary, scratch, reserve_ports(stack, 2 * nodes))
-        with open(scratch / "galoo.toml", "a") as file:
-            file.write(configuration)
-        try:
-            cluster.form()
-            yield cluster
-            cluster.check_running()
-        except Exception:
-            for log in sorted(scratch.glob("node*/log")):
-                print(f"--- {log.parent.name}:\n{log.read_text(errors='replace')[-4000:]}", file=sys.stderr)
-            raise
-        finally:
-            for node in cluster.nodes:
-                if node.process:
-                    node.process.kill()
-                    node.process.wait()
-
-
 def incremental(binary):
-    with configured(binary, 3, own_directories=True) as cluster:
+    with running(binary, 3) as cluster:
         repository = cluster.scratch / "backups"
         create = ["backup", "create", "--to", str(repository)]
         cluster.cli("game", "create", "rpg", "--shards", "4", "--groups", "2")
@@ -122,7 +92,7 @@ def incremental(binary):
         expect_failure(cluster, EXIT_REFUSED, "absolute directory", "create", "--to", "relative")
         expect_failure(cluster, EXIT_REFUSED, "no backup repository", "list", "--from", str(repository))
         expect(not repository.exists(), "a listing created the directory")
-        # This path is a different directory for each node.
+        # Each node has its own working directory, so this path is a different directory for each.
         expect_failure(cluster, EXIT_REFUSED, "shared mount", "create", "--to", "/proc/self/cwd/backups")
 
         first = cluster.cli(*create)
@@ -239,7 +209,7 @@ def archive(binary):
 
 
 def gap(binary):
-    with configured(binary, 1, "[storage]\nlog_bytes = 1048576\n") as cluster:
+    with running(binary, 1, config=NO_BALANCER + "[storage]\nlog_bytes = 1048576\n") as cluster:
         repository, away = cluster.scratch / "backups", cluster.scratch / "away"
         cluster.cli("game", "create", "rpg", "--shards", "1")
         cluster.cli("backup", "schedule", "--to", str(repository), "--every", "1h", "--keep", "1d")

@@ -10,8 +10,8 @@ import sys
 import time
 from pathlib import Path
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[3] / "sdk" / "conformance"))
-from cluster import WAIT_SECONDS_MAX, create_certificates, expect, expect_equal, running
+sys.path.insert(0, str(Path(__file__).resolve().parents[3] / "tools/harness/python"))
+from galoo_nodes import WAIT_SECONDS_MAX, create_certificates, expect, expect_equal, running
 
 PASSWORD = "pä:ss word"
 REFUSED, UNAVAILABLE = 3, 4
@@ -22,7 +22,7 @@ class Shell:
 
     def __init__(self, cluster, **variables):
         self.cluster = cluster
-        self.variables = {"GALOO_ADDR": f"localhost:{cluster.nodes[0].grpc_port}"} | variables
+        self.variables = {"GALOO_ADDR": f"localhost:{cluster.nodes[0].ports['grpc']}"} | variables
 
     def run(self, command, *words, code=0):
         environment = {name: value for name, value in os.environ.items() if not name.startswith(("GALOO_", "PG"))}

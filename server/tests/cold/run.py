@@ -1,8 +1,6 @@
 """Checks cold storage on nodes that it starts.
 
 Usage: run.py GALOO (reads | lifecycle | cluster | s3 WEED)
-
-The environment variable COLD_FIRST_PORT selects fixed ports.
 """
 
 import contextlib
@@ -23,8 +21,8 @@ import psycopg
 import pyarrow.parquet
 from stores import Bucket, Directory
 
-sys.path.insert(0, str(Path(__file__).parents[3] / "sdk" / "conformance"))
-from cluster import EXIT_UNAVAILABLE, Cluster, expect, expect_equal, reserve_ports, spawn, wait_until
+sys.path.insert(0, str(Path(__file__).resolve().parents[3] / "tools/harness/python"))
+from galoo_nodes import EXIT_UNAVAILABLE, Cluster, expect, expect_equal, reserve_ports, wait_until
 
 GAME = "rpg"
 CACHE_BYTES = 2 << 20
@@ -34,12 +32,10 @@ ROLLUP = "SELECT time_bucket('1 day', event_time) AS day, count(*) AS n, sum(gol
 
 
 class ColdCluster(Cluster):
-    """A cluster with a cold store and fixed PostgreSQL ports."""
+    """A cluster with a cold store."""
 
-    def __init__(self, binary, scratch, ports, store):
-        count = len(ports) // 3
-        super().__init__(binary, scratch, ports[: 2 * count])
-        self.pg = {node.grpc: port for node, port in zip(self.nodes, ports[2 * count :], strict=True)}
+    def __init__(self, binary, count, store):
+        super().__init__(binary, count)
         self.store = store
         self.configure(NEVER_MS)
 
@@ -48,30 +44,14 @@ class ColdCluster(Cluster):
         if after_ms is not None:
             text += f"[cold]\nlocation = '{location or self.store.location}'\nafter_ms = {after_ms}\n"
             text += f"cache_bytes = {CACHE_BYTES}\ntimeout_ms = 3000\n"
-        (self.scratch / "galoo.toml").write_text(text)
-
-    def command(self, node):
-        command = [self.binary, "server", "--data-dir", str(node.directory / "data")]
-        command += ["--config", str(self.scratch / "galoo.toml"), "--join", ",".join(n.grpc for n in self.nodes)]
-        command += ["--grpc", node.grpc, "--http", f"127.0.0.1:{node.http_port}"]
-        return [*command, "--pg", f"127.0.0.1:{self.pg[node.grpc]}"]
-
-    def _launch(self, node):
-        node.directory.mkdir(exist_ok=True)
-        with open(node.directory / "stdout", "wb") as stdout, open(node.directory / "log", "ab") as log:
-            node.process = spawn(self.command(node), subprocess.DEVNULL, stdout, log)
-
-    def running(self):
-        return [node for node in self.nodes if node.process]
+        self.config.write_text(text)
 
     def stop(self, node):
         """Stops a node cleanly, so that its segment records are durable."""
-        node.process.terminate()
-        expect_equal(node.process.wait(), 0, "the exit code")
-        node.process = None
+        expect_equal(super().stop(node), 0, "the exit code")
 
     def restart_all(self):
-        for node in self.running():
+        for node in self.live_nodes():
             self.stop(node)
             self.restart(node)
 
@@ -79,13 +59,13 @@ class ColdCluster(Cluster):
         return subprocess.run([self.binary, *words], capture_output=True, text=True, timeout=120)
 
     def sql(self, statement, node=None):
-        port = self.pg[(node or self.running()[0]).grpc]
+        port = (node or self.live_nodes()[0]).ports["pg"]
         with psycopg.connect(host="127.0.0.1", port=port, dbname=GAME, user="galoo", autocommit=True) as connection:
             cursor = connection.execute(statement)
             return cursor.fetchall() if cursor.description else None
 
     def metric(self, node, name):
-        with contextlib.closing(http.client.HTTPConnection("127.0.0.1", node.http_port)) as connection:
+        with contextlib.closing(http.client.HTTPConnection("127.0.0.1", node.ports["http"])) as connection:
             connection.request("GET", "/metrics")
             text = connection.getresponse().read().decode()
         return sum(float(value) for value in re.findall(rf"^{name} (\S+)$", text, re.MULTILINE))
@@ -103,7 +83,7 @@ class ColdCluster(Cluster):
 
     def scan(self, player, node=None):
         done = self.run(
-            "scan", "--game", GAME, "--player", player, "--json", "--addr", (node or self.running()[0]).grpc
+            "scan", "--game", GAME, "--player", player, "--json", "--addr", (node or self.live_nodes()[0]).grpc
         )
         expect(done.returncode == 0, done.stderr)
         return [(event["event_time_ms"], event["properties"]) for event in map(json.loads, done.stdout.splitlines())]
@@ -114,7 +94,7 @@ class ColdCluster(Cluster):
 
     def files(self, pattern, node=None):
         """Returns matching files in the segment directories. Tolerates directories that disappear meanwhile."""
-        dirs = [one.directory / "data" / "segments" for one in ([node] if node else self.running())]
+        dirs = [one.data / "segments" for one in ([node] if node else self.live_nodes())]
         paths = [Path(parent, name) for top in dirs for parent, _, names in os.walk(top) for name in names]
         return [path for path in paths if path.match(pattern)]
 
@@ -133,7 +113,7 @@ class ColdCluster(Cluster):
         wait_until(lambda: not self.files("*.parquet") and self.marked() == self.objects(), "all segments to be cold")
 
     def is_pending(self, player):
-        answers = self.run("forget", "--game", GAME, player, "--pending", "--json", "--addr", self.running()[0].grpc)
+        answers = self.run("forget", "--game", GAME, player, "--pending", "--json", "--addr", self.live_nodes()[0].grpc)
         expect(answers.returncode == 0, answers.stderr)
         return f'"{player}"' in answers.stdout
 
@@ -151,7 +131,7 @@ def prepare(cluster, *options):
     expect(cluster.objects(), "no segment has moved")
     for node in cluster.nodes:
         expect_equal(cluster.results(node), before, f"results on n{node.id}")
-        cached = sum(path.stat().st_size for path in (node.directory / "data" / "cold-cache").iterdir())
+        cached = sum(path.stat().st_size for path in (node.data / "cold-cache").iterdir())
         expect(cached <= CACHE_BYTES, f"the cache has {cached} bytes")
     return before
 
@@ -200,7 +180,7 @@ def check_outage(cluster, before):
 def check_stopped_node(cluster):
     [node] = cluster.nodes
     cluster.stop(node)
-    check = cluster.run("debug", "check", str(node.directory / "data"), "--json")
+    check = cluster.run("debug", "check", str(node.data), "--json")
     expect(check.returncode == 0 and json.loads(check.stdout)["files"] > 0, check.stdout + check.stderr)
     for settings, message in [((None,), "no [cold] section"), ((0, cluster.scratch / "other"), "but cold.location is")]:
         cluster.configure(*settings)
@@ -228,7 +208,7 @@ def check_erasure(cluster, player):
 
 
 def logs(cluster):
-    return [(node.directory / "log").read_text() for node in cluster.nodes]
+    return [node.log() for node in cluster.nodes]
 
 
 def check_retention_and_drop(cluster):
@@ -249,7 +229,7 @@ def check_leftover_and_copy(cluster):
     before, originals = cluster.results(), cluster.objects()
     cluster.kill(node)
     (cluster.store.root / min(originals).replace(".parquet", "99.parquet")).write_bytes(b"left by a crash")
-    data, aside = node.directory / "data", node.directory / "original"
+    data, aside = node.data, node.directory / "original"
     shutil.copytree(data.rename(aside), data)
     cluster.restart(node)
     wait_until(lambda: not cluster.marked() & originals, "the copy to have its own objects")
@@ -281,8 +261,8 @@ def check_recovery(cluster):
     before, originals = cluster.results(), cluster.objects()
     old_id = min(originals).split("/")[0]
     cluster.stop(node)
-    survivor = (node.directory / "data").rename(node.directory / "survivor")
-    done = cluster.run("recover", str(survivor), "--out", str(node.directory / "data"), "--confirm", old_id)
+    survivor = node.data.rename(node.directory / "survivor")
+    done = cluster.run("recover", str(survivor), "--out", str(node.data), "--confirm", old_id)
     expect(done.returncode == 0, done.stdout + done.stderr)
     cluster.restart(node)
     wait_until(lambda: not cluster.marked() & originals, "the recovered node to have its own objects")
@@ -327,35 +307,23 @@ def main():
     binary, mode, *arguments = sys.argv[1:]
     with contextlib.ExitStack() as stack:
         scratch = Path(stack.enter_context(tempfile.TemporaryDirectory()))
-        first_port = int(os.environ.get("COLD_FIRST_PORT", 0))
-        ports = list(range(first_port, first_port + 12)) if first_port else reserve_ports(stack, 12)
-        store = Bucket(stack, scratch, arguments[0], ports[3:11]) if mode == "s3" else Directory(scratch)
-        cluster = ColdCluster(binary, scratch, ports if mode == "cluster" else ports[:3], store)
-        try:
-            cluster.form()
-            before = prepare(cluster, "--shards", "1" if mode == "cluster" else "2")
-            if mode in ("reads", "s3"):
-                check_backfill_and_metrics(cluster, before)
-                check_outage(cluster, before)
-                check_stopped_node(cluster)
-            if mode == "lifecycle":
-                check_leftover_and_copy(cluster)
-                check_backup(cluster)
-                check_recovery(cluster)
-            if mode == "cluster":
-                check_placement_and_repair(cluster, before)
-            if mode != "reads":
-                check_erasure(cluster, "p7")
-                check_retention_and_drop(cluster)
-            cluster.check_running()
-        except Exception:
-            for log in logs(cluster):
-                print(f"--- last lines of a node:\n{log[-4096:]}", file=sys.stderr)
-            raise
-        finally:
-            for node in cluster.running():
-                node.process.kill()
-                node.process.wait()
+        store = Bucket(stack, scratch, arguments[0], reserve_ports(stack, 8)) if mode == "s3" else Directory(scratch)
+        cluster = stack.enter_context(ColdCluster(binary, 4 if mode == "cluster" else 1, store))
+        cluster.form()
+        before = prepare(cluster, "--shards", "1" if mode == "cluster" else "2")
+        if mode in ("reads", "s3"):
+            check_backfill_and_metrics(cluster, before)
+            check_outage(cluster, before)
+            check_stopped_node(cluster)
+        if mode == "lifecycle":
+            check_leftover_and_copy(cluster)
+            check_backup(cluster)
+            check_recovery(cluster)
+        if mode == "cluster":
+            check_placement_and_repair(cluster, before)
+        if mode != "reads":
+            check_erasure(cluster, "p7")
+            check_retention_and_drop(cluster)
 
 
 if __name__ == "__main__":

@@ -10,8 +10,8 @@ import subprocess
 import sys
 from pathlib import Path
 
-sys.path.insert(0, str(Path(__file__).parents[3] / "sdk" / "conformance"))
-from cluster import spawn, wait_until
+sys.path.insert(0, str(Path(__file__).resolve().parents[3] / "tools/harness/python"))
+from galoo_nodes import spawn, wait_until
 
 
 class Directory:

@@ -1,4 +1,4 @@
-"""Usage: commands.py GALOO [FIRST_PORT]
+"""Usage: commands.py GALOO
 
 Starts a node, and checks the statements, system tables and commands of topics, sources, sinks and alerts.
 """
@@ -7,7 +7,6 @@ import json
 import os
 import subprocess
 import sys
-import tempfile
 import threading
 import time
 import urllib.error
@@ -17,6 +16,9 @@ from pathlib import Path
 
 import adbc_driver_flightsql.dbapi as flight
 import psycopg
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[3] / "tools/harness/python"))
+from galoo_nodes import Cluster
 
 SECRET = "correct-horse-battery-staple"
 EVENTS = [
@@ -251,28 +253,24 @@ def webhooks(node):
 
 def main():
     galoo = sys.argv[1]
-    ports = [int(sys.argv[2]) + index if len(sys.argv) > 2 else 0 for index in range(4)]
-    receiver = HTTPServer(("127.0.0.1", ports.pop()), Receiver)
+    receiver = HTTPServer(("127.0.0.1", 0), Receiver)
     threading.Thread(target=receiver.serve_forever, daemon=True).start()
     hook = f"http://127.0.0.1:{receiver.server_port}/hook"
-    listeners = [f"--{name}=127.0.0.1:{port}" for name, port in zip(["grpc", "pg", "http"], ports, strict=True)]
-    with tempfile.TemporaryDirectory() as directory, tempfile.TemporaryFile("w+") as log:
-        command = [galoo, "server", "--json", "--data-dir", directory, "--webhook-allow", hook, *listeners]
-        with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=log) as server:
-            try:
-                node = Node(galoo, json.loads(server.stdout.readline()), Path(directory), hook)
-                node.cli("game create g --shards 2")
-                events = [
-                    {"player_id": f"p{number}", "event_type": event_type, "properties": properties}
-                    for number, (event_type, properties) in enumerate(EVENTS)
-                ]
-                expect(node.post("g/events", events), 200)
-                for check in [topics, system_game, filters, sources_and_sinks, webhooks]:
-                    check(node)
-            finally:
-                server.kill()
-        log.seek(0)
-        assert SECRET not in log.read(), "the log has the secret"
+    with Cluster(galoo, 1, config="", is_standalone=True) as cluster:
+        cluster.flags += ["--json", "--webhook-allow", hook]
+        cluster.form()
+        [server] = cluster.nodes
+        node = Node(galoo, json.loads(server.output()), server.data, hook)
+        node.cli("game create g --shards 2")
+        events = [
+            {"player_id": f"p{number}", "event_type": event_type, "properties": properties}
+            for number, (event_type, properties) in enumerate(EVENTS)
+        ]
+        expect(node.post("g/events", events), 200)
+        for check in [topics, system_game, filters, sources_and_sinks, webhooks]:
+            check(node)
+        cluster.kill(server)
+        assert SECRET not in server.log(), "the log has the secret"
 
 
 if __name__ == "__main__":

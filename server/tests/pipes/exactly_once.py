@@ -1,6 +1,6 @@
 """Checks sources and sinks to topics on a cluster that it starts.
 
-Usage: exactly_once.py GALOO (behaviour | faults ROUNDS) [FIRST_PORT]
+Usage: exactly_once.py GALOO (behaviour | faults ROUNDS)
 """
 
 import collections
@@ -8,9 +8,7 @@ import contextlib
 import http.client
 import json
 import re
-import subprocess
 import sys
-import tempfile
 import threading
 import time
 from pathlib import Path
@@ -20,33 +18,21 @@ from confluent_kafka import Consumer, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient
 from kafka.partitioner.default import murmur2
 
-sys.path.insert(0, str(Path(__file__).parents[3] / "sdk" / "conformance"))
-from cluster import Cluster, expect, expect_equal, reserve_ports, spawn, wait_until
+sys.path.insert(0, str(Path(__file__).resolve().parents[3] / "tools/harness/python"))
+from galoo_nodes import Cluster, expect, expect_equal, wait_until
 
 GAME = "rpg"
 
 
 class KafkaCluster(Cluster):
-    """A cluster whose nodes also have fixed Kafka and PostgreSQL ports."""
+    """A cluster whose nodes also serve the Kafka protocol."""
 
-    def __init__(self, binary, scratch, ports):
-        count = len(ports) // 4
-        super().__init__(binary, scratch, ports[: 2 * count])
-        self.extra = {node.grpc: ports[2 * count + 2 * i :][:2] for i, node in enumerate(self.nodes)}
-        self.brokers = ",".join(f"127.0.0.1:{kafka}" for kafka, _ in self.extra.values())
-
-    def _launch(self, node):
-        node.directory.mkdir(exist_ok=True)
-        kafka, pg = self.extra[node.grpc]
-        command = [self.binary, "server", "--data-dir", str(node.directory / "data")]
-        command += ["--config", str(self.scratch / "galoo.toml"), "--join", ",".join(n.grpc for n in self.nodes)]
-        command += ["--grpc", node.grpc, "--http", f"127.0.0.1:{node.http_port}"]
-        command += ["--pg", f"127.0.0.1:{pg}", "--kafka", f"127.0.0.1:{kafka}"]
-        with open(node.directory / "stdout", "wb") as stdout, open(node.directory / "log", "ab") as log:
-            node.process = spawn(command, subprocess.DEVNULL, stdout, log)
+    def __init__(self, binary, count):
+        super().__init__(binary, count, listeners=["kafka"])
+        self.brokers = ",".join(node.address("kafka") for node in self.nodes)
 
     def sql(self, statement, game=GAME):
-        port = next(self.extra[node.grpc][1] for node in self.nodes if node.process)
+        port = self.live_nodes()[0].ports["pg"]
         with psycopg.connect(host="127.0.0.1", port=port, dbname=game, user="galoo", autocommit=True) as connection:
             cursor = connection.execute(statement)
             return cursor.fetchall() if cursor.description else None
@@ -93,7 +79,7 @@ class KafkaCluster(Cluster):
         return records
 
     def metric(self, node, pattern):
-        with contextlib.closing(http.client.HTTPConnection("127.0.0.1", node.http_port)) as connection:
+        with contextlib.closing(http.client.HTTPConnection("127.0.0.1", node.ports["http"])) as connection:
             connection.request("GET", "/metrics")
             text = connection.getresponse().read().decode()
         return sum(float(value) for value in re.findall(rf"^{re.escape(pattern)} (\S+)$", text, re.MULTILINE))
@@ -272,35 +258,13 @@ def faults(cluster, rounds):
     print(f"{count} events and {traffic.bad} dead letters, exactly once after {rounds} rounds of faults")
 
 
-@contextlib.contextmanager
-def running(binary, nodes, first_port=None):
-    with contextlib.ExitStack() as stack:
-        scratch = Path(stack.enter_context(tempfile.TemporaryDirectory()))
-        ports = list(range(first_port, first_port + 4 * nodes)) if first_port else reserve_ports(stack, 4 * nodes)
-        cluster = KafkaCluster(binary, scratch, ports)
-        try:
-            cluster.form()
-            yield cluster
-            cluster.check_running()
-        except Exception:
-            for log in sorted(scratch.glob("node*/log")):
-                print(f"--- last lines of {log.parent.name}:\n{log.read_text()[-4096:]}", file=sys.stderr)
-            raise
-        finally:
-            for node in cluster.nodes:
-                if node.process:
-                    node.process.kill()
-                    node.process.wait()
-
-
 def main():
-    binary, scenario, *numbers = sys.argv[1:]
-    numbers = [int(number) for number in numbers]
-    if scenario == "faults":
-        with running(binary, 3, *numbers[1:]) as cluster:
-            faults(cluster, numbers[0])
-    else:
-        with running(binary, 1, *numbers) as cluster:
+    binary, scenario, *arguments = sys.argv[1:]
+    with KafkaCluster(binary, 3 if scenario == "faults" else 1) as cluster:
+        cluster.form()
+        if scenario == "faults":
+            faults(cluster, int(arguments[0]))
+        else:
             behaviour(cluster)
 
 

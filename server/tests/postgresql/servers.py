@@ -7,12 +7,15 @@ import pathlib
 import pwd
 import signal
 import subprocess
+import sys
 import tempfile
 import time
 from collections.abc import Iterator
 from dataclasses import dataclass
 
-WAIT_SECONDS_MAX = 120
+sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[3] / "tools/harness/python"))
+from galoo_nodes import WAIT_SECONDS_MAX, Cluster
+
 PR_SET_PDEATHSIG = 1
 
 
@@ -48,20 +51,10 @@ class Node:
 @contextlib.contextmanager
 def galoo(binary: str) -> Iterator[Node]:
     """Runs an empty node on free ports."""
-    with tempfile.TemporaryDirectory() as name, open(f"{name}/log", "w") as log:
-        scratch = pathlib.Path(name)
-        ports = [word for protocol in ("grpc", "pg", "http") for word in (f"--{protocol}", "127.0.0.1:0")]
-        command = [binary, "server", "--data-dir", scratch / "data", *ports]
-        with running(command, signal.SIGKILL, stdout=subprocess.PIPE, stderr=log, text=True) as process:
-            ready = next((line for line in process.stdout if line.startswith("galoo ready")), "")
-            addresses = dict(word.split("=", 1) for word in ready.split() if "=" in word)
-            try:
-                if not ready:
-                    raise RuntimeError("the node did not start")
-                yield Node(binary, addresses["grpc"], addresses["pg"], scratch)
-            finally:
-                if not ready or process.poll() is not None:
-                    print(f"The node exited. Its log ends with:\n{(scratch / 'log').read_text()[-4000:]}")
+    with Cluster(binary, 1, config="", is_standalone=True) as cluster:
+        cluster.form()
+        [node] = cluster.nodes
+        yield Node(binary, node.grpc, node.address("pg"), cluster.scratch)
 
 
 def postgresql_programs() -> pathlib.Path:

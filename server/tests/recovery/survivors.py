@@ -12,8 +12,8 @@ import sys
 import threading
 from pathlib import Path
 
-sys.path.insert(0, str(Path(__file__).parents[3] / "sdk" / "conformance"))
-from cluster import Cluster, expect, expect_equal, reserve_ports, running, wait_until
+sys.path.insert(0, str(Path(__file__).resolve().parents[3] / "tools/harness/python"))
+from galoo_nodes import Cluster, expect, expect_equal, running, wait_until
 
 EVENTS = Path(__file__).parents[3] / "examples" / "events.ndjson"
 PLAYERS = [f"p{number}" for number in range(8)]
@@ -23,7 +23,7 @@ SELECT time_bucket('1 day', event_time) AS bucket, event_type, count(*) AS event
 
 
 def recover(cluster, nodes, out, *arguments):
-    command = [cluster.binary, "recover", *(node.directory / "data" for node in nodes), "--out", out, *arguments]
+    command = [cluster.binary, "recover", *(node.data for node in nodes), "--out", out, *arguments]
     return subprocess.run(command, capture_output=True, text=True, stdin=subprocess.DEVNULL)
 
 
@@ -40,12 +40,6 @@ def digest(directory):
     return [(path, hashlib.sha256(path.read_bytes()).digest()) for path in files]
 
 
-def stop_all(cluster):
-    for node in cluster.nodes:
-        if node.process:
-            cluster.kill(node)
-
-
 def wait_for_replicas(cluster):
     def is_current(shard):
         return all(replica["applied"] == shard["applied"] for replica in shard["replicas"])
@@ -56,33 +50,25 @@ def wait_for_replicas(cluster):
 @contextlib.contextmanager
 def recovered(old, survivors):
     """Recovers into the first node of a new three-node cluster, which the other two join."""
-    with contextlib.ExitStack() as stack:
-        (old.scratch / "new").mkdir()
-        new = Cluster(old.binary, old.scratch / "new", reserve_ports(stack, 6))
-        out = new.nodes[0].directory / "data"
+    with Cluster(old.binary, 3) as new:
+        out = new.nodes[0].data
         plan = json.loads(recover(old, survivors, out, "--dry-run", "--json").stdout)
         for arguments in [[], ["--confirm", "yes"]]:
             refused = recover(old, survivors, out, *arguments)
             expect(refused.returncode == 3 and "may be lost" in refused.stdout.lower(), str(refused))
             expect(f"--confirm {plan['cluster_id']}" in refused.stderr, refused.stderr)
             expect(not (out / "node.json").exists(), "an unconfirmed recovery created a node")
-        before = digest(survivors[0].directory / "data")
+        before = digest(survivors[0].data)
         done = recover(old, survivors, out, "--confirm", plan["cluster_id"], "--json")
         expect(done.returncode == 0, done.stderr)
         expect(json.loads(done.stdout)["new_cluster_id"] != plan["cluster_id"], "the cluster id was kept")
         expect_equal(recover(old, survivors, out, "--dry-run").returncode, 3, "a recovery into a node's directory")
-        try:
-            for number, node in enumerate(new.nodes, 1):
-                new.restart(node)
-                node.id = number
-            wait_until(lambda: all(len(one["voters"]) == 3 for one in new.shards("rpg")), "three replicas")
-            yield new, plan
-            expect(digest(survivors[0].directory / "data") == before, "the survivor was modified")
-        except Exception:
-            print((new.nodes[0].directory / "log").read_text()[-4000:], file=sys.stderr)
-            raise
-        finally:
-            stop_all(new)
+        for number, node in enumerate(new.nodes, 1):
+            new.restart(node)
+            node.id = number
+        wait_until(lambda: all(len(one["voters"]) == 3 for one in new.shards("rpg")), "three replicas")
+        yield new, plan
+        expect(digest(survivors[0].data) == before, "the survivor was modified")
 
 
 def trade(cluster, acknowledged, stopped):
@@ -180,7 +166,7 @@ def two_of_five(binary):
             old.cli("shard", "transfer-leader", f"s{shard['shard']}", "--to", f"n{survivors[1].id}")
         kept = [shard for shard in shards if set(shard["voters"]) & {node.id for node in survivors}]
         expected = {shard["shard"]: shard["events"] for shard in kept + has_second}
-        stop_all(old)
+        old.kill(*old.live_nodes())
 
         with recovered(old, survivors) as (new, plan):
             lost = [shard["start"] for shard in plan["shards"] if shard["lost"]]

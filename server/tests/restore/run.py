@@ -12,13 +12,14 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-SDK = Path(__file__).resolve().parents[3] / "sdk"
-sys.path[:0] = [str(SDK / "conformance"), str(SDK / "python" / "src")]
+sys.path.insert(0, str(Path(__file__).resolve().parents[3] / "tools/harness/python"))
+sys.path.insert(0, str(Path(__file__).resolve().parents[3] / "sdk/python/src"))
+sys.path.insert(0, str(Path(__file__).resolve().parents[3] / "sdk/conformance"))
 
-import trade  # noqa: E402
+import trade
 
-import galoo  # noqa: E402
-from cluster import expect, expect_equal, running, wait_until  # noqa: E402
+import galoo
+from galoo_nodes import expect, expect_equal, running, wait_until
 
 ROUND_TRADES = 200
 ROLLUP = "SELECT time_bucket('1 hour', event_time) AS bucket, {}, count(*) AS events FROM events GROUP BY 1, 2"
@@ -110,12 +111,8 @@ def create_rpg(cluster):
 
 
 def restart(cluster):
-    for node in cluster.nodes:
-        cluster.kill(node)
-    for node in cluster.nodes:
-        cluster._launch(node)
-    for node in cluster.nodes:
-        cluster._wait_for_line(node, "galoo ready")
+    cluster.kill(*cluster.nodes)
+    cluster.restart(*cluster.nodes)
 
 
 def one_game(binary):
@@ -280,7 +277,7 @@ def interrupted(binary):
         cluster.cli("backup", "create", "--to", repository)
         node, shards = cluster.nodes[0], len(cluster.cli("shard", "list"))
 
-        configuration = cluster.scratch / "galoo.toml"
+        configuration = cluster.config
         settings = configuration.read_text()
 
         def restart_last(extra_settings):
@@ -306,7 +303,7 @@ def interrupted(binary):
         cluster.kill(node)
         cluster.restart(node)
         wait_until(lambda: len(cluster.cli("shard", "list")) == shards, "the cleanup after a crash")
-        expect(not (node.directory / "data" / "restore").exists(), "the scratch directory remains")
+        expect(not (node.data / "restore").exists(), "the scratch directory remains")
         restart_last("")
         restore(cluster, repository, "--game", "rpg", "--as", "copy")
         cluster.check_replicas("copy")

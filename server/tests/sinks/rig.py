@@ -7,7 +7,6 @@ import http.server
 import json
 import os
 import sys
-import tempfile
 import threading
 import time
 import uuid
@@ -17,8 +16,8 @@ from typing import Any
 
 import httpx
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[3] / "sdk" / "conformance"))
-from cluster import Cluster, expect, expect_equal, reserve_ports, wait_until
+sys.path.insert(0, str(Path(__file__).resolve().parents[3] / "tools/harness/python"))
+from galoo_nodes import Cluster, expect, expect_equal, reserve_ports, wait_until
 
 __all__ = ["SECRET", "TOKEN", "Rig", "expect", "expect_equal", "running", "wait_until"]
 
@@ -88,7 +87,7 @@ class Rig:
     def configure(self, allowed):
         """Writes the configuration of the nodes that start from now on. They share one export directory."""
         text = f"webhook_allow = {json.dumps(allowed)}\n[cluster]\nbalance = false\n"
-        (self.cluster.scratch / "galoo.toml").write_text(f'{text}[query]\ncopy_folder = "{self.copies}"\n')
+        self.cluster.config.write_text(f'{text}[query]\ncopy_folder = "{self.copies}"\n')
 
     def use(self, game):
         self.cluster.cli("game", "create", game, "--shards", "2")
@@ -150,22 +149,12 @@ def running(binary):
     with contextlib.ExitStack() as stack:
         receiver = stack.enter_context(Receiver(*reserve_ports(stack, 1)))
         threading.Thread(target=receiver.serve_forever, daemon=True).start()
-        scratch = Path(stack.enter_context(tempfile.TemporaryDirectory()))
-        rig = Rig(Cluster(binary, scratch, reserve_ports(stack, 6)), receiver)
+        cluster = stack.enter_context(Cluster(binary, 3))
+        rig = Rig(cluster, receiver)
         rig.configure([f"{rig.origin}/allowed"])
         os.environ.update(http_proxy=rig.origin, HTTP_PROXY=rig.origin, no_proxy="", NO_PROXY="")
-        try:
-            rig.cluster.form()
-            yield rig
-            rig.cluster.check_running()
-        except Exception:
-            for log in sorted(scratch.glob("node*/log")):
-                print(f"--- last lines of {log.parent.name}:\n{log.read_text()[-2000:]}", file=sys.stderr)
-            raise
-        finally:
-            for node in rig.cluster.nodes:
-                if node.process:
-                    node.process.kill()
-                    node.process.wait()
-        for log in scratch.glob("node*/log"):
-            expect(TOKEN not in log.read_text() and SECRET not in log.read_text(), f"a secret in {log}")
+        cluster.form()
+        yield rig
+        cluster.kill(*cluster.live_nodes())
+        for node in cluster.nodes:
+            expect(TOKEN not in node.log() and SECRET not in node.log(), f"a secret in the log of n{node.id}")

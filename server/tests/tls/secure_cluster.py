@@ -1,6 +1,6 @@
 """Checks TLS between nodes, certificate rotation and the switch to secure mode, on clusters that it starts.
 
-Usage: secure_cluster.py GALOO (membership | rotation | switch [FIRST_GALOO]) [--port FIRST_PORT]
+Usage: secure_cluster.py GALOO (membership | rotation | switch [FIRST_GALOO])
 """
 
 import argparse
@@ -14,14 +14,13 @@ import socket
 import ssl
 import subprocess
 import sys
-import tempfile
 import threading
 from pathlib import Path
 
 import grpc
 
-sys.path.insert(0, str(Path(__file__).parents[3] / "sdk" / "conformance"))
-from cluster import WAIT_SECONDS_MAX, Cluster, Node, expect, expect_equal, reserve_ports, spawn, wait_until
+sys.path.insert(0, str(Path(__file__).resolve().parents[3] / "tools/harness/python"))
+from galoo_nodes import WAIT_SECONDS_MAX, Cluster, expect, expect_equal, wait_until
 
 GAME = "rpg"
 RAFT_PREFACE = b"\x01galoo.raft.v1\n"
@@ -30,11 +29,9 @@ RAFT_PREFACE = b"\x01galoo.raft.v1\n"
 class TlsCluster(Cluster):
     """Three nodes and a spare one, each with its own binary and security flags."""
 
-    def __init__(self, binary, scratch, ports):
-        super().__init__(binary, scratch, ports[:6])
-        self.spare = Node(scratch / "node4", *ports[6:], "https")
-        self.join = ",".join(node.grpc for node in self.nodes)
-        self.commands = {node.grpc: [binary, "server"] for node in self.nodes}
+    def __init__(self, binary):
+        super().__init__(binary, 3)
+        self.spare = self.new_node()
         self.certs = self.new_ca("certs")
         self.acknowledged, self.ids = [], itertools.count()
 
@@ -46,7 +43,7 @@ class TlsCluster(Cluster):
         return self.scratch / name
 
     def configure(self, node, *flags):
-        self.commands[node.grpc] = [self.binary, "server", *map(str, flags)]
+        node.binary, node.flags = self.binary, list(map(str, flags))
 
     def form_secure(self):
         for node in self.nodes:
@@ -58,14 +55,6 @@ class TlsCluster(Cluster):
     def form(self):
         super().form()
         self.cli("game", "create", GAME, "--shards", "2", "--replicas", "3")
-
-    def _launch(self, node):
-        node.directory.mkdir(exist_ok=True)
-        command = ["env", "-u", "GALOO_CERTS_DIR", *self.commands[node.grpc], "--join", self.join]
-        command += ["--data-dir", str(node.directory / "data"), "--config", str(self.scratch / "galoo.toml")]
-        command += ["--grpc", node.grpc, "--http", f"127.0.0.1:{node.http_port}", "--pg", "127.0.0.1:0"]
-        with open(node.directory / "stdout", "wb") as stdout, open(node.directory / "log", "ab") as log:
-            node.process = spawn(command, subprocess.DEVNULL, stdout, log)
 
     def write(self, node=None):
         player = f"p{next(self.ids)}"
@@ -84,7 +73,7 @@ class TlsCluster(Cluster):
 
 
 def wait_for_log(node, text):
-    wait_until(lambda: text in (node.directory / "log").read_text(), f"{node.directory.name} to log {text!r}")
+    wait_until(lambda: text in node.log(), f"{node.directory.name} to log {text!r}")
 
 
 def tls_context(trusted, certificate=None):
@@ -98,7 +87,7 @@ def tls_context(trusted, certificate=None):
 
 def raft_greeting(node, context):
     """Returns the response to a Raft handshake that names no cluster, or the TLS error."""
-    with socket.create_connection(("127.0.0.1", node.grpc_port), WAIT_SECONDS_MAX) as plain:
+    with socket.create_connection(("127.0.0.1", node.ports["grpc"]), WAIT_SECONDS_MAX) as plain:
         try:
             with context.wrap_socket(plain, server_hostname="galoo-node") if context else plain as stream:
                 stream.sendall(RAFT_PREFACE + bytes(4))
@@ -123,7 +112,7 @@ def admission(node, trusted=None, certificate=None):
 
 
 def get(node, path, context=None):
-    address = f"127.0.0.1:{node.http_port}"
+    address = node.address("http")
     connection = (
         http.client.HTTPSConnection(address, context=context) if context else http.client.HTTPConnection(address)
     )
@@ -143,7 +132,7 @@ def membership(cluster):
     cluster.check_writes()
 
     # A client that stalls in its handshake delays no other.
-    with socket.create_connection(("127.0.0.1", first.http_port)) as stalled:
+    with socket.create_connection(("127.0.0.1", first.ports["http"])) as stalled:
         stalled.sendall(b"\x16\x03")
         expect_equal(get(first, "/healthz", tls_context(certs))[0], 200, "HTTPS")
     status, body = get(first, "/healthz")
@@ -171,7 +160,7 @@ def membership(cluster):
         (["--certs-dir", one_sided], "cannot identify a --join address"),
     ]:
         cluster.configure(spare, *flags)
-        cluster._launch(spare)
+        cluster.launch(spare)
         wait_for_log(spare, logged)
         cluster.kill(spare)
         shutil.rmtree(spare.directory)
@@ -242,13 +231,10 @@ def writing(cluster):
 def roll(cluster, *flags):
     with writing(cluster):
         for node in cluster.nodes:
-            process, node.process = node.process, None
-            process.terminate()
-            process.wait(WAIT_SECONDS_MAX)
+            cluster.stop(node)
             # The two other nodes are a quorum, also while their modes differ.
-            for other in cluster.nodes:
-                if other.process:
-                    cluster.write(other)
+            for other in cluster.live_nodes():
+                cluster.write(other)
             cluster.configure(node, *flags)
             cluster.restart(node)
             cluster.write(node)
@@ -257,7 +243,7 @@ def roll(cluster, *flags):
 
 def switch(cluster, first_binary=None):
     for node in cluster.nodes:
-        cluster.commands[node.grpc] = [first_binary or cluster.binary, "server"]
+        node.binary = os.path.abspath(first_binary or cluster.binary)
     cluster.form()
     roll(cluster, "--certs-dir", cluster.certs, "--insecure")
     for node in cluster.nodes:
@@ -275,25 +261,10 @@ def main():
     parser.add_argument("binary")
     parser.add_argument("scenario", choices=scenarios)
     parser.add_argument("arguments", nargs="*")
-    parser.add_argument("--port", type=int)
     args = parser.parse_args()
     os.environ.pop("GALOO_CERTS_DIR", None)
-    with contextlib.ExitStack() as stack:
-        scratch = Path(stack.enter_context(tempfile.TemporaryDirectory()))
-        ports = list(range(args.port, args.port + 8)) if args.port else reserve_ports(stack, 8)
-        cluster = TlsCluster(args.binary, scratch, ports)
-        try:
-            scenarios[args.scenario](cluster, *args.arguments)
-            cluster.check_running()
-        except Exception:
-            for log in sorted(scratch.glob("node*/log")):
-                print(f"--- last lines of {log.parent.name}:\n{log.read_text()[-3000:]}", file=sys.stderr)
-            raise
-        finally:
-            for node in [*cluster.nodes, cluster.spare]:
-                if node.process:
-                    node.process.kill()
-                    node.process.wait()
+    with TlsCluster(args.binary) as cluster:
+        scenarios[args.scenario](cluster, *args.arguments)
 
 
 if __name__ == "__main__":
