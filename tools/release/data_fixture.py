@@ -151,11 +151,11 @@ def inspect(binary: Path, data: Path) -> dict[str, int]:
 
 
 def pack(directory: Path, archive: Path) -> None:
-    """Archives a deployment without its diagnostic logs and file owners. Hard links between segments are preserved."""
+    """Archives a deployment without its diagnostic logs, caches and file owners. Hard links are preserved."""
 
     def clean(member: tarfile.TarInfo) -> tarfile.TarInfo | None:
         path = Path(member.name)
-        if path.match("node?.log") or path.match("data/LOG*"):
+        if path.match("node?.log") or path.match("data/LOG*") or path.match("cold-cache/*"):
             return None
         member.uid, member.gid, member.uname, member.gname = 0, 0, "", ""
         return member
@@ -189,8 +189,10 @@ def record(binary: Path, node_count: int, scratch: Path, stem: Path) -> None:
     archive = stem.with_suffix(".tar.gz")
     with Deployment(binary, scratch / "original", node_count) as original:
         populate(original)
+        # A node flushes within seconds of an erasure, so the archive cannot wait for the results.
+        with original.suspended():
+            pack(original.directory, archive)
         before = read_results(original)
-    pack(original.directory, archive)
 
     inspected = unpack(archive, scratch / "inspected")
     contents = [inspect(binary, inspected / node.data.name) for node in original.nodes]

@@ -28,9 +28,11 @@ EVENT_TYPES = ["login", "logout", "purchase", "level_start", "level_fail", "leve
 FILES = {"segments": 1200, "sealed": 500, "open": 60, "unflushed": 60, "upgrade": 120}
 
 # Seal chunks by size only and build no segments by age, so that all three kinds of event storage stay in place.
+# The nodes accept any downtime, so they become ready without `galoo cluster confirm-clock`.
 CONFIG = """\
 [cluster]
 balance = false
+clock_jump_max_ms = 1099511627776
 merge_after_ms = 1099511627776
 
 [storage]

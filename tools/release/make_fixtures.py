@@ -3,7 +3,7 @@
 
 Usage: tools/release/make_fixtures.py "$(tools/release/build RELEASE)" RELEASE
 
-RELEASE is the git revision that the binary was built from. See docs/operating/upgrades.md.
+RELEASE is the git revision that the binary was built from. See docs/operating/compatibility.md.
 """
 
 import argparse
@@ -15,6 +15,8 @@ from pathlib import Path
 
 import cli_surface
 import data_fixture
+import feature_fixture
+import interfaces
 import proto_surface
 import scenarios
 import server_surface
@@ -39,6 +41,7 @@ def record_surface(binary: Path, release: str, scratch: Path) -> dict[str, list[
     lists |= server_surface.record(binary, source, scratch / "server")
     lists["json"] = scenarios.record_json(binary, scratch / "json")
     lists["demo"] = scenarios.record_demo(binary, scratch / "demo")
+    lists |= interfaces.record(binary, source, scratch / "interfaces")
     return lists
 
 
@@ -51,6 +54,9 @@ def record(binary: Path, release: str, output: Path) -> None:
         for fixture, node_count in [("single", 1), ("cluster", 3)]:
             print(f"recording the {fixture} fixture", file=sys.stderr)
             data_fixture.record(binary, node_count, scratch / fixture, staged / fixture)
+            features = f"{fixture}-features"
+            print(f"recording the {features} fixture", file=sys.stderr)
+            feature_fixture.record(binary, node_count, scratch / features, staged / features)
         print("recording the public surface", file=sys.stderr)
         for list_name, lines in record_surface(binary, release, scratch).items():
             header = f"# Recorded from release {release} by tools/release/make_fixtures.py. Do not edit."

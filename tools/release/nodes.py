@@ -1,12 +1,14 @@
 """Runs the nodes and the command line of a released binary, and queries the nodes with psql."""
 
+import contextlib
 import json
 import os
 import select
+import signal
 import socket
 import subprocess
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Self
@@ -46,7 +48,11 @@ def environment(extra: Mapping[str, str] | None = None) -> dict[str, str]:
 
 
 def execute(
-    program: Path | str, arguments: Sequence[str], stdin: str = "", variables: Mapping[str, str] | None = None
+    program: Path | str,
+    arguments: Sequence[str],
+    stdin: str = "",
+    variables: Mapping[str, str] | None = None,
+    directory: Path | None = None,
 ) -> subprocess.CompletedProcess[str]:
     """Runs a program to completion, whatever its exit code."""
     return subprocess.run(
@@ -55,6 +61,7 @@ def execute(
         capture_output=True,
         text=True,
         env=environment(variables),
+        cwd=directory,
         timeout=TIMEOUT_S,
         check=False,
     )
@@ -72,16 +79,16 @@ def read_line(process: subprocess.Popen[bytes]) -> str:
     return process.stdout.readline().decode() if readable else ""
 
 
-def free_address() -> str:
+def free_address(host: str = HOST, ports: Iterator[int] = PORTS) -> str:
     """Returns an unused address that no earlier call has returned."""
-    for port in PORTS:
+    for port in ports:
         with socket.socket() as probe:
             try:
-                probe.bind((HOST, port))
+                probe.bind((host, port))
             except OSError:
                 continue
-        return f"{HOST}:{port}"
-    raise RecordingError(f"no free port on {HOST}")
+        return f"{host}:{port}"
+    raise RecordingError(f"no free port on {host}")
 
 
 @dataclass(frozen=True)
@@ -97,14 +104,18 @@ class Node:
 class Deployment:
     """A standalone node or a cluster, with data in `node1`, `node2`, ... Leaving the context kills the nodes."""
 
-    def __init__(self, binary: Path, directory: Path, node_count: int) -> None:
+    def __init__(
+        self, binary: Path, directory: Path, node_count: int, new_address: Callable[[], str] = free_address
+    ) -> None:
         directory.mkdir(parents=True, exist_ok=True)
-        self.binary = binary
-        self.directory = directory
+        self.binary = binary.absolute()
+        self.directory = directory.absolute()
         self.nodes = [
-            Node(directory / f"node{number}", free_address(), free_address(), free_address())
+            Node(self.directory / f"node{number}", new_address(), new_address(), new_address())
             for number in range(1, node_count + 1)
         ]
+        # Environment variables of the nodes and of the client commands.
+        self.variables: dict[str, str] = {}
         self._processes: list[subprocess.Popen[bytes]] = []
 
     def __enter__(self) -> Self:
@@ -122,13 +133,23 @@ class Deployment:
         for node in self.nodes:
             addresses = ["--grpc", node.grpc, "--pg", node.pg, "--http", node.http]
             command = [str(self.binary), "server", "--data-dir", str(node.data), *addresses, *shared]
-            with node.data.with_suffix(".log").open("ab") as log:
-                process = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=log, env=environment(), bufsize=0)
-            self._processes.append(process)
+            self._processes.append(self._spawn(node, command))
         if is_cluster and is_new:
             self._await_line("galoo waiting")
             self.galoo("cluster", "init")
         self._await_line("galoo ready")
+
+    def _spawn(self, node: Node, command: list[str]) -> subprocess.Popen[bytes]:
+        """Starts a node in the deployment's directory. The kernel kills it when the calling thread ends."""
+        with node.data.with_suffix(".log").open("ab") as log:
+            return subprocess.Popen(
+                ["setpriv", "--pdeathsig", "KILL", *command],
+                stdout=subprocess.PIPE,
+                stderr=log,
+                env=environment(self.variables),
+                cwd=self.directory,
+                bufsize=0,
+            )
 
     def _await_line(self, prefix: str) -> None:
         for node, process in zip(self.nodes, self._processes, strict=True):
@@ -151,10 +172,28 @@ class Deployment:
             process.wait(TIMEOUT_S)
         self._processes.clear()
 
+    @contextlib.contextmanager
+    def suspended(self) -> Iterator[None]:
+        """Suspends the nodes with SIGSTOP. Meanwhile their files are as SIGKILL would leave them."""
+        for process in self._processes:
+            process.send_signal(signal.SIGSTOP)
+        for process in self._processes:
+            os.waitid(os.P_PID, process.pid, os.WSTOPPED)
+        try:
+            yield
+        finally:
+            for process in self._processes:
+                process.send_signal(signal.SIGCONT)
+
+    def end(self, node: int, signal_number: int) -> None:
+        """Ends one node with a signal. Call `kill` before the next start."""
+        self._processes[node].send_signal(signal_number)
+        self._processes[node].wait(TIMEOUT_S)
+
     def galoo(self, *arguments: str, stdin: str = "", password: str = "", node: int = 0) -> list[Any]:
         """Runs a client command with --json against a node. The command must succeed."""
         command = [*arguments, "--json", "--addr", self.nodes[node].grpc]
-        result = execute(self.binary, command, stdin, {"PGPASSWORD": password})
+        result = execute(self.binary, command, stdin, self.variables | {"PGPASSWORD": password})
         require(result.returncode == 0, f"galoo {' '.join(arguments)}: {result.stdout}{result.stderr}")
         return json_lines(result.stdout)
 

@@ -115,7 +115,7 @@ EXIT_CODE_SCENARIO = """
     run 4 status --addr {closed}
 """
 
-LOCAL_COMMANDS = {"debug", "demo", "server"}
+LOCAL_COMMANDS = {"cert", "debug", "demo", "recover", "server"}
 JSON_TYPES = {dict: "object", list: "array", str: "string", bool: "boolean", int: "number", float: "number"}
 
 

@@ -2,6 +2,10 @@
 //!
 //! Each fixture was archived after `kill -9`, so opening it also replays Raft log entries in the released format. The
 //! release itself produced all expected results, including those that follow the writes of this test.
+//!
+//! The fixtures `single` and `cluster` hold events, state and rollups. From release 0.2.0 on, `single-features` and
+//! `cluster-features` hold everything that needs cluster version 2, including a backup repository. Those need Kafka and
+//! Redis clients and a webhook receiver, so `tools/release/feature_replay.py` checks them.
 
 use std::{path::Path, process::Command, time::Duration};
 
@@ -12,7 +16,10 @@ use super::{
     deployment::{Deployment, poll},
     release::Release,
 };
-use crate::support::{self, Row, done};
+use crate::{
+    scripts::run_script,
+    support::{self, Row, done},
+};
 
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(180);
 
@@ -54,6 +61,25 @@ fn released_standalone_data_opens_and_accepts_writes() {
 fn released_cluster_data_opens_and_accepts_writes() {
     for release in Release::all() {
         upgrade(&release, "cluster");
+    }
+}
+
+#[test]
+fn released_standalone_features_work_and_restore() {
+    replay_features("single-features");
+}
+
+#[test]
+fn released_cluster_features_work_and_restore() {
+    replay_features("cluster-features");
+}
+
+fn replay_features(name: &str) {
+    // Release 0.1.0 has none of these features. A missing fixture of any other release fails the test.
+    let fixtures = Release::all().into_iter().map(|release| release.path(name));
+    for fixture in fixtures.filter(|fixture| !fixture.ends_with(Path::new("d188639").join(name))) {
+        let fixture = fixture.to_str().expect("a UTF-8 path");
+        run_script("../../tools/release/feature_replay.py", "from typing import Self", &[fixture]);
     }
 }
 
@@ -101,7 +127,7 @@ fn upgrade(release: &Release, name: &str) {
 /// Removes the `.0` that release 0.1.0 appends to a whole float, and PostgreSQL does not.
 fn without_empty_fractions(rows: &[Vec<Option<String>>]) -> Vec<Vec<Option<&str>>> {
     fn plain(cell: &str) -> &str {
-        cell.strip_suffix(".0").filter(|whole| whole.parse::<i64>().is_ok()).unwrap_or(cell)
+        cell.strip_suffix(".0").filter(|integer| integer.parse::<i64>().is_ok()).unwrap_or(cell)
     }
     rows.iter().map(|row| row.iter().map(|cell| cell.as_deref().map(plain)).collect()).collect()
 }

@@ -1,0 +1,136 @@
+#!/usr/bin/env python3
+"""Opens a release's feature fixture with a galoo binary, and requires the results that the release returned.
+
+Usage: tools/release/feature_replay.py GALOO server/tests/fixtures/RELEASE/{single,cluster}-features
+
+The results file has lists of checks. A check is a request (see feature_client.py) and its result.
+  resolved         the first read, which meets the locks of `pending_intents`
+  before           further reads on the unpacked archive
+  writes, after    repeated, refused and new writes, and the reads that follow them
+  restored         reads on a new node that has restored the time `restore_at_ms` and the backup `backup_id`
+  restored_writes, restored_after    writes on that node, and the reads that follow them
+A check with `expires` holds only until the clock is confirmed, which moves cluster time from the recording to today.
+"""
+
+import argparse
+import contextlib
+import json
+import shutil
+import sys
+import tempfile
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+from data_fixture import unpack
+from feature_client import Client
+from feature_site import REPOSITORY, SecureDeployment, Site, open_site
+from nodes import RecordingError, execute, require, wait_until
+
+# The recorder uses lower ports, so every node gets a new address.
+FIRST_PORT = 11_000
+
+Check = dict[str, Any]
+
+
+def verify(
+    deployment: SecureDeployment, keys: dict[str, str], checks: list[Check], first_node: int = 0, poll: bool = True
+) -> None:
+    """Runs checks on the nodes in turn. Writes must not be polled, because a second attempt could hide a failure."""
+    for index, check in enumerate(checks, first_node):
+        Client(deployment, keys, index % len(deployment.nodes)).check(check["request"], check["result"], poll)
+
+
+def verify_replicas(deployment: SecureDeployment) -> None:
+    """Requires that all nodes have the same checksums. They also differ while a replica is lagging."""
+    nodes = range(len(deployment.nodes))
+    for game in deployment.galoo("status")[0]["games"] if len(nodes) > 1 else []:
+
+        def agree(game: str = game) -> bool:
+            checksums = [deployment.galoo("checksum", "--game", game, node=node) for node in nodes]
+            return all(found == checksums[0] for found in checksums)
+
+        wait_until(f"the replicas of {game} agree", agree)
+
+
+def upgrade(site: Site, directory: Path, expected: dict[str, Any]) -> None:
+    """Opens the nodes, writes, raises the cluster version, crashes them, and then lets the years since pass."""
+    keys = expected["keys"]
+    with SecureDeployment(site, directory, expected["nodes"]) as deployment:
+        print("opening", flush=True)
+        deployment.launch()
+        # Polling could hide a transaction that is visible in part.
+        verify(deployment, keys, expected["resolved"], poll=False)
+        verify(deployment, keys, expected["before"])
+        print("writing", flush=True)
+        verify(deployment, keys, expected["writes"], poll=False)
+        verify(deployment, keys, expected["after"])
+
+        print("upgrading, backing up and restarting", flush=True)
+        deployment.galoo("cluster", "upgrade")
+        (backup,) = deployment.galoo("backup", "create", "--to", REPOSITORY)
+        require(backup["id"] > expected["backup_id"], f"the new backup precedes the released one: {backup}")
+        deployment.galoo("backup", "verify", "--from", REPOSITORY)
+        deployment.kill()
+        deployment.launch()
+        verify(deployment, keys, expected["after"], first_node=1)
+
+        print("confirming the clock and compacting", flush=True)
+        deployment.galoo("cluster", "confirm-clock")
+        deployment.galoo("compact", "--game", "rpg")
+        verify(deployment, keys, [check for check in expected["after"] if "expires" not in check], first_node=2)
+        verify_replicas(deployment)
+
+        deployment.stop()
+        for node in deployment.nodes:
+            result = execute(site.binary, ["debug", "check", str(node.data)], directory=directory)
+            require(result.returncode == 0, f"{node.data.name} is corrupt: {result.stdout}{result.stderr}")
+
+
+@contextlib.contextmanager
+def restored_node(site: Site, directory: Path, expected: dict[str, Any]) -> Iterator[SecureDeployment]:
+    """Replaces an unpacked archive with a new node that has verified and restored its repository.
+
+    The node has the whole cluster at `restore_at_ms`, and the game `rpg` of the backup alone as `early`.
+    """
+    for path in directory.iterdir():
+        if path.is_dir() and path.name != "backups":
+            shutil.rmtree(path)
+    (directory / "galoo.toml").write_text("[storage]\ndisk_reserve_bytes = 0\n")
+    with SecureDeployment(site, directory, 1) as node:
+        node.launch()
+        node.galoo("backup", "verify", "--from", REPOSITORY)
+        restore = ["backup", "restore", "--from", REPOSITORY]
+        node.galoo(*restore, "--at", str(expected["restore_at_ms"]))
+        node.galoo(*restore, "--backup", str(expected["backup_id"]), "--game", "rpg", "--as", "early")
+        yield node
+
+
+def replay(binary: Path, stem: Path) -> None:
+    """Checks the fixture in STEM.tar.gz and STEM.expected.json."""
+    archive = stem.with_suffix(".tar.gz")
+    expected = json.loads(stem.with_suffix(".expected.json").read_text(encoding="utf-8"))
+    with tempfile.TemporaryDirectory(prefix="galoo-features-") as name:
+        scratch = Path(name)
+        with open_site(binary, expected["nodes"], scratch, FIRST_PORT) as site:
+            upgrade(site, unpack(archive, scratch / "upgrade"), expected)
+            print("restoring", flush=True)
+            with restored_node(site, unpack(archive, scratch / "restore"), expected) as node:
+                verify(node, expected["keys"], expected["restored"])
+                verify(node, expected["keys"], expected["restored_writes"], poll=False)
+                verify(node, expected["keys"], expected["restored_after"])
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("binary", type=Path, help="the galoo binary to test")
+    parser.add_argument("fixture", type=Path, help="the path of the archive without .tar.gz")
+    arguments = parser.parse_args()
+    try:
+        replay(arguments.binary.resolve(), arguments.fixture)
+    except RecordingError as error:
+        sys.exit(f"incompatible with {arguments.fixture} (see docs/operating/compatibility.md):\n{error}")
+
+
+if __name__ == "__main__":
+    main()
