@@ -1,4 +1,4 @@
-//! The cluster version: a rolling upgrade from the real binary of the previous release, and a rollback to it.
+//! The cluster version: a rolling upgrade from the real binary of a release, and a rollback to it.
 
 use std::{
     fs,
@@ -10,7 +10,7 @@ use std::{
 
 use galoo_client::{Client, Producer};
 use galoo_harness::Galoo;
-use galoo_proto::{data::AppendRequest, value::Event};
+use galoo_proto::{ClusterVersion, data::AppendRequest, value::Event};
 use serde_json::json;
 
 use super::{
@@ -21,14 +21,14 @@ use super::{
     wait_until,
 };
 
-const RELEASE: &str = "d188639";
+const NEWEST: u32 = ClusterVersion::NEWEST.number();
 const BATCH_EVENTS: u64 = 20;
 
-/// Returns the released binary, which is built into the cache on first use.
-fn released() -> Galoo {
+/// Returns the binary of a release, which is built into the cache on first use.
+fn released(revision: &str) -> Galoo {
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tools/release/build");
-    let built = Command::new(script).arg(RELEASE).stderr(Stdio::inherit()).output().expect("runs");
-    assert!(built.status.success(), "cannot build release {RELEASE}");
+    let built = Command::new(script).arg(revision).stderr(Stdio::inherit()).output().expect("runs");
+    assert!(built.status.success(), "cannot build release {revision}");
     Galoo::new(String::from_utf8(built.stdout).expect("UTF-8").trim().into())
 }
 
@@ -78,6 +78,26 @@ fn exercise(nodes: &Nodes, leader: usize, written: &AtomicU64) {
     }
 }
 
+/// Commits a transaction on all shards through `node`, and repeats its idempotency key on the other nodes.
+///
+/// `count` is the number of these transactions, including this one. Needs cluster version 2.
+fn transact_once(nodes: &Nodes, node: usize, count: usize) {
+    let key = format!("reward-{count}");
+    let players: Vec<String> = (0..16).map(|number| format!("p{number}")).collect();
+    for attempt in 0..3 {
+        let addr = nodes.grpc((node + attempt) % 3);
+        let mut arguments = vec!["transact", "g", "--idempotency-key", key.as_str(), "--addr", addr.as_str()];
+        for player in &players {
+            arguments.extend(["--increment", player.as_str(), "wallet:gold", "1"]);
+        }
+        let committed = galoo(&arguments).expect("committed");
+        // The command retries by itself, so even its first use of the key can report a duplicate.
+        assert!(attempt == 0 || committed["duplicate"] == true, "{committed}");
+        let values: Vec<_> = rows(&committed, "cells").map(|cell| cell["value"].clone()).collect();
+        assert_eq!(values, vec![json!(count); players.len()]);
+    }
+}
+
 fn upgrade(nodes: &Nodes, node: usize) -> super::CliResult {
     galoo(&["cluster", "upgrade", "--addr", &nodes.grpc(node)])
 }
@@ -85,7 +105,26 @@ fn upgrade(nodes: &Nodes, node: usize) -> super::CliResult {
 #[test]
 #[ignore = "full tier: builds and runs the previous release"]
 fn a_rolling_upgrade_and_a_rollback_lose_nothing() {
-    let (old, mut nodes) = (released(), Nodes::new(4));
+    // Release 0.2.0.
+    upgrade_and_roll_back("9544a2f", ClusterVersion::V2);
+}
+
+#[test]
+#[ignore = "full tier: builds and runs the first release"]
+fn a_rolling_upgrade_from_cluster_version_1_loses_nothing() {
+    // Release 0.1.0.
+    upgrade_and_roll_back("d188639", ClusterVersion::V1);
+}
+
+/// Upgrades three nodes under load, rolls them back, upgrades them again and raises the cluster version.
+///
+/// `version` is the newest cluster version of the release. If the current build has no newer one, raising the version
+/// changes nothing, and the release can still return afterwards.
+fn upgrade_and_roll_back(revision: &str, version: ClusterVersion) {
+    let old = released(revision);
+    let has_newer_version = version < ClusterVersion::NEWEST;
+    let upgraded = json!({"previous_version": version.number(), "cluster_version": NEWEST});
+    let mut nodes = Nodes::new(4);
     (0..4).for_each(|node| nodes.node_mut(node).binary = Some(old.clone()));
     let (mut nodes, join) = three_of(nodes);
     galoo(&["game", "create", "g", "--shards", "3", "--addr", &join]).expect("created");
@@ -96,22 +135,33 @@ fn a_rolling_upgrade_and_a_rollback_lose_nothing() {
     thread::scope(|scope| {
         let _stop = StopOnDrop(&ended);
         scope.spawn(|| append_until(&join, &ended, &written));
+        let mut transaction_count = 0;
         for (pass, binary) in [None, Some(&old), None].into_iter().enumerate() {
             for node in 0..3 {
                 replace(&mut nodes, node, binary, &join);
                 exercise(&nodes, node, &written);
+                if version >= ClusterVersion::V2 {
+                    transaction_count += 1;
+                    transact_once(&nodes, node, transaction_count);
+                }
                 if pass == 0 && node == 1 {
-                    let (_, refusal) = upgrade(&nodes, 0).expect_err("one node is too old");
-                    assert!(refusal.contains("too old on n3"), "{refusal}");
+                    if has_newer_version {
+                        let (_, refusal) = upgrade(&nodes, 0).expect_err("one node is too old");
+                        assert!(refusal.contains("too old on n3"), "{refusal}");
+                    }
                     // The old node applies a split that an upgraded node drives.
                     let shard = shards(&join)[1]["shard"].to_string();
                     galoo(&["shard", "split", &shard, "--addr", &nodes.grpc(1)]).expect("split");
                 }
             }
         }
-        assert_eq!(status(&nodes.grpc(0))["cluster_version"], 1);
-        assert_eq!(upgrade(&nodes, 0), Ok(json!({"previous_version": 1, "cluster_version": 2})));
+        assert_eq!(status(&nodes.grpc(0))["cluster_version"], version.number());
+        assert_eq!(upgrade(&nodes, 0), Ok(upgraded));
+        if !has_newer_version {
+            replace(&mut nodes, 2, Some(&old), &join);
+        }
         exercise(&nodes, 0, &written);
+        transact_once(&nodes, 0, transaction_count + 1);
     });
 
     let written = Some(written.into_inner().to_string());
@@ -123,8 +173,14 @@ fn a_rolling_upgrade_and_a_rollback_lose_nothing() {
     let ids: Vec<_> = rows(&status(&nodes.grpc(0)), "nodes").map(|node| node["id"].clone()).collect();
     assert_eq!(ids, [1, 2, 3], "no node was taken for a restored copy");
 
-    // The release can neither join the upgraded cluster nor open one of its directories.
-    nodes.launch_to_join(3, &join);
+    if has_newer_version {
+        assert_release_is_refused(&mut nodes, old, &join);
+    }
+}
+
+/// Requires that the release can neither join the upgraded cluster as the fourth node nor open one of its directories.
+fn assert_release_is_refused(nodes: &mut Nodes, old: Galoo, join: &str) {
+    nodes.launch_to_join(3, join);
     wait_until("the old node is refused", || nodes.log(3).contains("upgrade its binary").then_some(()));
     assert!(done(nodes.stop(2)).success());
     let listing = |nodes: &Nodes| {
@@ -133,20 +189,20 @@ fn a_rolling_upgrade_and_a_rollback_lose_nothing() {
         files.sort();
         files
     };
-    let before = listing(&nodes);
+    let before = listing(nodes);
     nodes.node_mut(2).binary = Some(old);
-    nodes.launch_to_join(2, &join);
+    nodes.launch_to_join(2, join);
     let refusal = done(async { Ok(nodes.ready(2).await) }).expect_err("does not start").to_string();
-    assert!(refusal.contains("has format 2"), "{refusal}");
-    assert_eq!(listing(&nodes), before);
+    assert!(refusal.contains(&format!("has format {NEWEST}")), "{refusal}");
+    assert_eq!(listing(nodes), before);
 }
 
 #[test]
 fn a_new_cluster_starts_at_the_newest_version() {
     let nodes = Nodes::formed(3);
     for node in 0..3 {
-        assert_eq!(upgrade(&nodes, node), Ok(json!({"previous_version": 2, "cluster_version": 2})));
+        assert_eq!(upgrade(&nodes, node), Ok(json!({"previous_version": NEWEST, "cluster_version": NEWEST})));
         let identity = fs::read_to_string(nodes.nodes()[node].data.join("node.json")).expect("reads");
-        assert!(identity.starts_with(r#"{"format":2,"#), "{identity}");
+        assert!(identity.starts_with(&format!(r#"{{"format":{NEWEST},"#)), "{identity}");
     }
 }
