@@ -12,6 +12,7 @@ from nodes import RecordingError
 
 SCALARS = re.compile(r"double|float|bool|string|bytes|(u|s)?int(32|64)|s?fixed(32|64)")
 FIELD = re.compile(r"(?:(optional|repeated) )?([\w.]+) (\w+) ?= ?(\d+)(?: ?\[.*])?")
+MAP = re.compile(r"map ?<(\w+), ?([\w.]+)> (\w+) ?= ?(\d+)")
 ENUM_VALUE = re.compile(r"(\w+) ?= ?(-?\d+)(?: ?\[.*])?")
 METHOD = re.compile(r"rpc (\w+) ?\((stream )?([\w.]+)\) returns \((stream )?([\w.]+)\)")
 
@@ -41,7 +42,19 @@ def parse(text: str) -> list[Block]:
             stack.pop()
         elif statement and not statement.startswith(("reserved ", "option ")):
             stack[-1].statements.append(statement)
-    return blocks
+    return blocks + [entry for block in blocks for entry in expand_maps(block)]
+
+
+def expand_maps(block: Block) -> list[Block]:
+    """Replaces each map with a repeated field, as the compiler does, and returns the messages of their entries."""
+    entries = []
+    for index, statement in enumerate(block.statements):
+        if found := MAP.fullmatch(statement):
+            key, value, name, number = found.groups()
+            entry = name.title().replace("_", "") + "Entry"
+            block.statements[index] = f"repeated {entry} {name} = {number}"
+            entries.append(Block("message", entry, f"{block.scope}.{entry}", [f"{key} key = 1", f"{value} value = 2"]))
+    return entries
 
 
 def resolve(name: str, scope: str, types: set[str]) -> str:

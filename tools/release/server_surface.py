@@ -7,19 +7,28 @@ import time
 from contextlib import closing
 from pathlib import Path
 
+import json_surface
 import scenarios
 from nodes import TIMEOUT_S, Deployment, RecordingError, execute, require
-from source_tree import product_code
+from source_tree import product_code, product_files
 
 # A valid value for each configuration key: the first pattern that matches the whole key applies.
 CONFIG_VALUES: list[tuple[str, object]] = [
     ("data_dir", "{dir}/node1"),
-    ("grpc|pg|http", "127.0.0.1:0"),
+    ("certs_dir", "{dir}/certs"),
+    ("grpc|pg|http|ingest|kafka.listen|redis.listen", "127.0.0.1:0"),
     ("http_allow_origin", "*"),
     ("zone", "zone-a"),
-    ("join", []),
+    ("join|webhook_allow", []),
     ("memory_bytes", 1 << 30),
     ("cluster.balance", False),
+    ("cluster.player_requests_per_second", 1_000),
+    ("cold.location", "{dir}/cold"),
+    ("kafka.advertise", "127.0.0.1:9092"),
+    ("kafka.auto_create_topics", False),
+    ("kafka.partitions", 2),
+    ("redis.game", "cache"),
+    ("query.write_p99_target_ms", 100),
     ("storage.apply_threads", 2),
     ("query.copy_folder", "{dir}/copies"),
     ("iceberg.folder", "lake"),
@@ -32,7 +41,7 @@ CONFIG_VALUES: list[tuple[str, object]] = [
 ]
 
 # Values for the parameters of HTTP routes. The exit code scenario creates them.
-ROUTE_PARAMETERS = {"{game}": "g", "{table}": "days"}
+ROUTE_PARAMETERS = {"{game}": "g", "{table}": "days", "{file}": "console.js"}
 
 COLUMNS_QUERY = (
     "SELECT table_schema, table_name, column_name, udt_name FROM information_schema.columns "
@@ -66,6 +75,8 @@ def record_config(binary: Path, scratch: Path) -> list[str]:
     """Returns a TOML file that sets every key, after checking that the release starts with it."""
     lines = [config_line(key) for key in config_keys(binary, scratch)]
     with Deployment(binary, scratch / "configured", 1) as deployment:
+        created = execute(binary, ["cert", "init", "--certs-dir", str(deployment.directory / "certs")])
+        require(created.returncode == 0, f"galoo cert init: {created.stderr}")
         # The standard library cannot generate a certificate, so only the test uses the TLS keys.
         text = "\n".join(line for line in lines if not line.startswith("tls."))
         config = deployment.directory / "galoo.toml"
@@ -75,43 +86,49 @@ def record_config(binary: Path, scratch: Path) -> list[str]:
 
 
 def record_routes(address: str, code: str) -> list[str]:
+    """Returns the GET routes that need no setup. The `openapi` list has all routes and their bodies."""
     lines = ["# A path, and the status and the media type of the response to GET."]
-    for path, method in re.findall(r'\.route\(\s*"([^"]+)",\s*(\w+)', code):
-        require(method == "get", f"cannot record the {method} route {path}")
+    for path in sorted(set(re.findall(r'\.route\(\s*"([^"]+)",\s*get\(', code))):
+        if path.startswith("/v1/games/"):
+            continue
         concrete = re.sub(r"\{\w+}", lambda parameter: ROUTE_PARAMETERS[parameter[0]], path)
         with closing(http.client.HTTPConnection(address, timeout=TIMEOUT_S)) as connection:
-            connection.request("GET", concrete)
+            # The test sends the same header.
+            connection.request("GET", concrete, headers={"Host": "galoo"})
             response = connection.getresponse()
             require(response.status == 200, f"GET {concrete} returned {response.status}")
             lines.append(f"{concrete} {response.status} {response.headers.get_content_type()}")
     return lines
 
 
-def declared_metrics(code: str) -> dict[str, list[str]]:
-    """Returns the type and then the label names of each metric in the source, by metric name."""
-    metrics = {}
-    for call in re.finditer(r'\b(counter|gauge|histogram)!\(\s*"(\w+)"([^;]*)', code):
-        kind, name, rest = call.groups()
-        labels = re.findall(r'"(\w+)" =>', rest.split(").")[0])
-        if variable := re.match(r", &(\w+)", rest):
-            definition = code[: call.start()].rsplit(f"let {variable[1]} =", 1)[1].split(";")[0]
-            labels = re.findall(r'\("(\w+)",', definition)
-        metrics[name] = [kind, *sorted(labels)]
-    return metrics
+def declared_metrics(source: Path) -> dict[str, list[str]]:
+    """Returns the type and then the label names of each metric in the manual, which the binary uses as its catalog."""
+    pages = "\n".join(path.read_text(encoding="utf-8") for path in sorted((source / "docs").rglob("metrics.md")))
+    rows = re.findall(r"^\| `(galoo_\w+)` \| (counter|gauge|histogram) \|([^|]*)\|", pages, re.MULTILINE)
+    return {name: [kind, *sorted(re.findall(r"`(\w+)`", labels))] for name, kind, labels in rows}
 
 
-def record_metrics(address: str, code: str) -> list[str]:
+def record_metrics(address: str, source: Path) -> list[str]:
     # Several gauges appear only after the first run of a periodic task.
     time.sleep(3)
     with closing(http.client.HTTPConnection(address, timeout=TIMEOUT_S)) as connection:
         connection.request("GET", "/metrics")
-        live = set(re.findall(r"^# TYPE (\w+)", connection.getresponse().read().decode(), re.MULTILINE))
-    declared = declared_metrics(code)
-    require(live <= declared.keys(), f"metrics that were not found in the source: {live - declared.keys()}")
+        exposition = connection.getresponse().read().decode()
+    live = set(re.findall(r"^# TYPE (\w+)", exposition, re.MULTILINE))
+    declared, files = declared_metrics(source), product_files(source)
+    require(live <= declared.keys(), f"metrics that the manual does not list: {live - declared.keys()}")
+
     lines = ["# live (exported after the exit code transcript) or rare, then the name, the type and the label names."]
-    return lines + [
-        f"{'live' if name in live else 'rare'} {name} {' '.join(declared[name])}" for name in sorted(declared)
-    ]
+    for name, (kind, *labels) in sorted(declared.items()):
+        # These are the test's conditions, which the release itself must satisfy.
+        if name in live:
+            samples = re.findall(rf"^{name}(?:_bucket)?[ {{].*", exposition, re.MULTILINE)
+            is_found = any(all(f"{label}=" in sample for label in labels) for sample in samples)
+        else:
+            is_found = any(all(f'"{literal}"' in text for literal in [name, *labels]) for text in files)
+        require(is_found, f"the metric {name} does not have the labels {labels}")
+        lines.append(" ".join(["live" if name in live else "rare", name, kind, *labels]))
+    return lines
 
 
 def record(binary: Path, source: Path, scratch: Path) -> dict[str, list[str]]:
@@ -121,8 +138,10 @@ def record(binary: Path, source: Path, scratch: Path) -> dict[str, list[str]]:
         deployment.start()
         lists = {"exit-codes": scenarios.record(deployment, scenarios.EXIT_CODE_SCENARIO)}
         lists["http"] = record_routes(deployment.nodes[0].http, code)
+        # The test reads the metrics before it connects with psql, which creates more of them.
+        lists["metrics"] = record_metrics(deployment.nodes[0].http, source)
         columns = deployment.psql("dbname=g user=galoo", COLUMNS_QUERY)
         lists["columns"] = [f"{schema}.{table}.{column} {kind}" for schema, table, column, kind in columns]
-        lists["metrics"] = record_metrics(deployment.nodes[0].http, code)
+    lists["json-standalone"] = json_surface.record(binary, scratch / "json")
     lists["config"] = record_config(binary, scratch)
     return lists

@@ -50,6 +50,19 @@ fn released_json_keys_are_printed() {
 }
 
 #[test]
+fn released_json_keys_of_a_standalone_node_are_printed() {
+    let releases: Vec<_> =
+        Release::all().into_iter().filter(|release| release.has_surface("json-standalone")).collect();
+    assert!(!releases.is_empty(), "no release has the json-standalone transcript");
+    for release in releases {
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let mut node = Deployment::create(directory.path(), 1);
+        let lines = release.surface("json-standalone");
+        release.assert_compatible(&transcript::replay(&lines, directory.path(), Some(&mut node)));
+    }
+}
+
+#[test]
 fn released_json_keys_of_the_demo_are_printed() {
     for release in Release::all() {
         let directory = tempfile::tempdir().expect("a temporary directory");

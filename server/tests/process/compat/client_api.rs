@@ -6,15 +6,23 @@
 #![allow(dead_code, reason = "the compiler performs this test")]
 #![allow(deprecated, reason = "a released item may become a deprecated alias")]
 
-use std::fmt::{Debug, Display};
+mod game;
 
-use galoo_client::{Answer, AppendStream, Client, Error, Producer, Result, Stored};
+use std::{
+    fmt::{Debug, Display},
+    time::Duration,
+};
+
+use galoo_client::{
+    Answer, AppendStream, Appended, Client, ConnectOptions, Error, NodeChannel, Producer, Result, Stored,
+};
 use galoo_proto::{
-    Hlc, admin,
+    Hlc, access, admin,
     command::{BatchId, Mutated, Rejection},
     data,
     meta::NodeState,
-    value::{Cell, Event, FamilyDefinition, PropertyDefinition},
+    pipes,
+    value::{Cell, Event, FamilyDefinition, Invariant, Leaderboard, PropertyDefinition},
 };
 use tonic::{Code, Status, codegen::tokio_stream::Stream};
 
@@ -77,6 +85,70 @@ client_methods! {
     fn list_producers(game: &str, group: &str) -> Vec<String>;
 }
 
+// Added by release 0.2.0.
+client_methods! {
+    fn connect_to_node(addr: &str) -> Client;
+    fn readiness() -> Vec<admin::ReadinessProblem>;
+    fn upgrade_cluster() -> admin::UpgradeClusterResponse;
+    fn confirm_clock() -> u64;
+    fn read_leaderboard(request: data::ReadLeaderboardRequest) -> data::ReadLeaderboardResponse;
+    fn grant(subject: access::Subject, grant: access::Grant) -> access::AccessRecord;
+    fn revoke_grant(subject: access::Subject, grant: access::Grant) -> access::AccessRecord;
+    fn set_rate_limit(subject: access::Subject, operations_per_second: u64) -> access::AccessRecord;
+    fn list_access() -> Vec<access::AccessRecord>;
+    fn who_am_i() -> access::WhoAmIResponse;
+    fn create_api_key(request: admin::CreateApiKeyRequest) -> admin::CreateApiKeyResponse;
+    fn list_api_keys(game: &str) -> Vec<admin::ApiKey>;
+    fn enable_api_key(game: &str, id: &str, enabled: bool) -> ();
+    fn revoke_api_key(game: &str, id: &str) -> ();
+    fn transact(request: data::TransactRequest) -> Result<data::Transacted, Rejection>;
+    fn append_once(request: data::AppendRequest, key: &str) -> Appended;
+    fn supports_keys() -> bool;
+    fn create_leaderboard(game: &str, leaderboard: Leaderboard) -> Leaderboard;
+    fn list_leaderboards(game: &str) -> Vec<admin::LeaderboardStatus>;
+    fn drop_leaderboard(game: &str, name: &str) -> ();
+    fn create_topic(name: &str, settings: pipes::TopicSettings) -> pipes::Topic;
+    fn alter_topic(name: &str, settings: pipes::TopicSettings) -> pipes::Topic;
+    fn drop_topic(name: &str) -> pipes::Topic;
+    fn list_topics() -> Vec<pipes::TopicStatus>;
+    fn create_pipe(pipe: pipes::Pipe) -> pipes::Pipe;
+    fn set_pipe_paused(game: &str, kind: pipes::PipeKind, name: &str, paused: bool) -> pipes::Pipe;
+    fn drop_pipe(game: &str, kind: pipes::PipeKind, name: &str) -> pipes::Pipe;
+    fn list_pipes(game: &str, kind: pipes::PipeKind) -> Vec<pipes::PipeStatus>;
+    fn set_invariant(game: &str, invariant: Invariant) -> ();
+    fn list_invariants(game: &str) -> Vec<Invariant>;
+    fn drop_invariant(game: &str, name: &str) -> ();
+    fn set_history_retention(game: &str, history_retention_ms: u64) -> admin::Game;
+    fn player_history(request: admin::PlayerHistoryRequest) -> admin::PlayerHistoryResponse;
+    fn rollback_player(request: admin::RollbackPlayerRequest) -> admin::RollbackPlayerResponse;
+}
+
+fn secure_connections(client: &Client, addrs: &str, text: String, pem: Vec<u8>) {
+    resolves_to::<Result<Client>>(Client::connect_with(addrs, ConnectOptions::new()));
+    let _: fn(Client, Duration) -> Client = Client::with_deadline;
+    let _: ConnectOptions = ConnectOptions::default()
+        .with_ca_pem(addrs)
+        .with_ca_pem(pem.clone())
+        .with_client_certificate(addrs, addrs)
+        .with_client_certificate(pem.clone(), pem)
+        .with_api_key(addrs)
+        .with_api_key(text.clone())
+        .with_password(addrs, addrs)
+        .with_password(text.clone(), text)
+        .allow_plaintext_credentials(true);
+
+    // The generated gRPC clients accept the channel.
+    let channel: Result<NodeChannel> = client.channel();
+    if let Ok(channel) = channel {
+        resolves_to(admin::admin_client::AdminClient::new(channel).status(admin::StatusRequest::default()));
+    }
+}
+
+fn idempotent_appends(appended: Appended) {
+    let _: fn() -> String = galoo_client::random_key;
+    let _: (u64, u64, bool) = (appended.stored, appended.skipped, appended.duplicate);
+}
+
 fn connect(addrs: &str) {
     resolves_to::<Result<Client>>(Client::connect(addrs));
 }
@@ -101,8 +173,8 @@ fn append_stream_methods(mut stream: AppendStream, number: u64, events: Vec<Even
     resolves_to::<Result<Vec<Answer>>>(stream.finish());
 }
 
-fn public_fields(answer: Answer, stored: Stored, hlc: Hlc) {
-    let _: (u64, Stored) = (answer.number, answer.stored);
+fn public_fields(response: Answer, stored: Stored, hlc: Hlc) {
+    let _: (u64, Stored) = (response.number, response.stored);
     let _: (u64, u64) = (stored.stored, stored.duplicates);
     let _: u64 = hlc.0;
 }
@@ -110,6 +182,8 @@ fn public_fields(answer: Answer, stored: Stored, hlc: Hlc) {
 fn error_methods() {
     let _: fn(&Error) -> bool = Error::is_retryable;
     let _: fn(&Error) -> bool = Error::is_surely_not_done;
+    let _: fn(&Error) -> bool = Error::is_denied;
+    let _: fn(&Error) -> Option<Duration> = Error::retry_after;
 }
 
 fn error_variants(error: &Error) {
@@ -149,8 +223,13 @@ fn trait_implementations() {
     shared::<Answer>();
     shared::<Stored>();
     shared::<Error>();
+    shared::<ConnectOptions>();
+    shared::<NodeChannel>();
     movable::<AppendStream>();
+    debug::<ConnectOptions>();
+    debug::<NodeChannel>();
     debug::<Answer>();
     plain_data::<Stored>();
+    plain_data::<Appended>();
     error::<Error>();
 }

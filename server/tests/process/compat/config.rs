@@ -22,10 +22,15 @@ fn released_configuration_keys_are_accepted() {
         ] {
             fs::write(directory.join(name), contents).expect("a writable directory");
         }
+        let certs_dir = directory.join("certs");
+        let created = support::galoo(&["cert", "init", "--certs-dir", certs_dir.to_str().expect("a UTF-8 path")]);
+        assert!(created.status.success(), "{created:?}");
 
         // The server exits on an unknown key, and `start` then fails the test with the server's message.
         let config = directory.join("galoo.toml");
-        let server = Server::start(&directory.join("node1"), &["--config", config.to_str().expect("a UTF-8 path")]);
+        // With `--insecure`, a node that has `certs_dir` also accepts the plaintext client below.
+        let arguments = ["--config", config.to_str().expect("a UTF-8 path"), "--insecure"];
+        let server = Server::start(&directory.join("node1"), &arguments);
         // The first node of a cluster registers its zone after it has started to serve.
         let deadline = Instant::now() + Duration::from_secs(30);
         loop {

@@ -18,7 +18,8 @@ pub fn route_regressions(release: &Release, address: SocketAddr) -> Vec<String> 
         let actual = status_and_media_type(address, path);
         (actual != expected).then(|| format!("GET {path} returns {actual} instead of {expected}"))
     };
-    release.surface("http").iter().filter_map(regression).collect()
+    // `/readyz` fails until the replicas of a new game have caught up.
+    poll(|| release.surface("http").iter().filter_map(regression).collect())
 }
 
 /// Returns, for example, `200 text/plain`. Reads only the headers, because an event stream never ends.

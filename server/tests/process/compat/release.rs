@@ -33,6 +33,11 @@ impl Release {
         fs::read_to_string(&path).unwrap_or_else(|error| panic!("cannot read {}: {error}", path.display()))
     }
 
+    /// Returns whether the release has `surface/LIST.txt`. It lacks the lists of interfaces that were added later.
+    pub fn has_surface(&self, list: &str) -> bool {
+        self.path(&format!("surface/{list}.txt")).is_file()
+    }
+
     /// Returns the lines of `surface/LIST.txt` without comments. There is at least one.
     pub fn surface(&self, list: &str) -> Vec<String> {
         let text = self.read(&format!("surface/{list}.txt"));
@@ -46,7 +51,7 @@ impl Release {
     pub fn assert_compatible(&self, regressions: &[String]) {
         assert!(
             regressions.is_empty(),
-            "incompatible with the release in {} (see docs/operating/upgrades.md):\n{}",
+            "incompatible with the release in {} (see docs/operating/compatibility.md):\n{}",
             self.directory.display(),
             regressions.join("\n"),
         );

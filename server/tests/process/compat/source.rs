@@ -3,7 +3,7 @@
 use std::{fs, path::Path};
 
 /// Directories whose contents are not part of the product.
-const EXCLUDED: [&str; 4] = ["jepsen", "target", "tests", "tools"];
+const EXCLUDED: [&str; 6] = ["examples", "jepsen", "node_modules", "target", "tests", "tools"];
 
 /// Returns the contents of each Rust source file of the product.
 pub fn product_files() -> Vec<String> {

@@ -111,7 +111,7 @@ fn parse(lines: &[String]) -> Vec<Step> {
 fn first_line(arguments: &[&str], directory: &Path) -> String {
     done(async {
         let mut process = Process::start(support::binary().command(arguments), &directory.join("stream.log"))?;
-        process.says("{").await
+        process.wait_for_line("{").await
     })
 }
 

@@ -1,0 +1,56 @@
+//! The HTTP API, the Kafka APIs, the Redis commands and the Python, TypeScript and Go SDKs keep their released items.
+//!
+//! `tools/release/interfaces.py` lists each interface with the recorder's code and compares it with the recordings.
+
+use std::env;
+
+use crate::{clients::skip_without, scripts::run_script};
+
+fn check(interface: &str) {
+    run_script("../../tools/release/interfaces.py", "import tomllib", &[interface]);
+}
+
+/// Checks an SDK whose items `program` lists, or reports that the check is skipped.
+fn check_with(program: &str, interface: &str) {
+    let path = env::var_os("PATH").unwrap_or_default();
+    if env::split_paths(&path).any(|directory| directory.join(program).is_file()) {
+        check(interface);
+    } else {
+        skip_without(&format!("the compatibility check of {interface}"), program, "PATH");
+    }
+}
+
+#[test]
+fn released_http_requests_and_responses_are_unchanged() {
+    check("openapi");
+}
+
+#[test]
+fn released_kafka_api_versions_are_supported() {
+    check("kafka");
+}
+
+#[test]
+fn released_redis_commands_are_supported() {
+    check("redis");
+}
+
+#[test]
+fn released_items_of_the_python_sdk_are_unchanged() {
+    check("sdk-python");
+}
+
+#[test]
+fn released_items_of_the_typescript_sdk_are_unchanged() {
+    check_with("npm", "sdk-typescript");
+}
+
+#[test]
+fn released_items_of_the_go_sdk_are_unchanged() {
+    check_with("go", "sdk-go");
+}
+
+#[test]
+fn removals_fail_and_additions_pass() {
+    run_script("../../tools/release/test_interfaces.py", "import tomllib", &[]);
+}

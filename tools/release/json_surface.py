@@ -1,0 +1,72 @@
+"""Records the JSON keys of the commands that need no cluster and that `scenarios.JSON_SCENARIO` does not run."""
+
+from pathlib import Path
+
+import scenarios
+from nodes import Deployment
+
+# The commands on single API keys are missing, because a transcript cannot refer to a generated id.
+SCENARIO = """
+    run 0 cluster upgrade --json
+    run 0 cluster confirm-clock --json
+    run 0 whoami --json
+    run 0 game create g --shards 1
+    run 0 game limit g 50000 --json
+    run 0 game alter g --history-retention 1d --json
+    run 0 game list --json
+    run 0 invariant set g gold --cell wallet:gold --floor 0 --json
+    run 0 invariant list g --json
+    run 0 leaderboard create g xp --cell stats:xp --json
+    run 0 put --game g ann stats:xp 5
+    run 0 transact g --increment ann wallet:gold 5 --increment bob wallet:gold 7 --json
+    run 0 leaderboard list g --json
+    run 0 leaderboard top g xp --json
+    run 0 leaderboard rank g xp ann --json
+    run 0 player history g ann --json
+    run 0 leaderboard drop g xp --json
+    run 0 invariant drop g gold --json
+    run 0 topic create events --partitions 2 --json
+    run 0 topic alter events --retention 7d --json
+    run 0 topic list --json
+    run 0 topic create out
+    run 0 source create load --game g --topic events --json
+    run 0 source pause load --game g --json
+    run 0 source resume load --game g --json
+    poll 0 source list --game g --json
+    run 0 source drop load --game g --json
+    run 0 sink create sales --game g --type purchase --topic out --json
+    run 0 sink pause sales --game g --json
+    run 0 sink resume sales --game g --json
+    poll 0 sink list --game g --json
+    run 0 sink drop sales --game g --json
+    run 0 topic drop events --json
+    run 0 key create g --scope ingest --name web --json
+    run 0 key list g --json
+    run 0 backup create --to {dir}/backups --json
+    run 0 backup list --from {dir}/backups --json
+    run 0 backup verify --from {dir}/backups --json
+    run 0 backup restore --from {dir}/backups --game g --as restored --json
+    poll 0 backup restore-status --json
+    run 0 backup resume-retention --game restored --json
+    run 0 backup schedule --to {dir}/backups --every 6h --keep 7d --json
+    poll 0 backup status --json
+    run 0 backup schedule --off --json
+    password 0 user set analyst
+    run 0 user grant analyst analyst --game g --json
+    run 0 user limit analyst 100 --json
+    run 0 user grants --json
+    run 0 user revoke analyst analyst --game g --json
+    run 0 cert init --certs-dir {dir}/certs --json
+    run 0 cert node --certs-dir {dir}/certs --hosts 127.0.0.1 --out {dir}/node-certs --json
+    run 0 cert operator --certs-dir {dir}/certs --out {dir}/operator-certs --json
+    run 0 cert list --certs-dir {dir}/certs --json
+    stop 0
+    run 0 recover {dir}/node1 --out {dir}/recovered --dry-run --json
+"""
+
+
+def record(binary: Path, scratch: Path) -> list[str]:
+    """Returns the `json-standalone` transcript."""
+    with Deployment(binary, scratch, 1) as deployment:
+        deployment.start()
+        return scenarios.record(deployment, SCENARIO)
