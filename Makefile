@@ -114,6 +114,7 @@ sdks: ## write the packages of the Python, TypeScript, Go and Rust SDKs to dist/
 check: prepare-check ## check formatting, names and lints, and run the SDKs' unit tests; warnings are errors
 	@.ci/phase rustfmt cargo fmt --all --check
 	@.ci/phase 'retired words' tools/tidy/retired_words.py
+	@.ci/phase version tools/release/sync_version.py --check
 	@.ci/phase 'ruff, mypy and shellcheck' .ci/lint-scripts
 	@for part in sdk/python sdk/typescript sdk/go console jepsen/porcupine tools/bench/loadgen; do \
 		.ci/phase $$part $$part/check; \

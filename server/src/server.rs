@@ -234,8 +234,10 @@ impl Server {
         let (engine, activity) = (Arc::new(engine), Arc::new(galoo_sql::Activity::default()));
         let sql = Arc::new(NodeSql::new(node.clone(), engine.clone(), activity.clone(), &config.queries));
         if let Some(Iceberg { dir, every }) = config.iceberg.clone() {
-            threads.spawn(sql.share().run(None, galoo_sql::publish(sql.clone(), dir, every, self.stop.subscribe())));
+            let publisher = sql.share().run(None, galoo_sql::publish(sql.clone(), dir, every, self.stop.subscribe()));
+            node.local().supervisor().spawn_on("iceberg_publisher", threads, publisher);
         }
+        // Not supervised: without the warmer, a first query is only slower.
         threads.spawn(galoo_sql::warmer::run(node.clone(), sql.share().clone(), self.stop.subscribe()));
         let limits = config.queries.front.clone();
         let flight = galoo_sql::Queries::new(sql.clone(), activity.clone(), limits.clone());

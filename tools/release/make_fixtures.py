@@ -3,7 +3,7 @@
 
 Usage: tools/release/make_fixtures.py "$(tools/release/build RELEASE)" RELEASE
 
-RELEASE is the git revision that the binary was built from. See docs/operating/compatibility.md.
+RELEASE is the git revision that the binary was built from. See docs/operating/upgrades.md.
 """
 
 import argparse

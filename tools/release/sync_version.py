@@ -15,7 +15,6 @@ REPOSITORY = Path(__file__).resolve().parents[2]
 # For each file, a pattern for the text that precedes each copy of the version.
 PREFIXES = {
     "client/Cargo.toml": r'galoo-proto = \{.*version = "',
-    "crates/protocols/http/openapi.json": r'"title": "Galoo HTTP API",\s*"version": "',
     "deploy/docker/Dockerfile": r"-t galoo:",
     "deploy/docker/compose.yaml": r"image: galoo:",
     "deploy/kubernetes/galoo.yaml": r"image: galoo:",

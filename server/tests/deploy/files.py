@@ -32,7 +32,7 @@ def succeed(*command, **options) -> str:
 
 def catalog() -> dict[str, tuple[str, set[str]]]:
     """Returns the type and the labels of each documented metric."""
-    rows = re.findall(r"^\| `(galoo_\w+)` \| (\w+) \|([^|]*)\|", (DOCS / "metrics.md").read_text(), re.MULTILINE)
+    rows = re.findall(r"^\| `(galoo_\w+)` \| (\w+) \|([^|]*)\|", (DOCS / "reference/metrics.md").read_text(), re.MULTILINE)
     return {name: (kind, set(re.findall(r"\w+", labels))) for name, kind, labels in rows}
 
 
@@ -82,7 +82,7 @@ def check_lint() -> None:
 
 
 def check_alerts() -> None:
-    rules, runbook = alert_rules(), (DOCS / "monitoring.md").read_text()
+    rules, runbook = alert_rules(), (DOCS / "operating/monitoring.md").read_text()
     assert re.findall(r"^### (Galoo\w+)$", runbook, re.MULTILINE) == list(rules), "the runbook differs from the rules"
     tests = yaml.safe_load((DEPLOY / "prometheus/alerts.test.yml").read_text())["tests"]
     cases = {(case["alertname"], bool(case["exp_alerts"])) for test in tests for case in test["alert_rule_test"]}

@@ -205,7 +205,7 @@ pub fn servable_from(
                 queried += source.rows();
             }
         }
-        unmaterialized += cache.unmaterialized(definition, shard, shard.watermark.seq)?;
+        unmaterialized += cache.uncached_events(definition, shard, shard.watermark.seq)?;
     }
     if unmaterialized > queried / 2 {
         return Ok(Err(NotReady::Lagging));

@@ -190,7 +190,7 @@ impl MergeContext<'_> {
             None => None,
         };
         if let Some(segment) = segment {
-            let retain_filter = kept(&view, Seq(segment.last_seq))?;
+            let retain_filter = retain_filter(&view, Seq(segment.last_seq))?;
             // An open view pins the files of segments that were merged earlier.
             drop(view);
             return self.rewrite(vec![record::Segment::clone(&segment)], retain_filter, PAUSE_FACTOR).await;
@@ -334,7 +334,7 @@ impl MergeContext<'_> {
             return Ok(None);
         };
         let segments = segments[chosen].to_vec();
-        let retain_filter = kept(&view, Seq(segments.last().map_or(0, |last| last.last_seq)))?;
+        let retain_filter = retain_filter(&view, Seq(segments.last().map_or(0, |last| last.last_seq)))?;
         drop(view);
         let is_urgent = mode == MergeMode::Always || count > SEGMENTS_MANY;
         self.rewrite(segments, retain_filter, if is_urgent { PAUSE_FACTOR_URGENT } else { PAUSE_FACTOR }).await

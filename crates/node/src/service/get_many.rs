@@ -154,7 +154,7 @@ async fn partition_players(
 ) -> Result<Vec<(ShardId, Vec<usize>)>, NodeError> {
     let game = node.dispatcher().game(game).await?;
     let partitioned = game.partition(players.iter().map(String::as_str));
-    Ok(partitioned.parts().map(|part| (part.shard, part.places().collect())).collect())
+    Ok(partitioned.parts().map(|part| (part.shard, part.indexes().collect())).collect())
 }
 
 /// Reads players of one local shard.

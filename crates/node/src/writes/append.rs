@@ -208,7 +208,7 @@ fn partition_batch(
 
     // Partition the events by shard, and order the parts so that those of one group are adjacent.
     let partition = game.partition(events.iter().map(|event| event.player_id.as_str()));
-    let bytes = |part: &ShardPart<'_>| part.places().map(|index| validate::event_bytes(&events[index])).sum::<usize>();
+    let bytes = |part: &ShardPart<'_>| part.indexes().map(|index| validate::event_bytes(&events[index])).sum::<usize>();
     let mut parts: Vec<_> = partition.parts().map(|part| (part, bytes(&part))).collect();
     parts.sort_unstable_by_key(|(part, _)| (part.group, part.shard));
 
@@ -225,7 +225,7 @@ fn partition_batch(
 
     // `kinds` borrows the events, so every property list is built before the events move into their commands.
     let with_properties = batches.map(|parts| {
-        let indexes = parts.iter().flat_map(|(part, _)| part.places());
+        let indexes = parts.iter().flat_map(|(part, _)| part.indexes());
         all_kinds(indexes.flat_map(|index| &kinds[index])).map(|properties| (parts, properties))
     });
     let batches = with_properties.collect::<Result<Vec<_>, Invalid>>()?;
@@ -249,25 +249,25 @@ fn partition_batch(
 
     let commands = batches.into_iter().map(|(parts, properties)| {
         let target =
-            |part: &ShardPart<'_>| PartTarget { shard: part.shard, range: part.range, events: part.places().len() };
+            |part: &ShardPart<'_>| PartTarget { shard: part.shard, range: part.range, events: part.indexes().len() };
         let shards: Vec<_> = parts.iter().map(|(part, _)| target(part)).collect();
         let parts = parts.iter().map(|(part, _)| append_parts::Part {
             shard: part.shard.0,
             range: Some(part.range.into()),
-            events: part.places().map(|index| std::mem::take(&mut events[index])).collect(),
-            places: part.places().filter(|_| has_indexes).map(number).collect(),
+            events: part.indexes().map(|index| std::mem::take(&mut events[index])).collect(),
+            places: part.indexes().filter(|_| has_indexes).map(number).collect(),
             after: after(&part.range),
         });
         let batch = batch.clone();
 
         // A single part is sent as a plain append.
         let body = match <[append_parts::Part; 1]>::try_from(parts.collect::<Vec<_>>()) {
-            Ok([append_parts::Part { range, events, places, after, .. }]) => Body::Append(AppendEvents {
+            Ok([append_parts::Part { range, events, places: indexes, after, .. }]) => Body::Append(AppendEvents {
                 range,
                 batch,
                 events,
                 properties,
-                places,
+                places: indexes,
                 batch_events,
                 after,
                 idempotency,

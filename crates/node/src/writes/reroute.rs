@@ -44,12 +44,12 @@ pub(crate) fn parts_of(command: &[u8]) -> Vec<AppendEvents> {
     match body_of(command) {
         Some(Body::Append(append)) => vec![append],
         Some(Body::AppendParts(AppendParts { batch, properties, batch_events, parts, idempotency })) => {
-            let alone = |Part { range, events, places, after, .. }| AppendEvents {
+            let alone = |Part { range, events, places: indexes, after, .. }| AppendEvents {
                 range,
                 batch: batch.clone(),
                 events,
                 properties: properties.clone(),
-                places,
+                places: indexes,
                 batch_events,
                 after,
                 idempotency,
@@ -149,15 +149,15 @@ fn repartition(version: ClusterVersion, game: &Game, mut rejected: AppendEvents)
         let append = AppendEvents {
             range: Some(part.range.into()),
             batch: rejected.batch.clone(),
-            events: part.places().map(|index| std::mem::take(&mut rejected.events[index])).collect(),
+            events: part.indexes().map(|index| std::mem::take(&mut rejected.events[index])).collect(),
             // The list is not narrowed to these events: a shard's catalog may name properties that it has no value for.
             properties: rejected.properties.clone(),
-            places: part.places().filter_map(|index| rejected.places.get(index).copied()).collect(),
+            places: part.indexes().filter_map(|index| rejected.places.get(index).copied()).collect(),
             batch_events: rejected.batch_events,
             after: None,
             idempotency: rejected.idempotency,
         };
-        let target = PartTarget { shard: part.shard, range: part.range, events: part.places().len() };
+        let target = PartTarget { shard: part.shard, range: part.range, events: part.indexes().len() };
         (target, crate::Dispatcher::encode_command(version, part.shard, Body::Append(append)))
     });
     commands.collect()

@@ -1,4 +1,4 @@
-//! The limits of the Redis protocol. `docs/reference/redis.md` lists them for users.
+//! The limits of the Redis protocol. `docs/reference/limits.md` lists them for users.
 
 use std::time::Duration;
 

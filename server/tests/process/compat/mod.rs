@@ -2,7 +2,7 @@
 //!
 //! Every test compares the current build with what `tools/release/make_fixtures.py` recorded from each release in
 //! `server/tests/fixtures`. Additions always pass, and no test depends on the wording of a message. If a test fails,
-//! restore the old name or behaviour instead of editing the recording. See `docs/operating/compatibility.md`.
+//! restore the old name or behaviour instead of editing the recording. See `docs/operating/upgrades.md`.
 
 mod cli;
 mod client_api;

@@ -51,7 +51,7 @@ impl Release {
     pub fn assert_compatible(&self, regressions: &[String]) {
         assert!(
             regressions.is_empty(),
-            "incompatible with the release in {} (see docs/operating/compatibility.md):\n{}",
+            "incompatible with the release in {} (see docs/operating/upgrades.md):\n{}",
             self.directory.display(),
             regressions.join("\n"),
         );

@@ -234,13 +234,13 @@ impl<'d> Fold<'d> {
             }
             position
         };
-        let groups = definition.groups.iter().map(|group| position(&group.operand)).collect();
+        let groups = definition.groups.iter().map(|group| operand_index(&group.operand)).collect();
         let predicates = definition.predicates.iter().map(|predicate| operand_index(&predicate.operand)).collect();
         let parts = definition.parts.iter().enumerate().filter(|(part, _)| wanted.has(*part));
         let operands_of: Vec<_> =
             parts.map(|(part, stored_part)| (part, stored_part.operand().map(&mut operand_index))).collect();
         if definition.parts.iter().any(|part| matches!(part, Part::PlayersWith(_))) {
-            position(&Operand::PlayerId);
+            operand_index(&Operand::PlayerId);
         }
         let mut parts = vec![None; definition.parts.len()];
         operands_of.into_iter().for_each(|(part, operand)| parts[part] = operand);
