@@ -185,7 +185,7 @@ fn queries(
         running_max: usize::try_from(running_max).unwrap_or(usize::MAX),
         memory_bytes_each: usize::try_from(memory_bytes_each).unwrap_or(usize::MAX),
         copies: file.copy_dir.clone().unwrap_or_else(|| data_dir.join("copies")),
-        front: PgLimits {
+        limits: PgLimits {
             rows_max: usize::try_from(rows_max).unwrap_or(usize::MAX),
             statement_timeout: Duration::from_millis(timeout_ms),
             open_to_others,
@@ -553,7 +553,7 @@ fn compaction(file: &StorageFile, default: &Policy) -> Result<Policy, ConfigErro
             256 * MIB,
         )?,
         merged_bytes_max: within("storage.merged_bytes_max", file.merged_bytes_max, default.merged_bytes_max, 0, GIB)?,
-        merge_rest_ms: within("storage.merge_rest_ms", file.merge_rest_ms, default.merge_rest_ms, 0, VALUE_MAX)?,
+        merge_idle_ms: within("storage.merge_rest_ms", file.merge_rest_ms, default.merge_idle_ms, 0, VALUE_MAX)?,
         backlog_bytes_max: default.backlog_bytes_max,
         history_ms: within("storage.history_ms", file.history_ms, default.history_ms, 0, VALUE_MAX)?,
     };

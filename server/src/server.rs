@@ -125,7 +125,7 @@ impl Server {
     /// Port 0 picks a free port; the configuration of [`Server::node_handle`] has the bound addresses.
     pub async fn open(mut config: Config, threads: &Threads) -> anyhow::Result<Self> {
         let mut limits = ConnectionLimits::after_raising_open_files().context("cannot read the limit on open files")?;
-        let front = &mut config.queries.front;
+        let front = &mut config.queries.limits;
         front.handshakes_max = limits.postgres_handshakes;
         front.connections_max = front.connections_max.min(limits.postgres_sessions);
         let security = config.node.security.clone();
@@ -239,7 +239,7 @@ impl Server {
         }
         // Not supervised: without the warmer, a first query is only slower.
         threads.spawn(galoo_sql::warmer::run(node.clone(), sql.share().clone(), self.stop.subscribe()));
-        let limits = config.queries.front.clone();
+        let limits = config.queries.limits.clone();
         let flight = galoo_sql::Queries::new(sql.clone(), activity.clone(), limits.clone());
         self.query_gate.open(QueryThreads::new(worker, flight, threads.clone(), sql.share().clone()));
         let http = galoo_sql::Shared::new(sql.clone(), activity.clone(), limits.clone());

@@ -20,7 +20,7 @@ use galoo_proto::{
     meta::{NodeRecord, NodeState, ShardRecord},
 };
 use galoo_storage::{
-    compaction::keyspaces_but,
+    compaction::keyspaces_except,
     engine::{Engine, Reader, WriteBatch},
     shard::{Child, ColocatedShard, children_in, keyspace_of_child, range_in, read_colocated},
 };
@@ -220,7 +220,7 @@ pub fn orphan_keyspaces(
     if !records.iter().any(|(group, _)| *group == GroupId(META_GROUP)) {
         named.insert(META_KEYSPACE);
     }
-    let mut orphan_keyspaces = keyspaces_but(engine, &named)?;
+    let mut orphan_keyspaces = keyspaces_except(engine, &named)?;
     // The log may not have records yet for the children of recent splits.
     let is_new = |child: &Child| records.iter().all(|(group, _)| *group != GroupId(child.shard.0));
     for keyspace in named {

@@ -16,7 +16,7 @@
 //! - **No deadlock.** A transaction that holds locks waits only for younger transactions. For an older one it releases
 //!   its locks first, and keeps its age for the next attempt (wait-die).
 //! - **Late commands are harmless.** Every attempt has its own id. A command with an unknown outcome is never sent
-//! again   under the same id, unless it is idempotent.
+//!   again under the same id, unless it is idempotent.
 //! - **Readers see all or nothing.** A read of a locked player waits ([`LockWait`]). A snapshot of a game ignores
 //!   undecided transactions, and is retaken while a committed one is unresolved ([`unresolved`]).
 //! - **Records are deleted last** ([`collection`]), once no shard has a lock of the transaction (INV-T2).

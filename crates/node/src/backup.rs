@@ -198,7 +198,8 @@ impl Backups {
         self.dispatcher.wait_for_barrier(shard).await?;
         let store = self.local.store().clone();
         let export = move |machine: &mut Machine| {
-            let export = (!machine.is_colocated()).then(|| machine.freeze(store.engine.as_ref(), &store.files));
+            let export =
+                (!machine.is_colocated()).then(|| machine.export_snapshot(store.engine.as_ref(), &store.files));
             export.map(|export| export.map(|export| (export, machine.applied())))
         };
         let (export, applied) = match self.local.driver().with_machine(group, export).await.flatten() {

@@ -9,6 +9,7 @@ pub(crate) mod invariants;
 pub(crate) mod leaderboards;
 pub(crate) mod lookups;
 pub(crate) mod properties;
+pub(crate) mod publications;
 pub(crate) mod rollup_types;
 pub(crate) mod rollups;
 pub(crate) mod topics;

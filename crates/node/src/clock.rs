@@ -6,15 +6,12 @@ mod record;
 
 use std::{
     collections::HashMap,
-    path::Path,
     sync::{Arc, Mutex, MutexGuard},
     time::{Duration, Instant},
 };
 
 use futures::future::join_all;
-use galoo_cluster::clock::{
-    Agreement, ClockLimits, ClockProblem, ClockRecord, ClusterClock, LocalTime, PeerClock, ProbeRound,
-};
+use galoo_cluster::clock::{Agreement, ClockProblem, ClockRecord, ClusterClock, LocalTime, PeerClock, ProbeRound};
 use galoo_proto::{ClusterVersion, Hlc, NodeId, meta::NodeState, peer::ProbeResponse};
 use tokio::task::spawn_blocking;
 use tonic::Code;

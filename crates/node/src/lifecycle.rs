@@ -275,9 +275,9 @@ impl NodeHandle {
         nodes: impl IntoIterator<Item = NodeRecord>,
         version: ClusterVersion,
     ) -> Result<(), JoinFailure> {
-        let mut records = MetaState::formed(nodes);
+        let mut records = MetaState::initial_records(nodes);
         records.extend(MetaState::version_record(version));
-        Ok(MetaMachine::form(self.engine.as_ref(), records)?)
+        Ok(MetaMachine::bootstrap(self.engine.as_ref(), records)?)
     }
 
     /// Durably writes the node's identity.

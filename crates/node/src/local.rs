@@ -316,7 +316,7 @@ impl LocalNode {
     }
 
     /// Returns whether a child shard will open on this node as soon as its local parent applies the split.
-    fn is_pending_child(&self, shard: ShardId) -> bool {
+    pub(crate) fn is_pending_child(&self, shard: ShardId) -> bool {
         let meta = self.meta.borrow();
         let parent =
             meta.shard(shard).filter(|shard| shard.parent != 0 && shard.voters.contains(&self.identity.node().0));

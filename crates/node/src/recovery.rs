@@ -238,7 +238,7 @@ impl Recovery {
         let records = MetaState::recovered(newest.meta_records.clone(), NodeId(NODE), shards, &self.gaps, last_shard)?;
         // The node deletes the keyspaces that were not chosen when it starts.
         destroy_keyspace(&base.engine, META_KEYSPACE)?;
-        MetaMachine::form(base.engine.as_ref(), records)?;
+        MetaMachine::bootstrap(base.engine.as_ref(), records)?;
         let built = base.dir.clone();
         let version = newest.meta.cluster_version();
         let Self { survivors, work, out, .. } = self;

@@ -45,7 +45,6 @@ use galoo_storage::{
     snapshot::Export,
 };
 use tokio::sync::{OwnedSemaphorePermit, oneshot, watch};
-use tracing::error;
 
 pub use self::snapshots::{OpenShard, SnapshotRegistry, StateEvent, Store};
 use self::{

@@ -70,7 +70,7 @@ impl StatusReporter {
     /// Returns this node's part of the status. [`crate::StatusReporter::complete_status`] adds the other nodes' parts.
     pub async fn own_status(self: &Arc<Self>) -> Result<StatusResponse, NodeError> {
         let Config { grpc, pg, http, .. } = self.local.config();
-        let log = self.local.log().damaged().map(|file| format!("Raft log: {file}; {LOG_ADVICE}"));
+        let log = self.local.log().corrupt_file().map(|file| format!("Raft log: {file}; {LOG_ADVICE}"));
         let engine =
             self.local.engine_corruption().borrow().as_ref().map(|failure| format!("storage engine: {failure}"));
         let local = self.clone();

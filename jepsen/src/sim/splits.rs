@@ -89,7 +89,7 @@ impl World {
         let Some(Machine::Shard(shard)) = process.machines.get_mut(&GroupId(parent.id)) else { return };
         let Some(planned) = process.reconcile_state.splits.pending_copy(parent) else { return };
         let (child, start) = (ShardId(planned.shard), Token(planned.start));
-        if !shard.copy_on(child, start, *self.rng.of(&PIECE_BYTES)).expect("engine write succeeds") {
+        if !shard.advance_copy(child, start, *self.rng.of(&PIECE_BYTES)).expect("engine write succeeds") {
             process.reconcile_state.splits.mark_prepared(ShardId(parent.id), Duration::from_millis(self.now));
         }
     }

@@ -65,9 +65,13 @@ fn with_cluster(count: usize, test: impl AsyncFnOnce(&Cluster)) {
         let nodes: Vec<Arc<Node>> =
             servers.iter().map(|server| server.node_handle().node().expect("serves").clone()).collect();
         let services = servers.iter().map(|server| Service::new(server.node_handle().clone())).collect();
-        nodes[0].create_game("g", 1, u32::try_from(count).expect("small"), 0).await.expect("creates the game");
-        until("every node has the shard", || nodes.iter().all(|node| node.open_shard_count() == 1)).await;
-        let shard = nodes[0].open_shards()[0].0;
+        nodes[0]
+            .catalog()
+            .create_game("g", 1, u32::try_from(count).expect("small"), 0)
+            .await
+            .expect("creates the game");
+        until("every node has the shard", || nodes.iter().all(|node| node.local().open_shard_count() == 1)).await;
+        let shard = nodes[0].local().open_shards()[0].0;
         test(&Cluster { nodes, services, shard }).await;
         try_join_all(servers.into_iter().map(Server::stop)).await.expect("stops");
     });
@@ -76,8 +80,9 @@ fn with_cluster(count: usize, test: impl AsyncFnOnce(&Cluster)) {
 impl Cluster {
     /// Returns the shard's leader, after a write through node `at` has succeeded.
     async fn leader_after_write(&self, at: usize) -> usize {
-        self.nodes[at].register_producer("g", "healthy").await.expect("the write succeeds");
-        let leaders = || (0..self.nodes.len()).filter(|at| self.nodes[*at].leads(self.shard)).collect::<Vec<_>>();
+        self.nodes[at].writes().register_producer("g", "healthy").await.expect("the write succeeds");
+        let leaders =
+            || (0..self.nodes.len()).filter(|at| self.nodes[*at].local().leads(self.shard)).collect::<Vec<_>>();
         until("there is one leader", || leaders().len() == 1).await;
         leaders()[0]
     }
@@ -87,13 +92,13 @@ impl Cluster {
         let (node, mut batch) = (&self.nodes[at], WriteBatch::default());
         batch.put(
             Family::Producers,
-            key::source(node.open_shards()[0].1, galoo_proto::ids::producer_group(SOURCE), SOURCE),
+            key::source(node.local().open_shards()[0].1, galoo_proto::ids::producer_group(SOURCE), SOURCE),
             vec![u8::MAX],
         );
-        node.engine().write(batch).expect("writes");
+        node.local().engine().write(batch).expect("writes");
         // The outcome is unknown to a leader that fails, because the other replicas apply the command.
-        let _ = node.register_producer("g", SOURCE).await;
-        until("the replica has failed", || node.driver().has_failed(GroupId(self.shard.0))).await;
+        let _ = node.writes().register_producer("g", SOURCE).await;
+        until("the replica has failed", || node.local().driver().has_failed(GroupId(self.shard.0))).await;
     }
 
     async fn read(&self, at: usize) -> Result<(), String> {
@@ -111,14 +116,14 @@ fn a_failed_or_barred_leader_is_replaced_and_its_node_forwards_requests() {
         let second = cluster.leader_after_write(failed).await;
         assert_ne!(second, failed);
         assert_eq!(cluster.read(failed).await, Ok(()));
-        let mut status = cluster.nodes[second].own_status().await.unwrap();
-        cluster.nodes[second].complete_status(&mut status).await;
+        let mut status = cluster.nodes[second].status().own_status().await.unwrap();
+        cluster.nodes[second].status().complete_status(&mut status).await;
         let reported = status.nodes.iter().filter(|node| node.failed_replicas > 0).map(|node| node.id);
         assert_eq!(reported.collect::<Vec<_>>(), [cluster.nodes[failed].identity().node().0]);
 
-        cluster.nodes[second].driver().set_may_lead(false);
+        cluster.nodes[second].local().driver().set_may_lead(false);
         let third = 3 - failed - second;
-        until("the third node leads", || cluster.nodes[third].leads(cluster.shard)).await;
+        until("the third node leads", || cluster.nodes[third].local().leads(cluster.shard)).await;
         assert_eq!(cluster.leader_after_write(second).await, third);
     });
 }
@@ -127,15 +132,15 @@ fn a_failed_or_barred_leader_is_replaced_and_its_node_forwards_requests() {
 fn a_failed_sole_replica_rejects_requests_with_the_cause() {
     with_cluster(1, async |cluster: &Cluster| {
         let node = &cluster.nodes[0];
-        node.driver().set_may_lead(false);
+        node.local().driver().set_may_lead(false);
         cluster.leader_after_write(0).await;
         cluster.fail(0).await;
-        let rejected = node.register_producer("g", "healthy").await.unwrap_err();
+        let rejected = node.writes().register_producer("g", "healthy").await.unwrap_err();
         assert_eq!(rejected.kind(), ErrorKind::Unavailable);
         for message in [rejected.to_string(), cluster.read(0).await.unwrap_err()] {
             assert!(message.contains("failed to apply its log"), "{message}");
         }
-        let failures = node.own_status().await.unwrap().failed_replicas;
+        let failures = node.status().own_status().await.unwrap().failed_replicas;
         assert!(failures.len() == 1 && failures[0].contains("source registration"), "{failures:?}");
     });
 }

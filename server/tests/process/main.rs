@@ -5,7 +5,6 @@
 
 mod access;
 mod analytics;
-mod query_results;
 mod apply_failure;
 mod backup;
 mod clients;
@@ -39,6 +38,7 @@ mod postgresql;
 mod privacy;
 mod protocols;
 mod query_limit;
+mod query_results;
 mod recovery;
 mod redis;
 mod reference;

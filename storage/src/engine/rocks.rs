@@ -224,7 +224,8 @@ impl RocksEngine {
         let gc_times = Arc::default();
         let families = families(&options, &cache, &gc_times);
         let opened = Db::open_cf_descriptors_read_only(&rocksdb::Options::default(), dir, families, false);
-        let db = opened.map_err(|error| torn.map_or_else(|| error.into(), manifest::TornManifest::into_read_only_error))?;
+        let db =
+            opened.map_err(|error| torn.map_or_else(|| error.into(), manifest::TornManifest::into_read_only_error))?;
         Ok(Self { db: Arc::new(db), cache, gc_times, snapshots: Arc::default(), ended: Arc::default() })
     }
 }

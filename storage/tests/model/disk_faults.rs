@@ -48,7 +48,7 @@ fn a_block_corrupted_after_its_first_check_is_an_error() {
     flip_bit(&file, offset);
     let found = read(&world, &record, offset, 1);
     assert!(matches!(found, Err(Error::CorruptSegment(_))), "{found:?}");
-    assert_eq!(world.files.damaged().len(), 1);
+    assert_eq!(world.files.quarantined().len(), 1);
     assert!(Checksum::of(&world.view()).is_err());
 }
 
@@ -59,7 +59,7 @@ fn a_file_that_is_truncated_while_open_is_an_error() {
     file.set_len(0).expect("truncates");
     let error = Checksum::of(&world.view()).expect_err("the file is empty").to_string();
     assert!(error.contains("unexpected end of file"), "{error}");
-    assert_eq!(world.files.damaged().len(), 1);
+    assert_eq!(world.files.quarantined().len(), 1);
 }
 
 /// An erasure is complete only once a compaction has removed the player's rows from the engine's files.

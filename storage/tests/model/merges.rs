@@ -236,7 +236,7 @@ fn a_released_snapshot_is_not_reported_as_corruption() {
     assert!(matches!(error, Some(galoo_storage::Error::SnapshotTooOld { .. })), "{error:?}");
     let error = old.count_properties(&mut BTreeMap::new()).err();
     assert!(matches!(error, Some(galoo_storage::Error::SnapshotTooOld { .. })), "{error:?}");
-    assert_eq!(world.files.damaged().len(), 0);
+    assert_eq!(world.files.quarantined().len(), 0);
     assert_eq!(stored(&world).len(), 4);
 }
 

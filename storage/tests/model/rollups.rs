@@ -447,7 +447,7 @@ pub fn check(views: &[View], live: &Live, events: &[Event], forgotten: &[Forgott
                     let column =
                         |rows: Rows| rows.into_iter().map(|(cell_key, values)| (cell_key, values[aggregate].clone()));
                     let alone = column(rows(views, &Slice { parts, ..slice.clone() }, cache));
-                    assert!(alone.eq(column(found)), "r{id} of {at:?} with {name}: aggregate {erased} alone");
+                    assert!(alone.eq(column(found)), "r{id} of {at:?} with {name}: aggregate {aggregate} alone");
                 }
             }
             // A rollup that keeps forgotten players legitimately differs from the remaining events.

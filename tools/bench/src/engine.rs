@@ -28,7 +28,9 @@ use galoo_proto::{
 use galoo_storage::{
     chunk::index::ChunkIndexes,
     compaction,
-    compaction::{Choice, MergeMode, Policy, build_segment, commit_merge, commit_segment, covered_seq, merge_segments},
+    compaction::{
+        Choice, MergeMode, Policy, build_segment, commit_merge, commit_segment, materialized_seq, merge_segments,
+    },
     engine::{Direction, Engine, Family, rocks, rocks::RocksEngine},
     key::Selection,
     properties::Kinds,
@@ -394,7 +396,7 @@ fn sustain(time: Duration, with_rollups: bool, dir: &Path) -> Result<Json> {
         loop {
             let ends = stop.load(Ordering::Relaxed);
             let view = lock().view()?.with_indexes(indexes.clone());
-            covered.store(covered_seq(&view)?, Ordering::Relaxed);
+            covered.store(materialized_seq(&view)?, Ordering::Relaxed);
             let awaited = if ends { 0..0 } else { Policy::default().segment_bytes_min..AWAITED_BYTES_MAX };
             let (piece, mut more) = (StepLimits { awaited, ..StepLimits::default() }, Ok(false));
             materialize::prepare(&view, &definitions, Priority::Materialize, &piece, &mut |_, prepared| {

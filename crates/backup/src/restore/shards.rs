@@ -85,7 +85,7 @@ pub(super) async fn replay(
             logs = blocking(move || logs.apply_ready().map(|()| logs)).await?;
         }
         if origin != applying {
-            logs.replays.iter_mut().for_each(|replay| replay.set_cut(source.point.time));
+            logs.replays.iter_mut().for_each(|replay| replay.set_cutoff(source.point.time));
             applying = origin;
         }
         bytes += bytes_of(&run);

@@ -16,7 +16,7 @@ use galoo_proto::{access::subject::Kind, limits::USERS_MAX};
 use tokio::{sync::Semaphore, time::Instant};
 
 use super::{AuditEntry, Client, Origin, Principal, verifier_hash};
-use crate::{Access, NodeError};
+use crate::{Access, ApiKeyGrant, NodeError};
 
 /// Maximum passwords that are hashed at once, which leaves CPU time for requests during a flood of logins.
 const HASHING_MAX: usize = 1;

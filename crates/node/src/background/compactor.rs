@@ -225,10 +225,10 @@ async fn compact(
             },
             // Only the leader proposes a seal. This replica applies it from the log.
             Choice::Seal(_) => {}
-            Choice::Build { gives_way: true, .. } if work.built || work.builder.must_pause() => {
+            Choice::Build { is_throttled: true, .. } if work.built || work.builder.must_pause() => {
                 work.scheduler.reschedule_now(shard, Instant::now())
             }
-            Choice::Build { first, last, gives_way } => {
+            Choice::Build { first, last, is_throttled: gives_way } => {
                 let view = view.clone();
                 let files = node.local.files().clone();
                 let started = Instant::now();

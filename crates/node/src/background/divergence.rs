@@ -146,8 +146,8 @@ impl Comparer {
             node.local.keyspace(shard).is_some() && node.local.other_replicas(shard).contains(&peer)
         };
         self.agreed.retain(|pair, _| is_shared(pair));
-        node.maintenance.divergence().lock().retain(|pair, _| is_shared(pair));
-        let mut pairs: BTreeSet<(ShardId, NodeId)> = node.maintenance.divergence().lock().keys().copied().collect();
+        node.maintenance.divergence.lock().retain(|pair, _| is_shared(pair));
+        let mut pairs: BTreeSet<(ShardId, NodeId)> = node.maintenance.divergence.lock().keys().copied().collect();
         // A change of leader counts as a change, so a shard that is dropped here returns when this node leads it.
         for shard in std::mem::take(&mut self.pending).into_iter().filter(|shard| node.local.leads(*shard)) {
             pairs.extend(node.local.other_replicas(shard).into_iter().map(|peer| (shard, peer)));
@@ -177,17 +177,17 @@ impl Comparer {
     }
 
     fn publish(&self) {
-        metrics::gauge!("galoo_replicas_diverged").set(self.node.maintenance.divergence().lock().len() as f64);
+        metrics::gauge!("galoo_replicas_diverged").set(self.node.maintenance.divergence.lock().len() as f64);
     }
 
     fn record(&mut self, shard: ShardId, peer: NodeId, Comparison { position, own, agrees }: Comparison) {
         metrics::counter!("galoo_replica_comparisons_total").increment(1);
         if agrees {
             self.agreed.insert((shard, peer), position);
-            if self.node.maintenance.divergence().lock().remove(&(shard, peer)).is_some() {
+            if self.node.maintenance.divergence.lock().remove(&(shard, peer)).is_some() {
                 info!(%shard, %peer, "replicas agree again");
             }
-        } else if self.node.maintenance.divergence().lock().insert((shard, peer), own.applied).is_none() {
+        } else if self.node.maintenance.divergence.lock().insert((shard, peer), own.applied).is_none() {
             error!(%shard, %peer, applied = own.applied, "replicas have diverged: their checksums differ");
         }
         self.publish();

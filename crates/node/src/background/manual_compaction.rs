@@ -10,9 +10,9 @@ use std::{
 
 use galoo_consensus::GroupId;
 use galoo_proto::{Seq, ShardId, admin::CompactResponse};
-use galoo_storage::view::{Source, View};
+use galoo_storage::view::Source;
 
-use crate::{Maintenance, NodeError, background::manual_compaction::ManualCompactions};
+use crate::{Maintenance, NodeError};
 
 /// The manual compactions that are running, or have failed, on this node.
 #[derive(Debug, Default)]

@@ -12,7 +12,7 @@ use std::{
 use galoo_proto::{Keyspace, RollupId, ShardId};
 use galoo_storage::{
     Error,
-    compaction::covered_seq,
+    compaction::materialized_seq,
     rollup::{
         Definition,
         aggregate::{packed, packed::Packing},
@@ -79,7 +79,7 @@ pub(crate) async fn run(node: Arc<Components>, mut stopped: watch::Receiver<bool
 /// Returns whether all of a shard's events are materialized in every rollup, so that only a change creates work.
 fn is_materialized(node: &Components, shard: ShardId) -> bool {
     let Ok(view) = node.reads.stale_view(shard) else { return false };
-    covered_seq(&view).is_ok_and(|covered| covered >= view.state().last_seq)
+    materialized_seq(&view).is_ok_and(|covered| covered >= view.state().last_seq)
 }
 
 /// Runs the next step for each of a shard's rollups. Returns whether any step was committed.

@@ -14,7 +14,7 @@ use galoo_proto::{Hlc, Keyspace, SegmentId, Seq, ShardId, Token, record};
 use galoo_storage::{
     compaction::{
         ExpiryAction, MergeMode, RetiredFiles, choose_erasure, choose_expired, choose_merge, clean, commit_clean,
-        commit_drop, commit_merge, covered_seq, retain_filter, merge_segments, rewrite_rows,
+        commit_drop, commit_merge, materialized_seq, merge_segments, retain_filter, rewrite_rows,
     },
     engine::Family,
     key,
@@ -176,7 +176,7 @@ impl MergeContext<'_> {
         let open = view.state().open.unwrap_or_default().id;
         let is_closed = |source: &&Source| !matches!(source, Source::Chunk(chunk) if chunk.id == open);
         let sources: Vec<_> = view.sources()?.iter().filter(is_closed).cloned().collect();
-        let covered = covered_seq(&view)?;
+        let covered = materialized_seq(&view)?;
         let now_ms = view.hlc().millis().cast_signed();
         let segment = match choose_expired(&sources, from_ms, covered, now_ms) {
             Some(ExpiryAction::Drop(range)) => return self.drop_sources(view, sources[range].to_vec()).await,
@@ -202,7 +202,7 @@ impl MergeContext<'_> {
         if shard_state.last != last {
             (shard_state.last, shard_state.since) = (last, Instant::now());
         }
-        let quiescent_after = Duration::from_millis(self.node.local.config().compaction.merge_rest_ms);
+        let quiescent_after = Duration::from_millis(self.node.local.config().compaction.merge_idle_ms);
         let is_quiescent = self.is_first && shard_state.since.elapsed() >= quiescent_after;
         let can_merge = view.sources()?.iter().filter(|source| source.rows() > 0).count() > 1;
         let merged = self.merge(view, is_quiescent).await?;

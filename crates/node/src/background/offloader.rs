@@ -10,7 +10,7 @@ use std::{
 };
 
 use galoo_proto::{ClusterVersion, GameId, Keyspace, SegmentId, ShardId, record};
-use galoo_storage::{Error, compaction::covered_seq, engine::Family, key, view::Source};
+use galoo_storage::{Error, compaction::materialized_seq, engine::Family, key, view::Source};
 use prost::Message;
 use tokio::{sync::watch, task::spawn_blocking, time::sleep};
 use tracing::{debug, warn};
@@ -107,7 +107,7 @@ fn choose(node: &Components, shard: ShardId, after: Duration) -> anyhow::Result<
     // A shard without a view has never been written, or has left this node.
     let (Ok(view), Some(tier)) = (node.reads.stale_view(shard), node.local.files().cold()) else { return Ok(None) };
     let keyspace = view.keyspace();
-    let covered = covered_seq(&view)?;
+    let covered = materialized_seq(&view)?;
     let has_disk = node.local.disk_capacity().is_ok();
     let merged_bytes_max = node.local.config().compaction.merged_bytes_max;
     let should_move = |segment: &record::Segment| {

@@ -81,7 +81,7 @@ impl Maintenance {
     ///
     /// Clears the quarantine of segments that have since been merged, dropped or moved off this node.
     pub fn list_corrupt_segments(&self) -> Vec<QuarantinedSegment> {
-        let mut corrupt = self.local.files().damaged();
+        let mut corrupt = self.local.files().quarantined();
         if corrupt.is_empty() {
             return Vec::new();
         }

@@ -7,80 +7,35 @@
 //! The progress records need cluster version 2. Before that, retention does not wait.
 
 use std::{
-    collections::{BTreeMap, HashMap},
+    collections::HashMap,
     sync::Arc,
     time::{Duration, Instant},
 };
 
 use galoo_proto::{
-    ClusterVersion, GameId, Seq, ShardId,
-    meta::{GameRecord, PublishedRange, PublishedTable, RecordPublication, meta_command::Body},
+    GameId, Seq, ShardId,
+    meta::{PublishedTable, RecordPublication, meta_command::Body},
 };
 use galoo_storage::view::View;
 use tokio::task::spawn_blocking;
 use tracing::warn;
 
 use super::compactor::Components;
-use crate::{Catalog, NodeError};
+use crate::{NodeError, catalog::publications::age};
 
 /// Interval at which a continuing hold is checked, logged and counted again.
 const REPORT_INTERVAL: Duration = Duration::from_secs(10 * 60);
 /// A hold that was not checked for this long is forgotten, for example because the shard has another leader.
 const FORGET_AFTER: Duration = Duration::from_secs(60 * 60);
-/// A publication without new events is recorded only if the last record is older than the hold limit divided by this.
-const RENEWAL_DIVISOR: u32 = 8;
 
 /// Returns the location of the table to which periodic publishing below `dir` writes a game's events.
 pub fn periodic_table(dir: &str, game: &str) -> String {
     format!("{}/{game}/events", dir.trim_end_matches('/'))
 }
 
-/// Returns the time since a table was last published. A time in the future counts too, so it cannot hold forever.
-fn age(table: &PublishedTable, now_ms: u64) -> Duration {
-    Duration::from_millis(now_ms.abs_diff(table.published_ms))
-}
-
 /// Returns the last sequence number that a table has of the shard whose first token is `start`.
 fn published_seq(table: &PublishedTable, start: u64) -> Seq {
     Seq(table.ranges.iter().rfind(|range| range.start <= start).map_or(0, |range| range.seq))
-}
-
-impl Catalog {
-    /// Records which events of a game the Iceberg table at `location` has, so that retention waits for the others.
-    ///
-    /// `seqs` maps the first token of each range to its last published sequence number. Only a publication that
-    /// `succeeded` restarts the table's hold limit.
-    pub async fn record_publication(
-        self: &Arc<Self>,
-        game: GameId,
-        location: &str,
-        seqs: &BTreeMap<u64, u64>,
-        succeeded: bool,
-    ) -> Result<(), NodeError> {
-        let Some(game) = self.game_with_holds(game) else { return Ok(()) };
-        let (location, now_ms) = (location.trim_end_matches('/').to_owned(), self.clock.cluster_time_ms());
-        let ranges: Vec<_> = seqs.iter().map(|(&start, &seq)| PublishedRange { start, seq }).collect();
-        let published = game.published_tables.iter().find(|published| published.location == location);
-        let renew_after = self.local.config().iceberg_hold_max / RENEWAL_DIVISOR;
-        if published
-            .is_some_and(|published| published.ranges == ranges && (!succeeded || age(published, now_ms) < renew_after))
-        {
-            return Ok(());
-        }
-        let published_ms = published.filter(|_| !succeeded).map_or(now_ms, |published| published.published_ms);
-        let table = Some(PublishedTable { location, ranges, published_ms });
-        let record = RecordPublication { game: game.id, table, if_absent: false };
-        self.dispatcher.propose_meta(Body::RecordPublication(record)).await.map(drop)
-    }
-
-    /// Returns a game's record, or `None` if the game is unknown or holds are disabled.
-    fn game_with_holds(&self, game: GameId) -> Option<GameRecord> {
-        if self.local.cluster_version() < ClusterVersion::V2 || self.local.config().iceberg_hold_max.is_zero() {
-            return None;
-        }
-        let meta = self.local.meta();
-        meta.games().find(|record| record.id == game.0).cloned()
-    }
 }
 
 /// The shards whose retention is waiting for a table. It spares the compactor a scan on every visit.

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use galoo_auth::ApiKeyHash;
-use galoo_cluster::{META_GROUP, meta::MetaState};
+use galoo_cluster::META_GROUP;
 use galoo_proto::{
     ClusterVersion, ShardId,
     admin::{ApiKey, CreateApiKeyRequest, CreateApiKeyResponse},

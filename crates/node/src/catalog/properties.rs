@@ -19,7 +19,7 @@ use galoo_proto::{
 use galoo_storage::{
     properties::{ColumnType, Kinds, Property},
     scan::EventFilter,
-    view::{Catalog, Source, View},
+    view::{Catalog as PropertyCatalog, Source, View},
 };
 
 use crate::{Catalog, NodeError};
@@ -71,7 +71,7 @@ fn count(views: &[View]) -> galoo_storage::Result<ListPropertiesResponse> {
         view.count_properties(&mut counts)?;
         events += view.sources()?.iter().map(Source::rows).sum::<u64>();
     }
-    let catalog = Catalog::of(views)?;
+    let catalog = PropertyCatalog::of(views)?;
     // The kinds do not tell which values of a declared numeric property are converted, so those columns are read.
     let mut converted: BTreeMap<&str, u64> = BTreeMap::new();
     for (name, entry) in catalog.iter().filter(|(_, entry)| entry.declared != ValueKind::Any && entry.converts_values())

@@ -8,7 +8,7 @@ use galoo_storage::{
         Definition,
         definition::{drift::Drift, retype, versions::RollupVersions},
     },
-    view::{Catalog, View},
+    view::{Catalog as PropertyCatalog, View},
 };
 use tokio::task::spawn_blocking;
 use tracing::warn;
@@ -20,17 +20,17 @@ pub(crate) fn with_current_types(
     views: &[View],
     rollup: RollupVersions,
 ) -> galoo_storage::Result<(RollupVersions, Drift)> {
-    Drift::of(views, rollup, || Catalog::of(views).map(Arc::new))
+    Drift::of(views, rollup, || PropertyCatalog::of(views).map(Arc::new))
 }
 
 /// Describes each rollup that is affected by a change of a property's type, by rollup name.
 pub fn type_changes(views: &[View]) -> galoo_storage::Result<HashMap<String, String>> {
-    let cached_catalog = OnceCell::<Arc<Catalog>>::new();
+    let cached_catalog = OnceCell::<Arc<PropertyCatalog>>::new();
     let mut changes = HashMap::new();
     for rollup in RollupVersions::all(views)? {
         let catalog = || match cached_catalog.get() {
             Some(catalog) => Ok(Arc::clone(catalog)),
-            None => Catalog::of(views).map(|catalog| cached_catalog.get_or_init(|| Arc::new(catalog)).clone()),
+            None => PropertyCatalog::of(views).map(|catalog| cached_catalog.get_or_init(|| Arc::new(catalog)).clone()),
         };
         let (rollup, drift) = Drift::of(views, rollup, catalog)?;
         changes.extend(drift.status(&rollup).map(|status| (rollup.newest.name.clone(), status)));
@@ -47,7 +47,7 @@ impl Catalog {
         let (meta, game_id) = self.read_latest_meta(game).await?;
         let rollups: Vec<Rollup> = meta.rollups(game_id).cloned().collect();
         let views = self.reads.game_views(game).await?;
-        let catalog = spawn_blocking(move || Catalog::of(&views)).await.map_err(|_| NodeError::Stopping)??;
+        let catalog = spawn_blocking(move || PropertyCatalog::of(&views)).await.map_err(|_| NodeError::Stopping)??;
         let is_upgraded = self.local.cluster_version() >= ClusterVersion::V2;
         let mut is_done = true;
         for rollup in &rollups {

@@ -243,10 +243,10 @@ impl Catalog {
         let buckets = verified.buckets;
         let different = verified.different;
         let meta = self.local.meta_watch().borrow().clone();
-        let mut verified = self.lock_verified();
-        verified.retain(|(rollup, _), _| !meta.was_rollup_dropped(*rollup));
-        verified.insert((definition.id, tier), Verified { at_ms: unix_ms(), buckets, different });
-        drop(verified);
+        let mut results = self.lock_verified();
+        results.retain(|(rollup, _), _| !meta.was_rollup_dropped(*rollup));
+        results.insert((definition.id, tier), Verified { at_ms: unix_ms(), buckets, different });
+        drop(results);
         Ok(VerifyRollupResponse {
             from_ms: verified.buckets_ms.start,
             to_ms: verified.buckets_ms.end,

@@ -107,7 +107,7 @@ const SMALL_BYTES_MAX: usize = PLAYER_ID_BYTES_MAX + 75;
 pub(crate) struct Proposal {
     /// The target shard. A multi-shard command names its first shard; its shards share a group and never leave it.
     pub(crate) shard: ShardId,
-    /// The command, from [`crate::Dispatcher::encode_command`].
+    /// The command, from [`Dispatcher::encode_command`].
     pub(crate) command: Bytes,
     pub(crate) capacity: CapacityCheck,
 }
@@ -141,7 +141,7 @@ pub(crate) fn outcome_of(shard: ShardId, applied: ApplyOutcome) -> Result<Outcom
 }
 
 /// The destination of a request to a group.
-pub(super) enum Leader {
+pub(crate) enum Leader {
     /// This node.
     Local,
     /// Another node.
@@ -335,7 +335,7 @@ impl Dispatcher {
 
     /// Returns the presumed leader of a group. Without a local replica or a cached leader, `attempt` selects one of the
     /// group's voters in turn.
-    pub(super) fn find_leader(&self, group: GroupId, attempt: usize) -> Leader {
+    pub(crate) fn find_leader(&self, group: GroupId, attempt: usize) -> Leader {
         let me = self.local.identity().node();
         let role = self.local.driver().role(group);
 
@@ -507,7 +507,7 @@ mod tests {
 
     #[test]
     fn a_resolve_is_recognized_by_its_field_number() {
-        let encoded = |body| crate::Dispatcher::encode_command(ClusterVersion::NEWEST, ShardId(2), body);
+        let encoded = |body| Dispatcher::encode_command(ClusterVersion::NEWEST, ShardId(2), body);
         assert!(resolves_transaction(&encoded(Body::ResolveTransaction(Default::default()))));
         assert!(!resolves_transaction(&encoded(Body::CommitTransaction(Default::default()))));
     }

@@ -96,6 +96,7 @@ impl Lineage {
         stored: Option<u64>,
         log_writes: Arc<AtomicU64>,
         fence: watch::Sender<Option<Fence>>,
+        supervisor: &crate::Supervisor,
     ) -> Result<Self, DataDirError> {
         let path = dir.join(RUNS_FILE);
         let mut runs = match fs::read(&path) {
@@ -113,7 +114,7 @@ impl Lineage {
         // Opened first, so that the directory sync of the next write covers a new file.
         let witnessed = Arc::new(Witnessed::open(dir, cluster_id)?);
         data_dir::write(dir, RUNS_FILE, &encode(&runs))?;
-        self.supervisor().spawn("save_witnessed_runs", witnessed.clone().save_changes());
+        supervisor.spawn("save_witnessed_runs", witnessed.clone().save_changes());
         Ok(Self { runs, log_writes, witnessed, fence })
     }
 

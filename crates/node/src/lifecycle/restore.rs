@@ -72,10 +72,10 @@ async fn other_run_responds(config: &Config, addr: &str, cluster_id: &str, node:
 impl LocalNode {
     /// Checks both nodes of a Raft handshake against each other's records. Returns the rejection, if there is one.
     pub(crate) async fn check_runs(&self, caller: &Caller) -> Option<Welcome> {
-        let me = self.identity.node();
+        let me = self.identity().node();
         let from = NodeId(caller.from);
-        let lineage = self.transport.lineage();
-        if caller.cluster_id != self.identity.cluster_id || caller.to != me.0 {
+        let lineage = self.transport().lineage();
+        if caller.cluster_id != self.identity().cluster_id || caller.to != me.0 {
             // `Transport::check` rejects the caller.
             return None;
         }
@@ -87,8 +87,8 @@ impl LocalNode {
             return None;
         }
         // A new run is a restart only if the previous process is gone.
-        if let Some(addr) = self.transport.peer(from).map(|peer| peer.addr())
-            && other_run_responds(&self.config, &addr, &caller.cluster_id, from, caller.run_id).await
+        if let Some(addr) = self.transport().peer(from).map(|peer| peer.addr())
+            && other_run_responds(self.config(), &addr, &caller.cluster_id, from, caller.run_id).await
         {
             let refused = format!("{from} is already running at {addr}; the caller at {} is a copy", caller.addr);
             return Some(Welcome { refused, running_at: addr, ..Welcome::default() });
@@ -127,7 +127,8 @@ impl NodeHandle {
         let stored = log.count_writes_in(GroupId(META_GROUP))?;
         let dir = &self.config.data_dir;
         let log_writes = log.write_count().clone();
-        let lineage = Lineage::begin(dir, cluster_id, self.instance, stored, log_writes, self.fence.clone())?;
+        let lineage =
+            Lineage::begin(dir, cluster_id, self.instance, stored, log_writes, self.fence.clone(), &self.supervisor())?;
         // After a process crash the stored count may not be durable yet, and it must be before a peer sees it.
         log.write(&[])?;
         Ok(Arc::new(lineage))

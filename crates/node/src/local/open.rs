@@ -1,19 +1,13 @@
 //! Opens a node's storage and its connections, and starts the Raft thread with the meta group.
 
-use std::{
-    collections::{HashMap, HashSet},
-    sync::{
-        Arc, Mutex,
-        atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering},
-    },
-    time::{Duration, Instant, SystemTime, UNIX_EPOCH},
+use std::sync::{
+    Arc, Mutex,
+    atomic::{AtomicBool, AtomicU32, AtomicU64},
 };
 
 use galoo_cluster::{
     META_GROUP,
     machine::{META_KEYSPACE, Machine, MetaMachine},
-    meta::MetaState,
-    router::{Game, Router},
 };
 use galoo_consensus::{
     GroupId,
@@ -21,16 +15,9 @@ use galoo_consensus::{
     members::Members,
     raft_loop::Timing,
 };
-use galoo_proto::{Keyspace, NodeId, RollupId, ShardId, TokenRange, limits::GROUP_SHARDS_MAX};
-use galoo_storage::{
-    chunk::index::ChunkIndexes,
-    engine::Engine,
-    rollup::read::cache::{Limits, RollupCache},
-    segment::SegmentFiles,
-    shard::keyspace_of_child,
-    view::SparseRanges,
-};
-use tokio::sync::{Notify, Semaphore, mpsc, watch};
+use galoo_proto::{Keyspace, NodeId, ShardId};
+use galoo_storage::shard::keyspace_of_child;
+use tokio::sync::{Notify, mpsc, watch};
 
 use crate::{
     LocalNode, NodeHandle,

@@ -7,7 +7,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use galoo_cluster::balance::{ShardStats, SplitPoint, cut};
+use galoo_cluster::balance::{ShardStats, SplitPoint, split_point};
 use galoo_proto::{ShardId, meta::ShardRecord};
 use tokio::task::spawn_blocking;
 use tracing::{info, warn};
@@ -90,7 +90,7 @@ impl Placement {
         let bytes = spawn_blocking(move || placement.status.bytes_of(id)).await.map_err(|_| NodeError::Stopping)??;
         let writes = if seen.busy >= BUSY_LOOKS { writes } else { 0 };
         let growth = ShardStats { range: range.get(), bytes, writes, tokens: recent.tokens() };
-        let split_point = cut(&growth, self.local.config().split_bytes, self.local.config().split_writes);
+        let split_point = split_point(&growth, self.local.config().split_bytes, self.local.config().split_writes);
         seen.fits = split_point.is_none();
         let start = match split_point {
             None => return Ok(GrowthCheck::Perhaps),

@@ -56,7 +56,7 @@ mod tests {
         let ((blocked, is_blocked), (release, released)) = (oneshot::channel::<()>(), mpsc::channel::<()>());
         let blocker = node.clone();
         tokio::spawn(async move {
-            let blocking = blocker.driver.with_machine(meta, move |_| {
+            let blocking = blocker.local().driver().with_machine(meta, move |_| {
                 blocked.send(()).unwrap();
                 let _ = released.recv();
             });
@@ -66,7 +66,7 @@ mod tests {
         let before = node.dispatcher().own_read_index(meta).await.unwrap();
         let creator = node.clone();
         let create = CreateGame { name: "g".to_owned(), shards: 1, replicas: 1, groups: 0 };
-        tokio::spawn(async move { creator.propose_meta(Body::CreateGame(create)).await.is_ok() });
+        tokio::spawn(async move { creator.dispatcher().propose_meta(Body::CreateGame(create)).await.is_ok() });
         while node.dispatcher().own_read_index(meta).await.unwrap() == before {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }

@@ -158,7 +158,7 @@ mod tests {
     async fn a_node_keeps_an_address_that_resolves_to_it() {
         let of = async |recorded: &str, served: &str| {
             let node = NodeRecord { id: 1, grpc_addr: recorded.to_owned(), ..Default::default() };
-            let records: Vec<_> = MetaState::formed([node]);
+            let records: Vec<_> = MetaState::initial_records([node]);
             let pairs = records.iter().filter_map(|(key, value)| Some((key.as_slice(), value.as_deref()?)));
             let meta = MetaState::load(pairs).expect("loads");
             own_addr(&meta, NodeId(1), served.parse().expect("an address")).await
@@ -176,7 +176,7 @@ mod tests {
         for (recorded, expected) in [("192.0.2.1:8", "127.0.0.1:8"), ("127.0.0.2:8", "127.0.0.2:8")] {
             let founder = NodeRecord { id: 1, grpc_addr: "127.0.0.1:7".to_owned(), ..Default::default() };
             let joined = NodeRecord { id: 2, grpc_addr: recorded.to_owned(), instance: 5, ..Default::default() };
-            let records = MetaState::formed([founder, joined]);
+            let records = MetaState::initial_records([founder, joined]);
             let pairs = records.iter().filter_map(|(key, value)| Some((key.as_slice(), value.as_deref()?)));
             let meta = MetaState::load(pairs).expect("loads");
             assert_eq!(own_addr(&meta, NodeId(2), "0.0.0.0:8".parse().expect("an address")).await, expected);
@@ -187,7 +187,7 @@ mod tests {
     async fn a_joined_node_does_not_advertise_a_wildcard() {
         let peer = UdpSocket::bind("127.0.0.1:0").await.expect("binds");
         let grpc_addr = peer.local_addr().expect("bound").to_string();
-        let records: Vec<_> = MetaState::formed([NodeRecord { id: 1, grpc_addr, ..Default::default() }]);
+        let records: Vec<_> = MetaState::initial_records([NodeRecord { id: 1, grpc_addr, ..Default::default() }]);
         let pairs = records.iter().filter_map(|(key, value)| Some((key.as_slice(), value.as_deref()?)));
         let meta = MetaState::load(pairs).expect("loads");
         assert_eq!(own_addr(&meta, NodeId(2), "0.0.0.0:8".parse().expect("an address")).await, "127.0.0.1:8");

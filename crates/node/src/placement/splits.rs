@@ -115,7 +115,7 @@ impl Placement {
             || self.local.meta_watch().borrow().shard(shard).and_then(|record| record.planned) == Some(planned);
         while is_planned() {
             let started = Instant::now();
-            match self.with_shard(shard, move |shard| shard.copy_on(child, start, PIECE_BYTES)).await {
+            match self.with_shard(shard, move |shard| shard.advance_copy(child, start, PIECE_BYTES)).await {
                 None => return false,
                 Some(false) => {
                     self.flush_for(child).await;

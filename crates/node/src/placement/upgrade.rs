@@ -3,7 +3,7 @@
 //! Until the version is raised, every node writes only formats that the previous release reads, so any node can go back
 //! to that release.
 
-use std::sync::{Arc, atomic::Ordering};
+use std::sync::Arc;
 
 use futures::future::try_join_all;
 use galoo_cluster::META_GROUP;
@@ -12,15 +12,14 @@ use galoo_proto::{
     admin::UpgradeClusterResponse,
     meta::{NodeState, RaiseVersion, meta_command::Body, meta_outcome},
 };
-use tokio::{task::spawn_blocking, time::Instant};
+use tokio::time::Instant;
 use tonic::Code;
-use tracing::{info, warn};
+use tracing::info;
 
 use super::members::refusal;
 use crate::{
     NodeError, Placement,
     clock::PROBE_INTERVAL,
-    lifecycle::data_dir,
     node::{DEADLINE, RETRY_DELAY},
 };
 

@@ -15,7 +15,7 @@ use crate::{
 };
 
 /// Returns the error for a request that had no effect because a player stayed locked until its deadline.
-pub(super) fn still_locked(shard: ShardId) -> NodeError {
+pub(crate) fn still_locked(shard: ShardId) -> NodeError {
     NodeError::Unavailable { shard, reason: DriverError::NotReady("a player is locked by other transactions") }
 }
 
@@ -40,18 +40,18 @@ pub(crate) async fn locks_in(views: &[View]) -> Result<Vec<Lock>, NodeError> {
 }
 
 /// The state of one request that waits for locks.
-pub(super) struct LockWaiter {
+pub(crate) struct LockWaiter {
     wait: LockWait,
     deadline: Instant,
 }
 
 impl LockWaiter {
-    pub(super) fn until(deadline: Instant) -> Self {
+    pub(crate) fn until(deadline: Instant) -> Self {
         Self { wait: LockWait::default(), deadline }
     }
 
     /// Returns when the request should try again. Fails once the deadline has passed.
-    pub(super) async fn wait(&mut self, reads: &Arc<Reads>, game: &str, lock: Lock) -> Result<(), NodeError> {
+    pub(crate) async fn wait(&mut self, reads: &Arc<Reads>, game: &str, lock: Lock) -> Result<(), NodeError> {
         if Instant::now() >= self.deadline {
             return Err(still_locked(reads.dispatcher.game(game).await?.shards.find(Token(lock.token)).0));
         }

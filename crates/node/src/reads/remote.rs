@@ -9,7 +9,7 @@
 //! The peer protocol calls a read snapshot a `cut`.
 
 mod pages;
-mod remote;
+mod reader;
 
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
@@ -262,7 +262,7 @@ impl Reads {
                     for (shard, (keyspace, there)) in assigned.into_iter().zip(keyspaces.into_iter().zip(there)) {
                         let view =
                             self.open_view(shard, keyspace, remote_snapshot.clone(), self.remote_cache.files())?;
-                        let location = RemoteLocation { node, cut: snapshot_id, keyspace: Keyspace(there) };
+                        let location = RemoteLocation { node, snapshot_id, keyspace: Keyspace(there) };
                         views.views.push(view.of(location).folded_by(remote_snapshot.clone()));
                     }
                     left.retain(|(_, voters)| !voters.contains(&peer.id()));

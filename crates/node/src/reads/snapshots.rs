@@ -143,7 +143,7 @@ impl Reads {
     }
 
     /// Like [`Self::game_snapshot`], restricted to the shards that own `tokens` if they are given.
-    pub(super) async fn open_consistent_views(
+    pub(crate) async fn open_consistent_views(
         self: &Arc<Self>,
         game: &str,
         tokens: Option<&[Token]>,

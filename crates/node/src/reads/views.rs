@@ -50,7 +50,7 @@ impl ShardViews {
 }
 
 /// Converts a request into a storage query.
-pub(super) fn query(request: &GetRequest) -> CellQuery<'_> {
+pub(crate) fn query(request: &GetRequest) -> CellQuery<'_> {
     let family = request.family.as_str();
     let selection = match (&request.qualifiers, request.qualifier.as_str(), request.qualifier_prefix.as_str()) {
         _ if family.is_empty() => Selection::Row,
@@ -238,7 +238,7 @@ impl Reads {
     /// move, split or merge.
     ///
     /// `read_indexes` saves the requests for groups whose read index was obtained during this read.
-    pub(super) async fn open_views(
+    pub(crate) async fn open_views(
         &self,
         game: &str,
         tokens: Option<&[Token]>,
@@ -385,7 +385,7 @@ impl Reads {
     }
 
     /// Returns a linearizable view of the shard that owns `token`, in which the time of a read of the past is closed.
-    pub(super) async fn view_as_of(self: &Arc<Self>, game: &str, token: Token, as_of: u64) -> Result<View, NodeError> {
+    pub(crate) async fn view_as_of(self: &Arc<Self>, game: &str, token: Token, as_of: u64) -> Result<View, NodeError> {
         if as_of == 0 || self.clock.is_future(Hlc(as_of)) {
             return self.resolved_view(game, token).await;
         }

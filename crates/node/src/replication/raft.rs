@@ -249,25 +249,25 @@ impl RaftThread {
                     }
                 }
             }
-            Input::SnapshotFetched { group } => self.raft.renew(group),
+            Input::SnapshotFetched { group } => self.raft.renew_offer(group),
             Input::Install { group, index, keyspace } => {
                 if self.raft.install(group, index, keyspace).is_err() {
                     self.send_state_event(StateEvent::Discard(Keyspace(keyspace)));
                 }
             }
-            Input::Abandon { group } => self.raft.abandon(group),
+            Input::Abandon { group } => self.raft.abandon_fetch(group),
             Input::Members { group, reply } => {
                 if let Some(members) = self.raft.members(group) {
                     let _ = reply.send((members.clone(), self.raft.converged_members(group).is_some()));
                 }
             }
             Input::Progress(reply) => drop(reply.send(self.raft.progress())),
-            Input::SetTargetMembers { group, term, members } => self.raft.want(group, term, &members),
+            Input::SetTargetMembers { group, term, members } => self.raft.set_target_members(group, term, &members),
             Input::AnnounceCommit { group } => self.raft.announce_commit(group),
             Input::Transfer { group, to } => self.raft.transfer_leader(group, to),
             Input::MayLead(may_lead) => self.raft.set_may_lead(may_lead),
             Input::ApplyFailed { group } => self.raft.apply_failed(group),
-            Input::RetainLog { group, from } => self.raft.keep_from(group, from),
+            Input::RetainLog { group, from } => self.raft.retain_log_from(group, from),
             Input::Relocate { group, index, keyspace, done } => {
                 let _ = done.send(self.relocate(group, index, keyspace));
             }

@@ -78,7 +78,7 @@ pub(crate) fn remove_orphans(
             info!(%keyspace, "removed an orphan keyspace");
         }
     }
-    let orphans = files.remove_unknown(&compaction::known_segments(engine.as_ref(), files.keyspaces()?)?)?;
+    let orphans = files.remove_unknown(&compaction::referenced_segments(engine.as_ref(), files.keyspaces()?)?)?;
     if orphans > 0 {
         info!(orphans, "removed orphan segment files");
     }
@@ -119,7 +119,7 @@ impl Transfers {
                 // The shard has joined another group, so its own group no longer exists.
                 return Ok(None);
             }
-            let export = machine.freeze(store.engine.as_ref(), &store.files)?;
+            let export = machine.export_snapshot(store.engine.as_ref(), &store.files)?;
             Ok(Some((store.snapshots.register_for_repair(group, export), machine.applied())))
         };
         match self.local.driver().with_machine(group, freeze).await {

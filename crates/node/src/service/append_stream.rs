@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use galoo_cluster::pipeline::{Finished, Pipeline, Plan, Ticket, Readiness};
+use galoo_cluster::pipeline::{Finished, Pipeline, Plan, Readiness, Ticket};
 use galoo_proto::{ShardId, TokenRange, data::AppendRequest};
 use tokio::sync::watch;
 

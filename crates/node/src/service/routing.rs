@@ -155,7 +155,7 @@ pub(super) fn data_client(peer: &Peer) -> Result<DataClient<ChannelPool>, Status
     peer.data().map_err(|error| Status::unavailable(error.to_string()))
 }
 
-pub(super) fn admin_client(peer: &Peer) -> Result<AdminClient<Channel>, Status> {
+pub(crate) fn admin_client(peer: &Peer) -> Result<AdminClient<Channel>, Status> {
     peer.channel().map(AdminClient::new).map_err(|error| Status::unavailable(error.to_string()))
 }
 

@@ -135,7 +135,7 @@ impl Peer for PeerService {
     }
 
     async fn was_removed(&self, request: Request<WasRemovedRequest>) -> Result<Response<WasRemovedResponse>, Status> {
-        let removed = self.0.starting_node()?.peer_was_removed(request.get_ref())?;
+        let removed = self.0.starting_node()?.local().peer_was_removed(request.get_ref())?;
         Ok(Response::new(WasRemovedResponse { removed }))
     }
 

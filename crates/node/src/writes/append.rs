@@ -29,7 +29,7 @@ use super::{
     reroute::{is_out_of_order, is_rerouted, parts_of},
 };
 use crate::{
-    NodeError, Writes,
+    Dispatcher, NodeError, Writes,
     dispatcher::forward::{CapacityCheck, Proposal, ProposeFailure, outcome_of},
     error::unexpected,
     service::append_stream::StreamPosition,
@@ -236,7 +236,7 @@ fn partition_batch(
     let plan = plan(&ranges);
     let after = |range: &TokenRange| match &plan {
         Plan::Now(after) => *after.get(ranges.binary_search(range).ok()?)?,
-        Plan::InTurn => None,
+        Plan::Deferred => None,
     };
 
     let may_grow = batch.as_ref().is_some_and(|batch| batch.may_grow);
@@ -274,7 +274,7 @@ fn partition_batch(
             }),
             Err(parts) => Body::AppendParts(AppendParts { batch, properties, batch_events, parts, idempotency }),
         };
-        Parts { command: crate::Dispatcher::encode_command(version, shards[0].shard, body), shards }
+        Parts { command: Dispatcher::encode_command(version, shards[0].shard, body), shards }
     });
     let commands: Vec<Parts> = commands.collect();
     Ok((commands, plan))
@@ -345,7 +345,7 @@ impl Writes {
             .count_shards(commands.iter().flat_map(|parts| &parts.shards).map(|part| (part.shard, part.events)));
 
         // The plan names no predecessors, so the batch waits here to keep the order of its stream.
-        if let (Plan::InTurn, Some(position), Some(first)) = (&plan, &position, commands.first()) {
+        if let (Plan::Deferred, Some(position), Some(first)) = (&plan, &position, commands.first()) {
             position.wait_for_predecessors().await.map_err(|blocked| blocked.error(first.shards[0].shard))?;
         }
 

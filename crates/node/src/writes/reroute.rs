@@ -18,7 +18,7 @@ use tokio::time::Instant;
 
 use super::append::{PartResult, PartTarget, part_result};
 use crate::{
-    NodeError, Writes,
+    Dispatcher, NodeError, Writes,
     dispatcher::forward::CapacityCheck,
     node::{DEADLINE, RETRY_DELAY},
     reads::locks::LockWaiter,
@@ -85,7 +85,7 @@ impl Writes {
             let (shard, range) = self.dispatcher.game(game).await?.shards.find(token);
             cut_for(&mut body, range);
             let capacity = CapacityCheck::of(&body);
-            let command = Self::encode_command(self.local.cluster_version(), shard, body);
+            let command = Dispatcher::encode_command(self.local.cluster_version(), shard, body);
             let outcome = self.dispatcher.propose_encoded(shard, command.clone(), capacity).await?;
             match outcome.result {
                 Some(outcome::Result::Locked(lock)) => waiter.wait(&self.reads, game, lock).await?,
@@ -158,7 +158,7 @@ fn repartition(version: ClusterVersion, game: &Game, mut rejected: AppendEvents)
             idempotency: rejected.idempotency,
         };
         let target = PartTarget { shard: part.shard, range: part.range, events: part.indexes().len() };
-        (target, crate::Dispatcher::encode_command(version, part.shard, Body::Append(append)))
+        (target, Dispatcher::encode_command(version, part.shard, Body::Append(append)))
     });
     commands.collect()
 }

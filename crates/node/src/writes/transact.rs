@@ -2,8 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use futures::future::join_all;
-use galoo_cluster::transaction::{ABANDONED_MS, Coordinator, Plan, Request, Response, Step, Verdict};
+use galoo_cluster::transaction::{ABANDONED_MS, Coordinator, Plan, Step, Verdict};
 use galoo_proto::{
     ClusterVersion, GameId, Hlc, ShardId,
     command::{Mutated, Rejection},
@@ -49,7 +48,7 @@ impl Writes {
 
     /// Like [`Self::transact`]. If `erased` is given, it is a precondition: the time of the last erasure in the first
     /// player's shard.
-    pub(super) async fn transact_unless_erased(
+    pub(crate) async fn transact_unless_erased(
         self: &Arc<Self>,
         request: TransactRequest,
         erased: Option<Hlc>,

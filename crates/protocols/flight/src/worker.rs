@@ -28,7 +28,7 @@ impl NamedService for QueryService {
 
 impl QueryService {
     fn threads(&self, headers: &http::HeaderMap) -> Result<QueryThreads, Status> {
-        self.node_handle.checked(&transport::caller(&MetadataMap::from_headers(headers.clone()))?)?;
+        self.node_handle.verify_caller(&transport::caller(&MetadataMap::from_headers(headers.clone()))?)?;
         self.gate.threads().cloned()
     }
 }

@@ -19,14 +19,14 @@ pub(crate) fn routes() -> Router<Context> {
 }
 
 async fn page(request: HeaderMap) -> Response {
-    respond(&request, "text/html; charset=utf-8", include_str!("../../../console/dist/index.html"))
+    respond(&request, "text/html; charset=utf-8", include_str!("../../../../console/dist/index.html"))
 }
 
 async fn file(path: Result<Path<String>, PathRejection>, request: HeaderMap) -> Result<Response, ApiError> {
     let (media_type, text) = match path?.as_str() {
-        "console.js" => ("text/javascript; charset=utf-8", include_str!("../../../console/dist/console.js")),
-        "console.css" => ("text/css; charset=utf-8", include_str!("../../../console/dist/console.css")),
-        "icon.svg" => ("image/svg+xml", include_str!("../../../console/dist/icon.svg")),
+        "console.js" => ("text/javascript; charset=utf-8", include_str!("../../../../console/dist/console.js")),
+        "console.css" => ("text/css; charset=utf-8", include_str!("../../../../console/dist/console.css")),
+        "icon.svg" => ("image/svg+xml", include_str!("../../../../console/dist/icon.svg")),
         name => return Err(ApiError::not_found(format!("the console has no file {name:?}"))),
     };
     Ok(respond(&request, media_type, text))

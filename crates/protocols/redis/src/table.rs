@@ -104,7 +104,7 @@ mod tests {
 
     #[test]
     fn the_manual_lists_every_command() {
-        let manual = include_str!("../../../docs/reference/redis.md");
+        let manual = include_str!("../../../../docs/reference/redis.md");
         let words: Vec<&str> = manual.split(['`', ' ', '\n']).collect();
         for name in TABLE.keys().map(|name| str::from_utf8(name).unwrap()) {
             assert!(words.contains(&name.to_uppercase().as_str()), "{name} is missing");

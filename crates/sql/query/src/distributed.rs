@@ -186,7 +186,7 @@ pub(crate) fn parts(shards: &Shards) -> Option<Vec<Arc<[View]>>> {
     let mut parts: Vec<(Option<u64>, Vec<View>)> = vec![(None, Vec::new())];
     for view in shards.views.iter() {
         // Each remote node serves its shards under one snapshot id. Local shards have none.
-        let snapshot_id = view.remote_location().map(|remote_location| remote_location.cut);
+        let snapshot_id = view.remote_location().map(|remote_location| remote_location.snapshot_id);
         match parts.iter_mut().find(|(part_snapshot, _)| *part_snapshot == snapshot_id) {
             Some((_, views)) => views.push(view.clone()),
             None => parts.push((snapshot_id, vec![view.clone()])),

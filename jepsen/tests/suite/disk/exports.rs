@@ -42,7 +42,7 @@ async fn exports_survive_a_power_loss() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let root = dir.path().canonicalize()?;
     let journal = root.join("journal");
-    let mut cluster = recorded(&root, CUT, &journal, 1)?;
+    let mut cluster = recorded(&root, RECORDED, &journal, 1)?;
     cluster.form().await?;
     let addr = cluster.grpc(0);
     cluster.galoo().run(&["game", "create", GAME, "--shards", "1", "--addr", &addr]).await?;

@@ -11,7 +11,8 @@ fn directory() -> TempDir {
 /// Starts the run `id` on a log that holds the write count `stored`.
 fn start(dir: &TempDir, id: u64, stored: Option<u64>) -> Lineage {
     let log_writes = Arc::new(AtomicU64::new(stored.unwrap_or(0)));
-    Lineage::begin(dir.path(), "aa", id, stored, log_writes, watch::Sender::new(None)).expect("begins")
+    let supervisor = crate::Supervisor::new(watch::channel(false).1);
+    Lineage::begin(dir.path(), "aa", id, stored, log_writes, watch::Sender::new(None), &supervisor).expect("begins")
 }
 
 fn call(lineage: &Lineage, from: u64, to: u64) -> Caller {

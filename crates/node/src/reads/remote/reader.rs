@@ -27,8 +27,7 @@ use tokio::{runtime::Handle, task::block_in_place};
 use tonic::Status;
 use tracing::debug;
 
-use super::PAGE_BYTES;
-use super::pages::RemotePageCache;
+use super::{PAGE_BYTES, pages::RemotePageCache};
 use crate::transport::Peer;
 
 /// Maximum bytes of remote segment files cached on disk, excluding those in use. The least recently used are evicted.

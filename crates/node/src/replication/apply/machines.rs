@@ -84,7 +84,7 @@ impl ApplyWorker {
 
     pub(super) fn create_snapshot(&self, group: GroupId) -> Option<SnapshotOffer> {
         let machine = self.machines.get(&group)?;
-        match machine.freeze(self.store.engine.as_ref(), &self.store.files) {
+        match machine.export_snapshot(self.store.engine.as_ref(), &self.store.files) {
             Ok(export) => Some(SnapshotOffer {
                 index: machine.applied(),
                 data: self.store.snapshots.register_offered(group, export),

@@ -63,7 +63,7 @@ impl PhysicalExtensionCodec for ScanCodec {
             return Err(DataFusionError::Internal("cannot send a scan of local shards to another node".to_owned()));
         };
         let scan = TableScan {
-            cut: first.cut,
+            cut: first.snapshot_id,
             keyspaces: remote_location.iter().map(|shard| shard.keyspace.0).collect(),
             partitions: u32::try_from(shards.partitions).unwrap_or(PARTITIONS_MAX),
             rows_max: table.fetch().map(|rows| rows as u64),

@@ -89,7 +89,7 @@ impl TwoNodeFixture {
         tokio::spawn(Server::builder().add_service(service).serve_with_incoming(TcpIncoming::from(listener)));
         let other = Some(Endpoint::from_shared(address).expect("an address").connect_lazy());
         let (coordinator, _) = engine(Node { number: 1, other, served: Mutex::default() }, partitions);
-        let remote_location = RemoteLocation { node: NodeId(2), cut: SNAPSHOT, keyspace: KEYSPACE };
+        let remote_location = RemoteLocation { node: NodeId(2), snapshot_id: SNAPSHOT, keyspace: KEYSPACE };
         let spread = [here.view(), there.view().of(remote_location)];
         let distributed = coordinator.context("g", ReadSnapshot::of(&spread)).expect("context");
         let local = coordinator.context("g", ReadSnapshot::of(&[here.view(), there.view()])).expect("context");
@@ -126,7 +126,7 @@ async fn a_finished_query_releases_its_views() {
     let here = world
         .view()
         .with_cancel_check(Arc::new(move || if sender.is_closed() { Step::Cancel } else { Step::Continue }));
-    let there = world.view().of(RemoteLocation { node: NodeId(2), cut: SNAPSHOT, keyspace: KEYSPACE });
+    let there = world.view().of(RemoteLocation { node: NodeId(2), snapshot_id: SNAPSHOT, keyspace: KEYSPACE });
     let context = distributed.engines[0].context("g", ReadSnapshot::of(&[here, there])).expect("context");
     run_query(&context, "SELECT sum(seq) FROM events").await;
     drop(context);

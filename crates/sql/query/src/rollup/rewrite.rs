@@ -43,7 +43,7 @@ use datafusion::{
 use galoo_storage::rollup::{
     Aggregate, Definition, Group, Operand, OutputColumn,
     definition::Predicate,
-    read::{Edges, Parts, RollupRows, Slice, servable_from, full_buckets, without_bounds},
+    read::{Edges, Parts, RollupRows, Slice, full_buckets, servable_from, without_bounds},
 };
 
 use self::plan::{BUCKET, column, group_name, part_name, parts};

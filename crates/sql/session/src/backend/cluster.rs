@@ -18,11 +18,11 @@ impl Cluster for NodeCluster {
     }
 
     fn is_upgraded(&self) -> bool {
-        self.0.cluster_version() >= ClusterVersion::V2
+        self.0.local().cluster_version() >= ClusterVersion::V2
     }
 
     fn channel(&self, node: NodeId) -> Result<BoxCloneSyncChannel> {
-        let peer = self.0.transport().peer(node);
+        let peer = self.0.local().transport().peer(node);
         let channel = peer.and_then(|peer| peer.query_channel().ok());
         channel.ok_or_else(|| {
             let unreachable =
@@ -32,6 +32,6 @@ impl Cluster for NodeCluster {
     }
 
     fn served(&self, snapshot_id: u64, keyspaces: &[Keyspace]) -> galoo_storage::Result<Vec<View>> {
-        self.0.served_views(snapshot_id, keyspaces)
+        self.0.reads().served_views(snapshot_id, keyspaces)
     }
 }

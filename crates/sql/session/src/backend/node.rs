@@ -67,7 +67,7 @@ impl NodeSql {
         let running_max = limits.running_max;
         let copies = limits.copies.clone();
         let limiter = node.clone();
-        let share = Share::new(move || limiter.query_cpu_percent());
+        let share = Share::new(move || limiter.local().query_cpu_percent());
         Self {
             node,
             engine,

@@ -24,7 +24,7 @@ use galoo_proto::{
     pipes::{Alert, PartitionStatus, PipeKind, PipeStatus, Sink, Source, Topic, pipe::Definition, sink::Destination},
 };
 
-use super::{Column, TIME, batch_of, int, known_time, schema_of, text, time};
+use super::{Column, TIME, batch_of, int, optional_time, schema_of, text, time};
 use crate::access::{Access, Action, Permission};
 
 /// Identifies one of these tables.
@@ -61,7 +61,7 @@ fn topics() -> Vec<Column<TopicRow>> {
             int(partitions.iter().map(|partition| partition.end_offset.saturating_sub(partition.start_offset)).sum())
         }),
         ("bytes", DataType::Int64, |(_, partitions)| int(partitions.iter().map(|partition| partition.bytes).sum())),
-        ("created", TIME, |(topic, _)| known_time(Hlc(topic.created_hlc).millis())),
+        ("created", TIME, |(topic, _)| optional_time(Hlc(topic.created_hlc).millis())),
     ]
 }
 
@@ -92,7 +92,7 @@ fn pipe_columns<D>(own: Vec<Column<PipeRow<D>>>) -> Vec<Column<PipeRow<D>>> {
     let last: [Column<PipeRow<D>>; 3] = [
         ("dead_letters", DataType::Int64, |row| int(row.status.dead_letters)),
         ("error", DataType::Utf8, |row| text(&row.status.error)),
-        ("created", TIME, |row| known_time(Hlc(row.created_hlc).millis())),
+        ("created", TIME, |row| optional_time(Hlc(row.created_hlc).millis())),
     ];
     [first].into_iter().chain(own).chain(last).collect()
 }
