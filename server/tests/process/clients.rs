@@ -57,6 +57,10 @@ pub(crate) fn run(command: Command) {
     let (stdout, failed) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
     assert!(output.status.success(), "{stdout}{failed}");
     eprint!("{stdout}");
+    // `clients.py` passes over a client whose library is missing.
+    for (client, cause) in stdout.lines().filter_map(|line| line.split_once(": not installed: ")) {
+        support::skipped(client, &format!("no client library: {cause}"));
+    }
 }
 
 /// Starts a node with the game `clients`, in which 10 players have 10 logins and 10 purchases each.

@@ -4,7 +4,7 @@
 
 use std::mem;
 
-use clap::Subcommand;
+use clap::{FromArgMatches, Subcommand};
 
 use crate::support;
 
@@ -23,7 +23,9 @@ pub fn check(script: &str) -> Result<(), String> {
 fn parse(words: &[&str]) -> Result<(), String> {
     if galoo_cli::Command::has_subcommand(words[1]) {
         let parser = galoo_cli::Command::augment_subcommands(clap::Command::new("galoo"));
-        return match parser.try_get_matches_from(words.iter().copied()) {
+        // A missing game or operand is only detected when the matches are converted.
+        let matches = parser.try_get_matches_from(words.iter().copied());
+        return match matches.and_then(|matches| galoo_cli::Command::from_arg_matches(&matches)) {
             // clap also reports `--help` as an error, but prints it to standard output.
             Err(error) if error.use_stderr() => Err(error.to_string()),
             _ => Ok(()),
