@@ -30,7 +30,8 @@ pub fn binary() -> Result<PathBuf> {
 pub fn library(name: &str) -> Result<PathBuf> {
     let dir = program_dir()?;
     ensure!(!dir.to_string_lossy().contains([' ', ':']), "cannot preload from {dir:?}, which has a space or a colon");
-    // `cargo test` builds the libraries only without target selection: `--all-targets` turns them into test executables.
+    // `cargo test` builds the libraries only without target selection: `--all-targets` turns them into test
+    // executables.
     let library = [dir.join(name), dir.join("examples").join(name)].into_iter().find(|library| library.is_file());
     library.with_context(|| format!("no {name} in {}: run `make jepsen`, or build with --examples", dir.display()))
 }

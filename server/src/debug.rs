@@ -36,7 +36,8 @@ const LIMIT: usize = 100;
 
 #[derive(Subcommand)]
 pub(super) enum DebugCommand {
-    /// Collect the recent logs, configuration, status and metrics of all reachable nodes, without secrets or player data
+    /// Collect the recent logs, configuration, status and metrics of all reachable nodes, without secrets or player
+    /// data
     #[command(after_help = "Example: galoo debug bundle --out incident.tar.gz")]
     Bundle(bundle::BundleArgs),
     /// List the shards

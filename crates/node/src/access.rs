@@ -1,8 +1,8 @@
 //! Authentication, authorization, rate limits and the audit log, for all protocols.
 //!
 //! A protocol turns a client's credentials into a [`Principal`] ([`login`]), and calls [`crate::Access::authorize`] or
-//! [`crate::Access::admit_client`] before each operation. A principal holds only an identity: every check reads the current
-//! grants, so a revocation also affects open connections.
+//! [`crate::Access::admit_client`] before each operation. A principal holds only an identity: every check reads the
+//! current grants, so a revocation also affects open connections.
 //!
 //! Checks read the local meta replica, which may lag. A request is permitted only if the replica was current at most
 //! [`REVOCATION_DELAY_MAX`] before the check, and denied only if it was current after the check began. So a new grant

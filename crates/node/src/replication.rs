@@ -431,7 +431,7 @@ impl Driver {
         response.await.ok()
     }
 
-    /// Sets the group's target members, if this node leads it in `term`; see [`RaftLoop::want`].
+    /// Sets the group's target members, if this node leads it in `term`; see [`RaftLoop::set_target_members`].
     pub fn set_target_members(&self, group: GroupId, term: u64, members: Members) {
         self.send(Input::SetTargetMembers { group, term, members });
     }

@@ -8,7 +8,7 @@ use std::{fmt::Display, panic::AssertUnwindSafe};
 
 use futures::{FutureExt, future::BoxFuture};
 use tokio::{runtime::Handle, sync::watch, task::JoinHandle};
-use tracing::{error, warn};
+use tracing::error;
 
 /// Spawns tasks without which the node must not keep running.
 #[derive(Clone)]
@@ -47,12 +47,11 @@ impl Supervisor {
 async fn watch_task(name: &'static str, task: BoxFuture<'static, ()>, stopping: watch::Receiver<bool>) {
     let Err(panic) = AssertUnwindSafe(task).catch_unwind().await else { return };
     let message = panic.downcast_ref::<String>().map(String::as_str).or_else(|| panic.downcast_ref().copied());
-    let failure = format!("{name}: {}", message.unwrap_or("no message"));
+    // The message can quote user data, so it has the field that debug bundles omit.
+    error!(task = name, panic = message.unwrap_or("no message"), "a background task panicked");
     // The runtimes stop one after another, and a task panics if it uses a timer of one that has stopped.
-    if *stopping.borrow() {
-        warn!(failure, "a background task panicked during the shutdown");
-    } else {
-        end_process("a background task panicked", &failure);
+    if !*stopping.borrow() {
+        end_process("the node cannot run without a task", &name);
     }
 }
 

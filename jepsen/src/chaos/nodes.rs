@@ -184,7 +184,8 @@ impl Nodes {
         let data = &self.settings[node].data;
         fs::create_dir_all(data)?;
         if self.records_disks {
-            // A kill can leave the previous journal without its last record, and faults change the directory unrecorded.
+            // A kill can leave the previous journal without its last record, and faults change the directory
+            // unrecorded.
             Journal::start(data, &self.file(node, "journal"))?;
         }
         self.processes.lock().await.cluster.launch_to_join(node, &self.addresses())

@@ -1,7 +1,7 @@
 //! The catalog of metrics: help text, histogram buckets and the counters that start at zero.
 //!
-//! The tables of `docs/reference/metrics.md` are compiled in as the catalog, so the help text cannot differ from the manual.
-//! `server/tests/process/reference.rs` fails if a metric in the source has no row there.
+//! The tables of `docs/reference/metrics.md` are compiled in as the catalog, so the help text cannot differ from the
+//! manual. `server/tests/process/reference.rs` fails if a metric in the source has no row there.
 
 use std::{collections::BTreeMap, sync::LazyLock};
 

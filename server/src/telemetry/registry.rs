@@ -1,8 +1,8 @@
 //! The process's metrics in memory, and their Prometheus text format.
 //!
 //! Unlike the recorder of `metrics-exporter-prometheus`, this one can remove series, such as those of a dropped game.
-//! A gauge that is set to NaN has no value: it is not exported, and [`Registry::prune`] frees it. A histogram is a fixed
-//! array of counters, so its memory does not depend on the number of samples or on scrapes.
+//! A gauge that is set to NaN has no value: it is not exported, and [`Registry::prune`] frees it. A histogram is a
+//! fixed array of counters, so its memory does not depend on the number of samples or on scrapes.
 
 use std::{
     collections::HashMap,

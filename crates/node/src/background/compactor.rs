@@ -36,7 +36,16 @@ use super::{
 };
 use crate::{NodeError, background::components};
 
-components!(local: LocalNode, clock: Clock, dispatcher: Dispatcher, reads: Reads, backups: Backups, catalog: Catalog, writes: Writes, maintenance: Maintenance);
+components!(
+    local: LocalNode,
+    clock: Clock,
+    dispatcher: Dispatcher,
+    reads: Reads,
+    backups: Backups,
+    catalog: Catalog,
+    writes: Writes,
+    maintenance: Maintenance,
+);
 
 /// Interval between rounds over the shards.
 const ROUND: Duration = Duration::from_millis(250);
@@ -162,7 +171,7 @@ pub(crate) async fn run(node: Arc<Components>, mut stopped: watch::Receiver<bool
 
 /// Compacts the engine's files to reclaim dead data: chunks that became segments, or the cells in `range`.
 ///
-/// Shutdown does not wait for the compaction; [`Node::stop`] cancels it.
+/// Shutdown does not wait for the compaction; [`crate::Node::stop`] cancels it.
 async fn compact_engine(
     node: &Components,
     family: Family,

@@ -130,7 +130,8 @@ async fn materialize_next(
             let through = prepared.to.seq;
             let cells = prepared.rows();
             let other = prepared.other;
-            let commit = node.local.commit_to_shard(shard, keyspace, move || materialize::commit(&engine, keyspace, prepared));
+            let write = move || materialize::commit(&engine, keyspace, prepared);
+            let commit = node.local.commit_to_shard(shard, keyspace, write);
             let committed = match runtime.block_on(commit) {
                 Ok(committed) => committed,
                 Err(failure) => {

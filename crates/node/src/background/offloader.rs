@@ -1,8 +1,8 @@
 //! The offloader: moves old segments to cold storage, one at a time.
 //!
 //! Cold segments are not merged, so a segment should not move while the merger is likely to replace it. The merger and
-//! snapshot transfers also move the history that they write ([`crate::Maintenance::offload_now`]), so that it does not accumulate on
-//! the local disk.
+//! snapshot transfers also move the history that they write ([`crate::Maintenance::offload_now`]), so that it does not
+//! accumulate on the local disk.
 
 use std::{
     sync::Arc,

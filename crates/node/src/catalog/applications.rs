@@ -78,7 +78,8 @@ impl Catalog {
         }
     }
 
-    /// Returns a game's registration from this node's meta replica, which may lag. See [`crate::Catalog::sync_catalog`].
+    /// Returns a game's registration from this node's meta replica, which may lag. See
+    /// [`crate::Catalog::sync_catalog`].
     pub fn application(&self, game: &str) -> Option<Application> {
         self.local.meta_watch().borrow().game(game)?.application.clone()
     }

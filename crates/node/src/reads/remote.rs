@@ -2,7 +2,7 @@
 //!
 //! A read of a whole game needs all its shards, and there may be no node that has them all. A node with some of them
 //! takes a read snapshot and holds it during the read ([`ServedSnapshots`]). The reading node fetches rows and blocks
-//! of segment files from it on demand ([`remote`]) and caches them for later reads. This is transparent to the users of
+//! of segment files from it on demand ([`reader`]) and caches them for later reads. This is transparent to the users of
 //! a [`View`]: SQL, rollups, scans and verification. For a rollup, events are [aggregated on the serving
 //! node](galoo_storage::rollup::read::remote).
 //!

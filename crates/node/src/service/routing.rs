@@ -1,6 +1,6 @@
 //! Runs a request on this node, or forwards it to a node that has the replicas that it reads.
 //!
-//! Writes need no routing here: [`super::forward`] sends each command to the leader of its Raft group. Results are
+//! Writes need no routing here: [`crate::Dispatcher`] sends each command to the leader of its Raft group. Results are
 //! [`Status`] values because a forwarded request fails with the other node's status.
 
 use std::sync::Arc;

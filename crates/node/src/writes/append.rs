@@ -163,7 +163,8 @@ fn check_properties(event: &Event) -> Result<EventKinds<'_>, Invalid> {
     })
 }
 
-/// Checks one event as [`crate::Writes::append_stamped`] does, so that a protocol can reject it without its whole batch.
+/// Checks one event as [`crate::Writes::append_stamped`] does, so that a protocol can reject it without its whole
+/// batch.
 pub fn check_event(event: &Event) -> Result<(), Invalid> {
     validate::event_ids_and_size(event)?;
     if event.event_time_ms != EVENT_TIME_UNSET {

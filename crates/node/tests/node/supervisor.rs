@@ -38,7 +38,7 @@ impl QueryMemory for PanickingEngine {
 async fn in_child_process(name: &str, body: impl AsyncFnOnce(&Path)) -> Option<Output> {
     if let Some(data_dir) = env::var_os(DATA_DIR_VARIABLE) {
         setrlimit(Resource::RLIMIT_CORE, 0, 0).expect("core dumps can be disabled");
-        tracing_subscriber::fmt().with_writer(std::io::stderr).init();
+        tracing_subscriber::fmt().with_ansi(false).with_writer(std::io::stderr).init();
         body(Path::new(&data_dir)).await;
         return None;
     }
@@ -61,7 +61,7 @@ async fn a_worker_that_panics_ends_the_process() {
 
     let log = String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.signal(), Some(Signal::SIGABRT as i32), "{}: {log}", output.status);
-    assert!(log.contains("a background task panicked; aborting") && log.contains("memory: planted failure"), "{log}");
+    assert!(log.contains(r#"task="memory" panic="planted failure""#) && log.contains("aborting"), "{log}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -77,5 +77,5 @@ async fn a_panic_during_the_shutdown_is_only_logged() {
 
     let log = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{}: {log}", output.status);
-    assert!(log.contains("late: planted failure"), "{log}");
+    assert!(log.contains(r#"task="late" panic="planted failure""#), "{log}");
 }

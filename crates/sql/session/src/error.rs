@@ -1,6 +1,6 @@
 //! [`SqlError`], and the mapping from DataFusion errors to Postgres SQLSTATE codes and messages.
 //!
-//! DataFusion distinguishes many errors only by their text, which [`known`] matches. The text of any other error
+//! DataFusion distinguishes many errors only by their text, which [`translations`] matches. The text of any other error
 //! reaches the client only if [`wording`] can express it in SQL terms. An error that has a SQLSTATE keeps it.
 
 mod translations;

@@ -1,9 +1,9 @@
 //! Tier retention: buckets older than a tier's retention are no longer read, and their cells are deleted.
 //!
-//! The leader advances the first retained bucket with a command ([`cuts`]), so all replicas stop reading older buckets
-//! at the same log index. A multi-shard read starts at the first bucket that all shards retain. The command removes the
-//! cells with a range delete, unless they are keyed by player. In that case each replica deletes them player by player
-//! (`sweep`). Events of an expired bucket that are materialized later are omitted from the tier.
+//! The leader advances the first retained bucket with a command ([`expired_buckets`]), so all replicas stop reading
+//! older buckets at the same log index. A multi-shard read starts at the first bucket that all shards retain. The
+//! command removes the cells with a range delete, unless they are keyed by player. In that case each replica deletes
+//! them player by player (`sweep`). Events of an expired bucket that are materialized later are omitted from the tier.
 
 use std::{collections::HashMap, ops::Range};
 

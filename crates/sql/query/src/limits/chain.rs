@@ -1,7 +1,8 @@
 //! Plans long chains of `AND` and `OR` as shallow trees.
 //!
 //! DataFusion derives the type of each node of `a OR b OR c ...` from its whole subtree, so each pass over a chain
-//! takes quadratic time. Both operators are associative, so their chains are rebalanced. Short chains are left unchanged.
+//! takes quadratic time. Both operators are associative, so their chains are rebalanced. Short chains are left
+//! unchanged.
 
 use std::iter::successors;
 

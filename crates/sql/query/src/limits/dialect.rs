@@ -28,7 +28,8 @@ const ATTEMPTS_BASE: usize = 20_000;
 const ATTEMPTS_PER_BYTE: usize = 8;
 
 thread_local! {
-    /// The budget of the parser that was created last on this thread. A parser borrows its dialect, so it cannot own one.
+    /// The budget of the parser that was created last on this thread. A parser borrows its dialect, so it cannot own
+    /// one.
     static ATTEMPTS_LEFT: Cell<usize> = const { Cell::new(0) };
 }
 

@@ -1,6 +1,7 @@
 //! Types the calls of aggregate and window functions.
 //!
-//! The result may be a scalar expression around the call. For example, `json_agg` collects an array and then formats it.
+//! The result may be a scalar expression around the call. For example, `json_agg` collects an array and then formats
+//! it.
 
 use datafusion::{
     error::Result,

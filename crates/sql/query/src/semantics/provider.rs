@@ -30,8 +30,8 @@ use super::{
     types::Scope,
 };
 
-/// The length at which a chain of operators becomes one call. Shorter chains keep their parts, so that the planner finds
-/// the `GROUP BY` expressions in them.
+/// The length at which a chain of operators becomes one call. Shorter chains keep their parts, so that the planner
+/// finds the `GROUP BY` expressions in them.
 const CHAIN_DEPTH_MAX: usize = 32;
 
 pub(super) type Tables = HashMap<ResolvedTableReference, Arc<dyn TableSource>>;

@@ -11,6 +11,7 @@
 use std::{
     collections::{BTreeMap, HashMap},
     ops::Range,
+    panic::AssertUnwindSafe,
     sync::Arc,
     time::Duration,
 };
@@ -23,7 +24,7 @@ use datafusion::{
     scalar::ScalarValue,
 };
 use futures::{
-    StreamExt, TryStreamExt,
+    FutureExt, StreamExt, TryStreamExt,
     stream::{self, BoxStream},
 };
 use galoo_lake::{Error, PROPERTY, Table, days_at_once};
@@ -261,12 +262,15 @@ pub async fn publish(sql: Arc<NodeSql>, dir: String, every: Duration, mut stoppi
                 if !first.is_some_and(|shard| sql.node.local().leads(shard)) {
                     continue;
                 }
-                match sql.publish_events(&game, &periodic_table(&dir, &game)).await {
-                    Ok(0) => {}
-                    Ok(events) => tracing::info!(game, events, "published events to Iceberg"),
-                    Err(error) => {
-                        tracing::warn!(game, %error, "Iceberg publishing failed; retrying at the next interval")
+                // A panic here can depend on the game's events, and would then end each next leader's process too.
+                let table = periodic_table(&dir, &game);
+                match AssertUnwindSafe(sql.publish_events(&game, &table)).catch_unwind().await {
+                    Ok(Ok(0)) => {}
+                    Ok(Ok(events)) => tracing::info!(game, events, "published events to Iceberg"),
+                    Ok(Err(error)) => {
+                        tracing::warn!(game, %error, "Iceberg publishing failed; retrying at the next interval");
                     }
+                    Err(_) => tracing::error!(game, "Iceberg publishing panicked; retrying at the next interval"),
                 }
             }
         }
