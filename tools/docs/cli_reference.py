@@ -158,9 +158,14 @@ def render_command(command: Command, shared: list[Entry]) -> Iterator[str]:
             yield from render_command(subcommand, shared)
         return
 
+    # The options below leave a plain game out, so the usage has to show that the command takes one.
+    usage = command.usage
+    if "GAME" not in usage and any(map(is_plain_game, command.options)):
+        usage = usage.replace("[OPTIONS]", "[OPTIONS] --game <GAME>")
+
     # A usage or example that only repeats the command's name adds nothing.
     trivial = (f"Usage: {command.name} [OPTIONS]", f"Example: {command.name}")
-    if lines := [line for line in (command.usage, *command.notes) if line not in trivial]:
+    if lines := [line for line in (usage, *command.notes) if line not in trivial]:
         yield "\n".join(["```text", *lines, "```"])
 
     # A local command may have `--json` too, so only commands with most of the shared options count as clients.

@@ -32,7 +32,9 @@ def succeed(*command, **options) -> str:
 
 def catalog() -> dict[str, tuple[str, set[str]]]:
     """Returns the type and the labels of each documented metric."""
-    rows = re.findall(r"^\| `(galoo_\w+)` \| (\w+) \|([^|]*)\|", (DOCS / "reference/metrics.md").read_text(), re.MULTILINE)
+    rows = re.findall(
+        r"^\| `(galoo_\w+)` \| (\w+) \|([^|]*)\|", (DOCS / "reference/metrics.md").read_text(), re.MULTILINE
+    )
     return {name: (kind, set(re.findall(r"\w+", labels))) for name, kind, labels in rows}
 
 

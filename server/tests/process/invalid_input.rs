@@ -92,7 +92,8 @@ fn bad_events_and_cells_are_refused_and_change_nothing() {
     refused(&server, &["put", "--game", "g", "ann", "nofamily", "1"], 3, &["FAMILY:QUALIFIER"]);
     refused(&server, &["scan", "--game", "g", "--player", long], 3, &["player_id has 257 bytes"]);
     refused(&server, &["sql", "--game", "g", "-c", "delete from events"], 3, &["25006"]);
-    refused(&server, &["append", "ann"], 2, &["--game"]);
+    refused(&server, &["append", "ann", "login"], 2, &["--game", "GALOO_GAME"]);
+    refused(&server, &["append", "--game", "g", "ann"], 2, &["<EVENT_TYPE>"]);
     assert_eq!(checksums(&server), before);
 
     let runtime = tokio::runtime::Runtime::new().expect("runtime");
