@@ -154,7 +154,7 @@ RELEASES := d188639 $(PREVIOUS_RELEASE)
 # In CI, a test may skip a missing program only if GALOO_UNAVAILABLE names it.
 test-full: export GALOO_WEED ?= $(GALOO_CACHE)/seaweedfs/bin/weed
 test-full: export GALOO_ICEBERG_JAR ?= $(GALOO_CACHE)/jars/iceberg-spark-runtime.jar
-test-full: prepare-full rustdoc ## run all tests with large case counts, Spark, an object store and real data; SEED=n replays a run
+test-full: prepare-full rustdoc docs ## run all tests with large case counts, Spark, an object store and real data; SEED=n replays a run
 	$(BUILD_TEST_PROGRAMS)
 	for release in $(RELEASES); do tools/release/build $$release; done
 	export GALOO_SEED=$${GALOO_SEED:-$$((RANDOM * 32768 + RANDOM))}; \

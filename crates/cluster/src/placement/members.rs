@@ -25,7 +25,7 @@ pub struct Membership {
 /// The next step of a group's leader.
 #[derive(Clone, Debug, PartialEq)]
 pub struct MemberStep<'a> {
-    /// The target to pass to [`RaftLoop::set_target_members`](galoo_consensus::raft_loop::RaftLoop::want).
+    /// The argument for [`set_target_members`](galoo_consensus::raft_loop::RaftLoop::set_target_members).
     pub target: Members,
     /// The shard's record, if its group has reached the target. The leader then confirms its leadership with a read
     /// index request, reads the membership again and calls [`completion`].
