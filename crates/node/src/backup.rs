@@ -160,7 +160,9 @@ impl Backups {
     /// # Errors
     /// `OUT_OF_RANGE` if the log no longer has the entry that follows `after`.
     pub async fn read_committed(self: &Arc<Self>, read: ReadLog) -> Result<Vec<Vec<u8>>, Status> {
-        let (backups, group, ReadLog { after, through, .. }) = (self.clone(), GroupId(read.group), read);
+        let backups = self.clone();
+        let group = GroupId(read.group);
+        let ReadLog { after, through, .. } = read;
         let is_applied =
             self.local.lock_open().get(&ShardId(group.0)).is_some_and(|open| open.has_applied(group, through));
         let cached_commit = match self.local.driver().role(group) {

@@ -287,7 +287,7 @@ fn users_have_passwords_and_clients_may_encrypt() {
         let output = support::galoo_reads(&[&["user"], arguments, &["--addr", &addr, "--json"]].concat(), typed);
         (output.status.code(), String::from_utf8_lossy(&output.stdout).trim().to_owned())
     };
-    query("user=whoever", "SELECT 1").expect("there are no users yet");
+    query("user=unknown", "SELECT 1").expect("there are no users yet");
     assert_eq!(user(&["set", "ann"], "\n").0, Some(3), "the password is empty");
     assert_eq!(user(&["set", "ann"], "first one\n"), (Some(0), r#"{"user":"ann"}"#.to_owned()));
 
@@ -317,12 +317,12 @@ fn users_have_passwords_and_clients_may_encrypt() {
     server.kill9();
     let server = Server::start_at(&dir.path().join("data"), &addr, &[]);
     let query = |who: &str| support::psql_with(server.pg().port(), &format!("dbname=g {who}"), "SELECT 1");
-    assert!(query("user=whoever").is_err() && query("user=ann password=third").is_ok(), "users outlive a crash");
+    assert!(query("user=unknown").is_err() && query("user=ann password=third").is_ok(), "users outlive a crash");
     assert_eq!(user(&["list"], ""), (Some(0), r#"["ann","bob"]"#.to_owned()));
     assert_eq!((user(&["drop", "ann"], "").0, user(&["drop", "ann"], "").0), (Some(0), Some(3)));
     assert!(query("user=ann password=third").is_err() && query("user=bob password=second").is_ok());
     assert_eq!(user(&["drop", "bob"], "").0, Some(0));
-    query("user=whoever").expect("there are no users any more");
+    query("user=unknown").expect("there are no users any more");
     assert!(server.stop().success());
 }
 

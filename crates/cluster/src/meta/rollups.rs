@@ -104,9 +104,9 @@ impl MetaState {
         if self.reader_of(id, &newest.tables().collect::<Vec<_>>()).is_some() {
             return refused(Reason::TableIsRead, 0, 0);
         }
-        let gone: Vec<_> = named.iter().map(|rollup| RollupId(rollup.id)).collect();
-        let records: Vec<_> = gone.iter().filter_map(|id| self.rollups.remove(id)).collect();
-        let changes = gone.iter().map(|id| (key(ROLLUP, &id.0.to_be_bytes()), None)).collect();
+        let dropped_ids: Vec<_> = named.iter().map(|rollup| RollupId(rollup.id)).collect();
+        let records: Vec<_> = dropped_ids.iter().filter_map(|id| self.rollups.remove(id)).collect();
+        let changes = dropped_ids.iter().map(|id| (key(ROLLUP, &id.0.to_be_bytes()), None)).collect();
         (rollup_outcome(records.into_iter().next_back().unwrap_or_default()), changes)
     }
 

@@ -94,8 +94,8 @@ impl MetaState {
             return refused(Reason::TableIsRead, 0, 0);
         }
         let view_keys = drop.names.iter().map(|name| (game, name.clone()));
-        let gone = view_keys.filter(|view_key| self.views.remove(view_key).is_some());
-        let changes = gone.map(|view_key| (named_key(VIEW, &view_key), None)).collect();
+        let dropped_keys = view_keys.filter(|view_key| self.views.remove(view_key).is_some());
+        let changes = dropped_keys.map(|view_key| (named_key(VIEW, &view_key), None)).collect();
         (outcome(game, None), changes)
     }
 }

@@ -272,7 +272,8 @@ impl Maintenance {
         let permit = permit.map_err(|_| Status::resource_exhausted("too many checksums are being computed"))?;
         let reached = self.view_at_any(ShardId(request.shard), &request.positions).await?;
         let (position, view) = reached.ok_or_else(|| Status::aborted("the replica is at none of the positions"))?;
-        let (maintenance, (sender, responses)) = (self.clone(), mpsc::channel(2));
+        let maintenance = self.clone();
+        let (sender, responses) = mpsc::channel(2);
         tokio::spawn(async move {
             // A failed send means that the caller is gone, which also cancels the checksum.
             let _ = sender.send(Ok(ChecksumReplicaResponse { position, events: 0, checksum: 0 })).await;

@@ -173,8 +173,8 @@ impl Placement {
     /// Reports to the meta group that this node has removed its replica of a shard.
     pub(crate) async fn report_replica_removed(self: &Arc<Self>, shard: Option<&ShardRecord>) -> Result<(), NodeError> {
         let Some(ShardRecord { id, generation, .. }) = shard else { return Ok(()) };
-        let gone = ReplicaGone { shard: *id, node: self.local.identity().node().0, generation: *generation };
-        self.dispatcher.propose_meta(Body::ReplicaGone(gone)).await.map(drop)
+        let report = ReplicaGone { shard: *id, node: self.local.identity().node().0, generation: *generation };
+        self.dispatcher.propose_meta(Body::ReplicaGone(report)).await.map(drop)
     }
 
     /// Admits a node to the cluster. Returns its id and the other nodes.

@@ -183,7 +183,9 @@ mod tests {
 
     #[test]
     fn a_full_budget_refuses_only_large_bodies() {
-        let (budget, mut reserved, mut body) = (Budget::new("bodies"), None, Body::default());
+        let budget = Budget::new("bodies");
+        let mut reserved = None;
+        let mut body = Body::default();
         budget.reserve(&mut reserved, BUDGET_BYTES + SMALL_BYTES_MAX).unwrap();
         body.extend(&budget, &vec![0; SMALL_BYTES_MAX]).unwrap();
         assert_eq!(body.extend(&budget, b"x").unwrap_err().status.as_u16(), 429);

@@ -71,7 +71,9 @@ async fn sweep(executor: &Arc<Executor>, shard: ShardId, start: Token) -> Result
         let (began, view) = (Instant::now(), node.reads().stale_view(shard)?);
         let page = spawn_blocking(move || view.family_page(HEADERS, from, PAGE_PLAYERS_MAX)).await;
         let page = page.map_err(Error::new)?.map_err(Error::new)?;
-        let (pause, now_ms, mut expired) = (began.elapsed() * PAUSE_FACTOR, node.clock().expiry_time_ms(), Vec::new());
+        let pause = began.elapsed() * PAUSE_FACTOR;
+        let now_ms = node.clock().expiry_time_ms();
+        let mut expired = Vec::new();
         for (_, cell) in page.cells.iter().filter(|(_, cell)| cell.expires_ms == 0) {
             match Header::of(cell).ok().and_then(|header| header.expires_ms) {
                 Some(expires_ms) if expires_ms <= now_ms => expired.extend(layout::unescape(&cell.qualifier)),

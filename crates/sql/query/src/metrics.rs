@@ -449,8 +449,8 @@ mod tests {
                 let mut is_in = false;
                 let player_events: Vec<_> = events.iter().filter(|event| event.0 == player).collect();
                 for (position, (_, at, kind)) in player_events.iter().enumerate() {
-                    let goes_out = player_events[position..].iter().find(|(_, _, kind)| marks.contains(kind));
-                    let is_between = is_in && goes_out.is_some_and(|(_, _, kind)| *kind == "logout");
+                    let next_marker = player_events[position..].iter().find(|(_, _, kind)| marks.contains(kind));
+                    let is_between = is_in && next_marker.is_some_and(|(_, _, kind)| *kind == "logout");
                     let begins = before.is_none_or(|(then, previous_kind)| {
                         *kind == "login" || previous_kind == "logout" || (!is_between && at - then > 30)
                     });

@@ -369,10 +369,10 @@ mod tests {
             let retained_from_ms = (dropped_ms + HOUR_MS - 1) / HOUR_MS * HOUR_MS;
             let of_time = |is: &str| format!("hour {is} to_timestamp_millis({retained_from_ms})");
             let old = format!("SELECT hour, event_type, n FROM r WHERE {}", of_time("<"));
-            let gone = world.rows(&old).await;
+            let expired_rows = world.rows(&old).await;
             let mut more = String::new();
             let mut next = 2;
-            assert_eq!(gone.is_empty(), dropped_ms == 0);
+            assert_eq!(expired_rows.is_empty(), dropped_ms == 0);
             if dropped_ms > 0 {
                 world.drop_before(dropped_ms);
             }
@@ -392,7 +392,7 @@ mod tests {
                             "{columns} with {column} at step {step}, dropped before {dropped_ms}"
                         );
                     }
-                    assert_eq!(world.rows(&old).await, gone, "{column}, step {step}");
+                    assert_eq!(world.rows(&old).await, expired_rows, "{column}, step {step}");
                     match step {
                         0 => world.append(vec![event("late", 9 * HOUR_MS, "buy", r#"{"price":7}"#)]),
                         1 => world.materialize(),
@@ -402,7 +402,7 @@ mod tests {
                 }
                 let added = format!("SELECT count(n) > 0, count({column}) FROM r WHERE {}", of_time("<"));
                 assert_eq!(world.rows(&added).await.concat().contains("true"), dropped_ms > 0);
-                assert!(world.rows(&added).await.concat().contains("| 0 "), "{column} of what is gone");
+                assert!(world.rows(&added).await.concat().contains("| 0 "), "{column} of the expired events");
                 next += 1;
             }
             for refused in ["ADD price", "ADD count(*) AS n", "ADD sum(nothing)", "ADD median(price)"] {
