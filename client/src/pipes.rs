@@ -8,6 +8,7 @@ use galoo_proto::pipes::{
 use tonic::{Response, Status};
 
 use crate::{Client, Result, nodes::Nodes};
+use galoo_proto::pipes::{ReplayDeadLettersRequest, ReplayDeadLettersResponse};
 
 impl Client {
     async fn pipes<R: Clone, T, F: Future<Output = Result<Response<T>, Status>>>(
@@ -52,6 +53,12 @@ impl Client {
     pub async fn set_pipe_paused(&self, game: &str, kind: PipeKind, name: &str, paused: bool) -> Result<Pipe> {
         let request = SetPipePausedRequest { game: game.to_owned(), name: name.to_owned(), kind: kind.into(), paused };
         self.pipes(&request, |mut pipes, request| async move { pipes.set_pipe_paused(request).await }).await
+    }
+
+    /// Delivers or loads some of a pipe's dead letters again. Pass the response's `next` as the `after` of the next
+    /// request, until it is `None`.
+    pub async fn replay_dead_letters(&self, request: &ReplayDeadLettersRequest) -> Result<ReplayDeadLettersResponse> {
+        self.pipes(request, |mut pipes, request| async move { pipes.replay_dead_letters(request).await }).await
     }
 
     /// Deletes a source, a sink or an alert, with its position, dead letters and history.

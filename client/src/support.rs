@@ -25,6 +25,12 @@ impl Client {
         self.admin(&request, |mut admin, request| async move { admin.drop_invariant(request).await }).await.map(|_| ())
     }
 
+    /// Changes a game's number of replicas to 1, 3 or 5. The shards follow in the background.
+    pub async fn set_game_replicas(&self, game: &str, replicas: u32) -> Result<admin::SetGameReplicasResponse> {
+        let request = admin::SetGameReplicasRequest { game: game.to_owned(), replicas };
+        self.admin(&request, |mut admin, request| async move { admin.set_game_replicas(request).await }).await
+    }
+
     /// Sets how long a game's past player state stays readable, in milliseconds. 0 selects the nodes' setting.
     pub async fn set_history_retention(&self, game: &str, history_retention_ms: u64) -> Result<admin::Game> {
         let request = admin::SetHistoryRetentionRequest { game: game.to_owned(), history_retention_ms };

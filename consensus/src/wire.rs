@@ -6,6 +6,7 @@
 
 use bytes::Bytes;
 use protobuf::Message as _;
+use raft::eraftpb::EntryType;
 pub use raft::eraftpb::Message;
 use raft::eraftpb::MessageType;
 
@@ -41,6 +42,15 @@ pub fn decode(bytes: &Bytes) -> Option<Message> {
 /// everything from that point.
 pub fn is_append(message: &Message) -> bool {
     message.get_msg_type() == MessageType::MsgAppend
+}
+
+/// Returns whether a message is an append with commands. The empty entry of a new leader is not a command.
+pub fn has_commands(message: &Message) -> bool {
+    is_append(message)
+        && message
+            .entries
+            .iter()
+            .any(|entry| entry.get_entry_type() == EntryType::EntryNormal && !entry.data.is_empty())
 }
 
 #[cfg(test)]

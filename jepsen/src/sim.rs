@@ -35,6 +35,7 @@ mod node;
 mod node_loss;
 mod oracle;
 mod ordered_appends;
+mod outages;
 mod retention;
 mod rng;
 mod rpc;
@@ -361,6 +362,7 @@ fn run_unguarded(seed: u64, settings: &Settings) -> Result<Report, Violation> {
     let files = Arc::new(files);
     let losses = scenario.is_some_and(|scenario| scenario.loses_nodes);
     let count = (*rng.of(&NODES)).max(if losses { LOSING_NODES_MIN } else { 0 });
+    let count = scenario.and_then(|scenario| scenario.nodes).unwrap_or(count);
     let (some_clients, some_calls) = (*rng.of(&CLIENTS), *rng.of(&CALLS));
     let nodes = (1..=count).map(|node| Node::new(node, count, rng.next(), files.clone(), bug)).collect();
     let (clients, calls) = (clients.unwrap_or(some_clients), calls.unwrap_or(some_calls));

@@ -4,9 +4,11 @@ use std::fmt;
 
 pub use crate::galoo::access::v1::*;
 use crate::{
+    ClusterVersion,
     meta::{ApiKeyRecord, ApiKeyScope},
     topic::{self, SYSTEM_GAME},
     validate::{self, Invalid},
+    value::Event,
 };
 
 /// Maximum grants of one user or API key.
@@ -33,6 +35,24 @@ pub enum Action {
     Define,
 }
 
+/// The type of the event that records a rollback of a player's state.
+pub const ROLLBACK_EVENT_TYPE: &str = "galoo.rollback";
+
+/// Returns whether an event claims to be Galoo's own record. Storing it needs [`Action::Write`], like the operation
+/// that it records, so that an export can be imported again but a game client cannot forge one.
+pub fn is_reserved(event: &Event) -> bool {
+    event.event_type == ROLLBACK_EVENT_TYPE
+}
+
+/// Rejects a [reserved](is_reserved) event, for a path whose sender has no role to check.
+pub fn check_not_reserved(event: &Event) -> Result<(), Invalid> {
+    if !is_reserved(event) {
+        return Ok(());
+    }
+    let pattern = "a type that is not reserved for Galoo's own events";
+    Err(Invalid::Pattern { field: "event_type", value: event.event_type.clone(), pattern })
+}
+
 /// The permission that an operation needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Permission<'a> {
@@ -44,6 +64,8 @@ pub enum Permission<'a> {
     Topic(&'a str, Action),
     /// Writing to a directory or URL.
     Export(&'a str),
+    /// Reading the metrics and the status of the whole cluster.
+    Monitor,
     /// Administering the cluster.
     Operate,
 }
@@ -54,12 +76,14 @@ impl fmt::Display for Permission<'_> {
         let roles = |action: &Action| match action {
             Action::Describe => "a role",
             Action::Append => "the ingest or backend role",
-            Action::Read | Action::Analyze => "the analyst or backend role",
+            Action::Read => "the viewer, analyst or backend role",
+            Action::Analyze => "the analyst or backend role",
             Action::Write | Action::Define => "the backend role",
         };
         let shown = |name: &str| name.chars().take(256).collect::<String>();
         match self {
             Self::Login => f.write_str("valid credentials"),
+            Self::Monitor => f.write_str("the monitor or the operator role"),
             Self::Game(SYSTEM_GAME, _) | Self::Operate => f.write_str("the operator role"),
             Self::Game(game, action) => write!(f, "{} on game {:?}", roles(action), shown(game)),
             Self::Topic(topic, action) => write!(f, "{} on topic {:?}", roles(action), shown(topic)),
@@ -79,7 +103,19 @@ impl Role {
             Self::Analyst => "analyst",
             Self::Operator => "operator",
             Self::Export => "export",
+            Self::Viewer => "viewer",
+            Self::Monitor => "monitor",
         }
+    }
+
+    /// Returns whether the role applies to the whole cluster, and therefore has no target.
+    pub fn is_cluster_wide(self) -> bool {
+        matches!(self, Self::Operator | Self::Monitor)
+    }
+
+    /// Returns the first cluster version that has the role.
+    pub fn cluster_version(self) -> ClusterVersion {
+        if matches!(self, Self::Viewer | Self::Monitor) { ClusterVersion::V3 } else { ClusterVersion::V2 }
     }
 
     /// Returns whether the role permits `action` on its game or topic.
@@ -88,7 +124,8 @@ impl Role {
             Self::Backend | Self::Operator => true,
             Self::Ingest => matches!(action, Action::Describe | Action::Append),
             Self::Analyst => matches!(action, Action::Describe | Action::Read | Action::Analyze),
-            Self::Export | Self::Unspecified => false,
+            Self::Viewer => matches!(action, Action::Describe | Action::Read),
+            Self::Export | Self::Monitor | Self::Unspecified => false,
         }
     }
 }
@@ -115,6 +152,7 @@ impl Grant {
     pub fn permits(&self, permission: Permission<'_>) -> bool {
         use grant::Target;
         match (&self.target, permission) {
+            (None, Permission::Monitor) => self.role().is_cluster_wide(),
             (None, _) => self.role() == Role::Operator,
             (Some(Target::Game(game)), Permission::Game(name, action)) => game == name && self.role().permits(action),
             (Some(Target::Topics(pattern)), Permission::Topic(name, action)) => {
@@ -131,9 +169,11 @@ impl Grant {
         use grant::Target;
         let invalid = |field, value: &str, pattern| Err(Invalid::Pattern { field, value: value.to_owned(), pattern });
         match (self.role(), &self.target) {
-            (Role::Operator, None) => Ok(()),
-            (Role::Ingest | Role::Backend | Role::Analyst, Some(Target::Game(game))) => validate::game_name(game),
-            (Role::Ingest | Role::Backend | Role::Analyst, Some(Target::Topics(pattern))) => {
+            (Role::Operator | Role::Monitor, None) => Ok(()),
+            (Role::Ingest | Role::Backend | Role::Analyst | Role::Viewer, Some(Target::Game(game))) => {
+                validate::game_name(game)
+            }
+            (Role::Ingest | Role::Backend | Role::Analyst | Role::Viewer, Some(Target::Topics(pattern))) => {
                 // A prefix is valid if it can begin a name.
                 topic::check_topic_name(
                     &pattern.strip_suffix('*').map_or(pattern.clone(), |prefix| format!("{prefix}x")),
@@ -154,7 +194,8 @@ impl Grant {
             (role, _) => invalid(
                 "role",
                 role.name(),
-                "ingest, backend or analyst with a game or topics, export with a destination, or operator alone",
+                "ingest, backend, analyst or viewer with a game or topics, export with a destination, or operator or \
+                 monitor alone",
             ),
         }
     }
@@ -191,15 +232,24 @@ impl fmt::Display for Subject {
     }
 }
 
-impl ApiKeyRecord {
-    /// Returns the role that the key's scope gives: on its game, or in the cluster for an operator key.
-    pub fn role(&self) -> Role {
-        match self.scope() {
-            ApiKeyScope::Ingest => Role::Ingest,
-            ApiKeyScope::Backend => Role::Backend,
-            ApiKeyScope::Analyst => Role::Analyst,
-            ApiKeyScope::Operator => Role::Operator,
+impl ApiKeyScope {
+    /// Returns the role that the scope gives: on the key's game, or in the cluster.
+    pub fn role(self) -> Role {
+        match self {
+            Self::Ingest => Role::Ingest,
+            Self::Backend => Role::Backend,
+            Self::Analyst => Role::Analyst,
+            Self::Operator => Role::Operator,
+            Self::Viewer => Role::Viewer,
+            Self::Monitor => Role::Monitor,
         }
+    }
+}
+
+impl ApiKeyRecord {
+    /// Returns the role of the key's scope.
+    pub fn role(&self) -> Role {
+        self.scope().role()
     }
 }
 

@@ -13,6 +13,7 @@ pub mod ids;
 pub mod json;
 pub mod leaderboard;
 pub mod limits;
+mod lineage;
 pub mod shard_map;
 pub mod streams;
 pub mod tables;

@@ -11,6 +11,7 @@ use std::fmt;
 /// |---|---|---|---|
 /// | 1 | 10 | 7 | 1 |
 /// | 2 | 11 | 8 | 2 |
+/// | 3 | 11 | 9 | 3 |
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClusterVersion(u32);
 
@@ -19,8 +20,10 @@ impl ClusterVersion {
     pub const V1: Self = Self(1);
     /// The first version that is recorded in the meta group.
     pub const V2: Self = Self(2);
+    /// The version of release 0.3.0.
+    pub const V3: Self = Self(3);
     /// The newest version that this binary supports.
-    pub const NEWEST: Self = Self::V2;
+    pub const NEWEST: Self = Self::V3;
 
     /// Converts a stored or reported number. An absent protobuf field is 0, which means [`Self::V1`].
     pub fn from_number(number: u32) -> Self {
@@ -39,7 +42,11 @@ impl ClusterVersion {
 
     /// Returns the format of meta commands at this version.
     pub const fn meta_format(self) -> u32 {
-        if self.0 == Self::V1.0 { 7 } else { 8 }
+        match self {
+            Self::V1 => 7,
+            Self::V2 => 8,
+            _ => 9,
+        }
     }
 }
 

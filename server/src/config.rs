@@ -16,7 +16,7 @@ use std::{
 use axum::http::HeaderValue;
 use galoo_auth::{Certificates, Tls, TlsError};
 use galoo_cluster::clock::ClockLimits;
-use galoo_node::access::Security;
+use galoo_node::{access::Security, config::Keyring};
 use galoo_sql::{PgLimits, QueryConfig};
 use galoo_storage::compaction::Policy;
 use serde::Deserialize;
@@ -56,6 +56,7 @@ pub struct Config {
 pub struct File {
     data_dir: Option<PathBuf>,
     certs_dir: Option<PathBuf>,
+    encryption_key_file: Option<PathBuf>,
     grpc: Option<SocketAddr>,
     pg: Option<SocketAddr>,
     http: Option<SocketAddr>,
@@ -88,6 +89,8 @@ struct TlsFile {
 struct ClusterFile {
     balance: Option<bool>,
     replace_after_ms: Option<u64>,
+    strict_replicas: Option<bool>,
+    credential_grace_ms: Option<u64>,
     split_bytes: Option<u64>,
     split_writes: Option<u64>,
     merge_after_ms: Option<u64>,
@@ -223,6 +226,8 @@ pub struct Overrides {
     pub join: Option<Vec<String>>,
     /// `--certs-dir`.
     pub certs_dir: Option<PathBuf>,
+    /// `--encryption-key-file`.
+    pub encryption_key_file: Option<PathBuf>,
     /// `--insecure`: allows plaintext and clients without credentials, also on non-loopback addresses.
     pub insecure: bool,
 }
@@ -441,6 +446,16 @@ fn security(file: &File, given: &Overrides) -> Result<Security, ConfigError> {
     Ok(if given.insecure { Security::Transitional(certificates) } else { Security::Secure(certificates) })
 }
 
+/// Loads the keys of backups and cold objects.
+fn keyring(path: Option<&PathBuf>) -> Result<Keyring, ConfigError> {
+    let Some(path) = path else { return Ok(Keyring::default()) };
+    Keyring::read(path).map_err(|error| ConfigError::Value {
+        field: "encryption_key_file",
+        value: path.display().to_string(),
+        reason: error.to_string(),
+    })
+}
+
 /// The largest size, count or duration in milliseconds of a key that has no tighter limit.
 const VALUE_MAX: u64 = 1 << 40;
 
@@ -470,6 +485,13 @@ fn node(file: &File, given: &Overrides, default: galoo_node::Config) -> Result<g
         join: join(given.join.clone().or(file.join.clone()).unwrap_or(default.join))?,
         balance: cluster.balance.unwrap_or(default.balance),
         replace_after: millis("cluster.replace_after_ms", cluster.replace_after_ms, default.replace_after, 5_000)?,
+        strict_replicas: cluster.strict_replicas.unwrap_or(default.strict_replicas),
+        credential_grace: millis(
+            "cluster.credential_grace_ms",
+            cluster.credential_grace_ms,
+            default.credential_grace,
+            0,
+        )?,
         split_bytes: within("cluster.split_bytes", cluster.split_bytes, default.split_bytes, 1_024, VALUE_MAX)?,
         split_writes: within("cluster.split_writes", cluster.split_writes, default.split_writes, 1, VALUE_MAX)?,
         merge_after: millis("cluster.merge_after_ms", cluster.merge_after_ms, default.merge_after, 1_000)?,
@@ -522,6 +544,7 @@ fn node(file: &File, given: &Overrides, default: galoo_node::Config) -> Result<g
             1 << 60,
         )?,
         log_bytes: within("storage.log_bytes", storage.log_bytes, default.log_bytes, MIB, VALUE_MAX)?,
+        encryption: Arc::new(keyring(given.encryption_key_file.as_ref().or(file.encryption_key_file.as_ref()))?),
         cold: file.cold.as_ref().map(cold::ColdFile::config).transpose()?,
         iceberg_dir: file.iceberg.dir.clone(),
         iceberg_hold_max: millis("iceberg.hold_ms_max", file.iceberg.hold_ms_max, default.iceberg_hold_max, 0)?,

@@ -69,6 +69,9 @@ pub(super) struct ServerArgs {
     /// credentials, and listeners may have any address; see `galoo cert init`
     #[arg(long, env = "GALOO_CERTS_DIR", value_name = "DIR")]
     certs_dir: Option<PathBuf>,
+    /// File with the keys that encrypt backups and cold objects, one per line; the first one encrypts
+    #[arg(long, env = "GALOO_ENCRYPTION_KEY_FILE", value_name = "FILE")]
+    encryption_key_file: Option<PathBuf>,
     /// Allow gRPC, HTTP, Kafka and Redis on non-loopback addresses, and remote SQL clients while no user exists; any
     /// client that can connect can then read and write all data. With --certs-dir, offer TLS without requiring it, to
     /// switch a running cluster to secure mode
@@ -116,6 +119,7 @@ fn config(args: &ServerArgs) -> Result<Config, ConfigError> {
         zone: args.zone.clone(),
         join: args.join.clone(),
         certs_dir: args.certs_dir.clone(),
+        encryption_key_file: args.encryption_key_file.clone(),
         insecure: args.insecure,
     };
     Config::new(file, given)

@@ -33,7 +33,7 @@ pub(crate) use self::{
 };
 pub use self::{
     blocks::{OnRead, RemoteFiles},
-    cold::{ColdOptions, ColdStats, ColdStore, ColdTier, SENTINEL},
+    cold::{ColdOptions, ColdStats, ColdStore, ColdTier, PREVIOUS, SENTINEL, object_tag},
     files::SegmentFiles,
     merge::RetainFilter,
     quarantine::QuarantinedSegment,

@@ -6,10 +6,13 @@
 //! T. This writes nothing to the Raft groups and pauses none.
 //!
 //! A piece is written only if its name is free, so two coordinators cannot fork a chain. If entries were removed before
-//! they were copied, a new chain begins, which is useless until there is a backup within it.
+//! they were copied, a new chain begins, which is useless until there is a backup within it. A group of a game
+//! interrupts only that game ([`games`]).
+
+mod games;
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -74,7 +77,8 @@ pub(crate) struct Archive {
     /// When the last piece was written, if it had no entries. Entries can be later than their piece's closed time, so
     /// an empty piece must follow them.
     idle_since: Option<Instant>,
-    unplaced_rounds: u32,
+    /// For each running group without a position, the number of rounds that have found it so.
+    unplaced_rounds: BTreeMap<u64, u32>,
 }
 
 /// The result of a round that has written all that it read.
@@ -103,11 +107,14 @@ impl Archive {
     pub(crate) async fn open(node: Arc<Node>, repository: Repository, since_ms: u64) -> Result<Self> {
         let last = current_chain(&repository, since_ms).await?;
         let next = Piece { chain: last.map_or(since_ms, |(chain, _)| chain), ..Piece::default() };
-        let mut archive = Self { node, repository, next, next_bytes: 0, idle_since: None, unplaced_rounds: 0 };
+        let mut archive =
+            Self { node, repository, next, next_bytes: 0, idle_since: None, unplaced_rounds: BTreeMap::new() };
         match last {
             None => archive.start_chain().await?,
             Some((chain, number)) => match archive.repository.piece(chain, number).await {
-                Ok(last) => archive.next = Piece { number: number + 1, log: Default::default(), ..last },
+                Ok(last) => {
+                    archive.next = Piece { number: number + 1, log: Default::default(), gaps: Vec::new(), ..last }
+                }
                 Err(error) if error.is_corruption() => archive.restart(&error.to_string()).await?,
                 Err(error) => return Err(error),
             },
@@ -125,6 +132,16 @@ impl Archive {
         Hlc(self.next.closed_hlc)
     }
 
+    /// Returns the ids of the games whose logs are not archived up to the closed time.
+    pub(crate) fn lagging_games(&self) -> BTreeSet<u64> {
+        self.next.lagging.keys().copied().collect()
+    }
+
+    /// Returns when the latest gap of a game ended, in Unix milliseconds, or 0.
+    pub(crate) fn last_gap_ms(&self) -> u64 {
+        self.next.last_gap_ms
+    }
+
     async fn restart(&mut self, reason: &str) -> Result<()> {
         warn!(chain = self.next.chain, reason, "the log archive has a gap; starting a new chain and a backup");
         self.start_chain().await
@@ -133,11 +150,15 @@ impl Archive {
     async fn start_chain(&mut self) -> Result<()> {
         let closed = self.node.backups().last_closable_time();
         let meta = self.node.backups().meta_for_backup().await?;
-        let positions = LogStatus::take(&self.node, None).await.indexes(&logs::live_groups(&meta))?;
+        let log_status = LogStatus::take(&self.node, None).await;
+        let unavailable = log_status.unavailable_games(&meta);
+        let positions = log_status.indexes(&logs::live_groups(&meta, &unavailable))?;
         let chain = closed.millis().max(self.next.chain + 1);
         let groups_from = meta.next_shard().0;
-        self.next = Piece { chain, number: 1, closed_hlc: closed.0, log: Default::default(), positions, groups_from };
-        self.unplaced_rounds = 0;
+        self.next = Piece { chain, number: 1, closed_hlc: closed.0, positions, groups_from, ..Piece::default() };
+        self.next.lagging = unavailable.into_iter().map(|game| (game, closed.0)).collect();
+        games::learn(&mut self.next, &meta);
+        self.unplaced_rounds.clear();
         self.write().await?;
         info!(chain, "log archive started");
         Ok(())
@@ -151,6 +172,7 @@ impl Archive {
         }
         self.idle_since = self.next.log.runs.is_empty().then(Instant::now);
         (self.next.number, self.next.log, self.next_bytes) = (self.next.number + 1, Default::default(), 0);
+        self.next.gaps.clear();
         let positions = self.next.positions.clone().into_iter().collect();
         peers::broadcast(&self.node, Request::Hold(LogHold { job: 0, positions, groups_from: self.next.groups_from }))
             .await;
@@ -167,18 +189,31 @@ impl Archive {
             responses.into_iter().filter(|(_, response)| response.is_ok()).map(|(id, _)| id).collect();
         let meta = node.backups().meta_for_backup().await?;
         let log_status = LogStatus::take(&node, Some(self.next.groups_from)).await;
-        let live = logs::live_groups(&meta);
-        let copied = self.copy(&meta, &live, &log_status).await?;
-        let before = (self.next.positions.len(), self.next.groups_from);
-        let round = match copied.and_then(|()| self.complete(&meta, &live, &log_status)) {
-            Ok(()) => Round::after_copy(&log_status, &confirmed),
-            Err(ReadFailure::Transient(reason)) => Round::Incomplete(reason),
-            Err(ReadFailure::Gap(group)) => {
+        let live = logs::live_groups(&meta, &BTreeSet::new());
+        games::learn(&mut self.next, &meta);
+        let mut failures = self.copy(&meta, &live, &log_status).await?;
+        let ended = self.check_groups(&meta, &live, &log_status, &mut failures);
+
+        // The meta group and the system game are needed for any restore, and so is a group whose game is unknown.
+        let (confined, essential): (Vec<_>, Vec<_>) =
+            failures.into_iter().partition(|failure| self.is_confined(failure));
+        let before = (self.next.positions.len(), self.next.groups_from, self.next.lagging.len());
+        let round = match essential.into_iter().max_by_key(|failure| matches!(failure, ReadFailure::Gap(_))) {
+            None => Round::after_copy(&log_status, &confirmed),
+            Some(ReadFailure::Transient(_, reason)) => Round::Incomplete(reason),
+            Some(ReadFailure::Gap(group)) => {
                 let reason = format!("no replica has the next entries of Raft group {group}");
                 return self.restart(&reason).await.map(|()| Round::Closed);
             }
         };
-        let is_changed = !self.next.log.runs.is_empty() || before != (self.next.positions.len(), self.next.groups_from);
+        if matches!(round, Round::Closed) {
+            games::confine(&mut self.next, &confined, &meta, &log_status, closed);
+            self.next.positions.retain(|group, _| !ended.contains(group));
+            self.next.groups_from = meta.next_shard().0;
+        }
+
+        let after = (self.next.positions.len(), self.next.groups_from, self.next.lagging.len());
+        let is_changed = !self.next.log.runs.is_empty() || !self.next.gaps.is_empty() || before != after;
         let is_closed = matches!(round, Round::Closed);
         if is_changed || (is_closed && self.idle_since.is_none_or(|since| since.elapsed() >= IDLE_INTERVAL)) {
             self.next.closed_hlc = self.next.closed_hlc.max(if is_closed { closed.0 } else { 0 });
@@ -190,14 +225,18 @@ impl Archive {
         Ok(round)
     }
 
-    /// Copies the entries up to the ends in `log_status`, including those of new groups. The inner error is the worst
-    /// failure of a group.
+    /// Returns whether a failure affects only one game.
+    fn is_confined(&self, failure: &ReadFailure) -> bool {
+        self.next.games.contains_key(&failure.group())
+    }
+
+    /// Copies the entries up to the ends in `log_status`, including those of new groups. Returns the groups that failed.
     async fn copy(
         &mut self,
         meta: &MetaState,
         live: &BTreeSet<u64>,
         log_status: &LogStatus,
-    ) -> Result<Result<(), ReadFailure>> {
+    ) -> Result<Vec<ReadFailure>> {
         // The log of a new game's group starts at index 1. The game may have been dropped already, or the group merged.
         let is_initial = |group: &u64| match meta.shard(ShardId(*group)) {
             Some(shard) => shard.parent == 0 && (live.contains(group) || shard.group != 0),
@@ -209,13 +248,14 @@ impl Archive {
             reported.copied().filter(|id| new_ids.contains(id)).filter(is_initial).collect();
 
         let node = self.node.clone();
-        let mut result = Ok(());
+        let mut failures = Vec::new();
         let mut copy = LogCopy::new(&node, log_status, &self.next.positions);
         loop {
             let reads = copy.next(&mut self.next.positions).await;
             if reads.is_empty() {
                 // One at a time and last, because a dropped group may turn out to be the child of an earlier one.
-                let Some(group) = created.pop_first().filter(|_| result.is_ok()) else { return Ok(result) };
+                let may_continue = failures.iter().all(|failure| self.is_confined(failure));
+                let Some(group) = created.pop_first().filter(|_| may_continue) else { return Ok(failures) };
                 copy.add(&mut self.next.positions, group, 0);
             }
             for read in reads {
@@ -223,12 +263,12 @@ impl Archive {
                     Ok(run) => {
                         for (child, index) in children(&run) {
                             copy.add(&mut self.next.positions, child, index);
+                            self.next.games.extend(self.next.games.get(&run.group).map(|game| (child, *game)));
                         }
                         self.next_bytes += run.encoded_len();
                         self.next.log.runs.push(run);
                     }
-                    Err(gap @ ReadFailure::Gap(_)) => return Ok(Err(gap)),
-                    Err(failure) => result = Err(failure),
+                    Err(failure) => failures.push(failure),
                 }
             }
             if self.next_bytes >= PIECE_BYTES {
@@ -237,35 +277,48 @@ impl Archive {
         }
     }
 
-    /// Checks that every group has been copied, and then forgets those that have ended.
-    fn complete(&mut self, meta: &MetaState, live: &BTreeSet<u64>, log_status: &LogStatus) -> Result<(), ReadFailure> {
+    /// Adds the groups that could not be copied completely to `failures`, and returns the groups that have ended.
+    fn check_groups(
+        &mut self,
+        meta: &MetaState,
+        live: &BTreeSet<u64>,
+        log_status: &LogStatus,
+        failures: &mut Vec<ReadFailure>,
+    ) -> Vec<u64> {
         let mut ended = Vec::new();
-        let mut result = Ok(());
         for (&group, &position) in &self.next.positions {
             let is_dropped = group != META_GROUP && meta.was_dropped(ShardId(group));
             let is_merged = meta.shard(ShardId(group)).is_some_and(|shard| shard.group != 0);
             match log_status.ends.get(&group) {
                 Some(end) if end.is_final || is_dropped => ended.push(group),
                 // The group has lost committed entries, so its new ones do not continue the archived ones.
-                Some(end) if end.index < position => return Err(ReadFailure::Gap(group)),
+                Some(end) if end.index < position => failures.push(ReadFailure::Gap(group)),
                 Some(_) => {}
                 None if (is_dropped || is_merged) && log_status.replicas.get(&group).is_none_or(Vec::is_empty) => {
-                    return Err(ReadFailure::Gap(group));
+                    failures.push(ReadFailure::Gap(group));
                 }
-                None => result = Err(ReadFailure::Transient(logs::no_leader(group))),
+                None => failures.push(ReadFailure::without_leader(group)),
             }
         }
-        result?;
-        if let Some(&group) = live.iter().find(|group| !self.next.positions.contains_key(*group)) {
-            self.unplaced_rounds += u32::from(log_status.ends.contains_key(&group));
-            let is_gap = self.unplaced_rounds >= UNPLACED_ROUNDS_MAX;
-            return Err(if is_gap { ReadFailure::Gap(group) } else { ReadFailure::Transient(logs::no_leader(group)) });
+
+        // A failed read may have missed the split that starts a group, so only rounds without one count.
+        let game_of = |group: u64| self.next.games.get(&group);
+        let failed_games: BTreeSet<_> = failures.iter().map(|failure| game_of(failure.group())).collect();
+        self.unplaced_rounds.retain(|group, _| !self.next.positions.contains_key(group) && live.contains(group));
+        for &group in live.iter().filter(|group| !self.next.positions.contains_key(*group)) {
+            let is_explained = failed_games.contains(&None) || failed_games.contains(&game_of(group));
+            let rounds = self.unplaced_rounds.entry(group).or_default();
+            *rounds += u32::from(log_status.ends.contains_key(&group) && !is_explained);
+            failures.push(if *rounds >= UNPLACED_ROUNDS_MAX {
+                ReadFailure::Gap(group)
+            } else {
+                ReadFailure::without_leader(group)
+            });
         }
+
         // A group that is newer than `meta` stays, so that a later round does not take it for a new one.
-        ended.retain(|group| *group < meta.next_shard().0);
-        self.next.positions.retain(|group, _| !ended.contains(group));
-        (self.next.groups_from, self.unplaced_rounds) = (meta.next_shard().0, 0);
-        Ok(())
+        ended.retain(|group| *group < meta.next_shard().0 && failures.iter().all(|failure| failure.group() != *group));
+        ended
     }
 }
 

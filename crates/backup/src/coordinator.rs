@@ -2,11 +2,9 @@
 //! delivery of erasures. Their state is in the meta group and in the repository, so the next leader continues them.
 
 use std::{
+    collections::BTreeSet,
     convert::Infallible,
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering},
-    },
+    sync::{Arc, Mutex, MutexGuard},
     time::Duration,
 };
 
@@ -30,7 +28,7 @@ use tracing::{info, warn};
 use crate::{
     Error, Result,
     archive::{Archive, Round},
-    format::Journal,
+    format::{Journal, Manifest},
     job, peers,
     report::SharedReport,
     repository::Repository,
@@ -47,6 +45,8 @@ const REPORT_INTERVAL_MAX: Duration = Duration::from_secs(10);
 const RETENTION_INTERVAL_MAX: Duration = Duration::from_secs(600);
 /// The longest delay of a scheduled backup after one has failed.
 const RETRY_MS_MAX: u64 = 300_000;
+/// The shortest time between a backup that has omitted a game and the next one that is taken for that game.
+const OMITTED_RETRY_MS: u64 = 60_000;
 /// Timeout for writing erasures to one repository, which delays the others.
 const ERASURE_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -56,7 +56,7 @@ pub async fn run(node: Arc<Node>, mut stopping: watch::Receiver<bool>) {
     let coordinate = async {
         loop {
             until(leads).await;
-            let coordinator = Coordinator { node: node.clone(), report: Default::default(), chain: AtomicU64::new(0) };
+            let coordinator = Coordinator { node: node.clone(), report: Default::default(), archive: Mutex::default() };
             tokio::select! {
                 () = until(|| !leads()) => {}
                 never = coordinator.run() => match never {},
@@ -91,6 +91,8 @@ fn publish_metrics(meta: &MetaState, report: Option<CoordinatorReport>) {
     let pending = written.map_or(0, |written| state.last_erasure.saturating_sub(written));
     metrics::gauge!("galoo_backup_last_success_timestamp_seconds").set(seconds(state.last_success_ms));
     metrics::gauge!("galoo_backup_failures").set(state.failures as f64);
+    let newest = state.results.iter().rev().find_map(|result| result.backup.as_ref());
+    metrics::gauge!("galoo_backup_omitted_games").set(newest.map_or(0, |backup| backup.omitted_games.len()) as f64);
     metrics::gauge!("galoo_backup_running").set(f64::from(u8::from(state.job.is_some())));
     metrics::gauge!("galoo_backup_schedule_interval_seconds").set(seconds(every_ms));
     metrics::gauge!("galoo_backup_archive_timestamp_seconds").set(seconds(archived_ms));
@@ -99,7 +101,8 @@ fn publish_metrics(meta: &MetaState, report: Option<CoordinatorReport>) {
 
 /// Opens a repository that the meta group has registered, and checks that it is still the same one.
 async fn registered_repository(node: &Node, location: &str) -> Result<Repository> {
-    let repository = Repository::open(location).await?;
+    node.local().require_version(node.config().object_version(), "an encrypted backup")?;
+    let repository = Repository::open(location, &node.config().encryption).await?;
     let is_same = |record: &RepositoryRecord| record.location == location && record.id == repository.marker().id;
     if node.meta().backups().repositories.iter().any(is_same) {
         return Ok(repository);
@@ -110,6 +113,12 @@ async fn registered_repository(node: &Node, location: &str) -> Result<Repository
 /// Like [`registered_repository`], for a repository to which this cluster writes backups.
 pub(crate) async fn own_repository(node: &Node, location: &str) -> Result<Repository> {
     registered_repository(node, location).await?.owned_by(&node.identity().cluster_id, location)
+}
+
+/// Names the games that the log archive has gone on without, if there are any.
+fn describe_lagging(meta: &MetaState, lagging: &BTreeSet<u64>) -> Option<String> {
+    let names: Vec<_> = meta.games().filter(|game| lagging.contains(&game.id)).map(|game| game.name.as_str()).collect();
+    (!names.is_empty()).then(|| format!("unavailable games are not being archived: {}", names.join(", ")))
 }
 
 /// The newest complete backup of the schedule's repository.
@@ -136,8 +145,16 @@ fn is_due(state: &BackupState, schedule: &Schedule, newest: Option<Newest>, chai
 struct Coordinator {
     node: Arc<Node>,
     report: SharedReport,
+    archive: Mutex<ArchiveState>,
+}
+
+/// What the schedule needs to know about the log archive.
+#[derive(Default)]
+struct ArchiveState {
     /// The chain that the archive is writing, or 0.
-    chain: AtomicU64,
+    chain: u64,
+    last_gap_ms: u64,
+    lagging_games: BTreeSet<u64>,
 }
 
 impl Coordinator {
@@ -154,6 +171,21 @@ impl Coordinator {
             never = self.deliver_erasures() => never,
             never = self.send_reports() => never,
         }
+    }
+
+    fn archive_state(&self) -> MutexGuard<'_, ArchiveState> {
+        self.archive.lock().expect("archive state lock poisoned")
+    }
+
+    /// Returns whether a game cannot be restored to the present without a backup that is newer than `newest`.
+    fn has_uncovered_game(&self, newest: &Manifest, now_ms: u64) -> bool {
+        let meta = self.node.meta();
+        let archive = self.archive_state();
+        let is_back = |name: &String| meta.game(name).is_some_and(|game| !archive.lagging_games.contains(&game.id));
+        // The delay limits the backups for a game that has leaders but cannot be copied.
+        let has_waited = now_ms >= Hlc(newest.closed_hlc).millis() + OMITTED_RETRY_MS;
+        archive.chain > 0
+            && (archive.last_gap_ms >= newest.id || (has_waited && newest.omitted_games.iter().any(is_back)))
     }
 
     fn state<T>(&self, read: impl FnOnce(&BackupState) -> T) -> T {
@@ -210,6 +242,9 @@ impl Coordinator {
         match job::run(&self.node, job, &self.report).await {
             Ok(backup) => {
                 info!(backup = job.id, bytes = backup.bytes, bytes_new = backup.bytes_new, "backup completed");
+                if !backup.omitted_games.is_empty() {
+                    warn!(backup = job.id, games = ?backup.omitted_games, "the backup lacks unavailable games");
+                }
                 result.backup = Some(BackupSummary { games: Vec::new(), ..backup });
             }
             Err(error) => {
@@ -227,11 +262,11 @@ impl Coordinator {
     /// Applies retention and waits until a backup is running, which it starts when one is due.
     async fn follow_schedule(&self, schedule: &Schedule) -> Result<()> {
         let repository = own_repository(&self.node, &schedule.location).await?;
-        let newest = match repository.backup_ids().await?.pop() {
+        let manifest = match repository.backup_ids().await?.pop() {
             None => None,
             Some(id) => match repository.manifest(id).await {
                 Err(error) if error.is_corruption() => None,
-                manifest => Some(Newest { id, chain: manifest?.chain }),
+                manifest => Some(manifest?),
             },
         };
         let interval = RETENTION_INTERVAL_MAX.min(Duration::from_millis(schedule.keep_ms));
@@ -244,8 +279,13 @@ impl Coordinator {
                 (sweep, retained_at) = (error.is_some(), Some(Instant::now()));
                 self.report.set_error("retention", error.map(|error| error.to_string()), |it| &mut it.retention_error);
             }
-            let chain = self.chain.load(Ordering::Relaxed);
+            let chain = self.archive_state().chain;
             let now_ms = self.node.clock().cluster_time_ms();
+            // A backup that does not cover every game counts as one of an earlier chain.
+            let newest = manifest.as_ref().map(|manifest| Newest {
+                id: manifest.id,
+                chain: if self.has_uncovered_game(manifest, now_ms) { 0 } else { manifest.chain },
+            });
             if self.state(|state| state.job.is_none() && is_due(state, schedule, newest, chain, now_ms)) {
                 let location = schedule.location.clone();
                 let bytes_per_second = schedule.bytes_per_second;
@@ -274,7 +314,7 @@ impl Coordinator {
                 }
                 () = until(|| wanted() != current) => self.report.update(|report| report.archived_ms = 0),
             }
-            self.chain.store(0, Ordering::Relaxed);
+            *self.archive_state() = ArchiveState::default();
         }
     }
 
@@ -284,10 +324,14 @@ impl Coordinator {
         loop {
             let began = Instant::now();
             let error = match archive.round().await? {
-                Round::Closed => None,
+                Round::Closed => describe_lagging(&self.node.meta(), &archive.lagging_games()),
                 Round::Incomplete(reason) => Some(reason.to_string()),
             };
-            self.chain.store(archive.chain(), Ordering::Relaxed);
+            *self.archive_state() = ArchiveState {
+                chain: archive.chain(),
+                last_gap_ms: archive.last_gap_ms(),
+                lagging_games: archive.lagging_games(),
+            };
             self.report.update(|report| report.archived_ms = archive.closed().millis());
             self.report.set_error("log archive", error, |report| &mut report.archive_error);
             tokio::time::sleep_until(began + ARCHIVE_INTERVAL).await;

@@ -1,4 +1,4 @@
-//! The files of a backup repository. Every file is written once and never changed.
+//! The files of a backup repository. A file's content never changes.
 //!
 //! ```text
 //! galoo-repository        Marker
@@ -6,7 +6,9 @@
 //! objects/ID/HASH         an object that backup ID uploaded, named by the SHA-256 hash of its content
 //! archive/CHAIN/NUMBER    Piece; a chain's pieces are numbered from 1 and hold the logs without a gap
 //! erasures/HASH           Journal, named like an object
+//! erasure-copies/HASH     a second copy of each
 //!
+//! encrypted "GLEN" | key id u64 | a file, encrypted under its name (`galoo_objects::encryption`); never the Marker
 //! file      "GLBK" | version u8 = 1 | CRC-32 u32 of the rest | content, compressed with Zstandard
 //! object    a Snapshot, a LogBatch, rows, or up to 4 MiB of a segment file
 //! rows      (family u8 | key length u32 | key, without the keyspace | value length u32 | value) ...
@@ -22,6 +24,7 @@ use prost::Message;
 use ring::digest::{SHA256, digest};
 
 const MAGIC: &[u8; 4] = b"GLBK";
+pub(crate) const ENCRYPTED_MAGIC: &[u8; 4] = b"GLEN";
 const VERSION: u8 = 1;
 const COMPRESSION_LEVEL: i32 = 1;
 /// Maximum bytes of a file, and of its content.
@@ -32,6 +35,7 @@ pub(crate) const BACKUPS: &str = "backups";
 pub(crate) const OBJECTS: &str = "objects";
 pub(crate) const ARCHIVE: &str = "archive";
 pub(crate) const ERASURES: &str = "erasures";
+pub(crate) const ERASURE_COPIES: &str = "erasure-copies";
 
 /// Identifies a repository and the only cluster that may write backups to it.
 #[derive(Clone, PartialEq, Message)]
@@ -97,6 +101,15 @@ pub struct Manifest {
     /// The stored size of the objects that this backup uploaded.
     #[prost(uint64, tag = "12")]
     pub bytes_new: u64,
+    /// The games that were unavailable, and have neither groups nor a name above.
+    #[prost(string, repeated, tag = "13")]
+    pub omitted_games: Vec<String>,
+    /// The id of the key that encrypts all objects of the backup, or 0 if they are not encrypted.
+    #[prost(fixed64, tag = "14")]
+    pub key: u64,
+    /// The number of parts that the erasure journal had.
+    #[prost(uint64, tag = "15")]
+    pub journal_parts: u64,
 }
 
 /// A Raft group in a backup. No shard splits or joins it between its snapshot and the cut.
@@ -198,6 +211,35 @@ pub struct Piece {
     /// Groups with this id or a higher one may be too new to be in `positions`.
     #[prost(uint64, tag = "6")]
     pub groups_from: u64,
+    /// The games for which the chain is complete only up to an earlier HLC than `closed_hlc`, by game id.
+    #[prost(btree_map = "uint64, fixed64", tag = "7")]
+    pub lagging: BTreeMap<u64, u64>,
+    /// The games whose logs are interrupted after this piece's entries.
+    #[prost(message, repeated, tag = "8")]
+    pub gaps: Vec<Gap>,
+    /// The game of each group whose game may lag or have a gap.
+    #[prost(btree_map = "uint64, uint64", tag = "9")]
+    pub games: BTreeMap<u64, u64>,
+    /// When the latest gap of a game ended, in Unix milliseconds. The game needs a backup that began later.
+    #[prost(uint64, tag = "10")]
+    pub last_gap_ms: u64,
+}
+
+/// Entries of one game that the log archive lacks.
+#[derive(Clone, PartialEq, Message)]
+pub struct Gap {
+    /// The game's id.
+    #[prost(uint64, tag = "1")]
+    pub game: u64,
+    /// The chain is complete for the game up to this HLC.
+    #[prost(fixed64, tag = "2")]
+    pub until_hlc: u64,
+    /// The index after which each of the game's groups continues. Empty if the game was dropped.
+    #[prost(btree_map = "uint64, uint64", tag = "3")]
+    pub positions: BTreeMap<u64, u64>,
+    /// The game's groups before the gap.
+    #[prost(uint64, repeated, tag = "4")]
+    pub abandoned: Vec<u64>,
 }
 
 /// A part of the erasure journal.
@@ -302,12 +344,28 @@ mod tests {
             games: vec!["g".to_owned()],
             bytes: 11,
             bytes_new: 12,
+            ..Manifest::default()
         };
         let segments = vec![SegmentSnapshot { record: Default::default(), parts: vec![object.clone()] }];
         let keyspaces = vec![KeyspaceSnapshot { state: Default::default(), rows: vec![object], segments }];
         let log = LogBatch { runs: vec![LogRun { group: 1, first_index: 2, entries: vec![vec![], vec![3]] }] };
-        let piece = Piece { chain: 1, number: 2, closed_hlc: 3, log, positions: [(1, 5)].into(), groups_from: 6 };
+        let piece = Piece {
+            chain: 1,
+            number: 2,
+            closed_hlc: 3,
+            log,
+            positions: [(1, 5)].into(),
+            groups_from: 6,
+            ..Piece::default()
+        };
+        let gaps = vec![Gap { game: 1, until_hlc: 0, positions: [(2, 3)].into(), abandoned: vec![4] }];
+        let partial_piece =
+            Piece { lagging: [(1, 2)].into(), gaps, games: [(2, 1)].into(), last_gap_ms: 5, ..Piece::default() };
+        let partial_manifest =
+            Manifest { omitted_games: vec!["g".to_owned()], key: 1, journal_parts: 2, ..Manifest::default() };
         let golden = [
+            (partial_piece.encode_to_vec(), "22003a0b0801110200000000000000420b08011a04080210032201044a04080210015005"),
+            (partial_manifest.encode_to_vec(), "6a01677101000000000000007802"),
             (Marker { cluster_id: "c".to_owned(), id: 2 }.encode_to_vec(), "0a0163110200000000000000"),
             (
                 manifest.encode_to_vec(),

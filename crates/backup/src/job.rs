@@ -3,6 +3,8 @@
 //! It copies the groups' snapshots one after the other, and meanwhile follows the logs of those that it has. Finally it
 //! takes a [`Cut`] and copies the logs up to it. A group whose shards have changed since its snapshot, or whose log was
 //! truncated too early, is simply copied again, which uploads little. A new coordinator starts over in the same way.
+//!
+//! A game that stays unavailable is omitted, so that it does not keep the other games from being backed up.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashSet},
@@ -40,14 +42,18 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// A backup fails when it has completed no further group for this long and in [`ATTEMPTS_MIN`] attempts.
 const STALL_MAX: Duration = Duration::from_secs(600);
 const ATTEMPTS_MIN: u32 = 10;
+/// A game is omitted once one of its groups has had no leader for this long. An election takes a few seconds.
+const UNAVAILABLE_MAX: Duration = Duration::from_secs(15);
+/// A game is also omitted once this many copies of one of its groups have failed.
+const FAILED_COPIES_MAX: usize = 30;
 
 /// The shards of a group with their ranges.
 type Layout = BTreeMap<u64, TokenRange>;
 
 /// Returns the layout of each group.
-fn layouts(meta: &MetaState) -> BTreeMap<u64, Layout> {
+fn layouts(meta: &MetaState, omitted: &BTreeSet<u64>) -> BTreeMap<u64, Layout> {
     let mut layouts = BTreeMap::from([(META_GROUP, Layout::new())]);
-    for shard in logs::live_shards(meta) {
+    for shard in logs::live_shards(meta).into_iter().filter(|shard| !omitted.contains(&shard.game)) {
         let group = galoo_cluster::meta::group(shard).0;
         layouts.entry(group).or_default().insert(shard.id, galoo_cluster::meta::range(shard));
     }
@@ -110,7 +116,7 @@ impl Tail {
                 match read {
                     Ok(run) => self.unwritten.runs.push(run),
                     Err(ReadFailure::Gap(group)) => drop(self.positions.remove(&group)),
-                    Err(ReadFailure::Transient(_)) => {}
+                    Err(ReadFailure::Transient(..)) => {}
                 }
             }
         }
@@ -136,6 +142,10 @@ struct Backup<'a> {
     copied: BTreeMap<u64, Copied>,
     /// The number of failed copies of each group. Each one selects the next replica.
     failures: BTreeMap<u64, usize>,
+    /// Since when each unavailable game has been so.
+    unavailable_since: BTreeMap<u64, Instant>,
+    /// The ids of the games that the backup goes on without.
+    omitted: BTreeSet<u64>,
     tail: Tail,
 }
 
@@ -187,7 +197,19 @@ async fn attempt<'a>(
             let limit = RateLimit::new(job.bytes_per_second);
             let copied = BTreeMap::new();
             let failures = BTreeMap::new();
-            backup.insert(Backup { node, job, report, repository, objects, limit, copied, failures, tail })
+            backup.insert(Backup {
+                node,
+                job,
+                report,
+                repository,
+                objects,
+                limit,
+                copied,
+                failures,
+                unavailable_since: BTreeMap::new(),
+                omitted: BTreeSet::new(),
+                tail,
+            })
         }
     };
     // An earlier attempt may have written the manifest.
@@ -195,15 +217,34 @@ async fn attempt<'a>(
         Err(Error::Missing(_)) => {}
         found => return found,
     }
+    backup.choose_games().await?;
     backup.copy_snapshots().await?;
     let manifest = backup.cut().await?;
     backup.commit(manifest).await
 }
 
 impl Backup<'_> {
+    /// Decides which games this attempt omits. Fails while a game has been unavailable only briefly.
+    async fn choose_games(&mut self) -> Result<()> {
+        let meta = self.node.backups().meta_for_backup().await?;
+        let unavailable = LogStatus::take(self.node, None).await.unavailable_games(&meta);
+        self.unavailable_since.retain(|game, _| unavailable.contains(game));
+        let mut has_waited = true;
+        for game in &unavailable {
+            has_waited &= self.unavailable_since.entry(*game).or_insert_with(Instant::now).elapsed() >= UNAVAILABLE_MAX;
+        }
+        if !has_waited {
+            return Err(Error::Unavailable("a Raft group has no reachable leader".to_owned()));
+        }
+        let unreadable = self.failures.iter().filter(|(_, count)| **count >= FAILED_COPIES_MAX);
+        let unreadable = unreadable.filter_map(|(group, _)| Some(meta.shard(ShardId(*group))?.game));
+        self.omitted = unreadable.filter(|game| logs::may_omit(&meta, *game)).chain(unavailable).collect();
+        Ok(())
+    }
+
     /// Discards the snapshots that do not match `meta`, and returns the groups that have none.
     fn missing_groups(&mut self, meta: &MetaState) -> Vec<u64> {
-        let layouts = layouts(meta);
+        let layouts = layouts(meta, &self.omitted);
         let positions = &mut self.tail.positions;
         self.copied.retain(|id, copied| positions.contains_key(id) && layouts.get(id) == Some(&copied.layout()));
         positions.retain(|id, _| self.copied.contains_key(id));
@@ -278,7 +319,7 @@ impl Backup<'_> {
             None => None,
         };
         self.tail.follow().await?;
-        let Cut { log_status, indexes, meta, hlc } = Cut::take(self.node).await?;
+        let Cut { log_status, indexes, meta, hlc } = Cut::take(self.node, &self.omitted).await?;
         if !self.missing_groups(&meta).is_empty() {
             return Err(shards_changed());
         }
@@ -288,7 +329,11 @@ impl Backup<'_> {
         }
         self.tail.write().await?;
         let groups = self.copied.values().zip(indexes.values());
-        let games: BTreeSet<_> = meta.games().map(|game| game.name.clone()).collect();
+        let names = |is_omitted: bool| -> Vec<String> {
+            let games =
+                meta.games().filter(|game| game.name != SYSTEM_GAME && self.omitted.contains(&game.id) == is_omitted);
+            games.map(|game| game.name.clone()).collect()
+        };
         Ok(Manifest {
             id: self.job.id,
             cluster_version: self.node.local().cluster_version().number(),
@@ -299,7 +344,10 @@ impl Backup<'_> {
             first_piece: last_piece.map_or(0, |(_, number)| number + 1),
             next_shard: meta.next_shard().0,
             planned_shards: meta.shards().filter_map(|shard| Some(shard.planned?.shard)).collect(),
-            games: games.into_iter().filter(|name| name != SYSTEM_GAME).collect(),
+            games: names(false),
+            omitted_games: names(true),
+            key: self.repository.key_id(),
+            journal_parts: 0,
             bytes: 0,
             bytes_new: 0,
         })
@@ -319,6 +367,12 @@ impl Backup<'_> {
             manifest.bytes += object.stored_bytes;
             manifest.bytes_new += if object.backup == manifest.id { object.stored_bytes } else { 0 };
         }
+        let previous = match self.repository.backup_ids().await?.pop() {
+            Some(id) => self.repository.manifest(id).await.ok(),
+            None => None,
+        };
+        let has_new_key = previous.map_or(0, |previous| previous.key) != manifest.key;
+        manifest.journal_parts = self.repository.repair_journal(has_new_key).await?;
         if self.node.backups().meta_for_backup().await?.backups().job.as_ref() != Some(self.job) {
             return Err(Error::Refused("the backup was cancelled".to_owned()));
         }

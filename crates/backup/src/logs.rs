@@ -10,9 +10,10 @@ use futures::future::join_all;
 use galoo_cluster::{META_GROUP, meta::MetaState};
 use galoo_node::Node;
 use galoo_proto::{
-    Hlc, NodeId,
+    ClusterVersion, Hlc, NodeId,
     backup_peer::{self, Close, ReadLog, backup_peer_request::Request},
     meta::ShardRecord,
+    topic::SYSTEM_GAME,
 };
 use tonic::Code;
 
@@ -32,9 +33,20 @@ pub(crate) fn live_shards(meta: &MetaState) -> Vec<&ShardRecord> {
     meta.shards().filter(|shard| games.contains(&shard.game)).collect()
 }
 
-/// Returns the meta group and the groups of [`live_shards`].
-pub(crate) fn live_groups(meta: &MetaState) -> BTreeSet<u64> {
-    live_shards(meta).into_iter().filter(|shard| shard.group == 0).map(|shard| shard.id).chain([META_GROUP]).collect()
+/// Returns whether backups and the log archive may go on without a game while it is unavailable. They always need the
+/// system game, which holds the checkpoints of every game's pipes.
+pub(crate) fn may_omit(meta: &MetaState, game: u64) -> bool {
+    meta.cluster_version() >= ClusterVersion::V3 && meta.game(SYSTEM_GAME).is_none_or(|system| system.id != game)
+}
+
+/// Returns the meta group and the groups of [`live_shards`], without those of the games in `omitted`.
+pub(crate) fn live_groups(meta: &MetaState, omitted: &BTreeSet<u64>) -> BTreeSet<u64> {
+    live_shards(meta)
+        .into_iter()
+        .filter(|shard| shard.group == 0 && !omitted.contains(&shard.game))
+        .map(|shard| shard.id)
+        .chain([META_GROUP])
+        .collect()
 }
 
 /// The end of a group's log, and a node that has it.
@@ -82,6 +94,13 @@ impl LogStatus {
         log_status
     }
 
+    /// Returns the games that [may be omitted](may_omit) and have a group without a leader.
+    pub(crate) fn unavailable_games(&self, meta: &MetaState) -> BTreeSet<u64> {
+        let shards =
+            live_shards(meta).into_iter().filter(|shard| shard.group == 0 && !self.ends.contains_key(&shard.id));
+        shards.map(|shard| shard.game).filter(|game| may_omit(meta, *game)).collect()
+    }
+
     /// Returns the last index of each of `groups`.
     ///
     /// # Errors
@@ -108,28 +127,28 @@ pub(crate) struct Cut {
 impl Cut {
     /// Pauses all writes until two log statuses in a row agree, which takes a few round trips. No group has committed
     /// anything between them, so the result depends on no clock, and holds even if a leader ignores the pause.
-    pub(crate) async fn take(node: &Arc<Node>) -> Result<Self> {
+    pub(crate) async fn take(node: &Arc<Node>, omitted: &BTreeSet<u64>) -> Result<Self> {
         // Writes are paused only if that is likely to succeed, and a node that does not respond is left out.
-        let groups = live_groups(&*node.backups().meta_for_backup().await?);
+        let groups = live_groups(&*node.backups().meta_for_backup().await?, omitted);
         let log_status = LogStatus::take(node, None).await;
         log_status.indexes(&groups)?;
         let leaders: BTreeSet<_> = log_status.ends.values().map(|end| end.node).collect();
         let leaders = Vec::from_iter(leaders);
         let pause = rand::random_range(1..=u64::MAX);
-        let point = Self::while_paused(node, &leaders, pause).await;
+        let point = Self::while_paused(node, &leaders, pause, omitted).await;
         let hlc = point.as_ref().map_or(0, |point| point.hlc.0);
         peers::broadcast(node, Request::Close(Close { pause, hlc })).await;
         point
     }
 
-    async fn while_paused(node: &Arc<Node>, leaders: &[NodeId], pause: u64) -> Result<Self> {
+    async fn while_paused(node: &Arc<Node>, leaders: &[NodeId], pause: u64, omitted: &BTreeSet<u64>) -> Result<Self> {
         let pause_timeout_ms = PAUSE.as_millis().try_into().unwrap_or(u32::MAX);
         let request = backup_peer::Survey { pause, pause_timeout_ms, destroyed_from: None };
         let began = Instant::now();
         let mut before = LogStatus::of(node, leaders, request).await;
         loop {
             let meta = node.backups().meta_for_backup().await?;
-            let groups = live_groups(&meta);
+            let groups = live_groups(&meta, omitted);
             let log_status = LogStatus::of(node, leaders, request).await;
             let indexes = log_status.indexes(&groups)?;
             if before.indexes(&groups).is_ok_and(|before| before == indexes) {
@@ -149,7 +168,18 @@ pub(crate) enum ReadFailure {
     /// No replica has the next entry any more.
     Gap(u64),
     /// A retry may succeed.
-    Transient(Error),
+    Transient(u64, Error),
+}
+
+impl ReadFailure {
+    pub(crate) fn without_leader(group: u64) -> Self {
+        Self::Transient(group, no_leader(group))
+    }
+
+    pub(crate) fn group(&self) -> u64 {
+        let (Self::Gap(group) | Self::Transient(group, _)) = self;
+        *group
+    }
 }
 
 /// Copies the entries of groups up to the ends in a [`LogStatus`].
@@ -206,9 +236,9 @@ async fn read(node: &Arc<Node>, log_status: &LogStatus, read: ReadLog, leader: N
             Ok(response) if !response.entries.is_empty() => {
                 return Ok(LogRun { group: read.group, first_index: read.after + 1, entries: response.entries });
             }
-            Ok(_) if from == leader => failure = ReadFailure::Transient(no_leader(read.group)),
+            Ok(_) if from == leader => failure = ReadFailure::without_leader(read.group),
             Err(status) if status.code() != Code::OutOfRange => {
-                failure = ReadFailure::Transient(peers::failed(from, &status));
+                failure = ReadFailure::Transient(read.group, peers::failed(from, &status));
             }
             Ok(_) | Err(_) => {}
         }

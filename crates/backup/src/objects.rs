@@ -14,7 +14,7 @@ use tracing::warn;
 use crate::{
     Result,
     format::{self, OBJECTS, ObjectRef, SegmentSnapshot, Snapshot},
-    repository::{REQUESTS_MAX, Repository, sealed},
+    repository::{REQUESTS_MAX, Repository},
 };
 
 /// Returns a hash that identifies a segment's file without reading it. The record has the file's length, the CRC of
@@ -65,7 +65,12 @@ impl Objects {
 
     async fn share(&mut self, previous: u64, files: &BTreeMap<String, u64>) -> Result<()> {
         let is_present = |object: &ObjectRef| files.get(&object.name()) == Some(&object.stored_bytes);
-        for group in self.repository.manifest(previous).await?.groups {
+        let manifest = self.repository.manifest(previous).await?;
+        if manifest.key != self.repository.key_id() {
+            // The new backup must not depend on the old key.
+            return Ok(());
+        }
+        for group in manifest.groups {
             self.previous_nodes.insert(group.id, group.node);
             let snapshot = self.repository.snapshot(&group).await?;
             for object in snapshot.objects().chain([&group.snapshot]).filter(|object| is_present(object)) {
@@ -90,9 +95,9 @@ impl Objects {
         if let Some(object) = self.stored.get(&hash) {
             return Ok(object.clone());
         }
-        let file = sealed(content).await?;
-        let object = ObjectRef { backup: self.backup, hash, stored_bytes: file.len() as u64 };
-        if self.resumed.get(&object.name()) != Some(&object.stored_bytes) {
+        let (object, file) = self.repository.sealed_object(self.backup, hash, content).await?;
+        // An earlier attempt may have run on a node with another key, which gives a file of the same size.
+        if self.repository.key_id() != 0 || self.resumed.get(&object.name()) != Some(&object.stored_bytes) {
             self.wait(REQUESTS_MAX - 1).await?;
             let repository = self.repository.clone();
             let object = object.clone();

@@ -46,7 +46,9 @@ async fn serve(node: &Arc<Node>, request: Request) -> Result<BackupPeerResponse,
         }
         Request::ReadSnapshot(read) => response.block = node.backups().read_backup_snapshot(read).await?,
         Request::CloseSnapshot(snapshot) => node.backups().release_backup_snapshot(Some(snapshot)),
-        Request::Probe(location) => response.repository = Repository::open(&location).await?.marker().id,
+        Request::Probe(location) => {
+            response.repository = Repository::open(&location, &node.config().encryption).await?.marker().id
+        }
         Request::Report(report) => node.backups().set_backup_report(report),
     }
     Ok(response)

@@ -3,29 +3,33 @@
 //! Every read checks the file, so the callers never see corrupt content.
 
 mod catalog;
+mod journal;
 mod log_reader;
 mod snapshot_reader;
 mod verify;
 mod writer;
 
-use std::{collections::BTreeMap, path::Path as DiskPath};
+use std::{collections::BTreeMap, path::Path as DiskPath, sync::Arc};
 
-use futures::{StreamExt, TryStreamExt, stream};
-use galoo_objects::Location;
+use futures::TryStreamExt;
+use galoo_objects::{
+    Location,
+    encryption::{self, KeyId, Keyring},
+};
 use object_store::{ObjectStoreExt, path::Path};
 use prost::Message;
 use tokio::task::spawn_blocking;
 
+pub(crate) use self::snapshot_reader::PART_BYTES;
 pub use self::{
     catalog::{RestorePoint, Target},
     log_reader::{LogReader, Origin},
     verify::Verifier,
 };
-pub(crate) use self::{snapshot_reader::PART_BYTES, writer::sealed};
 use crate::{
     Error, Result,
     format::{
-        self, BACKUPS, ERASURES, FILE_BYTES_MAX, Group, Journal, MARKER, Manifest, Marker, ObjectRef, Piece, Snapshot,
+        self, BACKUPS, ENCRYPTED_MAGIC, FILE_BYTES_MAX, Group, MARKER, Manifest, Marker, ObjectRef, Piece, Snapshot,
     },
 };
 
@@ -39,6 +43,7 @@ pub(crate) const REQUESTS_MAX: usize = 8;
 pub struct Repository {
     location: Location,
     marker: Marker,
+    keys: Arc<Keyring>,
 }
 
 /// Returns the form of a location in which it is stored and compared.
@@ -71,18 +76,36 @@ fn decode<M: Message + Default>(name: &str, content: &[u8]) -> Result<M> {
     M::decode(content).map_err(|error| Error::corrupt(name, error))
 }
 
+/// Removes the encryption of a file, if it has one.
+///
+/// A missing key is not corruption, so retention does not delete a backup because a node has the wrong key file.
+fn decrypted(keys: &Keyring, name: &str, file: Vec<u8>) -> Result<Vec<u8>> {
+    if name == MARKER {
+        return Ok(file);
+    }
+    let header = file.strip_prefix(ENCRYPTED_MAGIC).and_then(|rest| rest.split_first_chunk());
+    let key = keys.find(header.map(|(id, _)| KeyId(u64::from_le_bytes(*id))));
+    match key.map_err(|reason| Error::Refused(format!("cannot read {name}: {reason}")))?.zip(header) {
+        None => Ok(file),
+        Some((key, (_, stored))) => {
+            let bytes = encryption::content_bytes(stored.len() as u64);
+            key.decrypt(name, bytes, 0..bytes, stored).map_err(|error| Error::corrupt(name, error))
+        }
+    }
+}
+
 impl Repository {
     /// Opens an existing repository of any cluster. It creates nothing.
     ///
     /// # Errors
     /// [`Error::Refused`] if the location is invalid or has no repository.
-    pub async fn open(location: &str) -> Result<Self> {
+    pub async fn open(location: &str, keys: &Arc<Keyring>) -> Result<Self> {
         let location = normalized(location)?;
         let absent = || Error::Refused(format!("there is no backup repository at {location}"));
         if location.starts_with('/') && matches!(tokio::fs::try_exists(&location).await, Ok(false)) {
             return Err(absent());
         }
-        let mut repository = Self::connect(&location).await?;
+        let mut repository = Self::connect(&location, keys).await?;
         repository.marker = match repository.message(MARKER).await {
             Err(Error::Missing(_)) => return Err(absent()),
             marker => marker?,
@@ -90,16 +113,21 @@ impl Repository {
         Ok(repository)
     }
 
-    async fn connect(location: &str) -> Result<Self> {
+    async fn connect(location: &str, keys: &Arc<Keyring>) -> Result<Self> {
         let target = location.to_owned();
         let opened = spawn_blocking(move || Location::open(&target)).await?;
         let location = opened.map_err(|error| Error::Refused(format!("cannot open {location}: {error}")))?;
-        Ok(Self { location, marker: Marker::default() })
+        Ok(Self { location, marker: Marker::default(), keys: keys.clone() })
     }
 
     /// Returns the repository's id and that of its cluster.
     pub fn marker(&self) -> &Marker {
         &self.marker
+    }
+
+    /// Returns the id of the key that encrypts new files, or 0 if they are not encrypted.
+    pub(crate) fn key_id(&self) -> u64 {
+        self.keys.active().map_or(0, |key| key.id().0)
     }
 
     fn path(&self, name: &str) -> Path {
@@ -125,11 +153,14 @@ impl Repository {
             return Err(Error::corrupt(name, format!("it exceeds {FILE_BYTES_MAX} bytes")));
         }
         let file = found.bytes().await.map_err(failed)?;
-        let check = move || match format::unseal(&file)? {
-            content if hash.is_none_or(|hash| hash == hex::encode(format::hash(&content))) => Ok(content),
-            _ => Err("its content does not match its name".to_owned()),
+        let keys = self.keys.clone();
+        let name = name.to_owned();
+        let check = move || match format::unseal(&decrypted(&keys, &name, file.into())?) {
+            Ok(content) if hash.is_none_or(|hash| hash == hex::encode(format::hash(&content))) => Ok(content),
+            Ok(_) => Err(Error::corrupt(&name, "its content does not match its name")),
+            Err(reason) => Err(Error::corrupt(&name, reason)),
         };
-        spawn_blocking(check).await?.map_err(|reason| Error::corrupt(name, reason))
+        spawn_blocking(check).await?
     }
 
     async fn message<M: Message + Default>(&self, name: &str) -> Result<M> {
@@ -165,22 +196,5 @@ impl Repository {
         let piece: Piece = self.message(&name).await?;
         let is_right = (piece.chain, piece.number) == (chain, number);
         if is_right { Ok(piece) } else { Err(Error::corrupt(&name, "it is a copy of another piece")) }
-    }
-
-    async fn journal_part(&self, name: &str) -> Result<Journal> {
-        let hash = name.rsplit('/').next().unwrap_or_default().to_owned();
-        decode(name, &self.content(name, Some(hash)).await?)
-    }
-
-    /// Reads the whole erasure journal. It takes about 150 bytes of memory per erasure.
-    pub async fn erasures(&self) -> Result<Journal> {
-        let names = stream::iter(self.files(ERASURES).await?.into_keys());
-        let mut parts = names.map(|name| async move { self.journal_part(&name).await }).buffered(REQUESTS_MAX).boxed();
-        let mut all = Journal::default();
-        while let Some(part) = parts.try_next().await? {
-            all.erasures.extend(part.erasures);
-            all.missed = all.missed.max(part.missed);
-        }
-        Ok(all)
     }
 }

@@ -12,7 +12,7 @@ use crate::{
     repository::Repository,
 };
 
-/// Deletes the backups that show a time before `expiry`. Unless one has expired or `sweep` is true, it does not look
+/// Deletes the backups that no restore to `expiry` or a later time needs. Unless one has expired or `sweep` is true, it does not look
 /// for unreferenced files.
 ///
 /// # Errors
@@ -22,15 +22,31 @@ pub(crate) async fn apply(repository: &Repository, expiry: Hlc, sweep: bool) -> 
     let Some(&newest) = ids.last() else { return Ok(()) };
     let mut expired = Vec::new();
     let mut remaining = Vec::new();
-    for id in ids {
-        // A backup shows a time after its id, so only older ones need to be read. A damaged one expires by its id.
-        let has_expired = id != newest
-            && id < expiry.millis()
-            && match repository.manifest(id).await {
-                Err(error) if error.is_corruption() => true,
-                manifest => manifest?.closed_hlc < expiry.0,
-            };
-        if has_expired { expired.push(id) } else { remaining.push(id) }
+    // Whether a newer backup can restore `expiry`, and the games that all of the newer backups have omitted.
+    let mut has_base = false;
+    let mut omitted: Option<Vec<String>> = None;
+    for id in ids.into_iter().rev() {
+        let manifest = match repository.manifest(id).await {
+            // A backup shows a time after its id, so a damaged one expires by its id.
+            Err(error) if error.is_corruption() => {
+                if id != newest && id < expiry.millis() {
+                    expired.push(id)
+                } else {
+                    remaining.push(id)
+                }
+                continue;
+            }
+            manifest => manifest?,
+        };
+        let is_old = manifest.closed_hlc < expiry.0;
+        // The times between `expiry` and the next backup are restored from this one and its log archive.
+        let is_base = is_old && !has_base && manifest.chain != 0;
+        has_base |= is_old;
+
+        let omitted = omitted.get_or_insert_with(|| manifest.omitted_games.clone());
+        let has_last_copy = omitted.iter().any(|game| manifest.games.contains(game));
+        omitted.retain(|game| !manifest.games.contains(game));
+        if id == newest || !is_old || is_base || has_last_copy { remaining.push(id) } else { expired.push(id) }
     }
     if expired.is_empty() && !sweep {
         return Ok(());

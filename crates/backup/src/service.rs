@@ -63,8 +63,9 @@ fn rate(bytes_per_second: u64) -> Result<u64> {
 /// its normalized location.
 async fn prepare(node: &Arc<Node>, location: &str) -> Result<String> {
     node.local().require_version(ClusterVersion::V2, "backups")?;
+    node.local().require_version(node.config().object_version(), "an encrypted backup")?;
     let location = normalized(location)?;
-    let id = Repository::create(&location, &node.identity().cluster_id).await?.marker().id;
+    let id = Repository::create(&location, &node.identity().cluster_id, &node.config().encryption).await?.marker().id;
     let probe = backup_peer_request::Request::Probe(location.clone());
     for (other, response) in peers::call_each(node, &peers::reachable(node), probe).await {
         let problem = match response {
@@ -175,7 +176,7 @@ impl Backup for BackupService {
     ) -> Result<Response<ListBackupsResponse>, Status> {
         let node = self.0.node()?;
         let location = &request.get_ref().location;
-        let listed = async { Repository::open(location).await?.list().await };
+        let listed = async { Repository::open(location, &node.config().encryption).await?.list().await };
         audited(node, &request, "list_backups", (location, ""), listed.await).await
     }
 
@@ -188,7 +189,7 @@ impl Backup for BackupService {
         let node = self.0.node()?;
         let verify = request.get_ref();
         let mut stopping = self.0.stopping();
-        let opened = Repository::open(&verify.location).await;
+        let opened = Repository::open(&verify.location, &node.config().encryption).await;
         let repository = audited(node, &request, "verify_backups", (&verify.location, ""), opened).await?.into_inner();
         let messages = verification(repository, Some(verify.backup).filter(|id| *id != 0));
         let stopped = async move { drop(stopping.wait_for(|stopping| *stopping).await) };

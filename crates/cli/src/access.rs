@@ -15,6 +15,10 @@ enum RoleName {
     Backend,
     /// Read a game or topics, and define a game's views, rollups, sinks and alerts
     Analyst,
+    /// Only read a game or topics
+    Viewer,
+    /// Read the metrics and the status of the cluster; takes no target
+    Monitor,
     /// Do everything in the cluster; takes no target
     Operator,
     /// Write to a destination with COPY, a sink or an alert
@@ -26,10 +30,10 @@ enum RoleName {
 pub struct GrantArgs {
     /// Role
     role: RoleName,
-    /// Game of an ingest, backend or analyst role
+    /// Game of an ingest, backend, analyst or viewer role
     #[arg(long = "game", id = "target_game", value_name = "GAME", conflicts_with_all = ["topics", "destination"])]
     game: Option<String>,
-    /// Topics of an ingest, backend or analyst role: a name, or a prefix followed by *
+    /// Topics of an ingest, backend, analyst or viewer role: a name, or a prefix followed by *
     #[arg(long, value_name = "PATTERN", conflicts_with = "destination")]
     topics: Option<String>,
     /// Directory or URL of an export role, with everything below it, or * for all destinations
@@ -46,15 +50,17 @@ impl GrantArgs {
             RoleName::Backend => (Role::Backend, "needs --game or --topics"),
             RoleName::Analyst => (Role::Analyst, "needs --game or --topics"),
             RoleName::Operator => (Role::Operator, "applies to the whole cluster and takes no target"),
+            RoleName::Viewer => (Role::Viewer, "needs --game or --topics"),
+            RoleName::Monitor => (Role::Monitor, "applies to the whole cluster and takes no target"),
             RoleName::Export => (Role::Export, "needs --destination"),
         };
         let target = (self.game.clone().map(Target::Game))
             .or_else(|| self.topics.clone().map(Target::Topics))
             .or_else(|| self.destination.clone().map(Target::Destination));
         let fits = match target {
-            None => role == Role::Operator,
+            None => role.is_cluster_wide(),
             Some(Target::Destination(_)) => role == Role::Export,
-            Some(Target::Game(_) | Target::Topics(_)) => !matches!(role, Role::Operator | Role::Export),
+            Some(Target::Game(_) | Target::Topics(_)) => !role.is_cluster_wide() && role != Role::Export,
         };
         if !fits {
             return Err(Failure::Refused(format!("the {} role {expected}", role.name())));

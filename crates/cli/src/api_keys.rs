@@ -1,4 +1,4 @@
-//! `galoo key`: manages API keys. An operator key belongs to no game, so its commands omit the game.
+//! `galoo key`: manages API keys. An operator or monitor key belongs to no game, so its commands omit the game.
 
 use clap::{ArgMatches, Args, Subcommand, ValueEnum};
 use galoo_proto::{
@@ -93,8 +93,12 @@ pub enum Scope {
     Ingest,
     /// Read and write all data of the game; for servers
     Backend,
-    /// Read the game, and define its views and rollups; for dashboards
+    /// Read the game, and define its views and rollups; for analysts' tools
     Analyst,
+    /// Only read the game; for dashboards
+    Viewer,
+    /// Read the metrics and the status of the cluster; for monitoring systems
+    Monitor,
     /// Do everything in the cluster; for automation
     Operator,
 }
@@ -109,15 +113,15 @@ impl KeyArgs {
     }
 }
 
-/// A new key needs a game unless it is an operator key.
+/// A new key needs a game unless it is an operator or monitor key.
 pub struct RequiredUnlessOperator;
 
 impl Policy for RequiredUnlessOperator {
-    const HELP: &'static str = "Game name; omit it for an operator key [env: GALOO_GAME]";
+    const HELP: &'static str = "Game name; omit it for an operator or monitor key [env: GALOO_GAME]";
 
     fn fallback(matches: &ArgMatches) -> Fallback {
         match matches.get_one::<Scope>("scope") {
-            Some(Scope::Operator) => Fallback::NoGame,
+            Some(Scope::Operator | Scope::Monitor) => Fallback::NoGame,
             _ => Fallback::Environment,
         }
     }
@@ -127,7 +131,8 @@ impl Policy for RequiredUnlessOperator {
 pub struct GameOrOperator;
 
 impl Policy for GameOrOperator {
-    const HELP: &'static str = "Game name; without a game, the command applies to operator keys and ignores GALOO_GAME";
+    const HELP: &'static str =
+        "Game name; without a game, the command applies to operator and monitor keys and ignores GALOO_GAME";
 
     fn fallback(_: &ArgMatches) -> Fallback {
         Fallback::NoGame
@@ -140,12 +145,7 @@ fn owner(game: &str) -> &str {
 }
 
 fn scope_name(key: &ApiKey) -> &'static str {
-    match key.scope() {
-        ApiKeyScope::Ingest => "ingest",
-        ApiKeyScope::Backend => "backend",
-        ApiKeyScope::Analyst => "analyst",
-        ApiKeyScope::Operator => "operator",
-    }
+    key.scope().role().name()
 }
 
 fn object(key: &ApiKey) -> Value {
@@ -175,6 +175,11 @@ pub(super) async fn run(command: KeyCommand) -> Result<(), Failure> {
                 Scope::Backend => ApiKeyScope::Backend,
                 Scope::Analyst => ApiKeyScope::Analyst,
                 Scope::Operator if !target.has_game() => ApiKeyScope::Operator,
+                Scope::Viewer => ApiKeyScope::Viewer,
+                Scope::Monitor if !target.has_game() => ApiKeyScope::Monitor,
+                Scope::Monitor => {
+                    return Err(Failure::Refused("a monitor key applies to the whole cluster; omit the game".into()));
+                }
                 Scope::Operator => {
                     return Err(Failure::Refused("an operator key applies to the whole cluster; omit the game".into()));
                 }

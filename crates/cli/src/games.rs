@@ -3,7 +3,7 @@
 use clap::Subcommand;
 use galoo_proto::{
     access::{Subject, subject::Kind},
-    admin::{AlterGameRequest, Game},
+    admin::{AlterGameRequest, Game, StatusResponse},
     duration::{duration_ms, duration_or_never_ms, duration_text},
     limits::EVENT_ID_WINDOW_MS_DEFAULT,
 };
@@ -12,7 +12,7 @@ use serde_json::json;
 use super::{
     Connection, Failure, access,
     game_name::{Destructive, GameAnd},
-    output,
+    nodes, output,
 };
 
 #[derive(Subcommand)]
@@ -37,14 +37,14 @@ pub enum GameCommand {
         #[command(flatten)]
         connection: Connection,
     },
-    /// Change a game's retention settings; expired events cannot be restored, and rollups keep their data
+    /// Change a game's retention or replicas; expired events cannot be restored, and rollups keep their data
     #[command(after_help = "Example: galoo game alter sc2 --retention 90d --event-id-window 2h")]
     Alter {
         #[command(flatten)]
         target: GameAnd<(), Destructive>,
         /// Delete events this long after their event time: 90s, 15m, 12h, 30d or never
         #[arg(long, value_name = "TIME", value_parser = duration_or_never_ms)]
-        #[arg(required_unless_present_any = ["event_id_window", "history_retention"])]
+        #[arg(required_unless_present_any = ["event_id_window", "history_retention", "replicas"])]
         retention: Option<u64>,
         /// How long event ids are remembered for deduplication: 15m, 12h, up to 31d (24h in a new game)
         #[arg(long, value_name = "TIME", value_parser = duration_ms)]
@@ -53,6 +53,12 @@ pub enum GameCommand {
         /// (the nodes' setting storage.history_ms)
         #[arg(long, value_name = "DURATION", value_parser = duration_or_default_ms)]
         history_retention: Option<u64>,
+        /// Replicas per shard: 1, 3 or 5; waits until every shard has them, unless the cluster has too few nodes
+        #[arg(long, value_name = "N")]
+        replicas: Option<u32>,
+        /// Do not wait for the replicas; the change continues in the cluster
+        #[arg(long, requires = "replicas")]
+        detach: bool,
         #[command(flatten)]
         connection: Connection,
     },
@@ -103,6 +109,13 @@ fn history_text(game: &Game) -> String {
     if game.history_retention_ms == 0 { "default".to_owned() } else { duration_text(game.history_retention_ms) }
 }
 
+/// Describes the shards of a game that do not have its number of replicas yet, or returns `None` if all do.
+fn remaining_resizes(status: &StatusResponse, name: &str) -> Option<String> {
+    let replicas = status.games.iter().find(|game| game.name == name)?.replicas as usize;
+    let count = status.shards.iter().filter(|shard| shard.game == name && shard.voters.len() != replicas).count();
+    (count > 0).then(|| format!("{count} shards do not have {replicas} replicas yet"))
+}
+
 pub(super) async fn run(command: GameCommand) -> Result<(), Failure> {
     match command {
         GameCommand::Create { target, shards, replicas, groups, connection } => {
@@ -114,22 +127,39 @@ pub(super) async fn run(command: GameCommand) -> Result<(), Failure> {
                 output::line(format_args!("created game {name} with {shards} shards, {replicas} replicas each"))
             }
         }
-        GameCommand::Alter { target, retention, event_id_window, history_retention, connection } => {
+        GameCommand::Alter { target, retention, event_id_window, history_retention, replicas, detach, connection } => {
             let name = target.game().to_owned();
             let (events_retention_ms, event_id_window_ms) = (retention, event_id_window);
             let client = connection.connect().await?;
             if let Some(history_retention_ms) = history_retention {
                 client.set_history_retention(&name, history_retention_ms).await?;
             }
-            let game = client.alter_game(AlterGameRequest { name, events_retention_ms, event_id_window_ms }).await?;
+            let resized = match replicas {
+                Some(replicas) => Some(client.set_game_replicas(&name, replicas).await?),
+                None => None,
+            };
+            // The system game permits no change but that of its replicas.
+            let game = match resized.as_ref().and_then(|resized| resized.game.clone()) {
+                Some(game) if retention.is_none() && event_id_window.is_none() => game,
+                _ => client.alter_game(AlterGameRequest { name, events_retention_ms, event_id_window_ms }).await?,
+            };
+            match resized.map(|resized| resized.warning) {
+                Some(warning) if !warning.is_empty() => output::stderr_line(format!(
+                    "warning: {warning}; the shards get their replicas when more nodes join"
+                )),
+                Some(_) if !detach => nodes::wait(&client, |status| remaining_resizes(status, &game.name)).await?,
+                _ => {}
+            }
             if connection.json {
                 output::line(object(&game))
             } else {
                 let (after, window) = (duration_text(game.events_retention_ms), duration_text(window_ms(&game)));
                 output::line(format_args!(
-                    "altered game {}: events expire: {after}; event id window: {window}; history retention: {}",
+                    "altered game {}: events expire: {after}; event id window: {window}; history retention: {}; \
+                     replicas: {}",
                     game.name,
-                    history_text(&game)
+                    history_text(&game),
+                    game.replicas
                 ))
             }
         }

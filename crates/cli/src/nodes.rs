@@ -114,7 +114,10 @@ fn print_forecast(forecast: &Forecast, json: bool) -> Result<(), Failure> {
 }
 
 /// Polls the status until `left` returns `None`. Prints its description of the remaining work whenever that changes.
-async fn wait(client: &Client, mut left: impl FnMut(&StatusResponse) -> Option<String>) -> Result<(), Failure> {
+pub(super) async fn wait(
+    client: &Client,
+    mut left: impl FnMut(&StatusResponse) -> Option<String>,
+) -> Result<(), Failure> {
     let mut last_printed = String::new();
     while let Some(left) = left(&client.status().await?) {
         if left != last_printed {
@@ -237,9 +240,15 @@ fn end(connection: &Connection, json: Value, words: Option<String>) -> Result<()
 
 pub(super) const NODE_COLUMNS: [&str; 7] = ["node", "grpc", "pg", "state", "replicas", "leads", "lag"];
 
+/// Returns whether a node reports less free space than its reserve.
+pub(super) fn is_disk_full(node: &NodeStatus) -> bool {
+    node.reachable && node.bytes_free == 0
+}
+
 pub(super) fn node_row(node: NodeStatus) -> Vec<String> {
     let state = match (node.state(), node.reachable) {
         (NodeState::NodeActive, true) if node.failed_replicas > 0 => "degraded",
+        (NodeState::NodeActive, true) if is_disk_full(&node) => "disk full",
         (NodeState::NodeActive, true) if node.slow => "slow",
         (NodeState::NodeActive, true) => "up",
         (NodeState::NodeActive, false) => "unreachable",
@@ -255,6 +264,6 @@ pub(super) fn node_json(node: &NodeStatus) -> Value {
         "id": node.id, "grpc": node.grpc_addr, "pg": node.pg_addr, "http": node.http_addr, "zone": node.zone,
         "reachable": node.reachable, "replicas": node.replicas, "leads": node.leads, "lag": node.lag,
         "slow": node.slow, "log_write_us": node.log_write_us, "failed_replicas": node.failed_replicas,
-        "clock_problem": node.clock_problem,
+        "clock_problem": node.clock_problem, "bytes_free": node.bytes_free, "disk_full": is_disk_full(node),
     })
 }

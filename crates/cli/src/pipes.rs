@@ -2,12 +2,14 @@
 
 mod create;
 mod listing;
+mod replay;
 
 use clap::{Args, Subcommand};
 use galoo_proto::pipes::PipeKind;
 use serde_json::json;
 
 use self::create::{NewSink, NewSource};
+use self::{create::MappingArgs, replay::ReplayArgs};
 use super::{
     Connection, Failure,
     game_name::{Destructive, GameFlag, Policy, Required},
@@ -28,6 +30,14 @@ pub enum SourceCommand {
     /// Resume a paused source at its position
     #[command(after_help = "Example: galoo source resume load --game rpg")]
     Resume(PipeArgs),
+    /// Load the records of a source's dead letters again, with its own mapping or with the one given here
+    #[command(after_help = "Example: galoo source replay load --game rpg --player-field uid")]
+    Replay {
+        #[command(flatten)]
+        mapping: Box<MappingArgs>,
+        #[command(flatten)]
+        replay: ReplayArgs,
+    },
     /// Drop a source and its dead letters; the loaded events remain
     #[command(after_help = "Example: galoo source drop load --game rpg")]
     Drop(PipeArgs<Destructive>),
@@ -47,6 +57,9 @@ pub enum SinkCommand {
     /// Resume a paused sink at its position
     #[command(after_help = "Example: galoo sink resume sales --game rpg")]
     Resume(PipeArgs),
+    /// Send the events of a sink's dead letters to its webhook again
+    #[command(after_help = "Example: galoo sink replay sales --game rpg --last 2d")]
+    Replay(ReplayArgs),
     /// Drop a sink and its dead letters
     #[command(after_help = "Example: galoo sink drop sales --game rpg")]
     Drop(PipeArgs<Destructive>),
@@ -63,6 +76,9 @@ pub enum AlertCommand {
     /// Resume a paused alert
     #[command(after_help = "Example: galoo alert resume no_sales --game rpg")]
     Resume(PipeArgs),
+    /// Send the notifications of an alert's dead letters again
+    #[command(after_help = "Example: galoo alert replay no_sales --game rpg")]
+    Replay(ReplayArgs),
     /// Drop an alert and its history
     #[command(after_help = "Example: galoo alert drop no_sales --game rpg")]
     Drop(PipeArgs<Destructive>),
@@ -93,6 +109,7 @@ pub(super) async fn source(command: SourceCommand) -> Result<(), Failure> {
         SourceCommand::List(args) => listing::list(kind, args).await,
         SourceCommand::Pause(args) => args.set_paused(kind, true).await,
         SourceCommand::Resume(args) => args.set_paused(kind, false).await,
+        SourceCommand::Replay { mapping, replay } => replay.run(kind, mapping.into_options()).await,
         SourceCommand::Drop(args) => args.remove(kind).await,
     }
 }
@@ -104,6 +121,7 @@ pub(super) async fn sink(command: SinkCommand) -> Result<(), Failure> {
         SinkCommand::List(args) => listing::list(kind, args).await,
         SinkCommand::Pause(args) => args.set_paused(kind, true).await,
         SinkCommand::Resume(args) => args.set_paused(kind, false).await,
+        SinkCommand::Replay(replay) => replay.run(kind, Vec::new()).await,
         SinkCommand::Drop(args) => args.remove(kind).await,
     }
 }
@@ -114,6 +132,7 @@ pub(super) async fn alert(command: AlertCommand) -> Result<(), Failure> {
         AlertCommand::List(args) => listing::list(kind, args).await,
         AlertCommand::Pause(args) => args.set_paused(kind, true).await,
         AlertCommand::Resume(args) => args.set_paused(kind, false).await,
+        AlertCommand::Replay(replay) => replay.run(kind, Vec::new()).await,
         AlertCommand::Drop(args) => args.remove(kind).await,
     }
 }

@@ -3,7 +3,7 @@
 mod check;
 
 use clap::Args;
-use galoo_proto::ClusterVersion;
+use galoo_proto::{ClusterVersion, admin::PlacementHealth};
 use serde_json::json;
 
 use super::{Connection, Failure, game_name::GameFlag, nodes, output, shards};
@@ -18,6 +18,18 @@ pub struct StatusArgs {
     connection: Connection,
 }
 
+fn node_names(nodes: &[u64]) -> String {
+    nodes.iter().map(|node| format!("n{node}")).collect::<Vec<_>>().join(" ")
+}
+
+/// Names the nodes and zones whose loss alone would be an outage.
+fn describe_tolerance(placement: &PlacementHealth) -> String {
+    let nodes = placement.critical_nodes.iter().map(|node| format!("n{node}"));
+    let critical: Vec<String> =
+        nodes.chain(placement.critical_zones.iter().map(|zone| format!("zone {zone}"))).collect();
+    format!("single points of failure: {}", if critical.is_empty() { "none".to_owned() } else { critical.join(", ") })
+}
+
 pub(super) async fn status(args: StatusArgs) -> Result<(), Failure> {
     if args.check {
         return check::run(&args.connection).await;
@@ -26,6 +38,7 @@ pub(super) async fn status(args: StatusArgs) -> Result<(), Failure> {
     let (status, retention_paused) = (client.status().await?, crate::backup::restore::retention_paused(&client).await);
     let [cluster_version, cluster_version_max] =
         [status.cluster_version, status.cluster_version_max].map(|number| ClusterVersion::from_number(number).number());
+    let placement = status.placement.clone().unwrap_or_default();
     if args.connection.json {
         let (nodes, shards) = (status.nodes.iter().map(nodes::node_json), status.shards.iter().map(shards::shard_json));
         let games: Vec<_> = status.games.iter().map(|game| game.name.clone()).collect();
@@ -35,12 +48,19 @@ pub(super) async fn status(args: StatusArgs) -> Result<(), Failure> {
             "failed_replicas": status.failed_replicas, "retention_paused": retention_paused,
             "diverged": status.diverged, "clock_problem": status.clock_problem,
             "cluster_version": cluster_version, "cluster_version_max": cluster_version_max,
+            "meta_voters": status.meta_voters, "critical_nodes": placement.critical_nodes,
+            "critical_zones": placement.critical_zones, "placement_warnings": placement.warnings,
             "damaged": status.damaged, "games": games, "nodes": nodes.collect::<Vec<_>>(), "shards": shards.collect::<Vec<_>>(),
         }));
     }
     output::line(format_args!("galoo {}  cluster {}  node n{}", status.version, status.cluster_id, status.node_id))?;
     output::line(format_args!("grpc {}  pg {}  http {}\n", status.grpc_addr, status.pg_addr, status.http_addr))?;
     output::table(&nodes::NODE_COLUMNS, status.nodes.iter().cloned().map(nodes::node_row))?;
+    if !status.meta_voters.is_empty() {
+        output::line(format_args!("\nmeta voters: {}", node_names(&status.meta_voters)))?;
+        output::line(describe_tolerance(&placement))?;
+    }
+    placement.warnings.iter().try_for_each(|warning| output::line(format_args!("warning: {warning}")))?;
     if cluster_version < cluster_version_max {
         output::line(format_args!(
             "\nthe cluster is at version {cluster_version}; once every node has this binary, `galoo cluster upgrade` \

@@ -6,6 +6,7 @@
 mod access;
 mod api_keys;
 mod backups;
+mod games;
 mod leaderboards;
 mod lookups;
 pub(crate) mod members;
@@ -24,13 +25,12 @@ mod views;
 use std::{collections::BTreeMap, sync::Arc};
 
 use galoo_proto::{
-    ClusterVersion, GameId, Hlc, NodeId, RollupId, ShardId, TokenRange,
-    limits::{DECLARED_PROPERTIES_MAX, FAMILIES_MAX, GAMES_MAX, SHARDS_MAX},
+    ClusterVersion, GameId, Hlc, NodeId, RollupId, ShardId,
+    limits::{DECLARED_PROPERTIES_MAX, FAMILIES_MAX},
     meta::{
-        AlterGame, CreateGame, DeclareProperty, DefineFamily, DropFamily, FamilyRecord, GameRecord, LookupRecord,
-        LookupTable, MetaCommand, MetaOutcome, NextIds, NodeRecord, NodeState, PropertiesRecord, Rejection,
-        RollupRecord, ShardRecord, UserRecord, VersionRecord, ViewDefinition, ViewRecord, meta_command::Body,
-        meta_outcome, rejection::Reason,
+        DeclareProperty, DefineFamily, DropFamily, FamilyRecord, GameRecord, LookupRecord, LookupTable, MetaCommand,
+        MetaOutcome, NextIds, NodeRecord, PropertiesRecord, Rejection, RollupRecord, ShardRecord, UserRecord,
+        VersionRecord, ViewDefinition, ViewRecord, meta_command::Body, meta_outcome, rejection::Reason,
     },
     value::{FamilyDefinition, PropertyDeclarations, ValueKind},
 };
@@ -43,7 +43,6 @@ pub use self::{
     merges::merging,
     splits::{first_range, range, split_off},
 };
-use crate::FIRST_SHARD;
 
 /// The newest [`MetaCommand`] format that this binary supports.
 pub const FORMAT_VERSION: u32 = ClusterVersion::NEWEST.meta_format();
@@ -281,7 +280,9 @@ impl MetaState {
         }
         let (outcome, changes) = match command.body {
             None => (MetaOutcome::default(), Vec::new()),
-            Some(Body::CreateGame(create)) => self.create_game(create),
+            Some(Body::CreateGame(create)) => self.create_game(create, &[]),
+            Some(Body::CreatePlacedGame(placed)) => self.create_game(placed.game.unwrap_or_default(), &placed.groups),
+            Some(Body::SetGameReplicas(set)) => self.set_game_replicas(&set),
             Some(Body::DropGame(drop)) => self.drop_game(&drop.name),
             Some(Body::AlterGame(alter)) => self.alter_game(&alter),
             Some(Body::SetHistoryRetention(set)) => self.set_history_retention(&set),
@@ -333,55 +334,6 @@ impl MetaState {
         };
         self.version += u64::from(!changes.is_empty());
         Ok((outcome, changes))
-    }
-
-    fn create_game(&mut self, create: CreateGame) -> (MetaOutcome, Vec<RecordChange>) {
-        if self.games.contains_key(&create.name) {
-            return refused(Reason::GameExists, 0, 0);
-        }
-        if self.games.len() >= GAMES_MAX {
-            return refused(Reason::TooManyGames, GAMES_MAX as u64, self.games.len() as u64);
-        }
-        let replicas = create.replicas as usize;
-        let active = self.nodes.values().filter(|node| node.state() == NodeState::NodeActive);
-        let nodes: Vec<u64> = active.map(|node| node.id).collect();
-        if replicas > nodes.len() {
-            return refused(Reason::TooFewNodes, create.replicas.into(), nodes.len() as u64);
-        }
-        let shards = self.shards.len() + create.shards as usize;
-        if shards > SHARDS_MAX {
-            return refused(Reason::TooManyShards, SHARDS_MAX as u64, shards as u64);
-        }
-        let id = GameId(self.next.game.max(1));
-        let first = self.next.shard.max(FIRST_SHARD.0);
-        let CreateGame { name, shards, replicas: copies, .. } = create;
-        let game = GameRecord { id: id.0, name, shards, replicas: copies, ..Default::default() };
-        let mut changes = vec![(key(GAME, game.name.as_bytes()), Some(game.encode_to_vec()))];
-        // Adjacent shards share a group, and the groups are of roughly equal size.
-        let groups = if create.groups == 0 { create.shards } else { create.groups.min(create.shards) }.max(1) as usize;
-        let together = (create.shards as usize).div_ceil(groups);
-        for (index, range) in TokenRange::cut(create.shards).into_iter().enumerate() {
-            // Round robin gives each node an equal share of replicas and of first voters.
-            let voters = (0..replicas).map(|replica| nodes[(index / together + replica) % nodes.len()]).collect();
-            let id = first + index as u64;
-            let (start, end) = (range.start, range.end);
-            let group = if index % together == 0 { 0 } else { id - (index % together) as u64 };
-            let shard = ShardRecord { id, game: game.id, start, end, voters, group, ..Default::default() };
-            changes.push((key(SHARD, &id.to_be_bytes()), Some(shard.encode_to_vec())));
-            self.shards.insert(ShardId(id), shard);
-        }
-        self.next = NextIds { game: id.0 + 1, shard: first + u64::from(create.shards), ..self.next };
-        changes.push((NEXT.to_vec(), Some(self.next.encode_to_vec())));
-        self.games.insert(game.name.clone(), game.clone());
-        (MetaOutcome { result: Some(meta_outcome::Result::Game(game)) }, changes)
-    }
-
-    fn alter_game(&mut self, alter: &AlterGame) -> (MetaOutcome, Vec<RecordChange>) {
-        let Some(game) = self.games.get_mut(&alter.name) else { return refused(Reason::GameUnknown, 0, 0) };
-        game.events_retention_ms = alter.events_retention_ms.unwrap_or(game.events_retention_ms);
-        game.event_id_window_ms = alter.event_id_window_ms.unwrap_or(game.event_id_window_ms);
-        let changes = vec![(key(GAME, game.name.as_bytes()), Some(game.encode_to_vec()))];
-        (MetaOutcome { result: Some(meta_outcome::Result::Game(game.clone())) }, changes)
     }
 
     fn define_family(&mut self, define: DefineFamily) -> (MetaOutcome, Vec<RecordChange>) {
@@ -482,7 +434,12 @@ fn refused(reason: Reason, limit: u64, found: u64) -> (MetaOutcome, Vec<RecordCh
 mod tests {
     use std::collections::HashMap;
 
-    use galoo_proto::{meta::DropGame, shard_map::ShardRanges, value::PropertyDefinition};
+    use galoo_proto::{
+        TokenRange,
+        meta::{CreateGame, DropGame},
+        shard_map::ShardRanges,
+        value::PropertyDefinition,
+    };
     use proptest::prelude::*;
 
     use super::*;

@@ -7,8 +7,10 @@
 //!
 //! A time is a [`Duration`](std::time::Duration) on a monotonic clock whose origin the caller chooses.
 
+pub mod health;
 pub mod members;
 pub mod merges;
 pub mod splits;
+pub mod spread;
 #[cfg(test)]
 mod tests;

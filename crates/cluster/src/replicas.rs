@@ -15,10 +15,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use galoo_consensus::{GroupId, log_store::GroupRecord, members::Members};
-use galoo_proto::{
-    Keyspace, NodeId, ShardId, Token,
-    meta::{NodeRecord, NodeState, ShardRecord},
-};
+use galoo_proto::{Keyspace, NodeId, ShardId, Token, meta::ShardRecord};
 use galoo_storage::{
     compaction::keyspaces_except,
     engine::{Engine, Reader, WriteBatch},
@@ -246,31 +243,6 @@ pub fn record_of(child: &Child) -> GroupRecord {
     }
 }
 
-/// The most voters in the meta group. More would slow down every change without adding safety in practice.
-const META_VOTERS_MAX: usize = 5;
-
-/// Returns the meta group's target membership, given its current `members`.
-///
-/// Every node replicates the group. Up to five nodes vote, an odd number once there are at least three.
-pub fn meta_members(state: &MetaState, members: &Members) -> Members {
-    let of_state = |wanted| state.nodes().filter(move |node| node.state() == wanted).map(|node| node.id);
-    let stays = |node: &&NodeRecord| node.state() != NodeState::NodeRemoved;
-    let active: Vec<u64> = of_state(NodeState::NodeActive).collect();
-    let count = match active.len() {
-        count @ 0..=3 => count,
-        count => META_VOTERS_MAX.min(count - (count + 1) % 2),
-    };
-    let (voting, others): (Vec<u64>, Vec<u64>) = active.into_iter().partition(|node| members.voters.contains(node));
-    let mut voters: Vec<u64> = voting.into_iter().chain(others).take(count).collect();
-    if voters.is_empty() {
-        // All nodes are draining, but the meta group needs a voter.
-        voters.extend(state.nodes().find(stays).map(|node| node.id));
-    }
-    voters.sort_unstable();
-    let learners = state.nodes().filter(stays).map(|node| node.id).filter(|node| !voters.contains(node)).collect();
-    Members { voters, learners, ..Members::default() }
-}
-
 #[cfg(test)]
 mod tests {
     use std::{
@@ -285,7 +257,7 @@ mod tests {
         GameId, TokenRange,
         command::{self, Command},
         meta::{
-            CreateGame, DropGame, MetaCommand, PlanSplit, ReplicaGone, SetNodeState, SetReplicas, SettleReplicas,
+            CreateGame, DropGame, MetaCommand, NodeRecord, PlanSplit, ReplicaGone, SetReplicas, SettleReplicas,
             SplitShard, meta_command::Body,
         },
     };
@@ -469,28 +441,5 @@ mod tests {
         assert_eq!(ReplicaAction::Open(stored.clone()).into_opening(|| 9), (Keyspace(7), Some(stored)));
         assert_eq!(ReplicaAction::Create(members).into_opening(|| 9), (Keyspace(9), Some(created)));
         assert_eq!(ReplicaAction::Join.into_opening(|| 9), (Keyspace(9), None));
-    }
-
-    #[test]
-    fn the_meta_group_has_a_limited_number_of_voters() {
-        let of = |count, voters: &[u64]| {
-            let members = meta_members(&of_nodes(count), &Members::voting(voters.to_vec()));
-            (members.voters, members.learners)
-        };
-        assert_eq!(of(1, &[1]), (vec![1], vec![]));
-        assert_eq!(of(2, &[1, 2]), (vec![1, 2], vec![]));
-        assert_eq!(of(4, &[1, 2, 3, 4]), (vec![1, 2, 3], vec![4]));
-        assert_eq!(of(4, &[2, 3, 4]), (vec![2, 3, 4], vec![1]), "who votes goes on to");
-        assert_eq!(of(7, &[1, 2, 7]), (vec![1, 2, 3, 4, 7], vec![5, 6]));
-        let mut state = of_nodes(4);
-        let mut to = |node, wanted: NodeState| {
-            apply(&mut state, Body::SetNodeState(SetNodeState { node, state: wanted.into() }));
-            meta_members(&state, &Members::voting(vec![1, 2, 3]))
-        };
-        assert_eq!(
-            to(1, NodeState::NodeDraining),
-            Members { voters: vec![2, 3, 4], learners: vec![1], outgoing: vec![] }
-        );
-        assert_eq!(to(1, NodeState::NodeRemoved), Members::voting(vec![2, 3, 4]));
     }
 }

@@ -142,6 +142,12 @@ fn commands() -> Vec<Vec<u8>> {
         destination: Some(pipes::sink::Destination::Files(files)),
         start_positions: vec![galoo_proto::data::ShardPosition { shard: 2, seq: 9 }],
     };
+    let placed = |nodes: &[u64]| {
+        Body::CreatePlacedGame(meta::CreatePlacedGame {
+            game: Some(CreateGame { name: "placed".into(), shards: 2, replicas: 3, groups: 0 }),
+            groups: vec![meta::GroupNodes { nodes: nodes.to_vec() }],
+        })
+    };
     let bodies = [
         create("sc2", 3, 2),
         create("sc2", 1, 1),
@@ -168,7 +174,7 @@ fn commands() -> Vec<Vec<u8>> {
             grpc_addr: "10.0.0.4:7400".into(),
             zone: "zone0".into(),
             instance: 7,
-            version_max: 2,
+            version_max: 3,
         }),
         Body::SetNodeState(SetNodeState { node: 1, state: NodeState::NodeDraining.into() }),
         Body::SetReplicas(SetReplicas { shard: 2, nodes: vec![2, 4], generation: 0 }),
@@ -224,6 +230,11 @@ fn commands() -> Vec<Vec<u8>> {
         pipe("outage", pipes::pipe::Definition::Alert(alert)),
         Body::SetPipePaused(pipes::SetPipePausedRequest { game: game(), name: "load".into(), kind: 1, paused: true }),
         Body::DropPipe(pipes::DropPipeRequest { game: game(), name: "dropped".into(), kind: 0 }),
+        Body::RaiseVersion(RaiseVersion { version: 3, nodes: (1..=4).collect() }),
+        placed(&[1, 2, 3]),
+        placed(&[4, 2, 3]),
+        Body::SetGameReplicas(meta::SetGameReplicas { game: "placed".into(), replicas: 5, is_default: false }),
+        Body::SetGameReplicas(meta::SetGameReplicas { game: "placed".into(), replicas: 3, is_default: true }),
     ];
     let commands = (1u64..).zip(bodies.map(Some).into_iter().chain([None]));
     commands.map(|(at, body)| MetaCommand { version: FORMAT_VERSION, hlc: at << 16, body }.encode_to_vec()).collect()

@@ -7,6 +7,9 @@
 //! Checks read the local meta replica, which may lag. A request is permitted only if the replica was current at most
 //! [`REVOCATION_DELAY_MAX`] before the check, and denied only if it was current after the check began. So a new grant
 //! works at once, and a node without a quorum soon accepts only certificates.
+//!
+//! The optional [grace period](crate::Config::credential_grace) extends that age for logins and data requests. It never
+//! applies to definitions and administration.
 
 pub(crate) mod audit;
 pub(crate) mod freshness;
@@ -24,6 +27,7 @@ pub use galoo_proto::access::{Action, Permission};
 use galoo_proto::{
     ShardId,
     access::{Grant, Role, subject::Kind},
+    topic::SYSTEM_GAME,
 };
 use tokio::time::Instant;
 
@@ -143,8 +147,20 @@ fn decide(meta: &MetaState, principal: &Principal, permission: Permission<'_>) -
         Principal::Key(id) => {
             let key = meta.api_key(id).filter(|key| key.enabled)?;
             let by_scope = key.role() == Role::Operator
+                || (key.role() == Role::Monitor && permission == Permission::Monitor)
                 || matches!(permission, Permission::Game(game, action) if game == key.game && key.role().permits(action));
             Some(by_scope || any(meta.access(Kind::Key, id).map_or(&[], |record| &record.grants)))
+        }
+    }
+}
+
+/// Returns whether a permission is needed only to log in, or to read or write a game's data or a topic's records.
+fn is_for_data(permission: Permission<'_>) -> bool {
+    match permission {
+        Permission::Login => true,
+        Permission::Game(SYSTEM_GAME, _) | Permission::Export(_) | Permission::Monitor | Permission::Operate => false,
+        Permission::Game(_, action) | Permission::Topic(_, action) => {
+            !matches!(action, Action::Analyze | Action::Define)
         }
     }
 }
@@ -196,8 +212,9 @@ impl Access {
         if principal.is_unrestricted() {
             return Ok(());
         }
-        let decided =
-            self.check_on_fresh_meta(|meta| decide(meta, principal, permission), |decided| *decided == Some(true));
+        let is_permitted = |decided: &Option<bool>| *decided == Some(true);
+        let has_grace = |decided: &Option<bool>| is_permitted(decided) && is_for_data(permission);
+        let decided = self.check_on_fresh_meta(|meta| decide(meta, principal, permission), is_permitted, has_grace);
         match decided.await? {
             Some(true) => Ok(()),
             Some(false) => Err(NodeError::PermissionDenied(format!("{principal} needs {permission}"))),
@@ -241,29 +258,50 @@ impl Access {
 
     /// Confirms on request that the meta replica is current. Every check depends on this task.
     pub(crate) async fn confirm_freshness(self: Arc<Self>) {
-        self.freshness.serve(|| async { self.catalog.sync_catalog().await.is_ok() }).await;
+        let serve = self.freshness.serve(|| async { self.catalog.sync_catalog().await.is_ok() });
+        // The grace period counts from the last confirmation, and requests within it do not wait for a new one.
+        let refresh = async {
+            while !self.local.config().credential_grace.is_zero() {
+                self.freshness.confirm(Instant::now()).await;
+                tokio::time::sleep(RECHECK_INTERVAL).await;
+            }
+        };
+        tokio::join!(serve, refresh);
     }
 
     /// Evaluates `check` on a meta state that is recent enough for its result: see the module documentation.
+    /// `has_grace` selects the results to which the grace period applies.
     pub(crate) async fn check_on_fresh_meta<T>(
         &self,
         check: impl Fn(&MetaState) -> T,
         is_permitted: impl Fn(&T) -> bool,
+        has_grace: impl Fn(&T) -> bool,
     ) -> Result<T, NodeError> {
         let began = Instant::now();
+        let in_grace = |now| {
+            let grace = self.local.config().credential_grace;
+            let applies = !grace.is_zero() && self.freshness.was_current(now, REVOCATION_DELAY_MAX + grace);
+            applies.then(|| check(&self.local.meta_watch().borrow())).filter(&has_grace)
+        };
+
         // The age is read first, so that it applies to the state that is checked.
         if self.freshness.was_current(began, REVOCATION_DELAY_MAX) {
             let result = check(&self.local.meta_watch().borrow());
             if is_permitted(&result) {
                 return Ok(result);
             }
+        } else if let Some(result) = in_grace(began) {
+            return Ok(result);
         }
+
         let confirmed = self.freshness.confirm(began);
         // Boxed, so that this rare path does not enlarge the future of every request.
-        Box::pin(tokio::time::timeout(QUORUM_WAIT, confirmed)).await.map_err(|_| NodeError::Unavailable {
-            shard: ShardId(META_GROUP),
-            reason: DriverError::NotReady("this node cannot check credentials without a quorum"),
-        })?;
-        Ok(check(&self.local.meta_watch().borrow()))
+        match Box::pin(tokio::time::timeout(QUORUM_WAIT, confirmed)).await {
+            Ok(()) => Ok(check(&self.local.meta_watch().borrow())),
+            Err(_) => in_grace(Instant::now()).ok_or(NodeError::Unavailable {
+                shard: ShardId(META_GROUP),
+                reason: DriverError::NotReady("this node cannot check credentials without a quorum"),
+            }),
+        }
     }
 }

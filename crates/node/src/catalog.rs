@@ -10,6 +10,7 @@ pub(crate) mod leaderboards;
 pub(crate) mod lookups;
 pub(crate) mod properties;
 pub(crate) mod publications;
+mod replicas;
 pub(crate) mod rollup_types;
 pub(crate) mod rollups;
 pub(crate) mod topics;

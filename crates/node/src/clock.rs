@@ -5,7 +5,7 @@
 mod record;
 
 use std::{
-    collections::HashMap,
+    collections::{BTreeSet, HashMap},
     sync::{Arc, Mutex, MutexGuard},
     time::{Duration, Instant},
 };
@@ -205,6 +205,22 @@ impl Clock {
         self.lock().0.missed_probes.get(&node).is_some_and(|missed| *missed >= SILENT_PROBES)
     }
 
+    /// Returns whether a node is this one, or responds to this one.
+    pub fn is_reachable(&self, node: NodeId) -> bool {
+        node == self.local.identity().node()
+            || (self.local.transport().peer(node).is_some_and(|peer| peer.is_connected()) && !self.is_silent(node))
+    }
+
+    /// Returns the members that have missed their latest probes. A node that has just joined is not among them.
+    pub(crate) fn unreachable_nodes(&self) -> BTreeSet<NodeId> {
+        let missed_probes = self.lock().0.missed_probes.clone();
+        let is_connected = |node| self.local.transport().peer(node).is_some_and(|peer| peer.is_connected());
+        let unreachable = missed_probes
+            .into_iter()
+            .filter(|(node, missed)| *missed >= SILENT_PROBES || (*missed > 0 && !is_connected(*node)));
+        unreachable.map(|(node, _)| node).collect()
+    }
+
     /// Probes the other members once and updates cluster time.
     pub(crate) async fn check_clock(&self) {
         let meta = self.local.meta();
@@ -224,7 +240,9 @@ impl Clock {
         state.missed_probes.retain(|node, _| others.contains(node));
         for (node, response, sent_ms, received_ms) in responses {
             let missed = state.missed_probes.entry(node).or_default();
-            *missed = if response.is_ok() { 0 } else { missed.saturating_add(1) };
+            // A node of cluster version 1 responds that it does not know the call.
+            let has_responded = response.as_ref().err().is_none_or(|status| status.code() == Code::Unimplemented);
+            *missed = if has_responded { 0 } else { missed.saturating_add(1) };
             match response {
                 Ok(ProbeResponse { wall_ms, verified, skewed, trusted_ms, expiry_limit_ms, .. }) => {
                     let record = (trusted_ms > 0).then_some(ClockRecord { trusted_ms, expiry_limit_ms });

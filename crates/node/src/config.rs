@@ -1,9 +1,10 @@
 //! A node's settings and their defaults. The server fills them in from flags and the configuration file.
 
-use std::{net::SocketAddr, path::PathBuf, time::Duration};
+use std::{net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
 
 use galoo_cluster::clock::ClockLimits;
-use galoo_proto::pipes::TopicSettings;
+pub use galoo_objects::encryption::Keyring;
+use galoo_proto::{ClusterVersion, pipes::TopicSettings};
 use galoo_storage::{compaction::Policy, engine::rocks};
 
 use crate::access::Security;
@@ -41,6 +42,10 @@ pub struct Config {
     pub balance: bool,
     /// A node that is unreachable for this long is considered dead, and its replicas are replaced.
     pub replace_after: Duration,
+    /// Whether a request for more replicas than the cluster can provide fails, instead of succeeding with a warning.
+    pub strict_replicas: bool,
+    /// How long existing credentials keep working for data requests without a quorum of the meta group.
+    pub credential_grace: Duration,
     /// A shard larger than this is split.
     pub split_bytes: u64,
     /// A shard that sustains more events and mutations per second than this is split.
@@ -67,6 +72,8 @@ pub struct Config {
     pub disk_reserve_bytes: u64,
     /// Raft log size above which the engine is flushed, so that the log can be truncated.
     pub log_bytes: u64,
+    /// The keys of backups and cold objects.
+    pub encryption: Arc<Keyring>,
     /// The object store for old segments, if any.
     pub cold: Option<crate::cold::ColdConfig>,
     /// The location below which each game is periodically published as an Iceberg table, if any.
@@ -97,6 +104,8 @@ impl Config {
             join: Vec::new(),
             balance: true,
             replace_after: Duration::from_mins(10),
+            strict_replicas: false,
+            credential_grace: Duration::ZERO,
             split_bytes: 16 << 30,
             split_writes: 100_000,
             merge_after: Duration::from_hours(1),
@@ -110,12 +119,18 @@ impl Config {
             scrub_bytes_per_second: 8 << 20,
             disk_reserve_bytes: 1 << 30,
             log_bytes: 256 << 20,
+            encryption: Arc::default(),
             cold: None,
             iceberg_dir: None,
             iceberg_hold_max: Duration::from_hours(7 * 24),
             query_cpu_percent_min: 10,
             write_p99_target: Duration::from_millis(25),
         }
+    }
+
+    /// Returns the cluster version that backups and cold objects need. Only version 3 has encrypted ones.
+    pub fn object_version(&self) -> ClusterVersion {
+        if self.encryption.active().is_some() { ClusterVersion::V3 } else { ClusterVersion::V2 }
     }
 
     /// Returns the options for the storage engine.

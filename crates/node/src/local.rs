@@ -57,7 +57,7 @@ pub struct LocalNode {
     supervisor: Supervisor,
     throttle: Arc<Throttle>,
     query_limit: QueryLimit,
-    disk: Disk,
+    disk: Arc<Disk>,
     memtables: Memtables,
     /// The cluster version in the data directory.
     recorded_version: AtomicU32,
@@ -324,9 +324,12 @@ impl LocalNode {
     }
 
     /// Returns whether a shard is on this node, or is about to be created here by a split. A replica that
-    /// has failed to apply its log does not count.
+    /// has failed to apply its log does not count, and neither does a follower that has no disk space to replicate.
     pub fn has_local_replica(&self, shard: ShardId) -> bool {
-        (self.keyspace(shard).is_some() || self.is_pending_child(shard)) && !self.driver.has_failed(self.group(shard))
+        let is_starved = self.disk.is_exhausted() && !self.leads(shard) && !self.other_replicas(shard).is_empty();
+        (self.keyspace(shard).is_some() || self.is_pending_child(shard))
+            && !self.driver.has_failed(self.group(shard))
+            && !is_starved
     }
 
     /// Returns the other nodes that have a replica of a shard.

@@ -118,7 +118,7 @@ impl Node {
         let maintenance = Maintenance::new(&local, &clock, &reads);
         let transfers = Transfers::new(&local, &backups, &maintenance);
         let status = StatusReporter::new(&local, &clock, &dispatcher, &reads, &catalog, &maintenance);
-        let placement = Placement::new(&local, &dispatcher, &reads, &backups, &transfers, &status);
+        let placement = Placement::new(&local, &clock, &dispatcher, &reads, &backups, &transfers, &status);
         let staging = Staging::new(&local, &clock, &dispatcher, &catalog, &transfers, &placement);
         Self {
             local,

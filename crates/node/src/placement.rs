@@ -10,7 +10,7 @@ mod low_disk;
 pub(crate) mod members;
 pub(crate) mod merges;
 pub(crate) mod reconcile;
-pub(crate) mod regrowth;
+pub(crate) mod resize;
 pub(crate) mod splits;
 mod upgrade;
 
@@ -21,11 +21,12 @@ use std::{
 
 use galoo_proto::ShardId;
 
-use crate::{Backups, Dispatcher, LocalNode, Reads, StatusReporter, Transfers};
+use crate::{Backups, Clock, Dispatcher, LocalNode, Reads, StatusReporter, Transfers};
 
 /// Changes the members of the cluster and the replicas, ranges and leaders of its shards.
 pub struct Placement {
     local: Arc<LocalNode>,
+    clock: Arc<Clock>,
     dispatcher: Arc<Dispatcher>,
     reads: Arc<Reads>,
     backups: Arc<Backups>,
@@ -38,6 +39,7 @@ pub struct Placement {
 impl Placement {
     pub(crate) fn new(
         local: &Arc<LocalNode>,
+        clock: &Arc<Clock>,
         dispatcher: &Arc<Dispatcher>,
         reads: &Arc<Reads>,
         backups: &Arc<Backups>,
@@ -46,6 +48,7 @@ impl Placement {
     ) -> Arc<Self> {
         Arc::new(Self {
             local: local.clone(),
+            clock: clock.clone(),
             dispatcher: dispatcher.clone(),
             reads: reads.clone(),
             backups: backups.clone(),

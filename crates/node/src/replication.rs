@@ -53,6 +53,7 @@ use self::{
     log_latency::LogWriteLatency,
     raft::{RaftThread, boot_time, count_read},
 };
+use crate::resources::disk::Disk;
 use crate::{resources::capacity::CapacityError, supervisor::end_process, transport::Transport};
 
 /// The duration of one Raft tick.
@@ -270,6 +271,7 @@ impl Driver {
         options: Options,
         transport: Arc<Transport>,
         store: Arc<Store>,
+        disk: Arc<Disk>,
     ) -> galoo_consensus::Result<Self> {
         // A follower that lags by more than half of the retained log gets a snapshot.
         let limits = Limits { lag_bytes_max: options.log_bytes / 2, ..Limits::default() };
@@ -296,6 +298,7 @@ impl Driver {
             log,
             transport,
             store: store.clone(),
+            disk,
             creating_snapshot: HashSet::new(),
             applied,
             apply: apply.clone(),

@@ -10,15 +10,12 @@
 //! Until the last step, dropping the hidden games undoes everything. A keyspace that a crash leaves without a group is
 //! removed at the next start.
 
-use std::{
-    collections::{BTreeMap, HashMap},
-    sync::Arc,
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use galoo_cluster::{
     machine::Machine,
     meta::{MetaState, range},
+    placement::spread::Candidates,
     replicas::record_of,
 };
 use galoo_consensus::{GroupId, log_store::LogStore};
@@ -26,8 +23,8 @@ use galoo_proto::{
     ClusterVersion, GameId, Keyspace, NodeId, ShardId, Token, TokenRange,
     command::{ForgetPlayer, command, outcome},
     meta::{
-        ChangeLookupTables, CreateView, DropGame, GameRecord, LookupChange, MetaOutcome, NodeState, PublishGames,
-        ResumeRetention, StageGame, meta_command::Body, meta_outcome, rejection::Reason,
+        ChangeLookupTables, CreateView, DropGame, GameRecord, LookupChange, MetaOutcome, PublishGames, ResumeRetention,
+        StageGame, meta_command::Body, meta_outcome, rejection::Reason,
     },
 };
 use galoo_storage::{
@@ -99,25 +96,9 @@ impl Staging {
         self.dispatcher.propose_meta(body).await
     }
 
-    /// Returns whether a node is this one, or responds to this one.
-    pub fn is_reachable(&self, node: NodeId) -> bool {
-        node == self.local.identity().node()
-            || (self.local.transport().peer(node).is_some_and(|peer| peer.is_connected())
-                && !self.clock.is_silent(node))
-    }
-
-    /// Returns the reachable active nodes, ordered so that neighbours are in different zones where possible.
-    pub fn placement_candidates(&self) -> Vec<u64> {
-        let (meta, mut ranks) = (self.local.meta(), HashMap::<&str, usize>::new());
-        let is_candidate = |id, state| state == NodeState::NodeActive && self.is_reachable(NodeId(id));
-        let mut nodes = Vec::new();
-        for node in meta.nodes().filter(|node| is_candidate(node.id, node.state())) {
-            let rank = ranks.entry(&node.zone).or_default();
-            nodes.push((*rank, &node.zone, node.id));
-            *rank += 1;
-        }
-        nodes.sort_unstable();
-        nodes.into_iter().map(|(_, _, id)| id).collect()
+    /// Returns the number of nodes that can take a replica.
+    pub fn live_node_count(&self) -> usize {
+        Candidates::new(&self.local.meta(), &self.clock.unreachable_nodes()).live().len()
     }
 
     /// Adds a hidden game. Returns false if one of its ids is no longer free.
@@ -213,17 +194,18 @@ impl Staging {
     pub async fn replicate_staged(self: &Arc<Self>, game: GameId) -> Result<(usize, usize), NodeError> {
         let meta = self.local.meta();
         let replicas = meta.game_with_id(game).ok_or_else(discarded)?.replicas as usize;
-        let nodes = self.placement_candidates();
+        let unreachable = self.clock.unreachable_nodes();
+        let candidates = Candidates::new(&meta, &unreachable);
+        let live = candidates.live().len();
         let mut done = 0;
         let mut all = 0;
         for shard in meta.shards().filter(|shard| shard.game == game.0 && shard.group == 0) {
             all += 1;
             let is_placed = shard.voters.len() == replicas && (shard.generation > 0 || shard.parent != 0);
-            if !shard.wanted.is_empty() || nodes.len() < replicas {
+            if !shard.wanted.is_empty() || live < replicas {
                 continue;
             }
-            let node = |replica: usize| nodes[(game.0 as usize + all + replica) % nodes.len()];
-            let target: Vec<u64> = (0..replicas).map(node).collect();
+            let target = candidates.of_new_group(game.0 as usize + all, replicas);
             if is_placed || target == shard.voters {
                 done += 1;
             } else if let Err(failure) = self.placement.set_replicas(ShardId(shard.id), target).await {

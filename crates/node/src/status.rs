@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use galoo_cluster::{balance::slow, meta};
+use galoo_cluster::{META_GROUP, balance::slow, meta, placement::health};
 use galoo_consensus::GroupId;
 use galoo_proto::{
     NodeId, ShardId,
@@ -75,6 +75,7 @@ impl StatusReporter {
             self.local.engine_corruption().borrow().as_ref().map(|failure| format!("storage engine: {failure}"));
         let local = self.clone();
         let shards = tokio::task::spawn_blocking(move || local.shard_status()).await;
+        let meta_members = self.local.driver().members(GroupId(META_GROUP)).await;
         Ok(StatusResponse {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             cluster_id: self.local.identity().cluster_id.clone(),
@@ -107,6 +108,8 @@ impl StatusReporter {
                 .log_write()
                 .map_or(0, |took| took.as_micros().try_into().unwrap_or(u64::MAX)),
             nodes: Vec::new(),
+            meta_voters: meta_members.map(|(members, _)| members.voters).unwrap_or_default(),
+            placement: None,
             cluster_version: self.local.cluster_version().number(),
             cluster_version_max: galoo_proto::ClusterVersion::NEWEST.number(),
             clock_problem: self.clock.clock_problem().unwrap_or_default(),
@@ -258,6 +261,7 @@ impl StatusReporter {
         let writes = status.nodes.iter().filter(|node| node.log_write_us > 0);
         let slow = slow(&writes.map(|node| (NodeId(node.id), Duration::from_micros(node.log_write_us))).collect());
         status.nodes.iter_mut().for_each(|node| node.slow = slow.contains(&NodeId(node.id)));
+        status.placement = Some(health::assess(status));
     }
 
     fn node_status(&self, id: u64, all: &StatusResponse, report: Option<&StatusResponse>) -> NodeStatus {

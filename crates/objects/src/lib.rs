@@ -1,7 +1,9 @@
 //! Opens a local directory or an S3 bucket as an object store whose writes are durable when they return.
 
 mod blocking;
+mod conditional;
 mod durable;
+pub mod encryption;
 mod store;
 
 use std::{

@@ -14,7 +14,7 @@ use object_store::{
 };
 use tokio::{runtime::Handle, task::spawn_blocking};
 
-use super::durable::StagedFile;
+use super::{conditional, durable::StagedFile};
 
 /// Local writes report neither an entity tag nor a version.
 const WRITTEN: PutResult = PutResult { e_tag: None, version: None };
@@ -65,7 +65,12 @@ impl fmt::Display for DurableStore {
 #[async_trait]
 impl ObjectStore for DurableStore {
     async fn put_opts(&self, location: &Path, payload: PutPayload, options: PutOptions) -> Result<PutResult> {
-        let Some((files, root)) = &self.local else { return self.inner.put_opts(location, payload, options).await };
+        let Some((files, root)) = &self.local else {
+            return match options.mode {
+                PutMode::Create => conditional::create(self.inner.as_ref(), location, payload, options).await,
+                _ => self.inner.put_opts(location, payload, options).await,
+            };
+        };
         let must_be_new = match options.mode {
             PutMode::Overwrite => false,
             PutMode::Create => true,

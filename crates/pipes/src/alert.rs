@@ -83,7 +83,7 @@ pub(crate) async fn run(
     // Whichever fails first ends both at once, so neither acts on a change that was not committed.
     tokio::select! {
         result = evaluate(host.as_ref(), pipe, alert, &stored, &queued) => result,
-        result = deliver(endpoint, &stored, &queued) => result,
+        result = deliver(node, pipe, endpoint, &stored, &queued) => result,
     }
 }
 
@@ -126,7 +126,13 @@ fn outcome(result: &Result<QueryRows, String>) -> Outcome {
 }
 
 /// Delivers the outbox in order.
-async fn deliver(mut endpoint: Endpoint, stored: &Mutex<Stored<'_>>, queued: &Notify) -> Result<(), PipeError> {
+async fn deliver(
+    node: &Arc<Node>,
+    pipe: &Pipe,
+    mut endpoint: Endpoint,
+    stored: &Mutex<Stored<'_>>,
+    queued: &Notify,
+) -> Result<(), PipeError> {
     loop {
         let locked = stored.lock().await;
         locked.checkpoint.check_declaration()?;
@@ -136,6 +142,9 @@ async fn deliver(mut endpoint: Endpoint, stored: &Mutex<Stored<'_>>, queued: &No
             queued.notified().await;
             continue;
         };
+        if endpoint.is_gone() {
+            return Err(PipeError::Failed(webhook::pause(node, pipe).await));
+        }
         let attempt = endpoint.send(&notification.id, notification.body).await;
         let mut locked = stored.lock().await;
         if let Some(change) = locked.ledger.attempted(&attempt) {

@@ -22,6 +22,7 @@ use galoo_proto::{
     topic::SYSTEM_GAME,
     value::{Mutation, Precondition, Value, mutation::Change as CellChange, precondition::Test, value::Kind},
 };
+use galoo_storage::{key::Selection, view::View};
 use prost::Message;
 
 use crate::{
@@ -97,6 +98,30 @@ struct Row {
     progress: Progress,
 }
 
+fn decode(row: &str, cell: Option<Kind>) -> Result<Progress, NodeError> {
+    let progress = match cell {
+        None => Some(Progress::default()),
+        Some(Kind::Bytes(bytes)) => Progress::decode(&bytes[..]).ok().filter(|found| found.version == VERSION),
+        Some(_) => None,
+    };
+    progress.ok_or_else(|| NodeError::Internal(format!("the checkpoint in row {row:?} has an unsupported format")))
+}
+
+/// Reads the state of a pipe's checkpoint from a view of the shard that has its row.
+pub(crate) fn state_in(view: &View, pipe: u64) -> Result<Vec<u8>, NodeError> {
+    let row = row(pipe);
+    let cell = view.cells(&row, &Selection::Cell(FAMILY, CHECKPOINT).into())?.pop();
+    Ok(decode(&row, cell.and_then(|cell| cell.value?.kind))?.state)
+}
+
+/// Replaces a pipe's checkpoint, which fences its current runs.
+pub(crate) async fn overwrite(node: &Arc<Node>, pipe: u64, state: Vec<u8>) -> Result<(), NodeError> {
+    let progress = Progress { version: VERSION, state, ..Progress::default() };
+    let value = Value { kind: Some(Kind::Bytes(progress.encode_to_vec())) };
+    let written = node.writes().mutate(request(pipe, CHECKPOINT, CellChange::Put(value))).await?;
+    written.map(drop).map_err(|rejection| NodeError::Internal(rejection.detail))
+}
+
 async fn read_row(node: &Arc<Node>, pipe: u64) -> Result<Row, NodeError> {
     let row = row(pipe);
     let rows = node.reads().read_rows(SYSTEM_GAME, std::slice::from_ref(&row), RowConsistency::PerRow).await?;
@@ -104,13 +129,7 @@ async fn read_row(node: &Arc<Node>, pipe: u64) -> Result<Row, NodeError> {
         let cell =
             |qualifier| Ok::<_, NodeError>(rows.cell(&row, FAMILY, qualifier)?.and_then(|cell| cell.value?.kind));
         let epoch = if let Some(Kind::Int(epoch)) = cell(EPOCH)? { epoch } else { 0 };
-        let progress = match cell(CHECKPOINT)? {
-            None => Some(Progress::default()),
-            Some(Kind::Bytes(bytes)) => Progress::decode(&bytes[..]).ok().filter(|found| found.version == VERSION),
-            Some(_) => None,
-        };
-        let unreadable = || NodeError::Internal(format!("the checkpoint in row {row:?} has an unsupported format"));
-        Ok(Row { version: rows.version(&row)?, epoch, progress: progress.ok_or_else(unreadable)? })
+        Ok(Row { version: rows.version(&row)?, epoch, progress: decode(&row, cell(CHECKPOINT)?)? })
     })
     .await
 }

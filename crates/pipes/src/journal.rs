@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `dead_letter` | `reason`, `payload`, `payload_bytes`, and for a record `partition` and `offset` |
 //! | `history` | defined by the alert |
+//! | `replayed` | `seqs`; see [`crate::replay`] |
 //!
 //! The event type is the format's version: an incompatible format gets a new type.
 
@@ -25,6 +26,7 @@ use serde_json::{Value, json};
 use crate::{checkpoint, error::blocking};
 
 pub(crate) const DEAD_LETTER: &str = "dead_letter";
+pub(crate) const REPLAYED: &str = "replayed";
 pub(crate) const HISTORY: &str = "history";
 /// Maximum number of dead letters in one commit.
 pub(crate) const DEAD_LETTERS_MAX: usize = 9_000;
@@ -133,7 +135,7 @@ pub struct DeadLetter {
 }
 
 impl DeadLetter {
-    pub(crate) fn parse(pipe: &Pipe, event: &Event) -> Option<Self> {
+    pub(crate) fn parse(pipe: &Pipe, event: &Event, _: Seq) -> Option<Self> {
         let properties: Value = serde_json::from_str(&event.properties).ok()?;
         Some(Self {
             pipe: pipe.name.clone(),
@@ -153,7 +155,7 @@ impl DeadLetter {
 pub struct Pages<T> {
     node: Arc<Node>,
     event_type: &'static str,
-    parse: fn(&Pipe, &Event) -> Option<T>,
+    parse: fn(&Pipe, &Event, Seq) -> Option<T>,
     /// The pipes that are not yet read completely.
     pipes: VecDeque<Pipe>,
     /// The last entry returned of the first of them.
@@ -165,9 +167,14 @@ impl<T: Send + 'static> Pages<T> {
         node: &Arc<Node>,
         pipes: Vec<Pipe>,
         event_type: &'static str,
-        parse: fn(&Pipe, &Event) -> Option<T>,
+        parse: fn(&Pipe, &Event, Seq) -> Option<T>,
     ) -> Self {
         Self { node: node.clone(), event_type, parse, pipes: pipes.into(), after: None }
+    }
+
+    /// Continues after the entry with this time and sequence number.
+    pub(crate) fn skip_through(&mut self, entry: Option<(i64, Seq)>) {
+        self.after = entry;
     }
 
     /// Returns the next 1 to 256 entries, or `None` after the last.
@@ -195,7 +202,7 @@ impl<T: Send + 'static> Pages<T> {
                 for (seq, event) in page.events.into_iter().filter_map(|stored| Some((stored.seq, stored.event?))) {
                     let unreadable =
                         || NodeError::Internal(format!("an entry of {:?} has an unsupported format", pipe.name));
-                    entries.push(parse(&pipe, &event).ok_or_else(unreadable)?);
+                    entries.push(parse(&pipe, &event, Seq(seq)).ok_or_else(unreadable)?);
                     bytes += event.properties.len() + size_of::<T>();
                     last = Some((event.event_time_ms, Seq(seq)));
                 }
@@ -228,7 +235,7 @@ mod tests {
         );
         let golden = json!({"offset": 9, "partition": 2, "payload": "a\u{fffd}b", "payload_bytes": 3, "reason": "bad"});
         assert_eq!(serde_json::from_str::<Value>(&stored[0].properties).unwrap(), golden);
-        let letter = DeadLetter::parse(&Pipe::default(), &stored[0]).unwrap();
+        let letter = DeadLetter::parse(&Pipe::default(), &stored[0], Seq(1)).unwrap();
         assert_eq!((letter.partition, letter.offset, letter.time_ms, letter.payload_bytes), (Some(2), Some(9), 5, 3));
     }
 

@@ -27,6 +27,7 @@ mod files;
 pub mod host;
 mod journal;
 mod manage;
+mod replay;
 mod runner;
 mod sink;
 mod source;
@@ -40,6 +41,8 @@ pub use self::{
     manage::{
         alert_history, alert_history_pages, create, dead_letter_pages, dead_letters, drop_pipe, set_paused, statuses,
     },
+    replay::replay_dead_letters,
     runner::run,
+    source::Rewound,
     webhook::{check_allow_entry, shown_url},
 };

@@ -18,6 +18,7 @@ use galoo_proto::Token;
 pub(crate) use self::{
     driver::{lag, run},
     positions::ends,
+    reader::read_again,
     topic::TopicSink,
 };
 pub(crate) use crate::journal::Rejected;
@@ -49,7 +50,7 @@ pub(crate) struct SinkEvent {
     pub(crate) properties: String,
     /// When the event was stored, in Unix milliseconds.
     pub(crate) ingest_time_ms: i64,
-    /// The id of the game, which a later game with the same name does not reuse.
+    /// The [`event_id_prefix`] of the game.
     pub(crate) game_id: u64,
     /// Increases with each event of a player.
     pub(crate) seq: u64,
@@ -92,6 +93,13 @@ impl SinkEvent {
         );
         json
     }
+}
+
+/// Returns the first part of a game's event ids: its id, which no later game reuses, or a random number after a restore.
+pub(crate) fn event_id_prefix(node: &galoo_node::Node, game: &str) -> u64 {
+    let meta = node.meta();
+    let Some(game) = meta.game(game) else { return 0 };
+    game.restored.as_ref().map(|restored| restored.event_id_prefix).filter(|prefix| *prefix != 0).unwrap_or(game.id)
 }
 
 /// Formats Unix milliseconds like `2026-12-26T04:35:08.250Z`.

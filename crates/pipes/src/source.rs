@@ -13,6 +13,7 @@
 
 mod draft;
 mod partitions;
+mod rewind;
 
 use std::sync::Arc;
 
@@ -23,11 +24,13 @@ use galoo_proto::{
     Hlc, Token, TokenRange,
     command::{self, BatchId, rejection::Reason},
     data::AppendRequest,
-    pipes::{Source, Topic},
+    pipes::{Pipe, Source, Topic},
+    value::Event,
 };
 use prost::Message;
 use tokio::time::sleep;
 
+pub use self::rewind::Rewound;
 use self::{
     draft::{Draft, Loaded, Range},
     partitions::Partitions,
@@ -35,7 +38,8 @@ use self::{
 use crate::{
     backoff,
     checkpoint::{Change, Checkpoint},
-    error::PipeError,
+    error::{PipeError, blocking},
+    journal::DeadLetter,
     runner::Context,
 };
 
@@ -64,6 +68,16 @@ struct State {
     /// The registration of the current producer.
     #[prost(fixed64, tag = "6")]
     registered_at: u64,
+    /// The start of the producers' names, if the source was [rewound](Rewound). Otherwise empty.
+    #[prost(string, tag = "7")]
+    producer_stem: String,
+}
+
+fn producer_stem(state: &State, pipe: &Pipe) -> String {
+    match state.producer_stem.as_str() {
+        "" => format!("source:pipe/{}/{:x}", pipe.id, pipe.created_hlc),
+        stem => stem.to_owned(),
+    }
 }
 
 fn decode(source: &Source, topic: &Topic, state: &[u8]) -> Result<State, NodeError> {
@@ -103,6 +117,25 @@ pub(crate) async fn lag(node: &Arc<Node>, source: &Source, state: &[u8]) -> Resu
     };
     let lags: Vec<_> = stream::iter(starts).map(of_partition).buffered(LAG_READS_MAX).try_collect().await?;
     Ok((lags.iter().map(|(lag, _)| lag).sum(), lags.iter().filter_map(|(_, oldest_ms)| *oldest_ms).min()))
+}
+
+/// Reads the record of a dead letter from the topic, and maps it. Returns `None` if it has expired or is invalid.
+pub(crate) async fn map_again(
+    node: &Arc<Node>,
+    source: &Source,
+    letter: &DeadLetter,
+) -> Result<Option<Event>, NodeError> {
+    let topic = node.catalog().topic(&source.topic).await?;
+    let (Some(partition), Some(start)) = (letter.partition, letter.offset) else { return Ok(None) };
+    let Some(id) = topic.partition(partition) else { return Ok(None) };
+    let page = node.writes().read_partition(id, start, 0).await?;
+    let mut draft = Draft::new(mapper(source)?, true);
+    let map = move || {
+        let added = draft.add(Range { partition, start, end: start + 1 }, &page);
+        added.map_err(|error| NodeError::InvalidState(error.to_string()))?;
+        Ok(draft.events.pop().map(|loaded| loaded.event))
+    };
+    blocking(map).await
 }
 
 /// Loads records until an error occurs or the call is cancelled. A paused source only completes its open batch.
@@ -168,8 +201,7 @@ impl Loader<'_> {
     }
 
     fn producer_id(&self) -> String {
-        let pipe = &self.context.pipe;
-        format!("source:pipe/{}/{:x}/{}", pipe.id, pipe.created_hlc, self.state.producers)
+        format!("{}/{}", producer_stem(&self.state, &self.context.pipe), self.state.producers)
     }
 
     /// Switches to a new producer, which takes effect with the next commit.
@@ -294,7 +326,15 @@ mod tests {
     fn the_stored_state_is_stable() {
         let intent = vec![Range { partition: 1, start: 2, end: 3 }];
         let stored = vec![command::TokenRange::default()];
-        let state = State { offsets: vec![0, 2], number: 4, intent, stored, producers: 5, registered_at: 6 };
+        let state = State {
+            offsets: vec![0, 2],
+            number: 4,
+            intent,
+            stored,
+            producers: 5,
+            registered_at: 6,
+            ..State::default()
+        };
         let golden = [10, 2, 0, 2, 16, 4, 26, 6, 8, 1, 16, 2, 24, 3, 34, 0, 40, 5, 49, 6, 0, 0, 0, 0, 0, 0, 0];
         assert_eq!(state.encode_to_vec(), golden);
         let source = Source { start_offsets: vec![7, 8], ..Source::default() };

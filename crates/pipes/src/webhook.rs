@@ -14,7 +14,7 @@ use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use galoo_node::{Node, NodeError};
-use galoo_proto::pipes::{Pipe, Webhook};
+use galoo_proto::pipes::{Pipe, SetPipePausedRequest, Webhook};
 use serde_json::Value;
 
 pub use self::allow::{check_allow_entry, shown_url};
@@ -22,7 +22,7 @@ pub(crate) use self::endpoint::{Attempt, Endpoint};
 use self::signature::SigningKey;
 use crate::{
     error::PipeError,
-    sink::{Batch, Destination, Rejected, Retry, Thresholds, rfc3339},
+    sink::{Batch, Destination, Rejected, Retry, SinkEvent, Thresholds, rfc3339},
 };
 
 const BATCH_EVENTS_DEFAULT: u32 = 100;
@@ -56,7 +56,8 @@ pub(crate) fn body(kind: &str, time_ms: u64, data: &str) -> String {
 /// Delivers each batch of a sink in one request.
 pub(crate) struct WebhookSink {
     endpoint: Endpoint,
-    name: String,
+    node: Arc<Node>,
+    pipe: Pipe,
     unique_name: String,
     batch_events_max: u32,
 }
@@ -66,13 +67,46 @@ impl WebhookSink {
     pub(crate) fn new(node: &Arc<Node>, pipe: &Pipe, webhook: &Webhook) -> Result<Self, PipeError> {
         Ok(Self {
             endpoint: Endpoint::new(&node.config().webhook_allow, webhook).map_err(PipeError::Failed)?,
-            name: pipe.name.clone(),
+            node: node.clone(),
+            pipe: pipe.clone(),
             unique_name: unique_name(pipe),
             batch_events_max: match webhook.batch_events_max {
                 0 => BATCH_EVENTS_DEFAULT,
                 events => events.min(BATCH_EVENTS_MAX),
             },
         })
+    }
+
+    pub(crate) fn batch_events_max(&self) -> usize {
+        self.batch_events_max as usize
+    }
+
+    fn data(&self, game: &str, batch: u64, events: &[String]) -> String {
+        let game = Value::from(game);
+        let sink = Value::from(self.pipe.name.as_str());
+        format!(r#"{{"game":{game},"sink":{sink},"batch":{batch},"events":[{}]}}"#, events.join(","))
+    }
+
+    /// Makes one attempt to deliver the events of dead letters, as a batch with the number 0.
+    pub(crate) async fn replay(&mut self, game: &str, id: &str, events: &[SinkEvent]) -> Result<(), String> {
+        let events: Vec<String> = events.iter().map(|event| event.json(game)).collect();
+        let body = body("events", galoo_node::unix_ms(), &self.data(game, 0, &events));
+        self.endpoint.send_once(&format!("msg_{id}"), body).await
+    }
+}
+
+/// Pauses a pipe whose webhook has responded with 410 Gone, as Standard Webhooks asks. Returns the error to show.
+pub(crate) async fn pause(node: &Arc<Node>, pipe: &Pipe) -> String {
+    let request = SetPipePausedRequest {
+        game: pipe.game.clone(),
+        name: pipe.name.clone(),
+        kind: pipe.kind().into(),
+        paused: true,
+    };
+    tracing::warn!(game = pipe.game, pipe = pipe.name, "the webhook responded with 410 Gone; pausing the pipe");
+    match node.catalog().set_pipe_paused(request).await {
+        Ok(_) => "paused, because the webhook responded with 410 Gone".to_owned(),
+        Err(error) => format!("the webhook responded with 410 Gone, and the pipe cannot be paused yet: {error}"),
     }
 }
 
@@ -84,11 +118,11 @@ impl Destination for WebhookSink {
 
     /// The endpoint counts attempts itself, because those that the allow list prevented must not lead to dead letters.
     async fn deliver(&mut self, batch: Batch, _attempt: u32) -> Result<Vec<Rejected>, Retry> {
+        if self.endpoint.is_gone() {
+            return Err(Retry::new(pause(&self.node, &self.pipe).await));
+        }
         let events: Vec<String> = batch.events.iter().map(|event| event.json(&batch.game)).collect();
-        let game = Value::from(batch.game);
-        let sink = Value::from(self.name.as_str());
-        let data =
-            format!(r#"{{"game":{game},"sink":{sink},"batch":{},"events":[{}]}}"#, batch.number, events.join(","));
+        let data = self.data(&batch.game, batch.number, &events);
         let id = format!("msg_{}-{}", self.unique_name, batch.number);
         match self.endpoint.send(&id, body("events", batch.created_ms, &data)).await {
             Attempt::Delivered => Ok(Vec::new()),

@@ -23,6 +23,11 @@ pub enum Bug {
     /// A restarted node treats its entire log as committed.
     LogIsTakenForCommitted,
 
+    /// The meta group's voters are the first five nodes, whatever their zones.
+    MetaVotersIgnoreZones,
+    /// An unreachable node keeps its vote in the meta group until it is removed.
+    MetaVotersIgnoreLiveness,
+
     /// The applied index is flushed with only part of the applied state.
     StateIsFlushedInParts,
     /// A snapshot omits the producer deduplication state.

@@ -22,6 +22,7 @@ use super::{
     World,
     merges::PLANNED_ONE_IN,
     node::{META, TICK_MS},
+    outages,
 };
 
 /// A node's progress with membership changes, splits and merges.
@@ -148,6 +149,7 @@ impl World {
     /// Moves the groups that a node leads towards their desired membership. Runs once per tick.
     pub(crate) fn reconcile_members(&mut self, at: usize) {
         let heard = self.heard;
+        let unreachable = self.unreachable_nodes();
         let Some(process) = &mut self.nodes[at].process else { return };
         let (state, applied) = (process.meta.borrow().clone(), process.machines[&META].applied());
         let mut goes_by_current = |raft: &RaftLoop, group| {
@@ -161,6 +163,11 @@ impl World {
         for group in std::iter::once(META).chain(members::moving_groups(&state)) {
             let Some(term) = goes_by_current(&process.raft, group) else { continue };
             let Some(current) = membership(&process.raft, group) else { continue };
+            if group == META {
+                let target = outages::meta_target(&state, &unreachable, &current.members, self.bug);
+                process.raft.set_target_members(group, term, &target);
+                continue;
+            }
             let Some(step) = members::step(&state, group, &current) else { continue };
             process.raft.set_target_members(group, term, &step.target);
             if let Some(shard) = step.reached {

@@ -100,7 +100,12 @@ pub(crate) fn game_name(game: usize) -> String {
 
 /// Returns the metadata record of a node that is registered at `port`.
 pub(crate) fn node_record(node: u64, port: u64) -> NodeRecord {
-    NodeRecord { id: node, grpc_addr: format!("n{node}:{port}"), ..Default::default() }
+    NodeRecord {
+        id: node,
+        grpc_addr: format!("n{node}:{port}"),
+        zone: super::outages::zone_of(node).to_owned(),
+        ..Default::default()
+    }
 }
 
 /// A node's response to a client.

@@ -81,7 +81,8 @@ impl World {
                 let admit =
                     AdmitNode { grpc_addr: format!("instead of n{node}"), instance: node, ..Default::default() };
                 self.propose_to_meta(&Body::AdmitNode(admit));
-                if state.nodes().any(|other| other.instance == node) {
+                let is_retained = self.faults && self.scenario_state.retains_lost_nodes;
+                if !is_retained && state.nodes().any(|other| other.instance == node) {
                     self.propose_to_meta(&Body::SetNodeState(SetNodeState {
                         node,
                         state: NodeState::NodeRemoved.into(),

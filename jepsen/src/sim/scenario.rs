@@ -14,7 +14,7 @@ use galoo_proto::ShardId;
 use super::{
     Violation, World, clock, erasure, ineligible,
     node::{META, Node, Process, TICK_MS},
-    ordered_appends, retention, snapshot_reads, transactions,
+    ordered_appends, outages, retention, snapshot_reads, transactions,
     workload::NewWorkload,
 };
 
@@ -26,6 +26,8 @@ pub struct Scenario {
     pub known_bug: &'static str,
     /// Whether nodes are permanently lost and replaced.
     pub(crate) loses_nodes: bool,
+    /// The size of the cluster, or `None` to derive it from the seed.
+    pub(crate) nodes: Option<u64>,
     /// The workload that runs in addition to the usual clients, if any.
     pub(super) workload: Option<NewWorkload>,
     trigger: ScenarioFn,
@@ -34,15 +36,15 @@ pub struct Scenario {
 type ScenarioFn = fn(&mut World) -> Result<(), Violation>;
 
 const fn trigger(name: &'static str, known_bug: &'static str, trigger: ScenarioFn) -> Scenario {
-    Scenario { name, known_bug, loses_nodes: false, workload: None, trigger }
+    Scenario { name, known_bug, loses_nodes: false, nodes: None, workload: None, trigger }
 }
 
 const fn loss(name: &'static str, known_bug: &'static str, trigger: ScenarioFn) -> Scenario {
-    Scenario { name, known_bug, loses_nodes: true, workload: None, trigger }
+    Scenario { name, known_bug, loses_nodes: true, nodes: None, workload: None, trigger }
 }
 
 const fn workload(name: &'static str, known_bug: &'static str, new: NewWorkload, trigger: ScenarioFn) -> Scenario {
-    Scenario { name, known_bug, loses_nodes: false, workload: Some(new), trigger }
+    Scenario { name, known_bug, loses_nodes: false, nodes: None, workload: Some(new), trigger }
 }
 
 /// The state that a scenario keeps between steps.
@@ -64,6 +66,12 @@ pub(crate) struct ScenarioState {
     pub(crate) lure: Option<(u64, u64)>,
     /// Per shard, the generation on which the last requested replica move was based.
     pub(crate) requested_moves: BTreeMap<u64, u64>,
+    /// When each node was last seen to run.
+    pub(crate) last_ran: BTreeMap<u64, u64>,
+    /// Whether the operator leaves lost nodes in the cluster until the faults stop.
+    pub(crate) retains_lost_nodes: bool,
+    /// The meta group's applied index early in an outage.
+    pub(crate) meta_index_in_outage: u64,
 }
 
 /// All scenarios.
@@ -249,6 +257,14 @@ pub const SCENARIOS: &[Scenario] = &[
         })
     }),
     loss("moved", "a leader is permanently lost right after it reports a completed replica move", lose_mover),
+    Scenario {
+        nodes: Some(7),
+        ..trigger("zone", "the meta group's majority is in the zone that fails", outages::lose_zone)
+    },
+    Scenario {
+        nodes: Some(3),
+        ..loss("replaced", "a replaced node keeps its vote, and another node stops", outages::replace_and_stop)
+    },
     workload("retention", "a wall clock that jumps ahead expires all events", retention::new, clock::jump_clocks),
     workload(
         "snapshot",

@@ -19,6 +19,8 @@ const BUGS: &[(Bug, Option<&str>)] = &[
     (Bug::MemberComesBackKnowing, Some("moved")),
     (Bug::TornRecordIsWhole, None),
     (Bug::LogIsTakenForCommitted, None),
+    (Bug::MetaVotersIgnoreZones, Some("zone")),
+    (Bug::MetaVotersIgnoreLiveness, Some("replaced")),
     (Bug::StateIsFlushedInParts, None),
     (Bug::SnapshotWithoutProducers, None),
     (Bug::SnapshotWithoutTail, None),

@@ -14,32 +14,45 @@ const LOCATION_BYTES_MAX: usize = 512;
 #[serde(deny_unknown_fields)]
 pub(super) struct ColdFile {
     location: String,
+    previous_location: Option<String>,
     after_ms: Option<u64>,
     cache_bytes: Option<u64>,
     timeout_ms: Option<u64>,
 }
 
+fn location(field: &'static str, text: &str) -> Result<String, ConfigError> {
+    let location = text.trim_end_matches('/');
+    let has_scheme = location.starts_with('/') || location.starts_with("s3://");
+    if !has_scheme || location.len() > LOCATION_BYTES_MAX || location.contains(char::is_control) {
+        let reason = format!(
+            "expected an absolute directory or s3://bucket/prefix, of at most {LOCATION_BYTES_MAX} bytes and \
+                 without control characters"
+        );
+        // A URL of another kind may have credentials after its scheme.
+        let value = location.split_inclusive("://").next().unwrap_or_default().chars().take(64).collect();
+        return Err(ConfigError::Value { field, value, reason });
+    }
+    Ok(location.to_owned())
+}
+
 impl ColdFile {
     /// Validates the section and applies the defaults.
     pub(super) fn config(&self) -> Result<ColdConfig, ConfigError> {
-        let location = self.location.trim_end_matches('/');
-        let has_scheme = location.starts_with('/') || location.starts_with("s3://");
-        if !has_scheme || location.len() > LOCATION_BYTES_MAX || location.contains(char::is_control) {
-            let reason = format!(
-                "expected an absolute directory or s3://bucket/prefix, of at most {LOCATION_BYTES_MAX} bytes and \
-                 without control characters"
-            );
-            // A URL of another kind may have credentials after its scheme.
-            let value = location.split_inclusive("://").next().unwrap_or_default().chars().take(64).collect();
-            return Err(ConfigError::Value { field: "cold.location", value, reason });
+        let previous_location = self.previous_location.as_ref().map(|text| location("cold.previous_location", text));
+        let previous_location = previous_location.transpose()?;
+        let location = location("cold.location", &self.location)?;
+        if previous_location.as_ref() == Some(&location) {
+            let reason = "it must differ from cold.location".to_owned();
+            return Err(ConfigError::Value { field: "cold.previous_location", value: location, reason });
         }
-        let default = ColdConfig::new(location.to_owned());
+        let default = ColdConfig::new(location);
         let millis = |field, value, default: Duration, min, max| {
             let default = u64::try_from(default.as_millis()).unwrap_or(max);
             within(field, value, default, min, max).map(Duration::from_millis)
         };
         let cache_bytes = within("cold.cache_bytes", self.cache_bytes, default.cache_bytes as u64, MIB, VALUE_MAX)?;
         Ok(ColdConfig {
+            previous_location,
             after: millis("cold.after_ms", self.after_ms, default.after, 0, VALUE_MAX)?,
             cache_bytes: usize::try_from(cache_bytes).unwrap_or(usize::MAX),
             timeout: millis("cold.timeout_ms", self.timeout_ms, default.timeout, 100, 600_000)?,

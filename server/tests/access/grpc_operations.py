@@ -14,6 +14,7 @@ from world import (
     DEFINE,
     GAME,
     LOGIN,
+    MONITOR,
     NOBODY,
     OPERATE,
     OTHER_TOPIC,
@@ -82,6 +83,8 @@ def table():
         ("Admin.RollbackPlayer", WRITE, {"game": GAME, "player_id": "missing"}),
         ("Admin.ForgetPlayer", WRITE, {"game": GAME, "player_id": "missing"}),
         ("Admin.AlterGame", OPERATE, {"name": GAME}),
+        ("Admin.SetGameReplicas", OPERATE, {"game": GAME}),
+        ("Pipes.ReplayDeadLetters", DEFINE, {"game": GAME, "name": "missing"}),
         ("Admin.CreateGame", OPERATE, {"name": GAME}),
         ("Admin.DropGame", OPERATE, {"name": "missing"}),
         ("Admin.CreateApiKey", OPERATE, {"game": GAME, "scope": 9}),
@@ -106,7 +109,8 @@ def table():
         (DEFINE, IN_GAME, "SetInvariant DefineFamily CreateLeaderboard DeclareProperty"),
         (DEFINE, MISSING, "DropInvariant DropFamily DropLeaderboard"),
         (OPERATE, IN_GAME, "SetHistoryRetention Checksum Compact ListApiKeys EnableApiKey RevokeApiKey"),
-        (OPERATE, {}, "InitCluster UpgradeCluster ConfirmClock Status SetUser ListUsers DropUser SetNodeState"),
+        (OPERATE, {}, "InitCluster UpgradeCluster ConfirmClock SetUser ListUsers DropUser SetNodeState"),
+        (MONITOR, {}, "Status"),
         (OPERATE, {}, "TransferLeader SetReplicas SplitShard CancelSplit MergeShard CancelMerge PlanDrain Activity"),
     ]:
         yield from ((f"Admin.{name}", allowed, fields) for name in names.split())

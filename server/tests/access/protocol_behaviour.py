@@ -5,6 +5,7 @@ Usage: protocol_behaviour.py GALOO [CHECK...]
 
 import dataclasses
 import json
+import re
 import socket
 import sys
 import time
@@ -16,7 +17,8 @@ from grpc_client import GrpcClient
 from http_operations import EVENT, request, tls
 from kafka_operations import GROUP_DENIED, RECORD, TOPIC_DENIED, error_codes, join_fields, wire
 from redis_operations import resp
-from world import GAME, OTHER_TOPIC, TOPIC, Denied, expect, expect_equal, running, wait_until
+from sql_clients import connect, sqlstate
+from world import GAME, OTHER_GAME, OTHER_TOPIC, TOPIC, Denied, expect, expect_equal, running, wait_until
 
 Kafka, Redis = kafka_operations.Connection, redis_operations.Connection
 PLAYER = f"/v1/games/{GAME}/players/ann"
@@ -146,7 +148,6 @@ def rate_limits_state_their_delay(world):
     for method, path, body in [("GET", PLAYER, None), ("POST", EVENTS, EVENT)]:
         with request(world, key, method, path, body) as response:
             expect(response.status == 429 and int(response.headers["Retry-After"]) > 500, str(response.headers))
-    expect(redis.run("GET a").value.startswith(b"TRYAGAIN rate limited:"), "Redis")
     expect_equal(redis.run("PING").value, b"PONG", "a command without data")
     offset = Kafka(world, world.identity("ingest")).produce(TOPIC, wire.batch([RECORD])).base_offset
     fetched = kafka.call("Fetch", 11, **wire.fetch_fields(TOPIC, [(0, offset, 1_000)]))
@@ -164,13 +165,45 @@ def rate_limits_state_their_delay(world):
     expect_equal(set(error_codes(responses)), {0}, "the errors of the producer")
 
 
+def the_redis_rate_limit_delays_a_pipeline(world):
+    key, key_id = world.key("backend")
+    redis = Redis(world, key)
+    world.cli("key", "limit", key_id, "20", node=world.nodes[0])
+    began = time.monotonic()
+    replies = redis.pipeline([[b"INCR", b"throttled"]] * 60)
+    expect_equal([int(value) for _, value in replies], list(range(1, 61)), "the replies")
+    expect(time.monotonic() - began > 1.5, "the limit did not delay the pipeline")
+
+
+def metrics_name_only_the_games_of_the_scraper(world):
+    def games(role):
+        with request(world, world.identity(role), "GET", "/metrics") as response:
+            return set(re.findall(r'galoo_shards\{game="([a-z][^"]*)"', response.read().decode()))
+
+    wait_until(lambda: {GAME, OTHER_GAME} <= games("monitor"), "the gauges")
+    seen = games("viewer")
+    expect_equal({name for name in seen if not name.startswith("hidden-")}, {GAME}, "a viewer's games")
+    expect(len(seen) > 1, "the series of other games are missing")
+
+
+def only_a_backend_stores_rollback_events(world):
+    forged = {"player_id": "forged", "event_type": "galoo.rollback"}
+    for role, expected in [("ingest", 403), ("backend", 200)]:
+        expect_equal(status(world, world.identity(role, "key"), "POST", EVENTS, [EVENT, forged]), expected, role)
+    batch = {"game": GAME, "events": [{**forged, "event_time_ms": 1}]}
+    expect(denial(lambda: GrpcClient(world).call(world.identity("ingest", "key"), "Data.Append", batch)), "gRPC")
+    with connect(world, world.identity("ingest")) as session:
+        insert = "INSERT INTO events (player_id, event_time, event_type) VALUES ('forged', now(), 'galoo.rollback')"
+        expect_equal(sqlstate(session, insert), "42501", "SQL")
+
+
 def wrong_passwords_are_throttled(world):
-    for connect in [Kafka, Redis]:
-        wrong = dataclasses.replace(world.identity("roleless"), user=f"guess-{connect.__module__}")
+    for protocol in [Kafka, Redis]:
+        wrong = dataclasses.replace(world.identity("roleless"), user=f"guess-{protocol.__module__}")
         messages = []
 
-        def is_throttled(connect=connect, wrong=wrong, messages=messages):
-            if connect is Kafka:
+        def is_throttled(protocol=protocol, wrong=wrong, messages=messages):
+            if protocol is Kafka:
                 messages.append(denial(lambda: Kafka(world, wrong)))
             else:
                 redis = Redis(world, world.identity("none", "none"))
@@ -257,6 +290,9 @@ CHECKS = [
     a_slow_body_does_not_outlast_the_role,
     teams_see_only_their_topics_and_groups,
     rate_limits_state_their_delay,
+    the_redis_rate_limit_delays_a_pipeline,
+    metrics_name_only_the_games_of_the_scraper,
+    only_a_backend_stores_rollback_events,
     wrong_passwords_are_throttled,
     only_an_operator_creates_the_redis_game,
     metrics_outlast_the_quorum,

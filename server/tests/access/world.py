@@ -26,10 +26,12 @@ OTHER_TOPIC = "other.events"
 NOBODY = frozenset()
 OPERATE = frozenset({"operator"})
 WRITE = DEFINE = OPERATE | {"backend"}
-READ = ANALYZE = WRITE | {"analyst"}
+ANALYZE = WRITE | {"analyst"}
+READ = ANALYZE | {"viewer"}
+MONITOR = OPERATE | {"monitor"}
 APPEND = WRITE | {"ingest"}
 DESCRIBE = READ | APPEND
-LOGIN = DESCRIBE | {"other", "roleless"}
+LOGIN = DESCRIBE | {"other", "roleless", "monitor"}
 ANYONE = LOGIN | {"wrong", "none"}
 
 
@@ -90,7 +92,7 @@ class World(Cluster):
         command = [self.binary, "user", "set", name, "--addr", self.nodes[0].grpc]
         done = subprocess.run(command, input=password + "\n", capture_output=True, text=True)
         expect(done.returncode == 0, f"galoo user set: {done.stderr}")
-        if role == "operator":
+        if role in MONITOR:
             self.cli("user", "grant", name, role)
         elif role:
             self.cli("user", "grant", name, role, "--game", game)
@@ -99,8 +101,8 @@ class World(Cluster):
 
     def key(self, role, game=GAME):
         """Creates an API key with a role on a game and its topics. Returns the identity and the key's id."""
-        created = self.cli("key", "create", *([] if role == "operator" else [game]), "--scope", role)
-        if role != "operator":
+        created = self.cli("key", "create", *([] if role in MONITOR else [game]), "--scope", role)
+        if role not in MONITOR:
             self.cli("key", "grant", created["id"], role, "--topics", f"{game}.*")
         return Identity(role if game == GAME else "other", "key", "key", created["key"]), created["id"]
 
@@ -109,7 +111,7 @@ class World(Cluster):
             self.cli("game", "create", game, "--shards", "2")
             self.cli("topic", "create", topic)
             self.cli("append", "--game", game, "ann", "login")
-        for role in ["ingest", "backend", "analyst", "operator"]:
+        for role in ["ingest", "backend", "analyst", "viewer", "monitor", "operator"]:
             self.identities += [self.user(role, role), self.key(role)[0]]
         self.identities += [self.user("other", "backend", OTHER_GAME), self.key("backend", OTHER_GAME)[0]]
         # Wrong passwords are tested separately, because they are throttled.

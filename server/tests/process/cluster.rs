@@ -16,6 +16,7 @@
 //! - [`upgrade`]: a rolling upgrade from the previous release, and a rollback.
 //! - [`connections`] and [`stalled_streams`]: idle connections and unread streams block no other request.
 //! - [`readiness`]: `/readyz`, gRPC health and `galoo status --check` agree.
+//! - [`placement`]: zones, replaced nodes and changes of the replica count.
 //! - [`queries`]: a distributed query returns a complete result or an error.
 //! - [`api_keys`]: API keys, the ingest listener and the AWS pipeline routes.
 
@@ -31,6 +32,7 @@ mod low_disk;
 mod members;
 mod merges;
 mod order;
+mod placement;
 mod queries;
 mod readiness;
 mod removal;

@@ -23,7 +23,7 @@ const EDGES: &[(&str, &str)] = &[
     ("query", "pgtypes proto storage"),
     ("node", "auth cluster consensus objects proto storage"),
     ("pipes", "import node proto records storage"),
-    ("backup", "cluster consensus node objects proto storage"),
+    ("backup", "cluster consensus node objects pipes proto storage"),
     ("kafka", "auth node proto records"),
     ("redis", "auth node proto"),
     ("sql", "auth cluster lake node objects pgtypes pipes proto query storage"),

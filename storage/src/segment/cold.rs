@@ -43,13 +43,20 @@ use crate::{Error, Result};
 
 /// The name of an empty object whose presence shows that the store is the one that received the uploads.
 pub const SENTINEL: &str = "galoo-cold";
+/// The start of the name by which a [`ColdStore`] is asked for an object at [`ColdOptions::previous_location`].
+pub const PREVIOUS: &str = "previous:";
+
+/// Returns the [`ColdOptions::tag`] with which an object was written.
+pub fn object_tag(name: &str) -> Option<&str> {
+    name.strip_suffix(".parquet")?.rsplit('-').next()?.strip_prefix('k')
+}
 
 /// Blocking access to an object store. Names are relative to its location. Every call must end within a bounded time.
 pub trait ColdStore: Send + Sync {
     /// Returns an object's size in bytes, or `None` if it does not exist.
     fn size(&self, name: &str) -> io::Result<Option<u64>>;
-    /// Returns a byte range of an object.
-    fn read(&self, name: &str, range: Range<u64>) -> io::Result<Bytes>;
+    /// Returns a byte range of an object that has `bytes` in total. [`io::ErrorKind::InvalidData`] means corruption.
+    fn read(&self, name: &str, bytes: u64, range: Range<u64>) -> io::Result<Bytes>;
     /// Atomically and durably writes an object.
     fn write(&self, name: &str, bytes: Bytes) -> io::Result<()>;
     /// Deletes an object. Succeeds if it does not exist.
@@ -63,6 +70,10 @@ pub trait ColdStore: Send + Sync {
 pub struct ColdOptions {
     /// The store's location, which each marker records.
     pub location: String,
+    /// A location from which the store is moving. Its objects are read and copied, but never deleted.
+    pub previous_location: Option<String>,
+    /// Letters and digits that new objects get in their names, such as the id of a key. Other objects are copied.
+    pub tag: Option<String>,
     /// The prefix of this data directory's objects, without a trailing slash. No other directory may use it.
     pub prefix: String,
     /// A random number that makes the object names of this process unique.
@@ -151,12 +162,19 @@ impl ColdTier {
     /// Loads the markers below the segment directory `dir`. Does not contact the store.
     pub(super) fn open(dir: &Path, store: Arc<dyn ColdStore>, options: ColdOptions) -> Result<Self> {
         let mut registry = Registry::default();
-        for (key, marker) in marker::read_all(dir)? {
+        for (key, mut marker) in marker::read_all(dir)? {
+            if let Ok(found) = &mut marker
+                && options.previous_location.as_ref() == Some(&found.location)
+            {
+                found.name.insert_str(0, PREVIOUS);
+                found.location.clone_from(&options.location);
+            }
             if let Some(Marker { location, .. }) =
                 marker.as_ref().ok().filter(|found| found.location != options.location)
             {
                 let reason = format!(
-                    "it has segments in cold storage at {location}, but cold.location is {}; set it to {location}",
+                    "it has segments in cold storage at {location}, but cold.location is {}; set it to {location}, or \
+                     set cold.previous_location to that to move them",
                     options.location
                 );
                 return Err(Error::DataDir { path: dir.parent().unwrap_or(dir).to_owned(), reason });
@@ -187,6 +205,21 @@ impl ColdTier {
         name.rsplit_once('/').is_some_and(|(prefix, _)| prefix == self.options.prefix)
     }
 
+    /// Returns whether an object is another directory's, is at the previous location, or has another tag.
+    fn needs_copy(&self, name: &str) -> bool {
+        !self.owns(name) || object_tag(name) != self.options.tag.as_deref()
+    }
+
+    /// Returns whether an object is known at the current location, which must therefore have its sentinel.
+    fn has_objects(&self) -> bool {
+        self.lock().objects.keys().any(|name| !name.starts_with(PREVIOUS))
+    }
+
+    /// Returns the distinct tags of the objects that segments use.
+    pub fn tags(&self) -> HashSet<Option<String>> {
+        self.lock().markers.values().flatten().map(|object| object_tag(&object.name).map(str::to_owned)).collect()
+    }
+
     /// Returns a segment's object or the reason why its marker is unreadable, or `None` if it has no marker.
     pub(super) fn marker(&self, key: SegmentKey) -> Option<Result<Arc<Object>, String>> {
         self.lock().markers.get(&key).cloned()
@@ -199,7 +232,7 @@ impl ColdTier {
 
     /// Returns whether a segment is cold and its object belongs to another data directory.
     pub fn is_inherited(&self, keyspace: Keyspace, segment: SegmentId) -> bool {
-        matches!(self.marker((keyspace, segment)), Some(Ok(object)) if !self.owns(&object.name))
+        matches!(self.marker((keyspace, segment)), Some(Ok(object)) if self.needs_copy(&object.name))
     }
 
     /// Returns the current sizes and counters. Takes time proportional to the number of cold segments.
@@ -213,7 +246,7 @@ impl ColdTier {
         for object in registry.markers.values().flatten() {
             stats.segments += 1;
             stats.bytes += object.bytes;
-            stats.inherited += u64::from(!self.owns(&object.name));
+            stats.inherited += u64::from(self.needs_copy(&object.name));
         }
         ColdStats { obsolete: registry.obsolete().count() as u64, ..stats }
     }
@@ -229,7 +262,7 @@ impl ColdTier {
 
     /// Checks that the store is reachable, and that it has its sentinel if the node has objects.
     pub fn check_store(&self) -> Result<()> {
-        if !self.lock().objects.is_empty() {
+        if self.has_objects() {
             return self.expect_sentinel();
         }
         self.store.size(SENTINEL).map(drop).map_err(|cause| self.unavailable(cause))
@@ -238,7 +271,7 @@ impl ColdTier {
     /// Like [`Self::check_store`], but creates the sentinel before the first object. Any earlier, a node that starts
     /// before the directory is mounted would leave one in the mount point, and make a later outage look like data loss.
     fn prepare_store(&self) -> Result<()> {
-        if !self.lock().objects.is_empty() {
+        if self.has_objects() {
             return self.expect_sentinel();
         }
         let created = match self.store.size(SENTINEL) {
@@ -266,7 +299,11 @@ impl ColdTier {
         self.prepare_store()?;
         *uploads += 1;
         let scope = ObjectScope { game, tokens: record.token_min..=record.token_max };
-        let name = format!("{}/{}", self.options.prefix, scope.file_name(self.options.run, *uploads));
+        let name = format!(
+            "{}/{}",
+            self.options.prefix,
+            scope.file_name(self.options.run, *uploads, self.options.tag.as_deref())
+        );
         let object = self.lock().add(&name, record.file_bytes);
         let Some(bytes) = contents()? else { return Ok(false) };
         if let Err(cause) = self.store.write(&name, bytes) {

@@ -55,7 +55,15 @@ impl Manifest {
         let games = self.games.clone();
         let bytes = self.bytes;
         let bytes_new = self.bytes_new;
-        BackupSummary { id: self.id, time_ms, restorable_until_ms: time_ms, games, bytes, bytes_new }
+        BackupSummary {
+            id: self.id,
+            time_ms,
+            restorable_until_ms: time_ms,
+            games,
+            bytes,
+            bytes_new,
+            omitted_games: self.omitted_games.clone(),
+        }
     }
 
     /// Returns the range of pieces that continue the backup. Some of them may be missing.
@@ -123,18 +131,35 @@ impl Repository {
 
     /// Chooses the backup and the pieces for a restore. It does not check them; see [`super::Verifier`].
     ///
+    /// Backups that have omitted `game` are skipped. An empty name skips none.
+    ///
     /// # Errors
     /// [`Error::Refused`] if the repository cannot reach the target.
-    pub async fn restore_point(&self, target: Target) -> Result<RestorePoint> {
+    pub async fn restore_point(&self, target: Target, game: &str) -> Result<RestorePoint> {
         let ids = self.backup_ids().await?;
+        let omits_game = |manifest: &Manifest| manifest.omitted_games.iter().any(|omitted| omitted == game);
         let refused =
             |reason: String| Error::Refused(format!("{reason}; `galoo backup list` shows what can be restored"));
         match target {
-            Target::Backup(id) if ids.contains(&id) => Ok(RestorePoint::of_backup(self.manifest(id).await?)),
+            Target::Backup(id) if ids.contains(&id) => match self.manifest(id).await? {
+                manifest if omits_game(&manifest) => {
+                    Err(refused(format!("game {game:?} was unavailable for backup {id}")))
+                }
+                manifest => Ok(RestorePoint::of_backup(manifest)),
+            },
             Target::Backup(id) => Err(refused(format!("the repository has no backup {id}"))),
             Target::Latest => {
-                let id = ids.last().ok_or_else(|| refused("the repository has no complete backup".to_owned()))?;
-                let manifest = self.manifest(*id).await?;
+                let mut found = None;
+                for id in ids.iter().rev() {
+                    found = Some(self.manifest(*id).await?).filter(|manifest| !omits_game(manifest));
+                    if found.is_some() {
+                        break;
+                    }
+                }
+                let manifest = found.ok_or_else(|| match ids.is_empty() {
+                    true => refused("the repository has no complete backup".to_owned()),
+                    false => refused(format!("game {game:?} was unavailable for every backup")),
+                })?;
                 let pieces = manifest.pieces(&self.chains().await?);
                 let closed = match pieces.clone().next_back() {
                     Some(last) => self.piece(manifest.chain, last).await?.closed_hlc,
@@ -150,7 +175,7 @@ impl Repository {
                 // A backup's id is the time at which it began.
                 for id in ids.into_iter().rev().filter(|id| *id <= time.millis()) {
                     let manifest = self.manifest(id).await?;
-                    if manifest.closed_hlc > time.0 {
+                    if manifest.closed_hlc > time.0 || omits_game(&manifest) {
                         continue;
                     }
                     if Hlc(manifest.closed_hlc).millis() == time.millis() {
@@ -163,6 +188,11 @@ impl Repository {
                 Err(refused(format!("no backup and log archive cover the time {} (Unix ms)", time.millis())))
             }
         }
+    }
+
+    /// Returns all pieces that continue a backup.
+    pub(crate) async fn all_pieces(&self, manifest: &Manifest) -> Result<Range<u64>> {
+        Ok(manifest.pieces(&self.chains().await?))
     }
 
     /// Finds the first of `pieces` that is complete up to `time`, by binary search.

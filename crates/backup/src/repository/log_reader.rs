@@ -1,16 +1,18 @@
 //! Reads the log entries that lead from a backup's snapshots to a restore point.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use futures::{
     StreamExt, TryStreamExt,
     stream::{self, BoxStream},
 };
 
+use galoo_proto::Hlc;
+
 use super::{Repository, RestorePoint, decode};
 use crate::{
     Error, Result,
-    format::{self, LogBatch, LogRun, Manifest},
+    format::{self, Gap, LogRun, Manifest, Piece},
 };
 
 /// Maximum batches that are read ahead.
@@ -31,7 +33,13 @@ pub enum Origin {
 /// that created it, or start at index 1.
 pub struct LogReader {
     manifest: Manifest,
-    batches: BoxStream<'static, Result<(Origin, String, LogBatch)>>,
+    batches: BoxStream<'static, Result<(Origin, String, Piece)>>,
+    /// The games that have met a gap, each with the HLC up to which it is complete.
+    ended: BTreeMap<u64, u64>,
+    /// The groups of those games. Their later entries are skipped.
+    skipped: BTreeSet<u64>,
+    /// The lagging games of the latest piece.
+    lagging: BTreeMap<u64, u64>,
     /// The last index that was queued, by group.
     positions: BTreeMap<u64, u64>,
     origin: Origin,
@@ -48,15 +56,15 @@ impl Repository {
             let repository = repository.clone();
             let name = object.name();
             async move {
-                let batch = decode(&name, &repository.object(&object).await?)?;
-                Ok((Origin::Backup, name, batch))
+                let log = decode(&name, &repository.object(&object).await?)?;
+                Ok((Origin::Backup, name, Piece { log, ..Piece::default() }))
             }
         });
         let repository = self.clone();
         let archived = stream::iter(point.pieces.clone()).map(move |number| {
             let repository = repository.clone();
             let name = format::piece_name(chain, number);
-            async move { Ok((Origin::Archive, name, repository.piece(chain, number).await?.log)) }
+            async move { Ok((Origin::Archive, name, repository.piece(chain, number).await?)) }
         });
         LogReader {
             batches: own.buffered(READ_AHEAD_MAX).chain(archived.buffered(READ_AHEAD_MAX)).boxed(),
@@ -64,6 +72,9 @@ impl Repository {
             manifest,
             origin: Origin::Backup,
             queued: VecDeque::new(),
+            ended: BTreeMap::new(),
+            skipped: BTreeSet::new(),
+            lagging: BTreeMap::new(),
         }
     }
 }
@@ -80,10 +91,28 @@ impl LogReader {
                 self.expect_cut()?;
                 self.origin = Origin::Archive;
             }
-            let Some((_, name, batch)) = next else { return Ok(None) };
-            for run in batch.runs {
+            let Some((_, name, piece)) = next else { return Ok(None) };
+            for run in piece.log.runs {
                 self.queue(run).map_err(|reason| Error::corrupt(&name, reason))?;
             }
+            piece.gaps.into_iter().for_each(|gap| self.note_gap(gap));
+            self.lagging = piece.lagging;
+        }
+    }
+
+    /// Returns the games for which the entries so far are incomplete, each with the last time that can be restored.
+    pub fn incomplete_games(&self) -> BTreeMap<u64, Hlc> {
+        let ends = self.lagging.iter().chain(&self.ended);
+        ends.map(|(game, hlc)| (*game, Hlc(self.manifest.closed_hlc.max(*hlc)))).collect()
+    }
+
+    fn note_gap(&mut self, gap: Gap) {
+        // A backup that was running during the gap may have the missing entries itself.
+        let has_entries =
+            |(group, index): (&u64, &u64)| self.positions.get(group).is_some_and(|position| position >= index);
+        if gap.positions.is_empty() || !gap.positions.iter().all(has_entries) {
+            self.ended.entry(gap.game).or_insert(gap.until_hlc);
+            self.skipped.extend(gap.positions.into_keys().chain(gap.abandoned));
         }
     }
 
@@ -102,6 +131,7 @@ impl LogReader {
         let before = run.first_index.saturating_sub(1);
         let is_new = run.group >= self.manifest.next_shard || self.manifest.planned_shards.contains(&run.group);
         let position = match self.positions.get(&run.group) {
+            _ if self.skipped.contains(&run.group) => return Ok(()),
             Some(position) => *position,
             None if is_new && self.origin == Origin::Archive => before,
             // The group was dropped or merged before the cut.

@@ -8,10 +8,10 @@ use std::{
 use futures::{StreamExt, stream};
 use galoo_proto::{Hlc, backup::VerifyBackupsResponse};
 
-use super::{REQUESTS_MAX, Repository, RestorePoint};
+use super::{REQUESTS_MAX, Repository, RestorePoint, decode};
 use crate::{
     Error, Result,
-    format::{ERASURES, Manifest, ObjectRef},
+    format::{ERASURE_COPIES, ERASURES, Journal, Manifest, ObjectRef},
 };
 
 /// Maximum problems that one verification reports. It stops at this number.
@@ -72,8 +72,21 @@ impl<'a> Verifier<'a> {
     async fn finish(mut self, hlc: u64) -> Result<VerifyBackupsResponse> {
         // Erasures were discarded just before the earliest one that was written with the highest count.
         let mut hole = (0, Reverse(0));
-        for (name, bytes) in self.repository.files(ERASURES).await? {
-            let part = self.count(self.repository.journal_part(&name).await, bytes)?.unwrap_or_default();
+        let parts_min = self.repository.journal_parts_min().await?;
+        let copies = self.repository.journal_hashes(ERASURE_COPIES).await?;
+        let hashes = self.repository.all_journal_hashes().await?;
+        if (hashes.len() as u64) < parts_min {
+            let reason = format!("it has {} of {parts_min} parts; the others were deleted", hashes.len());
+            self.count::<()>(Err(Error::corrupt("the erasure journal", reason)), 0)?;
+        }
+        for hash in hashes {
+            if copies.contains(&hash) {
+                self.count(self.repository.journal_file(ERASURE_COPIES, &hash).await, 0)?;
+            }
+            let content = self.repository.journal_file(ERASURES, &hash).await;
+            let bytes = content.as_ref().map_or(0, Vec::len) as u64;
+            let part = content.and_then(|content| decode::<Journal>(&hash, &content));
+            let part = self.count(part, bytes)?.unwrap_or_default();
             let first = part.erasures.iter().map(|erasure| erasure.hlc).min();
             hole = hole.max((part.missed, Reverse(first.unwrap_or(u64::MAX))));
         }

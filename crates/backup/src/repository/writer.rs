@@ -1,6 +1,9 @@
 //! Creates a repository, and adds and deletes its files.
 
+use std::sync::Arc;
+
 use futures::{StreamExt, stream};
+use galoo_objects::encryption::Keyring;
 use object_store::{ObjectStoreExt, PutMode};
 use prost::Message;
 use tokio::task::spawn_blocking;
@@ -8,22 +11,29 @@ use tokio::task::spawn_blocking;
 use super::{Repository, normalized, unavailable};
 use crate::{
     Error, Result,
-    format::{self, ERASURES, Journal, MARKER, Marker, ObjectRef},
+    format::{self, ENCRYPTED_MAGIC, MARKER, Marker, ObjectRef},
 };
 
-/// Returns the file that holds `content`.
-pub(crate) async fn sealed(content: Vec<u8>) -> Result<Vec<u8>> {
-    let sealed = spawn_blocking(move || format::seal(&content)).await?;
-    sealed.map_err(|error| Error::Refused(format!("cannot encode a backup file: {error}")))
-}
-
 impl Repository {
+    /// Returns the file `name` that holds `content`.
+    pub(crate) async fn sealed(&self, name: &str, content: Vec<u8>) -> Result<Vec<u8>> {
+        let keys = self.keys.clone();
+        let name = name.to_owned();
+        let seal = move || {
+            let file = format::seal(&content)?;
+            let Some(key) = keys.active().filter(|_| name != MARKER) else { return Ok(file) };
+            let header = [ENCRYPTED_MAGIC.as_slice(), &key.id().0.to_le_bytes()].concat();
+            key.encrypt(&name, &file).map(|stored| [header, stored].concat())
+        };
+        spawn_blocking(seal).await?.map_err(|error| Error::Refused(format!("cannot encode a backup file: {error}")))
+    }
+
     /// Opens a cluster's repository, and creates it if there is none.
     ///
     /// # Errors
     /// [`Error::Refused`] if it belongs to another cluster.
-    pub(crate) async fn create(location: &str, cluster_id: &str) -> Result<Self> {
-        let mut repository = Self::connect(&normalized(location)?).await?;
+    pub(crate) async fn create(location: &str, cluster_id: &str, keys: &Arc<Keyring>) -> Result<Self> {
+        let mut repository = Self::connect(&normalized(location)?, keys).await?;
         if let Err(Error::Missing(_)) = repository.content(MARKER, None).await {
             repository.put_new(MARKER, &Marker { cluster_id: cluster_id.to_owned(), id: rand::random() }).await?;
         }
@@ -54,7 +64,7 @@ impl Repository {
             let marker = self.content(MARKER, None).await;
             marker.map_err(|error| Error::Unavailable(format!("{}: {error}", self.location.uri)))?;
         }
-        let file = sealed(message.encode_to_vec()).await?;
+        let file = self.sealed(name, message.encode_to_vec()).await?;
         match self.location.store.put_opts(&self.path(name), file.into(), PutMode::Create.into()).await {
             Ok(_) => Ok(true),
             Err(object_store::Error::AlreadyExists { .. }) => Ok(false),
@@ -65,16 +75,20 @@ impl Repository {
     /// Writes an object of a backup.
     pub(crate) async fn put_object(&self, backup: u64, content: Vec<u8>) -> Result<ObjectRef> {
         let (hash, content) = spawn_blocking(move || (format::hash(&content), content)).await?;
-        let file = sealed(content).await?;
-        let object = ObjectRef { backup, hash, stored_bytes: file.len() as u64 };
+        let (object, file) = self.sealed_object(backup, hash, content).await?;
         self.put_file(&object.name(), file).await.map(|()| object)
     }
 
-    /// Adds a part to the erasure journal.
-    pub(crate) async fn put_erasures(&self, part: &Journal) -> Result<()> {
-        let content = part.encode_to_vec();
-        let name = format!("{ERASURES}/{}", hex::encode(format::hash(&content)));
-        self.put_file(&name, sealed(content).await?).await
+    /// Returns an object's reference and its file.
+    pub(crate) async fn sealed_object(
+        &self,
+        backup: u64,
+        hash: Vec<u8>,
+        content: Vec<u8>,
+    ) -> Result<(ObjectRef, Vec<u8>)> {
+        let object = ObjectRef { backup, hash, stored_bytes: 0 };
+        let file = self.sealed(&object.name(), content).await?;
+        Ok((ObjectRef { stored_bytes: file.len() as u64, ..object }, file))
     }
 
     /// Deletes files. A missing one is skipped.

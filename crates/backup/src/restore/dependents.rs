@@ -4,12 +4,15 @@
 //! time and also at the end of the archive, or just before its game was dropped. Passwords are the newest ones.
 
 use galoo_cluster::meta::MetaState;
+use galoo_pipes::Rewound;
 use galoo_proto::{
+    Hlc,
     access::{ChangeAccessRequest, Grant, Subject, change_access_request::Change, grant::Target, subject::Kind},
     data::ShardPosition,
     meta::{ApiKeyRecord, PublishGames},
-    pipes::{Pipe, pipe::Definition},
+    pipes::{Pipe, PipeKind, pipe::Definition},
 };
+use galoo_storage::view::View;
 
 use super::source::Catalogs;
 
@@ -18,15 +21,24 @@ use super::source::Catalogs;
 pub(super) struct Dependents {
     pub(super) publish: PublishGames,
     pub(super) notes: Vec<String>,
+    /// The positions of the sources that are restored without the system game, by name.
+    pub(super) rewound: Vec<(String, Rewound)>,
 }
 
 impl Dependents {
-    /// Selects everything for the restore of a whole cluster into `target`.
-    pub(super) fn of_cluster(catalogs: &Catalogs, target: &MetaState) -> Self {
+    /// Selects everything for the restore of a whole cluster into `target`, except the objects of the games in `later`.
+    ///
+    /// Sinks and alerts name their files and messages after their creation time and a counter, which the restore
+    /// rewinds. They get `now` as their creation time, so that they repeat no name of the original's.
+    pub(super) fn of_cluster(catalogs: &Catalogs, target: &MetaState, later: &[String], now: Hlc) -> Self {
         let mut all = Self::default();
         let at = &catalogs.at;
         all.publish.topics = at.topics().map(|topic| (**topic).clone()).collect();
-        all.publish.pipes = at.pipes().map(|pipe| (**pipe).clone()).collect();
+        for pipe in at.pipes().filter(|pipe| !later.contains(&pipe.game)) {
+            // A source's producer is also named after it, and must stay the same.
+            let created_hlc = if pipe.is(PipeKind::Source) { pipe.created_hlc } else { now.0 };
+            all.publish.pipes.push(Pipe { created_hlc, ..(**pipe).clone() });
+        }
         all.publish.next_stream = at.next_ids().stream;
         for name in at.users().map(|user| &user.name) {
             match catalogs.latest.user(name) {
@@ -42,7 +54,7 @@ impl Dependents {
         }
         // Operator keys have no game.
         all.add_keys(catalogs, target, "", true, |_| true);
-        for game in at.games() {
+        for game in at.games().filter(|game| !later.contains(&game.name)) {
             all.add_keys(catalogs, target, &game.name, catalogs.knows_end_of(&game.name), |_| true);
             all.add_access(catalogs, catalogs.last_with(&game.name), Subject::new(Kind::Game, &game.name), |_| false);
         }
@@ -50,16 +62,19 @@ impl Dependents {
     }
 
     /// Selects the objects of one game, which is restored as `name` and whose events end at `ends`.
+    ///
+    /// `system_game` has the checkpoints of its sources. `is_current` means that the archive has all revocations.
     pub(super) fn of_game(
         catalogs: &Catalogs,
         target: &MetaState,
-        is_same_cluster: bool,
+        is_current: bool,
         (game, name): (&str, &str),
         ends: &[ShardPosition],
+        system_game: &[View],
     ) -> Self {
         let mut all = Self::default();
         for pipe in catalogs.at.pipes().filter(|pipe| pipe.game == game) {
-            all.add_pipe(Pipe { game: name.to_owned(), ..(**pipe).clone() }, target, ends);
+            all.add_pipe(Pipe { game: name.to_owned(), ..(**pipe).clone() }, &catalogs.at, target, ends, system_game);
         }
         if game != name {
             if catalogs.at.api_keys(game).next().is_some() {
@@ -67,8 +82,6 @@ impl Dependents {
             }
             return all;
         }
-        // Without the drop, the archive may also lack the last revocations.
-        let is_current = is_same_cluster && catalogs.was_dropped(game);
         let is_on_game = |grant: &Grant| matches!(&grant.target, Some(Target::Game(target)) if target == game);
         all.add_keys(catalogs, target, game, is_current, |_| false);
         all.add_access(catalogs, catalogs.last_with(game), Subject::new(Kind::Game, game), |_| false);
@@ -83,17 +96,34 @@ impl Dependents {
         all
     }
 
-    /// Adds a pipe without its checkpoint, which is in the system game.
-    fn add_pipe(&mut self, mut pipe: Pipe, target: &MetaState, ends: &[ShardPosition]) {
+    /// Adds a pipe at the position that matches the restored game.
+    fn add_pipe(
+        &mut self,
+        mut pipe: Pipe,
+        at: &MetaState,
+        target: &MetaState,
+        ends: &[ShardPosition],
+        system_game: &[View],
+    ) {
         let named = format!("{} {:?}", pipe.kind().noun(), pipe.name);
         if let Some(topic) = pipe.topic().filter(|topic| target.topic(topic).is_none()) {
             return self.notes.push(format!("{named} is not restored, because this cluster has no topic {topic:?}"));
         }
         match &mut pipe.definition {
-            Some(Definition::Source(_)) | None => {
-                return self
-                    .notes
-                    .push(format!("{named} is not restored, because its position in the topic is unknown"));
+            None => return,
+            Some(Definition::Source(source)) => {
+                let created = |meta: &MetaState| meta.topic(&source.topic).map(|topic| (topic.id, topic.created_hlc));
+                if created(at) != created(target) {
+                    return self
+                        .notes
+                        .push(format!("{named} is not restored, because this cluster's topic is another one"));
+                }
+                match Rewound::read(&mut pipe, system_game) {
+                    Ok(position) => self.rewound.push((pipe.name.clone(), position)),
+                    Err(failure) => return self.notes.push(format!("{named} is not restored: {failure}")),
+                }
+                self.notes
+                    .push(format!("{named} is rewound, and will load the records that followed the restored time"));
             }
             Some(Definition::Sink(sink)) => {
                 (sink.from_start, sink.start_positions) = (false, ends.to_vec());

@@ -1,7 +1,7 @@
 //! Keeps forgotten players forgotten, by repeating the erasures that followed the restored time.
 //!
 //! They come from the repository's journal, from this cluster's queue for that journal, and from the shards of this
-//! cluster's games of the same origin. The system game is exempt: its erasures remove the data of pipes that were
+//! cluster's games of the same origin. Erasures pass from a game to its copies, but not back. The system game is exempt: its erasures remove the data of pipes that were
 //! dropped after the restored time, and those pipes are restored.
 
 use std::{collections::BTreeSet, sync::Arc};
@@ -19,14 +19,17 @@ use galoo_storage::shard::Replay;
 use super::{Progress, RestoreError, blocking, source::Source};
 use crate::format;
 
+/// Returns the names of the games whose erasures apply when `original` is restored as `name`: those two, and the game of
+/// which `original` is a copy. An erasure in any other copy must not change it.
+fn erasing_games<'a>(original: &'a GameRecord, name: &'a str) -> BTreeSet<&'a str> {
+    let ancestor = original.restored.as_ref().map(|restored| restored.original_name.as_str());
+    [original.name.as_str(), name].into_iter().chain(ancestor).collect()
+}
+
 /// Returns the names of this cluster's games that are `original`, or share their origin with it through a restore.
 fn related_games(node: &Node, source: &Source, original: &GameRecord) -> Vec<String> {
-    let origins = |cluster_id: &str, game: &GameRecord| {
-        let restored = game.restored.as_ref().map(|restored| (restored.cluster_id.clone(), restored.game));
-        restored.into_iter().chain([(cluster_id.to_owned(), game.id)]).collect::<BTreeSet<_>>()
-    };
-    let wanted = origins(source.cluster_id(), original);
-    let is_related = |game: &GameRecord| !origins(&node.identity().cluster_id, game).is_disjoint(&wanted);
+    let cluster_id = &node.identity().cluster_id;
+    let is_related = |game: &GameRecord| game.shares_origin(cluster_id, original, source.cluster_id());
     node.catalog()
         .games()
         .into_iter()
@@ -34,10 +37,6 @@ fn related_games(node: &Node, source: &Source, original: &GameRecord) -> Vec<Str
         .map(|game| game.name)
         .filter(|name| name != SYSTEM_GAME)
         .collect()
-}
-
-fn is_of_game(erasure: &Erasure, game: &GameRecord, related: &[String]) -> bool {
-    erasure.game == game.name || related.contains(&erasure.game)
 }
 
 /// Returns the erasures in the repository's journal and those that this cluster has yet to write to it.
@@ -64,17 +63,16 @@ pub(super) async fn journal(
 
 /// Repeats a game's later erasures in its finished replay. Returns the replay and the number of erased players.
 pub(super) async fn repeat(
-    node: &Node,
-    source: &Source,
     game: &GameRecord,
+    name: &str,
     journal: &[Erasure],
     mut replay: Replay,
 ) -> Result<(Replay, usize), RestoreError> {
     if game.name == SYSTEM_GAME {
         return Ok((replay, 0));
     }
-    let related = related_games(node, source, game);
-    let of_game = journal.iter().filter(|erasure| is_of_game(erasure, game, &related));
+    let erasing = erasing_games(game, name);
+    let of_game = journal.iter().filter(|erasure| erasing.contains(erasure.game.as_str()));
     let (times, hashes): (Vec<_>, Vec<_>) =
         of_game.map(|erasure| ((Token(erasure.token), Hlc(erasure.hlc)), erasure.player_hash.clone())).unzip();
     blocking(move || {
@@ -93,13 +91,14 @@ pub(super) async fn pending(
     node: &Node,
     source: &Source,
     original: &GameRecord,
+    name: &str,
     journal: &[Erasure],
     progress: &Progress,
 ) -> BTreeSet<String> {
     let time = source.point.time;
     let mut players = BTreeSet::new();
-    let related = related_games(node, source, original);
-    for game in &related {
+    let erasing = erasing_games(original, name);
+    for game in related_games(node, source, original).iter().filter(|game| erasing.contains(game.as_str())) {
         let read = async {
             let views = node.reads().game_views(game).await?;
             blocking(move || {
@@ -118,7 +117,7 @@ pub(super) async fn pending(
             Err(failure) => progress.note(format!("cannot read the pending erasures of game {game:?}: {failure}")),
         }
     }
-    let later = journal.iter().filter(|erasure| erasure.hlc > time.0 && is_of_game(erasure, original, &related));
+    let later = journal.iter().filter(|erasure| erasure.hlc > time.0 && erasing.contains(erasure.game.as_str()));
     let repeated: BTreeSet<_> = later.map(|erasure| &erasure.player_hash).collect();
     players.retain(|player| !repeated.contains(&format::hash(player.as_bytes())));
     players

@@ -100,6 +100,7 @@ pub(super) fn stage(
         // The tables belong to the original game, and may have events from after the restored time.
         published_tables: Vec::new(),
         recovered: false,
+        maintains_replicas: false,
         restored: Some(restored),
         ..game.clone()
     });

@@ -14,10 +14,11 @@ use galoo_node::{
     access::{AuditEntry, AuditPages},
 };
 use galoo_proto::{
-    GameId, NodeId, ShardId,
+    ClusterVersion, GameId, Hlc, NodeId, ShardId,
     backup::Erasure,
     data::ShardPosition,
     meta::{GameRecord, PublishGames, Restored, StageGame, publish_games::Named},
+    pipes::PipeKind,
     restore::{RestoredGame, StartRestoreRequest, restore_status::Phase},
     topic::SYSTEM_GAME,
 };
@@ -93,14 +94,54 @@ pub(super) async fn run(
     request: &StartRestoreRequest,
     progress: &Progress,
 ) -> Result<(), RestoreError> {
+    let source = choose(node, request, false, progress).await?;
+    {
+        let mut status = progress.lock();
+        (status.backup, status.at_ms) = (source.point.manifest.id, source.point.time.millis());
+    }
+
+    // The games that were unavailable at the restored time follow one by one, each at its own last time.
+    let is_later = |game: &&GameRecord| request.game.is_empty() && game.name != SYSTEM_GAME && !source.covers(game);
+    let later: Vec<String> = source.catalogs.at.games().filter(is_later).map(|game| game.name.clone()).collect();
+    restore(Job { node, request, progress, source: &source, later: &later, is_part_of_cluster: false }).await?;
+    let mut failures = Vec::new();
+    for game in later {
+        let at_ms = (request.backup != 0 || request.at_ms.is_some()).then_some(source.point.time.millis());
+        let request = &StartRestoreRequest { game, backup: 0, at_ms, ..request.clone() };
+        let restored = async {
+            let source = &choose(node, request, true, progress).await?;
+            restore(Job { node, request, progress, source, later: &[], is_part_of_cluster: true }).await
+        };
+        if let Err(failure) = Box::pin(restored).await {
+            progress.check()?;
+            failures.push(format!("game {:?}: {failure}", request.game));
+        }
+    }
+    if failures.is_empty() {
+        Ok(())
+    } else {
+        refused(format!("the cluster is restored, except for {}", failures.join("; ")))
+    }
+}
+
+async fn choose(
+    node: &Arc<Node>,
+    request: &StartRestoreRequest,
+    accepts_earlier: bool,
+    progress: &Progress,
+) -> Result<Source, RestoreError> {
     node.catalog().refresh_meta().await?;
     remove_remains(node).await?;
     check_target(node, request)?;
-    let source = Source::choose(node, request, progress).await?;
-    let job = Job { node, request, progress, source: &source };
-    let journal = erasures::journal(node, &source, request).await?;
-    let games = job.replay(&journal).await?;
-    let Dependents { mut publish, notes } = job.dependents(&games);
+    Source::choose(node, request, accepts_earlier, progress).await
+}
+
+async fn restore(job: Job<'_>) -> Result<(), RestoreError> {
+    let Job { node, request, progress, source, .. } = job;
+    let journal = erasures::journal(node, source, request).await?;
+    let (games, system_game) = job.replay(&journal).await?;
+    let Dependents { mut publish, notes, rewound } = job.dependents(&games, &system_game);
+    drop(system_game);
     notes.into_iter().for_each(|note| progress.note(note));
     check_size("the topics, pipes, users, keys and grants", &publish)?;
     if request.dry_run {
@@ -108,22 +149,28 @@ pub(super) async fn run(
     }
 
     check_target(node, request)?;
-    node.staging().discard_staged(|owner| !node.staging().is_reachable(owner)).await?;
+    node.staging().discard_staged(|owner| !node.clock().is_reachable(owner)).await?;
     progress.begin(Phase::Installing, games.iter().map(|game| game.groups().len()).sum());
     let mut staged = Vec::new();
     for game in games {
         let id = job.install(&game).await?;
         publish.games.push(Named { id: id.0, name: game.name.to_owned() });
-        staged.push((game.record, id));
+        staged.push((game.record, game.name, id));
     }
     job.replicate(&publish.games).await?;
-    for (record, id) in staged {
-        for player in erasures::pending(node, &source, record, &journal, progress).await {
+    for (record, name, id) in staged {
+        for player in erasures::pending(node, source, record, name, &journal, progress).await {
             node.staging().forget_in_staged(id, &player).await?;
         }
     }
     job.publish(publish).await?;
-    erasures::keep_reporting(node, &source, progress).await;
+    for (name, position) in rewound {
+        let Some(pipe) = node.meta().pipe(restored_name(request), &name).cloned() else { continue };
+        if let Err(failure) = position.store(node, &pipe).await {
+            progress.note(format!("source {name:?} may load its last batch twice: {failure}"));
+        }
+    }
+    erasures::keep_reporting(node, source, progress).await;
     Ok(())
 }
 
@@ -136,7 +183,7 @@ fn check_target(node: &Node, request: &StartRestoreRequest) -> Result<(), Restor
     let name = restored_name(request);
     let owners = meta.staged_games().filter_map(|game| Some(NodeId(game.restored.as_ref()?.staging_node)));
     if let Some(owner) =
-        owners.filter(|owner| *owner != node.identity().node()).find(|owner| node.staging().is_reachable(*owner))
+        owners.filter(|owner| *owner != node.identity().node()).find(|owner| node.clock().is_reachable(*owner))
     {
         return refused(format!("{owner} is running a restore; wait for it, or cancel it on that node"));
     }
@@ -168,11 +215,15 @@ struct Job<'a> {
     request: &'a StartRestoreRequest,
     progress: &'a Progress,
     source: &'a Source,
+    /// The games that the restore of a cluster leaves for later.
+    later: &'a [String],
+    /// Whether this restores one of those games.
+    is_part_of_cluster: bool,
 }
 
 impl<'a> Job<'a> {
     fn replicas(&self, game: &GameRecord) -> Result<u32, RestoreError> {
-        let nodes = self.node.staging().placement_candidates().len();
+        let nodes = self.node.staging().live_node_count();
         let wanted = self.request.replicas;
         let fits = |replicas: &u32| *replicas as usize <= nodes;
         let replicas =
@@ -188,20 +239,29 @@ impl<'a> Job<'a> {
         Ok(replicas)
     }
 
-    async fn replay(&self, journal: &[Erasure]) -> Result<Vec<ReplayedGame<'a>>, RestoreError> {
+    /// Returns the games to restore, and the shards of the system game if only its checkpoints are needed.
+    async fn replay(&self, journal: &[Erasure]) -> Result<(Vec<ReplayedGame<'a>>, Vec<View>), RestoreError> {
         let catalog = &self.source.catalogs.at;
         let only = &self.request.game;
-        let records: Vec<_> = catalog.games().filter(|game| only.is_empty() || game.name == *only).collect();
+        let is_wanted =
+            |game: &&GameRecord| game.name == *only || (only.is_empty() && !self.later.contains(&game.name));
+        let mut records: Vec<_> = catalog.games().filter(is_wanted).collect();
         let replicas = records.iter().map(|game| self.replicas(game)).collect::<Result<Vec<_>, _>>()?;
+        let has_source = catalog.pipes().any(|pipe| pipe.game == *only && pipe.is(PipeKind::Source));
+        let checkpoints = catalog.game(SYSTEM_GAME).filter(|_| has_source);
+        records.extend(checkpoints);
         let groups =
             catalog.shards().filter(|shard| shard.group == 0 && records.iter().any(|game| game.id == shard.game));
         self.progress.begin(Phase::Replaying, groups.count());
-        let replays = shards::replay(self.node, self.source, scratch_dir(self.node), &records, self.progress).await?;
+        let mut replays =
+            shards::replay(self.node, self.source, scratch_dir(self.node), &records, self.progress).await?;
+        let system_game = checkpoints.and_then(|_| replays.pop()).map(|replay| replay.views()).transpose()?;
+        let system_game = system_game.into_iter().flatten().map(|(_, view)| view).collect();
         let mut games = Vec::new();
         for ((record, replicas), replay) in records.into_iter().zip(replicas).zip(replays) {
-            let (replay, erasures) = erasures::repeat(self.node, self.source, record, journal, replay).await?;
-            let shards = replay.views()?;
             let name = if only.is_empty() { &record.name } else { restored_name(self.request) };
+            let (replay, erasures) = erasures::repeat(record, name, journal, replay).await?;
+            let shards = replay.views()?;
             let game = ReplayedGame { record, name, replicas, replay: Arc::new(replay), shards };
             self.check_clock(&game)?;
             check_size(&format!("the definitions of game {name:?}"), &self.stage_command(&game)?.0)?;
@@ -214,7 +274,7 @@ impl<'a> Job<'a> {
             });
             games.push(game);
         }
-        Ok(games)
+        Ok((games, system_game))
     }
 
     /// Fails if restored timestamps are in this cluster's future. New writes would get those timestamps too.
@@ -231,18 +291,28 @@ impl<'a> Job<'a> {
         Ok(())
     }
 
-    fn dependents(&self, games: &[ReplayedGame<'_>]) -> Dependents {
+    fn dependents(&self, games: &[ReplayedGame<'_>], system_game: &[View]) -> Dependents {
         let catalogs = &self.source.catalogs;
         let target = self.node.meta();
         let mut dependents = match games.first().filter(|_| !self.request.game.is_empty()) {
-            None => Dependents::of_cluster(catalogs, &target),
+            None => {
+                // The random counter separates two restores in the same millisecond, in different clusters.
+                let now =
+                    Hlc(Hlc::from_millis(self.node.clock().cluster_time_ms()).0 | u64::from(rand::random::<u16>()));
+                Dependents::of_cluster(catalogs, &target, self.later, now)
+            }
             Some(game) => {
                 // A sink translates the former shard ids when it starts.
                 let end =
                     |(_, view): &(ShardId, View)| ShardPosition { shard: view.shard().0, seq: view.state().last_seq };
                 let ends: Vec<_> = game.shards.iter().map(end).collect();
                 let is_same_cluster = self.source.cluster_id() == self.node.identity().cluster_id;
-                Dependents::of_game(catalogs, &target, is_same_cluster, (&game.record.name, game.name), &ends)
+                // Without the drop, the archive may also lack the last revocations.
+                let is_current = match self.is_part_of_cluster {
+                    true => catalogs.knows_end_of(&game.record.name),
+                    false => is_same_cluster && catalogs.was_dropped(&game.record.name),
+                };
+                Dependents::of_game(catalogs, &target, is_current, (&game.record.name, game.name), &ends, system_game)
             }
         };
         for pipe in &dependents.publish.pipes {
@@ -256,13 +326,21 @@ impl<'a> Job<'a> {
     }
 
     fn stage_command(&self, game: &ReplayedGame<'_>) -> Result<(StageGame, NewIds), RestoreError> {
-        let restored = Restored {
+        let mut restored = Restored {
             cluster_id: self.source.cluster_id().to_owned(),
             game: game.record.id,
             hlc: self.source.point.time.0,
             staging_node: self.node.identity().node().0,
             retention_paused: true,
+            ..Restored::default()
         };
+        if self.node.local().cluster_version() >= ClusterVersion::V3 {
+            let earlier =
+                game.record.restored.as_ref().map(|earlier| earlier.original_name.clone()).unwrap_or_default();
+            restored.original_name = if game.name == game.record.name { earlier } else { game.record.name.clone() };
+            // The range lies above all game ids, and within the integers that JavaScript represents exactly.
+            restored.event_id_prefix = rand::random_range(1 << 32..1 << 53);
+        }
         let original = Original { catalog: &self.source.catalogs.at, game: game.record, shards: &game.shards };
         Ok(identities::stage(original, self.node.meta().next_ids(), game.replicas, restored)?)
     }

@@ -14,7 +14,7 @@ use galoo_proto::{
     Hlc,
     backup::{RepositoryRecord, backup_change::Change},
     limits::GAMES_MAX,
-    meta::{MetaCommand, ShardRecord, meta_command::Body},
+    meta::{GameRecord, MetaCommand, ShardRecord, meta_command::Body},
     restore::StartRestoreRequest,
 };
 use prost::Message;
@@ -47,6 +47,8 @@ pub(super) struct Catalogs {
     pub(super) created: BTreeMap<u64, Vec<ShardRecord>>,
     /// The drops in the log archive, by game id. Beyond [`GAMES_MAX`], those of the oldest games are left out.
     drops: BTreeMap<u64, DroppedGame>,
+    /// The games whose archived logs end before the restored time, each with its last restorable time.
+    incomplete: BTreeMap<u64, Hlc>,
 }
 
 struct DroppedGame {
@@ -98,7 +100,12 @@ impl Catalogs {
                         }
                     }
                     let (_, changes) = state.apply(bytes).map_err(corrupt)?;
-                    if let Some(Body::CreateGame(create)) = &body
+                    let create = match &body {
+                        Some(Body::CreateGame(create)) => Some(create),
+                        Some(Body::CreatePlacedGame(placed)) => placed.game.as_ref(),
+                        _ => None,
+                    };
+                    if let Some(create) = create
                         && let Some(game) = state.game(&create.name)
                         && is_archived
                         && !changes.is_empty()
@@ -109,7 +116,9 @@ impl Catalogs {
                 }
             }
         }
-        Ok(Self { at: at.unwrap_or_else(|| state.clone()), latest: state, created, drops })
+        let mut incomplete = log.incomplete_games();
+        incomplete.retain(|_, until| *until < point.time);
+        Ok(Self { at: at.unwrap_or_else(|| state.clone()), latest: state, created, drops, incomplete })
     }
 
     /// Returns the last drop of a game with this name up to `time`.
@@ -145,14 +154,23 @@ impl Source {
         &self.repository.marker().cluster_id
     }
 
+    /// Returns whether the backup and its log archive have a game's data up to the restored time.
+    pub(super) fn covers(&self, game: &GameRecord) -> bool {
+        let has_start = self.catalogs.created.contains_key(&game.id)
+            || self.point.manifest.groups.iter().any(|group| group.game == game.id);
+        has_start && !self.catalogs.incomplete.contains_key(&game.id)
+    }
+
+    /// With `accepts_earlier`, a game that was unavailable at the requested time gets its last restorable time.
     pub(super) async fn choose(
         node: &Arc<Node>,
         request: &StartRestoreRequest,
+        accepts_earlier: bool,
         progress: &Progress,
     ) -> Result<Self, RestoreError> {
         let location = repository::normalized(&request.location)?;
         let game = request.game.as_str();
-        let repository = Repository::open(&location).await?;
+        let repository = Repository::open(&location, &node.config().encryption).await?;
         let target = match (request.backup, request.at_ms) {
             (0, None) => Target::Latest,
             (0, Some(at_ms)) => Target::Time(end_of_millisecond(at_ms)),
@@ -168,12 +186,17 @@ impl Source {
             node.backups().change_backups(Change::Register(record)).await?;
             wait_for_archive(&repository, request.at_ms.map_or(now_ms, |at_ms| at_ms.min(now_ms)), progress).await?;
         }
-        let mut point = repository.restore_point(target).await?;
+        let mut point = repository.restore_point(target, game).await?;
         let mut catalogs = Catalogs::read(&repository, &point, game, progress).await?;
+        if target != Target::Latest && !catalogs.incomplete.is_empty() {
+            // A game that lagged in the piece with the restored time may have caught up in a later one.
+            point.pieces = repository.all_pieces(&point.manifest).await?;
+            catalogs = Catalogs::read(&repository, &point, game, progress).await?;
+        }
 
-        if target != Target::Latest {
+        if target != Target::Latest || repository.backup_ids().await?.last() != Some(&point.manifest.id) {
             let newest = async {
-                Catalogs::read(&repository, &repository.restore_point(Target::Latest).await?, game, progress).await
+                Catalogs::read(&repository, &repository.restore_point(Target::Latest, "").await?, game, progress).await
             };
             match newest.await {
                 Ok(newest) => {
@@ -200,8 +223,23 @@ impl Source {
             let before_ms = drop.hlc.millis().saturating_sub(1);
             progress.note(format!("an earlier game {game:?} was dropped; restore that one with --at {before_ms}"));
         }
-        let mut status = progress.lock();
-        (status.backup, status.at_ms) = (point.manifest.id, point.time.millis());
+        if let Some(until) = catalogs.at.game(game).and_then(|record| catalogs.incomplete.get(&record.id)).copied() {
+            let reason = format!("game {game:?} was unavailable or not archived after {} (Unix ms)", until.millis());
+            if target != Target::Latest && !accepts_earlier {
+                return Err(RestoreError::Refused(format!("{reason}; restore that time or an earlier one")));
+            }
+            progress.note(format!("{reason}, and is restored to that time"));
+            point = if until.0 > point.manifest.closed_hlc {
+                RestorePoint { time: until, ..point }
+            } else {
+                RestorePoint::of_backup(point.manifest)
+            };
+            let earlier = Catalogs::read(&repository, &point, game, progress).await?;
+            catalogs = Catalogs { latest: catalogs.latest, drops: catalogs.drops, ..earlier };
+            if catalogs.at.game(game).is_none() {
+                return Err(RestoreError::Refused(format!("{reason}, which was before its creation")));
+            }
+        }
         Ok(Self { location, repository, point, catalogs })
     }
 }
@@ -212,7 +250,7 @@ async fn wait_for_archive(repository: &Repository, time_ms: u64, progress: &Prog
     let began = Instant::now();
     loop {
         progress.check()?;
-        match repository.restore_point(Target::Latest).await {
+        match repository.restore_point(Target::Latest, "").await {
             Ok(point) if point.time < end_of_millisecond(time_ms) && began.elapsed() < ARCHIVE_WAIT_MAX => {}
             Ok(point) if point.time < end_of_millisecond(time_ms) => {
                 let lag_ms = time_ms - point.time.millis();
@@ -248,7 +286,9 @@ async fn last_existence(
             progress.note(format!("game {game:?} was dropped later; the repository lacks its writes until then"));
             return Ok((point, Catalogs { latest, ..catalogs }));
         }
-        older.retain(|backup| backup.id < point.manifest.id);
+        older.retain(|backup| {
+            backup.id < point.manifest.id && backup.omitted_games.iter().all(|omitted| omitted != game)
+        });
         let Some(backup) = older.pop() else {
             return Err(Error::Refused(format!("no backup in the repository has a game {game:?}")).into());
         };
@@ -259,7 +299,7 @@ async fn last_existence(
         } else {
             Target::Backup(backup.id)
         };
-        point = repository.restore_point(target).await?;
+        point = repository.restore_point(target, game).await?;
         catalogs = Catalogs::read(repository, &point, game, progress).await?;
     }
 }

@@ -26,11 +26,16 @@ pub(super) fn job(operation: &str, job: &Job, as_json: bool) -> Result<(), Failu
 
 pub(super) fn completed(job: &Job, backup: &BackupSummary, as_json: bool) -> Result<(), Failure> {
     let BackupSummary { id, time_ms, bytes, bytes_new, .. } = *backup;
+    let omitted = &backup.omitted_games;
+    if !omitted.is_empty() {
+        output::stderr_line(format_args!("warning: the backup lacks unavailable games: {}", omitted.join(", ")));
+    }
     if as_json {
         let location = &job.location;
-        return output::line(
-            json!({"id": id, "location": location, "time_ms": time_ms, "bytes": bytes, "bytes_new": bytes_new}),
-        );
+        return output::line(json!({
+            "id": id, "location": location, "time_ms": time_ms, "bytes": bytes, "bytes_new": bytes_new,
+            "omitted_games": omitted,
+        }));
     }
     let (bytes, new) = (HumanBytes(bytes), HumanBytes(bytes_new));
     output::line(format_args!("backup {id} shows {} UTC: {bytes}, of which {new} are new", time(time_ms)))
@@ -54,6 +59,7 @@ pub(super) fn list(list: &ListBackupsResponse, as_json: bool) -> Result<(), Fail
                 "time_ms": backup.time_ms,
                 "restorable_until_ms": backup.restorable_until_ms,
                 "games": backup.games,
+                "omitted_games": backup.omitted_games,
                 "bytes": backup.bytes,
                 "bytes_new": backup.bytes_new,
             })
@@ -69,7 +75,13 @@ pub(super) fn list(list: &ListBackupsResponse, as_json: bool) -> Result<(), Fail
             until.map_or_else(|| "-".to_owned(), time),
             HumanBytes(backup.bytes).to_string(),
             HumanBytes(backup.bytes_new).to_string(),
-            backup.games.join(", "),
+            backup
+                .games
+                .iter()
+                .cloned()
+                .chain(backup.omitted_games.iter().map(|game| format!("{game} (omitted)")))
+                .collect::<Vec<_>>()
+                .join(", "),
         ]
     };
     output::table(&["backup", "time (UTC)", "restorable until", "size", "new", "games"], list.backups.iter().map(row))?;

@@ -21,6 +21,14 @@ pub struct NewSource {
     /// Skip the records that the topic already has
     #[arg(long)]
     from_end: bool,
+    #[command(flatten)]
+    mapping: MappingArgs,
+    #[command(flatten)]
+    pipe: PipeArgs,
+}
+
+#[derive(Args)]
+pub struct MappingArgs {
     /// Field that contains the player id [default: the record's key, or else player_id]
     #[arg(long)]
     player_field: Option<String>,
@@ -44,12 +52,10 @@ pub struct NewSource {
     /// playfab, gameanalytics or aws
     #[arg(long, value_name = "NAME")]
     from: Option<String>,
-    #[command(flatten)]
-    pipe: PipeArgs,
 }
 
-impl NewSource {
-    pub(super) async fn create(self) -> Result<(), Failure> {
+impl MappingArgs {
+    pub(super) fn into_options(self) -> Vec<MappingOption> {
         let flags = [
             ("player_field", self.player_field),
             ("time_field", self.time_field),
@@ -61,7 +67,13 @@ impl NewSource {
         ];
         let given =
             |(name, value): (&str, Option<String>)| Some(MappingOption { name: name.to_owned(), value: value? });
-        let mapping = flags.into_iter().filter_map(given).collect();
+        flags.into_iter().filter_map(given).collect()
+    }
+}
+
+impl NewSource {
+    pub(super) async fn create(self) -> Result<(), Failure> {
+        let mapping = self.mapping.into_options();
         let source = Source { topic: self.topic, mapping, from_end: self.from_end, ..Source::default() };
         create(self.pipe, Definition::Source(source)).await
     }

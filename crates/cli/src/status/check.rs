@@ -9,7 +9,7 @@ use galoo_proto::{
 };
 use serde_json::json;
 
-use crate::{Connection, Failure, output};
+use crate::{Connection, Failure, nodes, output};
 
 /// Time limit of the whole check. It is below the usual plugin timeout of ten seconds.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(9);
@@ -101,11 +101,16 @@ fn of_cluster(status: &StatusResponse) -> Vec<Finding> {
         findings.push((State::Warning, format!("corruption on n{}: {corruption}", status.node_id)));
     }
     findings.extend(status.diverged.first().map(|found| (State::Critical, format!("replicas have diverged: {found}"))));
+    let warnings = status.placement.iter().flat_map(|placement| &placement.warnings);
+    findings.extend(warnings.map(|warning| (State::Warning, warning.clone())));
     for node in &status.nodes {
         if node.failed_replicas > 0 {
             findings.push((State::Warning, format!("failed replicas on n{}: {}", node.id, node.failed_replicas)));
         }
-        // This node's own clock is part of its readiness.
+        // This node's own disk and clock are part of its readiness.
+        if nodes::is_disk_full(node) && node.id != status.node_id {
+            findings.push((State::Warning, format!("the disk of n{} is full", node.id)));
+        }
         if !node.clock_problem.is_empty() && node.id != status.node_id {
             findings.push((State::Warning, format!("n{}: {}", node.id, node.clock_problem)));
         }
@@ -128,7 +133,12 @@ mod tests {
     use super::*;
 
     fn cluster(reachable: &[u64]) -> Vec<Finding> {
-        let nodes = (1..=5).map(|id| NodeStatus { id, reachable: reachable.contains(&id), ..Default::default() });
+        let nodes = (1..=5).map(|id| NodeStatus {
+            id,
+            reachable: reachable.contains(&id),
+            bytes_free: 1,
+            ..Default::default()
+        });
         let shards = vec![ShardStatus { voters: vec![3, 4, 5], ..Default::default() }];
         of_cluster(&StatusResponse { node_id: 1, nodes: nodes.collect(), shards, ..Default::default() })
     }

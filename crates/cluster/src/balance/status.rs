@@ -12,11 +12,16 @@ use super::{NodeLoad, NodeState, ShardLoad, View};
 
 /// Converts a status response into a view.
 ///
-/// A node counts as dead if it is removed, if `is_dead` returns true for it, or if it is both draining and unreachable.
+/// A node counts as dead if it is removed, if `is_dead` returns true for it, or if it is unreachable and either
+/// draining or replaced by a newer node at its address.
 pub fn view(status: &StatusResponse, is_dead: impl Fn(&NodeStatus) -> bool) -> View {
+    let is_replaced = |node: &NodeStatus| {
+        let replaces = |other: &NodeStatus| other.reachable && other.id > node.id && other.grpc_addr == node.grpc_addr;
+        !node.reachable && !node.grpc_addr.is_empty() && status.nodes.iter().any(replaces)
+    };
     let state = |node: &NodeStatus| match node.state() {
         meta::NodeState::NodeRemoved => NodeState::Dead,
-        _ if is_dead(node) => NodeState::Dead,
+        _ if is_dead(node) || is_replaced(node) => NodeState::Dead,
         // Its replicas must move anyway, so there is no reason to wait for its return.
         meta::NodeState::NodeDraining if !node.reachable => NodeState::Dead,
         meta::NodeState::NodeDraining => NodeState::Draining,

@@ -49,7 +49,7 @@ impl MetaState {
         Some(ShardId(shard.id))
     }
 
-    fn put_game(&mut self, game: GameRecord) -> RecordChange {
+    pub(super) fn put_game(&mut self, game: GameRecord) -> RecordChange {
         let change = (key(GAME, game.name.as_bytes()), Some(game.encode_to_vec()));
         self.games.insert(game.name.clone(), game);
         change

@@ -11,7 +11,7 @@ use galoo_proto::{
     meta::{SettleReplicas, ShardRecord},
 };
 
-use crate::{META_GROUP, meta::MetaState, replicas::meta_members};
+use crate::meta::MetaState;
 
 /// A group's membership, as its leader knows it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -42,13 +42,11 @@ pub fn moving_groups(state: &MetaState) -> impl Iterator<Item = GroupId> {
     state.shards().filter(|shard| shard.group == 0 && is_moving(shard)).map(|shard| GroupId(shard.id))
 }
 
-/// Returns the next step of the leader of `group`, or `None` if the group has no target.
+/// Returns the next step of the leader of a shard's `group`, or `None` if the group has no target. The meta group's
+/// target is [`Candidates::meta_members`](super::spread::Candidates::meta_members).
 ///
 /// `state` must include everything that the meta group had committed when the leader's term began.
 pub fn step<'a>(state: &'a MetaState, group: GroupId, current: &Membership) -> Option<MemberStep<'a>> {
-    if group == GroupId(META_GROUP) {
-        return Some(MemberStep { target: meta_members(state, &current.members), reached: None });
-    }
     let shard = state.shard(ShardId(group.0)).filter(|shard| is_moving(shard))?;
     let reached = completion(shard, current).map(|_| shard);
     Some(MemberStep { target: Members::voting(shard.wanted.clone()), reached })

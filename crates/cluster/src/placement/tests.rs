@@ -16,10 +16,7 @@ use super::{
     merges::{CancelReason, FROZEN_TIME_MAX, MergeAction, MergeAttempt, driven_by},
     splits::{EndedSplit, READY_WAIT, SplitCoordinator},
 };
-use crate::{
-    META_GROUP,
-    meta::{FORMAT_VERSION, MetaState, range},
-};
+use crate::meta::{FORMAT_VERSION, MetaState, range};
 
 const START: Duration = Duration::from_secs(100);
 const INSTANT: Duration = Duration::from_millis(1);
@@ -65,14 +62,6 @@ fn a_move_completes_only_when_the_group_has_converged_on_its_target() {
         let expected = is_reached.then_some(SettleReplicas { shard: 2, generation: 1 });
         assert_eq!(members::completion(shard(&state, 2), &current), expected, "{current:?}");
     }
-}
-
-#[test]
-fn the_meta_group_always_has_a_target_and_reports_no_completion() {
-    let state = cluster();
-    let step = members::step(&state, GroupId(META_GROUP), &membership(&[1, 2, 3, 4], true)).expect("a target");
-    assert_eq!(step.target, Members { learners: vec![4], ..Members::voting(vec![1, 2, 3]) });
-    assert_eq!(step.reached, None);
 }
 
 #[test]

@@ -7,8 +7,7 @@ use galoo_cluster::META_GROUP;
 use galoo_proto::{
     ClusterVersion, ShardId,
     access::{
-        AccessRecord, ChangeAccessRequest, Grant, Role, Subject, change_access_request::Change, grant::Target,
-        subject::Kind,
+        AccessRecord, ChangeAccessRequest, Grant, Subject, change_access_request::Change, grant::Target, subject::Kind,
     },
     meta::{ApiKeyRecord, meta_command::Body, meta_outcome, rejection::Reason},
     validate::{self, Invalid},
@@ -19,7 +18,7 @@ use crate::{Access, NodeError};
 
 /// Returns the grant that an API key's scope stands for.
 fn scope_grant(key: &ApiKeyRecord) -> Grant {
-    let target = (key.role() != Role::Operator).then(|| Target::Game(key.game.clone()));
+    let target = (!key.role().is_cluster_wide()).then(|| Target::Game(key.game.clone()));
     Grant { role: key.role().into(), target }
 }
 
@@ -52,6 +51,9 @@ impl Access {
             }
         }
         self.local.require_version(ClusterVersion::V2, "a role or a rate limit")?;
+        if let Some(Change::Grant(grant)) = &request.change {
+            self.local.require_version(grant.role().cluster_version(), &format!("the {} role", grant.role().name()))?;
+        }
         if let (Kind::Key, Some(Change::Revoke(grant))) = (subject.kind(), &request.change) {
             self.catalog.sync_catalog().await?;
             if self.local.meta().api_key(&subject.name).is_some_and(|key| scope_grant(key) == *grant) {

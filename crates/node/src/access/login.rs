@@ -189,7 +189,7 @@ impl Access {
         let user = match is_legacy {
             true => self.local.meta_watch().borrow().user(name).cloned(),
             // An unknown user takes the same path as a known one, so that the delay does not reveal it.
-            false => self.check_on_fresh_meta(|meta| meta.user(name).cloned(), |_| may_lag).await?,
+            false => self.check_on_fresh_meta(|meta| meta.user(name).cloned(), |_| may_lag, Option::is_some).await?,
         };
         let existing = user.and_then(|user| {
             let identity = Principal::User { name: name.into(), verifier_hash: verifier_hash(&user.verifier) };
@@ -230,7 +230,7 @@ impl Access {
             let record = meta.api_key(&id).filter(|record| record.enabled && hash.matches(&record.hash))?;
             Some(ApiKeyGrant { id: id.clone(), game: record.game.clone(), scope: record.scope() })
         };
-        self.check_on_fresh_meta(find, Option::is_some).await
+        self.check_on_fresh_meta(find, Option::is_some, Option::is_some).await
     }
 }
 

@@ -9,7 +9,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use galoo_cluster::META_GROUP;
+use galoo_cluster::{META_GROUP, meta::MetaState};
 use galoo_proto::{NodeId, ShardId};
 use galoo_storage::segment::{ColdStats, ColdTier};
 use tokio::{sync::watch, task::spawn_blocking, time::sleep};
@@ -131,19 +131,29 @@ async fn sweep_own(tier: &Arc<ColdTier>, listed_at: &mut Option<Instant>) -> any
     Ok(())
 }
 
-/// Returns the prefixes of the nodes that are not members, or the node that has several prefixes.
+/// Returns the prefixes of the nodes that are recorded as removed, or why none may be deleted.
 ///
-/// Several prefixes show that a data directory was copied. If the copy runs as a second cluster with the same id, a
-/// node that one cluster has removed may still be a member of the other.
-fn abandoned(prefixes: Vec<String>, is_member: impl Fn(NodeId) -> bool) -> Result<Vec<String>, NodeId> {
+/// A copy of a data directory can run as a second cluster with the same id, and a node that one of the two has removed
+/// may still be a member of the other. Such a copy shows as a second prefix of a node, or as a node that the
+/// metadata has never had.
+fn abandoned(prefixes: Vec<String>, meta: &MetaState, me: NodeId) -> Result<Vec<String>, String> {
+    if meta.node(me).is_none() || meta.was_removed(me) {
+        return Err(format!("{me} is not a member"));
+    }
     let mut by_node = BTreeMap::new();
     for prefix in prefixes {
         let Some(node) = node_of(&prefix) else { continue };
+        if meta.node(node).is_none() && !meta.was_removed(node) {
+            return Err(format!(
+                "{node} has a prefix, but has never been a member; this data directory may be outdated"
+            ));
+        }
         if by_node.insert(node, prefix).is_some() {
-            return Err(node);
+            return Err(format!("{node} has several prefixes; delete the one that no data directory uses"));
         }
     }
-    Ok(by_node.into_iter().filter(|(node, _)| !is_member(*node)).map(|(_, prefix)| prefix).collect())
+    // A removed node keeps its record until its replicas have been replaced.
+    Ok(by_node.into_iter().filter(|(node, _)| meta.node(*node).is_none()).map(|(_, prefix)| prefix).collect())
 }
 
 /// Deletes the objects of nodes whose replicas have been replaced and whose records are gone.
@@ -164,12 +174,8 @@ async fn sweep_removed_nodes(
     // A node writes only after it has joined, so metadata that is newer than the listing has every listed member.
     node.dispatcher.wait_for_barrier(ShardId(META_GROUP)).await?;
     let meta = node.local.meta();
-    let prefixes = abandoned(prefixes, |listed| meta.node(listed).is_some()).unwrap_or_else(|copied| {
-        warn!(
-            node = %copied,
-            "a node has several prefixes in cold storage, so the objects of removed nodes are kept; delete the prefix \
-             that no data directory uses"
-        );
+    let prefixes = abandoned(prefixes, &meta, node.local.identity().node()).unwrap_or_else(|reason| {
+        warn!(reason, "the cold objects of removed nodes are kept");
         Vec::new()
     });
     for prefix in prefixes.into_iter().map(|prefix| format!("{cluster}/{prefix}")) {
@@ -190,6 +196,9 @@ async fn sweep_removed_nodes(
 
 #[cfg(test)]
 mod tests {
+    use galoo_proto::meta::{MetaCommand, NodeRecord, NodeState, SetNodeState, meta_command::Body};
+    use prost::Message;
+
     use super::*;
 
     #[test]
@@ -215,10 +224,17 @@ mod tests {
 
     #[test]
     fn prefixes_of_removed_nodes_are_deleted_unless_a_directory_was_copied() {
-        let of = |prefixes: &[&str]| {
-            abandoned(prefixes.iter().map(|prefix| (*prefix).to_owned()).collect(), |node| node.0 < 3)
+        let records = MetaState::initial_records((1..=3).map(|id| NodeRecord { id, ..Default::default() }));
+        let mut meta =
+            MetaState::load(records.iter().map(|(key, value)| (&key[..], value.as_deref().unwrap()))).unwrap();
+        let body = Some(Body::SetNodeState(SetNodeState { node: 3, state: NodeState::NodeRemoved.into() }));
+        meta.apply(&MetaCommand { version: 8, hlc: 1, body }.encode_to_vec()).unwrap();
+        let of = |prefixes: &[&str], me| {
+            abandoned(prefixes.iter().map(|prefix| (*prefix).to_owned()).collect(), &meta, NodeId(me)).ok()
         };
-        assert_eq!(of(&["n1-a", "n2-b", "n3-c", "other"]), Ok(vec!["n3-c".to_owned()]));
-        assert_eq!(of(&["n1-a", "n1-b", "n3-c"]), Err(NodeId(1)));
+        assert_eq!(of(&["n1-a", "n2-b", "n3-c", "other"], 1), Some(vec!["n3-c".to_owned()]));
+        assert_eq!(of(&["n1-a", "n1-b", "n3-c"], 1), None);
+        assert_eq!(of(&["n1-a", "n3-c", "n4-d"], 1), None, "n4 joined after this directory was copied");
+        assert_eq!(of(&["n1-a", "n3-c"], 3), None);
     }
 }

@@ -9,7 +9,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use galoo_proto::{ClusterVersion, GameId, Keyspace, SegmentId, ShardId, record};
+use galoo_proto::{GameId, Keyspace, SegmentId, ShardId, record};
 use galoo_storage::{Error, compaction::materialized_seq, engine::Family, key, view::Source};
 use prost::Message;
 use tokio::{sync::watch, task::spawn_blocking, time::sleep};
@@ -40,7 +40,7 @@ fn is_due(after: Duration, events_age: Duration, file_age: Duration, may_wait: b
 /// Runs the offloader until `stopped` becomes true. Returns at once without cold storage.
 pub(crate) async fn run(node: Arc<Components>, mut stopped: watch::Receiver<bool>) {
     let Some(after) = node.local.config().cold.as_ref().map(|cold| cold.after) else { return };
-    if let Err(refusal) = node.local.require_version(ClusterVersion::V2, "cold storage") {
+    if let Err(refusal) = node.local.require_version(node.local.config().object_version(), "cold storage") {
         warn!(%refusal, "segments stay on the local disk");
     }
     let stopping = stopped.clone();
@@ -133,7 +133,7 @@ impl Maintenance {
     /// Returns whether segments may move. The data directory must have the version that older binaries refuse, because
     /// they would delete the markers.
     fn may_offload(&self) -> bool {
-        self.local.cold().is_some() && self.local.recorded_version() >= ClusterVersion::V2
+        self.local.cold().is_some() && self.local.recorded_version() >= self.local.config().object_version()
     }
 
     fn events_age(&self, segment: &record::Segment) -> Duration {

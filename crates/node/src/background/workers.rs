@@ -13,7 +13,7 @@ use crate::{
     Node,
     access::audit,
     lifecycle::rejoin,
-    placement::{balancer, regrowth},
+    placement::{balancer, resize},
     resources::memory::{self, QueryMemory},
 };
 
@@ -45,7 +45,7 @@ impl Workers {
         start!(current, gauges);
         start!(current, leaderboards);
         start!(current, rebuilder);
-        start!(current, regrowth);
+        start!(current, resize);
         start!(current, retyper);
         start!(current, topics);
         start!(current, transaction_sweeper);

@@ -68,18 +68,18 @@ impl Catalog {
     ) -> Result<CreateApiKeyResponse, NodeError> {
         let CreateApiKeyRequest { game, scope, name, description } = request;
         check_labels(&name, &description)?;
-        match ApiKeyScope::try_from(scope) {
-            Ok(ApiKeyScope::Operator) if game.is_empty() => {}
-            Ok(ApiKeyScope::Operator) => {
-                return Err(NodeError::InvalidRequest("an operator key has no game".to_owned()));
-            }
-            Ok(_) => validate::game_name(&game)?,
-            Err(_) => {
-                let pattern = "ingest (0), backend (1), analyst (2) or operator (3)";
-                return Err(Invalid::Pattern { field: "scope", value: scope.to_string(), pattern }.into());
-            }
+        let Ok(role) = ApiKeyScope::try_from(scope).map(ApiKeyScope::role) else {
+            let pattern = "ingest (0), backend (1), analyst (2), operator (3), viewer (4) or monitor (5)";
+            return Err(Invalid::Pattern { field: "scope", value: scope.to_string(), pattern }.into());
+        };
+        if !role.is_cluster_wide() {
+            validate::game_name(&game)?;
+        } else if !game.is_empty() {
+            return Err(NodeError::InvalidRequest(format!("a key with the {} scope has no game", role.name())));
         }
         self.local.require_version(ClusterVersion::V2, "an API key")?;
+        // An older node would take an unknown scope for the default one, which may append.
+        self.local.require_version(role.cluster_version(), &format!("the {} scope", role.name()))?;
         let (secret, hash) = ApiKeyHash::generate();
         let record = ApiKeyRecord {
             id: hash.id(),

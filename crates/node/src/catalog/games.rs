@@ -16,12 +16,11 @@ use galoo_proto::{
     validate::{self, Invalid},
 };
 
+use super::replicas::check_replicas;
 use crate::{Catalog, NodeError, node::DEADLINE};
 
 /// Default number of shards of a game.
 const DEFAULT_SHARDS: u32 = 8;
-/// Default number of replicas. A cluster with fewer nodes than this defaults to one replica.
-const DEFAULT_REPLICAS: u32 = 3;
 /// Maximum default number of Raft groups of a game. With more shards than this, shards share groups.
 const DEFAULT_GROUPS_MAX: u32 = 64;
 /// Maximum concurrent readiness probes to the leaders of a new game's groups.
@@ -56,17 +55,10 @@ impl Catalog {
             let max = GAME_SHARDS_MAX as usize;
             return Err(Invalid::Count { field: "shards", count, min: 1, max }.into());
         }
-        if replicas == 0 {
-            // The default depends on the number of nodes, and the local meta state may lack one that has just joined.
-            self.dispatcher.wait_for_barrier(ShardId(META_GROUP)).await?;
-        }
-        let nodes = u32::try_from(self.local.meta_watch().borrow().nodes().count()).unwrap_or(u32::MAX);
-        let default = if nodes >= DEFAULT_REPLICAS { DEFAULT_REPLICAS } else { 1 };
-        let replicas = if replicas == 0 { default } else { replicas };
-        if ![1, 3, 5].contains(&replicas) {
-            let value = replicas.to_string();
-            return Err(Invalid::Pattern { field: "replicas", value, pattern: "1, 3 or 5" }.into());
-        }
+        // The replicas depend on the nodes, and the local meta state may lack one that has just joined.
+        self.dispatcher.wait_for_barrier(ShardId(META_GROUP)).await?;
+        let replicas = if replicas == 0 { self.default_replicas() } else { replicas };
+        check_replicas(replicas)?;
         let groups = if groups == 0 { shards.min(DEFAULT_GROUPS_MAX) } else { groups };
         let min = shards.div_ceil(GROUP_SHARDS_MAX);
         let max = shards;
@@ -75,7 +67,7 @@ impl Catalog {
             return Err(Invalid::Count { field: "groups", count, min, max }.into());
         }
         let create = CreateGame { name: name.to_owned(), shards, replicas, groups };
-        let game = game(name, self.dispatcher.propose_meta(Body::CreateGame(create)).await?)?;
+        let game = game(name, self.dispatcher.propose_meta(self.with_placement(create)?).await?)?;
         self.wait_for_game(name).await?;
         Ok(game)
     }
@@ -162,7 +154,7 @@ impl Catalog {
     }
 }
 
-fn game(name: &str, outcome: MetaOutcome) -> Result<GameRecord, NodeError> {
+pub(super) fn game(name: &str, outcome: MetaOutcome) -> Result<GameRecord, NodeError> {
     match outcome.result {
         Some(meta_outcome::Result::Game(game)) => Ok(game),
         Some(meta_outcome::Result::Rejected(rejection)) => {
@@ -181,6 +173,9 @@ fn game(name: &str, outcome: MetaOutcome) -> Result<GameRecord, NodeError> {
                     "too many shards: the cluster would have {found}; the limit is {limit}"
                 )),
                 Reason::NodeUnknown => NodeError::ObjectMissing(format!("the cluster has no node n{found}")),
+                Reason::ReplicasChanged => {
+                    NodeError::InvalidState("a node was drained or removed concurrently; retry".to_owned())
+                }
                 Reason::Unspecified
                 | Reason::RollupExists
                 | Reason::RollupUnknown
@@ -224,7 +219,6 @@ fn game(name: &str, outcome: MetaOutcome) -> Result<GameRecord, NodeError> {
                 | Reason::NodeTooOld
                 | Reason::NodeUnchecked
                 | Reason::ShardUnknown
-                | Reason::ReplicasChanged
                 | Reason::ReplicasInvalid
                 | Reason::ShardIsBusy
                 | Reason::ReplicaIsLeaving

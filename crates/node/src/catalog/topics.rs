@@ -134,8 +134,7 @@ impl Catalog {
         let me = self.local.identity().node();
         let is_live = |node: NodeId| {
             meta.node(node).is_some_and(|record| record.state() != NodeState::NodeRemoved)
-                && self.local.transport().peer(node).is_some_and(|peer| peer.is_connected())
-                && !self.clock.is_silent(node)
+                && self.clock.is_reachable(node)
         };
         let others = meta.brokers().filter(|broker| broker.node != me.0 && is_live(NodeId(broker.node))).cloned();
         let own = self.local.config().kafka_advertised.clone().map(|(host, port)| Broker {

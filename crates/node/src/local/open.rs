@@ -42,7 +42,7 @@ impl LocalNode {
     ) -> anyhow::Result<(Arc<Self>, mpsc::UnboundedReceiver<StateEvent>)> {
         let config = node_handle.config().clone();
         let engine = node_handle.engine().clone();
-        let disk = Disk::new(&config.data_dir, config.disk_reserve_bytes);
+        let disk = Arc::new(Disk::new(&config.data_dir, config.disk_reserve_bytes));
         let memtables = Memtables::new(engine.clone(), config.memory.memtables);
         let log = Arc::new(SharedLog::open(&node_handle.dir().join("log"), config.log_bytes)?);
         let Memory { segment_pages, segment_readers, .. } = config.memory;
@@ -92,7 +92,7 @@ impl LocalNode {
         };
         let store = Arc::new(store);
         let options = Options { apply_threads: config.apply_threads, log_bytes: config.log_bytes };
-        let driver = Driver::start(me.0, log.clone(), timing, options, transport.clone(), store.clone())?;
+        let driver = Driver::start(me.0, log.clone(), timing, options, transport.clone(), store.clone(), disk.clone())?;
         // The node leads only after its clock has been checked.
         driver.set_may_lead(false);
 

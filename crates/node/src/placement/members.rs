@@ -1,12 +1,15 @@
 //! Performs the membership changes that [`galoo_cluster::placement::members`] decides, and handles the
 //! requests that start them.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use galoo_cluster::{
     META_GROUP,
     meta::MetaState,
-    placement::members::{self, Membership},
+    placement::{
+        members::{self, Membership},
+        spread::Candidates,
+    },
 };
 use galoo_consensus::GroupId;
 use galoo_proto::{
@@ -88,15 +91,17 @@ impl Placement {
     /// Moves the groups that this node leads towards their target members, for as long as the node runs.
     pub(crate) async fn reconcile_members(self: Arc<Self>) {
         let mut moving = AnyShard::default();
-        // The meta state and term at which the meta group last had its target members.
+        // The meta state, term and unreachable nodes at which the meta group last had its target members.
         let mut fits = None;
         // The last term in which this node set a target for the meta group.
         let mut targeted = None;
         loop {
             tokio::time::sleep(RECONCILE_INTERVAL).await;
-            let now = (self.local.meta(), self.leads_in(GroupId(META_GROUP)));
-            let is_known = |(state, term): &(Arc<MetaState>, _)| Arc::ptr_eq(state, &now.0) && *term == now.1;
-            if !fits.as_ref().is_some_and(is_known) && self.reconcile_meta_group(&mut targeted).await {
+            let now = (self.local.meta(), self.leads_in(GroupId(META_GROUP)), self.clock.unreachable_nodes());
+            let is_known = |(state, term, unreachable): &(Arc<MetaState>, _, _)| {
+                Arc::ptr_eq(state, &now.0) && *term == now.1 && *unreachable == now.2
+            };
+            if !fits.as_ref().is_some_and(is_known) && self.reconcile_meta_group(&now.2, &mut targeted).await {
                 fits = Some(now);
             }
             if moving.is(&self.local.meta(), members::is_moving) {
@@ -116,19 +121,19 @@ impl Placement {
     }
 
     /// Moves the meta group towards its target members if this node leads it. Returns whether no work remains.
-    async fn reconcile_meta_group(&self, targeted: &mut Option<u64>) -> bool {
+    async fn reconcile_meta_group(&self, unreachable: &BTreeSet<NodeId>, targeted: &mut Option<u64>) -> bool {
         let group = GroupId(META_GROUP);
         let Some(term) = self.leads_in(group) else { return true };
         let Some(current) = self.group_membership(group).await else { return false };
-        let target = || members::step(&self.local.meta(), group, &current).map(|step| step.target);
+        let target = || Candidates::new(&self.local.meta(), unreachable).meta_members(&current.members);
         // A target that was set earlier in this term must be replaced even if the members have not changed yet.
-        if *targeted != Some(term) && target().as_ref() == Some(&current.members) {
+        if *targeted != Some(term) && target() == current.members {
             return true;
         }
         if self.dispatcher.wait_for_barrier(ShardId(META_GROUP)).await.is_err() {
             return false;
         }
-        let Some(target) = target() else { return true };
+        let target = target();
         let is_reached = target == current.members;
         self.local.driver().set_target_members(group, term, target);
         *targeted = Some(term);

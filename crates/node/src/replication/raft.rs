@@ -18,6 +18,7 @@ use std::{
 };
 
 use galoo_cluster::{
+    META_GROUP,
     driver::{self, ChildOutcome, Relocation},
     machine::{ApplyOutcome, Machine},
 };
@@ -37,7 +38,7 @@ use super::{
     ApplyInput, ApplyProgress, DriverError, Input, OpenShard, RelocateOutcome, Replies, Reply, StateEvent, Store, TICK,
     apply_thread, end_process, log_latency::LogWriteLatency,
 };
-use crate::{background::scheduler::Change, transport::Transport};
+use crate::{background::scheduler::Change, resources::disk::Disk, transport::Transport};
 
 /// Maximum inputs per iteration of the loop. The rest wait for the next iteration.
 const READY_INPUTS_MAX: usize = 1_024;
@@ -55,6 +56,7 @@ pub(super) struct RaftThread {
     pub(super) log: Arc<SharedLog>,
     pub(super) transport: Arc<Transport>,
     pub(super) store: Arc<Store>,
+    pub(super) disk: Arc<Disk>,
     /// Groups for which a snapshot is being created.
     pub(super) creating_snapshot: HashSet<GroupId>,
     pub(super) applied: Arc<ApplyProgress>,
@@ -224,7 +226,11 @@ impl RaftThread {
                     }
                 }
             }
-            Input::Step { messages, _permit } => {
+            Input::Step { mut messages, _permit } => {
+                // A log write that fails ends the process. The meta group is small, and dropping a game needs it.
+                if self.disk.is_exhausted() {
+                    messages.retain(|(group, message)| *group == GroupId(META_GROUP) || !wire::has_commands(message));
+                }
                 // Backpressure: the leader resends the appends that are dropped while the apply threads lag.
                 if self.applied.backlog.load(Ordering::Relaxed) > BACKLOG_BYTES_MAX {
                     let dropped = metrics::counter!("galoo_raft_messages_dropped_total", "to" => "self");

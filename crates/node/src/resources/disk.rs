@@ -4,7 +4,8 @@
 //! reserved: while free space is below the reserve, commands that add data are rejected. Commands already admitted,
 //! flushes, segment builds and commands that free space (such as dropping a game) may use the reserve.
 //!
-//! Only a group's leader makes this check. A follower keeps appending replicated entries, so its disk can still fill.
+//! A group's leader makes this check. Its followers use half of their reserve, and then stop appending entries, so
+//! that their disks do not fill either. They catch up when they have space again.
 //! A node below its reserve gives up its leaderships where a quorum has space (`placement/low_disk.rs`).
 
 use std::{
@@ -54,6 +55,12 @@ impl Disk {
         let gauge = free_bytes as f64;
         metrics::gauge!("galoo_disk_free_bytes").set(gauge);
         let reserve_bytes = self.reserve_bytes;
+        if before >= reserve_bytes / 2 && self.is_exhausted() {
+            warn!(
+                free_bytes,
+                reserve_bytes, "half of the disk reserve is used; this node's followers stop replicating"
+            );
+        }
         match (before < reserve_bytes, free_bytes < reserve_bytes) {
             (false, true) => warn!(free_bytes, reserve_bytes, "the disk is full; rejecting writes"),
             (true, false) => info!(free_bytes, reserve_bytes, "disk space recovered; accepting writes"),
@@ -64,6 +71,11 @@ impl Disk {
     /// Returns the free space above the reserve, in bytes.
     pub fn bytes_free(&self) -> u64 {
         self.free_bytes.load(Ordering::Relaxed).saturating_sub(self.reserve_bytes)
+    }
+
+    /// Returns whether less than half of the reserve is left, so that followers must not append entries.
+    pub fn is_exhausted(&self) -> bool {
+        self.free_bytes.load(Ordering::Relaxed) < self.reserve_bytes / 2
     }
 
     /// Fails if the free space is below the reserve.

@@ -27,6 +27,7 @@ use tokio::{task::spawn_blocking, time::timeout};
 use tracing::warn;
 
 use crate::{NodeError, SYSTEM_EVENTS_RETENTION_MS, Writes, error::unexpected, replication::DriverError};
+use galoo_proto::meta::GameRecord;
 
 /// The receipt's description of when erased data leaves a node's files.
 const CLEAN_FILES: &str = "on each node, one minute after it stops listing the player as pending";
@@ -177,6 +178,20 @@ impl Writes {
         let meta = self.local.meta_watch().borrow().clone();
         let record = meta.game(game);
         let id = record.map_or(GameId(0), |game| GameId(game.id));
+        let cluster_id = &self.local.identity().cluster_id;
+        let is_copy = |other: &&GameRecord| {
+            other.id != id.0 && record.is_some_and(|record| record.shares_origin(cluster_id, other, cluster_id))
+        };
+        for copy in meta.games().filter(is_copy) {
+            let done = format!(
+                "not erased, although a restore relates it to this game; run `galoo forget --game {}`",
+                copy.name
+            );
+            statuses.push(ErasedPlace {
+                incomplete: true,
+                ..erasure_status(format!("game {}", copy.name), None, &done, "")
+            });
+        }
         if meta.leaderboards(id).is_some() {
             statuses.push(erasure_status("leaderboards", None, "removed from every period", CLEAN_FILES));
         }

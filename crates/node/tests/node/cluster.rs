@@ -1,7 +1,12 @@
 //! Three nodes: replication, failover, leadership transfers, splits and revocation.
 
-use galoo_node::{ErrorKind, access::Permission};
-use galoo_proto::{NodeId, ShardId, Token};
+use std::time::Duration;
+
+use galoo_node::{
+    ApiKeyScope, ErrorKind,
+    access::{Action, Permission},
+};
+use galoo_proto::{NodeId, ShardId, Token, admin::CreateApiKeyRequest};
 
 use crate::{
     access::{authenticate, authorize, create_key},
@@ -113,4 +118,26 @@ fn a_revoked_key_is_refused_on_every_node() {
         });
         assert_eq!(authenticate(node, &secret), Err(ErrorKind::Unauthenticated));
     }
+}
+
+#[test]
+fn a_key_keeps_writing_without_a_meta_quorum_during_the_grace_period() {
+    let mut cluster = Cluster::configured(3, |config| config.credential_grace = Duration::from_secs(15));
+    cluster[0].run(cluster[0].catalog().create_game(GAME, 1, 1, 0)).unwrap();
+    let request = CreateApiKeyRequest { game: GAME.into(), scope: ApiKeyScope::Backend.into(), ..Default::default() };
+    let secret = cluster[0].run(cluster[0].catalog().create_api_key(request)).unwrap().secret;
+    let key = authenticate(&cluster[0], &secret).unwrap();
+    cluster.stop(1);
+    cluster.stop(2);
+
+    // A definition has no grace, so its failure shows that the node's confirmation has expired.
+    let node = &cluster[0];
+    wait_until("definitions fail", || authorize(node, &key, Permission::Game(GAME, Action::Define)).err());
+    assert_eq!(authenticate(node, &secret).as_ref(), Ok(&key));
+    assert_eq!(authorize(node, &key, Permission::Game(GAME, Action::Write)), Ok(()));
+    node.mutate("ann", put_score(7));
+    assert_eq!(node.score("ann"), Some(7));
+
+    let expired = wait_until("the grace ends", || authorize(node, &key, Permission::Game(GAME, Action::Write)).err());
+    assert_eq!(expired, ErrorKind::Unavailable);
 }

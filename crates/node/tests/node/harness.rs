@@ -65,17 +65,24 @@ pub struct Cluster {
     /// Bound for the cluster's lifetime, so that no other test gets the port of a stopped node.
     sockets: Vec<TcpListener>,
     directory: TempDir,
+    configure: fn(&mut Config),
 }
 
 impl Cluster {
     /// Starts `count` nodes and waits until all accept requests.
     pub fn start(count: usize) -> Self {
+        Self::configured(count, |_| {})
+    }
+
+    /// Like [`Self::start`], with changes to each node's configuration.
+    pub fn configured(count: usize, configure: fn(&mut Config)) -> Self {
         // The test runner shows the log if the test fails. An error means that another test has installed it.
         let _ = tracing_subscriber::fmt().with_test_writer().try_init();
         let mut cluster = Self {
             nodes: Vec::new(),
             sockets: (0..count).map(|_| TcpListener::bind("127.0.0.1:0").expect("a free port")).collect(),
             directory: tempfile::tempdir().expect("a temporary directory"),
+            configure,
         };
         let mut nodes: Vec<_> = (0..count).map(|index| cluster.open(index)).collect();
         if count > 1 {
@@ -137,6 +144,7 @@ impl Cluster {
         let mut config = Config::new(self.directory.path().join(index.to_string()));
         config.grpc = addr(&self.sockets[index]);
         config.balance = false;
+        (self.configure)(&mut config);
         if self.sockets.len() > 1 {
             config.join = self.sockets.iter().map(|socket| addr(socket).to_string()).collect();
         }

@@ -9,6 +9,7 @@ mod cluster;
 mod harness;
 mod leaderboards;
 mod lifecycle;
+mod placement;
 mod producers;
 mod requests;
 mod supervisor;

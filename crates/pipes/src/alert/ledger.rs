@@ -44,7 +44,7 @@ pub struct AlertTransition {
 
 impl AlertTransition {
     /// Parses a history event. Returns `None` if it has another format.
-    pub(crate) fn parse(pipe: &Pipe, event: &Event) -> Option<Self> {
+    pub(crate) fn parse(pipe: &Pipe, event: &Event, _: galoo_proto::Seq) -> Option<Self> {
         let entry: Value = serde_json::from_str(&event.properties).ok()?;
         let text = |name: &str| entry[name].as_str().map(str::to_owned);
         Some(Self {
@@ -282,8 +282,9 @@ mod tests {
             (&rows(), Phase::Ok, Some("restored resolved"), "ok"),
             (&rows(), Phase::Firing, Some("firing"), "firing"),
         ] {
-            let parse =
-                |properties| AlertTransition::parse(&pipe(), &Event { properties, ..Event::default() }).unwrap();
+            let parse = |properties| {
+                AlertTransition::parse(&pipe(), &Event { properties, ..Event::default() }, galoo_proto::Seq(1)).unwrap()
+            };
             let states =
                 |change: Change| change.history.into_iter().map(|entry| parse(entry).state).collect::<Vec<_>>();
             let entries = evaluate(&mut ledger, result, phase).map(|change| states(change).join(" "));

@@ -291,7 +291,7 @@ impl Driver<'_> {
         mut loaded: Option<Loaded>,
     ) -> Result<(), PipeError> {
         let (count, dead_letters) = loop {
-            let (events, reservation) = match loaded.take() {
+            let (mut events, reservation) = match loaded.take() {
                 Some(loaded) => loaded,
                 None => self.read(&intent).await?,
             };
@@ -300,6 +300,10 @@ impl Driver<'_> {
             }
             self.context.set_oldest(events.iter().map(|event| event.ingest_time_ms.cast_unsigned()).min());
             let game = self.context.pipe.game.clone();
+            let prefix = super::event_id_prefix(&self.context.node, &game);
+            // The game may have been dropped since the events were read.
+            self.checkpoint.check_declaration()?;
+            events.iter_mut().for_each(|event| event.game_id = prefix);
             let count = events.len() as u64;
             let batch = Batch { game, number: self.state.number, created_ms: intent.created_ms, events };
             let retry = match destination.deliver(batch, intent.failures.saturating_add(1)).await {

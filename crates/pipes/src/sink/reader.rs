@@ -41,6 +41,22 @@ fn convert(view: &View, stored: StoredEvent) -> SinkEvent {
     }
 }
 
+/// Reads the event whose JSON form begins with `payload`. Returns `None` if it has expired or was erased, or if the
+/// payload is not an event.
+pub(crate) fn read_again(views: &[View], payload: &str, game_id: u64) -> Result<Option<SinkEvent>> {
+    // A quote inside a string is escaped, so this finds the end of the fields that identify the event.
+    let head = payload.split_once(r#","event_type":"#).map(|(head, _)| format!("{head}}}"));
+    let head: serde_json::Value = head.and_then(|head| serde_json::from_str(&head).ok()).unwrap_or_default();
+    let seq = head["id"].as_str().and_then(|id| id.rsplit('-').next()?.parse::<u64>().ok());
+    let (Some(seq), Some(player)) = (seq, head["player_id"].as_str()) else { return Ok(None) };
+    let Some(view) = views.iter().find(|view| view.range().contains(galoo_proto::Token::of(player))) else {
+        return Ok(None);
+    };
+    let filter = EventFilter { seqs: seq..=seq, ..EventFilter::player(player) };
+    let stored = view.events_after(Seq(seq.saturating_sub(1)), filter).next().transpose()?;
+    Ok(stored.map(|stored| SinkEvent { game_id, ..convert(view, stored) }))
+}
+
 /// Returns the matching events in `(after, through]`.
 fn events(view: &View, filter: &Filter, after: u64, through: u64) -> impl Iterator<Item = Result<SinkEvent>> {
     let events = view.events_after(Seq(after), EventFilter { seqs: 0..=through, ..filter.pushed_down.clone() });

@@ -11,6 +11,7 @@ use crate::{
     journal::{DEAD_LETTERS_MAX, PAYLOAD_BYTES_MAX, Rejected},
     sink::rfc3339,
 };
+use galoo_proto::access::check_not_reserved;
 
 /// Maximum number of records in a batch. The dead letters of two batches and their gaps fit one commit.
 const RECORDS_MAX: usize = DEAD_LETTERS_MAX / 3;
@@ -130,6 +131,8 @@ impl Draft {
         let message = Message { key: record.key.as_deref(), value: record.value.as_deref(), time_ms };
         let checked = |event: Event| {
             let valid = validate::event_time(event.event_time_ms).and_then(|()| check_event(&event));
+            // A client that may only produce to the topic could otherwise forge a rollback.
+            let valid = valid.and_then(|()| check_not_reserved(&event));
             valid.map(|()| event).map_err(|error| error.to_string())
         };
         match self.mapper.map(message).map_err(|error| error.to_string()).and_then(checked) {

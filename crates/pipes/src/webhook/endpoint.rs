@@ -1,5 +1,7 @@
 //! Sends a signed message to a webhook, and decides what follows a failure.
 //!
+//! As Standard Webhooks describes, every response other than 2xx is retried for days, and 410 disables the endpoint.
+//!
 //! A request goes only to the URL that the allow list matched: redirects are not followed and proxy variables are
 //! ignored. Errors contain neither the URL nor the response's body, because both may hold secrets.
 
@@ -13,8 +15,12 @@ use url::Url;
 use super::{allow, signature::SigningKey};
 use crate::backoff;
 
-/// With [`backoff::delay`], 30 attempts span 16 to 22 minutes.
-const ATTEMPTS_DEFAULT: u32 = 30;
+/// The attempts that follow [`backoff::delay`]. They span 16 to 22 minutes.
+const EARLY_ATTEMPTS: u32 = 30;
+/// Later attempts are this many times further apart, which is 7.5 to 10 minutes.
+const LATE_DELAY_FACTOR: u32 = 10;
+/// These attempts span about three days.
+const ATTEMPTS_DEFAULT: u32 = 525;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The time limit of a whole attempt, including the response.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
@@ -48,6 +54,7 @@ pub(crate) struct Endpoint {
     attempts_max: u32,
     /// The id of the latest message, and how often this endpoint has tried to send it.
     latest: (String, u32),
+    is_gone: bool,
 }
 
 impl Endpoint {
@@ -71,6 +78,7 @@ impl Endpoint {
             allow_list: allow_list.to_vec(),
             attempts_max: if webhook.attempts_max == 0 { ATTEMPTS_DEFAULT } else { webhook.attempts_max },
             latest: (String::new(), 0),
+            is_gone: false,
         })
     }
 
@@ -81,24 +89,42 @@ impl Endpoint {
         }
         self.latest.1 = self.latest.1.saturating_add(1);
         let attempts = self.latest.1;
-        let backoff = backoff::delay(attempts);
+        let backoff = backoff::delay(attempts) * if attempts > EARLY_ATTEMPTS { LATE_DELAY_FACTOR } else { 1 };
         if let Err(error) = allow::check_allowed(&self.allow_list, &self.url) {
             // The receiver is not at fault, and another node or a restart may deliver the message.
             return Attempt::Retry { error, after: backoff };
         }
-        let (error, is_permanent, retry_after) = match self.post(id, body).await {
+        let (error, retry_after) = match self.post(id, body).await {
             Ok((status, _)) if status.is_success() => return Attempt::Delivered,
             Ok((status, retry_after)) => {
+                self.is_gone = status == StatusCode::GONE;
                 let note = if status.is_redirection() { ", and redirects are not followed" } else { "" };
-                (format!("the webhook responded with {status}{note}"), is_permanent(status), retry_after)
+                (format!("the webhook responded with {status}{note}"), retry_after)
             }
-            Err(error) if error.is_timeout() => ("the webhook request timed out".to_owned(), false, None),
-            Err(error) => (format!("the webhook request failed: {}", cause(error)), false, None),
+            Err(error) if error.is_timeout() => ("the webhook request timed out".to_owned(), None),
+            Err(error) => (format!("the webhook request failed: {}", cause(error)), None),
         };
-        if is_permanent || attempts >= self.attempts_max {
+        if self.is_gone {
+            // The caller pauses the pipe instead of making the next attempt, and the message waits for its resumption.
+            return Attempt::Retry { error, after: Duration::ZERO };
+        }
+        if attempts >= self.attempts_max {
             return Attempt::GiveUp { reason: format!("{error} (attempt {attempts})") };
         }
         Attempt::Retry { error, after: backoff.max(retry_after.unwrap_or_default()) }
+    }
+
+    /// Like [`Self::send`], for a caller that does not retry.
+    pub(crate) async fn send_once(&mut self, id: &str, body: String) -> Result<(), String> {
+        match self.send(id, body).await {
+            Attempt::Delivered => Ok(()),
+            Attempt::Retry { error, .. } | Attempt::GiveUp { reason: error } => Err(error),
+        }
+    }
+
+    /// Returns whether the webhook has responded with 410 Gone.
+    pub(crate) fn is_gone(&self) -> bool {
+        self.is_gone
     }
 
     /// Returns the response's status and `Retry-After`.
@@ -126,11 +152,6 @@ impl Endpoint {
         let _ = tokio::time::timeout(RESPONSE_BODY_TIMEOUT, drain).await;
         Ok((status, retry_after))
     }
-}
-
-/// Returns whether the same request cannot succeed later. The exceptions are timeout, conflict, too early and too many.
-fn is_permanent(status: StatusCode) -> bool {
-    status.is_client_error() && !matches!(status.as_u16(), 408 | 409 | 425 | 429)
 }
 
 /// Parses a number of seconds or an HTTP date.
@@ -210,7 +231,7 @@ mod tests {
     #[tokio::test]
     async fn the_http_status_decides_retries_and_attempts_are_counted_per_message() {
         for (head, expected) in
-            [("200 OK", "dddd"), ("400 No", "gggg"), ("410 No", "gggg"), ("429 No", "rrgr"), ("503 No", "rrgr")]
+            [("200 OK", "dddd"), ("404 No", "rrgr"), ("410 No", "rrrr"), ("429 No", "rrgr"), ("503 No", "rrgr")]
         {
             let (url, _) = serve(head.to_owned(), false).await;
             assert_eq!(results(endpoint(std::slice::from_ref(&url), &url, 3), "aaab").await, expected, "{head}");

@@ -55,6 +55,16 @@ impl Admin for AdminService {
         Ok(Response::new(AlterGameResponse { game: Some(record.into()) }))
     }
 
+    async fn set_game_replicas(
+        &self,
+        request: Request<galoo_proto::admin::SetGameReplicasRequest>,
+    ) -> Result<Response<galoo_proto::admin::SetGameReplicasResponse>, Status> {
+        let request = request.into_inner();
+        let (record, warning) = self.0.node()?.catalog().set_game_replicas(&request.game, request.replicas).await?;
+        let warning = warning.unwrap_or_default();
+        Ok(Response::new(galoo_proto::admin::SetGameReplicasResponse { game: Some(record.into()), warning }))
+    }
+
     async fn set_history_retention(
         &self,
         request: Request<galoo_proto::admin::SetHistoryRetentionRequest>,

@@ -13,6 +13,7 @@ use galoo_proto::pipes::{
 use tonic::{Request, Response, Status};
 
 use crate::gate;
+use galoo_proto::pipes::{ReplayDeadLettersRequest, ReplayDeadLettersResponse};
 
 pub(super) struct PipesService(pub(super) Service);
 
@@ -85,6 +86,17 @@ impl Pipes for PipesService {
             galoo_pipes::authorize_resume(self.0.node()?, &gate::client(&request)?.principal, game, name).await?;
         }
         Ok(Response::new(without_query_string(galoo_pipes::set_paused(self.0.node()?, request.into_inner()).await?)))
+    }
+
+    async fn replay_dead_letters(
+        &self,
+        request: Request<ReplayDeadLettersRequest>,
+    ) -> Result<Response<ReplayDeadLettersResponse>, Status> {
+        let node = self.0.node()?;
+        let replay = request.get_ref();
+        known_kind(replay.kind)?;
+        galoo_pipes::authorize_resume(node, &gate::client(&request)?.principal, &replay.game, &replay.name).await?;
+        Ok(Response::new(galoo_pipes::replay_dead_letters(node, replay).await?))
     }
 
     async fn drop_pipe(&self, request: Request<DropPipeRequest>) -> Result<Response<Pipe>, Status> {

@@ -188,6 +188,8 @@ guard! {
         let changed = settings.into_iter().filter_map(|(name, value)| Some(format!("{name} {}", value?)));
         operator(&r.name).audited(changed.collect::<Vec<_>>().join(", "))
     };
+    set_game_replicas(SetGameReplicasRequest) -> SetGameReplicasResponse:
+        |r| operator(&r.game).audited(r.replicas.to_string());
     set_history_retention(SetHistoryRetentionRequest) -> AlterGameResponse:
         |r| operator(&r.game).audited(format!("{} ms", r.history_retention_ms));
     drop_game(DropGameRequest) -> DropGameResponse: |r| operator(&r.name).audited("");
@@ -203,7 +205,7 @@ guard! {
     revoke_api_key(RevokeApiKeyRequest) -> RevokeApiKeyResponse:
         |r| operator(&r.game).audited(format!("key {}", key_id(&r.id)));
 
-    status(StatusRequest) -> StatusResponse: |_| operator("");
+    status(StatusRequest) -> StatusResponse: |_| Rule { needs: vec![Permission::Monitor], ..LOGIN };
     activity(ActivityRequest) -> ActivityResponse: |_| operator("");
     plan_drain(PlanDrainRequest) -> PlanDrainResponse: |_| operator("");
     checksum(ChecksumRequest) -> ChecksumResponse: |r| operator(&r.game);
@@ -237,6 +239,7 @@ guard! {
     create_pipe(CreatePipeRequest) -> Pipe: |r| new_pipe(r.pipe.as_ref());
     set_pipe_paused(SetPipePausedRequest) -> Pipe:
         |r| on_pipe(&r.game, &format!("{}: paused {}", r.name, r.paused), r.kind());
+    replay_dead_letters(ReplayDeadLettersRequest) -> ReplayDeadLettersResponse: |r| on_pipe(&r.game, &r.name, r.kind());
     drop_pipe(DropPipeRequest) -> Pipe: |r| on_pipe(&r.game, &r.name, r.kind());
 }
 

@@ -15,10 +15,10 @@ use axum::{
 };
 use galoo_node::{
     NodeError,
-    access::{Action, only_player},
+    access::{Action, Permission, only_player},
     service::{PartResult, check_event},
 };
-use galoo_proto::{Token, TokenRange, data::AppendRequest, validate, value::Event};
+use galoo_proto::{Token, TokenRange, access::is_reserved, data::AppendRequest, validate, value::Event};
 
 use crate::{
     Context,
@@ -49,6 +49,9 @@ async fn append(
         node.writes().append_stamped(AppendRequest { game: game.clone(), producer: None, events }, key, now_ms)
     };
     let parse::Parsed { events, is_single } = parse::events(&post.body, post.is_ndjson)?;
+    if events.iter().flatten().any(is_reserved) {
+        node.access().authorize(&post.client.principal, Permission::Game(&game, Action::Write)).await?;
+    }
     let player = only_player(events.iter().flatten().map(|event| event.player_id.as_str()));
     limit_player(&context, &post.client, &game, player)?;
     limit_rate(&context, &post.client, &game, events.len())?;

@@ -1,8 +1,12 @@
 //! `/metrics`, and the clients that may read it in secure mode.
 //!
-//! Any user may read the metrics, so Prometheus needs no role. So may any key except an ingest key, which is shipped
-//! to players. A node without a quorum cannot confirm credentials, but its metrics matter most then. It therefore keeps
-//! answering the clients that it has accepted before, unless its own meta replica shows a revocation.
+//! Any user may read the metrics, and so may any key except an ingest key, which is shipped to players. Only the
+//! monitor and operator roles see the names of all games and topics.
+//!
+//! A node without a quorum cannot confirm credentials, but its metrics matter most then. It therefore keeps answering
+//! the clients that it has accepted before, unless its own meta replica shows a revocation.
+
+mod redaction;
 
 use std::{
     collections::HashMap,
@@ -18,8 +22,8 @@ use axum::{
     routing::get,
 };
 use galoo_node::{
-    ApiKeyScope,
-    access::{Credentials, Permission, Principal},
+    ApiKeyScope, Node,
+    access::{Action, Credentials, Permission, Principal},
 };
 use tokio::time::{Instant, timeout};
 
@@ -28,6 +32,7 @@ use crate::{
     access::{Caller, authenticate},
     error::ApiError,
 };
+use galoo_proto::topic::SYSTEM_GAME;
 
 /// Returns the process's metrics in the Prometheus text format.
 type RenderMetrics = fn() -> String;
@@ -62,25 +67,48 @@ impl Scrapers {
         }
     }
 
-    /// Checks that the sender of a request may read the metrics.
-    async fn admit(&self, context: &Context, caller: &Caller) -> Result<(), ApiError> {
+    /// Returns the sender of a request, if it may read the metrics.
+    async fn admit(&self, context: &Context, caller: &Caller) -> Result<Principal, ApiError> {
         let id = self.hasher.hash_one((caller.origin.ip, caller.headers.get(AUTHORIZATION)));
         let cached =
             self.lock().get(&id).filter(|(_, at)| at.elapsed() < GRACE).map(|(principal, _)| principal.clone());
         let is_valid = |principal: &Principal| {
             context.service.node().ok().is_none_or(|node| node.access().permits(principal, Permission::Login))
         };
-        let confirmed = if cached.as_ref().is_some_and(is_valid) {
+        let confirmed = if let Some(cached) = cached.filter(is_valid) {
             match timeout(CONFIRMATION_WAIT, confirm(context, caller)).await {
-                Ok(Err(error)) if error.status.is_server_error() => return Ok(()),
-                Err(_) => return Ok(()),
+                Ok(Err(error)) if error.status.is_server_error() => return Ok(cached),
+                Err(_) => return Ok(cached),
                 Ok(confirmed) => confirmed,
             }
         } else {
             confirm(context, caller).await
         };
-        self.remember(id, confirmed?);
-        Ok(())
+        let principal = confirmed?;
+        self.remember(id, principal.clone());
+        Ok(principal)
+    }
+
+    /// Hides the names of the games and topics on which `principal` has no role.
+    fn redact(&self, node: &Node, principal: &Principal, metrics: &str) -> String {
+        let meta = node.meta();
+        let is_hidden = |label: &str, name: &str| match label {
+            "game" => {
+                name != SYSTEM_GAME && !node.access().permits(principal, Permission::Game(name, Action::Describe))
+            }
+            "topic" => !node.access().permits(principal, Permission::Topic(name, Action::Describe)),
+            _ => false,
+        };
+        // An id is the same on every node, so alert rules can aggregate by it. The hash has a secret key.
+        let pseudonym = |label: &str, name: &str| {
+            let id = match label {
+                "game" => meta.game(name).map(|game| game.id),
+                "topic" => meta.topic(name).map(|topic| topic.id),
+                _ => None,
+            };
+            id.unwrap_or_else(|| self.hasher.hash_one(name))
+        };
+        redaction::redact(metrics, is_hidden, pseudonym)
     }
 }
 
@@ -106,8 +134,17 @@ async fn render(
     Extension((metrics, scrapers)): Extension<(RenderMetrics, Arc<Scrapers>)>,
     caller: Caller,
 ) -> Result<String, ApiError> {
-    if context.checks_public_route(&caller.headers) {
-        scrapers.admit(&context, &caller).await?;
+    if !context.checks_public_route(&caller.headers) {
+        return Ok(metrics());
     }
-    Ok(metrics())
+    let principal = scrapers.admit(&context, &caller).await?;
+    if principal.is_unrestricted() {
+        return Ok(metrics());
+    }
+    let node = context.service.node_handle().starting_node()?;
+    Ok(if node.access().permits(&principal, Permission::Monitor) {
+        metrics()
+    } else {
+        scrapers.redact(node, &principal, &metrics())
+    })
 }

@@ -51,7 +51,15 @@ pub(crate) async fn create_topics(
             continue;
         }
         let name = topic.name.as_str();
-        let result = match rights.check(name).and_then(|()| parse(&topic)) {
+        let mut warning = None;
+        let check_replicas = |settings| {
+            let factor = u32::try_from(topic.replication_factor).unwrap_or(0);
+            let checked = broker.node.catalog().check_topic_replicas(name, factor);
+            warning =
+                checked.map_err(|error| Failure::new(ResponseError::InvalidReplicationFactor, error.to_string()))?;
+            Ok(settings)
+        };
+        let result = match rights.check(name).and_then(|()| parse(&topic)).and_then(check_replicas) {
             _ if repeated.contains(&topic.name) => Err(listed_twice()),
             _ if topics.topic(name).is_ok() => {
                 Err(Failure::new(ResponseError::TopicAlreadyExists, format!("topic {name:?} already exists")))
@@ -65,6 +73,8 @@ pub(crate) async fn create_topics(
             }
         };
         let (code, message) = code_and_message(result);
+        // Clients accept a message beside a success, and some log it.
+        let message = message.or(warning.map(Into::into));
         results.push(
             CreatableTopicResult::default().with_name(topic.name).with_error_code(code).with_error_message(message),
         );
@@ -72,7 +82,7 @@ pub(crate) async fn create_topics(
     CreateTopicsResponse::default().with_topics(results)
 }
 
-/// Checks a new topic. Any valid replication factor is accepted, because the system game's applies.
+/// Checks a new topic. It will have the system game's replicas, whatever its replication factor.
 fn parse(topic: &CreatableTopic) -> Result<TopicSettings, Failure> {
     check_topic_name(&topic.name)
         .map_err(|error| Failure::new(ResponseError::InvalidTopicException, error.to_string()))?;

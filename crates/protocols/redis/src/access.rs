@@ -17,12 +17,15 @@ use crate::{
     limits::{LOGIN_COMMANDS_MAX, LOGIN_TIMEOUT},
     reply::{Error, Reply},
 };
+use std::time::Duration;
 
 /// The protocol's name in metrics and in the audit log.
 pub(crate) const PROTOCOL: &str = "redis";
 pub(crate) const NO_LOGIN: Error = Error::fixed("NOAUTH Authentication required.");
 const WRONG_PASSWORD: Error = Error::fixed("WRONGPASS invalid username-password pair or user is disabled.");
-/// The start of the error of a rate limit.
+/// The longest time for which a delayed command does not notice a changed limit or a revocation.
+const DELAY_MAX: Duration = Duration::from_secs(1);
+/// The start of the error of a throttled login.
 const THROTTLED: &str = "TRYAGAIN rate limited:";
 
 /// Returns the action of commands on named keys.
@@ -150,10 +153,18 @@ impl Access {
         Ok(())
     }
 
-    /// Counts commands against the rate limits of the client and the game.
-    pub fn limit_rate(&self, commands: usize) -> Result<(), Error> {
-        let (database, client) = (&self.executor.database, self.client.as_ref().ok_or(NO_LOGIN)?);
-        database.node.access().limit_rate(&client.principal, Some(&database.game), commands as u64).map_err(refusal)
+    /// Counts commands against the rate limits of the client and the game, unless a limit is reached. It then returns
+    /// the time to wait before the next attempt.
+    ///
+    /// A limit delays commands instead of rejecting them, because some clients resend a whole pipeline if one of its
+    /// commands fails with a transient error, which applies the others twice.
+    pub fn throttle(&self, commands: usize) -> Option<Duration> {
+        let database = &self.executor.database;
+        let principal = &self.client.as_ref()?.principal;
+        match database.node.access().limit_rate(principal, Some(&database.game), commands as u64) {
+            Err(NodeError::RateLimited { retry_after, .. }) => Some(retry_after.min(DELAY_MAX)),
+            _ => None,
+        }
     }
 
     /// Audits an administrative command by its reply. One that failed may have been done in part.

@@ -285,7 +285,7 @@ impl Session {
         }
     }
 
-    /// Returns the units before the first barrier that may run, and replaces the others by their errors.
+    /// Returns the units that may run now, up to a barrier or the rate limit, and replaces denied ones by their errors.
     async fn admit_units(&mut self) -> Vec<Arc<Unit>> {
         // The decisions for reads and for writes, each made at most once.
         let (mut units, mut decisions) = (Vec::new(), [None, None]);
@@ -299,9 +299,16 @@ impl Session {
             if decision.is_none() {
                 *decision = Some(self.access.authorize(Some(keyed_action(unit.is_write))).await.err().map(Reply::from));
             }
-            let mut refusal = decision.clone().flatten();
-            if refusal.is_none() && !std::mem::replace(&mut receipt.is_counted, true) {
-                refusal = self.access.limit_rate(unit.command_count()).err().map(Reply::from);
+            let refusal = decision.clone().flatten();
+            if refusal.is_none() && !receipt.is_counted {
+                if let Some(delay) = self.access.throttle(unit.command_count()) {
+                    // The earlier commands run and respond first. The next step checks this one again.
+                    if units.is_empty() {
+                        tokio::time::sleep(delay).await;
+                    }
+                    break;
+                }
+                receipt.is_counted = true;
             }
             match refusal {
                 Some(reply) => *pending = Pending::Ready(reply),
@@ -336,7 +343,10 @@ impl Session {
                 (_, None) => {}
                 (_, action) => {
                     self.access.authorize(action).await?;
-                    self.access.limit_rate(commands)?;
+                    while let Some(delay) = self.access.throttle(commands) {
+                        tokio::time::sleep(delay).await;
+                        self.access.authorize(action).await?;
+                    }
                 }
             }
             self.run_alone(barrier).await

@@ -67,7 +67,7 @@ impl Need {
             Permission::Game(game, action) => Self::Game(game.to_owned(), action),
             Permission::Topic(topic, action) => Self::Topic(topic.to_owned(), action),
             Permission::Export(destination) => Self::Export(destination.to_owned()),
-            Permission::Operate => Self::Operate,
+            Permission::Operate | Permission::Monitor => Self::Operate,
         }
     }
 

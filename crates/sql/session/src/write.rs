@@ -240,6 +240,10 @@ impl<'a> Writer<'a> {
 
     async fn append_events(self) -> Result<(), SqlError> {
         let (events, _charge) = self.state(State::take_events);
+        if events.iter().any(galoo_proto::access::is_reserved) {
+            let Identity { access, database, .. } = self.identity;
+            access.require(Permission::Game(database, access::Action::Write)).await?;
+        }
         let count = events.len();
         if count > 0 {
             self.backend()?.append(&self.identity.database, events).await?;

@@ -3,17 +3,44 @@
 use std::fs;
 
 use super::{CONFIG, Nodes, galoo, status, wait_until};
+use crate::support;
+
+fn restart_with_reserve(nodes: &mut Nodes, bytes: u64) {
+    // Only the restarted node reads the new file.
+    fs::write(nodes.dir.path().join("galoo.toml"), format!("{CONFIG}disk_reserve_bytes = {bytes}\n")).expect("writes");
+    nodes.kill9(2);
+    nodes.restart(2);
+}
+
+#[test]
+fn a_follower_stops_appending_before_its_disk_is_full_and_catches_up_later() {
+    let mut nodes = Nodes::formed(3);
+    let addr = nodes.grpc(0);
+    galoo(&["game", "create", "g", "--shards", "1", "--addr", &addr]).expect("created");
+    restart_with_reserve(&mut nodes, 1 << 60);
+    wait_until("a write succeeds", || galoo(&["append", "--game", "g", "--id", "1", "p", "e", "--addr", &addr]).ok());
+    let local_events = |nodes: &Nodes| {
+        galoo(&["checksum", "--game", "g", "--local", "--addr", &nodes.grpc(2)])
+            .ok()
+            .and_then(|shards| shards[0]["events"].as_u64())
+    };
+
+    assert_eq!(nodes.events(2, "g").as_deref(), Ok("1"), "the node reads from another replica");
+    assert_ne!(local_events(&nodes), Some(1));
+    let output = support::galoo(&["status", "--check", "--addr", &addr]);
+    assert_eq!(String::from_utf8_lossy(&output.stdout), "GALOO WARNING - the disk of n3 is full\n");
+
+    restart_with_reserve(&mut nodes, 0);
+    wait_until("the node catches up", || (local_events(&nodes) == Some(1)).then_some(()));
+}
 
 #[test]
 fn a_leader_without_disk_space_transfers_leadership() {
     let mut nodes = Nodes::formed(3);
     let addr = nodes.grpc(0);
     galoo(&["game", "create", "g", "--shards", "1", "--addr", &addr]).expect("created");
-    // Only the restarted node reads the new file.
-    fs::write(nodes.dir.path().join("galoo.toml"), format!("{CONFIG}disk_reserve_bytes = {}\n", 1u64 << 60))
-        .expect("writes");
-    nodes.kill9(2);
-    nodes.restart(2);
+    let bytes_free = status(&addr)["nodes"][0]["bytes_free"].as_u64().expect("the free space") + (1 << 30);
+    restart_with_reserve(&mut nodes, bytes_free / 2 * 3);
     wait_until("the node is made the leader and hands over", || {
         // The command fails if the node has handed over before the command sees it lead.
         let _ = galoo(&["shard", "transfer-leader", "s2", "--to", "n3", "--addr", &addr]);

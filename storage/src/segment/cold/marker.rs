@@ -85,11 +85,12 @@ pub(super) struct ObjectScope {
 
 impl ObjectScope {
     /// Returns the last component of an object's name.
-    pub(super) fn file_name(&self, run: u64, count: u64) -> String {
+    pub(super) fn file_name(&self, run: u64, count: u64, tag: Option<&str>) -> String {
         let game = self.game.0;
         let first = self.tokens.start();
         let last = self.tokens.end();
-        format!("g{game}-{first:016x}-{last:016x}-{run:016x}-{count}.parquet")
+        let tag = tag.map(|tag| format!("-k{tag}")).unwrap_or_default();
+        format!("g{game}-{first:016x}-{last:016x}-{run:016x}-{count}{tag}.parquet")
     }
 
     /// Parses an object's name. Returns `None` if the object is not a segment.

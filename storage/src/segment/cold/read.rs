@@ -77,8 +77,13 @@ impl ColdFile {
     fn fetch(&self, range: Range<usize>) -> Result<Bytes, FetchFailure> {
         let mut offset = range.start;
         for _ in 0..FETCHES_MAX {
-            let bytes = match self.tier.store.read(&self.object.name, range.start as u64..range.end as u64) {
+            let bytes = match self.tier.store.read(
+                &self.object.name,
+                self.file_bytes as u64,
+                range.start as u64..range.end as u64,
+            ) {
                 Ok(bytes) if bytes.len() == range.len() => bytes,
+                Err(cause) if cause.kind() == std::io::ErrorKind::InvalidData => continue,
                 failed => {
                     self.check_size()?;
                     let cause = failed.map_or_else(|cause| cause.to_string(), |_| "incomplete response".to_owned());
@@ -91,7 +96,7 @@ impl ColdFile {
                 Some(corrupt) => offset = corrupt,
             }
         }
-        Err(FetchFailure::Corrupt { offset, reason: "CRC mismatch".to_owned() })
+        Err(FetchFailure::Corrupt { offset, reason: "CRC mismatch or failed authentication".to_owned() })
     }
 
     /// Counts a failed read and returns its error. Quarantines the segment if the object is corrupt.

@@ -52,7 +52,7 @@ impl ColdStore for DirStore {
         Ok(fs::metadata(self.path(name)?).ok().map(|file| file.len()))
     }
 
-    fn read(&self, name: &str, range: Range<u64>) -> io::Result<Bytes> {
+    fn read(&self, name: &str, _: u64, range: Range<u64>) -> io::Result<Bytes> {
         let mut bytes = vec![0; (range.end - range.start) as usize];
         std::os::unix::fs::FileExt::read_exact_at(&fs::File::open(self.path(name)?)?, &mut bytes, range.start)?;
         Ok(bytes.into())
@@ -129,6 +129,8 @@ impl World {
 
     fn open(&self, location: &str, prefix: &str) -> Result<SegmentFiles> {
         let options = ColdOptions {
+            previous_location: None,
+            tag: None,
             location: location.to_owned(),
             prefix: prefix.to_owned(),
             run: self.runs,
@@ -349,7 +351,7 @@ fn markers_are_checked_at_startup() {
 #[test]
 fn markers_and_names_have_golden_bytes() {
     let scope = ObjectScope { game: GameId(7), tokens: 1..=u64::MAX };
-    let name = format!("c/n1-a/{}", scope.file_name(0xab, 3));
+    let name = format!("c/n1-a/{}", scope.file_name(0xab, 3, None));
     assert_eq!((ObjectScope::of(&name), ObjectScope::of("c/n1-a/claim")), (Some(scope), None));
     let marker = Marker { location: "s3://b/p".to_owned(), name, bytes: 12 };
     let golden = "galoo-cold 1\ns3://b/p\n\

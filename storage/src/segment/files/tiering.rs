@@ -14,9 +14,9 @@ use crate::{
 };
 
 impl SegmentFiles {
-    /// Returns the location that the markers in the segment directory `dir` name, or `None` if it has no cold segment.
-    pub fn cold_location(dir: &Path) -> Result<Option<String>> {
-        Ok(marker::read_all(dir)?.into_iter().find_map(|(_, marker)| Some(marker.ok()?.location)))
+    /// Returns the locations that the markers in the segment directory `dir` name. A store that is moving has two.
+    pub fn cold_locations(dir: &Path) -> Result<std::collections::BTreeSet<String>> {
+        Ok(marker::read_all(dir)?.into_iter().filter_map(|(_, marker)| Some(marker.ok()?.location)).collect())
     }
 
     /// Enables the cold tier. Does not contact the store.

@@ -2,6 +2,7 @@
 
 use galoo_proto::{
     Hlc, Seq,
+    access::ROLLBACK_EVENT_TYPE,
     admin::{RollbackPlayerRequest, RollbackPlayerResponse},
     limits::HISTORY_PAGE_CHANGES_MAX,
     value::Event,
@@ -17,7 +18,6 @@ use serde_json::json;
 
 use crate::NodeError;
 
-const EVENT_TYPE: &str = "galoo.rollback";
 /// Maximum total length of the cell names in the event, before JSON escaping.
 const CELL_NAMES_BYTES_MAX: usize = 64 << 10;
 /// Events per read while searching for a key.
@@ -52,7 +52,7 @@ pub(super) fn of(request: &RollbackPlayerRequest, plan: &RollbackPlan) -> Event 
     Event {
         player_id: request.player_id.clone(),
         event_time_ms: plan.now.millis().cast_signed(),
-        event_type: EVENT_TYPE.to_owned(),
+        event_type: ROLLBACK_EVENT_TYPE.to_owned(),
         properties: properties.to_string(),
         event_id: String::new(),
     }
@@ -67,7 +67,7 @@ pub(super) fn first_result(
         return Ok(None);
     }
     let player = request.player_id.as_str();
-    let filter = EventFilter { event_types: Some(vec![EVENT_TYPE.to_owned()]), ..EventFilter::player(player) };
+    let filter = EventFilter { event_types: Some(vec![ROLLBACK_EVENT_TYPE.to_owned()]), ..EventFilter::player(player) };
     let columns = Column::event(None);
     let mut after = None;
     loop {
@@ -88,7 +88,7 @@ pub(super) fn first_result(
             let query = HistoryQuery { selection: Selection::Row, times, cursor: None, limit };
             let mut changes = view.history(player, &query)?.changes;
             changes.sort_by(|left, right| (&left.family, &left.qualifier).cmp(&(&right.family, &right.qualifier)));
-            // Any client can append an event of this type, but an append changes no cells.
+            // A backend can append an event of this type, but an append changes no cells.
             if changes.is_empty() && version > view.state().gc_hlc {
                 continue;
             }

@@ -7,7 +7,7 @@ use galoo_node::{
     Node, NodeError,
     access::{Action, Client, Permission, Principal},
 };
-use galoo_proto::data::AppendRequest;
+use galoo_proto::{access::is_reserved, data::AppendRequest};
 use tonic::{Request, Status};
 
 use super::DataService;
@@ -26,6 +26,9 @@ pub(super) fn action_with_producer(producer_id: &str) -> Action {
 
 /// Returns the action that an append needs.
 pub(super) fn action_of(batch: &AppendRequest) -> Action {
+    if batch.events.iter().any(is_reserved) {
+        return Action::Write;
+    }
     batch.producer.as_ref().map_or(Action::Append, |batch| action_with_producer(&batch.producer_id))
 }
 

@@ -6,6 +6,7 @@
 use std::{collections::BTreeMap, fmt};
 
 use galoo_node::service::check_event;
+use galoo_proto::access::check_not_reserved;
 use galoo_proto::{
     Token,
     limits::{
@@ -137,7 +138,7 @@ fn convert(text: &str, application: &str, player_path: &str) -> Result<Event, St
         properties: properties.text + "}",
         event_id: given.event_id,
     };
-    check_event(&event).map_err(|invalid| invalid.to_string())?;
+    check_event(&event).and_then(|()| check_not_reserved(&event)).map_err(|invalid| invalid.to_string())?;
     Ok(event)
 }
 

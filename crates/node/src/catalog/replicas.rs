@@ -1,0 +1,99 @@
+//! A game's number of replicas, and the nodes of a new game.
+
+use std::sync::Arc;
+
+use galoo_cluster::placement::spread::{Candidates, REPLICAS_DEFAULT};
+use galoo_proto::{
+    ClusterVersion,
+    meta::{CreateGame, CreatePlacedGame, GameRecord, GroupNodes, SetGameReplicas, meta_command::Body},
+    topic::SYSTEM_GAME,
+    validate::Invalid,
+};
+use tracing::warn;
+
+use super::games::game;
+use crate::{Catalog, NodeError};
+
+/// Checks a game's number of replicas. An even number survives no more failures than the odd one below it.
+pub(super) fn check_replicas(replicas: u32) -> Result<(), Invalid> {
+    match replicas {
+        1 | 3 | 5 => Ok(()),
+        _ => Err(Invalid::Pattern { field: "replicas", value: replicas.to_string(), pattern: "1, 3 or 5" }),
+    }
+}
+
+impl Catalog {
+    /// Returns the number of replicas that a new game gets by default.
+    pub(super) fn default_replicas(&self) -> u32 {
+        let meta = self.local.meta();
+        let unreachable = self.clock.unreachable_nodes();
+        if Candidates::new(&meta, &unreachable).active().len() >= REPLICAS_DEFAULT { 3 } else { 1 }
+    }
+
+    /// Returns the command that creates a game on live nodes and across zones.
+    pub(super) fn with_placement(&self, create: CreateGame) -> Result<Body, NodeError> {
+        let meta = self.local.meta();
+        let unreachable = self.clock.unreachable_nodes();
+        let candidates = Candidates::new(&meta, &unreachable);
+        let replicas = create.replicas as usize;
+        // The meta group reports a cluster with too few nodes.
+        if meta.cluster_version() < ClusterVersion::V3 || candidates.active().len() < replicas {
+            return Ok(Body::CreateGame(create));
+        }
+
+        let live = candidates.live().len();
+        if 2 * live <= replicas {
+            let reason = format!("replicas is {replicas}, but only {live} active nodes are reachable");
+            return Err(NodeError::InvalidState(reason));
+        }
+        // The choice repeats after one group for each live node.
+        let groups = (0..live.min(create.groups as usize)).map(|group| candidates.of_new_group(group, replicas));
+        let groups = groups.map(|nodes| GroupNodes { nodes }).collect();
+        Ok(Body::CreatePlacedGame(CreatePlacedGame { game: Some(create), groups }))
+    }
+
+    /// Changes a game's number of replicas. Its shards follow in the background.
+    ///
+    /// Also returns a warning if the cluster has too few nodes for now.
+    pub async fn set_game_replicas(
+        self: &Arc<Self>,
+        name: &str,
+        replicas: u32,
+    ) -> Result<(GameRecord, Option<String>), NodeError> {
+        check_replicas(replicas)?;
+        let (meta, _) = self.read_latest_meta(name).await?;
+        self.local.require_version(ClusterVersion::V3, "changing a game's replicas")?;
+        let nodes = Candidates::new(&meta, &self.clock.unreachable_nodes()).active().len();
+        let warning =
+            (nodes < replicas as usize).then(|| format!("replicas is {replicas}; the cluster has {nodes} nodes"));
+        let warning = self.accept_unmet_replicas(warning)?;
+
+        let set = SetGameReplicas { game: name.to_owned(), replicas, is_default: false };
+        let record = game(name, self.dispatcher.propose_meta(Body::SetGameReplicas(set)).await?)?;
+        // The change is committed, so a lagging local replica is no reason to report a failure.
+        let _lags = self.refresh_meta().await;
+        Ok((record, warning))
+    }
+
+    /// Compares the replication factor that a client requests for a topic with the system game's, which applies.
+    /// Returns a warning if the topic will have fewer replicas.
+    pub fn check_topic_replicas(&self, topic: &str, factor: u32) -> Result<Option<String>, NodeError> {
+        let actual = self.local.meta().game(SYSTEM_GAME).map_or_else(|| self.default_replicas(), |game| game.replicas);
+        self.accept_unmet_replicas((actual < factor).then(|| {
+            format!(
+                "topic {topic:?} requests {factor} replicas, but topics have {actual}; add nodes, or run `galoo game \
+                 alter {SYSTEM_GAME} --replicas N`"
+            )
+        }))
+    }
+
+    /// Logs a warning about a number of replicas that cannot be met, or turns it into an error if so configured.
+    fn accept_unmet_replicas(&self, warning: Option<String>) -> Result<Option<String>, NodeError> {
+        let Some(warning) = warning else { return Ok(None) };
+        if self.local.config().strict_replicas {
+            return Err(NodeError::InvalidState(warning));
+        }
+        warn!("{warning}");
+        Ok(Some(warning))
+    }
+}

@@ -1,0 +1,204 @@
+//! Delivers or loads a pipe's dead letters again.
+//!
+//! A replay runs on the node that receives the request, beside the pipe. It reads each event or record again instead of
+//! using the dead letter's payload, which may be truncated, or belong to a player who has since been forgotten.
+//!
+//! Each successful step appends a `replayed` event to the pipe's row, whose property `seqs` lists the sequence numbers of
+//! its dead letters. Later replays skip those. A step that is interrupted before that is repeated with the same ids.
+
+use std::{collections::HashSet, sync::Arc, time::Duration};
+
+use galoo_node::{Node, NodeError, service::PartResult};
+use galoo_proto::{
+    Seq,
+    data::AppendRequest,
+    pipes::{
+        Alert, Pipe, ReplayDeadLettersRequest, ReplayDeadLettersResponse, Sink, Source, Webhook, pipe::Definition,
+        sink::Destination,
+    },
+    topic::SYSTEM_GAME,
+    value::Event,
+};
+use serde_json::{Value, json};
+use tokio::time::Instant;
+
+use crate::{
+    checkpoint,
+    error::blocking,
+    journal::{DEAD_LETTER, DeadLetter, Pages, REPLAYED},
+    sink, source,
+    webhook::{self, Endpoint, WebhookSink},
+};
+
+/// A call starts no further step after this long, so that it ends before the client's deadline.
+const CALL_DURATION: Duration = Duration::from_secs(3);
+/// The size of the original events or records at which a step ends.
+const STEP_BYTES: u64 = 1 << 20;
+
+/// A dead letter with its position in the pipe's row.
+struct Entry {
+    letter: DeadLetter,
+    seq: u64,
+}
+
+enum Target {
+    Source(Source),
+    Sink(Box<WebhookSink>),
+    Alert(Endpoint),
+}
+
+impl Target {
+    fn of(node: &Arc<Node>, pipe: &Pipe, request: &ReplayDeadLettersRequest) -> Result<Self, NodeError> {
+        let invalid = |reason: &str| Err(NodeError::InvalidRequest(reason.to_owned()));
+        let endpoint =
+            |hook: &Webhook| Endpoint::new(&node.config().webhook_allow, hook).map_err(NodeError::InvalidState);
+        match &pipe.definition {
+            Some(Definition::Source(source)) => {
+                let mapping = if request.mapping.is_empty() { &source.mapping } else { &request.mapping };
+                let source = Source { mapping: mapping.clone(), ..source.clone() };
+                source::check(&source).map(|()| Self::Source(source))
+            }
+            _ if !request.mapping.is_empty() => invalid("only a source has a mapping"),
+            Some(Definition::Sink(Sink { destination: Some(Destination::Webhook(hook)), .. })) => {
+                let sink = WebhookSink::new(node, pipe, hook);
+                Ok(Self::Sink(Box::new(sink.map_err(|error| NodeError::InvalidState(error.to_string()))?)))
+            }
+            Some(Definition::Alert(Alert { webhook: Some(hook), .. })) => endpoint(hook).map(Self::Alert),
+            _ => invalid("a sink to files or to a topic retries forever; its dead letters only report expired events"),
+        }
+    }
+
+    /// Returns the most dead letters of one step.
+    fn step_len(&self) -> usize {
+        match self {
+            Self::Source(_) => usize::MAX,
+            Self::Sink(sink) => sink.batch_events_max(),
+            Self::Alert(_) => 1,
+        }
+    }
+
+    /// Replays `step`, and returns the sequence numbers of the dead letters that it has delivered or loaded.
+    async fn replay(&mut self, node: &Arc<Node>, pipe: &Pipe, step: &[Entry]) -> Result<Vec<u64>, NodeError> {
+        let (first, last) = (step[0].seq, step[step.len() - 1].seq);
+        let id = format!("{}-replay-{first}-{last}", webhook::unique_name(pipe));
+        match self {
+            Self::Source(source) => {
+                let mut found = Vec::new();
+                for Entry { letter, seq } in step {
+                    let Some(mut event) = source::map_again(node, source, letter).await? else { continue };
+                    if event.event_id.is_empty() {
+                        event.event_id = format!("replay:{}:{seq}", webhook::unique_name(pipe));
+                    }
+                    found.push((*seq, event));
+                }
+                let (seqs, events) = found.into_iter().unzip();
+                append(node, &pipe.game, events).await.map(|()| seqs)
+            }
+            Self::Sink(destination) => {
+                let views = node.reads().game_views(&pipe.game).await?;
+                let payloads: Vec<_> = step.iter().map(|entry| (entry.seq, entry.letter.payload.clone())).collect();
+                let game_id = sink::event_id_prefix(node, &pipe.game);
+                let read = move || {
+                    let mut found = Vec::new();
+                    for (seq, payload) in payloads {
+                        found.extend(sink::read_again(&views, &payload, game_id)?.map(|event| (seq, event)));
+                    }
+                    Ok::<_, NodeError>(found)
+                };
+                let (seqs, events): (Vec<_>, Vec<_>) = blocking(read).await?.into_iter().unzip();
+                if !events.is_empty() {
+                    destination.replay(&pipe.game, &id, &events).await.map_err(NodeError::InvalidState)?;
+                }
+                Ok(seqs)
+            }
+            Self::Alert(endpoint) => {
+                let body = &step[0].letter.payload;
+                let Ok(parsed) = serde_json::from_str::<Value>(body) else { return Ok(Vec::new()) };
+                let [incident, state] = ["incident", "state"].map(|name| parsed["data"][name].as_str().unwrap_or(&id));
+                let sent = endpoint.send_once(&format!("msg_{incident}-{state}"), body.clone()).await;
+                sent.map(|()| vec![first]).map_err(NodeError::InvalidState)
+            }
+        }
+    }
+}
+
+async fn append(node: &Arc<Node>, game: &str, events: Vec<Event>) -> Result<(), NodeError> {
+    if events.is_empty() {
+        return Ok(());
+    }
+    for PartResult { result, .. } in
+        node.writes().append(AppendRequest { game: game.to_owned(), producer: None, events }).await?
+    {
+        result?.map_err(|rejection| NodeError::InvalidState(rejection.detail))?;
+    }
+    Ok(())
+}
+
+async fn replayed_seqs(node: &Arc<Node>, pipe: &Pipe) -> Result<HashSet<u64>, NodeError> {
+    let parse = |_: &Pipe, event: &Event, _: Seq| {
+        serde_json::from_value::<Vec<u64>>(serde_json::from_str::<Value>(&event.properties).ok()?["seqs"].take()).ok()
+    };
+    let mut pages = Pages::new(node, vec![pipe.clone()], REPLAYED, parse);
+    let mut seqs = HashSet::new();
+    while let Some(page) = pages.next_page().await? {
+        seqs.extend(page.into_iter().flatten());
+    }
+    Ok(seqs)
+}
+
+/// Replays a pipe's dead letters, oldest first, for a few seconds. The response tells where to continue.
+///
+/// # Errors
+/// [`NodeError::InvalidState`] if the webhook still fails. The steps before that remain replayed.
+pub async fn replay_dead_letters(
+    node: &Arc<Node>,
+    request: &ReplayDeadLettersRequest,
+) -> Result<ReplayDeadLettersResponse, NodeError> {
+    node.catalog().refresh_meta().await?;
+    node.dispatcher().game(&request.game).await?;
+    let pipe = node.meta().pipe(&request.game, &request.name).filter(|pipe| pipe.is(request.kind())).cloned();
+    let pipe =
+        pipe.ok_or_else(|| NodeError::UnknownPipe { kind: request.kind().noun(), name: request.name.clone() })?;
+    let mut target = Target::of(node, &pipe, request)?;
+    let replayed = replayed_seqs(node, &pipe).await?;
+
+    let parse =
+        |pipe: &Pipe, event: &Event, seq: Seq| Some(Entry { letter: DeadLetter::parse(pipe, event, seq)?, seq: seq.0 });
+    let mut pages = Pages::new(node, vec![Pipe::clone(&pipe)], DEAD_LETTER, parse);
+    pages.skip_through(request.after.map(|after| (after.time_ms, Seq(after.seq))));
+    let mut response = ReplayDeadLettersResponse::default();
+    let deadline = Instant::now() + CALL_DURATION;
+    while let Some(mut page) = pages.next_page().await? {
+        page.retain(|entry| !replayed.contains(&entry.seq) && entry.letter.time_ms >= request.from_ms);
+        let mut remaining = page.as_slice();
+        while !remaining.is_empty() {
+            let mut bytes = 0;
+            let has_capacity = |entry: &&Entry| {
+                let is_full = bytes >= STEP_BYTES;
+                bytes += entry.letter.payload_bytes;
+                !is_full
+            };
+            let step;
+            (step, remaining) =
+                remaining.split_at(remaining.iter().take(target.step_len()).take_while(has_capacity).count());
+
+            let seqs = target.replay(node, &pipe, step).await?;
+            response.replayed += seqs.len() as u64;
+            response.skipped += (step.len() - seqs.len()) as u64;
+            let marker = (!seqs.is_empty()).then(|| Event {
+                player_id: checkpoint::row(pipe.id),
+                event_time_ms: node.clock().cluster_time_ms().cast_signed(),
+                event_type: REPLAYED.to_owned(),
+                properties: json!({ "seqs": seqs }).to_string(),
+                event_id: String::new(),
+            });
+            append(node, SYSTEM_GAME, marker.into_iter().collect()).await?;
+
+            if let Some(Entry { letter, seq }) = step.last().filter(|_| Instant::now() >= deadline) {
+                response.next = Some(galoo_proto::pipes::DeadLetterPosition { time_ms: letter.time_ms, seq: *seq });
+                return Ok(response);
+            }
+        }
+    }
+    Ok(response)
+}

@@ -1,0 +1,17 @@
+//! The relationship between a game and the games that were restored from its backups.
+
+use crate::meta::GameRecord;
+
+impl GameRecord {
+    /// Returns the cluster and the id of this game, and of the game from whose backup it was restored.
+    fn origins<'a>(&'a self, cluster_id: &'a str) -> impl Iterator<Item = (&'a str, u64)> {
+        let restored = self.restored.as_ref().map(|restored| (restored.cluster_id.as_str(), restored.game));
+        restored.into_iter().chain([(cluster_id, self.id)])
+    }
+
+    /// Returns whether two games, each in its cluster, are the same, or one was restored from the other, or both from a
+    /// third.
+    pub fn shares_origin(&self, cluster_id: &str, other: &Self, other_cluster_id: &str) -> bool {
+        self.origins(cluster_id).any(|origin| other.origins(other_cluster_id).any(|other| other == origin))
+    }
+}
