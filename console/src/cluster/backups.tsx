@@ -7,6 +7,9 @@ import { Badge, Failure, PageHeader, Panel, Show, Tile } from "../ui/panel";
 import { Meter, Table } from "../ui/table";
 import { bytes, counted, number } from "../values/format";
 import { duration, secondText } from "../values/time";
+import { backupOutcome } from "./outcome";
+
+const TONES = { complete: "good", partial: "warn", failed: "bad" } as const;
 
 function Instant({ title, ms, absent }: { title: string; ms?: bigint; absent: string }): VNode {
   return (
@@ -63,17 +66,17 @@ function Status({ state, report }: BackupStatus): VNode {
       )}
       <Panel title="Recent backups">
         <Table
-          rows={results.toReversed()}
+          rows={results.toReversed().map((result) => ({ ...result, outcome: backupOutcome(result) }))}
           empty="No backups yet. Take one with galoo backup create --to LOCATION."
           columns={[
             ["Ended (UTC)", ({ endedMs }) => secondText(endedMs)],
-            ["Result", ({ error }) => <Badge tone={error ? "bad" : "good"}>{error ? "failed" : "complete"}</Badge>],
+            ["Result", ({ outcome }) => <Badge tone={TONES[outcome.state]}>{outcome.state}</Badge>],
             [
               "Location",
               (row) => (
                 <>
                   {row.job?.location}
-                  <p class="note">{row.error}</p>
+                  <p class="note">{row.outcome.detail}</p>
                 </>
               ),
               "wide",

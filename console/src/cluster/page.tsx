@@ -8,7 +8,7 @@ import { bytes, counted, number } from "../values/format";
 import { duration } from "../values/time";
 import { Consumers, currentRate, HotPlayers, LoadMap } from "./activity";
 import { troubledPipes } from "./pipelines";
-import { Nodes, Operations, Shards } from "./placement";
+import { FaultTolerance, Nodes, Operations, Shards } from "./placement";
 import { problems, shardBytes, shardHealth } from "./status";
 
 const SCHEDULE = { everyMs: 2000, pauseMsMax: 5000 };
@@ -67,6 +67,7 @@ export function ClusterPage(): VNode {
                 />
               </div>
               <Nodes status={status} refresh={refresh} />
+              <FaultTolerance {...status} />
               <div class="grid">
                 <Panel span={8} title="Load by shard" note="Operations: appended events, and players read or changed.">
                   <Show of={activity}>{(load) => <LoadMap {...load} />}</Show>

@@ -1,4 +1,4 @@
-// The tables of nodes, shards and operations in progress.
+// The tables of nodes, shards and operations in progress, and the fault tolerance of the placement.
 import type { VNode } from "preact";
 import { useState } from "preact/hooks";
 import { admin } from "../api/rpc";
@@ -10,16 +10,26 @@ import { Badge, Panel } from "../ui/panel";
 import { Table } from "../ui/table";
 import { bytes, counted, number, percent } from "../values/format";
 import { DrainDialog, MoveDialog, SplitDialog } from "./plans";
-import { nodeName, nodeNames, shardBytes, shardHealth, tokenPercent } from "./status";
+import {
+  isDiskFull,
+  nodeName,
+  nodeNames,
+  shardBytes,
+  shardHealth,
+  singlePointsOfFailure,
+  tokenPercent,
+} from "./status";
 
 interface Props {
   status: StatusResponse;
   refresh: () => void;
 }
 
-function NodeBadge({ reachable, state, slow }: NodeStatus): VNode {
+function NodeBadge(node: NodeStatus): VNode {
+  const { reachable, state, slow } = node;
   if (state === NodeState.NODE_REMOVED) return <Badge>removed</Badge>;
   if (!reachable) return <Badge tone="bad">down</Badge>;
+  if (isDiskFull(node)) return <Badge tone="bad">disk full</Badge>;
   if (state === NodeState.NODE_DRAINING) return <Badge tone="warn">draining</Badge>;
   return slow ? <Badge tone="warn">slow</Badge> : <Badge tone="good">up</Badge>;
 }
@@ -61,6 +71,21 @@ export function Nodes({ status, refresh }: Props): VNode {
           }}
         />
       )}
+    </Panel>
+  );
+}
+
+export function FaultTolerance({ metaVoters, placement }: StatusResponse): VNode {
+  return (
+    <Panel
+      title="Fault tolerance"
+      note="The loss of a single point of failure would make the meta group or a shard unavailable."
+    >
+      <p>Meta voters: {nodeNames(metaVoters) || "unknown"}</p>
+      <p>Single points of failure: {placement ? singlePointsOfFailure(placement) : "unknown"}</p>
+      {placement?.warnings.map((warning) => (
+        <p class="notice warn">Warning: {warning}</p>
+      ))}
     </Panel>
   );
 }

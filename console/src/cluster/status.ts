@@ -1,5 +1,5 @@
 // Facts that are derived from the cluster's status.
-import type { ShardStatus, StatusResponse } from "../generated/admin_pb";
+import type { NodeStatus, PlacementHealth, ShardStatus, StatusResponse } from "../generated/admin_pb";
 
 export const nodeName = (id: bigint): string => `n${id}`;
 export const nodeNames = (ids: bigint[]): string => ids.map(nodeName).join(" ");
@@ -19,10 +19,19 @@ export function shardHealth(
   return live.length < voters.length ? "under-replicated" : "healthy";
 }
 
+/** Returns whether a node rejects writes for lack of space. An unreachable node's free space is unknown. */
+export const isDiskFull = ({ reachable, bytesFree }: NodeStatus): boolean => reachable && bytesFree === 0n;
+
+/** Names the nodes and zones whose loss alone would make the meta group or a shard unavailable. */
+export function singlePointsOfFailure({ criticalNodes, criticalZones }: PlacementHealth): string {
+  return [...criticalNodes.map(nodeName), ...criticalZones.map((zone) => `zone ${zone}`)].join(", ") || "none";
+}
+
 /** Describes the faults that need an operator. */
 export function problems({ nodes, nodeId, damaged, diverged, failedReplicas }: StatusResponse): string[] {
   return [
     ...nodes.flatMap((node) => (node.reachable ? [] : `n${node.id} at ${node.grpcAddr} does not respond.`)),
+    ...nodes.filter(isDiskFull).map(({ id }) => `The disk of n${id} is full, so the node rejects writes.`),
     ...nodes.flatMap((node) => (node.clockProblem ? `Clock of n${node.id}: ${node.clockProblem}` : [])),
     ...nodes.flatMap((node) => (node.failedReplicas && node.id !== nodeId ? `n${node.id} has failed replicas.` : [])),
     ...failedReplicas.map((detail) => `Failed replica on n${nodeId}: ${detail}`),

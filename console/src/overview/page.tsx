@@ -159,7 +159,7 @@ function Panels({ game, period, tables }: { game: string; period: Period; tables
   );
 }
 
-export function OverviewPage({ game, params: { range = "30d" } }: PageProps): VNode {
+export function OverviewPage({ game, params: { range = "30d" }, canAnalyze }: PageProps): VNode {
   const period = usePeriod(game, range);
   const tables = usePoll(
     game,
@@ -180,7 +180,7 @@ export function OverviewPage({ game, params: { range = "30d" } }: PageProps): VN
                 {shown.latestMs === undefined ? (
                   <FirstEvent game={game} />
                 ) : (
-                  !names.includes("daily_players") && <CreateMetrics game={game} done={tables.refresh} />
+                  canAnalyze && !names.includes("daily_players") && <CreateMetrics game={game} done={tables.refresh} />
                 )}
                 {/* Rollups outlive expired events. */}
                 {(shown.latestMs !== undefined || names.includes("daily_players")) && (

@@ -19,7 +19,7 @@ export interface Page {
   icon: string;
 }
 
-/** These pages need the analyst or backend role on the selected game. */
+/** These pages need the viewer, analyst or backend role on the selected game. */
 export const GAME_PAGES: Page[] = [
   { path: "overview", title: "Overview", View: OverviewPage, icon: "M2 2v12h12M5 10l3-4 2 2 4-5" },
   { path: "dashboard", title: "Dashboard", View: DashboardPage, icon: "M2 2h12v12H2zM2 7h12M8 7v7" },

@@ -3,12 +3,13 @@ import type { VNode } from "preact";
 import { useEffect, useState } from "preact/hooks";
 import { admin } from "../api/rpc";
 import { clearCredentials, hasCredentials } from "../api/transport";
-import { Role, type Grant } from "../generated/access_pb";
+import type { Grant } from "../generated/access_pb";
 import { useAction } from "../state/requests";
 import { link, useRoute } from "../state/route";
 import { Field, Form, Select } from "../ui/controls";
 import { Empty, Failure, Panel } from "../ui/panel";
 import { GAME_PAGES, OPERATOR_PAGES, type Page } from "./pages";
+import { permissionsOn } from "./permissions";
 import { switchTheme } from "./theme";
 
 export interface Session {
@@ -50,9 +51,7 @@ export function Shell({
   const [initial] = useState(games[0]);
   const game = params.game ?? initial ?? games[0] ?? "";
   const page = [...GAME_PAGES, ...OPERATOR_PAGES].find((known) => known.path === path);
-  const isOperator = grants.some(({ role }) => role === Role.OPERATOR);
-  const has = (wanted: Role): boolean =>
-    isOperator || grants.some(({ role, target }) => role === wanted && target.case === "game" && target.value === game);
+  const { canRead, canAnalyze, canWrite, isOperator } = permissionsOn(game, grants);
   useEffect(() => {
     document.title = [page?.title, game, "Galoo"].filter(Boolean).join(" · ");
     scrollTo(0, 0);
@@ -60,11 +59,13 @@ export function Shell({
 
   const content = (): VNode => {
     if (!page) return <Empty>This page does not exist.</Empty>;
-    const view = <page.View key={game} game={game} params={params} canWrite={has(Role.BACKEND)} />;
+    const view = <page.View key={game} game={game} params={params} canAnalyze={canAnalyze} canWrite={canWrite} />;
     if (OPERATOR_PAGES.includes(page)) return isOperator ? view : <Empty>This page needs the operator role.</Empty>;
-    if (!has(Role.ANALYST) && !has(Role.BACKEND)) {
+    if (!canRead) {
       return (
-        <Empty>This page needs the analyst or backend role on {game || "a game"}. An operator can grant it.</Empty>
+        <Empty>
+          This page needs the viewer, analyst or backend role on {game || "a game"}. An operator can grant it.
+        </Empty>
       );
     }
     if (!game) return <FirstGame done={refresh} />;

@@ -6,6 +6,8 @@ export type Params = Partial<Record<string, string>>;
 export interface PageProps {
   game: string;
   params: Params;
+  /** The user may create rollups, such as the game metrics. The server enforces this too. */
+  canAnalyze: boolean;
   /** The user may change the game's players. The server enforces this too. */
   canWrite: boolean;
 }

@@ -45,6 +45,12 @@ pageTest("pipes, rollups, consumer lag and load are shown", async (page) => {
   await sees(page, "The alert always of rpg is firing.");
 });
 
+pageTest("three nodes have no single point of failure", async (page) => {
+  await visit(page, "cluster");
+  await sees(panel(page, "Fault tolerance"), "Meta voters: n1 n2 n3");
+  await sees(panel(page, "Fault tolerance"), "Single points of failure: none");
+});
+
 pageTest("backups are listed", async (page) => {
   await visit(page, "backups");
   await sees(page, "No backups yet.");
@@ -65,6 +71,8 @@ pageTest("move, split and drain show their plan before they run", async (page) =
   await hasRows(shards, [["healthy", "50"]], [2, 7]);
   const [[shard, from] = []] = await cells(shards, [0, 4]);
   const to = from === "n2" ? "n3" : "n2";
+  await sees(panel(page, "Fault tolerance"), `Single points of failure: ${from}`);
+  await sees(panel(page, "Fault tolerance"), "Warning: game solo has one replica");
 
   await button(shards, "Move…").click();
   await field(page, "To").selectOption(to);

@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
+import { writeFileSync } from "node:fs";
 import { command, Node } from "./nodes";
-import { button, field, hasRows, pageTest, panel, sees, visit } from "./page";
+import { button, field, hasRows, hasTile, pageTest, panel, sees, visit } from "./page";
 
 const PASSWORD = "correct hörse: 電池";
 
@@ -9,7 +10,7 @@ pageTest("secure mode needs a login, and the console follows the role", async (p
   await command(["cert", "init", ...tls]);
   const secure = new Node(undefined, tls);
   await secure.reaches("ready");
-  for (const user of ["admin", "ann"]) {
+  for (const user of ["admin", "ann", "vic"]) {
     await command(["user", "set", user, "--addr", secure.announced.grpc, ...tls], `${PASSWORD}\n`);
   }
   await secure.cli("user grant admin operator");
@@ -45,6 +46,30 @@ pageTest("secure mode needs a login, and the console follows the role", async (p
   await visit(page, "sql", { query: "SELECT * FROM galoo.audit_log" }, secure);
   await button(page, "Run").click();
   await sees(page.getByRole("alert"), /operator.*42501/);
+  await signOut();
+
+  await secure.cli("user grant vic viewer --game rpg");
+  await visit(page, "players", { id: "bob" }, secure);
+  await signIn("vic");
+  await hasRows(panel(page, "State"), [["wallet:gold", "5"]]);
+  await hasRows(panel(page, "History"), [["wallet:gold"]], [1]);
+  assert(await button(page, "Forget…").isDisabled());
+  assert(await button(page, "Roll back…").isDisabled());
+  assert.equal(await button(page, "Undo from here…").count(), 0);
+  await visit(page, "pipelines", {}, secure);
+  await sees(page, "No alerts.");
+  await sees(page, "No rollups.");
+  await visit(page, "live", {}, secure);
+  await sees(page, "Connected");
+
+  // The overview offers the game metrics only for a game with events, and only to a role that may create them.
+  writeFileSync("login.ndjson", JSON.stringify({ player_id: "bob", event_type: "login", event_time_ms: Date.now() }));
+  await secure.cli("import --game rpg login.ndjson");
+  await visit(page, "overview", {}, secure);
+  await hasTile(page, "Online now", "1");
+  assert.equal(await button(page, "Create game metrics").count(), 0);
+  await secure.cli("user grant vic analyst --game rpg");
+  await button(page, "Create game metrics").waitFor();
   await signOut();
 
   const key = JSON.parse(await secure.cli("key create rpg --scope backend --json")) as { id: string; key: string };
