@@ -435,6 +435,20 @@ tests:
 
   - interval: 1m
     input_series:
+      - {series: 'galoo_backup_omitted_games{job="galoo",instance="a"}', values: 1x5 0x5 2x40}
+    alert_rule_test:
+      - {alertname: GalooBackupOmitsGames, eval_time: 5m, exp_alerts: []}
+      - {alertname: GalooBackupOmitsGames, eval_time: 30m, exp_alerts: []}
+      - alertname: GalooBackupOmitsGames
+        eval_time: 45m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: galoo}
+            exp_annotations:
+              summary: The newest backup lacks unavailable games. Run galoo backup list.
+              runbook: docs/operating/monitoring.md#galoobackupomitsgames
+
+  - interval: 1m
+    input_series:
       - {series: 'galoo_backup_archive_timestamp_seconds{job="galoo",instance="a"}', values: 0+60x60 3600x60}
       - {series: 'galoo_backup_archive_timestamp_seconds{job="galoo",instance="b"}', values: 0x120}
       - {series: 'galoo_backup_schedule_interval_seconds{job="galoo",instance="a"}', values: 3600x120}

@@ -227,6 +227,13 @@ groups:
         annotations:
           summary: "The last backup failed. Check its destination."
           runbook: docs/operating/monitoring.md#galoobackupfailing
+      - alert: GalooBackupOmitsGames
+        expr: max by (job) (galoo_backup_omitted_games) > 0
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "The newest backup lacks unavailable games. Run galoo backup list."
+          runbook: docs/operating/monitoring.md#galoobackupomitsgames
       - alert: GalooBackupArchiveStale
         expr: |
           time() - max by (job) (galoo_backup_archive_timestamp_seconds) > 900

@@ -1,4 +1,5 @@
-# Scrapes a secure cluster. docs/operating/monitoring.md describes the user and the two files below.
+# Scrapes a secure cluster as a user with the monitor role.
+# docs/operating/monitoring.md describes the user and the two files below.
 global:
   scrape_interval: 15s
   evaluation_interval: 15s
