@@ -80,6 +80,7 @@ nav:
       - operating/cluster.md
       - operating/security.md
       - operating/tls.md
+      - operating/encryption.md
       - operating/backup.md
       - operating/recovery.md
       - operating/cold-storage.md
