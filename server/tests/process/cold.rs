@@ -1,4 +1,4 @@
-//! Runs cold storage on real nodes. The script in `tests/cold` starts its own nodes and stores.
+//! Runs cold storage on real nodes. The scripts in `tests/cold` start their own nodes and stores.
 
 use std::{env, time::Duration};
 
@@ -6,6 +6,7 @@ use tokio::process::Command;
 
 use crate::{
     clients::{python_that_can, skip_without},
+    scripts::run_script,
     support,
 };
 
@@ -17,6 +18,10 @@ fn run(test: &str, arguments: &[&str]) {
     let output = support::output(command, Duration::from_secs(galoo_harness::tier::pick(540, 3300)));
     let (stdout, stderr) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
     assert!(output.status.success(), "{stdout}{stderr}");
+}
+
+fn run_change(scenario: &str) {
+    run_script("cold/changes.py", "import psycopg, zstandard", &[scenario]);
 }
 
 #[test]
@@ -45,4 +50,21 @@ fn cold_segments_go_to_an_s3_store() {
         return skip_without(test, "seaweedfs", "GALOO_WEED");
     }
     run(test, &["s3", &weed]);
+}
+
+#[test]
+#[ignore = "full tier: replaces a node with three others"]
+fn an_outdated_copy_of_a_removed_node_deletes_no_live_object() {
+    run_change("outdated_copy");
+}
+
+#[test]
+fn the_cold_store_moves_to_another_location() {
+    run_change("move");
+}
+
+#[test]
+#[ignore = "full tier: two rotations with six restarts"]
+fn cold_objects_are_encrypted_and_their_key_is_rotated() {
+    run_change("encryption");
 }

@@ -1,4 +1,4 @@
-//! Runs sources and sinks to topics with real Kafka clients. The script in `tests/pipes` starts its own nodes.
+//! Runs topics, sources and sinks to topics with real Kafka clients. The scripts start their own nodes.
 
 use crate::scripts::run_script;
 
@@ -13,4 +13,19 @@ fn pipes_map_filter_pause_and_report_what_they_lose() {
 #[ignore = "full tier: three nodes under six rounds of faults take a minute or more"]
 fn pipes_deliver_exactly_once_across_kills_and_splits() {
     run_script("pipes/exactly_once.py", CLIENTS, &["faults", "6"]);
+}
+
+#[test]
+fn dead_letters_of_a_source_are_replayed_with_another_mapping() {
+    run_script("pipes/reload.py", CLIENTS, &["replay"]);
+}
+
+#[test]
+fn the_source_of_a_restored_game_loads_each_record_exactly_once() {
+    run_script("pipes/reload.py", CLIENTS, &["rewind"]);
+}
+
+#[test]
+fn an_unmet_replication_factor_gives_a_warning_or_an_error() {
+    run_script("kafka/replication_factor.py", CLIENTS, &[]);
 }

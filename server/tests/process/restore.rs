@@ -1,4 +1,4 @@
-//! Restores backups on real clusters. The script in `tests/restore` starts its own nodes.
+//! Restores backups on real clusters. The scripts in `tests/restore` start their own nodes.
 
 use crate::scripts::run_script;
 
@@ -27,4 +27,58 @@ fn an_interrupted_restore_leaves_nothing_behind() {
 #[ignore = "full tier: thousands of trades and eight nodes take minutes"]
 fn a_backup_during_trades_a_split_and_a_kill_is_restored_onto_five_nodes() {
     run("during_trade");
+}
+
+#[test]
+fn an_unavailable_game_is_omitted_and_every_game_stays_restorable() {
+    run_script("restore/restorable.py", "import httpx", &["unavailable_game"]);
+}
+
+#[test]
+fn a_restore_waits_for_a_game_that_elects_a_leader() {
+    run_script("restore/restorable.py", "import httpx", &["election"]);
+}
+
+#[test]
+#[ignore = "full tier: waits a minute for the next backup"]
+fn an_omitted_game_is_backed_up_after_its_return() {
+    run_script("restore/restorable.py", "import httpx", &["returned_game"]);
+}
+
+#[test]
+#[ignore = "full tier: two backups wait for an unavailable game"]
+fn a_lost_game_keeps_its_last_backup_and_is_restored_after_its_drop() {
+    run_script("restore/restorable.py", "import httpx", &["lost_game"]);
+}
+
+#[test]
+fn restoring_one_game_leaves_no_gap_for_the_others() {
+    run_script("restore/restorable.py", "import httpx", &["restored_game"]);
+}
+
+#[test]
+#[ignore = "full tier: waits for a backup to age"]
+fn retention_keeps_the_base_backup_of_its_window() {
+    run_script("restore/restorable.py", "import httpx", &["retention"]);
+}
+
+#[test]
+fn an_erasure_in_a_copy_does_not_affect_restores_of_the_original() {
+    run_script("restore/erasures.py", "import httpx", &["copies"]);
+}
+
+#[test]
+fn deleted_files_of_the_erasure_journal_are_detected() {
+    run_script("restore/erasures.py", "import httpx", &["deleted_files"]);
+}
+
+#[test]
+fn an_encrypted_repository_reveals_nothing_and_rejects_changed_files() {
+    run_script("restore/encryption.py", "import httpx, zstandard", &["secrecy"]);
+}
+
+#[test]
+#[ignore = "full tier: two rotations with four restarts"]
+fn a_repository_needs_only_the_new_key_after_a_rotation() {
+    run_script("restore/encryption.py", "import httpx, zstandard", &["rotation"]);
 }

@@ -1,13 +1,18 @@
-//! Runs webhook sinks, file sinks and alerts on a three-node cluster, using the scripts in `tests/sinks`.
+//! Runs webhook sinks, file sinks and alerts on real clusters, using the scripts in `tests/sinks`.
 //!
-//! The script starts its own nodes and webhook receiver, which end with it.
+//! Each script starts its own nodes and webhook receiver, which end with it.
 
 use std::process::Command;
 
-use crate::clients::{python_that_can, run};
+use crate::{
+    clients::{python_that_can, run},
+    scripts::run_script,
+};
+
+const CLIENTS: &str = "import duckdb, httpx, pyarrow";
 
 fn run_scenarios(test: &str, scenarios: &[&str]) {
-    let Some(python) = python_that_can(test, "import duckdb, httpx, pyarrow") else { return };
+    let Some(python) = python_that_can(test, CLIENTS) else { return };
     let mut command = Command::new(python);
     command.arg(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/sinks/run.py")).arg(env!("CARGO_BIN_EXE_galoo"));
     command.args(scenarios);
@@ -26,4 +31,19 @@ fn sinks_and_alerts_deliver_across_a_failover() {
 #[ignore = "full tier: restarts a node twice"]
 fn a_node_delivers_only_to_its_own_allow_list() {
     run_scenarios("a_node_delivers_only_to_its_own_allow_list", &["allow_list"]);
+}
+
+#[test]
+fn rejected_webhook_requests_are_retried_or_pause_the_pipe() {
+    run_script("sinks/failures.py", CLIENTS, &["not_found", "gone"]);
+}
+
+#[test]
+fn dead_letters_of_sinks_and_alerts_are_replayed_once() {
+    run_script("sinks/failures.py", CLIENTS, &["sink_replay", "alert_replay"]);
+}
+
+#[test]
+fn restored_sinks_and_alerts_repeat_no_file_name_or_id() {
+    run_script("sinks/restored.py", CLIENTS, &[]);
 }

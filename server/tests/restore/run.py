@@ -1,14 +1,12 @@
-"""Restores on real processes. Usage: run.py GALOO SCENARIO..., with the names of the functions in SCENARIOS."""
+"""Restores on real processes. Usage: run.py GALOO SCENARIO..., with the names of the scenario functions."""
 
 import asyncio
 import contextlib
 import json
 import random
 import shutil
-import subprocess
 import sys
 import threading
-import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -17,108 +15,34 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[3] / "sdk/python/src"))
 sys.path.insert(0, str(Path(__file__).resolve().parents[3] / "sdk/conformance"))
 
 import trade
+from rig import (
+    ROLLUP,
+    backups,
+    command,
+    create_game,
+    earn,
+    expect_gold,
+    games,
+    main,
+    now_ms,
+    refused,
+    restart,
+    restore,
+    schedule,
+    sql,
+    wait_for_archive,
+)
 
 import galoo
 from galoo_nodes import expect, expect_equal, running, wait_until
 
 ROUND_TRADES = 200
-ROLLUP = "SELECT time_bucket('1 hour', event_time) AS bucket, {}, count(*) AS events FROM events GROUP BY 1, 2"
-
-
-def now_ms():
-    """Returns a millisecond that is after all earlier writes and before all later ones."""
-    time.sleep(0.005)
-    now = time.time_ns() // 1_000_000
-    time.sleep(0.005)
-    return now
-
-
-def command(cluster, *words, stdin=None):
-    address = cluster.nodes[0].grpc
-    return subprocess.run(
-        [cluster.binary, *words, "--addr", address], input=stdin, capture_output=True, text=True, timeout=300
-    )
-
-
-def refused(cluster, code, reason, *words):
-    done = command(cluster, *words)
-    expect(done.returncode == code and reason in done.stderr, f"{words}: {done.returncode} {done.stdout}{done.stderr}")
-
-
-def sql(cluster, game, query, auth=None):
-    with galoo.connect(cluster.urls, game) as client:
-        return [tuple(row) for row in client.sql(query, auth=auth)]
-
-
-def games(cluster):
-    return cluster.cli("status")["games"]
-
-
-def backups(cluster, repository):
-    return cluster.cli("backup", "list", "--from", repository)["backups"]
-
-
-def schedule(cluster):
-    """Starts the log archive, and waits for the first backup. Returns the repository."""
-    repository = str(cluster.scratch / "repository")
-    cluster.cli("backup", "schedule", "--to", repository, "--every", "1d", "--keep", "7d")
-    wait_until(lambda: backups(cluster, repository), "the first backup")
-    return repository
-
-
-def wait_for_archive(cluster, repository):
-    """Waits until the log archive continues the newest backup beyond the current time.
-
-    A newer backup alone is not enough. It can complete before the archive has noticed the gap that a restore caused.
-    """
-    now = now_ms()
-
-    def is_archived():
-        newest = backups(cluster, repository)[-1]
-        return newest["restorable_until_ms"] > max(now, newest["time_ms"])
-
-    # The archive of an idle cluster advances only once a minute. Even a rejected command adds a log entry.
-    command(cluster, "game", "drop", "absent")
-    wait_until(is_archived, "the log archive")
-
-
-def restore(cluster, repository, *flags):
-    status = cluster.cli("backup", "restore", "--from", repository, *map(str, flags), node=cluster.nodes[0])
-    expect_equal(status["phase"], "done", "the restore's phase")
-    return status
-
-
-def earn(cluster, game, player, gold):
-    cluster.cli("put", "--game", game, player, "bag:gold", "--increment", str(gold), "--event", "earned")
-
-
-def expect_gold(cluster, game, gold):
-    """Checks the state, and that exactly these players are in the leaderboard, the events and the rollup."""
-    found = sql(cluster, game, "SELECT player_id, value::bigint FROM state WHERE qualifier = 'gold'")
-    expect_equal(dict(found), gold, f"the gold in {game}")
-    for table in ["events", "per_player"]:
-        found = {player for (player,) in sql(cluster, game, f"SELECT player_id FROM {table}")}
-        expect_equal(found, set(gold), f"the players in {game}.{table}")
-    with galoo.connect(cluster.urls, game) as client:
-        found = {entry.player_id: entry.score for entry in client.leaderboard("rich").top(100).entries}
-    expect_equal(found, gold, f"the leaderboard of {game}")
-
-
-def create_rpg(cluster):
-    cluster.cli("game", "create", "rpg", "--shards", "4", "--groups", "2")
-    cluster.cli("leaderboard", "create", "rpg", "rich", "--cell", "bag:gold", "--mode", "latest")
-    sql(cluster, "rpg", f"CREATE ROLLUP per_player AS {ROLLUP.format('player_id')}")
-
-
-def restart(cluster):
-    cluster.kill(*cluster.nodes)
-    cluster.restart(*cluster.nodes)
 
 
 def one_game(binary):
     """Times between writes, forgotten players, a dropped game, revoked keys and a damaged backup."""
     with running(binary, 1) as cluster:
-        create_rpg(cluster)
+        create_game(cluster, "rpg")
         sql(cluster, "rpg", "CREATE TABLE prices (item text, price bigint)")
         sql(cluster, "rpg", "INSERT INTO prices VALUES ('sword', 7)")
         sql(cluster, "rpg", "CREATE VIEW z_prices AS SELECT price FROM prices")
@@ -216,7 +140,7 @@ def topic_records(cluster):
 def whole_cluster(binary):
     """A split and a merge in the archive, a topic with its sink, and users, restored from one node onto three."""
     with running(binary, 1) as source, running(binary, 3) as target:
-        create_rpg(source)
+        create_game(source, "rpg")
         source.cli("topic", "create", "copies", "--partitions", "2")
         source.cli("sink", "create", "copy", "--game", "rpg", "--topic", "copies")
         gold = {f"p{number}": 0 for number in range(16)}
@@ -271,7 +195,7 @@ def whole_cluster(binary):
 def interrupted(binary):
     """A cancelled restore and a crash of the restoring node leave nothing, and the command can be repeated."""
     with running(binary, 3) as cluster:
-        create_rpg(cluster)
+        create_game(cluster, "rpg")
         earn(cluster, "rpg", "ann", 1)
         repository = str(cluster.scratch / "repository")
         cluster.cli("backup", "create", "--to", repository)
@@ -423,9 +347,5 @@ def during_trade(binary):
             print(json.dumps({"trades": trades}))
 
 
-SCENARIOS = {scenario.__name__: scenario for scenario in [one_game, whole_cluster, interrupted, during_trade]}
-
 if __name__ == "__main__":
-    for name in sys.argv[2:]:
-        SCENARIOS[name](sys.argv[1])
-        print(f"{name}: ok")
+    main([one_game, whole_cluster, interrupted, during_trade])

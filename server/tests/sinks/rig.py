@@ -1,4 +1,4 @@
-"""A three-node cluster and a webhook receiver, which checks every signature with the standard library."""
+"""A cluster and a webhook receiver, which checks every signature with the standard library."""
 
 import base64
 import contextlib
@@ -19,7 +19,7 @@ import httpx
 sys.path.insert(0, str(Path(__file__).resolve().parents[3] / "tools/harness/python"))
 from galoo_nodes import Cluster, expect, expect_equal, reserve_ports, wait_until
 
-__all__ = ["SECRET", "TOKEN", "Rig", "expect", "expect_equal", "running", "wait_until"]
+__all__ = ["SECRET", "TOKEN", "Cluster", "Rig", "expect", "expect_equal", "running", "wait_until"]
 
 KEY = bytes(range(200, 232))
 SECRET = "whsec_" + base64.b64encode(KEY).decode()
@@ -144,12 +144,12 @@ class Rig:
 
 
 @contextlib.contextmanager
-def running(binary):
+def running(binary, count=3):
     """Runs a rig until the block ends, and then checks that no log has a secret."""
     with contextlib.ExitStack() as stack:
         receiver = stack.enter_context(Receiver(*reserve_ports(stack, 1)))
         threading.Thread(target=receiver.serve_forever, daemon=True).start()
-        cluster = stack.enter_context(Cluster(binary, 3))
+        cluster = stack.enter_context(Cluster(binary, count))
         rig = Rig(cluster, receiver)
         rig.configure([f"{rig.origin}/allowed"])
         os.environ.update(http_proxy=rig.origin, HTTP_PROXY=rig.origin, no_proxy="", NO_PROXY="")

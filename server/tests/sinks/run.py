@@ -10,7 +10,7 @@ import sys
 import time
 
 import duckdb
-import pyarrow.dataset
+from outputs import delivered, expect_events, incidents, read_parquet
 from rig import SECRET, TOKEN, expect, expect_equal, running, wait_until
 
 DAY_MS = 86_400_000
@@ -22,30 +22,12 @@ ROLLUP = """CREATE ROLLUP counts AS SELECT time_bucket('1 hour', event_time) AS 
     FROM events GROUP BY 1, 2"""
 
 
-def delivered(rig, path):
-    return [event for message in rig.messages(path) for event in message["data"]["events"]]
-
-
-def expect_events(events, numbers, subject):
-    """Requires each event exactly once, and each player's in order."""
-    expect_equal(sorted(event["properties"]["n"] for event in events), list(numbers), subject)
-    expect_equal(len({event["id"] for event in events}), len(events), f"distinct ids of {subject}")
-    by_player = collections.defaultdict(list)
-    for event in events:
-        by_player[event["player_id"]].append(event["properties"]["n"])
-    expect(all(own == sorted(own) for own in by_player.values()), f"the order of {subject}: {by_player}")
-
-
 def history(rig, alert):
     return [state for [state] in rig.sql(f"SELECT state FROM galoo.alert_history WHERE alert = '{alert}'")]
 
 
 def wait_for_state(rig, alert, state):
     rig.wait_for(f"SELECT state FROM galoo.alerts WHERE name = '{alert}'", [[state]])
-
-
-def incidents(rig, path):
-    return [(message["type"], message["data"]["incident"]) for message in rig.messages(path)]
 
 
 def refusals(rig):
@@ -72,7 +54,11 @@ def webhooks(rig):
     rig.append(range(25))
     rig.append([-1], "other")
     rig.receiver.statuses.update(flaky=[503, 429, 204], down=[500], bad=[400, 204])
-    for name, options in [("flaky", "batch_events = 10"), ("down", "attempts = 2"), ("bad", "batch_events = 10")]:
+    for name, options in [
+        ("flaky", "batch_events = 10"),
+        ("down", "attempts = 2"),
+        ("bad", "batch_events = 10, attempts = 1"),
+    ]:
         hook = rig.hook(name, f", start = 'earliest', {options}")
         rig.sql(f"CREATE SINK {name} WHERE event_type = 'buy' {hook}")
     status = "SELECT name, state, lag, delivered + dead_letters, dead_letters > 0 FROM galoo.sinks ORDER BY name"
@@ -97,14 +83,6 @@ def webhooks(rig):
     shown = str([rig.sql(f"SELECT * FROM galoo.{table}") for table in ["sinks", "dead_letters"]])
     shown += str(rig.cluster.cli("sink", "list", "--game", rig.game))
     expect(TOKEN not in shown and SECRET not in shown, f"a secret in {shown}")
-
-
-def read_parquet(directory):
-    """Reads a sink's files with pyarrow, in the order of their batches."""
-    # A killed node can leave a temporary file, which `*` would match despite its leading dot.
-    paths = sorted(directory.glob("date=*/*.parquet"), key=lambda path: (path.name, path))
-    rows = pyarrow.dataset.dataset(paths).to_table().to_pylist()
-    return [{**row, "properties": json.loads(row["properties"])} for row in rows]
 
 
 def files(rig):

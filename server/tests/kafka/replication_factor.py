@@ -1,0 +1,47 @@
+"""Usage: replication_factor.py GALOO
+
+Starts one node, and creates topics with more replicas than it can provide.
+"""
+
+import sys
+from pathlib import Path
+
+from checks import equal
+from wire import Connection
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[3] / "tools/harness/python"))
+from galoo_nodes import Cluster, expect
+
+INVALID_REPLICATION_FACTOR = 38
+WARNING = "requests 3 replicas, but topics have 1"
+
+
+def create(node, topic, replicas, validate_only=False):
+    """Returns the error code and the message of the response."""
+    entry = {"name": topic, "num_partitions": 1, "replication_factor": replicas, "assignments": [], "configs": []}
+    connection = Connection(node.address("kafka"))
+    [result] = connection.call("CreateTopics", 4, topics=[entry], timeout_ms=30_000, validate_only=validate_only).topics
+    return result.error_code, result.error_message or ""
+
+
+def main():
+    with Cluster(sys.argv[1], 1, listeners=["kafka"]) as cluster:
+        cluster.form()
+        [node] = cluster.nodes
+        code, message = create(node, "lenient", 3)
+        expect(code == 0 and WARNING in message, f"the response: {code} {message!r}")
+        expect(WARNING in node.log(), "the log lacks the warning")
+        equal(create(node, "single", 1), (0, ""))
+
+        cluster.kill(node)
+        cluster.config.write_text("[cluster]\nstrict_replicas = true\n")
+        cluster.restart(node)
+        for validate_only in [True, False]:
+            code, message = create(node, "strict", 3, validate_only)
+            expect(code == INVALID_REPLICATION_FACTOR and WARNING in message, f"the response: {code} {message!r}")
+        equal([create(node, "one", 1), create(node, "default", -1)], [(0, "")] * 2)
+        equal(sorted(topic["name"] for topic in cluster.cli("topic", "list")), ["default", "lenient", "one", "single"])
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,158 @@
+"""Checks encrypted backups, with their log archive and erasure journal.
+
+Usage: encryption.py GALOO SCENARIO..., with the names of the scenario functions.
+"""
+
+import contextlib
+import shutil
+import sys
+from pathlib import Path
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[3] / "tools/harness/python"))
+sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "backup"))
+
+from keys import NEW_KEY, OLD_KEY, WRONG_KEY, flipped, reveals, use_keys
+from rig import (
+    backups,
+    create_game,
+    earn,
+    expect_gold,
+    forget,
+    games,
+    main,
+    refused,
+    restart,
+    restore,
+    schedule,
+    verify,
+    wait_for_archive,
+)
+
+from galoo_nodes import Cluster, expect, expect_equal, running, wait_until
+
+GAME = "confidential_game"
+# These players are in a segment and in the log archive. The journal and the manifests have only the game's name.
+COMPACTED = "compacted-player"
+ARCHIVED = "archived-player"
+GOLD = {COMPACTED: 1, ARCHIVED: 2}
+
+
+def fill(cluster):
+    """Writes a repository that has every kind of file, and returns it."""
+    create_game(cluster, GAME, ("--shards", "1"))
+    for player in [COMPACTED, "eve"]:
+        earn(cluster, GAME, player, 1)
+    cluster.cli("compact", "--game", GAME)
+    repository = schedule(cluster)
+    earn(cluster, GAME, ARCHIVED, 2)
+    forget(cluster, GAME, "eve")
+    wait_for_archive(cluster, repository)
+    return repository
+
+
+def revealing_directories(repository):
+    """Returns the repository's directories in which a file reveals the game or a player."""
+    found = set()
+    for path in Path(repository).glob("*/**/*"):
+        with contextlib.suppress(FileNotFoundError, IsADirectoryError):
+            if any(reveals(path.read_bytes(), text) for text in [GAME, *GOLD]):
+                found.add(path.relative_to(repository).parts[0])
+    return found
+
+
+def restart_with(cluster, *keys):
+    use_keys(cluster, *keys)
+    restart(cluster)
+
+
+def secrecy(binary):
+    """Only the right key reads a repository, and every changed file is rejected."""
+    with Cluster(binary, 1) as cluster, running(binary, 1) as other:
+        use_keys(cluster, OLD_KEY)
+        cluster.form()
+        written = fill(cluster)
+        cluster.kill(*cluster.nodes)
+        expect(OLD_KEY not in cluster.nodes[0].log(), "the log has the key")
+        expect_equal(revealing_directories(written), set(), "the directories that reveal data")
+
+        repository = str(shutil.copytree(written, other.scratch / "repository", ignore=shutil.ignore_patterns("*#*")))
+        start = ["backup", "restore", "--from", repository]
+        check = ["backup", "verify", "--from", repository]
+        for keys in [[WRONG_KEY], []]:
+            restart_with(other, *keys)
+            for words in [start, check, ["backup", "list", "--from", repository]]:
+                refused(other, 3, "add that key to the file in encryption_key_file", *words)
+
+        restart_with(other, OLD_KEY)
+        verify(other, repository)
+        [manifest] = Path(repository).glob("backups/*")
+        largest = max(Path(repository).glob("objects/*/*"), key=lambda path: path.stat().st_size)
+        *_, previous_piece, piece = sorted(Path(repository).glob("archive/*/*"))
+        journal = list(Path(repository).glob("erasure*/*"))
+        changes = [
+            {file: flipped(file.read_bytes()) for file in files} for files in [[manifest], [largest], [piece], journal]
+        ]
+        # An authentic file is also rejected under another name.
+        for change in [*changes, {piece: previous_piece.read_bytes()}]:
+            intact = {file: file.read_bytes() for file in change}
+            for file, content in change.items():
+                file.write_bytes(content)
+            for words in [start, check]:
+                refused(other, 1, "fails authentication", *words)
+            for file, content in intact.items():
+                file.write_bytes(content)
+        expect_equal(games(other), [], "the games after the failed restores")
+        restore(other, repository)
+        expect_gold(other, GAME, GOLD)
+
+
+def rotate(cluster, repository, new_key, old_key):
+    """Changes the key, lets the backups with the old key expire, and removes that key."""
+    restart_with(cluster, new_key, old_key)
+    wait_for_archive(cluster, repository)
+    backup = cluster.cli("backup", "create", "--to", repository)
+    expect_equal(backup["bytes_new"], backup["bytes"], "the new bytes of the first backup with a key")
+    verify(cluster, repository)
+    restore(
+        cluster, repository, "--game", GAME, "--as", "x", "--backup", backups(cluster, repository)[0]["id"], "--dry-run"
+    )
+
+    old = [file for file in Path(repository).glob("objects/*/*") if int(file.parent.name) != backup["id"]]
+    cluster.cli("backup", "schedule", "--to", repository, "--every", "1d", "--keep", "1s")
+    wait_until(lambda: not any(file.exists() for file in old), "retention")
+    restart_with(cluster, new_key)
+    wait_for_archive(cluster, repository)
+    verify(cluster, repository)
+
+
+def rotation(binary):
+    """A repository goes from no encryption to one key and then to another, and ends up needing only the last."""
+    with running(binary, 1) as cluster:
+        repository = fill(cluster)
+        directories = {path.name for path in Path(repository).iterdir() if path.is_dir()}
+        expect_equal(revealing_directories(repository), directories, "the directories that reveal data without a key")
+        [part] = Path(repository).glob("erasures/*")
+        plaintext = part.read_bytes()
+
+        rotate(cluster, repository, OLD_KEY, "plaintext")
+        wait_until(lambda: not revealing_directories(repository), "the last plaintext file to be deleted")
+        rotate(cluster, repository, NEW_KEY, OLD_KEY)
+        earn(cluster, GAME, "newcomer", 3)
+        wait_for_archive(cluster, repository)
+
+        with Cluster(binary, 1) as other:
+            other.config.write_text(f"encryption_key_file = '{use_keys(other, NEW_KEY)}'\n")
+            other.flags = []
+            other.form()
+            # Even the file that once had this name is rejected.
+            encrypted = part.read_bytes()
+            part.write_bytes(plaintext)
+            for action in ["restore", "verify"]:
+                refused(other, 3, "it is not encrypted", "backup", action, "--from", repository)
+            part.write_bytes(encrypted)
+            restore(other, repository)
+            expect_gold(other, GAME, {**GOLD, "newcomer": 3})
+
+
+if __name__ == "__main__":
+    main([secrecy, rotation])

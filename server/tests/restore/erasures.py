@@ -1,0 +1,81 @@
+"""Checks which erasures a restore repeats, and that the erasure journal survives deleted files.
+
+Usage: erasures.py GALOO SCENARIO..., with the names of the scenario functions.
+"""
+
+import sys
+from pathlib import Path
+
+from rig import create_game, earn, expect_gold, forget, main, refused, restore, verify
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[3] / "tools/harness/python"))
+from galoo_nodes import expect, expect_equal, running
+
+
+def back_up_players(cluster):
+    """Backs up a game with three players. Returns the repository and the backup's id."""
+    create_game(cluster, "rpg", ("--shards", "1"))
+    for player in ["ann", "bob", "eve"]:
+        earn(cluster, "rpg", player, 1)
+    repository = str(cluster.scratch / "repository")
+    return repository, cluster.cli("backup", "create", "--to", repository)["id"]
+
+
+def copies(binary):
+    """An erasure passes from a game to the restores of its copy, but not back."""
+    with running(binary, 1) as cluster, running(binary, 1) as other:
+        repository, _ = back_up_players(cluster)
+        restore(cluster, repository, "--game", "rpg", "--as", "clone")
+        cluster.cli("backup", "create", "--to", repository)
+
+        forget(cluster, "clone", "bob")
+        expect_gold(cluster, "clone", {"ann": 1, "eve": 1})
+        restore(cluster, repository, "--game", "rpg", "--as", "second")
+        expect_gold(cluster, "second", {"ann": 1, "bob": 1, "eve": 1})
+
+        receipt = forget(cluster, "rpg", "eve")
+        for copy in ["clone", "second"]:
+            entries = [entry for entry in receipt["places"] if entry["place"] == f"game {copy}"]
+            expect(f"galoo forget --game {copy}" in str(entries), f"the receipt lacks {copy}: {receipt}")
+        expect_gold(cluster, "clone", {"ann": 1, "eve": 1})
+
+        restore(other, repository)
+        expect_gold(other, "rpg", {"ann": 1, "bob": 1})
+        expect_gold(other, "clone", {"ann": 1})
+
+
+def deleted_files(binary):
+    """One deleted copy of a journal part loses nothing, and the loss of both stops a restore."""
+    # The other cluster knows of the erasure only from the repository.
+    with running(binary, 1) as cluster, running(binary, 1) as other:
+        repository, backup = back_up_players(cluster)
+        forget(cluster, "rpg", "eve")
+        [part] = Path(repository, "erasures").iterdir()
+        part.unlink()
+        refused(other, 1, f"erasures/{part.name} is missing", "backup", "verify", "--from", repository)
+        restore(other, repository, "--game", "rpg", "--backup", backup)
+        expect_gold(other, "rpg", {"ann": 1, "bob": 1})
+
+        # The next backup writes the missing file again, and records the number of parts.
+        cluster.cli("backup", "create", "--to", repository)
+        verify(other, repository)
+        files = list(Path(repository).glob(f"*/{part.name}"))
+        expect_equal(len(files), 2, "the copies of the part")
+        for file in files:
+            file.unlink()
+        flags = ["--game", "rpg", "--as", "copy", "--backup", str(backup)]
+        # A backup after the loss must not hide it.
+        for _ in range(2):
+            refused(other, 1, "erasure journal", "backup", "verify", "--from", repository)
+            refused(other, 1, "--accept-missed-erasures", "backup", "restore", "--from", repository, *flags)
+            cluster.cli("backup", "create", "--to", repository)
+        # Neither must a later erasure, whose part takes the lost one's place in the count.
+        forget(cluster, "rpg", "bob")
+        refused(other, 1, "erasure journal", "backup", "verify", "--from", repository)
+        refused(other, 1, "--accept-missed-erasures", "backup", "restore", "--from", repository, *flags)
+        restore(other, repository, *flags, "--accept-missed-erasures")
+        expect_gold(other, "copy", {"ann": 1, "eve": 1})
+
+
+if __name__ == "__main__":
+    main([copies, deleted_files])

@@ -1,0 +1,131 @@
+"""The commands and checks that the restore scenarios share."""
+
+import subprocess
+import sys
+import time
+from pathlib import Path
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[3] / "tools/harness/python"))
+sys.path.insert(0, str(Path(__file__).resolve().parents[3] / "sdk/python/src"))
+
+import galoo
+from galoo_nodes import expect, expect_equal, wait_until
+
+ROLLUP = "SELECT time_bucket('1 hour', event_time) AS bucket, {}, count(*) AS events FROM events GROUP BY 1, 2"
+
+
+def now_ms():
+    """Returns a millisecond that is after all earlier writes and before all later ones."""
+    time.sleep(0.005)
+    now = time.time_ns() // 1_000_000
+    time.sleep(0.005)
+    return now
+
+
+def command(cluster, *words, stdin=None):
+    address = cluster.nodes[0].grpc
+    return subprocess.run(
+        [cluster.binary, *words, "--addr", address], input=stdin, capture_output=True, text=True, timeout=300
+    )
+
+
+def refused(cluster, code, reason, *words):
+    done = command(cluster, *words)
+    expect(done.returncode == code and reason in done.stderr, f"{words}: {done.returncode} {done.stdout}{done.stderr}")
+
+
+def sql(cluster, game, query, auth=None):
+    with galoo.connect(cluster.urls, game) as client:
+        return [tuple(row) for row in client.sql(query, auth=auth)]
+
+
+def games(cluster):
+    return cluster.cli("status")["games"]
+
+
+def backups(cluster, repository):
+    return cluster.cli("backup", "list", "--from", repository)["backups"]
+
+
+def schedule(cluster):
+    """Starts the log archive, and waits for the first backup. Returns the repository."""
+    repository = str(cluster.scratch / "repository")
+    cluster.cli("backup", "schedule", "--to", repository, "--every", "1d", "--keep", "7d")
+    wait_until(lambda: backups(cluster, repository), "the first backup")
+    return repository
+
+
+def wait_for_archive(cluster, repository):
+    """Waits until the log archive continues the newest backup beyond the current time.
+
+    A newer backup alone is not enough. It can complete before the archive has noticed the gap that a restore caused.
+    """
+    now = now_ms()
+
+    def is_archived():
+        newest = backups(cluster, repository)[-1]
+        return newest["restorable_until_ms"] > max(now, newest["time_ms"])
+
+    # The archive of an idle cluster advances only once a minute. Even a rejected command adds a log entry.
+    command(cluster, "game", "drop", "absent")
+    wait_until(is_archived, "the log archive")
+
+
+def restore(cluster, repository, *flags):
+    status = cluster.cli("backup", "restore", "--from", repository, *map(str, flags), node=cluster.nodes[0])
+    expect_equal(status["phase"], "done", "the restore's phase")
+    return status
+
+
+def earn(cluster, game, player, gold):
+    cluster.cli("put", "--game", game, player, "bag:gold", "--increment", str(gold), "--event", "earned")
+
+
+def expect_gold(cluster, game, gold):
+    """Checks the state, and that exactly these players are in the leaderboard, the events and the rollup."""
+    found = sql(cluster, game, "SELECT player_id, value::bigint FROM state WHERE qualifier = 'gold'")
+    expect_equal(dict(found), gold, f"the gold in {game}")
+    for table in ["events", "per_player"]:
+        found = {player for (player,) in sql(cluster, game, f"SELECT player_id FROM {table}")}
+        expect_equal(found, set(gold), f"the players in {game}.{table}")
+    with galoo.connect(cluster.urls, game) as client:
+        found = {entry.player_id: entry.score for entry in client.leaderboard("rich").top(100).entries}
+    expect_equal(found, gold, f"the leaderboard of {game}")
+
+
+def create_game(cluster, game, layout=("--shards", "4", "--groups", "2")):
+    """Creates a game with the leaderboard and the rollup that `expect_gold` reads."""
+    cluster.cli("game", "create", game, *layout)
+    cluster.cli("leaderboard", "create", game, "rich", "--cell", "bag:gold", "--mode", "latest")
+    sql(cluster, game, f"CREATE ROLLUP per_player AS {ROLLUP.format('player_id')}")
+
+
+def restart(cluster):
+    cluster.kill(*cluster.nodes)
+    cluster.restart(*cluster.nodes)
+
+
+def verify(cluster, repository):
+    expect_equal(cluster.cli("backup", "verify", "--from", repository)["problems"], [], "the problems")
+
+
+def forget(cluster, game, player):
+    """Erases a player, and waits until every repository has the erasure. Returns the receipt."""
+    journals = [Path(one["location"], "erasures") for one in cluster.cli("backup", "status")["repositories"]]
+    before = [set(journal.glob("[!.]*")) for journal in journals]
+    receipt = cluster.cli("forget", "--game", game, player)
+
+    def is_delivered():
+        has_files = all(set(journal.glob("[!.]*")) - old for journal, old in zip(journals, before, strict=True))
+        return has_files and not any(one["erasures_pending"] for one in cluster.cli("backup", "status")["repositories"])
+
+    wait_until(is_delivered, f"the erasure of {player}")
+    return receipt
+
+
+def main(scenarios):
+    """Runs the scenarios that the command line names after the binary."""
+    by_name = {scenario.__name__: scenario for scenario in scenarios}
+    for name in sys.argv[2:]:
+        by_name[name](sys.argv[1])
+        print(f"{name}: ok")
