@@ -78,7 +78,7 @@ fn an_encrypted_repository_reveals_nothing_and_rejects_changed_files() {
 }
 
 #[test]
-#[ignore = "full tier: two rotations with four restarts"]
+#[ignore = "full tier: two rotations with eight restarts"]
 fn a_repository_needs_only_the_new_key_after_a_rotation() {
     run_script("restore/encryption.py", "import httpx, zstandard", &["rotation"]);
 }

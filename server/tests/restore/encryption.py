@@ -117,6 +117,13 @@ def rotate(cluster, repository, new_key, old_key):
         cluster, repository, "--game", GAME, "--as", "x", "--backup", backups(cluster, repository)[0]["id"], "--dry-run"
     )
 
+    # Without the old key, the listing reports the older backup and still shows the new one.
+    restart_with(cluster, new_key)
+    listing = cluster.cli("backup", "list", "--from", repository)
+    expect_equal([one["id"] for one in listing["backups"]], [backup["id"]], "the readable backups")
+    expect_equal(len(listing["problems"]), 1, "the number of problems")
+    restart_with(cluster, new_key, old_key)
+
     old = [file for file in Path(repository).glob("objects/*/*") if int(file.parent.name) != backup["id"]]
     cluster.cli("backup", "schedule", "--to", repository, "--every", "1d", "--keep", "1s")
     wait_until(lambda: not any(file.exists() for file in old), "retention")
