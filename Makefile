@@ -182,7 +182,7 @@ jepsen: prepare-chaos ## build the chaos runner at bin/galoo-jepsen, with bin/ga
 	$(CARGO) build $(SOAK_FLAGS) --bin galoo --bin galoo-jepsen --example galoo-faults --example galoo-disk-recorder
 	@mkdir -p bin && install -m 755 $(addprefix "$(SOAK_DIR)"/,$(JEPSEN_FILES)) bin
 
-chaos: jepsen ## run every workload and fault on real clusters, in about 45 minutes; SEED=1 TIME=60s OUT=directory
+chaos: jepsen ## run every workload and fault on real clusters, in about an hour; SEED=1 TIME=60s OUT=directory
 	previous=$$(tools/release/build $(PREVIOUS_RELEASE)); \
 	bin/galoo-jepsen suite --previous "$$previous" --seed $(or $(SEED),1) $(if $(TIME),--time $(TIME)) \
 		$(if $(OUT),--out "$(OUT)")

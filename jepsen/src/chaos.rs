@@ -3,6 +3,7 @@
 //! The workloads are in `galoo-chaos-workloads` and their checkers in `galoo-checkers`. This module adds the cluster,
 //! the faults, the checks that apply to every workload ([`health`]), and the reports. See `docs/contributing/chaos.md`.
 
+mod config;
 mod fault;
 mod health;
 mod nemesis;
@@ -29,6 +30,7 @@ use tokio::{
     task::JoinSet,
     time::{sleep, timeout},
 };
+use walkdir::WalkDir;
 
 pub use self::{fault::Fault, options::Options, report::Summary, suite::Suite};
 use self::{
@@ -84,6 +86,9 @@ pub async fn run(options: &Options) -> Result<Summary> {
 
     let history = run.recorder.take();
     let mut anomalies = run.workload.check(&history);
+    let unhealthy = || run.rounds.iter().filter_map(Round::unhealthy_ns);
+    let refusals = run.workload.refusals(&history).into_iter().filter(|refusal| !refusal.is_excused(unhealthy()));
+    anomalies.extend(refusals.map(|refusal| refusal.anomaly));
     anomalies.append(&mut run.anomalies);
     if anomalies.is_empty() {
         anomalies.extend(run.omissions(&history).map(|message| Anomaly::new("inconclusive", message, [])));
@@ -101,7 +106,7 @@ impl<'a> Run<'a> {
         fs::create_dir(&scratch)?;
         let game = format!("jepsen_{}", SystemTime::now().duration_since(UNIX_EPOCH)?.as_micros());
         let (kafka, redis) = (options.kafka.clone(), options.redis.clone());
-        let mut target = Target { nodes: Vec::new(), kafka, redis, game, scratch };
+        let mut target = Target { nodes: Vec::new(), kafka, redis, game, scratch, credentials: None };
         let nodes = match &options.against {
             Some(addresses) => {
                 let status = Client::connect(addresses).await?.status().await?;
@@ -111,7 +116,10 @@ impl<'a> Run<'a> {
                 None
             }
             None => {
-                let nodes = Nodes::bootstrap(options, out, work).await?;
+                let nodes = Nodes::bootstrap(options, out, work, &target).await?;
+                if options.secure {
+                    target.credentials = Some(nodes.create_credentials().await?);
+                }
                 for node in nodes.members().into_iter().map(|node| nodes.settings(node)) {
                     target.nodes.push(Endpoint { grpc: node.grpc.to_string(), pg: node.pg.to_string() });
                     target.kafka.extend(node.kafka.map(|address| address.to_string()));
@@ -146,7 +154,7 @@ impl<'a> Run<'a> {
         let mut recovered = Ok(());
         if let Some(nodes) = nodes {
             let probes = Probes::start(target, recorder);
-            recovered = Nemesis { options, nodes, game: &target.game, recorder, probes: &probes }.run(rounds).await;
+            recovered = Nemesis { options, nodes, target, recorder, probes: &probes }.run(rounds).await;
         } else {
             sleep(options.shared.time).await;
         }
@@ -175,14 +183,17 @@ impl<'a> Run<'a> {
         removed.unwrap_or_else(|_| bail!("timed out"))
     }
 
-    /// Describes the operations and faults that the run was meant to test and did not.
+    /// Describes the operations, faults and features that the run was meant to test and did not.
     fn omissions(&self, history: &[Operation]) -> impl Iterator<Item = String> {
         let succeeded = |f: &str| history.iter().any(|operation| operation.f == f && operation.output().is_some());
         let operations = self.options.workload.essential.iter().filter(move |f| !succeeded(f));
         let injected = |fault: &Fault| self.rounds.iter().any(|round| round.faults.contains(fault));
         let faults = self.options.nemesis.required().iter().filter(move |fault| !injected(fault));
         let operations = operations.map(|f| format!("no {f} operation succeeded; raise --time"));
-        operations.chain(faults.map(|fault| format!("the fault {fault} never took effect")))
+        let mut objects = WalkDir::new(config::cold_store(&self.target)).into_iter().flatten();
+        let has_segments = objects.any(|object| object.file_name().to_string_lossy().contains(".parquet"));
+        let cold = (self.options.cold && !has_segments).then(|| "no segment moved to cold storage".to_owned());
+        operations.chain(faults.map(|fault| format!("the fault {fault} never took effect"))).chain(cold)
     }
 }
 

@@ -65,8 +65,9 @@ pub struct File {
     webhook_allow: Option<Vec<String>>,
     zone: Option<String>,
     join: Option<Vec<String>>,
-    /// The total memory budget, shared by the memtables, caches and queries.
+    /// The total memory budget, shared by the memtables, caches, queries and buffers.
     memory_bytes: Option<u64>,
+    buffer_bytes: Option<u64>,
     cluster: ClusterFile,
     storage: StorageFile,
     query: QueryFile,
@@ -466,6 +467,7 @@ fn node(file: &File, given: &Overrides, default: galoo_node::Config) -> Result<g
         let default = u64::try_from(default.as_millis()).unwrap_or(VALUE_MAX);
         within(field, value, default, min, VALUE_MAX).map(Duration::from_millis)
     };
+    let cgroup_bytes = memory::cgroup_limit();
     let apply_threads = within("storage.apply_threads", storage.apply_threads, default.apply_threads as u64, 1, 64)?;
     let cpu_percent = within("query.cpu_percent", query.cpu_percent, default.query_cpu_percent_min.into(), 1, 100)?;
     Ok(galoo_node::Config {
@@ -519,7 +521,9 @@ fn node(file: &File, given: &Overrides, default: galoo_node::Config) -> Result<g
             )?,
         },
         apply_threads: usize::try_from(apply_threads).unwrap_or(usize::MAX),
-        memory: memory::divide(file.memory_bytes, storage, query)?,
+        memory: memory::divide(file.memory_bytes, cgroup_bytes, storage, query, file.buffer_bytes)?,
+        process_bytes_max: memory::process_limit(file.memory_bytes, cgroup_bytes),
+        release_freed_memory: crate::allocator::release_freed_memory,
         read_age_max: millis("storage.read_age_ms_max", storage.read_age_ms_max, default.read_age_max, 1_000)?,
         compaction: compaction(storage, &default.compaction)?,
         background_bytes_per_second: within(

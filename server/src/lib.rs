@@ -2,6 +2,7 @@
 //!
 //! [`run`] is the command line. [`Server`] runs a complete node inside the calling process, for example in a test.
 
+mod allocator;
 mod cli;
 pub mod config;
 mod debug;

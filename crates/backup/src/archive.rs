@@ -40,6 +40,8 @@ use crate::{
 const PIECE_BYTES: usize = 16 << 20;
 /// The interval between the pieces of an idle cluster.
 const IDLE_INTERVAL: Duration = Duration::from_secs(60);
+/// The archive waits this long for a game's groups before it continues without the game. An election takes a few seconds.
+const ELECTION_MAX: Duration = Duration::from_secs(10);
 /// The number of rounds for which a running group may have no known first index. A split that commits during a round
 /// causes one.
 const UNPLACED_ROUNDS_MAX: u32 = 3;
@@ -79,6 +81,8 @@ pub(crate) struct Archive {
     idle_since: Option<Instant>,
     /// For each running group without a position, the number of rounds that have found it so.
     unplaced_rounds: BTreeMap<u64, u32>,
+    /// When each game whose groups cannot be read began to fail.
+    failing_since: BTreeMap<u64, Instant>,
 }
 
 /// The result of a round that has written all that it read.
@@ -107,8 +111,9 @@ impl Archive {
     pub(crate) async fn open(node: Arc<Node>, repository: Repository, since_ms: u64) -> Result<Self> {
         let last = current_chain(&repository, since_ms).await?;
         let next = Piece { chain: last.map_or(since_ms, |(chain, _)| chain), ..Piece::default() };
+        let (unplaced_rounds, failing_since) = Default::default();
         let mut archive =
-            Self { node, repository, next, next_bytes: 0, idle_since: None, unplaced_rounds: BTreeMap::new() };
+            Self { node, repository, next, next_bytes: 0, idle_since: None, unplaced_rounds, failing_since };
         match last {
             None => archive.start_chain().await?,
             Some((chain, number)) => match archive.repository.piece(chain, number).await {
@@ -195,8 +200,10 @@ impl Archive {
         let ended = self.check_groups(&meta, &live, &log_status, &mut failures);
 
         // The meta group and the system game are needed for any restore, and so is a group whose game is unknown.
-        let (confined, essential): (Vec<_>, Vec<_>) =
-            failures.into_iter().partition(|failure| self.is_confined(failure));
+        self.track_failing_games(&failures);
+        let (confined, essential): (Vec<_>, Vec<_>) = failures
+            .into_iter()
+            .partition(|failure| self.is_confined(failure) && !self.may_be_election(failure, &log_status));
         let before = (self.next.positions.len(), self.next.groups_from, self.next.lagging.len());
         let round = match essential.into_iter().max_by_key(|failure| matches!(failure, ReadFailure::Gap(_))) {
             None => Round::after_copy(&log_status, &confirmed),
@@ -228,6 +235,23 @@ impl Archive {
     /// Returns whether a failure affects only one game.
     fn is_confined(&self, failure: &ReadFailure) -> bool {
         self.next.games.contains_key(&failure.group())
+    }
+
+    fn track_failing_games(&mut self, failures: &[ReadFailure]) {
+        let games = failures.iter().filter_map(|failure| self.next.games.get(&failure.group()));
+        let since = |game| self.failing_since.get(game).copied().unwrap_or_else(Instant::now);
+        self.failing_since = games.map(|game| (*game, since(game))).collect();
+    }
+
+    /// Returns whether the failure of a game's group is so recent that the round should wait for a new leader.
+    fn may_be_election(&self, failure: &ReadFailure, log_status: &LogStatus) -> bool {
+        let is_recent = |game| {
+            !self.next.lagging.contains_key(game)
+                && self.failing_since.get(game).is_some_and(|since| since.elapsed() < ELECTION_MAX)
+        };
+        matches!(failure, ReadFailure::Transient(..))
+            && !log_status.ends.contains_key(&failure.group())
+            && self.next.games.get(&failure.group()).is_some_and(is_recent)
     }
 
     /// Copies the entries up to the ends in `log_status`, including those of new groups. Returns the groups that failed.

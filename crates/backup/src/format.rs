@@ -107,9 +107,9 @@ pub struct Manifest {
     /// The id of the key that encrypts all objects of the backup, or 0 if they are not encrypted.
     #[prost(fixed64, tag = "14")]
     pub key: u64,
-    /// The number of parts that the erasure journal had.
-    #[prost(uint64, tag = "15")]
-    pub journal_parts: u64,
+    /// The first eight bytes of the hash of each part that the erasure journal has had.
+    #[prost(fixed64, repeated, tag = "15")]
+    pub journal_parts: Vec<u64>,
 }
 
 /// A Raft group in a backup. No shard splits or joins it between its snapshot and the cut.
@@ -362,10 +362,10 @@ mod tests {
         let partial_piece =
             Piece { lagging: [(1, 2)].into(), gaps, games: [(2, 1)].into(), last_gap_ms: 5, ..Piece::default() };
         let partial_manifest =
-            Manifest { omitted_games: vec!["g".to_owned()], key: 1, journal_parts: 2, ..Manifest::default() };
+            Manifest { omitted_games: vec!["g".to_owned()], key: 1, journal_parts: vec![2], ..Manifest::default() };
         let golden = [
             (partial_piece.encode_to_vec(), "22003a0b0801110200000000000000420b08011a04080210032201044a04080210015005"),
-            (partial_manifest.encode_to_vec(), "6a01677101000000000000007802"),
+            (partial_manifest.encode_to_vec(), "6a01677101000000000000007a080200000000000000"),
             (Marker { cluster_id: "c".to_owned(), id: 2 }.encode_to_vec(), "0a0163110200000000000000"),
             (
                 manifest.encode_to_vec(),

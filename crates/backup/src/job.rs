@@ -347,7 +347,7 @@ impl Backup<'_> {
             games: names(false),
             omitted_games: names(true),
             key: self.repository.key_id(),
-            journal_parts: 0,
+            journal_parts: Vec::new(),
             bytes: 0,
             bytes_new: 0,
         })

@@ -145,7 +145,7 @@ pub(super) async fn run(command: GameCommand) -> Result<(), Failure> {
             };
             match resized.map(|resized| resized.warning) {
                 Some(warning) if !warning.is_empty() => output::stderr_line(format!(
-                    "warning: {warning}; the shards get their replicas when more nodes join"
+                    "warning: {warning}; the shards get their replicas when more nodes are available"
                 )),
                 Some(_) if !detach => nodes::wait(&client, |status| remaining_resizes(status, &game.name)).await?,
                 _ => {}

@@ -39,7 +39,7 @@ use prost::Message;
 use self::rollups::rollup_id;
 pub use self::{
     backups::BACKUP,
-    members::group,
+    members::{group, wanted},
     merges::merging,
     splits::{first_range, range, split_off},
 };

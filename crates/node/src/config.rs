@@ -60,6 +60,10 @@ pub struct Config {
     pub apply_threads: usize,
     /// Memory limits per component.
     pub memory: Memory,
+    /// The process's anonymous memory above which the [`crate::Watchdog`] cancels statements, if it has a limit.
+    pub process_bytes_max: Option<usize>,
+    /// Makes the allocator return its free memory. It is called when the process approaches that limit.
+    pub release_freed_memory: fn(),
     /// Maximum lifetime of a read snapshot. Without it, a slow client would pin files and memory indefinitely.
     pub read_age_max: Duration,
     /// When chunks are sealed and segments built.
@@ -113,6 +117,8 @@ impl Config {
             clock: ClockLimits::default(),
             apply_threads: 2,
             memory: Memory::default(),
+            process_bytes_max: None,
+            release_freed_memory: || {},
             read_age_max: Duration::from_hours(1),
             compaction: Policy::default(),
             background_bytes_per_second: 256 << 20,
@@ -162,6 +168,8 @@ pub struct Memory {
     pub rollups: usize,
     /// Sorts, joins and aggregations of running queries.
     pub queries: usize,
+    /// Requests, responses and other work in progress: the [`crate::MemoryBudget`].
+    pub buffers: usize,
 }
 
 impl Default for Memory {
@@ -175,6 +183,7 @@ impl Default for Memory {
             remote_rows: 64 * MIB,
             rollups: 64 * MIB,
             queries: 384 * MIB,
+            buffers: crate::resources::budget::BYTES_DEFAULT,
         }
     }
 }

@@ -63,6 +63,10 @@ mod writes;
 
 pub use galoo_proto::meta::ApiKeyScope;
 
+pub use self::resources::{
+    budget::{Consumer, MemoryBudget, MemoryCharge, MemoryExhausted},
+    watchdog::{Watchdog, Watched},
+};
 pub use self::{
     access::Access,
     activity::Activity,

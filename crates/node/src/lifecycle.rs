@@ -40,13 +40,14 @@ use self::{
     data_dir::{DataDir, DataDirError, Identity, RejoinMarker},
     lineage::Fence,
 };
-use crate::{Node, Supervisor, config::Config};
+use crate::{MemoryBudget, Node, Supervisor, config::Config};
 
 /// How long a peer's stream waits for this node to open its data.
 const ENTER_WAIT: Duration = Duration::from_secs(10);
 
 /// A node's data directory and engine, and the [`Node`] once it has started.
 pub struct NodeHandle {
+    memory_budget: MemoryBudget,
     config: Config,
     dir: DataDir,
     engine: Arc<dyn Engine>,
@@ -85,6 +86,7 @@ impl NodeHandle {
         let restored = restore::marker(&config.data_dir, stored_identity.as_ref())?;
         let engine: Arc<dyn Engine> = Arc::new(RocksEngine::open(&dir.join("data"), &config.engine_options())?);
         let node_handle = Self {
+            memory_budget: MemoryBudget::new(config.memory.buffers),
             config,
             dir,
             engine,
@@ -194,6 +196,11 @@ impl NodeHandle {
     /// Returns a watch of whether the node accepts client requests.
     pub fn serving(&self) -> watch::Receiver<bool> {
         self.serving.subscribe()
+    }
+
+    /// Returns the budget of the memory that grows with load.
+    pub fn memory_budget(&self) -> &MemoryBudget {
+        &self.memory_budget
     }
 
     /// Returns the supervisor for tasks that the node cannot do without.

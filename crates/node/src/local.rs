@@ -15,13 +15,19 @@ use std::{
     time::{Duration, Instant},
 };
 
-use galoo_cluster::{META_GROUP, machine::Machine, meta::MetaState, router::Router};
+use galoo_cluster::{
+    META_GROUP,
+    machine::Machine,
+    meta::{MetaState, wanted},
+    router::Router,
+};
 use galoo_consensus::{GroupId, log_store::shared::SharedLog};
 use galoo_proto::{Keyspace, NodeId, ShardId, TokenRange};
 use galoo_storage::{engine::Engine, segment::SegmentFiles};
 use tokio::{runtime::Handle, sync::watch};
 use tracing::error;
 
+use crate::{MemoryBudget, Watchdog};
 use crate::{
     NodeError, Supervisor,
     background::{query_limit::QueryLimit, scheduler::ShardScheduler, throttle::Throttle},
@@ -58,6 +64,8 @@ pub struct LocalNode {
     throttle: Arc<Throttle>,
     query_limit: QueryLimit,
     disk: Arc<Disk>,
+    memory_budget: MemoryBudget,
+    watchdog: Arc<Watchdog>,
     memtables: Memtables,
     /// The cluster version in the data directory.
     recorded_version: AtomicU32,
@@ -166,6 +174,16 @@ impl LocalNode {
         let committed = self.driver.with_machine(GroupId(shard.0), if_in_keyspace).await;
         self.store.changes.notify_major_change(shard);
         committed.unwrap_or_else(|| Ok(T::default()))
+    }
+
+    /// Returns the budget of the memory that grows with load.
+    pub fn memory_budget(&self) -> &MemoryBudget {
+        &self.memory_budget
+    }
+
+    /// Returns the watchdog of the process's memory.
+    pub fn watchdog(&self) -> &Arc<Watchdog> {
+        &self.watchdog
     }
 
     /// Checks that the disk and the engine have capacity for more data.
@@ -324,12 +342,16 @@ impl LocalNode {
     }
 
     /// Returns whether a shard is on this node, or is about to be created here by a split. A replica that
-    /// has failed to apply its log does not count, and neither does a follower that has no disk space to replicate.
+    /// has failed to apply its log does not count, and neither does a follower that has no disk space to replicate, or
+    /// that is moving away: it stops receiving entries some time before it is destroyed.
     pub fn has_local_replica(&self, shard: ShardId) -> bool {
-        let is_starved = self.disk.is_exhausted() && !self.leads(shard) && !self.other_replicas(shard).is_empty();
+        let is_starved = self.disk.is_exhausted() && !self.other_replicas(shard).is_empty();
+        let group = self.group(shard);
+        let me = self.identity.node().0;
+        let is_leaving = self.meta.borrow().shard(ShardId(group.0)).is_some_and(|record| !wanted(record).contains(&me));
         (self.keyspace(shard).is_some() || self.is_pending_child(shard))
-            && !self.driver.has_failed(self.group(shard))
-            && !is_starved
+            && !self.driver.has_failed(group)
+            && (!(is_starved || is_leaving) || self.leads(shard))
     }
 
     /// Returns the other nodes that have a replica of a shard.

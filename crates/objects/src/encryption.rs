@@ -42,6 +42,7 @@ impl fmt::Display for KeyId {
 }
 
 /// One key of a key file.
+#[derive(Clone)]
 pub struct Key {
     id: KeyId,
     secret: Prk,
@@ -100,6 +101,11 @@ impl Keyring {
     /// Returns the key for new objects, or `None` if they are not encrypted.
     pub fn active(&self) -> Option<&Key> {
         self.0.first()?.as_ref()
+    }
+
+    /// Returns a keyring with only the key `id`, or with only `plaintext`, if this one has it.
+    pub fn only(&self, id: Option<KeyId>) -> Option<Self> {
+        Some(Self(vec![self.find(id).ok()?.cloned()]))
     }
 
     /// Returns the key of an object that has the key `id`, or that is not encrypted.

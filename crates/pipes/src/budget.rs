@@ -9,23 +9,27 @@ use galoo_node::NodeError;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::error::{PipeError, blocking};
+use galoo_node::{Consumer, MemoryBudget, MemoryCharge};
 
-/// The size of each pool.
+/// The size of each pool. It shrinks with the node's budget.
 const POOL_BYTES: usize = 128 << 20;
 /// Maximum number of scans and decompressions at once. Each needs up to 128 MiB in addition to its result.
 const THREADS_MAX: usize = 4;
 
 /// Memory for batches.
-pub(crate) struct Pool(Arc<Semaphore>);
+pub(crate) struct Pool {
+    available: Arc<Semaphore>,
+    node: MemoryBudget,
+}
 
 /// Reserved memory, which is released on drop.
-pub(crate) struct Reservation(OwnedSemaphorePermit);
+pub(crate) struct Reservation(OwnedSemaphorePermit, MemoryCharge);
 
 impl Pool {
     /// Waits for `bytes` of memory, or for the whole pool if that is smaller.
     pub(crate) async fn reserve(&self, bytes: usize) -> Result<Reservation, PipeError> {
-        let permit = self.0.clone().acquire_many_owned(bytes.min(POOL_BYTES) as u32).await;
-        Ok(Reservation(permit.map_err(|_| NodeError::Stopping)?))
+        let permit = self.available.clone().acquire_many_owned(bytes.min(self.node.share(POOL_BYTES)) as u32).await;
+        Ok(Reservation(permit.map_err(|_| NodeError::Stopping)?, self.node.charge(Consumer::Client, bytes)))
     }
 }
 
@@ -33,6 +37,7 @@ impl Reservation {
     /// Releases all but `bytes`.
     pub(crate) fn shrink_to(&mut self, bytes: usize) {
         drop(self.0.split(self.0.num_permits().saturating_sub(bytes)));
+        self.1.set(bytes.min(self.1.bytes()));
     }
 }
 
@@ -46,8 +51,8 @@ pub(crate) struct Budget {
 }
 
 impl Budget {
-    pub(crate) fn new() -> Self {
-        let pool = || Pool(Arc::new(Semaphore::new(POOL_BYTES)));
+    pub(crate) fn new(node: &MemoryBudget) -> Self {
+        let pool = || Pool { available: Arc::new(Semaphore::new(node.share(POOL_BYTES))), node: node.clone() };
         Self { immediate: pool(), accumulated: pool(), threads: Arc::new(Semaphore::new(THREADS_MAX)) }
     }
 
@@ -73,7 +78,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_reservation_waits_until_memory_is_released() {
-        let budget = Budget::new();
+        let budget = Budget::new(&MemoryBudget::default());
         let mut all = budget.immediate.reserve(usize::MAX).await.unwrap();
         assert!(budget.immediate.reserve(1).now_or_never().is_none());
         assert!(budget.accumulated.reserve(1).now_or_never().is_some());

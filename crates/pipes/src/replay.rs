@@ -44,7 +44,7 @@ struct Entry {
 enum Target {
     Source(Source),
     Sink(Box<WebhookSink>),
-    Alert(Endpoint),
+    Alert(Box<Endpoint>),
 }
 
 impl Target {
@@ -63,7 +63,7 @@ impl Target {
                 let sink = WebhookSink::new(node, pipe, hook);
                 Ok(Self::Sink(Box::new(sink.map_err(|error| NodeError::InvalidState(error.to_string()))?)))
             }
-            Some(Definition::Alert(Alert { webhook: Some(hook), .. })) => endpoint(hook).map(Self::Alert),
+            Some(Definition::Alert(Alert { webhook: Some(hook), .. })) => endpoint(hook).map(Box::new).map(Self::Alert),
             _ => invalid("a sink to files or to a topic retries forever; its dead letters only report expired events"),
         }
     }

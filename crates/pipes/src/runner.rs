@@ -63,7 +63,7 @@ impl Context {
 
 /// Runs the pipes that belong to this node. Returns once `stopped` is true and all runs have ended.
 pub async fn run(node: Arc<Node>, host: Arc<dyn Host>, mut stopped: watch::Receiver<bool>) {
-    let budget = Arc::new(Budget::new());
+    let budget = Arc::new(Budget::new(node.local().memory_budget()));
     let mut tasks = JoinSet::new();
     tasks.spawn(node.local().supervisor().watch("pipe_cleanup", cleanup::run(node.clone())));
     let mut running: HashMap<(u64, bool), (Arc<Context>, AbortHandle)> = HashMap::new();

@@ -50,6 +50,10 @@ pub enum Fault {
     OldCopy,
     /// Drains and removes a node, and adds a new one.
     Membership,
+    /// Kills all nodes of one of three zones. The others must keep serving.
+    ZoneLoss,
+    /// Restarts a node with an empty data directory, and then kills another. The rest must keep serving.
+    ReplaceAndStop,
     /// Splits one shard after another.
     Split,
     /// Merges one Raft group after another.
@@ -67,8 +71,8 @@ pub(super) enum Layer {
     Network,
     Clock,
     Placement,
-    /// The fault replaces a node's data or binary. The guarantees then need the other nodes, so it overlaps with
-    /// nothing.
+    /// The fault replaces a node's data or binary, or takes all the nodes that the cluster can spare. The guarantees
+    /// then need the other nodes, so it overlaps with nothing.
     Replacement,
 }
 
@@ -80,7 +84,7 @@ impl Fault {
             PartitionHalves | PartitionBridge | PartitionOneWay | PartitionLeader | Loss | Delay => Layer::Network,
             ClockJump | ClockDrift => Layer::Clock,
             Split | Merge | Move => Layer::Placement,
-            BitFlip | Wipe | OldCopy | Membership | Upgrade => Layer::Replacement,
+            BitFlip | Wipe | OldCopy | Membership | ZoneLoss | ReplaceAndStop | Upgrade => Layer::Replacement,
         }
     }
 

@@ -32,15 +32,18 @@ pub(super) async fn eventually<T>(
     Err(last.context(format!("timed out after {limit:?} waiting for {description}")))
 }
 
+/// Returns the status of each member.
+pub(super) async fn statuses(nodes: &Nodes) -> Result<Vec<StatusResponse>> {
+    let mut statuses = Vec::new();
+    for node in nodes.members() {
+        statuses.push(nodes.status(node).await?);
+    }
+    Ok(statuses)
+}
+
 /// Waits until every node reports a cluster that can tolerate the next fault, and returns that status.
 pub(super) async fn wait_until_healthy(nodes: &Nodes) -> Result<StatusResponse> {
-    let healthy = async || {
-        let mut statuses = Vec::new();
-        for node in nodes.members() {
-            statuses.push(nodes.status(node).await?);
-        }
-        check_all(statuses)
-    };
+    let healthy = async || check_all(statuses(nodes).await?);
     nodes.while_running(eventually("a healthy cluster", nodes.recovery, healthy)).await
 }
 

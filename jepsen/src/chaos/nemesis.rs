@@ -3,11 +3,12 @@
 mod environment;
 mod placement;
 mod replacement;
+mod tolerance;
 
-use std::time::Duration;
+use std::{ops::Range, time::Duration};
 
 use anyhow::{Context, Result, ensure};
-use galoo_chaos_workloads::Recorder;
+use galoo_chaos_workloads::{Recorder, Target};
 use galoo_proto::admin::StatusResponse;
 use galoo_workload::Rng;
 use serde::Serialize;
@@ -15,8 +16,8 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::{
     Options,
-    fault::{self, Fault},
-    health::{self, eventually},
+    fault::{self, Fault, Layer},
+    health,
     nodes::Nodes,
     probes::Probes,
     report::seconds,
@@ -39,13 +40,21 @@ pub(super) struct Round {
     pub(super) healed_ns: u64,
     /// The longest gap between a probe's writes, from the start of the round until the recovery.
     pub(super) unavailable_ns: u64,
+    pub(super) recovered_ns: u64,
+}
+
+impl Round {
+    /// Returns the time in which the cluster was not healthy. Splits, merges and moves are normal operation.
+    pub(super) fn unhealthy_ns(&self) -> Option<Range<u64>> {
+        self.faults.iter().any(|fault| fault.layer() != Layer::Placement).then_some(self.began_ns..self.recovered_ns)
+    }
 }
 
 /// The source of a run's faults.
 pub(super) struct Nemesis<'a> {
     pub(super) options: &'a Options,
     pub(super) nodes: &'a Nodes,
-    pub(super) game: &'a str,
+    pub(super) target: &'a Target,
     pub(super) recorder: &'a Recorder,
     pub(super) probes: &'a Probes,
 }
@@ -53,6 +62,8 @@ pub(super) struct Nemesis<'a> {
 /// One occurrence of a fault. Each of its methods injects a fault, heals it and returns a description.
 struct Injection<'a> {
     nodes: &'a Nodes,
+    target: &'a Target,
+    probes: &'a Probes,
     rng: Rng,
     /// The faulty node, which leads one of the game's shards.
     victim: usize,
@@ -102,7 +113,8 @@ impl Nemesis<'_> {
             let mut rng = Rng::new(rng.next_u64());
             let hold_ms = if occurrence == 0 { HOLD_MS_MAX } else { rng.within(HOLD_MS_MIN, HOLD_MS_MAX) };
             let (hold, victim) = (Duration::from_millis(hold_ms.unsigned_abs()), *rng.pick(&leaders));
-            Injection { nodes: self.nodes, rng, victim, hold, occurrence }.run(*fault)
+            Injection { nodes: self.nodes, target: self.target, probes: self.probes, rng, victim, hold, occurrence }
+                .run(*fault)
         });
         self.probes.take_longest_gap_ns();
         let began_ns = self.recorder.now_ns();
@@ -120,7 +132,8 @@ impl Nemesis<'_> {
         if !faults.is_empty() {
             let (description, unavailable_ns) = (descriptions.join("; "), self.probes.take_longest_gap_ns());
             eprintln!("{:6.1} s  {description} (longest gap {:.1} s)", seconds(began_ns), seconds(unavailable_ns));
-            rounds.push(Round { faults, description, began_ns, healed_ns, unavailable_ns });
+            let recovered_ns = if recovered.is_ok() { self.recorder.now_ns() } else { u64::MAX };
+            rounds.push(Round { faults, description, began_ns, healed_ns, unavailable_ns, recovered_ns });
         }
         recovered
     }
@@ -128,9 +141,7 @@ impl Nemesis<'_> {
     /// Waits until the cluster reports no problem and accepts the writes of all probes.
     async fn recover(&self) -> Result<()> {
         health::wait_until_healthy(self.nodes).await?;
-        let since_ns = self.recorder.now_ns();
-        let written = async || (self.probes.acknowledged_ns() > since_ns).then_some(()).context("a probe cannot write");
-        eventually("writes to all shards", self.nodes.recovery, written).await
+        self.probes.wait_for_writes(self.nodes.recovery).await
     }
 
     /// Returns the leader of each shard of the game.
@@ -139,7 +150,12 @@ impl Nemesis<'_> {
             let address = &status.nodes.iter().find(|node| node.id == id)?.grpc_addr;
             self.nodes.members().into_iter().find(|node| self.nodes.settings(*node).grpc.to_string() == *address)
         };
-        status.shards.iter().filter(|shard| shard.game == self.game).filter_map(|shard| index(shard.leader)).collect()
+        status
+            .shards
+            .iter()
+            .filter(|shard| shard.game == self.target.game)
+            .filter_map(|shard| index(shard.leader))
+            .collect()
     }
 }
 
@@ -167,6 +183,8 @@ impl Injection<'_> {
             Fault::Wipe => self.wipe().await?,
             Fault::OldCopy => self.old_copy().await?,
             Fault::Membership => self.membership().await?,
+            Fault::ZoneLoss => self.zone_loss().await?,
+            Fault::ReplaceAndStop => self.replace_and_stop().await?,
             Fault::Upgrade => self.upgrade().await?,
             Fault::Split => return Ok(self.storm("split", Self::split).await),
             Fault::Merge => return Ok(self.storm("merged", Self::merge).await),

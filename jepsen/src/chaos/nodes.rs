@@ -13,8 +13,8 @@ use std::{
 };
 
 use anyhow::{Context, Result};
-use galoo_chaos_workloads::Requirement;
-use galoo_client::Client;
+use galoo_chaos_workloads::{Credentials, Requirement, Target};
+use galoo_client::{Client, ConnectOptions};
 use galoo_harness::{Cluster, Galoo, Node};
 use galoo_proto::admin::StatusResponse;
 use nix::{
@@ -27,7 +27,7 @@ use tokio::{
 };
 
 use super::{
-    Options,
+    Options, config,
     fault::{Fault, Layer},
     health::{self, eventually},
     network::Network,
@@ -37,11 +37,10 @@ use crate::{
     process,
 };
 
-/// Small limits, so that a short run builds segments, truncates logs, sends snapshots and expires data.
-const CONFIG: &str = "[storage]\nseal_bytes = 65536\nsegment_bytes_min = 65536\nsegment_bytes_max = 1048576\n\
-    seal_age_ms = 2000\nsegment_age_ms = 5000\nlog_bytes = 4194304\nhistory_ms = 10000\n";
 /// The free space that a node keeps, which is small enough for the disk of a CI machine.
 pub(super) const DISK_RESERVE_BYTES: u64 = 64 << 20;
+/// The number of zones of a run that can lose one.
+pub(super) const ZONES: usize = 3;
 const STATUS_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The cluster of a run. Dropping it kills the nodes.
@@ -51,6 +50,10 @@ pub(super) struct Nodes {
     /// The number of nodes that have joined.
     joined: AtomicUsize,
     records_disks: bool,
+    /// The text of the nodes' configuration files, which ends within `[storage]`.
+    config: String,
+    /// The operator's certificate, in secure mode.
+    connect_options: ConnectOptions,
     pub(super) galoo: Galoo,
     pub(super) network: Network,
     /// The time limit of each wait for the cluster.
@@ -87,15 +90,28 @@ pub(super) fn name(node: usize) -> String {
     format!("node{}", node + 1)
 }
 
+/// Returns the zone of a node among `count` founders. Neighbours share a zone, and the spare is in the last.
+fn zone(node: usize, count: usize) -> usize {
+    (node * ZONES / count).min(ZONES - 1)
+}
+
 impl Nodes {
-    /// Starts and initializes a cluster, with logs in `out` and all other files in `work`.
-    pub(super) async fn bootstrap(options: &Options, out: &Path, work: &Path) -> Result<Self> {
+    /// Starts and initializes a cluster, with logs in `out` and all other files in `work` or the scratch directory.
+    pub(super) async fn bootstrap(options: &Options, out: &Path, work: &Path, target: &Target) -> Result<Self> {
         let (count, faults) = (usize::from(options.nodes), options.nemesis.possible());
         let binary = options.shared.binary.clone().map_or_else(process::binary, Ok)?;
         let galoo = Galoo::new(binary.canonicalize()?);
         let previous = options.shared.previous.as_ref().filter(|_| faults.contains(&Fault::Upgrade));
         let previous = previous.map(fs::canonicalize).transpose()?.map(Galoo::new);
-        let cluster = Cluster::new(galoo.clone(), out, count + 1)?;
+        let mut cluster = Cluster::new(galoo, work, count + 1)?;
+        let mut connect_options = ConnectOptions::new();
+        if options.secure {
+            cluster = cluster.secure()?;
+            let read = |file| fs::read(cluster.certs_dir().join(file));
+            connect_options = connect_options.with_ca_pem(read("ca.crt")?);
+            connect_options = connect_options.with_client_certificate(read("operator.crt")?, read("operator.key")?);
+        }
+        let (galoo, config) = (cluster.galoo().clone(), config::create(options, target)?);
         let mut cluster = match options.workload.requires {
             Requirement::Kafka => cluster.with_kafka()?,
             Requirement::Redis => cluster.with_redis()?,
@@ -134,12 +150,26 @@ impl Nodes {
             ];
             let settings = cluster.node_mut(node);
             settings.variables = variables.map(|(name, value)| (name.to_owned(), value)).into();
+            if faults.contains(&Fault::ZoneLoss) {
+                settings.variables.push(("GALOO_ZONE".to_owned(), format!("zone{}", zone(node, count)).into()));
+            }
+            settings.log = out.join(name(node)).with_extension("log");
             (settings.data, settings.binary) = (data, previous.clone().filter(|_| node < count));
         }
 
         let (settings, recovery) = (cluster.nodes().to_vec(), options.shared.recovery);
         let processes = Mutex::new(Processes { cluster, searched_bytes: vec![0; count + 1], crashes: Vec::new() });
-        let nodes = Self { processes, settings, joined: count.into(), records_disks, galoo, network, recovery };
+        let nodes = Self {
+            processes,
+            settings,
+            joined: count.into(),
+            records_disks,
+            config,
+            connect_options,
+            galoo,
+            network,
+            recovery,
+        };
         for node in 0..=count {
             nodes.set_disk_reserve(node, DISK_RESERVE_BYTES)?;
             nodes.set_clock_offset(node, 0)?;
@@ -151,6 +181,18 @@ impl Nodes {
         nodes.while_running(eventually("the cluster's initialization", recovery, initialize)).await?;
         health::wait_until_healthy(&nodes).await?;
         Ok(nodes)
+    }
+
+    /// Creates the credentials of the clients of a cluster in secure mode.
+    pub(super) async fn create_credentials(&self) -> Result<Credentials> {
+        let create = ["key", "create", "--scope", "operator", "--name", "chaos", "--addr", &self.addresses()];
+        let api_key = self.galoo.run(&create).await?.trim().to_owned();
+        Ok(Credentials { ca_pem: fs::read(self.processes.lock().await.cluster.certs_dir().join("ca.crt"))?, api_key })
+    }
+
+    /// Returns the number of a node's zone. The nodes know it only in a run that can lose a zone.
+    pub(super) fn zone(&self, node: usize) -> usize {
+        zone(node, self.settings.len() - 1)
     }
 
     /// Returns the nodes that have joined the cluster.
@@ -170,7 +212,7 @@ impl Nodes {
 
     /// Returns a client whose admin requests go to `node`.
     pub(super) async fn client(&self, node: usize) -> Result<Client> {
-        Ok(Client::connect(&self.settings[node].grpc.to_string()).await?)
+        Ok(Client::connect_with(&self.settings[node].grpc.to_string(), self.connect_options.clone()).await?)
     }
 
     pub(super) async fn status(&self, node: usize) -> Result<StatusResponse> {
@@ -260,7 +302,7 @@ impl Nodes {
 
     /// Sets `storage.disk_reserve_bytes` for a node's next start.
     pub(super) fn set_disk_reserve(&self, node: usize, bytes: u64) -> Result<()> {
-        self.replace_file(node, "toml", &format!("{CONFIG}disk_reserve_bytes = {bytes}\n"))
+        self.replace_file(node, "toml", &format!("{}disk_reserve_bytes = {bytes}\n", self.config))
     }
 
     /// Shifts a node's wall clock, within a second.

@@ -56,6 +56,12 @@ pub struct Options {
     pub(super) clients: u8,
     #[command(flatten)]
     pub(super) shared: Shared,
+    /// Run the nodes in secure mode, and encrypt their backups and cold segments; the clients use an API key
+    #[arg(long, conflicts_with = "against")]
+    pub(super) secure: bool,
+    /// Move every segment to cold storage
+    #[arg(long, conflicts_with = "against")]
+    pub(super) cold: bool,
     /// Make the nodes' fsync do nothing, to see that a run with power-loss fails
     #[arg(long)]
     pub(super) ignore_syncs: bool,
@@ -95,8 +101,8 @@ impl Shared {
 impl Options {
     /// Returns the options of a run on new nodes, with defaults for the rest.
     pub(super) fn new(workload: &'static Definition, nemesis: Selection, nodes: u8, shared: Shared) -> Self {
-        let (ignore_syncs, against, kafka, redis) = Default::default();
-        Self { workload, nemesis, nodes, clients: CLIENTS, shared, ignore_syncs, against, kafka, redis }
+        let (secure, cold, ignore_syncs, against, kafka, redis) = Default::default();
+        Self { workload, nemesis, nodes, clients: CLIENTS, shared, secure, cold, ignore_syncs, against, kafka, redis }
     }
 
     /// Returns an error if the workload, the faults and the cluster do not fit together.
@@ -111,12 +117,16 @@ impl Options {
                 "the workload {name} does not run on the release before an upgrade"
             );
             ensure!(self.shared.previous.is_some(), "the fault upgrade needs --previous");
+            ensure!(!self.secure && !self.cold, "the fault upgrade supports neither --secure nor --cold");
         }
+        ensure!(!self.secure || requires.allows_secure_mode(), "the workload {name} does not support --secure");
         match requires {
             _ if self.against.is_none() => Ok(()),
             Requirement::Kafka if self.kafka.is_empty() => bail!("the workload {name} needs --kafka"),
             Requirement::Redis if self.redis.is_empty() => bail!("the workload {name} needs --redis"),
-            Requirement::OwnCluster => bail!("the workload {name} affects all games, so it cannot run with --against"),
+            Requirement::OwnCluster => {
+                bail!("the workload {name} needs a cluster of its own, so it cannot use --against")
+            }
             _ => Ok(()),
         }
     }
@@ -142,7 +152,8 @@ impl Options {
         let flags = flags.into_iter().filter_map(|(name, value)| {
             Some(format!(" --{name} {}", shlex::try_quote(&value.filter(|value| !value.is_empty())?).ok()?))
         });
-        let ignore_syncs = if self.ignore_syncs { " --ignore-syncs" } else { "" };
-        format!("galoo-jepsen run{}{ignore_syncs}", flags.collect::<String>())
+        let switches = [("secure", self.secure), ("cold", self.cold), ("ignore-syncs", self.ignore_syncs)];
+        let switches = switches.into_iter().filter(|(_, is_set)| *is_set).map(|(name, _)| format!(" --{name}"));
+        format!("galoo-jepsen run{}", flags.chain(switches).collect::<String>())
     }
 }

@@ -12,9 +12,8 @@ use std::{
     time::Duration,
 };
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use galoo_chaos_workloads::{PROBE_FAMILY, Recorder, Target};
-use galoo_client::Client;
 use galoo_proto::{
     Token,
     data::{data_client::DataClient, mutate_response},
@@ -24,6 +23,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 
+use super::health::eventually;
 use crate::calls;
 
 /// The number of leading token bits that select a probe.
@@ -54,8 +54,15 @@ impl Probes {
         Self { state, _tasks: tasks }
     }
 
+    /// Waits until every probe has had a further write acknowledged.
+    pub(super) async fn wait_for_writes(&self, limit: Duration) -> Result<()> {
+        let since_ns = self.state.recorder.now_ns();
+        let written = async || (self.acknowledged_ns() > since_ns).then_some(()).context("a probe cannot write");
+        eventually("writes to all shards", limit, written).await
+    }
+
     /// Returns the latest time since which every probe has had a write acknowledged.
-    pub(super) fn acknowledged_ns(&self) -> u64 {
+    fn acknowledged_ns(&self) -> u64 {
         self.state.acknowledged_ns.iter().map(|time| time.load(Ordering::SeqCst)).min().unwrap_or_default()
     }
 
@@ -80,7 +87,7 @@ impl State {
     async fn write_until_error(&self, probe: usize, player: &str, address: &str) -> Result<()> {
         let mut request = calls::increment(&self.target.game, player, None);
         request.mutations[0].family = PROBE_FAMILY.to_owned();
-        let mut node = DataClient::new(timeout(TIMEOUT, Client::connect(address)).await??.channel()?);
+        let mut node = DataClient::new(timeout(TIMEOUT, self.target.connect(address)).await??.channel()?);
         loop {
             let response = timeout(TIMEOUT, node.mutate(request.clone())).await??.into_inner();
             ensure!(matches!(response.result, Some(mutate_response::Result::Mutated(_))), "rejected");

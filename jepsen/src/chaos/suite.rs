@@ -1,4 +1,4 @@
-//! The covering set: each fault alone on three nodes, and each workload under mixed faults on three to five.
+//! The covering set: each fault alone, and each workload under mixed faults on three to five nodes.
 
 use std::{collections::BTreeMap, fs};
 
@@ -33,6 +33,8 @@ fn workload_for(fault: Fault) -> &'static str {
         Fault::Split | Fault::DiskFull => "trade",
         Fault::ClockDrift | Fault::Delay => "snapshot",
         Fault::Kill | Fault::Move => "kafka",
+        Fault::ZoneLoss => "pipes",
+        Fault::ReplaceAndStop => "archive",
         Fault::Loss | Fault::DiskHang => "redis-counter",
         Fault::Membership => "rollup",
         Fault::DiskLow => "leaderboard",
@@ -54,12 +56,19 @@ impl Suite {
                 continue;
             }
             let workload = options::workload(workload_for(*fault))?;
-            runs.push(Options::new(workload, Selection::Listed(vec![*fault]), 3, self.shared.clone()));
+            // A zone of one node would be the same as a kill.
+            let nodes = if *fault == Fault::ZoneLoss { 5 } else { 3 };
+            let mut run = Options::new(workload, Selection::Listed(vec![*fault]), nodes, self.shared.clone());
+            run.secure = matches!(fault, Fault::ZoneLoss | Fault::ReplaceAndStop);
+            run.cold = matches!(fault, Fault::OldCopy | Fault::Membership | Fault::Split | Fault::Wipe);
+            runs.push(run);
         }
-        let mixed = WORKLOADS.iter().zip([3, 5, 3, 4].into_iter().cycle());
-        runs.extend(
-            mixed.map(|(workload, nodes)| Options::new(workload, Selection::Mixed, nodes, self.shared.clone())),
-        );
+        for (number, (workload, nodes)) in WORKLOADS.iter().zip([3, 5, 3, 4].into_iter().cycle()).enumerate() {
+            let mut run = Options::new(workload, Selection::Mixed, nodes, self.shared.clone());
+            run.secure = number.is_multiple_of(2) && workload.requires.allows_secure_mode();
+            run.cold = number.is_multiple_of(3);
+            runs.push(run);
+        }
         runs.iter().try_for_each(Options::validate)?;
 
         let out = self.shared.create_out()?;

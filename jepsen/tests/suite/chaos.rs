@@ -41,9 +41,9 @@ impl Run {
     }
 }
 
-fn previous_release() -> PathBuf {
+fn release(commit: &str) -> PathBuf {
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../tools/release/build");
-    let built = Command::new(script).arg("d188639").output().expect("runs");
+    let built = Command::new(script).arg(commit).output().expect("runs");
     assert!(built.status.success(), "{}", String::from_utf8_lossy(&built.stderr));
     String::from_utf8_lossy(&built.stdout).trim().into()
 }
@@ -72,6 +72,7 @@ fn unsupported_runs_are_refused() {
         ("--workload log --nemesis kill --against unused", 2, "cannot be used with"),
         ("--workload log --nemesis upgrade", 3, "needs --previous"),
         ("--workload bank --nemesis upgrade", 3, "does not run on the release"),
+        ("--workload kafka --secure", 3, "does not support --secure"),
         ("--workload log --binary missing", 3, "no galoo binary at missing"),
         ("--workload log --binary /bin/false", 3, "exit status: 1"),
     ] {
@@ -88,8 +89,9 @@ async fn the_workloads_run_on_an_existing_cluster_and_clean_up() -> anyhow::Resu
     cluster.form().await?;
     let (grpc, node) = (cluster.grpc(0), &cluster.nodes()[0]);
     let (kafka, redis) = node.kafka.zip(node.redis).expect("listeners");
-    for workload in galoo_chaos_workloads::WORKLOADS.iter().map(|workload| workload.name) {
-        let code = if workload == "backup" { 3 } else { 0 };
+    for workload in galoo_chaos_workloads::WORKLOADS {
+        let code = if workload.requires == galoo_chaos_workloads::Requirement::OwnCluster { 3 } else { 0 };
+        let workload = workload.name;
         run(&format!("--workload {workload} --against {grpc} --kafka {kafka} --redis {redis} --time 6s"), code);
     }
     let games = Client::connect(&grpc).await?.list_games().await?;
@@ -110,14 +112,39 @@ fn ignored_syncs_are_detected() {
 #[test]
 #[ignore = "full tier: builds and runs the previous release"]
 fn data_loss_after_a_clock_jump_is_detected_in_the_previous_release() {
-    let arguments = format!("--workload log --nemesis clock-jump --time 1s --binary {:?}", previous_release());
+    let arguments = format!("--workload log --nemesis clock-jump --time 1s --binary {:?}", release("d188639"));
     run(&arguments, 1).assert_found("lost-write");
 }
 
 #[test]
 #[ignore = "full tier: builds and runs the previous release"]
 fn inconsistent_snapshots_are_detected_in_the_previous_release() {
-    run(&format!("--workload snapshot --time 20s --binary {:?}", previous_release()), 1).assert_found("torn-snapshot");
+    run(&format!("--workload snapshot --time 20s --binary {:?}", release("d188639")), 1).assert_found("torn-snapshot");
+}
+
+#[test]
+#[ignore = "full tier: takes two minutes"]
+fn pipes_survive_the_loss_of_a_zone_in_secure_mode() {
+    run("--workload pipes --nemesis zone-loss,kill,split --nodes 5 --secure --cold --time 20s", 0);
+}
+
+#[test]
+#[ignore = "full tier: takes two minutes"]
+fn the_log_archive_survives_a_replaced_node_in_secure_mode() {
+    run("--workload archive --nemesis replace-and-stop,partition-leader --secure --cold --time 30s", 0);
+}
+
+#[test]
+#[ignore = "full tier: takes a minute"]
+fn backups_and_restores_succeed_while_shards_change() {
+    run("--workload archive --nemesis split,merge,move --time 20s", 0);
+}
+
+#[test]
+#[ignore = "full tier: builds and runs an earlier release"]
+fn an_outage_after_a_replacement_is_detected_in_release_0_2() {
+    let run = run(&format!("--workload log --nemesis replace-and-stop --time 1s --binary {:?}", release("9544a2f")), 1);
+    assert!(run.printed.contains("an outage without"), "{}", run.printed);
 }
 
 #[test]

@@ -1,22 +1,19 @@
 //! One client takes backups while the others write to all shards. The first, the middle and the last backup are
 //! restored at the end, and each must show one instant between its start and its completion.
 
-use std::{
-    collections::BTreeSet,
-    sync::atomic::{AtomicU64, Ordering},
-    time::Duration,
-};
+use std::{collections::BTreeSet, time::Duration};
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 use async_trait::async_trait;
-use galoo_checkers::{Anomaly, history::Operation, series::Row};
-use galoo_proto::{
-    backup::{CreateBackupRequest, GetBackupStatusRequest, backup_client::BackupClient},
-    restore::{GetRestoreRequest, StartRestoreRequest, restore_client::RestoreClient, restore_status::Phase},
-};
+use galoo_checkers::{Anomaly, availability::Refusal, history::Operation};
+use galoo_proto::backup::{CreateBackupRequest, GetBackupStatusRequest, JobResult, backup_client::BackupClient};
 use tokio::{sync::Mutex, time::sleep};
 
-use crate::{Definition, Failure, Process, Requirement, Target, Workload, series, writer::Writer};
+use crate::{
+    Definition, Failure, Process, Requirement, Target, Workload,
+    restore::{POLL_INTERVAL, Point, Restores, repository},
+    series::Players,
+};
 
 pub(crate) const DEFINITION: Definition = Definition {
     name: "backup",
@@ -26,14 +23,12 @@ pub(crate) const DEFINITION: Definition = Definition {
     create: || Box::<Backup>::default(),
 };
 
-const PLAYERS_PER_CLIENT: u64 = 8;
 const BACKUP_PAUSE: Duration = Duration::from_millis(500);
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
-const RESTORE_TIMEOUT: Duration = Duration::from_secs(90);
 
 #[derive(Default)]
 struct Backup {
-    players: AtomicU64,
+    players: Players,
+    restores: Restores,
     jobs: Mutex<Jobs>,
 }
 
@@ -43,11 +38,21 @@ struct Jobs {
     running: Option<u64>,
     complete: Vec<u64>,
     restored: BTreeSet<u64>,
-    restore_attempts: u64,
+    /// Whether a backup has started since the last fault.
+    has_final: bool,
 }
 
-fn location(target: &Target) -> String {
-    target.scratch.join("backups").display().to_string()
+/// Returns the id of a backup that has ended.
+pub(crate) fn id(result: &JobResult) -> u64 {
+    result.job.as_ref().map_or(0, |job| job.id)
+}
+
+/// Returns the reason that a backup lacks the run's game, or an empty string.
+pub(crate) fn problem(result: &JobResult, target: &Target) -> String {
+    match &result.backup {
+        Some(backup) if backup.omitted_games.contains(&target.game) => "it omitted the game".to_owned(),
+        _ => result.error.clone(),
+    }
 }
 
 impl Jobs {
@@ -56,7 +61,7 @@ impl Jobs {
         let node = process.rng.next_below(target.nodes.len() as u64) as usize;
         let connect = async { anyhow::Ok(BackupClient::new(target.client(node).await?.channel()?)) };
         let Some(id) = self.running else {
-            let request = CreateBackupRequest { location: location(target), ..Default::default() };
+            let request = CreateBackupRequest { location: repository(target), ..Default::default() };
             let start = async { Ok(connect.await?.create_backup(request).await?.into_inner().id) };
             self.running = Some(process.call("start-backup", (), start).await?);
             return Ok(());
@@ -65,10 +70,10 @@ impl Jobs {
             let mut service = connect.await?;
             loop {
                 let status = service.get_backup_status(GetBackupStatusRequest {}).await?.into_inner();
-                for result in status.state.unwrap_or_default().results {
-                    if result.job.is_some_and(|job| job.id == id) {
-                        return Ok(result.error);
-                    }
+                if let Some(result) =
+                    status.state.unwrap_or_default().results.iter().find(|result| self::id(result) == id)
+                {
+                    return Ok(problem(result, target));
                 }
                 sleep(POLL_INTERVAL).await;
             }
@@ -76,38 +81,6 @@ impl Jobs {
         let error = process.call("await-backup", id, wait).await?;
         self.complete.extend(self.running.take().filter(|_| error.is_empty()));
         Ok(())
-    }
-}
-
-impl Backup {
-    async fn write(&self, target: &Target, process: &mut Process) -> Option<()> {
-        let mut writer = Writer::register(target, process).await?;
-        let (first, mut number) = (self.players.fetch_add(PLAYERS_PER_CLIENT, Ordering::Relaxed), 0);
-        loop {
-            number += 1;
-            for key in first..first + PLAYERS_PER_CLIENT {
-                series::write(&mut writer, process, key, number).await?;
-            }
-        }
-    }
-
-    /// Restores a backup as the game `name`, and reads its state and its events.
-    async fn restore(&self, target: &Target, backup: u64, name: &str) -> Result<[Vec<Row>; 2], Failure> {
-        let client = target.client(0).await?;
-        let mut service = RestoreClient::new(client.channel()?);
-        let (game, new_name) = (target.game.clone(), name.to_owned());
-        let request = StartRestoreRequest { location: location(target), backup, game, new_name, ..Default::default() };
-        let mut status = service.start_restore(request).await?.into_inner();
-        while status.phase() != Phase::Done {
-            if status.phase() == Phase::Failed {
-                return Err(Failure::Definite(status.error));
-            }
-            sleep(POLL_INTERVAL).await;
-            let response = service.get_restore(GetRestoreRequest {}).await?.into_inner();
-            status = response.restore.context("the node restarted during the restore")?;
-        }
-        let keys = 0..self.players.load(Ordering::Relaxed);
-        Ok([series::state(&client, name, keys).await?, series::events(&client, name).await?])
     }
 }
 
@@ -119,7 +92,7 @@ impl Workload for Backup {
 
     async fn client(&self, target: &Target, process: &mut Process) {
         if process.id > 0 {
-            self.write(target, process).await;
+            self.players.write(target, process).await;
             return;
         }
         let mut jobs = self.jobs.lock().await;
@@ -136,14 +109,18 @@ impl Workload for Backup {
         if jobs.running.is_some() {
             jobs.advance(target, process).await.map_err(Failure::into_error)?;
         }
+        // The cluster is healthy now, so this backup has no excuse.
+        if !jobs.has_final {
+            jobs.advance(target, process).await.map_err(Failure::into_error)?;
+            jobs.has_final = true;
+            jobs.advance(target, process).await.map_err(Failure::into_error)?;
+        }
         let Some(last) = jobs.complete.len().checked_sub(1) else { return Ok(()) };
         for index in [0, last / 2, last] {
             let id = jobs.complete[index];
             if !jobs.restored.contains(&id) {
-                jobs.restore_attempts += 1;
-                let name = format!("{}_r{}", target.game, jobs.restore_attempts);
-                let restore = self.restore(target, id, &name);
-                process.call_within(RESTORE_TIMEOUT, "restore", id, restore).await.map_err(Failure::into_error)?;
+                let restore = self.restores.run(target, process, &self.players, id, Point::Backup(id));
+                restore.await.map_err(Failure::into_error)?;
                 jobs.restored.insert(id);
             }
         }
@@ -152,5 +129,9 @@ impl Workload for Backup {
 
     fn check(&self, history: &[Operation]) -> Vec<Anomaly> {
         galoo_checkers::series::check(history)
+    }
+
+    fn refusals(&self, history: &[Operation]) -> Vec<Refusal> {
+        galoo_checkers::availability::of_backups(history)
     }
 }

@@ -1,16 +1,20 @@
 //! The workloads of the chaos runner: clients that use only Galoo's public protocols and record what they observe.
 
+mod archive;
 mod backup;
 mod bank;
 mod cell;
+mod credentials;
 mod erasure;
 mod kafka;
 mod leaderboard;
 mod list_append;
 mod log;
+mod pipes;
 mod process;
 mod redis_counter;
 mod register;
+mod restore;
 mod rollup;
 mod series;
 mod session;
@@ -21,9 +25,10 @@ mod writer;
 
 use anyhow::Result;
 use async_trait::async_trait;
-use galoo_checkers::{Anomaly, history::Operation};
+use galoo_checkers::{Anomaly, availability::Refusal, history::Operation};
 
 pub use self::{
+    credentials::Credentials,
     process::{Failure, Process, Recorder},
     target::{Endpoint, PROBE_FAMILY, Target},
 };
@@ -44,6 +49,11 @@ pub trait Workload: Send + Sync {
     /// Checks a history. It lacks the final reads if the cluster did not recover.
     fn check(&self, history: &[Operation]) -> Vec<Anomaly>;
 
+    /// Returns the failures in a history that are anomalies on a cluster without faults.
+    fn refusals(&self, _history: &[Operation]) -> Vec<Refusal> {
+        Vec::new()
+    }
+
     /// Removes the objects that the workload created outside its game.
     async fn teardown(&self, _target: &Target) -> Result<()> {
         Ok(())
@@ -61,8 +71,15 @@ pub enum Requirement {
     Kafka,
     /// Redis listeners.
     Redis,
-    /// A cluster that the runner owns, because the workload affects all games.
+    /// A cluster that the runner owns, because the workload affects all games or reads the nodes' files.
     OwnCluster,
+}
+
+impl Requirement {
+    /// Returns whether the workload's clients can send credentials.
+    pub fn allows_secure_mode(self) -> bool {
+        !matches!(self, Self::Kafka | Self::Redis)
+    }
 }
 
 /// An entry of [`WORKLOADS`].
@@ -93,4 +110,6 @@ pub const WORKLOADS: &[Definition] = &[
     rollup::DEFINITION,
     erasure::DEFINITION,
     backup::DEFINITION,
+    archive::DEFINITION,
+    pipes::DEFINITION,
 ];

@@ -1,6 +1,12 @@
 //! Stores a [series](galoo_checkers::series) in one player, both as events and as cells with their count and sum.
 
-use std::{collections::BTreeMap, ops::Range, pin::pin};
+use std::{
+    collections::BTreeMap,
+    ops::Range,
+    pin::pin,
+    sync::atomic::{AtomicU64, Ordering},
+    time::Duration,
+};
 
 use futures::{Stream, TryStreamExt};
 use galoo_checkers::series::Row;
@@ -12,12 +18,47 @@ use galoo_proto::{
 use serde_json::json;
 
 use crate::{
-    Failure, Process,
+    Failure, Process, Target,
     writer::{Writer, event, parse, player},
 };
 
 /// Maximum number of players in one `GetMany` request.
 const PLAYERS_MAX: usize = 1_000;
+
+const PLAYERS_PER_CLIENT: u64 = 8;
+
+/// Series that grow until the run ends.
+#[derive(Default)]
+pub(crate) struct Players {
+    count: AtomicU64,
+}
+
+impl Players {
+    /// Returns the keys of all series.
+    pub(crate) fn keys(&self) -> Range<u64> {
+        0..self.count.load(Ordering::Relaxed)
+    }
+
+    /// Writes to new series in turn, until the run ends.
+    pub(crate) async fn write(&self, target: &Target, process: &mut Process) {
+        self.write_with_pause(target, process, Duration::ZERO).await;
+    }
+
+    /// Like [`Self::write`], with a pause after each write.
+    pub(crate) async fn write_with_pause(&self, target: &Target, process: &mut Process, pause: Duration) -> Option<()> {
+        let mut writer = Writer::register(target, process).await?;
+        let (first, mut number) = (self.count.fetch_add(PLAYERS_PER_CLIENT, Ordering::Relaxed), 0);
+        loop {
+            number += 1;
+            for key in first..first + PLAYERS_PER_CLIENT {
+                write(&mut writer, process, key, number).await?;
+                if !pause.is_zero() {
+                    tokio::time::sleep(pause).await;
+                }
+            }
+        }
+    }
+}
 
 /// Adds `number` to the events and cells of player `key` atomically. Returns `None` once the run has ended.
 pub(crate) async fn write(writer: &mut Writer, process: &mut Process, key: u64, number: u64) -> Option<()> {

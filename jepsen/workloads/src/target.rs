@@ -2,7 +2,14 @@
 
 use std::{path::PathBuf, time::Duration};
 
+use anyhow::{Result, anyhow};
 use galoo_client::Client;
+use galoo_proto::{
+    data::MutateRequest,
+    value::{Mutation, mutation::Change},
+};
+
+use crate::Credentials;
 
 /// The family of the cells that the runner writes to measure availability. Their players have no events or other cells.
 pub const PROBE_FAMILY: &str = "probe";
@@ -32,6 +39,8 @@ pub struct Target {
     pub game: String,
     /// An empty directory, which the nodes of a cluster that the runner owns can also use.
     pub scratch: PathBuf,
+    /// Present if the cluster runs in secure mode.
+    pub credentials: Option<Credentials>,
 }
 
 impl Target {
@@ -39,12 +48,36 @@ impl Target {
     pub async fn client(&self, first: usize) -> galoo_client::Result<Client> {
         let mut addresses: Vec<_> = self.nodes.iter().map(|node| node.grpc.as_str()).collect();
         addresses.rotate_left(first % self.nodes.len());
-        Ok(Client::connect(&addresses.join(",")).await?.with_deadline(RETRY_DEADLINE))
+        Ok(self.connect(&addresses.join(",")).await?.with_deadline(RETRY_DEADLINE))
+    }
+
+    /// Connects the client library with `addresses`.
+    pub async fn connect(&self, addresses: &str) -> galoo_client::Result<Client> {
+        let options = self.credentials.as_ref().map(Credentials::connect_options);
+        Client::connect_with(addresses, options.unwrap_or_default()).await
+    }
+
+    /// Returns the `query.copy_folder` of a cluster that the runner owns.
+    pub fn copy_dir(&self) -> PathBuf {
+        self.scratch.join("copies")
+    }
+
+    /// Makes a write to the game that no checker sees.
+    pub async fn write_probe(&self, client: &Client) -> Result<()> {
+        let (family, qualifier) = (PROBE_FAMILY.to_owned(), "count".to_owned());
+        let mutations = vec![Mutation { family, qualifier, change: Some(Change::Increment(1)), ..Default::default() }];
+        let (game, player_id) = (self.game.clone(), "probe".to_owned());
+        let result = client.mutate(MutateRequest { game, player_id, mutations, ..Default::default() }).await?;
+        result.map(drop).map_err(|rejection| anyhow!("{rejection:?}"))
     }
 
     /// Opens a SQL session in `game` on node `node` modulo the number of nodes.
-    pub async fn sql(&self, node: usize, game: &str) -> Result<tokio_postgres::Client, tokio_postgres::Error> {
-        let url = format!("postgres://galoo@{}/{game}", self.nodes[node % self.nodes.len()].pg);
+    pub async fn sql(&self, node: usize, game: &str) -> Result<tokio_postgres::Client> {
+        let address = &self.nodes[node % self.nodes.len()].pg;
+        if let Some(credentials) = &self.credentials {
+            return credentials.sql(address, game).await;
+        }
+        let url = format!("postgres://galoo@{address}/{game}");
         let (client, connection) = tokio_postgres::connect(&url, tokio_postgres::NoTls).await?;
         tokio::spawn(connection);
         Ok(client)

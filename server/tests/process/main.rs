@@ -31,6 +31,7 @@ mod in_process;
 mod invalid_input;
 mod kafka;
 mod leaderboards;
+mod memory;
 mod pipe_commands;
 mod pipes;
 mod player_limit;

@@ -82,3 +82,8 @@ fn an_encrypted_repository_reveals_nothing_and_rejects_changed_files() {
 fn a_repository_needs_only_the_new_key_after_a_rotation() {
     run_script("restore/encryption.py", "import httpx, zstandard", &["rotation"]);
 }
+
+#[test]
+fn a_restore_drill_writes_its_erasures_under_the_key_of_the_repository() {
+    run_script("restore/encryption.py", "import httpx, zstandard", &["drill"]);
+}

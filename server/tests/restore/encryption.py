@@ -161,5 +161,17 @@ def rotation(binary):
             expect_gold(other, GAME, {**GOLD, "newcomer": 3})
 
 
+def drill(binary):
+    """A cluster with a key of its own restores a repository and adds an erasure, which the owner must be able to read."""
+    with running(binary, 1) as owner, Cluster(binary, 1) as other:
+        restart_with(owner, OLD_KEY)
+        repository = fill(owner)
+        use_keys(other, NEW_KEY, OLD_KEY)
+        other.form()
+        restore(other, repository)
+        forget(other, GAME, COMPACTED)
+        verify(owner, repository)
+
+
 if __name__ == "__main__":
-    main([secrecy, rotation])
+    main([secrecy, rotation, drill])

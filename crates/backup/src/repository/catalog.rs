@@ -93,9 +93,11 @@ impl Repository {
         let mut backups = Vec::new();
         let mut problems = BTreeSet::new();
         let mut ends = BTreeMap::new();
+        let newest = ids.last().copied();
         for id in ids {
             let manifest = match self.manifest(id).await {
-                Err(error) if error.is_corruption() => {
+                // An older backup may have a key that has been retired.
+                Err(error) if error.is_corruption() || (matches!(error, Error::Refused(_)) && Some(id) != newest) => {
                     problems.insert(error.to_string());
                     continue;
                 }

@@ -8,7 +8,7 @@ use std::{
 use futures::{StreamExt, stream};
 use galoo_proto::{Hlc, backup::VerifyBackupsResponse};
 
-use super::{REQUESTS_MAX, Repository, RestorePoint, decode};
+use super::{REQUESTS_MAX, Repository, RestorePoint, decode, journal::part_ids};
 use crate::{
     Error, Result,
     format::{ERASURE_COPIES, ERASURES, Journal, Manifest, ObjectRef},
@@ -72,11 +72,12 @@ impl<'a> Verifier<'a> {
     async fn finish(mut self, hlc: u64) -> Result<VerifyBackupsResponse> {
         // Erasures were discarded just before the earliest one that was written with the highest count.
         let mut hole = (0, Reverse(0));
-        let parts_min = self.repository.journal_parts_min().await?;
+        let expected = self.repository.expected_journal_parts().await?;
         let copies = self.repository.journal_hashes(ERASURE_COPIES).await?;
         let hashes = self.repository.all_journal_hashes().await?;
-        if (hashes.len() as u64) < parts_min {
-            let reason = format!("it has {} of {parts_min} parts; the others were deleted", hashes.len());
+        let lost = expected.difference(&part_ids(&hashes)).count();
+        if lost > 0 {
+            let reason = format!("both copies of {lost} of its parts were deleted");
             self.count::<()>(Err(Error::corrupt("the erasure journal", reason)), 0)?;
         }
         for hash in hashes {

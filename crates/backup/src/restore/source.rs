@@ -244,16 +244,25 @@ impl Source {
     }
 }
 
+/// Returns the newest restorable time that the log archive has reached. A backup can be newer, but it lacks the last
+/// writes of a game that was dropped before it.
+async fn archived_time(repository: &Repository) -> Result<Hlc, crate::Error> {
+    let restorable = repository.restore_point(Target::Latest, "").await?.time;
+    let Some((chain, numbers)) = repository.chains().await?.pop_last() else { return Ok(restorable) };
+    let Some(last) = numbers.last() else { return Ok(restorable) };
+    Ok(restorable.min(Hlc(repository.piece(chain, *last).await?.closed_hlc)))
+}
+
 /// Waits until the archive has the time `time_ms`, so that a restore right after a mistake has the last writes before
 /// it.
 async fn wait_for_archive(repository: &Repository, time_ms: u64, progress: &Progress) -> Result<(), RestoreError> {
     let began = Instant::now();
     loop {
         progress.check()?;
-        match repository.restore_point(Target::Latest, "").await {
-            Ok(point) if point.time < end_of_millisecond(time_ms) && began.elapsed() < ARCHIVE_WAIT_MAX => {}
-            Ok(point) if point.time < end_of_millisecond(time_ms) => {
-                let lag_ms = time_ms - point.time.millis();
+        match archived_time(repository).await {
+            Ok(time) if time < end_of_millisecond(time_ms) && began.elapsed() < ARCHIVE_WAIT_MAX => {}
+            Ok(time) if time < end_of_millisecond(time_ms) => {
+                let lag_ms = time_ms - time.millis();
                 progress.note(format!("the log archive ends {lag_ms} ms early; see `galoo backup status`"));
                 return Ok(());
             }

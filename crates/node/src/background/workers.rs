@@ -49,6 +49,7 @@ impl Workers {
         start!(current, retyper);
         start!(current, topics);
         start!(current, transaction_sweeper);
+        supervisor.spawn("watchdog", node.local().watchdog().clone().run());
         supervisor.spawn("audit", audit::run(node.access().clone(), stopped.clone()));
         supervisor.spawn("replace_former_node", rejoin::replace_former_node(rejoin::Components::of(node)));
 

@@ -54,7 +54,7 @@ impl Catalog {
 
     /// Changes a game's number of replicas. Its shards follow in the background.
     ///
-    /// Also returns a warning if the cluster has too few nodes for now.
+    /// Also returns a warning if the cluster has too few reachable nodes for now.
     pub async fn set_game_replicas(
         self: &Arc<Self>,
         name: &str,
@@ -63,9 +63,13 @@ impl Catalog {
         check_replicas(replicas)?;
         let (meta, _) = self.read_latest_meta(name).await?;
         self.local.require_version(ClusterVersion::V3, "changing a game's replicas")?;
-        let nodes = Candidates::new(&meta, &self.clock.unreachable_nodes()).active().len();
-        let warning =
-            (nodes < replicas as usize).then(|| format!("replicas is {replicas}; the cluster has {nodes} nodes"));
+        let unreachable = self.clock.unreachable_nodes();
+        let candidates = Candidates::new(&meta, &unreachable);
+        let (nodes, live) = (candidates.active().len(), candidates.live().len());
+        let warning = (live < replicas as usize).then(|| {
+            let reachable = if live < nodes { format!(", of which {live} are reachable") } else { String::new() };
+            format!("replicas is {replicas}; the cluster has {nodes} nodes{reachable}")
+        });
         let warning = self.accept_unmet_replicas(warning)?;
 
         let set = SetGameReplicas { game: name.to_owned(), replicas, is_default: false };

@@ -104,6 +104,8 @@ impl LocalNode {
 
         let local = Self {
             recorded_version: AtomicU32::new(identity.version().number()),
+            memory_budget: node_handle.memory_budget().clone(),
+            watchdog: crate::Watchdog::new(config.process_bytes_max, config.release_freed_memory),
             identity,
             config,
             engine,

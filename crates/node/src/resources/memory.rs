@@ -145,6 +145,8 @@ pub(crate) async fn run(
 ) {
     let config = node.local.config();
     let memtables = node.local.memtables();
+    let budget = node.local.memory_budget();
+    metrics::counter!("galoo_memory_cancelled_statements_total").increment(0);
     let mut load = Load::default();
     let mut flush: Option<JoinHandle<()>> = None;
     let mut entries = 0;
@@ -183,7 +185,9 @@ pub(crate) async fn run(
             MemoryComponent { name: "remote_rows", bytes: remote as u64, bytes_max: Some(remote_max) },
             MemoryComponent { name: "rollups", bytes: rollups as u64, bytes_max: Some(rollups_max) },
             MemoryComponent { name: "queries", bytes: queried as u64, bytes_max: Some(queried_max) },
+            MemoryComponent { name: "buffers", bytes: budget.bytes() as u64, bytes_max: Some(budget.bytes_max()) },
         ]);
+        metrics::gauge!("galoo_memory_waiting_statements").set(budget.waiting(crate::Consumer::Scan) as f64);
         metrics::gauge!("galoo_engine_writes_stopped").set(f64::from(u8::from(load.writes_stopped)));
         let oldest = node.local.engine().release_expired(config.read_age_max).unwrap_or_default();
         metrics::gauge!("galoo_oldest_read_seconds").set(oldest.as_secs_f64());

@@ -31,6 +31,8 @@ use tonic::{
 };
 use tower::ServiceExt;
 
+use crate::large_requests;
+
 /// The protocol's name in metrics and in the audit log.
 pub(super) const PROTOCOL: &str = "grpc";
 /// The metadata entry that marks a call from another node.
@@ -185,6 +187,13 @@ pub(super) async fn serve(
             let is_counted = !is_node(&client) && audience != Audience::Nodes;
             if audience == Audience::Operators && !client.principal.is_unrestricted() {
                 request = request.map(|body| while_operator(body, node_handle.clone(), client.clone(), method));
+            }
+            // The memory is held until the response is ready.
+            let reserved = (is_counted && large_requests::applies_to(method)).then(large_requests::Reserved::default);
+            if let Some(reserved) = &reserved {
+                request = request.map(|body| {
+                    large_requests::with_budget(body, node_handle.memory_budget().clone(), reserved.clone())
+                });
             }
             request.extensions_mut().insert(client);
             let call = routes.oneshot(request);

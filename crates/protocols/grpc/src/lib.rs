@@ -9,6 +9,7 @@ mod coalesce;
 mod data;
 mod gate;
 mod health;
+mod large_requests;
 mod limits;
 mod pipes;
 mod rules;

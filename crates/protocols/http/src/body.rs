@@ -1,7 +1,8 @@
 //! Reads request bodies within limits on size, time and memory, and bounds the memory of responses.
 //!
 //! Memory is reserved as bytes arrive and not by `Content-Length`, so a client cannot hold a budget without sending
-//! data. A request never waits for memory, because partly read bodies could then wait for each other.
+//! data. A partly read body never waits for memory, because bodies could then wait for each other. A complete one waits
+//! for the memory that its processing needs.
 
 use std::{io::Read, ops::Deref, sync::Arc, time::Duration};
 
@@ -14,6 +15,7 @@ use axum::{
 use bytes::Bytes;
 use flate2::bufread::MultiGzDecoder;
 use futures::StreamExt;
+use galoo_node::{Consumer, MemoryBudget, MemoryCharge};
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},
     time::timeout,
@@ -27,38 +29,52 @@ const BODY_BYTES_MAX: usize = 8 << 20;
 const READ_TIME_MAX: Duration = Duration::from_secs(30);
 /// Maximum time for which the rest of a refused body is read.
 const DISCARD_TIME_MAX: Duration = Duration::from_secs(2);
-/// The size of a [`Budget`].
+/// The size of a [`Budget`]. It shrinks with the node's, so that waiting bodies leave room for processing them.
 const BUDGET_BYTES: usize = 256 << 20;
 /// A body up to this size needs no budget, so large bodies cannot starve small ones. The connection limit bounds these.
 const SMALL_BYTES_MAX: usize = 64 << 10;
+
+/// A body's part of its [`Budget`], and of the node's.
+type Reserved = (OwnedSemaphorePermit, MemoryCharge);
 
 /// A limit on the total size of bodies. Clones share it.
 #[derive(Clone)]
 pub(crate) struct Budget {
     free: Arc<Semaphore>,
+    node: MemoryBudget,
     /// The bodies' name in error messages.
     name: &'static str,
 }
 
 impl Budget {
-    pub(crate) fn new(name: &'static str) -> Self {
-        Self { free: Arc::new(Semaphore::new(BUDGET_BYTES)), name }
+    pub(crate) fn new(name: &'static str, node: &MemoryBudget) -> Self {
+        Self { free: Arc::new(Semaphore::new(node.share(BUDGET_BYTES))), node: node.clone(), name }
     }
 
     /// Grows `reserved` to cover a body of `bytes`.
-    fn reserve(&self, reserved: &mut Option<OwnedSemaphorePermit>, bytes: usize) -> Result<(), ApiError> {
+    fn reserve(&self, reserved: &mut Option<Reserved>, bytes: usize) -> Result<(), ApiError> {
         let missing =
-            bytes.saturating_sub(SMALL_BYTES_MAX + reserved.as_ref().map_or(0, OwnedSemaphorePermit::num_permits));
+            bytes.saturating_sub(SMALL_BYTES_MAX + reserved.as_ref().map_or(0, |(permit, _)| permit.num_permits()));
         if missing == 0 {
             return Ok(());
         }
+        if !self.node.has_capacity(Consumer::Client) {
+            let bytes_max = self.node.bytes_max();
+            return Err(ApiError::exhausted(format!(
+                "this node's requests and responses exceed its limit of {bytes_max} bytes"
+            )));
+        }
         let permit = self.free.clone().try_acquire_many_owned(u32::try_from(missing).unwrap_or(u32::MAX));
         let permit = permit.map_err(|_| {
-            ApiError::exhausted(format!("{} on this node exceed the limit of {BUDGET_BYTES} bytes", self.name))
+            let bytes_max = self.node.share(BUDGET_BYTES);
+            ApiError::exhausted(format!("{} on this node exceed the limit of {bytes_max} bytes", self.name))
         })?;
         match reserved {
-            Some(reserved) => reserved.merge(permit),
-            None => *reserved = Some(permit),
+            Some((reserved, charge)) => {
+                reserved.merge(permit);
+                charge.set(reserved.num_permits());
+            }
+            None => *reserved = Some((permit, self.node.charge(Consumer::Client, missing))),
         }
         Ok(())
     }
@@ -68,7 +84,8 @@ impl Budget {
 #[derive(Default)]
 pub(crate) struct Body {
     bytes: Vec<u8>,
-    reserved: Option<OwnedSemaphorePermit>,
+    reserved: Option<Reserved>,
+    processing: Option<MemoryCharge>,
 }
 
 impl Body {
@@ -113,14 +130,18 @@ pub(crate) async fn read(context: &Context, request: Request) -> Result<Body, Ap
     if received.is_err() {
         discard(chunks).await;
     }
-    let body = received?;
-    if !is_gzip(&parts.headers)? {
-        return check_text(&body).map(|()| body);
+    let mut body = received?;
+    if is_gzip(&parts.headers)? {
+        let budget = context.requests.clone();
+        let inflated = tokio::task::spawn_blocking(move || inflate(&budget, &body)).await;
+        body = inflated.map_err(|_| ApiError::unavailable("the node is stopping"))??;
     }
-    let budget = context.requests.clone();
-    let inflated = tokio::task::spawn_blocking(move || inflate(&budget, &body)).await;
-    let body = inflated.map_err(|_| ApiError::unavailable("the node is stopping"))??;
-    check_text(&body).map(|()| body)
+    check_text(&body)?;
+    if body.len() > SMALL_BYTES_MAX {
+        let processing = context.requests.node.reserve_write(body.len()).await;
+        body.processing = Some(processing.map_err(|exhausted| ApiError::exhausted(exhausted.to_string()))?);
+    }
+    Ok(body)
 }
 
 /// Refuses a body that starts like gzip or UTF-16. As NDJSON, it would get status 200 and errors for arbitrary "lines".
@@ -172,7 +193,7 @@ fn inflate(budget: &Budget, compressed: &[u8]) -> Result<Body, ApiError> {
 
 /// Returns the JSON response of a read, which counts towards the response budget until it has been sent.
 pub(crate) fn respond(context: &Context, text: String) -> Result<Response, ApiError> {
-    let mut body = Body { bytes: text.into_bytes(), reserved: None };
+    let mut body = Body { bytes: text.into_bytes(), ..Body::default() };
     context.responses.reserve(&mut body.reserved, body.bytes.len())?;
     Ok(json::response(Bytes::from_owner(ResponseBytes(body))))
 }
@@ -183,7 +204,7 @@ mod tests {
 
     #[test]
     fn a_full_budget_refuses_only_large_bodies() {
-        let budget = Budget::new("bodies");
+        let budget = Budget::new("bodies", &MemoryBudget::default());
         let mut reserved = None;
         let mut body = Body::default();
         budget.reserve(&mut reserved, BUDGET_BYTES + SMALL_BYTES_MAX).unwrap();

@@ -83,7 +83,8 @@ struct Context {
 
 impl Context {
     fn new(node_handle: Arc<NodeHandle>, allow_origin: Option<HeaderValue>) -> Self {
-        let (requests, responses) = (Budget::new("request bodies"), Budget::new("unread responses"));
+        let requests = Budget::new("request bodies", node_handle.memory_budget());
+        let responses = Budget::new("unread responses", node_handle.memory_budget());
         let service = Service::new(node_handle);
         Self { service, key_required: false, is_loopback: false, allow_origin, requests, responses }
     }

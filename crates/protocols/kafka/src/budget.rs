@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use galoo_node::{Consumer, MemoryBudget, MemoryCharge};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// The memory that a connection may use for requests, and again for a response, without drawing on a pool. Heartbeats
@@ -29,15 +30,24 @@ pub(crate) struct Budget {
     pub(crate) decompressions: Pool,
 }
 
-impl Default for Budget {
-    fn default() -> Self {
+impl Budget {
+    /// Creates pools that shrink with the node's budget, and count against it.
+    pub(crate) fn new(node: &MemoryBudget) -> Self {
+        let pool = |bytes| Pool { node: Some(node.clone()), ..Pool::new(node.share(bytes)) };
         Self {
-            frames: Pool::new(128 << 20),
-            decoded: Pool::new(128 << 20),
-            records: Pool::new(256 << 20),
-            responses: Pool::new(64 << 20),
+            frames: pool(128 << 20),
+            decoded: pool(128 << 20),
+            records: pool(256 << 20),
+            responses: pool(64 << 20),
             decompressions: Pool::new(DECOMPRESSIONS_MAX),
         }
+    }
+}
+
+#[cfg(test)]
+impl Default for Budget {
+    fn default() -> Self {
+        Self::new(&MemoryBudget::default())
     }
 }
 
@@ -46,27 +56,33 @@ impl Default for Budget {
 pub(crate) struct Pool {
     available: Arc<Semaphore>,
     capacity: usize,
+    node: Option<MemoryBudget>,
 }
 
 /// A part of a [`Pool`], which is returned when this is dropped.
 #[derive(Default)]
-pub(crate) struct Reservation(Option<OwnedSemaphorePermit>);
+pub(crate) struct Reservation(Option<OwnedSemaphorePermit>, Option<MemoryCharge>);
 
 impl Pool {
     pub(crate) fn new(capacity: usize) -> Self {
-        Self { available: Arc::new(Semaphore::new(capacity)), capacity }
+        Self { available: Arc::new(Semaphore::new(capacity)), capacity, node: None }
+    }
+
+    fn charged(&self, permit: OwnedSemaphorePermit) -> Reservation {
+        let charge = self.node.as_ref().map(|node| node.charge(Consumer::Client, permit.num_permits()));
+        Reservation(Some(permit), charge)
     }
 
     /// Waits for an amount. One that exceeds the capacity waits for the whole pool.
     pub(crate) async fn reserve(&self, amount: usize) -> Reservation {
         let amount = u32::try_from(amount.min(self.capacity)).unwrap_or(u32::MAX);
         // The semaphore is never closed.
-        Reservation(self.available.clone().acquire_many_owned(amount).await.ok())
+        self.available.clone().acquire_many_owned(amount).await.map(|permit| self.charged(permit)).unwrap_or_default()
     }
 
     pub(crate) fn try_reserve(&self, amount: usize) -> Option<Reservation> {
         let permit = self.available.clone().try_acquire_many_owned(u32::try_from(amount).ok()?).ok()?;
-        Some(Reservation(Some(permit)))
+        Some(self.charged(permit))
     }
 
     /// Waits for an amount from this pool or from `other`, and prefers this one.
@@ -84,6 +100,7 @@ impl Reservation {
     pub(crate) fn shrink_to(&mut self, amount: usize) {
         if let Some(permit) = &mut self.0 {
             drop(permit.split(permit.num_permits().saturating_sub(amount)));
+            self.1.iter_mut().for_each(|charge| charge.set(permit.num_permits()));
         }
     }
 

@@ -113,7 +113,8 @@ impl Broker {
 pub async fn serve(node: Arc<Node>, listener: TcpListener, config: Config, stopped: watch::Receiver<bool>) {
     let groups = Groups::new(node.clone());
     let timers = node.local().supervisor().spawn("kafka_group_timers", groups.clone().run(stopped.clone()));
-    let broker = Arc::new(Broker { node, config, budget: Budget::default(), groups, stopped });
+    let budget = Budget::new(node.local().memory_budget());
+    let broker = Arc::new(Broker { node, config, budget, groups, stopped });
     let mut connections = JoinSet::new();
     broker.unless_stopped(accept(&broker, listener, &mut connections)).await;
     let finished = async {

@@ -87,7 +87,8 @@ impl Database {
     pub fn new(node: Arc<Node>, game: String) -> Self {
         let (committer, large_evaluations) =
             (Committer::new(node.clone(), game.clone()), Semaphore::new(LARGE_EVALUATIONS_MAX));
-        Self { node, game, budget: Budget::default(), committer, creating: Mutex::default(), large_evaluations }
+        let budget = Budget(node.local().memory_budget().clone());
+        Self { node, game, budget, committer, creating: Mutex::default(), large_evaluations }
     }
 
     /// Checks that the game exists. Outside secure mode, where every client may do that, it creates the game.

@@ -26,8 +26,6 @@ pub(crate) const OUTPUT_BYTES_PAUSE: usize = 16 << 20;
 pub(crate) const INPUT_BYTES_PAUSE: usize = 64 << 20;
 /// Memory that a connection may use even if the node's budget is exhausted.
 pub(crate) const CONNECTION_BYTES_FREE: usize = 128 << 10;
-/// Memory for the commands and replies of all connections of a node.
-pub(crate) const NODE_BYTES_MAX: usize = 512 << 20;
 /// Maximum size of a command before the login in secure mode.
 pub(crate) const LOGIN_BYTES_MAX: usize = 16 << 10;
 /// Maximum number of commands before the login in secure mode.

@@ -27,6 +27,7 @@ mod fast_path;
 #[cfg(test)]
 mod fixture;
 mod game;
+pub mod interrupt;
 mod json;
 mod latest_events;
 mod leaderboards;
@@ -38,6 +39,7 @@ pub mod pass_through;
 mod player_slices;
 mod provider_methods;
 mod pushdown;
+pub mod read_ahead;
 pub mod rollup;
 mod scan;
 pub mod semantics;
@@ -214,7 +216,11 @@ impl Engine {
         rules.insert(constants + 1, Arc::new(RollupRewriteRule));
         rules.push(Arc::new(latest_events::LatestEventsRule));
         let session = SessionStateBuilder::new().with_config(config).with_runtime_env(runtime).with_default_features();
-        let session = session.with_physical_optimizer_rule(Arc::new(player_slices::PlayerSlicesRule::default()));
+        let rules = rules.into_iter().map(|rule| Arc::new(interrupt::Checked(rule)) as _).collect();
+        let mut physical_rules = datafusion::physical_optimizer::optimizer::PhysicalOptimizer::new().rules;
+        physical_rules.push(Arc::new(player_slices::PlayerSlicesRule::default()));
+        let physical_rules = physical_rules.into_iter().map(|rule| Arc::new(interrupt::Checked(rule)) as _).collect();
+        let session = session.with_physical_optimizer_rules(physical_rules);
         let mut session = session.with_optimizer_rules(rules).build();
         session.register_udf(Arc::new(time_bucket::function()))?;
         session.register_udf(Arc::new(number_bucket::function()))?;

@@ -123,6 +123,15 @@ impl TableExec {
         self.shards.as_ref()
     }
 
+    /// Returns whether this scans the events, the state or the metrics of more than a list of players.
+    pub(crate) fn reads_many_players(&self) -> bool {
+        self.shards.as_ref().is_some_and(|shards| match shards.table.as_ref() {
+            Table::Events(scan) => scan.players.is_none(),
+            Table::State(scan) => scan.players.is_none(),
+            Table::Metric(scan) => scan.players.is_none(),
+        })
+    }
+
     fn with(&self, streams: Arc<dyn ExecutionPlan>) -> Arc<dyn ExecutionPlan> {
         Arc::new(Self { streams, ..self.clone() })
     }

@@ -13,10 +13,10 @@ use galoo_storage::{
     view::{Batches, CancelCheck},
 };
 
-use crate::{external, share::Client};
+use crate::{external, read_ahead::ReadAhead, share::Client};
 
 /// Maximum number of buffered batches. The reader blocks when the buffer is full.
-const BATCHES_AHEAD_MAX: usize = 4;
+const BATCHES_AHEAD_MAX: usize = 1;
 
 /// The batches of a reader that can fail with any query error, such as a lack of memory.
 pub(crate) type Rows = Box<dyn Iterator<Item = Result<RecordBatch>> + Send>;
@@ -97,12 +97,19 @@ impl PartitionStream for Partition {
             };
             let within = proceed.clone();
             let cancel_check: CancelCheck = Arc::new(move || within(pauses_within));
+            let read_ahead = task.session_config().get_extension::<ReadAhead>();
+            let mut is_first = true;
+            let mut record =
+                |bytes| read_ahead.iter().for_each(|estimate| estimate.record(bytes, std::mem::take(&mut is_first)));
             for batch in open(&cancel_check, &task)? {
+                let batch = batch?;
+                record(batch.get_array_memory_size());
                 // Stop if the query has ended and dropped the receiver.
-                if batches.blocking_send(Ok(batch?)).is_err() || proceed(true) == Step::Cancel {
+                if batches.blocking_send(Ok(batch)).is_err() || proceed(true) == Step::Cancel {
                     break;
                 }
             }
+            record(0);
             Ok(())
         };
         builder.spawn_blocking(read);

@@ -1,5 +1,6 @@
 //! The interface between SQL sessions and stored data, [`SqlBackend`], and its implementation over a node, [`NodeSql`].
 
+mod admission;
 mod cluster;
 mod define;
 mod destinations;
@@ -27,6 +28,7 @@ use galoo_node::Node;
 use galoo_pgtypes::sqlstate;
 use object_store::{ObjectStore, path::Path};
 
+pub use self::admission::Admitted;
 pub use self::{cluster::NodeCluster, lake::publish, node::NodeSql, pipe_host::pipe_host};
 pub(crate) use self::{
     node::sql_error,
@@ -171,6 +173,11 @@ pub trait SqlBackend: Send + Sync + 'static {
             sqlstate::FEATURE_NOT_SUPPORTED,
             format!("COPY TO {target:?}: this backend does not support Iceberg tables"),
         ))
+    }
+
+    /// Waits until the node has the memory to execute `plan` with a new `task`.
+    fn admit(&self, plan: Arc<dyn ExecutionPlan>, task: Arc<TaskContext>) -> BoxFuture<'_, Result<Admitted, SqlError>> {
+        std::future::ready(Ok(Admitted { plan, task, cancelled: None })).boxed()
     }
 
     /// Fails if this node's disk is too full for more export data. Called before each batch is written to local disk.

@@ -49,6 +49,7 @@ use galoo_proto::{
 };
 use tokio::time::{Instant, sleep};
 
+pub(crate) use self::memory::limit_memory;
 pub(crate) use self::visible::Lookups;
 pub use self::{copy_in::CopyIn, state::SessionWrites, syntax::Write, visible::VisibleTables};
 use self::{

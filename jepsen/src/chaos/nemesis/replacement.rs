@@ -25,22 +25,36 @@ impl Injection<'_> {
 
     /// Starts the stopped victim with an empty directory, and removes its former ids from the cluster.
     async fn rejoin_empty(&self) -> Result<()> {
+        self.start_empty().await?;
+        self.remove_former_ids().await
+    }
+
+    /// Starts the stopped victim with an empty directory, and waits until all nodes know its new id.
+    pub(super) async fn start_empty(&self) -> Result<()> {
         let Self { nodes, victim, .. } = *self;
         fs::remove_dir_all(&nodes.settings(victim).data)?;
         nodes.start(victim).await?;
-        let remove_former = async || {
-            let mut current = Vec::new();
-            for node in nodes.members() {
-                current.push(nodes.status(node).await?.node_id);
-            }
-            let members = nodes.status(victim).await?.nodes;
-            ensure!(current.iter().all(|id| members.iter().any(|node| node.id == *id)), "the node has not joined");
-            for former in members.iter().filter(|node| !current.contains(&node.id)) {
+        let joined = async || {
+            let statuses = health::statuses(nodes).await?;
+            let id = statuses[victim].node_id;
+            let is_known = statuses.iter().all(|status| status.nodes.iter().any(|node| node.id == id));
+            is_known.then_some(()).context("the node has not joined")
+        };
+        nodes.while_running(eventually("an empty node to join", nodes.recovery, joined)).await
+    }
+
+    /// Removes the members that no process runs as.
+    pub(super) async fn remove_former_ids(&self) -> Result<()> {
+        let nodes = self.nodes;
+        let remove = async || {
+            let statuses = health::statuses(nodes).await?;
+            let is_current = |id| statuses.iter().any(|status| status.node_id == id);
+            for former in statuses[self.victim].nodes.iter().filter(|node| !is_current(node.id)) {
                 self.command(&format!("node remove n{} --dead --detach", former.id), nodes.recovery).await?;
             }
             Ok(())
         };
-        nodes.while_running(eventually("an empty node to join", nodes.recovery, remove_former)).await
+        nodes.while_running(eventually("the removal of a replaced node", nodes.recovery, remove)).await
     }
 
     pub(super) async fn old_copy(&self) -> Result<String> {

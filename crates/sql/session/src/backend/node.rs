@@ -29,6 +29,7 @@ use object_store::{ObjectStore, path::Path};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::{
+    admission::{self, Admitted},
     destinations,
     system::{GALOO, SystemTables, VERIFY_ROLLUP},
     writes::Producer,
@@ -41,6 +42,8 @@ use crate::{
     statement::UserChange,
     write::{VisibleTables, WriteBackend},
 };
+use datafusion::common::tree_node::TreeNodeRecursion;
+use galoo_query::interrupt::interruptible;
 
 /// The SQL backend of a node.
 pub struct NodeSql {
@@ -58,6 +61,8 @@ pub struct NodeSql {
     pub(super) producers: Mutex<Vec<Producer>>,
 }
 
+/// A plan with more operators is optimized on another thread, so that a timeout can interrupt it.
+const INLINE_OPERATORS_MAX: usize = 32;
 /// How long a statement waits for a concurrency permit before it fails with 53400.
 const RUNNING_WAIT: Duration = Duration::from_secs(10);
 
@@ -66,6 +71,7 @@ impl NodeSql {
     pub fn new(node: Arc<Node>, engine: Arc<Engine>, activity: Arc<Activity>, limits: &QueryConfig) -> Self {
         let running_max = limits.running_max;
         let copies = limits.copies.clone();
+        crate::write::limit_memory(node.local().memory_budget());
         let limiter = node.clone();
         let share = Share::new(move || limiter.local().query_cpu_percent());
         Self {
@@ -322,7 +328,18 @@ impl SqlBackend for NodeSql {
         session: &'a SessionState,
         plan: &'a LogicalPlan,
     ) -> BoxFuture<'a, Result<Arc<dyn ExecutionPlan>, DataFusionError>> {
-        galoo_query::physical_plan(session, plan).boxed()
+        let mut operators = 0;
+        // The closure never fails.
+        let _ = plan.apply_with_subqueries(|_| {
+            operators += 1;
+            Ok(if operators > INLINE_OPERATORS_MAX { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
+        });
+        if operators <= INLINE_OPERATORS_MAX {
+            return galoo_query::physical_plan(session, plan).boxed();
+        }
+        let session = session.clone();
+        let plan = plan.clone();
+        interruptible(async move { galoo_query::physical_plan(&session, &plan).await }).boxed()
     }
 
     fn writer(&self) -> Option<&dyn WriteBackend> {
@@ -331,6 +348,10 @@ impl SqlBackend for NodeSql {
 
     fn task(&self, session: &SessionState) -> Arc<TaskContext> {
         self.engine.task(session)
+    }
+
+    fn admit(&self, plan: Arc<dyn ExecutionPlan>, task: Arc<TaskContext>) -> BoxFuture<'_, Result<Admitted, SqlError>> {
+        admission::admit(&self.node, plan, task).boxed()
     }
 
     fn for_client(&self, client: SocketAddr, work: BoxFuture<'static, ()>) -> BoxFuture<'static, ()> {

@@ -1,11 +1,15 @@
 //! Executes a logical plan, and shares a small result with the identical queries that wait for it
 //! ([`super::coalesce`]).
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use datafusion::{
-    arrow::array::RecordBatch, common::tree_node::TreeNodeRecursion, error::DataFusionError,
-    execution::SendableRecordBatchStream, logical_expr::LogicalPlan, physical_plan::stream::RecordBatchStreamAdapter,
+    arrow::array::RecordBatch,
+    common::tree_node::TreeNodeRecursion,
+    error::DataFusionError,
+    execution::{SendableRecordBatchStream, TaskContext},
+    logical_expr::LogicalPlan,
+    physical_plan::stream::RecordBatchStreamAdapter,
 };
 use futures::{FutureExt, Stream, StreamExt, TryStreamExt, future::BoxFuture, stream};
 use tokio::time::timeout;
@@ -15,7 +19,7 @@ use super::{
     coalesce::{CoalesceOutcome, SharedResult},
     cooperative,
 };
-use crate::{Shared, SqlError};
+use crate::{Shared, SqlError, backend::Admitted};
 
 /// Maximum size of a result that coalesced queries share. For a larger result, the waiting queries run again.
 const SHARED_BYTES_MAX: usize = 1 << 20;
@@ -41,14 +45,11 @@ async fn start(shared: &Shared, planned: Planned) -> Result<SendableRecordBatchS
     let backend = shared.backend.clone();
     let convert_error = move |error| SqlError::of_query(backend.as_ref(), error);
     let physical = shared.backend.physical_plan(&session, &plan).await.map_err(&convert_error)?;
-    let task = shared.backend.task(&session);
+    let Admitted { plan: physical, task, cancelled } =
+        shared.backend.admit(physical, shared.backend.task(&session)).await?;
     let rows = cooperative::run(physical, task.clone()).map_err(&convert_error)?;
     let schema = rows.schema();
-    let mut rows = Box::pin(rows.map_err(move |error| {
-        // Keep the resources that the backend attached to the task context alive until the last row is read.
-        let _alive = &task;
-        DataFusionError::External(Box::new(convert_error(error)))
-    }));
+    let mut rows = Box::pin(until_cancelled(rows.map_err(convert_error), task, cancelled));
 
     // Unless other queries wait for the result, the rows go straight to the client.
     let Some(leader) = leader.take_if(|leader| leader.is_awaited()) else {
@@ -78,6 +79,24 @@ async fn start(shared: &Shared, planned: Planned) -> Result<SendableRecordBatchS
         leader.share(SharedResult { session, plan, schema: schema.clone(), batches });
     }
     Ok(Box::pin(RecordBatchStreamAdapter::new(schema, buffered.chain(rows))))
+}
+
+/// Returns the rows until they end or the statement is cancelled. Either releases the task, and with it the resources
+/// that the backend has attached to it, even if the client keeps its cursor open.
+fn until_cancelled(
+    rows: impl Stream<Item = Result<RecordBatch, SqlError>> + Send + Unpin,
+    task: Arc<TaskContext>,
+    cancelled: Option<BoxFuture<'static, SqlError>>,
+) -> impl Stream<Item = Result<RecordBatch, DataFusionError>> + Send {
+    let cancelled = cancelled.unwrap_or_else(|| std::future::pending().boxed());
+    let rows = stream::try_unfold((rows, task, cancelled), |(mut rows, task, mut cancelled)| async move {
+        tokio::select! {
+            biased;
+            error = &mut cancelled => Err(error),
+            batch = rows.try_next() => Ok(batch?.map(|batch| (batch, (rows, task, cancelled)))),
+        }
+    });
+    rows.map_err(|error| DataFusionError::External(Box::new(error))).fuse()
 }
 
 fn rows_of(batches: &[RecordBatch]) -> impl Stream<Item = Result<RecordBatch, DataFusionError>> + Send + use<> {

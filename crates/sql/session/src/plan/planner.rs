@@ -31,6 +31,7 @@ use crate::{
     catalog::PUBLIC,
     session::{Identity, Settings},
 };
+use galoo_query::interrupt::interruptible;
 
 /// A planned query, with the read snapshot that it uses.
 pub struct Planned {
@@ -216,12 +217,22 @@ async fn plan_cached(session: &SessionState, statement: &Statement, parsed: &Par
     Ok(plan)
 }
 
+/// A longer statement is planned on another thread, so that a timeout can interrupt it.
+const INLINE_BYTES_MAX: usize = 4 << 10;
+
 async fn plan_statement(
     session: &SessionState,
     statement: &Statement,
     parsed: &Parsed,
 ) -> Result<LogicalPlan, SqlError> {
-    let plan = semantics::plan_with_parameters(session, statement.clone(), &parsed.parameter_types).await?;
+    let statement = statement.clone();
+    let plan = if parsed.text.len() <= INLINE_BYTES_MAX {
+        semantics::plan_with_parameters(session, statement, &parsed.parameter_types).await?
+    } else {
+        let session = session.clone();
+        let types = parsed.parameter_types.clone();
+        interruptible(async move { semantics::plan_with_parameters(&session, statement, &types).await }).await?
+    };
     SQLOptions::new().with_allow_ddl(false).with_allow_dml(false).with_allow_statements(false).verify_plan(&plan)?;
     Ok(plan)
 }

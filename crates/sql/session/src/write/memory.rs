@@ -9,9 +9,16 @@ use crate::SqlError;
 /// Maximum bytes of all charges in the process.
 const BYTES_MAX: usize = 512 << 20;
 
+/// The limit of all charges, which is lower than [`BYTES_MAX`] on a node with a small memory budget.
+static LIMIT: AtomicUsize = AtomicUsize::new(BYTES_MAX);
 static USED: AtomicUsize = AtomicUsize::new(0);
 
-/// A number of bytes that count towards [`BYTES_MAX`] until this value is dropped. A clone counts again.
+/// Scales the limit of all charges with the node's budget.
+pub(crate) fn limit_memory(budget: &galoo_node::MemoryBudget) {
+    LIMIT.store(budget.share(BYTES_MAX), Ordering::Relaxed);
+}
+
+/// A number of bytes that count towards [`LIMIT`] until this value is dropped. A clone counts again.
 #[derive(Debug, Default)]
 pub(super) struct Charge(usize);
 
@@ -22,9 +29,10 @@ impl Charge {
 
     /// Adds bytes, or fails with 53200 at the limit.
     pub(super) fn grow(&mut self, bytes: usize) -> Result<(), SqlError> {
-        if USED.fetch_add(bytes, Ordering::Relaxed) + bytes > BYTES_MAX {
+        let limit = LIMIT.load(Ordering::Relaxed);
+        if USED.fetch_add(bytes, Ordering::Relaxed) + bytes > limit {
             USED.fetch_sub(bytes, Ordering::Relaxed);
-            let message = format!("temporary tables and uncommitted writes on this node exceed {BYTES_MAX} bytes");
+            let message = format!("temporary tables and uncommitted writes on this node exceed {limit} bytes");
             return Err(SqlError::new(sqlstate::OUT_OF_MEMORY, message)
                 .with_hint("commit more often, or drop temporary tables"));
         }
