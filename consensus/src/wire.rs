@@ -6,9 +6,9 @@
 
 use bytes::Bytes;
 use protobuf::Message as _;
-use raft::eraftpb::EntryType;
 pub use raft::eraftpb::Message;
 use raft::eraftpb::MessageType;
+use raft::eraftpb::{Entry, EntryType};
 
 const CRC_BYTES: usize = 4;
 
@@ -44,13 +44,10 @@ pub fn is_append(message: &Message) -> bool {
     message.get_msg_type() == MessageType::MsgAppend
 }
 
-/// Returns whether a message is an append with commands. The empty entry of a new leader is not a command.
-pub fn has_commands(message: &Message) -> bool {
-    is_append(message)
-        && message
-            .entries
-            .iter()
-            .any(|entry| entry.get_entry_type() == EntryType::EntryNormal && !entry.data.is_empty())
+/// Returns the commands of an append. The empty entry of a new leader has none.
+pub fn commands(message: &Message) -> impl Iterator<Item = &[u8]> {
+    let is_normal = |entry: &&Entry| is_append(message) && entry.get_entry_type() == EntryType::EntryNormal;
+    message.entries.iter().filter(is_normal).flat_map(|entry| crate::entry::commands(&entry.data).unwrap_or_default())
 }
 
 #[cfg(test)]

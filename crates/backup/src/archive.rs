@@ -40,7 +40,8 @@ use crate::{
 const PIECE_BYTES: usize = 16 << 20;
 /// The interval between the pieces of an idle cluster.
 const IDLE_INTERVAL: Duration = Duration::from_secs(60);
-/// The archive waits this long for a game's groups before it continues without the game. An election takes a few seconds.
+/// The archive waits this long for a game's groups before it continues without the game. An election takes a few
+/// seconds.
 const ELECTION_MAX: Duration = Duration::from_secs(10);
 /// The number of rounds for which a running group may have no known first index. A split that commits during a round
 /// causes one.
@@ -254,7 +255,8 @@ impl Archive {
             && self.next.games.get(&failure.group()).is_some_and(is_recent)
     }
 
-    /// Copies the entries up to the ends in `log_status`, including those of new groups. Returns the groups that failed.
+    /// Copies the entries up to the ends in `log_status`, including those of new groups. Returns the groups that
+    /// failed.
     async fn copy(
         &mut self,
         meta: &MetaState,

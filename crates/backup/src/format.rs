@@ -23,7 +23,7 @@ use galoo_proto::{backup::Erasure, record};
 use prost::Message;
 use ring::digest::{SHA256, digest};
 
-const MAGIC: &[u8; 4] = b"GLBK";
+pub(crate) const MAGIC: &[u8; 4] = b"GLBK";
 pub(crate) const ENCRYPTED_MAGIC: &[u8; 4] = b"GLEN";
 const VERSION: u8 = 1;
 const COMPRESSION_LEVEL: i32 = 1;
@@ -240,6 +240,9 @@ pub struct Gap {
     /// The game's groups before the gap.
     #[prost(uint64, repeated, tag = "4")]
     pub abandoned: Vec<u64>,
+    /// The time at which the archive found the gap.
+    #[prost(fixed64, tag = "5")]
+    pub found_hlc: u64,
 }
 
 /// A part of the erasure journal.
@@ -358,7 +361,7 @@ mod tests {
             groups_from: 6,
             ..Piece::default()
         };
-        let gaps = vec![Gap { game: 1, until_hlc: 0, positions: [(2, 3)].into(), abandoned: vec![4] }];
+        let gaps = vec![Gap { game: 1, until_hlc: 0, positions: [(2, 3)].into(), abandoned: vec![4], found_hlc: 0 }];
         let partial_piece =
             Piece { lagging: [(1, 2)].into(), gaps, games: [(2, 1)].into(), last_gap_ms: 5, ..Piece::default() };
         let partial_manifest =

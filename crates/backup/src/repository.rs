@@ -84,6 +84,9 @@ fn decrypted(keys: &Keyring, name: &str, file: Vec<u8>) -> Result<Vec<u8>> {
         return Ok(file);
     }
     let header = file.strip_prefix(ENCRYPTED_MAGIC).and_then(|rest| rest.split_first_chunk());
+    if header.is_none() && !file.starts_with(format::MAGIC) {
+        return Err(Error::corrupt(name, "it is not a file of a Galoo backup"));
+    }
     let key = keys.find(header.map(|(id, _)| KeyId(u64::from_le_bytes(*id))));
     match key.map_err(|reason| Error::Refused(format!("cannot read {name}: {reason}")))?.zip(header) {
         None => Ok(file),

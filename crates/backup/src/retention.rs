@@ -8,12 +8,38 @@ use tracing::info;
 
 use crate::{
     Result,
-    format::{self, OBJECTS},
+    format::{self, Manifest, OBJECTS},
     repository::Repository,
 };
 
-/// Deletes the backups that no restore to `expiry` or a later time needs. Unless one has expired or `sweep` is true, it does not look
-/// for unreferenced files.
+/// What the kept backups need from older ones.
+#[derive(Default)]
+struct Needs {
+    /// Whether one of them can restore the time of expiry.
+    has_base: bool,
+    /// The games that they have omitted, and whose previous copy has not been found yet.
+    omitted: Vec<String>,
+}
+
+impl Needs {
+    /// Returns whether a backup stays. Call it for each backup, from the newest.
+    fn keeps(&mut self, manifest: &Manifest, expiry: Hlc, is_newest: bool) -> bool {
+        let is_old = manifest.closed_hlc < expiry.0;
+        // The times between `expiry` and the next backup are restored from this one and its log archive.
+        let is_base = is_old && !self.has_base && manifest.chain != 0;
+        self.has_base |= is_old;
+        let has_last_copy = self.omitted.iter().any(|game| manifest.games.contains(game));
+        self.omitted.retain(|game| !manifest.games.contains(game));
+        let is_restorable = is_newest || !is_old || is_base;
+        if is_restorable {
+            self.omitted.extend_from_slice(&manifest.omitted_games);
+        }
+        is_restorable || has_last_copy
+    }
+}
+
+/// Deletes the backups that no restore to `expiry` or a later time needs. Unless one has expired or `sweep` is true, it
+/// does not look for unreferenced files.
 ///
 /// # Errors
 /// If a manifest or an index of a remaining backup is damaged, no object is deleted.
@@ -22,9 +48,7 @@ pub(crate) async fn apply(repository: &Repository, expiry: Hlc, sweep: bool) -> 
     let Some(&newest) = ids.last() else { return Ok(()) };
     let mut expired = Vec::new();
     let mut remaining = Vec::new();
-    // Whether a newer backup can restore `expiry`, and the games that all of the newer backups have omitted.
-    let mut has_base = false;
-    let mut omitted: Option<Vec<String>> = None;
+    let mut needs = Needs::default();
     for id in ids.into_iter().rev() {
         let manifest = match repository.manifest(id).await {
             // A backup shows a time after its id, so a damaged one expires by its id.
@@ -38,15 +62,7 @@ pub(crate) async fn apply(repository: &Repository, expiry: Hlc, sweep: bool) -> 
             }
             manifest => manifest?,
         };
-        let is_old = manifest.closed_hlc < expiry.0;
-        // The times between `expiry` and the next backup are restored from this one and its log archive.
-        let is_base = is_old && !has_base && manifest.chain != 0;
-        has_base |= is_old;
-
-        let omitted = omitted.get_or_insert_with(|| manifest.omitted_games.clone());
-        let has_last_copy = omitted.iter().any(|game| manifest.games.contains(game));
-        omitted.retain(|game| !manifest.games.contains(game));
-        if id == newest || !is_old || is_base || has_last_copy { remaining.push(id) } else { expired.push(id) }
+        if needs.keeps(&manifest, expiry, id == newest) { remaining.push(id) } else { expired.push(id) }
     }
     if expired.is_empty() && !sweep {
         return Ok(());
@@ -87,4 +103,34 @@ pub(crate) async fn apply(repository: &Repository, expiry: Hlc, sweep: bool) -> 
         info!(backups, files, "deleted expired backup files");
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_last_copy_of_a_game_stays_while_a_retained_backup_omits_it() {
+        let backup = |closed_hlc, games: &[&str], omitted: &[&str]| Manifest {
+            closed_hlc,
+            games: games.iter().map(|game| (*game).to_owned()).collect(),
+            omitted_games: omitted.iter().map(|game| (*game).to_owned()).collect(),
+            ..Manifest::default()
+        };
+        // The game was lost after the second backup, and dropped before the last.
+        let backups = [
+            backup(5, &[], &[]),
+            backup(4, &[], &["g"]),
+            backup(3, &[], &["g"]),
+            backup(2, &["g"], &[]),
+            backup(1, &["g"], &[]),
+        ];
+        let retained = |expiry| {
+            let mut needs = Needs::default();
+            let retained = backups.iter().filter(|backup| needs.keeps(backup, Hlc(expiry), backup.closed_hlc == 5));
+            retained.map(|backup| backup.closed_hlc).collect::<Vec<_>>()
+        };
+        assert_eq!(retained(4), [5, 4, 2]);
+        assert_eq!(retained(5), [5]);
+    }
 }

@@ -1,7 +1,7 @@
 //! Cluster status and topology: the state of this node's shards, combined with the reports of the other nodes.
 
 use std::{
-    collections::{BTreeMap, HashMap},
+    collections::{BTreeMap, BTreeSet, HashMap},
     sync::{Arc, Mutex},
     time::Duration,
 };
@@ -76,6 +76,9 @@ impl StatusReporter {
         let local = self.clone();
         let shards = tokio::task::spawn_blocking(move || local.shard_status()).await;
         let meta_members = self.local.driver().members(GroupId(META_GROUP)).await;
+        // During a change, the group also depends on the votes of its former members.
+        let meta_voters: BTreeSet<u64> =
+            meta_members.into_iter().flat_map(|(members, _)| [members.voters, members.outgoing].concat()).collect();
         Ok(StatusResponse {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             cluster_id: self.local.identity().cluster_id.clone(),
@@ -108,7 +111,7 @@ impl StatusReporter {
                 .log_write()
                 .map_or(0, |took| took.as_micros().try_into().unwrap_or(u64::MAX)),
             nodes: Vec::new(),
-            meta_voters: meta_members.map(|(members, _)| members.voters).unwrap_or_default(),
+            meta_voters: meta_voters.into_iter().collect(),
             placement: None,
             cluster_version: self.local.cluster_version().number(),
             cluster_version_max: galoo_proto::ClusterVersion::NEWEST.number(),

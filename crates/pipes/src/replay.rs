@@ -3,8 +3,8 @@
 //! A replay runs on the node that receives the request, beside the pipe. It reads each event or record again instead of
 //! using the dead letter's payload, which may be truncated, or belong to a player who has since been forgotten.
 //!
-//! Each successful step appends a `replayed` event to the pipe's row, whose property `seqs` lists the sequence numbers of
-//! its dead letters. Later replays skip those. A step that is interrupted before that is repeated with the same ids.
+//! Each successful step appends a `replayed` event to the pipe's row, whose property `seqs` lists the sequence numbers
+//! of its dead letters. Later replays skip those. A step that is interrupted before that is repeated with the same ids.
 
 use std::{collections::HashSet, sync::Arc, time::Duration};
 

@@ -95,7 +95,8 @@ impl SinkEvent {
     }
 }
 
-/// Returns the first part of a game's event ids: its id, which no later game reuses, or a random number after a restore.
+/// Returns the first part of a game's event ids: its id, which no later game reuses, or a random number after a
+/// restore.
 pub(crate) fn event_id_prefix(node: &galoo_node::Node, game: &str) -> u64 {
     let meta = node.meta();
     let Some(game) = meta.game(game) else { return 0 };

@@ -13,10 +13,10 @@ use super::{Bug, Violation, World, node::TICK_MS};
 
 /// A node counts as unreachable after it has not run for this long.
 const UNREACHABLE_AFTER_MS: u64 = 2_000;
-/// When the node that is replaced is lost.
-const LOSS_AT_MS: u64 = 8_000;
+/// When the node that is replaced is lost. All games exist by then.
+const LOSS_AT_MS: u64 = 12_000;
 /// When the outage begins. The meta group has reached its target members by then.
-const OUTAGE_AT_MS: u64 = 20_000;
+const OUTAGE_AT_MS: u64 = 24_000;
 /// The time within the outage after which entries that were in flight have been applied.
 const DRAIN_MS: u64 = 2_000;
 /// The length of the outage, within which the meta group must commit again.
@@ -57,6 +57,10 @@ pub(super) fn replace_and_stop(world: &mut World) -> Result<(), Violation> {
     world.scenario_state.retains_lost_nodes = true;
     if world.now == LOSS_AT_MS && world.can_lose(0) {
         world.lose(0);
+    }
+    // Otherwise the replacement would start at a random time, possibly after the outage has begun.
+    if let Some(at) = world.nodes.iter().position(|node| !node.is_lost && !node.is_up()) {
+        world.start(at);
     }
     world.survive_outage(|_| vec![1])
 }

@@ -73,8 +73,8 @@ pub(super) fn divide(
         let more = u128::from(left) * u128::from(part.share()) / u128::from(shares.max(1));
         usize::try_from(u128::from(part.needs()) + more).unwrap_or(usize::MAX)
     });
-    let [memtables, block_cache, segment_pages, segment_readers, chunk_indexes, remote_rows, rollups, queries, buffers] =
-        bytes;
+    let [memtables, block_cache, segment_pages, segment_readers, chunk_indexes, rest @ ..] = bytes;
+    let [remote_rows, rollups, queries, buffers] = rest;
     Ok(Memory {
         memtables,
         block_cache,

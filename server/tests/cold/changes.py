@@ -1,6 +1,6 @@
 """Checks cold storage while its members, its location or its key change.
 
-Usage: changes.py GALOO (outdated_copy | move | encryption)
+Usage: changes.py GALOO (outdated_copy | move | alias | encryption)
 """
 
 import os
@@ -102,6 +102,21 @@ def move(cluster):
     expect_equal(cluster.metric(node, "galoo_damage_found_total"), 0, "corruption")
 
 
+def alias(cluster):
+    """The new location is the previous one under another path, so it seems to be full of leftovers."""
+    [node] = cluster.nodes
+    before = prepare(cluster, "--shards", "2")
+    originals = cluster.objects()
+    link = cluster.scratch / "link"
+    link.symlink_to(cluster.store.root)
+    cluster.configure(0, location=link, previous_location=cluster.store.location)
+    cluster.restart_all()
+    wait_until(lambda: not cluster.marked() & originals, "the segments to move")
+    wait_until(lambda: not cluster.store.names() & originals, "the old objects to be deleted")
+    expect_equal(cluster.results(), before, "results after the move")
+    expect_equal(cluster.metric(node, "galoo_damage_found_total"), 0, "corruption")
+
+
 def rotate(cluster, new_key, old_key, before):
     """Changes the key, waits until no object has the old one, and removes that key."""
     old = cluster.objects()
@@ -170,7 +185,7 @@ def encryption(cluster):
 
 def main():
     binary, name = sys.argv[1:]
-    scenarios = {scenario.__name__: scenario for scenario in [outdated_copy, move, encryption]}
+    scenarios = {scenario.__name__: scenario for scenario in [outdated_copy, move, alias, encryption]}
     with tempfile.TemporaryDirectory() as scratch, ColdCluster(binary, 1, Directory(Path(scratch))) as cluster:
         cluster.form()
         scenarios[name](cluster)

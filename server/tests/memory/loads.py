@@ -1,9 +1,10 @@
 """Puts a node with a small memory budget under one load, and watches its memory and its players' requests.
 
-Usage: loads.py GALOO (readers | slow_readers | union | mixed | planning)
+Usage: loads.py GALOO (readers | slow_readers | idle_cursors | union | mixed | planning)
 """
 
 import concurrent.futures
+import contextlib
 import http.client
 import json
 import random
@@ -80,10 +81,23 @@ def slow_readers(node):
     expect_equal(together([read] * 64), [True] * 64, "the first row of each reader")
 
 
+def idle_cursors(node):
+    """Cursors that fill the budget and are never read again delay another scan, but do not fail it."""
+    with contextlib.ExitStack() as stack:
+        for _ in range(4):
+            connection = stack.enter_context(contextlib.closing(connect(node)))
+            connection.execute("BEGIN; DECLARE idle CURSOR FOR SELECT * FROM events; FETCH 1 FROM idle")
+        with connect(node) as connection:
+            expect_equal(connection.execute("SELECT * FROM events").rowcount, EVENTS, "the rows")
+
+
+def query_of(branches):
+    return " UNION ALL ".join(["SELECT * FROM events"] * branches)
+
+
 def union(node):
-    query = " UNION ALL ".join(["SELECT * FROM events"] * 100)
     with connect(node) as connection:
-        rows = connection.cursor().stream(query)
+        rows = connection.cursor().stream(query_of(100))
         next(rows)
         time.sleep(5)
         expect_equal(sum(1 for _ in zip(range(EVENTS), rows, strict=False)), EVENTS, "the rows after the pause")
@@ -102,6 +116,11 @@ def union(node):
             f"SELECT 1 FROM ({wide}) AS t JOIN (SELECT DISTINCT level FROM events) AS levels USING (level)",
         ]:
             expect_equal(connection.execute(query).rowcount, expected, query[-80:])
+        per_player = "SELECT player_id, count(*) FROM {} AS t GROUP BY 1"
+        build, probe = per_player.format("events"), per_player.format(f"({query_of(5)} LIMIT 10000000)")
+        [(players,)] = connection.execute("SELECT count(DISTINCT player_id) FROM events")
+        joined = connection.execute(f"SELECT * FROM ({build}) AS a JOIN ({probe}) AS b USING (player_id)")
+        expect_equal(joined.rowcount, players, "the joined players")
         counts = connection.execute(" UNION ALL ".join(grouped)).fetchall()
         expect_equal(sum(count for (count,) in counts), EVENTS, "the total of the grouped branches")
 
@@ -180,7 +199,7 @@ class Watch:
 
 def main():
     binary, name = sys.argv[1:]
-    load = {load.__name__: load for load in [readers, slow_readers, union, mixed, planning]}[name]
+    load = {load.__name__: load for load in [readers, slow_readers, idle_cursors, union, mixed, planning]}[name]
     with Cluster(binary, 1, config=f"memory_bytes = {BUDGET_BYTES}\n", is_standalone=True) as cluster:
         cluster.form()
         [node] = cluster.nodes

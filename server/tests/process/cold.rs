@@ -68,3 +68,9 @@ fn the_cold_store_moves_to_another_location() {
 fn cold_objects_are_encrypted_and_their_key_is_rotated() {
     run_change("encryption");
 }
+
+#[test]
+#[ignore = "full tier: waits for the delayed removal of files"]
+fn a_move_to_another_path_of_the_same_directory_loses_nothing() {
+    run_change("alias");
+}

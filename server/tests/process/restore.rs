@@ -87,3 +87,9 @@ fn a_repository_needs_only_the_new_key_after_a_rotation() {
 fn a_restore_drill_writes_its_erasures_under_the_key_of_the_repository() {
     run_script("restore/encryption.py", "import httpx, zstandard", &["drill"]);
 }
+
+#[test]
+#[ignore = "full tier: a backup waits for an unavailable game"]
+fn an_omitted_game_is_restored_from_an_earlier_manual_backup_with_a_note() {
+    run_script("restore/restorable.py", "import httpx", &["manual_backups"]);
+}

@@ -162,7 +162,7 @@ def rotation(binary):
 
 
 def drill(binary):
-    """A cluster with a key of its own restores a repository and adds an erasure, which the owner must be able to read."""
+    """A cluster with its own key restores a repository and adds an erasure, which the owner must be able to read."""
     with running(binary, 1) as owner, Cluster(binary, 1) as other:
         restart_with(owner, OLD_KEY)
         repository = fill(owner)
@@ -171,6 +171,12 @@ def drill(binary):
         restore(other, repository)
         forget(other, GAME, COMPACTED)
         verify(owner, repository)
+
+        # A file without its header is corrupt, not unencrypted, so its copy is used.
+        for part in Path(repository).glob("erasures/*"):
+            part.write_bytes(b"")
+        refused(owner, 1, "not a file of a Galoo backup", "backup", "verify", "--from", repository)
+        restore(owner, repository, "--game", GAME, "--as", "copy", "--dry-run")
 
 
 if __name__ == "__main__":

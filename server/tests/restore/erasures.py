@@ -42,6 +42,7 @@ def copies(binary):
         restore(other, repository)
         expect_gold(other, "rpg", {"ann": 1, "bob": 1})
         expect_gold(other, "clone", {"ann": 1})
+        expect("--game clone" in str(forget(other, "rpg", "bob")), "the receipt after a restore omits the clone")
 
 
 def deleted_files(binary):

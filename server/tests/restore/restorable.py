@@ -30,11 +30,8 @@ ONE_SHARD = ("--shards", "1")
 BASE_MARGIN_MS = 4000
 
 
-def start_outage(cluster):
-    """Archives the games `rpg` and `lone`, and kills the last node, which has the only replica of `lone`.
-
-    Returns the repository.
-    """
+def create_lone(cluster):
+    """Creates the games `rpg` and `lone`. The last node has the only replica of `lone`."""
     victim = cluster.nodes[-1]
     create_game(cluster, "rpg", ONE_SHARD)
     create_game(cluster, "lone", (*ONE_SHARD, "--replicas", "1"))
@@ -43,10 +40,15 @@ def start_outage(cluster):
         cluster.cli("shard", "move", f"s{shard['shard']}", "--from", f"n{shard['voters'][0]}", "--to", f"n{victim.id}")
     earn(cluster, "rpg", "ann", 1)
     earn(cluster, "lone", "bob", 1)
+
+
+def start_outage(cluster):
+    """Archives `rpg` and `lone`, and kills the node of `lone`. Returns the repository."""
+    create_lone(cluster)
     repository = schedule(cluster)
     earn(cluster, "lone", "bob", 10)
     wait_for_archive(cluster, repository)
-    cluster.kill(victim)
+    cluster.kill(cluster.nodes[-1])
     return repository
 
 
@@ -114,6 +116,24 @@ def unavailable_game(binary):
             restore(other, repository, "--game", "lone", "--as", "complete", "--backup", complete["id"])
             expect_gold(other, "complete", {"bob": 1111})
         verify(cluster, repository)
+
+
+def manual_backups(binary):
+    """Without an archive, a game that a backup omits comes from an earlier backup, and the restore says so."""
+    with running(binary, 3) as cluster:
+        create_lone(cluster)
+        repository = str(cluster.scratch / "repository")
+        cluster.cli("backup", "create", "--to", repository)
+        earn(cluster, "lone", "bob", 10)
+        earn(cluster, "rpg", "ann", 10)
+        cluster.kill(cluster.nodes[-1])
+        partial = back_up_without_lone(cluster, repository)
+        for flags in [[], ["--backup", partial["id"]]]:
+            with running(binary, 1) as other:
+                notes = restore(other, repository, *flags)["notes"]
+                expect(any('"lone" was unavailable' in note for note in notes), f"the notes: {notes}")
+                expect_gold(other, "rpg", {"ann": 11})
+                expect_gold(other, "lone", {"bob": 1})
 
 
 def election(binary):
@@ -237,4 +257,4 @@ def retention(binary):
 
 
 if __name__ == "__main__":
-    main([unavailable_game, election, returned_game, lost_game, restored_game, retention])
+    main([unavailable_game, manual_backups, election, returned_game, lost_game, restored_game, retention])

@@ -49,6 +49,6 @@ pub(super) fn confine(piece: &mut Piece, failures: &[ReadFailure], meta: &MetaSt
         if !positions.is_empty() {
             piece.last_gap_ms = closed.millis();
         }
-        piece.gaps.push(Gap { game, until_hlc, positions, abandoned });
+        piece.gaps.push(Gap { game, until_hlc, positions, abandoned, found_hlc: closed.0 });
     }
 }

@@ -66,6 +66,11 @@ impl Manifest {
         }
     }
 
+    /// Returns whether a game was unavailable for the backup.
+    pub(crate) fn omits(&self, game: &str) -> bool {
+        self.omitted_games.iter().any(|omitted| omitted == game)
+    }
+
     /// Returns the range of pieces that continue the backup. Some of them may be missing.
     pub(super) fn pieces(&self, chains: &Chains) -> Range<u64> {
         let last = chains.get(&self.chain).and_then(BTreeSet::last);
@@ -139,45 +144,26 @@ impl Repository {
     /// [`Error::Refused`] if the repository cannot reach the target.
     pub async fn restore_point(&self, target: Target, game: &str) -> Result<RestorePoint> {
         let ids = self.backup_ids().await?;
-        let omits_game = |manifest: &Manifest| manifest.omitted_games.iter().any(|omitted| omitted == game);
         let refused =
             |reason: String| Error::Refused(format!("{reason}; `galoo backup list` shows what can be restored"));
         match target {
             Target::Backup(id) if ids.contains(&id) => match self.manifest(id).await? {
-                manifest if omits_game(&manifest) => {
+                manifest if manifest.omits(game) => {
                     Err(refused(format!("game {game:?} was unavailable for backup {id}")))
                 }
                 manifest => Ok(RestorePoint::of_backup(manifest)),
             },
             Target::Backup(id) => Err(refused(format!("the repository has no backup {id}"))),
-            Target::Latest => {
-                let mut found = None;
-                for id in ids.iter().rev() {
-                    found = Some(self.manifest(*id).await?).filter(|manifest| !omits_game(manifest));
-                    if found.is_some() {
-                        break;
-                    }
-                }
-                let manifest = found.ok_or_else(|| match ids.is_empty() {
-                    true => refused("the repository has no complete backup".to_owned()),
-                    false => refused(format!("game {game:?} was unavailable for every backup")),
-                })?;
-                let pieces = manifest.pieces(&self.chains().await?);
-                let closed = match pieces.clone().next_back() {
-                    Some(last) => self.piece(manifest.chain, last).await?.closed_hlc,
-                    None => 0,
-                };
-                Ok(match closed > manifest.closed_hlc {
-                    true => RestorePoint { manifest, time: Hlc(closed), pieces },
-                    false => RestorePoint::of_backup(manifest),
-                })
-            }
+            Target::Latest => self.last_point(Hlc(u64::MAX), game).await?.ok_or_else(|| match ids.is_empty() {
+                true => refused("the repository has no complete backup".to_owned()),
+                false => refused(format!("game {game:?} was unavailable for every backup")),
+            }),
             Target::Time(time) => {
                 let chains = self.chains().await?;
                 // A backup's id is the time at which it began.
                 for id in ids.into_iter().rev().filter(|id| *id <= time.millis()) {
                     let manifest = self.manifest(id).await?;
-                    if manifest.closed_hlc > time.0 || omits_game(&manifest) {
+                    if manifest.closed_hlc > time.0 || manifest.omits(game) {
                         continue;
                     }
                     if Hlc(manifest.closed_hlc).millis() == time.millis() {
@@ -190,6 +176,26 @@ impl Repository {
                 Err(refused(format!("no backup and log archive cover the time {} (Unix ms)", time.millis())))
             }
         }
+    }
+
+    /// Returns the newest backup up to `time` that has not omitted `game`, with all of the archive that continues it.
+    pub(crate) async fn last_point(&self, time: Hlc, game: &str) -> Result<Option<RestorePoint>> {
+        for id in self.backup_ids().await?.into_iter().rev().filter(|id| *id <= time.millis()) {
+            let manifest = self.manifest(id).await?;
+            if manifest.closed_hlc > time.0 || manifest.omits(game) {
+                continue;
+            }
+            let pieces = self.all_pieces(&manifest).await?;
+            let closed = match pieces.clone().next_back() {
+                Some(last) => self.piece(manifest.chain, last).await?.closed_hlc,
+                None => 0,
+            };
+            return Ok(Some(match closed > manifest.closed_hlc {
+                true => RestorePoint { manifest, time: Hlc(closed).min(time), pieces },
+                false => RestorePoint::of_backup(manifest),
+            }));
+        }
+        Ok(None)
     }
 
     /// Returns all pieces that continue a backup.

@@ -41,7 +41,10 @@ impl Repository {
     /// Reads a part from whichever copy is intact.
     async fn journal_part(&self, hash: &str) -> Result<Vec<u8>> {
         match self.journal_file(ERASURES, hash).await {
-            Err(error) if error.is_corruption() => self.journal_file(ERASURE_COPIES, hash).await.map_err(|_| error),
+            // A changed key id looks like a missing key.
+            Err(error) if error.is_corruption() || matches!(error, Error::Refused(_)) => {
+                self.journal_file(ERASURE_COPIES, hash).await.map_err(|_| error)
+            }
             content => content,
         }
     }

@@ -110,7 +110,9 @@ impl LogReader {
         // A backup that was running during the gap may have the missing entries itself.
         let has_entries =
             |(group, index): (&u64, &u64)| self.positions.get(group).is_some_and(|position| position >= index);
-        if gap.positions.is_empty() || !gap.positions.iter().all(has_entries) {
+        // Equal indexes prove nothing about a log that has ended or gone back since the backup.
+        let is_comparable = gap.abandoned.is_empty() || self.manifest.closed_hlc > gap.found_hlc;
+        if gap.positions.is_empty() || !is_comparable || !gap.positions.iter().all(has_entries) {
             self.ended.entry(gap.game).or_insert(gap.until_hlc);
             self.skipped.extend(gap.positions.into_keys().chain(gap.abandoned));
         }

@@ -1,8 +1,9 @@
 //! Keeps forgotten players forgotten, by repeating the erasures that followed the restored time.
 //!
 //! They come from the repository's journal, from this cluster's queue for that journal, and from the shards of this
-//! cluster's games of the same origin. Erasures pass from a game to its copies, but not back. The system game is exempt: its erasures remove the data of pipes that were
-//! dropped after the restored time, and those pipes are restored.
+//! cluster's games of the same origin. Erasures pass from a game to its copies, but not back. The system game is
+//! exempt: its erasures remove the data of pipes that were dropped after the restored time, and those pipes are
+//! restored.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -19,8 +20,8 @@ use galoo_storage::shard::Replay;
 use super::{Progress, RestoreError, blocking, source::Source};
 use crate::format;
 
-/// Returns the names of the games whose erasures apply when `original` is restored as `name`: those two, and the game of
-/// which `original` is a copy. An erasure in any other copy must not change it.
+/// Returns the names of the games whose erasures apply when `original` is restored as `name`: those two, and the game
+/// of which `original` is a copy. An erasure in any other copy must not change it.
 fn erasing_games<'a>(original: &'a GameRecord, name: &'a str) -> BTreeSet<&'a str> {
     let ancestor = original.restored.as_ref().map(|restored| restored.original_name.as_str());
     [original.name.as_str(), name].into_iter().chain(ancestor).collect()

@@ -133,7 +133,10 @@ async fn choose(
     node.catalog().refresh_meta().await?;
     remove_remains(node).await?;
     check_target(node, request)?;
-    Source::choose(node, request, accepts_earlier, progress).await
+    let source = Source::choose(node, request, accepts_earlier, progress).await?;
+    // An older node would misread the newer records. It would take a viewer's key for one that may append.
+    node.local().require_version(source.catalogs.at.cluster_version(), "restoring this backup")?;
+    Ok(source)
 }
 
 async fn restore(job: Job<'_>) -> Result<(), RestoreError> {

@@ -114,8 +114,8 @@ async fn load(
     let groups: Vec<&Group> = source.point.manifest.groups.iter().filter(|group| group.game == game.id).collect();
     if groups.is_empty() {
         return Err(RestoreError::Refused(format!(
-            "backup {1} lacks the data of game {0:?}, which was unavailable or was itself restored later; choose a later \
-             backup, or restore it from its original backup",
+            "backup {1} lacks the data of game {0:?}, which was unavailable or was itself restored later; choose a \
+             later backup, or restore it from its original backup",
             game.name, source.point.manifest.id
         )));
     }

@@ -186,9 +186,13 @@ impl Source {
             node.backups().change_backups(Change::Register(record)).await?;
             wait_for_archive(&repository, request.at_ms.map_or(now_ms, |at_ms| at_ms.min(now_ms)), progress).await?;
         }
-        let mut point = repository.restore_point(target, game).await?;
+        let (mut point, is_outdated) = find_point(&repository, target, game, accepts_earlier).await?;
         let mut catalogs = Catalogs::read(&repository, &point, game, progress).await?;
-        if target != Target::Latest && !catalogs.incomplete.is_empty() {
+        let has_lagged = match catalogs.at.game(game) {
+            Some(record) => catalogs.incomplete.contains_key(&record.id),
+            None => game.is_empty() && !catalogs.incomplete.is_empty(),
+        };
+        if target != Target::Latest && has_lagged {
             // A game that lagged in the piece with the restored time may have caught up in a later one.
             point.pieces = repository.all_pieces(&point.manifest).await?;
             catalogs = Catalogs::read(&repository, &point, game, progress).await?;
@@ -211,6 +215,7 @@ impl Source {
                 Err(failure) => return Err(failure),
             }
         }
+        let outdated_since = (is_outdated && catalogs.at.game(game).is_some()).then_some(point.time);
         if !game.is_empty() && catalogs.at.game(game).is_none() {
             if target != Target::Latest {
                 return Err(RestoreError::Refused(format!(
@@ -223,7 +228,8 @@ impl Source {
             let before_ms = drop.hlc.millis().saturating_sub(1);
             progress.note(format!("an earlier game {game:?} was dropped; restore that one with --at {before_ms}"));
         }
-        if let Some(until) = catalogs.at.game(game).and_then(|record| catalogs.incomplete.get(&record.id)).copied() {
+        let lagged_since = catalogs.at.game(game).and_then(|record| catalogs.incomplete.get(&record.id)).copied();
+        if let Some(until) = lagged_since.or(outdated_since) {
             let reason = format!("game {game:?} was unavailable or not archived after {} (Unix ms)", until.millis());
             if target != Target::Latest && !accepts_earlier {
                 return Err(RestoreError::Refused(format!("{reason}; restore that time or an earlier one")));
@@ -244,9 +250,34 @@ impl Source {
     }
 }
 
+/// Chooses the files for a target. Also returns whether they end before it, because later backups have omitted `game`.
+async fn find_point(
+    repository: &Repository,
+    target: Target,
+    game: &str,
+    accepts_earlier: bool,
+) -> Result<(RestorePoint, bool), Error> {
+    match (repository.restore_point(target, game).await, target) {
+        (Err(refusal @ Error::Refused(_)), Target::Time(time)) if accepts_earlier => {
+            Ok((repository.last_point(time, game).await?.ok_or(refusal)?, true))
+        }
+        (Ok(point), Target::Latest) => {
+            let newer = repository.backup_ids().await?.pop().filter(|newest| *newest != point.manifest.id);
+            let is_outdated = match newer {
+                Some(id) => {
+                    repository.manifest(id).await.map(|newer| newer.omits(game) && newer.closed_hlc > point.time.0)?
+                }
+                None => false,
+            };
+            Ok((point, is_outdated))
+        }
+        (point, _) => Ok((point?, false)),
+    }
+}
+
 /// Returns the newest restorable time that the log archive has reached. A backup can be newer, but it lacks the last
 /// writes of a game that was dropped before it.
-async fn archived_time(repository: &Repository) -> Result<Hlc, crate::Error> {
+async fn archived_time(repository: &Repository) -> Result<Hlc, Error> {
     let restorable = repository.restore_point(Target::Latest, "").await?.time;
     let Some((chain, numbers)) = repository.chains().await?.pop_last() else { return Ok(restorable) };
     let Some(last) = numbers.last() else { return Ok(restorable) };

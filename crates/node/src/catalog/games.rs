@@ -66,6 +66,8 @@ impl Catalog {
             let [count, min, max] = [groups, min, max].map(|count| count as usize);
             return Err(Invalid::Count { field: "groups", count, min, max }.into());
         }
+        // Otherwise a node that has just stopped could get the only replica of a shard.
+        self.wait_for_probes().await;
         let create = CreateGame { name: name.to_owned(), shards, replicas, groups };
         let game = game(name, self.dispatcher.propose_meta(self.with_placement(create)?).await?)?;
         self.wait_for_game(name).await?;

@@ -1,10 +1,13 @@
 //! A game's number of replicas, and the nodes of a new game.
 
-use std::sync::Arc;
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use galoo_cluster::placement::spread::{Candidates, REPLICAS_DEFAULT};
 use galoo_proto::{
-    ClusterVersion,
+    ClusterVersion, NodeId,
     meta::{CreateGame, CreatePlacedGame, GameRecord, GroupNodes, SetGameReplicas, meta_command::Body},
     topic::SYSTEM_GAME,
     validate::Invalid,
@@ -12,7 +15,10 @@ use galoo_proto::{
 use tracing::warn;
 
 use super::games::game;
-use crate::{Catalog, NodeError};
+use crate::{Catalog, NodeError, node::RETRY_DELAY};
+
+/// Longer than the interval between probes.
+const PROBE_WAIT_MAX: Duration = Duration::from_secs(3);
 
 /// Checks a game's number of replicas. An even number survives no more failures than the odd one below it.
 pub(super) fn check_replicas(replicas: u32) -> Result<(), Invalid> {
@@ -28,6 +34,18 @@ impl Catalog {
         let meta = self.local.meta();
         let unreachable = self.clock.unreachable_nodes();
         if Candidates::new(&meta, &unreachable).active().len() >= REPLICAS_DEFAULT { 3 } else { 1 }
+    }
+
+    /// Waits until each node that has no connection to this one has connected or missed a probe.
+    pub(super) async fn wait_for_probes(&self) {
+        let is_undecided = || {
+            let (meta, unreachable) = (self.local.meta(), self.clock.unreachable_nodes());
+            Candidates::new(&meta, &unreachable).live().into_iter().any(|node| !self.clock.is_reachable(NodeId(node)))
+        };
+        let deadline = Instant::now() + PROBE_WAIT_MAX;
+        while is_undecided() && Instant::now() < deadline {
+            tokio::time::sleep(RETRY_DELAY).await;
+        }
     }
 
     /// Returns the command that creates a game on live nodes and across zones.

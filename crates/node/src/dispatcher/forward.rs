@@ -102,6 +102,19 @@ pub(super) fn resolves_transaction(command: &[u8]) -> bool {
 /// Maximum bytes of a command that frees space: a player id, a token range, a timestamp and their tags.
 const SMALL_BYTES_MAX: usize = PLAYER_ID_BYTES_MAX + 75;
 
+/// Decodes an encoded shard command, unless it is larger than those that free space.
+fn small_body(command: &[u8]) -> Option<Body> {
+    Some(command)
+        .filter(|command| command.len() <= SMALL_BYTES_MAX)
+        .and_then(|command| Command::decode(command).ok()?.body)
+}
+
+/// Returns whether an encoded shard command adds data. A large one does, unless it resolves a transaction.
+pub(crate) fn needs_capacity(command: &[u8]) -> bool {
+    small_body(command).as_ref().map(CapacityCheck::of) != Some(CapacityCheck::FromReserve)
+        && !resolves_transaction(command)
+}
+
 /// A command to replicate in a group's log.
 #[derive(Debug)]
 pub(crate) struct Proposal {
@@ -394,17 +407,12 @@ impl Dispatcher {
         check_erasure: &(dyn Fn(ShardId, &str) -> Result<(), DriverError> + Sync),
     ) -> Result<impl Future<Output = Result<Vec<u8>, DriverError>> + use<>, DriverError> {
         if group != GroupId(META_GROUP) {
-            // A larger command adds data unless it resolves a transaction, so it need not be decoded here.
-            let small = Some(command).filter(|command| command.len() <= SMALL_BYTES_MAX);
-            let body = small.and_then(|command| Command::decode(command).ok()?.body);
-            if body.as_ref().map(CapacityCheck::of) != Some(CapacityCheck::FromReserve)
-                && !resolves_transaction(command)
-            {
+            if needs_capacity(command) {
                 self.local.check_capacity().inspect_err(count_refused).map_err(DriverError::ResourceExhausted)?;
             }
 
             // The sender may have no replica of the shard, so the leader enforces the limits on pending erasures.
-            if let Some(Body::ForgetPlayer(forget)) = body {
+            if let Some(Body::ForgetPlayer(forget)) = small_body(command) {
                 let shard = addressee(command).unwrap_or(ShardId(group.0));
                 check_erasure(shard, &forget.player_id)?;
             }

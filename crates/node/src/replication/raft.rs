@@ -38,7 +38,9 @@ use super::{
     ApplyInput, ApplyProgress, DriverError, Input, OpenShard, RelocateOutcome, Replies, Reply, StateEvent, Store, TICK,
     apply_thread, end_process, log_latency::LogWriteLatency,
 };
-use crate::{background::scheduler::Change, resources::disk::Disk, transport::Transport};
+use crate::{
+    background::scheduler::Change, dispatcher::forward::needs_capacity, resources::disk::Disk, transport::Transport,
+};
 
 /// Maximum inputs per iteration of the loop. The rest wait for the next iteration.
 const READY_INPUTS_MAX: usize = 1_024;
@@ -228,8 +230,11 @@ impl RaftThread {
             }
             Input::Step { mut messages, _permit } => {
                 // A log write that fails ends the process. The meta group is small, and dropping a game needs it.
+                // Commands that free space pass too, or a cluster whose disks fill together could not recover.
                 if self.disk.is_exhausted() {
-                    messages.retain(|(group, message)| *group == GroupId(META_GROUP) || !wire::has_commands(message));
+                    messages.retain(|(group, message)| {
+                        *group == GroupId(META_GROUP) || !wire::commands(message).any(needs_capacity)
+                    });
                 }
                 // Backpressure: the leader resends the appends that are dropped while the apply threads lag.
                 if self.applied.backlog.load(Ordering::Relaxed) > BACKLOG_BYTES_MAX {

@@ -5,7 +5,8 @@
 //! alone instead of never. Admitted work then reports what it really uses, and is never blocked, because two holders
 //! that wait for each other would deadlock. The total can therefore overshoot by the growth of admitted work.
 //!
-//! Scans yield to clients: they wait once half of the budget is in use, while clients always have the other half.
+//! Scans wait first, and large writes next. Clients, which cannot wait and are refused instead, always have half of the
+//! budget.
 
 use std::{
     pin::pin,
@@ -16,17 +17,22 @@ use std::{
     time::Duration,
 };
 
-use tokio::sync::{Mutex, Notify};
+use tokio::{
+    sync::{Mutex, Notify},
+    time::{Instant, timeout},
+};
 
 /// The smallest budget. It holds the largest request of any protocol.
 const BYTES_MIN: usize = 64 << 20;
 /// The smallest [share](MemoryBudget::share) of a component.
 const SHARE_BYTES_MIN: usize = 32 << 20;
-/// The memory of a write as a multiple of its size. It is a request, events, commands, log entries and memtable entries,
-/// and the allocator keeps some of each. The measured factor is seven.
+/// The memory of a write as a multiple of its size. It is a request, events, commands, log entries and memtable
+/// entries, and the allocator keeps some of each. The measured factor is seven.
 const WRITE_COPIES: usize = 8;
 /// A write fails if no other one has been admitted for this long while it waits.
 const WRITE_STALL_MAX: Duration = Duration::from_secs(10);
+/// The time after which the first in a queue may exceed the budget.
+const OVERCOMMIT_DELAY: Duration = Duration::from_secs(5);
 /// The default budget, at which each component has its full share.
 pub(crate) const BYTES_DEFAULT: usize = 512 << 20;
 
@@ -35,6 +41,8 @@ pub(crate) const BYTES_DEFAULT: usize = 512 << 20;
 pub enum Consumer {
     /// A protocol's requests and responses, or a pipe.
     Client,
+    /// A large write that is being decoded and committed.
+    Write,
     /// A SQL statement that scans many players.
     Scan,
 }
@@ -61,7 +69,7 @@ struct Account {
 #[derive(Debug)]
 struct Accounts {
     bytes_max: usize,
-    by_consumer: [Account; 2],
+    by_consumer: [Account; 3],
     released: Notify,
 }
 
@@ -109,12 +117,15 @@ impl MemoryBudget {
 
     /// Returns whether new work of `consumer` may begin.
     pub fn has_capacity(&self, consumer: Consumer) -> bool {
-        let own = self.account(consumer).bytes.load(SeqCst);
-        let half = self.0.bytes_max / 2;
+        let used = |consumer| self.account(consumer).bytes.load(SeqCst);
+        let own = used(consumer);
+        let bytes_max = self.0.bytes_max;
+        // Each kind has a minimum, so that busy others cannot starve it.
         match consumer {
-            Consumer::Client => own <= half || self.bytes() <= self.0.bytes_max,
-            // Clients that are always busy must not starve scans completely.
-            Consumer::Scan => own == 0 || self.bytes() < half,
+            // Queued writes keep the budget full, so they do not count here.
+            Consumer::Client => own <= bytes_max / 2 || own + used(Consumer::Scan) <= bytes_max,
+            Consumer::Write => own == 0 || self.bytes() < bytes_max,
+            Consumer::Scan => own < bytes_max / 8 || self.bytes() < bytes_max / 2,
         }
     }
 
@@ -130,10 +141,13 @@ impl MemoryBudget {
     /// # Errors
     /// The queue has stopped moving.
     pub async fn reserve_write(&self, bytes: usize) -> Result<MemoryCharge, MemoryExhausted> {
-        self.reserve(Consumer::Client, bytes * WRITE_COPIES, WRITE_STALL_MAX).await
+        self.reserve(Consumer::Write, bytes * WRITE_COPIES, WRITE_STALL_MAX, || false).await
     }
 
     /// Waits in order of arrival until the budget has capacity, and counts `bytes`.
+    ///
+    /// Idle cursors can hold the budget for ever. The first in the queue is therefore also admitted after
+    /// five seconds, if `may_overcommit` returns true.
     ///
     /// # Errors
     /// The queue has not moved for `stall_max`. A queue that moves has no time limit.
@@ -142,24 +156,26 @@ impl MemoryBudget {
         consumer: Consumer,
         bytes: usize,
         stall_max: Duration,
+        may_overcommit: impl Fn() -> bool,
     ) -> Result<MemoryCharge, MemoryExhausted> {
         let account = self.account(consumer);
         let _waiting = Waiting::enter(&account.waiting);
         let mut admitted = pin!(async {
             let _first_in_queue = account.queue.lock().await;
+            let since = Instant::now();
             loop {
                 // Created before the check, so that a release after it is not missed.
                 let released = self.0.released.notified();
-                if self.has_capacity(consumer) {
+                if self.has_capacity(consumer) || (since.elapsed() >= OVERCOMMIT_DELAY && may_overcommit()) {
                     account.admissions.fetch_add(1, SeqCst);
                     return self.charge(consumer, bytes);
                 }
-                released.await;
+                let _ = timeout(OVERCOMMIT_DELAY, released).await;
             }
         });
         loop {
             let admissions = account.admissions.load(SeqCst);
-            match tokio::time::timeout(stall_max, &mut admitted).await {
+            match timeout(stall_max, &mut admitted).await {
                 Ok(charge) => return Ok(charge),
                 Err(_) if account.admissions.load(SeqCst) != admissions => {}
                 Err(_) => return Err(MemoryExhausted { bytes_max: self.0.bytes_max, waited: stall_max }),
@@ -228,13 +244,16 @@ mod tests {
     #[tokio::test]
     async fn scans_queue_in_order_and_never_block_clients() {
         let budget = MemoryBudget::new(0);
-        let mut first = budget.reserve(Consumer::Scan, 2 * BYTES_MIN, LONG).await.unwrap();
-        let mut second = pin!(budget.reserve(Consumer::Scan, BYTES_MIN, LONG));
-        let mut third = pin!(budget.reserve(Consumer::Scan, 1, LONG));
+        let mut first = budget.reserve(Consumer::Scan, 2 * BYTES_MIN, LONG, || false).await.unwrap();
+        let mut second = pin!(budget.reserve(Consumer::Scan, BYTES_MIN, LONG, || false));
+        let mut third = pin!(budget.reserve(Consumer::Scan, 1, LONG, || false));
         assert!((&mut second).now_or_never().is_none() && (&mut third).now_or_never().is_none());
         assert_eq!(budget.waiting(Consumer::Scan), 2);
 
-        let client = budget.reserve(Consumer::Client, BYTES_MIN, LONG).await.unwrap();
+        let write = budget.reserve_write(BYTES_MIN).await.unwrap();
+        assert!(budget.has_capacity(Consumer::Client) && !budget.has_capacity(Consumer::Write));
+        drop(write);
+        let client = budget.charge(Consumer::Client, BYTES_MIN);
         assert!(!budget.has_capacity(Consumer::Client));
         drop(client);
         first.set(1);
@@ -250,6 +269,6 @@ mod tests {
     async fn a_queue_that_does_not_move_fails() {
         let budget = MemoryBudget::new(0);
         let _idle_cursor = budget.charge(Consumer::Scan, BYTES_MIN);
-        assert!(budget.reserve(Consumer::Scan, 1, Duration::from_millis(1)).await.is_err());
+        assert!(budget.reserve(Consumer::Scan, 1, Duration::from_millis(1), || true).await.is_err());
     }
 }

@@ -99,6 +99,11 @@ impl Watchdog {
         Some(Watched { watchdog: self.clone(), id, cancelled })
     }
 
+    /// Returns whether the process is well below its limit, or has none.
+    pub fn has_capacity(&self) -> bool {
+        self.bytes_max.is_none_or(|bytes_max| anonymous_bytes().is_none_or(|bytes| bytes <= bytes_max / 4 * 3))
+    }
+
     /// Cancels a statement if the process's memory requires it. Returns whether it did.
     fn check(&self, process_bytes: usize) -> bool {
         let mut statements = self.lock();
@@ -126,12 +131,10 @@ impl Watchdog {
             if self.lock().running.is_empty() {
                 self.registered.notified().await;
             }
-            let mut bytes = anonymous_bytes();
-            let is_near_limit = bytes.zip(self.bytes_max).is_some_and(|(bytes, bytes_max)| bytes > bytes_max / 4 * 3);
-            if is_near_limit && spawn_blocking(self.release_freed_memory).await.is_ok() {
-                bytes = anonymous_bytes();
+            if !self.has_capacity() {
+                let _stopping = spawn_blocking(self.release_freed_memory).await;
             }
-            let has_cancelled = bytes.is_some_and(|bytes| self.check(bytes));
+            let has_cancelled = anonymous_bytes().is_some_and(|bytes| self.check(bytes));
             sleep(if has_cancelled { RELEASE_TIME } else { POLL_INTERVAL }).await;
         }
     }

@@ -179,9 +179,16 @@ impl Writes {
         let record = meta.game(game);
         let id = record.map_or(GameId(0), |game| GameId(game.id));
         let cluster_id = &self.local.identity().cluster_id;
-        let is_copy = |other: &&GameRecord| {
-            other.id != id.0 && record.is_some_and(|record| record.shares_origin(cluster_id, other, cluster_id))
+        // A restore of the whole cluster gives each game a new origin, after which only the names relate them.
+        let is_named_after = |copy: &GameRecord, original: &GameRecord| {
+            copy.restored.as_ref().is_some_and(|restored| restored.original_name == original.name)
         };
+        let is_related = |record: &GameRecord, other: &GameRecord| {
+            record.shares_origin(cluster_id, other, cluster_id)
+                || is_named_after(record, other)
+                || is_named_after(other, record)
+        };
+        let is_copy = |other: &&GameRecord| other.id != id.0 && record.is_some_and(|record| is_related(record, other));
         for copy in meta.games().filter(is_copy) {
             let done = format!(
                 "not erased, although a restore relates it to this game; run `galoo forget --game {}`",

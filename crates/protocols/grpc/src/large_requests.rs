@@ -1,18 +1,22 @@
-//! Makes a large write wait for the node's memory budget before its body is read and decoded.
+//! Counts a large write against the node's memory budget, and makes it wait before it is decoded.
+//!
+//! A call waits only once its whole message has arrived. Otherwise it would fill the connection's flow-control window
+//! and block the other calls, and a client could hold memory for data that it never sends.
 
 use std::sync::{Arc, OnceLock};
 
-use futures::StreamExt;
-use galoo_node::{MemoryBudget, MemoryCharge};
-use galoo_proto::limits::GRPC_MESSAGE_BYTES_MAX;
+use futures::{StreamExt, TryStreamExt, stream};
+use galoo_node::{Consumer, MemoryBudget, MemoryCharge};
 use tonic::{Status, body::Body, service::AxumBody};
 
 /// The calls that send one message, which may be large. A stream limits its messages in flight itself.
 const METHODS: [&str; 3] = ["Append", "Mutate", "Transact"];
-/// A message up to this size does not wait, so large writes cannot starve small ones.
+/// A message up to this size is not counted, so large writes cannot starve small ones.
 const SMALL_BYTES_MAX: usize = 64 << 10;
+/// A message starts with a flag byte and its length.
+const PREFIX_BYTES: usize = 5;
 
-/// Holds a request's memory, once it has any.
+/// Holds the memory for processing a request, once it has any.
 pub(super) type Reserved = Arc<OnceLock<MemoryCharge>>;
 
 /// Returns whether the calls of a method go through [`with_budget`].
@@ -20,26 +24,48 @@ pub(super) fn applies_to(method: Option<&str>) -> bool {
     method.is_some_and(|method| METHODS.contains(&method))
 }
 
-/// Returns a body that waits for memory once its prefix has announced a large message.
-pub(super) fn with_budget(body: Body, budget: MemoryBudget, reserved: Reserved) -> Body {
-    // The prefix is a flag byte and the message's length. It can span several parts.
-    let mut prefix = [0; 5];
-    let mut filled = 0;
-    let parts = AxumBody::new(body).into_data_stream().then(move |part| {
-        let start = part.as_ref().map_or(&[][..], |part| &part[..part.len().min(prefix.len() - filled)]);
-        prefix[filled..filled + start.len()].copy_from_slice(start);
-        filled += start.len();
-        let [_, length @ ..] = prefix;
-        let bytes = Some(u32::from_be_bytes(length) as usize).filter(|_| filled == prefix.len() && !start.is_empty());
-        let large = bytes.filter(|bytes| (SMALL_BYTES_MAX..=GRPC_MESSAGE_BYTES_MAX).contains(bytes));
-        let large = large.map(|bytes| (bytes, budget.clone(), reserved.clone()));
-        async move {
-            if let Some((bytes, budget, reserved)) = large {
-                let charge = Box::pin(budget.reserve_write(bytes)).await;
-                let _ = reserved.set(charge.map_err(|exhausted| Status::resource_exhausted(exhausted.to_string()))?);
-            }
-            part.map_err(|error| Status::from_error(error.into_inner()))
+/// A message that is arriving.
+struct Upload {
+    budget: MemoryBudget,
+    reserved: Reserved,
+    prefix: [u8; PREFIX_BYTES],
+    received_bytes: usize,
+    charge: MemoryCharge,
+}
+
+impl Upload {
+    /// Counts the next part of the body. The part that completes a large message waits for memory.
+    async fn receive(&mut self, part: &[u8]) -> Result<(), Status> {
+        // The prefix can span several parts.
+        self.prefix.iter_mut().skip(self.received_bytes).zip(part).for_each(|(target, byte)| *target = *byte);
+        self.received_bytes += part.len();
+        if self.received_bytes <= SMALL_BYTES_MAX || self.reserved.get().is_some() {
+            return Ok(());
         }
+        if !self.budget.has_capacity(Consumer::Client) {
+            let bytes_max = self.budget.bytes_max();
+            let message = format!("this node's requests and responses exceed its limit of {bytes_max} bytes");
+            return Err(Status::resource_exhausted(message));
+        }
+        self.charge.set(self.received_bytes);
+        let [_, length @ ..] = self.prefix;
+        if self.received_bytes - PREFIX_BYTES >= u32::from_be_bytes(length) as usize {
+            let charge = Box::pin(self.budget.reserve_write(self.received_bytes)).await;
+            let _ = self.reserved.set(charge.map_err(|exhausted| Status::resource_exhausted(exhausted.to_string()))?);
+        }
+        Ok(())
+    }
+}
+
+/// Returns a body that is counted as it arrives.
+pub(super) fn with_budget(body: Body, budget: MemoryBudget, reserved: Reserved) -> Body {
+    let charge = budget.charge(Consumer::Client, 0);
+    let upload = Upload { budget, reserved, prefix: [0; PREFIX_BYTES], received_bytes: 0, charge };
+    let parts = AxumBody::new(body).into_data_stream().map_err(|error| Status::from_error(error.into_inner()));
+    let counted = stream::try_unfold((parts, upload), |(mut parts, mut upload)| async move {
+        let Some(part) = parts.try_next().await? else { return Ok::<_, Status>(None) };
+        upload.receive(&part).await?;
+        Ok(Some((part, (parts, upload))))
     });
-    Body::new(AxumBody::from_stream(parts))
+    Body::new(AxumBody::from_stream(counted.fuse()))
 }

@@ -55,7 +55,7 @@ pub fn limit_width(plan: Arc<dyn ExecutionPlan>, cores: usize) -> Result<(Arc<dy
     match bulk_partitions(&plan) {
         width if width <= width_max => Ok((plan, width)),
         _ => {
-            let gate = Gate { permits: Arc::new(Semaphore::new(width_max)), width: width_max };
+            let gate = Gate::new(width_max);
             // The caller merges the partitions of the result.
             Ok((NarrowExec::wrap(gate_scans(plan, true, &gate)?, width_max), width_max))
         }
@@ -95,6 +95,8 @@ fn gate_scans(plan: Arc<dyn ExecutionPlan>, is_drained: bool, gate: &Gate) -> Re
             _ => false,
         }
     };
+    // A join starts its probe side before it reads it. Those scans must not keep the permits from the build side.
+    let gate = &if drains_inputs && !is_drained { Gate::new(gate.width) } else { gate.clone() };
     let inputs = plan.children().into_iter().map(|input| gate_scans(input.clone(), drains_inputs, gate));
     let mut inputs = inputs.collect::<Result<Vec<_>>>()?;
     if plan.is::<CoalescePartitionsExec>() {
@@ -112,6 +114,12 @@ struct Gate {
     permits: Arc<Semaphore>,
     /// The total number of permits.
     width: usize,
+}
+
+impl Gate {
+    fn new(width: usize) -> Self {
+        Self { permits: Arc::new(Semaphore::new(width)), width }
+    }
 }
 
 impl PassThrough for Gate {
@@ -141,8 +149,8 @@ impl PassThrough for Gate {
     }
 }
 
-/// A running estimate of one statement's unconsumed rows: the size of the latest batches of its scans. The scans find it
-/// as an extension of their task's configuration.
+/// A running estimate of one statement's unconsumed rows: the size of the latest batches of its scans. The scans find
+/// it as an extension of their task's configuration.
 pub struct ReadAhead(Mutex<Estimate>);
 
 struct Estimate {

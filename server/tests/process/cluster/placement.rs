@@ -66,6 +66,7 @@ fn a_replaced_node_hands_over_its_vote_and_its_replicas() {
     });
 
     nodes.kill9(1);
+    // The stopped node does not count as unreachable yet, but must get no shard.
     wait_until("a game is created", || galoo(&["game", "create", "h", "--replicas", "1", "--addr", &addr]).ok());
     wait_until("the events are read", || (nodes.events(0, "g").as_deref() == Ok("1")).then_some(()));
 }
@@ -91,7 +92,7 @@ fn games_and_topics_gain_replicas_after_the_cluster_grows() {
     let (code, summary) = check(&addr);
     assert!(code == Some(1) && summary.contains("galoo game alter g --replicas 3"), "{summary}");
 
-    galoo(&["shard", "split", "s2", "--player", "p", "--addr", &addr]).expect("split");
+    galoo(&["shard", "split", "s2", "--addr", &addr]).expect("split");
     assert_eq!(galoo(&["game", "alter", "g", "--replicas", "3", "--addr", &addr]).expect("altered")["replicas"], 3);
     assert!(is_replicated("g"));
     wait_until("the status is OK", || (check(&addr).0 == Some(0)).then_some(()));

@@ -4,7 +4,7 @@ use std::{collections::HashSet, sync::Arc, time::Instant};
 
 use galoo_proto::{GameId, SegmentId, Token};
 
-use super::{ColdTier, marker::ObjectScope};
+use super::{ColdTier, PREVIOUS, marker::ObjectScope};
 use crate::{
     Result,
     view::{Source, View},
@@ -23,7 +23,10 @@ impl ColdTier {
         let names = self.store.list(prefix).map_err(|cause| self.unavailable(cause))?;
         let mut registry = self.lock();
         for name in names.iter().filter(|name| ObjectScope::of(name).is_some()) {
-            registry.add(&format!("{prefix}/{name}"), 0);
+            // The new location may be a copy of the previous one, or the same directory under another path.
+            if !registry.objects.contains_key(format!("{PREVIOUS}{prefix}/{name}").as_str()) {
+                registry.add(&format!("{prefix}/{name}"), 0);
+            }
         }
         registry.is_listed = true;
         Ok(true)
@@ -46,8 +49,10 @@ impl ColdTier {
         self.cache.retain(|name| !obsolete.contains(name));
         self.expect_sentinel()?;
         for name in obsolete.iter().take(count_max) {
-            if self.owns(name) {
-                self.store.delete(name).map_err(|cause| self.unavailable(cause))?;
+            // An object at the previous location stays there, but its copy at this one must go.
+            let here = name.strip_prefix(PREVIOUS).unwrap_or(name);
+            if self.owns(here) {
+                self.store.delete(here).map_err(|cause| self.unavailable(cause))?;
             }
             self.lock().objects.remove(name);
         }

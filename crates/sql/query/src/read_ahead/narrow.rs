@@ -1,7 +1,7 @@
 //! An operator that reduces the number of partitions by reading several one after another.
 //!
-//! DataFusion merges partitions through a channel that holds one batch for each of them. With hundreds of partitions and
-//! a slow client, that channel alone would take gigabytes.
+//! DataFusion merges partitions through a channel that holds one batch for each of them. With hundreds of partitions
+//! and a slow client, that channel alone would take gigabytes.
 
 use std::{fmt, sync::Arc};
 

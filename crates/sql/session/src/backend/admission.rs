@@ -31,7 +31,8 @@ pub(super) async fn admit(
     let (plan, width) = limit_width(plan, task.session_config().target_partitions())?;
     let mut read_ahead = None;
     if width > 0 {
-        let reserved = node.local().memory_budget().reserve(Consumer::Scan, ReadAhead::initial_bytes(width), STALL_MAX);
+        let (bytes, may_overcommit) = (ReadAhead::initial_bytes(width), || node.local().watchdog().has_capacity());
+        let reserved = node.local().memory_budget().reserve(Consumer::Scan, bytes, STALL_MAX, may_overcommit);
         let mut charge = reserved.await.map_err(|exhausted| {
             SqlError::new(sqlstate::OUT_OF_MEMORY, exhausted.to_string())
                 .with_hint("close idle cursors, read results faster, or increase memory_bytes")

@@ -36,7 +36,13 @@ const SLICE_ROWS: usize = 64;
 const BATCHES_AHEAD_MAX: usize = 1;
 
 /// Executes a plan. Dropping the stream stops the plan at its next yield.
-pub(crate) fn run(plan: Arc<dyn ExecutionPlan>, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
+///
+/// So does `cancelled`, even while nobody reads. The stream then ends early, which the caller must turn into an error.
+pub(crate) fn run(
+    plan: Arc<dyn ExecutionPlan>,
+    context: Arc<TaskContext>,
+    cancelled: impl Future + Send + 'static,
+) -> Result<SendableRecordBatchStream> {
     if plan.children().is_empty() {
         // A bare scan already yields between batches.
         return execute_stream(plan, context);
@@ -44,7 +50,7 @@ pub(crate) fn run(plan: Arc<dyn ExecutionPlan>, context: Arc<TaskContext>) -> Re
     let mut batches = execute_stream(with_pauses(plan)?, context)?;
     let mut task = RecordBatchReceiverStream::builder(batches.schema(), BATCHES_AHEAD_MAX);
     let sender = task.tx();
-    task.spawn(async move {
+    let forward = async move {
         while let Some(batch) = batches.next().await {
             let slices: Vec<Result<RecordBatch>> = match batch.and_then(|batch| split_result(&batch)) {
                 Ok(slices) => slices.into_iter().map(Ok).collect(),
@@ -58,6 +64,12 @@ pub(crate) fn run(plan: Arc<dyn ExecutionPlan>, context: Arc<TaskContext>) -> Re
             }
         }
         Ok(())
+    };
+    task.spawn(async move {
+        tokio::select! {
+            result = forward => result,
+            _ = cancelled => Ok(()),
+        }
     });
     Ok(task.build())
 }

@@ -11,7 +11,11 @@ use datafusion::{
     logical_expr::LogicalPlan,
     physical_plan::stream::RecordBatchStreamAdapter,
 };
-use futures::{FutureExt, Stream, StreamExt, TryStreamExt, future::BoxFuture, stream};
+use futures::{
+    FutureExt, Stream, StreamExt, TryStreamExt,
+    future::{self, BoxFuture},
+    stream,
+};
 use tokio::time::timeout;
 
 use super::{
@@ -47,7 +51,8 @@ async fn start(shared: &Shared, planned: Planned) -> Result<SendableRecordBatchS
     let physical = shared.backend.physical_plan(&session, &plan).await.map_err(&convert_error)?;
     let Admitted { plan: physical, task, cancelled } =
         shared.backend.admit(physical, shared.backend.task(&session)).await?;
-    let rows = cooperative::run(physical, task.clone()).map_err(&convert_error)?;
+    let cancelled = cancelled.unwrap_or_else(|| std::future::pending().boxed()).shared();
+    let rows = cooperative::run(physical, task.clone(), cancelled.clone()).map_err(&convert_error)?;
     let schema = rows.schema();
     let mut rows = Box::pin(until_cancelled(rows.map_err(convert_error), task, cancelled));
 
@@ -86,14 +91,17 @@ async fn start(shared: &Shared, planned: Planned) -> Result<SendableRecordBatchS
 fn until_cancelled(
     rows: impl Stream<Item = Result<RecordBatch, SqlError>> + Send + Unpin,
     task: Arc<TaskContext>,
-    cancelled: Option<BoxFuture<'static, SqlError>>,
+    cancelled: future::Shared<BoxFuture<'static, SqlError>>,
 ) -> impl Stream<Item = Result<RecordBatch, DataFusionError>> + Send {
-    let cancelled = cancelled.unwrap_or_else(|| std::future::pending().boxed());
     let rows = stream::try_unfold((rows, task, cancelled), |(mut rows, task, mut cancelled)| async move {
         tokio::select! {
             biased;
             error = &mut cancelled => Err(error),
-            batch = rows.try_next() => Ok(batch?.map(|batch| (batch, (rows, task, cancelled)))),
+            batch = rows.try_next() => match batch? {
+                Some(batch) => Ok(Some((batch, (rows, task, cancelled)))),
+                // A cancellation between the two checks has ended the rows early.
+                None => cancelled.now_or_never().map_or(Ok(None), Err),
+            },
         }
     });
     rows.map_err(|error| DataFusionError::External(Box::new(error))).fuse()

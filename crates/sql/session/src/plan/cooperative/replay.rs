@@ -95,7 +95,8 @@ mod tests {
              {join} (SELECT value AS b FROM generate_series(1, 3) WHERE value % 5 <> 4) AS r ON a < b"
         );
         let plan = context.sql(&sql).await?.create_physical_plan().await?;
-        let batches: Vec<RecordBatch> = super::super::run(plan, context.task_ctx())?.try_collect().await?;
+        let batches: Vec<RecordBatch> =
+            super::super::run(plan, context.task_ctx(), std::future::pending::<()>())?.try_collect().await?;
         // An aggregate in the query would compete with the join for memory.
         Ok(batches.iter().map(RecordBatch::num_rows).sum())
     }
