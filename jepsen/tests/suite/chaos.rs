@@ -142,9 +142,12 @@ fn backups_and_restores_succeed_while_shards_change() {
 
 #[test]
 #[ignore = "full tier: builds and runs an earlier release"]
-fn an_outage_after_a_replacement_is_detected_in_release_0_2() {
-    let run = run(&format!("--workload log --nemesis replace-and-stop --time 1s --binary {:?}", release("9544a2f")), 1);
-    assert!(run.printed.contains("an outage without"), "{}", run.printed);
+fn a_replaced_node_that_keeps_its_votes_is_detected_in_release_0_2() {
+    let binary = release("9544a2f");
+    let run =
+        run(&format!("--workload log --nemesis replace-and-stop --time 1s --recovery 30s --binary {binary:?}"), 1);
+    run.assert_found("no-recovery");
+    assert!(run.printed.contains("is being repaired"), "{}", run.printed);
 }
 
 #[test]

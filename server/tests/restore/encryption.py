@@ -151,12 +151,14 @@ def rotation(binary):
             other.config.write_text(f"encryption_key_file = '{use_keys(other, NEW_KEY)}'\n")
             other.flags = []
             other.form()
-            # Even the file that once had this name is rejected.
-            encrypted = part.read_bytes()
-            part.write_bytes(plaintext)
+            # Even the file that once had this name is rejected. Either copy would suffice for a restore.
+            encrypted = {copy: copy.read_bytes() for copy in Path(repository).glob(f"*/{part.name}")}
+            for copy in encrypted:
+                copy.write_bytes(plaintext)
             for action in ["restore", "verify"]:
                 refused(other, 3, "it is not encrypted", "backup", action, "--from", repository)
-            part.write_bytes(encrypted)
+            for copy, content in encrypted.items():
+                copy.write_bytes(content)
             restore(other, repository)
             expect_gold(other, GAME, {**GOLD, "newcomer": 3})
 
