@@ -156,6 +156,9 @@ fn upgrade_and_roll_back(revision: &str, version: ClusterVersion) {
             }
         }
         assert_eq!(status(&nodes.grpc(0))["cluster_version"], version.number());
+        if version < ClusterVersion::V3 {
+            assert_version_3_features_are_refused(&nodes.grpc(0));
+        }
         assert_eq!(upgrade(&nodes, 0), Ok(upgraded));
         if !has_newer_version {
             replace(&mut nodes, 2, Some(&old), &join);
@@ -175,6 +178,14 @@ fn upgrade_and_roll_back(revision: &str, version: ClusterVersion) {
 
     if has_newer_version {
         assert_release_is_refused(&mut nodes, old, &join);
+    }
+}
+
+/// An earlier release would misread the records of these features after a rollback.
+fn assert_version_3_features_are_refused(addr: &str) {
+    for command in [["game", "alter", "g", "--replicas", "1"], ["key", "create", "g", "--scope", "viewer"]] {
+        let (_, message) = galoo(&[&command[..], &["--addr", addr]].concat()).expect_err("refused");
+        assert!(message.contains("needs cluster version 3"), "{command:?}: {message}");
     }
 }
 
