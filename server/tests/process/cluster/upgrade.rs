@@ -157,7 +157,7 @@ fn upgrade_and_roll_back(revision: &str, version: ClusterVersion) {
         }
         assert_eq!(status(&nodes.grpc(0))["cluster_version"], version.number());
         if version < ClusterVersion::V3 {
-            assert_version_3_features_are_refused(&nodes.grpc(0));
+            assert_version_3_features_are_refused(&nodes.grpc(0), version);
         }
         assert_eq!(upgrade(&nodes, 0), Ok(upgraded));
         if !has_newer_version {
@@ -182,10 +182,12 @@ fn upgrade_and_roll_back(revision: &str, version: ClusterVersion) {
 }
 
 /// An earlier release would misread the records of these features after a rollback.
-fn assert_version_3_features_are_refused(addr: &str) {
+fn assert_version_3_features_are_refused(addr: &str, version: ClusterVersion) {
     for command in [["game", "alter", "g", "--replicas", "1"], ["key", "create", "g", "--scope", "viewer"]] {
         let (_, message) = galoo(&[&command[..], &["--addr", addr]].concat()).expect_err("refused");
-        assert!(message.contains("needs cluster version 3"), "{command:?}: {message}");
+        // At version 1, API keys are refused whatever their scope.
+        let needed = if command[0] == "key" { version.number() + 1 } else { 3 };
+        assert!(message.contains(&format!("needs cluster version {needed}")), "{command:?}: {message}");
     }
 }
 
