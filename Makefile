@@ -164,7 +164,7 @@ test-full: prepare-full rustdoc docs ## run all tests with large case counts, Sp
 		$(NEXTEST) full $(CARGO_FLAGS) --run-ignored all
 	@echo "make test-full: all tests passed"
 
-# OPTIONS="--quick" passes options to the benchmarks stores, growth and soak. OPTIONS=--help lists them.
+# OPTIONS="--quick" passes options to the benchmarks stores, growth, timelines and soak. OPTIONS=--help lists them.
 bench: export GALOO_BENCH_OPTIONS := $(OPTIONS)
 bench: prepare-bench build ## run the benchmarks of docs/benchmarks.md; ONLY=name selects some of them
 	$(CARGO) build $(CARGO_FLAGS) --release --bins --examples

@@ -26,6 +26,7 @@ import soak
 import storage
 import stores
 import syncs
+import timelines
 import tls
 import trades
 import writes
@@ -44,6 +45,7 @@ BENCHMARKS = {
     "protocols": protocols,
     "stores": stores,
     "growth": growth,
+    "timelines": timelines,
     "overview": overview,
     "storage": storage,
     "simulator": simulator,

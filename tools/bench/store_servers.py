@@ -1,4 +1,4 @@
-"""The servers of the benchmarks `stores`, `growth` and `soak`. All listen on loopback, and all can be restarted."""
+"""The servers of the benchmarks that use the load generator. All listen on loopback and can be restarted."""
 
 import abc
 import contextlib
@@ -165,7 +165,7 @@ class Galoo(Server):
     def describe(self) -> str:
         synced = "fdatasync" if len(self.addresses) == 1 else "fdatasync on 2 of 3 nodes"
         settings = ", ".join(line for line in self.config.splitlines() if "=" in line)
-        settings = settings or "default settings (128 MiB block cache, 192 MiB page cache)"
+        settings = settings or "default settings (320 MiB of block cache and page cache)"
         return f"{output_of(self.tools.galoo, '--version')}; acknowledges after {synced}; 8 shards; {settings}"
 
     def start(self) -> None:
@@ -192,6 +192,14 @@ class Galoo(Server):
         """Returns a field of the first node's /proc/PID/status."""
         status = Path(f"/proc/{self.children[0].pid}/status").read_text().splitlines()
         return next(int(line.split()[1]) for line in status if line.startswith(kind)) / 1024
+
+    def row_file_bytes(self) -> int:
+        """Returns the total size of the first node's row files."""
+        total = 0
+        for path in (self.nodes[0].data / "segments").glob("*/*.rows"):
+            with contextlib.suppress(FileNotFoundError):
+                total += path.stat().st_size
+        return total
 
     def command(self, *words: str) -> Any:
         return ask(self.tools, self.nodes, *words)

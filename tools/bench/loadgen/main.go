@@ -1,11 +1,12 @@
 // Command loadgen sends the same workloads to Galoo, PostgreSQL, Redis, Cassandra and Kafka. The benchmarks `stores`,
-// `growth` and `soak` run it. Package workload describes the data and the mixes.
+// `growth`, `timelines` and `soak` run it. Package workload describes the data and the mixes.
 //
-// Usage: loadgen [flags] load|run|export
+// Usage: loadgen [flags] load|history|run|export
 //
-//	load    creates the schema and writes the data set
-//	run     measures one workload and prints a JSON report; a wrong result makes it exit with 1
-//	export  writes events as NDJSON to standard output
+//	load     creates the schema and writes the data set
+//	history  writes only the histories of the active players, in batches that mix players
+//	run      measures one workload and prints a JSON report; a wrong result makes it exit with 1
+//	export   writes events as NDJSON to standard output
 package main
 
 import (
@@ -29,7 +30,8 @@ var (
 	players   = flag.Int("players", 1_000_000, "the number of players")
 	active    = flag.Int("active", 20_000, "the number of players with a history of events")
 
-	fromPlayer = flag.Int("from-player", 0, "load: add the players from this number on to an existing data set")
+	firstActive = flag.Int("first-active", 0, "the number of the first player with a history")
+	fromPlayer  = flag.Int("from-player", 0, "load: add the players from this number on to an existing data set")
 
 	events = flag.Int64("events", 0, "export: the number of events")
 	fromMs = flag.Int64("from-ms", 0, "export: the time of the first event")
@@ -48,7 +50,7 @@ func main() {
 
 func execute(ctx context.Context, command string) error {
 	if flag.NArg() != 1 {
-		return errors.New("usage: loadgen [flags] load|run|export; -help lists the flags")
+		return errors.New("usage: loadgen [flags] load|history|run|export; -help lists the flags")
 	}
 	text, err := os.ReadFile(*payloads)
 	if err != nil {
@@ -58,7 +60,10 @@ func execute(ctx context.Context, command string) error {
 	if err != nil {
 		return err
 	}
+	dataset.FirstActive = *firstActive
 	switch command {
+	case "history":
+		return writeHistories(ctx, dataset)
 	case "load":
 		return load(ctx, dataset)
 	case "run":
@@ -66,7 +71,7 @@ func execute(ctx context.Context, command string) error {
 	case "export":
 		return dataset.Export(os.Stdout, *events, *fromMs, *toMs)
 	}
-	return fmt.Errorf("unknown command %q: use load, run or export", command)
+	return fmt.Errorf("unknown command %q: use load, history, run or export", command)
 }
 
 func connect(ctx context.Context, clients int) (store.Log, error) {
@@ -91,4 +96,17 @@ func load(ctx context.Context, dataset *workload.Dataset) error {
 		return dataset.Load(ctx, db, *fromPlayer)
 	}
 	return nil
+}
+
+func writeHistories(ctx context.Context, dataset *workload.Dataset) error {
+	log, err := connect(ctx, workload.LoadClients)
+	if err != nil {
+		return err
+	}
+	defer log.Close()
+	mixer, isMixer := log.(store.Mixer)
+	if !isMixer {
+		return fmt.Errorf("%s does not support batches that mix players", *system)
+	}
+	return dataset.WriteHistories(ctx, mixer)
 }

@@ -24,10 +24,14 @@ type galoo struct {
 	calls       atomic.Uint64
 }
 
+// The size of HTTP/2's flow-control windows. Without a fixed one, grpc-go pings the server after every response.
+const windowBytes = 16 << 20
+
 func openGaloo(addresses []string) (store.Economy, error) {
 	g := &galoo{}
 	for _, address := range addresses {
-		connection, err := grpc.NewClient(address, grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithNoProxy())
+		connection, err := grpc.NewClient(address, grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithNoProxy(),
+			grpc.WithStaticStreamWindowSize(windowBytes), grpc.WithStaticConnWindowSize(windowBytes))
 		if err != nil {
 			return nil, err
 		}
@@ -76,6 +80,25 @@ func (g *galoo) Append(ctx context.Context, player string, events []store.Event)
 		}
 	}
 	return fmt.Errorf("append of %d events failed: %v", len(events), response)
+}
+
+func (g *galoo) AppendMixed(ctx context.Context, players []string, events []store.Event) error {
+	request := &datapb.AppendRequest{Game: namespace, Events: make([]*valuepb.Event, len(events))}
+	for i, e := range events {
+		request.Events[i] = &valuepb.Event{PlayerId: players[i], EventTimeMs: e.TimeMs, EventType: e.Type, Properties: e.Properties}
+	}
+	response, err := g.node().Append(ctx, request)
+	if err != nil {
+		return err
+	}
+	stored := 0
+	for _, part := range response.Parts {
+		stored += int(part.GetAppended().GetCount())
+	}
+	if stored != len(events) {
+		return fmt.Errorf("append of %d events failed: %v", len(events), response)
+	}
+	return nil
 }
 
 func put(family, qualifier string, value *valuepb.Value) *valuepb.Mutation {

@@ -56,13 +56,25 @@ func (p postgres) Append(ctx context.Context, player string, events []store.Even
 		_, err := p.pool.Exec(ctx, "insert into events values ($1, $2, $3, $4)", player, e.TimeMs, e.Type, e.Properties)
 		return err
 	}
-	times, types, properties := make([]int64, len(events)), make([]string, len(events)), make([]string, len(events))
-	for i, e := range events {
-		times[i], types[i], properties[i] = e.TimeMs, e.Type, e.Properties
-	}
+	times, types, properties := columns(events)
 	const insert = "insert into events select $1, unnest($2::bigint[]), unnest($3::text[]), unnest($4::text[])::json"
 	_, err := p.pool.Exec(ctx, insert, player, times, types, properties)
 	return err
+}
+
+func (p postgres) AppendMixed(ctx context.Context, players []string, events []store.Event) error {
+	times, types, properties := columns(events)
+	const insert = "insert into events select unnest($1::text[]), unnest($2::bigint[]), unnest($3::text[]), unnest($4::text[])::json"
+	_, err := p.pool.Exec(ctx, insert, players, times, types, properties)
+	return err
+}
+
+func columns(events []store.Event) (times []int64, types, properties []string) {
+	times, types, properties = make([]int64, len(events)), make([]string, len(events)), make([]string, len(events))
+	for i, e := range events {
+		times[i], types[i], properties[i] = e.TimeMs, e.Type, e.Properties
+	}
+	return times, types, properties
 }
 
 func (p postgres) CreatePlayers(ctx context.Context, players []store.Player) error {

@@ -50,6 +50,13 @@ type Database interface {
 	Range(ctx context.Context, player string, fromMs, toMs int64) ([]Event, error)
 }
 
+// Mixer is a database that stores events of different players with one request, as a game server sends them.
+type Mixer interface {
+	Database
+	// AppendMixed stores events[i] for players[i]. A failure may leave some of them stored, so it is never retryable.
+	AppendMixed(ctx context.Context, players []string, events []Event) error
+}
+
 // Economy is a database that also has transactions and a leaderboard.
 type Economy interface {
 	Database

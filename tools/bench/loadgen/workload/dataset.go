@@ -17,6 +17,8 @@ const (
 	initialGold = 1_000_000_000
 	// The number of events that a read of the newest events returns, and the longest time range.
 	pageEvents = 100
+	// The number of events that a support tool or a game's screen shows.
+	timelineEvents = 20
 
 	historyEvents  = 200
 	historyStartMs = 1_735_689_600_000 // 2025-01-01
@@ -32,12 +34,12 @@ func wrong(format string, arguments ...any) error {
 
 // Dataset derives every stored value from its key, so that any process can verify any read.
 //
-// Each player has a cell, gold, and a score equal to the player's number. The first Active players also have a history
-// of 200 events.
+// Each player has a cell, gold, and a score equal to the player's number. Active players, from the number
+// FirstActive on, also have a history of 200 events.
 type Dataset struct {
-	Players, Active int
-	text            string
-	payloads        []store.Event
+	Players, Active, FirstActive int
+	text                         string
+	payloads                     []store.Event
 }
 
 // NewDataset parses ASCII lines that consist of an event type, a tab and a JSON object.
@@ -122,9 +124,9 @@ func equalJSON(a, b string) bool {
 
 // Verifies the newest events of a player: at least countMin, in order, and none before sinceMs. Events from the history
 // must be its last ones, without gaps.
-func (d *Dataset) verifyNewest(player int, events []store.Event, countMin int, sinceMs int64) error {
-	if len(events) < countMin || len(events) > pageEvents {
-		return wrong("player %d has %d newest events instead of %d to %d", player, len(events), countMin, pageEvents)
+func (d *Dataset) verifyNewest(player int, events []store.Event, countMin, limit int, sinceMs int64) error {
+	if len(events) < countMin || len(events) > limit {
+		return wrong("player %d has %d newest events instead of %d to %d", player, len(events), countMin, limit)
 	}
 	next := historyEvents - 1
 	for i, event := range events {

@@ -39,7 +39,28 @@ func (d *Dataset) Load(ctx context.Context, db store.Database, from int) error {
 	if err != nil || from > 0 {
 		return err
 	}
-	return d.writeRuns(ctx, db, 0, d.Active, historyEvents, historyStartMs, historyStepMs)
+	return d.writeRuns(ctx, db, d.FirstActive, d.Active, historyEvents, historyStartMs, historyStepMs)
+}
+
+// WriteHistories writes the histories of the active players in order of time, in batches that mix players.
+func (d *Dataset) WriteHistories(ctx context.Context, mixer store.Mixer) error {
+	count := d.Active * historyEvents
+	return inParallel((count+pageEvents-1)/pageEvents, func(call int) error {
+		return d.appendMixed(ctx, mixer, min(pageEvents, count-call*pageEvents), func(i int) (int, int64) {
+			number := call*pageEvents + i
+			return d.FirstActive + number%d.Active, historyTimeMs(number / d.Active)
+		})
+	})
+}
+
+// Appends one batch. `event` returns the player and the time of each of its events.
+func (d *Dataset) appendMixed(ctx context.Context, mixer store.Mixer, count int, event func(int) (int, int64)) error {
+	players, events := make([]string, count), make([]store.Event, count)
+	for i := range count {
+		player, timeMs := event(i)
+		players[i], events[i] = playerID(player), d.payload(player, timeMs)
+	}
+	return mixer.AppendMixed(ctx, players, events)
 }
 
 // Writes 100 current events for some players without a history. Returns these players and the first event time.

@@ -65,9 +65,12 @@ func (d *Dataset) New(ctx context.Context, log store.Log, name string, keys Keys
 	w.latest = sync.OnceValue(func() *latest { return &latest{loaded: d.Players, age: zipfian(d.Players)} })
 	// The last player is reserved as the hot player.
 	others, active := d.Players-1, max(d.Active, 1)
+	if d.FirstActive > 0 && keys.Distribution != "uniform" {
+		return nil, fmt.Errorf("only the distribution uniform supports a first active player, not %q", keys.Distribution)
+	}
 	switch keys.Distribution {
 	case "uniform":
-		w.player, w.active = uniform(0, others), uniform(0, active)
+		w.player, w.active = uniform(0, others), uniform(d.FirstActive, d.FirstActive+active)
 	case "zipfian":
 		w.player, w.active = scrambledZipfian(others), scrambledZipfian(active)
 	case "distinct":
@@ -97,6 +100,7 @@ func (d *Dataset) New(ctx context.Context, log store.Log, name string, keys Keys
 func (w *workload) operation(ctx context.Context, name string) (Operation, error) {
 	db, isDatabase := w.log.(store.Database)
 	economy, isEconomy := w.log.(store.Economy)
+	mixer, isMixer := w.log.(store.Mixer)
 	switch {
 	case name == "append":
 		return w.appendEvents(w.player, 1), nil
@@ -104,6 +108,11 @@ func (w *workload) operation(ctx context.Context, name string) (Operation, error
 		return w.appendEvents(w.active, 1), nil
 	case name == "append-100":
 		return w.appendEvents(w.player, pageEvents), nil
+	case name == "append-mixed" && isMixer:
+		return func(ctx context.Context) error {
+			nowMs := time.Now().UnixMilli()
+			return w.appendMixed(ctx, mixer, pageEvents, func(int) (int, int64) { return w.player(), nowMs })
+		}, nil
 	case name == "read" && isDatabase:
 		return func(ctx context.Context) error { return w.read(ctx, db, playerID(w.player())) }, nil
 	case name == "write" && isDatabase:
@@ -116,13 +125,15 @@ func (w *workload) operation(ctx context.Context, name string) (Operation, error
 	case name == "insert" && isDatabase:
 		return w.insert(db), nil
 	case name == "newest" && isDatabase:
-		return w.newest(db, w.active, pageEvents, 0), nil
+		return w.newest(db, w.active, pageEvents, pageEvents, 0), nil
 	case name == "newest-fresh" && isDatabase:
 		players, sinceMs, err := w.writeFresh(ctx, db)
-		return w.newest(db, players, pageEvents, sinceMs), err
+		return w.newest(db, players, pageEvents, pageEvents, sinceMs), err
 	case name == "recent" && isDatabase:
 		// With retention, a player can have any number of events.
-		return w.newest(db, w.player, 0, 0), nil
+		return w.newest(db, w.player, 0, pageEvents, 0), nil
+	case name == "timeline" && isDatabase:
+		return w.newest(db, w.player, 0, timelineEvents, 0), nil
 	case name == "range" && isDatabase:
 		return w.timeRange(db, func() int { return pageEvents / 2 }), nil
 	case name == "scan" && isDatabase:
@@ -177,14 +188,14 @@ func (w *workload) insert(db store.Database) Operation {
 	}
 }
 
-func (w *workload) newest(db store.Database, players chooser, countMin int, sinceMs int64) Operation {
+func (w *workload) newest(db store.Database, players chooser, countMin, limit int, sinceMs int64) Operation {
 	return func(ctx context.Context) error {
 		player := players()
-		events, err := db.Newest(ctx, playerID(player), pageEvents)
+		events, err := db.Newest(ctx, playerID(player), limit)
 		if err != nil {
 			return err
 		}
-		return w.verifyNewest(player, events, countMin, sinceMs)
+		return w.verifyNewest(player, events, countMin, limit, sinceMs)
 	}
 }
 

@@ -98,12 +98,12 @@ func TestVerificationRejectsWrongResults(t *testing.T) {
 		"shifted range":         {d.verifyRange(3, history[6:56], 5, 50), true},
 		"another player's":      {d.verifyRange(4, history[5:55], 5, 50), true},
 		"changed properties":    {d.verifyRange(3, changed, 0, 1), true},
-		"newest":                {d.verifyNewest(3, newest[:100], 100, 0), false},
-		"newest with an append": {d.verifyNewest(3, slices.Concat(later, newest[:99]), 100, 0), false},
-		"too few":               {d.verifyNewest(3, newest[:99], 100, 0), true},
-		"not the newest":        {d.verifyNewest(3, newest[1:101], 100, 0), true},
-		"out of order":          {d.verifyNewest(3, slices.Concat(newest[:99], later), 100, 0), true},
-		"stale":                 {d.verifyNewest(3, newest[:100], 100, later[0].TimeMs), true},
+		"newest":                {d.verifyNewest(3, newest[:100], 100, 100, 0), false},
+		"newest with an append": {d.verifyNewest(3, slices.Concat(later, newest[:99]), 100, 100, 0), false},
+		"too few":               {d.verifyNewest(3, newest[:99], 100, 100, 0), true},
+		"not the newest":        {d.verifyNewest(3, newest[1:101], 100, 100, 0), true},
+		"out of order":          {d.verifyNewest(3, slices.Concat(newest[:99], later), 100, 100, 0), true},
+		"stale":                 {d.verifyNewest(3, newest[:100], 100, 100, later[0].TimeMs), true},
 	} {
 		if errors.Is(test.err, ErrWrong) != test.isWrong {
 			t.Errorf("%s: %v", name, test.err)
