@@ -10,7 +10,7 @@
 //!          | player | type | properties (JSON)                                        (integers big-endian)
 //! ```
 //!
-//! Lookups by player use an in-memory [`index`], which is built on first use.
+//! Lookups by player use an in-memory [`index`] of the events that are not yet in a [row file](crate::row_file).
 
 pub mod index;
 
@@ -73,8 +73,13 @@ pub struct Run<'a> {
 impl<'a> Run<'a> {
     /// Opens a run from a row of the chunks column family.
     pub fn of(key: &[u8], value: &'a [u8]) -> Result<Self> {
-        match (key::run_seq(key), value.split_first()) {
-            (Some(next), Some((&VERSION, rest))) => Ok(Self { next, rest }),
+        Self::starting_at(key::run_seq(key).ok_or_else(malformed)?, value)
+    }
+
+    /// Opens the value of the run whose first event is `next`.
+    pub(crate) fn starting_at(next: Seq, value: &'a [u8]) -> Result<Self> {
+        match value.split_first() {
+            Some((&VERSION, rest)) => Ok(Self { next, rest }),
             _ => Err(malformed()),
         }
     }

@@ -9,6 +9,7 @@
 mod erasure;
 mod merge;
 mod retention;
+pub mod row_files;
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -52,8 +53,6 @@ pub struct Policy {
     pub merged_bytes_max: u64,
     /// The time without new events after which a shard counts as idle and merges even a few segments.
     pub merge_idle_ms: u64,
-    /// The backlog of sealed chunks, in bytes, above which segment building stops yielding to other work.
-    pub backlog_bytes_max: u64,
     /// How long past versions of player state remain readable.
     pub history_ms: u64,
 }
@@ -69,7 +68,6 @@ impl Default for Policy {
             segment_bytes_max: 32 << 20,
             merged_bytes_max: 256 << 20,
             merge_idle_ms: 600_000,
-            backlog_bytes_max: 256 << 20,
             history_ms: 600_000,
         }
     }
@@ -117,12 +115,19 @@ pub fn choose(policy: &Policy, open: &record::Chunk, chunks: &[record::Chunk], n
         if let Some(last) = taken.last()
             && (bytes >= policy.segment_bytes_min || age_ms(first.sealed_hlc) >= policy.segment_age_ms)
         {
-            let backlog: u64 = chunks.iter().map(|chunk| chunk.bytes).sum();
-            let is_throttled = backlog <= policy.backlog_bytes_max;
+            let is_throttled = overdue_bytes(policy, chunks) == 0;
             choices.push(Choice::Build { first: ChunkId(first.id), last: ChunkId(last.id), is_throttled });
         }
     }
     choices
+}
+
+/// Returns the bytes of a shard's sealed chunks beyond those that the next segment takes at most.
+///
+/// A shard that has any is written faster than its segments are built, so its builds stop yielding to other work.
+pub fn overdue_bytes(policy: &Policy, chunks: &[record::Chunk]) -> u64 {
+    let next_bytes = policy.segment_bytes_max.max(chunks.first().map_or(0, |first| first.bytes));
+    chunks.iter().map(|chunk| chunk.bytes).sum::<u64>().saturating_sub(next_bytes)
 }
 
 /// Returns whether to flush the engine so that a Raft log of `bytes`, above its limit `bytes_max`, can be truncated.
@@ -348,7 +353,6 @@ mod tests {
             segment_bytes_max: 150,
             merged_bytes_max: 1_000,
             merge_idle_ms: 1_000,
-            backlog_bytes_max: 1_000,
             history_ms: 0,
         };
         let open = record::Chunk {
@@ -371,11 +375,10 @@ mod tests {
         assert_eq!(choices(1, 0, &[], 60), vec![seal]);
         assert_eq!(choices(1, 0, &[chunk(1, 20, 0), chunk(2, 29, 0)], 1), vec![], "too small and too young");
         assert_eq!(choices(1, 0, &[chunk(1, 20, 0), chunk(2, 30, 0)], 1), vec![build(1, 2)]);
-        assert_eq!(choices(1, 0, &[chunk(1, 100, 0), chunk(2, 60, 0)], 1), vec![build(1, 1)], "two would be too large");
         assert_eq!(choices(1, 0, &[chunk(1, 900, 0)], 1), vec![build(1, 1)], "one is taken whatever its size");
         assert_eq!(choices(1, 599, &[chunk(1, 1, 0)], 600), vec![build(1, 1)], "old");
         let urgent = Choice::Build { first: ChunkId(1), last: ChunkId(1), is_throttled: false };
-        assert_eq!(choices(1, 0, &[chunk(1, 900, 0), chunk(2, 101, 0)], 1), vec![urgent], "too much waits");
+        assert_eq!(choices(1, 0, &[chunk(1, 100, 0), chunk(2, 60, 0)], 1), vec![urgent], "two would be too large");
     }
 
     #[test]

@@ -10,8 +10,8 @@
 //! every rollup has materialized them and applied its pending erasures. A rollup created after the erasure never counts
 //! them.
 //!
-//! Each replica independently rewrites segments without the hidden events ([`crate::compaction`]), and deletes the
-//! entry once none remain. A snapshot transfer carries the entry together with the events that it hides.
+//! Each replica independently rewrites segments and row files without the hidden events ([`crate::compaction`]), and
+//! deletes the entry once none remain. A snapshot transfer carries the entry together with the events that it hides.
 
 use std::{collections::HashMap, ops::Range};
 
@@ -69,6 +69,13 @@ impl Erasures {
             all.push(record::Erasure::decode(value).map_err(|error| Error::row("erasure", error))?);
         }
         Ok(Self::of(all.iter(), |_| Some(ALWAYS)))
+    }
+
+    /// Reads only one player's erasure entry.
+    pub(crate) fn read_player(reader: &dyn Reader, keyspace: Keyspace, player: &str) -> Result<Self> {
+        let row = reader.get(Family::Meta, &key::erasure(keyspace, player))?;
+        let entry = row.map(|row| record::Erasure::decode(row.as_slice())).transpose();
+        Ok(Self::of(entry.map_err(|error| Error::row("erasure", error))?.iter(), |_| Some(ALWAYS)))
     }
 
     /// Builds the set from records. `hidden_ms` returns the event times that a command hides, or `None` to omit it.
@@ -152,9 +159,9 @@ impl Erasures {
         self.players.get(player).map(|player| player.erasure.encode_to_vec())
     }
 
-    /// Returns the players that may have hidden events at or after sequence number `first`.
-    pub(crate) fn reaching(&self, first: u64) -> impl Iterator<Item = &str> {
-        let reaches = move |player: &&Player| player.through() >= first;
+    /// Returns the players with an erasure after `hlc` that may have hidden events at or after sequence number `first`.
+    pub(crate) fn since(&self, hlc: Hlc, first: u64) -> impl Iterator<Item = &str> {
+        let reaches = move |player: &&Player| player.last() > hlc.0 && player.through() >= first;
         self.players.values().filter(reaches).map(|player| player.erasure.player_id.as_str())
     }
 }

@@ -5,7 +5,8 @@
 //! atomic write to the [`engine`], so the state after a crash corresponds to a prefix of the log.
 //!
 //! New events are stored as engine rows in a **chunk**. Sealed chunks are compacted into **segments**, which are
-//! immutable Parquet files. A [`view::View`] reads both tiers from one consistent snapshot.
+//! immutable Parquet files. A [`view::View`] reads both tiers from one consistent snapshot. **Row files** are a derived
+//! copy of both, for reads of one player.
 //!
 //! This crate does not depend on Raft, networking or SQL. Only `engine/rocks.rs` uses RocksDB, and only
 //! `segment/blocks.rs` reads segments for scans.
@@ -22,6 +23,7 @@ pub mod leaderboard;
 mod lru;
 pub mod properties;
 pub mod rollup;
+pub mod row_file;
 pub mod scan;
 pub mod segment;
 pub mod shard;

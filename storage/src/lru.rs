@@ -63,11 +63,18 @@ impl<K: Clone + Eq + Hash, V> Lru<K, V> {
         }
     }
 
+    /// Removes a value and returns it.
+    pub(crate) fn remove(&mut self, key: &K) -> Option<V> {
+        let entry = self.entries.pop(key)?;
+        self.size -= entry.size;
+        Some(entry.value)
+    }
+
     /// Removes the entries whose keys `keep` rejects.
     pub(crate) fn retain(&mut self, keep: impl Fn(&K) -> bool) {
         let removed: Vec<K> = self.entries.iter().map(|(key, _)| key).filter(|key| !keep(key)).cloned().collect();
         for key in removed {
-            self.size -= self.entries.pop(&key).map_or(0, |entry| entry.size);
+            self.remove(&key);
         }
     }
 }

@@ -4,6 +4,7 @@
 
 pub(crate) mod columns;
 pub(crate) mod condition;
+mod effort;
 pub(crate) mod layout;
 mod read_stats;
 
@@ -19,6 +20,7 @@ pub use self::{
 pub(crate) use self::{
     columns::{Shredded, extra_members, from_segment, with_own_texts},
     condition::all_hold,
+    effort::Effort,
     read_stats::ReadKind,
 };
 

@@ -27,7 +27,7 @@ mod write;
 pub(crate) use self::{
     blocks::{BLOCK_BYTES, SegmentBytes},
     cold::Object,
-    files::{failed, sync_dirs},
+    files::{failed, list, remove_if_present, sync_dirs},
     merge::merge,
     read::SegmentFile,
 };

@@ -1,9 +1,9 @@
 //! A consistent read-only view of a shard, across its chunks and segments.
 //!
 //! A view holds an engine snapshot, which includes the records that locate every event. An event is therefore read from
-//! either its chunk or its segment, never from both or neither (INV-S4). All event reads go through
-//! [`View::source_batches`], one [`Source`] at a time. SQL, player scans, scans in sequence order and checksums differ
-//! only in the columns and the order that they request.
+//! either its chunk or its segment, never from both or neither (INV-S4). Scans go through
+//! [`View::source_batches`], one [`Source`] at a time: SQL, scans in sequence order and checksums differ only in the
+//! columns and the order that they request. Reads of a few players prefer [row files](crate::row_file) (`timeline`).
 
 mod batches;
 mod catalog;
@@ -12,12 +12,14 @@ mod history;
 mod leaderboards;
 mod oldest;
 mod partitions;
+mod plan;
 mod player;
 mod rollback;
 mod rows;
 mod sparse;
 mod split_point;
 mod state;
+mod timeline;
 mod transactions;
 
 use std::{
@@ -33,7 +35,7 @@ use galoo_proto::{
 };
 use prost::Message;
 
-pub(crate) use self::events::stored_events;
+pub(crate) use self::events::{event_rows, stored_events};
 pub use self::{
     batches::{BATCH_ROWS_MAX, Batches},
     catalog::{Catalog, CatalogEntry, KindCounts},
@@ -44,15 +46,17 @@ pub use self::{
     rows::FamilyPage,
     sparse::SparseRanges,
     state::{CellQuery, RowCells, StateScan, newest},
+    timeline::position_of,
     transactions::is_locked,
 };
 use crate::{
     Error, Result,
-    chunk::index::ChunkIndexes,
+    chunk::index::{ChunkIndexes, IndexedChunk},
     engine::{Direction, Family, Reader},
     erasure::Erasures,
     key,
     rollup::read::remote::RemoteFolds,
+    row_file::{RowFile, Visibility},
     scan::{EventFilter, ReadKind, ReadStats, Step},
     segment::{SegmentFile, SegmentFiles},
     shard,
@@ -306,6 +310,30 @@ impl View {
 
     pub(crate) fn reader(&self) -> &dyn Reader {
         self.reader.as_ref()
+    }
+
+    pub(crate) fn files(&self) -> &SegmentFiles {
+        &self.files
+    }
+
+    /// Returns the filters of the shard's own reads.
+    pub(crate) fn visibility(&self) -> Visibility {
+        Visibility::of(&self.state)
+    }
+
+    /// Returns the shard's row files, unless the view has [filters of its own](Self::reading).
+    fn row_files(&self) -> Option<Arc<[Arc<RowFile>]>> {
+        self.hidden.is_none().then(|| self.files.rows().files(self.keyspace))
+    }
+
+    /// Describes a chunk, or a part that starts with a run, for its index.
+    fn indexed<'v>(&'v self, chunk: &'v record::Chunk) -> IndexedChunk<'v> {
+        IndexedChunk {
+            reader: self.reader(),
+            is_remote: self.remote_location.is_some(),
+            keyspace: self.keyspace,
+            chunk,
+        }
     }
 
     /// Opens a segment's file. The file exists as long as the view can see its record, so a missing file is corruption.

@@ -42,6 +42,8 @@ mod remote;
 mod retention;
 #[path = "model/rollups.rs"]
 mod rollups;
+#[path = "model/row_files.rs"]
+mod row_files;
 #[path = "model/rows.rs"]
 mod rows;
 #[path = "model/scans.rs"]
@@ -87,6 +89,7 @@ use galoo_storage::{
     key::Selection,
     properties,
     rollup::maintain::materialize::{Priority, StepLimits},
+    row_file::Draft,
     scan::{Column, EventFilter},
     segment::SegmentFiles,
     shard::{Checksum, Shard},
@@ -136,6 +139,8 @@ enum Step {
     Materialize,
     /// Packs every rollup's buckets that end before this time.
     Pack(i64),
+    /// Changes the row files.
+    RowFiles(row_files::RowStep),
     /// Flushes the engine.
     Flush,
     /// Discards unflushed writes and replays the log.
@@ -143,7 +148,7 @@ enum Step {
 }
 
 fn steps() -> impl Strategy<Value = Vec<Step>> {
-    prop::collection::vec(step(), 1..24)
+    prop::collection::vec(step(), 1..28)
 }
 
 fn step() -> impl Strategy<Value = Step> {
@@ -167,6 +172,7 @@ fn step() -> impl Strategy<Value = Step> {
         3 => Just(Step::Materialize),
         2 => (0i64..60).prop_map(Step::Pack),
         1 => (0usize..3, 0u32..4, 0i64..40).prop_map(|(position, tier, before_ms)| Step::DropBuckets { position, tier, before_ms }),
+        6 => row_files::step().prop_map(Step::RowFiles),
         1 => Just(Step::Flush),
         1 => Just(Step::Crash),
     ]
@@ -280,6 +286,8 @@ struct World {
     outcomes: Vec<Outcome>,
     caches: rollups::Caches,
     retired: RetiredFiles,
+    /// A row file that has been written and not yet installed.
+    draft: Option<Draft>,
 }
 
 fn open(engine: &Arc<dyn Engine>, files: &Arc<SegmentFiles>, keyspace: Keyspace) -> Shard {
@@ -317,6 +325,7 @@ impl World {
             outcomes: vec![],
             caches: rollups::Caches::default(),
             retired: RetiredFiles::default(),
+            draft: None,
         }
     }
 
@@ -398,6 +407,9 @@ impl World {
         // A restarted process has no chunk indexes or open files, and it removes orphan segment files.
         self.indexes = Arc::default();
         self.files = Arc::new(SegmentFiles::new(&self.dir).expect("directory"));
+        // A crash leaves the file of a draft behind.
+        std::mem::forget(self.draft.take());
+        self.files.load_row_files(self.engine.as_ref()).expect("loads");
         let referenced =
             referenced_segments(self.engine.as_ref(), self.files.keyspaces().expect("lists")).expect("reads");
         self.files.remove_unknown(&referenced).expect("removes");
@@ -502,6 +514,7 @@ fn check_reads(view: &View, events: &[(u64, Event)]) {
         }
     }
     scans::check(view, events);
+    row_files::check(view, events);
 }
 
 fn forget(world: &mut World, model: &mut Model, player: &str) {
@@ -653,6 +666,10 @@ fn run_on(mut model: Model, steps: &[Step], world: &mut World) -> Model {
             Step::Expire if world.log.is_empty() => {}
             Step::Expire => {
                 while merges::expire(world) {}
+                // An erasure must wait for the row files, which are not always up to date.
+                if at % 2 == 0 {
+                    row_files::catch_up(world);
+                }
                 merges::clean_up(world);
             }
             Step::Forget { player } => {
@@ -699,6 +716,8 @@ fn run_on(mut model: Model, steps: &[Step], world: &mut World) -> Model {
             Step::Pack(before_ms) => {
                 rollups::pack(&world.view(), &world.engine, &model.rollups, *before_ms, 1 + at % 4);
             }
+            Step::RowFiles(_) if world.log.is_empty() => {}
+            Step::RowFiles(step) => row_files::run_step(world, step),
             Step::Flush => world.flush(),
             Step::Crash => {
                 older = None;

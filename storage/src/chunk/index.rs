@@ -1,5 +1,7 @@
 //! An in-memory index from player token to event locations in a chunk.
 //!
+//! An index starts at the chunk's first event, or at the first one that no [row file](crate::row_file) has.
+//!
 //! The first lookup builds the index from the chunk's runs, and later lookups extend it with newer runs. Writes
 //! therefore pay nothing, and no event is indexed twice while the index stays cached. Runs are immutable, so one index
 //! serves views of any age: lookups ignore indexed events beyond the view's last sequence number.
@@ -13,12 +15,13 @@ use std::{
 
 use galoo_proto::{ChunkId, Keyspace, Seq, Token, record};
 
-use super::{Run, missing};
+use super::{EventRow, Run, missing};
 use crate::{
-    Result,
+    Error, Result,
     engine::{Direction, Family, Reader},
     key,
     lru::Lru,
+    scan::Effort,
 };
 
 /// The default memory limit for all of a node's chunk indexes, in bytes. Eviction is least recently used.
@@ -27,12 +30,30 @@ const INDEXES_BYTES_MAX: usize = 64 << 20;
 const INDEX_BYTES: usize = 1 << 10;
 /// The approximate size of a token's hash map entry, in bytes.
 const TOKEN_BYTES: usize = 24;
+/// The approximate memory per indexed event if each has another player, in bytes.
+pub const EVENT_BYTES: usize = size_of::<IndexEntry>() + TOKEN_BYTES;
+/// Up to this many new events are fetched by point lookups, which find them in the memtable. An iterator first loads a
+/// block from every file.
+const LOOKUP_EVENTS_MAX: u64 = 256;
+/// The work of indexing one event besides reading it, in the unit of [`Effort`].
+const INDEXING_EFFORT: usize = 128;
+
+/// A chunk, or a part of one that starts with a run, as a view sees it.
+pub(crate) struct IndexedChunk<'v> {
+    pub(crate) reader: &'v dyn Reader,
+    /// Whether each lookup costs an RPC.
+    pub(crate) is_remote: bool,
+    pub(crate) keyspace: Keyspace,
+    pub(crate) chunk: &'v record::Chunk,
+}
 
 /// The location of an event that may belong to a requested player.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct EventLocation {
     /// The event's sequence number.
     pub(crate) seq: Seq,
+    /// The event time, in Unix milliseconds.
+    pub(crate) time_ms: i64,
     /// The sequence number of the first event in its run.
     pub(crate) run: Seq,
     /// The event's distance from the first event in its run, in bytes.
@@ -59,36 +80,52 @@ struct ChunkIndex {
 }
 
 impl ChunkIndex {
-    /// Indexes the events that `reader` sees and the index does not have yet.
-    fn grow(&mut self, reader: &dyn Reader, keyspace: Keyspace, chunk: &record::Chunk) -> Result<()> {
-        let next = chunk.first_seq + self.events.len() as u64;
-        if next > chunk.last_seq {
-            return Ok(());
-        }
-        let range = key::runs(keyspace, ChunkId(chunk.id), Seq(next));
-        let mut rows = reader.rows(Family::Chunks, &range.start..&range.end, Direction::Forward)?;
-        while let Some((key, value)) = rows.next()? {
-            let run = Run::of(key, value)?;
-            let next = Seq(chunk.first_seq + self.events.len() as u64);
-            if run.next_seq() != next {
-                return Err(missing(next));
+    /// Indexes the events of the chunk that the index does not have yet.
+    fn grow(&mut self, source: &IndexedChunk<'_>, effort: &Effort) -> Result<()> {
+        let IndexedChunk { reader, is_remote, keyspace, chunk } = *source;
+        let id = ChunkId(chunk.id);
+        let mut next = Seq(chunk.first_seq + self.events.len() as u64);
+        let count = (chunk.last_seq + 1).saturating_sub(next.0);
+        effort.spend(usize::try_from(count).unwrap_or(usize::MAX).saturating_mul(INDEXING_EFFORT))?;
+
+        if count <= LOOKUP_EVENTS_MAX && !is_remote {
+            while next.0 <= chunk.last_seq {
+                let value = reader.get(Family::Chunks, &key::run(keyspace, id, next))?.ok_or_else(|| missing(next))?;
+                effort.spend(value.len())?;
+                next = self.add(Run::starting_at(next, &value)?, next)?;
             }
-            // Add only complete runs, so that indexing can resume after an error.
-            let events: Vec<_> = run.collect::<Result<_>>()?;
-            let position = |position: usize| u32::try_from(position).map_err(|_| missing(next));
-            position(self.events.len() + events.len())?;
-            position(value.len())?;
-            self.runs.push(position(self.events.len())?);
-            let mut offset = 0;
-            for event in events {
-                let this = position(self.events.len() + 1)?;
-                let before = self.last.insert(Token::of(event.player), this).unwrap_or(0);
-                self.events.push(IndexEntry { time_ms: event.time_ms, before, offset: position(offset)? });
-                offset += event.bytes();
+        } else if count > 0 {
+            let range = key::runs(keyspace, id, next);
+            let mut rows = reader.rows(Family::Chunks, &range.start..&range.end, Direction::Forward)?;
+            while next.0 <= chunk.last_seq {
+                let (key, value) = rows.next()?.ok_or_else(|| missing(next))?;
+                effort.spend(value.len())?;
+                next = self.add(Run::of(key, value)?, next)?;
             }
         }
-        let next = chunk.first_seq + self.events.len() as u64;
-        if next <= chunk.last_seq { Err(missing(Seq(next))) } else { Ok(()) }
+        Ok(())
+    }
+
+    /// Indexes a run, which must start at `next`. Returns the sequence number after it.
+    fn add(&mut self, run: Run<'_>, next: Seq) -> Result<Seq> {
+        let first = run.next_seq();
+        // Add only complete runs, so that indexing can resume after an error.
+        let events: Vec<_> = run.collect::<Result<_>>()?;
+        if first != next || events.is_empty() {
+            return Err(missing(next));
+        }
+        let position = |position: usize| u32::try_from(position).map_err(|_| missing(next));
+        position(self.events.len() + events.len())?;
+        position(events.iter().map(EventRow::bytes).sum())?;
+        self.runs.push(position(self.events.len())?);
+        let mut offset = 0;
+        for event in &events {
+            let this = position(self.events.len() + 1)?;
+            let before = self.last.insert(Token::of(event.player), this).unwrap_or(0);
+            self.events.push(IndexEntry { time_ms: event.time_ms, before, offset: position(offset)? });
+            offset += event.bytes();
+        }
+        Ok(Seq(next.0 + events.len() as u64))
     }
 
     /// Returns the positions and entries of a token's events in `time_ms`, last position first. Ignores events after
@@ -110,7 +147,7 @@ impl ChunkIndex {
     fn location(&self, chunk: &record::Chunk, position: u32, event: &IndexEntry) -> EventLocation {
         let run = self.runs[..self.runs.partition_point(|first| *first <= position)].last().copied().unwrap_or(0);
         let seq = |position: u32| Seq(chunk.first_seq + u64::from(position));
-        EventLocation { seq: seq(position), run: seq(run), offset: event.offset }
+        EventLocation { seq: seq(position), time_ms: event.time_ms, run: seq(run), offset: event.offset }
     }
 
     fn bytes(&self) -> usize {
@@ -121,8 +158,8 @@ impl ChunkIndex {
     }
 }
 
-/// Identifies a chunk on this node. Keyspaces are never reused, so a key always refers to the same content.
-type ChunkKey = (Keyspace, ChunkId);
+/// Identifies an index by its first event. Keyspaces are never reused, so a key always refers to the same content.
+type ChunkKey = (Keyspace, Seq);
 
 /// A node's least-recently-used cache of chunk indexes.
 pub struct ChunkIndexes {
@@ -162,56 +199,32 @@ impl ChunkIndexes {
         index
     }
 
-    /// Returns the locations of the players' events in `time_ms`, in sequence order, up to `chunk.last_seq`.
-    ///
-    /// The index is keyed by token, so the result may include events of other players with the same token.
+    /// Returns the locations of the tokens' events in `time_ms`, in no particular order. Extends the index first.
     pub(crate) fn find(
         &self,
-        reader: &dyn Reader,
-        keyspace: Keyspace,
-        chunk: &record::Chunk,
-        players: &[String],
+        source: &IndexedChunk<'_>,
+        tokens: &[Token],
         time_ms: &Range<i64>,
+        effort: &Effort,
     ) -> Result<Vec<EventLocation>> {
-        let mut found: Vec<_> = self.read(reader, keyspace, chunk, |index| {
-            let events = players.iter().flat_map(|player| index.events_of(chunk, Token::of(player), time_ms));
-            events.map(|(position, event)| index.location(chunk, position, event)).collect()
-        })?;
-        found.sort_unstable();
-        found.dedup();
-        Ok(found)
-    }
-
-    /// Returns the times of the events that [`Self::find`] would locate for one player, in no particular order.
-    pub(crate) fn times(
-        &self,
-        reader: &dyn Reader,
-        keyspace: Keyspace,
-        chunk: &record::Chunk,
-        player: &str,
-        time_ms: &Range<i64>,
-    ) -> Result<Vec<i64>> {
-        self.read(reader, keyspace, chunk, |index| {
-            index.events_of(chunk, Token::of(player), time_ms).map(|(_, event)| event.time_ms).collect()
-        })
-    }
-
-    /// Extends a chunk's index to `chunk.last_seq`, and runs `lookup` on it.
-    fn read<T>(
-        &self,
-        reader: &dyn Reader,
-        keyspace: Keyspace,
-        chunk: &record::Chunk,
-        lookup: impl FnOnce(&ChunkIndex) -> T,
-    ) -> Result<T> {
-        let key = (keyspace, ChunkId(chunk.id));
-        let index = self.open(key);
-        let (found, bytes) = {
-            let mut index = index.lock().expect("chunk index lock is poisoned");
-            index.grow(reader, keyspace, chunk)?;
-            (lookup(&index), index.bytes())
+        let chunk = source.chunk;
+        let key = (source.keyspace, Seq(chunk.first_seq));
+        let shared = self.open(key);
+        // Another read may be building the whole index.
+        let mut index = match effort.may_block() {
+            true => shared.lock().expect("chunk index lock is poisoned"),
+            false => shared.try_lock().map_err(|_| Error::Cancelled)?,
         };
-        self.lock().put(key, index, bytes);
+        index.grow(source, effort)?;
+
+        let mut found = Vec::new();
+        for (position, event) in tokens.iter().flat_map(|token| index.events_of(chunk, *token, time_ms)) {
+            effort.spend(size_of::<EventLocation>())?;
+            found.push(index.location(chunk, position, event));
+        }
+        let bytes = index.bytes();
+        drop(index);
+        self.lock().put(key, shared, bytes);
         Ok(found)
     }
 }

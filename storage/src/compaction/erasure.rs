@@ -1,11 +1,11 @@
 //! Physical removal of hidden events.
 //!
 //! A segment is rewritten if it may hold events of erased players, or of players that a split moved to another shard. A
-//! player's erasure entry is deleted once no chunk or segment holds the events that it hides.
+//! player's erasure entry is deleted once no chunk, segment or row file holds the events that it hides.
 
 use std::{collections::HashSet, sync::Arc};
 
-use galoo_proto::{Token, record};
+use galoo_proto::{Hlc, Token, record};
 
 use crate::{
     Result,
@@ -46,7 +46,7 @@ pub fn clean(view: &View) -> Result<Vec<String>> {
     // Chunks are not searched. An erasure that reaches the first chunk is assumed to still hide events.
     let is_chunk = |source: &&Source| matches!(source, Source::Chunk(_));
     let unbuilt = view.sources()?.iter().find(is_chunk).map_or(u64::MAX, |chunk| chunk.first_seq().0);
-    still_stored.extend(hidden.reaching(unbuilt).map(str::to_owned));
+    still_stored.extend(hidden.since(Hlc(0), unbuilt).map(str::to_owned));
     for source in view.sources()? {
         if let Source::Segment(segment) = source {
             let mut players = hidden.in_segment(segment);
@@ -56,6 +56,7 @@ pub fn clean(view: &View) -> Result<Vec<String>> {
             }
         }
     }
+    super::row_files::add_stored_players(view, &mut still_stored)?;
     Ok(hidden
         .players()
         .map(|(player, _)| player)

@@ -196,12 +196,7 @@ impl<'c> RowColumns<'c> {
                 (Column::Properties, Builder::Text(text)) => {
                     text.append_value(if row.properties.is_empty() { "{}" } else { row.properties });
                 }
-                (Column::Members(names), Builder::Text(text)) => {
-                    let mut json = "{".to_owned();
-                    push_members(row.properties, names, &mut json)?;
-                    json.push('}');
-                    text.append_value(json);
-                }
+                (Column::Members(names), Builder::Text(text)) => text.append_value(project(row.properties, names)?),
                 (Column::EventTime, Builder::Times(times)) => times.push(row.time_ms),
                 (Column::IngestTime, Builder::Times(times)) => times.push(row.ingest.millis().cast_signed()),
                 (Column::Seq, Builder::Seqs(seqs)) => seqs.push(row.seq.0.cast_signed()),
@@ -508,6 +503,14 @@ impl<'a> Members<'a> {
         }
         Ok(())
     }
+}
+
+/// Returns a JSON object with only its `wanted` members.
+pub(crate) fn project(object: &str, wanted: &[String]) -> Result<String> {
+    let mut json = "{".to_owned();
+    push_members(object, wanted, &mut json)?;
+    json.push('}');
+    Ok(json)
 }
 
 /// Appends the `wanted` members of a JSON object, without the braces.

@@ -13,10 +13,20 @@ pub(crate) enum ReadKind {
     PagePruned,
     Byte,
     BytePruned,
+    RowFile,
 }
 
-const NAMES: [&str; 8] =
-    ["segments", "segments_pruned", "chunks", "chunks_pruned", "pages", "pages_pruned", "bytes_read", "bytes_pruned"];
+const NAMES: [&str; 9] = [
+    "segments",
+    "segments_pruned",
+    "chunks",
+    "chunks_pruned",
+    "pages",
+    "pages_pruned",
+    "bytes_read",
+    "bytes_pruned",
+    "row_files",
+];
 
 /// Live counters for the event reads of the views that use [`View::counting`](crate::view::View::counting).
 #[derive(Debug, Default)]
@@ -29,8 +39,8 @@ impl ReadStats {
 
     /// Returns each counter's name and value.
     ///
-    /// Pages are segment pages. Bytes are file bytes for segments and encoded runs for chunks. Pruned bytes count only
-    /// segments and chunks that were skipped entirely.
+    /// Pages are segment pages. Bytes are file bytes for segments and row files, and encoded runs for chunks. Pruned
+    /// bytes count only segments and chunks that were skipped entirely.
     pub fn counts(&self) -> impl Iterator<Item = (&'static str, u64)> {
         NAMES.into_iter().zip(self.0.iter().map(|count| count.load(Ordering::Relaxed)))
     }

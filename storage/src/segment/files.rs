@@ -25,6 +25,7 @@ use crate::{
     engine::{Family, Reader},
     key,
     lru::Lru,
+    row_file::RowFiles,
     scan::Step,
     shard,
 };
@@ -47,6 +48,7 @@ pub struct SegmentFiles {
     /// The source of the files if they are remote.
     remote: Option<Arc<dyn RemoteFiles>>,
     cold: Option<Arc<ColdTier>>,
+    rows: Arc<RowFiles>,
 }
 
 type OpenFiles = Lru<(Keyspace, SegmentId), Arc<SegmentFile>>;
@@ -63,6 +65,7 @@ impl SegmentFiles {
             on_read: None,
             remote: None,
             cold: None,
+            rows: Arc::new(RowFiles::new(dir, OPEN_BYTES_MAX / 4)),
         })
     }
 
@@ -71,7 +74,7 @@ impl SegmentFiles {
     /// Fetched blocks are stored in unnamed files in `dir`. A file is kept while it is in use, and afterwards in a
     /// cache of at most `bytes_max` bytes.
     pub fn remote(dir: &Path, remote: Arc<dyn RemoteFiles>, bytes_max: usize) -> Result<Self> {
-        Ok(Self { remote: Some(remote), ..Self::new(dir)?.with_readers(bytes_max).with_pages(0) })
+        Ok(Self { remote: Some(remote), open: Mutex::new(Lru::new(bytes_max)), ..Self::new(dir)?.with_pages(0) })
     }
 
     /// Closes all cached files. Readers that hold one are not affected.
@@ -108,10 +111,26 @@ impl SegmentFiles {
         Self { on_read: Some(on_read), ..self }
     }
 
-    /// Sets the memory limit for open segments, in bytes.
+    /// Sets the memory limit for open files, in bytes. Row files get a quarter of it.
     #[must_use]
     pub fn with_readers(self, bytes_max: usize) -> Self {
-        Self { open: Mutex::new(Lru::new(bytes_max)), ..self }
+        let rows = Arc::new(RowFiles::new(&self.dir, bytes_max / 4));
+        Self { open: Mutex::new(Lru::new(bytes_max - bytes_max / 4)), rows, ..self }
+    }
+
+    /// Returns the row files, which share the segments' directories. They are empty until [`Self::load_row_files`].
+    pub fn rows(&self) -> &Arc<RowFiles> {
+        &self.rows
+    }
+
+    /// Lists the stored row files that match the engine's durable state, and deletes the others.
+    ///
+    /// Must run before the log is replayed, and before [`Self::remove_unknown`], which deletes unlisted row files.
+    pub fn load_row_files(&self, engine: &dyn Reader) -> Result<()> {
+        for keyspace in self.keyspaces()? {
+            self.rows.load(keyspace, shard::read_state(engine, keyspace)?.as_ref())?;
+        }
+        Ok(())
     }
 
     /// Returns the approximate memory use and the limit of the decoded events and time indexes, in bytes.
@@ -119,10 +138,11 @@ impl SegmentFiles {
         self.decoded.memory()
     }
 
-    /// Returns the approximate memory use and the limit of open segments, in bytes.
+    /// Returns the approximate memory use and the limit of open segments and row files, in bytes.
     pub fn memory(&self) -> (usize, usize) {
+        let (rows, rows_max) = self.rows.memory();
         let open = self.lock();
-        (open.size(), open.size_max())
+        (open.size() + rows, open.size_max() + rows_max)
     }
 
     /// Returns a segment's path.
@@ -237,10 +257,11 @@ impl SegmentFiles {
             let file = path.with_extension("parquet");
             marker::path(&file) == path && referenced.contains(&file) && !file.exists()
         };
+        let row_files = self.rows.paths();
         let mut removed = 0;
         for keyspace in list(&self.dir)?.into_iter().filter(|path| path.is_dir()) {
             for path in list(&keyspace)? {
-                if !referenced.contains(&path) && !is_marker_in_use(&path) {
+                if !referenced.contains(&path) && !row_files.contains(&path) && !is_marker_in_use(&path) {
                     fs::remove_file(&path).map_err(|source| failed("remove", &path, source))?;
                     removed += 1;
                 }
@@ -264,8 +285,9 @@ impl SegmentFiles {
     }
 
     /// Durably hard-links segment files into another keyspace, so that each file lives until its last link is removed.
-    /// Copies the files if linking fails. Cold segments share their objects in the same way.
+    /// Copies the files if linking fails. Cold segments share their objects in the same way. Row files are linked too.
     pub(crate) fn share(&self, from: Keyspace, to: Keyspace, segments: &[record::Segment]) -> Result<()> {
+        self.rows.share(from, to);
         let mut last = None;
         for segment in segments.iter().filter(|segment| has_file(segment)).map(|segment| SegmentId(segment.id)) {
             let file = self.path(from, segment);
@@ -289,6 +311,7 @@ impl SegmentFiles {
 
     /// Deletes all files of a keyspace whose records have been durably removed.
     pub fn remove_keyspace(&self, keyspace: Keyspace) -> Result<()> {
+        self.rows.forget(keyspace);
         let removed = remove_if_present(&self.dir.join(keyspace.to_string()), |dir| match &self.cold {
             Some(cold) => cold.close_keyspace(keyspace, || fs::remove_dir_all(dir)),
             None => fs::remove_dir_all(dir),
@@ -309,7 +332,7 @@ fn link(from: &Path, to: &Path) -> io::Result<()> {
     fs::hard_link(from, to).or_else(|_| fs::copy(from, to).and_then(|_| fs::File::open(to)?.sync_all()))
 }
 
-fn remove_if_present(path: &Path, remove: impl FnOnce(&Path) -> io::Result<()>) -> Result<()> {
+pub(crate) fn remove_if_present(path: &Path, remove: impl FnOnce(&Path) -> io::Result<()>) -> Result<()> {
     match remove(path) {
         Err(source) if source.kind() != io::ErrorKind::NotFound => Err(failed("remove", path, source)),
         _ => Ok(()),
@@ -329,7 +352,7 @@ pub(crate) fn failed(action: &'static str, path: &Path, source: io::Error) -> Er
     Error::File { action, path: path.to_owned(), source }
 }
 
-pub(super) fn list(dir: &Path) -> Result<Vec<PathBuf>> {
+pub(crate) fn list(dir: &Path) -> Result<Vec<PathBuf>> {
     let entries = fs::read_dir(dir).map_err(|source| failed("list", dir, source))?;
     let paths = entries.map(|entry| entry.map(|entry| entry.path()));
     paths.collect::<io::Result<_>>().map_err(|source| failed("list", dir, source))

@@ -47,6 +47,8 @@ use crate::{
 
 /// The number of rows that a scan decodes at a time.
 const BATCH_ROWS: usize = 8_192;
+/// If a player spans at most this many pages, a page of the player's events reads all of them.
+const FULL_READ_PAGES_MAX: usize = 2;
 
 /// The row range and the value bounds of one page of an integer column.
 #[derive(Debug, PartialEq, Eq)]
@@ -64,8 +66,6 @@ pub(crate) struct SegmentFile {
     /// The page bounds of the token column, in token order. `times` holds those of the event time column.
     tokens: Vec<Bounds<u64>>,
     times: Vec<Bounds<i64>>,
-    /// The approximate size of a decoded row, in bytes.
-    row_bytes: usize,
     /// The segment's first and last sequence numbers.
     seqs: (u64, u64),
     /// The segment's minimum and maximum event times.
@@ -92,9 +92,6 @@ impl SegmentFile {
             blocks,
             tokens: in_order(bounds(&metadata, names::TOKEN)?),
             times: bounds(&metadata, names::EVENT_TIME)?,
-            row_bytes: usize::try_from(record.event_bytes / record.rows.max(1))
-                .unwrap_or(usize::MAX)
-                .saturating_add(64),
             metadata,
             id,
             cache,
@@ -188,6 +185,11 @@ impl SegmentFile {
     /// Returns the event time bounds of each page that may hold a player's events.
     pub(crate) fn player_times(&self, player: &str) -> Vec<RangeInclusive<i64>> {
         self.pages_of(player).map(|page| page.values.clone()).collect()
+    }
+
+    /// Returns whether a player spans so few pages that reading all of them is faster than searching them.
+    pub(crate) fn has_little_of(&self, player: &str) -> bool {
+        self.pages_of(player).nth(FULL_READ_PAGES_MAX).is_none()
     }
 
     fn pages_of(&self, player: &str) -> impl Iterator<Item = &Bounds<i64>> {

@@ -3,9 +3,13 @@
 use std::{iter::Peekable, sync::Arc};
 
 use arrow::record_batch::RecordBatch;
-use galoo_proto::{ChunkId, Seq, record};
+use galoo_proto::{ChunkId, Seq, Token, record, value::StoredEvent};
 
-use super::{Source, View};
+use super::{
+    PlayerPage, Source, View,
+    plan::{Inputs, PageQuery},
+    timeline::batch_of,
+};
 use crate::{
     Result,
     chunk::{EventRow, Run, index::EventLocation, missing},
@@ -13,7 +17,7 @@ use crate::{
     erasure::Erasures,
     key,
     scan::{
-        Column, EventFilter, ReadKind,
+        Column, Effort, EventFilter, ReadKind,
         columns::{RowColumns, from_segment},
         condition::all_hold,
     },
@@ -22,8 +26,10 @@ use crate::{
 
 /// The maximum number of rows in a batch.
 pub const BATCH_ROWS_MAX: usize = 8_192;
-/// The size of events, in bytes, at which a chunk's batch ends. A batch exceeds it by at most one event.
-const BATCH_BYTES_MAX: usize = 4 << 20;
+/// The size of events, in bytes, at which a batch of rows ends. A batch exceeds it by at most one event.
+pub(super) const BATCH_BYTES_MAX: usize = 4 << 20;
+/// The maximum number of players that a scan looks up in row files.
+const ROW_FILE_PLAYERS_MAX: usize = 256;
 
 /// The maximum number of runs at the end of a chunk that are read by point lookups before an iterator is opened.
 const TAIL_RUNS_MAX: usize = 128;
@@ -37,6 +43,59 @@ impl View {
     /// A chunk's events are in sequence order, and a segment's are in file order. A source that cannot contain a match
     /// is not read.
     pub fn source_batches(
+        &self,
+        source: &Source,
+        columns: &Arc<[Column]>,
+        filter: &Arc<EventFilter>,
+    ) -> Result<Batches> {
+        match self.events_in_row_files(source, filter)? {
+            Some(events) if events.is_empty() => Ok(Box::new(std::iter::empty())),
+            Some(events) => Ok(Box::new(std::iter::once(batch_of(&events, columns)))),
+            None => self.stored_batches(source, columns, filter),
+        }
+    }
+
+    /// Returns a source's matching events in its order, if row files have them and they fit into one batch.
+    ///
+    /// Returns `None` unless the filter names a few players. More events than that are read faster by column.
+    fn events_in_row_files(&self, source: &Source, filter: &EventFilter) -> Result<Option<Vec<StoredEvent>>> {
+        if filter.players.as_ref().is_none_or(|players| players.len() > ROW_FILE_PLAYERS_MAX)
+            || !source.may_match(filter)
+        {
+            return Ok(None);
+        }
+        let (first_ms, last_ms) = source.times();
+        let filter = &EventFilter {
+            time_ms: filter.time_ms.start.max(first_ms)..filter.time_ms.end.min(last_ms.saturating_add(1)),
+            seqs: source.first_seq().0.max(*filter.seqs.start())..=source.last_seq().0.min(*filter.seqs.end()),
+            ..filter.clone()
+        };
+        let (limit, bytes_max) = (BATCH_ROWS_MAX, BATCH_BYTES_MAX);
+        let query = PageQuery { filter, direction: Direction::Forward, after: None, limit, bytes_max };
+        let plan = self.plan(&query, Inputs::All, &Effort::unlimited())?;
+        if plan.files.is_empty() || !plan.segments.is_empty() {
+            return Ok(None);
+        }
+
+        // A file that fails leaves a gap in the plan.
+        let (plan, PlayerPage { mut events, more }) =
+            self.read_timeline(&query, &Effort::unlimited(), &mut |_| Ok(()))?;
+        if more || !plan.segments.is_empty() {
+            return Ok(None);
+        }
+        match (source, filter.players.as_deref()) {
+            (Source::Chunk(_), _) => events.sort_unstable_by_key(|event| event.seq),
+            (Source::Segment(_), Some([_])) => {}
+            // The sort is stable, so each player's events stay in time order.
+            (Source::Segment(_), _) => events.sort_by_cached_key(|stored| {
+                stored.event.as_ref().map(|event| (Token::of(&event.player_id), event.player_id.clone()))
+            }),
+        }
+        Ok(Some(events))
+    }
+
+    /// Like [`Self::source_batches`], but reads the source itself.
+    pub(super) fn stored_batches(
         &self,
         source: &Source,
         columns: &Arc<[Column]>,
@@ -79,7 +138,9 @@ impl View {
                 let columns = columns.clone();
                 let hidden = self.hidden_in(source)?;
                 let reads = self.reads.as_ref();
-                if let Some(events) = file.cached_events(&columns, filter, hidden.as_deref(), reads)? {
+                if hidden.is_none()
+                    && let Some(events) = file.cached_minute(&columns, filter, reads)?
+                {
                     Box::new(Some(events).filter(|events| events.num_rows() > 0).map(Ok).into_iter())
                 } else {
                     let scan = SegmentScan::open(&file, &columns, filter, hidden, reads)?;
@@ -188,7 +249,11 @@ impl ChunkBatches {
         let id = Source::chunk_id(chunk);
         let left = match &filter.players {
             Some(players) => {
-                let locations = view.indexes.find(view.reader(), view.keyspace, chunk, players, &filter.time_ms)?;
+                let tokens: Vec<_> = players.iter().map(|player| Token::of(player)).collect();
+                let mut locations =
+                    view.indexes.find(&view.indexed(chunk), &tokens, &filter.time_ms, &Effort::unlimited())?;
+                locations.sort_unstable();
+                locations.dedup();
                 Remaining::Locations(locations.into_iter().peekable())
             }
             None => {

@@ -8,13 +8,14 @@ use arrow::{
     record_batch::RecordBatch,
 };
 use galoo_proto::{
-    Seq, ShardId,
+    Hlc, Seq, ShardId,
     value::{Event, StoredEvent},
 };
 
 use super::{Source, View};
 use crate::{
     Result,
+    chunk::EventRow,
     engine::Direction,
     scan::{Column, EventFilter},
 };
@@ -175,29 +176,33 @@ impl Iterator for Events {
 
 /// Converts a batch with the columns of [`Column::event`] into events.
 pub(crate) fn stored_events(shard: ShardId, batch: &RecordBatch) -> Vec<StoredEvent> {
-    (0..batch.num_rows()).map(stored_event(shard, batch)).collect()
+    event_rows(batch).map(|row| stored_event(shard, &row)).collect()
 }
 
-/// Returns a function that converts one row of a batch with the columns of [`Column::event`] into an event.
-pub(super) fn stored_event(shard: ShardId, batch: &RecordBatch) -> impl Fn(usize) -> StoredEvent {
-    let text = |column: usize| batch.column(column).as_string_view();
-    let players = text(0);
-    let types = text(2);
-    let properties = text(5);
+/// Borrows the events of a batch with the columns of [`Column::event`].
+pub(crate) fn event_rows(batch: &RecordBatch) -> impl Iterator<Item = EventRow<'_>> {
+    let [players, types, properties] = [0, 2, 5].map(|column| batch.column(column).as_string_view());
     let times = batch.column(1).as_primitive::<TimestampMillisecondType>();
     let seqs = batch.column(3).as_primitive::<Int64Type>();
     let hlcs = batch.column(4).as_primitive::<UInt64Type>();
-    let event = move |row: usize| Event {
-        player_id: players.value(row).to_owned(),
-        event_time_ms: times.value(row),
-        event_type: types.value(row).to_owned(),
-        properties: properties.value(row).to_owned(),
+    (0..batch.num_rows()).map(move |row| EventRow {
+        player: players.value(row),
+        time_ms: times.value(row),
+        seq: Seq(seqs.value(row).cast_unsigned()),
+        ingest: Hlc(hlcs.value(row)),
+        event_type: types.value(row),
+        properties: properties.value(row),
+    })
+}
+
+/// Copies a row into an event of `shard`.
+pub(super) fn stored_event(shard: ShardId, row: &EventRow<'_>) -> StoredEvent {
+    let event = Event {
+        player_id: row.player.to_owned(),
+        event_time_ms: row.time_ms,
+        event_type: row.event_type.to_owned(),
+        properties: if row.properties.is_empty() { "{}" } else { row.properties }.to_owned(),
         event_id: String::new(),
     };
-    move |row| StoredEvent {
-        event: Some(event(row)),
-        seq: seqs.value(row).cast_unsigned(),
-        ingest_hlc: hlcs.value(row),
-        shard: shard.0,
-    }
+    StoredEvent { event: Some(event), seq: row.seq.0, ingest_hlc: row.ingest.0, shard: shard.0 }
 }

@@ -1,10 +1,12 @@
-//! Paginated reads of one player's events in time order, reading only as much of each source (chunk or segment) as the
-//! page needs.
+//! Paginated reads of one player's events in time order, reading only as much of each input as the page needs.
 //!
-//! Sources overlap in time, and so do a player's events in them. The scan tracks each source's unread time range, and
-//! always continues with the range that starts earliest in the scan's direction. It first reads only the timestamps,
-//! from a segment's column or a chunk's index, to find which events can be in the page, and then decodes only those. A
-//! page is complete when no unread range can hold an event that belongs in it.
+//! Most pages come from row files and chunks alone ([`super::timeline`]). This module adds the events of the segments
+//! that no row file covers.
+//!
+//! Segments overlap in time, and so do a player's events in them. The scan tracks each segment's unread time range, and
+//! always continues with the range that starts earliest in the scan's direction. It first reads only the timestamps to
+//! find which events can be in the page, and then decodes only those. A page is complete when no unread range can hold
+//! an event that belongs in it.
 
 use std::{ops::RangeInclusive, sync::Arc};
 
@@ -14,14 +16,24 @@ use arrow::{
     datatypes::{Int64Type, TimestampMillisecondType},
     record_batch::RecordBatch,
 };
-use galoo_proto::{Seq, record, value::StoredEvent};
+use galoo_proto::{Seq, value::StoredEvent};
 
-use super::{Batches, Source, View, events::stored_event};
-use crate::{
-    Result,
-    engine::Direction,
-    scan::{Column, EventFilter, with_own_texts},
+use super::{
+    Batches, Source, View,
+    batches::BATCH_BYTES_MAX,
+    plan::{PageQuery, Plan},
+    stored_events,
+    timeline::batch_of,
 };
+use crate::{
+    Error, Result,
+    engine::Direction,
+    row_file::Position,
+    scan::{Column, Effort, EventFilter, columns::project, with_own_texts},
+};
+
+/// The work that [`View::try_player_page`] may do, in bytes of decoded events. It takes about half a millisecond.
+const QUICK_EFFORT_BYTES: usize = 512 << 10;
 
 /// A page of one player's events.
 #[derive(Clone, Debug, PartialEq)]
@@ -31,9 +43,6 @@ pub struct PlayerPage<Events = Vec<StoredEvent>> {
     /// Whether more events may follow the last one.
     pub more: bool,
 }
-
-/// An event's sort key: event time and sequence number.
-type Position = (i64, Seq);
 
 /// A page that is being filled.
 struct PageBuilder {
@@ -115,6 +124,8 @@ impl View {
     }
 
     /// Like [`View::player_batch`], but returns events. `columns` must come from [`Column::event`].
+    ///
+    /// A page of large events may end before `limit`.
     pub fn player_page(
         &self,
         filter: &EventFilter,
@@ -123,16 +134,39 @@ impl View {
         after: Option<Position>,
         limit: usize,
     ) -> Result<PlayerPage> {
-        let page = self.fill(filter, columns, direction, after, limit, |_| Ok(()))?;
-        let batches: Vec<_> = page.batches.iter().map(|batch| stored_event(self.shard(), batch)).collect();
-        let events = page.events.iter().map(|(_, (batch, row))| batches[*batch](*row)).collect();
+        let query = PageQuery { filter, direction, after, limit, bytes_max: BATCH_BYTES_MAX };
+        let (plan, page) = self.read_timeline(&query, &Effort::unlimited(), &mut |_| Ok(()))?;
+        if is_complete(&page, &plan, &query) {
+            return finish(page, &plan, columns);
+        }
+        let mut page = self.add_segments(page, &plan, &query, columns, &mut |_| Ok(()))?;
+        let events = page.page()?.map(|batch| stored_events(self.shard(), &batch)).unwrap_or_default();
         Ok(PlayerPage { events, more: page.more })
+    }
+
+    /// Like [`View::player_page`], for a thread that must not block for long.
+    ///
+    /// Returns `None` if the page needs more than the open chunk and row files that are in memory, or much work.
+    pub fn try_player_page(
+        &self,
+        filter: &EventFilter,
+        columns: &[Column],
+        direction: Direction,
+        after: Option<Position>,
+        limit: usize,
+    ) -> Result<Option<PlayerPage>> {
+        let query = PageQuery { filter, direction, after, limit, bytes_max: BATCH_BYTES_MAX };
+        match self.read_timeline(&query, &Effort::limited(QUICK_EFFORT_BYTES), &mut |_| Ok(())) {
+            Ok((plan, page)) if is_complete(&page, &plan, &query) => finish(page, &plan, columns).map(Some),
+            Ok(_) | Err(Error::Cancelled) => Ok(None),
+            Err(failure) => Err(failure),
+        }
     }
 
     /// Returns up to `limit` events of one player that follow `after` in the scan's direction, as a batch.
     ///
     /// The order is (event_time, seq). `filter.players` must hold exactly one player, and `limit` must be at least 1.
-    /// `hold` is called after each batch with the number of bytes held in memory, and an error from it ends the read.
+    /// `hold` is called repeatedly with the number of bytes held in memory, and an error from it ends the read.
     pub fn player_batch(
         &self,
         filter: &EventFilter,
@@ -140,37 +174,27 @@ impl View {
         direction: Direction,
         after: Option<Position>,
         limit: usize,
-        hold: impl FnMut(usize) -> Result<()>,
+        mut hold: impl FnMut(usize) -> Result<()>,
     ) -> Result<PlayerPage<RecordBatch>> {
-        let mut page = self.fill(filter, columns, direction, after, limit, hold)?;
+        let query = PageQuery { filter, direction, after, limit, bytes_max: usize::MAX };
+        let (plan, page) = self.read_timeline(&query, &Effort::unlimited(), &mut hold)?;
+        let mut page = self.add_segments(page, &plan, &query, columns, &mut hold)?;
         let events = page.page()?.unwrap_or_else(|| RecordBatch::new_empty(Column::schema(columns)));
         Ok(PlayerPage { events: events.project(&Vec::from_iter(0..columns.len()))?, more: page.more })
     }
 
-    /// Collects the events of a player's page. The resulting batches start with `columns`.
-    fn fill(
+    /// Completes a page from row files and chunks with the plan's segments. The resulting batches start with `columns`.
+    fn add_segments(
         &self,
-        filter: &EventFilter,
+        page: PlayerPage,
+        plan: &Plan<'_>,
+        query: &PageQuery<'_>,
         columns: &[Column],
-        direction: Direction,
-        after: Option<Position>,
-        limit: usize,
-        mut hold: impl FnMut(usize) -> Result<()>,
+        hold: &mut dyn FnMut(usize) -> Result<()>,
     ) -> Result<PageBuilder> {
-        let end_ms = filter.time_ms.end.min(self.times_ms.end);
-        let mut times = filter.time_ms.start.max(self.times_ms.start)..=end_ms.saturating_sub(1);
-        match (after, direction) {
-            (None, _) => {}
-            (Some((time_ms, _)), Direction::Forward) => times = time_ms.max(*times.start())..=*times.end(),
-            (Some((time_ms, _)), Direction::Backward) => times = *times.start()..=time_ms.min(*times.end()),
-        }
-        let stretch_of = |source| {
-            let (first, last) = Source::times(source);
-            let first = first.max(*times.start());
-            let last = last.min(*times.end());
-            UnreadRange { view: self, source, filter, direction, first, last }
-        };
-        let mut left: Vec<_> = self.sources()?.iter().filter(|source| source.rows() > 0).map(stretch_of).collect();
+        let PageQuery { filter, direction, after, .. } = *query;
+        // If the page ended early, the events that follow it in the other inputs are unknown.
+        let limit = if page.more { page.events.len() } else { query.limit };
         let mut read = columns.to_vec();
         let position = [Column::EventTime, Column::Seq].map(|column| {
             columns.iter().position(|wanted| *wanted == column).unwrap_or_else(|| {
@@ -178,9 +202,20 @@ impl View {
                 read.len() - 1
             })
         });
-        let read = Arc::from(read);
+        let read: Arc<[Column]> = Arc::from(read);
         let mut filling =
-            PageBuilder { direction, after, limit, position, batches: Vec::new(), events: Vec::new(), more: false };
+            PageBuilder { direction, after, limit, position, batches: Vec::new(), events: Vec::new(), more: page.more };
+        filling.take(batch_of(&page.events, &read)?)?;
+        drop(page);
+
+        let mut left = Vec::new();
+        if let Some(positions) = self.positions(query) {
+            left.extend(plan.segments.iter().map(|(source, seqs)| {
+                let first = source.times().0.max(positions.start().0);
+                let last = source.times().1.min(positions.end().0);
+                UnreadRange { view: self, source, seqs, filter, direction, first, last }
+            }));
+        }
         loop {
             left.retain(|stretch| !stretch.is_empty());
             let next = match direction {
@@ -188,12 +223,8 @@ impl View {
                 Direction::Backward => left.iter_mut().max_by_key(|stretch| stretch.last),
             };
             let Some(next) = next else { break };
-            let is_behind = |last: i64| match direction {
-                Direction::Forward => next.first > last,
-                Direction::Backward => next.last < last,
-            };
             let last_time = filling.last_time();
-            if last_time.is_some_and(is_behind) {
+            if last_time.is_some_and(|last_time| is_beyond((next.first, next.last), last_time, direction)) {
                 filling.more = true;
                 break;
             }
@@ -210,11 +241,37 @@ impl View {
     }
 }
 
-/// The time range of a source that the scan has not read yet.
+/// Returns whether all of a time range follows `time_ms` in the scan's direction.
+fn is_beyond((first_ms, last_ms): (i64, i64), time_ms: i64, direction: Direction) -> bool {
+    if direction == Direction::Forward { first_ms > time_ms } else { last_ms < time_ms }
+}
+
+/// Returns whether no segment of the plan can have an event that belongs in a page from row files and chunks.
+fn is_complete(page: &PlayerPage, plan: &Plan<'_>, query: &PageQuery<'_>) -> bool {
+    let last_time = query.last_time(page);
+    let follows =
+        |source: &Source| last_time.is_some_and(|last_ms| is_beyond(source.times(), last_ms, query.direction));
+    plan.segments.iter().all(|(source, _)| follows(source))
+}
+
+/// Applies the projection in `columns` to a complete page from row files and chunks.
+fn finish(mut page: PlayerPage, plan: &Plan<'_>, columns: &[Column]) -> Result<PlayerPage> {
+    if let Some(Column::Members(names)) = columns.last() {
+        for event in page.events.iter_mut().filter_map(|stored| stored.event.as_mut()) {
+            event.properties = project(&event.properties, names)?;
+        }
+    }
+    page.more |= !plan.segments.is_empty();
+    Ok(page)
+}
+
+/// The time range of a segment that the scan has not read yet.
 #[derive(Clone)]
 struct UnreadRange<'v> {
     view: &'v View,
     source: &'v Source,
+    /// The sequence numbers to read, which replace those of `filter`.
+    seqs: &'v RangeInclusive<u64>,
     filter: &'v EventFilter,
     direction: Direction,
     first: i64,
@@ -239,39 +296,18 @@ impl UnreadRange<'_> {
 
     fn read(self, columns: &Arc<[Column]>) -> Result<Batches> {
         let time_ms = self.first..self.last.saturating_add(1);
-        self.view.source_batches(self.source, columns, &Arc::new(EventFilter { time_ms, ..self.filter.clone() }))
+        let filter = EventFilter { time_ms, seqs: self.seqs.clone(), ..self.filter.clone() };
+        self.view.stored_batches(self.source, columns, &Arc::new(filter))
     }
 
     /// Returns the time of the `count`-th next event. Returns `None` if there are fewer events, or if reading the whole
     /// range once is cheaper than two passes.
-    fn time_of(self, count: usize) -> Result<Option<i64>> {
-        let Some([player]) = self.filter.players.as_deref() else { return Ok(None) };
-        match self.source {
-            Source::Chunk(chunk) => self.time_in_chunk(chunk, player, count),
-            Source::Segment(record) => self.time_in_segment(record, player, count),
-        }
-    }
-
-    /// Reads only the chunk's index.
-    fn time_in_chunk(&self, chunk: &record::Chunk, player: &str, count: usize) -> Result<Option<i64>> {
-        // The index cannot evaluate other predicates. Ignoring them would take one round per `count` rejected events.
-        let (EventFilter { event_types, conditions, seqs, .. }, view) = (self.filter, self.view);
-        let is_selective = event_types.is_some() || !conditions.is_empty() || *seqs != (0..=u64::MAX);
-        if is_selective || view.holds_others(self.source) || view.hidden_in(self.source)?.is_some() {
-            return Ok(None);
-        }
-        let time_ms = self.first..self.last.saturating_add(1);
-        let mut times = view.indexes.times(view.reader(), view.keyspace, chunk, player, &time_ms)?;
-        let rank = match (times.len().checked_sub(count), self.direction) {
-            (None | Some(0), _) => return Ok(None),
-            (Some(_), Direction::Forward) => count - 1,
-            (Some(others), Direction::Backward) => others,
-        };
-        Ok(Some(*times.select_nth_unstable(rank).1))
-    }
-
+    ///
     /// Reads only timestamps, and doubles the number of pages in each round.
-    fn time_in_segment(mut self, record: &record::Segment, player: &str, mut count: usize) -> Result<Option<i64>> {
+    fn time_of(mut self, mut count: usize) -> Result<Option<i64>> {
+        let (Some([player]), Source::Segment(record)) = (self.filter.players.as_deref(), self.source) else {
+            return Ok(None);
+        };
         let file = self.view.file(record)?;
         if file.has_little_of(player) {
             return Ok(None);

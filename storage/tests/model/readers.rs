@@ -1,6 +1,7 @@
 //! Readers that run concurrently with background work see every event exactly once.
 
 use std::{
+    collections::BTreeSet,
     sync::mpsc::{self, TryRecvError},
     thread,
 };
@@ -31,6 +32,12 @@ fn every_event_is_read_once_during_concurrent_compaction() {
         let last = view.state().last_seq;
         let seqs = view.events_after(Seq(0), EventFilter::default()).map(|event| event.expect("reads").seq);
         assert!(seqs.eq(1..=last), "not every event once up to #{last}");
+        let pages = (0..4).map(|player| {
+            let filter = EventFilter::player(&format!("p{player}"));
+            view.player_page(&filter, &Column::event(None), Direction::Backward, None, usize::MAX).expect("reads")
+        });
+        let seqs: BTreeSet<_> = pages.flat_map(|page| page.events).map(|event| event.seq).collect();
+        assert!(seqs.into_iter().eq(1..=last), "not every player's event up to #{last}");
         for tier in 0..definition.tiers.len() {
             let slice =
                 Slice { definition: definition.clone(), tier, buckets_ms: i64::MIN..i64::MAX, parts: Parts::ALL };
@@ -59,6 +66,10 @@ fn every_event_is_read_once_during_concurrent_compaction() {
         for round in 0..400u32 {
             let events = (0..8u8).map(|at| event((at % 4, i64::from(round) % 50 + i64::from(at), at % 6)));
             world.apply(append(None, events.collect()));
+            if round % 3 == 0 {
+                row_files::sort(&world);
+                row_files::catch_up(&world);
+            }
             match round % 8 {
                 0 | 3 => {
                     world.seal();

@@ -8,7 +8,10 @@ use std::{
     sync::Mutex,
 };
 
-use galoo_storage::scan::{Condition, ReadStats, Scalar, Test};
+use galoo_storage::{
+    compaction::row_files::RowTask,
+    scan::{Condition, ReadStats, Scalar, Test},
+};
 use parquet::{
     arrow::arrow_reader::{ArrowReaderMetadata, ArrowReaderOptions},
     file::metadata::PageIndexPolicy,
@@ -67,7 +70,7 @@ pub(super) fn check(view: &View, events: &[(u64, Event)]) {
 
 /// Returns `count` events of the player `hero`, one per millisecond from `from_ms`, interleaved with other players'
 /// events.
-fn busy(from_ms: i64, count: i64) -> Vec<Event> {
+pub(super) fn busy(from_ms: i64, count: i64) -> Vec<Event> {
     let event_at = |at: i64, player: &str| Event {
         player_id: player.to_owned(),
         event_time_ms: from_ms + at,
@@ -125,8 +128,8 @@ fn a_page_reads_no_more_than_it_needs() {
     let view = world.view();
     assert_eq!(view.sources().expect("reads").len() as i64, SEGMENTS);
     // At most three data pages for each of eight columns: token, player, time, type, seq, timestamp and two properties.
-    // A page that is admitted to the cache is decoded separately, which reads the dictionaries of five columns. The
-    // bloom filter takes two more reads.
+    // Five of the columns also have a dictionary. The bloom
+    // filter takes two more reads.
     let pieces_max = 3 * (8 + 5) + 2;
     let pages = |view: &View, direction, after, expected: &mut dyn Iterator<Item = i64>| {
         let filter = EventFilter::player("hero");
@@ -191,9 +194,9 @@ fn a_page_reads_no_more_than_it_needs() {
 }
 
 /// Pages through multi-page segments and a chunk that overlap in time, with many events per millisecond. Each page is
-/// read three times: from the files, on cache admission, and from the cache.
+/// read without row files, with one for the second segment, and with all of them.
 #[test]
-fn pages_of_a_busy_player_do_not_depend_on_the_cache() {
+fn pages_of_a_busy_player_do_not_depend_on_row_files() {
     let dir = tempfile::tempdir().expect("directory");
     let memory = MemoryEngine::default();
     let mut world = World::new(dir.path(), Arc::new(memory.clone()), Some(memory));
@@ -212,34 +215,32 @@ fn pages_of_a_busy_player_do_not_depend_on_the_cache() {
     let position = |event: &StoredEvent| (event.event.as_ref().expect("event").event_time_ms, Seq(event.seq));
     let (view, columns, hero) = (world.view(), Column::event(None), EventFilter::player("hero"));
     let misses = EventFilter { event_types: Some(vec!["miss".to_owned()]), time_ms: 100..900, ..hero.clone() };
-    for (filter, direction) in
-        [&hero, &misses].into_iter().flat_map(|player| [(player, Direction::Forward), (player, Direction::Backward)])
-    {
-        let all = view.events_after(Seq(0), EventFilter { players: None, ..filter.clone() });
-        let mut all: Vec<_> = all.map(|event| event.expect("reads")).collect();
-        all.retain(|event| event.event.as_ref().is_some_and(|event| event.player_id == "hero"));
-        all.sort_by_key(position);
-        if direction == Direction::Backward {
-            all.reverse();
-        }
-        for (from, limit) in [(0, 1), (0, 1_000), (0, 10), (5, 3), (900, 700), (800, 700), (1_501, 20_000)] {
-            for read in 0..3 {
+    let check = |state: &str| {
+        for (filter, direction) in [&hero, &misses]
+            .into_iter()
+            .flat_map(|player| [(player, Direction::Forward), (player, Direction::Backward)])
+        {
+            let all = view.events_after(Seq(0), EventFilter { players: None, ..filter.clone() });
+            let mut all: Vec<_> = all.map(|event| event.expect("reads")).collect();
+            all.retain(|event| event.event.as_ref().is_some_and(|event| event.player_id == "hero"));
+            all.sort_by_key(position);
+            if direction == Direction::Backward {
+                all.reverse();
+            }
+            for (from, limit) in [(0, 1), (0, 1_000), (0, 10), (5, 3), (900, 700), (800, 700), (1_501, 20_000)] {
                 let page = view.player_page(filter, &columns, direction, all[..from].last().map(position), limit);
                 let (page, end) = (page.expect("reads"), all.len().min(from + limit));
-                assert!(page.events == all[from..end], "{limit} from {from}, {direction:?}, read {read}");
+                assert!(page.events == all[from..end], "{limit} from {from}, {direction:?}, {state}");
                 assert_eq!(page.more, end < all.len());
             }
         }
-    }
-    let pages_read = [(); 3].map(|()| {
-        let reads = Arc::new(ReadStats::default());
-        view.clone()
-            .counting(reads.clone())
-            .player_page(&hero, &columns, Direction::Forward, None, 100)
-            .expect("reads");
-        reads.counts().find(|(name, _)| *name == "pages").expect("are counted").1
-    });
-    assert!(pages_read[0] > 0 && pages_read[2] == 0, "{pages_read:?}");
+    };
+    check("no row files");
+    assert!(row_files::write(&world, &RowTask::Build(18_001..=24_000)));
+    check("one row file");
+    row_files::sort(&world);
+    row_files::catch_up(&world);
+    check("all row files");
 }
 
 /// A page of a player with many events in the open chunk reads only the runs that hold the page.
@@ -273,7 +274,7 @@ fn a_page_of_a_chunk_reads_only_its_own_runs() {
     }
 }
 
-/// A player who is listed twice in a filter is read once, with or without cached pages.
+/// A player who is listed twice in a filter is read once, with or without row files.
 #[test]
 fn a_player_listed_twice_is_read_once() {
     let dir = tempfile::tempdir().expect("directory");
@@ -285,8 +286,9 @@ fn a_player_listed_twice_is_read_once() {
     let view = world.view();
     let players = ["p1", "p1", "hero", "p2"].map(str::to_owned).to_vec();
     let filter = EventFilter { players: Some(players), ..EventFilter::default() };
-    for read in 0..3 {
+    for read in 0..2 {
         let page = view.player_page(&filter, &Column::event(None), Direction::Forward, None, 1_000).expect("reads");
         assert_eq!(page.events.len(), 104, "read {read}");
+        row_files::catch_up(&world);
     }
 }

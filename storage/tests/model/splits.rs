@@ -58,6 +58,7 @@ pub(super) fn open_child(world: &World, child: ShardId) -> World {
         outcomes: world.outcomes.clone(),
         caches: rollups::Caches::default(),
         retired: RetiredFiles::default(),
+        draft: None,
     }
 }
 
@@ -112,6 +113,7 @@ fn check_halves(halves: [&World; 2], model: &Model, after: &[Vec<Event>; 2], sin
         let found: Vec<_> =
             found.map(|stored| (stored.seq, event_content(stored.event.as_ref().expect("event")))).collect();
         assert_eq!(found, expected.iter().map(|(seq, event)| (*seq, event_content(event))).collect::<Vec<_>>());
+        row_files::check(view, &expected);
         for player in (0..4u8).map(|player| format!("p{player}")) {
             let cells = view.cells(&player, &Selection::Row.into()).expect("reads");
             let found = cells.first().map(|cell| cell.value.clone().expect("value"));
@@ -191,6 +193,11 @@ proptest! {
                 rollups::materialize_all(&half.view(), &half.engine, &model.rollups);
             }
             while expire(half) {}
+            half.draft = None;
+            row_files::catch_up(half);
+            let row_events: u64 = half.files.rows().files(half.keyspace).iter().map(|file| file.events()).sum();
+            let owned = model.events.iter().chain(&later).filter(|event| owns(half, event)).count();
+            prop_assert!(row_events <= owned as u64, "its row files hold others' events");
             let view = half.view();
             let tokens = view.sources().expect("reads").iter().filter_map(|source| match source {
                 Source::Segment(segment) if segment.rows > 0 => Some(segment.token_min..=segment.token_max),
