@@ -248,9 +248,17 @@ tests:
   - interval: 1m
     input_series:
       - {series: 'galoo_compaction_debt_bytes{job="galoo",instance="a"}', values: 1000000000x40 5000000000x40}
+      - {series: 'galoo_compaction_lagging{job="galoo",instance="b"}', values: 0x10 1x15 0x60}
     alert_rule_test:
-      - {alertname: GalooCompactionDebt, eval_time: 40m, exp_alerts: []}
-      - {alertname: GalooCompactionDebt, eval_time: 60m, exp_alerts: []}
+      - {alertname: GalooCompactionDebt, eval_time: 15m, exp_alerts: []}
+      - alertname: GalooCompactionDebt
+        eval_time: 25m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: galoo, instance: b}
+            exp_annotations:
+              summary: Compaction on b does not keep up. Add nodes or write less.
+              runbook: docs/operating/monitoring.md#galoocompactiondebt
+      - {alertname: GalooCompactionDebt, eval_time: 45m, exp_alerts: []}
       - alertname: GalooCompactionDebt
         eval_time: 75m
         exp_alerts:

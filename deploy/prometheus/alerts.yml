@@ -122,8 +122,8 @@ groups:
           summary: "Replicas differ. Find the odd one with galoo checksum, and replace it."
           runbook: docs/operating/monitoring.md#galooreplicasdiverged
       - alert: GalooCompactionDebt
-        expr: galoo_compaction_debt_bytes > 4 * 1024 ^ 3
-        for: 30m
+        expr: galoo_compaction_lagging == 1 or galoo_compaction_debt_bytes > 4 * 1024 ^ 3
+        for: 10m
         labels: {severity: warning}
         annotations:
           summary: "Compaction on {{ $labels.instance }} does not keep up. Add nodes or write less."

@@ -120,6 +120,8 @@ struct StorageFile {
     merged_bytes_max: Option<u64>,
     merge_rest_ms: Option<u64>,
     history_ms: Option<u64>,
+    row_file_bytes: Option<u64>,
+    backlog_bytes: Option<u64>,
     log_bytes: Option<u64>,
     background_bytes_per_second: Option<u64>,
     scrub_bytes_per_second: Option<u64>,
@@ -526,6 +528,8 @@ fn node(file: &File, given: &Overrides, default: galoo_node::Config) -> Result<g
         release_freed_memory: crate::allocator::release_freed_memory,
         read_age_max: millis("storage.read_age_ms_max", storage.read_age_ms_max, default.read_age_max, 1_000)?,
         compaction: compaction(storage, &default.compaction)?,
+        row_file_bytes: within("storage.row_file_bytes", storage.row_file_bytes, default.row_file_bytes, 0, VALUE_MAX)?,
+        backlog_bytes: within("storage.backlog_bytes", storage.backlog_bytes, default.backlog_bytes, 1_024, VALUE_MAX)?,
         background_bytes_per_second: within(
             "storage.background_bytes_per_second",
             storage.background_bytes_per_second,
@@ -581,7 +585,6 @@ fn compaction(file: &StorageFile, default: &Policy) -> Result<Policy, ConfigErro
         )?,
         merged_bytes_max: within("storage.merged_bytes_max", file.merged_bytes_max, default.merged_bytes_max, 0, GIB)?,
         merge_idle_ms: within("storage.merge_rest_ms", file.merge_rest_ms, default.merge_idle_ms, 0, VALUE_MAX)?,
-        backlog_bytes_max: default.backlog_bytes_max,
         history_ms: within("storage.history_ms", file.history_ms, default.history_ms, 0, VALUE_MAX)?,
     };
     ordered(&policy)?;

@@ -264,6 +264,7 @@ pub(super) fn node_json(node: &NodeStatus) -> Value {
         "id": node.id, "grpc": node.grpc_addr, "pg": node.pg_addr, "http": node.http_addr, "zone": node.zone,
         "reachable": node.reachable, "replicas": node.replicas, "leads": node.leads, "lag": node.lag,
         "slow": node.slow, "log_write_us": node.log_write_us, "failed_replicas": node.failed_replicas,
-        "clock_problem": node.clock_problem, "bytes_free": node.bytes_free, "disk_full": is_disk_full(node),
+        "clock_problem": node.clock_problem, "backlog_problem": node.backlog_problem,
+        "bytes_free": node.bytes_free, "disk_full": is_disk_full(node),
     })
 }

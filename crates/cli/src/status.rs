@@ -67,6 +67,9 @@ pub(super) async fn status(args: StatusArgs) -> Result<(), Failure> {
              raises it to {cluster_version_max}"
         ))?;
     }
+    for node in status.nodes.iter().filter(|node| !node.backlog_problem.is_empty()) {
+        output::line(format_args!("\nn{}: {}", node.id, node.backlog_problem))?;
+    }
     for node in status.nodes.iter().filter(|node| !node.clock_problem.is_empty()) {
         output::line(format_args!("\nclock of n{}: {}", node.id, node.clock_problem))?;
     }

@@ -68,6 +68,10 @@ pub struct Config {
     pub read_age_max: Duration,
     /// When chunks are sealed and segments built.
     pub compaction: Policy,
+    /// The limit on the total size of the row files, in bytes. 0 disables them.
+    pub row_file_bytes: u64,
+    /// Imports are slowed while more bytes of events than this are overdue for segments.
+    pub backlog_bytes: u64,
     /// Shared rate limit of segment builds, merges, rewrites and scrubbing. It drops while they delay client writes.
     pub background_bytes_per_second: u64,
     /// Rate at which stored data is read to detect corruption. 0 disables scrubbing.
@@ -121,6 +125,8 @@ impl Config {
             release_freed_memory: || {},
             read_age_max: Duration::from_hours(1),
             compaction: Policy::default(),
+            row_file_bytes: 16 << 30,
+            backlog_bytes: 256 << 20,
             background_bytes_per_second: 256 << 20,
             scrub_bytes_per_second: 8 << 20,
             disk_reserve_bytes: 1 << 30,
@@ -156,9 +162,9 @@ pub struct Memory {
     pub memtables: usize,
     /// The engine's block cache.
     pub block_cache: usize,
-    /// The cache of decoded segment pages. 0 disables it.
+    /// The caches of decoded segment data, for scans of short time ranges. 0 disables them.
     pub segment_pages: usize,
-    /// The metadata of open segments, which locates their pages.
+    /// The metadata of open segments and row files, which locates their pages and blocks.
     pub segment_readers: usize,
     /// The indexes that locate a player's events in chunks.
     pub chunk_indexes: usize,
@@ -176,8 +182,8 @@ impl Default for Memory {
     fn default() -> Self {
         Self {
             memtables: 256 * MIB,
-            block_cache: 128 * MIB,
-            segment_pages: 192 * MIB,
+            block_cache: 224 * MIB,
+            segment_pages: 96 * MIB,
             segment_readers: 128 * MIB,
             chunk_indexes: 64 * MIB,
             remote_rows: 64 * MIB,

@@ -37,6 +37,7 @@ use crate::{
     node::KEYSPACES_PER_GROUP,
     replication::{Driver, OpenShard, Store},
     resources::{
+        backlog::CompactionBacklog,
         capacity::CapacityError,
         disk::{Disk, DiskFull},
         memory::Memtables,
@@ -67,6 +68,7 @@ pub struct LocalNode {
     memory_budget: MemoryBudget,
     watchdog: Arc<Watchdog>,
     memtables: Memtables,
+    compaction_backlog: CompactionBacklog,
     /// The cluster version in the data directory.
     recorded_version: AtomicU32,
     /// Whether this node has learned that it was removed from the cluster.
@@ -197,6 +199,11 @@ impl LocalNode {
         &self.memtables
     }
 
+    /// Returns the backlog of segment builds.
+    pub fn compaction_backlog(&self) -> &CompactionBacklog {
+        &self.compaction_backlog
+    }
+
     /// Checks that the disk has more free space than its reserve.
     pub fn disk_capacity(&self) -> Result<(), DiskFull> {
         self.disk.check_capacity()
@@ -295,6 +302,11 @@ impl LocalNode {
     /// Returns the number of log entries applied since the node started.
     pub fn entries_applied(&self) -> u64 {
         self.store.entries.load(Ordering::Relaxed)
+    }
+
+    /// Returns the total size of the log entries applied since the node started, in bytes.
+    pub(crate) fn bytes_applied(&self) -> u64 {
+        self.store.entry_bytes.load(Ordering::Relaxed)
     }
 
     /// Waits until the next log entry is applied.

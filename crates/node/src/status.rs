@@ -104,7 +104,11 @@ impl StatusReporter {
             diverged: self.maintenance.describe_divergence(),
             games: self.catalog.games().into_iter().map(Into::into).collect(),
             shards: shards.map_err(|_| NodeError::Stopping)??,
-            bytes_free: self.local.disk().bytes_free(),
+            // Row files give way to other data, so they must not keep a replica from moving here.
+            bytes_free: match self.local.disk().bytes_free() {
+                0 => 0,
+                free => free.saturating_add(self.local.files().rows().bytes()),
+            },
             log_write_us: self
                 .local
                 .driver()
@@ -116,6 +120,7 @@ impl StatusReporter {
             cluster_version: self.local.cluster_version().number(),
             cluster_version_max: galoo_proto::ClusterVersion::NEWEST.number(),
             clock_problem: self.clock.clock_problem().unwrap_or_default(),
+            backlog_problem: self.local.compaction_backlog().problem().unwrap_or_default(),
         })
     }
 
@@ -274,6 +279,7 @@ impl StatusReporter {
             (node.pg_addr, node.http_addr) = (report.pg_addr.clone(), report.http_addr.clone());
             (node.bytes_free, node.log_write_us) = (report.bytes_free, report.log_write_us);
             node.clock_problem.clone_from(&report.clock_problem);
+            node.backlog_problem.clone_from(&report.backlog_problem);
             node.failed_replicas = report.failed_replicas.len() as u64;
         }
         for shard in &all.shards {

@@ -125,8 +125,8 @@ mod tests {
 
     const USUAL: Memory = Memory {
         memtables: 256 << 20,
-        block_cache: 128 << 20,
-        segment_pages: 192 << 20,
+        block_cache: 224 << 20,
+        segment_pages: 96 << 20,
         segment_readers: 128 << 20,
         chunk_indexes: 64 << 20,
         remote_rows: 64 << 20,

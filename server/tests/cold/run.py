@@ -36,6 +36,9 @@ def check_outage(cluster, before):
     [node] = cluster.nodes
     cluster.kill(node)
     marked = cluster.marked(node)
+    # Row files would serve the player's scan, and none is rebuilt from a cold segment.
+    for path in (node.data / "segments").glob("*/*.rows"):
+        path.unlink()
     with cluster.store.outage():
         cluster.restart(node)
         try:

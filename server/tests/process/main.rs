@@ -46,6 +46,7 @@ mod reference;
 mod reimport;
 mod restore;
 mod rollup_types;
+mod row_files;
 mod rust_sdk;
 mod scripts;
 mod sdks;

@@ -107,6 +107,9 @@ fn of_cluster(status: &StatusResponse) -> Vec<Finding> {
         if node.failed_replicas > 0 {
             findings.push((State::Warning, format!("failed replicas on n{}: {}", node.id, node.failed_replicas)));
         }
+        if !node.backlog_problem.is_empty() {
+            findings.push((State::Warning, format!("n{}: {}", node.id, node.backlog_problem)));
+        }
         // This node's own disk and clock are part of its readiness.
         if nodes::is_disk_full(node) && node.id != status.node_id {
             findings.push((State::Warning, format!("the disk of n{} is full", node.id)));

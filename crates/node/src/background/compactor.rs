@@ -31,7 +31,7 @@ use tokio::{sync::watch, task::spawn_blocking};
 use tracing::{debug, warn};
 
 use super::{
-    history_gc::HistoryGc, retention_hold::RetentionHolds, scheduler::ShardScheduler, throttle,
+    history_gc::HistoryGc, retention_hold::RetentionHolds, row_builder, scheduler::ShardScheduler, throttle,
     throttle::ThrottledWorker,
 };
 use crate::{NodeError, background::components};
@@ -60,7 +60,7 @@ const SPARSE_DELAY: Duration = Duration::from_secs(5);
 /// retains do not disappear at once.
 const SPARSE_REPEAT_DELAY: Duration = Duration::from_secs(600);
 
-/// While clients write, the builder pauses for this multiple of each segment's build time: about 2% of a core.
+/// While clients write little, the builder pauses for this multiple of each segment's build time: about 2% of a core.
 const PAUSE_FACTOR: u32 = 50;
 /// Applied log entries per second at or above which clients count as writing.
 const BUSY_ENTRIES: u128 = 400;
@@ -112,7 +112,7 @@ pub(crate) async fn run(node: Arc<Components>, mut stopped: watch::Receiver<bool
     let mut dropped_at = Instant::now();
     let mut compacted_ranges = Vec::new();
     let activity = WriteActivity::new(Instant::now());
-    let builder = ThrottledWorker::new(node.local.throttle().clone(), PAUSE_FACTOR);
+    let builder = ThrottledWorker::new(node.local.throttle().clone(), PAUSE_FACTOR).keeping_up(1);
     let holds = RetentionHolds::default();
     let mut work = CompactorState {
         scheduler: node.local.new_scheduler(ROUND),
@@ -238,6 +238,10 @@ async fn compact(
                 work.scheduler.reschedule_now(shard, Instant::now())
             }
             Choice::Build { first, last, is_throttled: gives_way } => {
+                // Row files are optional, so their failure must not hold up the segment.
+                if let Err(failure) = row_builder::sort_sealed(&node.local, &view, &work.stopped).await {
+                    debug!(%shard, %failure, "failed to build a row file before a segment");
+                }
                 let view = view.clone();
                 let files = node.local.files().clone();
                 let started = Instant::now();

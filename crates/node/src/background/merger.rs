@@ -38,10 +38,12 @@ const ERASURE_ROUND: Duration = Duration::from_secs(5);
 /// Delay before a shard's failed merge is retried.
 const FAILED_DELAY: Duration = Duration::from_secs(60);
 
-/// While clients write, a merge pauses for this multiple of its working time: 5% of a core.
+/// While clients write little, a merge pauses for this multiple of its working time: 5% of a core.
 const PAUSE_FACTOR: u32 = 19;
 /// Pause factor for a manual compaction, or a shard with more than [`SEGMENTS_MANY`] segments: 25% of a core.
 const PAUSE_FACTOR_URGENT: u32 = 3;
+/// The number of merges that an event goes through on the way to a segment of the maximum size.
+const PASSES: u64 = 2;
 /// A shard with more segments than this is written faster than throttled merges can keep up.
 const SEGMENTS_MANY: usize = 128;
 
@@ -359,7 +361,7 @@ impl MergeContext<'_> {
         let throttle = self.node.local.throttle().clone();
         let started = Instant::now();
         let work = move || {
-            let mut worker = ThrottledWorker::new(throttle, pause_factor);
+            let mut worker = ThrottledWorker::new(throttle, pause_factor).keeping_up(PASSES);
             merge_segments(&files, shard, keyspace, &inputs, &retain_filter, &mut |bytes| {
                 worker.pause(bytes, &stopping)
             })

@@ -7,6 +7,9 @@
 //! - **Bytes.** All workers of a node share one rate limit. It drops while write latency is above its baseline
 //!   ([`AdaptiveRate`]), but never below [`BYTES_PER_SECOND_MIN`], so that the work still completes.
 //!
+//! Work that every write causes can be spread out, but not avoided. Neither limit therefore slows such a worker below
+//! [`HEADROOM`] times the rate at which its backlog grows ([`ThrottledWorker::keeping_up`]).
+//!
 //! Urgent segment builds are exempt from both limits, urgent merges pause less, and the scrubber is limited only by
 //! bytes. RocksDB's own flushes and compactions are not throttled: its rate limiter is shared by both, and a flush that
 //! waits for a compaction leads to rejected writes.
@@ -34,7 +37,11 @@ components!(local: LocalNode);
 pub const BYTES_PER_SECOND_MIN: u64 = 8 << 20;
 /// The longest pause that unpaid bytes can cause. This bounds how long work that did not pause delays other workers.
 const DEBT_MAX: Duration = Duration::from_secs(10);
-/// Interval between samples of the write latency.
+/// A worker may process this multiple of the bytes that writes add to its backlog, so that it also catches up.
+const HEADROOM: u64 = 2;
+/// The write rate falls by at most this fraction per round, so that the backlog of a burst is worked off at its rate.
+const WRITE_RATE_DECAY: u64 = 16;
+/// Interval between samples of the write latency and the write rate.
 const ROUND: Duration = Duration::from_secs(1);
 /// The longest sleep before a paused worker checks again for client writes and shutdown.
 const SLEEP_MAX: Duration = Duration::from_millis(250);
@@ -87,6 +94,8 @@ pub struct Throttle {
     writes: Latencies,
     bytes_per_second_max: u64,
     bytes_per_second: AtomicU64,
+    /// The recent rate at which the node's shards apply commands.
+    written_bytes_per_second: AtomicU64,
     /// The time at which the rate limit has covered all bytes charged so far.
     paid_at: Mutex<Instant>,
 }
@@ -99,6 +108,7 @@ impl Throttle {
             writes: Latencies::default(),
             bytes_per_second_max,
             bytes_per_second: AtomicU64::new(bytes_per_second_max),
+            written_bytes_per_second: AtomicU64::new(0),
             paid_at: Mutex::new(Instant::now()),
         }
     }
@@ -111,6 +121,13 @@ impl Throttle {
     /// Sets whether clients are writing.
     pub fn set_busy(&self, is_busy: bool) {
         self.is_busy.store(is_busy, Ordering::Relaxed);
+    }
+
+    /// Records that the node's shards have applied `bytes` of commands in the last `elapsed`.
+    fn record_applied(&self, bytes: u64, elapsed: Duration) {
+        let now = u64::try_from(u128::from(bytes) * 1_000 / elapsed.as_millis().max(1)).unwrap_or(u64::MAX);
+        let before = self.written_bytes_per_second.load(Ordering::Relaxed);
+        self.written_bytes_per_second.store(now.max(before - before.div_ceil(WRITE_RATE_DECAY)), Ordering::Relaxed);
     }
 
     /// Charges `bytes` for work that began at `since`. Returns the time at which the rate limit has covered them.
@@ -139,10 +156,13 @@ pub(crate) async fn run(node: Arc<Components>, mut stopped: watch::Receiver<bool
     let throttle = node.local.throttle();
     let mut rate = AdaptiveRate::new(throttle.bytes_per_second_max);
     loop {
+        let began = Instant::now();
+        let applied_bytes = node.local.bytes_applied();
         tokio::select! {
             () = tokio::time::sleep(ROUND) => {}
             _ = stopped.wait_for(|stopped| *stopped) => return,
         }
+        throttle.record_applied(node.local.bytes_applied() - applied_bytes, began.elapsed());
         let p99 = throttle.writes.take_p99();
         let bytes_per_second = rate.next(p99);
         throttle.bytes_per_second.store(bytes_per_second, Ordering::Relaxed);
@@ -160,6 +180,10 @@ pub struct ThrottledWorker {
     pause_factor: u32,
     /// This worker's own rate limit, in addition to the shared one.
     bytes_per_second_max: u64,
+    /// How many times the worker processes each written byte, or 0 if its work does not depend on writes.
+    passes: u64,
+    /// When the last unit of work began, and its size in bytes.
+    last_unit: (Instant, u64),
     /// When the current unit of work began.
     began: Instant,
     paused_until: Instant,
@@ -170,13 +194,28 @@ impl ThrottledWorker {
     /// Creates a worker with the pause factor `pause_factor` and no pending pause.
     pub fn new(throttle: Arc<Throttle>, pause_factor: u32) -> Self {
         let now = Instant::now();
-        Self { throttle, pause_factor, bytes_per_second_max: u64::MAX, began: now, paused_until: now, paid_at: now }
+        Self {
+            throttle,
+            pause_factor,
+            bytes_per_second_max: u64::MAX,
+            passes: 0,
+            last_unit: (now, 0),
+            began: now,
+            paused_until: now,
+            paid_at: now,
+        }
     }
 
     /// Limits this worker to `bytes_per_second_max`, even when all other workers are idle.
     #[must_use]
     pub fn with_rate(self, bytes_per_second_max: u64) -> Self {
         Self { bytes_per_second_max, ..self }
+    }
+
+    /// Shortens this worker's pauses so that it keeps up with the writes, each byte of which it processes `passes` times.
+    #[must_use]
+    pub fn keeping_up(self, passes: u64) -> Self {
+        Self { passes, ..self }
     }
 
     /// Starts timing a unit of work.
@@ -190,6 +229,7 @@ impl ThrottledWorker {
     }
 
     fn count(&mut self, bytes: u64, now: Instant) {
+        self.last_unit = (self.began, bytes);
         self.paused_until = now + (now - self.began) * self.pause_factor;
         let own = self.paid_at.max(self.began) + time_for(bytes, self.bytes_per_second_max);
         self.paid_at = own.max(self.throttle.pay(bytes, self.began));
@@ -199,6 +239,12 @@ impl ThrottledWorker {
     fn remaining_pause(&self, now: Instant) -> Duration {
         let is_busy = self.throttle.is_busy.load(Ordering::Relaxed);
         let until = if is_busy { self.paused_until.max(self.paid_at) } else { self.paid_at };
+
+        // The operator's limit holds even if the node then cannot keep up.
+        let written = self.throttle.written_bytes_per_second.load(Ordering::Relaxed);
+        let needed = written.saturating_mul(self.passes * HEADROOM).min(self.throttle.bytes_per_second_max);
+        let (began, bytes) = self.last_unit;
+        let until = if needed > 0 { until.min(began + time_for(bytes, needed)) } else { until };
         until.saturating_duration_since(now)
     }
 
@@ -292,6 +338,23 @@ mod tests {
         (0..100).for_each(|_| worker.count(100 * MIB, at(2_020)));
         other.count(1, at(2_020));
         assert_eq!(remaining_pause(&other, 2_020), 9_980);
+    }
+
+    #[test]
+    fn a_worker_keeps_up_with_the_writes_that_feed_it() {
+        let throttle = Arc::new(Throttle::new(100 * MIB));
+        let mut worker = ThrottledWorker::new(throttle.clone(), 50).keeping_up(2);
+        let start = worker.began;
+        // 16 MiB in 400 ms, after which a fixed share of 2% pauses for 20 s.
+        worker.count(16 * MIB, start + Duration::from_millis(400));
+        let next_unit_ms = |written_mib: u64| {
+            throttle.record_applied(written_mib * MIB, Duration::from_secs(1));
+            worker.remaining_pause(start).as_millis()
+        };
+        assert_eq!(next_unit_ms(0), 20_400);
+        assert_eq!(next_unit_ms(4), 1_000, "two passes over 4 MiB/s, with headroom");
+        assert_eq!(next_unit_ms(0), 1_066, "the rate falls slowly");
+        assert_eq!(next_unit_ms(1_000), 160, "the configured limit");
     }
 
     #[test]

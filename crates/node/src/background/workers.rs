@@ -7,7 +7,7 @@ use tokio::{runtime::Handle, sync::watch, task::JoinHandle};
 
 use super::{
     cold_sweeper, compactor, cutover, divergence, gauges, leaderboards, materializer, merger, offloader, rebuilder,
-    repair, retyper, scrubber, throttle, topics, transaction_sweeper,
+    repair, retyper, row_builder, row_merger, scrubber, throttle, topics, transaction_sweeper,
 };
 use crate::{
     Node,
@@ -23,8 +23,8 @@ pub struct Workers(Vec<JoinHandle<()>>);
 impl Workers {
     /// Starts all background workers. They run until `stopped` becomes true.
     ///
-    /// Workers that read or rewrite stored data run on `low_priority`, and the others on the current runtime. `queries`
-    /// is the SQL engine, if the node has one.
+    /// Workers that read or rewrite stored data run on `low_priority`, except for the row builder, and the others on
+    /// the current runtime. `queries` is the SQL engine, if the node has one.
     pub fn spawn(
         node: &Arc<Node>,
         low_priority: &Handle,
@@ -60,10 +60,12 @@ impl Workers {
             start!(low_priority, materializer),
             start!(low_priority, merger),
             start!(low_priority, offloader),
+            start!(low_priority, row_merger),
             start!(low_priority, scrubber),
             start!(current, balancer),
             start!(current, rejoin),
             start!(current, repair),
+            start!(current, row_builder),
             start!(current, throttle),
             supervisor.spawn("memory", memory::run(memory::Components::of(node), queries, stopped.clone())),
         ])

@@ -27,7 +27,7 @@ use crate::{
     node::KEYSPACES_PER_GROUP,
     placement::location,
     replication::{Driver, Options, SnapshotRegistry, StateEvent, Store, transfer},
-    resources::{disk::Disk, memory::Memtables},
+    resources::{backlog::CompactionBacklog, disk::Disk, memory::Memtables},
     transport::Transport,
 };
 
@@ -85,6 +85,7 @@ impl LocalNode {
             open: Mutex::default(),
             changes: Arc::default(),
             entries: AtomicU64::new(0),
+            entry_bytes: AtomicU64::new(0),
             applies: Notify::new(),
             snapshots: SnapshotRegistry::default(),
             moves,
@@ -104,6 +105,7 @@ impl LocalNode {
 
         let local = Self {
             recorded_version: AtomicU32::new(identity.version().number()),
+            compaction_backlog: CompactionBacklog::new(config.backlog_bytes),
             memory_budget: node_handle.memory_budget().clone(),
             watchdog: crate::Watchdog::new(config.process_bytes_max, config.release_freed_memory),
             identity,

@@ -31,6 +31,7 @@ use galoo_storage::{
         Engine,
         rocks::{Options, RocksEngine},
     },
+    row_file,
     segment::SegmentFiles,
     shard::{Shard, range_in},
 };
@@ -81,6 +82,8 @@ fn copy_tree(from: &Path, to: &Path, is_immutable: fn(&Path) -> bool) -> io::Res
         let (source, target) = entry.map(|entry| (entry.path(), to.join(entry.file_name())))?;
         if source.is_dir() {
             copy_tree(&source, &target, is_immutable)?;
+        } else if source.extension().is_some_and(|extension| extension == row_file::EXTENSION) {
+            // A row file may be ahead of the engine, which only a starting node checks. The node rebuilds it.
         } else if !is_immutable(&source) || fs::hard_link(&source, &target).is_err() {
             fs::copy(&source, &target)?;
             File::open(&target)?.sync_all()?;

@@ -268,6 +268,7 @@ impl ApplyWorker {
 
         self.applied.backlog.fetch_sub(bytes, Ordering::Relaxed);
         self.store.entries.fetch_add(entries, Ordering::Relaxed);
+        self.store.entry_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
         self.handle_events();
         self.store.applies.notify_waiters();
 

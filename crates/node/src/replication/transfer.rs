@@ -78,6 +78,7 @@ pub(crate) fn remove_orphans(
             info!(%keyspace, "removed an orphan keyspace");
         }
     }
+    files.load_row_files(engine.as_ref())?;
     let orphans = files.remove_unknown(&compaction::referenced_segments(engine.as_ref(), files.keyspaces()?)?)?;
     if orphans > 0 {
         info!(orphans, "removed orphan segment files");

@@ -19,7 +19,7 @@ use galoo_storage::{
     key::Selection,
     scan,
     scan::{Column, Step},
-    view::{CellQuery, View},
+    view::{CellQuery, PlayerPage, View, position_of},
 };
 use prost::Message;
 use tokio::sync::mpsc;
@@ -92,6 +92,34 @@ impl<'s> Pager<'s> {
     }
 }
 
+/// Returns the cursor that resumes a player's scan after an event.
+fn player_cursor(direction: Direction, event: &StoredEvent) -> Vec<u8> {
+    let (time_ms, seq) = position_of(event);
+    Order(direction).cursor((time_ms.cast_unsigned(), seq.0))
+}
+
+/// Returns a player's scan as a single response, if it is short and needs no waiting. `limit` is 0 for no limit.
+///
+/// Most scans are. Handing them to a blocking thread and back would cost more than the read.
+fn try_scan_player(
+    view: &View,
+    filter: &scan::EventFilter,
+    columns: &[Column],
+    direction: Direction,
+    after: Option<(i64, Seq)>,
+    limit: u64,
+) -> Result<Option<ScanResponse>, NodeError> {
+    let limit = usize::try_from(limit).ok().filter(|limit| (1..=PAGE_EVENTS_MAX).contains(limit));
+    let page = view.try_player_page(filter, columns, direction, after, limit.unwrap_or(PAGE_EVENTS_MAX))?;
+    let Some(PlayerPage { events, more }) = page else { return Ok(None) };
+    let cursor = match events.last() {
+        Some(last) if Some(events.len()) == limit => player_cursor(direction, last),
+        _ if more => return Ok(None),
+        _ => Vec::new(),
+    };
+    Ok(Some(ScanResponse { events, cursor, ..Default::default() }))
+}
+
 /// Sends a player's events after the position `after`, until the limit is reached or the client disconnects.
 fn scan_player(
     mut pager: Pager<'_>,
@@ -101,15 +129,13 @@ fn scan_player(
     direction: Direction,
     mut after: Option<(i64, Seq)>,
 ) -> Result<(), NodeError> {
-    let order = Order(direction);
     let view = &pager.cancellable_by(view);
     loop {
         let wanted = usize::try_from(pager.left).unwrap_or(usize::MAX).min(PAGE_EVENTS_MAX);
         let page = view.player_page(filter, columns, direction, after, wanted)?;
         for event in page.events {
-            let time_ms = event.event.as_ref().map_or(0, |event| event.event_time_ms);
-            after = Some((time_ms, Seq(event.seq)));
-            if !pager.push(event, |event| order.cursor((time_ms.cast_unsigned(), event.seq))) {
+            after = Some(position_of(&event));
+            if !pager.push(event, |event| player_cursor(direction, event)) {
                 return Ok(());
             }
         }
@@ -162,6 +188,9 @@ impl Service {
         let after = after.map(|(time_ms, seq)| (time_ms.cast_signed(), Seq(seq)));
         let (filter, columns) = scanned(request.filter, request.projection.as_ref())?;
         let filter = scan::EventFilter { players: Some(vec![request.player_id]), ..filter };
+        if let Some(response) = try_scan_player(&view, &filter, &columns, direction, after, request.limit)? {
+            return Ok(Box::pin(stream::iter([Ok(response)])));
+        }
         let mut pages =
             scan(move |sink| scan_player(Pager::new(sink, request.limit), &view, &filter, &columns, direction, after));
         // Most of these scans have one page. Awaiting it lets the response's headers share its network write.

@@ -113,6 +113,11 @@ fn truncate_for_message(text: &str) -> String {
     if end < text.len() { format!("{}…", &text[..end]) } else { text.to_owned() }
 }
 
+/// Returns whether a batch comes from an import, whose producer is named after its file or source.
+fn is_import(batch: &BatchId) -> bool {
+    ["file:", "source:"].iter().any(|prefix| batch.producer_id.starts_with(prefix))
+}
+
 fn check_batch(batch: Option<&BatchId>) -> Result<(), Invalid> {
     let Some(batch) = batch else { return Ok(()) };
     validate::producer_id(&batch.producer_id)?;
@@ -243,8 +248,7 @@ fn partition_batch(
     let may_grow = batch.as_ref().is_some_and(|batch| batch.may_grow);
     // The final version of a named source's batch can extend an earlier one. If the shard has split since, it needs the
     // event indexes to determine which events are new.
-    let is_named = |batch: &BatchId| ["file:", "source:"].iter().any(|prefix| batch.producer_id.starts_with(prefix));
-    let has_indexes = may_grow || batch.as_ref().is_some_and(is_named);
+    let has_indexes = may_grow || batch.as_ref().is_some_and(is_import);
     let number = |index: usize| u32::try_from(index).unwrap_or(u32::MAX);
     let batch_events = if may_grow { number(events.len()) } else { 0 };
 
@@ -335,6 +339,9 @@ impl Writes {
     ) -> Result<impl Future<Output = Vec<PartResult>> + use<>, NodeError> {
         let game = self.dispatcher.game(&request.game).await?;
         self.check_registration(&game, request.producer.as_ref())?;
+        if request.producer.as_ref().is_some_and(is_import) {
+            self.local.compaction_backlog().admit_import().await;
+        }
 
         let version = self.local.cluster_version();
         self.activity.sample_players(&game, request.events.iter().map(|event| event.player_id.as_str()));

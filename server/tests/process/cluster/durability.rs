@@ -182,8 +182,8 @@ fn corrupt_segments_are_repaired_from_other_nodes() {
     assert!(done(nodes.stop(hurt)).success());
     let dir = nodes.nodes()[hurt].data.join("segments");
     let keyspaces = fs::read_dir(dir).expect("lists").map(|entry| entry.expect("lists").path());
-    let files: Vec<_> =
-        keyspaces.flat_map(|dir| fs::read_dir(dir).expect("lists")).map(|file| file.expect("lists").path()).collect();
+    let files = keyspaces.flat_map(|dir| fs::read_dir(dir).expect("lists")).map(|file| file.expect("lists").path());
+    let files: Vec<_> = files.filter(|file| file.extension().is_some_and(|extension| extension == "parquet")).collect();
     assert!(files.len() >= 3, "each shard has a segment: {files:?}");
     for (at, file) in files.iter().enumerate() {
         let mut bytes = fs::read(file).expect("reads");

@@ -1,4 +1,5 @@
 //! The gauges that need file access: disk size, certificate expiry, compaction debt and rollup lag.
+//! It also measures the [backlog](crate::resources::backlog) that slows imports.
 //!
 //! A shard is read only after it has changed, at the rate that [`ShardScheduler`] allows.
 
@@ -81,6 +82,9 @@ pub(super) async fn run(node: &Arc<Components>) {
 #[expect(clippy::cast_precision_loss, reason = "a gauge is a float")]
 fn publish_files(node: &Components) {
     gauge!("galoo_disk_reserve_bytes").set(node.local.config().disk_reserve_bytes as f64);
+    gauge!("galoo_row_files").set(node.local.files().rows().count() as f64);
+    gauge!("galoo_row_file_bytes").set(node.local.files().rows().bytes() as f64);
+    metrics::counter!("galoo_row_files_corrupt_total").increment(0);
     if let Ok(disk) = rustix::fs::statvfs(&node.local.config().data_dir) {
         gauge!("galoo_disk_size_bytes").set(disk.f_blocks.saturating_mul(disk.f_frsize) as f64);
     }
@@ -110,10 +114,12 @@ impl Sampler {
         let now = Hlc::from_millis(node.clock.cluster_time_ms());
         let names: HashMap<u64, &str> = meta.games().map(|game| (game.id, game.name.as_str())).collect();
         let mut debt_bytes = 0;
+        let mut overdue_bytes = 0;
         let mut segments = 0;
         let mut lags: HashMap<(&str, &str), u64> = HashMap::new();
         for backlog in self.shards.values() {
             segments += backlog.segments;
+            overdue_bytes += compaction::overdue_bytes(&node.local.config().compaction, &backlog.sealed);
             // Chunks that are still too small and too young for a segment are not debt.
             let choices = compaction::choose(&node.local.config().compaction, &Chunk::default(), &backlog.sealed, now);
             if choices.iter().any(|choice| matches!(choice, Choice::Build { .. })) {
@@ -125,6 +131,7 @@ impl Sampler {
             }
         }
         gauge!("galoo_compaction_debt_bytes").set(debt_bytes as f64);
+        node.local.compaction_backlog().set(overdue_bytes);
         gauge!("galoo_segments").set(segments as f64);
 
         let set = |game: &str, rollup: &str, value: f64| {

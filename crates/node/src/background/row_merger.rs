@@ -1,0 +1,101 @@
+//! The row merger: merges, rewrites and rebuilds row files as [`choose`] decides, one shard at a time.
+//!
+//! It runs beside the row builder and the segment merger, so that a long merge delays neither.
+
+use std::{
+    collections::HashMap,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use galoo_proto::ShardId;
+use galoo_storage::compaction::row_files::choose;
+use tokio::{sync::watch, task::spawn_blocking};
+use tracing::warn;
+
+use super::{row_files, throttle::ThrottledWorker};
+use crate::background::components;
+
+components!(local: LocalNode, reads: Reads);
+
+/// Pause after a round over the shards that wrote nothing.
+const ROUND: Duration = Duration::from_secs(1);
+/// Delay before a shard's failed task is retried.
+const FAILED_DELAY: Duration = Duration::from_secs(10);
+/// A shard without new events for this long counts as idle, and merges even a few files.
+const IDLE_DELAY: Duration = Duration::from_secs(60);
+/// While clients write little, a merge pauses for this multiple of its working time: 5% of a core.
+const PAUSE_FACTOR: u32 = 19;
+/// The number of merges that an event goes through on the way to a file of the maximum size.
+const PASSES: u64 = 4;
+
+/// The result of a visit to a shard.
+enum Visit {
+    Wrote,
+    /// Work may become due without a change to the shard.
+    Waiting,
+    Idle,
+}
+
+/// Runs the row merger until `stopped` becomes true.
+pub(crate) async fn run(node: Arc<Components>, mut stopped: watch::Receiver<bool>) {
+    let mut scheduler = node.local.new_scheduler(ROUND);
+    // Each shard's last sequence number, and when the merger first saw it.
+    let mut last_events: HashMap<ShardId, (u64, Instant)> = HashMap::new();
+    // Retry times of the shards whose task failed.
+    let mut failed: HashMap<ShardId, Instant> = HashMap::new();
+    loop {
+        let mut wrote = false;
+        failed.retain(|_, again_at| *again_at > Instant::now());
+        for (shard, _) in node.local.take_due_shards(&mut scheduler) {
+            if failed.contains_key(&shard) {
+                continue;
+            }
+            let visited = visit(&node, shard, last_events.entry(shard).or_insert((0, Instant::now())), &stopped).await;
+            if *stopped.borrow() {
+                return;
+            }
+            match visited {
+                Ok(Visit::Wrote) => wrote = true,
+                Ok(Visit::Waiting) => {}
+                Ok(Visit::Idle) => scheduler.postpone_until_change(shard, Instant::now()),
+                Err(failure) => {
+                    warn!(%shard, %failure, retry_in = ?FAILED_DELAY, "failed to write a row file; retrying");
+                    failed.insert(shard, Instant::now() + FAILED_DELAY);
+                }
+            }
+        }
+        tokio::select! {
+            () = tokio::time::sleep(if wrote { Duration::ZERO } else { ROUND }) => {}
+            _ = stopped.wait_for(|stopped| *stopped) => return,
+        }
+    }
+}
+
+/// Runs a shard's next task, if it has one.
+async fn visit(
+    node: &Arc<Components>,
+    shard: ShardId,
+    last_event: &mut (u64, Instant),
+    stopped: &watch::Receiver<bool>,
+) -> anyhow::Result<Visit> {
+    let view = match node.reads.stale_view(shard) {
+        // The replica has not applied any entry yet.
+        Err(error) if error.is_transient() => return Ok(Visit::Idle),
+        view => view?,
+    };
+    if last_event.0 != view.state().last_seq {
+        *last_event = (view.state().last_seq, Instant::now());
+    }
+    let is_idle = last_event.1.elapsed() >= IDLE_DELAY;
+    let files = node.local.files().rows().files(view.keyspace()).len();
+
+    let bytes_max = row_files::bytes_max(&node.local);
+    let (task, view) = spawn_blocking(move || (choose(&view, bytes_max, is_idle), view)).await?;
+    let Some(task) = task? else { return Ok(if is_idle || files < 2 { Visit::Idle } else { Visit::Waiting }) };
+
+    let mut worker = ThrottledWorker::new(node.local.throttle().clone(), PAUSE_FACTOR).keeping_up(PASSES);
+    let stopped = stopped.clone();
+    let is_installed = row_files::write(&node.local, view, task, move |bytes| worker.pause(bytes, &stopped)).await?;
+    Ok(if is_installed { Visit::Wrote } else { Visit::Waiting })
+}
