@@ -131,7 +131,7 @@ def measure_disk(server: Galoo, step: Step) -> None:
     ((events,),), _ = galoo_query(server, "SELECT count(*) FROM events")
     directory = server.nodes[0].data
     row_bytes = server.row_file_bytes()
-    step.add("segments, bytes/event", server.name, (folder_bytes(f"{directory}/segments") - row_bytes) / events)
+    step.add("segments, bytes/event", server.name, folder_bytes(f"{directory}/segments", ".rows") / events)
     step.add("row files, bytes/event", server.name, row_bytes / events)
     step.add("data directory with state and log, bytes/event", server.name, folder_bytes(directory) / events)
 

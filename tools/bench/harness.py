@@ -172,8 +172,8 @@ def python(script, *arguments):
     return done.stdout
 
 
-def folder_bytes(folder):
-    files = (os.path.join(at, name) for at, _, names in os.walk(folder) for name in names)
+def folder_bytes(folder, without=()):
+    files = (os.path.join(at, name) for at, _, names in os.walk(folder) for name in names if not name.endswith(without))
     return sum(os.stat(file).st_blocks * 512 for file in files if os.path.exists(file))
 
 

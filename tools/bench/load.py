@@ -68,7 +68,7 @@ def run(tools, repeats=5):
                 data = [f"{folder}/galoo/data", f"{folder}/galoo/segments"]
                 # The sweep of what lies dead comes ten seconds after the last segment.
                 time.sleep(15)
-                rest.values.append(sum(map(folder_bytes, data)) / events)
+                rest.values.append(sum(folder_bytes(part, ".rows") for part in data) / events)
                 node_mib.values.append(server.peak_mib())
             bare.values.append(os.path.getsize(f"{folder}/bare.parquet") / events)
             importer_mib.values.append(usage.ru_maxrss / 1024)

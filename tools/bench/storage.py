@@ -139,7 +139,7 @@ def at_rest(tools):
             subprocess.run([tools.galoo, "compact", "--addr", server.grpc, "--game", "bench"], check=True, stdout=subprocess.DEVNULL)
             # At rest is when files of what was merged are gone, a minute after it, and what lies dead was swept.
             time.sleep(90)
-            rest.values.append(sum(folder_bytes(f"{folder}/galoo/{part}") for part in ("data", "segments")) / events)
+            rest.values.append(sum(folder_bytes(f"{folder}/galoo/{part}", ".rows") for part in ("data", "segments")) / events)
         bare.values.append(os.path.getsize(f"{folder}/bare.parquet") / events)
     ratio.values.append(rest.values[-1] / bare.values[-1])
     return [bare, rest, ratio]

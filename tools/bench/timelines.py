@@ -252,7 +252,7 @@ def history(run: Run) -> list[Figure]:
                 rest_ms = run.read(server, "timeline", *sample, "-skip=200").p50_ms
                 slowdowns.append(fresh_ms / rest_ms)
                 row_bytes = server.row_file_bytes()
-                segment_bytes = folder_bytes(server.nodes[0].data / "segments") - row_bytes
+                segment_bytes = folder_bytes(server.nodes[0].data / "segments", ".rows")
                 figures = [rate, cpu_us[-1], fresh_ms, rest_ms, segment_bytes / events, row_bytes / events]
                 rows.append([server.name, f"{events:,}", *map(number, figures)])
                 server.pause()

@@ -33,6 +33,7 @@ export function problems({ nodes, nodeId, damaged, diverged, failedReplicas }: S
     ...nodes.flatMap((node) => (node.reachable ? [] : `n${node.id} at ${node.grpcAddr} does not respond.`)),
     ...nodes.filter(isDiskFull).map(({ id }) => `The disk of n${id} is full, so the node rejects writes.`),
     ...nodes.flatMap((node) => (node.clockProblem ? `Clock of n${node.id}: ${node.clockProblem}` : [])),
+    ...nodes.flatMap((node) => (node.backlogProblem ? `On n${node.id}, ${node.backlogProblem}.` : [])),
     ...nodes.flatMap((node) => (node.failedReplicas && node.id !== nodeId ? `n${node.id} has failed replicas.` : [])),
     ...failedReplicas.map((detail) => `Failed replica on n${nodeId}: ${detail}`),
     ...damaged.map((detail) => `Corruption on n${nodeId}: ${detail}`),

@@ -304,9 +304,9 @@ impl LocalNode {
         self.store.entries.load(Ordering::Relaxed)
     }
 
-    /// Returns the total size of the log entries applied since the node started, in bytes.
-    pub(crate) fn bytes_applied(&self) -> u64 {
-        self.store.entry_bytes.load(Ordering::Relaxed)
+    /// Returns the total size of the events stored since the node started, in bytes.
+    pub(crate) fn event_bytes_stored(&self) -> u64 {
+        self.store.event_bytes.load(Ordering::Relaxed)
     }
 
     /// Waits until the next log entry is applied.

@@ -12,28 +12,58 @@ use std::{
     sync::Arc,
 };
 
-use galoo_proto::{Seq, Token};
+use galoo_proto::{Keyspace, Seq, Token};
 
 use crate::{
     Result,
     engine::Direction,
     erasure::Erasures,
-    row_file::{PlayerCursor, RowFile},
+    row_file::{PlayerCursor, RowFile, RowFiles},
     scan::Effort,
     view::{Source, View},
 };
 
-/// A merge must multiply the size of its largest input by this much, so that an event is rewritten once per fourfold
-/// growth of its file. A shard then has about three files of each size.
-const GROWTH: u64 = 4;
-/// The same for a shard without new events, which ends up with one file of each size.
-const GROWTH_IDLE: u64 = 2;
-/// Smaller files count as this large, so that a small shard has at most four files.
-const FILE_BYTES_MIN: u64 = 256 << 10;
-/// The size limit of a merged file, in bytes.
-const FILE_BYTES_MAX: u64 = 1 << 30;
 /// The maximum number of inputs to one merge. The merge holds a descriptor and a block of each.
 const INPUTS_MAX: usize = 32;
+
+/// Decides which files are merged.
+#[derive(Clone, Copy)]
+struct Sizes {
+    /// A merge must multiply the size of its largest input by this much.
+    growth: u64,
+    /// Smaller files count as this large.
+    input_bytes_min: u64,
+    merged_bytes_max: u64,
+}
+
+impl Sizes {
+    /// An event is rewritten once per fourfold growth of its file. A shard has about three files of each size, and a
+    /// small shard three in total.
+    const BUSY: Self = Self { growth: 4, input_bytes_min: 256 << 10, merged_bytes_max: 1 << 30 };
+    /// A shard without new events ends up with one file of each size.
+    const IDLE: Self = Self { growth: 2, input_bytes_min: 0, ..Self::BUSY };
+    const SMALL: Self = Self { merged_bytes_max: 64 << 20, ..Self::BUSY };
+
+    /// Returns the longest run of files that is worth merging, given their sizes in bytes.
+    fn longest_run(self, sizes: &[u64]) -> Option<Range<usize>> {
+        let mut chosen: Option<Range<usize>> = None;
+        for start in 0..sizes.len() {
+            let mut bytes = 0;
+            let mut weight = 0;
+            let mut weight_max = 0;
+            for (end, size) in (start + 1..).zip(sizes[start..].iter().take(INPUTS_MAX)) {
+                bytes += size;
+                weight += self.input_bytes_min.max(*size);
+                weight_max = self.input_bytes_min.max(*size).max(weight_max);
+                let is_longer = end - start > chosen.as_ref().map_or(1, Range::len);
+                if is_longer && bytes <= self.merged_bytes_max && weight >= self.growth * weight_max {
+                    chosen = Some(start..end);
+                }
+            }
+        }
+        chosen
+    }
+}
 
 /// The work of writing one row file.
 #[derive(Clone, Debug)]
@@ -85,25 +115,15 @@ pub fn unsorted(view: &View) -> Result<Option<Unsorted>> {
 /// `bytes_max` is the limit on the size of all the node's row files. `is_idle` is whether the shard has had no new
 /// events for a while.
 pub fn choose(view: &View, bytes_max: u64, is_idle: bool) -> Result<Option<RowTask>> {
-    let files = view.files().rows().files(view.keyspace());
-    // A corrupt file is about to become a gap.
-    if files.iter().any(|file| file.is_withdrawn()) {
-        return Ok(None);
-    }
-
-    // Files are evicted whole, so none may take a large part of the limit.
-    let file_bytes_max = FILE_BYTES_MAX.min(bytes_max / 8);
-    let growth = if is_idle { GROWTH_IDLE } else { GROWTH };
-    for adjacent in files.chunk_by(|left, right| left.seqs().end() + 1 == *right.seqs().start()) {
-        let sizes: Vec<_> = adjacent.iter().map(|file| file.bytes()).collect();
-        if let Some(chosen) = choose_merge(&sizes, growth, file_bytes_max) {
-            return Ok(Some(RowTask::Merge(adjacent[chosen].to_vec())));
-        }
+    let rows = view.files().rows();
+    let sizes = if is_idle { Sizes::IDLE } else { Sizes::BUSY };
+    if let Some(task) = choose_merge(rows, view.keyspace(), sizes, bytes_max) {
+        return Ok(Some(task));
     }
 
     // The file that has gone longest without a check is first, so that a flow of erasures reaches every file.
     let hidden = view.erasures()?;
-    let mut unchecked = files.to_vec();
+    let mut unchecked = rows.available(view.keyspace());
     unchecked.sort_by_cached_key(|file| file.clean_hlc());
     for file in unchecked {
         if file.visibility().tokens != view.range()
@@ -113,7 +133,22 @@ pub fn choose(view: &View, bytes_max: u64, is_idle: bool) -> Result<Option<RowTa
             return Ok(Some(RowTask::Merge(vec![file])));
         }
     }
-    Ok(choose_gap(view, &files, bytes_max)?.map(RowTask::Build))
+    Ok(choose_gap(view, &rows.files(view.keyspace()), bytes_max)?.map(RowTask::Build))
+}
+
+/// Returns a shard's next merge of small files. These must go on while a task of [`choose`] takes minutes.
+pub fn choose_small_merge(rows: &RowFiles, keyspace: Keyspace, bytes_max: u64) -> Option<RowTask> {
+    choose_merge(rows, keyspace, Sizes::SMALL, bytes_max)
+}
+
+fn choose_merge(rows: &RowFiles, keyspace: Keyspace, sizes: Sizes, bytes_max: u64) -> Option<RowTask> {
+    // Files are evicted whole, so none may take a large part of the limit.
+    let sizes = Sizes { merged_bytes_max: sizes.merged_bytes_max.min(bytes_max / 8), ..sizes };
+    let files = rows.available(keyspace);
+    files.chunk_by(|left, right| left.seqs().end() + 1 == *right.seqs().start()).find_map(|adjacent| {
+        let chosen = sizes.longest_run(&adjacent.iter().map(|file| file.bytes()).collect::<Vec<_>>())?;
+        Some(RowTask::Merge(adjacent[chosen].to_vec()))
+    })
 }
 
 /// Returns whether an estimated half or more of a file's events have expired. Segments are rewritten by the same rule.
@@ -123,28 +158,6 @@ fn is_half_expired(file: &RowFile, view: &View) -> bool {
     file.times().is_some_and(|(first, last)| {
         first < from_ms && first.saturating_add(last.min(now_ms).saturating_sub(first) / 2) < from_ms
     })
-}
-
-/// Returns the longest run of files whose total size is at least `growth` times that of the largest.
-fn choose_merge(sizes: &[u64], growth: u64, bytes_max: u64) -> Option<Range<usize>> {
-    let mut chosen: Option<Range<usize>> = None;
-    for start in 0..sizes.len() {
-        let mut bytes = 0;
-        let mut weight = 0;
-        let mut weight_max = 0;
-        for (end, size) in (start + 1..).zip(sizes[start..].iter().take(INPUTS_MAX)) {
-            bytes += size;
-            weight += FILE_BYTES_MIN.max(*size);
-            weight_max = FILE_BYTES_MIN.max(*size).max(weight_max);
-            if bytes <= bytes_max
-                && weight >= growth * weight_max
-                && end - start > chosen.as_ref().map_or(1, Range::len)
-            {
-                chosen = Some(start..end);
-            }
-        }
-    }
-    chosen
 }
 
 /// Returns the newest part of a chunk or a local segment that lacks a row file and has space for one.
@@ -239,20 +252,22 @@ mod tests {
 
     const MIB: u64 = 1 << 20;
 
-    fn chosen(sizes_mib: &[u64], growth: u64) -> Option<Range<usize>> {
-        choose_merge(&sizes_mib.iter().map(|size| size * MIB).collect::<Vec<_>>(), growth, 100 * MIB)
+    fn chosen(sizes_mib: &[u64], sizes: Sizes) -> Option<Range<usize>> {
+        let sizes = Sizes { merged_bytes_max: 100 * MIB, ..sizes };
+        sizes.longest_run(&sizes_mib.iter().map(|size| size * MIB).collect::<Vec<_>>())
     }
 
     #[test]
     fn a_merge_multiplies_the_size_of_its_largest_input() {
-        assert_eq!(chosen(&[], GROWTH), None);
-        assert_eq!(chosen(&[2, 2, 2], GROWTH), None);
-        assert_eq!(chosen(&[9, 2, 2, 2, 2], GROWTH), Some(1..5));
-        assert_eq!(chosen(&[8, 8, 8, 2, 2, 2, 2], GROWTH), Some(0..7), "one merge instead of two");
-        assert_eq!(chosen(&[30, 30, 30, 30], GROWTH), None, "above the size limit");
-        assert_eq!(chosen(&[0; 4], GROWTH), Some(0..4), "empty files");
-        assert_eq!(chosen(&[1; 40], GROWTH), Some(0..INPUTS_MAX));
-        assert_eq!(chosen(&[9, 2, 2], GROWTH_IDLE), Some(1..3));
+        assert_eq!(chosen(&[], Sizes::BUSY), None);
+        assert_eq!(chosen(&[2, 2, 2], Sizes::BUSY), None);
+        assert_eq!(chosen(&[9, 2, 2, 2, 2], Sizes::BUSY), Some(1..5));
+        assert_eq!(chosen(&[8, 8, 8, 2, 2, 2, 2], Sizes::BUSY), Some(0..7), "one merge instead of two");
+        assert_eq!(chosen(&[30, 30, 30, 30], Sizes::BUSY), None, "above the size limit");
+        assert_eq!(chosen(&[0; 4], Sizes::BUSY), Some(0..4), "empty files");
+        assert_eq!(chosen(&[1; 40], Sizes::BUSY), Some(0..INPUTS_MAX));
+        assert_eq!(chosen(&[9, 2, 2], Sizes::IDLE), Some(1..3));
+        assert_eq!(Sizes::IDLE.longest_run(&[200_000, 300]), None, "one event must not rewrite thousands");
     }
 
     #[test]
@@ -264,7 +279,7 @@ mod tests {
             let size = MIB + step * 7_919 % 1_000 * 1_024;
             total += size;
             sizes.push(size);
-            while let Some(run) = choose_merge(&sizes, GROWTH, u64::MAX) {
+            while let Some(run) = Sizes::BUSY.longest_run(&sizes) {
                 let merged: u64 = sizes[run.clone()].iter().sum();
                 written += merged;
                 sizes.splice(run, [merged]);

@@ -193,6 +193,14 @@ impl RowFiles {
         self.lock().keyspaces.get(&keyspace).map(|entry| entry.files.clone()).unwrap_or_default()
     }
 
+    /// Returns a keyspace's files that are neither corrupt nor being replaced, in sequence order.
+    pub(crate) fn available(&self, keyspace: Keyspace) -> Vec<Arc<RowFile>> {
+        let state = self.lock();
+        let Some(entry) = state.keyspaces.get(&keyspace) else { return Vec::new() };
+        let is_claimed = |file: &RowFile| entry.claims.iter().any(|claim| overlap(&claim.seqs, &file.seqs()));
+        entry.files.iter().filter(|file| !file.is_withdrawn() && !is_claimed(file)).cloned().collect()
+    }
+
     /// Returns the paths of all listed files.
     pub(crate) fn paths(&self) -> HashSet<PathBuf> {
         self.lock().keyspaces.values().flat_map(|entry| entry.files.iter().map(|file| file.path.clone())).collect()

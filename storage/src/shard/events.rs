@@ -149,7 +149,9 @@ impl ApplyBatch {
         }
         assert!(seq.0 == open.last_seq + 1, "INV-S3: {seq} stored after #{} in chunk {}", open.last_seq, open.id);
         open.last_seq = seq.0;
-        open.bytes += (event_bytes(event) - event.event_id.len()) as u64;
+        let bytes = (event_bytes(event) - event.event_id.len()) as u64;
+        open.bytes += bytes;
+        self.recent.note_event(bytes);
         open.time_min_ms = open.time_min_ms.min(event.event_time_ms);
         open.time_max_ms = open.time_max_ms.max(event.event_time_ms);
 

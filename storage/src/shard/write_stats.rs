@@ -16,6 +16,8 @@ const PLAYERS: usize = 128;
 #[derive(Debug, Default)]
 pub struct WriteStats {
     writes: AtomicU64,
+    /// The size of the events stored since [`Self::take_event_bytes`].
+    event_bytes: AtomicU64,
     /// The total number of samples taken.
     players: AtomicU64,
     /// A ring buffer of samples. It is allocated on first use, so an idle shard does not pay for it.
@@ -26,6 +28,15 @@ impl WriteStats {
     /// Returns the number of events and mutations written.
     pub fn writes(&self) -> u64 {
         self.writes.load(Relaxed)
+    }
+
+    /// Returns the size of the events stored since the last call, in bytes. Only the apply thread may call it.
+    pub fn take_event_bytes(&self) -> u64 {
+        self.event_bytes.swap(0, Relaxed)
+    }
+
+    pub(super) fn note_event(&self, bytes: u64) {
+        self.event_bytes.store(self.event_bytes.load(Relaxed) + bytes, Relaxed);
     }
 
     /// Returns the tokens of the most recently sampled players.

@@ -101,6 +101,8 @@ struct CompactorState {
     builder: ThrottledWorker,
     /// A segment was built in this round. Write activity is measured again before the next deferrable build.
     built: bool,
+    /// A build was deferred in this round, so the next round starts when the builder's pause ends.
+    deferred: bool,
     holds: RetentionHolds,
     history: HistoryGc,
     stopped: watch::Receiver<bool>,
@@ -119,6 +121,7 @@ pub(crate) async fn run(node: Arc<Components>, mut stopped: watch::Receiver<bool
         activity,
         builder,
         built: false,
+        deferred: false,
         holds,
         history: HistoryGc::default(),
         stopped: stopped.clone(),
@@ -128,6 +131,7 @@ pub(crate) async fn run(node: Arc<Components>, mut stopped: watch::Receiver<bool
     loop {
         work.activity.round(Instant::now(), node.local.entries_applied());
         work.built = false;
+        work.deferred = false;
         node.local.throttle().set_busy(work.activity.write);
 
         for (shard, keyspace) in node.local.take_due_shards(&mut work.scheduler) {
@@ -162,8 +166,13 @@ pub(crate) async fn run(node: Arc<Components>, mut stopped: watch::Receiver<bool
             warn!(%failure, "Raft log truncation failed; retrying");
         }
 
+        let pause = match (work.built, work.deferred) {
+            (true, _) => Duration::ZERO,
+            (false, true) => work.builder.remaining_pause(Instant::now()).min(ROUND),
+            (false, false) => ROUND,
+        };
         tokio::select! {
-            () = tokio::time::sleep(if work.built { Duration::ZERO } else { ROUND }) => {}
+            () = tokio::time::sleep(pause) => {}
             _ = stopped.wait_for(|stopped| *stopped) => return,
         }
     }
@@ -235,7 +244,8 @@ async fn compact(
             // Only the leader proposes a seal. This replica applies it from the log.
             Choice::Seal(_) => {}
             Choice::Build { is_throttled: true, .. } if work.built || work.builder.must_pause() => {
-                work.scheduler.reschedule_now(shard, Instant::now())
+                work.deferred = true;
+                work.scheduler.reschedule_now(shard, Instant::now());
             }
             Choice::Build { first, last, is_throttled: gives_way } => {
                 // Row files are optional, so their failure must not hold up the segment.

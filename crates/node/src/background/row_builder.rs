@@ -32,6 +32,9 @@ const FAILED_DELAY: Duration = Duration::from_secs(10);
 const UNSORTED_BYTES_MAX: u64 = 4 << 20;
 /// The same for a shard whose writes have paused. The engine is then flushed, and each event would cost a read a block.
 const PAUSED_BYTES_MAX: u64 = 256 << 10;
+/// If more shards than this have new events, a smaller sealed chunk waits until its segment is built. Otherwise thousands
+/// of shards with a trickle of events would each write a file per minute.
+const FEW_SHARDS: usize = 256;
 
 /// The number of events that each shard has outside of row files, as of its last visit.
 #[derive(Default)]
@@ -52,8 +55,8 @@ impl UnsortedEvents {
     fn is_due(&self, unsorted: &Unsorted, is_paused: bool, total_max: u64) -> bool {
         // With many busy shards, the larger half is sorted early, or reads would evict each other's indexes.
         let is_crowding = self.total > total_max && unsorted.events() >= self.total / self.shards.len().max(1) as u64;
-        let bytes_max = if is_paused { PAUSED_BYTES_MAX } else { UNSORTED_BYTES_MAX };
-        unsorted.has_sealed || unsorted.bytes >= bytes_max || is_crowding
+        let bytes_max = if is_paused || unsorted.has_sealed { PAUSED_BYTES_MAX } else { UNSORTED_BYTES_MAX };
+        unsorted.bytes >= bytes_max || is_crowding || (unsorted.has_sealed && self.shards.len() <= FEW_SHARDS)
     }
 }
 
@@ -180,5 +183,12 @@ mod tests {
         assert!(events.is_due(&Unsorted { has_sealed: true, ..unsorted(1) }, false, 400));
         assert!(events.is_due(&unsorted(50_000), false, u64::MAX));
         assert!(events.is_due(&unsorted(5_000), true, u64::MAX) && !events.is_due(&unsorted(5_000), false, u64::MAX));
+
+        for shard in 10..1_000 {
+            events.set(ShardId(shard), 1);
+        }
+        let is_due_when_sealed =
+            |count| events.is_due(&Unsorted { has_sealed: true, ..unsorted(count) }, false, u64::MAX);
+        assert!(!is_due_when_sealed(1) && is_due_when_sealed(5_000));
     }
 }

@@ -1,6 +1,7 @@
 //! The row merger: merges, rewrites and rebuilds row files as [`choose`] decides, one shard at a time.
 //!
-//! It runs beside the row builder and the segment merger, so that a long merge delays neither.
+//! It runs beside the row builder and the segment merger, so that a long merge delays neither. Merges of small files have
+//! a lane of their own, because they would accumulate during the minutes that a large file takes.
 
 use std::{
     collections::HashMap,
@@ -8,8 +9,11 @@ use std::{
     time::{Duration, Instant},
 };
 
-use galoo_proto::ShardId;
-use galoo_storage::compaction::row_files::choose;
+use galoo_proto::{Keyspace, ShardId};
+use galoo_storage::{
+    compaction::row_files::{RowTask, choose, choose_small_merge},
+    view::View,
+};
 use tokio::{sync::watch, task::spawn_blocking};
 use tracing::warn;
 
@@ -37,8 +41,19 @@ enum Visit {
     Idle,
 }
 
+/// The tasks that one loop of the merger runs.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Lane {
+    SmallMerges,
+    All,
+}
+
 /// Runs the row merger until `stopped` becomes true.
-pub(crate) async fn run(node: Arc<Components>, mut stopped: watch::Receiver<bool>) {
+pub(crate) async fn run(node: Arc<Components>, stopped: watch::Receiver<bool>) {
+    tokio::join!(run_lane(&node, Lane::SmallMerges, stopped.clone()), run_lane(&node, Lane::All, stopped));
+}
+
+async fn run_lane(node: &Arc<Components>, lane: Lane, mut stopped: watch::Receiver<bool>) {
     let mut scheduler = node.local.new_scheduler(ROUND);
     // Each shard's last sequence number, and when the merger first saw it.
     let mut last_events: HashMap<ShardId, (u64, Instant)> = HashMap::new();
@@ -47,11 +62,16 @@ pub(crate) async fn run(node: Arc<Components>, mut stopped: watch::Receiver<bool
     loop {
         let mut wrote = false;
         failed.retain(|_, again_at| *again_at > Instant::now());
-        for (shard, _) in node.local.take_due_shards(&mut scheduler) {
+        for (shard, keyspace) in node.local.take_due_shards(&mut scheduler) {
             if failed.contains_key(&shard) {
                 continue;
             }
-            let visited = visit(&node, shard, last_events.entry(shard).or_insert((0, Instant::now())), &stopped).await;
+            let visited = match lane {
+                Lane::SmallMerges => merge_small(node, shard, keyspace, &stopped).await,
+                Lane::All => {
+                    visit(node, shard, last_events.entry(shard).or_insert((0, Instant::now())), &stopped).await
+                }
+            };
             if *stopped.borrow() {
                 return;
             }
@@ -69,6 +89,21 @@ pub(crate) async fn run(node: Arc<Components>, mut stopped: watch::Receiver<bool
             () = tokio::time::sleep(if wrote { Duration::ZERO } else { ROUND }) => {}
             _ = stopped.wait_for(|stopped| *stopped) => return,
         }
+    }
+}
+
+/// Runs a shard's next merge of small files, if it has one.
+async fn merge_small(
+    node: &Arc<Components>,
+    shard: ShardId,
+    keyspace: Keyspace,
+    stopped: &watch::Receiver<bool>,
+) -> anyhow::Result<Visit> {
+    let task = choose_small_merge(node.local.files().rows(), keyspace, row_files::bytes_max(&node.local));
+    match task.map(|task| (task, node.reads.stale_view(shard))) {
+        Some((task, Ok(view))) if view.keyspace() == keyspace => write(node, view, task, stopped).await,
+        // The other lane reports a view that fails.
+        _ => Ok(Visit::Idle),
     }
 }
 
@@ -93,7 +128,10 @@ async fn visit(
     let bytes_max = row_files::bytes_max(&node.local);
     let (task, view) = spawn_blocking(move || (choose(&view, bytes_max, is_idle), view)).await?;
     let Some(task) = task? else { return Ok(if is_idle || files < 2 { Visit::Idle } else { Visit::Waiting }) };
+    write(node, view, task, stopped).await
+}
 
+async fn write(node: &Components, view: View, task: RowTask, stopped: &watch::Receiver<bool>) -> anyhow::Result<Visit> {
     let mut worker = ThrottledWorker::new(node.local.throttle().clone(), PAUSE_FACTOR).keeping_up(PASSES);
     let stopped = stopped.clone();
     let is_installed = row_files::write(&node.local, view, task, move |bytes| worker.pause(bytes, &stopped)).await?;

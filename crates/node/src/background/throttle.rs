@@ -8,7 +8,8 @@
 //!   ([`AdaptiveRate`]), but never below [`BYTES_PER_SECOND_MIN`], so that the work still completes.
 //!
 //! Work that every write causes can be spread out, but not avoided. Neither limit therefore slows such a worker below
-//! [`HEADROOM`] times the rate at which its backlog grows ([`ThrottledWorker::keeping_up`]).
+//! [`HEADROOM`] times the rate at which its backlog grows ([`ThrottledWorker::keeping_up`]). Only the configured
+//! maximum of the byte rate does.
 //!
 //! Urgent segment builds are exempt from both limits, urgent merges pause less, and the scrubber is limited only by
 //! bytes. RocksDB's own flushes and compactions are not throttled: its rate limiter is shared by both, and a flush that
@@ -39,6 +40,8 @@ pub const BYTES_PER_SECOND_MIN: u64 = 8 << 20;
 const DEBT_MAX: Duration = Duration::from_secs(10);
 /// A worker may process this multiple of the bytes that writes add to its backlog, so that it also catches up.
 const HEADROOM: u64 = 2;
+/// The number of times that all workers together process a stored byte, with one to spare for rewrites and scrubbing.
+const PASSES_TOTAL: u64 = 8;
 /// The write rate falls by at most this fraction per round, so that the backlog of a burst is worked off at its rate.
 const WRITE_RATE_DECAY: u64 = 16;
 /// Interval between samples of the write latency and the write rate.
@@ -94,7 +97,7 @@ pub struct Throttle {
     writes: Latencies,
     bytes_per_second_max: u64,
     bytes_per_second: AtomicU64,
-    /// The recent rate at which the node's shards apply commands.
+    /// The recent rate at which the node's shards store events.
     written_bytes_per_second: AtomicU64,
     /// The time at which the rate limit has covered all bytes charged so far.
     paid_at: Mutex<Instant>,
@@ -123,11 +126,23 @@ impl Throttle {
         self.is_busy.store(is_busy, Ordering::Relaxed);
     }
 
-    /// Records that the node's shards have applied `bytes` of commands in the last `elapsed`.
-    fn record_applied(&self, bytes: u64, elapsed: Duration) {
+    /// Records that the node's shards have stored `bytes` of events in the last `elapsed`.
+    fn record_stored(&self, bytes: u64, elapsed: Duration) {
         let now = u64::try_from(u128::from(bytes) * 1_000 / elapsed.as_millis().max(1)).unwrap_or(u64::MAX);
         let before = self.written_bytes_per_second.load(Ordering::Relaxed);
         self.written_bytes_per_second.store(now.max(before - before.div_ceil(WRITE_RATE_DECAY)), Ordering::Relaxed);
+    }
+
+    /// Returns the rate that a worker needs in order to keep up, if it processes each stored byte `passes` times.
+    fn needed_rate(&self, passes: u64) -> u64 {
+        self.written_bytes_per_second.load(Ordering::Relaxed).saturating_mul(passes * HEADROOM)
+    }
+
+    /// Sets the shared rate limit, but not below what the workers need. Returns the new limit.
+    fn set_rate(&self, bytes_per_second: u64) -> u64 {
+        let rate = bytes_per_second.max(self.needed_rate(PASSES_TOTAL)).min(self.bytes_per_second_max);
+        self.bytes_per_second.store(rate, Ordering::Relaxed);
+        rate
     }
 
     /// Charges `bytes` for work that began at `since`. Returns the time at which the rate limit has covered them.
@@ -157,15 +172,14 @@ pub(crate) async fn run(node: Arc<Components>, mut stopped: watch::Receiver<bool
     let mut rate = AdaptiveRate::new(throttle.bytes_per_second_max);
     loop {
         let began = Instant::now();
-        let applied_bytes = node.local.bytes_applied();
+        let stored_bytes = node.local.event_bytes_stored();
         tokio::select! {
             () = tokio::time::sleep(ROUND) => {}
             _ = stopped.wait_for(|stopped| *stopped) => return,
         }
-        throttle.record_applied(node.local.bytes_applied() - applied_bytes, began.elapsed());
+        throttle.record_stored(node.local.event_bytes_stored() - stored_bytes, began.elapsed());
         let p99 = throttle.writes.take_p99();
-        let bytes_per_second = rate.next(p99);
-        throttle.bytes_per_second.store(bytes_per_second, Ordering::Relaxed);
+        let bytes_per_second = throttle.set_rate(rate.next(p99));
         node.local.query_limit().update(p99);
         metrics::gauge!("galoo_query_cpu_limit_percent").set(node.local.query_limit().percent());
         metrics::gauge!("galoo_write_p99_seconds").set(p99.unwrap_or_default().as_secs_f64());
@@ -236,15 +250,14 @@ impl ThrottledWorker {
     }
 
     /// Returns the remaining pause at `now`.
-    fn remaining_pause(&self, now: Instant) -> Duration {
+    pub fn remaining_pause(&self, now: Instant) -> Duration {
         let is_busy = self.throttle.is_busy.load(Ordering::Relaxed);
-        let until = if is_busy { self.paused_until.max(self.paid_at) } else { self.paid_at };
-
-        // The operator's limit holds even if the node then cannot keep up.
-        let written = self.throttle.written_bytes_per_second.load(Ordering::Relaxed);
-        let needed = written.saturating_mul(self.passes * HEADROOM).min(self.throttle.bytes_per_second_max);
         let (began, bytes) = self.last_unit;
-        let until = if needed > 0 { until.min(began + time_for(bytes, needed)) } else { until };
+        let paused_until = match self.throttle.needed_rate(self.passes) {
+            0 => self.paused_until,
+            needed => self.paused_until.min(began + time_for(bytes, needed)),
+        };
+        let until = if is_busy { paused_until.max(self.paid_at) } else { self.paid_at };
         until.saturating_duration_since(now)
     }
 
@@ -348,13 +361,14 @@ mod tests {
         // 16 MiB in 400 ms, after which a fixed share of 2% pauses for 20 s.
         worker.count(16 * MIB, start + Duration::from_millis(400));
         let next_unit_ms = |written_mib: u64| {
-            throttle.record_applied(written_mib * MIB, Duration::from_secs(1));
+            throttle.record_stored(written_mib * MIB, Duration::from_secs(1));
             worker.remaining_pause(start).as_millis()
         };
         assert_eq!(next_unit_ms(0), 20_400);
         assert_eq!(next_unit_ms(4), 1_000, "two passes over 4 MiB/s, with headroom");
         assert_eq!(next_unit_ms(0), 1_066, "the rate falls slowly");
-        assert_eq!(next_unit_ms(1_000), 160, "the configured limit");
+        assert_eq!(throttle.set_rate(BYTES_PER_SECOND_MIN), 60 * MIB, "the shared limit follows too");
+        assert_eq!((next_unit_ms(1_000), throttle.set_rate(0)), (160, 100 * MIB), "the configured limit holds");
     }
 
     #[test]

@@ -85,7 +85,7 @@ impl LocalNode {
             open: Mutex::default(),
             changes: Arc::default(),
             entries: AtomicU64::new(0),
-            entry_bytes: AtomicU64::new(0),
+            event_bytes: AtomicU64::new(0),
             applies: Notify::new(),
             snapshots: SnapshotRegistry::default(),
             moves,

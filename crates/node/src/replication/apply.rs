@@ -268,7 +268,6 @@ impl ApplyWorker {
 
         self.applied.backlog.fetch_sub(bytes, Ordering::Relaxed);
         self.store.entries.fetch_add(entries, Ordering::Relaxed);
-        self.store.entry_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
         self.handle_events();
         self.store.applies.notify_waiters();
 
@@ -290,6 +289,9 @@ impl ApplyWorker {
             }
         }
 
+        if let Machine::Shard(shard) = machine {
+            self.store.event_bytes.fetch_add(shard.recent().take_event_bytes(), Ordering::Relaxed);
+        }
         if let Some(steps) = notable_steps(machine) {
             let before = if steps == (0, 0) { self.steps.remove(&group) } else { self.steps.insert(group, steps) };
             let change = if before.unwrap_or_default() == steps { change } else { Change::Major };

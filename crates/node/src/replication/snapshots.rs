@@ -41,8 +41,8 @@ pub struct Store {
     pub changes: Arc<ChangeTracker>,
     /// Number of log entries applied since the node started.
     pub entries: AtomicU64,
-    /// Their total size, in bytes.
-    pub entry_bytes: AtomicU64,
+    /// The total size of the events stored since the node started, in bytes.
+    pub event_bytes: AtomicU64,
     /// Notified after entries are applied.
     pub applies: Notify,
     /// The snapshots that other nodes may fetch.

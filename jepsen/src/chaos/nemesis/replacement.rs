@@ -14,7 +14,7 @@ use crate::chaos::{
 };
 
 /// The extensions of the files in which bits flip.
-const DATA_FILES: [&str; 3] = ["raftlog", "sst", "parquet"];
+const DATA_FILES: [&str; 4] = ["raftlog", "sst", "parquet", "rows"];
 
 impl Injection<'_> {
     pub(super) async fn wipe(&self) -> Result<String> {

@@ -32,6 +32,8 @@ const NAMED: &[(&str, Kind, &str, &str)] = &[
     ("background", Kind::Create, "segments/k#/merged.parquet", "the merger creates a segment"),
     ("background", Kind::Write, "segments/k#/merged.parquet", "the merger writes a segment"),
     ("background", Kind::Sync, "segments/k#/merged.parquet", "the merger syncs a segment"),
+    ("background", Kind::Write, "segments/k#/#.rows", "a row file is written"),
+    ("background", Kind::Remove, "segments/k#/#.rows", "merged row files are removed"),
     ("background", Kind::Sync, "segments/k#", "a segment directory is synced"),
     ("galoo", Kind::Remove, "segments/k#/#.parquet", "unreferenced segments are removed"),
     ("galoo", Kind::Remove, "segments/k#", "a dropped game's directory is removed"),

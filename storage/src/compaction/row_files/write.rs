@@ -41,10 +41,11 @@ impl Sink<'_> {
             self.writer.push(token, event)?;
         }
         self.bytes += event.bytes();
-        if self.bytes >= STEP_BYTES && (self.throttle)(std::mem::take(&mut self.bytes)) == Step::Cancel {
-            return Err(Error::Cancelled);
-        }
-        Ok(())
+        if self.bytes >= STEP_BYTES { self.end_step() } else { Ok(()) }
+    }
+
+    fn end_step(&mut self) -> Result<()> {
+        if (self.throttle)(std::mem::take(&mut self.bytes)) == Step::Cancel { Err(Error::Cancelled) } else { Ok(()) }
     }
 }
 
@@ -82,6 +83,7 @@ impl RowTask {
             drop(view);
             merge(inputs, &mut sink, |file, failure| rows.report(keyspace, file, failure))?;
         }
+        sink.end_step()?;
         Ok(Some(draft.with_file(sink.writer.finish(seqs)?)))
     }
 }
