@@ -378,7 +378,10 @@ fn properties_are_listed_and_declared() {
     assert_eq!(["column", "declared", "misfits"].map(gold), ["\"bigint\"", "\"int\"", "3"]);
     let sums = query("select sum(gold), count(gold), count(*) from events");
     assert_eq!(sums, [["5", "1", "5"].map(|cell| Some(cell.to_owned())).to_vec()]);
+    // A row file keeps the order of the members, and a segment moves the misfit to the end.
     let bob = query("select gold, properties from events where player_id = 'bob'");
+    assert_eq!(bob, [vec![None, Some(r#"{"gold":"six","nested":{"a":1}}"#.to_owned())]]);
+    let bob = query("select gold, properties from events where properties like '%six%'");
     assert_eq!(bob, [vec![None, Some(r#"{"nested":{"a":1},"gold":"six"}"#.to_owned())]]);
     printed(&server, &["property", "declare", "--game", "g", "never", "bool"]);
     assert_eq!(query("select count(never) from events")[0], [Some("0".to_owned())]);

@@ -68,11 +68,8 @@ fn row_files(dir: &Path) -> Vec<PathBuf> {
 fn reads_row_files(server: &Server, player: u64) -> bool {
     let plan =
         query(server, &format!("EXPLAIN ANALYZE SELECT max(n) FROM events WHERE player_id = 'p{player}'")).concat();
-    let count = |name: &str| {
-        let (_, rest) = plan.split_once(&format!(" {name}=")).unwrap_or_else(|| panic!("no {name} in {plan}"));
-        rest.chars().take_while(char::is_ascii_digit).collect::<String>().parse::<u64>().expect("a count")
-    };
-    count("row_files") > 0 && count("segments") == 0
+    // A counter of 0 is not shown.
+    plan.contains("row_files=") && !plan.contains("segments=")
 }
 
 /// Checks that gRPC, HTTP and SQL return the player's events among the first `events`.

@@ -103,6 +103,19 @@ impl Column {
         matches!(self, Self::Property { .. } | Self::Unconverted { .. }).then(|| self.name())
     }
 
+    /// Returns the names of the properties that `columns` need, or `None` if they need all.
+    pub(crate) fn needed_properties(columns: &[Self]) -> Option<Vec<String>> {
+        let mut names = Vec::new();
+        for column in columns {
+            match column {
+                Self::Properties => return None,
+                Self::Members(members) => names.extend_from_slice(members),
+                _ => names.extend(column.property().map(str::to_owned)),
+            }
+        }
+        Some(names)
+    }
+
     /// Returns the schema of a scan's batches, with the columns in order.
     pub fn schema(columns: &[Self]) -> SchemaRef {
         let nullable = |column: &Self| column.property().is_some();

@@ -48,7 +48,7 @@ impl View {
         columns: &Arc<[Column]>,
         filter: &Arc<EventFilter>,
     ) -> Result<Batches> {
-        match self.events_in_row_files(source, filter)? {
+        match self.events_in_row_files(source, columns, filter)? {
             Some(events) if events.is_empty() => Ok(Box::new(std::iter::empty())),
             Some(events) => Ok(Box::new(std::iter::once(batch_of(&events, columns)))),
             None => self.stored_batches(source, columns, filter),
@@ -58,7 +58,12 @@ impl View {
     /// Returns a source's matching events in its order, if row files have them and they fit into one batch.
     ///
     /// Returns `None` unless the filter names a few players. More events than that are read faster by column.
-    fn events_in_row_files(&self, source: &Source, filter: &EventFilter) -> Result<Option<Vec<StoredEvent>>> {
+    fn events_in_row_files(
+        &self,
+        source: &Source,
+        columns: &[Column],
+        filter: &EventFilter,
+    ) -> Result<Option<Vec<StoredEvent>>> {
         if filter.players.as_ref().is_none_or(|players| players.len() > ROW_FILE_PLAYERS_MAX)
             || !source.may_match(filter)
         {
@@ -71,7 +76,7 @@ impl View {
             ..filter.clone()
         };
         let (limit, bytes_max) = (BATCH_ROWS_MAX, BATCH_BYTES_MAX);
-        let query = PageQuery { filter, direction: Direction::Forward, after: None, limit, bytes_max };
+        let query = PageQuery { filter, columns, direction: Direction::Forward, after: None, limit, bytes_max };
         let plan = self.plan(&query, Inputs::All, &Effort::unlimited())?;
         if plan.files.is_empty() || !plan.segments.is_empty() {
             return Ok(None);

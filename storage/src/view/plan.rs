@@ -10,7 +10,7 @@ use crate::{
     Error, Result,
     engine::Direction,
     row_file::{EarlierEvents, Position, RowFile},
-    scan::{Effort, EventFilter},
+    scan::{Column, Effort, EventFilter},
 };
 
 /// A request for a page of events in the order (event time, seq).
@@ -18,6 +18,8 @@ use crate::{
 pub(super) struct PageQuery<'q> {
     /// The events to read. It must name players.
     pub(super) filter: &'q EventFilter,
+    /// The columns that the events will fill. A page holds only the properties that they need.
+    pub(super) columns: &'q [Column],
     pub(super) direction: Direction,
     /// The position of the previous page's last event.
     pub(super) after: Option<Position>,

@@ -29,7 +29,7 @@ use crate::{
     Error, Result,
     engine::Direction,
     row_file::Position,
-    scan::{Column, Effort, EventFilter, columns::project, with_own_texts},
+    scan::{Column, Effort, EventFilter, with_own_texts},
 };
 
 /// The work that [`View::try_player_page`] may do, in bytes of decoded events. It takes about half a millisecond.
@@ -134,12 +134,12 @@ impl View {
         after: Option<Position>,
         limit: usize,
     ) -> Result<PlayerPage> {
-        let query = PageQuery { filter, direction, after, limit, bytes_max: BATCH_BYTES_MAX };
+        let query = PageQuery { filter, columns, direction, after, limit, bytes_max: BATCH_BYTES_MAX };
         let (plan, page) = self.read_timeline(&query, &Effort::unlimited(), &mut |_| Ok(()))?;
         if is_complete(&page, &plan, &query) {
-            return finish(page, &plan, columns);
+            return Ok(finish(page, &plan));
         }
-        let mut page = self.add_segments(page, &plan, &query, columns, &mut |_| Ok(()))?;
+        let mut page = self.add_segments(page, &plan, &query, &mut |_| Ok(()))?;
         let events = page.page()?.map(|batch| stored_events(self.shard(), &batch)).unwrap_or_default();
         Ok(PlayerPage { events, more: page.more })
     }
@@ -155,9 +155,9 @@ impl View {
         after: Option<Position>,
         limit: usize,
     ) -> Result<Option<PlayerPage>> {
-        let query = PageQuery { filter, direction, after, limit, bytes_max: BATCH_BYTES_MAX };
+        let query = PageQuery { filter, columns, direction, after, limit, bytes_max: BATCH_BYTES_MAX };
         match self.read_timeline(&query, &Effort::limited(QUICK_EFFORT_BYTES), &mut |_| Ok(())) {
-            Ok((plan, page)) if is_complete(&page, &plan, &query) => finish(page, &plan, columns).map(Some),
+            Ok((plan, page)) if is_complete(&page, &plan, &query) => Ok(Some(finish(page, &plan))),
             Ok(_) | Err(Error::Cancelled) => Ok(None),
             Err(failure) => Err(failure),
         }
@@ -176,23 +176,22 @@ impl View {
         limit: usize,
         mut hold: impl FnMut(usize) -> Result<()>,
     ) -> Result<PlayerPage<RecordBatch>> {
-        let query = PageQuery { filter, direction, after, limit, bytes_max: usize::MAX };
+        let query = PageQuery { filter, columns, direction, after, limit, bytes_max: usize::MAX };
         let (plan, page) = self.read_timeline(&query, &Effort::unlimited(), &mut hold)?;
-        let mut page = self.add_segments(page, &plan, &query, columns, &mut hold)?;
+        let mut page = self.add_segments(page, &plan, &query, &mut hold)?;
         let events = page.page()?.unwrap_or_else(|| RecordBatch::new_empty(Column::schema(columns)));
         Ok(PlayerPage { events: events.project(&Vec::from_iter(0..columns.len()))?, more: page.more })
     }
 
-    /// Completes a page from row files and chunks with the plan's segments. The resulting batches start with `columns`.
+    /// Completes a page from row files and chunks with the plan's segments. The batches start with the query's columns.
     fn add_segments(
         &self,
         page: PlayerPage,
         plan: &Plan<'_>,
         query: &PageQuery<'_>,
-        columns: &[Column],
         hold: &mut dyn FnMut(usize) -> Result<()>,
     ) -> Result<PageBuilder> {
-        let PageQuery { filter, direction, after, .. } = *query;
+        let PageQuery { filter, columns, direction, after, .. } = *query;
         // If the page ended early, the events that follow it in the other inputs are unknown.
         let limit = if page.more { page.events.len() } else { query.limit };
         let mut read = columns.to_vec();
@@ -254,15 +253,9 @@ fn is_complete(page: &PlayerPage, plan: &Plan<'_>, query: &PageQuery<'_>) -> boo
     plan.segments.iter().all(|(source, _)| follows(source))
 }
 
-/// Applies the projection in `columns` to a complete page from row files and chunks.
-fn finish(mut page: PlayerPage, plan: &Plan<'_>, columns: &[Column]) -> Result<PlayerPage> {
-    if let Some(Column::Members(names)) = columns.last() {
-        for event in page.events.iter_mut().filter_map(|stored| stored.event.as_mut()) {
-            event.properties = project(&event.properties, names)?;
-        }
-    }
-    page.more |= !plan.segments.is_empty();
-    Ok(page)
+/// Finishes a complete page from row files and chunks. The plan's segments follow it.
+fn finish(page: PlayerPage, plan: &Plan<'_>) -> PlayerPage {
+    PlayerPage { more: page.more || !plan.segments.is_empty(), ..page }
 }
 
 /// The time range of a segment that the scan has not read yet.

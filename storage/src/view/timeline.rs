@@ -29,7 +29,10 @@ use crate::{
     erasure::Erasures,
     key,
     row_file::{PlayerCursor, Position, RowFile},
-    scan::{Column, Effort, ReadKind, all_hold, columns::RowColumns},
+    scan::{
+        Column, Effort, ReadKind, all_hold,
+        columns::{RowColumns, project},
+    },
 };
 
 /// The number of times that a read tries row files. A file can vanish in a merge between the plan and the read.
@@ -124,6 +127,7 @@ impl View {
         players.sort_unstable();
         players.dedup();
         let hidden = self.hidden_of(&players)?;
+        let needed = Column::needed_properties(query.columns);
 
         // The heap ranks each input by its next event, or by a lower bound while that event has not been read.
         let mut inputs = Vec::with_capacity(players.len() * (plan.files.len() + plan.chunks.len()));
@@ -157,6 +161,12 @@ impl View {
                         && !hidden.hide(player, event.seq, event.time_ms)
                         && (filter.conditions.is_empty() || all_hold(&filter.conditions, event.properties)?) =>
                 {
+                    let projected = match needed.as_deref() {
+                        None => None,
+                        Some([]) => Some(String::new()),
+                        Some(names) => Some(project(event.properties, names)?),
+                    };
+                    let event = EventRow { properties: projected.as_deref().unwrap_or(event.properties), ..event };
                     bytes += event.bytes();
                     page.events.push(stored_event(self.shard(), &event));
                 }
