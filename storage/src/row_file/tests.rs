@@ -150,7 +150,7 @@ fn corruption_anywhere_is_detected() {
     let dir = tempfile::tempdir().unwrap();
     let rows: Vec<_> = (1..=20).map(|seq| (Token(1), event("a", 1, seq, "{\"x\":1}"))).collect();
     let path = write(&new_set(&dir), 1..=20, EVERYTHING, &rows).path().to_owned();
-    let good = fs::read(&path).unwrap();
+    let intact = fs::read(&path).unwrap();
     let state = record::ShardState { last_seq: 20, ..Default::default() };
     let read_back = |bytes: &[u8]| {
         fs::write(&path, bytes).unwrap();
@@ -159,12 +159,12 @@ fn corruption_anywhere_is_detected() {
         let file = files.files(KEYSPACE).first()?.clone();
         Some(read(&files, &file, (Token(1), "a"), ALL, Direction::Forward).map(|(events, _)| events.len()))
     };
-    assert!(matches!(read_back(&good), Some(Ok(20))));
-    for offset in 0..good.len() {
-        let mut flipped = good.clone();
+    assert!(matches!(read_back(&intact), Some(Ok(20))));
+    for offset in 0..intact.len() {
+        let mut flipped = intact.clone();
         flipped[offset] ^= 1 << (offset % 8);
         assert!(matches!(read_back(&flipped), None | Some(Err(Error::CorruptFile { .. }))), "at {offset}");
-        assert!(read_back(&good[..offset]).is_none() && !path.exists(), "cut at {offset}");
+        assert!(read_back(&intact[..offset]).is_none() && !path.exists(), "cut at {offset}");
     }
 }
 

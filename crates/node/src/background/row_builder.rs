@@ -33,7 +33,7 @@ const UNSORTED_BYTES_MAX: u64 = 4 << 20;
 /// The same for a shard whose writes have paused. The engine is then flushed, and each event would cost a read a block.
 const PAUSED_BYTES_MAX: u64 = 256 << 10;
 /// If more shards than this have new events, a smaller sealed chunk waits until its segment is built. Otherwise thousands
-/// of shards with a trickle of events would each write a file per minute.
+/// of shards with a low write rate would each write a file per minute.
 const FEW_SHARDS: usize = 256;
 
 /// The number of events that each shard has outside of row files, as of its last visit.
