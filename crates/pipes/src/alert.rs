@@ -143,7 +143,7 @@ async fn deliver(
             continue;
         };
         if endpoint.is_gone() {
-            return Err(PipeError::Failed(webhook::pause(node, pipe).await));
+            return Err(PipeError::Failed(webhook::pause(node, pipe, &mut endpoint).await));
         }
         let attempt = endpoint.send(&notification.id, notification.body).await;
         let mut locked = stored.lock().await;

@@ -96,7 +96,7 @@ impl WebhookSink {
 }
 
 /// Pauses a pipe whose webhook has responded with 410 Gone, as Standard Webhooks asks. Returns the error to show.
-pub(crate) async fn pause(node: &Arc<Node>, pipe: &Pipe) -> String {
+pub(crate) async fn pause(node: &Arc<Node>, pipe: &Pipe, endpoint: &mut Endpoint) -> String {
     let request = SetPipePausedRequest {
         game: pipe.game.clone(),
         name: pipe.name.clone(),
@@ -105,7 +105,11 @@ pub(crate) async fn pause(node: &Arc<Node>, pipe: &Pipe) -> String {
     };
     tracing::warn!(game = pipe.game, pipe = pipe.name, "the webhook responded with 410 Gone; pausing the pipe");
     match node.catalog().set_pipe_paused(request).await {
-        Ok(_) => "paused, because the webhook responded with 410 Gone".to_owned(),
+        Ok(_) => {
+            // The run continues if the pipe is resumed before the runner has seen the pause.
+            endpoint.clear_gone();
+            "paused, because the webhook responded with 410 Gone".to_owned()
+        }
         Err(error) => format!("the webhook responded with 410 Gone, and the pipe cannot be paused yet: {error}"),
     }
 }
@@ -119,7 +123,7 @@ impl Destination for WebhookSink {
     /// The endpoint counts attempts itself, because those that the allow list prevented must not lead to dead letters.
     async fn deliver(&mut self, batch: Batch, _attempt: u32) -> Result<Vec<Rejected>, Retry> {
         if self.endpoint.is_gone() {
-            return Err(Retry::new(pause(&self.node, &self.pipe).await));
+            return Err(Retry::new(pause(&self.node, &self.pipe, &mut self.endpoint).await));
         }
         let events: Vec<String> = batch.events.iter().map(|event| event.json(&batch.game)).collect();
         let data = self.data(&batch.game, batch.number, &events);

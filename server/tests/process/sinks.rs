@@ -35,7 +35,7 @@ fn a_node_delivers_only_to_its_own_allow_list() {
 
 #[test]
 fn rejected_webhook_requests_are_retried_or_pause_the_pipe() {
-    run_script("sinks/failures.py", CLIENTS, &["not_found", "gone"]);
+    run_script("sinks/failures.py", CLIENTS, &["not_found", "gone", "quick_resume"]);
 }
 
 #[test]

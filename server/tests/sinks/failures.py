@@ -6,6 +6,7 @@ Checks retries, pauses and replays for webhooks that reject requests. Each scena
 import json
 import subprocess
 import sys
+import time
 
 from outputs import delivered, expect_events, incidents
 from rig import expect, expect_equal, running, wait_until
@@ -75,6 +76,23 @@ def gone(rig):
     rig.sql("DROP ALERT gone_alert")
 
 
+def quick_resume(rig):
+    """A pipe that is resumed before its node has noticed the pause tries again, instead of pausing at once."""
+    rig.receiver.statuses.update(quick=[410], quick_alert=[410])
+    rig.sql(f"CREATE SINK quick {rig.hook('quick')}")
+    rig.sql(f"CREATE ALERT quick_alert {HAS_EVENTS} {rig.hook('quick_alert')}")
+    rig.append(range(5))
+    for kind, name in {"sink": "quick", "alert": "quick_alert"}.items():
+        for pauses in range(1, 6):
+            # The resumption must follow the pause closely, so this loop does not sleep.
+            deadline = time.monotonic() + 60
+            while rig.sql(f"SELECT state FROM galoo.{kind}s") != [["paused"]]:
+                expect(time.monotonic() < deadline, f"the {kind} did not pause")
+            expect_equal(len(rig.requests(name)), pauses, f"the requests of the {kind} before pause {pauses}")
+            rig.sql(f"ALTER {kind} {name} RESUME")
+        rig.sql(f"DROP {kind} {name}")
+
+
 def sink_replay(rig):
     """A replay sends each complete event once, with its original id, unless its player has been forgotten."""
     rig.receiver.statuses.update(dead=[500])
@@ -133,7 +151,7 @@ def alert_replay(rig):
 
 def main():
     binary, *names = sys.argv[1:]
-    scenarios = {scenario.__name__: scenario for scenario in [not_found, gone, sink_replay, alert_replay]}
+    scenarios = {scenario.__name__: scenario for scenario in [not_found, gone, quick_resume, sink_replay, alert_replay]}
     with running(binary, 1) as rig:
         for name in names:
             rig.use(name)

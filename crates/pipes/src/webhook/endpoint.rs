@@ -127,6 +127,11 @@ impl Endpoint {
         self.is_gone
     }
 
+    /// Records that the pipe was paused for the last 410 Gone, so that a later attempt sends a request again.
+    pub(crate) fn clear_gone(&mut self) {
+        self.is_gone = false;
+    }
+
     /// Returns the response's status and `Retry-After`.
     async fn post(&self, id: &str, body: String) -> reqwest::Result<(StatusCode, Option<Duration>)> {
         let unix_seconds = galoo_node::unix_ms() / 1_000;
