@@ -3,6 +3,7 @@ module galoo.example/loadgen
 go 1.26.0
 
 require (
+	galoo.example/galoo v0.0.0
 	github.com/HdrHistogram/hdrhistogram-go v1.4.0
 	github.com/bufbuild/protocompile v0.14.1
 	github.com/gocql/gocql v1.7.0
@@ -32,6 +33,8 @@ require (
 	google.golang.org/grpc/cmd/protoc-gen-go-grpc v1.6.2 // indirect
 	gopkg.in/inf.v0 v0.9.1 // indirect
 )
+
+replace galoo.example/galoo => ../../../sdk/go
 
 tool (
 	google.golang.org/grpc/cmd/protoc-gen-go-grpc

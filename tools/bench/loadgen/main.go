@@ -24,7 +24,7 @@ import (
 )
 
 var (
-	system    = flag.String("system", "galoo", "galoo, postgres, redis, cassandra or kafka")
+	system    = flag.String("system", "galoo", drivers.Systems)
 	addresses = flag.String("addresses", "", "comma-separated HOST:PORT of the nodes, or PostgreSQL's URL")
 	payloads  = flag.String("payloads", "", "a file whose lines have an event type, a tab and a JSON object")
 	players   = flag.Int("players", 1_000_000, "the number of players")
@@ -74,7 +74,7 @@ func execute(ctx context.Context, command string) error {
 	return fmt.Errorf("unknown command %q: use load, history, run or export", command)
 }
 
-func connect(ctx context.Context, clients int) (store.Log, error) {
+func connect(ctx context.Context, clients int) (store.Store, error) {
 	if *addresses == "" {
 		return nil, errors.New("-addresses is required")
 	}
@@ -82,29 +82,34 @@ func connect(ctx context.Context, clients int) (store.Log, error) {
 }
 
 func load(ctx context.Context, dataset *workload.Dataset) error {
-	log, err := connect(ctx, workload.LoadClients)
+	target, err := connect(ctx, workload.LoadClients)
 	if err != nil {
 		return err
 	}
-	defer log.Close()
-	if *fromPlayer == 0 {
+	defer target.Close()
+	log, isLog := target.(store.Log)
+	loader, isLoader := target.(store.Loader)
+	if !isLog && !isLoader {
+		return fmt.Errorf("%s cannot load the data set: use another -system for the same server", *system)
+	}
+	if isLog && *fromPlayer == 0 {
 		if err := log.CreateSchema(ctx); err != nil {
 			return err
 		}
 	}
-	if db, isDatabase := log.(store.Database); isDatabase {
-		return dataset.Load(ctx, db, *fromPlayer)
+	if isLoader {
+		return dataset.Load(ctx, loader, *fromPlayer)
 	}
 	return nil
 }
 
 func writeHistories(ctx context.Context, dataset *workload.Dataset) error {
-	log, err := connect(ctx, workload.LoadClients)
+	target, err := connect(ctx, workload.LoadClients)
 	if err != nil {
 		return err
 	}
-	defer log.Close()
-	mixer, isMixer := log.(store.Mixer)
+	defer target.Close()
+	mixer, isMixer := target.(store.Mixer)
 	if !isMixer {
 		return fmt.Errorf("%s does not support batches that mix players", *system)
 	}

@@ -41,7 +41,7 @@ var (
 )
 
 func init() {
-	flag.Func("pid", "run: a server process whose CPU time counts, with its descendants (repeatable)", func(text string) error {
+	flag.Func("pid", "run: a server process whose usage counts, with its descendants (repeatable)", func(text string) error {
 		pid, err := strconv.Atoi(text)
 		serverPids = append(serverPids, pid)
 		return err
@@ -50,8 +50,8 @@ func init() {
 
 type report struct {
 	measure.Result
-	Hot              *measure.Result `json:"hot"`
-	ServerCPUSeconds float64         `json:"server_cpu_seconds"`
+	measure.Usage
+	Hot *measure.Result `json:"hot"`
 }
 
 // The first wrong result, also from the warm-up. Unlike a failed request, it invalidates the whole run.
@@ -60,11 +60,11 @@ var wrongResult atomic.Pointer[error]
 // Opens connections for one stream. They stay open until the process exits.
 func newStream(ctx context.Context, dataset *workload.Dataset, keys workload.Keys, clients int, rate float64) (measure.Stream, error) {
 	stream := measure.Stream{Clients: clients, Rate: rate, QueueMax: *queueMax}
-	log, err := connect(ctx, clients)
+	target, err := connect(ctx, clients)
 	if err != nil {
 		return stream, err
 	}
-	operation, err := dataset.New(ctx, log, *name, keys)
+	operation, err := dataset.New(ctx, target, *name, keys)
 	if err != nil {
 		return stream, err
 	}
@@ -77,7 +77,7 @@ func newStream(ctx context.Context, dataset *workload.Dataset, keys workload.Key
 	}
 	if *count > 0 {
 		// Open the connections and prepare the statements, without touching the measured players.
-		probe, err := dataset.New(ctx, log, *name, workload.Keys{Distribution: "single"})
+		probe, err := dataset.New(ctx, target, *name, workload.Keys{Distribution: "single"})
 		if err != nil {
 			return stream, err
 		}
@@ -106,7 +106,7 @@ func run(ctx context.Context, dataset *workload.Dataset) error {
 	runtime.GC()
 	var outcome report
 	if *count > 0 {
-		outcome.ServerCPUSeconds, err = serverCPUDuring(func() { outcome.Result = stream.RunCount(*count) })
+		outcome.Usage, err = serverUsageDuring(func() { outcome.Result = stream.RunCount(*count) })
 	} else {
 		outcome, err = runWindow(streams)
 	}
@@ -128,18 +128,18 @@ func runWindow(streams []measure.Stream) (report, error) {
 		running.Go(func() { results[i], failures[i] = stream.Run(window) })
 	}
 	time.Sleep(time.Until(window.Start))
-	seconds, err := serverCPUDuring(func() { time.Sleep(time.Until(window.End)) })
+	usage, err := serverUsageDuring(func() { time.Sleep(time.Until(window.End)) })
 	running.Wait()
-	outcome := report{Result: results[0], ServerCPUSeconds: seconds}
+	outcome := report{Result: results[0], Usage: usage}
 	if len(results) > 1 {
 		outcome.Hot = &results[1]
 	}
 	return outcome, errors.Join(append(failures, err)...)
 }
 
-func serverCPUDuring(work func()) (float64, error) {
-	before, errBefore := measure.CPUSeconds(serverPids)
+func serverUsageDuring(work func()) (measure.Usage, error) {
+	before, errBefore := measure.ReadCounters(serverPids)
 	work()
-	after, errAfter := measure.CPUSeconds(serverPids)
-	return after - before, errors.Join(errBefore, errAfter)
+	after, errAfter := measure.ReadCounters(serverPids)
+	return after.Since(before), errors.Join(errBefore, errAfter)
 }

@@ -27,6 +27,9 @@ type galoo struct {
 // The size of HTTP/2's flow-control windows. Without a fixed one, grpc-go pings the server after every response.
 const windowBytes = 16 << 20
 
+// The location of a player's cell.
+const cellFamily, cellQualifier = "profile", "data"
+
 func openGaloo(addresses []string) (store.Economy, error) {
 	g := &galoo{}
 	for _, address := range addresses {
@@ -106,7 +109,7 @@ func put(family, qualifier string, value *valuepb.Value) *valuepb.Mutation {
 }
 
 func putCell(value string) *valuepb.Mutation {
-	return put("profile", "data", &valuepb.Value{Kind: &valuepb.Value_String_{String_: value}})
+	return put(cellFamily, cellQualifier, &valuepb.Value{Kind: &valuepb.Value_String_{String_: value}})
 }
 
 func integer(value int64) *valuepb.Value {
@@ -139,7 +142,7 @@ func (g *galoo) WriteCell(ctx context.Context, player, value string) error {
 }
 
 func (g *galoo) ReadCell(ctx context.Context, player string) (string, error) {
-	response, err := g.node().Get(ctx, &datapb.GetRequest{Game: namespace, PlayerId: player, Family: "profile", Qualifier: "data"})
+	response, err := g.node().Get(ctx, &datapb.GetRequest{Game: namespace, PlayerId: player, Family: cellFamily, Qualifier: cellQualifier})
 	if err != nil {
 		return "", err
 	}
@@ -192,6 +195,10 @@ func (g *galoo) Trade(ctx context.Context, payer, payee string, gold int64) erro
 		return fmt.Errorf("trade rejected: %v", response)
 	}
 	return err
+}
+
+func (g *galoo) WriteScore(ctx context.Context, player string, score int64) error {
+	return g.mutate(ctx, player, put("stats", "score", integer(score)))
 }
 
 func (g *galoo) Rank(ctx context.Context, player string) (int64, error) {

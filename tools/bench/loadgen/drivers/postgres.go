@@ -134,6 +134,14 @@ func (p postgres) Trade(ctx context.Context, payer, payee string, gold int64) er
 	return p.pool.SendBatch(ctx, &batch).Close()
 }
 
+func (p postgres) WriteScore(ctx context.Context, player string, score int64) error {
+	tag, err := p.pool.Exec(ctx, "update scores set score = $2 where player = $1", player, score)
+	if err == nil && tag.RowsAffected() != 1 {
+		return fmt.Errorf("player %s has no score", player)
+	}
+	return err
+}
+
 // Rank counts the higher scores, because PostgreSQL has no order-statistics index.
 func (p postgres) Rank(ctx context.Context, player string) (rank int64, err error) {
 	const query = "select (select count(*) + 1 from scores where score > own.score) from scores own where player = $1"

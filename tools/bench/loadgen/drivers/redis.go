@@ -21,9 +21,13 @@ return redis.call('HINCRBY', KEYS[2], 'gold', ARGV[1])
 // events are a sorted set by event time, because a stream rejects events that arrive out of order.
 type redisStore struct{ client *redis.Client }
 
-func openRedis(address string, clients int) store.Economy {
+func newRedisClient(address string, clients int) *redis.Client {
 	options := &redis.Options{Addr: address, PoolSize: clients, MaxRetries: -1, ReadTimeout: -1, ContextTimeoutEnabled: true}
-	return redisStore{redis.NewClient(options)}
+	return redis.NewClient(options)
+}
+
+func openRedis(address string, clients int) store.Economy {
+	return redisStore{newRedisClient(address, clients)}
 }
 
 func (r redisStore) Close() { r.client.Close() }
@@ -81,6 +85,10 @@ func (r redisStore) Range(ctx context.Context, player string, fromMs, toMs int64
 
 func (r redisStore) Trade(ctx context.Context, payer, payee string, gold int64) error {
 	return tradeScript.Run(ctx, r.client, []string{payer, payee}, gold).Err()
+}
+
+func (r redisStore) WriteScore(ctx context.Context, player string, score int64) error {
+	return r.client.ZAdd(ctx, "scores", redis.Z{Score: float64(score), Member: player}).Err()
 }
 
 func (r redisStore) Rank(ctx context.Context, player string) (int64, error) {

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"os"
 	"os/exec"
+	"strconv"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -52,7 +53,7 @@ func TestOpenLoopCountsAStallAgainstWaitingRequests(t *testing.T) {
 	}
 }
 
-func TestCPUSecondsIncludesALiveChild(t *testing.T) {
+func TestCPUTimeIncludesALiveChild(t *testing.T) {
 	child := exec.Command("sh", "-c", "while :; do :; done")
 	if err := child.Start(); err != nil {
 		t.Fatal(err)
@@ -60,15 +61,49 @@ func TestCPUSecondsIncludesALiveChild(t *testing.T) {
 	defer child.Wait()
 	defer child.Process.Kill()
 	for deadline := time.Now().Add(30 * time.Second); time.Now().Before(deadline); time.Sleep(10 * time.Millisecond) {
-		total, err := CPUSeconds([]int{os.Getpid()})
+		counters, err := ReadCounters([]int{os.Getpid()})
 		if err != nil {
 			t.Fatal(err)
 		}
-		if total-ownTime(os.Getpid()).Seconds() > 0.02 {
+		if counters.cpu-ownTime(os.Getpid()) > 20*time.Millisecond {
 			return
 		}
 	}
 	t.Error("the child's time is missing")
+}
+
+func TestSwitchesIncludeEveryThreadAndALiveChild(t *testing.T) {
+	child := exec.Command("sleep", "60")
+	if err := child.Start(); err != nil {
+		t.Fatal(err)
+	}
+	defer child.Wait()
+	defer child.Process.Kill()
+	for deadline := time.Now().Add(30 * time.Second); time.Now().Before(deadline); time.Sleep(10 * time.Millisecond) {
+		counters, err := ReadCounters([]int{os.Getpid()})
+		if err != nil {
+			t.Fatal(err)
+		}
+		// A Go program has several threads.
+		if counters.switchesByThread[strconv.Itoa(child.Process.Pid)] > 0 && len(counters.switchesByThread) > 2 {
+			return
+		}
+	}
+	t.Error("the switches of the child or of a thread are missing")
+}
+
+func TestAnExitedThreadDoesNotReduceTheSwitches(t *testing.T) {
+	before := Counters{switchesByThread: map[string]int64{"exited": 1000, "running": 10}}
+	after := Counters{switchesByThread: map[string]int64{"running": 15, "new": 2}}
+	if usage := after.Since(before); usage.VoluntarySwitches != 7 {
+		t.Errorf("%+v", usage)
+	}
+}
+
+func TestParseVoluntarySwitches(t *testing.T) {
+	if got := parseVoluntarySwitches("Name:\ta\nvoluntary_ctxt_switches:\t12\nnonvoluntary_ctxt_switches:\t34\n"); got != 12 {
+		t.Error(got)
+	}
 }
 
 func TestParseStat(t *testing.T) {

@@ -19,11 +19,36 @@ type process struct {
 	reapedTicks int64
 }
 
-// CPUSeconds returns the user and system time of the given processes and all their descendants, live or reaped.
-func CPUSeconds(roots []int) (float64, error) {
+// Usage is the resources that a server used during a period.
+type Usage struct {
+	// CPUSeconds is the user and system time.
+	CPUSeconds float64 `json:"server_cpu_seconds"`
+	// VoluntarySwitches counts how often a thread blocked. It omits the threads that exited during the period, because
+	// /proc has no counts for them.
+	VoluntarySwitches int64 `json:"server_voluntary_switches"`
+}
+
+// Counters is a reading of a server's cumulative counters.
+type Counters struct {
+	cpu              time.Duration
+	switchesByThread map[string]int64
+}
+
+// Since returns the usage between an earlier reading and this one.
+func (c Counters) Since(earlier Counters) Usage {
+	usage := Usage{CPUSeconds: (c.cpu - earlier.cpu).Seconds()}
+	// A difference of totals would subtract all switches in the lifetime of a thread that has exited.
+	for thread, switches := range c.switchesByThread {
+		usage.VoluntarySwitches += switches - earlier.switchesByThread[thread]
+	}
+	return usage
+}
+
+// ReadCounters reads the counters of the given processes and all their descendants. The CPU time includes reaped ones.
+func ReadCounters(roots []int) (Counters, error) {
 	entries, err := os.ReadDir("/proc")
 	if err != nil {
-		return 0, err
+		return Counters{}, err
 	}
 	processes, children := map[int]process{}, map[int][]int{}
 	for _, entry := range entries {
@@ -37,16 +62,41 @@ func CPUSeconds(roots []int) (float64, error) {
 			children[processes[pid].parent] = append(children[processes[pid].parent], pid)
 		}
 	}
-	var total time.Duration
-	for pending := append([]int(nil), roots...); len(pending) > 0; pending = pending[1:] {
-		found, exists := processes[pending[0]]
+	counters := Counters{switchesByThread: map[string]int64{}}
+	tree := append([]int(nil), roots...)
+	for i := 0; i < len(tree); i++ {
+		found, exists := processes[tree[i]]
 		if !exists {
-			return 0, fmt.Errorf("the server process %d has exited", pending[0])
+			return Counters{}, fmt.Errorf("the server process %d has exited", tree[i])
 		}
-		total += ownTime(pending[0]) + time.Duration(found.reapedTicks)*time.Second/ticksPerSecond
-		pending = append(pending, children[pending[0]]...)
+		counters.cpu += ownTime(tree[i]) + time.Duration(found.reapedTicks)*time.Second/ticksPerSecond
+		tree = append(tree, children[tree[i]]...)
 	}
-	return total.Seconds(), nil
+
+	// This reads a file for each thread, so it comes last and does not delay the CPU clocks.
+	for _, pid := range tree {
+		counters.readSwitches(pid)
+	}
+	return counters, nil
+}
+
+// Reads the voluntary context switches of each thread of a process. Any of them may exit meanwhile.
+func (c Counters) readSwitches(pid int) {
+	directory := "/proc/" + strconv.Itoa(pid) + "/task/"
+	threads, _ := os.ReadDir(directory)
+	for _, thread := range threads {
+		if status, err := os.ReadFile(directory + thread.Name() + "/status"); err == nil {
+			c.switchesByThread[thread.Name()] = parseVoluntarySwitches(string(status))
+		}
+	}
+}
+
+// Parses /proc/PID/task/TID/status.
+func parseVoluntarySwitches(status string) int64 {
+	_, rest, _ := strings.Cut(status, "\nvoluntary_ctxt_switches:")
+	line, _, _ := strings.Cut(rest, "\n")
+	switches, _ := strconv.ParseInt(strings.TrimSpace(line), 10, 64)
+	return switches
 }
 
 // Returns the user and system time of a process, or 0 if it has just exited. /proc rounds these down to 10 ms, which

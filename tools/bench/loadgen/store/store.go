@@ -27,23 +27,40 @@ type Player struct {
 	Score int64
 }
 
-// Log is the interface that every system implements. All methods are safe for concurrent use.
+// Store is the interface that every driver implements. The methods of all interfaces are safe for concurrent use.
+type Store interface {
+	Close()
+}
+
+// Log is a system that stores events.
 type Log interface {
+	Store
 	// CreateSchema creates the tables or topics in an empty system.
 	CreateSchema(ctx context.Context) error
 	// Append stores events of one player, and returns once the system has acknowledged all of them.
 	Append(ctx context.Context, player string, events []Event) error
-	Close()
 }
 
-// Database is a system that also stores state and reads by player.
-type Database interface {
-	Log
-	CreatePlayers(ctx context.Context, players []Player) error
+// Cells is a system that stores one cell for each player.
+type Cells interface {
+	Store
 	// WriteCell creates or replaces the player's cell.
 	WriteCell(ctx context.Context, player, value string) error
 	// ReadCell fails if the player has no cell.
 	ReadCell(ctx context.Context, player string) (string, error)
+}
+
+// Loader is a system that can create the players of the data set.
+type Loader interface {
+	// CreatePlayers stores as much of each player's state as the driver supports.
+	CreatePlayers(ctx context.Context, players []Player) error
+}
+
+// Database is a system that stores events and state, and reads both by player.
+type Database interface {
+	Log
+	Cells
+	Loader
 	// Newest returns up to limit events, newest first.
 	Newest(ctx context.Context, player string, limit int) ([]Event, error)
 	// Range returns the events in [fromMs, toMs), oldest first.
@@ -62,6 +79,8 @@ type Economy interface {
 	Database
 	// Trade moves gold between two different players atomically. It fails if the payer has too little.
 	Trade(ctx context.Context, payer, payee string, gold int64) error
+	// WriteScore replaces the score of an existing player, also with a lower one.
+	WriteScore(ctx context.Context, player string, score int64) error
 	// Rank returns the player's rank. The highest score has rank 1.
 	Rank(ctx context.Context, player string) (int64, error)
 }

@@ -35,7 +35,8 @@ func wrong(format string, arguments ...any) error {
 // Dataset derives every stored value from its key, so that any process can verify any read.
 //
 // Each player has a cell, gold, and a score equal to the player's number. Active players, from the number
-// FirstActive on, also have a history of 200 events.
+// FirstActive on, also have a history of 200 events. The workload `score` replaces the scores with random ones, so
+// `rank` reports wrong results after it, until the data set is loaded again.
 type Dataset struct {
 	Players, Active, FirstActive int
 	text                         string

@@ -25,8 +25,9 @@ const (
 	retryDelay      = 200 * time.Millisecond
 )
 
-// Load creates the players from the number `from` onwards. If that is 0, it also writes the histories.
-func (d *Dataset) Load(ctx context.Context, db store.Database, from int) error {
+// Load creates the players from the number `from` onwards. If that is 0 and the system stores events, it also writes
+// the histories.
+func (d *Dataset) Load(ctx context.Context, loader store.Loader, from int) error {
 	calls := (d.Players - from + playersPerCall - 1) / playersPerCall
 	err := inParallel(calls, func(call int) error {
 		var players []store.Player
@@ -34,12 +35,13 @@ func (d *Dataset) Load(ctx context.Context, db store.Database, from int) error {
 			id := playerID(first + i)
 			players = append(players, store.Player{ID: id, Cell: d.cell(id), Gold: initialGold, Score: int64(first + i)})
 		}
-		return retry(func() error { return db.CreatePlayers(ctx, players) })
+		return retry(func() error { return loader.CreatePlayers(ctx, players) })
 	})
-	if err != nil || from > 0 {
+	log, isLog := loader.(store.Log)
+	if err != nil || from > 0 || !isLog {
 		return err
 	}
-	return d.writeRuns(ctx, db, d.FirstActive, d.Active, historyEvents, historyStartMs, historyStepMs)
+	return d.writeRuns(ctx, log, d.FirstActive, d.Active, historyEvents, historyStartMs, historyStepMs)
 }
 
 // WriteHistories writes the histories of the active players in order of time, in batches that mix players.

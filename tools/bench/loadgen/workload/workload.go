@@ -9,6 +9,7 @@ package workload
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"math/rand/v2"
 	"strconv"
@@ -51,7 +52,7 @@ type Operation = func(context.Context) error
 
 type workload struct {
 	*Dataset
-	log store.Log
+	target store.Store
 	// Choosers of any player, and of a player with a history.
 	player, active chooser
 	latest         func() *latest
@@ -60,8 +61,8 @@ type workload struct {
 }
 
 // New returns the operation of a workload. For `newest-fresh`, it first writes the events that the operation reads.
-func (d *Dataset) New(ctx context.Context, log store.Log, name string, keys Keys) (Operation, error) {
-	w := &workload{Dataset: d, log: log, isRepeatable: keys.Distribution == "distinct"}
+func (d *Dataset) New(ctx context.Context, target store.Store, name string, keys Keys) (Operation, error) {
+	w := &workload{Dataset: d, target: target, isRepeatable: keys.Distribution == "distinct"}
 	w.latest = sync.OnceValue(func() *latest { return &latest{loaded: d.Players, age: zipfian(d.Players)} })
 	// The last player is reserved as the hot player.
 	others, active := d.Players-1, max(d.Active, 1)
@@ -98,32 +99,34 @@ func (d *Dataset) New(ctx context.Context, log store.Log, name string, keys Keys
 }
 
 func (w *workload) operation(ctx context.Context, name string) (Operation, error) {
-	db, isDatabase := w.log.(store.Database)
-	economy, isEconomy := w.log.(store.Economy)
-	mixer, isMixer := w.log.(store.Mixer)
+	log, isLog := w.target.(store.Log)
+	cells, hasCells := w.target.(store.Cells)
+	db, isDatabase := w.target.(store.Database)
+	economy, isEconomy := w.target.(store.Economy)
+	mixer, isMixer := w.target.(store.Mixer)
 	switch {
-	case name == "append":
-		return w.appendEvents(w.player, 1), nil
-	case name == "append-active":
-		return w.appendEvents(w.active, 1), nil
-	case name == "append-100":
-		return w.appendEvents(w.player, pageEvents), nil
+	case name == "append" && isLog:
+		return w.appendEvents(log, w.player, 1), nil
+	case name == "append-active" && isLog:
+		return w.appendEvents(log, w.active, 1), nil
+	case name == "append-100" && isLog:
+		return w.appendEvents(log, w.player, pageEvents), nil
 	case name == "append-mixed" && isMixer:
 		return func(ctx context.Context) error {
 			nowMs := time.Now().UnixMilli()
 			return w.appendMixed(ctx, mixer, pageEvents, func(int) (int, int64) { return w.player(), nowMs })
 		}, nil
-	case name == "read" && isDatabase:
-		return func(ctx context.Context) error { return w.read(ctx, db, playerID(w.player())) }, nil
-	case name == "write" && isDatabase:
-		return func(ctx context.Context) error { return w.write(ctx, db, playerID(w.player())) }, nil
-	case name == "read-modify-write" && isDatabase:
-		return w.readModifyWrite(db), nil
-	case name == "read-latest" && isDatabase:
+	case name == "read" && hasCells:
+		return func(ctx context.Context) error { return w.read(ctx, cells, playerID(w.player())) }, nil
+	case name == "write" && hasCells:
+		return func(ctx context.Context) error { return w.write(ctx, cells, playerID(w.player())) }, nil
+	case name == "read-modify-write" && hasCells:
+		return w.readModifyWrite(cells), nil
+	case name == "read-latest" && hasCells:
 		players := w.latest()
-		return func(ctx context.Context) error { return w.read(ctx, db, players.choose()) }, nil
-	case name == "insert" && isDatabase:
-		return w.insert(db), nil
+		return func(ctx context.Context) error { return w.read(ctx, cells, players.choose()) }, nil
+	case name == "insert" && hasCells:
+		return w.insert(cells), nil
 	case name == "newest" && isDatabase:
 		return w.newest(db, w.active, pageEvents, pageEvents, 0), nil
 	case name == "newest-fresh" && isDatabase:
@@ -140,20 +143,22 @@ func (w *workload) operation(ctx context.Context, name string) (Operation, error
 		return w.timeRange(db, uniform(1, pageEvents+1)), nil
 	case name == "trade" && isEconomy:
 		return w.trade(economy), nil
+	case name == "score" && isEconomy:
+		return w.score(economy), w.verifyScoresAreReplaced(ctx, economy)
 	case name == "rank" && isEconomy:
 		return w.rank(economy), nil
 	}
 	return nil, fmt.Errorf("the operation %q is unknown, or this system does not support it", name)
 }
 
-func (w *workload) appendEvents(players chooser, count int) Operation {
+func (w *workload) appendEvents(log store.Log, players chooser, count int) Operation {
 	return func(ctx context.Context) error {
 		player := players()
-		return w.log.Append(ctx, playerID(player), w.events(player, count, time.Now().UnixMilli()-int64(count-1), 1))
+		return log.Append(ctx, playerID(player), w.events(player, count, time.Now().UnixMilli()-int64(count-1), 1))
 	}
 }
 
-func (w *workload) read(ctx context.Context, db store.Database, id string) error {
+func (w *workload) read(ctx context.Context, db store.Cells, id string) error {
 	value, err := db.ReadCell(ctx, id)
 	if err != nil {
 		return err
@@ -161,12 +166,12 @@ func (w *workload) read(ctx context.Context, db store.Database, id string) error
 	return w.verifyCell(id, value)
 }
 
-func (w *workload) write(ctx context.Context, db store.Database, id string) error {
+func (w *workload) write(ctx context.Context, db store.Cells, id string) error {
 	return db.WriteCell(ctx, id, w.cell(id))
 }
 
 // As in YCSB, the read and the write are separate requests.
-func (w *workload) readModifyWrite(db store.Database) Operation {
+func (w *workload) readModifyWrite(db store.Cells) Operation {
 	return func(ctx context.Context) error {
 		id := playerID(w.player())
 		if err := w.read(ctx, db, id); err != nil {
@@ -176,7 +181,7 @@ func (w *workload) readModifyWrite(db store.Database) Operation {
 	}
 }
 
-func (w *workload) insert(db store.Database) Operation {
+func (w *workload) insert(db store.Cells) Operation {
 	players := w.latest()
 	return func(ctx context.Context) error {
 		id := "n" + strconv.FormatUint(rand.Uint64(), 36)
@@ -222,6 +227,27 @@ func (w *workload) trade(economy store.Economy) Operation {
 		}
 		return economy.Trade(ctx, playerID(payer), playerID(payee), 1+rand.Int64N(100))
 	}
+}
+
+// New scores have the same distribution as the initial ones, so each lands at a uniformly random rank.
+func (w *workload) score(economy store.Economy) Operation {
+	return func(ctx context.Context) error {
+		return economy.WriteScore(ctx, playerID(w.player()), rand.Int64N(int64(w.Players)))
+	}
+}
+
+// Moves the top player to the last rank and back. A leaderboard that keeps each player's best score, as Galoo's do by
+// default, would ignore at least half of the random scores and make them look cheap.
+func (w *workload) verifyScoresAreReplaced(ctx context.Context, economy store.Economy) error {
+	top := w.Players - 1
+	if err := retry(func() error { return economy.WriteScore(ctx, playerID(top), -1) }); err != nil {
+		return err
+	}
+	rank, err := economy.Rank(ctx, playerID(top))
+	if err == nil && rank != int64(w.Players) {
+		err = wrong("the lowest score has the rank %d instead of %d: the leaderboard needs all players and --mode latest", rank, w.Players)
+	}
+	return errors.Join(err, retry(func() error { return economy.WriteScore(ctx, playerID(top), int64(top)) }))
 }
 
 func (w *workload) rank(economy store.Economy) Operation {

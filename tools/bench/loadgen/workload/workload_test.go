@@ -2,9 +2,11 @@ package workload
 
 import (
 	"bytes"
+	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
+	"maps"
 	"math"
 	"slices"
 	"strings"
@@ -129,6 +131,52 @@ func TestExportWritesEventsInTheTimeRange(t *testing.T) {
 		}
 		if err := json.Unmarshal(line, &event); err != nil || event.TimeMs < 1000 || event.TimeMs >= 5000 {
 			t.Fatalf("%s: %v", line, err)
+		}
+	}
+}
+
+// board is a leaderboard in memory. Its other methods panic.
+type board struct {
+	store.Economy
+	scores    map[string]int64
+	keepsBest bool
+}
+
+func newBoard(players int, keepsBest bool) board {
+	b := board{scores: map[string]int64{}, keepsBest: keepsBest}
+	for player := range players {
+		b.scores[playerID(player)] = int64(player)
+	}
+	return b
+}
+
+func (b board) WriteScore(_ context.Context, player string, score int64) error {
+	if !b.keepsBest || score > b.scores[player] {
+		b.scores[player] = score
+	}
+	return nil
+}
+
+func (b board) Rank(_ context.Context, player string) (int64, error) {
+	rank := int64(1)
+	for _, score := range b.scores {
+		if score > b.scores[player] {
+			rank++
+		}
+	}
+	return rank, nil
+}
+
+func TestScoreRejectsALeaderboardThatKeepsTheBestScore(t *testing.T) {
+	d := testDataset(t)
+	for _, keepsBest := range []bool{false, true} {
+		scores := newBoard(d.Players, keepsBest)
+		_, err := d.New(t.Context(), scores, "score", Keys{Distribution: "uniform"})
+		if errors.Is(err, ErrWrong) != keepsBest {
+			t.Errorf("keepsBest %v: %v", keepsBest, err)
+		}
+		if !maps.Equal(scores.scores, newBoard(d.Players, keepsBest).scores) {
+			t.Errorf("keepsBest %v: the check has changed a score", keepsBest)
 		}
 	}
 }
