@@ -17,6 +17,7 @@ from typing import Any
 from harness import Figure, Tools
 from peer_servers import CACHE
 from store_servers import Server
+from tables import spread
 
 PAYLOADS = 100_000
 # Sampling spreads the payloads over the first two million lines of the data.
@@ -35,6 +36,8 @@ class Result:
     p50_ms: float
     p99_ms: float
     server_cpu_us: float
+    # The server's voluntary context switches per operation.
+    server_switches: float
     hot: "Result | None"
 
     @staticmethod
@@ -48,8 +51,27 @@ class Result:
             p50_ms=report["p50_ms"] if count else missing,
             p99_ms=report["p99_ms"] if count else missing,
             server_cpu_us=report.get("server_cpu_seconds", missing) * 1e6 / count if count else missing,
+            server_switches=report.get("server_voluntary_switches", missing) / count if count else missing,
             hot=Result.parse(report["hot"]) if report.get("hot") else None,
         )
+
+
+LATENCY_HEADER = ("p50, ms", "p99, ms")
+COST_HEADER = ("server CPU, µs/op", "voluntary switches/op")
+
+
+def latencies(results: Sequence[Result]) -> list[str]:
+    """Returns the table cells below `LATENCY_HEADER`."""
+    return [spread(result.p50_ms for result in results), spread(result.p99_ms for result in results)]
+
+
+def costs(results: Sequence[Result]) -> list[str]:
+    """Returns the table cells below `COST_HEADER`."""
+    return [spread(result.server_cpu_us for result in results), spread(result.server_switches for result in results)]
+
+
+def losses(results: Sequence[Result]) -> str:
+    return f"{sum(result.failed for result in results)} / {sum(result.dropped for result in results)}"
 
 
 def write_payloads(tools: Tools, path: Path) -> str:
@@ -88,8 +110,10 @@ class LoadGenerator:
         data = [f"-payloads={self.payloads}", f"-players={self.players}", f"-active={self.active}"]
         return [str(self.binary), *data, *flags, verb]
 
-    def call(self, server: Server, verb: str, *flags: str) -> str:
-        target = [f"-system={server.driver}", f"-addresses={','.join(server.addresses)}"]
+    def call(self, server: Server, verb: str, *flags: str, driver: str | None = None) -> str:
+        """Returns the output of a command. `driver` is one of `server.other_drivers`, or None for the usual one."""
+        addresses = server.other_drivers[driver] if driver else server.addresses
+        target = [f"-system={driver or server.driver}", f"-addresses={','.join(addresses)}"]
         done = subprocess.run(self.command(verb, *target, *flags), stdout=subprocess.PIPE, text=True)
         if done.returncode != 0:
             raise server.failure(f"the load generator failed: {verb} {' '.join(flags)}")
@@ -98,9 +122,9 @@ class LoadGenerator:
     def load(self, server: Server, from_player: int = 0) -> None:
         self.call(server, "load", f"-from-player={from_player}")
 
-    def run(self, server: Server, workload: str, *flags: str) -> Result:
+    def run(self, server: Server, workload: str, *flags: str, driver: str | None = None) -> Result:
         pids = [f"-pid={pid}" for pid in server.pids]
-        report = json.loads(self.call(server, "run", f"-workload={workload}", *pids, *flags))
+        report = json.loads(self.call(server, "run", f"-workload={workload}", *pids, *flags, driver=driver))
         for stream in (report, report["hot"]):
             if stream and stream["failed"]:
                 progress(f"{server.name}, {workload}: {stream['failed']} failed, first with: {stream['first_error']}")

@@ -22,6 +22,9 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "harness/python"))
 from galoo_nodes import Cluster
 
 GAME = "bench"
+# The load generator's drivers for the Go SDK, and for GET and SET of plain strings.
+SDK_DRIVER = "galoo-sdk"
+STRINGS_DRIVER = "redis-strings"
 START_SECONDS_MAX = 600
 RESUME_SECONDS_MAX = 5
 
@@ -58,6 +61,8 @@ class Server(abc.ABC):
         self.directory = Path(parent, name)
         self.directory.mkdir()
         self.addresses: list[str] = []
+        # The addresses for each further driver that can reach the system.
+        self.other_drivers: dict[str, list[str]] = {}
         self.children: list[subprocess.Popen[bytes]] = []
 
     @abc.abstractmethod
@@ -149,12 +154,29 @@ class Galoo(Server):
     # The nodes must not replace each other after a long pause.
     CLUSTER_CONFIG = "\n[cluster]\nreplace_after_ms = 86_400_000\n"
 
-    def __init__(self, name: str, parent: str, binary: str, count: int = 1, config: str = "") -> None:
+    def __init__(
+        self,
+        name: str,
+        parent: str,
+        binary: str,
+        count: int = 1,
+        config: str = "",
+        *,
+        has_redis_port: bool = False,
+        leaderboard_mode: str = "best",
+    ) -> None:
         super().__init__(name, parent)
         self.tools = Tools(os.path.abspath(binary), None, None, None)
-        self.cluster = GalooCluster(binary, count, is_standalone=count == 1, scratch=self.directory)
+        listeners = ["redis"] if has_redis_port else []
+        self.cluster = GalooCluster(
+            binary, count, listeners=listeners, is_standalone=count == 1, scratch=self.directory
+        )
         self.nodes = self.cluster.nodes
         self.addresses = [node.grpc for node in self.nodes]
+        self.other_drivers[SDK_DRIVER] = [node.address("http") for node in self.nodes]
+        if has_redis_port:
+            self.other_drivers[STRINGS_DRIVER] = [node.address("redis") for node in self.nodes]
+        self.leaderboard_mode = leaderboard_mode
         self.config = config
         self.configure()
 
@@ -182,7 +204,9 @@ class Galoo(Server):
             self.children = [node.process for node in self.nodes if node.process]
         if is_new:
             create_game(self.tools, self.nodes, GAME, 8, len(self.nodes))
-            self.command("leaderboard", "create", GAME, "scores", "--cell", "stats:score")
+            self.command(
+                "leaderboard", "create", GAME, "scores", "--cell", "stats:score", "--mode", self.leaderboard_mode
+            )
 
     def __exit__(self, *_: object) -> None:
         super().__exit__()
@@ -275,6 +299,7 @@ class Redis(Server):
         super().__init__(name, parent)
         (self.port,) = free_ports(1)
         self.addresses = [f"127.0.0.1:{self.port}"]
+        self.other_drivers[STRINGS_DRIVER] = self.addresses
 
     def describe(self) -> str:
         version = output_of(f"{REDIS_BIN}/redis-server", "--version").split(" sha=")[0]

@@ -1,10 +1,11 @@
 """Galoo beside PostgreSQL, Redis, Cassandra and Kafka: single operations, mixes, cold reads and a hot player.
 
-Usage: stores.py GALOO GALOO_BENCH [--quick] [--only cold,operations,mixes,hot] [--baseline GALOO] ...
+Usage: stores.py GALOO GALOO_BENCH [--quick] [--only cold,operations,mixes,hot,points] [--baseline GALOO] ...
 
 One Galoo node runs against PostgreSQL and Redis, and then three nodes against Cassandra and Kafka. The systems of such
 a group get the same data set and take turns in rotating order. All but the measured one are paused with SIGSTOP.
-loadgen/workload describes the data and the mixes, and loadgen/drivers has the schemas.
+loadgen/workload describes the data and the mixes, and loadgen/drivers has the schemas. The part `points` has
+servers of its own, and points.py describes it.
 """
 
 import argparse
@@ -15,11 +16,17 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
 
+import points
 import processes
 from harness import Figure, Tools, folder_bytes, scratch
 from load_generator import (
+    COST_HEADER,
+    LATENCY_HEADER,
     LoadGenerator,
     Result,
+    costs,
+    latencies,
+    losses,
     names,
     positive,
     positive_integer,
@@ -156,14 +163,6 @@ class Group:
         print_table(f"{self.title}, {part}. Median (min-max) of {self.args.rounds} rounds. {sync}", header, rows)
 
 
-def latencies(results: Sequence[Result]) -> list[str]:
-    return [spread(result.p50_ms for result in results), spread(result.p99_ms for result in results)]
-
-
-def losses(results: Sequence[Result]) -> str:
-    return f"{sum(result.failed for result in results)} / {sum(result.dropped for result in results)}"
-
-
 def compare(group: Group, part: str, cases: Sequence[Case]) -> list[Figure]:
     """Measures each case in a closed loop for its rate, and in an open loop for its latency."""
     galoo = group.servers[0].name
@@ -177,8 +176,7 @@ def compare(group: Group, part: str, cases: Sequence[Case]) -> list[Figure]:
                 progress(f"{case.name}, per second: " + ", ".join(f"{n} {spread(r)}" for n, r in rates.items()))
                 for name, results in closed.items():
                     paired = ratios(rates[galoo], rates[name]) if name != galoo else []
-                    cpu = spread(result.server_cpu_us for result in results)
-                    cells = [spread(rates[name]), spread(paired), cpu, *latencies(results), losses(results)]
+                    cells = [spread(rates[name]), spread(paired), *costs(results), *latencies(results), losses(results)]
                     closed_rows.append([case.name, str(case.clients), name, *cells])
                     if paired and not any(map(math.isnan, paired)):
                         figures.append(Figure(f"{case.name}, rate of {galoo} / {name}", paired))
@@ -188,13 +186,14 @@ def compare(group: Group, part: str, cases: Sequence[Case]) -> list[Figure]:
                 p99 = ", ".join(f"{name} {latencies(results)[1]}" for name, results in opened.items())
                 progress(f"{case.name}, p99 in ms at {number(rate)} per second: {p99}")
                 for name, results in opened.items():
-                    cpu = spread(result.server_cpu_us for result in results)
-                    open_rows.append([case.name, number(rate), name, *latencies(results), cpu, losses(results)])
+                    cells = [*latencies(results), *costs(results), losses(results)]
+                    open_rows.append([case.name, number(rate), name, *cells])
     finally:
-        cpu, latency, lost = "server CPU, µs/op", ["p50, ms", "p99, ms"], "failed / dropped"
-        header = ["workload", "clients", "system", "ops/s", f"{galoo} / system", cpu, *latency, lost]
+        lost = "failed / dropped"
+        header = ["workload", "clients", "system", "ops/s", f"{galoo} / system", *COST_HEADER, *LATENCY_HEADER, lost]
         group.print(f"{part}, closed loop", header, closed_rows)
-        group.print(f"{part}, open loop", ["workload", "ops/s", "system", *latency, cpu, lost], open_rows)
+        header = ["workload", "ops/s", "system", *LATENCY_HEADER, *COST_HEADER, lost]
+        group.print(f"{part}, open loop", header, open_rows)
     return figures
 
 
@@ -314,6 +313,7 @@ def prepare(generator: LoadGenerator, server: Server) -> None:
 
 
 def benchmark(tools: Tools, args: argparse.Namespace) -> list[Figure]:
+    points_rounds = args.rounds or points.ROUNDS
     for name, value in (QUICK if args.quick else FULL).items():
         if getattr(args, name) is None:
             setattr(args, name, value)
@@ -321,22 +321,25 @@ def benchmark(tools: Tools, args: argparse.Namespace) -> list[Figure]:
     if args.players < 2 * PLAYERS_PER_ACTIVE_PLAYER * len(COLD):
         raise SystemExit(f"--players must be at least {2 * PLAYERS_PER_ACTIVE_PLAYER * len(COLD)}")
     active = args.players // PLAYERS_PER_ACTIVE_PLAYER
+    parts = [part for name, part in PARTS.items() if not args.only or name in args.only]
     figures = []
     with scratch() as shared:
         generator = LoadGenerator(tools, shared, args.players, active)
-        progress(f"data: {args.players:,} players with a cell of 500 bytes, and {active:,} of them with 200 events")
+        histories = f", and {active:,} of them with 200 events" if parts else ""
+        progress(f"data: {args.players:,} players with a cell of 500 bytes{histories}")
         for title, systems in GROUPS.items():
-            if not set(systems) & set(args.systems):
+            if not parts or not set(systems) & set(args.systems):
                 continue
             with scratch() as folder, contextlib.ExitStack() as stack:
                 group = Group(title.capitalize(), tools, folder, generator, [], args)
                 for server in create_servers(tools, folder, systems, args):
                     group.servers.append(stack.enter_context(server))
                     prepare(generator, server)
-                for name, part in PARTS.items():
-                    if not args.only or name in args.only:
-                        group.sync_ms.clear()
-                        figures += part(group)
+                for part in parts:
+                    group.sync_ms.clear()
+                    figures += part(group)
+        if (not args.only or "points" in args.only) and set(GROUPS["one node"]) & set(args.systems):
+            figures += points.benchmark(tools, generator, args, points_rounds)
     return figures
 
 
@@ -346,10 +349,11 @@ QUICK = {"players": 20_000, "seconds": 1, "rounds": 3, "jvm_runs": 3, "mode": "c
 
 def parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    cases = dict.fromkeys([*(case.name for case in OPERATIONS + MIXES), *points.CASES])
     lists = {
-        "--only": ("parts", list(PARTS)),
+        "--only": ("parts", [*PARTS, "points"]),
         "--systems": ("systems; a peer implies its Galoo", [name for group in GROUPS.values() for name in group]),
-        "--operations": ("operations and mixes", [case.name for case in OPERATIONS + MIXES]),
+        "--operations": ("operations, mixes and cases of points", list(cases)),
     }
     for flag, (meaning, known) in lists.items():
         parser.add_argument(flag, type=names(known), action="extend", help=f"{meaning}: {', '.join(known)}")
@@ -357,7 +361,7 @@ def parser() -> argparse.ArgumentParser:
     parser.add_argument("--quick", action="store_true", help=f"use the defaults {QUICK} instead of {FULL}")
     parser.add_argument("--players", type=positive_integer, help="players in the data set")
     parser.add_argument("--seconds", type=positive, help="length of a run, after a warm-up of a quarter of that")
-    parser.add_argument("--rounds", type=positive_integer, help="runs of each workload on each system")
+    parser.add_argument("--rounds", type=positive_integer, help=f"runs of each workload; {points.ROUNDS} for points")
     parser.add_argument("--jvm-runs", type=positive_integer, help="limit of a JVM's warm-up runs, each twice --seconds")
     parser.add_argument("--mode", choices=["closed", "open", "both"], help="the loops of operations and mixes")
     parser.add_argument("--rate", type=positive, help="ops/s of open loops; by default derived from the slowest system")
