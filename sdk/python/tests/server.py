@@ -64,6 +64,8 @@ class Handler(BaseHTTPRequestHandler):
             return
         status, body = reply if isinstance(reply, tuple) else (200, reply)
         self.send_response(status)
+        if status in (200, 409) and (route := self.server.route(seen)):
+            self.send_header("Galoo-Route", route)
         self.end_headers()
         text = body.text if isinstance(body, Stream) else body if isinstance(body, str) else json.dumps(body)
         self.wfile.write(text.encode())
@@ -85,10 +87,14 @@ class Case(unittest.IsolatedAsyncioTestCase):
         # Blocking calls would otherwise be reported as slow callbacks.
         asyncio.get_running_loop().set_debug(False)
 
-    def serve(self, *script):
-        """Starts a server that gives these replies in order, and then repeats the last one."""
+    def serve(self, *script, route=lambda _: None):
+        """Starts a server that gives these replies in order, and then repeats the last one.
+
+        `route` returns the `Galoo-Route` header for a request.
+        """
         server = ThreadingHTTPServer(("127.0.0.1", 0), Handler)
         server.script, server.seen, server.ended = list(script), [], threading.Event()
+        server.route = route
         server.url = f"http://127.0.0.1:{server.server_port}"
         server.handle_error = lambda *_: None
         threading.Thread(target=server.serve_forever, args=(0.005,), daemon=True).start()

@@ -18,7 +18,7 @@ BATCH_BYTES_MAX = 2 << 20
 BUFFER_BYTES_MAX = 64 << 20
 
 OnError: TypeAlias = Callable[[Event, GalooError], object]
-Item: TypeAlias = tuple[Event, bytes]
+Item: TypeAlias = _operations.EncodedEvent
 
 _log = logging.getLogger("galoo")
 
@@ -27,7 +27,7 @@ def stamp(event: Event) -> Item:
     """Gives an event without a time the current one, and encodes it."""
     if event.event_time_ms is None:
         event = dataclasses.replace(event, event_time_ms=time.time_ns() // 1_000_000)
-    return event, _operations.encode_event(event)
+    return _operations.encode_event(event)
 
 
 def unexpected(batch: list[Item], error: Exception) -> list[GalooError]:
@@ -98,7 +98,7 @@ class Backlog:
     def send(self, batch: list[Item]) -> Operation[list[GalooError]]:
         """Sends a batch, and returns an error for each failed event. Needs no lock."""
         try:
-            yield from _operations.append(self.endpoint, [encoded for _, encoded in batch], None)
+            yield from _operations.append(self.endpoint, batch, None)
         except AppendFailed as error:
             failures = error.failures
         except GalooError as error:

@@ -10,6 +10,7 @@ from typing import Any, Literal, TypeAlias, TypedDict
 from ._errors import AppendFailed, GalooError, Rejected
 from ._models import Appended, Cell, Column, Committed, Entry, Event, Player, Ranking, StoredEvent, Table
 from ._protocol import Call, Endpoint, Failure, Operation, Sleep, backoff, idempotency_key, path_segment, server_error
+from ._routing import only_player
 from ._security import basic
 from ._values import Parameter, Value, decode, decode_sql, dumps, encode, encode_parameter, present
 from ._writes import Writes
@@ -17,6 +18,7 @@ from ._writes import Writes
 Condition: TypeAlias = (
     tuple[str, Literal["eq", "ne", "lt", "le", "gt", "ge", "in"], Value] | tuple[str, Literal["exists", "absent"]]
 )
+EncodedEvent: TypeAlias = tuple[Event, bytes]
 
 # These may mistake a query for a write, which only costs it a retry, but never a write for a query.
 _QUERY_START = re.compile(r"[\s(]*(select|with|values|table|show)\b", re.IGNORECASE)
@@ -52,11 +54,11 @@ def _strings(name: str, values: Iterable[str]) -> list[str]:
     return list(values)
 
 
-def encode_event(event: Event) -> bytes:
-    """Returns the JSON of an event."""
+def encode_event(event: Event) -> EncodedEvent:
+    """Returns an event with its JSON."""
     fields = present(player_id=event.player_id, event_type=event.event_type, event_id=event.event_id)
     properties = None if event.properties is None else dict(event.properties)
-    return dumps(fields | present(event_time_ms=event.event_time_ms, properties=properties))
+    return event, dumps(fields | present(event_time_ms=event.event_time_ms, properties=properties))
 
 
 def stored_events(document: Any) -> list[StoredEvent]:
@@ -75,7 +77,7 @@ def stored_events(document: Any) -> list[StoredEvent]:
     ]
 
 
-def append(endpoint: Endpoint, events: Sequence[bytes], key: str | None) -> Operation[Appended]:
+def append(endpoint: Endpoint, events: Sequence[EncodedEvent], key: str | None) -> Operation[Appended]:
     """Stores encoded events. While any of them fails for a transient reason, the whole request is repeated."""
 
     def parse(body: bytes) -> Appended | Failure:
@@ -93,8 +95,9 @@ def append(endpoint: Endpoint, events: Sequence[bytes], key: str | None) -> Oper
 
     if not events:
         return Appended(0, False)
-    body = b'{"events":[' + b",".join(events) + b"]}"
-    return (yield from endpoint.post("/events", body, parse, key=idempotency_key(key)))
+    body = b'{"events":[' + b",".join(encoded for _, encoded in events) + b"]}"
+    player_id = only_player(event.player_id for event, _ in events)
+    return (yield from endpoint.post("/events", body, parse, key=idempotency_key(key), player_id=player_id))
 
 
 def commit(endpoint: Endpoint, writes: Writes, key: str | None, source: bool, sink: bool) -> Operation[Committed]:
@@ -106,7 +109,8 @@ def commit(endpoint: Endpoint, writes: Writes, key: str | None, source: bool, si
         return Committed(int(document["version"]), results, document["duplicate"])
 
     body = dumps({"writes": writes._writes, "source": source, "sink": sink})
-    return endpoint.post("/transactions", body, parse, key=idempotency_key(key))
+    player_id = only_player(write["player_id"] for write in writes._writes)
+    return endpoint.post("/transactions", body, parse, key=idempotency_key(key), player_id=player_id)
 
 
 def read(endpoint: Endpoint, player_ids: Iterable[str], options: ReadOptions) -> Operation[list[Player]]:
@@ -129,7 +133,8 @@ def read(endpoint: Endpoint, player_ids: Iterable[str], options: ReadOptions) ->
     ids = _strings("player_ids", player_ids)
     if not ids:
         return []
-    return (yield from endpoint.post("/read", dumps(present(player_ids=ids, **options)), parse))
+    body = dumps(present(player_ids=ids, **options))
+    return (yield from endpoint.post("/read", body, parse, player_id=only_player(ids)))
 
 
 def update(

@@ -16,6 +16,7 @@ from urllib.parse import quote
 import httpx
 
 from ._errors import GalooError, OutcomeUnknown, PermissionDenied, Rejected, Unauthenticated, Unavailable
+from ._routing import ROUTED_ATTEMPT_SECONDS_MAX, Router
 from ._security import VISIBLE_ASCII, Credentials, tls_hint
 from ._values import decode
 
@@ -38,10 +39,11 @@ class Request:
 
 @dataclass(frozen=True)
 class Response:
-    """A complete HTTP response."""
+    """A complete HTTP response. `route` is its `Galoo-Route` header, or empty."""
 
     status: int
     body: bytes
+    route: str = ""
 
 
 @dataclass(frozen=True)
@@ -110,6 +112,19 @@ def failure_of(outcome: Response | httpx.RequestError, url: str) -> Failure:
     return Failure(error, retryable, outcome.status >= 500 and outcome.status != 503)
 
 
+def _result_of(outcome: Response | httpx.RequestError, url: str, parse: Callable[[bytes], T | Failure]) -> T | Failure:
+    if not isinstance(outcome, Response) or outcome.status != 200:
+        return failure_of(outcome, url)
+    try:
+        return parse(outcome.body)
+    except (ValueError, KeyError, TypeError, ArithmeticError) as error:
+        return Failure(GalooError(f"{url}: invalid response: {error!r}", code="internal"), True, True)
+
+
+def _requested_delay(error: GalooError) -> float:
+    return float(error.details.get("retry_after_ms") or 0) / 1000
+
+
 def idempotency_key(key: str | None) -> str:
     """Returns the caller's key, or a random one."""
     if key is None:
@@ -140,7 +155,10 @@ def _base_url(address: str, needs_tls: bool) -> str:
 
 
 class Endpoint:
-    """A game's URLs and credentials. All calls use one node until it fails, and then the next one."""
+    """A game's URLs and credentials. Calls use the `current` node until it fails, and then the next one.
+
+    A single-player request may first make one routed attempt on another node, which `Router` chooses.
+    """
 
     def __init__(
         self,
@@ -165,12 +183,13 @@ class Endpoint:
         self.timeout = timeout
         self.attempt_timeout = attempt_timeout
         self.current = 0
+        self._router = Router(len(self.urls)) if len(self.urls) > 1 else None
 
     def fail_over(self, node: int, error: GalooError, failures: int) -> float:
         """Leaves a node that failed, unless a concurrent call already has. Returns the delay before the retry."""
         if self.current == node:
             self.current = (node + 1) % len(self.urls)
-        return backoff(failures) + float(error.details.get("retry_after_ms") or 0) / 1000
+        return backoff(failures) + _requested_delay(error)
 
     def post(
         self,
@@ -181,44 +200,59 @@ class Endpoint:
         key: str | None = None,
         headers: dict[str, str] | None = None,
         is_repeatable: bool = True,
+        player_id: str | None = None,
     ) -> Operation[T]:
         """Sends the same request until it has a definite result or the deadline passes.
 
         A write has a `key`. A write that cannot have one is not `is_repeatable`, and is sent again only after attempts
-        that certainly had no effect.
+        that certainly had no effect. A repeatable request that names exactly one player has a `player_id`.
         """
+        assert is_repeatable or player_id is None, "a routed attempt is repeated after any failure"
         headers = {"Content-Type": "application/json"} | self.headers | (headers or {})
         if key is not None:
             headers["Idempotency-Key"] = key
         deadline = time.monotonic() + self.timeout
         may_have_applied = False
-        failures = tls_failures = 0
+        only_tls_failed = True
+        failures = 0
+        router = None if player_id is None else self._router
+        routed = router.choose(player_id, self.current, time.monotonic()) if router and player_id else None
         while True:
-            node = self.current
+            node = self.current if routed is None else routed
             url = self.urls[node] + path
-            outcome = yield Request(
-                url, headers, body, max(min(self.attempt_timeout, deadline - time.monotonic()), 0.01)
-            )
-            if isinstance(outcome, Response) and outcome.status == 200:
-                try:
-                    result = parse(outcome.body)
-                except (ValueError, KeyError, TypeError, ArithmeticError) as error:
-                    result = Failure(GalooError(f"{url}: invalid response: {error!r}", code="internal"), True, True)
+            seconds = deadline - time.monotonic()
+            if routed is not None:
+                # An address that hangs must leave time for the preferred one.
+                seconds = min(seconds / 2, ROUTED_ATTEMPT_SECONDS_MAX)
+            outcome = failure = None
+            try:
+                outcome = yield Request(url, headers, body, max(min(self.attempt_timeout, seconds), 0.01))
+                result = _result_of(outcome, url, parse)
                 if not isinstance(result, Failure):
                     return result
                 failure = result
-            else:
-                failure = failure_of(outcome, url)
+            finally:
+                # This also runs if the call is cancelled or `parse` raises.
+                if router:
+                    route = outcome.route if isinstance(outcome, Response) else ""
+                    router.record(node, route, time.monotonic(), has_failed=failure is not None and failure.retryable)
 
             # These are the results of the key itself, so they also settle earlier attempts.
             if isinstance(failure.error, Rejected) or failure.error.code == "idempotency_key_conflict":
                 raise failure.error
             may_have_applied |= failure.may_have_applied
-            if failure.retryable:
+            only_tls_failed &= failure.is_tls
+            if routed is not None:
+                # Even a permanent error may be specific to this address, such as that of a misconfigured proxy.
+                routed = None
+                delay = _requested_delay(failure.error)
+                if time.monotonic() + delay < deadline:
+                    yield Sleep(delay)
+                    continue
+            elif failure.retryable:
                 delay = self.fail_over(node, failure.error, failures)
                 failures += 1
-                tls_failures += failure.is_tls
-                if tls_failures == failures == len(self.urls):
+                if only_tls_failed and failures == len(self.urls):
                     raise Unavailable(failure.error.message, code="unavailable")
                 if (is_repeatable or not may_have_applied) and time.monotonic() + delay < deadline:
                     yield Sleep(delay)

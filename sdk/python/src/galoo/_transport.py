@@ -1,6 +1,7 @@
 """Performs the steps of an operation with httpx: `Transport` blocks, and `AsyncTransport` uses asyncio."""
 
 import asyncio
+import contextlib
 import inspect
 import ssl
 import time
@@ -10,6 +11,7 @@ import httpx
 
 from ._errors import GalooError
 from ._protocol import CONNECT_SECONDS, Call, Operation, Request, Response, Sleep
+from ._routing import ROUTE_HEADER
 
 T = TypeVar("T")
 
@@ -42,23 +44,25 @@ class Transport:
     def run(self, operation: Operation[T]) -> T:
         """Runs an operation to completion."""
         result: Any = None
-        while True:
-            try:
-                step = operation.send(result)
-            except StopIteration as stop:
-                value: T = stop.value
-                return value
-            match step:
-                case Request():
-                    result = self._send(step)
-                case Sleep():
-                    time.sleep(step.seconds)
-                    result = None
-                case Call():
-                    result = step.function()
-                    if inspect.iscoroutine(result):
-                        result.close()
-                        raise GalooError("a coroutine function needs the client of connect_async")
+        # Closing tells an interrupted operation at once that its attempt has ended.
+        with contextlib.closing(operation):
+            while True:
+                try:
+                    step = operation.send(result)
+                except StopIteration as stop:
+                    value: T = stop.value
+                    return value
+                match step:
+                    case Request():
+                        result = self._send(step)
+                    case Sleep():
+                        time.sleep(step.seconds)
+                        result = None
+                    case Call():
+                        result = step.function()
+                        if inspect.iscoroutine(result):
+                            result.close()
+                            raise GalooError("a coroutine function needs the client of connect_async")
 
     def _send(self, request: Request) -> Response | httpx.RequestError:
         check_open(self.client)
@@ -72,7 +76,7 @@ class Transport:
                     if time.monotonic() > deadline:
                         return httpx.ReadTimeout("the attempt timed out")
                     chunks.append(chunk)
-                return Response(response.status_code, b"".join(chunks))
+                return Response(response.status_code, b"".join(chunks), response.headers.get(ROUTE_HEADER, ""))
         except httpx.RequestError as error:
             return error
 
@@ -86,22 +90,24 @@ class AsyncTransport:
     async def run(self, operation: Operation[T]) -> T:
         """Runs an operation to completion."""
         result: Any = None
-        while True:
-            try:
-                step = operation.send(result)
-            except StopIteration as stop:
-                value: T = stop.value
-                return value
-            match step:
-                case Request():
-                    result = await self._send(step)
-                case Sleep():
-                    await asyncio.sleep(step.seconds)
-                    result = None
-                case Call():
-                    result = step.function()
-                    if inspect.isawaitable(result):
-                        result = await result
+        # Closing tells an interrupted operation at once that its attempt has ended.
+        with contextlib.closing(operation):
+            while True:
+                try:
+                    step = operation.send(result)
+                except StopIteration as stop:
+                    value: T = stop.value
+                    return value
+                match step:
+                    case Request():
+                        result = await self._send(step)
+                    case Sleep():
+                        await asyncio.sleep(step.seconds)
+                        result = None
+                    case Call():
+                        result = step.function()
+                        if inspect.isawaitable(result):
+                            result = await result
 
     async def _send(self, request: Request) -> Response | httpx.RequestError:
         check_open(self.client)
@@ -115,4 +121,4 @@ class AsyncTransport:
             return error
         except TimeoutError:
             return httpx.ReadTimeout("the attempt timed out")
-        return Response(response.status_code, response.content)
+        return Response(response.status_code, response.content, response.headers.get(ROUTE_HEADER, ""))
