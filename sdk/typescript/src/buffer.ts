@@ -195,7 +195,8 @@ export class EventBuffer {
     }
     const entries = this.#dequeue(count);
     const encoded = entries.map((entry) => entry.encoded);
-    const batch = { entries, request: batchRequest(encoded, randomKey()), bytes, isHandedOff: false };
+    const playerIds = entries.map((entry) => entry.event.playerId);
+    const batch = { entries, request: batchRequest(encoded, playerIds, randomKey()), bytes, isHandedOff: false };
     this.#batches.push(batch);
     return batch;
   }

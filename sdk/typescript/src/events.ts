@@ -4,6 +4,7 @@ import { AppendFailed, type EventFailure, GalooError, OutcomeUnknown } from "./e
 import { Encoded, type JsonObject, type JsonValue, stringifyJson } from "./json.js";
 import { checkFields, checkOptions } from "./options.js";
 import { randomKey } from "./retry.js";
+import { onlyPlayer } from "./routing.js";
 import {
   type ApiRequest,
   type CallOptions,
@@ -114,9 +115,9 @@ export function decodeEvent(wire: WireEvent): StoredEvent {
   };
 }
 
-/** Returns the request that appends a batch. */
-export function batchRequest(events: readonly Encoded[], key: string): ApiRequest {
-  return { path: "events", body: stringifyJson({ events }), write: { key } };
+/** Returns the request that appends a batch. `playerIds` are the players of its events. */
+export function batchRequest(events: readonly Encoded[], playerIds: readonly string[], key: string): ApiRequest {
+  return { path: "events", body: stringifyJson({ events }), write: { key }, playerId: onlyPlayer(playerIds) };
 }
 
 /** The outcome of a batch. */
@@ -172,7 +173,7 @@ export async function append(
   const count = events.length;
   if (count === 0) return { stored: 0, duplicate: false };
   const key = options.key ?? randomKey();
-  const request = batchRequest(events.map(encodeEvent), key);
+  const request = batchRequest(events.map(encodeEvent), events.map((event) => event.playerId), key);
   const { duplicate, failures, error } = await deliver(transport, request, count, options);
   if (error) {
     // A plain error promises that nothing was written, which is false if an earlier attempt stored some events.

@@ -7,10 +7,13 @@ import { createSecureContext } from "node:tls";
 
 import { invalid } from "./errors.js";
 import { checkFields } from "./options.js";
+import { ROUTE_HEADER } from "./routing.js";
 import type { Fetch } from "./security.js";
 
 /** An idle connection is closed after this time, as in the global `fetch`. */
 const IDLE_MS_MAX = 4_000;
+/** The response headers that the SDK reads. */
+const RESPONSE_HEADERS = ["retry-after", ROUTE_HEADER.toLowerCase()];
 
 /** TLS settings. Each is the content of a PEM file. */
 export interface TlsOptions {
@@ -47,7 +50,8 @@ export function tlsFetch(options: TlsOptions): Fetch {
       sent.end(body ?? undefined);
     });
     const { statusCode: status = 500, headers: received } = response;
-    return new Response(streamOf(response), { status, headers: { "Retry-After": received["retry-after"] ?? "" } });
+    const passedOn = RESPONSE_HEADERS.map((name): [string, string] => [name, String(received[name] ?? "")]);
+    return new Response(streamOf(response), { status, headers: passedOn });
   };
 }
 

@@ -3,6 +3,7 @@
 import { GalooError } from "./errors.js";
 import { type JsonValue, stringifyJson } from "./json.js";
 import { checkOptions } from "./options.js";
+import { onlyPlayer } from "./routing.js";
 import type { CallOptions, Transport } from "./transport.js";
 import { decodeValue, type Value } from "./values.js";
 
@@ -94,7 +95,8 @@ export async function read<const Ids extends readonly string[]>(
   if (count === 0) return [] as Players<Ids>;
   const { family, qualifier, prefix, asOfMs, versions } = options;
   const body = stringifyJson({ player_ids: playerIds, family, qualifier, prefix, as_of_ms: asOfMs, versions });
-  return transport.json({ path: "read", body }, options, ({ players }: { players: WirePlayer[] }) => {
+  const request = { path: "read", body, playerId: onlyPlayer(playerIds) };
+  return transport.json(request, options, ({ players }: { players: WirePlayer[] }) => {
     if (players.length !== count) throw new TypeError(`${players.length} players for ${count} ids`);
     return players.map((wire) => new Player(wire)) as Players<Ids>;
   });

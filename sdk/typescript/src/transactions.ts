@@ -6,6 +6,7 @@ import { Encoded, type JsonObject, type JsonValue, stringifyJson } from "./json.
 import { checkFields, checkOptions } from "./options.js";
 import { type Players, read } from "./players.js";
 import { Backoff, randomKey, sleep } from "./retry.js";
+import { onlyPlayer } from "./routing.js";
 import type { CallOptions, Transport, WriteOptions } from "./transport.js";
 import { decodeValue, encodeValue, type Integer, type Value } from "./values.js";
 
@@ -210,7 +211,8 @@ export class Transaction extends Writes {
 async function commit(transport: Transport, writes: readonly WireWrite[], options: CommitOptions): Promise<Committed> {
   checkOptions(options, "key", "source", "sink");
   const body = stringifyJson({ writes, source: options.source, sink: options.sink });
-  const request = { path: "transactions", body, write: { key: options.key ?? randomKey() } };
+  const playerId = onlyPlayer(writes.map((write) => write.player_id));
+  const request = { path: "transactions", body, write: { key: options.key ?? randomKey() }, playerId };
   return transport.json(request, options, ({ version, results, duplicate }: WireCommitted) => ({
     version,
     results: results.map((result) => ({ playerId: result.player_id, values: result.values.map(decodeValue) })),

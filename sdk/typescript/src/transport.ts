@@ -8,6 +8,7 @@
 import { errorOf, GalooError, invalid, OutcomeUnknown, positive, Rejected } from "./errors.js";
 import { type JsonValue, parseJson, type ParseOptions } from "./json.js";
 import { Backoff, sleep } from "./retry.js";
+import { ROUTE_HEADER, ROUTED_ATTEMPT_MS_MAX, Router } from "./routing.js";
 import { authorizations, type Fetch, type SecurityOptions, tlsHint } from "./security.js";
 import { decodeValue } from "./values.js";
 
@@ -46,6 +47,16 @@ export interface ApiRequest {
   readonly headers?: Readonly<Record<string, string>>;
   /** Present if the request may change data. A write without a key is never sent again after it may have applied. */
   readonly write?: { readonly key: string | undefined };
+  /** The player of a request that names exactly one. Such a request must be safe to repeat. */
+  readonly playerId?: string | undefined;
+}
+
+/** One attempt on one address. */
+interface Exchange {
+  readonly origin: string;
+  readonly timeoutMs: number;
+  /** The `Galoo-Route` header of the response, or empty. */
+  route: string;
 }
 
 /** The `error` member of a failed response. */
@@ -112,12 +123,15 @@ export class Transport {
   readonly #parseOptions: ParseOptions;
   readonly #deadlineMs: number;
   readonly #attemptTimeoutMs: number;
+  /** Undefined with one address. */
+  readonly #router: Router | undefined;
   #current = 0;
 
   constructor(addresses: readonly string[], options: ConnectOptions) {
     const { game, exactFloats } = options;
     if (addresses.length === 0) throw invalid("at least one address is required");
     this.#origins = addresses.map(baseUrl);
+    this.#router = addresses.length > 1 ? new Router(addresses.length) : undefined;
     this.#game = pathSegment("game", game);
     this.#authorizations = authorizations(this.#origins, options);
     this.#customFetch = options.fetch;
@@ -140,13 +154,14 @@ export class Transport {
    * Sends a request until `read` accepts a successful response, an error is permanent, or the deadline passes.
    *
    * The attempt's timeout covers `read`. A reader that keeps the response open ends it through `connection`.
+   * A single-player request may first make one routed attempt on another address than the current one.
    */
   async send<T>(
     request: ApiRequest,
     options: CallOptions,
     read: (response: Response, connection: AbortController) => Promise<T>,
   ): Promise<T> {
-    const { write } = request;
+    const { write, playerId } = request;
     const { signal } = options;
     if (write?.key !== undefined && !/^[!-~]{1,128}$/.test(write.key)) {
       throw invalid("an idempotency key must be 1 to 128 visible ASCII characters");
@@ -158,26 +173,47 @@ export class Transport {
     let onlyTlsFailed = true;
     const outcome = (error: GalooError): GalooError =>
       write && maybeApplied && !SETTLING.includes(error.code) ? new OutcomeUnknown(write.key, error) : error;
+    const router = playerId === undefined ? undefined : this.#router;
+    // Excludes a routed attempt.
+    let failures = 0;
 
-    for (let attempts = 1; ; attempts++) {
+    for (let isFirst = true; ; isFirst = false) {
       if (signal?.aborted) throw outcome(cancelled(signal));
-      const node = this.#current;
-      const timeoutMs = Math.max(1, Math.min(attemptMs, deadline - performance.now()));
+      const nowMs = performance.now();
+      const routed = isFirst && playerId ? router?.choose(playerId, this.#current, nowMs) : undefined;
+      const node = routed ?? this.#current;
+      // An address that hangs must leave time for the current one.
+      const limitMs = routed === undefined ? deadline - nowMs : Math.min((deadline - nowMs) / 2, ROUTED_ATTEMPT_MS_MAX);
+      const exchange = { origin: this.#origin(node), timeoutMs: Math.max(1, Math.min(attemptMs, limitMs)), route: "" };
       let error: GalooError;
+      let isTransient = false;
       try {
-        return await this.#attempt(request, timeoutMs, signal, read);
+        return await this.#attempt(request, exchange, signal, read);
       } catch (failure) {
         error = failure instanceof MaybeApplied ? failure.error : (failure as GalooError);
         maybeApplied ||= failure instanceof MaybeApplied || AMBIGUOUS.includes(error.code);
+        isTransient = error.retryable || error.code === "outcome_unknown";
+      } finally {
+        router?.record(node, exchange.route, performance.now(), isTransient);
       }
-      if (!error.retryable && error.code !== "outcome_unknown") throw outcome(error);
+
       onlyTlsFailed &&= error instanceof TlsFailed;
-      if (onlyTlsFailed && attempts === this.#origins.length) throw error;
-      // Concurrent requests that fail on the same node move on by one address, not by one each.
-      if (this.#current === node) this.failOver();
+      let delayMs = error.retryAfterMs ?? 0;
+      if (routed === undefined) {
+        if (!isTransient) throw outcome(error);
+        failures++;
+        if (onlyTlsFailed && failures === this.#origins.length) throw error;
+        // Concurrent requests that fail on the same node move on by one address, not by one each.
+        if (this.#current === node) this.failOver();
+        delayMs = backoff.nextMs(delayMs);
+      } else if (error instanceof Rejected || error.code === "idempotency_key_conflict") {
+        // Any other error may be specific to the routed address, such as that of a misconfigured proxy.
+        throw error;
+      }
       const isUnsafe = write !== undefined && write.key === undefined && maybeApplied;
-      const delayMs = backoff.nextMs(error.retryAfterMs);
-      if (isUnsafe || performance.now() + delayMs + ATTEMPT_MS_MIN > deadline) throw outcome(error);
+      // The current address gets its attempt even if a routed one has left little time.
+      const attemptMsMin = routed === undefined ? ATTEMPT_MS_MIN : 0;
+      if (isUnsafe || performance.now() + delayMs + attemptMsMin > deadline) throw outcome(error);
       await sleep(delayMs, signal);
     }
   }
@@ -190,7 +226,7 @@ export class Transport {
   /** Starts one attempt that outlives the page. */
   async sendKeepalive(request: ApiRequest): Promise<void> {
     try {
-      await (await this.#fetch(request, { keepalive: true })).arrayBuffer();
+      await (await this.#fetch(this.#origin(this.#current), request, { keepalive: true })).arrayBuffer();
     } catch {
       // If the page is still alive to see this failure, the buffer's regular delivery repeats the request.
     }
@@ -199,11 +235,11 @@ export class Transport {
   /** Throws only `GalooError` and `MaybeApplied`. */
   async #attempt<T>(
     request: ApiRequest,
-    timeoutMs: number,
+    exchange: Exchange,
     signal: AbortSignal | undefined,
     read: (response: Response, connection: AbortController) => Promise<T>,
   ): Promise<T> {
-    const origin = this.#origin();
+    const { origin, timeoutMs } = exchange;
     const connection = new AbortController();
     const abort = (): void => {
       connection.abort();
@@ -211,7 +247,8 @@ export class Transport {
     const timer = setTimeout(abort, timeoutMs);
     signal?.addEventListener("abort", abort);
     try {
-      const response = await this.#fetch(request, { signal: connection.signal });
+      const response = await this.#fetch(origin, request, { signal: connection.signal });
+      exchange.route = response.headers.get(ROUTE_HEADER) ?? "";
       if (!response.ok) throw this.#failure(origin, response, await response.text());
       return await read(response, connection);
     } catch (cause) {
@@ -231,18 +268,18 @@ export class Transport {
     }
   }
 
-  #origin(): string {
-    return this.#origins[this.#current] ?? "";
+  #origin(node: number): string {
+    return this.#origins[node] ?? "";
   }
 
-  #fetch({ path, body, headers: extra, write }: ApiRequest, init: RequestInit): Promise<Response> {
+  #fetch(origin: string, { path, body, headers: extra, write }: ApiRequest, init: RequestInit): Promise<Response> {
     const headers: Record<string, string> = { ...extra };
     const authorization = this.#authorizations[path === "sql" ? "sql" : "other"];
     if (authorization !== undefined) headers.Authorization = authorization;
     if (write?.key !== undefined) headers["Idempotency-Key"] = write.key;
     if (body !== undefined) headers["Content-Type"] = "application/json";
     const method = body === undefined ? "GET" : "POST";
-    const url = `${this.#origin()}/v1/games/${this.#game}/${path}`;
+    const url = `${origin}/v1/games/${this.#game}/${path}`;
     const send = this.#customFetch ?? fetch;
     return send(url, { ...init, method, headers, body: body ?? null, redirect: "manual", credentials: "omit" });
   }
