@@ -63,8 +63,9 @@ type Buffer struct {
 }
 
 type bufferedEvent struct {
-	data  json.RawMessage
-	added time.Time
+	data     json.RawMessage
+	playerID string
+	added    time.Time
 }
 
 // Buffer starts an event buffer.
@@ -107,7 +108,7 @@ func (b *Buffer) Add(ctx context.Context, event Event) error {
 	if b.closed {
 		return ErrClosed
 	}
-	b.queue = append(b.queue, bufferedEvent{data, time.Now()})
+	b.queue = append(b.queue, bufferedEvent{data, event.PlayerID, time.Now()})
 	b.bytes += len(data)
 	if len(b.queue) == 1 || b.batchIsFull() {
 		b.wakeSender()
@@ -148,8 +149,8 @@ func (b *Buffer) Close(ctx context.Context) error {
 func (b *Buffer) run(ctx context.Context) {
 	defer close(b.stopped)
 	defer b.abort()
-	for batch := b.nextBatch(); batch != nil; batch = b.nextBatch() {
-		_, err := b.client.appendEncoded(ctx, batch, nil)
+	for batch, playerID := b.nextBatch(); batch != nil; batch, playerID = b.nextBatch() {
+		_, err := b.client.appendEncoded(ctx, batch, playerID, nil)
 		var partial *AppendError
 		if errors.As(err, &partial) {
 			for _, failed := range partial.Failed {
@@ -172,8 +173,9 @@ func (b *Buffer) run(ctx context.Context) {
 	}
 }
 
-// nextBatch waits until a batch is due. It returns nil when the buffer is closed and empty.
-func (b *Buffer) nextBatch() []json.RawMessage {
+// nextBatch waits until a batch is due. It returns nil when the buffer is closed and empty. playerID is the player of
+// all the batch's events, or empty.
+func (b *Buffer) nextBatch() (batch []json.RawMessage, playerID string) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	for len(b.queue) > 0 || !b.closed {
@@ -192,7 +194,6 @@ func (b *Buffer) nextBatch() []json.RawMessage {
 		}
 		b.mu.Lock()
 	}
-	var batch []json.RawMessage
 	size := 0
 	for _, event := range b.queue[:min(len(b.queue), b.options.BatchSize)] {
 		if size += len(event.data); size > batchBytesMax && batch != nil {
@@ -200,7 +201,7 @@ func (b *Buffer) nextBatch() []json.RawMessage {
 		}
 		batch = append(batch, event.data)
 	}
-	return batch
+	return batch, onlyPlayer(b.queue[:len(batch)], func(e bufferedEvent) string { return e.playerID })
 }
 
 func (b *Buffer) report(data json.RawMessage, err error) {

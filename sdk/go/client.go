@@ -14,6 +14,11 @@
 // A call retries transient failures on the next address until its context or the client's timeout ends. Every write
 // has an idempotency key, so retries apply it at most once. If the result of a write cannot be determined, the error
 // is an [*OutcomeUnknownError].
+//
+// # Routing
+//
+// A read, transaction or append of a single player goes first to the leader of the player's shard, if the leader is
+// among the client's addresses.
 package galoo
 
 import (
@@ -30,7 +35,8 @@ import (
 type Client struct {
 	game           string
 	addresses      []string
-	preferred      atomic.Int64 // The index of the address to try first.
+	preferred      atomic.Int64 // The index of the address to use unless a request is routed.
+	router         *router      // Nil with one address.
 	http           *http.Client
 	ownsTransport  bool
 	timeout        time.Duration
@@ -92,6 +98,9 @@ func Connect(addresses []string, game string, options ...Option) (*Client, error
 			return nil, err
 		}
 		c.addresses = append(c.addresses, strings.TrimRight(address, "/"))
+	}
+	if len(c.addresses) > 1 {
+		c.router = newRouter(len(c.addresses))
 	}
 	if c.http.Transport == nil {
 		config, err := c.security.tlsConfig()

@@ -84,11 +84,12 @@ func (c *Client) Append(ctx context.Context, events []Event, options ...WriteOpt
 			return AppendResult{}, fmt.Errorf("%w (event %d; no event was sent)", err, i)
 		}
 	}
-	return c.appendEncoded(ctx, encoded, options)
+	return c.appendEncoded(ctx, encoded, onlyPlayer(events, func(e Event) string { return e.PlayerID }), options)
 }
 
+// appendEncoded stores a batch. playerID is the player of all its events, or empty.
 func (c *Client) appendEncoded(
-	ctx context.Context, events []json.RawMessage, options []WriteOption,
+	ctx context.Context, events []json.RawMessage, playerID string, options []WriteOption,
 ) (AppendResult, error) {
 	var result AppendResult
 	key, err := writeKey(options)
@@ -102,7 +103,8 @@ func (c *Client) appendEncoded(
 			Error  wireError
 		}
 	}
-	err = post(ctx, c, "/events", key, object{"events": events}, func(r *response) error {
+	e := effect{mayWrite: true, key: key, playerID: playerID}
+	err = post(ctx, c, "/events", e, object{"events": events}, func(r *response) error {
 		if len(r.Results) != len(events) {
 			return malformed(fmt.Errorf("%d results for %d events", len(r.Results), len(events)))
 		}
@@ -155,7 +157,8 @@ func (c *Client) Scan(ctx context.Context, options ScanOptions) iter.Seq2[Stored
 		request := options.request()
 		for {
 			var current *page
-			if err := post(ctx, c, "/scan", "", request, func(p *page) error { current = p; return nil }); err != nil {
+			err := post(ctx, c, "/scan", effect{}, request, func(p *page) error { current = p; return nil })
+			if err != nil {
 				yield(StoredEvent{}, err)
 				return
 			}

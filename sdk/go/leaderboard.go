@@ -79,7 +79,8 @@ func (l Leaderboard) query(ctx context.Context, request object) (Standings, erro
 		EndMS   *int64 `json:"period_end_ms"`
 	}
 	var result Standings
-	err := post(ctx, l.client, "/leaderboards/"+url.PathEscape(l.name)+"/query", "", request, func(r *response) error {
+	path := "/leaderboards/" + url.PathEscape(l.name) + "/query"
+	err := post(ctx, l.client, path, effect{}, request, func(r *response) error {
 		result = Standings{Total: r.Total, PeriodStart: optionalTime(r.StartMS), PeriodEnd: optionalTime(r.EndMS)}
 		for _, e := range r.Entries {
 			result.Entries = append(result.Entries, Entry{e.Rank, e.PlayerID, e.Score.value, optionalTime(e.AchievedMS)})

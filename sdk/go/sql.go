@@ -55,7 +55,7 @@ func (c *Client) SQL(ctx context.Context, query string, parameters ...any) (Tabl
 	}
 	var table Table
 	request := object{"query": query, "parameters": encoded}
-	err := postWith(ctx, c, sqlPath, effect{mayWrite: mayWrite(query)}, request, func(r *response) (err error) {
+	err := post(ctx, c, sqlPath, effect{mayWrite: mayWrite(query)}, request, func(r *response) (err error) {
 		rows := make([][]any, len(r.Rows))
 		for i, row := range r.Rows {
 			if len(row) != len(r.Columns) {

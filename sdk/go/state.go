@@ -115,7 +115,8 @@ func (c *Client) GetMany(ctx context.Context, playerIDs []string, options ...Rea
 		}
 	}
 	players := make([]Player, len(playerIDs))
-	err := post(ctx, c, "/read", "", request, func(r *response) error {
+	e := effect{playerID: onlyPlayer(playerIDs, func(id string) string { return id })}
+	err := post(ctx, c, "/read", e, request, func(r *response) error {
 		if len(r.Players) != len(players) {
 			return malformed(fmt.Errorf("%d players for %d ids", len(r.Players), len(players)))
 		}

@@ -136,16 +136,16 @@ func (s *Subscription) connect() error {
 	} else if s.options.FromStart {
 		path = "/events/stream?from=start"
 	}
-	return s.client.retry(s.ctx, effect{}, func(attemptCtx context.Context, address string) error {
+	return s.client.retry(s.ctx, effect{}, func(attemptCtx context.Context, x *exchange) error {
 		// The stream outlives the attempt, whose deadline applies only until the position arrives.
 		ctx, cancel := context.WithCancel(s.ctx)
 		defer context.AfterFunc(attemptCtx, cancel)()
-		body, err := s.client.send(ctx, address, path, "", nil)
+		body, err := s.client.send(ctx, x, path, "", nil)
 		if err != nil {
 			cancel()
 			return err
 		}
-		opened := &stream{address: address, body: body, cancel: cancel, idleTimeout: s.options.IdleTimeout}
+		opened := &stream{address: x.address, body: body, cancel: cancel, idleTimeout: s.options.IdleTimeout}
 		opened.lines = bufio.NewScanner(opened)
 		opened.lines.Buffer(nil, responseBytesMax)
 		var first message

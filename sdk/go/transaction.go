@@ -81,7 +81,8 @@ func (tx *Tx) Commit(ctx context.Context, options ...WriteOption) (Committed, er
 		Results   []struct{ Values []wireValue }
 		Duplicate bool
 	}
-	err = post(ctx, tx.client, "/transactions", key, request, func(r *response) error {
+	e := effect{mayWrite: true, key: key, playerID: onlyPlayer(tx.writes, func(w *Write) string { return w.playerID })}
+	err = post(ctx, tx.client, "/transactions", e, request, func(r *response) error {
 		if len(r.Results) != len(writes) {
 			return malformed(fmt.Errorf("%d results for %d writes", len(r.Results), len(writes)))
 		}

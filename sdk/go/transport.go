@@ -48,19 +48,21 @@ func writeKey(options []WriteOption) (string, error) {
 	return key, nil
 }
 
-// effect describes what a request may change. The zero value is a read.
+// effect describes what a request may change, and which player it concerns. The zero value is a read.
 type effect struct {
 	mayWrite bool
 	key      string // A write without a key is not sent again once it may have been applied.
+	playerID string // The player of a request that names exactly one. Such a request must be safe to repeat.
 }
 
-// post sends a JSON request and passes the successful response to parse. The key is empty for reads.
-func post[R any](ctx context.Context, c *Client, path, key string, request object, parse func(*R) error) error {
-	return postWith(ctx, c, path, effect{mayWrite: key != "", key: key}, request, parse)
+// exchange is one attempt on one address.
+type exchange struct {
+	address string
+	route   string // The Galoo-Route header of the response, which send stores.
 }
 
-// postWith is like post, but also sends writes that have no key.
-func postWith[R any](ctx context.Context, c *Client, path string, e effect, request object, parse func(*R) error) error {
+// post sends a JSON request and passes the successful response to parse.
+func post[R any](ctx context.Context, c *Client, path string, e effect, request object, parse func(*R) error) error {
 	body, err := encodeJSON(request)
 	if err != nil {
 		return err
@@ -69,8 +71,8 @@ func postWith[R any](ctx context.Context, c *Client, path string, e effect, requ
 		message := fmt.Sprintf("the request has %d bytes; the limit is %d", len(body), requestBytesMax)
 		return &Error{Code: CodeTooLarge, Message: message}
 	}
-	return c.retry(ctx, e, func(ctx context.Context, address string) error {
-		stream, err := c.send(ctx, address, path, e.key, body)
+	return c.retry(ctx, e, func(ctx context.Context, x *exchange) error {
+		stream, err := c.send(ctx, x, path, e.key, body)
 		if err != nil {
 			return err
 		}
@@ -92,21 +94,41 @@ func postWith[R any](ctx context.Context, c *Client, path string, e effect, requ
 	})
 }
 
-// retry runs attempts on successive addresses until one has a final result or the deadline passes.
-func (c *Client) retry(ctx context.Context, e effect, attempt func(context.Context, string) error) error {
+// retry runs attempts on successive addresses until one has a final result or the deadline passes. A single-player
+// request may first make one routed attempt on another address than the preferred one.
+func (c *Client) retry(ctx context.Context, e effect, attempt func(context.Context, *exchange) error) error {
 	if err := ctx.Err(); err != nil {
 		return err
 	}
 	ctx, cancel := context.WithTimeout(ctx, c.timeout)
 	defer cancel()
 	ambiguous, onlyTLSFailed := false, true
-	node := c.preferred.Load()
-	for failures := 0; ; failures++ {
-		attemptCtx, cancelAttempt := context.WithTimeout(ctx, c.attemptTimeout)
-		err := attempt(attemptCtx, c.addresses[node])
+	hasRouting := c.router != nil && e.playerID != ""
+	preferred := c.preferred.Load()
+	node := preferred
+	if hasRouting {
+		node = c.router.choose(e.playerID, preferred, time.Now())
+	}
+	isRouted := node != preferred
+	failures := 0 // Excludes a routed attempt.
+	for attempts := 1; ; attempts++ {
+		timeout := c.attemptTimeout
+		if isRouted {
+			// An address that hangs must leave time for the preferred one.
+			deadline, _ := ctx.Deadline()
+			timeout = min(timeout, time.Until(deadline)/2, routedAttemptMax)
+		}
+		attemptCtx, cancelAttempt := context.WithTimeout(ctx, timeout)
+		x := exchange{address: c.addresses[node]}
+		err := attempt(attemptCtx, &x)
 		cancelAttempt()
-		// A rejection or a key conflict is the key's stored result, so it also decides the earlier attempts.
 		failure, ok := err.(*Error)
+		if hasRouting {
+			hasFailed := ok && failure.Retryable && ctx.Err() != context.Canceled
+			c.router.record(node, x.route, time.Now(), hasFailed)
+		}
+
+		// A rejection or a key conflict is the key's stored result, so it also decides the earlier attempts.
 		if !ok || failure.Code == CodeKeyConflict {
 			return err
 		}
@@ -116,13 +138,22 @@ func (c *Client) retry(ctx context.Context, e effect, attempt func(context.Conte
 			return failure
 		}
 		mayApplyTwice := ambiguous && e.mayWrite && e.key == ""
-		if failure.Retryable && !mayApplyTwice {
-			node = c.failOver(node)
-			if sleep(ctx, failure.RetryAfter+backoff(failures, 20*time.Millisecond, time.Second)) {
+		// Even a permanent error of a routed attempt may be specific to its address, such as a misconfigured proxy's.
+		if isRouted || (failure.Retryable && !mayApplyTwice) {
+			delay := failure.RetryAfter
+			if isRouted {
+				isRouted = false
+				node = c.preferred.Load()
+			} else {
+				node = c.failOver(node)
+				delay += backoff(failures, 20*time.Millisecond, time.Second)
+				failures++
+			}
+			if sleep(ctx, delay) {
 				continue
 			}
 			failure.cause = errors.Join(ctx.Err(), failure.cause)
-			failure.Message = fmt.Sprintf("%s (%v after attempt %d)", failure.Message, ctx.Err(), failures+1)
+			failure.Message = fmt.Sprintf("%s (%v after attempt %d)", failure.Message, ctx.Err(), attempts)
 		}
 		if ambiguous && e.mayWrite {
 			return &OutcomeUnknownError{Key: e.key, Cause: failure}
@@ -139,12 +170,12 @@ func (c *Client) failOver(failed int64) int64 {
 }
 
 // send makes one request, a GET if there is no body, and returns the body of a successful response.
-func (c *Client) send(ctx context.Context, address, path, key string, body []byte) (io.ReadCloser, error) {
+func (c *Client) send(ctx context.Context, x *exchange, path, key string, body []byte) (io.ReadCloser, error) {
 	method := http.MethodPost
 	if body == nil {
 		method = http.MethodGet
 	}
-	target := address + "/v1/games/" + url.PathEscape(c.game) + path
+	target := x.address + "/v1/games/" + url.PathEscape(c.game) + path
 	request, err := http.NewRequestWithContext(ctx, method, target, bytes.NewReader(body))
 	if err != nil {
 		return nil, invalid("%v", err)
@@ -166,6 +197,7 @@ func (c *Client) send(ctx context.Context, address, path, key string, body []byt
 	if err != nil {
 		return nil, networkError(err)
 	}
+	x.route = response.Header.Get(routeHeader)
 	if response.StatusCode == http.StatusOK {
 		return response.Body, nil
 	}

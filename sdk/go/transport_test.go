@@ -65,7 +65,7 @@ func TestRefusedConnectionIsDefiniteOnlyIfNothingWasSent(t *testing.T) {
 	c.timeout = time.Second
 	equal(t, CodeOf(increment(ctx, c)), CodeOutcomeUnknown)
 	c.timeout = time.Minute
-	_, err := c.send(ctx, m.URL, "/transactions", "k", []byte("{}"))
+	_, err := c.send(ctx, &exchange{address: m.URL}, "/transactions", "k", []byte("{}"))
 	equal(t, err.(*Error).ambiguous, false)
 }
 
