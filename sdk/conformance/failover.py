@@ -40,11 +40,19 @@ class Job:
 
 
 def increments(game: galoo.Game, prefix: str) -> Job:
-    players = [f"{prefix}-counter-a", f"{prefix}-counter-b"]
+    return increments_of(game, [f"{prefix}-counter-a", f"{prefix}-counter-b"])
 
+
+def single_player_increments(game: galoo.Game, prefix: str) -> Job:
+    """The SDK learns that the victim leads the player's shard, and must not depend on that after the kill."""
+    return increments_of(game, [f"{prefix}-counter"])
+
+
+def increments_of(game: galoo.Game, players: list[str]) -> Job:
     def check(result: Any) -> None:
         expect_equal(result, {"done": INCREMENTS}, "result")
-        expect_equal([player.get("stats", "n") for player in game.get_many(players)], [INCREMENTS] * 2, "counters")
+        counters = [player.get("stats", "n") for player in game.get_many(players)]
+        expect_equal(counters, [INCREMENTS] * len(players), "counters")
 
     request = {"op": "increments", "player_ids": players, "count": INCREMENTS, "workers": WORKERS}
     return Job(request, lambda _: game.get(players[0]).get("stats", "n", 0) > WORKERS, check)
@@ -127,7 +135,7 @@ def run(cluster: Cluster, sdks: list[Sdk], victim: Node) -> list[str]:
         cluster.lead_all(name, victim)
         trials = []
         for sdk in sdks:
-            for make_job in (subscription, increments, transfers, buffer):
+            for make_job in (subscription, increments, single_player_increments, transfers, buffer):
                 job = make_job(game, sdk.name)
                 ports = [sdk.port(node) for node in cluster.nodes]
                 relay = stack.enter_context(Relay(ports, cluster.nodes.index(victim), job.should_hold))

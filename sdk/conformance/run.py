@@ -13,6 +13,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "tools/harness/pyth
 import chaos
 import drivers
 import failover
+import routing
 import trade
 from scenarios import Scenarios
 from security import Security
@@ -21,14 +22,14 @@ from galoo_nodes import expect, running
 
 
 def conformance(binary: str, names: list[str], kills: int) -> None:
-    """Runs each SDK's scenarios and security checks on a secure cluster, and the failover test on an insecure one."""
+    """Runs the scenarios and security checks on a secure cluster, then routing and failover on an insecure one."""
     with tempfile.TemporaryDirectory() as scratch:
         sdks = [drivers.build(name, Path(scratch)) for name in names]
         with running(binary, 3, is_secure=True) as cluster:
             suite = unittest.TestSuite(tests.for_sdk(cluster, sdk) for tests in (Scenarios, Security) for sdk in sdks)
             expect(unittest.TextTestRunner().run(suite).wasSuccessful(), "some scenarios failed")
         with running(binary, 3) as cluster:
-            failures = []
+            failures = routing.run(cluster, sdks)
             for victim in cluster.nodes[:kills]:
                 failures += failover.run(cluster, sdks, victim)
             expect(not failures, "\n".join(failures))
