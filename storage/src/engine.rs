@@ -1,10 +1,14 @@
 //! The minimal interface to the ordered key-value store that holds shards.
 //!
 //! There are two implementations: [`rocks`] (RocksDB without a write-ahead log, for production) and [`memory`] (for
-//! tests and the simulator). A write is atomic across column families. It is guaranteed durable only after
+//! tests and the simulator). A node puts a row cache ([`cached`]) in front of its engine.
+//!
+//! A write is atomic across column families. It is guaranteed durable only after
 //! [`Engine::flush`], and the Raft log covers unflushed writes. The persisted state is always a prefix of the writes:
 //! if a row is persisted, so is every earlier write in every column family (INV-S1).
 
+pub(crate) mod bounded;
+pub mod cached;
 mod gc;
 mod manifest;
 pub mod memory;
@@ -162,6 +166,11 @@ pub trait Reader: Send + Sync {
         keys.iter().map(|key| self.get(family, key)).collect()
     }
 
+    /// Returns what [`Self::get`] would if the row is in the row cache, and otherwise `None`.
+    fn get_cached(&self, _family: Family, _key: &[u8]) -> Option<Option<Vec<u8>>> {
+        None
+    }
+
     /// Returns the rows of `[range.start, range.end)`.
     fn rows(&self, family: Family, range: Range<&[u8]>, direction: Direction) -> Result<Box<dyn Rows + '_>>;
 }
@@ -175,6 +184,8 @@ pub struct Load {
     pub block_cache_bytes: u64,
     /// The part of `block_cache_bytes` that readers have pinned.
     pub pinned_bytes: u64,
+    /// The size of the row cache's entries, in bytes.
+    pub row_cache_bytes: u64,
     /// The memory of table readers outside the block cache, in bytes.
     pub table_reader_bytes: u64,
     /// Whether writes are stalled until flushes or compactions catch up.

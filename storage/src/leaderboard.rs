@@ -14,6 +14,7 @@ pub(crate) mod entry;
 mod forest;
 pub(crate) mod layout;
 pub mod maintenance;
+mod node;
 mod ranking;
 mod read;
 pub(crate) mod tree;

@@ -35,7 +35,6 @@ use galoo_proto::{
 };
 use prost::Message;
 
-pub(crate) use self::events::{event_rows, stored_events};
 pub use self::{
     batches::{BATCH_ROWS_MAX, Batches},
     catalog::{Catalog, CatalogEntry, KindCounts},
@@ -45,14 +44,18 @@ pub use self::{
     rollback::RollbackPlan,
     rows::FamilyPage,
     sparse::SparseRanges,
-    state::{CellQuery, RowCells, StateScan, newest},
+    state::{CellQuery, RowCells, StateScan, newest, stored_cells},
     timeline::position_of,
     transactions::is_locked,
+};
+pub(crate) use self::{
+    events::{event_rows, stored_events},
+    state::cell_rows,
 };
 use crate::{
     Error, Result,
     chunk::index::{ChunkIndexes, IndexedChunk},
-    engine::{Direction, Family, Reader},
+    engine::{Direction, Family, Reader, bounded::BoundedReader},
     erasure::Erasures,
     key,
     rollup::read::remote::RemoteFolds,
@@ -265,6 +268,18 @@ impl View {
     /// command, and is never earlier than that.
     pub fn at(self, now: Hlc) -> Self {
         Self { now: now.max(self.hlc()), ..self }
+    }
+
+    /// Returns copies of `views` whose reads fail with [`Error::Cancelled`] before they have together done much work.
+    ///
+    /// Returns `None` unless the views are local and share one snapshot.
+    pub fn bounded(views: &[Self]) -> Option<Arc<[Self]>> {
+        let snapshot = &views.first()?.reader;
+        if views.iter().any(|view| view.remote_location.is_some() || !Arc::ptr_eq(&view.reader, snapshot)) {
+            return None;
+        }
+        let reader: Arc<dyn Reader> = Arc::new(BoundedReader::new(snapshot.clone()));
+        Some(views.iter().map(|view| Self { reader: reader.clone(), ..view.clone() }).collect())
     }
 
     /// Records that the shard is on another node, so that callers can push work down to it.

@@ -23,8 +23,8 @@ use galoo_proto::{Hlc, Keyspace};
 use rocksdb::{
     BlockBasedIndexType, BlockBasedOptions, BottommostLevelCompaction, BoundColumnFamily, Cache,
     ColumnFamilyDescriptor, CompactOptions, CompactionDecision, DBCompactionStyle, DBCompressionType,
-    DBRawIteratorWithThreadMode, DBWithThreadMode, FlushOptions, MultiThreaded, ReadOptions, ReadTier,
-    SnapshotWithThreadMode, UniversalCompactOptions, WaitForCompactOptions, WriteOptions,
+    DBRawIteratorWithThreadMode, DBWithThreadMode, DataBlockIndexType, FlushOptions, MultiThreaded, ReadOptions,
+    ReadTier, SnapshotWithThreadMode, UniversalCompactOptions, WaitForCompactOptions, WriteOptions,
     compaction_filter::CompactionFilter,
     compaction_filter_factory::{CompactionFilterContext, CompactionFilterFactory},
     properties,
@@ -46,7 +46,7 @@ pub struct Options {
     /// The total memtable size that triggers a flush, in bytes. If flushes fall behind, memtables grow to a multiple of
     /// this before writes stall (see [`Engine::load`]).
     pub memtable_bytes_max: usize,
-    /// The capacity of the least-recently-used block cache, in bytes.
+    /// The capacity of the block cache, in bytes.
     pub block_cache_bytes_max: usize,
     /// The number of threads for flushes and compactions.
     pub background_jobs_max: i32,
@@ -144,7 +144,16 @@ fn family_options(
     table.set_block_size(16 << 10);
     options.set_compression_type(DBCompressionType::Lz4);
     options.set_max_write_buffer_number(MEMTABLES_MAX);
-    options.set_write_buffer_size(MEMTABLE_BYTES_MIN.max(memtable_bytes_max / 4));
+    let write_buffer_bytes = MEMTABLE_BYTES_MIN.max(memtable_bytes_max / 4);
+    options.set_write_buffer_size(write_buffer_bytes);
+    if matches!(family, Family::Cells | Family::Producers) {
+        // Most reads of these families are lookups, and each one that misses the caches decompresses a whole block.
+        table.set_block_size(4 << 10);
+        table.set_data_block_index_type(DataBlockIndexType::BinaryAndHash);
+        // The filter of a memtable is allocated up front and counts against the budget, so it must scale with that.
+        options.set_memtable_whole_key_filtering(true);
+        options.set_memtable_prefix_bloom_ratio(memtable_bytes_max as f64 / 512.0 / write_buffer_bytes as f64);
+    }
     match family {
         Family::Cells | Family::History => {
             filter(&mut table);
@@ -210,7 +219,8 @@ impl RocksEngine {
         // The default preallocates 4 MiB, however small the manifest is.
         database.set_manifest_preallocation_size(256 << 10);
         database.set_paranoid_checks(true);
-        let cache = Cache::new_lru_cache(options.block_cache_bytes_max);
+        // A lookup in the clock cache takes no lock and reorders no list. An entry size of 0 lets it size its table.
+        let cache = Cache::new_hyper_clock_cache(options.block_cache_bytes_max, 0);
         let gc_times = Arc::default();
         let db = Db::open_cf_descriptors(&database, dir, families(options, &cache, &gc_times))?;
         Ok(Self { db: Arc::new(db), cache, gc_times, snapshots: Arc::default(), ended: Arc::default() })
@@ -334,6 +344,12 @@ fn read_options(range: &Range<Vec<u8>>) -> ReadOptions {
     options
 }
 
+fn get_many(db: &Db, family: Family, keys: &[Vec<u8>], options: &ReadOptions) -> Result<Vec<Option<Vec<u8>>>> {
+    let is_sorted = false;
+    let found = db.batched_multi_get_cf_opt(&handle(db, family), keys, is_sorted, options);
+    found.into_iter().map(|found| Ok(found?.map(|value| value.to_vec()))).collect()
+}
+
 struct NoRows;
 
 impl Rows for NoRows {
@@ -348,11 +364,7 @@ impl Reader for RocksEngine {
     }
 
     fn get_many(&self, family: Family, keys: &[Vec<u8>]) -> Result<Vec<Option<Vec<u8>>>> {
-        let found = self.db.batched_multi_get_cf(&handle(&self.db, family), keys, false);
-        Ok(found
-            .into_iter()
-            .map(|found| Ok(found?.map(|value| value.to_vec())))
-            .collect::<Result<_, rocksdb::Error>>()?)
+        get_many(&self.db, family, keys, &ReadOptions::default())
     }
 
     fn rows(&self, family: Family, range: Range<&[u8]>, direction: Direction) -> Result<Box<dyn Rows + '_>> {
@@ -369,7 +381,8 @@ impl Engine for RocksEngine {
     fn write(&self, batch: WriteBatch) -> Result<()> {
         let handles = Family::ALL.map(|family| handle(&self.db, family));
         let of = |family: Family| &handles[family as usize];
-        let mut rows = rocksdb::WriteBatch::default();
+        // Each change also has a type, a family and two lengths.
+        let mut rows = rocksdb::WriteBatch::with_capacity_bytes(batch.bytes() + 12 * (batch.changes().len() + 1));
         for change in batch.changes() {
             match change {
                 Change::Put(family, key, value) => rows.put_cf(of(*family), key, value),
@@ -493,6 +506,7 @@ impl Engine for RocksEngine {
             memtable_bytes: all(properties::CUR_SIZE_ALL_MEM_TABLES)?,
             block_cache_bytes: self.cache.get_usage() as u64,
             pinned_bytes: self.cache.get_pinned_usage() as u64,
+            row_cache_bytes: 0,
             table_reader_bytes: all(properties::ESTIMATE_TABLE_READERS_MEM)?,
             writes_stopped: self.db.property_int_value(properties::IS_WRITE_STOPPED)?.unwrap_or(0) > 0,
             slowed_to: self.db.property_int_value(properties::ACTUAL_DELAYED_WRITE_RATE)?.unwrap_or(0),
@@ -584,9 +598,9 @@ impl Reader for SnapshotReader {
 
     fn get_many(&self, family: Family, keys: &[Vec<u8>]) -> Result<Vec<Option<Vec<u8>>>> {
         self.seen()?.snapshot.with_dependent(|db, snapshot| {
-            let family = handle(db, family);
-            let found = snapshot.multi_get_cf(keys.iter().map(|key| (&family, key)));
-            Ok(found.into_iter().collect::<Result<_, rocksdb::Error>>()?)
+            let mut options = ReadOptions::default();
+            options.set_snapshot(snapshot);
+            get_many(db, family, keys, &options)
         })
     }
 

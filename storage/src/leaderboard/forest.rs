@@ -11,7 +11,8 @@ use std::{
 
 use super::{
     layout::Tree,
-    tree::{self, DEPTH_MAX, Node, ROOT},
+    node::{Node, corrupt},
+    tree::{DEPTH_MAX, ROOT},
 };
 use crate::{Result, engine::Family, view::View};
 
@@ -21,7 +22,7 @@ const LOOKUP_KEYS_MAX: usize = 192;
 const CACHED_NODES_MAX: usize = 2_048;
 
 /// Looks up rows of leaderboard indexes. Each key comes with the index of its view.
-pub(super) fn get_rows(views: &[View], keys: &[(usize, Vec<u8>)]) -> Result<Vec<Option<Vec<u8>>>> {
+pub(super) fn get_rows(views: &[View], mut keys: Vec<(usize, Vec<u8>)>) -> Result<Vec<Option<Vec<u8>>>> {
     // The views of the shards on one node share a snapshot.
     let mut by_snapshot: BTreeMap<usize, Vec<usize>> = BTreeMap::new();
     for (index, (view, _)) in keys.iter().enumerate() {
@@ -30,7 +31,7 @@ pub(super) fn get_rows(views: &[View], keys: &[(usize, Vec<u8>)]) -> Result<Vec<
     }
     let mut rows = vec![None; keys.len()];
     for indexes in by_snapshot.values().flat_map(|indexes| indexes.chunks(LOOKUP_KEYS_MAX)) {
-        let batch: Vec<Vec<u8>> = indexes.iter().map(|index| keys[*index].1.clone()).collect();
+        let batch: Vec<Vec<u8>> = indexes.iter().map(|index| std::mem::take(&mut keys[*index].1)).collect();
         let found = views[keys[indexes[0]].0].reader().get_many(Family::Producers, &batch)?;
         indexes.iter().zip(found).for_each(|(index, row)| rows[*index] = row);
     }
@@ -45,25 +46,27 @@ pub(super) struct Forest {
     views: Arc<[View]>,
     /// Each tree with the index of its view.
     trees: Vec<(usize, Tree)>,
-    cache: HashMap<NodeId, Arc<Node>>,
+    cache: HashMap<NodeId, Node, foldhash::fast::RandomState>,
 }
 
 impl Forest {
     pub(super) fn new(views: Arc<[View]>, trees: Vec<(usize, Tree)>) -> Self {
-        Self { views, trees, cache: HashMap::new() }
+        // One descent of a tree with up to a million keys visits four nodes.
+        let cache = HashMap::with_capacity_and_hasher(4 * trees.len(), Default::default());
+        Self { views, trees, cache }
     }
 
-    fn nodes(&mut self, wanted: &[NodeId]) -> Result<Vec<Arc<Node>>> {
+    fn nodes(&mut self, wanted: &[NodeId]) -> Result<Vec<&Node>> {
         if self.cache.len() > CACHED_NODES_MAX {
             self.cache.clear();
         }
         let missing: Vec<NodeId> = wanted.iter().copied().filter(|id| !self.cache.contains_key(id)).collect();
         let key = |(tree, id): &NodeId| (self.trees[*tree].0, self.trees[*tree].1.node_key(*id));
         let keys: Vec<_> = missing.iter().map(key).collect();
-        for ((tree, id), row) in missing.into_iter().zip(get_rows(&self.views, &keys)?) {
-            self.cache.insert((tree, id), Arc::new(tree::decode(id, row.as_deref())?));
+        for ((tree, id), row) in missing.into_iter().zip(get_rows(&self.views, keys)?) {
+            self.cache.insert((tree, id), Node::decode(row, id == ROOT)?);
         }
-        Ok(wanted.iter().map(|id| self.cache[id].clone()).collect())
+        Ok(wanted.iter().map(|id| &self.cache[id]).collect())
     }
 
     fn roots(&self) -> Vec<NodeId> {
@@ -73,7 +76,7 @@ impl Forest {
     /// Returns the number of keys in each tree.
     pub(super) fn sizes(&mut self) -> Result<Vec<u64>> {
         let roots = self.roots();
-        Ok(self.nodes(&roots)?.iter().map(|root| tree::size(root)).collect())
+        Ok(self.nodes(&roots)?.into_iter().map(Node::size).collect())
     }
 
     /// Returns the number of keys below `key` in each tree.
@@ -82,19 +85,19 @@ impl Forest {
         for _ in 0..DEPTH_MAX {
             let nodes = self.nodes(&level)?;
             for ((tree, _), node) in std::mem::take(&mut level).into_iter().zip(nodes) {
-                if tree::is_leaf(&node) {
-                    positions[tree] += node.keys.partition_point(|stored| stored.as_slice() < key) as u64;
+                if node.is_leaf() {
+                    positions[tree] += node.search(key).unwrap_or_else(|smaller| smaller) as u64;
                 } else {
-                    let slot = tree::slot_of(&node, key);
-                    positions[tree] += node.counts[..slot].iter().sum::<u64>();
-                    level.push((tree, node.children[slot]));
+                    let slot = node.slot_of(key);
+                    positions[tree] += node.slots[..slot].iter().map(|slot| slot.count).sum::<u64>();
+                    level.push((tree, node.slots[slot].child));
                 }
             }
             if level.is_empty() {
                 return Ok(positions);
             }
         }
-        Err(tree::corrupt("it is too deep"))
+        Err(corrupt("it is too deep"))
     }
 
     /// Returns the keys at a range of positions in each tree, in order.
@@ -107,23 +110,24 @@ impl Forest {
             let nodes = self.nodes(&level.iter().map(|(id, _)| *id).collect::<Vec<_>>())?;
             for (((tree, _), mut first), node) in std::mem::take(&mut level).into_iter().zip(nodes) {
                 let range = &ranges[tree];
-                if tree::is_leaf(&node) {
-                    let keys = (first..).zip(&node.keys).filter(|(position, _)| range.contains(position));
-                    slices[tree].extend(keys.map(|(_, key)| key.clone()));
+                if node.is_leaf() {
+                    let keys = (first..).zip(node.keys()).filter(|(position, _)| range.contains(position));
+                    slices[tree].extend(keys.map(|(_, key)| key.to_vec()));
+                    continue;
                 }
-                for (child, count) in node.children.iter().zip(&node.counts) {
-                    if first < range.end && range.start < first + count {
-                        level.push(((tree, *child), first));
+                for slot in &node.slots {
+                    if first < range.end && range.start < first + slot.count {
+                        level.push(((tree, slot.child), first));
                     }
-                    first += count;
+                    first += slot.count;
                 }
             }
             if level.is_empty() {
                 let is_complete =
                     slices.iter().zip(ranges).all(|(keys, range)| keys.len() as u64 == range.end - range.start);
-                return if is_complete { Ok(slices) } else { Err(tree::corrupt("its counts are wrong")) };
+                return if is_complete { Ok(slices) } else { Err(corrupt("its counts are wrong")) };
             }
         }
-        Err(tree::corrupt("it is too deep"))
+        Err(corrupt("it is too deep"))
     }
 }

@@ -13,15 +13,19 @@
 
 use std::ops::{Range, RangeInclusive};
 
-use galoo_proto::{Keyspace, Token, TokenRange};
+use galoo_proto::{Keyspace, Token, TokenRange, record::LeaderboardNode};
+use prost::Message;
 
-use super::{entry::Entry, tree};
+use super::entry::Entry;
 use crate::{
     Error, Result,
     key::{LEADERBOARD, prefix_end, prefix_range, push_text, take_text, take_u64},
 };
 
 const PARTITION_BITS: u32 = 5;
+
+/// The length of a key up to and including the period.
+const INDEX_PREFIX_BYTES: usize = 26;
 
 const PLAYER: u8 = 1;
 const RANK_NODE: u8 = 2;
@@ -62,6 +66,11 @@ pub(crate) fn reaches(key: &[u8], start: Token) -> bool {
     key.get(9).is_some_and(|partition| *partition >= partition_of(start))
 }
 
+/// Returns whether a row of an index is that of a player, and not a node of a tree.
+pub(crate) fn is_player_key(key: &[u8]) -> bool {
+    key.get(INDEX_PREFIX_BYTES) == Some(&PLAYER)
+}
+
 /// The range of a partition's rows for the periods of a leaderboard that precede `period`.
 pub(crate) fn periods_before(keyspace: Keyspace, partition: u8, board: u64, period: u64) -> Range<Vec<u8>> {
     let start = |period| Index::new(keyspace, partition, board, period).prefix;
@@ -75,13 +84,14 @@ pub(crate) struct Index {
 }
 
 /// The location of a tree's nodes.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Tree(Vec<u8>);
 
 impl Index {
     pub(crate) fn new(keyspace: Keyspace, partition: u8, board: u64, period: u64) -> Self {
-        let mut prefix = tagged(keyspace, &[partition]);
-        prefix.extend_from_slice(&board.to_be_bytes());
-        prefix.extend_from_slice(&period.to_be_bytes());
+        let keyspace = keyspace.0.to_be_bytes();
+        let prefix = [&keyspace[..], &[LEADERBOARD, partition], &board.to_be_bytes(), &period.to_be_bytes()].concat();
+        debug_assert_eq!(prefix.len(), INDEX_PREFIX_BYTES);
         Self { partition, prefix }
     }
 
@@ -147,7 +157,8 @@ pub(crate) fn describe(rest: &mut &[u8], value: &[u8]) -> Result<Description> {
         RANK_NODE | EXPIRY_NODE => {
             fields.push(("node", number.to_string()));
             let kind = if kind == RANK_NODE { "rank node" } else { "expiry node" };
-            Ok((kind, fields, format!("{:?}", tree::decode(number, Some(value))?)))
+            let node = LeaderboardNode::decode(value).map_err(|error| Error::row("leaderboard tree", error))?;
+            Ok((kind, fields, format!("{node:?}")))
         }
         _ => Err(malformed()),
     }

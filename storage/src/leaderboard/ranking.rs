@@ -14,7 +14,7 @@ use super::{
     forest::{Forest, get_rows},
     layout::{self, Index},
     maintenance::{expired_counts, foreign_entries},
-    tree,
+    node::corrupt,
 };
 use crate::{Error, Result, engine::Direction, view::View};
 
@@ -89,7 +89,7 @@ impl Ranking {
             keys.sort_unstable();
             keys.dedup();
             if keys.len() as u64 > *size {
-                return Err(tree::corrupt("it has fewer keys than players"));
+                return Err(corrupt("it has fewer keys than players"));
             }
         }
         Ok(Self { views, now, board: definition.id, order: definition.order(), period, forest, sizes, stale })
@@ -111,9 +111,12 @@ impl Ranking {
     pub fn around(&mut self, player: &str, before: usize, after: usize) -> Result<Vec<LeaderboardEntry>> {
         let Some(key) = self.sort_keys(&[player])?.pop() else { return Ok(Vec::new()) };
         let (rank, positions) = self.rank(&key)?;
-        let better = positions.iter().map(|position| 0..*position).collect();
-        let mut keys = Merge::new(Direction::Backward, better).take(self, before)?;
-        keys.reverse();
+        let mut keys = Vec::new();
+        if before > 0 {
+            let better = positions.iter().map(|position| 0..*position).collect();
+            keys = Merge::new(Direction::Backward, better).take(self, before)?;
+            keys.reverse();
+        }
         let first_rank = rank.saturating_sub(keys.len() as u64);
         if after == 0 {
             keys.push(key);
@@ -163,7 +166,7 @@ impl Ranking {
         let positions = self.forest.positions(key)?;
         let stale: usize = self.stale.iter().map(|keys| keys.partition_point(|stale| stale.as_slice() < key)).sum();
         let better = positions.iter().sum::<u64>().checked_sub(stale as u64);
-        Ok((better.ok_or_else(|| tree::corrupt("a player's key is missing"))? + 1, positions))
+        Ok((better.ok_or_else(|| corrupt("a player's key is missing"))? + 1, positions))
     }
 
     /// Returns the distinct sort keys of those `players` who have an entry, in order.
@@ -178,7 +181,7 @@ impl Ranking {
             }
         }
         let mut keys = Vec::new();
-        for row in get_rows(&self.views, &wanted)?.into_iter().flatten() {
+        for row in get_rows(&self.views, wanted)?.into_iter().flatten() {
             let entry = Entry::decode(&row)?;
             if entry.expires > self.now {
                 keys.push(entry.sort_key);

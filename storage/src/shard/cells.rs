@@ -26,7 +26,11 @@ use crate::{
     cell::{CurrentCell, Header, NEVER, PastVersion, Version},
     engine::Family,
     key::{self, CellKey, Selection},
+    view::cell_rows,
 };
+
+/// The most cells of a write that are looked up together.
+const PREFETCH_CELLS_MAX: usize = 16;
 
 /// The working copy of a cell during the evaluation of a command.
 #[derive(Default)]
@@ -220,6 +224,9 @@ impl ApplyBatch {
     ) -> Result<Result<EvaluatedWrite, Outcome>> {
         let player = write.player_id.as_str();
         let row_key = key::row(self.keyspace, player);
+        if matches!(evaluation, Evaluation::Checked(_)) {
+            self.prefetch(write)?;
+        }
         let mut header = self.header(&row_key)?;
         let mut drafts = Drafts::new();
 
@@ -296,6 +303,14 @@ impl ApplyBatch {
         }
 
         Ok(Ok(EvaluatedWrite { values, header: after, changed, kinds }))
+    }
+
+    /// Loads a row's header and the first cells that a write names into the row cache.
+    fn prefetch(&self, write: &PlayerWrite) -> Result<()> {
+        let tested = write.preconditions.iter().map(|condition| (&*condition.family, &*condition.qualifier));
+        let changed = write.mutations.iter().map(|mutation| (&*mutation.family, &*mutation.qualifier));
+        let named = tested.chain(changed).filter(|(family, _)| !family.is_empty()).take(PREFETCH_CELLS_MAX);
+        cell_rows(self.engine.as_ref(), self.keyspace, &write.player_id, named).map(drop)
     }
 
     /// Checks the changed drafts against the invariants, and adds their changes to `sums`.

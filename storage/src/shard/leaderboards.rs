@@ -285,9 +285,9 @@ impl ApplyBatch {
         };
         let row = new.encode();
         let has_expiry = new.expires != NEVER;
-        nodes.insert(&read, &index.ranks(), new.sort_key)?;
+        nodes.insert(&read, &index.ranks(), &new.sort_key)?;
         if has_expiry {
-            nodes.insert(&read, &index.expiries(), row.clone())?;
+            nodes.insert(&read, &index.expiries(), &row)?;
         }
         self.set(Family::Producers, index.player_key(player), row);
         self.note_leaderboard_period(target, has_expiry);

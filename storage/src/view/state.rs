@@ -24,6 +24,11 @@ pub struct RowCells {
 /// The number of rows and cells at which a [`StateScan`] page ends. The last player's row is always completed.
 const PAGE_CELLS_MAX: usize = 8_192;
 
+/// The rows that [`View::try_cells`] may read: up to 256, and fewer large ones.
+const QUICK_BYTES_MAX: usize = 128 << 10;
+/// The cost of reading a row besides that of its value.
+const ROW_COST_BYTES: usize = 512;
+
 /// Selects cells and the versions to read from them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CellQuery<'a> {
@@ -71,6 +76,36 @@ pub fn newest(
     Ok(Some(found.into_iter().collect()))
 }
 
+/// Returns the rows of a player's cells, given by family and qualifier, and then the row of the player's header.
+///
+/// They are usually in one block, which a batched lookup finds only once.
+pub(crate) fn cell_rows<'a>(
+    reader: &dyn Reader,
+    keyspace: Keyspace,
+    player: &str,
+    names: impl Iterator<Item = (&'a str, &'a str)>,
+) -> Result<Vec<Option<Vec<u8>>>> {
+    let cells = names.map(|(family, qualifier)| key::cell(keyspace, player, family, qualifier));
+    reader.get_many(Family::Cells, &cells.chain([key::row(keyspace, player)]).collect::<Vec<_>>())
+}
+
+/// Returns the newest values of a player's cells, even if they have expired, and caches what a write to them reads.
+///
+/// It uses no snapshot. The caller must ensure that `keyspace` holds the shard.
+pub fn stored_cells(
+    reader: &dyn Reader,
+    keyspace: Keyspace,
+    player: &str,
+    names: &[(&str, &str)],
+) -> Result<Vec<Option<Cell>>> {
+    let rows = cell_rows(reader, keyspace, player, names.iter().copied())?;
+    let newest = |(&(family, qualifier), row): (&(&str, &str), Option<Vec<u8>>)| {
+        let values = row.map(|row| CurrentCell::decode(&row)).transpose()?.into_iter().flat_map(|row| row.values);
+        Ok(values.map(|newest| cell(family.to_owned(), qualifier.to_owned(), newest)).next())
+    };
+    names.iter().zip(rows).map(newest).collect()
+}
+
 impl View {
     /// Returns a player's cells that match the query. The versions of each cell are ordered newest first.
     ///
@@ -84,7 +119,24 @@ impl View {
                 let row = self.reader.get(Family::Cells, &key)?;
                 self.read_cell(family, qualifier, &key, row, when)
             }
-            selection => self.several(player, selection, when),
+            selection => self.several(player, selection, when, usize::MAX),
+        }
+    }
+
+    /// Like [`View::cells`], for a thread that must not block for long.
+    ///
+    /// Returns `None` unless the query reads one version of one cell, or the current values of a few small cells.
+    pub fn try_cells(&self, player: &str, query: &CellQuery<'_>) -> Result<Option<Vec<Cell>>> {
+        let cells = match query {
+            CellQuery { selection: Selection::Cell(..), versions: 1, .. } => self.cells(player, query),
+            CellQuery { selection, as_of: None, versions: 1 } => {
+                self.several(player, selection, self.when(query)?, QUICK_BYTES_MAX)
+            }
+            _ => return Ok(None),
+        };
+        match cells {
+            Err(Error::Cancelled) => Ok(None),
+            cells => cells.map(Some),
         }
     }
 
@@ -95,7 +147,7 @@ impl View {
     pub fn cells_of_many(&self, players: &[&str], query: &CellQuery<'_>) -> Result<Vec<Vec<Cell>>> {
         let when = self.when(query)?;
         let Selection::Cell(family, qualifier) = &query.selection else {
-            return players.iter().map(|player| self.several(player, &query.selection, when)).collect();
+            return players.iter().map(|player| self.several(player, &query.selection, when, usize::MAX)).collect();
         };
         let keys: Vec<_> = players.iter().map(|player| key::cell(self.keyspace, player, family, qualifier)).collect();
         let rows = self.reader.get_many(Family::Cells, &keys)?;
@@ -154,12 +206,20 @@ impl View {
         Ok(found.into_iter().map(|value| cell(family.to_owned(), qualifier.to_owned(), value)).collect())
     }
 
-    fn several(&self, player: &str, selection: &Selection<'_>, when: VersionSelector) -> Result<Vec<Cell>> {
+    /// Scans the selected cells. Fails with [`Error::Cancelled`] once their rows cost more than `bytes_left`.
+    fn several(
+        &self,
+        player: &str,
+        selection: &Selection<'_>,
+        when: VersionSelector,
+        mut bytes_left: usize,
+    ) -> Result<Vec<Cell>> {
         let range = key::cells(self.keyspace, player, selection);
         let mut rows = self.reader.rows(Family::Cells, &range.start..&range.end, Direction::Forward)?;
         let mut cells = Vec::new();
         let mut dead = 0;
         while let Some((key, row)) = rows.next()? {
+            bytes_left = bytes_left.checked_sub(row.len() + ROW_COST_BYTES).ok_or(Error::Cancelled)?;
             let found = self.values(key, row, when)?;
             if found.is_empty() {
                 dead += usize::from(!is_readable(Family::Cells, row, Hlc(self.state.gc_hlc)));

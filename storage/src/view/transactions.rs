@@ -14,8 +14,12 @@ use crate::{
     shard::{decoded, read_invariants, read_locks},
 };
 
-/// Returns whether a transaction has locked a player, with a single lookup and no snapshot.
+/// Returns whether a transaction has locked a player, without a snapshot.
 pub fn is_locked(reader: &dyn Reader, keyspace: Keyspace, player: &str) -> Result<bool> {
+    // The lock table is usually empty, and unlike a player's intent it stays in the row cache.
+    if reader.get(Family::Producers, &key::locks(keyspace))?.is_none_or(|table| table.is_empty()) {
+        return Ok(false);
+    }
     Ok(reader.get(Family::Producers, &key::intent(keyspace, player))?.is_some())
 }
 

@@ -1,0 +1,193 @@
+//! An engine with a write-through cache of the rows that requests look up one at a time.
+//!
+//! The cache is transparent: a lookup returns what the engine behind it would, in the latest state and in snapshots.
+//! It may still return a row that a compaction has dropped as unreadable, as a replica that compacts later would, and
+//! a released snapshot may still find a cached row instead of failing. Scans bypass it.
+//!
+//! [`rows`] explains how it stays consistent with concurrent writes.
+
+mod rows;
+#[cfg(test)]
+mod tests;
+
+use std::{ops::Range, sync::Arc, time::Duration};
+
+use galoo_proto::{Hlc, Keyspace};
+
+use self::rows::{RowCache, Tick};
+use super::{Direction, Engine, Family, Load, Pin, Reader, Rows, WriteBatch};
+use crate::{Result, scan::Step};
+
+/// An [`Engine`] behind a row cache. All writes to the engine must go through it.
+pub struct CachedEngine {
+    engine: Arc<dyn Engine>,
+    cache: Arc<RowCache>,
+}
+
+impl CachedEngine {
+    /// Wraps `engine` with an empty cache of about `bytes_max`. `seed` seeds the hash of the keys.
+    pub fn new(engine: Arc<dyn Engine>, bytes_max: usize, seed: u64) -> Self {
+        Self { engine, cache: Arc::new(RowCache::new(bytes_max, seed)) }
+    }
+
+    fn latest(&self) -> Lookup<'_> {
+        Lookup { reader: self.engine.as_ref(), cache: &self.cache, at: self.cache.now() }
+    }
+
+    fn snapshot_with(&self, take: fn(&dyn Engine) -> Arc<dyn Reader>) -> Arc<dyn Reader> {
+        // The clock is read first, so the snapshot has every write that ended by then.
+        let at = self.cache.now();
+        Arc::new(CachedSnapshot { snapshot: take(self.engine.as_ref()), cache: self.cache.clone(), at })
+    }
+}
+
+/// Lookups in a state that includes every write that ended by `at`.
+struct Lookup<'a> {
+    reader: &'a dyn Reader,
+    cache: &'a RowCache,
+    at: Tick,
+}
+
+impl Lookup<'_> {
+    fn cached(&self, family: Family, key: &[u8]) -> Option<Option<Vec<u8>>> {
+        self.cache.get(&self.cache.locate(family, key)?, self.at)
+    }
+
+    fn get(&self, family: Family, key: &[u8]) -> Result<Option<Vec<u8>>> {
+        let Some(row) = self.cache.locate(family, key) else { return self.reader.get(family, key) };
+        if let Some(value) = self.cache.get(&row, self.at) {
+            return Ok(value);
+        }
+        let value = self.reader.get(family, key)?;
+        self.cache.fill(&row, value.as_deref(), self.at);
+        Ok(value)
+    }
+
+    fn get_many(&self, family: Family, keys: &[Vec<u8>]) -> Result<Vec<Option<Vec<u8>>>> {
+        if keys.iter().all(|key| self.cache.locate(family, key).is_none()) {
+            return self.reader.get_many(family, keys);
+        }
+        let mut values: Vec<_> = keys.iter().map(|key| self.cached(family, key)).collect();
+        let missing: Vec<usize> = (0..keys.len()).filter(|index| values[*index].is_none()).collect();
+        if !missing.is_empty() {
+            let missing_keys: Vec<_> = missing.iter().map(|index| keys[*index].clone()).collect();
+            for (index, value) in missing.into_iter().zip(self.reader.get_many(family, &missing_keys)?) {
+                if let Some(row) = self.cache.locate(family, &keys[index]) {
+                    self.cache.fill(&row, value.as_deref(), self.at);
+                }
+                values[index] = Some(value);
+            }
+        }
+        Ok(values.into_iter().map(Option::flatten).collect())
+    }
+}
+
+impl Reader for CachedEngine {
+    fn get(&self, family: Family, key: &[u8]) -> Result<Option<Vec<u8>>> {
+        self.latest().get(family, key)
+    }
+
+    fn get_many(&self, family: Family, keys: &[Vec<u8>]) -> Result<Vec<Option<Vec<u8>>>> {
+        self.latest().get_many(family, keys)
+    }
+
+    fn get_cached(&self, family: Family, key: &[u8]) -> Option<Option<Vec<u8>>> {
+        self.latest().cached(family, key)
+    }
+
+    fn rows(&self, family: Family, range: Range<&[u8]>, direction: Direction) -> Result<Box<dyn Rows + '_>> {
+        self.engine.rows(family, range, direction)
+    }
+}
+
+impl Engine for CachedEngine {
+    fn write(&self, batch: WriteBatch) -> Result<()> {
+        let write = self.cache.begin_write(&batch);
+        let written = self.engine.write(batch);
+        self.cache.end_write(write, written.is_ok());
+        written
+    }
+
+    fn snapshot(&self) -> Arc<dyn Reader> {
+        self.snapshot_with(|engine| engine.snapshot())
+    }
+
+    fn snapshot_pinned(&self) -> Arc<dyn Reader> {
+        self.snapshot_with(|engine| engine.snapshot_pinned())
+    }
+
+    fn flush(&self) -> Result<()> {
+        self.engine.flush()
+    }
+
+    fn compact(&self, family: Family, range: Option<Range<&[u8]>>) -> Result<()> {
+        self.engine.compact(family, range)
+    }
+
+    fn cancel_background_work(&self) {
+        self.engine.cancel_background_work();
+    }
+
+    fn scrub(&self, throttle: &mut dyn FnMut(usize) -> Step) -> Result<bool> {
+        self.engine.scrub(throttle)
+    }
+
+    fn set_gc_time(&self, keyspace: Keyspace, gc: Hlc) {
+        self.engine.set_gc_time(keyspace, gc);
+    }
+
+    fn snapshot_mark(&self) -> u64 {
+        self.engine.snapshot_mark()
+    }
+
+    fn has_snapshot_before(&self, mark: u64) -> bool {
+        self.engine.has_snapshot_before(mark)
+    }
+
+    fn get_persisted(&self, family: Family, key: &[u8]) -> Result<Option<Vec<u8>>> {
+        self.engine.get_persisted(family, key)
+    }
+
+    fn release_expired(&self, age_max: Duration) -> Option<Duration> {
+        self.engine.release_expired(age_max)
+    }
+
+    fn load(&self) -> Result<Load> {
+        Ok(Load { row_cache_bytes: self.cache.bytes() as u64, ..self.engine.load()? })
+    }
+}
+
+/// A snapshot that uses the cached rows which have not changed since it was taken.
+struct CachedSnapshot {
+    snapshot: Arc<dyn Reader>,
+    cache: Arc<RowCache>,
+    at: Tick,
+}
+
+impl CachedSnapshot {
+    fn lookup(&self) -> Lookup<'_> {
+        Lookup { reader: self.snapshot.as_ref(), cache: &self.cache, at: self.at }
+    }
+}
+
+impl Reader for CachedSnapshot {
+    fn pin(&self) -> Result<Pin> {
+        self.snapshot.pin()
+    }
+
+    fn get(&self, family: Family, key: &[u8]) -> Result<Option<Vec<u8>>> {
+        self.lookup().get(family, key)
+    }
+
+    fn get_many(&self, family: Family, keys: &[Vec<u8>]) -> Result<Vec<Option<Vec<u8>>>> {
+        self.lookup().get_many(family, keys)
+    }
+
+    fn get_cached(&self, family: Family, key: &[u8]) -> Option<Option<Vec<u8>>> {
+        self.lookup().cached(family, key)
+    }
+
+    fn rows(&self, family: Family, range: Range<&[u8]>, direction: Direction) -> Result<Box<dyn Rows + '_>> {
+        self.snapshot.rows(family, range, direction)
+    }
+}
