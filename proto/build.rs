@@ -26,8 +26,9 @@ fn main() -> Result<(), Box<dyn Error>> {
     let descriptors = protox::compile(FILES, ["proto"])?;
     let out = PathBuf::from(env::var("OUT_DIR")?);
     fs::write(out.join("galoo.descriptors"), descriptors.encode_to_vec())?;
-    // These fields are only forwarded. As `Bytes` they share the receive buffer instead of being copied.
     tonic_prost_build::configure()
+        .codec_path("crate::codec::MessageCodec")
+        // These fields are only forwarded. As `Bytes` they share the receive buffer instead of being copied.
         .bytes(".galoo.peer.v1.ProposeRequest.command")
         .bytes(".galoo.peer.v1.RaftMessage.message")
         .bytes(".galoo.peer.v1.ReadSegmentResponse.bytes")

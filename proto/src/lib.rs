@@ -7,6 +7,7 @@
 //! token ownership ([`shard_map`]).
 
 pub mod access;
+pub mod codec;
 pub mod duration;
 pub mod hlc;
 pub mod ids;

@@ -1,20 +1,25 @@
-//! The decisions that a node takes around its [`RaftLoop`]: which requests a ready batch resolves, and when a group is
-//! created for a split, replaced by a repair snapshot or truncated.
+//! The decisions that a node takes around its [`RaftLoop`]: which requests a ready batch resolves, which thread
+//! applies it, and when a group is created for a split, replaced by a repair snapshot or truncated.
 //!
 //! The server's Raft thread and the simulator both run this code. [`crate::apply`] is the state machines' side.
 
 use std::collections::BTreeMap;
 
 use galoo_consensus::{
-    Committed, GroupId, Ticket,
+    Committed, GroupId, Ticket, entry,
     log_store::GroupWrite,
     raft_loop::{Effects, RaftLoop},
 };
-use galoo_proto::Keyspace;
+use galoo_proto::{
+    Keyspace,
+    command::{Command, TransactionPart, command::Body},
+    value::{Mutation, Precondition, mutation::Change},
+};
 use galoo_storage::{
     engine::Reader,
     shard::{Child, may_replace},
 };
+use prost::Message;
 
 use crate::{META_GROUP, replicas::record_of};
 
@@ -23,6 +28,59 @@ pub fn needs_log_write(writes: &[(GroupId, GroupWrite)]) -> bool {
     writes.iter().any(|(_, write)| {
         write.record.is_some() || write.hard_state.is_some() || !write.entries.is_empty() || write.truncate_to.is_some()
     })
+}
+
+/// The largest entry that the Raft thread applies itself.
+const INLINE_BYTES_MAX: usize = 8 << 10;
+/// The most cells that such an entry names. Each may have to be read from the disk.
+const INLINE_CELLS_MAX: usize = 16;
+
+/// The work of a node besides the entries that have just been committed.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Pending {
+    /// The number of proposals without a response, including those of the entries.
+    pub proposals: usize,
+    /// Whether other inputs wait for the log, or earlier entries for their apply thread.
+    pub is_busy: bool,
+    /// Whether the engine may delay a write.
+    pub may_stall: bool,
+}
+
+/// Returns whether the Raft thread should apply committed entries itself, which saves waking an apply thread.
+///
+/// No group is ticked or replicated meanwhile. It therefore does so only for one small write of a client, on a node
+/// that has nothing else to do.
+pub fn should_apply_inline(committed: &[(GroupId, Vec<Committed>)], pending: Pending) -> bool {
+    let [(group, entries)] = committed else { return false };
+    let [entry] = entries.as_slice() else { return false };
+    let is_idle = pending.proposals == 1 && entry.tickets.len() == 1 && !pending.is_busy && !pending.may_stall;
+    is_idle
+        && *group != GroupId(META_GROUP)
+        && entry.data.len() <= INLINE_BYTES_MAX
+        && entry::commands(&entry.data).is_some_and(|commands| commands.into_iter().all(is_quick_write))
+}
+
+/// Returns whether a command is a client's write that reads only a few cells, which it names.
+fn is_quick_write(command: &[u8]) -> bool {
+    let names_few_cells = |preconditions: &[Precondition], mutations: &[Mutation]| {
+        // A precondition on the row may recount its cells, and these deletions visit each of them.
+        let scans =
+            |mutation: &Mutation| matches!(mutation.change, Some(Change::DeleteRow(_) | Change::DeleteFamily(_)));
+        preconditions.len() + mutations.len() <= INLINE_CELLS_MAX
+            && preconditions.iter().all(|precondition| !precondition.family.is_empty())
+            && !mutations.iter().any(scans)
+    };
+    let is_quick = |part: Option<TransactionPart>| match part.unwrap_or_default().writes.as_slice() {
+        [write] => names_few_cells(&write.preconditions, &write.mutations),
+        _ => false,
+    };
+    match Command::decode(command).ok().and_then(|command| command.body) {
+        Some(Body::Append(_) | Body::AppendParts(_) | Body::AppendRecords(_)) => true,
+        Some(Body::Mutate(mutate)) => names_few_cells(&mutate.preconditions, &mutate.mutations),
+        Some(Body::PrepareTransaction(prepare)) => is_quick(prepare.part),
+        Some(Body::CommitTransaction(commit)) => is_quick(commit.part),
+        _ => false,
+    }
 }
 
 /// Removes and returns the pending proposal of each command of a committed entry, in order.
@@ -152,4 +210,52 @@ pub fn truncate_log(
     entries_min: u64,
 ) -> galoo_consensus::Result<()> {
     if raft.keyspace(group) == Some(keyspace.0) { raft.truncate_log(group, persisted, entries_min) } else { Ok(()) }
+}
+
+#[cfg(test)]
+mod tests {
+    use galoo_proto::{
+        command::{CommitTransaction, MutatePlayer},
+        value::PlayerWrite,
+    };
+
+    use super::*;
+
+    fn committed(group: u64, body: Body) -> (GroupId, Vec<Committed>) {
+        let command = Command { version: 11, hlc: 1, body: Some(body) }.encode_to_vec();
+        let data = [&[1][..], &u32::try_from(command.len()).unwrap().to_le_bytes(), &command].concat().into();
+        (GroupId(group), vec![Committed { index: 1, data, tickets: vec![Ticket(1)] }])
+    }
+
+    #[test]
+    fn only_a_lone_small_client_write_is_applied_inline() {
+        let idle = Pending { proposals: 1, ..Pending::default() };
+        let mutate = || Body::Mutate(MutatePlayer::default());
+        let commit = |writes| {
+            let part = Some(TransactionPart { writes: vec![PlayerWrite::default(); writes], ..Default::default() });
+            Body::CommitTransaction(CommitTransaction { part, ..Default::default() })
+        };
+        for body in [mutate(), commit(1), Body::Append(Default::default()), Body::AppendRecords(Default::default())] {
+            assert!(should_apply_inline(&[committed(2, body)], idle));
+        }
+
+        let delete_row = Mutation { change: Some(Change::DeleteRow(0)), ..Default::default() };
+        let slow = [
+            MutatePlayer { player_id: "p".repeat(INLINE_BYTES_MAX), ..Default::default() },
+            MutatePlayer { mutations: vec![delete_row], ..Default::default() },
+            MutatePlayer { mutations: vec![Mutation::default(); INLINE_CELLS_MAX + 1], ..Default::default() },
+            MutatePlayer { preconditions: vec![Precondition::default()], ..Default::default() },
+        ];
+        let others = [commit(2), Body::Split(Default::default()), Body::ResolveTransaction(Default::default())];
+        for body in slow.map(Body::Mutate).into_iter().chain(others) {
+            assert!(!should_apply_inline(&[committed(2, body)], idle));
+        }
+        assert!(!should_apply_inline(&[committed(META_GROUP, mutate())], idle));
+        assert!(!should_apply_inline(&[committed(2, mutate()), committed(3, mutate())], idle));
+        for pending in
+            [Pending { proposals: 2, ..idle }, Pending { is_busy: true, ..idle }, Pending { may_stall: true, ..idle }]
+        {
+            assert!(!should_apply_inline(&[committed(2, mutate())], pending));
+        }
+    }
 }

@@ -149,7 +149,7 @@ impl Config {
     pub fn engine_options(&self) -> rocks::Options {
         rocks::Options {
             memtable_bytes_max: self.memory.memtables,
-            block_cache_bytes_max: self.memory.block_cache,
+            block_cache_bytes_max: self.memory.block_cache - self.memory.row_cache(),
             ..rocks::Options::default()
         }
     }
@@ -160,7 +160,7 @@ impl Config {
 pub struct Memory {
     /// The engine's memtables.
     pub memtables: usize,
-    /// The engine's block cache.
+    /// The engine's block cache and its [row cache](Self::row_cache) together.
     pub block_cache: usize,
     /// The caches of decoded segment data, for scans of short time ranges. 0 disables them.
     pub segment_pages: usize,
@@ -176,6 +176,13 @@ pub struct Memory {
     pub queries: usize,
     /// Requests, responses and other work in progress: the [`crate::MemoryBudget`].
     pub buffers: usize,
+}
+
+impl Memory {
+    /// Returns the row cache's part of [`Self::block_cache`].
+    pub fn row_cache(&self) -> usize {
+        self.block_cache / 2
+    }
 }
 
 impl Default for Memory {

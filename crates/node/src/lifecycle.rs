@@ -30,7 +30,7 @@ use galoo_proto::{
     meta::NodeRecord,
     peer::{Caller, IdentifyResponse},
 };
-use galoo_storage::engine::{Engine, rocks::RocksEngine};
+use galoo_storage::engine::{Engine, cached::CachedEngine, rocks::RocksEngine};
 use tokio::sync::watch;
 use tonic::Status;
 use tracing::{info, warn};
@@ -84,7 +84,8 @@ impl NodeHandle {
         }
         let stored_identity = dir.identity()?;
         let restored = restore::marker(&config.data_dir, stored_identity.as_ref())?;
-        let engine: Arc<dyn Engine> = Arc::new(RocksEngine::open(&dir.join("data"), &config.engine_options())?);
+        let engine = Arc::new(RocksEngine::open(&dir.join("data"), &config.engine_options())?);
+        let engine: Arc<dyn Engine> = Arc::new(CachedEngine::new(engine, config.memory.row_cache(), rand::random()));
         let node_handle = Self {
             memory_budget: MemoryBudget::new(config.memory.buffers),
             config,

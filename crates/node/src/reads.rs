@@ -1,5 +1,6 @@
 //! The read path: views of local and remote shards, snapshots of whole games, and reads of the past.
 
+pub(crate) mod cells;
 pub(crate) mod closed_timestamps;
 pub(crate) mod full_scan;
 pub(crate) mod locks;

@@ -48,7 +48,7 @@ use tokio::sync::{OwnedSemaphorePermit, oneshot, watch};
 
 pub use self::snapshots::{OpenShard, SnapshotRegistry, StateEvent, Store};
 use self::{
-    apply::{ApplyInput, ApplyWorker},
+    apply::{ApplyInput, ApplyThread, ApplyWorker},
     failures::Failures,
     log_latency::LogWriteLatency,
     raft::{RaftThread, boot_time, count_read},
@@ -251,7 +251,7 @@ pub struct Options {
 #[derive(Clone)]
 pub struct Driver {
     inputs: Sender<Input>,
-    apply: Arc<[Sender<ApplyInput>]>,
+    apply: Arc<[ApplyThread]>,
     roles: watch::Receiver<Arc<HashMap<GroupId, Role>>>,
     leases: Leases,
     store: Arc<Store>,
@@ -285,11 +285,11 @@ impl Driver {
         let applied = Arc::new(ApplyProgress::default());
         let failures = Arc::new(Failures::default());
         for index in 0..options.apply_threads.max(1) {
-            let (sender, received) = channel();
             let worker =
                 ApplyWorker::new(inputs.clone(), applied.clone(), failures.clone(), store.clone(), log.clone());
-            threads.push(spawn(format!("apply-{index}"), move || worker.run(received))?);
-            apply.push(sender);
+            let (handle, body) = ApplyThread::new(worker);
+            threads.push(spawn(format!("apply-{index}"), body)?);
+            apply.push(handle);
         }
 
         let (apply, writes): (Arc<[_]>, Arc<LogWriteLatency>) = (apply.into(), Arc::default());
@@ -364,13 +364,19 @@ impl Driver {
 
     /// Returns the index that a linearizable read on any replica must see. Under a lease, this needs no round trip.
     pub async fn read_index(&self, group: GroupId) -> Result<u64, DriverError> {
-        if let Some(index) = self.leases.read_index(group, boot_time()) {
-            count_read(ReadAuthority::Lease);
+        if let Some(index) = self.leased_read_index(group, |_| true) {
             return Ok(index);
         }
         let (reply, response) = oneshot::channel();
         self.send(Input::Read { group, reply });
         response.await.unwrap_or(Err(DriverError::NotReady("it stopped")))
+    }
+
+    /// Returns the read index if this node has the group's lease and the caller can use that index.
+    pub fn leased_read_index(&self, group: GroupId, is_usable: impl FnOnce(u64) -> bool) -> Option<u64> {
+        let index = self.leases.read_index(group, boot_time()).filter(|index| is_usable(*index))?;
+        count_read(ReadAuthority::Lease);
+        Some(index)
     }
 
     /// Tells the followers that `index` is committed, because one of them waits for it to serve a read.
@@ -384,7 +390,7 @@ impl Driver {
     /// Waits until the group has applied `index` on this node.
     pub async fn applied(&self, group: GroupId, index: u64) -> Result<(), DriverError> {
         let (reply, response) = oneshot::channel();
-        let _ = apply_thread(&self.apply, group).send(ApplyInput::Await { group, index, reply });
+        apply_thread(&self.apply, group).send(ApplyInput::Await { group, index, reply });
         response.await.unwrap_or(Err(DriverError::NotReady("it is not on this node")))
     }
 
@@ -393,7 +399,7 @@ impl Driver {
     /// `group` is the shard's own id, even if the shard is co-located in another group.
     pub async fn follow(&self, group: GroupId) -> Result<watch::Receiver<Seq>, DriverError> {
         let (reply, response) = oneshot::channel();
-        let _ = apply_thread(&self.apply, self.store.group_of(group)).send(ApplyInput::Follow { group, reply });
+        apply_thread(&self.apply, self.store.group_of(group)).send(ApplyInput::Follow { group, reply });
         response.await.unwrap_or(Err(DriverError::NotReady("it is not on this node")))
     }
 
@@ -494,7 +500,7 @@ impl Driver {
         let job: Job = Box::new(move |machine| {
             let _ = reply.send(job(machine));
         });
-        let _ = apply_thread(&self.apply, self.store.group_of(group)).send(ApplyInput::Job { group, job });
+        apply_thread(&self.apply, self.store.group_of(group)).send(ApplyInput::Job { group, job });
         response.await.ok()
     }
 
@@ -523,7 +529,7 @@ impl Driver {
             // A panic in the thread aborts the process, so `join` cannot fail.
             let _ = thread.join();
             for apply in self.apply.iter() {
-                let _ = apply.send(ApplyInput::Stop);
+                apply.send(ApplyInput::Stop);
             }
         }
     }
@@ -553,7 +559,7 @@ fn spawn(name: String, body: impl FnOnce() + Send + 'static) -> galoo_consensus:
     spawned.map_err(|error| galoo_consensus::Error::Log(format!("cannot spawn a thread: {error}")))
 }
 
-fn apply_thread(apply: &[Sender<ApplyInput>], group: GroupId) -> &Sender<ApplyInput> {
+fn apply_thread(apply: &[ApplyThread], group: GroupId) -> &ApplyThread {
     &apply[apply_thread_index(group, apply.len())]
 }
 

@@ -17,7 +17,7 @@ pub(crate) mod watch;
 pub use self::{
     append_stream::AppendStream,
     call_metrics::{CallOutcome, record_call},
-    routing::{RequestContext, Service},
+    routing::{RequestContext, Route, Service},
     scan::{Pages, filter::storage_filter},
     watch::Watcher,
 };

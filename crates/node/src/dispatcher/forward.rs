@@ -10,7 +10,7 @@ use std::{sync::Arc, time::Duration};
 use bytes::Bytes;
 use futures::{FutureExt, future::BoxFuture};
 use galoo_cluster::{META_GROUP, machine::ApplyOutcome};
-use galoo_consensus::GroupId;
+use galoo_consensus::{GroupId, raft_loop::Role};
 use galoo_proto::{
     ClusterVersion, GameId, NodeId, ShardId,
     command::{Command, Outcome, command::Body},
@@ -25,7 +25,7 @@ use super::admission::AdmissionPermit;
 use crate::{
     Dispatcher, NodeError,
     node::{ADMISSION_WAIT, DEADLINE, RETRY_DELAY, WAITING_BYTES_MAX},
-    replication::DriverError,
+    replication::{DriverError, OpenShard},
     resources::capacity::CapacityError,
     transport::{NotSent, Peer},
 };
@@ -331,6 +331,8 @@ impl Dispatcher {
             Leader::Unknown(reason) => return std::future::ready(Err(DriverError::NotReady(reason))).boxed(),
         };
 
+        metrics::counter!("galoo_forwarded_commands_total").increment(1);
+
         // The leader checks its own capacity when it receives the command.
         match peer.propose(group, proposal.command.clone()) {
             Err(NotSent(_)) => std::future::ready(Err(DriverError::NotReady("its leader cannot be reached"))).boxed(),
@@ -352,12 +354,7 @@ impl Dispatcher {
         let me = self.local.identity().node();
         let role = self.local.driver().role(group);
 
-        // A local replica's view takes precedence. The cache is only for groups without one.
-        let presumed = role.map(|role| role.leader).filter(|leader| *leader != 0).map(NodeId);
-        let presumed = presumed.or_else(|| match role {
-            Some(_) => None,
-            None => self.lock_leaders().get(&group).copied(),
-        });
+        let presumed = self.leader_by(group, role);
         if presumed == Some(me) {
             return Leader::Local;
         }
@@ -380,6 +377,19 @@ impl Dispatcher {
         match reachable.len() {
             0 => Leader::Unknown("none of its replicas can be reached"),
             count => Leader::Remote(reachable[attempt % count].clone()),
+        }
+    }
+
+    /// Returns the node that leads a group as far as this node knows.
+    pub(crate) fn presumed_leader(&self, group: GroupId) -> Option<NodeId> {
+        self.leader_by(group, self.local.driver().role(group))
+    }
+
+    fn leader_by(&self, group: GroupId, role: Option<Role>) -> Option<NodeId> {
+        // A local replica's view takes precedence. The cache is only for groups without one.
+        match role {
+            Some(role) => (role.leader != 0).then_some(NodeId(role.leader)),
+            None => self.lock_leaders().get(&group).copied(),
         }
     }
 
@@ -460,6 +470,13 @@ impl Dispatcher {
             attempt += 1;
             tokio::time::sleep(RETRY_DELAY).await;
         }
+    }
+
+    /// Returns the barrier of a local shard if it needs no waiting: this node has the lease and has applied the index.
+    pub(crate) fn reached_barrier(&self, open: &OpenShard) -> Option<Barrier> {
+        let group = open.group;
+        let index = self.local.driver().leased_read_index(group, |index| open.has_applied(group, index))?;
+        Some(Barrier { group, index })
     }
 
     /// Waits until this node's replica of a shard has applied every write acknowledged before the call.

@@ -86,6 +86,7 @@ impl LocalNode {
             changes: Arc::default(),
             entries: AtomicU64::new(0),
             event_bytes: AtomicU64::new(0),
+            may_stall: AtomicBool::new(true),
             applies: Notify::new(),
             snapshots: SnapshotRegistry::default(),
             moves,

@@ -103,8 +103,11 @@ impl Reads {
     /// Returns a linearizable view of the shard that owns `token`, which includes every transaction on that player that
     /// committed before the call.
     pub(super) async fn resolved_view(self: &Arc<Self>, game: &str, token: Token) -> Result<View, NodeError> {
+        if let Some(view) = self.try_player_view(&*self.dispatcher.game(game).await?, token) {
+            return Ok(view);
+        }
         let open = || async { Ok(vec![self.open_token_view(game, token).await?]) };
-        Ok(self.after_first_locks(game, Some(&[token]), open).await?.remove(0))
+        Ok(Box::pin(self.after_first_locks(game, Some(&[token]), open)).await?.remove(0))
     }
 
     /// Like [`Self::game_views`], but a read of any one player includes every transaction that committed before the

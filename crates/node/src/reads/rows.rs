@@ -105,7 +105,23 @@ impl Reads {
         consistency: RowConsistency,
     ) -> Result<RowSnapshot, NodeError> {
         players.iter().try_for_each(|player| validate::player_id(player))?;
-        self.activity.count_operations(&*self.dispatcher.game(game).await?, players.iter().map(String::as_str));
+        let routed = self.dispatcher.game(game).await?;
+        self.activity.count_operations(&routed, players.iter().map(String::as_str));
+        if let [player] = players
+            && let Some(view) = self.try_player_view(&routed, Token::of(player))
+        {
+            return Ok(RowSnapshot(vec![view]));
+        }
+        // Boxed, so that the usual read has a small future.
+        Box::pin(self.read_rows_in_rounds(game, players, consistency)).await
+    }
+
+    async fn read_rows_in_rounds(
+        self: &Arc<Self>,
+        game: &str,
+        players: &[String],
+        consistency: RowConsistency,
+    ) -> Result<RowSnapshot, NodeError> {
         let tokens: Vec<Token> = players.iter().map(|player| Token::of(player)).collect();
         let mut previous = None;
         for _ in 0..ROUNDS_MAX {

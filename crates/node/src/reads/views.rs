@@ -1,4 +1,4 @@
-//! The read path: linearizable views of shards, cell reads and checksums.
+//! The read path: linearizable views of shards, and checksums.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -7,19 +7,19 @@ use std::{
 };
 
 use futures::future::{try_join, try_join_all};
+use galoo_cluster::router::Game;
 use galoo_consensus::GroupId;
 use galoo_proto::{
     Hlc, Keyspace, Seq, ShardId, Token, TokenRange, data::GetRequest, limits::CELLS_READ_BYTES_MAX,
-    shard_map::ShardRanges, validate, value::Cell,
+    shard_map::ShardRanges, validate,
 };
 use galoo_storage::{
     engine::Reader,
     key::Selection,
     segment::SegmentFiles,
     shard::{Checksum, applied_in},
-    view::{CellQuery, View, is_locked, newest},
+    view::{CellQuery, View},
 };
-use prost::Message;
 use tokio::{sync::watch, time::Instant};
 use tracing::debug;
 
@@ -72,7 +72,7 @@ fn position(open: &OpenShard, view: &View, snapshot: &dyn Reader) -> Result<u64,
 }
 
 /// Returns whether `barrier` is valid for the shard: it is still in that group and is not frozen for a merge.
-fn is_barrier_valid(open: &OpenShard, barrier: &Barrier) -> bool {
+pub(super) fn is_barrier_valid(open: &OpenShard, barrier: &Barrier) -> bool {
     open.group == barrier.group && !open.range.is_frozen()
 }
 
@@ -164,7 +164,11 @@ impl Reads {
     }
 
     /// Returns a view of a shard that has reached `barrier`, or `None` if the shard is leaving the barrier's group.
-    async fn open_view_at_barrier(&self, shard: ShardId, barrier: Barrier) -> Result<Option<View>, NodeError> {
+    pub(super) async fn open_view_at_barrier(
+        &self,
+        shard: ShardId,
+        barrier: Barrier,
+    ) -> Result<Option<View>, NodeError> {
         loop {
             // The location is read before the snapshot is taken: see `open_shard`.
             let open = self.local.open_shard(shard)?;
@@ -180,6 +184,22 @@ impl Reads {
             // The shard had reached the barrier, but a repair then replaced its state with an older one.
             self.dispatcher.wait_until_applied(shard, barrier).await?;
         }
+    }
+
+    /// Returns a linearizable view of a player's shard if that needs no waiting, neither for a barrier nor for a lock.
+    ///
+    /// It also returns `None` after an error, which the general path then reports or retries.
+    pub(super) fn try_player_view(&self, game: &Game, token: Token) -> Option<View> {
+        let (shard, _) = game.shards.find(token);
+        let open = self.local.open_shard(shard).ok()?;
+        let barrier = self.dispatcher.reached_barrier(&open)?;
+        let snapshot = self.local.engine().snapshot();
+        let view = self.open_local_view(shard, &open, snapshot.clone()).ok()?;
+        let is_valid = is_barrier_valid(&open, &barrier)
+            && position(&open, &view, snapshot.as_ref()).ok()? >= barrier.index
+            && view.range().contains(token)
+            && view.locks().ok()?.iter().all(|lock| lock.token != token.0);
+        is_valid.then_some(view)
     }
 
     /// Returns a possibly stale view of a local shard, without contacting other nodes.
@@ -392,62 +412,6 @@ impl Reads {
         // Boxed, so that this rare path does not enlarge the future of every read.
         let open = || async { Ok(vec![self.open_token_view(game, token).await?]) };
         Ok(Box::pin(self.closed_at(game, Hlc(as_of), open)).await?.remove(0))
-    }
-
-    /// Reads the selected cells of a player.
-    pub async fn get(self: &Arc<Self>, request: &GetRequest) -> Result<Vec<Cell>, NodeError> {
-        validate::get(request)?;
-        let query = query(request);
-        let player = request.player_id.as_str();
-        let token = Token::of(player);
-        let game = self.dispatcher.game(&request.game).await?;
-        self.activity.count_operations(&game, std::iter::once(player));
-
-        // Fast paths for a current read of a local shard: a point lookup of one cell, or else a view if no transaction
-        // has locked the player.
-        let (shard, _) = game.shards.find(token);
-        let open = self.local.lock_open().get(&shard).cloned();
-        let mut view = None;
-        if let Some(open) = open.filter(|_| request.as_of == 0) {
-            let barrier = self.dispatcher.wait_for_barrier(shard).await?;
-            let keyspace = open.keyspace;
-            if let CellQuery { selection: Selection::Cell(family, qualifier), as_of: None, versions: 1 } = &query
-                // This check comes first: a transaction that locks the player afterwards commits after the read began.
-                && !is_locked(self.local.engine().as_ref(), keyspace, player)?
-                && let Some(cells) = newest(self.local.engine().as_ref(), keyspace, player, family, qualifier)?
-                // The lookup is invalid if the shard has moved to another keyspace, where it may lag the barrier, or if
-                // the player has moved to another shard. The old rows may be gone in both cases.
-                && self.local.keyspace(shard) == Some(keyspace)
-                && open.range.get().contains(token)
-                && is_barrier_valid(&open, &barrier)
-            {
-                return Ok(cells);
-            }
-            if let Some(opened) =
-                self.open_view_at_barrier(shard, barrier).await?.filter(|view| view.range().contains(token))
-                && !opened.locks()?.iter().any(|lock| lock.token == token.0)
-            {
-                view = Some(opened);
-            }
-        }
-
-        // The general path handles transaction locks, splits and reads of the past.
-        let view = match view {
-            Some(view) => view,
-            None => self.view_as_of(&request.game, token, request.as_of).await?,
-        };
-
-        // One version of one cell is cheap to read. Larger selections run on a blocking thread.
-        if matches!(query, CellQuery { selection: Selection::Cell(..), versions: 1, .. }) {
-            return Ok(view.cells(player, &query)?);
-        }
-        let request = request.clone();
-        let read = tokio::task::spawn_blocking(move || {
-            let cells = view.cells(&request.player_id, &self::query(&request))?;
-            check_response_size(cells.iter().map(Message::encoded_len).sum())?;
-            Ok(cells)
-        });
-        read.await.map_err(|_| NodeError::Stopping)?
     }
 
     /// Returns the ids of the registered producers in a producer group.

@@ -5,15 +5,17 @@
 //! The queued entries of all the thread's groups share one engine write, up to a size limit, so the cost per entry
 //! drops when the thread lags. Responses are sent only after that write. A follower's entries are
 //! [batched](crate::replication::batching) briefly; a read of the group applies them immediately.
+//!
+//! While an apply thread is idle, the Raft thread may apply an entry in its place ([`ApplyThread::try_apply`]).
 
 mod machines;
 
 use std::{
     collections::{BTreeMap, HashMap},
     sync::{
-        Arc,
-        atomic::Ordering,
-        mpsc::{Receiver, RecvTimeoutError, Sender},
+        Arc, Mutex,
+        atomic::{AtomicUsize, Ordering},
+        mpsc::{Receiver, RecvTimeoutError, Sender, channel},
     },
     time::Instant,
 };
@@ -88,8 +90,76 @@ pub(super) enum ApplyInput {
     Stop,
 }
 
+/// A handle to an apply thread.
+pub(super) struct ApplyThread {
+    inputs: Sender<ApplyInput>,
+    shared: Arc<Shared>,
+}
+
+struct Shared {
+    /// The number of inputs that were sent and are not yet handled.
+    unhandled: AtomicUsize,
+    /// The thread holds the lock whenever it is not asleep. `None` once it has stopped.
+    worker: Mutex<Option<ApplyWorker>>,
+}
+
+impl ApplyThread {
+    /// Returns a handle, and the body of its thread.
+    pub(super) fn new(worker: ApplyWorker) -> (Self, impl FnOnce()) {
+        let (inputs, received) = channel();
+        let shared = Arc::new(Shared { unhandled: AtomicUsize::new(0), worker: Mutex::new(Some(worker)) });
+        (Self { inputs, shared: shared.clone() }, move || shared.run(&received))
+    }
+
+    /// Queues an input. After shutdown it is dropped with its reply channels, which their callers see as an error.
+    pub(super) fn send(&self, input: ApplyInput) {
+        self.shared.unhandled.fetch_add(1, Ordering::AcqRel);
+        let _ = self.inputs.send(input);
+    }
+
+    /// Applies entries on the calling thread if no earlier input has to come first. Otherwise it returns them.
+    pub(super) fn try_apply(&self, group: GroupId, entries: Entries) -> Result<(), Entries> {
+        let Ok(mut worker) = self.shared.worker.try_lock() else { return Err(entries) };
+        let is_idle = self.shared.unhandled.load(Ordering::Acquire) == 0;
+        let Some(worker) = worker.as_mut().filter(|worker| is_idle && !worker.queue.contains(group)) else {
+            return Err(entries);
+        };
+        worker.apply_batch(BTreeMap::from([(group, entries)]));
+        Ok(())
+    }
+}
+
+impl Shared {
+    fn run(&self, received: &Receiver<ApplyInput>) {
+        let mut due_at: Option<Instant> = None;
+        loop {
+            // Sleep until an input arrives or the delayed entries are due.
+            let first = match due_at {
+                Some(at) => received.recv_timeout(at.saturating_duration_since(Instant::now())),
+                None => received.recv().map_err(RecvTimeoutError::from),
+            };
+            let first = match first {
+                Ok(input) => Some(input),
+                Err(RecvTimeoutError::Timeout) => None,
+                Err(RecvTimeoutError::Disconnected) => Some(ApplyInput::Stop),
+            };
+
+            let mut locked = self.worker.lock().expect("a panic in a replication thread ends the process");
+            let Some(worker) = locked.as_mut() else { return };
+            let Some(count) = worker.drain(first, received) else {
+                // Handles outlive the thread, and must not keep its state machines and waiting requests alive.
+                *locked = None;
+                return;
+            };
+            self.unhandled.fetch_sub(count, Ordering::AcqRel);
+            due_at = worker.queue.due_at();
+        }
+    }
+}
+
 pub(super) struct ApplyWorker {
     machines: Machines,
+    queue: ApplyQueue,
     /// Each shard's last reported growth, from [`notable_steps`]. Shards at zero are omitted.
     steps: HashMap<GroupId, (u64, u64)>,
     /// The group of each open co-located shard.
@@ -114,56 +184,49 @@ impl ApplyWorker {
         store: Arc<Store>,
         log: Arc<SharedLog>,
     ) -> Self {
-        let (machines, steps, colocated, state, waiting, followed) = Default::default();
-        Self { machines, steps, colocated, state, waiting, followed, inputs, applied, failures, store, log }
+        let (machines, queue, steps, colocated, state, waiting, followed) = Default::default();
+        Self { machines, queue, steps, colocated, state, waiting, followed, inputs, applied, failures, store, log }
     }
 
-    pub(super) fn run(mut self, received: Receiver<ApplyInput>) {
-        let mut queue = ApplyQueue::default();
-        loop {
-            // Sleep until an input arrives or the delayed entries are due.
-            let first = match queue.due_at() {
-                Some(at) => received.recv_timeout(at.saturating_duration_since(Instant::now())),
-                None => received.recv().map_err(RecvTimeoutError::from),
-            };
-            let mut next = match first {
-                Ok(input) => Some(input),
-                Err(RecvTimeoutError::Timeout) => None,
-                Err(RecvTimeoutError::Disconnected) => Some(ApplyInput::Stop),
-            };
-
-            // Drain the channel, so that the queued entries share one engine write.
-            let mut bytes = 0;
-            while let Some(input) = next {
-                match input {
-                    ApplyInput::Entries { group, entries } => {
-                        bytes += bytes_of(&entries);
-                        let awaited =
-                            self.has_waiting_reads(group) || self.is_splitting(group) || entries.iter().any(is_awaited);
-                        queue.push(group, entries, awaited, Instant::now());
-                    }
-                    ApplyInput::Await { group, .. }
-                    | ApplyInput::Follow { group, .. }
-                    | ApplyInput::Job { group, .. } => {
-                        // These inputs must observe the group's delayed entries.
-                        let group = self.store.group_of(group);
-                        self.apply_batch(queue.take_of(group));
-                        self.take(input);
-                    }
-                    other => {
-                        // The input may replace or close state machines, so all earlier entries are applied first.
-                        self.apply_batch(queue.take());
-                        if matches!(other, ApplyInput::Stop) {
-                            return;
-                        }
-                        self.take(other);
-                    }
+    /// Handles `first` and the inputs queued behind it, and applies the entries that are due.
+    ///
+    /// Returns the number of inputs, or `None` if the thread must stop.
+    fn drain(&mut self, first: Option<ApplyInput>, received: &Receiver<ApplyInput>) -> Option<usize> {
+        // Drain the channel, so that the queued entries share one engine write.
+        let mut next = first;
+        let mut count = 0;
+        let mut bytes = 0;
+        while let Some(input) = next {
+            count += 1;
+            match input {
+                ApplyInput::Entries { group, entries } => {
+                    bytes += bytes_of(&entries);
+                    let awaited =
+                        self.has_waiting_reads(group) || self.is_splitting(group) || entries.iter().any(is_awaited);
+                    self.queue.push(group, entries, awaited, Instant::now());
                 }
-                next = if bytes < APPLY_BATCH_BYTES_MAX { received.try_recv().ok() } else { None };
+                ApplyInput::Await { group, .. } | ApplyInput::Follow { group, .. } | ApplyInput::Job { group, .. } => {
+                    // These inputs must observe the group's delayed entries.
+                    let due = self.queue.take_of(self.store.group_of(group));
+                    self.apply_batch(due);
+                    self.take(input);
+                }
+                other => {
+                    // The input may replace or close state machines, so all earlier entries are applied first.
+                    let all = self.queue.take();
+                    self.apply_batch(all);
+                    if matches!(other, ApplyInput::Stop) {
+                        return None;
+                    }
+                    self.take(other);
+                }
             }
-
-            self.apply_batch(queue.take_due(Instant::now()));
+            next = if bytes < APPLY_BATCH_BYTES_MAX { received.try_recv().ok() } else { None };
         }
+
+        let due = self.queue.take_due(Instant::now());
+        self.apply_batch(due);
+        Some(count)
     }
 
     /// Returns whether a read is waiting for the group to apply an index.

@@ -46,6 +46,11 @@ impl ApplyQueue {
         }
     }
 
+    /// Returns whether a group has entries.
+    pub(super) fn contains(&self, group: GroupId) -> bool {
+        self.awaited.contains_key(&group) || self.delayed.contains_key(&group)
+    }
+
     /// Returns the deadline for applying the delayed entries.
     pub(super) fn due_at(&self) -> Option<Instant> {
         self.since.map(|since| since + DELAY_MAX)

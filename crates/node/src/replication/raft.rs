@@ -9,11 +9,7 @@
 
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
-    sync::{
-        Arc,
-        atomic::Ordering,
-        mpsc::{Receiver, Sender},
-    },
+    sync::{Arc, atomic::Ordering, mpsc::Receiver},
     time::{Duration, Instant},
 };
 
@@ -35,8 +31,8 @@ use tokio::sync::watch;
 use tracing::{debug, error, info, warn};
 
 use super::{
-    ApplyInput, ApplyProgress, DriverError, Input, OpenShard, RelocateOutcome, Replies, Reply, StateEvent, Store, TICK,
-    apply_thread, end_process, log_latency::LogWriteLatency,
+    ApplyInput, ApplyProgress, ApplyThread, DriverError, Input, OpenShard, RelocateOutcome, Replies, Reply, StateEvent,
+    Store, TICK, apply_thread, end_process, log_latency::LogWriteLatency,
 };
 use crate::{
     background::scheduler::Change, dispatcher::forward::needs_capacity, resources::disk::Disk, transport::Transport,
@@ -62,7 +58,7 @@ pub(super) struct RaftThread {
     /// Groups for which a snapshot is being created.
     pub(super) creating_snapshot: HashSet<GroupId>,
     pub(super) applied: Arc<ApplyProgress>,
-    pub(super) apply: Arc<[Sender<ApplyInput>]>,
+    pub(super) apply: Arc<[ApplyThread]>,
     pub(super) roles: watch::Sender<Arc<HashMap<GroupId, Role>>>,
     pub(super) proposals: BTreeMap<Ticket, Reply<ApplyOutcome>>,
     pub(super) reads: BTreeMap<Ticket, Reply<u64>>,
@@ -370,9 +366,10 @@ impl RaftThread {
 
             // Neither step depends on the local write, so replication and apply overlap with it.
             self.send(ready_batch.messages);
-            self.apply(ready_batch.committed);
+            let has_log_write = driver::needs_log_write(&ready_batch.writes);
+            self.apply(ready_batch.committed, has_log_write);
 
-            if driver::needs_log_write(&ready_batch.writes) {
+            if has_log_write {
                 let started = Instant::now();
                 self.wrote_at = Some(started);
                 self.writes.begin(started);
@@ -409,7 +406,7 @@ impl RaftThread {
                 }
             }
 
-            self.apply(effects.committed);
+            self.apply(effects.committed, false);
 
             // Reads and lost proposals definitely failed and are retried. The other proposals may still commit.
             for reply in failed.reads {
@@ -437,8 +434,14 @@ impl RaftThread {
         }
     }
 
-    /// Passes committed entries and their reply channels to the apply threads.
-    fn apply(&mut self, committed: Vec<(GroupId, Vec<Committed>)>) {
+    /// Passes committed entries and their reply channels to the apply threads, or applies a lone write.
+    fn apply(&mut self, committed: Vec<(GroupId, Vec<Committed>)>, has_log_write: bool) {
+        let pending = driver::Pending {
+            proposals: self.proposals.len(),
+            is_busy: has_log_write || !self.to_write.is_empty() || self.applied.backlog.load(Ordering::Relaxed) > 0,
+            may_stall: self.store.may_stall.load(Ordering::Relaxed),
+        };
+        let is_inline = driver::should_apply_inline(&committed, pending);
         for (group, entries) in committed {
             let with_replies = entries.into_iter().map(|entry| {
                 let replies = driver::take_proposals(&entry, &mut self.proposals);
@@ -447,12 +450,15 @@ impl RaftThread {
             let entries: Vec<(Committed, Replies)> = with_replies.collect();
             let bytes = entries.iter().map(|(entry, _)| entry.data.len()).sum();
             self.applied.backlog.fetch_add(bytes, Ordering::Relaxed);
-            self.send_to_apply_thread(group, ApplyInput::Entries { group, entries });
+            let thread = apply_thread(&self.apply, group);
+            if let Err(entries) = if is_inline { thread.try_apply(group, entries) } else { Err(entries) } {
+                thread.send(ApplyInput::Entries { group, entries });
+            }
         }
     }
 
     fn send_to_apply_thread(&self, group: GroupId, input: ApplyInput) {
-        let _ = apply_thread(&self.apply, group).send(input);
+        apply_thread(&self.apply, group).send(input);
     }
 }
 

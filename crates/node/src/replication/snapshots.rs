@@ -8,7 +8,7 @@ use std::{
     collections::{BTreeSet, HashMap},
     sync::{
         Arc, Mutex, MutexGuard,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::{Duration, Instant},
 };
@@ -43,6 +43,8 @@ pub struct Store {
     pub entries: AtomicU64,
     /// The total size of the events stored since the node started, in bytes.
     pub event_bytes: AtomicU64,
+    /// Whether the engine was close enough to a write stall at its last poll that a write may block.
+    pub may_stall: AtomicBool,
     /// Notified after entries are applied.
     pub applies: Notify,
     /// The snapshots that other nodes may fetch.

@@ -66,6 +66,17 @@ fn refusal(load: &Load, bytes_max: u64) -> Option<CapacityError> {
     }
 }
 
+/// Returns the size of the memtables, given the size that the engine reports and the previous verdict.
+///
+/// When a flush starts, RocksDB stops counting the unused end of each sealed memtable, although nothing is freed yet.
+/// Full memtables therefore keep their size until a clear drop shows that a flush has finished.
+fn memtable_bytes(reported: u64, previous: Option<CapacityError>) -> u64 {
+    match previous {
+        Some(CapacityError::Memtables(full)) if reported > full.bytes_max / 4 * 3 => reported.max(full.bytes),
+        _ => reported,
+    }
+}
+
 /// Monitors the engine's memtables and write stalls.
 pub struct Memtables {
     engine: Arc<dyn Engine>,
@@ -88,13 +99,14 @@ impl Memtables {
 
     /// Polls the engine's load. If that fails, the previous verdict stays in effect.
     fn poll_load(&self) -> Option<Load> {
-        let load = match self.engine.load() {
+        let mut load = match self.engine.load() {
             Ok(load) => load,
             Err(failure) => {
                 warn!(%failure, "failed to read the engine's memory usage");
                 return None;
             }
         };
+        load.memtable_bytes = memtable_bytes(load.memtable_bytes, self.check_capacity().err());
         let refusal = refusal(&load, self.bytes_max);
         let before = std::mem::replace(&mut *self.refusal.write().unwrap_or_else(PoisonError::into_inner), refusal);
         match (before, refusal) {
@@ -152,6 +164,11 @@ pub(crate) async fn run(
     let mut entries = 0;
     loop {
         load = memtables.poll_load().unwrap_or(load);
+        // RocksDB slows writes down before it stops them, and needs several budgets of memtables for either.
+        let is_flush_behind = load.memtable_bytes > memtables.bytes_max / 4 * 3;
+        let may_stall = load.writes_stopped || load.slowed_to > 0 || is_flush_behind;
+        node.local.store().may_stall.store(may_stall, std::sync::atomic::Ordering::Relaxed);
+
         // Flush explicitly: only a write triggers a flush in RocksDB, and writes are being rejected.
         if load.memtable_bytes > memtables.bytes_max && flush.as_ref().is_none_or(JoinHandle::is_finished) {
             let engine = node.local.engine().clone();
@@ -170,13 +187,15 @@ pub(crate) async fn run(
         let (remote, remote_max) = node.reads.remote_cache().memory();
         let (readers, readers_max) = node.local.files().memory();
         let (pages, pages_max) = node.local.files().page_memory();
+        let row_cache_max = config.memory.row_cache();
         show(&[
             MemoryComponent { name: "memtables", bytes: load.memtable_bytes, bytes_max: Some(config.memory.memtables) },
             MemoryComponent {
                 name: "block_cache",
                 bytes: load.block_cache_bytes,
-                bytes_max: Some(config.memory.block_cache),
+                bytes_max: Some(config.memory.block_cache - row_cache_max),
             },
+            MemoryComponent { name: "row_cache", bytes: load.row_cache_bytes, bytes_max: Some(row_cache_max) },
             MemoryComponent { name: "pinned_blocks", bytes: load.pinned_bytes, bytes_max: None },
             MemoryComponent { name: "table_readers", bytes: load.table_reader_bytes, bytes_max: None },
             MemoryComponent { name: "segment_readers", bytes: readers as u64, bytes_max: Some(readers_max) },
@@ -220,5 +239,12 @@ mod tests {
         assert_eq!(refused(stopped), Some(EngineStalled { slowed_to: 0 }.into()));
         let slowed_to = SLOWED_TO_MIN - 1;
         assert_eq!(refused(Load { slowed_to, ..Load::default() }), Some(EngineStalled { slowed_to }.into()));
+    }
+
+    #[test]
+    fn full_memtables_stay_full_until_a_flush_frees_memory() {
+        let full = Some(MemtablesFull { bytes: 103, bytes_max: 100 }.into());
+        assert_eq!([110, 98, 76, 75].map(|reported| memtable_bytes(reported, full)), [110, 103, 103, 75]);
+        assert_eq!(memtable_bytes(98, None), 98);
     }
 }

@@ -22,7 +22,10 @@ use super::{
 };
 use crate::{
     Node, NodeError,
-    reads::views::{check_response_size, query},
+    reads::{
+        cells::row_version,
+        views::{check_response_size, query},
+    },
 };
 
 /// Shards that one request reads concurrently.
@@ -48,31 +51,51 @@ impl Service {
     pub async fn get_many(&self, context: RequestContext, request: GetManyRequest) -> Result<GetManyResponse, Status> {
         let node = self.node()?;
         let of_each = validate::get_many(&request).map_err(NodeError::from)?;
-        if context.is_forwarded {
-            for (shard, _) in partition_players(node, &of_each.game, &request.player_ids).await? {
-                node.dispatcher().forward_target(shard)?.map_or(Ok(()), |_| Err(not_here_yet()))?;
-            }
-            return Ok(get_local(node, of_each.clone(), request.player_ids.clone()).await?);
+        // One player is always read at one instant, so a local one needs no rounds.
+        if let [player] = request.player_ids.as_slice()
+            && !context.is_forwarded
+            && node.reads().forward_target_of(&of_each.game, player).await?.is_none()
+        {
+            return Ok(GetManyResponse {
+                players: vec![node.reads().get_only(of_each, player).await?],
+                change_token: 0,
+            });
         }
-        node.activity().count_operations(
-            &*node.dispatcher().game(&of_each.game).await?,
-            request.player_ids.iter().map(String::as_str),
-        );
-        let is_closed = of_each.as_of != 0 && !node.clock().is_future(Hlc(of_each.as_of));
-        let mut previous = None;
-        for _ in 0..ROUNDS_MAX {
-            let round = read_round(node, of_each, &request.player_ids).await?;
-            let is_verified = round.changes.iter().all(|(_, token)| *token != UNVERIFIABLE)
-                && (round.changes.len() <= 1 || previous.as_ref() == Some(&round));
-            if is_closed || is_verified {
-                return Ok(GetManyResponse { players: round.players, change_token: 0 });
-            }
-            previous = Some(round);
-        }
-        let tokens: Vec<Token> = request.player_ids.iter().map(|player| Token::of(player)).collect();
-        let views = node.reads().open_consistent_views(&of_each.game, Some(&tokens)).await?;
-        Ok(GetManyResponse { change_token: 0, ..read_views(views, of_each.clone(), request.player_ids.clone()).await? })
+        // Boxed, so that the read of one player has a small future.
+        Box::pin(get_in_rounds(node, context, &request, of_each)).await
     }
+}
+
+async fn get_in_rounds(
+    node: &Arc<Node>,
+    context: RequestContext,
+    request: &GetManyRequest,
+    of_each: &GetRequest,
+) -> Result<GetManyResponse, Status> {
+    if context.is_forwarded {
+        for (shard, _) in partition_players(node, &of_each.game, &request.player_ids).await? {
+            node.dispatcher().forward_target(shard)?.map_or(Ok(()), |_| Err(not_here_yet()))?;
+        }
+        return Ok(get_local(node, of_each.clone(), request.player_ids.clone()).await?);
+    }
+    node.activity().count_operations(
+        &*node.dispatcher().game(&of_each.game).await?,
+        request.player_ids.iter().map(String::as_str),
+    );
+    let is_closed = of_each.as_of != 0 && !node.clock().is_future(Hlc(of_each.as_of));
+    let mut previous = None;
+    for _ in 0..ROUNDS_MAX {
+        let round = read_round(node, of_each, &request.player_ids).await?;
+        let is_verified = round.changes.iter().all(|(_, token)| *token != UNVERIFIABLE)
+            && (round.changes.len() <= 1 || previous.as_ref() == Some(&round));
+        if is_closed || is_verified {
+            return Ok(GetManyResponse { players: round.players, change_token: 0 });
+        }
+        previous = Some(round);
+    }
+    let tokens: Vec<Token> = request.player_ids.iter().map(|player| Token::of(player)).collect();
+    let views = node.reads().open_consistent_views(&of_each.game, Some(&tokens)).await?;
+    Ok(GetManyResponse { change_token: 0, ..read_views(views, of_each.clone(), request.player_ids.clone()).await? })
 }
 
 /// Reads each shard's players, on this node or on one that has the shard.
@@ -123,11 +146,7 @@ async fn read_views(
                 let ids: Vec<&str> = indexes.iter().map(|index| player_ids[*index].as_str()).collect();
                 for (index, cells) in indexes.iter().zip(view.cells_of_many(&ids, &query)?) {
                     let player_id = player_ids[*index].clone();
-                    let row_version = match (&query.selection, query.as_of) {
-                        (Selection::Row, None) if cells.is_empty() => Some(0),
-                        (Selection::Row, None) => Some(view.row_version(&player_id)?.0),
-                        _ => None,
-                    };
+                    let row_version = row_version(view, &player_id, &query, &cells)?;
                     players[*index] = PlayerCells { player_id, cells, row_version };
                     bytes += players[*index].encoded_len();
                 }

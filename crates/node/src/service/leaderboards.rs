@@ -1,10 +1,12 @@
 //! Leaderboard reads. Each one reads a snapshot of all shards of the game, preferably on a node that has them all.
 
+use std::sync::Arc;
+
 use galoo_proto::{
     data::{ReadLeaderboardRequest, ReadLeaderboardResponse},
     leaderboard,
 };
-use galoo_storage::leaderboard::Leaderboards;
+use galoo_storage::{leaderboard::Leaderboards, view::View};
 use tokio::task::spawn_blocking;
 use tonic::Status;
 
@@ -23,10 +25,17 @@ impl Service {
             return Ok(data_client(&peer)?.read_leaderboard(peer.request(request)).await?.into_inner());
         }
         let views = self.node()?.reads().game_snapshot(&request.game).await?;
-        let read = spawn_blocking(move || -> Result<ReadLeaderboardResponse, NodeError> {
-            let response = Leaderboards::open(views.into())?.read(&request)?;
-            response.ok_or(NodeError::UnknownLeaderboard(request.leaderboard))
-        });
-        Ok(read.await.map_err(|_| NodeError::Stopping)??)
+
+        // A rank or a short page usually needs only cached rows, and then costs less than a switch to another thread.
+        match View::bounded(&views).map(|views| read(views, &request)) {
+            None | Some(Err(NodeError::Storage(galoo_storage::Error::Cancelled))) => {}
+            Some(result) => return Ok(result?),
+        }
+        Ok(spawn_blocking(move || read(views.into(), &request)).await.map_err(|_| NodeError::Stopping)??)
     }
+}
+
+fn read(views: Arc<[View]>, request: &ReadLeaderboardRequest) -> Result<ReadLeaderboardResponse, NodeError> {
+    let response = Leaderboards::open(views)?.read(request)?;
+    response.ok_or_else(|| NodeError::UnknownLeaderboard(request.leaderboard.clone()))
 }

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use galoo_proto::{
-    ShardId, Token,
+    NodeId, ShardId, Token, TokenRange,
     admin::{
         ChecksumRequest, ChecksumResponse, ForgetPlayerRequest, ForgetPlayerResponse, ShardChecksum, SplitShardRequest,
         admin_client::AdminClient,
@@ -35,6 +35,17 @@ impl RequestContext {
     }
 }
 
+/// Where a client should send its further requests for a player.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Route {
+    /// This node.
+    pub node: NodeId,
+    /// The presumed leader of the player's shard.
+    pub leader: NodeId,
+    /// The tokens of that shard.
+    pub tokens: TokenRange,
+}
+
 /// The entry point of the protocols. Every call fails with `UNAVAILABLE` until the node serves clients.
 #[derive(Clone)]
 pub struct Service(Arc<NodeHandle>);
@@ -53,6 +64,15 @@ impl Service {
     /// Returns the node, for operations that need no routing.
     pub fn node(&self) -> Result<&Arc<Node>, Status> {
         self.0.node()
+    }
+
+    /// Returns the route of a player, unless the cluster has only this node or the leader is unknown.
+    pub fn route_of(&self, game: &str, player: &str) -> Option<Route> {
+        let node = self.node().ok()?;
+        node.local().meta_watch().borrow().nodes().nth(1)?;
+        let (shard, tokens) = node.local().router().game(game)?.shards.find(Token::of(player));
+        let leader = node.dispatcher().presumed_leader(node.local().group(shard))?;
+        Some(Route { node: node.identity().node(), leader, tokens })
     }
 
     /// Returns the node to forward to if this node has no replica of the player's shard.
@@ -82,7 +102,8 @@ impl Service {
     /// Reads cells of one player.
     pub async fn get(&self, context: RequestContext, request: GetRequest) -> Result<GetResponse, Status> {
         if let Some(peer) = self.route_player(context, &request.game, &request.player_id).await? {
-            return Ok(data_client(&peer)?.get(peer.request(request)).await?.into_inner());
+            // Boxed, so that a local read has a small future.
+            return Ok(Box::pin(data_client(&peer)?.get(peer.request(request))).await?.into_inner());
         }
         Ok(GetResponse { cells: self.node()?.reads().get(&request).await? })
     }

@@ -112,10 +112,10 @@ impl Writes {
 
         let (home_shard, _) = game.shards.find(home);
         let writes = self.clone();
+        let is_single_player = plan.tokens().len() == 1;
         let coordinator = Coordinator::new(plan, home, rand::random());
         let ((reply, completed), routed) = (oneshot::channel(), game.clone());
-        // The coordinator must release its locks even if the client leaves.
-        self.local.runtime().spawn(async move {
+        let coordinating = Box::pin(async move {
             let mut coordinating =
                 std::pin::pin!(writes.run_coordinator(&routed, coordinator, home_shard, deadline, reply));
             // Once others may release this transaction's locks, it must not delay them with its latches either.
@@ -126,6 +126,16 @@ impl Writes {
             }
         });
 
+        let completed = async {
+            if is_single_player {
+                // It takes no locks, so it may end with the request.
+                coordinating.await;
+            } else {
+                // The coordinator must release its locks even if the client leaves.
+                self.local.runtime().spawn(coordinating);
+            }
+            completed.await
+        };
         let completed = self.wait_unless_game_dropped(&game, completed).await?;
         let completed: Completed = completed.unwrap_or(Err(NodeError::OutcomeUnknown { shard: home_shard }));
         let result = match &completed {

@@ -216,6 +216,11 @@ impl Connection {
         Ok(RequestGuard(self.clone()))
     }
 
+    /// Returns whether the connection is known to have no request in flight.
+    pub fn is_idle(&self) -> bool {
+        self.table.lock().entries.get(&self.id).is_some_and(|entry| entry.requests == 0)
+    }
+
     /// Records a request that must never be rejected, such as a health probe. The connection still counts as idle.
     pub fn touch(&self) {
         if let Some(entry) = self.table.lock().entries.get_mut(&self.id) {
