@@ -156,15 +156,23 @@ impl Server {
         let routes = galoo_backup::add_routes(flight, &node_handle);
         let routes = routes.add_service(crate::debug::service::service(node_handle.clone(), &config));
         let services = galoo_grpc::Services::new(node_handle.clone(), routes)?;
-        listeners.spawn(galoo_grpc::serve(services.clone(), grpc, stopped(&stop)));
+        listeners.spawn(galoo_grpc::serve(services.clone(), grpc, stopped(&stop).boxed()));
         if let Some(ingest) = ingest {
-            let ingest = galoo_http::serve_ingest(node_handle.clone(), ingest, stopped(&stop));
+            let ingest = galoo_http::serve_ingest(node_handle.clone(), ingest, stopped(&stop).boxed());
             listeners.spawn(async { Ok(ingest.await?) });
         }
         let (origin, http_sql) = (config.http_allow_origin.clone(), Arc::new(HttpSql::default()));
         let rpc: galoo_http::RpcRunner =
             Arc::new(move |client, origin, request| Box::pin(services.clone().call_web(client, origin, request)));
-        let http = galoo_http::serve(node_handle.clone(), http, metrics, origin, http_sql.clone(), rpc, stopped(&stop));
+        let http = galoo_http::serve(
+            node_handle.clone(),
+            http,
+            metrics,
+            origin,
+            http_sql.clone(),
+            rpc,
+            stopped(&stop).boxed(),
+        );
         listeners.spawn(async { Ok(http.await?) });
         let (queries, background) = (threads.queries.handle.clone(), threads.background.handle.clone());
         Ok(Self {

@@ -140,6 +140,22 @@ def other_protocols(client: redis.Redis, galoo: str, grpc: str, pg: str) -> None
     output([galoo, "put", *target, "ann", "bag:gold", "40"])
     expect_equal(client.hincrby("{ann}:bag", "gold", 2), 42, "a field that gRPC wrote")
 
+    # A plain SET of an existing string writes only the value, whatever other clients have done to its family.
+    with client.pipeline() as watcher:
+        watcher.watch("motd")
+        client.set("motd", "hello")
+        watcher.multi()
+        watcher.set("motd", "lost")
+        raises(redis.WatchError, watcher.execute)
+    output([galoo, "put", *target, "motd", "redis:other", "1"])
+    client.set("motd", "second")
+    expect_equal(client.get("motd"), b"second", "a string with another cell in its family")
+    output([galoo, "put", *target, "--delete", "motd", "redis:value"])
+    expect_equal(client.type("motd"), b"hash", "the type after gRPC deleted the value")
+    client.set("motd", "third")
+    cells = map(json.loads, output([galoo, "get", *target, "--json", "motd", "redis"]).splitlines())
+    expect_equal({cell["qualifier"]: cell["value"] for cell in cells}, {"value": "third"}, "the replaced hash")
+
 
 def main() -> None:
     galoo, addresses, grpc, pg = sys.argv[1:]

@@ -3,7 +3,7 @@
 //! A write to a socket is the most expensive step of a small call. Left alone, HTTP/2 writes the reply to a ping, a
 //! response and its trailers separately, and flushes as soon as any one call has finished. [`Coalescing`] buffers the
 //! frames, and yields once before it sends a small buffer, so that the calls that are ready can add theirs. No timer is
-//! involved: on an idle thread, the write follows at once.
+//! involved, and the response to a connection's only call is sent without yielding.
 
 use std::{
     io,
@@ -30,11 +30,13 @@ pub(super) struct Coalescing<S> {
     sent: usize,
     /// Whether a flush has already yielded for the buffered bytes.
     has_yielded: bool,
+    /// Returns whether no call is in flight, so that yielding would gain nothing.
+    is_idle: Box<dyn Fn() -> bool + Send>,
 }
 
 impl<S: AsyncWrite + Unpin> Coalescing<S> {
-    pub(super) fn new(stream: S) -> Self {
-        Self { stream, buffer: Vec::new(), sent: 0, has_yielded: false }
+    pub(super) fn new(stream: S, is_idle: impl Fn() -> bool + Send + 'static) -> Self {
+        Self { stream, buffer: Vec::new(), sent: 0, has_yielded: false, is_idle: Box::new(is_idle) }
     }
 
     fn poll_send(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -62,7 +64,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Coalescing<S> {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        if !self.has_yielded && (1..ENOUGH_BYTES).contains(&self.buffer.len()) {
+        if !self.has_yielded && (1..ENOUGH_BYTES).contains(&self.buffer.len()) && !(self.is_idle)() {
             self.has_yielded = true;
             // The first poll schedules this task after the others. Unlike a plain wake, it does not wake a thread.
             ready!(pin!(tokio::task::yield_now()).poll(context));
@@ -104,7 +106,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_small_flush_yields_once_and_sends_what_was_added_meanwhile() {
-        let mut stream = Coalescing::new(Vec::new());
+        let mut stream = Coalescing::new(Vec::new(), || false);
         stream.write_all(b"pong ").await.unwrap();
         assert!(stream.flush().now_or_never().is_none());
         stream.write_all(b"response").await.unwrap();
@@ -116,6 +118,10 @@ mod tests {
         stream.write_all(&[0; ENOUGH_BYTES]).await.unwrap();
         stream.flush().now_or_never().expect("a large buffer does not yield").unwrap();
         assert_eq!(stream.buffer.capacity(), 0);
+
+        let mut idle = Coalescing::new(Vec::new(), || true);
+        idle.write_all(b"response").await.unwrap();
+        idle.flush().now_or_never().expect("an idle connection does not yield").unwrap();
     }
 
     #[tokio::test]
@@ -124,7 +130,7 @@ mod tests {
         let sizes = [1, 700, ENOUGH_BYTES, 3, BUFFER_BYTES_MAX, BUFFER_BYTES_MAX + 1, 40_000, 40_000, 9];
         let writes: Vec<Vec<u8>> = sizes.iter().map(|size| (0..=250).cycle().take(*size).collect()).collect();
         let write = async {
-            let mut stream = Coalescing::new(near);
+            let mut stream = Coalescing::new(near, || false);
             for (number, bytes) in writes.iter().enumerate() {
                 stream.write_all(bytes).await.unwrap();
                 assert!(stream.buffer.len() <= BUFFER_BYTES_MAX);

@@ -16,9 +16,9 @@ mod rules;
 mod system_game;
 mod web;
 
-use std::{future::Future, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
-use futures::TryStreamExt;
+use futures::{TryStreamExt, future::BoxFuture};
 use galoo_node::{
     NodeHandle,
     service::Service,
@@ -85,12 +85,21 @@ impl Services {
 }
 
 /// Serves until `stopped` resolves, then waits for running calls.
-pub async fn serve(
+///
+/// The futures are boxed, so that the server's code is compiled in this crate, at its optimisation level.
+pub fn serve(
     services: Services,
     listener: Listener,
-    stopped: impl Future<Output = ()> + Send,
-) -> anyhow::Result<()> {
-    let incoming = transport::taken_out(services.0.node_handle.clone(), listener).map_ok(Coalescing::new);
+    stopped: BoxFuture<'static, ()>,
+) -> BoxFuture<'static, anyhow::Result<()>> {
+    Box::pin(run(services, listener, stopped))
+}
+
+async fn run(services: Services, listener: Listener, stopped: BoxFuture<'static, ()>) -> anyhow::Result<()> {
+    let incoming = transport::taken_out(services.0.node_handle.clone(), listener).map_ok(|socket| {
+        let connection = socket.connection();
+        Coalescing::new(socket, move || connection.is_idle())
+    });
     Server::builder()
         .layer(MapResponseLayer::new(blames_caller))
         .initial_stream_window_size(STREAM_WINDOW_BYTES)

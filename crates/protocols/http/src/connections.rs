@@ -9,7 +9,7 @@ use std::{
 
 use axum::{
     body::Body,
-    extract::{ConnectInfo, Request, State, connect_info::Connected},
+    extract::{Request, connect_info::Connected},
     http::{HeaderValue, Method, StatusCode, header::WWW_AUTHENTICATE},
     middleware::Next,
     response::{IntoResponse, Response},
@@ -57,12 +57,7 @@ impl Connected<IncomingStream<'_, HttpListener>> for Client {
 
 /// Counts the connection as busy from the start of an API request to the end of its response. Other requests only
 /// restart the connection's idle time, so a probe is never rejected.
-pub(super) async fn account(
-    State(context): State<Context>,
-    ConnectInfo(client): ConnectInfo<Client>,
-    request: Request,
-    next: Next,
-) -> Response {
+pub(super) async fn account(context: &Context, client: &Client, request: Request, next: Next) -> Response {
     let (path, started) = (request.uri().path(), Instant::now());
     if is_monitoring(path) {
         let is_call = is_live_rollup(path);
@@ -71,7 +66,7 @@ pub(super) async fn account(
         if is_call {
             record_call(PROTOCOL, "live_rollup", outcome(response.status()), started.elapsed());
         }
-        return with_challenges(&context, response);
+        return with_challenges(context, response);
     }
     let route = route_label(request.method(), path);
     let response = match client.connection.begin_request() {
@@ -85,7 +80,7 @@ pub(super) async fn account(
     metrics::histogram!("galoo_http_request_seconds", "listener" => listener, "route" => route)
         .record(started.elapsed().as_secs_f64());
     record_call(PROTOCOL, route, outcome(response.status()), started.elapsed());
-    with_challenges(&context, response)
+    with_challenges(context, response)
 }
 
 fn outcome(status: StatusCode) -> CallOutcome {

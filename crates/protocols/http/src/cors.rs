@@ -4,9 +4,8 @@
 //! a request runs at all.
 
 use axum::{
-    extract::{Request, State},
+    extract::Request,
     http::{HeaderValue, Method, StatusCode, header},
-    middleware::Next,
     response::{IntoResponse, Response},
 };
 
@@ -16,18 +15,22 @@ use crate::{Context, is_live_rollup, is_monitoring};
 const PREFLIGHT_CACHE_SECONDS: &str = "7200";
 
 /// Answers preflights, and adds the allowed origin to every API response, including errors.
-pub(crate) async fn apply(State(context): State<Context>, request: Request, next: Next) -> Response {
+pub(crate) async fn apply<F: Future<Output = Response>>(
+    context: &Context,
+    request: Request,
+    run: impl FnOnce(Request) -> F,
+) -> Response {
     let (path, is_preflight) = (request.uri().path(), *request.method() == Method::OPTIONS);
     // In secure mode, a page sends a key for a live rollup, which needs a preflight.
     let takes_key = is_live_rollup(path) && context.security().certificates().is_some();
     if is_monitoring(path) && !(is_preflight && takes_key) {
-        return next.run(request).await;
+        return run(request).await;
     }
-    let exposed = if path.starts_with("/v1/rpc/") { "grpc-status, grpc-message" } else { "Retry-After" };
+    let exposed = if path.starts_with("/v1/rpc/") { "grpc-status, grpc-message" } else { "Retry-After, Galoo-Route" };
     let has_origin = request.headers().contains_key(header::ORIGIN);
     let requested_headers = request.headers().get(header::ACCESS_CONTROL_REQUEST_HEADERS).cloned();
-    let mut response = if is_preflight { StatusCode::NO_CONTENT.into_response() } else { next.run(request).await };
-    let Some(origin) = context.allow_origin else { return response };
+    let mut response = if is_preflight { StatusCode::NO_CONTENT.into_response() } else { run(request).await };
+    let Some(origin) = context.allow_origin.clone() else { return response };
     let headers = response.headers_mut();
     headers.append(header::VARY, HeaderValue::from_static("Origin"));
     // A request without `Origin` needs no key. With `*` in its response, any page could read a cached copy.

@@ -10,7 +10,7 @@ use axum::{
     Router,
     extract::{Path, Request, State, rejection::PathRejection},
     http::StatusCode,
-    response::Response,
+    response::{IntoResponse, Response},
     routing::post,
 };
 use galoo_node::{
@@ -25,6 +25,7 @@ use crate::{
     access::{Post, limit_player, limit_rate},
     error::ApiError,
     json,
+    route::RouteHeader,
 };
 
 /// Returns the route that stores events.
@@ -53,6 +54,8 @@ async fn append(
         node.access().authorize(&post.client.principal, Permission::Game(&game, Action::Write)).await?;
     }
     let player = only_player(events.iter().flatten().map(|event| event.player_id.as_str()));
+    // The ingest listener may face the internet, where the cluster's layout is of no use.
+    let route = RouteHeader::of(&context, &game, player.filter(|_| !context.key_required));
     limit_player(&context, &post.client, &game, player)?;
     limit_rate(&context, &post.client, &game, events.len())?;
     let (events, mut slots) = separate(events, false);
@@ -64,7 +67,7 @@ async fn append(
         parts = store(events).await;
     }
     let parts = parts.map_err(|error| ApiError::of_write(error, key.is_some()))?;
-    Ok(json::response(report(&slots, parts, key.is_some(), is_single)?))
+    Ok((route, json::response(report(&slots, parts, key.is_some(), is_single)?)).into_response())
 }
 
 /// Returns the events to store and the slots of all events. With `validates`, invalid events are left out.

@@ -6,16 +6,17 @@
 use std::sync::Arc;
 
 use axum::routing::get;
+use futures::future::BoxFuture;
 use galoo_node::{NodeHandle, transport::listener::Listener};
 
 use crate::{Context, aws, events, serve_routes};
 
 /// Serves the ingest routes until `stopped` resolves.
-pub async fn serve_ingest(
+pub fn serve_ingest(
     node_handle: Arc<NodeHandle>,
     listener: Listener,
-    stopped: impl Future<Output = ()> + Send + 'static,
-) -> std::io::Result<()> {
+    stopped: BoxFuture<'static, ()>,
+) -> BoxFuture<'static, std::io::Result<()>> {
     let routes = events::append_routes().merge(aws::event_routes()).route("/healthz", get(|| async { "ok\n" }));
-    serve_routes(routes, Context::for_ingest(node_handle), listener, stopped).await
+    serve_routes(routes, Context::for_ingest(node_handle), listener, stopped)
 }

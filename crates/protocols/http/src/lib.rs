@@ -11,7 +11,7 @@
 //! | `body`, `query` | bodies and their limits; query strings |
 //! | `json`, `value`, `error` | JSON parsing and output; cell values; the error response |
 //! | `events`, `scan`, `stream` | appends; scans; the event stream |
-//! | `state` | reads, mutations and transactions |
+//! | `state`, `route` | reads, mutations and transactions; the header that names a player's leader |
 //! | `leaderboards`, `sql`, `rollups` | leaderboard reads; SQL through [`SqlRunner`]; live rollups |
 //! | `console`, `rpc` | the web console's files; gRPC-Web through [`RpcRunner`] |
 //! | `ingest`, `aws` | the listener for game clients; the AWS Game Analytics Pipeline's routes |
@@ -30,6 +30,7 @@ mod leaderboards;
 mod monitoring;
 mod query;
 mod rollups;
+mod route;
 mod rpc;
 mod scan;
 mod sql;
@@ -37,16 +38,17 @@ mod state;
 mod stream;
 mod value;
 
-use std::{future::Future, sync::Arc};
+use std::sync::Arc;
 
 use axum::{
     Router,
-    extract::State,
+    extract::{ConnectInfo, Request, State},
     http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, header::AUTHORIZATION},
-    middleware,
+    middleware::{self, Next},
     response::Response,
     routing::get,
 };
+use futures::future::BoxFuture;
 use galoo_node::{NodeHandle, access::Security, service::Service, transport::listener::Listener};
 
 use self::{
@@ -109,16 +111,19 @@ impl Context {
 }
 
 /// Serves until `stopped` resolves. `allow_origin` is the value of the `Access-Control-Allow-Origin` response header.
-pub async fn serve(
+pub fn serve(
     node_handle: Arc<NodeHandle>,
     listener: Listener,
     metrics: fn() -> String,
     allow_origin: Option<HeaderValue>,
     sql: Arc<dyn SqlRunner>,
     rpc: RpcRunner,
-    stopped: impl Future<Output = ()> + Send + 'static,
-) -> std::io::Result<()> {
-    let is_loopback = listener.local_addr()?.ip().to_canonical().is_loopback();
+    stopped: BoxFuture<'static, ()>,
+) -> BoxFuture<'static, std::io::Result<()>> {
+    let is_loopback = match listener.local_addr() {
+        Ok(addr) => addr.ip().to_canonical().is_loopback(),
+        Err(error) => return Box::pin(std::future::ready(Err(error))),
+    };
     let context = Context { is_loopback, ..Context::new(node_handle, allow_origin) };
     let routes = Router::new()
         .route("/healthz", get(|| async { "ok\n" }))
@@ -135,24 +140,35 @@ pub async fn serve(
         .merge(rpc::routes(rpc))
         .merge(console::routes())
         .merge(aws::routes(&context));
-    serve_routes(routes, context, listener, stopped).await
+    serve_routes(routes, context, listener, stopped)
 }
 
 /// Serves `routes` with CORS, connection accounting and JSON errors for unknown paths and methods.
-async fn serve_routes(
+///
+/// The futures are boxed, so that the server's code is compiled in this crate, at its optimisation level.
+fn serve_routes(
     routes: Router<Context>,
     context: Context,
     listener: Listener,
-    stopped: impl Future<Output = ()> + Send + 'static,
-) -> std::io::Result<()> {
+    stopped: BoxFuture<'static, ()>,
+) -> BoxFuture<'static, std::io::Result<()>> {
     let routes: Router = routes
         .fallback(unknown_path)
         .method_not_allowed_fallback(unknown_method)
-        .layer(middleware::from_fn_with_state(context.clone(), connections::account))
-        .layer(middleware::from_fn_with_state(context.clone(), cors::apply))
+        .layer(middleware::from_fn_with_state(Arc::new(context.clone()), intercept))
         .with_state(context);
     let service = routes.into_make_service_with_connect_info::<Client>();
-    axum::serve(HttpListener(listener), service).with_graceful_shutdown(stopped).await
+    Box::pin(axum::serve(HttpListener(listener), service).with_graceful_shutdown(stopped).into_future())
+}
+
+/// The middleware of all routes. It is one layer, because each layer clones and boxes the route for every request.
+async fn intercept(
+    State(context): State<Arc<Context>>,
+    ConnectInfo(client): ConnectInfo<Client>,
+    request: Request,
+    next: Next,
+) -> Response {
+    cors::apply(&context, request, |request| connections::account(&context, &client, request, next)).await
 }
 
 /// Returns whether a path is a probe, the metrics or a live rollup. The API's middleware does not apply to these.

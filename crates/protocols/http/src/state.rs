@@ -5,7 +5,7 @@ mod writes;
 use axum::{
     Router,
     extract::{Path, RawQuery, Request, State, rejection::PathRejection},
-    response::Response,
+    response::{IntoResponse, Response},
     routing::{get, post},
 };
 use galoo_node::{
@@ -16,7 +16,6 @@ use galoo_proto::{
     command::Rejection,
     data::{GetManyRequest, GetRequest, PlayerCells, TransactRequest, Transacted, Values},
     limits::PLAYERS_READ_MAX,
-    value::Cell,
 };
 use serde::Deserialize;
 
@@ -27,6 +26,7 @@ use crate::{
     error::ApiError,
     json::{self, List, PlayerId},
     query::Query,
+    route::RouteHeader,
     value,
 };
 
@@ -65,10 +65,10 @@ impl ReadJson {
     }
 }
 
-async fn read(context: &Context, of_each: GetRequest, player_ids: Vec<String>) -> Result<Vec<String>, ApiError> {
+async fn read(context: &Context, of_each: GetRequest, player_ids: Vec<String>) -> Result<Vec<PlayerCells>, ApiError> {
     let request = GetManyRequest { of_each: Some(of_each), player_ids };
     let response = context.service.get_many(RequestContext::default(), request).await.map_err(ApiError::of_read)?;
-    Ok(response.players.iter().map(player_json).collect())
+    Ok(response.players)
 }
 
 async fn read_one(
@@ -89,8 +89,11 @@ async fn read_one(
         versions: query.take("versions")?,
     };
     query.finish()?;
+    let route = RouteHeader::of(&context, &game, Some(&player));
     let players = read(&context, given.selection(game), vec![player]).await?;
-    body::respond(&context, players.concat())
+    let mut text = String::new();
+    players.iter().for_each(|player| push_player(&mut text, player));
+    Ok((route, body::respond(&context, text)?).into_response())
 }
 
 async fn read_many(
@@ -103,35 +106,52 @@ async fn read_many(
     let given: ReadJson = json::parse(&post.body)?;
     let of_each = given.selection(game);
     let player_ids = given.player_ids.convert("player_ids", |id| Ok(id.0))?;
-    limit_player(&context, &post.client, &of_each.game, only_player(player_ids.iter().map(String::as_str)))?;
+    let player = only_player(player_ids.iter().map(String::as_str));
+    let route = RouteHeader::of(&context, &of_each.game, player);
+    limit_player(&context, &post.client, &of_each.game, player)?;
     limit_rate(&context, &post.client, &of_each.game, player_ids.len())?;
     let players = read(&context, of_each, player_ids).await?;
-    body::respond(&context, format!(r#"{{"players":{}}}"#, json::array(players)))
+    let mut text = String::from(r#"{"players":["#);
+    push_separated(&mut text, &players, push_player);
+    text.push_str("]}");
+    Ok((route, body::respond(&context, text)?).into_response())
+}
+
+fn push_separated<T>(text: &mut String, items: impl IntoIterator<Item = T>, push: impl Fn(&mut String, T)) {
+    for (index, item) in items.into_iter().enumerate() {
+        if index > 0 {
+            text.push(',');
+        }
+        push(text, item);
+    }
 }
 
 /// Encodes a player. The cells are sorted by family and qualifier, and a cell's newest version comes first.
-fn player_json(player: &PlayerCells) -> String {
-    let family = |cells: &[Cell]| {
-        let newest = cells.chunk_by(|a, b| a.qualifier == b.qualifier).map(|versions| &versions[0]);
-        let member =
-            |cell: &Cell| format!("{}:{}", json::string(&cell.qualifier), value::encode_field(cell.value.as_ref()));
-        format!("{}:{{{}}}", json::string(&cells[0].family), newest.map(member).collect::<Vec<_>>().join(","))
-    };
-    let state = player.cells.chunk_by(|a, b| a.family == b.family).map(family).collect::<Vec<_>>().join(",");
-    let version = player.row_version.map(|version| format!(r#","version":"{version}""#)).unwrap_or_default();
-    let (id, cells) = (json::string(&player.player_id), json::array(player.cells.iter().map(cell_json)));
-    format!(r#"{{"player_id":{id}{version},"state":{{{state}}},"cells":{cells}}}"#)
-}
+fn push_player(text: &mut String, player: &PlayerCells) {
+    // Both `state` and `cells` have the values, and escaping them is most of the work.
+    let cells: Vec<_> = player.cells.iter().map(|cell| (cell, value::encode_field(cell.value.as_ref()))).collect();
+    text.reserve(128 + cells.iter().map(|(_, value)| 2 * value.len() + 160).sum::<usize>());
 
-fn cell_json(cell: &Cell) -> String {
-    format!(
-        r#"{{"family":{},"qualifier":{},"value":{},"version":"{}","expires_ms":{}}}"#,
-        json::string(&cell.family),
-        json::string(&cell.qualifier),
-        value::encode_field(cell.value.as_ref()),
-        cell.version,
-        json::nullable((cell.expires_ms != 0).then_some(cell.expires_ms)),
-    )
+    text.extend([r#"{"player_id":"#, &json::string(&player.player_id)]);
+    if let Some(version) = player.row_version {
+        text.extend([r#","version":""#, &version.to_string(), "\""]);
+    }
+    text.push_str(r#","state":{"#);
+    push_separated(text, cells.chunk_by(|a, b| a.0.family == b.0.family), |text, family| {
+        text.extend([&json::string(&family[0].0.family), ":{"]);
+        push_separated(text, family.chunk_by(|a, b| a.0.qualifier == b.0.qualifier), |text, versions| {
+            let (newest, value) = &versions[0];
+            text.extend([&json::string(&newest.qualifier), ":", value]);
+        });
+        text.push('}');
+    });
+    text.push_str(r#"},"cells":["#);
+    push_separated(text, &cells, |text, (cell, value)| {
+        text.extend([r#"{"family":"#, &json::string(&cell.family), r#","qualifier":"#, &json::string(&cell.qualifier)]);
+        text.extend([r#","value":"#, value, r#","version":""#, &cell.version.to_string()]);
+        text.extend([r#"","expires_ms":"#, &json::nullable((cell.expires_ms != 0).then_some(cell.expires_ms)), "}"]);
+    });
+    text.push_str("]}");
 }
 
 /// Runs a transaction with the request's idempotency key.
@@ -139,15 +159,16 @@ async fn commit(
     context: &Context,
     post: &Post,
     mut request: TransactRequest,
-) -> Result<Result<Transacted, Rejection>, ApiError> {
+) -> Result<(RouteHeader, Result<Transacted, Rejection>), ApiError> {
     let (node, key) = (context.service.node()?, post.idempotency_key()?);
     let operations = request.writes.iter().map(|write| 1 + write.events.len()).sum();
     let player = only_player(request.writes.iter().map(|write| write.player_id.as_str()));
+    let route = RouteHeader::of(context, &request.game, player);
     limit_player(context, &post.client, &request.game, player)?;
     limit_rate(context, &post.client, &request.game, operations)?;
     request.idempotency_key = key.unwrap_or_default().to_owned();
     let outcome = node.writes().transact_stamped(request, node.clock().cluster_time_ms().cast_signed()).await;
-    outcome.map_err(|error| ApiError::of_write(error, key.is_some()))
+    Ok((route, outcome.map_err(|error| ApiError::of_write(error, key.is_some()))?))
 }
 
 fn values_json(result: Option<&Values>) -> String {
@@ -162,11 +183,12 @@ async fn mutate(
     let Path((game, player)) = path?;
     let post = Post::accept(&context, &game, Action::Write, request).await?;
     let request = writes::mutation_request(game, player, &post.body)?;
-    let outcome = commit(&context, &post, request).await?;
-    let Transacted { version, results, duplicate } =
-        outcome.map_err(|rejection| Rejection { write: None, ..rejection })?;
-    let values = values_json(results.first());
-    Ok(json::response(format!(r#"{{"version":"{version}","values":{values},"duplicate":{duplicate}}}"#)))
+    let (route, outcome) = commit(&context, &post, request).await?;
+    let response = outcome.map(|Transacted { version, results, duplicate }| {
+        let values = values_json(results.first());
+        json::response(format!(r#"{{"version":"{version}","values":{values},"duplicate":{duplicate}}}"#))
+    });
+    Ok((route, response.map_err(|rejection| ApiError::from(Rejection { write: None, ..rejection }))).into_response())
 }
 
 async fn transact(
@@ -178,9 +200,13 @@ async fn transact(
     let post = Post::accept(&context, &game, Action::Write, request).await?;
     let request = writes::transaction_request(game, &post.body)?;
     let players: Vec<String> = request.writes.iter().map(|write| json::string(&write.player_id)).collect();
-    let Transacted { version, results, duplicate } = commit(&context, &post, request).await??;
-    let result =
-        |(index, id): (usize, String)| format!(r#"{{"player_id":{id},"values":{}}}"#, values_json(results.get(index)));
-    let all = json::array(players.into_iter().enumerate().map(result));
-    Ok(json::response(format!(r#"{{"version":"{version}","results":{all},"duplicate":{duplicate}}}"#)))
+    let (route, outcome) = commit(&context, &post, request).await?;
+    let response = outcome.map(|Transacted { version, results, duplicate }| {
+        let result = |(index, id): (usize, String)| {
+            format!(r#"{{"player_id":{id},"values":{}}}"#, values_json(results.get(index)))
+        };
+        let all = json::array(players.into_iter().enumerate().map(result));
+        json::response(format!(r#"{{"version":"{version}","results":{all},"duplicate":{duplicate}}}"#))
+    });
+    Ok((route, response.map_err(ApiError::from)).into_response())
 }

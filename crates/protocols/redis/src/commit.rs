@@ -46,21 +46,23 @@ impl Committer {
 
     /// Commits all writes or none. Retries until `deadline` while the outcome is unknown.
     pub async fn commit(&self, writes: Vec<PlayerWrite>, deadline: Instant) -> Result<(), CommitError> {
-        let _permit = self.permits.acquire().await;
-        let game = self.game.clone();
         let writes = match <[PlayerWrite; 1]>::try_from(writes) {
             Ok([write]) => return self.mutate(write, deadline).await,
             Err(writes) => writes,
         };
+        let _permit = self.permits.acquire().await;
+        let game = self.game.clone();
         let request = TransactRequest { game, writes, idempotency_key: unique_id(), source: false, sink: false };
         until_known(deadline, || self.node.writes().transact(request.clone())).await
     }
 
-    async fn mutate(&self, write: PlayerWrite, deadline: Instant) -> Result<(), CommitError> {
+    /// Like [`Self::commit`], for one write.
+    pub async fn mutate(&self, write: PlayerWrite, deadline: Instant) -> Result<(), CommitError> {
+        let _permit = self.permits.acquire().await;
         let idle = self.idle_producers.lock().unwrap_or_else(PoisonError::into_inner).pop();
         let batch = match idle {
             Some(batch) => batch,
-            None => self.register().await.map_err(CommitError::Failed)?,
+            None => Box::pin(self.register()).await.map_err(CommitError::Failed)?,
         };
         let next = BatchId { number: batch.number + 1, acked_below: batch.number + 1, ..batch.clone() };
         let PlayerWrite { player_id, preconditions, mutations, events } = write;

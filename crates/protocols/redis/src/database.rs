@@ -6,6 +6,7 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
+use bytes::Bytes;
 use galoo_node::{
     ErrorKind, Node, NodeError,
     service::{RowConsistency, RowSnapshot},
@@ -29,12 +30,13 @@ use crate::{
     limits::{DEADLINE, READ_BYTES_MAX, REPLY_BYTES_MAX},
     memory::{Budget, OUT_OF_MEMORY},
     reply::{Error, Reply},
+    shortcut,
     store::Context,
 };
 
 /// Size of the commands, of the cells read and of the replies up to which an evaluation is small. A small evaluation
 /// needs no permit, and runs on the async thread if its rows are local.
-const SMALL_BYTES_MAX: usize = 256 << 10;
+pub(crate) const SMALL_BYTES_MAX: usize = 256 << 10;
 /// Maximum number of concurrent large evaluations.
 const LARGE_EVALUATIONS_MAX: usize = 2;
 /// Number of conflicts after which a [`Lease`] is claimed.
@@ -114,6 +116,22 @@ impl Database {
         }
     }
 
+    /// Tries the short path of a plain `SET`. Returns `None` if it has had no effect, for whatever reason.
+    pub async fn overwrite(&self, key: &[u8], value: &Bytes) -> Option<Reply> {
+        let write = shortcut::overwrite(&self.node, &self.game, key, value)?;
+        let (outcome, reply) = match self.committer.mutate(write, Instant::now() + DEADLINE).await {
+            Ok(()) => ("committed", Some(Reply::OK)),
+            Err(CommitError::Unknown) => ("unknown", Some(UNKNOWN.into())),
+            Err(CommitError::Rejected(rejection)) if rejection.reason() == Reason::PreconditionFailed => {
+                ("conflict", None)
+            }
+            Err(CommitError::Rejected(_)) => ("rejected", None),
+            Err(CommitError::Failed(_)) => ("failed", None),
+        };
+        metrics::counter!("galoo_redis_commits_total", "result" => outcome).increment(1);
+        reply
+    }
+
     /// Executes the first units in order, at least one, and returns their replies. The others have had no effect.
     pub async fn execute(&self, units: &[Arc<Unit>]) -> Vec<Reply> {
         let (deadline, mut progress) =
@@ -166,13 +184,26 @@ impl Database {
         }
         let _charge = self.budget.charge(replies.iter().map(Reply::size).sum());
         let units = &units[..replies.len()];
+        // Boxed, so that a read has a small future.
+        Box::pin(self.commit(rows, units, Evaluated { replies, mutations }, progress, began..deadline)).await
+    }
+
+    /// Commits what `units` have evaluated on `rows`. `times` lasts from the start of the attempt to the deadline.
+    async fn commit(
+        &self,
+        rows: RowSnapshot,
+        units: &[Arc<Unit>],
+        Evaluated { replies, mutations }: Evaluated,
+        progress: &mut Progress,
+        times: std::ops::Range<Instant>,
+    ) -> Result<Attempt, NodeError> {
         let states = row_states(rows, players_of(units)).await?;
         if let Some(delay) = self.wait_for_turn(&states, progress).await {
             return Ok(Attempt::Retry(delay));
         }
         let (writes, ended_leases) = writes(states, mutations, &progress.held_leases);
         let written: Vec<String> = writes.iter().map(|write| write.player_id.clone()).collect();
-        let (outcome, attempt) = match self.committer.commit(writes, deadline).await {
+        let (outcome, attempt) = match self.committer.commit(writes, times.end).await {
             Ok(()) => {
                 progress.held_leases.retain(|player, _| !ended_leases.contains(player));
                 ("committed", Ok(Attempt::Done(replies)))
@@ -184,7 +215,7 @@ impl Database {
             }
             Err(CommitError::Rejected(rejection)) => match rejection.reason() {
                 Reason::PreconditionFailed => {
-                    progress.attempt_time = began.elapsed();
+                    progress.attempt_time = times.start.elapsed();
                     let player = written.into_iter().nth(rejection.write.unwrap_or(0) as usize);
                     ("conflict", Ok(Attempt::Retry(progress.note_conflict(units, player))))
                 }

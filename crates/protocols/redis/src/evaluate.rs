@@ -57,6 +57,12 @@ impl Unit {
         self.calls.len()
     }
 
+    /// Returns the command's name and its further arguments, unless the unit is a transaction.
+    pub fn single_command(&self) -> Option<(&'static str, &[Bytes])> {
+        let ([Call { command, args }], None) = (self.calls.as_slice(), &self.watched) else { return None };
+        Some((command.name, &args[1..]))
+    }
+
     /// Returns the unit's reply, after subtracting its size from `reply_bytes_left`.
     fn evaluate(&self, context: &mut Context, reply_bytes_left: &mut usize) -> Result<Reply, Stop> {
         for (key, expected) in self.watched.iter().flatten() {

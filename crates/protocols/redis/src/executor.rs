@@ -2,6 +2,7 @@
 //!
 //! A connection submits the commands that it has received as one job. Jobs that write the same players wait in one
 //! queue, whose task executes all of them at once. That task locks its players, so a node's own writes never conflict.
+//! An [overwrite](crate::shortcut) of a player that is not in use takes the lock without a queue.
 
 use std::{
     collections::{BTreeSet, HashMap, VecDeque, hash_map::Entry},
@@ -16,6 +17,7 @@ use crate::{
     evaluate::Unit,
     limits::{DEADLINE, GROUP_UNITS_MAX, READ_PLAYERS_MAX},
     reply::{Error, Reply},
+    shortcut,
 };
 
 const TOO_MANY_WRITTEN: Error = Error::fixed(
@@ -37,7 +39,7 @@ pub(crate) struct Executor {
     pub database: Database,
     /// The waiting jobs by their sorted players. Each queue has a task, which removes it when it is empty.
     queues: Mutex<HashMap<Vec<String>, VecDeque<Job>>>,
-    /// A lock for each player of a queue.
+    /// A lock for each player that is being written.
     locks: Mutex<HashMap<String, Arc<tokio::sync::Mutex<()>>>>,
     /// Cancels the tasks. It is the last field, so that the channel closes after the node has been released.
     aborted: watch::Receiver<bool>,
@@ -64,12 +66,46 @@ impl Executor {
         if players.len() > if is_write { TRANSACTION_PLAYERS_MAX } else { READ_PLAYERS_MAX } {
             return vec![if is_write { TOO_MANY_WRITTEN } else { TOO_MANY_READ }.into()];
         }
+        if let [unit] = units.as_slice()
+            && let Some(reply) = self.try_shortcut(unit).await
+        {
+            return vec![reply];
+        }
         if !is_write {
-            return self.database.execute(&units).await;
+            // Boxed, so that a shortcut has a small future.
+            return Box::pin(self.database.execute(&units)).await;
         }
         let (count, (replies, replied)) = (units.len(), oneshot::channel());
         self.enqueue(players, Job { units, replies });
         replied.await.unwrap_or_else(|_| vec![INTERRUPTED.into(); count])
+    }
+
+    /// Returns the reply if a unit could take a [`shortcut`].
+    async fn try_shortcut(&self, unit: &Unit) -> Option<Reply> {
+        match unit.single_command()? {
+            ("get", [key]) => shortcut::get(&self.database.node, &self.database.game, key),
+            ("set", [key, value]) => {
+                let _lock = self.try_lock(&unit.players[0])?;
+                Box::pin(self.database.overwrite(key, value)).await
+            }
+            _ => None,
+        }
+    }
+
+    /// Locks a player, unless a job holds or awaits its lock.
+    fn try_lock<'a>(&'a self, player: &'a str) -> Option<PlayerLock<'a>> {
+        let mut locks = lock(&self.locks);
+        let Entry::Vacant(vacant) = locks.entry(player.to_owned()) else { return None };
+        let guard = vacant.insert(Arc::default()).clone().try_lock_owned().ok();
+        Some(PlayerLock { executor: self, player, guard })
+    }
+
+    /// Removes a player's lock from the table if no job holds or awaits it.
+    fn forget_lock(&self, player: &str) {
+        let mut locks = lock(&self.locks);
+        if locks.get(player).is_some_and(|mutex| Arc::strong_count(mutex) == 1) {
+            locks.remove(player);
+        }
     }
 
     fn enqueue(self: &Arc<Self>, players: Vec<String>, job: Job) {
@@ -100,6 +136,20 @@ fn first_group<'a>(units: impl IntoIterator<Item = &'a Arc<Unit>>) -> (Vec<Strin
         group.push(unit.clone());
     }
     (players.into_iter().cloned().collect(), group)
+}
+
+/// The lock of one player, held outside a queue.
+struct PlayerLock<'a> {
+    executor: &'a Executor,
+    player: &'a str,
+    guard: Option<tokio::sync::OwnedMutexGuard<()>>,
+}
+
+impl Drop for PlayerLock<'_> {
+    fn drop(&mut self) {
+        drop(self.guard.take());
+        self.executor.forget_lock(self.player);
+    }
 }
 
 /// The task's side of a queue. Dropping it cleans up, even after a panic.
@@ -170,11 +220,6 @@ impl Drop for Queue {
         if !self.is_removed {
             lock(&self.executor.queues).remove(&self.players);
         }
-        let mut locks = lock(&self.executor.locks);
-        for player in &self.players {
-            if locks.get(player).is_some_and(|mutex| Arc::strong_count(mutex) == 1) {
-                locks.remove(player);
-            }
-        }
+        self.players.iter().for_each(|player| self.executor.forget_lock(player));
     }
 }

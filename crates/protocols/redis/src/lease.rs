@@ -43,11 +43,19 @@ pub(crate) enum Claim {
 }
 
 impl Lease {
+    /// The family and the qualifier of a lease.
+    pub const CELL: (&str, &str) = (FAMILY, QUALIFIER);
+
     pub fn read(rows: &RowSnapshot, player: &str) -> Result<Self, NodeError> {
         let Some(cell) = rows.cell(player, FAMILY, QUALIFIER)? else { return Ok(Self::default()) };
         let length_ms = if let Some(Value { kind: Some(Kind::Int(ms)) }) = cell.value { ms.unsigned_abs() } else { 0 };
         let is_taken = rows.now_ms() < Hlc(cell.version).millis() + length_ms.min(LENGTH_MS_MAX);
         Ok(Self { version: cell.version, is_taken })
+    }
+
+    /// Returns the precondition that the row has no lease.
+    pub fn absent() -> Precondition {
+        Precondition { family: FAMILY.into(), qualifier: QUALIFIER.into(), test: Some(Test::Absent(Null::Null.into())) }
     }
 
     /// Returns the mutation that ends a lease.

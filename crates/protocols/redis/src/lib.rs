@@ -6,6 +6,7 @@
 //! 2. [`session`] looks it up in the [`table`], and handles `MULTI` and `WATCH`. [`handshake`] and [`keyspace`] execute
 //!    the commands that name no key, and [`access`] checks the login and the permission.
 //! 3. [`executor`] groups it with other commands, and [`database`] runs the group as an optimistic transaction.
+//!    A lone `GET` or `SET` first tries a [`shortcut`].
 //! 4. [`evaluate`] calls its handler in [`strings`], [`keys`] or [`collections`]. Handlers are synchronous, and use
 //!    only the [`store`], which maps keys to cells.
 //! 5. [`commit`] writes the changes, and [`reply`] encodes the result.
@@ -30,6 +31,7 @@ mod reply;
 pub mod resp;
 mod server;
 mod session;
+mod shortcut;
 mod store;
 mod strings;
 mod sweep;

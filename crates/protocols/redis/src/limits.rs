@@ -33,6 +33,7 @@ pub(crate) const LOGIN_COMMANDS_MAX: usize = 64;
 /// Time for the TLS handshake, and then for the login in secure mode.
 pub(crate) const LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time after which a command is no longer retried. An attempt that has begun can take 20 seconds more.
+/// The attempt of an [overwrite](crate::shortcut) comes before this time starts.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(30);
 /// Time after which a connection is closed if it neither completes its command nor reads its replies.
 pub(crate) const STALL_TIMEOUT: Duration = Duration::from_secs(60);

@@ -38,7 +38,18 @@ pub struct Config {
 }
 
 /// Serves Redis clients until `stopped` is true, and returns once all its tasks have released the node.
-pub async fn serve(node: Arc<Node>, listener: TcpListener, config: Config, mut stopped: watch::Receiver<bool>) {
+///
+/// The future is boxed, so that the server's code is compiled in this crate, at its optimisation level.
+pub fn serve(
+    node: Arc<Node>,
+    listener: TcpListener,
+    config: Config,
+    stopped: watch::Receiver<bool>,
+) -> std::pin::Pin<Box<dyn Future<Output = ()> + Send>> {
+    Box::pin(accept(node, listener, config, stopped))
+}
+
+async fn accept(node: Arc<Node>, listener: TcpListener, config: Config, mut stopped: watch::Receiver<bool>) {
     let (abort, aborted) = watch::channel(false);
     let supervisor = node.local().supervisor().clone();
     let executor = Executor::new(Database::new(node, config.game), aborted);

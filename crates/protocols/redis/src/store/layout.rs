@@ -25,7 +25,7 @@ use crate::reply::{Error, format_double, parse_integer};
 /// The family of the headers.
 pub(crate) const HEADERS: &str = "_galoo.redis";
 /// The qualifier of a string's value.
-pub(super) const VALUE: &str = "value";
+pub(crate) const VALUE: &str = "value";
 /// The public family of keys without a tag.
 const UNTAGGED: &str = "redis";
 /// Starts a name that is stored in hexadecimal.
@@ -37,7 +37,9 @@ const LONG_NAME_MARK: &str = "~~";
 const FORMAT: u32 = 1;
 const CORRUPT: Error = Error::fixed("ERR a cell of the key has an unknown format; was it changed through gRPC or SQL?");
 
-/// The record that makes a key visible to `KEYS` and `SCAN`. Every change of the key through Redis rewrites it.
+/// The record that makes a key visible to `KEYS` and `SCAN`.
+///
+/// Every change of the key through Redis rewrites it, except for an [overwrite](crate::shortcut).
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Header {
     #[prost(uint32, tag = "1")]
@@ -90,7 +92,7 @@ impl Header {
 
 /// The cells of a key.
 #[derive(Debug, PartialEq)]
-pub(super) struct Location {
+pub(crate) struct Location {
     pub player: String,
     /// The qualifier of the header.
     pub header: String,
@@ -234,14 +236,14 @@ pub(super) fn element(qualifier: &str, mut cell: Bytes, is_public: bool) -> Resu
 }
 
 /// Chooses the most useful type from which [`to_bytes`] restores the same bytes.
-pub(super) fn to_value(bytes: &[u8]) -> Value {
+pub(crate) fn to_value(bytes: &[u8]) -> Value {
     let text = || as_text(bytes).map(|text| value::Kind::String(text.to_owned()));
     let kind = parse_integer(bytes).map(value::Kind::Int).or_else(text);
     Value { kind: Some(kind.unwrap_or_else(|| value::Kind::Bytes(bytes.to_vec()))) }
 }
 
 /// Returns a cell's value as Redis clients see it.
-pub(super) fn to_bytes(value: Option<Value>) -> Bytes {
+pub(crate) fn to_bytes(value: Option<Value>) -> Bytes {
     match value.and_then(|value| value.kind) {
         None | Some(value::Kind::Null(_)) => Bytes::new(),
         Some(value::Kind::Bool(flag)) => flag.to_string().into(),
