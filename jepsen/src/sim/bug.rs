@@ -36,6 +36,8 @@ pub enum Bug {
     SnapshotWithoutTail,
     /// A restarted node loses the stored outcomes of producer batches.
     OutcomesAreForgotten,
+    /// The row cache keeps a cell's value after a write has replaced it.
+    CachedRowIsStale,
     /// A rollup materializes the same chunk twice.
     ChunkIsCoveredTwice,
 

@@ -366,9 +366,15 @@ impl World {
         converged.iter().for_each(|shard| self.report_converged(at, shard));
     }
 
-    /// Reports committed entries to the oracle and queues them for apply.
+    /// Reports committed entries to the oracle and queues them for apply, or applies them inline.
     fn deliver_committed(&mut self, at: usize, committed: Vec<(GroupId, Vec<Committed>)>) -> Result<(), Violation> {
-        let Node { id, process: Some(process), .. } = &mut self.nodes[at] else { return Ok(()) };
+        let Node { id, process: Some(process), lags_until, .. } = &mut self.nodes[at] else { return Ok(()) };
+        let pending = driver::Pending {
+            proposals: process.proposals.len(),
+            is_busy: !process.queue.is_empty(),
+            may_stall: self.now < *lags_until,
+        };
+        let is_inline = driver::should_apply_inline(&committed, pending);
         for (group, entries) in committed {
             for entry in entries {
                 let hash = xxh3_64(&entry.data);
@@ -377,7 +383,10 @@ impl World {
                 process.queue.push_back((group, entry));
             }
         }
-        Ok(())
+        match process.queue.pop_front_if(|_| is_inline) {
+            Some((group, entry)) => self.apply_entry(at, group, &entry),
+            None => Ok(()),
+        }
     }
 
     fn handle_effects(&mut self, at: usize, effects: Effects) -> Result<(), Violation> {
@@ -501,7 +510,10 @@ impl World {
         let hash = hash_of(round.batch(), &keyspaces);
         // Nothing is staged if the group has failed or its shard has joined another group.
         let is_applied = round.entries() > 0;
+        let stale =
+            if self.bug == Bug::CachedRowIsStale { node.disk.replaced_cells(round.batch()) } else { Vec::new() };
         let responses = process.applier().write(node.disk.engine.as_ref(), round).expect("engine write succeeds");
+        stale.into_iter().for_each(|(key, value)| node.disk.plant_stale_row(&key, value));
         let responses: Vec<_> =
             responses.into_iter().map(|(requester, outcome)| (requester, of_part(outcome))).collect();
         if let Some(locks) = hidden_locks {

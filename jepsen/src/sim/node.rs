@@ -33,7 +33,7 @@ use galoo_proto::{
 };
 use galoo_storage::{
     compaction::destroy_keyspace,
-    engine::{Direction, Engine, Family, Reader, WriteBatch, memory::MemoryEngine},
+    engine::{Change, Direction, Engine, Family, Reader, WriteBatch, cached::CachedEngine, memory::MemoryEngine},
     key,
     key::Selection,
     rollup::read::cache::RollupCache,
@@ -154,7 +154,32 @@ pub(crate) struct Disk {
     pub(crate) clock_record: Option<ClockRecord>,
 }
 
+/// Puts a row cache in front of an engine. Some nodes get one that is small enough to evict rows all the time.
+fn with_empty_cache(memory: &MemoryEngine, seed: u64) -> Arc<dyn Engine> {
+    let bytes_max = if seed.is_multiple_of(3) { 32 << 10 } else { 4 << 20 };
+    Arc::new(CachedEngine::new(Arc::new(memory.clone()), bytes_max, seed))
+}
+
 impl Disk {
+    /// Returns the current values of the cells that `batch` replaces.
+    pub(crate) fn replaced_cells(&self, batch: &WriteBatch) -> Vec<(Vec<u8>, Vec<u8>)> {
+        let current = |change: &Change| {
+            let Change::Put(Family::Cells, key, _) = change else { return None };
+            Some((key.clone(), self.engine.get(Family::Cells, key).expect("engine read succeeds")?))
+        };
+        batch.changes().iter().filter_map(current).collect()
+    }
+
+    /// Gives the row cache an outdated value of a cell, and leaves the engine behind it correct.
+    pub(crate) fn plant_stale_row(&self, key: &[u8], stale: Vec<u8>) {
+        let Some(current) = self.memory.get(Family::Cells, key).expect("engine read succeeds") else { return };
+        for (engine, value) in [(self.engine.as_ref(), stale), (&self.memory as &dyn Engine, current)] {
+            let mut batch = WriteBatch::default();
+            batch.put(Family::Cells, key.to_vec(), value);
+            engine.write(batch).expect("engine write succeeds");
+        }
+    }
+
     /// Allocates an id, and reserves one consecutive id for each shard that a group can have.
     pub(crate) fn number(&mut self) -> u64 {
         self.numbers += KEYSPACES_PER_GROUP;
@@ -291,7 +316,7 @@ impl Node {
         let log = Arc::new(SimLog::new(bug));
         let disk = Disk {
             log,
-            engine: Arc::new(memory.clone()),
+            engine: with_empty_cache(&memory, seed),
             memory,
             files,
             numbers: 0,
@@ -517,6 +542,7 @@ impl Node {
         self.process = None;
         let before = (self.bug == Bug::StateIsFlushedInParts).then(|| self.disk.engine.snapshot());
         self.disk.memory.crash();
+        self.disk.engine = with_empty_cache(&self.disk.memory, self.seed);
         self.disk.log.crash();
         if let Some(before) = before {
             self.disk.restore(before.as_ref(), &[Family::Meta, Family::Chunks, Family::Producers, Family::Rollups]);

@@ -25,6 +25,7 @@ const BUGS: &[(Bug, Option<&str>)] = &[
     (Bug::SnapshotWithoutProducers, None),
     (Bug::SnapshotWithoutTail, None),
     (Bug::OutcomesAreForgotten, None),
+    (Bug::CachedRowIsStale, None),
     (Bug::ChunkIsCoveredTwice, None),
     (Bug::BatchIsAppliedAgain, None),
     (Bug::CommandIsSkipped, None),

@@ -13,6 +13,8 @@ mod log;
 mod pipes;
 mod process;
 mod redis_counter;
+mod redis_register;
+mod redis_session;
 mod register;
 mod restore;
 mod rollup;
@@ -104,6 +106,7 @@ pub const WORKLOADS: &[Definition] = &[
     trade::DEFINITION,
     snapshot::DEFINITION,
     redis_counter::DEFINITION,
+    redis_register::DEFINITION,
     leaderboard::DEFINITION,
     log::DEFINITION,
     kafka::DEFINITION,
