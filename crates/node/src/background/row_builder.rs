@@ -30,10 +30,11 @@ const ROUND: Duration = Duration::from_millis(250);
 const FAILED_DELAY: Duration = Duration::from_secs(10);
 /// The size of a shard's new events at which they are sorted, in bytes. A smaller one would add a level of merges.
 const UNSORTED_BYTES_MAX: u64 = 4 << 20;
-/// The same for a shard whose writes have paused. The engine is then flushed, and each event would cost a read a block.
+/// The same limit for a shard whose writes have paused. It is lower because the engine is then flushed, so a read would
+/// load one block per event.
 const PAUSED_BYTES_MAX: u64 = 256 << 10;
-/// If more shards than this have new events, a smaller sealed chunk waits until its segment is built. Otherwise thousands
-/// of shards with a low write rate would each write a file per minute.
+/// If more shards than this have new events, small sealed chunks get no row file until their segment is built. This
+/// prevents thousands of rarely written shards from each creating one file every minute.
 const FEW_SHARDS: usize = 256;
 
 /// The number of events that each shard has outside of row files, as of its last visit.
