@@ -7,7 +7,9 @@ RUN apt-get update \
 WORKDIR /src
 COPY . .
 ARG GALOO_COMMIT
+# The allocator refuses to start on a kernel with larger pages than it was built for, and ARM hosts have up to 64 KiB.
 RUN --mount=type=cache,target=/usr/local/cargo/registry --mount=type=cache,target=/src/target \
+    if [ "$(uname -m)" = aarch64 ]; then export JEMALLOC_SYS_WITH_LG_PAGE=16; fi; \
     cargo install --locked --path server --root /out && strip /out/bin/galoo
 
 FROM debian:bookworm-slim

@@ -20,7 +20,7 @@ use galoo_jepsen::{
 };
 
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 /// Interval between progress lines.
 const PROGRESS_EVERY: Duration = Duration::from_secs(10);

@@ -20,7 +20,7 @@ use tonic::{Request, Response, Status};
 
 /// The same allocator as the server.
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 #[allow(missing_docs, clippy::all, reason = "generated; the .proto files hold the docs")]
 mod etcd {
