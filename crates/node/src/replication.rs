@@ -14,6 +14,7 @@
 
 mod apply;
 mod batching;
+mod courier;
 mod failures;
 mod log_latency;
 mod raft;
@@ -49,6 +50,7 @@ use tokio::sync::{OwnedSemaphorePermit, oneshot, watch};
 pub use self::snapshots::{OpenShard, SnapshotRegistry, StateEvent, Store};
 use self::{
     apply::{ApplyInput, ApplyThread, ApplyWorker},
+    courier::Courier,
     failures::Failures,
     log_latency::LogWriteLatency,
     raft::{RaftThread, boot_time, count_read},
@@ -272,7 +274,8 @@ impl Driver {
         transport: Arc<Transport>,
         store: Arc<Store>,
         disk: Arc<Disk>,
-    ) -> galoo_consensus::Result<Self> {
+    ) -> anyhow::Result<Self> {
+        let courier = Courier::spawn()?;
         // A follower that lags by more than half of the retained log gets a snapshot.
         let limits = Limits { lag_bytes_max: options.log_bytes / 2, ..Limits::default() };
         let raft = RaftLoop::new(node, log.clone(), timing)?.with_limits(limits);
@@ -302,6 +305,7 @@ impl Driver {
             creating_snapshot: HashSet::new(),
             applied,
             apply: apply.clone(),
+            courier,
             roles: roles_sender,
             proposals: BTreeMap::new(),
             reads: BTreeMap::new(),

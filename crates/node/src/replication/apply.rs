@@ -31,6 +31,7 @@ use tokio::sync::watch;
 use super::{
     ApplyProgress, DriverError, Input, Job, Reply, Store,
     batching::{ApplyQueue, Entries, bytes_of, is_awaited},
+    courier::{Outcomes, respond},
     end_process,
     failures::Failures,
 };
@@ -117,15 +118,17 @@ impl ApplyThread {
         let _ = self.inputs.send(input);
     }
 
-    /// Applies entries on the calling thread if no earlier input has to come first. Otherwise it returns them.
-    pub(super) fn try_apply(&self, group: GroupId, entries: Entries) -> Result<(), Entries> {
+    /// Applies entries on the calling thread, which must then send the responses. Returns the entries instead if an
+    /// earlier input has to come first.
+    pub(super) fn try_apply(&self, group: GroupId, entries: Entries) -> Result<Outcomes, Entries> {
         let Ok(mut worker) = self.shared.worker.try_lock() else { return Err(entries) };
         let is_idle = self.shared.unhandled.load(Ordering::Acquire) == 0;
         let Some(worker) = worker.as_mut().filter(|worker| is_idle && !worker.queue.contains(group)) else {
             return Err(entries);
         };
-        worker.apply_batch(BTreeMap::from([(group, entries)]));
-        Ok(())
+        let mut outcomes = Vec::new();
+        worker.apply_rounds([(group, entries)], &mut |written| outcomes.extend(written));
+        Ok(outcomes)
     }
 }
 
@@ -300,9 +303,15 @@ impl ApplyWorker {
         self.handle_events();
     }
 
-    /// Applies the entries of all groups, in one engine write unless the batch grows too large or a shard joins a
-    /// group.
+    /// Applies entries and responds to their proposals. The responses of a write are sent together, so that a
+    /// connection with requests to several groups wakes once and batches its own.
     fn apply_batch(&mut self, batch: BTreeMap<GroupId, Entries>) {
+        self.apply_rounds(batch, &mut respond);
+    }
+
+    /// Applies the entries of all groups, in one engine write unless the batch grows too large or a shard joins a
+    /// group. Passes the outcomes of each write to `written`.
+    fn apply_rounds(&mut self, batch: impl IntoIterator<Item = (GroupId, Entries)>, written: &mut dyn FnMut(Outcomes)) {
         let log = self.log.clone();
         let mut round = ApplyRound::default();
         let mut bytes = 0;
@@ -313,15 +322,15 @@ impl ApplyWorker {
                     end_process("the engine failed", &failure);
                 }
                 if round.is_full() {
-                    self.write(std::mem::take(&mut round), std::mem::take(&mut bytes));
+                    written(self.write(std::mem::take(&mut round), std::mem::take(&mut bytes)));
                 }
             }
         }
-        self.write(round, bytes);
+        written(self.write(round, bytes));
     }
 
-    /// Writes a round that stems from `bytes` of entries, then reports the progress and sends the responses.
-    fn write(&mut self, round: ApplyRound<Reply<ApplyOutcome>>, bytes: usize) {
+    /// Writes a round that stems from `bytes` of entries, reports the progress and returns the outcomes.
+    fn write(&mut self, round: ApplyRound<Reply<ApplyOutcome>>, bytes: usize) -> Outcomes {
         let engine = self.store.engine.clone();
         let entries = round.entries();
         let outcomes = match self.applier().write(engine.as_ref(), round) {
@@ -333,11 +342,7 @@ impl ApplyWorker {
         self.store.entries.fetch_add(entries, Ordering::Relaxed);
         self.handle_events();
         self.store.applies.notify_waiters();
-
-        // Respond together, so that a connection with requests to several groups wakes once and batches its responses.
-        for (reply, outcome) in outcomes {
-            let _ = reply.send(Ok(outcome));
-        }
+        outcomes
     }
 
     /// Reports a state machine's progress to the Raft thread, waiting reads, subscribers and background workers.

@@ -32,7 +32,7 @@ use tracing::{debug, error, info, warn};
 
 use super::{
     ApplyInput, ApplyProgress, ApplyThread, DriverError, Input, OpenShard, RelocateOutcome, Replies, Reply, StateEvent,
-    Store, TICK, apply_thread, end_process, log_latency::LogWriteLatency,
+    Store, TICK, apply_thread, courier::Courier, end_process, log_latency::LogWriteLatency,
 };
 use crate::{
     background::scheduler::Change, dispatcher::forward::needs_capacity, resources::disk::Disk, transport::Transport,
@@ -59,6 +59,7 @@ pub(super) struct RaftThread {
     pub(super) creating_snapshot: HashSet<GroupId>,
     pub(super) applied: Arc<ApplyProgress>,
     pub(super) apply: Arc<[ApplyThread]>,
+    pub(super) courier: Courier,
     pub(super) roles: watch::Sender<Arc<HashMap<GroupId, Role>>>,
     pub(super) proposals: BTreeMap<Ticket, Reply<ApplyOutcome>>,
     pub(super) reads: BTreeMap<Ticket, Reply<u64>>,
@@ -451,8 +452,9 @@ impl RaftThread {
             let bytes = entries.iter().map(|(entry, _)| entry.data.len()).sum();
             self.applied.backlog.fetch_add(bytes, Ordering::Relaxed);
             let thread = apply_thread(&self.apply, group);
-            if let Err(entries) = if is_inline { thread.try_apply(group, entries) } else { Err(entries) } {
-                thread.send(ApplyInput::Entries { group, entries });
+            match if is_inline { thread.try_apply(group, entries) } else { Err(entries) } {
+                Ok(outcomes) => self.courier.deliver(outcomes),
+                Err(entries) => thread.send(ApplyInput::Entries { group, entries }),
             }
         }
     }
