@@ -27,11 +27,10 @@ use tonic::{
         Bytes,
         http::{HeaderMap, Request, Response, header::AUTHORIZATION},
     },
-    service::{AxumBody, Routes},
+    service::AxumBody,
 };
-use tower::ServiceExt;
 
-use crate::large_requests;
+use crate::{large_requests, router::Router};
 
 /// The protocol's name in metrics and in the audit log.
 pub(super) const PROTOCOL: &str = "grpc";
@@ -112,7 +111,8 @@ async fn authenticate(node_handle: &NodeHandle, origin: Origin, headers: &Header
             };
             Client { principal, protocol: PROTOCOL, ip: origin.ip }
         }
-        credentials => node_handle.node()?.access().authenticate(PROTOCOL, origin, &credentials).await?,
+        // Boxed, so that the future of every call does not have room for a login.
+        credentials => Box::pin(node_handle.node()?.access().authenticate(PROTOCOL, origin, &credentials)).await?,
     })
 }
 
@@ -163,7 +163,7 @@ async fn admit(
             let needed = format!("{} needs a node certificate for this service", client.principal);
             return Err(NodeError::PermissionDenied(needed).into());
         }
-        Audience::Operators => require_operator(node_handle, &client, method).await?,
+        Audience::Operators => Box::pin(require_operator(node_handle, &client, method)).await?,
         _ => {}
     }
     Ok(client)
@@ -172,14 +172,14 @@ async fn admit(
 /// Runs a call if the caller is admitted. The latency of a streaming call is the time until its response begins.
 pub(super) async fn serve(
     node_handle: Arc<NodeHandle>,
-    routes: Routes,
+    router: Arc<Router>,
     origin: Origin,
     mut request: Request<Body>,
 ) -> Result<Response<Body>, Infallible> {
     let (began, audience) = (Instant::now(), audience(request.uri().path()));
     if audience == Audience::Anyone {
         request.extensions_mut().insert(origin);
-        return routes.oneshot(request).await;
+        return router.call(request).await;
     }
     let method = METHODS.get(request.uri().path()).map(String::as_str);
     let (response, is_counted) = match admit(&node_handle, audience, method, origin, &mut request).await {
@@ -196,7 +196,7 @@ pub(super) async fn serve(
                 });
             }
             request.extensions_mut().insert(client);
-            let call = routes.oneshot(request);
+            let call = router.call(request);
             let response = match audience {
                 // The call has its own task, so that a disconnect cannot separate its effect from its audit entry.
                 Audience::Operators => {

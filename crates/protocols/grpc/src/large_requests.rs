@@ -3,11 +3,16 @@
 //! A call waits only once its whole message has arrived. Otherwise it would fill the connection's flow-control window
 //! and block the other calls, and a client could hold memory for data that it never sends.
 
-use std::sync::{Arc, OnceLock};
+use std::{
+    pin::Pin,
+    sync::{Arc, OnceLock},
+    task::{Context, Poll, ready},
+};
 
-use futures::{StreamExt, TryStreamExt, stream};
+use futures::{FutureExt, future::BoxFuture};
 use galoo_node::{Consumer, MemoryBudget, MemoryCharge};
-use tonic::{Status, body::Body, service::AxumBody};
+use http_body::Frame;
+use tonic::{Status, body::Body, codegen::Bytes};
 
 /// The calls that send one message, which may be large. A stream limits its messages in flight itself.
 const METHODS: [&str; 3] = ["Append", "Mutate", "Transact"];
@@ -24,48 +29,75 @@ pub(super) fn applies_to(method: Option<&str>) -> bool {
     method.is_some_and(|method| METHODS.contains(&method))
 }
 
-/// A message that is arriving.
+/// A body whose message is counted as it arrives.
 struct Upload {
+    body: Body,
     budget: MemoryBudget,
     reserved: Reserved,
     prefix: [u8; PREFIX_BYTES],
     received_bytes: usize,
-    charge: MemoryCharge,
+    charge: Option<MemoryCharge>,
+    /// Yields the part that completes a large message, once there is memory for it.
+    waiting: Option<BoxFuture<'static, Result<Frame<Bytes>, Status>>>,
 }
 
 impl Upload {
-    /// Counts the next part of the body. The part that completes a large message waits for memory.
-    async fn receive(&mut self, part: &[u8]) -> Result<(), Status> {
+    /// Counts the next part of the body, and returns whether it completes a large message.
+    fn count(&mut self, part: &[u8]) -> Result<bool, Status> {
         // The prefix can span several parts.
         self.prefix.iter_mut().skip(self.received_bytes).zip(part).for_each(|(target, byte)| *target = *byte);
         self.received_bytes += part.len();
         if self.received_bytes <= SMALL_BYTES_MAX || self.reserved.get().is_some() {
-            return Ok(());
+            return Ok(false);
         }
         if !self.budget.has_capacity(Consumer::Client) {
             let bytes_max = self.budget.bytes_max();
             let message = format!("this node's requests and responses exceed its limit of {bytes_max} bytes");
             return Err(Status::resource_exhausted(message));
         }
-        self.charge.set(self.received_bytes);
+        self.charge.get_or_insert_with(|| self.budget.charge(Consumer::Client, 0)).set(self.received_bytes);
         let [_, length @ ..] = self.prefix;
-        if self.received_bytes - PREFIX_BYTES >= u32::from_be_bytes(length) as usize {
-            let charge = Box::pin(self.budget.reserve_write(self.received_bytes)).await;
-            let _ = self.reserved.set(charge.map_err(|exhausted| Status::resource_exhausted(exhausted.to_string()))?);
+        Ok(self.received_bytes - PREFIX_BYTES >= u32::from_be_bytes(length) as usize)
+    }
+
+    /// Returns `last` once the memory for the whole message is reserved.
+    fn reserve(&self, last: Frame<Bytes>) -> BoxFuture<'static, Result<Frame<Bytes>, Status>> {
+        let budget = self.budget.clone();
+        let reserved = self.reserved.clone();
+        let bytes = self.received_bytes;
+        Box::pin(async move {
+            let charge = budget.reserve_write(bytes).await;
+            let _ = reserved.set(charge.map_err(|exhausted| Status::resource_exhausted(exhausted.to_string()))?);
+            Ok(last)
+        })
+    }
+}
+
+impl http_body::Body for Upload {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        loop {
+            if let Some(waiting) = &mut self.waiting {
+                let last = ready!(waiting.poll_unpin(context));
+                self.waiting = None;
+                return Poll::Ready(Some(last));
+            }
+            let Some(frame) = ready!(Pin::new(&mut self.body).poll_frame(context)?) else {
+                self.charge = None;
+                return Poll::Ready(None);
+            };
+            if !frame.data_ref().map_or(Ok(false), |part| self.count(part))? {
+                return Poll::Ready(Some(Ok(frame)));
+            }
+            self.waiting = Some(self.reserve(frame));
         }
-        Ok(())
     }
 }
 
 /// Returns a body that is counted as it arrives.
 pub(super) fn with_budget(body: Body, budget: MemoryBudget, reserved: Reserved) -> Body {
-    let charge = budget.charge(Consumer::Client, 0);
-    let upload = Upload { budget, reserved, prefix: [0; PREFIX_BYTES], received_bytes: 0, charge };
-    let parts = AxumBody::new(body).into_data_stream().map_err(|error| Status::from_error(error.into_inner()));
-    let counted = stream::try_unfold((parts, upload), |(mut parts, mut upload)| async move {
-        let Some(part) = parts.try_next().await? else { return Ok::<_, Status>(None) };
-        upload.receive(&part).await?;
-        Ok(Some((part, (parts, upload))))
-    });
-    Body::new(AxumBody::from_stream(counted.fuse()))
+    let prefix = [0; PREFIX_BYTES];
+    Body::new(Upload { body, budget, reserved, prefix, received_bytes: 0, charge: None, waiting: None })
 }

@@ -12,6 +12,7 @@ mod health;
 mod large_requests;
 mod limits;
 mod pipes;
+mod router;
 mod rules;
 mod system_game;
 mod web;
@@ -75,12 +76,11 @@ impl Services {
             .add_service(health)
             .add_service(reflection().build_v1()?)
             .add_service(reflection().build_v1alpha()?)
-            .add_service(data)
             .add_service(admin)
             .add_service(pipes)
             .add_service(access)
             .add_service(transport::peer_service(node_handle.clone()));
-        Ok(Self(limits::Limited::new(node_handle, routes)))
+        Ok(Self(limits::Limited::new(node_handle, router::Router::new(data, routes))))
     }
 }
 

@@ -19,12 +19,14 @@ use tonic::{
     Status,
     body::Body,
     codegen::http::{Request, Response},
-    service::Routes,
     transport::server::TcpConnectInfo,
 };
 use tower::Service;
 
-use crate::gate;
+use crate::{
+    gate,
+    router::{DATA_PREFIX, Router},
+};
 
 /// Maximum open scans, exports and tails per node. Each occupies a blocking thread while its client does not read, so
 /// the runtime needs this many in addition to those for other requests.
@@ -37,13 +39,13 @@ const SCAN_METHODS: [&str; 4] = ["ScanPlayer", "ExportPlayer", "ScanGame", "Tail
 #[derive(Clone)]
 pub(super) struct Limited {
     pub(super) node_handle: Arc<NodeHandle>,
-    routes: Routes,
+    router: Arc<Router>,
     scans: Arc<Semaphore>,
 }
 
 impl Limited {
-    pub(super) fn new(node_handle: Arc<NodeHandle>, routes: Routes) -> Self {
-        Self { node_handle, routes: routes.prepare(), scans: Arc::new(Semaphore::new(SCANS_MAX)) }
+    pub(super) fn new(node_handle: Arc<NodeHandle>, router: Router) -> Self {
+        Self { node_handle, router: Arc::new(router), scans: Arc::new(Semaphore::new(SCANS_MAX)) }
     }
 
     /// Runs a call that its connection has admitted. `in_flight` is held until the response ends.
@@ -57,13 +59,13 @@ impl Limited {
             Ok(scan) => (in_flight, scan),
             Err(status) => return Box::pin(std::future::ready(Ok(status.into_http()))),
         };
-        let response = gate::serve(self.node_handle.clone(), self.routes.clone(), origin, request);
+        let response = gate::serve(self.node_handle.clone(), self.router.clone(), origin, request);
         Box::pin(async move { response.await.map(|response| with_guard(response, guards)) })
     }
 
     /// Reserves a place among the open scans if `path` names a scan.
     fn admit_scan(&self, path: &str) -> Result<Option<OwnedSemaphorePermit>, Status> {
-        if !path.strip_prefix("/galoo.data.v1.Data/").is_some_and(|method| SCAN_METHODS.contains(&method)) {
+        if !path.strip_prefix(DATA_PREFIX).is_some_and(|method| SCAN_METHODS.contains(&method)) {
             return Ok(None);
         }
         self.scans.clone().try_acquire_owned().map(Some).map_err(|_| {
@@ -96,8 +98,8 @@ impl Service<Request<Body>> for Limited {
     type Error = Infallible;
     type Future = BoxFuture<'static, Result<Response<Body>, Infallible>>;
 
-    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
-        Service::<Request<Body>>::poll_ready(&mut self.routes, context)
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        Poll::Ready(Ok(()))
     }
 
     fn call(&mut self, mut request: Request<Body>) -> Self::Future {

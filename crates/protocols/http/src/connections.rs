@@ -2,9 +2,11 @@
 //! metrics of API requests.
 
 use std::{
+    cell::RefCell,
+    collections::HashMap,
     io,
     net::{Ipv4Addr, SocketAddr},
-    time::Instant,
+    time::{Duration, Instant},
 };
 
 use axum::{
@@ -20,6 +22,7 @@ use galoo_node::{
     transport::listener::{Connection, Listener, Socket},
 };
 use galoo_proto::streams::with_guard;
+use metrics::{Counter, Histogram};
 
 use crate::{Context, PROTOCOL, error::ApiError, is_live_rollup, is_monitoring};
 
@@ -73,14 +76,27 @@ pub(super) async fn account(context: &Context, client: &Client, request: Request
         Ok(in_flight) => with_guard(next.run(request).await.map(tonic::body::Body::new), in_flight).map(Body::new),
         Err(full) => ApiError::unavailable(full.to_string()).into_response(),
     };
-    let (listener, status) =
-        (if context.key_required { "ingest" } else { "http" }, response.status().as_str().to_owned());
-    metrics::counter!("galoo_http_requests_total", "listener" => listener, "route" => route, "status" => status)
-        .increment(1);
-    metrics::histogram!("galoo_http_request_seconds", "listener" => listener, "route" => route)
-        .record(started.elapsed().as_secs_f64());
-    record_call(PROTOCOL, route, outcome(response.status()), started.elapsed());
+    record_request(if context.key_required { "ingest" } else { "http" }, route, response.status(), started.elapsed());
     with_challenges(context, response)
+}
+
+fn record_request(listener: &'static str, route: &'static str, status: StatusCode, elapsed: Duration) {
+    type Series = HashMap<(&'static str, &'static str, StatusCode), (Counter, Histogram)>;
+    // The cache saves each request the allocations and the locks of two registry lookups.
+    thread_local!(static SERIES: RefCell<Series> = RefCell::default());
+
+    SERIES.with_borrow_mut(|all| {
+        let (count, latency) = all.entry((listener, route, status)).or_insert_with(|| {
+            let status = status.as_str().to_owned();
+            (
+                metrics::counter!("galoo_http_requests_total", "listener" => listener, "route" => route, "status" => status),
+                metrics::histogram!("galoo_http_request_seconds", "listener" => listener, "route" => route),
+            )
+        });
+        count.increment(1);
+        latency.record(elapsed);
+    });
+    record_call(PROTOCOL, route, outcome(status), elapsed);
 }
 
 fn outcome(status: StatusCode) -> CallOutcome {
