@@ -11,7 +11,7 @@ use std::fmt;
 /// |---|---|---|---|
 /// | 1 | 10 | 7 | 1 |
 /// | 2 | 11 | 8 | 2 |
-/// | 3 | 11 | 9 | 3 |
+/// | 3 | 12 | 9 | 3 |
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClusterVersion(u32);
 
@@ -37,7 +37,11 @@ impl ClusterVersion {
 
     /// Returns the format of shard commands and shard state at this version.
     pub const fn shard_format(self) -> u32 {
-        if self.0 == Self::V1.0 { 10 } else { 11 }
+        match self {
+            Self::V1 => 10,
+            Self::V2 => 11,
+            _ => 12,
+        }
     }
 
     /// Returns the format of meta commands at this version.

@@ -161,14 +161,21 @@ pub trait Reader: Send + Sync {
     /// Returns a row's value.
     fn get(&self, family: Family, key: &[u8]) -> Result<Option<Vec<u8>>>;
 
-    /// Returns the value of each key, in order. Cheaper than separate lookups.
+    /// Returns the value of each key at one instant, in order. Cheaper than separate lookups.
     fn get_many(&self, family: Family, keys: &[Vec<u8>]) -> Result<Vec<Option<Vec<u8>>>> {
         keys.iter().map(|key| self.get(family, key)).collect()
     }
 
+    /// Passes what [`Self::get`] would return to `visit` without copying it, if the row is in the row cache. Returns
+    /// whether it was. `visit` runs under a lock of the cache, so it must be short and must not read the engine.
+    fn visit_cached(&self, _family: Family, _key: &[u8], _visit: &mut dyn FnMut(Option<&[u8]>)) -> bool {
+        false
+    }
+
     /// Returns what [`Self::get`] would if the row is in the row cache, and otherwise `None`.
-    fn get_cached(&self, _family: Family, _key: &[u8]) -> Option<Option<Vec<u8>>> {
-        None
+    fn get_cached(&self, family: Family, key: &[u8]) -> Option<Option<Vec<u8>>> {
+        let mut found = None;
+        self.visit_cached(family, key, &mut |value| found = value.map(<[u8]>::to_vec)).then_some(found)
     }
 
     /// Returns the rows of `[range.start, range.end)`.
@@ -182,7 +189,7 @@ pub struct Load {
     pub memtable_bytes: u64,
     /// The size of the block cache's contents, in bytes.
     pub block_cache_bytes: u64,
-    /// The part of `block_cache_bytes` that readers have pinned.
+    /// The part of `block_cache_bytes` that readers have pinned, as of up to a few seconds ago.
     pub pinned_bytes: u64,
     /// The size of the row cache's entries, in bytes.
     pub row_cache_bytes: u64,

@@ -43,11 +43,6 @@ impl<K: Clone + Eq + Hash, V> Lru<K, V> {
         Some(&entry.value)
     }
 
-    /// Returns a value without marking it as used. The caller must not change its size.
-    pub(crate) fn peek_mut(&mut self, key: &K) -> Option<&mut V> {
-        self.entries.peek_mut(key).map(|entry| &mut entry.value)
-    }
-
     /// Inserts or replaces a value, then evicts down to the limit. A value above the limit empties the cache.
     pub(crate) fn put(&mut self, key: K, value: V, size: usize) {
         self.uses += 1;

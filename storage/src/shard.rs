@@ -24,6 +24,7 @@ mod invariants;
 mod leaderboards;
 mod locks;
 mod merge;
+mod overlay;
 mod partitions;
 mod producers;
 mod properties;

@@ -35,6 +35,7 @@ use galoo_proto::{
 };
 use prost::Message;
 
+pub(crate) use self::events::{event_rows, stored_events};
 pub use self::{
     batches::{BATCH_ROWS_MAX, Batches},
     catalog::{Catalog, CatalogEntry, KindCounts},
@@ -47,10 +48,6 @@ pub use self::{
     state::{CellQuery, RowCells, StateScan, newest, stored_cells},
     timeline::position_of,
     transactions::is_locked,
-};
-pub(crate) use self::{
-    events::{event_rows, stored_events},
-    state::cell_rows,
 };
 use crate::{
     Error, Result,

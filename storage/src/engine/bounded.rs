@@ -44,6 +44,11 @@ impl Reader for BoundedReader {
         }
     }
 
+    fn visit_cached(&self, family: Family, key: &[u8], visit: &mut dyn FnMut(Option<&[u8]>)) -> bool {
+        // Beyond the limit, the caller falls back to a lookup, which fails.
+        self.spend(1).is_ok() && self.reader.visit_cached(family, key, visit)
+    }
+
     fn rows(&self, _: Family, _: Range<&[u8]>, _: Direction) -> Result<Box<dyn Rows + '_>> {
         Err(Error::Cancelled)
     }

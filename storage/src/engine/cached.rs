@@ -6,6 +6,7 @@
 //!
 //! [`rows`] explains how it stays consistent with concurrent writes.
 
+mod clock;
 mod rows;
 #[cfg(test)]
 mod tests;
@@ -13,6 +14,7 @@ mod tests;
 use std::{ops::Range, sync::Arc, time::Duration};
 
 use galoo_proto::{Hlc, Keyspace};
+use smallvec::SmallVec;
 
 use self::rows::{RowCache, Tick};
 use super::{Direction, Engine, Family, Load, Pin, Reader, Rows, WriteBatch};
@@ -49,8 +51,8 @@ struct Lookup<'a> {
 }
 
 impl Lookup<'_> {
-    fn cached(&self, family: Family, key: &[u8]) -> Option<Option<Vec<u8>>> {
-        self.cache.get(&self.cache.locate(family, key)?, self.at)
+    fn visit(&self, family: Family, key: &[u8], visit: &mut dyn FnMut(Option<&[u8]>)) -> bool {
+        self.cache.locate(family, key).and_then(|row| self.cache.visit(&row, self.at, visit)).is_some()
     }
 
     fn get(&self, family: Family, key: &[u8]) -> Result<Option<Vec<u8>>> {
@@ -64,21 +66,29 @@ impl Lookup<'_> {
     }
 
     fn get_many(&self, family: Family, keys: &[Vec<u8>]) -> Result<Vec<Option<Vec<u8>>>> {
-        if keys.iter().all(|key| self.cache.locate(family, key).is_none()) {
-            return self.reader.get_many(family, keys);
-        }
-        let mut values: Vec<_> = keys.iter().map(|key| self.cached(family, key)).collect();
-        let missing: Vec<usize> = (0..keys.len()).filter(|index| values[*index].is_none()).collect();
-        if !missing.is_empty() {
-            let missing_keys: Vec<_> = missing.iter().map(|index| keys[*index].clone()).collect();
-            for (index, value) in missing.into_iter().zip(self.reader.get_many(family, &missing_keys)?) {
-                if let Some(row) = self.cache.locate(family, &keys[index]) {
-                    self.cache.fill(&row, value.as_deref(), self.at);
-                }
-                values[index] = Some(value);
+        let rows: SmallVec<[_; 4]> = keys.iter().map(|key| self.cache.locate(family, key)).collect();
+        let mut values = vec![None; keys.len()];
+        let mut missing = SmallVec::<[usize; 4]>::new();
+        for (index, row) in rows.iter().enumerate() {
+            match row.as_ref().and_then(|row| self.cache.get(row, self.at)) {
+                Some(value) => values[index] = value,
+                None => missing.push(index),
             }
         }
-        Ok(values.into_iter().map(Option::flatten).collect())
+
+        let found = match missing.as_slice() {
+            [] => return Ok(values),
+            [only] => vec![self.reader.get(family, &keys[*only])?],
+            all if all.len() == keys.len() => self.reader.get_many(family, keys)?,
+            some => self.reader.get_many(family, &some.iter().map(|index| keys[*index].clone()).collect::<Vec<_>>())?,
+        };
+        for (index, value) in missing.into_iter().zip(found) {
+            if let Some(row) = &rows[index] {
+                self.cache.fill(row, value.as_deref(), self.at);
+            }
+            values[index] = value;
+        }
+        Ok(values)
     }
 }
 
@@ -88,11 +98,23 @@ impl Reader for CachedEngine {
     }
 
     fn get_many(&self, family: Family, keys: &[Vec<u8>]) -> Result<Vec<Option<Vec<u8>>>> {
-        self.latest().get_many(family, keys)
+        // Without a snapshot, a row from the engine could be newer than a cached one. So all come from one source.
+        let latest = self.latest();
+        let cached = |key: &Vec<u8>| self.cache.get(&self.cache.locate(family, key)?, latest.at);
+        if let Some(values) = keys.iter().map(cached).collect() {
+            return Ok(values);
+        }
+        let values = self.engine.get_many(family, keys)?;
+        for (key, value) in keys.iter().zip(&values) {
+            if let Some(row) = self.cache.locate(family, key) {
+                self.cache.fill(&row, value.as_deref(), latest.at);
+            }
+        }
+        Ok(values)
     }
 
-    fn get_cached(&self, family: Family, key: &[u8]) -> Option<Option<Vec<u8>>> {
-        self.latest().cached(family, key)
+    fn visit_cached(&self, family: Family, key: &[u8], visit: &mut dyn FnMut(Option<&[u8]>)) -> bool {
+        self.latest().visit(family, key, visit)
     }
 
     fn rows(&self, family: Family, range: Range<&[u8]>, direction: Direction) -> Result<Box<dyn Rows + '_>> {
@@ -183,8 +205,8 @@ impl Reader for CachedSnapshot {
         self.lookup().get_many(family, keys)
     }
 
-    fn get_cached(&self, family: Family, key: &[u8]) -> Option<Option<Vec<u8>>> {
-        self.lookup().cached(family, key)
+    fn visit_cached(&self, family: Family, key: &[u8], visit: &mut dyn FnMut(Option<&[u8]>)) -> bool {
+        self.lookup().visit(family, key, visit)
     }
 
     fn rows(&self, family: Family, range: Range<&[u8]>, direction: Direction) -> Result<Box<dyn Rows + '_>> {

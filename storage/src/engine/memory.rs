@@ -120,6 +120,11 @@ impl Reader for MemoryEngine {
         Ok(self.lock().live[family as usize].get(key).cloned())
     }
 
+    fn get_many(&self, family: Family, keys: &[Vec<u8>]) -> Result<Vec<Option<Vec<u8>>>> {
+        let tables = self.lock();
+        Ok(keys.iter().map(|key| tables.live[family as usize].get(key).cloned()).collect())
+    }
+
     fn rows(&self, family: Family, range: Range<&[u8]>, direction: Direction) -> Result<Box<dyn Rows + '_>> {
         let tables = self.lock();
         let rows = part(&tables.live[family as usize], &range);

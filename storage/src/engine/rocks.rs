@@ -8,6 +8,7 @@
 //! rows that live snapshots can read.
 
 use std::{
+    cell::Cell,
     collections::HashMap,
     ffi::CStr,
     ops::Range,
@@ -65,6 +66,8 @@ pub struct RocksEngine {
     cache: Cache,
     gc_times: Arc<GcTimes>,
     snapshots: Arc<Mutex<Snapshots>>,
+    /// When the block cache's pinned bytes were last counted, and their number.
+    pinned: Arc<Mutex<Option<(Instant, u64)>>>,
     /// Set once background work has been cancelled.
     ended: Arc<AtomicBool>,
 }
@@ -87,6 +90,8 @@ const MEMTABLES_MAX: i32 = 12;
 const SPARSE_WINDOW_ROWS: usize = 4_096;
 /// The number of bytes that a scrub reads with one iterator.
 const SCRUB_BYTES: usize = 1 << 20;
+/// See [`lookup_options`].
+const LOOKUPS_PER_FILL: u64 = 8;
 /// The age at which files of player state are compacted, so that deleted data also disappears from ranges that receive
 /// no writes.
 const REWRITE_SECONDS: u64 = 24 * 60 * 60;
@@ -156,7 +161,15 @@ fn family_options(
     }
     match family {
         Family::Cells | Family::History => {
-            filter(&mut table);
+            // The history is only scanned, and a scan cannot use a filter.
+            if family == Family::Cells {
+                filter(&mut table)
+            } else {
+                partition_index(&mut table)
+            }
+            // Most cells that are looked up exist, and an absent one would be in the block of its row's header, which
+            // a write reads anyway. A filter on the last level would therefore rarely save a read.
+            options.set_optimize_filters_for_hits(true);
             options.set_compaction_filter_factory(GcFilterFactory { family, times: gc_times.clone() });
             options.set_periodic_compaction_seconds(REWRITE_SECONDS);
         }
@@ -194,8 +207,12 @@ fn family_options(
 /// read again for every key.
 fn filter(table: &mut BlockBasedOptions) {
     table.set_bloom_filter(10.0, false);
-    table.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
     table.set_partition_filters(true);
+    partition_index(table);
+}
+
+fn partition_index(table: &mut BlockBasedOptions) {
+    table.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
     table.set_pin_top_level_index_and_filter(true);
 }
 
@@ -223,7 +240,14 @@ impl RocksEngine {
         let cache = Cache::new_hyper_clock_cache(options.block_cache_bytes_max, 0);
         let gc_times = Arc::default();
         let db = Db::open_cf_descriptors(&database, dir, families(options, &cache, &gc_times))?;
-        Ok(Self { db: Arc::new(db), cache, gc_times, snapshots: Arc::default(), ended: Arc::default() })
+        Ok(Self {
+            db: Arc::new(db),
+            cache,
+            gc_times,
+            snapshots: Arc::default(),
+            pinned: Arc::default(),
+            ended: Arc::default(),
+        })
     }
 
     /// Opens the database in `dir` for inspection. No file is modified, and writes fail.
@@ -236,7 +260,14 @@ impl RocksEngine {
         let opened = Db::open_cf_descriptors_read_only(&rocksdb::Options::default(), dir, families, false);
         let db =
             opened.map_err(|error| torn.map_or_else(|| error.into(), manifest::TornManifest::into_read_only_error))?;
-        Ok(Self { db: Arc::new(db), cache, gc_times, snapshots: Arc::default(), ended: Arc::default() })
+        Ok(Self {
+            db: Arc::new(db),
+            cache,
+            gc_times,
+            snapshots: Arc::default(),
+            pinned: Arc::default(),
+            ended: Arc::default(),
+        })
     }
 }
 
@@ -248,6 +279,14 @@ impl RocksEngine {
             _gc_guard: gc_guard,
         });
         SnapshotSlot { taken: Instant::now(), holds: Arc::downgrade(&seen), seen: RwLock::new(Some(seen)) }
+    }
+
+    /// Returns the block cache's pinned bytes. Counting visits every block, so a count is reused for a while.
+    fn pinned_bytes(&self) -> u64 {
+        const COUNT_AGE_MAX: Duration = Duration::from_secs(5);
+        let mut pinned = self.pinned.lock().unwrap_or_else(PoisonError::into_inner);
+        pinned.take_if(|(counted_at, _)| counted_at.elapsed() > COUNT_AGE_MAX);
+        pinned.get_or_insert_with(|| (Instant::now(), self.cache.get_pinned_usage() as u64)).1
     }
 
     /// Waits until the memtables that are immutable now have been flushed.
@@ -344,6 +383,20 @@ fn read_options(range: &Range<Vec<u8>>) -> ReadOptions {
     options
 }
 
+/// Returns the options of a lookup, of which one in [`LOOKUPS_PER_FILL`] adds its blocks to the block cache.
+///
+/// Indexes, filters and popular blocks are read often, so they still get there soon. A block that is read once usually
+/// stays out: inserting it would cost about as much as reading it, and would evict a more useful one.
+fn lookup_options() -> ReadOptions {
+    thread_local!(static PHASE: Cell<u64> = const { Cell::new(0) });
+    // Steps of the golden ratio do not resonate with any repeating pattern of lookups.
+    let phase = PHASE.get().wrapping_add(0x9e37_79b9_7f4a_7c15);
+    PHASE.set(phase);
+    let mut options = ReadOptions::default();
+    options.fill_cache(phase < u64::MAX / LOOKUPS_PER_FILL);
+    options
+}
+
 fn get_many(db: &Db, family: Family, keys: &[Vec<u8>], options: &ReadOptions) -> Result<Vec<Option<Vec<u8>>>> {
     let is_sorted = false;
     let found = db.batched_multi_get_cf_opt(&handle(db, family), keys, is_sorted, options);
@@ -360,11 +413,11 @@ impl Rows for NoRows {
 
 impl Reader for RocksEngine {
     fn get(&self, family: Family, key: &[u8]) -> Result<Option<Vec<u8>>> {
-        Ok(self.db.get_cf(&handle(&self.db, family), key)?)
+        Ok(self.db.get_cf_opt(&handle(&self.db, family), key, &lookup_options())?)
     }
 
     fn get_many(&self, family: Family, keys: &[Vec<u8>]) -> Result<Vec<Option<Vec<u8>>>> {
-        get_many(&self.db, family, keys, &ReadOptions::default())
+        get_many(&self.db, family, keys, &lookup_options())
     }
 
     fn rows(&self, family: Family, range: Range<&[u8]>, direction: Direction) -> Result<Box<dyn Rows + '_>> {
@@ -505,7 +558,7 @@ impl Engine for RocksEngine {
         Ok(Load {
             memtable_bytes: all(properties::CUR_SIZE_ALL_MEM_TABLES)?,
             block_cache_bytes: self.cache.get_usage() as u64,
-            pinned_bytes: self.cache.get_pinned_usage() as u64,
+            pinned_bytes: self.pinned_bytes(),
             row_cache_bytes: 0,
             table_reader_bytes: all(properties::ESTIMATE_TABLE_READERS_MEM)?,
             writes_stopped: self.db.property_int_value(properties::IS_WRITE_STOPPED)?.unwrap_or(0) > 0,
@@ -593,12 +646,14 @@ impl Reader for SnapshotReader {
     }
 
     fn get(&self, family: Family, key: &[u8]) -> Result<Option<Vec<u8>>> {
-        self.seen()?.snapshot.with_dependent(|db, snapshot| Ok(snapshot.get_cf(&handle(db, family), key)?))
+        self.seen()?
+            .snapshot
+            .with_dependent(|db, snapshot| Ok(snapshot.get_cf_opt(&handle(db, family), key, lookup_options())?))
     }
 
     fn get_many(&self, family: Family, keys: &[Vec<u8>]) -> Result<Vec<Option<Vec<u8>>>> {
         self.seen()?.snapshot.with_dependent(|db, snapshot| {
-            let mut options = ReadOptions::default();
+            let mut options = lookup_options();
             options.set_snapshot(snapshot);
             get_many(db, family, keys, &options)
         })

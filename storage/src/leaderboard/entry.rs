@@ -21,7 +21,7 @@ use crate::{
 const SIGN: u64 = 1 << 63;
 const REMAINDER_SIGN: u16 = 1 << 15;
 /// The length of a sort key's score and time, in bytes.
-const FIXED_BYTES: usize = 16;
+pub(super) const FIXED_BYTES: usize = 16;
 const TIME_BITS: u32 = 48;
 const TIME_MASK: u128 = (1 << TIME_BITS) - 1;
 

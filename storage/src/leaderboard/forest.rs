@@ -11,15 +11,15 @@ use std::{
 
 use super::{
     layout::Tree,
-    node::{Node, corrupt},
+    node::{Node, corrupt, position_in, size_of_root},
     tree::{DEPTH_MAX, ROOT},
 };
 use crate::{Result, engine::Family, view::View};
 
 /// Maximum keys per lookup. With the longest player ids, their rows still fit in one gRPC message.
 const LOOKUP_KEYS_MAX: usize = 192;
-/// The number of cached nodes above which the cache is cleared.
-const CACHED_NODES_MAX: usize = 2_048;
+/// The number of fetched rows above which they are discarded.
+const FETCHED_ROWS_MAX: usize = 2_048;
 
 /// Looks up rows of leaderboard indexes. Each key comes with the index of its view.
 pub(super) fn get_rows(views: &[View], mut keys: Vec<(usize, Vec<u8>)>) -> Result<Vec<Option<Vec<u8>>>> {
@@ -46,27 +46,53 @@ pub(super) struct Forest {
     views: Arc<[View]>,
     /// Each tree with the index of its view.
     trees: Vec<(usize, Tree)>,
-    cache: HashMap<NodeId, Node, foldhash::fast::RandomState>,
+    /// The rows that were not in the row cache. The root of an empty tree has an empty one.
+    fetched: HashMap<NodeId, Vec<u8>, foldhash::fast::RandomState>,
 }
 
 impl Forest {
     pub(super) fn new(views: Arc<[View]>, trees: Vec<(usize, Tree)>) -> Self {
-        // One descent of a tree with up to a million keys visits four nodes.
-        let cache = HashMap::with_capacity_and_hasher(4 * trees.len(), Default::default());
-        Self { views, trees, cache }
+        Self { views, trees, fetched: HashMap::default() }
     }
 
-    fn nodes(&mut self, wanted: &[NodeId]) -> Result<Vec<&Node>> {
-        if self.cache.len() > CACHED_NODES_MAX {
-            self.cache.clear();
+    /// Passes the row of each node to `visit` with the node's index in `wanted`, in arbitrary order.
+    fn visit(&mut self, wanted: &[NodeId], mut visit: impl FnMut(usize, &[u8]) -> Result<()>) -> Result<()> {
+        if self.fetched.len() > FETCHED_ROWS_MAX {
+            self.fetched.clear();
         }
-        let missing: Vec<NodeId> = wanted.iter().copied().filter(|id| !self.cache.contains_key(id)).collect();
-        let key = |(tree, id): &NodeId| (self.trees[*tree].0, self.trees[*tree].1.node_key(*id));
-        let keys: Vec<_> = missing.iter().map(key).collect();
-        for ((tree, id), row) in missing.into_iter().zip(get_rows(&self.views, keys)?) {
-            self.cache.insert((tree, id), Node::decode(row, id == ROOT)?);
+        let mut missing = Vec::new();
+        let mut keys = Vec::new();
+        for (index, id) in wanted.iter().enumerate() {
+            if let Some(row) = self.fetched.get(id) {
+                visit(index, row)?;
+                continue;
+            }
+            let (view, tree) = &self.trees[id.0];
+            let key = tree.node_key(id.1);
+            let mut visited = Ok(());
+            let mut visit_row = |row: Option<&[u8]>| visited = visit(index, row.unwrap_or_default());
+            if !self.views[*view].reader().visit_cached(Family::Producers, &key, &mut visit_row) {
+                missing.push(index);
+                keys.push((*view, key.to_vec()));
+            }
+            visited?;
         }
-        Ok(wanted.iter().map(|id| &self.cache[id]).collect())
+
+        for (index, row) in missing.into_iter().zip(get_rows(&self.views, keys)?) {
+            let row = row.unwrap_or_default();
+            visit(index, &row)?;
+            self.fetched.insert(wanted[index], row);
+        }
+        Ok(())
+    }
+
+    fn nodes(&mut self, wanted: &[NodeId]) -> Result<Vec<Node>> {
+        let mut nodes = vec![Node::default(); wanted.len()];
+        self.visit(wanted, |index, row| {
+            nodes[index] = Node::decode(Some(row.to_vec()), wanted[index].1 == ROOT)?;
+            Ok(())
+        })?;
+        Ok(nodes)
     }
 
     fn roots(&self) -> Vec<NodeId> {
@@ -75,24 +101,24 @@ impl Forest {
 
     /// Returns the number of keys in each tree.
     pub(super) fn sizes(&mut self) -> Result<Vec<u64>> {
-        let roots = self.roots();
-        Ok(self.nodes(&roots)?.into_iter().map(Node::size).collect())
+        let mut sizes = vec![0; self.trees.len()];
+        self.visit(&self.roots(), |tree, row| size_of_root(row).map(|size| sizes[tree] = size))?;
+        Ok(sizes)
     }
 
     /// Returns the number of keys below `key` in each tree.
     pub(super) fn positions(&mut self, key: &[u8]) -> Result<Vec<u64>> {
         let (mut positions, mut level) = (vec![0; self.trees.len()], self.roots());
         for _ in 0..DEPTH_MAX {
-            let nodes = self.nodes(&level)?;
-            for ((tree, _), node) in std::mem::take(&mut level).into_iter().zip(nodes) {
-                if node.is_leaf() {
-                    positions[tree] += node.search(key).unwrap_or_else(|smaller| smaller) as u64;
-                } else {
-                    let slot = node.slot_of(key);
-                    positions[tree] += node.slots[..slot].iter().map(|slot| slot.count).sum::<u64>();
-                    level.push((tree, node.slots[slot].child));
-                }
-            }
+            let mut below = Vec::with_capacity(level.len());
+            self.visit(&level, |index, row| {
+                let (tree, id) = level[index];
+                let position = position_in(row, key, id == ROOT)?;
+                positions[tree] += position.skipped;
+                below.extend(position.child.map(|child| (tree, child)));
+                Ok(())
+            })?;
+            level = below;
             if level.is_empty() {
                 return Ok(positions);
             }

@@ -73,25 +73,24 @@ pub(crate) fn is_player_key(key: &[u8]) -> bool {
 
 /// The range of a partition's rows for the periods of a leaderboard that precede `period`.
 pub(crate) fn periods_before(keyspace: Keyspace, partition: u8, board: u64, period: u64) -> Range<Vec<u8>> {
-    let start = |period| Index::new(keyspace, partition, board, period).prefix;
+    let start = |period| Index::new(keyspace, partition, board, period).prefix.to_vec();
     start(0)..start(period)
 }
 
 /// The rows of one period of a leaderboard in one partition.
 pub(crate) struct Index {
     partition: u8,
-    prefix: Vec<u8>,
+    prefix: [u8; INDEX_PREFIX_BYTES],
 }
 
 /// The location of a tree's nodes.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Tree(Vec<u8>);
+pub(crate) struct Tree([u8; INDEX_PREFIX_BYTES + 1]);
 
 impl Index {
     pub(crate) fn new(keyspace: Keyspace, partition: u8, board: u64, period: u64) -> Self {
         let keyspace = keyspace.0.to_be_bytes();
-        let prefix = [&keyspace[..], &[LEADERBOARD, partition], &board.to_be_bytes(), &period.to_be_bytes()].concat();
-        debug_assert_eq!(prefix.len(), INDEX_PREFIX_BYTES);
+        let prefix = joined(&[&keyspace, &[LEADERBOARD, partition], &board.to_be_bytes(), &period.to_be_bytes()]);
         Self { partition, prefix }
     }
 
@@ -122,19 +121,32 @@ impl Index {
 
     /// The tree of all sort keys.
     pub(crate) fn ranks(&self) -> Tree {
-        Tree([self.prefix.as_slice(), &[RANK_NODE]].concat())
+        Tree(joined(&[&self.prefix, &[RANK_NODE]]))
     }
 
     /// The tree of the entries that expire, in order of expiry.
     pub(crate) fn expiries(&self) -> Tree {
-        Tree([self.prefix.as_slice(), &[EXPIRY_NODE]].concat())
+        Tree(joined(&[&self.prefix, &[EXPIRY_NODE]]))
     }
 }
 
 impl Tree {
-    pub(crate) fn node_key(&self, node: u64) -> Vec<u8> {
-        [self.0.as_slice(), &node.to_be_bytes()].concat()
+    pub(crate) fn node_key(&self, node: u64) -> [u8; INDEX_PREFIX_BYTES + 9] {
+        joined(&[&self.0, &node.to_be_bytes()])
     }
+}
+
+/// Concatenates parts of `N` bytes in total. A rank builds hundreds of keys, so they are not allocated.
+#[inline]
+fn joined<const N: usize>(parts: &[&[u8]]) -> [u8; N] {
+    let mut bytes = [0; N];
+    let mut length = 0;
+    for part in parts {
+        bytes[length..length + part.len()].copy_from_slice(part);
+        length += part.len();
+    }
+    assert_eq!(length, N, "the parts of a leaderboard key have fixed lengths");
+    bytes
 }
 
 /// A row's kind, key components and decoded value.

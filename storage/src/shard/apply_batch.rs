@@ -18,6 +18,7 @@ use super::{
     locks::LockTable,
     merge::{self, JoiningShards},
     new_chunk,
+    overlay::Overlay,
     producers::Table,
     read_invariants, read_properties, rejected,
 };
@@ -60,8 +61,8 @@ pub(super) struct ApplyBatch {
     pub(super) run: Option<Run>,
     /// The initial capacity of the next run in bytes: slightly more than the size of the previous run.
     pub(super) run_capacity: usize,
-    /// Rows changed by [`ApplyBatch::set`] and [`ApplyBatch::unset`]. `None` marks a deleted row.
-    rows: HashMap<(Family, Vec<u8>), Option<Vec<u8>>>,
+    /// The changes of [`ApplyBatch::set`] and [`ApplyBatch::unset`].
+    rows: Overlay,
     /// The property catalog.
     pub(super) properties: HashMap<String, record::Property>,
     /// The event ids stored in this batch: the time of storage, by id hash.
@@ -140,7 +141,7 @@ impl ApplyBatch {
             batch: WriteBatch::default(),
             run: None,
             run_capacity: 0,
-            rows: HashMap::default(),
+            rows: Overlay::default(),
             properties,
             event_ids: HashMap::default(),
             producers: Table::default(),
@@ -242,7 +243,7 @@ impl ApplyBatch {
         self.producers.stage(self.keyspace, &mut self.batch);
 
         // The caller writes these changes before the next command, which then reads them from the engine.
-        self.rows = HashMap::default();
+        self.rows = Overlay::default();
         self.event_ids = HashMap::default();
         self.write_now = false;
         self.has_commands = false;
@@ -261,16 +262,26 @@ impl ApplyBatch {
 
     /// Reads a row, including the changes of earlier commands in this batch.
     pub(super) fn get(&self, family: Family, key: &[u8]) -> Result<Option<Vec<u8>>> {
-        // This allocates a key. Few commands read changed rows, so a map with borrowed keys is not worthwhile.
-        match self.rows.get(&(family, key.to_vec())) {
-            Some(changed) => Ok(changed.clone()),
+        match self.rows.get(&self.batch, family, key) {
+            Some(changed) => Ok(changed.map(<[u8]>::to_vec)),
             None => self.engine.get(family, key),
         }
     }
 
+    /// Like [`ApplyBatch::get`] for each key, with one batched lookup.
+    pub(super) fn get_many(&self, family: Family, keys: &[Vec<u8>]) -> Result<Vec<Option<Vec<u8>>>> {
+        let mut rows = self.engine.get_many(family, keys)?;
+        for (key, row) in keys.iter().zip(&mut rows) {
+            if let Some(changed) = self.rows.get(&self.batch, family, key) {
+                *row = changed.map(<[u8]>::to_vec);
+            }
+        }
+        Ok(rows)
+    }
+
     /// Returns whether an earlier command in this batch deleted the row with [`ApplyBatch::unset`].
     pub(super) fn is_unset(&self, family: Family, key: &[u8]) -> bool {
-        matches!(self.rows.get(&(family, key.to_vec())), Some(None))
+        matches!(self.rows.get(&self.batch, family, key), Some(None))
     }
 
     /// Returns the rows in `range` that were written with [`ApplyBatch::set`], in arbitrary order.
@@ -279,8 +290,7 @@ impl ApplyBatch {
         family: Family,
         range: &Range<Vec<u8>>,
     ) -> impl Iterator<Item = (&Vec<u8>, &Vec<u8>)> {
-        let set = self.rows.iter().filter_map(|((of, key), value)| Some((of, key, value.as_ref()?)));
-        set.filter(move |(of, key, _)| **of == family && range.contains(*key)).map(|(_, key, value)| (key, value))
+        self.rows.in_range(&self.batch, family, range).filter_map(|(key, value)| Some((key, value?)))
     }
 
     /// Reads the rows in `range`, including the changes of earlier commands in this batch.
@@ -292,27 +302,25 @@ impl ApplyBatch {
         }
 
         // Overlay the buffered changes on the stored rows.
-        for ((of, key), changed) in &self.rows {
-            if *of == family && range.contains(key) {
-                match changed {
-                    Some(row) => found.insert(key.clone(), row.clone()),
-                    None => found.remove(key),
-                };
-            }
+        for (key, changed) in self.rows.in_range(&self.batch, family, range) {
+            match changed {
+                Some(row) => found.insert(key.clone(), row.clone()),
+                None => found.remove(key),
+            };
         }
         Ok(found)
     }
 
     /// Writes a row that a later command may read.
     pub(super) fn set(&mut self, family: Family, key: Vec<u8>, value: Vec<u8>) {
-        self.batch.put(family, key.clone(), value.clone());
-        self.rows.insert((family, key), Some(value));
+        self.batch.put(family, key, value);
+        self.rows.show_last(&self.batch);
     }
 
     /// Deletes a row that a later command may read.
     pub(super) fn unset(&mut self, family: Family, key: Vec<u8>) {
-        self.batch.delete(family, key.clone());
-        self.rows.insert((family, key), None);
+        self.batch.delete(family, key);
+        self.rows.show_last(&self.batch);
     }
 
     /// Writes a row without making the change visible to later commands in this batch.

@@ -26,7 +26,7 @@ use crate::{
     cell::{CurrentCell, Header, NEVER, PastVersion, Version},
     engine::Family,
     key::{self, CellKey, Selection},
-    view::cell_rows,
+    leaderboard::entry::{Score, Standing},
 };
 
 /// The most cells of a write that are looked up together.
@@ -49,7 +49,7 @@ struct Draft {
 }
 
 /// A cell that a command changed.
-struct ChangedCell {
+pub(super) struct ChangedCell {
     cell: Vec<u8>,
     row: Vec<u8>,
     /// The expiry time, or `None` if the cell was deleted.
@@ -58,6 +58,15 @@ struct ChangedCell {
     stored_bytes: u64,
     /// Versions that move from the row to the history.
     superseded: Vec<(Hlc, PastVersion)>,
+    /// The replaced value and the time of its write, if it was a number.
+    replaced: Option<Standing>,
+}
+
+impl ChangedCell {
+    /// Returns the replaced value as a score, if this is the cell with the key `cell`.
+    pub(super) fn replaced_standing(&self, cell: &[u8]) -> Option<Standing> {
+        self.replaced.filter(|_| self.cell == cell)
+    }
 }
 
 impl Draft {
@@ -92,6 +101,8 @@ impl Draft {
             return None;
         }
 
+        let standing = |old: &Version| Some(Standing { score: Score::of(&old.value)?, achieved_ms: old.at.millis() });
+        let replaced = self.stored.first().and_then(standing);
         let mut row = CurrentCell { version: now, values: Vec::new() };
         row.values.extend(self.value.map(|value| Version { at: now, expires, value }));
 
@@ -110,12 +121,16 @@ impl Draft {
         }
 
         let expires = row.values.first().map(|newest| newest.expires);
-        Some(ChangedCell { cell, row: row.encode(), expires, stored_bytes: self.stored_bytes, superseded })
+        Some(ChangedCell { cell, row: row.encode(), expires, stored_bytes: self.stored_bytes, superseded, replaced })
     }
 }
 
-/// The cells that a command touches, by key.
-type Drafts = BTreeMap<Vec<u8>, Draft>;
+/// The cells that a command touches.
+struct Drafts {
+    by_key: BTreeMap<Vec<u8>, Draft>,
+    /// The keys and rows of cells that were read ahead, until they become drafts.
+    prefetched: Vec<(Vec<u8>, Option<Vec<u8>>)>,
+}
 
 /// A write whose checks have passed. [`ApplyBatch::stage_write`] stores it.
 pub(super) struct EvaluatedWrite {
@@ -174,7 +189,7 @@ impl ApplyBatch {
         // on a retry.
         mutate.range = None;
         let properties = std::mem::take(&mut mutate.properties);
-        let content_hash = xxh3_64(&mutate.encode_to_vec());
+        let content_hash = if batch.is_some() { xxh3_64(&mutate.encode_to_vec()) } else { 0 };
         mutate.properties = properties;
         if let Some(batch) = &batch
             && let Some(outcome) = self.repeat_of_mutation(batch, content_hash)?
@@ -224,11 +239,7 @@ impl ApplyBatch {
     ) -> Result<Result<EvaluatedWrite, Outcome>> {
         let player = write.player_id.as_str();
         let row_key = key::row(self.keyspace, player);
-        if matches!(evaluation, Evaluation::Checked(_)) {
-            self.prefetch(write)?;
-        }
-        let mut header = self.header(&row_key)?;
-        let mut drafts = Drafts::new();
+        let (mut header, mut drafts) = self.prefetch(&row_key, write)?;
 
         for (index, condition) in write.preconditions.iter().enumerate() {
             if is_of_row(condition) {
@@ -285,13 +296,13 @@ impl ApplyBatch {
 
         let kind = |mutation: &Mutation| {
             let cell = key::cell(self.keyspace, player, &mutation.family, &mutation.qualifier);
-            drafts.get(&cell).and_then(|draft| draft.value.as_ref()).map(value_kind)
+            drafts.by_key.get(&cell).and_then(|draft| draft.value.as_ref()).map(value_kind)
         };
         let kinds = write.mutations.iter().map(kind).collect();
 
         // Check the row limits. A prepared write is exempt, because its transaction has already committed.
         let now = self.hlc;
-        let changed: Vec<_> = drafts.into_iter().filter_map(|(cell, draft)| draft.changed(cell, now)).collect();
+        let changed: Vec<_> = drafts.by_key.into_iter().filter_map(|(cell, draft)| draft.changed(cell, now)).collect();
         let mut after = grown(header, &changed, now);
         if too_large(header, after).is_some() {
             // The header may still count cells that have expired, so recount before rejecting.
@@ -305,12 +316,23 @@ impl ApplyBatch {
         Ok(Ok(EvaluatedWrite { values, header: after, changed, kinds }))
     }
 
-    /// Loads a row's header and the first cells that a write names into the row cache.
-    fn prefetch(&self, write: &PlayerWrite) -> Result<()> {
+    /// Reads a row's header and the first cells that a write names. They are usually in one block, which a batched
+    /// lookup finds only once.
+    fn prefetch(&self, row_key: &[u8], write: &PlayerWrite) -> Result<(Header, Drafts)> {
         let tested = write.preconditions.iter().map(|condition| (&*condition.family, &*condition.qualifier));
         let changed = write.mutations.iter().map(|mutation| (&*mutation.family, &*mutation.qualifier));
-        let named = tested.chain(changed).filter(|(family, _)| !family.is_empty()).take(PREFETCH_CELLS_MAX);
-        cell_rows(self.engine.as_ref(), self.keyspace, &write.player_id, named).map(drop)
+        let mut keys = Vec::with_capacity(4);
+        for (family, qualifier) in tested.chain(changed).take(PREFETCH_CELLS_MAX) {
+            let cell = key::cell(self.keyspace, &write.player_id, family, qualifier);
+            if !family.is_empty() && !keys.contains(&cell) {
+                keys.push(cell);
+            }
+        }
+        keys.push(row_key.to_vec());
+
+        let mut rows = self.get_many(Family::Cells, &keys)?;
+        let header = self.live_header(rows.pop().flatten())?;
+        Ok((header, Drafts { by_key: BTreeMap::new(), prefetched: keys.into_iter().zip(rows).collect() }))
     }
 
     /// Checks the changed drafts against the invariants, and adds their changes to `sums`.
@@ -318,7 +340,7 @@ impl ApplyBatch {
         if self.invariants.invariants.is_empty() {
             return Ok(None);
         }
-        for (cell, draft) in drafts.iter().filter(|(_, draft)| draft.retention.is_some()) {
+        for (cell, draft) in drafts.by_key.iter().filter(|(_, draft)| draft.retention.is_some()) {
             let CellKey::Cell { family, qualifier, .. } = key::parse_cell(cell)? else { continue };
             let old = draft.stored.first().filter(|_| draft.exists()).map(|newest| &newest.value);
             if let Some(violated) = self.check_cell(player, (family, qualifier), old, draft.value.as_ref(), sums) {
@@ -341,14 +363,14 @@ impl ApplyBatch {
             self.set(Family::Cells, key::row(self.keyspace, &write.player_id), header.encode());
             self.state.state_hlc = self.state.state_hlc.max(self.hlc.0);
         }
-        changed.into_iter().for_each(|changed| self.store_cell(changed));
 
         let writes = write.mutations.iter().zip(&values).map(|(mutation, value)| CellWrite {
             mutation,
             value: (!is_delete(mutation)).then_some(value),
             expires: self.retention(&mutation.family, mutation.ttl_ms).expires,
         });
-        self.update_leaderboards(&write.player_id, &writes.collect::<Vec<_>>())?;
+        self.update_leaderboards(&write.player_id, &writes.collect::<Vec<_>>(), &changed)?;
+        changed.into_iter().for_each(|changed| self.store_cell(changed));
         write.events.iter().for_each(|event| self.store(event));
         Ok(values)
     }
@@ -361,25 +383,31 @@ impl ApplyBatch {
         header: Header,
         condition: &Precondition,
     ) -> Result<Option<ConflictDetail>> {
-        let (name, version, value) = if is_of_row(condition) {
+        let (version, value) = if is_of_row(condition) {
             // Treat a row without cells as absent, because replicas differ in whether its header still exists.
-            ("the row".to_owned(), if header.cells == 0 { 0 } else { header.version.0 }, None)
+            (if header.cells == 0 { 0 } else { header.version.0 }, None)
         } else {
             let draft = self.draft(drafts, player, &condition.family, &condition.qualifier)?;
-            (format!("{}:{}", condition.family, condition.qualifier), draft.version(), draft.value.clone())
+            (draft.version(), draft.value.as_ref())
         };
-        let (holds, problem) = match &condition.test {
-            Some(Test::Equals(equals)) => (value.as_ref() == Some(equals), "is not as expected".to_owned()),
-            None | Some(Test::Absent(_)) => (version == 0, "is there".to_owned()),
-            Some(Test::Exists(_)) => (version != 0, "is not there".to_owned()),
-            Some(Test::Version(expected)) => {
-                (version == *expected, format!("has version {}, not {}", Hlc(version), Hlc(*expected)))
+        let problem = match &condition.test {
+            Some(Test::Equals(equals)) if value != Some(equals) => "is not as expected".to_owned(),
+            None | Some(Test::Absent(_)) if version != 0 => "is there".to_owned(),
+            Some(Test::Exists(_)) if version == 0 => "is not there".to_owned(),
+            Some(Test::Version(expected)) if version != *expected => {
+                format!("has version {}, not {}", Hlc(version), Hlc(*expected))
             }
-            Some(Test::Within(range)) => {
-                (cell_ops::is_within(value.as_ref(), range), "is no integer in the range".to_owned())
+            Some(Test::Within(range)) if !cell_ops::is_within(value, range) => "is no integer in the range".to_owned(),
+            None | Some(Test::Equals(_) | Test::Absent(_) | Test::Exists(_) | Test::Version(_) | Test::Within(_)) => {
+                return Ok(None);
             }
         };
-        Ok((!holds).then(|| ConflictDetail { found: value, version, detail: format!("{name} {problem}") }))
+        let detail = if is_of_row(condition) {
+            format!("the row {problem}")
+        } else {
+            format!("{}:{} {problem}", condition.family, condition.qualifier)
+        };
+        Ok(Some(ConflictDetail { found: value.cloned(), version, detail }))
     }
 
     /// Applies a mutation to the drafts and returns the new value, or the conflict. `prepared_value` overrides the new
@@ -420,35 +448,38 @@ impl ApplyBatch {
         let range = key::cells(self.keyspace, player, &selection);
         for (cell, row) in self.rows_of(Family::Cells, &range)? {
             let draft = Draft::new(&cell, Some(&row), self.hlc)?;
-            if let (Entry::Vacant(vacant), true) = (drafts.entry(cell), draft.exists()) {
+            if let (Entry::Vacant(vacant), true) = (drafts.by_key.entry(cell), draft.exists()) {
                 vacant.insert(draft);
             }
         }
-        drafts.range_mut(range).for_each(|(_, draft)| draft.set(None, retention));
+        drafts.by_key.range_mut(range).for_each(|(_, draft)| draft.set(None, retention));
         Ok(Ok(None))
     }
 
     fn draft<'d>(&self, drafts: &'d mut Drafts, player: &str, family: &str, qualifier: &str) -> Result<&'d mut Draft> {
         let cell = key::cell(self.keyspace, player, family, qualifier);
-        Ok(match drafts.entry(cell) {
+        Ok(match drafts.by_key.entry(cell) {
             Entry::Occupied(draft) => draft.into_mut(),
             Entry::Vacant(vacant) => {
-                let row = self.get(Family::Cells, vacant.key())?;
+                let row = match drafts.prefetched.iter().position(|(cell, _)| cell == vacant.key()) {
+                    Some(position) => drafts.prefetched.swap_remove(position).1,
+                    None => self.get(Family::Cells, vacant.key())?,
+                };
                 let draft = Draft::new(vacant.key(), row.as_deref(), self.hlc)?;
                 vacant.insert(draft)
             }
         })
     }
 
-    /// Reads a row's header. A row whose cells have all expired is treated as absent.
-    fn header(&self, row_key: &[u8]) -> Result<Header> {
-        let header = self.get(Family::Cells, row_key)?.map_or(Ok(Header::default()), |row| Header::decode(&row))?;
+    /// Decodes a row's header. A row whose cells have all expired is treated as absent.
+    fn live_header(&self, stored: Option<Vec<u8>>) -> Result<Header> {
+        let header = stored.map_or(Ok(Header::default()), |row| Header::decode(&row))?;
         Ok(if header.expires_last <= self.hlc { Header::default() } else { header })
     }
 
     /// Returns the number of live cells of a player.
     pub(super) fn count_cells(&self, player: &str) -> Result<u32> {
-        let header = self.header(&key::row(self.keyspace, player))?;
+        let header = self.live_header(self.get(Family::Cells, &key::row(self.keyspace, player))?)?;
         Ok(self.recounted(player, header)?.cells)
     }
 

@@ -19,7 +19,10 @@ use galoo_proto::{
     },
 };
 
-use super::{apply_batch::ApplyBatch, cells::CellWrite};
+use super::{
+    apply_batch::ApplyBatch,
+    cells::{CellWrite, ChangedCell},
+};
 use crate::{
     Result,
     cell::{CurrentCell, NEVER},
@@ -29,7 +32,7 @@ use crate::{
         Board,
         entry::{Entry, Score, Standing},
         layout::{self, Index},
-        tree::ChangedNodes,
+        tree::{self, ChangedNodes},
         unix_ms,
     },
 };
@@ -73,8 +76,13 @@ fn done(changed: bool) -> Outcome {
 
 impl ApplyBatch {
     /// Updates the leaderboards over the cells that an accepted change has written.
-    pub(super) fn update_leaderboards(&mut self, player: &str, writes: &[CellWrite<'_>]) -> Result<()> {
-        let mut nodes = ChangedNodes::default();
+    pub(super) fn update_leaderboards(
+        &mut self,
+        player: &str,
+        writes: &[CellWrite<'_>],
+        changed: &[ChangedCell],
+    ) -> Result<()> {
+        let mut nodes = ChangedNodes::new(self.format);
         for board in 0..self.leaderboards.boards.len() {
             let state = &self.leaderboards.boards[board];
             let definition = &state.definition;
@@ -85,7 +93,10 @@ impl ApplyBatch {
             let is_ahead = state.backfill_from.is_some_and(|from| Token::of(player).0 >= from);
             let mode = if is_ahead { Mode::Latest } else { definition.mode() };
             let order = definition.order();
-            let old = self.leaderboard_entry(target, player)?;
+            let old = match self.entry_of_replaced_value(target, player, changed)? {
+                None => self.leaderboard_entry(target, player)?,
+                found => found,
+            };
             let mut standing = match &old {
                 Some(old) if old.expires > self.hlc => Some(Standing::parse(&old.sort_key, order)?.0),
                 _ => None,
@@ -111,7 +122,7 @@ impl ApplyBatch {
         for (board, state) in self.leaderboards.boards.iter().enumerate() {
             targets.extend(state.periods.iter().map(|period| Target { board, period: period.number }));
         }
-        let mut nodes = ChangedNodes::default();
+        let mut nodes = ChangedNodes::new(self.format);
         for target in targets {
             let old = self.leaderboard_entry(target, player)?;
             self.replace_leaderboard_entry(&mut nodes, target, player, old, None)?;
@@ -172,7 +183,7 @@ impl ApplyBatch {
         }
         let definition = self.leaderboards.boards[board].definition.clone();
         let range = self.range();
-        let mut nodes = ChangedNodes::default();
+        let mut nodes = ChangedNodes::new(self.format);
         for player in step.player_ids.iter().filter(|player| range.contains(Token::of(player))) {
             let cell = key::cell(self.keyspace, player, &definition.family, &definition.qualifier);
             let Some(row) = self.get(Family::Cells, &cell)? else { continue };
@@ -200,7 +211,7 @@ impl ApplyBatch {
         let position =
             self.leaderboards.boards[board].periods.iter().position(|position| position.number == step.period);
         let Some(position) = position else { return Ok(false) };
-        let mut nodes = ChangedNodes::default();
+        let mut nodes = ChangedNodes::new(self.format);
         let mut changed = false;
         for player in &step.player_ids {
             let token = Token::of(player);
@@ -257,6 +268,26 @@ impl ApplyBatch {
     fn leaderboard_entry(&self, target: Target, player: &str) -> Result<Option<Entry>> {
         let row = self.get(Family::Producers, &self.leaderboard_index(target, player).player_key(player))?;
         row.as_deref().map(Entry::decode).transpose()
+    }
+
+    /// Returns a player's entry if it is that of the cell's replaced value, as it usually is in the mode `latest`.
+    ///
+    /// The entry must leave the tree, whose nodes are therefore read anyway. Its own row is rarely cached.
+    fn entry_of_replaced_value(&self, target: Target, player: &str, changed: &[ChangedCell]) -> Result<Option<Entry>> {
+        let Board { definition, periods, .. } = &self.leaderboards.boards[target.board];
+        // The tree does not tell when an entry expires.
+        let is_permanent = periods.iter().any(|period| period.number == target.period && !period.has_expiries);
+        if definition.mode() != Mode::Latest || !is_permanent {
+            return Ok(None);
+        }
+        let cell = key::cell(self.keyspace, player, &definition.family, &definition.qualifier);
+        let Some(standing) = changed.iter().find_map(|changed| changed.replaced_standing(&cell)) else {
+            return Ok(None);
+        };
+        let sort_key = standing.sort_key(definition.order(), player);
+        let read = |key: &[u8]| self.get(Family::Producers, key);
+        let is_ranked = tree::contains(&read, &self.leaderboard_index(target, player).ranks(), &sort_key)?;
+        Ok(is_ranked.then_some(Entry { expires: NEVER, sort_key }))
     }
 
     /// Replaces a player's stored entry `old`. The caller must store `nodes` before the command ends.

@@ -17,7 +17,7 @@ use std::{
 };
 
 use galoo_proto::{
-    GameId, Hlc, Keyspace, ShardId, Token, TokenRange,
+    ClusterVersion, GameId, Hlc, Keyspace, ShardId, Token, TokenRange,
     command::{
         CollectTransactions, Command, ForgetPlayer, Join, Outcome, ResolveTransaction, Seal, Thaw, command::Body,
         outcome,
@@ -27,7 +27,7 @@ use galoo_proto::{
 };
 
 use super::{
-    ColocatedShard, FORMAT_VERSION, Shard, addressee,
+    ColocatedShard, Shard, addressee,
     apply_batch::{ApplyBatch, ApplyItem, CommandHeader},
     decoded,
     events::Append,
@@ -325,7 +325,9 @@ impl Replay {
         let batch = replayed.shard.pending_batch()?;
         batch.state.applied_commands = 0;
         let index = batch.index.max(batch.entered()) + 1;
-        let header = CommandHeader { format: FORMAT_VERSION, hlc: Hlc(0) };
+        // A newer format would lock out the nodes of an older release that can restore this backup.
+        let format = batch.state.version.max(ClusterVersion::V2.shard_format());
+        let header = CommandHeader { format, hlc: Hlc(0) };
         self.staged.0.insert(id);
         take(&mut replayed.shard, index, header, ApplyItem::Command(Some(body)))
     }

@@ -56,16 +56,6 @@ impl View {
         Ok(newest.filter(|newest| newest.expires > self.now).map(|newest| cell(family, qualifier, newest)))
     }
 
-    /// Returns the current values of a player's cells, given by family and qualifier, with one batched lookup.
-    pub fn named_cells(&self, player: &str, names: &[(&str, &str)]) -> Result<Vec<Option<Cell>>> {
-        let key = |(family, qualifier): &(&str, &str)| key::cell(self.keyspace, player, family, qualifier);
-        let rows = self.reader.get_many(Family::Cells, &names.iter().map(key).collect::<Vec<_>>())?;
-        let live = |(&(family, qualifier), row): (&(&str, &str), Option<Vec<u8>>)| {
-            row.map_or(Ok(None), |row| self.live_cell(family.to_owned(), qualifier.to_owned(), &row))
-        };
-        names.iter().zip(rows).map(live).collect()
-    }
-
     /// Returns the first selected cells that are live. Stops at `count_max` cells, or after the cell that takes their
     /// stored size above `bytes_max`.
     pub fn live_cells(

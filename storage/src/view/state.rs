@@ -76,20 +76,8 @@ pub fn newest(
     Ok(Some(found.into_iter().collect()))
 }
 
-/// Returns the rows of a player's cells, given by family and qualifier, and then the row of the player's header.
-///
-/// They are usually in one block, which a batched lookup finds only once.
-pub(crate) fn cell_rows<'a>(
-    reader: &dyn Reader,
-    keyspace: Keyspace,
-    player: &str,
-    names: impl Iterator<Item = (&'a str, &'a str)>,
-) -> Result<Vec<Option<Vec<u8>>>> {
-    let cells = names.map(|(family, qualifier)| key::cell(keyspace, player, family, qualifier));
-    reader.get_many(Family::Cells, &cells.chain([key::row(keyspace, player)]).collect::<Vec<_>>())
-}
-
-/// Returns the newest values of a player's cells, even if they have expired, and caches what a write to them reads.
+/// Returns the newest values of a player's cells at one instant, even if they have expired. `names` has their families
+/// and qualifiers. With `precedes_write`, the row's header is cached too; it is usually in the same block.
 ///
 /// It uses no snapshot. The caller must ensure that `keyspace` holds the shard.
 pub fn stored_cells(
@@ -97,8 +85,11 @@ pub fn stored_cells(
     keyspace: Keyspace,
     player: &str,
     names: &[(&str, &str)],
+    precedes_write: bool,
 ) -> Result<Vec<Option<Cell>>> {
-    let rows = cell_rows(reader, keyspace, player, names.iter().copied())?;
+    let cells = names.iter().map(|(family, qualifier)| key::cell(keyspace, player, family, qualifier));
+    let keys: Vec<_> = cells.chain(precedes_write.then(|| key::row(keyspace, player))).collect();
+    let rows = reader.get_many(Family::Cells, &keys)?;
     let newest = |(&(family, qualifier), row): (&(&str, &str), Option<Vec<u8>>)| {
         let values = row.map(|row| CurrentCell::decode(&row)).transpose()?.into_iter().flat_map(|row| row.values);
         Ok(values.map(|newest| cell(family.to_owned(), qualifier.to_owned(), newest)).next())

@@ -210,6 +210,21 @@ fn every_format_matches_its_golden_bytes() {
     }
 }
 
+/// A cluster at version 2 still writes format 11. Format 12 differs only in the inner nodes of leaderboards, so the
+/// tests of its golden files also guard those of format 11.
+#[test]
+fn format_12_repeats_the_golden_files_of_format_11() {
+    // The first field of a command and of a shard's state is its format.
+    let read = |version: &str, name: &std::ffi::OsStr| {
+        let bytes = fs::read(Path::new(GOLDEN).join(version).join(name)).expect("reads");
+        String::from_utf8(bytes).map(|text| text.replace("080c", "080b"))
+    };
+    for file in fs::read_dir(Path::new(GOLDEN).join("v11")).expect("lists") {
+        let name = file.expect("lists").file_name();
+        assert!(read("v11", &name) == read("v12", &name), "{}", name.display());
+    }
+}
+
 /// A merged segment is encoded differently from a newly built one. Its record must match the golden bytes, which covers
 /// each block of the file through its CRC. Merged segments from older versions must be readable.
 #[test]

@@ -579,6 +579,15 @@ fn a_deep_tree_grows_splits_and_shrinks_to_empty() {
         model.game.now_ms += u64::from(number % 50 == 0);
     }
     model.check(&model.game.views(), &sample);
+
+    // The inner nodes have both kinds of separator. The byte after the index's prefix marks a node of the rank tree.
+    let rows = formats::rows(model.game.engine.as_ref()).into_iter();
+    let nodes = rows.filter(|(family, key, _)| *family == Family::Producers && key[8] == 0x10 && key[26] == 2);
+    let is_inner =
+        |row: &[u8]| !galoo_proto::record::LeaderboardNode::decode(row).expect("decodes").children.is_empty();
+    let inner = nodes.filter(|(_, _, row)| is_inner(row)).map(|(_, key, row)| hex::encode([key, row].concat()));
+    expect_lines("leaderboard_nodes.txt", &inner.collect::<Vec<_>>());
+
     model.game.split(Token(1 << 58));
     model.check(&model.game.views(), &sample);
     model.game.maintain_all();

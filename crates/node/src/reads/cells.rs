@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use galoo_cluster::router::Game;
 use galoo_proto::{
-    Token,
+    ShardId, Token,
     data::{GetRequest, PlayerCells},
     validate,
     value::Cell,
@@ -19,7 +19,7 @@ use galoo_storage::{
 use prost::Message;
 
 use super::views::{check_response_size, is_barrier_valid, query};
-use crate::{NodeError, Reads};
+use crate::{NodeError, Reads, dispatcher::forward::Barrier, replication::OpenShard};
 
 /// Returns the version of a player's row, if `query` reads all its current cells. `cells` is the query's result.
 pub(crate) fn row_version(
@@ -100,12 +100,17 @@ impl Reads {
             return Ok((!is_locked).then(|| view.cells(player, &query)).transpose()?);
         };
 
-        // The lookup is invalid if the shard has moved to another keyspace, where it may lag the barrier, or if the
-        // player has moved to another shard. The old rows may be gone in both cases.
-        let is_valid = self.local.keyspace(shard) == Some(open.keyspace)
+        Ok(self.is_lookup_valid(shard, &open, token, &barrier).then_some(cells))
+    }
+
+    /// Returns whether a lookup that has just been made without a snapshot is valid.
+    ///
+    /// It is not if the shard has moved to another keyspace, where it may lag the barrier, or if the player has moved to
+    /// another shard. The old rows may be gone in both cases.
+    fn is_lookup_valid(&self, shard: ShardId, open: &OpenShard, token: Token, barrier: &Barrier) -> bool {
+        self.local.keyspace(shard) == Some(open.keyspace)
             && open.range.get().contains(token)
-            && is_barrier_valid(&open, &barrier);
-        Ok(is_valid.then_some(cells))
+            && is_barrier_valid(open, barrier)
     }
 
     /// The general path, which handles transaction locks, splits and reads of the past.
@@ -133,14 +138,32 @@ impl Reads {
         read.await.map_err(|_| NodeError::Stopping)?
     }
 
-    /// Reads some of a player's cells at one instant, if a linearizable read needs no waiting. Also returns the time of
-    /// the read in Unix milliseconds.
-    pub fn try_cells(&self, game: &str, player: &str, names: &[(&str, &str)]) -> Option<(Vec<Option<Cell>>, u64)> {
+    /// Reads some of a player's cells at one instant, if a linearizable read needs no waiting.
+    ///
+    /// Cells that have expired are included. Those that outlast a later [`Self::try_read_time_ms`] have not.
+    pub fn try_stored_cells(&self, game: &str, player: &str, names: &[(&str, &str)]) -> Option<Vec<Option<Cell>>> {
         let game = self.local.router().game(game)?.clone();
-        let view = self.try_player_view(&game, Token::of(player))?;
-        let cells = view.named_cells(player, names).ok()?;
-        self.activity.count_operations(&game, std::iter::once(player));
-        Some((cells, view.read_time().millis()))
+        let token = Token::of(player);
+        let (shard, _) = game.shards.find(token);
+        let open = self.local.open_shard(shard).ok()?;
+        let barrier = self.dispatcher.reached_barrier(&open)?;
+
+        // The checks and their order are those of `look_up`.
+        let engine = self.local.engine().as_ref();
+        if is_locked(engine, open.keyspace, player).ok()? {
+            return None;
+        }
+        let cells = stored_cells(engine, open.keyspace, player, names, false).ok()?;
+        self.is_lookup_valid(shard, &open, token, &barrier).then(|| {
+            self.activity.count_operations(&game, std::iter::once(player));
+            cells
+        })
+    }
+
+    /// Returns the time at which a read of a player would judge expiry, in Unix milliseconds, if that needs no waiting.
+    pub fn try_read_time_ms(&self, game: &str, player: &str) -> Option<u64> {
+        let game = self.local.router().game(game)?.clone();
+        Some(self.try_player_view(&game, Token::of(player))?.read_time().millis())
     }
 
     /// Returns cells from this node's replica, if it has one. They may be outdated or have expired.
@@ -148,6 +171,6 @@ impl Reads {
     /// This suits the guess for a precondition. It costs little, because apply then finds the cells in the row cache.
     pub fn guess_cells(&self, game: &str, player: &str, names: &[(&str, &str)]) -> Option<Vec<Option<Cell>>> {
         let (shard, _) = self.local.router().game(game)?.shards.find(Token::of(player));
-        stored_cells(self.local.engine().as_ref(), self.local.keyspace(shard)?, player, names).ok()
+        stored_cells(self.local.engine().as_ref(), self.local.keyspace(shard)?, player, names, true).ok()
     }
 }

@@ -24,11 +24,11 @@ use std::{
 use foldhash::quality::FixedState;
 use smallvec::SmallVec;
 
+use super::clock::ClockCache;
 use crate::{
     engine::{Change, Family, WriteBatch},
     key,
     leaderboard::layout,
-    lru::Lru,
 };
 
 /// A time of the cache's logical clock.
@@ -36,6 +36,8 @@ pub(super) type Tick = u64;
 
 /// Marks a hidden entry, together with the tick at which its write began. No reader's tick reaches it.
 const HIDDEN: Tick = 1 << 63;
+/// Marks an entry without a valid value, which stays until it is replaced or evicted.
+const INVALID: Tick = Tick::MAX;
 /// The number of independently locked parts of a pool.
 const STRIPES: usize = 32;
 /// The number of [`Guard`]s. Keyspaces that share one only invalidate each other's entries more often.
@@ -115,7 +117,7 @@ impl Guard {
 struct Entry {
     /// The key, followed by the value.
     bytes: Box<[u8]>,
-    key_bytes: usize,
+    key_bytes: u16,
     family: Family,
     exists: bool,
     /// The row has had this value since this tick.
@@ -124,12 +126,16 @@ struct Entry {
 
 impl Entry {
     fn is_of(&self, row: &Row<'_>) -> bool {
-        self.family == row.family && self.bytes[..self.key_bytes] == *row.key
+        self.family == row.family && self.bytes[..self.key_bytes.into()] == *row.key
+    }
+
+    fn value(&self) -> Option<&[u8]> {
+        self.exists.then(|| &self.bytes[self.key_bytes.into()..])
     }
 }
 
 /// Entries by the hash of their keys. Of two keys with the same hash, only one is cached.
-type Stripe = Lru<u64, Entry>;
+type Stripe = ClockCache<Entry>;
 
 /// A row that can be cached, and its location in the cache.
 pub(super) struct Row<'a> {
@@ -163,7 +169,7 @@ impl RowCache {
         Self {
             clock: AtomicU64::new(0),
             hasher: FixedState::with_seed(seed),
-            stripes: (0..count).map(|_| Mutex::new(Lru::new(bytes_max / count))).collect(),
+            stripes: (0..count).map(|_| Mutex::new(ClockCache::new(bytes_max / count))).collect(),
             guards: (0..GUARDS).map(|_| Guard::default()).collect(),
         }
     }
@@ -179,7 +185,7 @@ impl RowCache {
 
     /// Returns the approximate memory of the entries.
     pub(super) fn bytes(&self) -> usize {
-        (0..self.stripes.len()).map(|stripe| self.lock(stripe).size()).sum()
+        (0..self.stripes.len()).map(|stripe| self.lock(stripe).bytes()).sum()
     }
 
     fn lock(&self, stripe: usize) -> MutexGuard<'_, Stripe> {
@@ -190,16 +196,22 @@ impl RowCache {
     pub(super) fn locate<'a>(&self, family: Family, key: &'a [u8]) -> Option<Row<'a>> {
         let pool = pool_of(family, key)?;
         let hash = self.hasher.hash_one((family.number(), key));
-        let stripe = pool as usize * STRIPES + hash as usize % STRIPES;
+        // The table of a stripe uses the lowest and the highest bits of the hash.
+        let stripe = pool as usize * STRIPES + (hash >> 32) as usize % STRIPES;
         Some(Row { family, key, hash, stripe, guard: guard_of(key)? })
     }
 
-    /// Returns a row's value for a reader whose state includes the writes up to `at`, if it is cached.
-    pub(super) fn get(&self, row: &Row<'_>, at: Tick) -> Option<Option<Vec<u8>>> {
+    /// Passes a row's value to `visit`, if it is cached for a reader whose state includes the writes up to `at`.
+    pub(super) fn visit<T>(&self, row: &Row<'_>, at: Tick, visit: impl FnOnce(Option<&[u8]>) -> T) -> Option<T> {
         let mut stripe = self.lock(row.stripe);
-        let entry = stripe.get(&row.hash).filter(|entry| entry.is_of(row))?;
+        let entry = stripe.get(row.hash).filter(|entry| entry.is_of(row))?;
         let is_valid = (self.guards[row.guard].floor.load(SeqCst)..=at).contains(&entry.since);
-        is_valid.then(|| entry.exists.then(|| entry.bytes[entry.key_bytes..].to_vec()))
+        is_valid.then(|| visit(entry.value()))
+    }
+
+    /// Returns a copy of the value that [`Self::visit`] would pass.
+    pub(super) fn get(&self, row: &Row<'_>, at: Tick) -> Option<Option<Vec<u8>>> {
+        self.visit(row, at, |value| value.map(<[u8]>::to_vec))
     }
 
     /// Caches a value that was read from a state that includes the writes up to `at`, unless it may be outdated.
@@ -213,18 +225,20 @@ impl RowCache {
 
     fn store(stripe: &mut Stripe, row: &Row<'_>, value: Option<&[u8]>, since: Tick) {
         let bytes = row.key.len() + value.map_or(0, <[u8]>::len);
-        if bytes > ROW_BYTES_MAX.min(stripe.size_max() / 2) {
-            stripe.remove(&row.hash);
+        if bytes > ROW_BYTES_MAX.min(stripe.bytes_max() / 2) {
+            if let Some(entry) = stripe.peek_mut(row.hash) {
+                entry.since = INVALID;
+            }
             return;
         }
         let entry = Entry {
             bytes: [row.key, value.unwrap_or_default()].concat().into(),
-            key_bytes: row.key.len(),
+            key_bytes: row.key.len() as u16,
             family: row.family,
             exists: value.is_some(),
             since,
         };
-        stripe.put(row.hash, entry, bytes + ENTRY_OVERHEAD_BYTES);
+        stripe.put(row.hash, entry, (bytes + ENTRY_OVERHEAD_BYTES) as u32);
     }
 
     /// Hides the entries that a batch changes. Call it before the batch is written.
@@ -263,26 +277,23 @@ impl RowCache {
         let Some(row) = self.locate(family, key) else { return };
         self.enter(write, row.guard);
         let mut stripe = self.lock(row.stripe);
-        if stripe.peek_mut(&row.hash).is_some_and(|entry| entry.is_of(&row)) {
+        if stripe.peek_mut(row.hash).is_some_and(|entry| entry.is_of(&row)) {
             Self::store(&mut stripe, &row, value, HIDDEN | write.began);
             write.hidden.push((row.stripe, row.hash, row.guard));
         }
     }
 
-    /// Shows the new values of a write, or removes its entries if it has failed.
+    /// Shows the new values of a write, or invalidates its entries if it has failed.
     pub(super) fn end_write(&self, write: Write, succeeded: bool) {
         let ended = self.tick();
         for (stripe, hash, guard) in write.hidden {
             let mut stripe = self.lock(stripe);
-            let Some(entry) = stripe.peek_mut(&hash).filter(|entry| entry.since == HIDDEN | write.began) else {
+            let Some(entry) = stripe.peek_mut(hash).filter(|entry| entry.since == HIDDEN | write.began) else {
                 continue;
             };
             // If another write overlapped, the engine may have ordered the two either way.
-            if succeeded && !write.deletes_range && self.guards[guard].is_unchanged(write.began, 1) {
-                entry.since = ended;
-            } else {
-                stripe.remove(&hash);
-            }
+            let is_known = succeeded && !write.deletes_range && self.guards[guard].is_unchanged(write.began, 1);
+            entry.since = if is_known { ended } else { INVALID };
         }
         for guard in write.guards {
             self.guards[guard].written.fetch_max(ended, SeqCst);

@@ -125,6 +125,8 @@ fn concurrent_readers_see_every_returned_write_and_whole_batches() {
                     let floor = returned.load(Ordering::SeqCst);
                     let latest = keys.each_ref().map(|key| number(&engine, key));
                     assert!(floor <= latest[0] && latest.is_sorted(), "{floor}, {latest:?}");
+                    let together = engine.get_many(Family::Cells, &keys).unwrap();
+                    assert!(together.iter().all(|value| *value == together[0]), "{together:?}");
                     let snapshot = engine.snapshot();
                     let seen = keys.each_ref().map(|key| number(snapshot.as_ref(), key));
                     assert!(seen == [seen[0]; 3] && latest[2] <= seen[0], "{latest:?}, {seen:?}");

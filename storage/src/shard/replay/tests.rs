@@ -13,6 +13,8 @@ use prost::Message;
 use super::*;
 use crate::{engine::memory::MemoryEngine, key::Selection, shard::address};
 
+/// The format of the oldest release with backups, which must be able to open what a replay makes of its commands.
+const FORMAT: u32 = ClusterVersion::V2.shard_format();
 const LOW: ShardId = ShardId(2);
 const HIGH: ShardId = ShardId(3);
 /// The time at which the journal has an erasure of the player of `HIGH`.
@@ -53,7 +55,7 @@ fn replay(initial: &[(ShardId, TokenRange)], log: &[Logged], cutoff: u64) -> Res
     replay.set_cutoff(Hlc(cutoff));
     initial.iter().try_for_each(|shard| replay.add_group(shard.0, &[*shard]))?;
     for (index, (group, shard, hlc, body)) in (1..).zip(log) {
-        let mut command = Command { version: FORMAT_VERSION, hlc: *hlc, body: Some(body.clone()) }.encode_to_vec();
+        let mut command = Command { version: FORMAT, hlc: *hlc, body: Some(body.clone()) }.encode_to_vec();
         address(&mut command, *shard);
         replay.apply(*group, index, &[&command])?;
     }
@@ -61,6 +63,7 @@ fn replay(initial: &[(ShardId, TokenRange)], log: &[Logged], cutoff: u64) -> Res
     replay.forget(&[(Token::of(&player(HIGH)), ERASED)], |_, _| true)?;
     let views = replay.views()?;
     assert!(views.iter().all(|(_, view)| !view.has_locks() && !view.state().merge.unwrap_or_default().frozen));
+    assert!(views.iter().all(|(_, view)| view.state().version <= FORMAT));
     let gold = |player: String| {
         let (_, view) = views.iter().find(|(_, view)| view.range().contains(Token::of(&player))).unwrap();
         let cell = view.cells(&player, &Selection::Cell("f", "gold").into()).unwrap().pop();

@@ -37,7 +37,7 @@ pub(super) struct Entry {
 impl Entry {
     /// Reads a key. The deletion of an expired key is recorded, but committed only if a command then changes the key.
     pub fn load(source: &mut Source, key: &[u8], now_ms: u64) -> Result<Self, Error> {
-        let Location { player, header: qualifier, public, private } = Location::of(key)?;
+        let Location { player, header: qualifier, public } = Location::of(key)?;
         let cell = source.cell(&player, HEADERS, &qualifier)?;
         let mut entry = Self {
             qualifier,
@@ -45,7 +45,7 @@ impl Entry {
             is_stale: false,
             header: cell.as_ref().map(Header::of).transpose()?,
             public: public.map(|family| Overlay::new(player.clone(), family)),
-            private: Overlay::new(player, private),
+            private: Overlay::new(player, layout::private_family(key)),
             changed_by: 0,
         };
         if let Some(expired) = entry.header.take_if(|header| header.is_expired(now_ms)) {

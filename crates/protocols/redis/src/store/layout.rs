@@ -98,7 +98,6 @@ pub(crate) struct Location {
     pub header: String,
     /// The family that gRPC and SQL clients share with a string or a hash.
     pub public: Option<String>,
-    pub private: String,
 }
 
 impl Location {
@@ -119,9 +118,13 @@ impl Location {
             }
             Some(_) => None,
         };
-        let private = format!("{HEADERS}.{}", digest(key));
-        Ok(Self { player: player(key), header, public: public.map(str::to_owned), private })
+        Ok(Self { player: player(key), header, public: public.map(str::to_owned) })
     }
+}
+
+/// Returns the family of a key's cells that only Redis clients use.
+pub(super) fn private_family(key: &[u8]) -> String {
+    format!("{HEADERS}.{}", digest(key))
 }
 
 /// Returns the hash tag of a key under the rule of Redis Cluster.
@@ -264,7 +267,7 @@ mod tests {
     fn the_format_is_stable() {
         let header = Header { expires_ms: Some(300), len: 2, numbers: vec![-1, 1], ..Header::new(Kind::SortedSet) };
         assert_eq!(header.encode_to_vec(), [8, 1, 16, 4, 24, 172, 2, 32, 2, 42, 2, 1, 2]);
-        assert_eq!(Location::of(b"abc").unwrap().private, "_galoo.redis.ba7816bf8f01cfea414140de5dae2223b00361a3");
+        assert_eq!(private_family(b"abc"), "_galoo.redis.ba7816bf8f01cfea414140de5dae2223b00361a3");
         assert!(HEADERS.starts_with(galoo_proto::topic::INTERNAL_FAMILY_PREFIX));
         assert_eq!(element_qualifier(b"a \0~\xff", false), "ea ` @~7e~ff");
         assert_eq!(element_qualifier(b"\xff", true), "_hex:ff");
