@@ -229,7 +229,9 @@ class Galoo(Server):
         return ask(self.tools, self.nodes, *words)
 
     def settle(self) -> None:
-        self.command("compact", "--game", GAME)
+        # The keys of the Redis port are in a game of their own.
+        for game in self.command("game", "list"):
+            self.command("compact", "--game", game["name"])
 
 
 class Postgres(Server):
