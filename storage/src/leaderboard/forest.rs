@@ -110,15 +110,15 @@ impl Forest {
     pub(super) fn positions(&mut self, key: &[u8]) -> Result<Vec<u64>> {
         let (mut positions, mut level) = (vec![0; self.trees.len()], self.roots());
         for _ in 0..DEPTH_MAX {
-            let mut below = Vec::with_capacity(level.len());
+            let mut children = Vec::with_capacity(level.len());
             self.visit(&level, |index, row| {
                 let (tree, id) = level[index];
                 let position = position_in(row, key, id == ROOT)?;
                 positions[tree] += position.skipped;
-                below.extend(position.child.map(|child| (tree, child)));
+                children.extend(position.child.map(|child| (tree, child)));
                 Ok(())
             })?;
-            level = below;
+            level = children;
             if level.is_empty() {
                 return Ok(positions);
             }
