@@ -8,7 +8,7 @@
 //! immutable Parquet files. A [`view::View`] reads both tiers from one consistent snapshot. **Row files** are a derived
 //! copy of both, for reads of one player.
 //!
-//! This crate does not depend on Raft, networking or SQL. Only `engine/rocks.rs` uses RocksDB, and only
+//! This crate does not depend on Raft, networking or SQL. Only `engine::rocks` uses RocksDB, and only
 //! `segment/blocks.rs` reads segments for scans.
 
 pub mod cell;

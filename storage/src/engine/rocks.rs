@@ -3,18 +3,15 @@
 //! The write-ahead log is disabled, because the Raft log covers unflushed writes. Atomic flush is enabled and
 //! [`RocksEngine::flush`] lists every column family, so the persisted state is always a prefix of the writes (INV-S1).
 //! RocksDB's plain `flush()` would flush only one family. All families share one memtable budget and one block cache.
-//!
-//! A compaction filter drops unreadable player state. Compaction filters ignore snapshots, so `super::gc` protects the
-//! rows that live snapshots can read.
+
+mod families;
+mod snapshots;
 
 use std::{
-    cell::Cell,
-    collections::HashMap,
-    ffi::CStr,
     ops::Range,
     path::Path,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError, RwLock, Weak,
+        Arc, Mutex, PoisonError,
         atomic::{AtomicBool, Ordering},
     },
     time::{Duration, Instant},
@@ -22,22 +19,13 @@ use std::{
 
 use galoo_proto::{Hlc, Keyspace};
 use rocksdb::{
-    BlockBasedIndexType, BlockBasedOptions, BottommostLevelCompaction, BoundColumnFamily, Cache,
-    ColumnFamilyDescriptor, CompactOptions, CompactionDecision, DBCompactionStyle, DBCompressionType,
-    DBRawIteratorWithThreadMode, DBWithThreadMode, DataBlockIndexType, FlushOptions, MultiThreaded, ReadOptions,
-    ReadTier, SnapshotWithThreadMode, UniversalCompactOptions, WaitForCompactOptions, WriteOptions,
-    compaction_filter::CompactionFilter,
-    compaction_filter_factory::{CompactionFilterContext, CompactionFilterFactory},
-    properties,
+    BottommostLevelCompaction, BoundColumnFamily, Cache, CompactOptions, DBRawIteratorWithThreadMode, DBWithThreadMode,
+    FlushOptions, MultiThreaded, ReadOptions, ReadTier, WaitForCompactOptions, WriteOptions, properties,
 };
-use self_cell::self_cell;
 
-use super::{
-    Change, Direction, Engine, Family, Load, Pin, Reader, Rows, WriteBatch,
-    gc::{GcGuard, GcTimes},
-    manifest,
-};
-use crate::{Error, Result, cell, key::keyspace_of, scan::Step};
+use self::snapshots::Snapshots;
+use super::{Change, Direction, Engine, Family, Load, Reader, Rows, WriteBatch, gc::GcTimes, manifest};
+use crate::{Error, Result, scan::Step};
 
 type Db = DBWithThreadMode<MultiThreaded>;
 
@@ -65,7 +53,7 @@ pub struct RocksEngine {
     db: Arc<Db>,
     cache: Cache,
     gc_times: Arc<GcTimes>,
-    snapshots: Arc<Mutex<Snapshots>>,
+    snapshots: Snapshots,
     /// When the block cache's pinned bytes were last counted, and their number.
     pinned: Arc<Mutex<Option<(Instant, u64)>>>,
     /// Set once background work has been cancelled.
@@ -81,140 +69,8 @@ impl From<rocksdb::Error> for Error {
     }
 }
 
-/// The minimum size at which a family switches to a new memtable. A quarter of the total budget is used if larger.
-const MEMTABLE_BYTES_MIN: usize = 64 << 20;
-/// The number of memtables per family at which RocksDB stalls writes. This is a multiple of the budget, so callers of
-/// [`Engine::load`] can apply backpressure long before.
-const MEMTABLES_MAX: i32 = 12;
-/// A file is compacted if half of any window of this many adjacent rows are tombstones.
-const SPARSE_WINDOW_ROWS: usize = 4_096;
 /// The number of bytes that a scrub reads with one iterator.
 const SCRUB_BYTES: usize = 1 << 20;
-/// See [`lookup_options`].
-const LOOKUPS_PER_FILL: u64 = 8;
-/// The age at which files of player state are compacted, so that deleted data also disappears from ranges that receive
-/// no writes.
-const REWRITE_SECONDS: u64 = 24 * 60 * 60;
-
-/// Creates compaction filters that drop unreadable rows, using the garbage collection times in effect when each
-/// compaction starts.
-struct GcFilterFactory {
-    family: Family,
-    times: Arc<GcTimes>,
-}
-
-impl CompactionFilterFactory for GcFilterFactory {
-    type Filter = GcFilter;
-
-    fn create(&mut self, _: CompactionFilterContext) -> GcFilter {
-        GcFilter { family: self.family, allowed: self.times.allowed() }
-    }
-
-    fn name(&self) -> &CStr {
-        c"galoo.gc"
-    }
-}
-
-/// The filter for one compaction.
-struct GcFilter {
-    family: Family,
-    allowed: HashMap<Keyspace, Hlc>,
-}
-
-impl CompactionFilter for GcFilter {
-    fn filter(&mut self, _: u32, key: &[u8], value: &[u8]) -> CompactionDecision {
-        match keyspace_of(key).and_then(|keyspace| self.allowed.get(&keyspace)) {
-            Some(gc) if !cell::is_readable(self.family, value, *gc) => CompactionDecision::Remove,
-            _ => CompactionDecision::Keep,
-        }
-    }
-
-    fn name(&self) -> &CStr {
-        c"galoo.gc"
-    }
-}
-
-fn family_options(
-    family: Family,
-    memtable_bytes_max: usize,
-    cache: &Cache,
-    gc_times: &Arc<GcTimes>,
-) -> rocksdb::Options {
-    let mut options = rocksdb::Options::default();
-    let mut table = BlockBasedOptions::default();
-    table.set_block_cache(cache);
-    table.set_format_version(6);
-    table.set_cache_index_and_filter_blocks(true);
-    table.set_pin_l0_filter_and_index_blocks_in_cache(true);
-    table.set_block_size(16 << 10);
-    options.set_compression_type(DBCompressionType::Lz4);
-    options.set_max_write_buffer_number(MEMTABLES_MAX);
-    let write_buffer_bytes = MEMTABLE_BYTES_MIN.max(memtable_bytes_max / 4);
-    options.set_write_buffer_size(write_buffer_bytes);
-    if matches!(family, Family::Cells | Family::Producers) {
-        // Most reads of these families are lookups, and each one that misses the caches decompresses a whole block.
-        table.set_block_size(4 << 10);
-        table.set_data_block_index_type(DataBlockIndexType::BinaryAndHash);
-        // The filter of a memtable is allocated up front and counts against the budget, so it must scale with that.
-        options.set_memtable_whole_key_filtering(true);
-        options.set_memtable_prefix_bloom_ratio(memtable_bytes_max as f64 / 512.0 / write_buffer_bytes as f64);
-    }
-    match family {
-        Family::Cells | Family::History => {
-            // The history is only scanned, and a scan cannot use a filter.
-            if family == Family::Cells {
-                filter(&mut table)
-            } else {
-                partition_index(&mut table)
-            }
-            // Most cells that are looked up exist, and an absent one would be in the block of its row's header, which
-            // a write reads anyway. A filter on the last level would therefore rarely save a read.
-            options.set_optimize_filters_for_hits(true);
-            options.set_compaction_filter_factory(GcFilterFactory { family, times: gc_times.clone() });
-            options.set_periodic_compaction_seconds(REWRITE_SECONDS);
-        }
-        Family::Producers => {
-            filter(&mut table);
-            // Expired topic records must also leave the files of partitions that receive no writes.
-            options.set_periodic_compaction_seconds(REWRITE_SECONDS);
-        }
-        Family::Rollups => {
-            filter(&mut table);
-            // Compact a file with many point tombstones regardless of its size, because scans must skip each tombstone
-            // until then.
-            options.add_compact_on_deletion_collector_factory(SPARSE_WINDOW_ROWS, SPARSE_WINDOW_ROWS / 2, 0.0);
-        }
-        Family::Meta => {}
-        Family::Chunks => {
-            // Chunks are short-lived: they become segments and are range-deleted, and their files are then reclaimed.
-            // Minimize rewrites until that happens.
-            options.set_compaction_style(DBCompactionStyle::Universal);
-            let mut universal = UniversalCompactOptions::default();
-            universal.set_size_ratio(20);
-            universal.set_min_merge_width(4);
-            options.set_universal_compaction_options(&universal);
-            options.set_level_zero_file_num_compaction_trigger(24);
-            // The default slows writes down at 20 files.
-            options.set_level_zero_slowdown_writes_trigger(48);
-            options.set_level_zero_stop_writes_trigger(64);
-        }
-    }
-    options.set_block_based_table_factory(&table);
-    options
-}
-
-/// Enables partitioned bloom filters. A large file's unpartitioned filter exceeds a block cache shard, and would be
-/// read again for every key.
-fn filter(table: &mut BlockBasedOptions) {
-    table.set_bloom_filter(10.0, false);
-    table.set_partition_filters(true);
-    partition_index(table);
-}
-
-fn partition_index(table: &mut BlockBasedOptions) {
-    table.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
-    table.set_pin_top_level_index_and_filter(true);
-}
 
 impl RocksEngine {
     /// Opens the database in `dir`, creating it if the directory is empty.
@@ -239,12 +95,12 @@ impl RocksEngine {
         // A lookup in the clock cache takes no lock and reorders no list. An entry size of 0 lets it size its table.
         let cache = Cache::new_hyper_clock_cache(options.block_cache_bytes_max, 0);
         let gc_times = Arc::default();
-        let db = Db::open_cf_descriptors(&database, dir, families(options, &cache, &gc_times))?;
+        let db = Db::open_cf_descriptors(&database, dir, families::descriptors(options, &cache, &gc_times))?;
         Ok(Self {
             db: Arc::new(db),
             cache,
             gc_times,
-            snapshots: Arc::default(),
+            snapshots: Snapshots::default(),
             pinned: Arc::default(),
             ended: Arc::default(),
         })
@@ -256,7 +112,7 @@ impl RocksEngine {
         let options = Options::default();
         let cache = Cache::new_lru_cache(options.block_cache_bytes_max);
         let gc_times = Arc::default();
-        let families = families(&options, &cache, &gc_times);
+        let families = families::descriptors(&options, &cache, &gc_times);
         let opened = Db::open_cf_descriptors_read_only(&rocksdb::Options::default(), dir, families, false);
         let db =
             opened.map_err(|error| torn.map_or_else(|| error.into(), manifest::TornManifest::into_read_only_error))?;
@@ -264,7 +120,7 @@ impl RocksEngine {
             db: Arc::new(db),
             cache,
             gc_times,
-            snapshots: Arc::default(),
+            snapshots: Snapshots::default(),
             pinned: Arc::default(),
             ended: Arc::default(),
         })
@@ -272,15 +128,6 @@ impl RocksEngine {
 }
 
 impl RocksEngine {
-    fn new_slot(&self) -> SnapshotSlot {
-        let gc_guard = self.gc_times.hold();
-        let seen = Arc::new(PinnedSnapshot {
-            snapshot: OwnedSnapshot::new(self.db.clone(), |db| db.snapshot()),
-            _gc_guard: gc_guard,
-        });
-        SnapshotSlot { taken: Instant::now(), holds: Arc::downgrade(&seen), seen: RwLock::new(Some(seen)) }
-    }
-
     /// Returns the block cache's pinned bytes. Counting visits every block, so a count is reused for a while.
     fn pinned_bytes(&self) -> u64 {
         const COUNT_AGE_MAX: Duration = Duration::from_secs(5);
@@ -338,16 +185,6 @@ impl RocksEngine {
     }
 }
 
-/// Returns descriptors for all column families, including RocksDB's mandatory `default`.
-fn families(options: &Options, cache: &Cache, gc_times: &Arc<GcTimes>) -> Vec<ColumnFamilyDescriptor> {
-    let of = |family: Family| {
-        let options = family_options(family, options.memtable_bytes_max, cache, gc_times);
-        ColumnFamilyDescriptor::new(family.name(), options)
-    };
-    let default = ColumnFamilyDescriptor::new("default", rocksdb::Options::default());
-    Family::ALL.map(of).into_iter().chain([default]).collect()
-}
-
 fn handle(db: &Db, family: Family) -> Arc<BoundColumnFamily<'_>> {
     db.cf_handle(family.name()).expect("open() creates every column family")
 }
@@ -383,20 +220,6 @@ fn read_options(range: &Range<Vec<u8>>) -> ReadOptions {
     options
 }
 
-/// Returns the options of a lookup, of which one in [`LOOKUPS_PER_FILL`] adds its blocks to the block cache.
-///
-/// Indexes, filters and popular blocks are read often, so they still get there soon. A block that is read once usually
-/// stays out: inserting it would cost about as much as reading it, and would evict a more useful one.
-fn lookup_options() -> ReadOptions {
-    thread_local!(static PHASE: Cell<u64> = const { Cell::new(0) });
-    // Steps of the golden ratio do not resonate with any repeating pattern of lookups.
-    let phase = PHASE.get().wrapping_add(0x9e37_79b9_7f4a_7c15);
-    PHASE.set(phase);
-    let mut options = ReadOptions::default();
-    options.fill_cache(phase < u64::MAX / LOOKUPS_PER_FILL);
-    options
-}
-
 fn get_many(db: &Db, family: Family, keys: &[Vec<u8>], options: &ReadOptions) -> Result<Vec<Option<Vec<u8>>>> {
     let is_sorted = false;
     let found = db.batched_multi_get_cf_opt(&handle(db, family), keys, is_sorted, options);
@@ -413,11 +236,11 @@ impl Rows for NoRows {
 
 impl Reader for RocksEngine {
     fn get(&self, family: Family, key: &[u8]) -> Result<Option<Vec<u8>>> {
-        Ok(self.db.get_cf_opt(&handle(&self.db, family), key, &lookup_options())?)
+        Ok(self.db.get_cf(&handle(&self.db, family), key)?)
     }
 
     fn get_many(&self, family: Family, keys: &[Vec<u8>]) -> Result<Vec<Option<Vec<u8>>>> {
-        get_many(&self.db, family, keys, &lookup_options())
+        get_many(&self.db, family, keys, &ReadOptions::default())
     }
 
     fn rows(&self, family: Family, range: Range<&[u8]>, direction: Direction) -> Result<Box<dyn Rows + '_>> {
@@ -449,26 +272,15 @@ impl Engine for RocksEngine {
     }
 
     fn snapshot(&self) -> Arc<dyn Reader> {
-        let slot = Arc::new(self.new_slot());
-        let mut all = lock(&self.snapshots);
-        let number = all.next;
-        all.next += 1;
-        all.live.insert(number, Arc::downgrade(&slot));
-        Arc::new(SnapshotReader { slot, listed: Some((number, self.snapshots.clone())) })
+        self.snapshots.take(&self.db, self.gc_times.hold())
     }
 
     fn snapshot_pinned(&self) -> Arc<dyn Reader> {
-        Arc::new(SnapshotReader { slot: Arc::new(self.new_slot()), listed: None })
+        snapshots::take_pinned(&self.db, self.gc_times.hold())
     }
 
     fn release_expired(&self, age_max: Duration) -> Option<Duration> {
-        // Collect first, so that snapshots are dropped after the list's lock is released.
-        let live: Vec<_> = lock(&self.snapshots).live.values().filter_map(Weak::upgrade).collect();
-        for old in live.iter().filter(|slot| slot.taken.elapsed() >= age_max) {
-            drop(old.seen.write().unwrap_or_else(PoisonError::into_inner).take());
-        }
-        let holding = live.iter().filter(|slot| slot.holds.strong_count() > 0);
-        holding.map(|slot| slot.taken.elapsed()).max()
+        self.snapshots.release_expired(age_max)
     }
 
     fn flush(&self) -> Result<()> {
@@ -564,113 +376,6 @@ impl Engine for RocksEngine {
             writes_stopped: self.db.property_int_value(properties::IS_WRITE_STOPPED)?.unwrap_or(0) > 0,
             slowed_to: self.db.property_int_value(properties::ACTUAL_DELAYED_WRITE_RATE)?.unwrap_or(0),
         })
-    }
-}
-
-type Snapshot<'a> = SnapshotWithThreadMode<'a, Db>;
-
-self_cell!(
-    struct OwnedSnapshot {
-        owner: Arc<Db>,
-        #[not_covariant]
-        dependent: Snapshot,
-    }
-);
-
-/// The live snapshots that can expire, by id.
-#[derive(Default)]
-struct Snapshots {
-    next: u64,
-    live: HashMap<u64, Weak<SnapshotSlot>>,
-}
-
-fn lock(snapshots: &Mutex<Snapshots>) -> MutexGuard<'_, Snapshots> {
-    snapshots.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
-/// A RocksDB snapshot, with the guard that delays garbage collection for it.
-struct PinnedSnapshot {
-    snapshot: OwnedSnapshot,
-    _gc_guard: GcGuard,
-}
-
-/// Holds a snapshot until it is released. Reads in progress keep their own reference.
-struct SnapshotSlot {
-    taken: Instant,
-    seen: RwLock<Option<Arc<PinnedSnapshot>>>,
-    /// Stays upgradable as long as the slot or any read holds the snapshot.
-    holds: Weak<PinnedSnapshot>,
-}
-
-/// A [`Reader`] over a snapshot.
-struct SnapshotReader {
-    slot: Arc<SnapshotSlot>,
-    /// The snapshot's id and the list of snapshots that can expire. `None` if it never expires.
-    listed: Option<(u64, Arc<Mutex<Snapshots>>)>,
-}
-
-impl Drop for SnapshotReader {
-    fn drop(&mut self) {
-        if let Some((number, all)) = &self.listed {
-            lock(all).live.remove(number);
-        }
-    }
-}
-
-impl SnapshotReader {
-    fn seen(&self) -> Result<Arc<PinnedSnapshot>> {
-        let seen = self.slot.seen.read().unwrap_or_else(PoisonError::into_inner);
-        seen.clone().ok_or_else(|| Error::SnapshotTooOld { age: self.slot.taken.elapsed() })
-    }
-}
-
-type BoxedRows<'a> = Box<dyn Rows + 'a>;
-
-self_cell!(
-    struct SnapshotRows {
-        owner: Arc<PinnedSnapshot>,
-        #[not_covariant]
-        dependent: BoxedRows,
-    }
-);
-
-impl Rows for SnapshotRows {
-    fn next(&mut self) -> Result<Option<(&[u8], &[u8])>> {
-        self.with_dependent_mut(|_, rows| rows.next())
-    }
-}
-
-impl Reader for SnapshotReader {
-    fn pin(&self) -> Result<Pin> {
-        Ok(self.seen()?)
-    }
-
-    fn get(&self, family: Family, key: &[u8]) -> Result<Option<Vec<u8>>> {
-        self.seen()?
-            .snapshot
-            .with_dependent(|db, snapshot| Ok(snapshot.get_cf_opt(&handle(db, family), key, lookup_options())?))
-    }
-
-    fn get_many(&self, family: Family, keys: &[Vec<u8>]) -> Result<Vec<Option<Vec<u8>>>> {
-        self.seen()?.snapshot.with_dependent(|db, snapshot| {
-            let mut options = lookup_options();
-            options.set_snapshot(snapshot);
-            get_many(db, family, keys, &options)
-        })
-    }
-
-    fn rows(&self, family: Family, range: Range<&[u8]>, direction: Direction) -> Result<Box<dyn Rows + '_>> {
-        if range.start >= range.end {
-            return Ok(Box::new(NoRows));
-        }
-        let range = range.start.to_vec()..range.end.to_vec();
-        let rows = SnapshotRows::new(self.seen()?, |seen| {
-            seen.snapshot.with_dependent(|db, snapshot| {
-                let iterator = snapshot.raw_iterator_cf_opt(&handle(db, family), read_options(&range));
-                Box::new(IteratorRows { iterator, range: range.clone(), direction, started: false }) as BoxedRows<'_>
-            })
-        });
-        Ok(Box::new(rows))
     }
 }
 
