@@ -107,7 +107,7 @@ impl Options {
 
     /// Returns an error if the workload, the faults and the cluster do not fit together.
     pub(super) fn validate(&self) -> Result<()> {
-        let Definition { name, requires, .. } = self.workload;
+        let Definition { name, requires, stores_events, .. } = self.workload;
         for binary in self.shared.binary.iter().chain(&self.shared.previous) {
             ensure!(binary.is_file(), "no galoo binary at {}", binary.display());
         }
@@ -120,6 +120,7 @@ impl Options {
             ensure!(!self.secure && !self.cold, "the fault upgrade supports neither --secure nor --cold");
         }
         ensure!(!self.secure || requires.allows_secure_mode(), "the workload {name} does not support --secure");
+        ensure!(!self.cold || *stores_events, "the workload {name} stores no events, so it does not support --cold");
         match requires {
             _ if self.against.is_none() => Ok(()),
             Requirement::Kafka if self.kafka.is_empty() => bail!("the workload {name} needs --kafka"),

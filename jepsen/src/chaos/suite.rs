@@ -60,15 +60,20 @@ impl Suite {
             let nodes = if *fault == Fault::ZoneLoss { 5 } else { 3 };
             let mut run = Options::new(workload, Selection::Listed(vec![*fault]), nodes, self.shared.clone());
             run.secure = matches!(fault, Fault::ZoneLoss | Fault::ReplaceAndStop);
-            run.cold = matches!(fault, Fault::OldCopy | Fault::Membership | Fault::Split | Fault::Wipe);
+            run.cold = matches!(fault, Fault::Membership | Fault::Split | Fault::Wipe);
             runs.push(run);
         }
         for (number, (workload, nodes)) in WORKLOADS.iter().zip([3, 5, 3, 4].into_iter().cycle()).enumerate() {
             let mut run = Options::new(workload, Selection::Mixed, nodes, self.shared.clone());
             run.secure = number.is_multiple_of(2) && workload.requires.allows_secure_mode();
-            run.cold = number.is_multiple_of(3);
+            run.cold = workload.stores_events && number % 3 != 1;
             runs.push(run);
         }
+        // An old copy also refers to cold objects that have been deleted since, which only a workload of events shows.
+        let old_copy = Selection::Listed(vec![Fault::OldCopy]);
+        let mut run = Options::new(options::workload("log")?, old_copy, 3, self.shared.clone());
+        run.cold = true;
+        runs.push(run);
         runs.iter().try_for_each(Options::validate)?;
 
         let out = self.shared.create_out()?;

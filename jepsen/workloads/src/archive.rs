@@ -28,6 +28,7 @@ pub(crate) const DEFINITION: Definition = Definition {
     name: "archive",
     summary: "Scheduled backups succeed, and a restore to a time of the log archive is a consistent, complete cut",
     requires: Requirement::OwnCluster,
+    stores_events: true,
     essential: &["write", "scheduled-backup", "restore"],
     create: || Box::<Archive>::default(),
 };

@@ -19,6 +19,7 @@ pub(crate) const DEFINITION: Definition = Definition {
     name: "backup",
     summary: "A restored backup is a consistent cut with every write that was acknowledged before it began",
     requires: Requirement::OwnCluster,
+    stores_events: true,
     essential: &["write", "start-backup", "restore"],
     create: || Box::<Backup>::default(),
 };

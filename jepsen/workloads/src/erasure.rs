@@ -21,6 +21,7 @@ pub(crate) const DEFINITION: Definition = Definition {
     name: "erasure",
     summary: "A forgotten player's state and events never reappear, and other players lose nothing",
     requires: Requirement::None,
+    stores_events: true,
     essential: &["write", "forget", "read-state", "read-events"],
     create: || Box::<Erasure>::default(),
 };

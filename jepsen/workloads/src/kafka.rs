@@ -17,6 +17,7 @@ pub(crate) const DEFINITION: Definition = Definition {
     name: "kafka",
     summary: "Records are stored once at consecutive offsets, and a group's committed offsets never go back",
     requires: Requirement::Kafka,
+    stores_events: false,
     essential: &["append", "join", "heartbeat", "poll", "commit", "committed", "scan"],
     create: || Box::new(Kafka),
 };

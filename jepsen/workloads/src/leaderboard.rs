@@ -17,6 +17,7 @@ pub(crate) const DEFINITION: Definition = Definition {
     name: "leaderboard",
     summary: "A top list ranks the best scores at one instant, including every acknowledged score",
     requires: Requirement::CurrentVersion,
+    stores_events: false,
     essential: &["write", "top"],
     create: || Box::new(Scores::default()),
 };

@@ -92,6 +92,8 @@ pub struct Definition {
     pub summary: &'static str,
     /// The capability that the cluster must have.
     pub requires: Requirement,
+    /// Whether the clients store events, which are the only data that moves to cold storage.
+    pub stores_events: bool,
     /// The operations that must each succeed at least once, because the check would otherwise be vacuous.
     pub essential: &'static [&'static str],
     /// Creates the state of one run.

@@ -20,6 +20,7 @@ pub(crate) const DEFINITION: Definition = Definition {
     name: "list-append",
     summary: "Transactions that read and append to several players are strictly serializable",
     requires: Requirement::CurrentVersion,
+    stores_events: false,
     essential: &["transact", "read"],
     create: || Box::new(Lists::default()),
 };

@@ -33,6 +33,7 @@ pub(crate) const DEFINITION: Definition = Definition {
     name: "log",
     summary: "Appended events are stored and delivered exactly once, in order",
     requires: Requirement::None,
+    stores_events: true,
     essential: &["append", "poll", "scan"],
     create: || Box::<Log>::default(),
 };

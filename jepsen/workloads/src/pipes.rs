@@ -20,6 +20,7 @@ pub(crate) const DEFINITION: Definition = Definition {
     name: "pipes",
     summary: "Sinks to a topic and to files, and a source from that topic, deliver each event exactly once",
     requires: Requirement::OwnCluster,
+    stores_events: true,
     essential: &["write", "read-events", "read-loaded", "read-files"],
     create: || Box::<Pipes>::default(),
 };

@@ -10,6 +10,7 @@ pub(crate) const DEFINITION: Definition = Definition {
     name: "redis-counter",
     summary: "Redis INCR and GET are linearizable, and no increment is lost or applied twice",
     requires: Requirement::Redis,
+    stores_events: false,
     essential: &["increment", "read"],
     create: || Box::new(Counters),
 };

@@ -19,6 +19,7 @@ pub(crate) const DEFINITION: Definition = Definition {
     name: "redis-register",
     summary: "Redis SET, GET and transactions with WATCH are linearizable",
     requires: Requirement::Redis,
+    stores_events: false,
     essential: &["read", "write", "cas"],
     create: || Box::new(Strings::default()),
 };

@@ -30,6 +30,7 @@ pub(crate) const DEFINITION: Definition = Definition {
     name: "register",
     summary: "Reads, writes and compare-and-set operations on one player are linearizable",
     requires: Requirement::None,
+    stores_events: false,
     essential: &["read", "write", "cas"],
     create: || Box::new(Registers::default()),
 };

@@ -17,6 +17,7 @@ pub(crate) const DEFINITION: Definition = Definition {
     name: "snapshot",
     summary: "A SQL read that contains a write contains all writes acknowledged before that write began",
     requires: Requirement::None,
+    stores_events: true,
     essential: &["write", "read"],
     create: || Box::new(Snapshot),
 };
