@@ -12,7 +12,7 @@ use std::{
 use galoo_cluster::{
     META_GROUP,
     balance::{self, Change, Hysteresis, Limits, Neighbour, Step, View, balance, merges},
-    meta::merging,
+    meta::{MetaState, merging},
 };
 use galoo_proto::{
     NodeId, ShardId,
@@ -20,6 +20,7 @@ use galoo_proto::{
         NodeStatus, PlanDrainResponse, PlannedStep, ShardStatus, StatusResponse, TransferLeaderRequest,
         admin_client::AdminClient,
     },
+    meta::{NodeRecord, NodeState},
 };
 use tokio::sync::watch;
 use tracing::{info, warn};
@@ -32,6 +33,9 @@ components!(local: LocalNode, clock: Clock, status: StatusReporter, placement: P
 const LOOK_EVERY: Duration = Duration::from_secs(5);
 /// After a poll, the balancer pauses for this multiple of its working time (0.1% of a core), up to [`PAUSE_MAX`].
 const PAUSE_FACTOR: u32 = 1_000;
+/// The same while replicas or leaders move (5% of a core). A poll starts only a few moves per node, so the pause
+/// determines how long a drain or a repair takes.
+const BUSY_PAUSE_FACTOR: u32 = 20;
 const PAUSE_MAX: Duration = Duration::from_secs(60);
 /// A node is given no leaders for this long after it was last seen to be slow.
 const SLOW_FOR: Duration = Duration::from_secs(60);
@@ -122,19 +126,39 @@ impl BalancerState {
     }
 }
 
+/// Returns the pause after a poll that took `worked`.
+fn pause(worked: Duration, is_busy: bool) -> Duration {
+    (worked * if is_busy { BUSY_PAUSE_FACTOR } else { PAUSE_FACTOR }).clamp(LOOK_EVERY, PAUSE_MAX)
+}
+
+/// Returns whether a replica is moving or a node is being drained.
+fn has_pending_moves(meta: &MetaState) -> bool {
+    let is_draining = |node: &NodeRecord| node.state() == NodeState::NodeDraining;
+    meta.nodes().any(is_draining) || meta.shards().any(|shard| !shard.wanted.is_empty())
+}
+
 /// Balances the cluster while this node leads the meta group, until `stopped` becomes true.
 pub(crate) async fn run(node: Arc<Components>, mut stopped: watch::Receiver<bool>) {
     let mut watch = BalancerState::default();
     let mut worked = Duration::ZERO;
+    let mut paused = Duration::ZERO;
+    let mut had_steps = false;
     while node.local.config().balance {
         tokio::select! {
-            () = tokio::time::sleep((worked * PAUSE_FACTOR).clamp(LOOK_EVERY, PAUSE_MAX)) => {}
+            () = tokio::time::sleep(LOOK_EVERY) => {}
             _ = stopped.wait_for(|stopped| *stopped) => return,
         }
         if !node.local.leads(ShardId(META_GROUP)) {
             watch = BalancerState::default();
             continue;
         }
+        // The pause is taken in parts, so that a drain that starts during a long one does not wait for its end.
+        paused += LOOK_EVERY;
+        if paused < pause(worked, had_steps || has_pending_moves(&node.local.meta())) {
+            continue;
+        }
+        paused = Duration::ZERO;
+
         let began = Instant::now();
         let Ok(mut status) = node.status.own_status().await else { continue };
         worked = began.elapsed();
@@ -149,6 +173,8 @@ pub(crate) async fn run(node: Arc<Components>, mut stopped: watch::Receiver<bool
         steps.retain(|step| step.change != Change::Leader || view.nodes[&step.to].bytes_free > 0);
         let merge = watch.merge(&status, &node).filter(|_| steps.is_empty());
         worked += began.elapsed();
+        had_steps = !steps.is_empty();
+
         if let Some((shard, into)) = merge {
             // If the merge is cancelled, it is retried only after another full idle period.
             watch.cold.remove(&(shard, into));
@@ -207,5 +233,17 @@ async fn take(node: &Arc<Components>, view: &View, step: &Step) -> Result<(), No
             let call = tokio::time::timeout(LOOK_EVERY, call).await.map_err(|_| unreachable())?;
             call.map(drop).map_err(|status| NodeError::InvalidState(status.message().to_owned()))
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_expensive_poll_slows_an_idle_balancer_but_not_a_drain() {
+        let seconds = |worked_ms, is_busy| pause(Duration::from_millis(worked_ms), is_busy).as_secs();
+        assert_eq!([1, 30, 1_000].map(|worked_ms| seconds(worked_ms, false)), [5, 30, 60]);
+        assert_eq!([1, 30, 1_000].map(|worked_ms| seconds(worked_ms, true)), [5, 5, 20]);
     }
 }
