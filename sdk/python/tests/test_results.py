@@ -97,6 +97,25 @@ class Results(Case):
         self.assertEqual(server.seen[0].path, "/v1/games/g/leaderboards/a%2Fb/query")
         self.assertEqual(server.seen[0].json, {"at_ms": 0, "around": {"player_id": "a", "before": 0, "after": 0}})
 
+    async def test_leaderboard_staleness_is_sent_only_if_set(self):
+        server = self.serve({"entries": [], "total": 0})
+        game = self.connect(server)
+        for options in ({}, {"max_staleness_ms": 5000}, {"max_staleness_ms": 1, "including": ("a", 2**64 - 1)}):
+            await self.do(game.leaderboard("l", **options).among, ["b"])
+        includes = {"player_id": "a", "version": "18446744073709551615"}
+        expected = [{}, {"max_staleness_ms": 5000}, {"max_staleness_ms": 1, "includes": includes}]
+        self.assertEqual([seen.json for seen in server.seen], [{"among": ["b"]} | fields for fields in expected])
+        for including in ("a7", 7, ("a",), ("a", None), (7, "a")):
+            await self.fails(galoo.GalooError, game.leaderboard, "l", including=including)
+
+    async def test_sql_staleness_is_sent_only_if_set(self):
+        server = self.serve({"columns": [], "rows": []})
+        game = self.connect(server)
+        await self.do(game.sql, "q")
+        await self.do(game.sql, "q", max_staleness_ms=5000)
+        plain = {"query": "q", "parameters": []}
+        self.assertEqual([seen.json for seen in server.seen], [plain, plain | {"max_staleness_ms": 5000}])
+
 
 class AsyncResults(Results):
     is_async = True

@@ -118,15 +118,35 @@ class AsyncGame:
         self._subscriptions.add(subscription)
         return subscription
 
-    def leaderboard(self, name: str, *, at_ms: int | None = None) -> "AsyncLeaderboard":
-        """Selects a leaderboard in the period that contains `at_ms`, by default the current one."""
-        return AsyncLeaderboard(LeaderboardQueries(self._endpoint, name, at_ms), self._transport)
+    def leaderboard(
+        self,
+        name: str,
+        *,
+        at_ms: int | None = None,
+        max_staleness_ms: int | None = None,
+        including: tuple[str, int] | None = None,
+    ) -> "AsyncLeaderboard":
+        """Selects a leaderboard in the period that contains `at_ms`, by default the current one.
+
+        `max_staleness_ms`, at most 60,000, lets reads share an earlier snapshot of up to that age. With
+        `including=(player_id, version)`, the snapshot must contain the write to that player that returned the version.
+        """
+        queries = LeaderboardQueries(self._endpoint, name, at_ms, max_staleness_ms, including)
+        return AsyncLeaderboard(queries, self._transport)
 
     async def sql(
-        self, query: str, parameters: Sequence[Parameter] = (), *, auth: tuple[str, str] | None = None
+        self,
+        query: str,
+        parameters: Sequence[Parameter] = (),
+        *,
+        auth: tuple[str, str] | None = None,
+        max_staleness_ms: int | None = None,
     ) -> Table:
-        """Runs a statement with the parameters `$1`, `$2` and so on. `auth` is a SQL user's name and password."""
-        return await self._transport.run(_operations.sql(self._endpoint, query, parameters, auth))
+        """Runs a statement with the parameters `$1`, `$2` and so on. `auth` is a SQL user's name and password.
+
+        `max_staleness_ms`, at most 60,000, lets a query read an earlier snapshot of up to that age. Writes ignore it.
+        """
+        return await self._transport.run(_operations.sql(self._endpoint, query, parameters, auth, max_staleness_ms))
 
     async def close(self) -> None:
         """Ends the subscriptions, flushes the buffers and closes the connections."""

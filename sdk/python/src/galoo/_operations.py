@@ -196,13 +196,30 @@ def scan_page(
     return endpoint.post("/scan", dumps(request), parse)
 
 
+def _included_write(including: object) -> dict[str, object] | None:
+    match including:
+        case None:
+            return None
+        case (player_id, int(version)):
+            return {"player_id": player_id, "version": str(version)}
+    raise GalooError(f"including must be a player id and the version that a write returned, not {including!r}")
+
+
 class LeaderboardQueries:
     """The queries of one leaderboard, in the period that contains `at_ms`."""
 
-    def __init__(self, endpoint: Endpoint, name: str, at_ms: int | None) -> None:
+    def __init__(
+        self,
+        endpoint: Endpoint,
+        name: str,
+        at_ms: int | None,
+        max_staleness_ms: int | None,
+        including: tuple[str, int] | None,
+    ) -> None:
         self._endpoint = endpoint
         self._path = f"/leaderboards/{path_segment(name)}/query"
-        self._at_ms = at_ms
+        # Older servers reject unknown fields, so an option is sent only if it is set.
+        self._options = present(at_ms=at_ms, max_staleness_ms=max_staleness_ms, includes=_included_write(including))
 
     def top(self, limit: int, offset: int) -> Operation[Ranking]:
         return self._query(top={"limit": limit, "offset": offset})
@@ -222,11 +239,15 @@ class LeaderboardQueries:
             ]
             return Ranking(entries, document["total"], document.get("period_start_ms"), document.get("period_end_ms"))
 
-        return self._endpoint.post(self._path, dumps(present(at_ms=self._at_ms, **query)), parse)
+        return self._endpoint.post(self._path, dumps(self._options | query), parse)
 
 
 def sql(
-    endpoint: Endpoint, query: str, parameters: Sequence[Parameter], auth: tuple[str, str] | None
+    endpoint: Endpoint,
+    query: str,
+    parameters: Sequence[Parameter],
+    auth: tuple[str, str] | None,
+    max_staleness_ms: int | None,
 ) -> Operation[Table]:
     """Runs a statement. The route has no idempotency keys, so one that may write is never run twice."""
 
@@ -241,7 +262,8 @@ def sql(
 
     if isinstance(parameters, str | bytes | Mapping | Set):
         raise GalooError(f"parameters must be a list of values for $1, $2 and so on, not a {type(parameters).__name__}")
-    body = dumps({"query": query, "parameters": [encode_parameter(value) for value in parameters]})
+    encoded = [encode_parameter(value) for value in parameters]
+    body = dumps({"query": query, "parameters": encoded} | present(max_staleness_ms=max_staleness_ms))
     if auth:
         endpoint.credentials.check_encrypted(endpoint.urls)
     headers = basic(auth) if auth else None
