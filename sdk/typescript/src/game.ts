@@ -4,7 +4,7 @@ import { type BufferOptions, EventBuffer } from "./buffer.js";
 import { append, type Appended, type GameEvent, scan, type ScanOptions, type StoredEvent } from "./events.js";
 import { Leaderboard } from "./leaderboard.js";
 import { type Player, type Players, read, type ReadOptions } from "./players.js";
-import { sql, type SqlResult } from "./sql.js";
+import { sql, type SqlOptions, type SqlResult } from "./sql.js";
 import { type SubscribeOptions, Subscription } from "./subscription.js";
 import { Transaction, update, type UpdateOptions, type Writes } from "./transactions.js";
 import { type CallOptions, type ConnectOptions, Transport, type WriteOptions } from "./transport.js";
@@ -84,7 +84,12 @@ export class Game {
   }
 
   /** Runs a SQL statement with the parameters `$1`, `$2` and so on. A `Date` is sent in UTC. */
-  sql(query: string, parameters: readonly (Value | Date)[] = [], options: CallOptions = {}): Promise<SqlResult> {
+  sql(
+    query: string,
+    parameters: readonly (Value | Date)[] = [],
+    // The compatibility check compares types by name, so the released type stays in the signature.
+    options: CallOptions | SqlOptions = {},
+  ): Promise<SqlResult> {
     return sql(this.#transport, query, parameters, options);
   }
 }

@@ -8,10 +8,10 @@ export type { Appended, Condition, GameEvent, ScanOptions, StoredEvent } from ".
 export { connect, type Game } from "./game.js";
 export { Float, float, parseJson, stringifyJson } from "./json.js";
 export type { JsonObject, JsonValue, ParseOptions } from "./json.js";
-export type { Entry, Leaderboard, Ranking, RankingOptions } from "./leaderboard.js";
+export type { Entry, IncludedWrite, Leaderboard, Ranking, RankingOptions } from "./leaderboard.js";
 export type { Cell, Player, Players, ReadOptions } from "./players.js";
 export type { Fetch, SecurityOptions, User } from "./security.js";
-export type { Column, SqlResult } from "./sql.js";
+export type { Column, SqlOptions, SqlResult } from "./sql.js";
 export type { EventBatch, SubscribeOptions, Subscription } from "./subscription.js";
 export type {
   CellOptions,

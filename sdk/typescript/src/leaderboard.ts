@@ -1,7 +1,8 @@
 /** Reads of a leaderboard. Scores are submitted by writing the leaderboard's cell. */
 
+import { invalid } from "./errors.js";
 import { Float, type JsonValue, stringifyJson } from "./json.js";
-import { checkOptions } from "./options.js";
+import { checkFields, checkOptions } from "./options.js";
 import { type CallOptions, pathSegment, type Transport } from "./transport.js";
 
 /** A player's position on a leaderboard. */
@@ -26,10 +27,21 @@ export interface Ranking {
   readonly periodEndMs: number | undefined;
 }
 
+/** A committed write to a player. */
+export interface IncludedWrite {
+  readonly playerId: string;
+  /** The version that the commit returned. */
+  readonly version: string;
+}
+
 /** Options of every leaderboard read. */
 export interface RankingOptions extends CallOptions {
   /** Reads the period that contains this time, in Unix milliseconds. Default: the current period. */
   readonly atMs?: number | undefined;
+  /** Accepts a snapshot of up to this age in milliseconds, at most 60,000. Default: 0, which reads a new one. */
+  readonly maxStalenessMs?: number | undefined;
+  /** With `maxStalenessMs`, accepts only a snapshot that contains this write. */
+  readonly including?: IncludedWrite | undefined;
 }
 
 interface WireRanking {
@@ -75,8 +87,14 @@ export class Leaderboard {
   }
 
   async #query(query: Record<string, JsonValue>, options: RankingOptions): Promise<Ranking> {
-    checkOptions(options, "atMs", "offset", "before", "after");
-    const body = stringifyJson({ ...query, at_ms: options.atMs });
+    checkOptions(options, "atMs", "maxStalenessMs", "including", "offset", "before", "after");
+    // Older servers reject unknown fields, so an option that is not set stays undefined and is omitted.
+    const body = stringifyJson({
+      ...query,
+      at_ms: options.atMs,
+      max_staleness_ms: options.maxStalenessMs,
+      includes: options.including === undefined ? undefined : encodeWrite(options.including),
+    });
     return this.#transport.json({ path: this.#path, body }, options, (wire: WireRanking) => ({
       entries: wire.entries.map(({ rank, player_id: playerId, score, achieved_ms: achievedMs }) => ({
         rank,
@@ -89,4 +107,11 @@ export class Leaderboard {
       periodEndMs: wire.period_end_ms ?? undefined,
     }));
   }
+}
+
+function encodeWrite(write: IncludedWrite): JsonValue {
+  checkFields("including", write, ["playerId", "version"]);
+  // A version exceeds 2^53, so a number has already been rounded.
+  if (typeof write.version !== "string") throw invalid("including.version must be the string that a commit returned");
+  return { player_id: write.playerId, version: write.version };
 }

@@ -19,6 +19,12 @@ export interface SqlResult {
   readonly rows: readonly (readonly Value[])[];
 }
 
+/** Options of a SQL statement. */
+export interface SqlOptions extends CallOptions {
+  /** Lets a query read a snapshot of up to this age in milliseconds, at most 60,000. Writes ignore it. Default: 0. */
+  readonly maxStalenessMs?: number | undefined;
+}
+
 const QUERY_START = /^[\s(]*(select|with|values|table|show|explain)\b/i;
 const WRITE_HINT = /\b(insert|update|delete|merge|into|create)\b|;\s*\S/i;
 
@@ -27,9 +33,9 @@ export async function sql(
   transport: Transport,
   query: string,
   parameters: readonly (Value | Date)[],
-  options: CallOptions,
+  options: SqlOptions,
 ): Promise<SqlResult> {
-  const body = stringifyJson({ query, parameters: parameters.map(encode) });
+  const body = stringifyJson({ query, parameters: parameters.map(encode), max_staleness_ms: options.maxStalenessMs });
   // Errs towards "write", which only forgoes some retries.
   const isQuery = QUERY_START.test(query) && !WRITE_HINT.test(query);
   const request = isQuery ? { path: "sql", body } : { path: "sql", body, write: { key: undefined } };

@@ -132,6 +132,32 @@ test("leaderboard queries", async (t) => {
   ]);
 });
 
+test("leaderboard staleness is sent only if it is set", async (t) => {
+  const { game, requests } = await mock(t, ok({ entries: [], total: 0 }));
+  const board = game().leaderboard("l");
+  const version = "18446744073709551615";
+  await board.top(1, { maxStalenessMs: undefined, including: undefined });
+  await board.among(["ann"], { maxStalenessMs: 5000 });
+  await board.rank("bob", { maxStalenessMs: 1, including: { playerId: "ann", version } });
+  const rounded = { playerId: "ann", version: Number(version) as never };
+  await assert.rejects(board.top(1, { including: rounded }), { code: "invalid_argument" });
+  assert.deepEqual(requests.map(bodyOf), [
+    { top: { limit: 1 } },
+    { among: ["ann"], max_staleness_ms: 5000 },
+    { around: { player_id: "bob", before: 0, after: 0 }, max_staleness_ms: 1, includes: { player_id: "ann", version } },
+  ]);
+});
+
+test("SQL staleness is sent only if it is set", async (t) => {
+  const { game, requests } = await mock(t, ok({ columns: [], rows: [] }));
+  await game().sql("q");
+  await game().sql("q", [], { maxStalenessMs: 5000, deadlineMs: 10_000 });
+  assert.deepEqual(requests.map(bodyOf), [
+    { query: "q", parameters: [] },
+    { query: "q", parameters: [], max_staleness_ms: 5000 },
+  ]);
+});
+
 test("SQL results unwrap floats, but not JSON documents", async (t) => {
   const nan = { $float: "NaN" };
   const columns = ["double precision", "real[]", "jsonb"].map((type) => ({ name: "c", type }));

@@ -18,6 +18,8 @@ test("a misspelled field is refused before anything is sent", async (t) => {
     () => client.update(["ann"], () => 0, { key: "order-1" } as never),
     () => client.subscribe("1.1-1" as never),
     () => client.leaderboard("l").top(1, { at: 1 } as never),
+    () => client.leaderboard("l").top(1, { including: { player_id: "ann", version: "1" } } as never),
+    () => client.leaderboard("l").top(1, { including: "1" } as never),
     () => write.increment("f", "q", -1, { min: 0 } as never),
     () => write.put("f", "q", 1, { ttl: 1 } as never),
     () => write.append("f", "q", 1, { keep: 1 } as never),
