@@ -94,3 +94,16 @@ func TestRank(t *testing.T) {
 	_, ranked, err = board.Rank(ctx, "b")
 	equal(t, []any{ranked, err}, []any{false, nil})
 }
+
+func TestLeaderboardStalenessIsSentOnlyIfSet(t *testing.T) {
+	m := serve(t, ok(`{"entries":[]}`))
+	fresh := m.client().Leaderboard("l")
+	stale := fresh.MaxStaleness(5 * time.Second)
+	for _, board := range []Leaderboard{stale.Including("a", math.MaxUint64), stale, fresh} {
+		must(board.Among(ctx, []string{"b"}))
+	}
+	equal(t, m.seen()[0].body,
+		`{"among":["b"],"includes":{"player_id":"a","version":"18446744073709551615"},"max_staleness_ms":5000}`)
+	equal(t, m.seen()[1].body, `{"among":["b"],"max_staleness_ms":5000}`)
+	equal(t, m.seen()[2].body, `{"among":["b"]}`)
+}

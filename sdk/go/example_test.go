@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log"
+	"time"
 
 	"galoo.example/galoo"
 )
@@ -92,6 +93,23 @@ func ExampleLeaderboard_Rank() {
 		log.Fatal(err)
 	}
 	fmt.Println(ranked, entry.Rank, entry.Score)
+}
+
+// The rank may be five seconds old, but it reflects the player's own new score.
+func ExampleLeaderboard_Including() {
+	game := connect()
+	tx := game.Transaction()
+	tx.Player("ann").Put("scores", "weekly", 120)
+	committed, err := tx.Commit(ctx)
+	if err != nil {
+		log.Fatal(err)
+	}
+	weekly := game.Leaderboard("weekly").MaxStaleness(5 * time.Second)
+	entry, ranked, err := weekly.Including("ann", committed.Version).Rank(ctx, "ann")
+	if err != nil {
+		log.Fatal(err)
+	}
+	fmt.Println(ranked, entry.Rank)
 }
 
 func ExampleClient_SQL() {

@@ -5,14 +5,23 @@ package galoo
 import (
 	"context"
 	"net/url"
+	"strconv"
 	"time"
 )
 
 // Leaderboard reads a declared leaderboard. To submit a score, write the leaderboard's cell.
 type Leaderboard struct {
-	client *Client
-	name   string
-	at     time.Time
+	client       *Client
+	name         string
+	at           time.Time
+	maxStaleness time.Duration
+	includes     includedWrite
+}
+
+// includedWrite identifies a write that a snapshot must contain. The zero value means none.
+type includedWrite struct {
+	playerID string
+	version  Version
 }
 
 // Entry is a ranked player.
@@ -35,6 +44,17 @@ func (c *Client) Leaderboard(name string) Leaderboard { return Leaderboard{clien
 
 // At returns a handle that reads the period that contains t.
 func (l Leaderboard) At(t time.Time) Leaderboard { l.at = t; return l }
+
+// MaxStaleness returns a handle whose reads may share an earlier snapshot of up to this age, at most a minute. The age
+// is rounded down to milliseconds. With the default of 0, each read takes a new snapshot.
+func (l Leaderboard) MaxStaleness(age time.Duration) Leaderboard { l.maxStaleness = age; return l }
+
+// Including returns a handle that, with [Leaderboard.MaxStaleness], accepts only a snapshot that contains the write to
+// the player that returned the version. It replaces the write of an earlier call.
+func (l Leaderboard) Including(playerID string, version Version) Leaderboard {
+	l.includes = includedWrite{playerID, version}
+	return l
+}
 
 // Top returns the best players, up to 1,000.
 func (l Leaderboard) Top(ctx context.Context, limit int) (Standings, error) {
@@ -67,6 +87,12 @@ func (l Leaderboard) Rank(ctx context.Context, playerID string) (entry Entry, ra
 
 func (l Leaderboard) query(ctx context.Context, request object) (Standings, error) {
 	request.setTime("at_ms", l.at)
+	// Older servers reject unknown fields, so an option is sent only if it is set.
+	request.setNonZero("max_staleness_ms", l.maxStaleness.Milliseconds())
+	if l.includes != (includedWrite{}) {
+		version := strconv.FormatUint(uint64(l.includes.version), 10)
+		request["includes"] = object{"player_id": l.includes.playerID, "version": version}
+	}
 	type response struct {
 		Entries []struct {
 			Rank       int64

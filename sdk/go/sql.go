@@ -36,12 +36,26 @@ type Table struct {
 	Rows    [][]any
 }
 
+// SQLOptions configures [Client.SQLWithOptions].
+type SQLOptions struct {
+	// MaxStaleness lets a query read an earlier snapshot of up to this age, at most a minute. It is rounded down to
+	// milliseconds. With the default of 0, the query takes a new snapshot. Writes ignore it.
+	MaxStaleness time.Duration
+}
+
 // SQL runs a statement with parameters for $1, $2 and so on. A [time.Time] is converted to UTC. A result over
 // 64 MiB is an error.
 //
 // SQL has no idempotency key, so only queries are repeated after an ambiguous failure. A statement that may write
 // returns an [*OutcomeUnknownError] without a key instead.
 func (c *Client) SQL(ctx context.Context, query string, parameters ...any) (Table, error) {
+	return c.SQLWithOptions(ctx, SQLOptions{}, query, parameters...)
+}
+
+// SQLWithOptions is like [Client.SQL], with options.
+func (c *Client) SQLWithOptions(
+	ctx context.Context, options SQLOptions, query string, parameters ...any,
+) (Table, error) {
 	encoded := make([]json.RawMessage, len(parameters))
 	for i, parameter := range parameters {
 		var err error
@@ -55,6 +69,7 @@ func (c *Client) SQL(ctx context.Context, query string, parameters ...any) (Tabl
 	}
 	var table Table
 	request := object{"query": query, "parameters": encoded}
+	request.setNonZero("max_staleness_ms", options.MaxStaleness.Milliseconds())
 	err := post(ctx, c, sqlPath, effect{mayWrite: mayWrite(query)}, request, func(r *response) (err error) {
 		rows := make([][]any, len(r.Rows))
 		for i, row := range r.Rows {

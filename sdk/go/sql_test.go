@@ -45,3 +45,11 @@ func TestSQLTimesAreSentInUTC(t *testing.T) {
 	must(m.client().SQL(ctx, "q", at, &at, (*time.Time)(nil)))
 	equal(t, m.seen()[0].body, `{"parameters":["2026-01-01T18:00:00Z","2026-01-01T18:00:00Z",null],"query":"q"}`)
 }
+
+func TestSQLStalenessIsSentOnlyIfSet(t *testing.T) {
+	m := serve(t, ok(emptyTable))
+	must(m.client().SQLWithOptions(ctx, SQLOptions{}, "q", 1))
+	must(m.client().SQLWithOptions(ctx, SQLOptions{MaxStaleness: 5 * time.Second}, "q", 1))
+	equal(t, m.seen()[0].body, `{"parameters":[1],"query":"q"}`)
+	equal(t, m.seen()[1].body, `{"max_staleness_ms":5000,"parameters":[1],"query":"q"}`)
+}
