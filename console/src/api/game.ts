@@ -1,6 +1,7 @@
 // The JSON API of a game.
 import { parseJson, text, type Exact, type Json } from "../values/json";
-import type { Column, Result } from "../values/sql";
+import { isReadOnly, type Column, type Result } from "../values/sql";
+import { noteWrite } from "./staleness";
 import { send } from "./transport";
 
 export interface GameEvent {
@@ -24,9 +25,21 @@ export async function post<T>(game: string, route: string, body: object, signal?
   return parseJson(await response.text()) as T;
 }
 
-/** Runs one statement. Aborting the signal cancels it on the server. */
-export async function sql(game: string, statement: string, signal?: AbortSignal): Promise<Result> {
-  const { columns, rows } = await post<Result>(game, "sql", { query: statement }, signal);
+/**
+ * Runs one statement. Aborting the signal cancels it on the server.
+ *
+ * A query reads a new snapshot, unless `maxStalenessMs` allows an earlier one.
+ */
+export async function sql(
+  game: string,
+  statement: string,
+  signal?: AbortSignal,
+  maxStalenessMs?: number,
+): Promise<Result> {
+  const body = { query: statement, max_staleness_ms: maxStalenessMs };
+  const { columns, rows } = await post<Result>(game, "sql", body, signal).finally(() => {
+    if (!isReadOnly(statement)) noteWrite();
+  });
   for (const [index, { type }] of columns.entries()) {
     if (type !== "real" && type !== "double precision") continue;
     for (const row of rows) {

@@ -3,6 +3,7 @@ import type { VNode } from "preact";
 import { useState } from "preact/hooks";
 import { post } from "../api/game";
 import { admin } from "../api/rpc";
+import { overviewStalenessMs } from "../api/staleness";
 import { usePoll } from "../state/requests";
 import { Select } from "../ui/controls";
 import { Panel, Show } from "../ui/panel";
@@ -34,9 +35,10 @@ export function Leaderboards({ game }: { game: string }): VNode | null {
   const list = usePoll(game, (signal) => admin.listLeaderboards({ game }, { signal }), { everyMs: 15_000 });
   const names = list.data?.leaderboards.flatMap(({ leaderboard }) => leaderboard?.name ?? []) ?? [];
   const name = names.includes(chosen) ? chosen : (names[0] ?? "");
-  const top = usePoll(name || null, (signal) =>
-    post<Top>(game, `leaderboards/${encodeURIComponent(name)}/query`, { top: { limit: 10 } }, signal),
-  );
+  const top = usePoll(name || null, (signal) => {
+    const body = { top: { limit: 10 }, max_staleness_ms: overviewStalenessMs() };
+    return post<Top>(game, `leaderboards/${encodeURIComponent(name)}/query`, body, signal);
+  });
   if (!name && !list.error) return null;
   return (
     <Panel

@@ -1,6 +1,7 @@
 // The game overview. Each panel loads on its own, and those that scan many rows start after the headline numbers.
 import type { VNode } from "preact";
 import { sql } from "../api/game";
+import { overviewStalenessMs } from "../api/staleness";
 import type { Schedule } from "../state/poll";
 import { usePeriod, type Period } from "../state/range";
 import { usePoll, type Loaded } from "../state/requests";
@@ -56,7 +57,7 @@ function Panels({ game, period, tables }: { game: string; period: Period; tables
     schedule = LIVE,
   ): Loaded<Result> => {
     const [key, statement] = typeof query === "string" ? [query, query] : [period.key, query(period)];
-    return usePoll(enabled ? key : null, (signal) => sql(game, statement, signal), schedule);
+    return usePoll(enabled ? key : null, (signal) => sql(game, statement, signal, overviewStalenessMs()), schedule);
   };
   const hasMetrics = has("daily_players");
   const active = useQuery(hasMetrics, queries.active);
@@ -160,7 +161,7 @@ function Panels({ game, period, tables }: { game: string; period: Period; tables
 }
 
 export function OverviewPage({ game, params: { range = "30d" }, canAnalyze }: PageProps): VNode {
-  const period = usePeriod(game, range);
+  const period = usePeriod(game, range, overviewStalenessMs);
   const tables = usePoll(
     game,
     async (signal) => (await sql(game, queries.TABLES, signal)).rows.map(([name]) => text(name)),

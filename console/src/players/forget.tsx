@@ -3,6 +3,7 @@ import { toJson } from "@bufbuild/protobuf";
 import type { VNode } from "preact";
 import { useState } from "preact/hooks";
 import { admin } from "../api/rpc";
+import { noteWrite } from "../api/staleness";
 import { ForgetPlayerResponseSchema, type ForgetPlayerResponse } from "../generated/admin_pb";
 import { Field } from "../ui/controls";
 import { Dialog } from "../ui/dialog";
@@ -27,7 +28,7 @@ export function ForgetDialog({ player, done, close }: Props): VNode {
       title="Forget the player"
       verb="Forget permanently"
       close={close}
-      confirm={typed === player.playerId && (() => admin.forgetPlayer(player).then(done))}
+      confirm={typed === player.playerId && (() => admin.forgetPlayer(player).finally(noteWrite).then(done))}
     >
       <p>
         Erases this player's state, events and scores in {player.game}. <b>This cannot be undone.</b>

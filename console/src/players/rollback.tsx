@@ -2,6 +2,7 @@
 import type { VNode } from "preact";
 import { useMemo, useState } from "preact/hooks";
 import { admin } from "../api/rpc";
+import { noteWrite } from "../api/staleness";
 import { usePoll } from "../state/requests";
 import { Checkbox, Field } from "../ui/controls";
 import { Dialog } from "../ui/dialog";
@@ -35,7 +36,7 @@ export function RollbackDialog({ player, initialMs, done, close }: Props): VNode
     admin.rollbackPlayer({ ...request, dryRun: true }, { signal }),
   );
   const confirm = async (): Promise<void> => {
-    const { cellsChanged } = await admin.rollbackPlayer({ ...request, reason, idempotencyKey });
+    const { cellsChanged } = await admin.rollbackPlayer({ ...request, reason, idempotencyKey }).finally(noteWrite);
     done(`Rolled back ${counted(cellsChanged, "cell")} to ${timeText(toMs)} UTC.`);
   };
   const isAllowed = plan.data && !plan.error && plan.data.cellsChanged > 0 && !plan.data.violations.length;

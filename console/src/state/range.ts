@@ -17,11 +17,12 @@ export interface Period {
   isShifted: boolean;
 }
 
-export function usePeriod(game: string, choice: string): Loaded<Period> {
+/** Resolves a choice of range. `stalenessMs` returns the snapshot age that each query accepts; the default is none. */
+export function usePeriod(game: string, choice: string, stalenessMs?: () => number | undefined): Loaded<Period> {
   return usePoll(choice, async (signal) => {
     const newest = async (condition: string): Promise<number[] | undefined> => {
       const statement = `SELECT event_time, now() FROM events ${condition} ORDER BY event_time DESC LIMIT 1`;
-      return (await sql(game, statement, signal)).rows[0]?.map((value) => parseTime(text(value)));
+      return (await sql(game, statement, signal, stalenessMs?.())).rows[0]?.map((value) => parseTime(text(value)));
     };
     const [latestMs, nowMs = Date.now()] = (await newest("WHERE event_time <= now()")) ?? (await newest("")) ?? [];
     const range = resolveRange(choice, nowMs);
