@@ -56,7 +56,7 @@ export function ClusterPage(): VNode {
                   note={counted(games.filter(({ name }) => name !== "_system").length, "game")}
                 />
                 <Tile
-                  title="Event data"
+                  title="Data size"
                   value={bytes(shards.reduce((sum, shard) => sum + shardBytes(shard), 0n))}
                   note="One replica of each reachable shard"
                 />

@@ -131,7 +131,7 @@ export function Shards({ status, refresh }: Props): VNode {
           ["Raft group", ({ group }) => `s${group}`],
           ["Tokens", ({ start, end }) => percent(tokenPercent(start, end)), "numeric"],
           ["Events", ({ events, replicas }) => (replicas.length ? number(events) : "–"), "numeric"],
-          ["Event data", (shard) => (shard.replicas.length ? bytes(shardBytes(shard)) : "–"), "numeric"],
+          ["Size", (shard) => (shard.replicas.length ? bytes(shardBytes(shard)) : "–"), "numeric"],
           ["", actions, "numeric"],
         ]}
       />

@@ -83,7 +83,7 @@ export function MoveDialog({ shard, status, close }: Closable & { shard: ShardSt
           ["Shard", (row) => `s${row.shard}`],
           ["Replicas now", () => nodeNames(voters)],
           ["Replicas after", () => nodeNames(nodes)],
-          ["Event data to copy", (row) => bytes(shardBytes(row)), "numeric"],
+          ["Data to copy", (row) => bytes(shardBytes(row)), "numeric"],
         ]}
       />
       <p>Reads and writes continue. The balancer may move the replica again later.</p>

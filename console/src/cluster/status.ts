@@ -3,7 +3,7 @@ import type { NodeStatus, PlacementHealth, ShardStatus, StatusResponse } from ".
 
 export const nodeName = (id: bigint): string => `n${id}`;
 export const nodeNames = (ids: bigint[]): string => ids.map(nodeName).join(" ");
-export const shardBytes = (shard: ShardStatus): bigint => shard.segmentBytes + shard.chunkBytes;
+export const shardBytes = (shard: ShardStatus): bigint => shard.segmentBytes + shard.chunkBytes + shard.stateBytes;
 
 /** Returns the percentage of all tokens in `[start, end)`. An `end` of 0 means 2^64. */
 export const tokenPercent = (start: bigint, end: bigint): number =>

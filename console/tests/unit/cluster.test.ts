@@ -2,8 +2,8 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { create } from "@bufbuild/protobuf";
 import { backupOutcome } from "../../src/cluster/outcome";
-import { problems, singlePointsOfFailure } from "../../src/cluster/status";
-import { PlacementHealthSchema, StatusResponseSchema } from "../../src/generated/admin_pb";
+import { problems, shardBytes, singlePointsOfFailure } from "../../src/cluster/status";
+import { PlacementHealthSchema, ShardStatusSchema, StatusResponseSchema } from "../../src/generated/admin_pb";
 import { JobResultSchema } from "../../src/generated/backup_pb";
 
 test("only a reachable node without free space has a full disk", () => {
@@ -34,4 +34,8 @@ test("a backup that omits games is partial, and names them", () => {
       { state: "failed", detail: "no space" },
     ],
   );
+});
+
+test("a shard's size includes its events and its state", () => {
+  assert.equal(shardBytes(create(ShardStatusSchema, { segmentBytes: 1n, chunkBytes: 20n, stateBytes: 300n })), 321n);
 });
