@@ -117,6 +117,10 @@ pub fn check_read(request: &ReadLeaderboardRequest) -> Result<(), Invalid> {
     if let Some(at_ms) = request.at_ms {
         require((0..EVENT_TIME_MS_END).contains(&at_ms), "at_ms", at_ms, "a time in the years 1970 to 2199")?;
     }
+    at_most("max_staleness_ms", request.max_staleness_ms, crate::limits::STALENESS_MS_MAX)?;
+    if let Some(write) = &request.includes {
+        validate::player_id(&write.player_id)?;
+    }
     match &request.query {
         None => Err(Invalid::Missing { field: "query (top, around or among)" }),
         Some(Query::Top(top)) => {

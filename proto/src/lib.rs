@@ -16,6 +16,7 @@ pub mod leaderboard;
 pub mod limits;
 mod lineage;
 pub mod shard_map;
+mod status;
 pub mod streams;
 pub mod tables;
 pub mod topic;

@@ -72,6 +72,8 @@ pub const ROW_CELLS_MAX: u64 = 100_000;
 pub const ROW_BYTES_MAX: u64 = 16 << 20;
 /// Maximum number of players in one `GetMany` request.
 pub const PLAYERS_READ_MAX: usize = 1_000;
+/// The highest age of a snapshot that a read may accept, in milliseconds.
+pub const STALENESS_MS_MAX: u64 = 60_000;
 /// Maximum size of the cells that one state read returns.
 pub const CELLS_READ_BYTES_MAX: usize = 4 << 20;
 /// Maximum number of mutations in one request, and also of preconditions.
@@ -99,8 +101,10 @@ pub const GAMES_MAX: usize = 1_000;
 pub const NODES_MAX: usize = 1_000;
 /// Maximum number of replicas of a shard.
 pub const REPLICAS_MAX: usize = 7;
-/// Maximum number of shards on a node.
+/// Maximum number of shards on a node, on average.
 pub const SHARDS_MAX: usize = 10_000;
+/// Maximum number of shards in a cluster. Every node holds the record of each.
+pub const CLUSTER_SHARDS_MAX: usize = 100_000;
 /// Maximum number of shards in a Raft group.
 pub const GROUP_SHARDS_MAX: u32 = 64;
 /// Maximum number of shards that a game is created with.
