@@ -1,6 +1,8 @@
 //! The Raft loop: drives all groups of a node, one ready batch at a time. The caller owns the clock, the threads, the
 //! disk and the network.
 
+mod holds;
+
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     sync::Arc,
@@ -16,7 +18,7 @@ use crate::{
     replica::{Replica, ReplicaEffects, WakeReason},
 };
 pub use crate::{
-    replica::{LogTruncated, Progress, Rejection, Role},
+    replica::{HOLD_MS_MAX, HoldRefused, HoldRequest, LogTruncated, Mark, Progress, Rejection, Role},
     snapshot::{Limits, OfferRejected, SnapshotFetch, SnapshotOffer},
 };
 
@@ -152,6 +154,8 @@ pub struct RaftLoop {
     busy: Vec<GroupId>,
     /// Groups that receive ticks. All others hibernate.
     awake: BTreeSet<GroupId>,
+    /// Groups that may be under a hold.
+    marked: BTreeSet<GroupId>,
     /// Pre-vote requests for groups that are not open yet. Nodes create a new group moments apart, and the first one
     /// campaigns immediately.
     early_pre_votes: VecDeque<(GroupId, Message)>,
@@ -179,6 +183,7 @@ impl RaftLoop {
             failed: BTreeSet::new(),
             busy: Vec::new(),
             awake: BTreeSet::new(),
+            marked: BTreeSet::new(),
             early_pre_votes: VecDeque::new(),
             nodes: NodeLiveness::new(node, &timing),
             leases: Leases::default(),

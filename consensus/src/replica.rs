@@ -2,6 +2,7 @@
 
 mod eligibility;
 mod hibernation;
+mod holds;
 mod incarnation;
 mod leases;
 mod members;
@@ -20,10 +21,14 @@ use raft::{
 };
 
 pub(crate) use self::hibernation::WakeReason;
-pub use self::progress::Progress;
 use self::{
     eligibility::Eligibility,
     hibernation::{Hibernation, HibernationMessage, HibernationRound},
+    holds::Holds,
+};
+pub use self::{
+    holds::{HOLD_MS_MAX, HoldRefused, HoldRequest, Mark},
+    progress::Progress,
 };
 use crate::{
     Committed, Error, GroupId, Result, Ticket,
@@ -125,8 +130,10 @@ pub(crate) struct Replica {
     members_changed: bool,
     /// The index of the last entry delivered to the state machine, or the applied index at open.
     delivered: u64,
-    /// Committed entries from a membership change onwards. They are delivered once the new record is written.
+    /// Committed entries from a membership change onwards, which are delivered once the new record is written, or after
+    /// a mark, which are delivered once the hold has ended.
     deferred_entries: Vec<Entry>,
+    holds: Holds,
     /// Outgoing responses that this crate generates itself, outside raft-rs.
     outbox: Vec<Message>,
     /// The highest incarnation number that this replica, as leader, has seen from each rejoined member.
@@ -265,6 +272,7 @@ impl Replica {
             members_changed: false,
             delivered: applied,
             deferred_entries: Vec::new(),
+            holds: Holds::default(),
             outbox: Vec::new(),
             incarnations: BTreeMap::new(),
             retained_from: None,
@@ -413,9 +421,11 @@ impl Replica {
     }
 
     /// Broadcasts the commit index at most once per tick. Further commits in that tick are piggybacked on later appends
-    /// or broadcast in the next tick.
+    /// or broadcast in the next tick. The commit of a mark is broadcast at once.
     fn broadcast_commit(&mut self) {
-        if self.announced_at < self.now {
+        let has_reached_mark =
+            (self.announced_commit + 1..=self.node.raft.raft_log.committed).contains(&self.holds.awaited);
+        if self.announced_at < self.now || has_reached_mark {
             self.announce_commit();
         }
     }
@@ -423,7 +433,7 @@ impl Replica {
     /// Broadcasts the commit index now, unless it has been broadcast.
     pub(crate) fn announce_commit(&mut self) {
         let raft = &mut self.node.raft;
-        let committed = raft.raft_log.committed;
+        let committed = raft.raft_log.committed.min(self.holds.visible_max());
         if raft.state == StateRole::Leader && committed > self.announced_commit {
             (self.announced_commit, self.announced_at) = (committed, self.now);
             raft.bcast_append();
@@ -484,7 +494,7 @@ impl Replica {
             || !self.proposal_batch.tickets.is_empty()
             || !self.reads.is_empty()
             || !self.outbox.is_empty()
-            || !self.deferred_entries.is_empty()
+            || self.deferred_entries.first().is_some_and(|entry| entry.index <= self.holds.visible_max())
             || !self.dropped.is_empty();
         self.ready.is_none() && (has_effects || self.pending_truncation.is_some() || self.node.has_ready())
     }
@@ -533,7 +543,8 @@ impl Replica {
         for state in ready.take_read_states() {
             let confirmed_round = state.request_ctx.as_slice().try_into().map_or(0, u64::from_le_bytes);
             while let Some((_, tickets)) = self.read_rounds.pop_front_if(|(round, _)| *round <= confirmed_round) {
-                effects.reads.extend(tickets.into_iter().map(|ticket| (ticket, state.index, ReadAuthority::Quorum)));
+                let index = state.index.min(self.holds.visible_max());
+                effects.reads.extend(tickets.into_iter().map(|ticket| (ticket, index, ReadAuthority::Quorum)));
             }
         }
 
@@ -623,8 +634,9 @@ impl Replica {
         // writes the new record before they are applied.
         let mut entries = light.take_committed_entries();
         let changes = entries.iter().position(|entry| entry.get_entry_type() != EntryType::EntryNormal);
-        self.deferred_entries = entries.split_off(changes.unwrap_or(entries.len()));
+        let mut later = entries.split_off(changes.unwrap_or(entries.len()));
         self.deliver_committed(entries, &mut effects);
+        self.deferred_entries.append(&mut later);
 
         let raft = &self.node.raft;
         let role = Role { leader: raft.leader_id, term: raft.term, leads: raft.state == StateRole::Leader };
@@ -645,6 +657,11 @@ impl Replica {
     /// is reported as lost: it will never be applied.
     fn deliver_committed(&mut self, entries: Vec<Entry>, effects: &mut ReplicaEffects) {
         for entry in entries {
+            if entry.index > self.holds.visible_max() || !self.deferred_entries.is_empty() {
+                self.deferred_entries.push(entry);
+                continue;
+            }
+
             let mut tickets = Vec::new();
             while let Some(pending) = self.pending.pop_front_if(|pending| pending.index <= entry.index) {
                 if pending.index == entry.index && pending.term == entry.term {

@@ -1,5 +1,6 @@
 mod eligibility;
 mod hibernation;
+mod holds;
 mod leases;
 mod lost_log;
 mod members;

@@ -43,6 +43,7 @@ impl Replica {
     pub(super) fn stamp_outgoing(&mut self, mut messages: Vec<Message>) -> Vec<Message> {
         let incarnation = self.incarnation();
         for message in &mut messages {
+            self.holds.hide_commit(message);
             match message.get_msg_type() {
                 MessageType::MsgHeartbeat => {
                     self.request_hibernation(message);
@@ -61,7 +62,7 @@ impl Replica {
     pub(super) fn valid_lease(&self) -> Option<LeaseState> {
         let raft = Some(&self.node.raft).filter(|_| self.is_acting_leader())?;
         let term = raft.term;
-        let committed = raft.raft_log.committed;
+        let committed = raft.raft_log.committed.min(self.holds.visible_max());
         let end = self.lease.end(term, raft.id, self.members());
         // This stays true for the whole term, and `commit_to_current_term` may have to read the log.
         let knows_commit = || {
