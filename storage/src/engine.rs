@@ -9,9 +9,11 @@
 
 pub(crate) mod bounded;
 pub mod cached;
+pub mod combined;
 mod gc;
 mod manifest;
 pub mod memory;
+pub(crate) mod patched;
 pub mod rocks;
 
 use std::{ops::Range, sync::Arc, time::Duration};
@@ -258,6 +260,17 @@ pub trait Engine: Reader {
     /// [`crate::Error::SnapshotTooOld`]. Scans that are already open run to completion.
     fn release_expired(&self, _age_max: Duration) -> Option<Duration> {
         None
+    }
+
+    /// Estimates the size of a key range in the engine's files. It includes overwritten and deleted rows that no
+    /// compaction has dropped yet.
+    fn file_bytes(&self, _family: Family, _range: &Range<Vec<u8>>) -> u64 {
+        0
+    }
+
+    /// Estimates the size of a keyspace's rows that are not in files yet, other than events and metadata.
+    fn unflushed_bytes(&self, _keyspace: Keyspace) -> u64 {
+        0
     }
 
     /// Returns the engine's memory use and write stall state. Cheap to call.

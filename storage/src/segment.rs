@@ -34,7 +34,7 @@ pub(crate) use self::{
 pub use self::{
     blocks::{OnRead, RemoteFiles},
     cold::{ColdOptions, ColdStats, ColdStore, ColdTier, PREVIOUS, SENTINEL, object_tag},
-    files::SegmentFiles,
+    files::{OPEN_BYTES, SegmentFiles},
     merge::RetainFilter,
     quarantine::QuarantinedSegment,
     read::SegmentScan,

@@ -26,6 +26,7 @@ mod locks;
 mod merge;
 mod overlay;
 mod partitions;
+pub(crate) mod preview;
 mod producers;
 mod properties;
 mod relabel;
@@ -60,7 +61,7 @@ pub use self::{
     group::{Group, Shards},
     merge::{is_frozen_for_merge, joiner, may_replace},
     relabel::{NewIds, RESTORED_INDEX},
-    replay::Replay,
+    replay::{Replay, check_ring},
     split::{Child, keyspace_of_child, read_children as children_in},
     transactions::check_result_bytes,
     write_stats::WriteStats,

@@ -16,8 +16,8 @@ mod plan;
 mod player;
 mod rollback;
 mod rows;
+mod size;
 mod sparse;
-mod split_point;
 mod state;
 mod timeline;
 mod transactions;
@@ -44,6 +44,7 @@ pub use self::{
     player::PlayerPage,
     rollback::RollbackPlan,
     rows::FamilyPage,
+    size::DivisibleSize,
     sparse::SparseRanges,
     state::{CellQuery, RowCells, StateScan, newest, stored_cells},
     timeline::position_of,
@@ -52,7 +53,7 @@ pub use self::{
 use crate::{
     Error, Result,
     chunk::index::{ChunkIndexes, IndexedChunk},
-    engine::{Direction, Family, Reader, bounded::BoundedReader},
+    engine::{Direction, Family, Reader, bounded::BoundedReader, combined::CombinedReader},
     erasure::Erasures,
     key,
     rollup::read::remote::RemoteFolds,
@@ -160,6 +161,8 @@ pub struct RemoteLocation {
     pub snapshot_id: u64,
     /// The shard's keyspace on that node.
     pub keyspace: Keyspace,
+    /// Whether that node has this node's release and architecture, so that it executes and hashes alike.
+    pub is_same_build: bool,
 }
 
 /// A callback that decides whether a long-running operation continues. It may block to throttle the operation.
@@ -269,13 +272,12 @@ impl View {
 
     /// Returns copies of `views` whose reads fail with [`Error::Cancelled`] before they have together done much work.
     ///
-    /// Returns `None` unless the views are local and share one snapshot.
+    /// Returns `None` unless the views are local.
     pub fn bounded(views: &[Self]) -> Option<Arc<[Self]>> {
-        let snapshot = &views.first()?.reader;
-        if views.iter().any(|view| view.remote_location.is_some() || !Arc::ptr_eq(&view.reader, snapshot)) {
+        if views.iter().any(|view| view.remote_location.is_some()) {
             return None;
         }
-        let reader: Arc<dyn Reader> = Arc::new(BoundedReader::new(snapshot.clone()));
+        let reader: Arc<dyn Reader> = Arc::new(BoundedReader::new(CombinedReader::of(views)?));
         Some(views.iter().map(|view| Self { reader: reader.clone(), ..view.clone() }).collect())
     }
 
@@ -322,6 +324,10 @@ impl View {
 
     pub(crate) fn reader(&self) -> &dyn Reader {
         self.reader.as_ref()
+    }
+
+    pub(crate) fn snapshot(&self) -> &Arc<dyn Reader> {
+        &self.reader
     }
 
     pub(crate) fn files(&self) -> &SegmentFiles {

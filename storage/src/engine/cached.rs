@@ -174,6 +174,14 @@ impl Engine for CachedEngine {
         self.engine.release_expired(age_max)
     }
 
+    fn file_bytes(&self, family: Family, range: &Range<Vec<u8>>) -> u64 {
+        self.engine.file_bytes(family, range)
+    }
+
+    fn unflushed_bytes(&self, keyspace: Keyspace) -> u64 {
+        self.engine.unflushed_bytes(keyspace)
+    }
+
     fn load(&self) -> Result<Load> {
         Ok(Load { row_cache_bytes: self.cache.bytes() as u64, ..self.engine.load()? })
     }

@@ -6,6 +6,7 @@
 
 mod families;
 mod snapshots;
+mod unflushed;
 
 use std::{
     ops::Range,
@@ -23,7 +24,7 @@ use rocksdb::{
     FlushOptions, MultiThreaded, ReadOptions, ReadTier, WaitForCompactOptions, WriteOptions, properties,
 };
 
-use self::snapshots::Snapshots;
+use self::{snapshots::Snapshots, unflushed::Unflushed};
 use super::{Change, Direction, Engine, Family, Load, Reader, Rows, WriteBatch, gc::GcTimes, manifest};
 use crate::{Error, Result, scan::Step};
 
@@ -54,6 +55,7 @@ pub struct RocksEngine {
     cache: Cache,
     gc_times: Arc<GcTimes>,
     snapshots: Snapshots,
+    unflushed: Arc<Unflushed>,
     /// When the block cache's pinned bytes were last counted, and their number.
     pinned: Arc<Mutex<Option<(Instant, u64)>>>,
     /// Set once background work has been cancelled.
@@ -101,6 +103,7 @@ impl RocksEngine {
             cache,
             gc_times,
             snapshots: Snapshots::default(),
+            unflushed: Arc::default(),
             pinned: Arc::default(),
             ended: Arc::default(),
         })
@@ -121,6 +124,7 @@ impl RocksEngine {
             cache,
             gc_times,
             snapshots: Snapshots::default(),
+            unflushed: Arc::default(),
             pinned: Arc::default(),
             ended: Arc::default(),
         })
@@ -268,6 +272,7 @@ impl Engine for RocksEngine {
         }
         let mut options = WriteOptions::default();
         options.disable_wal(true);
+        self.unflushed.add(&batch);
         Ok(self.db.write_opt(rows, &options)?)
     }
 
@@ -286,6 +291,7 @@ impl Engine for RocksEngine {
     fn flush(&self) -> Result<()> {
         let handles = Family::ALL.map(|family| handle(&self.db, family));
         let named: Vec<_> = handles.iter().collect();
+        self.unflushed.clear();
         self.db.flush_cfs_opt(&named, &FlushOptions::default())?;
         self.wait_for_immutable_memtables()
     }
@@ -360,6 +366,18 @@ impl Engine for RocksEngine {
         let mut options = ReadOptions::default();
         options.set_read_tier(ReadTier::Persisted);
         Ok(self.db.get_cf_opt(&handle(&self.db, family), key, &options)?)
+    }
+
+    fn file_bytes(&self, family: Family, range: &Range<Vec<u8>>) -> u64 {
+        if range.start >= range.end {
+            return 0;
+        }
+        let range = rocksdb::Range::new(&range.start, &range.end);
+        self.db.get_approximate_sizes_cf(&handle(&self.db, family), &[range]).into_iter().sum()
+    }
+
+    fn unflushed_bytes(&self, keyspace: Keyspace) -> u64 {
+        self.unflushed.bytes(keyspace, || self.load().map_or(0, |load| load.memtable_bytes))
     }
 
     fn load(&self) -> Result<Load> {

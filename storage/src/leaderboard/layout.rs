@@ -23,6 +23,8 @@ use crate::{
 };
 
 const PARTITION_BITS: u32 = 5;
+/// The number of tokens in a partition.
+pub(crate) const PARTITION_TOKENS: u128 = 1 << (u64::BITS - PARTITION_BITS);
 
 /// The length of a key up to and including the period.
 const INDEX_PREFIX_BYTES: usize = 26;

@@ -34,7 +34,7 @@ use crate::{
 /// used segment is closed. Readers that hold it are not affected.
 const OPEN_BYTES_MAX: usize = 128 << 20;
 /// The fixed cost charged per open segment, in bytes, so that the limit also bounds the number of open files.
-const OPEN_BYTES: usize = 32 << 10;
+pub const OPEN_BYTES: usize = 32 << 10;
 /// The default memory limit for the caches of decoded data, in bytes.
 const PAGES_BYTES_MAX: usize = 128 << 20;
 

@@ -24,7 +24,7 @@ use super::{
 };
 use crate::{
     Error, Result,
-    engine::{Direction, Engine, Family, WriteBatch},
+    engine::{Direction, Family, Reader, WriteBatch},
     key,
     leaderboard::Boards,
 };
@@ -35,7 +35,7 @@ const RUN_BYTES_MAX: usize = 16 << 10;
 /// The buffered changes of evaluated commands. Later commands see earlier changes through [`ApplyBatch::get`] and
 /// [`ApplyBatch::set_rows`].
 pub(super) struct ApplyBatch {
-    pub(super) engine: Arc<dyn Engine>,
+    pub(super) engine: Arc<dyn Reader>,
     pub(super) keyspace: Keyspace,
     pub(super) recent: Arc<WriteStats>,
     is_colocated: bool,
@@ -113,10 +113,17 @@ pub(super) struct StagedWrite {
 impl ApplyBatch {
     /// Creates the first batch of a shard from its state in the engine.
     pub(super) fn first(shard: &Shard) -> Result<Self> {
-        let engine = shard.engine.clone();
-        let keyspace = shard.keyspace;
-        let state = shard.state;
+        Self::new(shard.engine.clone(), shard.keyspace, shard.state, shard.recent.clone(), shard.is_colocated())
+    }
 
+    /// Creates a batch that continues from `state`, whose rows are in `engine`.
+    pub(super) fn new(
+        engine: Arc<dyn Reader>,
+        keyspace: Keyspace,
+        state: record::ShardState,
+        recent: Arc<WriteStats>,
+        is_colocated: bool,
+    ) -> Result<Self> {
         // A shard that has never applied a command has nothing to read.
         let is_new = state.hlc == 0;
         let properties = if is_new { HashMap::default() } else { read_properties(engine.as_ref(), keyspace)? };
@@ -128,15 +135,15 @@ impl ApplyBatch {
         Ok(Self {
             engine,
             keyspace,
-            recent: shard.recent.clone(),
-            is_colocated: shard.is_colocated(),
+            recent,
+            is_colocated,
             state,
             entered: 0,
             commands_received: 0,
             commands_to_skip: 0,
             index: state.applied,
             begun: false,
-            hlc: shard.hlc(),
+            hlc: Hlc(state.hlc),
             format: 0,
             batch: WriteBatch::default(),
             run: None,
@@ -216,6 +223,18 @@ impl ApplyBatch {
     pub(super) fn needs_write_before(&self, item: &ApplyItem<'_>, bytes_max: usize) -> bool {
         let splits = self.has_commands && matches!(item, ApplyItem::Command(Some(Body::Split(_))));
         !self.is_frozen() && (self.write_now || splits || self.batch.bytes() + self.run_bytes() > bytes_max)
+    }
+
+    /// Returns whether a command has called [`Self::write_now`].
+    pub(super) fn must_be_written(&self) -> bool {
+        self.write_now
+    }
+
+    /// Ends a batch that belongs to no log entry, and returns the shard's new state and the changes.
+    pub(super) fn into_changes(mut self) -> (record::ShardState, WriteBatch) {
+        self.locks.stage(self.keyspace, &mut self.state, &mut self.batch);
+        self.batch.put(Family::Meta, key::state(self.keyspace), self.state.encode_to_vec());
+        (self.state, self.batch)
     }
 
     /// Ends the batch and returns its changes, or `None` if no entry was begun. `within` is the index of the current

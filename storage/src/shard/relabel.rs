@@ -52,7 +52,7 @@ impl NewIds {
 }
 
 impl Replay {
-    /// After [`Self::finish`], relabels the shards of one group and returns their snapshot. Call it once per group.
+    /// After [`Self::resolve`], relabels the shards of one group and returns their snapshot. Call it once per group.
     pub fn export(&self, group: ShardId, ids: &NewIds) -> Result<Export> {
         let primary = self.shards.get(&group).ok_or_else(|| Error::row("backup", format!("{group} is missing")))?;
         let primary = primary.shard.keyspace;

@@ -6,6 +6,9 @@
 //! applies the commands up to the cutoff and *stops* at the first later one. The result is the state that `AS OF` reads
 //! show.
 //!
+//! A replay may have only some of a game's groups, if no shard moves between them and the others. The replays of the
+//! parts then exchange the decisions of their open transactions.
+//!
 //! Shards of one group may stop at different entries, so commands go to each shard directly, not through
 //! [`super::Group`]. Use a scratch engine: the shards have the ids of the original cluster until [`super::relabel`].
 
@@ -57,11 +60,17 @@ fn inconsistent(reason: String) -> Error {
     Error::row("backup", reason)
 }
 
+/// Fails unless the replayed shards of a game cover the token ring exactly once (INV-M1).
+pub fn check_ring(shards: Vec<(TokenRange, ShardId)>) -> Result<()> {
+    let ranges = ShardRanges::new(shards);
+    ranges.map(drop).ok_or_else(|| inconsistent("the shards do not cover the token ring once".to_owned()))
+}
+
 fn frozen_for(shard: &Shard, join: Join) -> Option<Merge> {
     shard.state.merge.filter(|merge| merge.frozen && merge.number == join.merge)
 }
 
-/// The shards of one game during a replay.
+/// The shards of one game, or of a part of it, during a replay.
 pub struct Replay {
     pub(super) engine: Arc<dyn Engine>,
     pub(super) files: Arc<SegmentFiles>,
@@ -79,7 +88,7 @@ pub(super) struct ReplayedShard {
     /// The group whose log the shard currently follows.
     pub(super) group: ShardId,
     is_stopped: bool,
-    /// The timestamp of the last command that the shard took from a log. [`Replay::finish`] sets it.
+    /// The timestamp of the last command that the shard took from a log. [`Replay::end_logs`] sets it.
     replayed_to: Hlc,
 }
 
@@ -283,40 +292,72 @@ impl Replay {
         Ok(())
     }
 
-    /// Ends the replay of the logs. Cancels unfinished merges, applies the intents of the transactions that committed
-    /// up to the cutoff, and discards all others.
+    /// Ends the replay of the logs, and cancels unfinished merges. Returns the transactions that still have locks, each
+    /// with the token of its home and the command that aborts it in one shard.
+    pub fn end_logs(&mut self) -> Result<Vec<(Token, ResolveTransaction)>> {
+        self.write_all()?;
+        self.shards.values_mut().for_each(|replayed| replayed.replayed_to = replayed.shard.hlc());
+        for id in Vec::from_iter(self.shards.keys().copied()) {
+            self.run(id, Body::Thaw(Thaw { merge: u64::MAX }))?;
+        }
+        self.write_all()?;
+        let mut open = Vec::new();
+        for ReplayedShard { shard, .. } in self.shards.values() {
+            let locks = read_locks(self.engine.as_ref(), shard.keyspace, &shard.state)?;
+            for lock in locks.entries.into_iter().filter_map(|entry| entry.lock) {
+                let abort = ResolveTransaction { range: Some(shard.range().into()), id: lock.id, committed: None };
+                open.push((Token(lock.home), abort));
+            }
+        }
+        Ok(open)
+    }
+
+    /// Completes a command of [`Self::end_logs`] with the decision up to the cutoff. Returns `None` if the home shard is
+    /// in another part.
     ///
     /// Only the home shard's record decides. The logs end at different instants, so a participant's log can have the
     /// resolution of a commit that the home shard's log lacks.
+    pub fn decide(&self, home: Token, open: &ResolveTransaction) -> Result<Option<ResolveTransaction>> {
+        let Some((_, home)) = self.owner(home) else { return Ok(None) };
+        let key = key::transaction(home.shard.keyspace, open.id.unwrap_or_default());
+        let committed = decoded("transaction", self.engine.get(Family::Producers, &key)?)?;
+        Ok(Some(ResolveTransaction { committed, ..open.clone() }))
+    }
+
+    /// Applies the decisions that concern this part's shards.
+    ///
+    /// # Errors
+    /// Fails if a transaction stays open.
+    pub fn resolve(&mut self, decisions: Vec<ResolveTransaction>) -> Result<()> {
+        for decision in decisions {
+            if let Some((id, _)) = self.owner(Token(decision.range.unwrap_or_default().start)) {
+                self.run(id, Body::ResolveTransaction(decision))?;
+            }
+        }
+        self.write_all()?;
+        for (id, ReplayedShard { shard, .. }) in &self.shards {
+            let locks = read_locks(self.engine.as_ref(), shard.keyspace, &shard.state)?;
+            if locks.entries.iter().any(|entry| entry.lock.is_some()) {
+                return Err(inconsistent(format!("no shard has the home of a transaction in {id}")));
+            }
+        }
+        Ok(())
+    }
+
+    /// Ends the replay of a whole game: applies the intents of the transactions that committed up to the cutoff, and
+    /// discards all others.
     ///
     /// # Errors
     /// Fails unless the shards cover the token ring exactly once (INV-M1).
     pub fn finish(&mut self) -> Result<()> {
-        self.write_all()?;
-        self.shards.values_mut().for_each(|replayed| replayed.replayed_to = replayed.shard.hlc());
-        let ranges = self.ranges()?;
-        for (id, _) in ranges.iter() {
-            self.run(id, Body::Thaw(Thaw { merge: u64::MAX }))?;
-        }
-        self.write_all()?;
-        for (id, range) in ranges.iter() {
-            let shard = &self.shards[&id].shard;
-            let locks = read_locks(self.engine.as_ref(), shard.keyspace, &shard.state)?;
-            for lock in locks.entries.into_iter().filter_map(|entry| entry.lock) {
-                let home = self.shards[&ranges.find(Token(lock.home)).0].shard.keyspace;
-                let record =
-                    self.engine.get(Family::Producers, &key::transaction(home, lock.id.unwrap_or_default()))?;
-                let committed = decoded("transaction", record)?;
-                let resolve = ResolveTransaction { range: Some(range.into()), id: lock.id, committed };
-                self.run(id, Body::ResolveTransaction(resolve))?;
-            }
-        }
-        self.write_all()
+        let open = self.end_logs()?;
+        check_ring(self.shards.iter().map(|(id, replayed)| (replayed.shard.range(), *id)).collect())?;
+        let decisions = open.iter().filter_map(|(home, open)| self.decide(*home, open).transpose());
+        self.resolve(decisions.collect::<Result<_>>()?)
     }
 
-    fn ranges(&self) -> Result<ShardRanges> {
-        let ranges = self.shards.iter().map(|(id, replayed)| (replayed.shard.range(), *id)).collect();
-        ShardRanges::new(ranges).ok_or_else(|| inconsistent("the shards do not cover the token ring once".to_owned()))
+    fn owner(&self, token: Token) -> Option<(ShardId, &ReplayedShard)> {
+        self.shards.iter().find(|(_, replayed)| replayed.shard.range().contains(token)).map(|(id, found)| (*id, found))
     }
 
     /// Applies a command that is in no log.
@@ -332,18 +373,16 @@ impl Replay {
         take(&mut replayed.shard, index, header, ApplyItem::Command(Some(body)))
     }
 
-    /// After [`Self::finish`], repeats the erasures that the shards have not replayed, and returns their number.
+    /// After [`Self::resolve`], repeats the erasures that the shards have not replayed, and returns their number.
     ///
     /// These are the erasures in the logs after the cutoff, and those of `journal` that are later than their shard. Its
     /// entries are a player's token and the time of the erasure. `is_player` tells whether an entry, given by its
     /// index, is of the player with an id.
     pub fn forget(&mut self, journal: &[(Token, Hlc)], is_player: impl Fn(usize, &str) -> bool) -> Result<usize> {
-        let ranges = self.ranges()?;
         let mut all = std::mem::take(&mut self.erased_later);
         let mut later = BTreeMap::<ShardId, BTreeMap<Token, Vec<usize>>>::new();
         for (index, (token, at)) in journal.iter().enumerate() {
-            let (id, _) = ranges.find(*token);
-            if *at > self.shards[&id].replayed_to {
+            if let Some((id, _)) = self.owner(*token).filter(|(_, replayed)| *at > replayed.replayed_to) {
                 later.entry(id).or_default().entry(*token).or_default().push(index);
             }
         }
@@ -352,9 +391,12 @@ impl Replay {
             let is_erased = |player: &String| entries[&Token::of(player)].iter().any(|index| is_player(*index, player));
             all.extend(players::find(&view, &entries.keys().copied().collect())?.into_iter().filter(is_erased));
         }
-        let count = all.len();
+        let mut count = 0;
         for player_id in all {
-            let (id, range) = ranges.find(Token::of(&player_id));
+            // A shard's log can have an erasure that it rerouted. The owner's log has it too.
+            let Some((id, replayed)) = self.owner(Token::of(&player_id)) else { continue };
+            let range = replayed.shard.range();
+            count += 1;
             let outcome = self.run(id, Body::ForgetPlayer(ForgetPlayer { range: Some(range.into()), player_id }))?;
             if !matches!(outcome.result, Some(outcome::Result::PlayerForgotten(_))) {
                 return Err(inconsistent(format!("{id} rejected an erasure")));
@@ -363,7 +405,7 @@ impl Replay {
         self.write_all().map(|()| count)
     }
 
-    /// After [`Self::finish`], returns each shard's group and a view of the shard, in id order.
+    /// After [`Self::resolve`], returns each shard's group and a view of the shard, in id order.
     pub fn views(&self) -> Result<Vec<(ShardId, View)>> {
         let reader = self.engine.snapshot_pinned();
         let open = |(id, replayed): (&ShardId, &ReplayedShard)| {

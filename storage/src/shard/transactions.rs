@@ -160,6 +160,15 @@ impl ApplyBatch {
     /// Releases the locks of an attempt, and applies its intents if it committed. Does nothing if the attempt has no
     /// locks.
     pub(super) fn resolve_transaction(&mut self, resolve: ResolveTransaction) -> Result<Outcome> {
+        self.resolve_intents(&resolve, |_| {}).map(done)
+    }
+
+    /// Like [`Self::resolve_transaction`], but passes each intent to `edit` first. Returns whether there were locks.
+    pub(super) fn resolve_intents(
+        &mut self,
+        resolve: &ResolveTransaction,
+        mut edit: impl FnMut(&mut Intent),
+    ) -> Result<bool> {
         let released = self.locks.release(resolve.id.unwrap_or_default());
         for entry in &released {
             let key = key::intent(self.keyspace, &entry.player_id);
@@ -167,18 +176,20 @@ impl ApplyBatch {
             let prepared_at = entry.lock.unwrap_or_default().prepared_at;
             if let Some(record) = resolve.committed.as_ref().filter(|record| prepared_at < record.version) {
                 let intent = decoded("intent", self.get(Family::Producers, &key)?)?;
-                self.apply_intent(intent.ok_or_else(|| Error::row("intent", "missing for a locked player"))?, record)?;
+                let mut intent = intent.ok_or_else(|| Error::row("intent", "missing for a locked player"))?;
+                edit(&mut intent);
+                self.apply_intent(intent, record)?;
             }
             self.unset(Family::Producers, key);
         }
-        Ok(done(!released.is_empty()))
+        Ok(!released.is_empty())
     }
 
     /// Applies a prepared write at the commit timestamp of its transaction.
     fn apply_intent(&mut self, intent: Intent, record: &Committed) -> Result<()> {
         self.advance_to(Hlc(record.version));
         self.learn_properties(&intent.properties);
-        self.remember_outcome(intent.idempotency, &committed(record.clone()));
+        self.remember_resolved(intent.idempotency, &committed(record.clone()))?;
 
         // The lock has kept the garbage collection time below the commit, so replicas agree on the state at that time.
         let write = intent.write.unwrap_or_default();

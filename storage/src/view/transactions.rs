@@ -1,8 +1,10 @@
 //! Reads a shard's locks, transaction records and invariants.
 
+use std::sync::Arc;
+
 use galoo_proto::{
     Keyspace,
-    command::{Committed, Lock, TransactionId},
+    command::{Committed, Lock, ResolveTransaction, TransactionId},
     value::Invariants,
 };
 
@@ -11,7 +13,7 @@ use crate::{
     Result,
     engine::{Family, Reader},
     key,
-    shard::{decoded, read_invariants, read_locks},
+    shard::{decoded, preview::Preview, read_invariants, read_locks},
 };
 
 /// Returns whether a transaction has locked a player, without a snapshot.
@@ -38,6 +40,20 @@ impl View {
     /// Returns the record of a transaction that this shard has committed and not yet collected.
     pub fn transaction(&self, id: TransactionId) -> Result<Option<Committed>> {
         decoded("transaction", self.reader.get(Family::Producers, &key::transaction(self.keyspace, id))?)
+    }
+
+    /// Like [`Self::transaction`] for each id, with one batched lookup.
+    pub fn transactions(&self, ids: &[TransactionId]) -> Result<Vec<Option<Committed>>> {
+        let keys: Vec<_> = ids.iter().map(|id| key::transaction(self.keyspace, *id)).collect();
+        self.reader.get_many(Family::Producers, &keys)?.into_iter().map(|row| decoded("transaction", row)).collect()
+    }
+
+    /// Returns a view in which committed transactions have changed the player state, and whether they also have
+    /// events in this shard. The view never shows those events.
+    pub fn with_resolved(&self, resolutions: &[ResolveTransaction]) -> Result<(Self, bool)> {
+        let Preview { reader, state, omits_events } =
+            Preview::new(self.reader.clone(), self.keyspace, *self.state, resolutions)?;
+        Ok((Self { reader, state: Arc::new(state), ..self.clone() }.at(self.now), omits_events))
     }
 
     /// Returns the invariants that the shard enforces.

@@ -15,7 +15,7 @@ use galoo_storage::inspect::Inspector;
 use super::{formats::expect_lines, *};
 
 fn key_of(key_low: u64, content_hash: u64) -> Option<Idempotency> {
-    Some(Idempotency { key_high: 1, key_low, content_hash })
+    Some(Idempotency { key_high: 1, key_low, content_hash, sequence: 0 })
 }
 
 /// Sends the shard's part of a batch with one event for each of four players.
@@ -46,6 +46,21 @@ fn a_repeated_key_stores_nothing_in_either_half_of_a_split() {
         assert_eq!(half.shard.state().last_seq, 4);
         assert!(!send(half, key_of(2, 7)).expect("is stored").duplicate);
     }
+}
+
+#[test]
+fn a_key_with_a_sequence_keeps_only_its_latest_request() {
+    let dir = tempfile::tempdir().expect("directory");
+    let mut world = World::new(dir.path(), Arc::new(MemoryEngine::default()), None);
+    let numbered = |sequence| key_of(1, 7).map(|key| Idempotency { sequence, ..key });
+    for sequence in [1, 2, 5] {
+        let first = send(&mut world, numbered(sequence)).expect("is stored");
+        assert!(!first.duplicate);
+        assert_eq!(send(&mut world, numbered(sequence)), Ok(Appended { duplicate: true, ..first }));
+    }
+    // A delayed copy of an earlier request must not be applied again.
+    assert_eq!(send(&mut world, numbered(2)), Err(Reason::KeyConflict));
+    assert_eq!(world.shard.state().last_seq, 12);
 }
 
 #[test]

@@ -260,7 +260,13 @@ impl Game {
 }
 
 fn read(views: &[View], id: u64, at_ms: Option<i64>, query: Query) -> Result<ReadLeaderboardResponse, Error> {
-    let request = ReadLeaderboardRequest { leaderboard: format!("b{id}"), at_ms, query: Some(query), game: "g".into() };
+    let request = ReadLeaderboardRequest {
+        leaderboard: format!("b{id}"),
+        at_ms,
+        query: Some(query),
+        game: "g".into(),
+        ..Default::default()
+    };
     Ok(Leaderboards::open(views.into())?.read(&request)?.expect("the leaderboard exists"))
 }
 
