@@ -91,7 +91,8 @@ pub enum ReadState {
     Waiting,
     /// The group has failed on this node. Retry on another replica.
     Failed,
-    /// The group is not on this node, or its shard has joined another group. Route the read again.
+    /// The group is not on this node, or its shard has joined another group. Route the read again. For an exact
+    /// read, the group may also have passed the index.
     Gone,
 }
 
@@ -100,6 +101,8 @@ pub enum ReadState {
 pub struct ApplyState {
     /// The failed groups, each with the last snapshot that the log has switched to since. A restart opens it.
     failed: BTreeMap<GroupId, Option<Keyspace>>,
+    /// The indexes at which an engine write must end, because a reader waits for exactly that state.
+    stops: BTreeSet<(GroupId, u64)>,
     events: VecDeque<ApplyEvent>,
 }
 
@@ -117,6 +120,23 @@ impl ApplyState {
     /// Returns whether a group has failed.
     pub fn has_failed(&self, group: GroupId) -> bool {
         self.failed.contains_key(&group)
+    }
+
+    /// Returns the state of a read that must see `index` of `group` and nothing later.
+    ///
+    /// While it is waiting, an engine write will end at that index. The caller checks again after each
+    /// [`ApplyEvent::Applied`], and takes its snapshot before it applies more entries.
+    pub fn exact_read_state(&mut self, machines: &Machines, group: GroupId, index: u64) -> ReadState {
+        let state = self.read_state(machines, group, index);
+        if state == ReadState::Waiting {
+            self.stops.insert((group, index));
+        }
+        let has_passed = machines.get(&group).is_some_and(|machine| machine.applied() > index);
+        if has_passed { ReadState::Gone } else { state }
+    }
+
+    fn remove_stops(&mut self, group: GroupId, through: u64) {
+        self.stops.extract_if((group, 0)..=(group, through), |_| true).for_each(drop);
     }
 
     /// Returns the state of a read that must see `index` of `group`.
@@ -141,19 +161,21 @@ pub struct ApplyRound<R> {
     notable: BTreeSet<GroupId>,
     /// The group that a shard has joined, if any.
     joined: Option<GroupId>,
+    /// Whether a group has reached an index for which an exact read waits.
+    is_at_stop: bool,
 }
 
 impl<R> Default for ApplyRound<R> {
     fn default() -> Self {
-        let (batch, entries, responses, staged, notable, joined) = Default::default();
-        Self { batch, entries, responses, staged, notable, joined }
+        let (batch, entries, responses, staged, notable, joined, is_at_stop) = Default::default();
+        Self { batch, entries, responses, staged, notable, joined, is_at_stop }
     }
 }
 
 impl<R> ApplyRound<R> {
     /// Returns whether the round must be written before more entries are staged.
     pub fn is_full(&self) -> bool {
-        self.batch.bytes() > STAGED_BYTES_MAX || self.joined.is_some()
+        self.batch.bytes() > STAGED_BYTES_MAX || self.joined.is_some() || self.is_at_stop
     }
 
     /// Returns the staged changes.
@@ -253,7 +275,8 @@ impl Applier<'_> {
     }
 
     /// Moves entries from the front of `entries` into `round`. It takes at least one, and stops after one that adds a
-    /// shard to the group. Write the round if it is [full](ApplyRound::is_full), then call this again with the rest.
+    /// shard to the group or that an exact read waits for. Write the round if it is [full](ApplyRound::is_full), then
+    /// call this again with the rest.
     ///
     /// The entries of a failed group are discarded with their reply handles. They are committed, so other replicas may
     /// apply them, and their outcome is unknown.
@@ -305,7 +328,8 @@ impl Applier<'_> {
                 joiners.extend(commands.iter().filter_map(|command| joiner(command)));
             }
             unpacked.push(Entry { index: committed.index, commands });
-            if !joiners.is_empty() {
+            round.is_at_stop |= self.state.stops.contains(&(group, committed.index));
+            if !joiners.is_empty() || round.is_at_stop {
                 break;
             }
         }
@@ -366,6 +390,7 @@ impl Applier<'_> {
     fn publish(&mut self, shard: GroupId, is_notable: bool) {
         if let Some(machine) = self.machines.get_mut(&shard) {
             machine.publish();
+            self.state.remove_stops(shard, machine.applied());
             self.state.events.push_back(ApplyEvent::Applied { shard, is_notable });
         }
     }
@@ -388,6 +413,7 @@ impl Applier<'_> {
     fn close_group(&mut self, group: GroupId) {
         let colocated = self.close_colocated(group);
         self.close(group);
+        self.state.remove_stops(group, u64::MAX);
         self.state.events.extend(colocated.into_iter().chain([group]).map(ApplyEvent::Closed));
     }
 

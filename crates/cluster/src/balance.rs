@@ -34,7 +34,7 @@ mod status;
 #[cfg(test)]
 mod tests;
 
-pub use auto_split::{ShardStats, SplitPoint, split_point};
+pub use auto_split::{ShardStats, split_point};
 pub use forecast::{DrainError, Forecast, drain, join};
 pub use merge::{Neighbour, merges};
 pub use slow::slow;

@@ -6,6 +6,7 @@
 mod access;
 mod api_keys;
 mod backups;
+mod capacity;
 mod games;
 mod leaderboards;
 mod lookups;

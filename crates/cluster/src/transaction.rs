@@ -18,7 +18,7 @@
 //! - **Late commands are harmless.** Every attempt has its own id. A command with an unknown outcome is never sent
 //!   again under the same id, unless it is idempotent.
 //! - **Readers see all or nothing.** A read of a locked player waits ([`LockWait`]). A snapshot of a game ignores
-//!   undecided transactions, and is retaken while a committed one is unresolved ([`unresolved`]).
+//!   undecided transactions, and overlays the committed ones that are still [`unresolved`].
 //! - **Records are deleted last** ([`collection`]), once no shard has a lock of the transaction (INV-T2).
 
 mod coordinator;
@@ -35,7 +35,9 @@ use galoo_proto::{
 pub use self::{
     coordinator::{Coordinator, Verdict},
     plan::Plan,
-    recovery::{ABANDONED_MS, LockWait, RECORD_RETENTION_MS, Resolver, collection, has_records, unresolved},
+    recovery::{
+        ABANDONED_MS, LockWait, RECORD_RETENTION_MS, Resolver, collection, has_records, resolutions, unresolved,
+    },
 };
 
 /// A command for a shard.

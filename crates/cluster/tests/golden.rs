@@ -132,8 +132,14 @@ fn commands() -> Vec<Vec<u8>> {
     let source = pipes::Source { topic: "events".into(), mapping, from_end: true, start_offsets: vec![1, 0, 2] };
     let webhook =
         pipes::Webhook { url: "https://a.example/".into(), secret: "s".into(), batch_events_max: 5, attempts_max: 6 };
-    let alert =
-        pipes::Alert { query: "SELECT 1".into(), every_ms: 1, hold_ms: 2, recover_ms: 3, webhook: Some(webhook) };
+    let alert = pipes::Alert {
+        query: "SELECT 1".into(),
+        every_ms: 1,
+        hold_ms: 2,
+        recover_ms: 3,
+        webhook: Some(webhook),
+        max_staleness_ms: 0,
+    };
     let files = pipes::Files { location: "out".into(), format: 1, flush_bytes: 7, flush_ms: 8 };
     let sink = pipes::Sink {
         filter: Some(galoo_proto::data::EventFilter { event_types: vec!["buy".into()], ..Default::default() }),

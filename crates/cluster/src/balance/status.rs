@@ -39,7 +39,7 @@ pub fn view(status: &StatusResponse, is_dead: impl Fn(&NodeStatus) -> bool) -> V
     // The unit of placement is the group, represented by its primary shard.
     let mut bytes: HashMap<u64, u64> = HashMap::new();
     for shard in &status.shards {
-        *bytes.entry(shard.group).or_default() += shard.segment_bytes + shard.chunk_bytes;
+        *bytes.entry(shard.group).or_default() += shard.bytes();
     }
     let shards = status.shards.iter().filter(|shard| shard.group == shard.shard).filter_map(|shard| {
         let load = ShardLoad {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use galoo_proto::{
     GameId, NodeId, ShardId, TokenRange,
-    limits::{GAMES_MAX, REPLICAS_MAX, SHARDS_MAX},
+    limits::{GAMES_MAX, REPLICAS_MAX},
     meta::{
         AlterGame, CreateGame, GameRecord, GroupNodes, MetaOutcome, NextIds, NodeRecord, NodeState, SetGameReplicas,
         ShardRecord, meta_outcome, rejection::Reason,
@@ -39,8 +39,9 @@ impl MetaState {
             return refused(Reason::TooFewNodes, create.replicas.into(), nodes.len() as u64);
         }
         let shards = self.shards.len() + create.shards as usize;
-        if shards > SHARDS_MAX {
-            return refused(Reason::TooManyShards, SHARDS_MAX as u64, shards as u64);
+        let shards_max = self.shards_max(replicas);
+        if shards > shards_max {
+            return refused(Reason::TooManyShards, shards_max as u64, shards as u64);
         }
         // The proposer chose the nodes from an earlier state.
         let is_active = |node: &&u64| self.node(NodeId(**node)).map(NodeRecord::state) == Some(NodeState::NodeActive);

@@ -3,7 +3,7 @@
 
 use galoo_proto::{
     GameId, Hlc, RollupId, ShardId,
-    limits::{GAMES_MAX, SHARDS_MAX},
+    limits::GAMES_MAX,
     meta::{
         FamilyRecord, GameRecord, LeaderboardsRecord, MetaOutcome, NextIds, PropertiesRecord, PublishGames,
         ResumeRetention, RollupRecord, SetUser, StageGame, rejection::Reason,
@@ -67,12 +67,13 @@ impl MetaState {
             && stage.shards.iter().all(|shard| shard.id >= self.next.shard)
             && stage.first_rollup >= self.next.rollup;
         let shards = self.shards.len() + stage.shards.len();
+        let shards_max = self.shards_max(game.replicas as usize);
         if !are_free {
             return refused(Reason::IdsTaken, 0, 0);
         } else if self.games.len() >= GAMES_MAX {
             return refused(Reason::TooManyGames, GAMES_MAX as u64, self.games.len() as u64);
-        } else if shards > SHARDS_MAX {
-            return refused(Reason::TooManyShards, SHARDS_MAX as u64, shards as u64);
+        } else if shards > shards_max {
+            return refused(Reason::TooManyShards, shards_max as u64, shards as u64);
         }
         let family = self.next.family.max(next.family);
         self.next = NextIds { game: id.0 + 1, shard: next.shard, rollup: next.rollup, family, ..self.next };

@@ -16,7 +16,6 @@ use std::cmp::Reverse;
 use galoo_proto::{
     ShardId, Token, TokenRange,
     command::Split,
-    limits::SHARDS_MAX,
     meta::{CancelSplit, MetaOutcome, PlanSplit, PlannedSplit, ShardRecord, SplitShard, rejection::Reason},
 };
 use prost::Message;
@@ -41,6 +40,7 @@ pub fn first_range(shard: &ShardRecord) -> TokenRange {
 impl MetaState {
     pub(super) fn plan_split(&mut self, plan: &PlanSplit) -> (MetaOutcome, Vec<RecordChange>) {
         let (shards, next) = (self.shards.len(), self.next.shard);
+        let shards_max = self.shards_max(self.shard(ShardId(plan.shard)).map_or(1, |shard| shard.voters.len()));
         let Some(shard) = self.shards.get_mut(&ShardId(plan.shard)) else {
             return refused(Reason::ShardUnknown, 0, plan.shard);
         };
@@ -53,8 +53,8 @@ impl MetaState {
         if plan.start == shard.start || !range(shard).contains(Token(plan.start)) {
             return refused(Reason::TokenInvalid, 0, plan.start);
         }
-        if shards >= SHARDS_MAX {
-            return refused(Reason::TooManyShards, SHARDS_MAX as u64, shards as u64 + 1);
+        if shards >= shards_max {
+            return refused(Reason::TooManyShards, shards_max as u64, shards as u64 + 1);
         }
         shard.planned = Some(PlannedSplit { shard: next, start: plan.start });
         self.next.shard = next + 1;

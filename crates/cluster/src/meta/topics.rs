@@ -80,6 +80,11 @@ impl MetaState {
         id < self.next.stream
     }
 
+    /// Returns the number of topics and pipes that have been deleted.
+    pub fn deleted_topics_and_pipes(&self) -> u64 {
+        self.next.stream.saturating_sub(1).saturating_sub((self.topics().count() + self.pipes().count()) as u64)
+    }
+
     fn take_stream_id(&mut self) -> (u64, RecordChange) {
         let id = self.next.stream.max(1);
         self.next.stream = id + 1;

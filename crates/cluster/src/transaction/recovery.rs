@@ -141,16 +141,37 @@ impl Resolver {
 ///
 /// Returns `None` if the views lack the home shard of a lock.
 pub fn unresolved(views: &[View]) -> galoo_storage::Result<Option<Vec<(Lock, Committed)>>> {
-    let mut found = Vec::new();
+    // The records are looked up together for each home shard, which may be on another node.
+    let mut by_home = vec![Vec::new(); views.len()];
     for view in views {
         let mut locks = view.locks()?;
         locks.dedup_by_key(|lock| lock.id);
         for lock in locks {
-            let Some(home) = views.iter().find(|view| view.range().contains(Token(lock.home))) else { return Ok(None) };
-            found.extend(home.transaction(lock.id.unwrap_or_default())?.map(|committed| (lock, committed)));
+            let Some(home) = views.iter().position(|view| view.range().contains(Token(lock.home))) else {
+                return Ok(None);
+            };
+            by_home[home].push(lock);
         }
     }
+
+    let mut found = Vec::new();
+    for (home, locks) in views.iter().zip(by_home).filter(|(_, locks)| !locks.is_empty()) {
+        let ids: Vec<_> = locks.iter().map(|lock| lock.id.unwrap_or_default()).collect();
+        let records = locks.into_iter().zip(home.transactions(&ids)?);
+        found.extend(records.filter_map(|(lock, committed)| Some((lock, committed?))));
+    }
     Ok(Some(found))
+}
+
+/// Returns the argument of [`View::with_resolved`] that completes the [`unresolved`] transactions in one view.
+pub fn resolutions(view: &View, unresolved: &[(Lock, Committed)]) -> Vec<ResolveTransaction> {
+    let in_view = unresolved.iter().filter(|(lock, _)| view.range().contains(Token(lock.token)));
+    let resolve = |(lock, committed): &(Lock, Committed)| ResolveTransaction {
+        range: Some(view.range().into()),
+        id: lock.id,
+        committed: Some(Committed { version: committed.version, ..Default::default() }),
+    };
+    in_view.map(resolve).collect()
 }
 
 /// Returns whether a shard may have transaction records.

@@ -62,7 +62,7 @@ fn pay(player: &str, amount: i64) -> PlayerWrite {
 fn plan(writes: Vec<PlayerWrite>, key: Option<u64>) -> Plan {
     let request = TransactRequest { writes, ..Default::default() };
     let content_hash = request.encode_to_vec().iter().map(|byte| u64::from(*byte)).sum();
-    Plan::new(request, Vec::new(), key.map(|key_low| Idempotency { key_high: 0, key_low, content_hash }))
+    Plan::new(request, Vec::new(), key.map(|key_low| Idempotency { key_high: 0, key_low, content_hash, sequence: 0 }))
 }
 
 fn rejection(verdict: Verdict) -> Rejection {
