@@ -372,11 +372,8 @@ impl Client {
 
     /// Returns the status of the connected node and of the cluster.
     pub async fn status(&self) -> Result<admin::StatusResponse> {
-        self.admin(
-            &admin::StatusRequest { local: false },
-            |mut admin, request| async move { admin.status(request).await },
-        )
-        .await
+        self.admin(&admin::StatusRequest::default(), |mut admin, request| async move { admin.status(request).await })
+            .await
     }
 
     /// Returns the reasons why the connected node should not receive traffic, or none if it is ready.

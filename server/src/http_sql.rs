@@ -72,11 +72,16 @@ impl Engine {
         request: SqlRequest,
         respond: &mut oneshot::Sender<Result<String, SqlError>>,
     ) -> Result<String, SqlError> {
-        let SqlRequest { game, addr, client, user, query, parameters } = request;
+        let SqlRequest { game, addr, client, user, query, parameters, max_staleness_ms } = request;
         let node = self.backend.node().ok_or_else(|| SqlError::new("XX000", "the SQL backend has no node"))?;
         let access = Access::new(node.clone(), client);
         let user = access.user_name(user.as_deref().unwrap_or(DEFAULT_USER));
-        let statement = JsonStatement { caller: QueryCaller { access, user, game, addr }, text: query, parameters };
+        let statement = JsonStatement {
+            caller: QueryCaller { access, user, game, addr },
+            text: query,
+            parameters,
+            max_staleness_ms,
+        };
         let mut stop = self.stop.clone();
         let stopped = async move {
             let _ = stop.wait_for(|stop| *stop).await;

@@ -124,7 +124,8 @@ impl Server {
     ///
     /// Port 0 picks a free port; the configuration of [`Server::node_handle`] has the bound addresses.
     pub async fn open(mut config: Config, threads: &Threads) -> anyhow::Result<Self> {
-        let mut limits = ConnectionLimits::after_raising_open_files().context("cannot read the limit on open files")?;
+        let mut limits = ConnectionLimits::after_raising_open_files(&config.node.memory)
+            .context("cannot read the limit on open files")?;
         let front = &mut config.queries.limits;
         front.handshakes_max = limits.postgres_handshakes;
         front.connections_max = front.connections_max.min(limits.postgres_sessions);

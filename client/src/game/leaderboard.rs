@@ -1,8 +1,10 @@
 //! Reads of leaderboards.
 
+use std::time::Duration;
+
 use galoo_proto::data::{
     LeaderboardEntry, ReadLeaderboardRequest,
-    read_leaderboard_request::{Among, Around, Query, Top},
+    read_leaderboard_request::{Among, Around, Query, Top, Write},
 };
 
 use super::{Game, Result, Value, state::owned_ids};
@@ -22,6 +24,8 @@ pub struct Leaderboard {
     game: Game,
     name: String,
     at_ms: Option<i64>,
+    max_staleness: Duration,
+    includes: Option<Write>,
 }
 
 /// A part of a leaderboard at one instant.
@@ -55,7 +59,13 @@ pub struct Entry {
 impl Game {
     /// Returns a handle to the current period of a leaderboard, without checking that the leaderboard exists.
     pub fn leaderboard(&self, name: &str) -> Leaderboard {
-        Leaderboard { game: self.clone(), name: name.to_owned(), at_ms: None }
+        Leaderboard {
+            game: self.clone(),
+            name: name.to_owned(),
+            at_ms: None,
+            max_staleness: Duration::ZERO,
+            includes: None,
+        }
     }
 }
 
@@ -63,6 +73,17 @@ impl Leaderboard {
     /// Selects the period that contains a time in Unix milliseconds.
     pub fn at_ms(self, time_ms: i64) -> Self {
         Self { at_ms: Some(time_ms), ..self }
+    }
+
+    /// Accepts standings of up to this age, at most a minute. Such reads usually share an earlier snapshot, which costs
+    /// no message between nodes.
+    pub fn max_staleness(self, max_staleness: Duration) -> Self {
+        Self { max_staleness, ..self }
+    }
+
+    /// With [`Self::max_staleness`], accepts only standings that reflect the write to a player that returned `version`.
+    pub fn including(self, player_id: &str, version: u64) -> Self {
+        Self { includes: Some(Write { player_id: player_id.to_owned(), version }), ..self }
     }
 
     /// Reads the best 1 to 1,000 entries.
@@ -96,6 +117,8 @@ impl Leaderboard {
             leaderboard: self.name.clone(),
             at_ms: self.at_ms,
             query: Some(query),
+            max_staleness_ms: self.max_staleness.as_millis().try_into().unwrap_or(u64::MAX),
+            includes: self.includes.clone(),
         };
         let response = self.game.client.read_leaderboard(request).await?;
         let entry = |entry: LeaderboardEntry| Entry {

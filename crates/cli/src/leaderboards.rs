@@ -291,7 +291,7 @@ async fn read(
     at_ms: Option<i64>,
     query: Query,
 ) -> Result<(), Failure> {
-    let request = ReadLeaderboardRequest { game, leaderboard: name, at_ms, query: Some(query) };
+    let request = ReadLeaderboardRequest { game, leaderboard: name, at_ms, query: Some(query), ..Default::default() };
     let response = connection.connect().await?.read_leaderboard(request).await?;
     if connection.json {
         let entry = |entry: &LeaderboardEntry| {

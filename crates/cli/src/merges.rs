@@ -41,7 +41,7 @@ pub(super) async fn merge(args: MergeArgs) -> Result<(), Failure> {
     let (source, other) = (shard_of(&client, shard).await?, shard_of(&client, into).await?);
     let group = other.group;
     let newcomers = other.voters.iter().filter(|node| !source.voters.contains(node)).count() as u64;
-    let bytes = (source.segment_bytes + source.chunk_bytes) * newcomers;
+    let bytes = source.bytes() * newcomers;
     if !connection.json {
         let cost = if newcomers == 0 { "no data moves".to_owned() } else { cost(bytes) };
         let (from, to) = (named(&source.voters), named(&other.voters));

@@ -151,7 +151,7 @@ async fn move_replica(args: MoveArgs) -> Result<(), Failure> {
             return Err(Failure::Refused(format!("n{to} already has a replica of s{shard}")));
         }
     }
-    let bytes = current.segment_bytes + current.chunk_bytes;
+    let bytes = current.bytes();
     if !connection.json {
         output::line(format_args!("s{shard}: {} -> {}; {}", named(&current.voters), named(&nodes), cost(bytes)))?;
     }
@@ -211,7 +211,7 @@ async fn transfer(args: TransferArgs) -> Result<(), Failure> {
     }
 }
 
-pub(super) const SHARD_COLUMNS: [&str; 13] = [
+pub(super) const SHARD_COLUMNS: [&str; 14] = [
     "shard",
     "group",
     "game",
@@ -225,6 +225,7 @@ pub(super) const SHARD_COLUMNS: [&str; 13] = [
     "chunk bytes",
     "segments",
     "segment bytes",
+    "state bytes",
 ];
 
 pub(super) fn shard_row(shard: ShardStatus) -> Vec<String> {
@@ -251,6 +252,7 @@ pub(super) fn shard_row(shard: ShardStatus) -> Vec<String> {
         shard.chunk_bytes.to_string(),
         shard.segments.to_string(),
         shard.segment_bytes.to_string(),
+        shard.state_bytes.to_string(),
     ]
 }
 
@@ -268,6 +270,6 @@ pub(super) fn shard_json(shard: &ShardStatus) -> Value {
         "segment_bytes": shard.segment_bytes, "chunk_bytes": shard.chunk_bytes, "voters": shard.voters,
         "wanted": shard.wanted, "start": format!("{:016x}", shard.start), "end": format!("{:016x}", shard.end),
         "splitting_off": shard.splitting_off, "group": shard.group,
-        "merging_into": shard.merging_into, "replicas": replicas.collect::<Vec<_>>(),
+        "merging_into": shard.merging_into, "state_bytes": shard.state_bytes, "replicas": replicas.collect::<Vec<_>>(),
     })
 }

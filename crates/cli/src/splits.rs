@@ -88,7 +88,7 @@ async fn split_at(
     let leader = leader.ok_or_else(|| Failure::Unreachable(format!("s{shard} has no leader; retry later")))?;
     let (child, start) =
         client.connect_to_node(&leader.grpc_addr).await?.split_shard(shard, start, way.dry_run).await?;
-    let bytes = current.segment_bytes + current.chunk_bytes;
+    let bytes = current.bytes();
     if !way.connection.json {
         let outcome = if child == 0 { "would be split".to_owned() } else { format!("is splitting off s{child}") };
         output::line(format_args!("s{shard} {outcome} at token {start:016x}; it has {bytes} bytes and no data moves"))?;

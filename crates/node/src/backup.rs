@@ -79,6 +79,11 @@ impl Backups {
         Ok(self.local.meta())
     }
 
+    /// Returns the meta group's read index.
+    pub async fn meta_index(&self) -> Result<u64, NodeError> {
+        Ok(self.dispatcher.read_index(ShardId(META_GROUP)).await?.index)
+    }
+
     /// Changes the meta group's record of backups.
     pub async fn change_backups(self: &Arc<Self>, change: Change) -> Result<BackupOutcome, NodeError> {
         self.local.require_version(ClusterVersion::V2, "backups")?;
@@ -135,8 +140,12 @@ impl Backups {
     pub async fn report_log_ends(self: &Arc<Self>, log_query: Survey) -> Result<BackupPeerResponse, Status> {
         let groups =
             self.local.driver().roles().borrow().iter().filter(|(_, role)| role.leads).map(|(id, _)| id.0).collect();
-        let request =
-            ReadIndexesRequest { groups, pause: log_query.pause, pause_timeout_ms: log_query.pause_timeout_ms };
+        let request = ReadIndexesRequest {
+            groups,
+            pause: log_query.pause,
+            pause_timeout_ms: log_query.pause_timeout_ms,
+            pauses_only_commits: false,
+        };
         let indexes = self.dispatcher.own_read_indexes(request).await.indexes;
         let indexes: BTreeMap<_, _> = indexes.into_iter().map(|found| (found.group, found.index)).collect();
         let mut replicas = Vec::new();

@@ -13,6 +13,7 @@ pub(crate) mod publications;
 mod replicas;
 pub(crate) mod rollup_types;
 pub(crate) mod rollups;
+mod topic_lease;
 pub(crate) mod topics;
 pub(crate) mod users;
 pub(crate) mod views;
@@ -24,7 +25,7 @@ use std::{
 
 use galoo_proto::RollupId;
 
-use self::rollups::Verified;
+use self::{rollups::Verified, topic_lease::TopicLease};
 use crate::{Clock, Dispatcher, LocalNode, Reads};
 
 /// Reads and changes the definitions in the meta group, and propagates them to the shards.
@@ -35,6 +36,7 @@ pub struct Catalog {
     reads: Arc<Reads>,
     /// The latest verification result of each rollup and tier.
     verified: Mutex<HashMap<(RollupId, usize), Verified>>,
+    topic_lease: TopicLease,
 }
 
 impl Catalog {
@@ -50,6 +52,7 @@ impl Catalog {
             dispatcher: dispatcher.clone(),
             reads: reads.clone(),
             verified: Mutex::default(),
+            topic_lease: TopicLease::default(),
         })
     }
 }

@@ -212,7 +212,7 @@ impl Clock {
     }
 
     /// Returns the members that have missed their latest probes. A node that has just joined is not among them.
-    pub(crate) fn unreachable_nodes(&self) -> BTreeSet<NodeId> {
+    pub fn unreachable_nodes(&self) -> BTreeSet<NodeId> {
         let missed_probes = self.lock().0.missed_probes.clone();
         let is_connected = |node| self.local.transport().peer(node).is_some_and(|peer| peer.is_connected());
         let unreachable = missed_probes

@@ -179,6 +179,12 @@ pub struct Memory {
 }
 
 impl Memory {
+    /// Returns the sum of all limits.
+    pub fn total(&self) -> usize {
+        let caches = self.block_cache + self.segment_pages + self.segment_readers + self.chunk_indexes;
+        self.memtables + caches + self.remote_rows + self.rollups + self.queries + self.buffers
+    }
+
     /// Returns the row cache's part of [`Self::block_cache`].
     pub fn row_cache(&self) -> usize {
         self.block_cache / 2

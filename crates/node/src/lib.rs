@@ -87,7 +87,12 @@ pub use self::{
     local::LocalNode,
     node::{Node, unix_ms},
     placement::Placement,
-    reads::Reads,
+    reads::{
+        Reads,
+        last_seqs::LastSeqWatch,
+        marks::LogCut,
+        snapshots::{Content, Staleness},
+    },
     replication::transfer::Transfers,
     resources::{capacity::CapacityError, descriptors::ConnectionLimits, disk::DiskFull, memory::QueryMemory},
     staging::Staging,

@@ -1,16 +1,25 @@
 //! The read path: views of local and remote shards, snapshots of whole games, and reads of the past.
 
+mod captures;
 pub(crate) mod cells;
 pub(crate) mod closed_timestamps;
 pub(crate) mod full_scan;
+pub(crate) mod last_seqs;
 pub(crate) mod locks;
+pub(crate) mod marks;
+mod pauses;
 pub(crate) mod remote;
 pub(crate) mod rows;
+mod shared;
 pub(crate) mod snapshots;
 pub(crate) mod views;
 
-use std::{sync::Arc, time::Instant};
+use std::{
+    sync::{Arc, Mutex},
+    time::Instant,
+};
 
+use galoo_cluster::snapshot_read::Latencies;
 use galoo_storage::{
     chunk::index::ChunkIndexes,
     rollup::read::cache::{Limits, RollupCache},
@@ -19,8 +28,9 @@ use galoo_storage::{
 use tokio::sync::Semaphore;
 
 use self::{
+    captures::ServedCaptures,
     remote::{RemoteCache, ServedSnapshots},
-    snapshots::PauseSchedules,
+    shared::SharedSnapshots,
 };
 use crate::{Activity, Clock, Dispatcher, LocalNode, resources::disk};
 
@@ -37,8 +47,9 @@ pub struct Reads {
     remote_cache: RemoteCache,
     /// The read snapshots that this node holds for other nodes.
     served: ServedSnapshots,
-    /// Spaces out the write pauses that this node requests.
-    pause_schedules: PauseSchedules,
+    served_captures: ServedCaptures,
+    shared_snapshots: SharedSnapshots,
+    latencies: Mutex<Latencies>,
     /// The permit for a full scan, which verifies a rollup or counts properties. Only one runs at a time.
     full_scan_permits: Arc<Semaphore>,
 }
@@ -61,7 +72,9 @@ impl Reads {
             rollup_cache: Arc::new(RollupCache::new(Limits::of(local.config().memory.rollups))),
             remote_cache,
             served: ServedSnapshots::default(),
-            pause_schedules: PauseSchedules::default(),
+            served_captures: ServedCaptures::default(),
+            shared_snapshots: SharedSnapshots::default(),
+            latencies: Mutex::default(),
             full_scan_permits: Arc::new(Semaphore::new(1)),
         })
     }
@@ -81,12 +94,15 @@ impl Reads {
         &self.sparse
     }
 
-    /// Polls the free disk space, and clears the cache of remote data when the disk is full or the cache is old.
+    /// Polls the free disk space, releases unneeded snapshots, and clears the cache of remote data when the disk is full
+    /// or the cache is old.
     pub(crate) async fn watch_disk(self: Arc<Self>) {
         let mut last_release = Instant::now();
         loop {
             tokio::time::sleep(disk::POLL_INTERVAL).await;
             self.local.disk().refresh();
+            self.shared_snapshots.sweep();
+            self.served_captures.sweep();
             // Clear the cache periodically, because this node is not notified of erasures on other nodes.
             if self.local.disk().check_capacity().is_err() || last_release.elapsed() >= self.local.config().read_age_max
             {

@@ -16,6 +16,7 @@ mod apply;
 mod batching;
 mod courier;
 mod failures;
+mod holds;
 mod log_latency;
 mod raft;
 mod snapshots;
@@ -47,11 +48,13 @@ use galoo_storage::{
 };
 use tokio::sync::{OwnedSemaphorePermit, oneshot, watch};
 
+pub(crate) use self::holds::Capture;
 pub use self::snapshots::{OpenShard, SnapshotRegistry, StateEvent, Store};
 use self::{
     apply::{ApplyInput, ApplyThread, ApplyWorker},
     courier::Courier,
     failures::Failures,
+    holds::HoldInput,
     log_latency::LogWriteLatency,
     raft::{RaftThread, boot_time, count_read},
 };
@@ -137,6 +140,7 @@ enum Input {
     AnnounceCommit {
         group: GroupId,
     },
+    Hold(HoldInput),
     /// Raft messages from another node. The permit holds their share of the limit on incoming bytes.
     Step {
         messages: Vec<(GroupId, wire::Message)>,

@@ -1,8 +1,8 @@
-//! The cluster's side of a restore: hidden games that are filled on one node, replicated and then published.
+//! The cluster's side of a restore: hidden games that are filled, replicated and then published.
 //!
 //! ```text
-//! stage       the meta group has the game under a hidden name, with this node as the only voter of its groups
-//! install     this node fills a keyspace and starts each group's log after it, like the child of a split
+//! stage       the meta group has the game under a hidden name, and each of its groups has one voter
+//! install     that node fills a keyspace and starts the group's log after it, like the child of a split
 //! replicate   ordinary membership changes copy the groups to their final nodes
 //! publish     one meta command gives the games their names
 //! ```
@@ -191,7 +191,13 @@ impl Staging {
 
     /// Starts the membership changes that a staged game still needs. Returns the number of its groups that have their
     /// full replication, and the number of all its groups.
-    pub async fn replicate_staged(self: &Arc<Self>, game: GameId) -> Result<(usize, usize), NodeError> {
+    ///
+    /// The groups are placed as the [new groups](Candidates::of_new_group) with the numbers from `first_number` on.
+    pub async fn replicate_staged(
+        self: &Arc<Self>,
+        game: GameId,
+        first_number: usize,
+    ) -> Result<(usize, usize), NodeError> {
         let meta = self.local.meta();
         let replicas = meta.game_with_id(game).ok_or_else(discarded)?.replicas as usize;
         let unreachable = self.clock.unreachable_nodes();
@@ -200,13 +206,17 @@ impl Staging {
         let mut done = 0;
         let mut all = 0;
         for shard in meta.shards().filter(|shard| shard.game == game.0 && shard.group == 0) {
+            let number = first_number + all;
             all += 1;
+            let is_moving = !shard.wanted.is_empty();
             let is_placed = shard.voters.len() == replicas && (shard.generation > 0 || shard.parent != 0);
-            if !shard.wanted.is_empty() || live < replicas {
+            // The balancer ignores staged games, so a move to a node that has died gets its new target here.
+            let is_stuck = shard.wanted.iter().any(|node| unreachable.contains(&NodeId(*node)));
+            if (is_moving && !is_stuck) || live < replicas {
                 continue;
             }
-            let target = candidates.of_new_group(game.0 as usize + all, replicas);
-            if is_placed || target == shard.voters {
+            let target = candidates.of_new_group(number, replicas);
+            if !is_moving && (is_placed || target == shard.voters) {
                 done += 1;
             } else if let Err(failure) = self.placement.set_replicas(ShardId(shard.id), target).await {
                 debug!(shard = shard.id, %failure, "cannot place a restored shard yet");

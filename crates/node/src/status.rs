@@ -3,7 +3,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
     sync::{Arc, Mutex},
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use galoo_cluster::{META_GROUP, balance::slow, meta, placement::health};
@@ -12,11 +12,11 @@ use galoo_proto::{
     NodeId, ShardId,
     admin::{
         GameTopology, NodeAddr, NodeStatus, ReplicaStatus, ShardStatus, ShardTopology, StatusRequest, StatusResponse,
-        TopologyResponse, admin_client::AdminClient,
+        StatusScope, TopologyResponse, admin_client::AdminClient,
     },
     limits::GRPC_MESSAGE_BYTES_MAX,
 };
-use galoo_storage::view::{Source, View};
+use galoo_storage::view::Source;
 
 use crate::{
     Catalog, Clock, Dispatcher, LocalNode, Maintenance, NodeError, Reads, background::scrubber::LOG_ADVICE,
@@ -26,13 +26,18 @@ use crate::{
 /// A node that does not report its status within this time is shown as unreachable.
 pub(super) const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Storage statistics of the local shards as of the last status request. Only shards that changed are recomputed.
+/// The age at which the statistics of an unchanged shard are recomputed, because the engine compacts its rows.
+const STATS_AGE_MAX: Duration = Duration::from_secs(60);
+/// The most unchanged shards that one request recomputes.
+const REFRESHED_MAX: usize = 128;
+
+/// Storage statistics of the local shards as of the last status request.
 #[derive(Debug, Default)]
 pub(crate) struct StorageStatsCache {
     /// The latest change number that the cache reflects.
     change: u64,
-    /// The storage fields of each shard's status. Placement fields are not set.
-    shards: HashMap<ShardId, ShardStatus>,
+    /// The storage fields of each shard's status, and when they were computed. Placement fields are not set.
+    shards: BTreeMap<ShardId, (Instant, ShardStatus)>,
 }
 
 /// Describes this node and the cluster.
@@ -69,12 +74,17 @@ impl StatusReporter {
 
     /// Returns this node's part of the status. [`crate::StatusReporter::complete_status`] adds the other nodes' parts.
     pub async fn own_status(self: &Arc<Self>) -> Result<StatusResponse, NodeError> {
+        self.own_status_of(StatusScope::StatusAllShards).await
+    }
+
+    /// Like [`Self::own_status`], with only some shards.
+    pub async fn own_status_of(self: &Arc<Self>, scope: StatusScope) -> Result<StatusResponse, NodeError> {
         let Config { grpc, pg, http, .. } = self.local.config();
         let log = self.local.log().corrupt_file().map(|file| format!("Raft log: {file}; {LOG_ADVICE}"));
         let engine =
             self.local.engine_corruption().borrow().as_ref().map(|failure| format!("storage engine: {failure}"));
         let local = self.clone();
-        let shards = tokio::task::spawn_blocking(move || local.shard_status()).await;
+        let shards = tokio::task::spawn_blocking(move || local.shard_status(scope)).await;
         let meta_members = self.local.driver().members(GroupId(META_GROUP)).await;
         // During a change, the group also depends on the votes of its former members.
         let meta_voters: BTreeSet<u64> =
@@ -102,7 +112,10 @@ impl StatusReporter {
                 .map(|(group, cause)| format!("{group}: {cause}"))
                 .collect(),
             diverged: self.maintenance.describe_divergence(),
-            games: self.catalog.games().into_iter().map(Into::into).collect(),
+            games: match scope {
+                StatusScope::StatusAllShards => self.catalog.games().into_iter().map(Into::into).collect(),
+                StatusScope::StatusOwnShards | StatusScope::StatusNoShards => Vec::new(),
+            },
             shards: shards.map_err(|_| NodeError::Stopping)??,
             // Row files give way to other data, so they must not keep a replica from moving here.
             bytes_free: match self.local.disk().bytes_free() {
@@ -124,19 +137,27 @@ impl StatusReporter {
         })
     }
 
-    /// Returns the state of each shard as this node knows it, by id.
-    pub fn shard_status(&self) -> Result<Vec<ShardStatus>, NodeError> {
+    /// Returns the state of the shards in `scope` as this node knows it, by id.
+    fn shard_status(&self, scope: StatusScope) -> Result<Vec<ShardStatus>, NodeError> {
+        if scope == StatusScope::StatusNoShards {
+            return Ok(Vec::new());
+        }
         let roles = self.local.driver().roles().borrow().clone();
         let state = self.local.meta_watch().borrow().clone();
         let names: HashMap<u64, &str> = state.games().map(|game| (game.id, game.name.as_str())).collect();
         let mut stored = self.stored.lock().expect("storage statistics lock poisoned");
         self.describe_changed(&mut stored)?;
         let mut all = Vec::new();
-        for record in state.shards() {
+        let records: Vec<_> = match scope {
+            StatusScope::StatusAllShards => state.shards().collect(),
+            _ => stored.shards.keys().filter_map(|shard| state.shard(*shard)).collect(),
+        };
+        for record in records {
             let shard = ShardId(record.id);
             let group = meta::group(record).0;
             let role = roles.get(&GroupId(group)).copied().unwrap_or_default();
-            let here = stored.shards.get(&shard).filter(|_| self.local.keyspace(shard).is_some());
+            let here =
+                stored.shards.get(&shard).map(|(_, status)| status).filter(|_| self.local.keyspace(shard).is_some());
             let mut status = ShardStatus {
                 shard: shard.0,
                 game: names.get(&record.game).map(ToString::to_string).unwrap_or_default(),
@@ -159,38 +180,26 @@ impl StatusReporter {
         Ok(all)
     }
 
-    /// Recomputes the statistics of the shards that changed.
+    /// Recomputes the statistics of the shards that changed, and the oldest of the others.
     fn describe_changed(&self, stored: &mut StorageStatsCache) -> Result<(), NodeError> {
         let mut change = stored.change;
         let is_here = |shard: &ShardId| self.local.keyspace(*shard).is_some();
-        for shard in self.local.store().changes.since(&mut change).into_iter().map(|(shard, _)| shard).filter(is_here) {
-            match self.compute_storage_stats(shard) {
-                Ok(status) => drop(stored.shards.insert(shard, status)),
-                Err(error) if error.is_transient() => drop(stored.shards.insert(shard, ShardStatus::default())),
-                Err(error) => return Err(error),
-            }
+        let changed = self.local.store().changes.since(&mut change).into_iter().map(|(shard, _)| shard);
+        let mut aged: Vec<_> = stored.shards.iter().map(|(shard, (computed_at, _))| (*computed_at, *shard)).collect();
+        aged.retain(|(computed_at, _)| computed_at.elapsed() > STATS_AGE_MAX);
+        aged.sort_unstable();
+        let aged = aged.into_iter().take(REFRESHED_MAX).map(|(_, shard)| shard);
+
+        for shard in changed.chain(aged).filter(is_here) {
+            let status = match self.compute_storage_stats(shard) {
+                Err(error) if error.is_transient() => ShardStatus::default(),
+                status => status?,
+            };
+            stored.shards.insert(shard, (Instant::now(), status));
         }
         stored.change = change;
         stored.shards.retain(|shard, _| is_here(shard));
         Ok(())
-    }
-
-    /// Estimates the bytes of a local shard's own events. After a split, segment files also hold the other shard's
-    /// events until they are rewritten.
-    pub(crate) fn bytes_of(&self, shard: ShardId) -> Result<u64, NodeError> {
-        let open = self.local.open_shard(shard)?;
-        // A shard that was never written has no view.
-        let Some(view) = View::open(self.local.engine().snapshot(), open.keyspace, self.local.files().clone())? else {
-            return Ok(0);
-        };
-        let mut bytes = 0;
-        let mut rows = 0;
-        for source in view.sources()? {
-            rows += u128::from(source.rows());
-            bytes += u128::from(source.bytes());
-        }
-        let events = u128::from(view.state().events).min(rows);
-        Ok(u64::try_from(bytes * events / rows.max(1)).unwrap_or(u64::MAX))
     }
 
     /// Computes the storage statistics of a local shard.
@@ -198,7 +207,8 @@ impl StatusReporter {
         let view = self.reads.stale_view(shard)?;
         let applied = view.state().applied;
         let events = view.state().events;
-        let mut status = ShardStatus { applied, events, ..Default::default() };
+        let state_bytes = view.state_bytes(self.local.engine().as_ref());
+        let mut status = ShardStatus { applied, events, state_bytes, ..Default::default() };
         for source in view.sources()? {
             match source {
                 Source::Chunk(chunk) => {
@@ -219,7 +229,8 @@ impl StatusReporter {
     /// shards.
     pub async fn complete_status(&self, status: &mut StatusResponse) {
         let peers = self.local.transport().peers();
-        let responses = futures::future::join_all(peers.iter().map(|peer| status_of(peer))).await;
+        let responses =
+            futures::future::join_all(peers.iter().map(|peer| status_of(peer, StatusScope::StatusOwnShards))).await;
         let mut reports: BTreeMap<u64, StatusResponse> =
             peers.iter().zip(responses).filter_map(|(peer, response)| Some((peer.id().0, response?))).collect();
         status.diverged.extend(reports.values().flat_map(|report| report.diverged.iter().cloned()));
@@ -321,8 +332,10 @@ impl StatusReporter {
 }
 
 /// Requests a peer's local status. Returns `None` on failure or timeout.
-async fn status_of(peer: &Peer) -> Option<StatusResponse> {
+pub(crate) async fn status_of(peer: &Peer, scope: StatusScope) -> Option<StatusResponse> {
     let mut client = AdminClient::new(peer.channel().ok()?).max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX);
-    let call = client.status(peer.request(StatusRequest { local: true }));
-    Some(tokio::time::timeout(STATUS_TIMEOUT, call).await.ok()?.ok()?.into_inner())
+    let call = client.status(peer.request(StatusRequest { local: true, scope: scope.into() }));
+    let status = tokio::time::timeout(STATUS_TIMEOUT, call).await.ok()?.ok()?.into_inner();
+    // The node that has replaced the peer at its address responds too, and must not make the peer look alive.
+    (status.node_id == peer.id().0).then_some(status)
 }

@@ -9,7 +9,11 @@ mod machine;
 use std::{sync::Arc, time::Duration};
 
 use galoo_node::{Node, NodeError};
-use galoo_proto::pipes::{Alert, Pipe, pipe::Definition};
+use galoo_proto::{
+    ClusterVersion,
+    limits::STALENESS_MS_MAX,
+    pipes::{Alert, Pipe, pipe::Definition},
+};
 use tokio::{
     sync::{Mutex, Notify},
     time::{Instant, sleep, sleep_until},
@@ -32,7 +36,8 @@ const EVERY_MS_MIN: u64 = 100;
 /// Maximum interval, hold time and recovery time: 7 days.
 const DURATION_MS_MAX: u64 = 7 * 86_400_000;
 /// The limits of an evaluation. With its rows, a notification still fits a dead letter.
-const QUERY_LIMITS: QueryLimits = QueryLimits { rows_max: 100, bytes_max: 12 << 10, timeout: Duration::from_secs(60) };
+const QUERY_LIMITS: QueryLimits =
+    QueryLimits { rows_max: 100, bytes_max: 12 << 10, timeout: Duration::from_secs(60), max_staleness: Duration::ZERO };
 
 /// Checks an alert's settings and webhook. The caller checks its query.
 pub(crate) fn check(node: &Node, alert: &Alert) -> Result<(), NodeError> {
@@ -45,6 +50,15 @@ pub(crate) fn check(node: &Node, alert: &Alert) -> Result<(), NodeError> {
         if ms > DURATION_MS_MAX {
             return refuse(format!("the {name} is {ms} ms, and the limit is 7 days"));
         }
+    }
+    if alert.max_staleness_ms > STALENESS_MS_MAX {
+        return refuse(format!(
+            "max_staleness is {} ms, and the limit is {STALENESS_MS_MAX} ms",
+            alert.max_staleness_ms
+        ));
+    }
+    if alert.max_staleness_ms > 0 {
+        node.local().require_version(ClusterVersion::V3, "max_staleness of an alert")?;
     }
     match &alert.webhook {
         Some(hook) => webhook::check(node, hook),
@@ -98,10 +112,11 @@ async fn evaluate(
     let every = Duration::from_millis(if alert.every_ms == 0 { EVERY_MS_DEFAULT } else { alert.every_ms });
     let timing = Timing { hold_ms: alert.hold_ms, recover_ms: alert.recover_ms };
     let mut machine = Machine::resume(stored.lock().await.ledger.phase());
+    let limits = QueryLimits { max_staleness: Duration::from_millis(alert.max_staleness_ms), ..QUERY_LIMITS };
     let start = Instant::now();
     let mut due = start;
     loop {
-        let result = host.query(&pipe.game, &alert.query, QUERY_LIMITS).await;
+        let result = host.query(&pipe.game, &alert.query, limits).await;
         // With planned times, a hold of five intervals ends at the sixth evaluation despite small delays. A query that
         // stalled may have read its snapshot only just now, so the stall must not count towards a new wait.
         let at = (due - start).max(start.elapsed().saturating_sub(every));

@@ -26,6 +26,8 @@ pub struct QueryLimits {
     pub bytes_max: usize,
     /// The time after which the query fails.
     pub timeout: Duration,
+    /// The highest age of a snapshot that the query accepts.
+    pub max_staleness: Duration,
 }
 
 /// The first rows of a query's result.

@@ -62,7 +62,8 @@ fn expected_ranks(count: usize) -> Vec<u64> {
 async fn read_rank(players: &Players, leaderboard: String, ranks: &[u64]) -> anyhow::Result<()> {
     let player = rand::random_range(0..ranks.len());
     let query = Some(Query::Around(Around { player_id: player_id(player), before: 0, after: 0 }));
-    let request = ReadLeaderboardRequest { game: players.game.clone(), leaderboard, at_ms: None, query };
+    let request =
+        ReadLeaderboardRequest { game: players.game.clone(), leaderboard, at_ms: None, query, ..Default::default() };
     let response = players.client.read_leaderboard(request).await?;
     let found = (response.entries.first().map(|entry| entry.rank), response.total);
     let expected = (Some(ranks[player]), ranks.len() as u64);

@@ -35,6 +35,7 @@ pub(super) fn object(pipe: &Pipe) -> Value {
             "every_ms": alert.every_ms,
             "hold_ms": alert.hold_ms,
             "recover_ms": alert.recover_ms,
+            "max_staleness_ms": alert.max_staleness_ms,
         }),
         None => json!({}),
     };

@@ -3,7 +3,8 @@
 //! Each shard is swept by its leader. A shard without locks and records is not visited until it changes.
 
 use std::{
-    collections::{BTreeMap, HashMap},
+    collections::{BTreeMap, BTreeSet, HashMap},
+    ops::RangeInclusive,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -24,8 +25,9 @@ components!(local: LocalNode, clock: Clock, dispatcher: Dispatcher, reads: Reads
 
 /// Interval between rounds. A lock that is seen in two rounds is abandoned.
 const ROUND: Duration = Duration::from_millis(ABANDONED_MS);
-/// Records are collected in every this many rounds.
-const COLLECTION_ROUNDS: u64 = 5;
+/// The number of rounds between two collections of records. A collection reads every Raft group of the game, so a game
+/// takes one round per two groups within these bounds. Each node's messages per second then do not grow with the game.
+const COLLECTION_ROUNDS: RangeInclusive<u64> = 5..=300;
 
 /// The pending work for the shards of one game that this node leads.
 #[derive(Default)]
@@ -61,13 +63,20 @@ async fn sweep_rounds(node: &Arc<Components>) {
             abandoned.dedup_by_key(|lock| lock.id);
             let work = games.entry(view.state().game).or_default();
             work.abandoned.extend(abandoned);
-            if round % COLLECTION_ROUNDS == 0 && has_records(view.state()) {
+            if has_records(view.state()) {
                 work.with_records.push(*view.state());
             }
             seen.insert(shard, locks);
         }
         let records = node.catalog.games();
-        let sweeps = records.iter().filter_map(|game| Some(sweep(node, &game.name, games.remove(&game.id)?)));
+        let sweeps = records.iter().filter_map(|game| {
+            let mut work = games.remove(&game.id)?;
+            let groups = node.local.router().game(&game.name)?.groups.iter().collect::<BTreeSet<_>>().len() as u64;
+            if round % (groups / 2).clamp(*COLLECTION_ROUNDS.start(), *COLLECTION_ROUNDS.end()) != 0 {
+                work.with_records.clear();
+            }
+            Some(sweep(node, &game.name, work))
+        });
         for failure in join_all(sweeps.collect::<Vec<_>>()).await.into_iter().filter_map(Result::err) {
             if failure.is_transient() || matches!(failure, NodeError::OutcomeUnknown { .. }) {
                 debug!(%failure, "transaction sweep failed; retrying");

@@ -38,6 +38,11 @@ impl Backups {
         if hold.job == 0 { holds.archive = Some(hold) } else { holds.job = Some(hold) }
     }
 
+    /// Returns this node's latest share of a backup's rate limit in bytes per second, or 0 if it has received none.
+    pub fn rate_share(&self, job: u64) -> u64 {
+        self.lock().holds.job.as_ref().filter(|hold| hold.job == job).map_or(0, |hold| hold.bytes_per_second)
+    }
+
     /// Returns the index after which the log archive needs a group's entries, if it needs any.
     fn archived_index(&self, group: GroupId) -> Option<u64> {
         let meta = self.local.meta();

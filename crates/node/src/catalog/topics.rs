@@ -60,6 +60,7 @@ impl Catalog {
         topic::check_topic_name(name)?;
         topic::check_settings(&settings)?;
         self.ensure_system_game().await?;
+        self.wait_for_free_name(name).await?;
         let topic = Topic::named(name).with(&self.local.config().topic_defaults).with(&settings);
         self.change_topic(name, Body::CreateTopic(topic)).await
     }

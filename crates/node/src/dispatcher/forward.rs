@@ -31,7 +31,7 @@ use crate::{
 };
 
 /// Timeout of one read index request. Raft may lose the request in a leader change, and a retry is cheap.
-const READ_INDEX_TIMEOUT: Duration = Duration::from_secs(1);
+pub(crate) const READ_INDEX_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The protobuf tag of a command's `hlc` field (field 2, fixed64). The last value of a field wins, so a timestamp can
 /// be appended to an encoded command.
@@ -95,7 +95,7 @@ struct ResolveField {
 }
 
 /// Returns whether an encoded shard command is a `ResolveTransaction`, without decoding its body.
-pub(super) fn resolves_transaction(command: &[u8]) -> bool {
+fn resolves_transaction(command: &[u8]) -> bool {
     ResolveField::decode(command).is_ok_and(|field| field.resolve_transaction.is_some())
 }
 

@@ -107,7 +107,7 @@ impl BalancerState {
             Neighbour {
                 shard: ShardId(shard.shard),
                 group: ShardId(shard.group),
-                bytes: shard.segment_bytes + shard.chunk_bytes,
+                bytes: shard.bytes(),
                 load: self.loads.get(&shard.shard).map_or(0, |(_, load)| *load),
                 was_split_off: record.is_some_and(|record| record.parent != 0),
                 is_busy: !shard.voters.iter().all(is_up)

@@ -7,8 +7,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-use galoo_cluster::balance::{ShardStats, SplitPoint, split_point};
-use galoo_proto::{ShardId, meta::ShardRecord};
+use galoo_cluster::balance::{ShardStats, split_point};
+use galoo_proto::{ShardId, Token, meta::ShardRecord};
 use tokio::task::spawn_blocking;
 use tracing::{info, warn};
 
@@ -18,6 +18,8 @@ use crate::{NodeError, Placement, replication::OpenShard};
 const LOOK_EVERY: Duration = Duration::from_secs(10);
 /// A shard is split for load after its write rate exceeded the threshold in this many consecutive checks.
 const BUSY_LOOKS: u32 = 6;
+/// Unflushed rows are ignored while they are less than this fraction of the size limit.
+const UNFLUSHED_ONE_IN: u64 = 8;
 
 /// The result of a shard's previous check.
 #[derive(Default)]
@@ -87,18 +89,36 @@ impl Placement {
             return Ok(GrowthCheck::Perhaps);
         }
         let placement = self.clone();
-        let bytes = spawn_blocking(move || placement.status.bytes_of(id)).await.map_err(|_| NodeError::Stopping)??;
+        let measured = spawn_blocking(move || placement.measure(id)).await.map_err(|_| NodeError::Stopping)??;
+        let Some((bytes, middle)) = measured else { return Ok(GrowthCheck::Nothing) };
         let writes = if seen.busy >= BUSY_LOOKS { writes } else { 0 };
-        let growth = ShardStats { range: range.get(), bytes, writes, tokens: recent.tokens() };
-        let split_point = split_point(&growth, self.local.config().split_bytes, self.local.config().split_writes);
-        seen.fits = split_point.is_none();
-        let start = match split_point {
-            None => return Ok(GrowthCheck::Perhaps),
-            Some(SplitPoint::Middle) => self.find_split_token(id).await?,
-            Some(SplitPoint::At(start)) => start,
-        };
+        let growth = ShardStats { range: range.get(), bytes, middle, writes, tokens: recent.tokens() };
+        let start = split_point(&growth, self.local.config().split_bytes, self.local.config().split_writes);
+        seen.fits = start.is_none();
+        let Some(start) = start else { return Ok(GrowthCheck::Perhaps) };
         info!(shard = %id, bytes, writes, start = format!("{:016x}", start.0), "planning an automatic shard split");
         self.plan_split(id, start).await?;
         Ok(GrowthCheck::Perhaps)
+    }
+
+    /// Returns the bytes that a split of a local shard would distribute and, if they exceed the limit, their middle.
+    /// Returns `None` for a shard that was never written.
+    fn measure(&self, shard: ShardId) -> Result<Option<(u64, Option<Token>)>, NodeError> {
+        let view = match self.reads.stale_view(shard) {
+            Err(error) if error.is_transient() => return Ok(None),
+            view => view?,
+        };
+        let engine = self.local.engine().as_ref();
+        let bytes_max = self.local.config().split_bytes;
+        let mut size = view.divisible_size(engine)?;
+
+        // Unflushed rows count once for each time that they were written, so only a flush shows whether they matter.
+        let unflushed_bytes = engine.unflushed_bytes(view.keyspace());
+        if size.bytes() + unflushed_bytes > bytes_max && unflushed_bytes > bytes_max / UNFLUSHED_ONE_IN {
+            engine.flush()?;
+            size = view.divisible_size(engine)?;
+        }
+        let bytes = size.bytes();
+        Ok(Some((bytes, if bytes > bytes_max { view.middle(size)? } else { None })))
     }
 }

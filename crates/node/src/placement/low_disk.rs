@@ -5,10 +5,11 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use galoo_proto::{NodeId, ShardId, admin::NodeStatus};
+use futures::future::join_all;
+use galoo_proto::{NodeId, ShardId, admin::StatusScope, meta::ShardRecord};
 use tracing::info;
 
-use crate::Placement;
+use crate::{Placement, status::status_of};
 
 /// The pause between two attempts.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -24,17 +25,23 @@ impl Placement {
     pub(crate) async fn yield_leaderships_on_low_disk(self: Arc<Self>) {
         for attempt in 0usize.. {
             tokio::time::sleep(INTERVAL).await;
-            if self.local.disk_capacity().is_ok()
-                || !self.local.meta().shards().any(|shard| self.local.leads(ShardId(shard.id)))
-            {
+            if self.local.disk_capacity().is_ok() {
                 continue;
             }
-            let Ok(mut status) = self.status.own_status().await else { continue };
-            self.status.complete_status(&mut status).await;
-            let has_space = |node: &&NodeStatus| node.id != status.node_id && node.bytes_free > 0;
-            let with_space = status.nodes.iter().filter(has_space).map(|node| node.id).collect();
-            for (index, group) in status.shards.iter().filter(|shard| shard.group == shard.shard).enumerate() {
-                let shard = ShardId(group.shard);
+            let meta = self.local.meta();
+            let is_led = |shard: &&ShardRecord| shard.group == 0 && self.local.leads(ShardId(shard.id));
+            let led: Vec<_> = meta.shards().filter(is_led).collect();
+
+            // Only the other voters of these groups are asked, and only for their free space.
+            let voters: BTreeSet<u64> = led.iter().flat_map(|group| &group.voters).copied().collect();
+            let peers: Vec<_> =
+                voters.into_iter().filter_map(|node| self.local.transport().peer(NodeId(node))).collect();
+            let reports = join_all(peers.iter().map(|peer| status_of(peer, StatusScope::StatusNoShards))).await;
+            let with_space = reports.into_iter().flatten().filter(|report| report.bytes_free > 0);
+            let with_space = with_space.map(|report| report.node_id).collect();
+
+            for (index, group) in led.into_iter().enumerate() {
+                let shard = ShardId(group.id);
                 // Each attempt tries another voter, because one with a wrong clock or a failed replica cannot lead.
                 if self.local.leads(shard)
                     && let Some(to) = choose_new_leader(&group.voters, &with_space, attempt + index)

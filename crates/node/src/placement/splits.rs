@@ -177,7 +177,12 @@ impl Placement {
     /// Returns the token that divides a shard's data in half. The shard must have a replica on this node.
     pub async fn find_split_token(&self, shard: ShardId) -> Result<Token, NodeError> {
         let view = self.reads.view(shard).await?;
-        Ok(spawn_blocking(move || view.middle()).await.map_err(|_| NodeError::Stopping)??)
+        let engine = self.local.engine().clone();
+        let middle = move || {
+            let middle = view.middle(view.divisible_size(engine.as_ref())?)?;
+            Ok::<_, galoo_storage::Error>(middle.unwrap_or_else(|| view.middle_token()))
+        };
+        Ok(spawn_blocking(middle).await.map_err(|_| NodeError::Stopping)??)
     }
 
     /// Starts splitting a shard: tokens from `start` onwards move to a new shard.

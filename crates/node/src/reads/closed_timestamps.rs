@@ -81,7 +81,7 @@ impl Reads {
     /// Chooses a time, in Unix milliseconds, at which `AS OF` reads show a consistent snapshot of the game's current
     /// state even if the nodes' clocks differ.
     ///
-    /// With writes paused, it picks a time at or above every shard's timestamp. The leaders timestamp later writes
+    /// With all groups held, it picks a time at or above every shard's timestamp. The leaders timestamp later writes
     /// above that time. Returns `None` if a shard's timestamps are in the future, because a clock was once ahead.
     pub async fn snapshot_time_ms(self: &Arc<Self>, game: &str) -> Result<Option<u64>, NodeError> {
         let reads = self.clone();
@@ -94,13 +94,26 @@ impl Reads {
             let newest = views.iter().map(View::hlc).fold(self.clock.now(), Hlc::max);
             (!self.clock.is_future(newest)).then_some(newest.millis())
         };
-        let deadline = Instant::now() + DEADLINE;
+        let began = Instant::now();
+        let deadline = began + DEADLINE;
+        let mut floor_ms = 0;
+        while self.supports_marks() {
+            let choose = move |clocks: Hlc| end_of_millisecond(clocks.millis().max(floor_ms));
+            let (views, closed) = self.open_marked_and_closed(game, None, began, Some(&choose)).await?;
+            if views.iter().all(|view| view.hlc() <= closed) {
+                return Ok(Some(closed.millis()));
+            }
+            // A shard's timestamps can be ahead of its leader's clock, for example after a change of leader.
+            let Some(time_ms) = newest_ms(&views).filter(|_| Instant::now() < deadline) else { return Ok(None) };
+            floor_ms = time_ms;
+        }
+
         loop {
             let opened = self.open_views(game, None, &Default::default()).await?;
             if !self.can_verify(&opened) {
                 return Ok(newest_ms(&opened.views));
             }
-            let (opened, pause) = self.open_views_under_pause(game, None, opened.groups(), deadline).await?;
+            let (opened, pause) = self.open_views_under_pause(game, None, deadline).await?;
             let Some(time_ms) = newest_ms(&opened.views) else { return Ok(None) };
             let paused = pause.close_at(end_of_millisecond(time_ms)).await;
             let Some(group) = opened.groups().difference(&paused).next().copied() else { return Ok(Some(time_ms)) };

@@ -22,14 +22,16 @@ use bytes::Bytes;
 use galoo_consensus::GroupId;
 use galoo_proto::{
     Hlc, Keyspace, NodeId, RollupId, SegmentId, ShardId,
+    command::ResolveTransaction,
     peer::{
         FoldEventsRequest, FoldEventsResponse, FoundRow, GetRowsRequest, GetRowsResponse, GroupIndex, OpenCutResponse,
-        ReadSegmentRequest, Row, ScanRowsRequest, ScanRowsResponse,
+        ReadSegmentRequest, ResolveInCutRequest, ResolveInCutResponse, Row, ScanRowsRequest, ScanRowsResponse,
+        resolve_in_cut_request,
     },
 };
 use galoo_storage::{
     Error,
-    engine::{Direction, Family, Reader},
+    engine::{Direction, Family, Reader, combined::CombinedReader},
     key::keyspace_range,
     rollup::read::remote::fold_for_peer,
     view::{RemoteLocation, View},
@@ -39,7 +41,7 @@ use tracing::debug;
 
 pub use self::reader::RemoteCache;
 use super::views::ShardViews;
-use crate::{NodeError, Reads, replication::DriverError};
+use crate::{NodeError, Reads, replication::DriverError, transport::Peer};
 
 /// The reason why a read fails if this node has no connection to any replica of a shard.
 pub(crate) const UNREACHABLE: DriverError = DriverError::NotReady("none of its replicas can be reached");
@@ -114,6 +116,11 @@ fn failed(failure: Error) -> Status {
 }
 
 /// The serving side: requests from other nodes for this node's shards.
+/// Returns this binary's release and processor architecture.
+fn build() -> String {
+    format!("{} {}", env!("CARGO_PKG_VERSION"), std::env::consts::ARCH)
+}
+
 impl Reads {
     /// Returns the read snapshots that this node holds for other nodes.
     pub fn served(&self) -> &ServedSnapshots {
@@ -122,7 +129,25 @@ impl Reads {
 
     /// Takes a linearizable read snapshot of local shards for another node.
     pub async fn serve_snapshot(&self, shards: &[ShardId]) -> Result<OpenCutResponse, NodeError> {
-        let (snapshot, ShardViews { views, positions }) = self.local_views(shards, &BTreeMap::new()).await?;
+        let ShardViews { views, positions } = self.local_views(shards, &BTreeMap::new()).await?;
+        let positions = positions.into_iter().map(|(group, index)| GroupIndex { group: group.0, index }).collect();
+        Ok(OpenCutResponse { positions, ..self.serve_views(&views)? })
+    }
+
+    /// Opens a copy of a served snapshot in which committed transactions have changed the state.
+    pub(crate) fn resolve_in_served(&self, request: &ResolveInCutRequest) -> Result<ResolveInCutResponse, NodeError> {
+        let resolve = |shard: &resolve_in_cut_request::Shard| {
+            self.served_view(request.cut, Keyspace(shard.keyspace))?.with_resolved(&shard.resolutions)
+        };
+        let (views, omissions): (Vec<_>, Vec<bool>) =
+            request.shards.iter().map(resolve).collect::<Result<_, Error>>()?;
+        Ok(ResolveInCutResponse { snapshot: Some(self.serve_views(&views)?), omits_events: omissions.contains(&true) })
+    }
+
+    /// Retains local views as a read snapshot for another node.
+    pub(super) fn serve_views(&self, views: &[View]) -> Result<OpenCutResponse, NodeError> {
+        let snapshot =
+            CombinedReader::of(views).ok_or_else(|| NodeError::InvalidRequest("no shard was requested".to_owned()))?;
         let keyspaces: Vec<_> = views.iter().map(View::keyspace).collect();
         let mut meta = Vec::new();
         let mut bytes = 0;
@@ -144,14 +169,14 @@ impl Reads {
         let snapshot_id =
             self.served.insert(ServedSnapshot { reader: snapshot, now: self.clock.now() }).ok_or_else(full)?;
         let keyspaces = keyspaces.iter().map(|keyspace| keyspace.0).collect();
-        let positions = positions.into_iter().map(|(group, index)| GroupIndex { group: group.0, index }).collect();
         Ok(OpenCutResponse {
             cut: snapshot_id,
             keyspaces,
             meta,
             life: self.served.epoch,
-            positions,
+            positions: Vec::new(),
             scans_metrics: true,
+            build: build(),
         })
     }
 
@@ -228,6 +253,50 @@ impl Reads {
         &self.remote_cache
     }
 
+    /// Returns a view of each of `shards` in a read snapshot that `peer` has opened for them.
+    pub(super) fn open_remote_views(
+        &self,
+        peer: &Arc<Peer>,
+        shards: &[ShardId],
+        opened: OpenCutResponse,
+    ) -> Result<Vec<View>, NodeError> {
+        let snapshot_id = opened.cut;
+        let is_same_build = opened.build == build();
+        let there = opened.keyspaces.clone();
+        let (snapshot, keyspaces) = self.remote_cache.open(peer, opened, || Keyspace(self.local.reserve_keyspaces()));
+        let view = |(shard, (keyspace, there)): (&ShardId, (Keyspace, u64))| {
+            let view = self.open_view(*shard, keyspace, snapshot.clone(), self.remote_cache.files())?;
+            let location = RemoteLocation { node: peer.id(), snapshot_id, keyspace: Keyspace(there), is_same_build };
+            Ok(view.of(location).folded_by(snapshot.clone()))
+        };
+        shards.iter().zip(keyspaces.into_iter().zip(there)).map(view).collect()
+    }
+
+    /// Like [`View::with_resolved`] for each view of one remote snapshot.
+    pub(super) async fn resolve_in_remote_views(
+        &self,
+        views: Vec<(View, Vec<ResolveTransaction>)>,
+    ) -> Result<Vec<(View, bool)>, NodeError> {
+        let changed = views.iter().find(|(_, resolutions)| !resolutions.is_empty());
+        let Some((shard, at)) = changed.and_then(|(view, _)| Some((view.shard(), view.remote_location()?))) else {
+            return Ok(views.into_iter().map(|(view, _)| (view, false)).collect());
+        };
+        let part = |(view, resolutions): &(View, Vec<ResolveTransaction>)| {
+            let keyspace = view.remote_location()?.keyspace.0;
+            Some(resolve_in_cut_request::Shard { keyspace, resolutions: resolutions.clone() })
+        };
+        let request = ResolveInCutRequest { cut: at.snapshot_id, shards: views.iter().filter_map(part).collect() };
+
+        let peer = self.local.transport().peer(at.node).ok_or(NodeError::Unavailable { shard, reason: UNREACHABLE })?;
+        let failed = |status: Status| Error::Remote(format!("remote read on {} failed: {}", at.node, status.message()));
+        let ResolveInCutResponse { snapshot, omits_events } =
+            peer.resolve_in_snapshot(request).await.map_err(failed)?;
+        let opened = snapshot.filter(|opened| opened.keyspaces.len() == views.len());
+        let opened = opened.ok_or_else(|| failed(Status::internal("the response lacks shards")))?;
+        let shards: Vec<_> = views.iter().map(|(view, _)| view.shard()).collect();
+        Ok(self.open_remote_views(&peer, &shards, opened)?.into_iter().map(|view| (view, omits_events)).collect())
+    }
+
     /// Returns linearizable views of remote shards, choosing nodes greedily so that few are involved.
     pub(crate) async fn remote_views(&self, shards: &[ShardId]) -> Result<ShardViews, NodeError> {
         let mut left: Vec<_> = shards.iter().map(|shard| (*shard, self.local.voters(GroupId(shard.0)))).collect();
@@ -253,18 +322,8 @@ impl Reads {
             };
             match peer.open_snapshot(&assigned).await {
                 Ok(opened) if opened.keyspaces.len() == assigned.len() => {
-                    let node = peer.id();
-                    let snapshot_id = opened.cut;
-                    let there = opened.keyspaces.clone();
                     views.positions.extend(opened.positions.iter().map(|at| (GroupId(at.group), at.index)));
-                    let (remote_snapshot, keyspaces) =
-                        self.remote_cache.open(&peer, opened, || Keyspace(self.local.reserve_keyspaces()));
-                    for (shard, (keyspace, there)) in assigned.into_iter().zip(keyspaces.into_iter().zip(there)) {
-                        let view =
-                            self.open_view(shard, keyspace, remote_snapshot.clone(), self.remote_cache.files())?;
-                        let location = RemoteLocation { node, snapshot_id, keyspace: Keyspace(there) };
-                        views.views.push(view.of(location).folded_by(remote_snapshot.clone()));
-                    }
+                    views.views.extend(self.open_remote_views(&peer, &assigned, opened)?);
                     left.retain(|(_, voters)| !voters.contains(&peer.id()));
                 }
                 // The peer may have just lost one of the replicas. Try another node.

@@ -11,7 +11,7 @@ use tokio::task::spawn_blocking;
 
 use crate::{NodeError, Reads};
 
-/// Rounds of reads before a snapshot of several shards pauses writes.
+/// Rounds of reads before a read of several shards takes a snapshot.
 const ROUNDS_MAX: usize = 4;
 
 /// How the rows of a snapshot relate to each other. Each row on its own is always linearizable.
@@ -145,7 +145,7 @@ impl Reads {
             }
             previous = changes;
         }
-        Ok(RowSnapshot(Box::pin(self.open_consistent_views(game, Some(&tokens))).await?))
+        Ok(RowSnapshot(Box::pin(self.state_snapshot(game, &tokens)).await?))
     }
 
     /// Reads one family in about `players_max` rows of one shard, starting at the token `from`. The page may be empty

@@ -1,135 +1,69 @@
-//! The reader's side of a snapshot read: opens views of several shards that show one instant.
-//! [`galoo_cluster::snapshot_read`] explains the protocol.
+//! Snapshot reads: views of several shards that show one instant. [`galoo_cluster::snapshot_read`] explains the
+//! protocols.
 //!
-//! The first attempt pauses nothing, so a game without concurrent writes costs one more round trip. Reads that need a
-//! pause run one at a time per game, and those that wait together share one snapshot.
+//! A read takes the cheapest way that works: a retained snapshot, then the check that involves no writer, then marks.
+//! Reads that need marks run one at a time per game, and those that wait together share one snapshot.
 
-use std::{
-    collections::{BTreeMap, BTreeSet, HashMap},
-    sync::{Arc, Mutex, MutexGuard},
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use futures::future::{join_all, try_join_all};
+use futures::future::{try_join, try_join_all};
 use galoo_cluster::{
-    snapshot_read::{PAUSE_MS_MAX, is_consistent, is_single_position},
-    transaction::{Resolver, unresolved},
+    snapshot_read::{is_consistent, is_single_position},
+    transaction::{resolutions, unresolved},
 };
-use galoo_consensus::GroupId;
 use galoo_proto::{
-    Hlc, NodeId, ShardId, Token,
+    ClusterVersion, Hlc, ShardId, Token,
     command::{Committed, Lock},
-    peer::{ReadIndexesRequest, ResumeWritesRequest},
 };
 use galoo_storage::view::View;
-use tokio::time::Instant;
+use tokio::{
+    task::spawn_blocking,
+    time::{Instant, timeout, timeout_at},
+};
 
-use super::{locks::read_locks, views::ShardViews};
-use crate::{NodeError, Reads, dispatcher::forward::Leader, node::DEADLINE, replication::DriverError};
+use super::{
+    locks::read_locks,
+    shared::{GameSnapshots, Snapshot},
+    views::ShardViews,
+};
+use crate::{NodeError, Reads, node::DEADLINE, replication::DriverError};
 
-/// The timeout of a read's first write pause. It doubles with each retry, up to [`PAUSE_MS_MAX`].
-const FIRST_PAUSE: Duration = Duration::from_millis(250);
-/// Each pause uses up this multiple of its duration from the game's schedule, so this node's reads pause the game's
-/// writes for at most a fifth of the time.
-const SCHEDULE_FACTOR: u32 = 5;
-/// How far the schedule may run ahead before reads wait, so that a few queries in a row are not delayed.
-const SCHEDULE_BURST: Duration = Duration::from_secs(1);
-/// The longest wait between two pauses.
-const GAP_MAX: Duration = Duration::from_millis(250);
+/// How long a read of a few shards waits for other reads, and how long it tries to take a snapshot for them.
+const SHARING_WAIT_MAX: Duration = Duration::from_millis(500);
 
-/// The pause schedule of each game that has been read recently.
-#[derive(Default)]
-pub(crate) struct PauseSchedules(Mutex<HashMap<String, GameSchedule>>);
-
-struct GameSchedule {
-    /// The time up to which earlier pauses have used the schedule.
-    used_until: Instant,
-    /// The number of reads that hold or await `lock`.
-    readers: usize,
-    /// Held by the read that may pause the writes.
-    lock: Arc<tokio::sync::Mutex<()>>,
-    /// The latest snapshot of the whole game and the time at which its read began, while other reads wait.
-    latest: Option<(Instant, Vec<View>)>,
+/// The data that a snapshot's reader needs.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub enum Content {
+    /// Player state, its history and leaderboards. The views may lack events of the latest transactions.
+    State,
+    /// Events and rollups too.
+    #[default]
+    All,
 }
 
-/// A read's position in a game's queue.
-struct QueuedRead<'a> {
-    schedule: &'a PauseSchedules,
-    game: &'a str,
+/// The conditions under which a read accepts a snapshot from before its start. By default it accepts none.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub struct Staleness {
+    /// The highest acceptable age.
+    pub age_max: Duration,
+    /// The snapshot must contain every write that was acknowledged before this time.
+    pub not_before: Option<std::time::Instant>,
+    /// The snapshot must contain the write with this version to the player with this token.
+    pub includes: Option<(Token, Hlc)>,
 }
 
-impl PauseSchedules {
-    fn lock(&self) -> MutexGuard<'_, HashMap<String, GameSchedule>> {
-        self.0.lock().expect("pause schedule lock poisoned")
-    }
-
-    fn enter<'a>(&'a self, game: &'a str) -> QueuedRead<'a> {
-        let mut games = self.lock();
-        let now = Instant::now();
-        games.retain(|_, schedule| schedule.readers > 0 || schedule.used_until > now);
-        let new = || GameSchedule { used_until: now, readers: 0, lock: Arc::default(), latest: None };
-        games.entry(game.to_owned()).or_insert_with(new).readers += 1;
-        QueuedRead { schedule: self, game }
-    }
-}
-
-impl QueuedRead<'_> {
-    fn with<T>(&self, access: impl FnOnce(&mut GameSchedule) -> T) -> T {
-        access(self.schedule.lock().get_mut(self.game).expect("a game with readers is retained"))
-    }
-}
-
-impl Drop for QueuedRead<'_> {
-    fn drop(&mut self) {
-        self.with(|schedule| {
-            schedule.readers -= 1;
-            if schedule.readers == 0 {
-                // Views pin an engine snapshot.
-                schedule.latest = None;
-            }
-        });
-    }
-}
-
-/// A write pause that this node has requested. Dropping it resumes the writes.
-pub(super) struct WritePause {
-    reads: Arc<Reads>,
-    id: u64,
-    timeout: Duration,
-    /// The nodes that received the pause request.
-    leaders: BTreeSet<NodeId>,
-}
-
-impl WritePause {
-    /// Resumes the writes, and makes every reachable node timestamp them above `closed`. Returns the groups that were
-    /// paused on their leader until then.
-    pub(super) async fn close_at(mut self, closed: Hlc) -> BTreeSet<GroupId> {
-        let request = ResumeWritesRequest { pause: self.id, closed_hlc: closed.0 };
-        // Followers are included, because one of them may become the leader.
-        let peers = self.reads.local.transport().peers();
-        let remote = join_all(peers.iter().map(|peer| peer.resume_writes(request)));
-        let local = self.reads.dispatcher.resume_writes(request);
-        let responses = remote.await.into_iter().flatten().chain([local]);
-        self.leaders.clear();
-        responses.flat_map(|response| response.groups).map(GroupId).collect()
-    }
-}
-
-impl Drop for WritePause {
-    fn drop(&mut self) {
-        let request = ResumeWritesRequest { pause: self.id, closed_hlc: 0 };
-        for leader in &self.leaders {
-            match self.reads.local.transport().peer(*leader) {
-                // If this request is lost, the pause expires.
-                Some(peer) => drop(tokio::spawn(async move { peer.resume_writes(request).await })),
-                None => drop(self.reads.dispatcher.resume_writes(request)),
-            }
-        }
-    }
+/// The outcome of [`Reads::complete_transactions`].
+pub(super) enum Completion {
+    /// Views that show every transaction completely or not at all.
+    Done(Vec<View>),
+    /// The views lack the home shard of a lock.
+    NeedsAllShards,
+    /// These transactions cannot be overlaid, and must be resolved before another attempt.
+    Unresolved(Vec<(Lock, Committed)>),
 }
 
 /// Calls [`unresolved`].
-async fn unresolved_in(views: &[View]) -> Result<Option<Vec<(Lock, Committed)>>, NodeError> {
+pub(super) async fn unresolved_in(views: &[View]) -> Result<Option<Vec<(Lock, Committed)>>, NodeError> {
     if views.iter().any(View::has_locks) { read_locks(views, unresolved).await } else { Ok(Some(Vec::new())) }
 }
 
@@ -139,161 +73,189 @@ impl Reads {
     ///
     /// While a node of cluster version 1 is a member, each view is only linearizable on its own.
     pub async fn game_snapshot(self: &Arc<Self>, game: &str) -> Result<Vec<View>, NodeError> {
-        self.open_consistent_views(game, None).await
+        self.snapshot_of(game, Content::All, Staleness::default()).await
     }
 
-    /// Like [`Self::game_snapshot`], restricted to the shards that own `tokens` if they are given.
-    pub(crate) async fn open_consistent_views(
+    /// Like [`Self::game_snapshot`], but for only some content, or at an earlier instant.
+    pub async fn snapshot_of(
+        self: &Arc<Self>,
+        game: &str,
+        content: Content,
+        mut staleness: Staleness,
+    ) -> Result<Vec<View>, NodeError> {
+        // The read must have time to finish before the snapshot expires.
+        staleness.age_max = staleness.age_max.min(self.local.config().read_age_max / 2);
+        self.open_snapshot(game, None, content, staleness).await
+    }
+
+    /// Like [`Self::game_snapshot`], for the state of the shards that own `tokens`.
+    pub(crate) async fn state_snapshot(self: &Arc<Self>, game: &str, tokens: &[Token]) -> Result<Vec<View>, NodeError> {
+        self.open_snapshot(game, Some(tokens), Content::State, Staleness::default()).await
+    }
+
+    async fn open_snapshot(
         self: &Arc<Self>,
         game: &str,
         tokens: Option<&[Token]>,
+        content: Content,
+        staleness: Staleness,
     ) -> Result<Vec<View>, NodeError> {
-        // First try without a pause. The views show one instant if no group has committed more since they were opened.
         let began = Instant::now();
-        let opened = self.open_views(game, tokens, &BTreeMap::new()).await?;
-        let groups = opened.groups();
-        let is_one_instant = is_single_position(&opened.positions)
-            || !self.can_verify(&opened)
-            || is_consistent(&opened.positions, &self.read_indexes(&groups, None).await?);
-        if is_one_instant && unresolved_in(&opened.views).await?.is_some_and(|locks| locks.is_empty()) {
-            return Ok(opened.views);
-        }
-        drop(opened);
-
-        // The writes must be paused. A snapshot that began after this read did is recent enough to share.
-        let queued = self.pause_schedules.enter(game);
-        let _guard = queued.with(|schedule| schedule.lock.clone()).lock_owned().await;
-        if let Some((_, views)) = queued.with(|schedule| schedule.latest.clone().filter(|(since, _)| *since > began)) {
-            return Ok(views);
+        let shared = self.shared_snapshots.enter(game, content, staleness.age_max);
+        if let Some(retained) = shared.latest().filter(|latest| self.may_reuse(latest, began, staleness)) {
+            metrics::counter!("galoo_snapshots_total", "by" => "reuse").increment(1);
+            return Ok(retained.views.clone());
         }
 
-        // Wait if earlier pauses have used up the schedule, so that reads cannot starve the writes.
-        let used_until = queued.with(|schedule| schedule.used_until);
-        if let Some(gap) = used_until.saturating_duration_since(Instant::now()).checked_sub(SCHEDULE_BURST) {
-            tokio::time::sleep(gap).await;
+        // A read of a few shards often passes the check even though the game is busy.
+        if tokens.is_some() || !shared.is_busy() {
+            let origin = self.snapshot_origin();
+            let opened = self.open_views(game, tokens, &BTreeMap::new()).await?;
+            if self.is_one_instant(&opened).await?
+                && let Completion::Done(views) = self.complete_transactions(&opened.views, content).await?
+            {
+                metrics::counter!("galoo_snapshots_total", "by" => "check").increment(1);
+                if !staleness.age_max.is_zero() {
+                    shared.publish(Snapshot::new(origin, &opened.views, views.clone()).await?);
+                }
+                return Ok(views);
+            }
+            if tokens.is_none() {
+                shared.note_busy();
+            }
         }
 
-        // A snapshot of the whole game also serves the reads that are waiting.
-        let since = Instant::now();
-        let tokens = tokens.filter(|_| queued.with(|schedule| schedule.readers == 1));
+        // A snapshot that began after this read did is recent enough to share.
+        let permit = timeout_at(began + DEADLINE, shared.acquire_permit());
+        let _permit = match tokens {
+            // The reads ahead may be waiting for a group that this one does not need.
+            Some(_) => timeout(SHARING_WAIT_MAX, permit).await.ok().and_then(Result::ok),
+            None => Some(permit.await.map_err(|_| self.queue_timeout(game))?),
+        };
+        let is_usable = |latest: &Arc<Snapshot>| latest.began() > began || self.may_reuse(latest, began, staleness);
+        if let Some(latest) = shared.latest().filter(is_usable) {
+            metrics::counter!("galoo_snapshots_total", "by" => "reuse").increment(1);
+            return Ok(latest.views.clone());
+        }
+
+        // A snapshot of the whole game also serves the reads that are waiting. It is given up if it takes long, because
+        // an unrelated shard may be unavailable.
+        let is_widened = tokens.is_some() && shared.has_waiting_reads() && self.supports_marks();
+        let tokens = tokens.map(<[Token]>::to_vec);
         let reads = self.clone();
-        let name = game.to_owned();
-        let owned = tokens.map(<[Token]>::to_vec);
-        let paused = self.run_on_request_threads(async move {
-            Ok(reads.open_views_under_pause(&name, owned.as_deref(), groups, began + DEADLINE).await?.0.views)
-        });
-        let views = paused.await;
-
-        // A failed attempt paused the writes too, so it is charged before its error is returned.
-        let used_until = used_until.max(since) + SCHEDULE_FACTOR * since.elapsed();
-        queued.with(|schedule| schedule.used_until = used_until.min(Instant::now() + SCHEDULE_BURST + GAP_MAX));
-
-        let views = views?;
-        if tokens.is_none() {
-            queued.with(|schedule| schedule.latest = Some((since, views.clone())));
-        }
-        Ok(views)
+        let game = game.to_owned();
+        let shared = Arc::clone(&shared);
+        self.run_on_request_threads(async move {
+            let open_and_publish = || async {
+                let origin = reads.snapshot_origin();
+                let (captured, views) = reads.open_under_writes(&game, None, content, &shared, began).await?;
+                shared.publish(Snapshot::new(origin, &captured, views.clone()).await?);
+                Ok(views)
+            };
+            let Some(tokens) = tokens else { return open_and_publish().await };
+            if is_widened && let Ok(Ok(views)) = timeout(SHARING_WAIT_MAX, open_and_publish()).await {
+                return Ok(views);
+            }
+            Ok(reads.open_under_writes(&game, Some(&tokens), content, &shared, began).await?.1)
+        })
+        .await
     }
 
-    /// Runs work that holds a write pause. The caller may be a query, whose threads can be busy or throttled.
+    fn queue_timeout(&self, game: &str) -> NodeError {
+        let router = self.local.router();
+        let first = router.game(game).and_then(|game| game.shards.iter().next());
+        let reason = DriverError::NotReady("earlier consistent reads of its game have not finished");
+        NodeError::Unavailable { shard: first.map_or(ShardId(0), |(shard, _)| shard), reason }
+    }
+
+    /// Opens a snapshot of a game that is being written. Returns its views before and after the overlay of
+    /// transactions.
+    async fn open_under_writes(
+        self: &Arc<Self>,
+        game: &str,
+        mut tokens: Option<&[Token]>,
+        content: Content,
+        shared: &GameSnapshots,
+        began: Instant,
+    ) -> Result<(Vec<View>, Vec<View>), NodeError> {
+        if !self.supports_marks() {
+            let paused = shared.in_pause_schedule(self.open_views_under_pause(game, tokens, began + DEADLINE));
+            let views = paused.await?.0.views;
+            return Ok((views.clone(), views));
+        }
+        loop {
+            let captured = self.open_marked_views(game, tokens, began).await?;
+            match self.complete_transactions(&captured, content).await? {
+                Completion::Done(views) => return Ok((captured, views)),
+                Completion::NeedsAllShards => tokens = None,
+                Completion::Unresolved(locks) => {
+                    drop(captured);
+                    return shared.in_pause_schedule(self.open_views_without_commits(game, locks, began)).await;
+                }
+            }
+        }
+    }
+
+    /// Returns whether all nodes can hold groups and overlay transactions.
+    pub(crate) fn supports_marks(&self) -> bool {
+        self.local.cluster_version() >= ClusterVersion::V3
+    }
+
+    /// Returns whether the nodes support the check of `opened`. A node of cluster version 1 does not.
+    pub(super) fn can_verify(&self, opened: &ShardViews) -> bool {
+        opened.positions.len() == opened.views.len() && !self.clock.has_old_peer()
+    }
+
+    /// Returns whether no group has made anything visible since its view was opened.
+    async fn is_one_instant(self: &Arc<Self>, opened: &ShardViews) -> Result<bool, NodeError> {
+        Ok(is_single_position(&opened.positions)
+            || !self.can_verify(opened)
+            || is_consistent(&opened.positions, &self.read_indexes(&opened.groups(), None).await?))
+    }
+
+    /// Overlays the committed transactions that are still locked in views of one instant.
+    pub(super) async fn complete_transactions(
+        &self,
+        views: &[View],
+        content: Content,
+    ) -> Result<Completion, NodeError> {
+        let Some(locks) = unresolved_in(views).await? else { return Ok(Completion::NeedsAllShards) };
+        if locks.is_empty() {
+            return Ok(Completion::Done(views.to_vec()));
+        }
+        if !self.supports_marks() {
+            return Ok(Completion::Unresolved(locks));
+        }
+
+        // A remote shard is overlaid where it is, because queries also run there.
+        let mut by_snapshot: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for view in views {
+            let served = view.remote_location().map(|location| (location.node, location.snapshot_id));
+            by_snapshot.entry(served).or_default().push((view.clone(), resolutions(view, &locks)));
+        }
+        let local = by_snapshot.remove(&None).unwrap_or_default();
+        let local = async {
+            let resolve = move || local.iter().map(|(view, resolutions)| view.with_resolved(resolutions)).collect();
+            let resolved: galoo_storage::Result<Vec<_>> =
+                spawn_blocking(resolve).await.map_err(|_| NodeError::Stopping)?;
+            Ok(resolved?)
+        };
+        let remote = try_join_all(by_snapshot.into_values().map(|views| self.resolve_in_remote_views(views)));
+        let (local, remote) = try_join(local, remote).await?;
+
+        let (mut views, omissions): (Vec<_>, Vec<bool>) = local.into_iter().chain(remote.into_iter().flatten()).unzip();
+        if content == Content::All && omissions.contains(&true) {
+            return Ok(Completion::Unresolved(locks));
+        }
+        views.sort_by_key(|view| view.range().start);
+        Ok(Completion::Done(views))
+    }
+
+    /// Runs work that holds or pauses groups. The caller may be a query, whose threads can be busy or throttled.
     pub(super) async fn run_on_request_threads<T: Send + 'static>(
         &self,
         work: impl Future<Output = Result<T, NodeError>> + Send + 'static,
     ) -> Result<T, NodeError> {
         self.local.runtime().spawn(work).await.map_err(|_| NodeError::Stopping)?
-    }
-
-    /// Returns whether the nodes support the check of `opened`. A node of cluster version 1 cannot pause writes.
-    pub(super) fn can_verify(&self, opened: &ShardViews) -> bool {
-        opened.positions.len() == opened.views.len() && !self.clock.has_old_peer()
-    }
-
-    /// Pauses the writes of `groups`, which the shards were last seen in, until a consistent snapshot is open.
-    pub(super) async fn open_views_under_pause(
-        self: &Arc<Self>,
-        game: &str,
-        mut tokens: Option<&[Token]>,
-        mut groups: BTreeSet<GroupId>,
-        deadline: Instant,
-    ) -> Result<(ShardViews, WritePause), NodeError> {
-        let mut timeout = FIRST_PAUSE;
-        metrics::counter!("galoo_snapshot_write_pauses_total").increment(1);
-        while Instant::now() < deadline {
-            let expires = Instant::now() + timeout;
-            let id = rand::random_range(1..=u64::MAX);
-            let mut pause = WritePause { reads: self.clone(), id, timeout, leaders: BTreeSet::new() };
-            let mut indexes = self.read_indexes(&groups, Some(&mut pause)).await?;
-            // Each failed check means that commands from before the pause have committed, so few rounds are needed.
-            while Instant::now() < expires {
-                let opened = self.open_views(game, tokens, &indexes).await?;
-                groups = opened.groups();
-                indexes = self.read_indexes(&groups, Some(&mut pause)).await?;
-                if !is_consistent(&opened.positions, &indexes) && self.can_verify(&opened) {
-                    continue;
-                }
-                match unresolved_in(&opened.views).await? {
-                    Some(locks) if locks.is_empty() => return Ok((opened, pause)),
-                    // The pause lets these commands through, and keeps further transactions from committing.
-                    Some(locks) => {
-                        let resolvers = locks.into_iter().map(|(lock, record)| Resolver::of_committed(lock, record));
-                        try_join_all(resolvers.map(|resolver| self.run_resolver(game, resolver, deadline))).await?;
-                        indexes.clear();
-                    }
-
-                    // These shards do not suffice to resolve a lock, so read the whole game.
-                    None => tokens = None,
-                }
-            }
-
-            // The pause has expired. Let the writes proceed before a longer attempt.
-            drop(pause);
-            tokio::time::sleep(GAP_MAX).await;
-            timeout = (2 * timeout).min(Duration::from_millis(PAUSE_MS_MAX));
-        }
-        let reason = DriverError::NotReady("its replicas lag too far behind the writes for a consistent read");
-        Err(NodeError::Unavailable { shard: ShardId(groups.first().map_or(0, |group| group.0)), reason })
-    }
-
-    /// Returns the read index of each group, with one request per leader. A group that no longer exists is omitted.
-    pub(super) async fn read_indexes(
-        self: &Arc<Self>,
-        groups: &BTreeSet<GroupId>,
-        mut pause: Option<&mut WritePause>,
-    ) -> Result<BTreeMap<GroupId, u64>, NodeError> {
-        let mut by_leader: BTreeMap<NodeId, Vec<u64>> = BTreeMap::new();
-        for group in groups {
-            match self.dispatcher.find_leader(*group, 0) {
-                Leader::Local => by_leader.entry(self.local.identity().node()).or_default().push(group.0),
-                Leader::Remote(peer) => by_leader.entry(peer.id()).or_default().push(group.0),
-                Leader::Unknown(_) => {}
-            }
-        }
-
-        let mut template = ReadIndexesRequest::default();
-        if let Some(pause) = &mut pause {
-            // Record the leaders before sending, so that a cancelled read still resumes their writes.
-            pause.leaders.extend(by_leader.keys());
-            template.pause = pause.id;
-            template.pause_timeout_ms = pause.timeout.as_millis().try_into().unwrap_or(u32::MAX);
-        }
-
-        let requests = by_leader.into_iter().map(|(leader, groups)| {
-            let request = ReadIndexesRequest { groups, ..template.clone() };
-            async move {
-                match self.local.transport().peer(leader) {
-                    Some(peer) => peer.read_indexes(request).await.unwrap_or_default(),
-                    None => self.dispatcher.own_read_indexes(request).await,
-                }
-            }
-        });
-        let responses = join_all(requests).await.into_iter().flat_map(|response| response.indexes);
-        let mut indexes: BTreeMap<_, _> = responses.map(|found| (GroupId(found.group), found.index)).collect();
-
-        // A single request finds the new leader, or waits for an election.
-        let missing = groups.iter().filter(|group| !indexes.contains_key(group));
-        let barriers =
-            try_join_all(missing.map(|group| self.dispatcher.read_index(ShardId(group.0))).collect::<Vec<_>>()).await?;
-        indexes.extend(barriers.into_iter().map(|barrier| (barrier.group, barrier.index)));
-        Ok(indexes)
     }
 }

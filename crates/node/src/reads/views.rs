@@ -67,7 +67,7 @@ pub(crate) fn query(request: &GetRequest) -> CellQuery<'_> {
 const CHECKSUM_ATTEMPTS_MAX: usize = 100;
 
 /// Returns the applied index of a local shard's group. `view` must have been opened from `snapshot`.
-fn position(open: &OpenShard, view: &View, snapshot: &dyn Reader) -> Result<u64, NodeError> {
+pub(super) fn position(open: &OpenShard, view: &View, snapshot: &dyn Reader) -> Result<u64, NodeError> {
     if open.first == open.keyspace { Ok(view.state().applied) } else { Ok(applied_in(snapshot, open.first)?) }
 }
 
@@ -92,10 +92,18 @@ fn splitting_error(shard: ShardId) -> NodeError {
 }
 
 /// Returns whether views in token order own all `tokens`, or cover the ring exactly if none are given.
-fn covers(views: &[View], tokens: Option<&[Token]>) -> bool {
+pub(super) fn covers(views: &[View], tokens: Option<&[Token]>) -> bool {
     match tokens {
         None => ShardRanges::new(views.iter().map(|view| (view.range(), view.shard())).collect()).is_some(),
         Some(tokens) => tokens.iter().all(|token| views.iter().any(|view| view.range().contains(*token))),
+    }
+}
+
+/// Returns the shards that own `tokens`, or all shards if none are given.
+pub(super) fn shards_of(game: &Game, tokens: Option<&[Token]>) -> BTreeSet<ShardId> {
+    match tokens {
+        None => game.shards.iter().map(|(shard, _)| shard).collect(),
+        Some(tokens) => tokens.iter().map(|token| game.shards.find(*token).0).collect(),
     }
 }
 
@@ -111,7 +119,12 @@ pub fn check_response_size(bytes: usize) -> Result<(), NodeError> {
 
 impl Reads {
     /// Opens a view of a local shard.
-    fn open_local_view(&self, shard: ShardId, open: &OpenShard, snapshot: Arc<dyn Reader>) -> Result<View, NodeError> {
+    pub(super) fn open_local_view(
+        &self,
+        shard: ShardId,
+        open: &OpenShard,
+        snapshot: Arc<dyn Reader>,
+    ) -> Result<View, NodeError> {
         Ok(self.open_view(shard, open.keyspace, snapshot, self.local.files())?.with_sparse(self.sparse.clone()))
     }
 
@@ -267,11 +280,7 @@ impl Reads {
         let began = Instant::now();
         loop {
             let routed = self.dispatcher.game(game).await?;
-            let shards: BTreeSet<ShardId> = match tokens {
-                None => routed.shards.iter().map(|(shard, _)| shard).collect(),
-                Some(tokens) => tokens.iter().map(|token| routed.shards.find(*token).0).collect(),
-            };
-
+            let shards = shards_of(&routed, tokens);
             let error = match self.open_shard_views(&shards, read_indexes).await {
                 Ok(opened) if covers(&opened.views, tokens) => return Ok(opened),
                 // A split is applied in the shard but not yet in this node's shard map, or the reverse.
@@ -301,7 +310,7 @@ impl Reads {
     ) -> Result<ShardViews, NodeError> {
         let (here, remote_shards): (Vec<_>, Vec<_>) =
             shards.iter().partition(|shard| self.local.has_local_replica(**shard));
-        let ((_, mut opened), remote) =
+        let (mut opened, remote) =
             try_join(self.local_views(&here, read_indexes), self.remote_views(&remote_shards)).await?;
         opened.views.extend(remote.views);
         opened.positions.extend(remote.positions);
@@ -309,12 +318,12 @@ impl Reads {
         Ok(opened)
     }
 
-    /// Returns one engine snapshot that includes every acknowledged write to the local `shards`, and a view of each.
+    /// Returns views of local shards, from one engine snapshot that includes every acknowledged write to them.
     pub(crate) async fn local_views(
         &self,
         shards: &[ShardId],
         read_indexes: &BTreeMap<GroupId, u64>,
-    ) -> Result<(Arc<dyn Reader>, ShardViews), NodeError> {
+    ) -> Result<ShardViews, NodeError> {
         let open = || shards.iter().map(|shard| self.local.open_shard(*shard)).collect::<Result<Vec<_>, _>>();
         let deadline = Instant::now() + DEADLINE;
         loop {
@@ -343,7 +352,7 @@ impl Reads {
         }
     }
 
-    /// Returns one engine snapshot in which all `shards` have reached their barriers, and a view of each.
+    /// Returns views from one engine snapshot in which all `shards` have reached their barriers.
     ///
     /// The inner error names a shard that is leaving its group.
     async fn open_views_at_barriers(
@@ -351,7 +360,7 @@ impl Reads {
         shards: &[ShardId],
         open: impl Fn() -> Result<Vec<OpenShard>, NodeError>,
         barriers: &BTreeMap<GroupId, Barrier>,
-    ) -> Result<Result<(Arc<dyn Reader>, ShardViews), ShardId>, NodeError> {
+    ) -> Result<Result<ShardViews, ShardId>, NodeError> {
         loop {
             let mut views = ShardViews::default();
             let mut lagging = None;
@@ -371,7 +380,7 @@ impl Reads {
             }
 
             // All views must share one snapshot, so all are reopened once the lagging shard has caught up.
-            let Some((shard, barrier)) = lagging else { return Ok(Ok((snapshot, views))) };
+            let Some((shard, barrier)) = lagging else { return Ok(Ok(views)) };
             self.dispatcher.wait_until_applied(shard, barrier).await?;
         }
     }

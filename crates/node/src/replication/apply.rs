@@ -26,7 +26,8 @@ use galoo_cluster::{
 };
 use galoo_consensus::{GroupId, StateMachine, log_store::shared::SharedLog};
 use galoo_proto::{Keyspace, Seq, ShardId};
-use tokio::sync::watch;
+use galoo_storage::engine::Reader;
+use tokio::sync::{oneshot, watch};
 
 use super::{
     ApplyProgress, DriverError, Input, Job, Reply, Store,
@@ -45,6 +46,8 @@ const NOTABLE_BYTES: u64 = 256 << 10;
 /// Client writes count as a major change after this many events and mutations.
 const NOTABLE_WRITES: u64 = 1_024;
 
+type CaptureReply = oneshot::Sender<Arc<dyn Reader>>;
+
 pub(super) enum ApplyInput {
     Open {
         group: GroupId,
@@ -62,6 +65,12 @@ pub(super) enum ApplyInput {
         group: GroupId,
         index: u64,
         reply: Reply<()>,
+    },
+    /// Replies with an engine snapshot in which the group has applied exactly `index`.
+    Capture {
+        group: GroupId,
+        index: u64,
+        reply: CaptureReply,
     },
     /// Subscribes to the last sequence number of a shard.
     Follow {
@@ -170,6 +179,8 @@ pub(super) struct ApplyWorker {
     state: ApplyState,
     /// Reads that wait for an index to be applied.
     waiting: HashMap<GroupId, Vec<(u64, Reply<()>)>>,
+    /// Reads that wait for exactly one index.
+    captures: HashMap<GroupId, Vec<(u64, CaptureReply)>>,
     /// The last sequence number of each shard that has subscribers. A subscription does not bypass follower batching.
     followed: HashMap<GroupId, watch::Sender<Seq>>,
     inputs: Sender<Input>,
@@ -187,8 +198,22 @@ impl ApplyWorker {
         store: Arc<Store>,
         log: Arc<SharedLog>,
     ) -> Self {
-        let (machines, queue, steps, colocated, state, waiting, followed) = Default::default();
-        Self { machines, queue, steps, colocated, state, waiting, followed, inputs, applied, failures, store, log }
+        let (machines, queue, steps, colocated, state, waiting, captures, followed) = Default::default();
+        Self {
+            machines,
+            queue,
+            steps,
+            colocated,
+            state,
+            waiting,
+            captures,
+            followed,
+            inputs,
+            applied,
+            failures,
+            store,
+            log,
+        }
     }
 
     /// Handles `first` and the inputs queued behind it, and applies the entries that are due.
@@ -208,7 +233,10 @@ impl ApplyWorker {
                         self.has_waiting_reads(group) || self.is_splitting(group) || entries.iter().any(is_awaited);
                     self.queue.push(group, entries, awaited, Instant::now());
                 }
-                ApplyInput::Await { group, .. } | ApplyInput::Follow { group, .. } | ApplyInput::Job { group, .. } => {
+                ApplyInput::Await { group, .. }
+                | ApplyInput::Capture { group, .. }
+                | ApplyInput::Follow { group, .. }
+                | ApplyInput::Job { group, .. } => {
                     // These inputs must observe the group's delayed entries.
                     let due = self.queue.take_of(self.store.group_of(group));
                     self.apply_batch(due);
@@ -234,7 +262,7 @@ impl ApplyWorker {
 
     /// Returns whether a read is waiting for the group to apply an index.
     fn has_waiting_reads(&self, group: GroupId) -> bool {
-        self.waiting.get(&group).is_some_and(|waiting| !waiting.is_empty())
+        self.waiting.get(&group).is_some_and(|waiting| !waiting.is_empty()) || self.captures.contains_key(&group)
     }
 
     /// Returns whether the group's primary shard is preparing a split. Its entries must not be delayed, because the
@@ -285,6 +313,10 @@ impl ApplyWorker {
                 // Dropping the reply channel fails the read.
                 ReadState::Gone => {}
             },
+            ApplyInput::Capture { group, index, reply } => {
+                self.captures.entry(group).or_default().push((index, reply));
+                self.serve_captures(group);
+            }
             ApplyInput::Follow { group, reply } => {
                 if let Some(last) = self.machines.get(&group).and_then(last_seq) {
                     let followed = self.followed.entry(group).or_insert_with(|| watch::Sender::new(last));
@@ -375,6 +407,22 @@ impl ApplyWorker {
             for (_, reply) in waiting.extract_if(.., |(wanted, _)| machine.has_reached(*wanted)) {
                 let _ = reply.send(Ok(()));
             }
+        }
+        self.serve_captures(group);
+    }
+
+    /// Takes the snapshots that are due in a group. Dropping a reply channel fails its read.
+    fn serve_captures(&mut self, group: GroupId) {
+        let Some(captures) = self.captures.get_mut(&group) else { return };
+        for (index, reply) in std::mem::take(captures).into_iter().filter(|(_, reply)| !reply.is_closed()) {
+            match self.state.exact_read_state(&self.machines, group, index) {
+                ReadState::Ready => drop(reply.send(self.store.engine.snapshot())),
+                ReadState::Waiting => captures.push((index, reply)),
+                ReadState::Failed | ReadState::Gone => {}
+            }
+        }
+        if captures.is_empty() {
+            self.captures.remove(&group);
         }
     }
 }

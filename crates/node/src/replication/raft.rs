@@ -31,8 +31,8 @@ use tokio::sync::watch;
 use tracing::{debug, error, info, warn};
 
 use super::{
-    ApplyInput, ApplyProgress, ApplyThread, DriverError, Input, OpenShard, RelocateOutcome, Replies, Reply, StateEvent,
-    Store, TICK, apply_thread, courier::Courier, end_process, log_latency::LogWriteLatency,
+    ApplyInput, ApplyProgress, ApplyThread, DriverError, HoldInput, Input, OpenShard, RelocateOutcome, Replies, Reply,
+    StateEvent, Store, TICK, apply_thread, courier::Courier, end_process, log_latency::LogWriteLatency,
 };
 use crate::{
     background::scheduler::Change, dispatcher::forward::needs_capacity, resources::disk::Disk, transport::Transport,
@@ -78,9 +78,10 @@ impl RaftThread {
     pub(super) fn run(mut self, inputs: Receiver<Input>) {
         let mut next_tick = Instant::now() + TICK;
         let mut ticks = 0;
+        let mut hold_expires_at = None;
         loop {
-            // Sleep until an input arrives, the deferred inputs are due or the next tick.
-            let until = self.write_at().map_or(next_tick, |at| at.min(next_tick));
+            // Sleep until an input arrives, the deferred inputs are due, a hold expires or the next tick.
+            let until = self.write_at().into_iter().chain(hold_expires_at).fold(next_tick, Instant::min);
             // The apply threads hold senders, so the channel stays connected until `Input::Stop`.
             let first = inputs.recv_timeout(until.saturating_duration_since(Instant::now())).ok();
             if !self.handle_inputs(first.into_iter().chain(inputs.try_iter())) {
@@ -110,6 +111,10 @@ impl RaftThread {
                 self.raft.applied(group, index);
             }
 
+            let now = boot_time();
+            hold_expires_at =
+                self.raft.expire_holds(now).map(|at| Instant::now() + Duration::from_millis(at.0 - now.0));
+
             if let Err(failure) = self.process_ready_batches() {
                 // The log's contents are unknown, so this node can no longer acknowledge anything safely.
                 end_process("the shared log failed", &failure);
@@ -122,7 +127,9 @@ impl RaftThread {
         for input in inputs.take(READY_INPUTS_MAX) {
             match input {
                 Input::Stop => return false,
-                input @ Input::Propose { .. } => self.to_write.push(input),
+                input @ (Input::Propose { .. } | Input::Hold(HoldInput::Mark { is_ordered: true, .. })) => {
+                    self.to_write.push(input)
+                }
                 Input::Step { messages, _permit } => {
                     // Appends must stay in order, because Raft rejects one that overtakes another.
                     let (appends, others): (Vec<_>, _) =
@@ -164,7 +171,7 @@ impl RaftThread {
         }
     }
 
-    fn ticket(&mut self) -> Ticket {
+    pub(super) fn ticket(&mut self) -> Ticket {
         self.tickets += 1;
         Ticket(self.tickets)
     }
@@ -272,6 +279,7 @@ impl RaftThread {
             Input::Progress(reply) => drop(reply.send(self.raft.progress())),
             Input::SetTargetMembers { group, term, members } => self.raft.set_target_members(group, term, &members),
             Input::AnnounceCommit { group } => self.raft.announce_commit(group),
+            Input::Hold(input) => self.handle_hold(input),
             Input::Transfer { group, to } => self.raft.transfer_leader(group, to),
             Input::MayLead(may_lead) => self.raft.set_may_lead(may_lead),
             Input::ApplyFailed { group } => self.raft.apply_failed(group),
@@ -389,6 +397,20 @@ impl RaftThread {
             let failed = driver::take_failed(&effects, &mut self.proposals, &mut self.reads);
             self.send(effects.messages);
 
+            // A new term is published before any of its entries is applied, because a capture is checked against it.
+            if !effects.roles.is_empty() {
+                self.roles.send_modify(|roles| {
+                    for (group, role) in &effects.roles {
+                        debug!(%group, leader = role.leader, term = role.term, leads = role.leads, "Raft role changed");
+                        Arc::make_mut(roles).insert(*group, *role);
+                        // Notify the workers of leader-only work. They see the new role, because this holds the roles'
+                        // write lock.
+                        let shards = self.store.colocated_of(*group).into_iter().chain([ShardId(group.0)]);
+                        shards.for_each(|shard| self.store.changes.notify_change(shard, Change::Minor));
+                    }
+                });
+            }
+
             for (group, keyspace, index) in effects.installed {
                 self.send_to_apply_thread(group, ApplyInput::Swap { group, keyspace: Keyspace(keyspace), index });
             }
@@ -418,19 +440,6 @@ impl RaftThread {
             }
             for reply in failed.unknown {
                 let _ = reply.send(Err(DriverError::OutcomeUnknown));
-            }
-
-            if !effects.roles.is_empty() {
-                self.roles.send_modify(|roles| {
-                    for (group, role) in &effects.roles {
-                        debug!(%group, leader = role.leader, term = role.term, leads = role.leads, "Raft role changed");
-                        Arc::make_mut(roles).insert(*group, *role);
-                        // Notify the workers of leader-only work. They see the new role, because this holds the roles'
-                        // write lock.
-                        let shards = self.store.colocated_of(*group).into_iter().chain([ShardId(group.0)]);
-                        shards.for_each(|shard| self.store.changes.notify_change(shard, Change::Minor));
-                    }
-                });
             }
         }
     }

@@ -2,7 +2,7 @@
 //!
 //! Each shard is read on a node that has it, and then read again. If none of the selected cells changed in between, the
 //! result was the state at the moment between the two rounds. Writes to other players therefore neither disturb the
-//! read nor wait for it. Only if the selected cells keep changing does it pause writes, like a SQL query.
+//! read nor wait for it. Only if the selected cells keep changing does it take a snapshot, like a SQL query.
 
 use std::sync::Arc;
 
@@ -32,7 +32,7 @@ use crate::{
 const SHARDS_READ_MAX: usize = 8;
 /// Maximum players per batched lookup of a single cell. Wider selections are read one player at a time.
 const READ_TOGETHER_MAX: usize = 16;
-/// Rounds of reads before the request pauses writes.
+/// Rounds of reads before the request takes a snapshot.
 const ROUNDS_MAX: usize = 3;
 /// The change token of a response that must not be used: it comes from several views because the shard has just been
 /// split, or a transaction has locked one of the players.
@@ -94,7 +94,7 @@ async fn get_in_rounds(
         previous = Some(round);
     }
     let tokens: Vec<Token> = request.player_ids.iter().map(|player| Token::of(player)).collect();
-    let views = node.reads().open_consistent_views(&of_each.game, Some(&tokens)).await?;
+    let views = node.reads().state_snapshot(&of_each.game, &tokens).await?;
     Ok(GetManyResponse { change_token: 0, ..read_views(views, of_each.clone(), request.player_ids.clone()).await? })
 }
 

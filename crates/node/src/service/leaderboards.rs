@@ -1,8 +1,9 @@
 //! Leaderboard reads. Each one reads a snapshot of all shards of the game, preferably on a node that has them all.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use galoo_proto::{
+    Hlc, Token,
     data::{ReadLeaderboardRequest, ReadLeaderboardResponse},
     leaderboard,
 };
@@ -11,7 +12,7 @@ use tokio::task::spawn_blocking;
 use tonic::Status;
 
 use super::{RequestContext, Service, routing::data_client};
-use crate::NodeError;
+use crate::{Content, NodeError, Staleness};
 
 impl Service {
     /// Reads a leaderboard at one instant. Fails with `UNAVAILABLE` until its backfill has finished.
@@ -24,7 +25,12 @@ impl Service {
         if let Some(peer) = self.route_game(context, &request.game).await? {
             return Ok(data_client(&peer)?.read_leaderboard(peer.request(request)).await?.into_inner());
         }
-        let views = self.node()?.reads().game_snapshot(&request.game).await?;
+        let staleness = Staleness {
+            age_max: Duration::from_millis(request.max_staleness_ms),
+            not_before: None,
+            includes: request.includes.as_ref().map(|write| (Token::of(&write.player_id), Hlc(write.version))),
+        };
+        let views = self.node()?.reads().snapshot_of(&request.game, Content::State, staleness).await?;
 
         // A rank or a short page usually needs only cached rows, and then costs less than a switch to another thread.
         match View::bounded(&views).map(|views| read(views, &request)) {

@@ -16,11 +16,13 @@ use galoo_proto::{
     data::data_client::DataClient,
     limits::GRPC_MESSAGE_BYTES_MAX,
     peer::{
-        CloseCutRequest, FoldEventsRequest, FoldedCells, FreezeStateRequest, GetRowsRequest, GetRowsResponse,
-        MergeReadyRequest, NotDone, OpenCutRequest, OpenCutResponse, ProbeRequest, ProbeResponse, ProposeRequest,
-        PullSnapshotRequest, RaftMessage, ReadIndexRequest, ReadIndexesRequest, ReadIndexesResponse,
-        ReadSegmentRequest, ResumeWritesRequest, ResumeWritesResponse, ScanRowsRequest, ScanRowsResponse,
-        SplitReadyRequest, not_done::Reason, peer_client::PeerClient, propose_response, read_index_response,
+        CloseCutRequest, FoldEventsRequest, FoldedCells, FreezeStateRequest, GetRowsRequest, GetRowsResponse, LastSeqs,
+        MarkRequest, MarkResponse, MergeReadyRequest, NotDone, OpenCutRequest, OpenCutResponse, ProbeRequest,
+        ProbeResponse, ProposeRequest, PullSnapshotRequest, RaftMessage, ReadIndexRequest, ReadIndexesRequest,
+        ReadIndexesResponse, ReadSegmentRequest, ReleaseRequest, ReleaseResponse, ResolveInCutRequest,
+        ResolveInCutResponse, ResumeWritesRequest, ResumeWritesResponse, ScanRowsRequest, ScanRowsResponse,
+        SplitReadyRequest, WatchLastSeqsRequest, not_done::Reason, peer_client::PeerClient, propose_response,
+        read_index_response,
     },
     streams::ChannelPool,
 };
@@ -81,6 +83,7 @@ pub struct Peer {
     pool: watch::Sender<Option<ChannelPool>>,
     /// Notified when the peer is seen alive, which ends the reconnection backoff.
     heard: Notify,
+    sent: SentMessages,
 }
 
 /// The candidate addresses of a peer.
@@ -99,6 +102,23 @@ struct Forward {
 }
 
 /// Converts a peer's failure response into an error.
+fn sent_counter(kind: &'static str) -> metrics::Counter {
+    metrics::counter!("galoo_peer_messages_total", "kind" => kind)
+}
+
+/// The counters of the frequent messages.
+struct SentMessages {
+    raft: metrics::Counter,
+    liveness: metrics::Counter,
+    proposals: metrics::Counter,
+}
+
+impl Default for SentMessages {
+    fn default() -> Self {
+        Self { raft: sent_counter("Raft"), liveness: sent_counter("Liveness"), proposals: sent_counter("Propose") }
+    }
+}
+
 fn not_done(response: NotDone) -> DriverError {
     match response.reason() {
         Reason::NotLeader => DriverError::NotLeader { leader: response.leader },
@@ -135,6 +155,7 @@ impl Peer {
             channel: watch::channel(None).0,
             pool: watch::channel(None).0,
             heard: Notify::new(),
+            sent: SentMessages::default(),
         });
         let task = supervisor.spawn("peer", peer.clone().run(waiting)).abort_handle();
         (peer, task)
@@ -200,6 +221,9 @@ impl Peer {
 
     /// Queues Raft messages. Returns the groups of the dropped messages.
     pub(super) fn send(&self, messages: Vec<RaftMessage>) -> Vec<GroupId> {
+        let liveness = messages.iter().filter(|message| GroupId(message.group) == GroupId::NODES).count();
+        self.sent.liveness.increment(liveness as u64);
+        self.sent.raft.increment((messages.len() - liveness) as u64);
         let dropped = self.outbox.push(messages);
         if !dropped.is_empty() {
             let counter = metrics::counter!("galoo_raft_messages_dropped_total", "to" => self.id.to_string());
@@ -222,6 +246,7 @@ impl Peer {
         let (reply, response) = oneshot::channel();
         let sent = self.commands.send(Forward { group, command, reply });
         sent.map_err(|_| NotSent(self.id))?;
+        self.sent.proposals.increment(1);
         // A command that was sent without a response may have been committed.
         Ok(async { response.await.unwrap_or(Err(DriverError::OutcomeUnknown)) })
     }
@@ -241,6 +266,21 @@ impl Peer {
     /// Requests the read indexes of groups that the peer leads, optionally pausing their writes.
     pub async fn read_indexes(&self, request: ReadIndexesRequest) -> Result<ReadIndexesResponse, Status> {
         self.call(READ_INDEX_TIMEOUT, request, async |client, request| client.read_indexes(request).await).await
+    }
+
+    /// Holds groups that the peer leads.
+    pub async fn mark(&self, request: MarkRequest) -> Result<MarkResponse, Status> {
+        self.call(READY_TIMEOUT, request, async |client, request| client.mark(request).await).await
+    }
+
+    /// Ends those holds.
+    pub async fn release(&self, request: ReleaseRequest) -> Result<ReleaseResponse, Status> {
+        self.call(OPEN_SNAPSHOT_TIMEOUT, request, async |client, request| client.release(request).await).await
+    }
+
+    /// Opens a copy of a read snapshot on the peer, with resolved transactions.
+    pub async fn resolve_in_snapshot(&self, request: ResolveInCutRequest) -> Result<ResolveInCutResponse, Status> {
+        self.call(FETCH_TIMEOUT, request, async |client, request| client.resolve_in_cut(request).await).await
     }
 
     /// Ends a write pause on the peer.
@@ -311,6 +351,11 @@ impl Peer {
         self.call(OPEN_SNAPSHOT_TIMEOUT, request, async |client, request| client.open_cut(request).await).await
     }
 
+    /// Starts the peer's reports of the last sequence numbers of its shards.
+    pub async fn watch_last_seqs(&self, request: WatchLastSeqsRequest) -> Result<tonic::Streaming<LastSeqs>, Status> {
+        self.call(FETCH_TIMEOUT, request, async |client, request| client.watch_last_seqs(request).await).await
+    }
+
     /// Releases a read snapshot on the peer.
     pub async fn close_snapshot(&self, snapshot_id: u64) -> Result<(), Status> {
         let request = CloseCutRequest { cut: snapshot_id };
@@ -356,6 +401,9 @@ impl Peer {
 
     /// Wraps a message in a request with this node's identity, which also prevents it from being forwarded again.
     pub fn request<T>(&self, message: T) -> Request<T> {
+        // The label is the request's type without its path, or `Query` for a call of the query channel.
+        let name = std::any::type_name::<T>().rsplit("::").next().unwrap_or_default().trim_end_matches('>');
+        sent_counter(if name == "()" { "Query" } else { name.trim_end_matches("Request") }).increment(1);
         self.stated.request(self.id, message)
     }
 

@@ -10,11 +10,13 @@ use galoo_proto::{
     peer::{
         AdmitRequest, AdmitResponse, ChecksumReplicaRequest, CloseCutRequest, CloseCutResponse, FoldEventsRequest,
         FoldEventsResponse, FreezeStateRequest, FreezeStateResponse, GetRowsRequest, GetRowsResponse, IdentifyRequest,
-        IdentifyResponse, JoinRequest, JoinResponse, MergeReadyRequest, MergeReadyResponse, NotDone, OpenCutRequest,
-        OpenCutResponse, ProbeRequest, ProbeResponse, ProposeRequest, ProposeResponse, PullSnapshotRequest,
-        PullSnapshotResponse, ReadIndexRequest, ReadIndexResponse, ReadIndexesRequest, ReadIndexesResponse,
-        ReadSegmentRequest, ReadSegmentResponse, ResumeWritesRequest, ResumeWritesResponse, ScanRowsRequest,
-        ScanRowsResponse, SplitReadyRequest, SplitReadyResponse, WasRemovedRequest, WasRemovedResponse,
+        IdentifyResponse, JoinRequest, JoinResponse, LastSeqs, MarkRequest, MarkResponse, MergeReadyRequest,
+        MergeReadyResponse, NotDone, OpenCutRequest, OpenCutResponse, ProbeRequest, ProbeResponse, ProposeRequest,
+        ProposeResponse, PullSnapshotRequest, PullSnapshotResponse, ReadIndexRequest, ReadIndexResponse,
+        ReadIndexesRequest, ReadIndexesResponse, ReadSegmentRequest, ReadSegmentResponse, ReleaseRequest,
+        ReleaseResponse, ResolveInCutRequest, ResolveInCutResponse, ResumeWritesRequest, ResumeWritesResponse,
+        ScanRowsRequest, ScanRowsResponse, SplitReadyRequest, SplitReadyResponse, WasRemovedRequest,
+        WasRemovedResponse, WatchLastSeqsRequest,
         not_done::Reason,
         peer_server::{Peer, PeerServer},
         propose_response, read_index_response,
@@ -203,6 +205,19 @@ impl Peer for PeerService {
         node.maintenance().checksum_replica(request.into_inner(), self.0.stopping()).await.map(Response::new)
     }
 
+    type WatchLastSeqsStream = futures::stream::BoxStream<'static, Result<LastSeqs, Status>>;
+
+    async fn watch_last_seqs(
+        &self,
+        request: Request<WatchLastSeqsRequest>,
+    ) -> Result<Response<Self::WatchLastSeqsStream>, Status> {
+        let node = self.checked(request.metadata())?;
+        let reports = node.reads().report_last_seqs(request.into_inner()).await?;
+        let mut stopping = self.0.stopping();
+        let stopped = async move { drop(stopping.wait_for(|stopping| *stopping).await) };
+        Ok(Response::new(reports.take_until(stopped).boxed()))
+    }
+
     async fn split_ready(&self, request: Request<SplitReadyRequest>) -> Result<Response<SplitReadyResponse>, Status> {
         let node = self.checked(request.metadata())?;
         Ok(Response::new(SplitReadyResponse { ready: node.placement().split_ready(request.into_inner()).await }))
@@ -274,6 +289,21 @@ impl Peer for PeerService {
         request: Request<ResumeWritesRequest>,
     ) -> Result<Response<ResumeWritesResponse>, Status> {
         Ok(Response::new(self.checked(request.metadata())?.dispatcher().resume_writes(request.into_inner())))
+    }
+
+    async fn mark(&self, request: Request<MarkRequest>) -> Result<Response<MarkResponse>, Status> {
+        Ok(Response::new(self.checked(request.metadata())?.reads().serve_marks(request.into_inner()).await))
+    }
+
+    async fn release(&self, request: Request<ReleaseRequest>) -> Result<Response<ReleaseResponse>, Status> {
+        Ok(Response::new(self.checked(request.metadata())?.reads().serve_release(request.into_inner()).await))
+    }
+
+    async fn resolve_in_cut(
+        &self,
+        request: Request<ResolveInCutRequest>,
+    ) -> Result<Response<ResolveInCutResponse>, Status> {
+        self.read(request, |node, request| Ok(node.reads().resolve_in_served(request)?)).await
     }
 
     async fn probe(&self, request: Request<ProbeRequest>) -> Result<Response<ProbeResponse>, Status> {

@@ -12,7 +12,7 @@ fn hashed(scope: &str, key: &str, content_hash: u64) -> Idempotency {
     hash.update(key.as_bytes());
     let hash = hash.digest128();
     #[allow(clippy::cast_possible_truncation, reason = "splits a number into its halves")]
-    Idempotency { key_high: (hash >> 64) as u64, key_low: hash as u64, content_hash }
+    Idempotency { key_high: (hash >> 64) as u64, key_low: hash as u64, content_hash, sequence: 0 }
 }
 
 pub(super) fn of_append(key: &str, events: &[Event]) -> Idempotency {
@@ -29,6 +29,12 @@ pub(super) fn of_append(key: &str, events: &[Event]) -> Idempotency {
 pub(super) fn of_transaction(request: &TransactRequest) -> Option<Idempotency> {
     let first = request.writes.first().filter(|_| !request.idempotency_key.is_empty())?;
     Some(hashed(&first.player_id, &request.idempotency_key, xxh3_64(&request.encode_to_vec())))
+}
+
+/// Identifies a request by its sender, which the request's key names, and its number. No player is part of the hash, so
+/// that a sender has one row per shard.
+pub(super) fn in_sequence(request: &TransactRequest, sequence: u64) -> Idempotency {
+    Idempotency { sequence, ..hashed("", &request.idempotency_key, xxh3_64(&request.encode_to_vec())) }
 }
 
 /// Gives `time_ms` to the events without a time. Call it after hashing, so that a later retry has the same hash.

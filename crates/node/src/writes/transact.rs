@@ -28,6 +28,13 @@ const DROP_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// A transaction's result, and the sequence number of its first event in the home shard.
 type Completed = Result<Result<(Transacted, u64), Rejection>, NodeError>;
 
+/// The parts of a transaction that only the node itself can set.
+#[derive(Default)]
+struct Options {
+    erased: Option<Hlc>,
+    sequence: Option<u64>,
+}
+
 impl Writes {
     /// Changes several players of a game, all or nothing.
     pub async fn transact(
@@ -43,7 +50,7 @@ impl Writes {
         request: TransactRequest,
         default_time_ms: i64,
     ) -> Result<Result<Transacted, Rejection>, NodeError> {
-        Ok(self.run_transaction(request, default_time_ms, None).await?.map(|(transacted, _)| transacted))
+        Ok(self.run_transaction(request, default_time_ms, Options::default()).await?.map(|(transacted, _)| transacted))
     }
 
     /// Like [`Self::transact`]. If `erased` is given, it is a precondition: the time of the last erasure in the first
@@ -53,7 +60,22 @@ impl Writes {
         request: TransactRequest,
         erased: Option<Hlc>,
     ) -> Result<Result<Transacted, Rejection>, NodeError> {
-        let completed = self.run_transaction(request, self.clock.cluster_time_ms().cast_signed(), erased).await?;
+        let completed = self
+            .run_transaction(request, self.clock.cluster_time_ms().cast_signed(), Options { erased, sequence: None })
+            .await?;
+        Ok(completed.map(|(transacted, _)| transacted))
+    }
+
+    /// Like [`Self::transact`], for a sender that uses one idempotency key for all its requests, one at a time, and
+    /// numbers them from 1. A shard then stores only its last outcome. Needs cluster version 3.
+    pub async fn transact_in_sequence(
+        self: &Arc<Self>,
+        request: TransactRequest,
+        sequence: u64,
+    ) -> Result<Result<Transacted, Rejection>, NodeError> {
+        self.local.require_version(ClusterVersion::V3, "a sequence of transactions")?;
+        let options = Options { erased: None, sequence: Some(sequence) };
+        let completed = self.run_transaction(request, self.clock.cluster_time_ms().cast_signed(), options).await?;
         Ok(completed.map(|(transacted, _)| transacted))
     }
 
@@ -69,7 +91,8 @@ impl Writes {
         };
         let writes = vec![PlayerWrite { player_id, preconditions, mutations, events }];
         let request = TransactRequest { game, writes, idempotency_key: key.to_owned(), source: false, sink: false };
-        let completed = self.run_transaction(request, self.clock.cluster_time_ms().cast_signed(), None).await?;
+        let completed =
+            self.run_transaction(request, self.clock.cluster_time_ms().cast_signed(), Options::default()).await?;
         Ok(completed.map(|(Transacted { version, results, duplicate }, first_seq)| {
             let values = results.into_iter().flat_map(|result| result.values).collect();
             Mutated { version, values, duplicate, first_seq }
@@ -80,7 +103,7 @@ impl Writes {
         self: &Arc<Self>,
         mut request: TransactRequest,
         default_time_ms: i64,
-        erased: Option<Hlc>,
+        Options { erased, sequence }: Options,
     ) -> Completed {
         let deadline = Instant::now() + DEADLINE;
         let game = self.dispatcher.game(&request.game).await?;
@@ -89,7 +112,10 @@ impl Writes {
         self.activity.count_operations(&game, request.writes.iter().map(|write| write.player_id.as_str()));
 
         // This comes before the events get default times, which differ between retries.
-        let key = idempotency::of_transaction(&request);
+        let key = match sequence {
+            Some(sequence) => Some(idempotency::in_sequence(&request, sequence)),
+            None => idempotency::of_transaction(&request),
+        };
         for write in &mut request.writes {
             check_json(&write.mutations)?;
             idempotency::stamp_events(&mut write.events, default_time_ms);

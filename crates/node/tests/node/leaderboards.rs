@@ -29,7 +29,13 @@ fn create(node: &TestNode, name: &str, mode: Mode) {
 /// Returns the first entries as `"rank player score"`.
 fn top(node: &TestNode, name: &str) -> Vec<String> {
     let query = Some(Query::Top(Top { limit: 10, offset: 0 }));
-    let request = ReadLeaderboardRequest { game: GAME.into(), leaderboard: name.into(), at_ms: None, query };
+    let request = ReadLeaderboardRequest {
+        game: GAME.into(),
+        leaderboard: name.into(),
+        at_ms: None,
+        query,
+        ..Default::default()
+    };
     let response = node.run(node.service.read_leaderboard(RequestContext::default(), request));
     let entries = response.expect("the leaderboard is read").entries.into_iter();
     let entries = entries.map(|entry| match entry.score.and_then(|score| score.kind) {

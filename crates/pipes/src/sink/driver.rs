@@ -12,14 +12,8 @@
 
 use std::{sync::Arc, time::Duration};
 
-use futures::future::select_all;
-use galoo_node::{Node, NodeError, unix_ms};
-use galoo_proto::{
-    GameId, Hlc, ShardId,
-    data::ShardPosition,
-    limits::EVENT_BYTES_MAX,
-    pipes::{Pipe, Sink},
-};
+use galoo_node::{LastSeqWatch, Node, NodeError, unix_ms};
+use galoo_proto::{GameId, Hlc, ShardId, data::ShardPosition, limits::EVENT_BYTES_MAX, pipes::Sink};
 use galoo_storage::view::View;
 use prost::Message;
 use tokio::time::{Instant, sleep, timeout};
@@ -44,9 +38,11 @@ const BATCH_SEQS_MAX: u64 = 5_000_000;
 const SKIP_COMMIT_DELAY: Duration = Duration::from_millis(500);
 /// Interval between the scans of a sink that accumulates events, and of one whose filter skips all of them.
 const SCAN_INTERVAL: Duration = Duration::from_millis(50);
-/// Interval between scans while a shard has no replica on this node, and between looks at the shard map.
+/// Interval between scans while a node does not report the new events of its shards.
 const POLL: Duration = Duration::from_millis(500);
-/// Interval between scans while this node's replicas show nothing new, in case one of them has fallen behind.
+/// The longest time for which scans skip the shards that have reported nothing new.
+const COMPLETE_SCAN_INTERVAL: Duration = Duration::from_secs(5);
+/// Interval between scans while the replicas report nothing new, in case one of them has fallen behind.
 const IDLE_MAX: Duration = Duration::from_secs(60);
 /// Maximum delay that a destination may request.
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(3_600);
@@ -137,8 +133,16 @@ pub(crate) async fn run(
         retains_events: thresholds.wait.is_zero(),
         backlog: state.backlog.clone().into(),
     });
-    let mut driver =
-        Driver { context, checkpoint, scanner, wait: thresholds.wait, state, confirmation: None, rotation: 0 };
+    let mut driver = Driver {
+        context,
+        checkpoint,
+        scanner,
+        wait: thresholds.wait,
+        state,
+        confirmation: None,
+        rotation: 0,
+        watch: None,
+    };
     let mut events = None;
     loop {
         if let Some(intent) = driver.state.intent.clone() {
@@ -161,6 +165,8 @@ struct Driver<'a> {
     confirmation: Option<Change>,
     /// The number of scans in this run.
     rotation: u64,
+    /// The watch of the shards, and the time of the last scan of all of them.
+    watch: Option<(LastSeqWatch, Instant)>,
 }
 
 impl Driver<'_> {
@@ -169,11 +175,33 @@ impl Driver<'_> {
         if self.wait.is_zero() { &budget.immediate } else { &budget.accumulated }
     }
 
-    async fn views(&self) -> Result<Vec<View>, PipeError> {
-        let views = self.context.node.reads().game_views(&self.context.pipe.game).await?;
+    /// Opens the shards with events in `(after, through]` if the watch can tell them, and otherwise all. Also returns
+    /// whether they are all.
+    async fn views(
+        &self,
+        between: Option<(&[ShardPosition], &[ShardPosition])>,
+    ) -> Result<(Vec<View>, bool), PipeError> {
+        let selected = match (&self.watch, between) {
+            (Some((watch, _)), Some((after, through))) => watch.views_between(after, through).await?,
+            _ => None,
+        };
+        let opened = match selected {
+            Some(views) => (views, false),
+            None => (self.context.node.reads().game_views(&self.context.pipe.game).await?, true),
+        };
         // The game may have been dropped, and its name reused.
         self.checkpoint.check_declaration()?;
-        Ok(views)
+        Ok(opened)
+    }
+
+    /// Waits until the game may have events after `position`.
+    async fn wait_for_events(&mut self, position: &[ShardPosition]) {
+        if let Some((watch, _)) = &mut self.watch
+            && watch.wait_for_events(position).await
+        {
+            return;
+        }
+        sleep(POLL).await;
     }
 
     async fn commit(&mut self, error: String) -> Result<(), PipeError> {
@@ -236,28 +264,35 @@ impl Driver<'_> {
                 if has_advanced {
                     sleep(SCAN_INTERVAL).await;
                 }
-                let Context { node, pipe, .. } = self.context;
-                let _ =
-                    timeout(due.saturating_duration_since(Instant::now()), changed(node, pipe, &found.through)).await;
+                let wait = self.wait_for_events(&found.through);
+                let _ = timeout(due.saturating_duration_since(Instant::now()), wait).await;
             }
         }
     }
 
     async fn scan(&mut self, mut found: Found) -> Result<(Found, Reservation), PipeError> {
         let began_ms = unix_ms();
-        let views = self.views().await?;
+        let recent = self.watch.as_ref().filter(|(_, scanned)| scanned.elapsed() < COMPLETE_SCAN_INTERVAL);
+        let ends = recent.map(|(watch, _)| watch.ends());
+        let (views, is_complete) = self.views(ends.as_deref().map(|ends| (&found.through[..], ends))).await?;
+        if is_complete {
+            let is_current = |watch: &LastSeqWatch| !watch.has_ended() && watch.ends().len() == views.len();
+            let watch = self.watch.take().map(|(watch, _)| watch).filter(is_current);
+            let restart = || self.context.node.reads().watch_last_seqs(&self.context.pipe.game, &views);
+            self.watch = Some((watch.unwrap_or_else(restart), Instant::now()));
+        }
         let bytes = if self.scanner.retains_events { self.scanner.bytes_max + EVENT_BYTES_MAX } else { 0 };
         let mut reservation = self.pool().reserve(bytes).await?;
         self.rotation += 1;
         let scanner = self.scanner.clone();
         let rotation = self.rotation;
         let scan = move || {
-            scanner.scan(&views, &mut found, rotation)?;
+            scanner.scan(&views, is_complete, &mut found, rotation)?;
             Ok(found)
         };
         let mut found = self.context.budget.run(scan).await?;
         reservation.shrink_to(found.bytes);
-        if found.is_at_end {
+        if found.is_at_end && is_complete {
             found.caught_up_ms = began_ms;
         }
         Ok((found, reservation))
@@ -275,7 +310,7 @@ impl Driver<'_> {
 
     async fn read(&self, intent: &Intent) -> Result<Loaded, PipeError> {
         let reservation = self.pool().reserve(intent.bytes as usize).await?;
-        let views = self.views().await?;
+        let (views, _) = self.views(Some((&self.state.position, &intent.through))).await?;
         let scanner = self.scanner.clone();
         let after = self.state.position.clone();
         let through = intent.through.clone();
@@ -328,42 +363,6 @@ impl Driver<'_> {
             ));
         }
         Ok(())
-    }
-}
-
-/// Waits until the game may have events after `position`. Contacts no other node.
-async fn changed(node: &Node, pipe: &Pipe, position: &[ShardPosition]) {
-    let mut waits = Vec::new();
-    for ShardPosition { shard, seq } in position.iter().copied() {
-        let followed = if node.local().has_local_replica(ShardId(shard)) {
-            node.reads().watch_last_seq(ShardId(shard)).await.ok()
-        } else {
-            None
-        };
-        waits.push(Box::pin(async move {
-            let is_followed = match followed {
-                Some(mut last) => last.wait_for(|last| last.0 > seq).await.is_ok(),
-                None => false,
-            };
-            if !is_followed {
-                sleep(POLL).await;
-            }
-        }));
-    }
-    let was_split = async {
-        loop {
-            sleep(POLL).await;
-            if node.local().router().game(&pipe.game).is_none_or(|game| game.shards.iter().count() != position.len()) {
-                return;
-            }
-        }
-    };
-    if waits.is_empty() {
-        return was_split.await;
-    }
-    tokio::select! {
-        _ = select_all(waits) => {}
-        () = was_split => {}
     }
 }
 

@@ -4,7 +4,7 @@
 //! leave gaps, as does retention in the events that predate the sink. A gap that could have such a cause counts as a
 //! loss only if retention has reached the time at which the sink was last caught up.
 
-use std::sync::Arc;
+use std::{collections::HashSet, sync::Arc};
 
 use galoo_proto::{Hlc, Seq, data::ShardPosition, value::StoredEvent};
 use galoo_storage::{
@@ -118,7 +118,9 @@ impl Scanner {
     }
 
     /// Extends `found` until it is full or the shards end. `rotation` selects the first shard, so that none starves.
-    pub(super) fn scan(&self, views: &[View], found: &mut Found, rotation: u64) -> Result<()> {
+    ///
+    /// Unless `is_complete`, `views` omits shards without new events, and `found` must list all shards of the game.
+    pub(super) fn scan(&self, views: &[View], is_complete: bool, found: &mut Found, rotation: u64) -> Result<()> {
         let mut seqs = positions::resolve(&found.through, views);
         let backlog = positions::resolve(&self.backlog, views);
         let first = (rotation % views.len().max(1) as u64) as usize;
@@ -133,8 +135,10 @@ impl Scanner {
             seqs[index] = through;
         }
         found.is_at_end = views.iter().zip(&seqs).all(|(view, seq)| *seq >= view.state().last_seq);
-        found.through =
-            views.iter().zip(seqs).map(|(view, seq)| ShardPosition { shard: view.shard().0, seq }).collect();
+        let scanned = views.iter().zip(seqs).map(|(view, seq)| ShardPosition { shard: view.shard().0, seq });
+        let shards: HashSet<u64> = views.iter().map(|view| view.shard().0).collect();
+        found.through.retain(|at| !is_complete && !shards.contains(&at.shard));
+        found.through.extend(scanned);
         Ok(())
     }
 

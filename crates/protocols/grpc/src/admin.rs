@@ -326,7 +326,8 @@ impl Admin for AdminService {
             }));
         }
         let node = self.0.node_handle().starting_node()?;
-        let mut status = node.status().own_status().await?;
+        let scope = if request.get_ref().local { request.get_ref().scope() } else { Default::default() };
+        let mut status = node.status().own_status_of(scope).await?;
         if !request.get_ref().local && !RequestContext::of(&request).is_forwarded {
             node.status().complete_status(&mut status).await;
         }

@@ -6,40 +6,78 @@ use std::{
     collections::HashMap,
     io,
     net::{Ipv4Addr, SocketAddr},
+    pin::pin,
     time::{Duration, Instant},
 };
 
 use axum::{
+    Router,
     body::Body,
-    extract::{Request, connect_info::Connected},
+    extract::{ConnectInfo, Request},
     http::{HeaderValue, Method, StatusCode, header::WWW_AUTHENTICATE},
     middleware::Next,
     response::{IntoResponse, Response},
-    serve::IncomingStream,
 };
+use futures::future::BoxFuture;
 use galoo_node::{
     service::{CallOutcome, record_call},
     transport::listener::{Connection, Listener, Socket},
 };
 use galoo_proto::streams::with_guard;
+use hyper::{
+    body::Incoming,
+    service::{Service, service_fn},
+};
+use hyper_util::{
+    rt::{TokioExecutor, TokioIo},
+    server::conn::auto,
+    service::TowerToHyperService,
+};
 use metrics::{Counter, Histogram};
+use tokio::sync::watch;
 
 use crate::{Context, PROTOCOL, error::ApiError, is_live_rollup, is_monitoring};
 
-/// A [`Listener`] for [`axum::serve()`].
-pub(super) struct HttpListener(pub(super) Listener);
+/// Maximum size of an HTTP/1 connection's read buffer, and so of a request's line and headers.
+const BUFFER_BYTES_MAX: usize = 64 << 10;
 
-impl axum::serve::Listener for HttpListener {
-    type Io = Socket;
-    /// Handlers get the client's address from [`Client`] instead.
-    type Addr = Option<SocketAddr>;
-
-    async fn accept(&mut self) -> (Socket, Self::Addr) {
-        (self.0.accept().await, None)
+/// Serves `routes` until `stopped` resolves and the requests in flight have ended.
+pub(super) async fn serve(
+    routes: Router,
+    mut listener: Listener,
+    mut stopped: BoxFuture<'static, ()>,
+) -> io::Result<()> {
+    let stop = watch::Sender::new(());
+    loop {
+        let socket = tokio::select! {
+            socket = listener.accept() => socket,
+            () = &mut stopped => break,
+        };
+        tokio::spawn(serve_connection(routes.clone(), socket, stop.subscribe()));
     }
+    drop(listener);
+    stop.send_replace(());
+    stop.closed().await;
+    Ok(())
+}
 
-    fn local_addr(&self) -> io::Result<Self::Addr> {
-        self.0.local_addr().map(Some)
+async fn serve_connection(routes: Router, socket: Socket, mut stop: watch::Receiver<()>) {
+    let client = Client::of(&socket);
+    let routes = TowerToHyperService::new(routes);
+    let service = service_fn(move |mut request: Request<Incoming>| {
+        request.extensions_mut().insert(ConnectInfo(client.clone()));
+        routes.call(request)
+    });
+    let mut builder = auto::Builder::new(TokioExecutor::new());
+    builder.http1().max_buf_size(BUFFER_BYTES_MAX);
+    let mut connection = pin!(builder.serve_connection(TokioIo::new(socket), service));
+    // An error only means that the client has gone or has sent no valid request.
+    tokio::select! {
+        _ = &mut connection => {}
+        _ = stop.changed() => {
+            connection.as_mut().graceful_shutdown();
+            let _ = connection.await;
+        }
     }
 }
 
@@ -51,9 +89,9 @@ pub(super) struct Client {
     pub(super) addr: SocketAddr,
 }
 
-impl Connected<IncomingStream<'_, HttpListener>> for Client {
-    fn connect_info(stream: IncomingStream<'_, HttpListener>) -> Self {
-        let (addresses, connection) = <Socket as tonic::transport::server::Connected>::connect_info(stream.io());
+impl Client {
+    fn of(socket: &Socket) -> Self {
+        let (addresses, connection) = <Socket as tonic::transport::server::Connected>::connect_info(socket);
         Self { connection, addr: addresses.remote_addr().unwrap_or(SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0))) }
     }
 }

@@ -10,7 +10,7 @@ use galoo_node::{access::Action, service::RequestContext};
 use galoo_proto::{
     data::{
         LeaderboardEntry, ReadLeaderboardRequest,
-        read_leaderboard_request::{Among, Around, Query as Selection, Top},
+        read_leaderboard_request::{Among, Around, Query as Selection, Top, Write},
     },
     limits::PLAYERS_READ_MAX,
 };
@@ -43,6 +43,16 @@ struct QueryJson {
     around: Option<AroundJson>,
     among: Option<List<PlayerId, PLAYERS_READ_MAX>>,
     at_ms: Option<i64>,
+    max_staleness_ms: Option<u64>,
+    includes: Option<WriteJson>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct WriteJson {
+    player_id: PlayerId,
+    /// A string, as in all responses, because JavaScript cannot hold 64-bit integers.
+    version: String,
 }
 
 #[derive(Deserialize)]
@@ -68,6 +78,24 @@ fn around(player_id: String, before: Option<u32>, after: Option<u32>) -> Selecti
     Selection::Around(Around { player_id, before: before.unwrap_or_default(), after: after.unwrap_or_default() })
 }
 
+/// Builds a request from the parameters that both `GET` routes accept.
+fn request_of(
+    game: String,
+    leaderboard: String,
+    selection: Selection,
+    mut query: Query,
+) -> Result<ReadLeaderboardRequest, ApiError> {
+    let at_ms = query.take("at_ms")?;
+    let max_staleness_ms = query.take("max_staleness_ms")?.unwrap_or_default();
+    let includes = match (query.take("includes_player")?, query.take("includes_version")?) {
+        (Some(player_id), Some(version)) => Some(Write { player_id, version }),
+        (None, None) => None,
+        _ => return Err(ApiError::invalid("includes_player and includes_version must be given together")),
+    };
+    query.finish()?;
+    Ok(ReadLeaderboardRequest { game, leaderboard, at_ms, query: Some(selection), max_staleness_ms, includes })
+}
+
 async fn get_top(
     State(context): State<Context>,
     path: Result<Path<(String, String)>, PathRejection>,
@@ -77,9 +105,8 @@ async fn get_top(
     let Path((game, leaderboard)) = path?;
     admit_read(&context, &caller, &game).await?;
     let mut query = Query::parse(query.as_deref());
-    let (selection, at_ms) = (top(query.take("limit")?, query.take("offset")?), query.take::<i64>("at_ms")?);
-    query.finish()?;
-    read(&context, ReadLeaderboardRequest { game, leaderboard, at_ms, query: Some(selection) }).await
+    let selection = top(query.take("limit")?, query.take("offset")?);
+    read(&context, request_of(game, leaderboard, selection, query)?).await
 }
 
 async fn get_around(
@@ -91,9 +118,8 @@ async fn get_around(
     let Path((game, leaderboard, player)) = path?;
     admit_read(&context, &caller, &game).await?;
     let mut query = Query::parse(query.as_deref());
-    let (selection, at_ms) = (around(player, query.take("before")?, query.take("after")?), query.take::<i64>("at_ms")?);
-    query.finish()?;
-    read(&context, ReadLeaderboardRequest { game, leaderboard, at_ms, query: Some(selection) }).await
+    let selection = around(player, query.take("before")?, query.take("after")?);
+    read(&context, request_of(game, leaderboard, selection, query)?).await
 }
 
 async fn post_query(
@@ -111,7 +137,19 @@ async fn post_query(
         (None, None, Some(ids)) => Selection::Among(Among { player_ids: ids.convert("among", |id| Ok(id.0))? }),
         _ => return Err(ApiError::invalid("the request must have exactly one of top, around and among")),
     };
-    read(&context, ReadLeaderboardRequest { game, leaderboard, at_ms: given.at_ms, query: Some(selection) }).await
+    let write = |WriteJson { player_id, version }| match version.parse() {
+        Ok(version) => Ok(Write { player_id: player_id.0, version }),
+        Err(_) => Err(ApiError::invalid("includes.version must be a version that a write returned")),
+    };
+    let request = ReadLeaderboardRequest {
+        game,
+        leaderboard,
+        at_ms: given.at_ms,
+        query: Some(selection),
+        max_staleness_ms: given.max_staleness_ms.unwrap_or_default(),
+        includes: given.includes.map(write).transpose()?,
+    };
+    read(&context, request).await
 }
 
 async fn read(context: &Context, request: ReadLeaderboardRequest) -> Result<Response, ApiError> {

@@ -51,12 +51,7 @@ use axum::{
 use futures::future::BoxFuture;
 use galoo_node::{NodeHandle, access::Security, service::Service, transport::listener::Listener};
 
-use self::{
-    access::Caller,
-    body::Budget,
-    connections::{Client, HttpListener},
-    error::ApiError,
-};
+use self::{access::Caller, body::Budget, connections::Client, error::ApiError};
 pub use self::{
     ingest::serve_ingest,
     rpc::RpcRunner,
@@ -157,8 +152,7 @@ fn serve_routes(
         .method_not_allowed_fallback(unknown_method)
         .layer(middleware::from_fn_with_state(Arc::new(context.clone()), intercept))
         .with_state(context);
-    let service = routes.into_make_service_with_connect_info::<Client>();
-    Box::pin(axum::serve(HttpListener(listener), service).with_graceful_shutdown(stopped).into_future())
+    Box::pin(connections::serve(routes, listener, stopped))
 }
 
 /// The middleware of all routes. It is one layer, because each layer clones and boxes the route for every request.

@@ -52,6 +52,8 @@ pub struct SqlRequest {
     pub query: String,
     /// The values of `$1`, `$2` and so on.
     pub parameters: Vec<Value>,
+    /// The value of `galoo.max_staleness`, in milliseconds.
+    pub max_staleness_ms: u64,
 }
 
 /// The error of a statement.
@@ -91,6 +93,7 @@ struct SqlJson<'a> {
     query: String,
     #[serde(default, borrow)]
     parameters: List<&'a RawValue, PARAMETERS_MAX>,
+    max_staleness_ms: Option<u64>,
 }
 
 pub(crate) fn routes(runner: Arc<dyn SqlRunner>) -> Router<Context> {
@@ -141,10 +144,12 @@ async fn run(
     let node = context.service.node()?;
     let (client, user) = log_in(node, &post.client, &post.headers, peer.connection.origin()).await?;
     node.access().authorize(&client.principal, Permission::Game(&game, Action::Describe)).await?;
-    let SqlJson { query, parameters } = json::parse(&post.body)?;
+    let SqlJson { query, parameters, max_staleness_ms } = json::parse(&post.body)?;
     let parameters = parameters.convert("parameters", value::decode)?;
+    let max_staleness_ms = max_staleness_ms.unwrap_or(0);
     // SQL sees only the games that this node already knows, and the game may have just been created on another.
     node.dispatcher().game(&game).await?;
-    let result = runner.run(SqlRequest { game, addr: peer.addr, client, user, query, parameters }).await?;
+    let result =
+        runner.run(SqlRequest { game, addr: peer.addr, client, user, query, parameters, max_staleness_ms }).await?;
     body::respond(&context, result)
 }

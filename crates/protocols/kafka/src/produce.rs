@@ -236,7 +236,7 @@ async fn append_all(
     // This node may not know yet that a topic was deleted and created again, and would acknowledge records that went to
     // the old one. The check is concurrent with the appends, so it adds no latency.
     let appended = stream::iter(appends).buffered(APPENDS_MAX).collect::<Vec<_>>();
-    let (appended, topics) = tokio::join!(appended, Topics::current(rights));
+    let (appended, topics) = tokio::join!(appended, Topics::confirmed(rights));
     for (run, appended) in runs.values().zip(appended) {
         let exists = topics.has(&run.topic.name, run.topic.id);
         for (position, result) in run.positions.iter().zip(appended) {

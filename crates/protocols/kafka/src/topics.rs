@@ -38,6 +38,13 @@ impl<'a> Topics<'a> {
         }
     }
 
+    /// Catches up with the meta group unless it has done so recently. [`Self::has`] is then reliable for a topic whose
+    /// name has been reused.
+    pub(crate) async fn confirmed(rights: Rights<'a>) -> Self {
+        let _unavailable = timeout(REFRESH_TIMEOUT, rights.node.catalog().confirm_topics()).await;
+        Self { rights, is_current: false }
+    }
+
     /// Catches up with the meta group only if one of the names is unknown.
     pub(crate) async fn with(rights: Rights<'a>, names: Vec<&str>) -> Self {
         let meta = rights.node.meta();

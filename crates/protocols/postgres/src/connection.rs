@@ -309,6 +309,7 @@ impl Connection {
             if let Kind::Execute(execute) = &kind {
                 let expanded = Box::pin(self.expand(execute)).await?;
                 (kind, text, parsed) = classified(statement::single(&expanded)?)?;
+                self.session.note_statement(&kind);
             }
 
             match (&kind, parsed) {

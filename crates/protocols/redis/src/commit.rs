@@ -1,7 +1,8 @@
 //! Commits mutations at most once, and finds out whether they were committed.
 //!
-//! A write to one row is deduplicated by a producer from a pool, and any other by an idempotency key. Both make the
-//! shard return the first outcome to a retry, so a rejection proves that no attempt was applied.
+//! A write to one row is deduplicated by a producer from a pool, and any other by an idempotency key from a pool
+//! and a sequence number. Both make the shard return the first outcome to a retry, so a rejection proves that no attempt
+//! was applied. Neither stores a row per write.
 
 use std::{
     sync::{Arc, Mutex, PoisonError},
@@ -10,6 +11,7 @@ use std::{
 
 use galoo_node::{ErrorKind, Node, NodeError};
 use galoo_proto::{
+    ClusterVersion,
     command::{BatchId, Rejection, rejection::Reason},
     data::{MutateRequest, TransactRequest},
     value::PlayerWrite,
@@ -37,11 +39,19 @@ pub(crate) struct Committer {
     permits: Semaphore,
     /// The next batch of each producer that has none in flight.
     idle_producers: Mutex<Vec<BatchId>>,
+    /// Each idempotency key that has no request in flight, and its last sequence number.
+    idle_keys: Mutex<Vec<(String, u64)>>,
 }
 
 impl Committer {
     pub fn new(node: Arc<Node>, game: String) -> Self {
-        Self { node, game, permits: Semaphore::new(COMMITS_MAX), idle_producers: Mutex::default() }
+        Self {
+            node,
+            game,
+            permits: Semaphore::new(COMMITS_MAX),
+            idle_producers: Mutex::default(),
+            idle_keys: Mutex::default(),
+        }
     }
 
     /// Commits all writes or none. Retries until `deadline` while the outcome is unknown.
@@ -51,9 +61,16 @@ impl Committer {
             Err(writes) => writes,
         };
         let _permit = self.permits.acquire().await;
+        let idle = self.idle_keys.lock().unwrap_or_else(PoisonError::into_inner).pop();
+        let (key, last) = idle.unwrap_or_else(|| (unique_id(), 0));
         let game = self.game.clone();
-        let request = TransactRequest { game, writes, idempotency_key: unique_id(), source: false, sink: false };
-        until_known(deadline, || self.node.writes().transact(request.clone())).await
+        let request = TransactRequest { game, writes, idempotency_key: key.clone(), source: false, sink: false };
+        if self.node.local().cluster_version() < ClusterVersion::V3 {
+            return until_known(deadline, || self.node.writes().transact(request.clone())).await;
+        }
+        let result = until_known(deadline, || self.node.writes().transact_in_sequence(request.clone(), last + 1)).await;
+        self.idle_keys.lock().unwrap_or_else(PoisonError::into_inner).push((key, last + 1));
+        result
     }
 
     /// Like [`Self::commit`], for one write.

@@ -4,7 +4,10 @@ use std::{
     collections::{BTreeMap, HashMap},
     ops::{Range, RangeInclusive},
     path::Path,
-    sync::{Arc, Mutex, MutexGuard, RwLock},
+    sync::{
+        Arc, Mutex, MutexGuard, RwLock,
+        atomic::{AtomicU64, Ordering},
+    },
 };
 
 use bytes::Bytes;
@@ -46,12 +49,18 @@ struct KeyspaceMap {
     there: RwLock<HashMap<Keyspace, (Arc<Peer>, Keyspace)>>,
     /// Maps a node epoch and a remote keyspace id to the local id.
     here: Mutex<HashMap<(u64, Keyspace), Keyspace>>,
+    /// The number of remote reads that have failed.
+    failures: AtomicU64,
 }
 
-/// Blocks the reading thread until a peer responds, because the storage read traits are synchronous.
-fn wait<T>(runtime: &Handle, peer: &Peer, response: impl Future<Output = Result<T, Status>>) -> Result<T> {
-    let response = block_in_place(|| runtime.block_on(response));
-    response.map_err(|status| Error::Remote(format!("remote read on {} failed: {}", peer.id(), status.message())))
+impl KeyspaceMap {
+    /// Blocks the reading thread until a peer responds, because the storage read traits are synchronous.
+    fn wait<T>(&self, peer: &Peer, response: impl Future<Output = Result<T, Status>>) -> Result<T> {
+        block_in_place(|| self.runtime.block_on(response)).map_err(|status| {
+            self.failures.fetch_add(1, Ordering::Relaxed);
+            Error::Remote(format!("remote read on {} failed: {}", peer.id(), status.message()))
+        })
+    }
 }
 
 fn count(of: &'static str, bytes: usize) {
@@ -65,7 +74,7 @@ impl RemoteFiles for KeyspaceMap {
         let bytes = u32::try_from(length).unwrap_or(u32::MAX);
         let request = ReadSegmentRequest { keyspace: keyspace.0, segment: segment.0, offset, length: bytes };
         count("segments", length);
-        wait(&self.runtime, &peer, peer.read_segment(request))
+        self.wait(&peer, peer.read_segment(request))
     }
 }
 
@@ -74,7 +83,12 @@ impl RemoteCache {
     ///
     /// Must be called in the Tokio runtime that runs the peer connections.
     pub fn new(dir: &Path, row_bytes_max: usize) -> Result<Self> {
-        let keyspace_map = KeyspaceMap { runtime: Handle::current(), there: RwLock::default(), here: Mutex::default() };
+        let keyspace_map = KeyspaceMap {
+            runtime: Handle::current(),
+            there: RwLock::default(),
+            here: Mutex::default(),
+            failures: AtomicU64::new(0),
+        };
         let keyspace_map = Arc::new(keyspace_map);
         let files = Arc::new(SegmentFiles::remote(dir, keyspace_map.clone(), FILES_BYTES_MAX)?);
         Ok(Self { files, keyspace_map, pages: Arc::new(Mutex::new(RemotePageCache::new(row_bytes_max))) })
@@ -83,6 +97,11 @@ impl RemoteCache {
     /// Returns the approximate memory use of cached rows and its limit, in bytes.
     pub fn memory(&self) -> (usize, usize) {
         lock(&self.pages).memory()
+    }
+
+    /// Returns the number of remote reads that have failed.
+    pub(crate) fn failures(&self) -> u64 {
+        self.keyspace_map.failures.load(Ordering::Relaxed)
     }
 
     /// Returns the segment files of all remote shards.
@@ -123,7 +142,7 @@ impl RemoteCache {
             Some((moved(&key, there, *back.get(&there)?), value))
         };
         let snapshot = RemoteSnapshot {
-            runtime: self.keyspace_map.runtime.clone(),
+            keyspace_map: self.keyspace_map.clone(),
             peer: peer.clone(),
             id,
             keyspaces: here.iter().copied().zip(there()).collect(),
@@ -142,7 +161,7 @@ fn lock(pages: &Mutex<RemotePageCache>) -> MutexGuard<'_, RemotePageCache> {
 
 /// A read snapshot on another node. The peer holds it until this value is dropped.
 pub(super) struct RemoteSnapshot {
-    runtime: Handle,
+    keyspace_map: Arc<KeyspaceMap>,
     peer: Arc<Peer>,
     id: u64,
     /// Maps local keyspace ids to remote ones.
@@ -158,7 +177,7 @@ impl Drop for RemoteSnapshot {
         let peer = self.peer.clone();
         let id = self.id;
         // If this request is lost, the peer releases the snapshot when it expires.
-        self.runtime.spawn(async move { peer.close_snapshot(id).await });
+        self.keyspace_map.runtime.spawn(async move { peer.close_snapshot(id).await });
     }
 }
 
@@ -175,7 +194,7 @@ impl RemoteFolds for RemoteSnapshot {
         let there = self.keyspaces.get(&keyspace)?;
         let (first_seq, last_seq) = seqs.into_inner();
         let request = FoldEventsRequest { cut: self.id, keyspace: there.0, rollup: rollup.0, first_seq, last_seq };
-        let folded = wait(&self.runtime, &self.peer, self.peer.fold_events(request));
+        let folded = self.keyspace_map.wait(&self.peer, self.peer.fold_events(request));
         // The caller falls back to fetching the events, which reports the error if the peer is down.
         let folded = folded
             .inspect_err(|failure| debug!(%failure, "remote fold failed; fetching the events instead"))
@@ -201,7 +220,7 @@ impl Reader for RemoteSnapshot {
         let key = |key: &Vec<u8>| self.resolve_keyspaces(key).map(|(here, there)| moved(key, here, there));
         let there = keys.iter().map(key).collect::<Result<_>>()?;
         let request = GetRowsRequest { cut: self.id, family: family.number().into(), keys: there };
-        let found = wait(&self.runtime, &self.peer, self.peer.get_rows(request))?.rows;
+        let found = self.keyspace_map.wait(&self.peer, self.peer.get_rows(request))?.rows;
         count("rows", found.iter().map(Message::encoded_len).sum());
         if found.len() != keys.len() {
             return Err(Error::Remote(format!("{} sent {} of {} rows", self.peer.id(), found.len(), keys.len())));
@@ -275,7 +294,7 @@ impl RemoteRows<'_> {
 
     /// Fetches the next page from the peer.
     fn fetch_page(&mut self) -> Result<Vec<Row>> {
-        let (RemoteSnapshot { runtime, peer, id, .. }, (here, there)) = (self.snapshot, self.keyspaces);
+        let (RemoteSnapshot { keyspace_map, peer, id, .. }, (here, there)) = (self.snapshot, self.keyspaces);
         let Range { start, end } = &self.left;
         let request = ScanRowsRequest {
             cut: *id,
@@ -286,7 +305,7 @@ impl RemoteRows<'_> {
             bytes_max: self.bytes_max,
         };
         self.bytes_max = (self.bytes_max * 4).min(PAGE_BYTES.end);
-        let ScanRowsResponse { mut rows, more } = wait(runtime, peer, peer.scan_rows(request))?;
+        let ScanRowsResponse { mut rows, more } = keyspace_map.wait(peer, peer.scan_rows(request))?;
         count("rows", rows.iter().map(|row| row.key.len() + row.value.len()).sum());
         rows.iter_mut().for_each(|row| row.key = moved(&row.key, there, here));
         self.more = more;

@@ -26,6 +26,7 @@ impl ApplyWorker {
                 ApplyEvent::Joined { shard, .. } => {
                     // Reads that wait for an index of the shard's former group fail and retry.
                     self.waiting.remove(&GroupId(shard.0));
+                    self.captures.remove(&GroupId(shard.0));
                     self.failures.set(GroupId(shard.0), None);
                     self.request(StateEvent::Joined(shard));
                 }
@@ -41,6 +42,7 @@ impl ApplyWorker {
                 ApplyEvent::Closed(shard) => {
                     // Dropping the senders fails the waiting reads and ends the subscriptions.
                     self.waiting.remove(&shard);
+                    self.captures.remove(&shard);
                     self.followed.remove(&shard);
                     self.steps.remove(&shard);
                 }

@@ -180,7 +180,8 @@ impl Connection {
 
     async fn open_cursor(&mut self, declare: &Declare, planned: Planned, columns: Columns) -> Result<(), Failure> {
         planned.warnings().iter().for_each(|warning| self.sender.outbox.warning(warning));
-        let stream = self.link.guard(async { Ok(plan::execute(&self.shared.sql, planned).await?) }).await?;
+        let stream =
+            self.link.guard(async { Ok(plan::execute(&self.shared.sql, planned.without_retry()).await?) }).await?;
         let schema = stream.schema();
         let rows = Rows { stream: Some(stream), batch: RecordBatch::new_empty(schema.clone()), position: 0 };
         let declared = Declared {
