@@ -55,7 +55,7 @@ struct SplitField {
 }
 
 /// Returns the new shards of the splits in `run`, each with the index after which its log starts.
-fn children(run: &LogRun) -> Vec<(u64, u64)> {
+pub(crate) fn children(run: &LogRun) -> Vec<(u64, u64)> {
     let entries = run.entries.iter().zip(run.first_index..).filter(|_| run.group != META_GROUP);
     let splits = entries.flat_map(|(data, index)| {
         let commands = entry::commands(data).unwrap_or_default().into_iter();
@@ -66,8 +66,7 @@ fn children(run: &LogRun) -> Vec<(u64, u64)> {
 
 /// Returns the newest chain that began at or after `since_ms`, and the number of its last piece.
 pub(crate) async fn current_chain(repository: &Repository, since_ms: u64) -> Result<Option<(u64, u64)>> {
-    let newest = repository.chains().await?.pop_last().filter(|(chain, _)| *chain >= since_ms);
-    Ok(newest.and_then(|(chain, numbers)| Some((chain, *numbers.last()?))))
+    Ok(repository.last_piece().await?.filter(|(chain, _)| *chain >= since_ms))
 }
 
 /// The writer of a chain.
@@ -180,8 +179,11 @@ impl Archive {
         (self.next.number, self.next.log, self.next_bytes) = (self.next.number + 1, Default::default(), 0);
         self.next.gaps.clear();
         let positions = self.next.positions.clone().into_iter().collect();
-        peers::broadcast(&self.node, Request::Hold(LogHold { job: 0, positions, groups_from: self.next.groups_from }))
-            .await;
+        peers::broadcast(
+            &self.node,
+            Request::Hold(LogHold { job: 0, positions, groups_from: self.next.groups_from, bytes_per_second: 0 }),
+        )
+        .await;
         Ok(())
     }
 

@@ -1,43 +1,46 @@
 //! Takes one backup.
 //!
-//! It copies the groups' snapshots one after the other, and meanwhile follows the logs of those that it has. Finally it
+//! The nodes copy the groups' snapshots, each one at a time, while the coordinator follows their logs. Finally it
 //! takes a [`Cut`] and copies the logs up to it. A group whose shards have changed since its snapshot, or whose log was
 //! truncated too early, is simply copied again, which uploads little. A new coordinator starts over in the same way.
 //!
 //! A game that stays unavailable is omitted, so that it does not keep the other games from being backed up.
 
 use std::{
-    collections::{BTreeMap, BTreeSet, HashSet},
-    sync::Arc,
+    collections::{BTreeMap, BTreeSet, HashSet, VecDeque},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
+use futures::{StreamExt, stream::FuturesUnordered};
 use galoo_cluster::{META_GROUP, meta::MetaState};
 use galoo_node::Node;
 use galoo_proto::{
     NodeId, ShardId, TokenRange,
     backup::{BackupSummary, Job},
-    backup_peer::{LogHold, OpenSnapshot, backup_peer_request::Request},
+    backup_peer::{CopySnapshotRequest, LogHold, backup_peer_request::Request},
     topic::SYSTEM_GAME,
 };
 use prost::Message;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::{
-    Error, Result, archive, coordinator,
+    Error, Result, archive,
+    bases::Bases,
+    coordinator, copy,
     format::{self, Group, LogBatch, Manifest, OBJECTS, ObjectRef, Snapshot},
     logs::{self, Cut, LogCopy, LogStatus, Positions, ReadFailure},
-    objects::Objects,
     peers,
     report::SharedReport,
     repository::Repository,
-    upload::{RateLimit, Upload},
 };
 
 /// The interval between reads of the logs.
 const FOLLOW_INTERVAL: Duration = Duration::from_secs(2);
 /// The size of entries at which they are written as an object.
 const LOG_BYTES: usize = 8 << 20;
+/// The least share of the rate limit. At a lower rate, a snapshot would expire between two of its blocks.
+const RATE_SHARE_MIN: u64 = 32 << 10;
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// A backup fails when it has completed no further group for this long and in [`ATTEMPTS_MIN`] attempts.
 const STALL_MAX: Duration = Duration::from_secs(600);
@@ -80,20 +83,33 @@ struct Tail {
     backup: u64,
     /// A group is absent if its entries do not reach back to its snapshot.
     positions: Positions,
+    /// The applied indexes of the snapshots that were opened since the logs were last followed.
+    opened: Arc<Mutex<Positions>>,
     unwritten: LogBatch,
     objects: Vec<ObjectRef>,
     next_follow: Instant,
+    /// Each copying node's share of the rate limit, which is sent with the positions.
+    rate_share: u64,
 }
 
 impl Tail {
     async fn hold(&self) {
-        let hold =
-            LogHold { job: self.backup, positions: self.positions.clone().into_iter().collect(), groups_from: 0 };
+        let hold = LogHold {
+            job: self.backup,
+            positions: self.positions.clone().into_iter().collect(),
+            groups_from: 0,
+            bytes_per_second: self.rate_share,
+        };
         peers::broadcast(&self.node, Request::Hold(hold)).await;
+    }
+
+    fn add_opened(&mut self) {
+        self.positions.append(&mut self.opened.lock().expect("opened snapshots lock poisoned"));
     }
 
     /// Copies the entries that have been committed so far.
     async fn follow(&mut self) -> Result<()> {
+        self.add_opened();
         let copied = self.copy(&LogStatus::take(&self.node, None).await).await;
         self.hold().await;
         self.next_follow = Instant::now() + FOLLOW_INTERVAL;
@@ -137,8 +153,7 @@ struct Backup<'a> {
     job: &'a Job,
     report: &'a SharedReport,
     repository: Repository,
-    objects: Objects,
-    limit: RateLimit,
+    bases: Bases,
     copied: BTreeMap<u64, Copied>,
     /// The number of failed copies of each group. Each one selects the next replica.
     failures: BTreeMap<u64, usize>,
@@ -184,17 +199,18 @@ async fn attempt<'a>(
         Some(backup) => backup,
         None => {
             let repository = coordinator::own_repository(node, &job.location).await?;
-            let objects = Objects::load(&repository, job).await?;
+            let bases = Bases::load(&repository, job).await?;
             let tail = Tail {
                 node: node.clone(),
                 repository: repository.clone(),
                 backup: job.id,
                 positions: Positions::new(),
+                opened: Arc::default(),
+                rate_share: 0,
                 unwritten: LogBatch::default(),
                 objects: Vec::new(),
                 next_follow: Instant::now() + FOLLOW_INTERVAL,
             };
-            let limit = RateLimit::new(job.bytes_per_second);
             let copied = BTreeMap::new();
             let failures = BTreeMap::new();
             backup.insert(Backup {
@@ -202,8 +218,7 @@ async fn attempt<'a>(
                 job,
                 report,
                 repository,
-                objects,
-                limit,
+                bases,
                 copied,
                 failures,
                 unavailable_since: BTreeMap::new(),
@@ -253,57 +268,126 @@ impl Backup<'_> {
         layouts.into_keys().filter(|id| !self.copied.contains_key(id)).collect()
     }
 
+    /// Copies the groups that have no snapshot yet. After a failure, the other nodes finish their groups.
     async fn copy_snapshots(&mut self) -> Result<()> {
         self.tail.follow().await?;
-        for id in self.missing_groups(&*self.node.backups().meta_for_backup().await?) {
-            let copied = self.copy_snapshot(id).await.inspect_err(|_| *self.failures.entry(id).or_default() += 1)?;
-            self.copied.insert(id, copied);
-            self.report.update(|report| {
-                report.groups_done += 1;
-                report.job_error.clear();
-            });
+        let meta = self.node.backups().meta_for_backup().await?;
+        let mut queues = BTreeMap::<NodeId, VecDeque<u64>>::new();
+        for id in self.missing_groups(&meta) {
+            let source = self.source(&meta, id, &queues).inspect_err(|_| *self.failures.entry(id).or_default() += 1)?;
+            queues.entry(source).or_default().push_back(id);
         }
-        Ok(())
+
+        let (node, report) = (self.node, self.report);
+        let repository = &self.repository.clone();
+        let mut idle: Vec<NodeId> = queues.keys().copied().collect();
+        let mut copies = FuturesUnordered::new();
+        let copies_max = usize::try_from(self.job.bytes_per_second / RATE_SHARE_MIN).unwrap_or(usize::MAX).max(1);
+        let rate = self.job.bytes_per_second;
+        let share_among = |nodes: usize| rate / nodes.clamp(1, copies_max) as u64;
+        let mut failure = None;
+        loop {
+            // A node has one open snapshot, so it starts its next group when its previous one has ended.
+            while copies.len() < copies_max
+                && let Some(source) = idle.pop()
+            {
+                let Some(id) = queues.get_mut(&source).and_then(VecDeque::pop_front) else {
+                    queues.remove(&source);
+                    continue;
+                };
+                let request = match self.copy_request(id, share_among(queues.len())) {
+                    Ok(request) => request,
+                    Err(error) => {
+                        failure.get_or_insert(error);
+                        idle.push(source);
+                        continue;
+                    }
+                };
+                let opened = self.tail.opened.clone();
+                copies.push(async move {
+                    let copied = async {
+                        let (snapshot, mut group) = copy::open(node, source, id, request.game).await?;
+                        opened.lock().expect("opened snapshots lock poisoned").insert(id, group.applied);
+                        let request = CopySnapshotRequest { snapshot, ..request };
+                        group.snapshot = copy::run(node, repository, source, request, report).await?;
+                        Ok(Copied { snapshot: repository.snapshot(&group).await?, group })
+                    };
+                    (source, id, copied.await)
+                });
+            }
+
+            self.tail.rate_share = share_among(queues.len());
+            let (source, id, copied) = tokio::select! {
+                ended = copies.next() => match ended {
+                    Some(ended) => ended,
+                    None => break,
+                },
+                () = sleep_until(self.tail.next_follow) => {
+                    self.tail.follow().await?;
+                    continue;
+                }
+            };
+            match copied {
+                Ok(copied) => {
+                    self.add_copy(copied);
+                    idle.push(source);
+                }
+                // The next attempt gives the node's groups to other replicas if it has become unreachable.
+                Err(error) => {
+                    *self.failures.entry(id).or_default() += 1;
+                    queues.remove(&source);
+                    failure.get_or_insert(error);
+                }
+            }
+        }
+        self.tail.rate_share = 0;
+        self.tail.add_opened();
+        failure.map_or(Ok(()), Err)
     }
 
-    /// Chooses the replica to read. Segment files differ between replicas, so it prefers the same one every time.
-    fn source(&self, meta: &MetaState, id: u64) -> Result<NodeId> {
+    /// Chooses the replica to read. Segment files differ between replicas, so it prefers the same one every time, and
+    /// at first the one with the shortest queue.
+    fn source(&self, meta: &MetaState, id: u64, queues: &BTreeMap<NodeId, VecDeque<u64>>) -> Result<NodeId> {
         let Some(shard) = meta.shard(ShardId(id)) else { return Ok(self.node.identity().node()) };
-        let mut nodes: Vec<_> = shard.voters.iter().copied().map(NodeId).collect();
-        let previous = nodes.iter().position(|node| self.objects.previous_nodes.get(&id) == Some(&node.0));
-        let first = previous.unwrap_or(0) + self.failures.get(&id).unwrap_or(&0);
-        let count = nodes.len().max(1);
         let reachable = peers::reachable(self.node);
-        nodes.rotate_left(first % count);
-        let found = nodes.into_iter().find(|node| reachable.contains(node));
+        let mut nodes: Vec<_> = shard.voters.iter().copied().map(NodeId).filter(|id| reachable.contains(id)).collect();
+        let previous = self.bases.previous_nodes.get(&id);
+        let failures = self.failures.get(&id).copied().unwrap_or(0);
+        // After a failure the order must not depend on the queues, or a broken replica could be chosen every time.
+        let queued = |node: &NodeId| queues.get(node).filter(|_| failures == 0).map_or(0, VecDeque::len);
+        nodes.sort_by_key(|node| (previous != Some(&node.0), queued(node)));
+        let found = failures.checked_rem(nodes.len()).map(|index| nodes[index]);
         found.ok_or_else(|| Error::Unavailable(format!("no replica of Raft group {id} can be reached")))
     }
 
-    async fn copy_snapshot(&mut self, id: u64) -> Result<Copied> {
-        let node = self.node;
+    /// Describes the copy of a group, which starts at the rate `bytes_per_second`.
+    fn copy_request(&self, id: u64, bytes_per_second: u64) -> Result<CopySnapshotRequest> {
         let meta = self.node.meta();
         if id != META_GROUP && meta.shard(ShardId(id)).is_none_or(|shard| shard.group != 0) {
             return Err(shards_changed());
         }
-        let from = self.source(&meta, id)?;
         let game = meta.shard(ShardId(id)).map_or(0, |shard| shard.game);
-        let opened = peers::call(node, from, Request::OpenSnapshot(OpenSnapshot { group: id })).await;
-        let opened = opened.map_err(|status| peers::failed(from, &status))?;
-        let Self { objects, limit, report, tail, .. } = self;
-        tail.positions.insert(id, opened.applied);
-        let upload = Upload { node, source: (from, opened.snapshot), game, objects, limit, report }.run();
-        tokio::pin!(upload);
-        let uploaded = loop {
-            tokio::select! {
-                uploaded = &mut upload => break uploaded,
-                () = sleep_until(tail.next_follow) => if let Err(error) = tail.follow().await { break Err(error) },
-            }
-        };
-        // If this request is lost, the snapshot expires.
-        let _ = peers::call(node, from, Request::CloseSnapshot(opened.snapshot)).await;
-        let (snapshot, object) = uploaded?;
-        let group = Group { id, game, applied: opened.applied, cut: 0, node: from.0, snapshot: object };
-        Ok(Copied { group, snapshot })
+        let shards = meta.shards().filter(|shard| galoo_cluster::meta::group(shard).0 == id);
+        let ranges: Vec<_> = shards.map(galoo_cluster::meta::range).collect();
+        Ok(CopySnapshotRequest {
+            job: Some(Job { bytes_per_second, ..self.job.clone() }),
+            repository: self.repository.marker().id,
+            key: self.repository.key_id(),
+            snapshot: 0,
+            game,
+            bases: self.bases.of(game, &ranges).into_iter().map(Message::encode_to_vec).collect(),
+            is_retry: self.bases.is_resumed || self.failures.contains_key(&id),
+        })
+    }
+
+    fn add_copy(&mut self, copied: Copied) {
+        self.bases.add(&copied.group, &copied.snapshot);
+        self.bases.previous_nodes.insert(copied.group.id, copied.group.node);
+        self.copied.insert(copied.group.id, copied);
+        self.report.update(|report| {
+            report.groups_done += 1;
+            report.job_error.clear();
+        });
     }
 
     /// Copies the logs up to a cut, and returns the manifest without its sizes.

@@ -6,7 +6,8 @@
 //! | [`repository`] | reading, listing, verifying and writing those files |
 //! | `service` | the operator's gRPC service |
 //! | `coordinator` | the background work of the meta group's leader; `report` holds its progress |
-//! | `job` | taking one backup, with `upload` for a group's snapshot and `objects` for deduplication |
+//! | `job` | taking one backup, with `bases` for the snapshots that it may share objects with |
+//! | `copy` | a node's copy of one group's snapshot, with `upload` for its blocks and `objects` for deduplication |
 //! | `archive` | archiving the Raft logs continuously |
 //! | `restore` | restoring games and clusters, with its own gRPC service |
 //! | `retention` | deleting expired backups |
@@ -16,8 +17,10 @@
 //! A server calls [`add_routes`] and spawns [`run`].
 
 mod archive;
+mod bases;
 mod blocks;
 mod coordinator;
+mod copy;
 mod error;
 pub mod format;
 mod job;

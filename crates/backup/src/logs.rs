@@ -8,7 +8,8 @@ use std::{
 
 use futures::future::join_all;
 use galoo_cluster::{META_GROUP, meta::MetaState};
-use galoo_node::Node;
+use galoo_consensus::GroupId;
+use galoo_node::{LogCut, Node};
 use galoo_proto::{
     ClusterVersion, Hlc, NodeId,
     backup_peer::{self, Close, ReadLog, backup_peer_request::Request},
@@ -21,7 +22,11 @@ use crate::{Error, Result, format::LogRun, peers};
 
 /// Maximum concurrent reads of logs. Each returns about 2 MiB at most.
 const READS_MAX: usize = 16;
-/// The longest write pause for a cut.
+/// How long a cut tries to hold one set of groups.
+const HOLD_TIMEOUT: Duration = Duration::from_secs(5);
+/// The number of cuts that may fail because the meta state changed meanwhile.
+const META_CHANGES_MAX: usize = 10;
+/// The longest write pause for a cut before cluster version 3.
 const PAUSE: Duration = Duration::from_millis(500);
 
 /// The last index that has been copied, by group.
@@ -115,7 +120,7 @@ pub(crate) fn no_leader(group: u64) -> Error {
     Error::Unavailable(format!("Raft group {group} has no reachable leader"))
 }
 
-/// A consistent cut: the commit indexes of all groups at one instant.
+/// A consistent cut: the log indexes of all groups at one instant.
 pub(crate) struct Cut {
     pub(crate) log_status: LogStatus,
     pub(crate) indexes: Positions,
@@ -125,9 +130,35 @@ pub(crate) struct Cut {
 }
 
 impl Cut {
+    /// Takes a cut of all groups but those of the games in `omitted`.
+    pub(crate) async fn take(node: &Arc<Node>, omitted: &BTreeSet<u64>) -> Result<Self> {
+        if node.local().cluster_version() < ClusterVersion::V3 {
+            return Self::take_with_pause(node, omitted).await;
+        }
+        // The meta group is not held, because its state decides which groups are. It must not change meanwhile.
+        for _ in 0..META_CHANGES_MAX {
+            let meta_index = node.backups().meta_index().await?;
+            let meta = node.backups().meta_for_backup().await?;
+            let groups = live_groups(&meta, omitted).into_iter().filter(|group| *group != META_GROUP).map(GroupId);
+            let LogCut { mut ends, closed } = node.reads().cut_logs(&groups.collect(), HOLD_TIMEOUT).await?;
+            if node.backups().meta_index().await? != meta_index {
+                continue;
+            }
+
+            let mut log_status = LogStatus::take(node, None).await;
+            let meta_leader = log_status.ends.get(&META_GROUP).ok_or_else(|| no_leader(META_GROUP))?.node;
+            ends.insert(GroupId(META_GROUP), (meta_leader, meta_index));
+            let end = |(group, (node, index)): (GroupId, _)| (group.0, LogEnd { index, node, is_final: false });
+            log_status.ends = ends.into_iter().map(end).collect();
+            let indexes = log_status.indexes(&live_groups(&meta, omitted))?;
+            return Ok(Self { log_status, indexes, meta, hlc: closed });
+        }
+        Err(Error::Unavailable("the cluster's metadata keeps changing".to_owned()))
+    }
+
     /// Pauses all writes until two log statuses in a row agree, which takes a few round trips. No group has committed
     /// anything between them, so the result depends on no clock, and holds even if a leader ignores the pause.
-    pub(crate) async fn take(node: &Arc<Node>, omitted: &BTreeSet<u64>) -> Result<Self> {
+    async fn take_with_pause(node: &Arc<Node>, omitted: &BTreeSet<u64>) -> Result<Self> {
         // Writes are paused only if that is likely to succeed, and a node that does not respond is left out.
         let groups = live_groups(&*node.backups().meta_for_backup().await?, omitted);
         let log_status = LogStatus::take(node, None).await;

@@ -1,15 +1,10 @@
-//! Uploads the objects of one backup, skipping those that the repository has.
-//!
-//! A backup shares objects only with the newest complete backup, which retention never deletes, and with its own
-//! earlier attempts. It writes new objects to its own directory. Retention therefore cannot delete an object that a
-//! running backup has found, however long a deposed coordinator delays the deletion.
+//! Uploads the objects of one snapshot, skipping those that its [bases](crate::bases) or an earlier attempt have stored.
 
 use std::collections::{BTreeMap, HashMap};
 
-use galoo_proto::{backup::Job, record};
+use galoo_proto::record;
 use prost::Message;
 use tokio::task::{JoinSet, spawn_blocking};
-use tracing::warn;
 
 use crate::{
     Result,
@@ -19,11 +14,11 @@ use crate::{
 
 /// Returns a hash that identifies a segment's file without reading it. The record has the file's length, the CRC of
 /// each block, and the ranges of its sequence numbers, times and tokens.
-fn fingerprint(game: u64, record: &record::Segment) -> Vec<u8> {
-    format::hash(&[&game.to_le_bytes()[..], &record.encode_to_vec()].concat())
+fn fingerprint(record: &record::Segment) -> Vec<u8> {
+    format::hash(&record.encode_to_vec())
 }
 
-/// The objects that a backup can reference. It takes about 300 bytes of memory per object of the repository.
+/// The objects that a snapshot can reference. It takes about 300 bytes of memory per object of the bases.
 pub(crate) struct Objects {
     repository: Repository,
     backup: u64,
@@ -33,60 +28,33 @@ pub(crate) struct Objects {
     resumed: BTreeMap<String, u64>,
     /// The parts of the stored segment files, by [`fingerprint`].
     segments: HashMap<Vec<u8>, Vec<ObjectRef>>,
-    /// The replica from which the previous backup read each group.
-    pub(crate) previous_nodes: HashMap<u64, u64>,
     uploads: JoinSet<Result<ObjectRef>>,
     /// The bytes that have been uploaded.
     pub(crate) bytes_uploaded: u64,
 }
 
 impl Objects {
-    /// Lists the repository and reads the indexes of the newest backup.
-    pub(crate) async fn load(repository: &Repository, job: &Job) -> Result<Self> {
-        let mut files = repository.files(OBJECTS).await?;
-        let mut objects = Self {
-            repository: repository.clone(),
-            backup: job.id,
-            stored: HashMap::new(),
-            resumed: files.split_off(&format!("{OBJECTS}/{:020}", job.id)),
-            segments: HashMap::new(),
-            previous_nodes: HashMap::new(),
-            uploads: JoinSet::new(),
-            bytes_uploaded: 0,
+    /// Reads the indexes of `bases`, which belong to the snapshot's game. With `is_retry`, it also lists the backup's
+    /// own objects.
+    pub(crate) async fn load(repository: Repository, backup: u64, bases: &[ObjectRef], is_retry: bool) -> Result<Self> {
+        let resumed = match is_retry {
+            true => repository.files(&format!("{OBJECTS}/{backup:020}")).await?,
+            false => BTreeMap::new(),
         };
-        if let Some(previous) = repository.backup_ids().await?.pop().filter(|_| !job.full) {
-            match objects.share(previous, &files).await {
-                Err(error) if error.is_corruption() => warn!(previous, %error, "the previous backup is damaged"),
-                shared => shared?,
-            }
+        let mut stored = HashMap::new();
+        let mut segments = HashMap::new();
+        for index in bases {
+            let snapshot = repository.snapshot_at(index).await?;
+            stored.extend(snapshot.objects().chain([index]).map(|object| (object.hash.clone(), object.clone())));
+            let files = snapshot.keyspaces.into_iter().flat_map(|keyspace| keyspace.segments);
+            segments.extend(files.map(|SegmentSnapshot { record, parts }| (fingerprint(&record), parts)));
         }
-        Ok(objects)
-    }
-
-    async fn share(&mut self, previous: u64, files: &BTreeMap<String, u64>) -> Result<()> {
-        let is_present = |object: &ObjectRef| files.get(&object.name()) == Some(&object.stored_bytes);
-        let manifest = self.repository.manifest(previous).await?;
-        if manifest.key != self.repository.key_id() {
-            // The new backup must not depend on the old key.
-            return Ok(());
-        }
-        for group in manifest.groups {
-            self.previous_nodes.insert(group.id, group.node);
-            let snapshot = self.repository.snapshot(&group).await?;
-            for object in snapshot.objects().chain([&group.snapshot]).filter(|object| is_present(object)) {
-                self.stored.insert(object.hash.clone(), object.clone());
-            }
-            let segments = snapshot.keyspaces.into_iter().flat_map(|keyspace| keyspace.segments);
-            for SegmentSnapshot { record, parts } in segments.filter(|segment| segment.parts.iter().all(is_present)) {
-                self.segments.insert(fingerprint(group.game, &record), parts);
-            }
-        }
-        Ok(())
+        Ok(Self { repository, backup, stored, resumed, segments, uploads: JoinSet::new(), bytes_uploaded: 0 })
     }
 
     /// Returns the parts of a segment's file, if it is stored.
-    pub(crate) fn segment(&self, game: u64, record: &record::Segment) -> Option<Vec<ObjectRef>> {
-        self.segments.get(&fingerprint(game, record)).cloned()
+    pub(crate) fn segment(&self, record: &record::Segment) -> Option<Vec<ObjectRef>> {
+        self.segments.get(&fingerprint(record)).cloned()
     }
 
     /// Starts uploading an object unless it is stored. The result is valid once [`Self::finish`] has succeeded.
@@ -119,12 +87,9 @@ impl Objects {
     }
 
     /// Uploads the index of a snapshot, and waits until all of its objects are stored.
-    pub(crate) async fn finish(&mut self, game: u64, snapshot: &Snapshot) -> Result<ObjectRef> {
+    pub(crate) async fn finish(&mut self, snapshot: &Snapshot) -> Result<ObjectRef> {
         let index = self.add(snapshot.encode_to_vec()).await?;
         self.wait(0).await?;
-        for segment in snapshot.keyspaces.iter().flat_map(|keyspace| &keyspace.segments) {
-            self.segments.insert(fingerprint(game, &segment.record), segment.parts.clone());
-        }
         Ok(index)
     }
 }

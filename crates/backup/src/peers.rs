@@ -8,29 +8,61 @@ use galoo_node::{Node, NodeHandle, transport};
 use galoo_proto::{
     NodeId,
     backup_peer::{
-        BackupPeerRequest, BackupPeerResponse, backup_peer_client::BackupPeerClient, backup_peer_request::Request,
-        backup_peer_server::BackupPeer,
+        BackupPeerRequest, BackupPeerResponse, CopyProgress, CopySnapshotRequest, PartRequest, PartResponse,
+        backup_peer_client::BackupPeerClient, backup_peer_request::Request, backup_peer_server::BackupPeer,
     },
     limits::GRPC_MESSAGE_BYTES_MAX,
 };
-use tonic::{Response, Status};
+use tokio_stream::{StreamExt, wrappers::ReceiverStream};
+use tonic::{Response, Status, Streaming, transport::Channel};
 
-use crate::{Error, repository::Repository};
+use crate::{
+    Error, copy,
+    repository::Repository,
+    restore::{self, Scratch},
+};
 
 /// Timeout of a request that a node answers from memory, or within one round trip to a quorum.
 const SHORT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Timeout of a request that reads from a disk or an object store.
 const LONG_TIMEOUT: Duration = Duration::from_secs(30);
+/// The interval between the progress messages of a long call.
+pub(crate) const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The gRPC service for the coordinator's requests.
-pub(crate) struct PeerService(pub(crate) Arc<NodeHandle>);
+pub(crate) struct PeerService {
+    pub(crate) node_handle: Arc<NodeHandle>,
+    pub(crate) scratch: Arc<Scratch>,
+}
 
 #[tonic::async_trait]
 impl BackupPeer for PeerService {
     async fn serve(&self, call: tonic::Request<BackupPeerRequest>) -> Result<Response<BackupPeerResponse>, Status> {
-        let (node, _) = self.0.verify_caller(&transport::caller(call.metadata())?)?;
+        let (node, _) = self.node_handle.verify_caller(&transport::caller(call.metadata())?)?;
         let request = call.into_inner().request.ok_or_else(|| Status::unimplemented("unknown backup request"))?;
         serve(node, request).await.map(Response::new)
+    }
+
+    type CopySnapshotStream = ReceiverStream<Result<CopyProgress, Status>>;
+
+    async fn copy_snapshot(
+        &self,
+        call: tonic::Request<CopySnapshotRequest>,
+    ) -> Result<Response<Self::CopySnapshotStream>, Status> {
+        let (node, _) = self.node_handle.verify_caller(&transport::caller(call.metadata())?)?;
+        copy::serve(node.clone(), call.into_inner()).await.map(Response::new)
+    }
+
+    type RestorePartStream = ReceiverStream<Result<PartResponse, Status>>;
+
+    async fn restore_part(
+        &self,
+        call: tonic::Request<Streaming<PartRequest>>,
+    ) -> Result<Response<Self::RestorePartStream>, Status> {
+        let (node, owner) = self.node_handle.verify_caller(&transport::caller(call.metadata())?)?;
+        let requests = call.into_inner().map_while(Result::ok);
+        let stopping = self.node_handle.stopping();
+        Ok(Response::new(restore::serve_part(node, &self.scratch, owner, stopping, requests)))
     }
 }
 
@@ -54,6 +86,17 @@ async fn serve(node: &Arc<Node>, request: Request) -> Result<BackupPeerResponse,
     Ok(response)
 }
 
+/// Returns a client of another node, and `message` as a request to it.
+pub(crate) fn connect<T>(
+    node: &Node,
+    to: NodeId,
+    message: T,
+) -> Result<(BackupPeerClient<Channel>, tonic::Request<T>), Status> {
+    let peer = node.local().transport().peer(to).ok_or_else(|| Status::unavailable("it is not a member"))?;
+    let channel = peer.channel().map_err(|error| Status::unavailable(error.to_string()))?;
+    Ok((BackupPeerClient::new(channel).max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX), peer.request(message)))
+}
+
 /// Sends a request to a node, which may be this one.
 pub(crate) async fn call(node: &Arc<Node>, to: NodeId, request: Request) -> Result<BackupPeerResponse, Status> {
     let wait = match request {
@@ -64,10 +107,8 @@ pub(crate) async fn call(node: &Arc<Node>, to: NodeId, request: Request) -> Resu
         if to == node.identity().node() {
             return serve(node, request).await;
         }
-        let peer = node.local().transport().peer(to).ok_or_else(|| Status::unavailable("it is not a member"))?;
-        let channel = peer.channel().map_err(|error| Status::unavailable(error.to_string()))?;
-        let mut client = BackupPeerClient::new(channel).max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX);
-        Ok(client.serve(peer.request(BackupPeerRequest { request: Some(request) })).await?.into_inner())
+        let (mut client, request) = connect(node, to, BackupPeerRequest { request: Some(request) })?;
+        Ok(client.serve(request).await?.into_inner())
     };
     let response = tokio::time::timeout(wait, send).await;
     response.map_err(|_| Status::deadline_exceeded(format!("no response within {wait:?}")))?

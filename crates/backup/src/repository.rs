@@ -139,8 +139,16 @@ impl Repository {
 
     /// Returns the names and sizes of the files below a directory.
     pub(crate) async fn files(&self, dir: &str) -> Result<BTreeMap<String, u64>> {
+        self.files_after(dir, dir).await
+    }
+
+    /// Like [`Self::files`], but lists only the names that follow `after`.
+    pub(crate) async fn files_after(&self, dir: &str, after: &str) -> Result<BTreeMap<String, u64>> {
         let root = self.location.path.as_ref().len();
-        let listed = self.location.store.list(Some(&self.path(dir)));
+        let listed = match after == dir {
+            true => self.location.store.list(Some(&self.path(dir))),
+            false => self.location.store.list_with_offset(Some(&self.path(dir)), &self.path(after)),
+        };
         let name = |path: &Path| path.as_ref().get(root..).unwrap_or_default().trim_start_matches('/').to_owned();
         listed.map_ok(|file| (name(&file.location), file.size)).try_collect().await.map_err(unavailable)
     }
@@ -190,7 +198,12 @@ impl Repository {
 
     /// Reads the index of a group's snapshot.
     pub async fn snapshot(&self, group: &Group) -> Result<Snapshot> {
-        decode(&group.snapshot.name(), &self.object(&group.snapshot).await?)
+        self.snapshot_at(&group.snapshot).await
+    }
+
+    /// Reads the index of a snapshot from its object.
+    pub(crate) async fn snapshot_at(&self, index: &ObjectRef) -> Result<Snapshot> {
+        decode(&index.name(), &self.object(index).await?)
     }
 
     /// Reads a piece of the log archive.

@@ -3,7 +3,9 @@
 //! | module | responsibility |
 //! |---|---|
 //! | `source` | chooses the backup and the time, and rebuilds the catalog as of that time |
-//! | `shards` | downloads the games' snapshots and logs, and replays them in a scratch directory |
+//! | `plan` | divides the games' Raft groups among the nodes |
+//! | `workers`, `part` | the two ends of a node's part in a restore |
+//! | `shards` | downloads the games' snapshots and logs, and replays them in a `scratch` directory |
 //! | `erasures` | collects the erasures that must be repeated |
 //! | `identities` | gives a replayed game new ids in this cluster |
 //! | `dependents` | selects the topics, pipes, users, keys and grants that are restored with the games |
@@ -16,9 +18,13 @@ mod dependents;
 mod erasures;
 mod identities;
 mod job;
+mod part;
+mod plan;
 mod progress;
+mod scratch;
 mod shards;
 mod source;
+mod workers;
 
 use std::{
     sync::{Arc, Mutex},
@@ -30,7 +36,7 @@ use galoo_node::{
     access::{AuditEntry, Client},
 };
 use galoo_proto::{
-    ClusterVersion,
+    ClusterVersion, NodeId,
     restore::{
         CancelRestoreRequest, GetRestoreRequest, GetRestoreResponse, RestoreStatus, ResumeRetentionRequest,
         ResumeRetentionResponse, StartRestoreRequest,
@@ -42,6 +48,7 @@ use tonic::{Code, Request, Response, Status};
 use tracing::{debug, info, warn};
 
 use self::progress::Progress;
+pub(crate) use self::{part::serve as serve_part, scratch::Scratch};
 
 /// Interval between checks for the remains of restores that did not finish.
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(2);
@@ -59,6 +66,12 @@ enum RestoreError {
     Repository(#[from] crate::Error),
     #[error(transparent)]
     Node(#[from] NodeError),
+    /// A node's part has failed. The restore may succeed without that node.
+    #[error("{node}: {}", failure.message())]
+    Part { node: NodeId, failure: Status },
+    /// The restoring node's own part has failed.
+    #[error("{}", .0.message())]
+    OwnPart(Status),
     #[error("the restore was cancelled")]
     Cancelled,
 }
@@ -76,6 +89,8 @@ impl From<RestoreError> for Status {
             RestoreError::Corrupt(_) => Self::data_loss(error.to_string()),
             RestoreError::Repository(error) => error.into(),
             RestoreError::Node(error) => error.into(),
+            RestoreError::Part { ref failure, .. } => Self::new(failure.code(), error.to_string()),
+            RestoreError::OwnPart(failure) => failure,
             RestoreError::Cancelled => Self::cancelled(error.to_string()),
         }
     }
@@ -94,8 +109,9 @@ pub(crate) struct RestoreService {
     node_handle: Arc<NodeHandle>,
     /// The node's latest restore.
     latest: Arc<Mutex<Option<Arc<Progress>>>>,
-    /// Held by a restore or by the cleanup, which own this node's scratch directory and hidden games meanwhile.
+    /// Held by a restore or by the cleanup, which own this node's hidden games meanwhile.
     start_lock: Arc<tokio::sync::Mutex<()>>,
+    scratch: Arc<Scratch>,
 }
 
 fn check(request: &StartRestoreRequest) -> Result<(), Status> {
@@ -125,9 +141,13 @@ fn code_of<T>(result: &Result<T, Status>) -> Code {
 }
 
 /// Creates the service, and starts its cleanup task, which ends when the node stops.
-pub(crate) fn service(node_handle: &Arc<NodeHandle>) -> RestoreServer<RestoreService> {
-    let service =
-        RestoreService { node_handle: node_handle.clone(), latest: Arc::default(), start_lock: Arc::default() };
+pub(crate) fn service(node_handle: &Arc<NodeHandle>, scratch: &Arc<Scratch>) -> RestoreServer<RestoreService> {
+    let service = RestoreService {
+        node_handle: node_handle.clone(),
+        latest: Arc::default(),
+        start_lock: Arc::default(),
+        scratch: scratch.clone(),
+    };
     let cleaner = service.clone();
     let mut stopping = node_handle.stopping();
     tokio::spawn(async move {
@@ -146,7 +166,7 @@ impl RestoreService {
                 metrics::gauge!("galoo_retention_paused_games")
                     .set(node.staging().games_with_paused_retention().len() as f64);
                 if let Ok(_guard) = self.start_lock.try_lock()
-                    && let Err(failure) = job::remove_remains(node).await
+                    && let Err(failure) = job::remove_remains(node, &self.scratch).await
                 {
                     debug!(%failure, "cannot remove the remains of a restore yet");
                 }
@@ -173,8 +193,8 @@ impl RestoreService {
 
     async fn run(self, node: Arc<Node>, request: StartRestoreRequest, progress: Arc<Progress>, client: Option<Client>) {
         let _guard = self.start_lock.lock().await;
-        let result = job::run(&node, &request, &progress).await.map_err(Status::from);
-        if let Err(failure) = job::remove_remains(&node).await {
+        let result = job::run(&node, &self.scratch, &request, &progress).await.map_err(Status::from);
+        if let Err(failure) = job::remove_remains(&node, &self.scratch).await {
             warn!(%failure, "cannot remove the remains of a restore; retrying");
         }
         let RestoreStatus { id, backup, at_ms, .. } = progress.status();

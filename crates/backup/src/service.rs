@@ -31,6 +31,7 @@ use crate::{
     peers::{self, PeerService},
     repository::{Repository, Verifier, normalized},
 };
+use galoo_proto::limits::GRPC_MESSAGE_BYTES_MAX;
 
 /// The default and the least rate at which a backup reads snapshots.
 const BYTES_PER_SECOND_DEFAULT: u64 = 64 << 20;
@@ -43,8 +44,10 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 /// Adds the operator's services and the service for the coordinator to `routes`.
 pub fn add_routes(routes: Routes, node_handle: &Arc<NodeHandle>) -> Routes {
     let operator = BackupServer::new(BackupService(node_handle.clone()));
-    let routes = routes.add_service(crate::restore::service(node_handle));
-    routes.add_service(operator).add_service(BackupPeerServer::new(PeerService(node_handle.clone())))
+    let scratch = Arc::default();
+    let routes = routes.add_service(crate::restore::service(node_handle, &scratch));
+    let peers = BackupPeerServer::new(PeerService { node_handle: node_handle.clone(), scratch });
+    routes.add_service(operator).add_service(peers.max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX))
 }
 
 struct BackupService(Arc<NodeHandle>);

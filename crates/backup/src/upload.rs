@@ -8,6 +8,7 @@ use std::{sync::Arc, time::Duration};
 use galoo_node::{Node, TokenBucket};
 use galoo_proto::{
     Keyspace, NodeId,
+    backup::Job,
     backup_peer::{ReadSnapshot, backup_peer_request::Request},
     record,
 };
@@ -55,19 +56,22 @@ impl RowChunker {
 
 /// Limits the rate at which a backup reads snapshots.
 pub(crate) struct RateLimit {
+    job: u64,
+    /// The rate at the start. It grows when other nodes finish their copies.
     bytes_per_second: u64,
     /// The next read starts when the bucket is full again, so there is no burst.
     bucket: TokenBucket,
 }
 
 impl RateLimit {
-    pub(crate) fn new(bytes_per_second: u64) -> Self {
-        Self { bytes_per_second: bytes_per_second.max(1), bucket: TokenBucket::full(Instant::now()) }
+    pub(crate) fn new(job: &Job) -> Self {
+        Self { job: job.id, bytes_per_second: job.bytes_per_second.max(1), bucket: TokenBucket::full(Instant::now()) }
     }
 
     /// Waits until a read of `bytes` that began at `began` has had its share of time.
-    async fn charge(&mut self, began: Instant, bytes: u64) {
-        self.bucket.take(Duration::from_micros(bytes * 1_000_000 / self.bytes_per_second), began);
+    async fn charge(&mut self, node: &Node, began: Instant, bytes: u64) {
+        let bytes_per_second = self.bytes_per_second.max(node.backups().rate_share(self.job));
+        self.bucket.take(Duration::from_micros(bytes * 1_000_000 / bytes_per_second), began);
         tokio::time::sleep_until(self.bucket.full_at()).await;
     }
 }
@@ -79,19 +83,20 @@ pub(crate) struct Upload<'a> {
     pub(crate) source: (NodeId, u64),
     /// The group's game, or 0 for the meta group.
     pub(crate) game: u64,
-    pub(crate) objects: &'a mut Objects,
-    pub(crate) limit: &'a mut RateLimit,
+    pub(crate) objects: Objects,
+    pub(crate) limit: RateLimit,
+    /// Counts the bytes that are read and uploaded.
     pub(crate) report: &'a SharedReport,
 }
 
 impl Upload<'_> {
-    /// Copies the snapshot. Returns its index, and the object that holds the index.
-    pub(crate) async fn run(mut self) -> Result<(Snapshot, ObjectRef)> {
+    /// Copies the snapshot. Returns the object that holds its index.
+    pub(crate) async fn run(mut self) -> Result<ObjectRef> {
         let mut snapshot = Snapshot::default();
         for index in 0..=u16::MAX {
             let (mut keyspace, is_last) = self.rows(index).await?;
             for segment in &mut keyspace.segments {
-                segment.parts = match self.objects.segment(self.game, &segment.record) {
+                segment.parts = match self.objects.segment(&segment.record) {
                     Some(parts) => parts,
                     None => self.file(index, &segment.record).await?,
                 };
@@ -101,8 +106,17 @@ impl Upload<'_> {
                 break;
             }
         }
-        let object = self.objects.finish(self.game, &snapshot).await?;
-        Ok((snapshot, object))
+        let index = self.objects.finish(&snapshot).await?;
+        self.count(0);
+        Ok(index)
+    }
+
+    fn count(&mut self, bytes_read: u64) {
+        let uploaded = std::mem::take(&mut self.objects.bytes_uploaded);
+        self.report.update(|report| {
+            report.bytes_read += bytes_read;
+            report.bytes_uploaded += uploaded;
+        });
     }
 
     fn invalid(&self) -> Error {
@@ -113,12 +127,8 @@ impl Upload<'_> {
         let ((from, snapshot), began) = (self.source, Instant::now());
         let response = peers::call(self.node, from, Request::ReadSnapshot(ReadSnapshot { snapshot, cursor })).await;
         let block = response.map_err(|status| peers::failed(from, &status))?.block;
-        let uploaded = std::mem::take(&mut self.objects.bytes_uploaded);
-        self.report.update(|report| {
-            report.bytes_read += block.len() as u64;
-            report.bytes_uploaded += uploaded;
-        });
-        self.limit.charge(began, block.len() as u64).await;
+        self.count(block.len() as u64);
+        self.limit.charge(self.node, began, block.len() as u64).await;
         Ok(block)
     }
 

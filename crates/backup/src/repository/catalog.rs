@@ -81,8 +81,30 @@ impl Manifest {
 impl Repository {
     /// Lists the log archive.
     pub(crate) async fn chains(&self) -> Result<Chains> {
+        self.chains_after(ARCHIVE).await
+    }
+
+    /// Lists the log archive from the last piece before a backup on.
+    async fn chains_since(&self, manifest: &Manifest) -> Result<Chains> {
+        self.chains_after(&format::piece_name(manifest.chain, manifest.first_piece.saturating_sub(2))).await
+    }
+
+    /// Returns the newest chain and the number of its last piece. It lists only the pieces since the newest backup, so
+    /// its cost does not grow with the retention.
+    pub(crate) async fn last_piece(&self) -> Result<Option<(u64, u64)>> {
+        let last = |mut chains: Chains| chains.pop_last().and_then(|(chain, pieces)| Some((chain, *pieces.last()?)));
+        if let Some(id) = self.backup_ids().await?.pop()
+            && let Ok(manifest) = self.manifest(id).await
+            && let Some(found) = last(self.chains_since(&manifest).await?)
+        {
+            return Ok(Some(found));
+        }
+        Ok(last(self.chains().await?))
+    }
+
+    async fn chains_after(&self, name: &str) -> Result<Chains> {
         let mut chains = Chains::new();
-        for name in self.files(ARCHIVE).await?.keys() {
+        for name in self.files_after(ARCHIVE, name).await?.keys() {
             let mut numbers = name.split('/').skip(1).map(str::parse);
             if let (Some(Ok(chain)), Some(Ok(number))) = (numbers.next(), numbers.next()) {
                 chains.entry(chain).or_default().insert(number);
@@ -159,7 +181,6 @@ impl Repository {
                 false => refused(format!("game {game:?} was unavailable for every backup")),
             }),
             Target::Time(time) => {
-                let chains = self.chains().await?;
                 // A backup's id is the time at which it began.
                 for id in ids.into_iter().rev().filter(|id| *id <= time.millis()) {
                     let manifest = self.manifest(id).await?;
@@ -169,7 +190,8 @@ impl Repository {
                     if Hlc(manifest.closed_hlc).millis() == time.millis() {
                         return Ok(RestorePoint::of_backup(manifest));
                     }
-                    if let Some(last) = self.first_closing(manifest.chain, manifest.pieces(&chains), time).await? {
+                    let pieces = self.all_pieces(&manifest).await?;
+                    if let Some(last) = self.first_closing(manifest.chain, pieces, time).await? {
                         return Ok(RestorePoint { time, pieces: manifest.first_piece..last + 1, manifest });
                     }
                 }
@@ -200,7 +222,7 @@ impl Repository {
 
     /// Returns all pieces that continue a backup.
     pub(crate) async fn all_pieces(&self, manifest: &Manifest) -> Result<Range<u64>> {
-        Ok(manifest.pieces(&self.chains().await?))
+        Ok(manifest.pieces(&self.chains_since(manifest).await?))
     }
 
     /// Finds the first of `pieces` that is complete up to `time`, by binary search.

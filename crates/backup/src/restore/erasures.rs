@@ -11,14 +11,14 @@ use galoo_node::Node;
 use galoo_proto::{
     Hlc, Token,
     backup::{Erasure, RepositoryRecord, backup_change::Change},
+    backup_peer::GamePart,
     meta::GameRecord,
-    restore::StartRestoreRequest,
     topic::SYSTEM_GAME,
 };
 use galoo_storage::shard::Replay;
 
 use super::{Progress, RestoreError, blocking, source::Source};
-use crate::format;
+use crate::{format, repository::Repository};
 
 /// Returns the names of the games whose erasures apply when `original` is restored as `name`: those two, and the game
 /// of which `original` is a copy. An erasure in any other copy must not change it.
@@ -43,18 +43,18 @@ fn related_games(node: &Node, source: &Source, original: &GameRecord) -> Vec<Str
 /// Returns the erasures in the repository's journal and those that this cluster has yet to write to it.
 pub(super) async fn journal(
     node: &Node,
-    source: &Source,
-    request: &StartRestoreRequest,
+    repository: &Repository,
+    accepts_missed: bool,
 ) -> Result<Vec<Erasure>, RestoreError> {
     // The queue is read first, because an erasure leaves it once it is in the journal.
     node.catalog().refresh_meta().await?;
     let meta = node.meta();
-    let id = source.repository.marker().id;
+    let id = repository.marker().id;
     let record = meta.backups().repositories.iter().find(|repository| repository.id == id);
-    let mut journal = source.repository.erasures().await?;
+    let mut journal = repository.erasures().await?;
     journal.erasures.extend(meta.pending_erasures(0).filter(|_| record.is_some()).map(|(_, erasure)| erasure.clone()));
     let missed = journal.missed.max(record.map_or(0, |record| record.erasures_missed));
-    if missed > 0 && !request.accept_missed_erasures {
+    if missed > 0 && !accepts_missed {
         return Err(RestoreError::Corrupt(format!(
             "its journal lacks {missed} erasures; to restore anyway, pass --accept-missed-erasures and repeat them"
         )));
@@ -62,25 +62,13 @@ pub(super) async fn journal(
     Ok(journal.erasures)
 }
 
-/// Repeats a game's later erasures in its finished replay. Returns the replay and the number of erased players.
-pub(super) async fn repeat(
-    game: &GameRecord,
-    name: &str,
-    journal: &[Erasure],
-    mut replay: Replay,
-) -> Result<(Replay, usize), RestoreError> {
-    if game.name == SYSTEM_GAME {
-        return Ok((replay, 0));
-    }
-    let erasing = erasing_games(game, name);
-    let of_game = journal.iter().filter(|erasure| erasing.contains(erasure.game.as_str()));
-    let (times, hashes): (Vec<_>, Vec<_>) =
-        of_game.map(|erasure| ((Token(erasure.token), Hlc(erasure.hlc)), erasure.player_hash.clone())).unzip();
-    blocking(move || {
-        let erased = replay.forget(&times, |index, player| hashes[index] == format::hash(player.as_bytes()))?;
-        Ok((replay, erased))
-    })
-    .await
+/// Repeats a game's later erasures in its finished replay. Returns the number of erased players.
+pub(super) fn repeat(game: &GamePart, journal: &[Erasure], replay: &mut Replay) -> Result<usize, RestoreError> {
+    let Some(record) = game.record.as_ref().filter(|record| record.name != SYSTEM_GAME) else { return Ok(0) };
+    let erasing = erasing_games(record, &game.name);
+    let of_game: Vec<_> = journal.iter().filter(|erasure| erasing.contains(erasure.game.as_str())).collect();
+    let times: Vec<_> = of_game.iter().map(|erasure| (Token(erasure.token), Hlc(erasure.hlc))).collect();
+    Ok(replay.forget(&times, |index, player| of_game[index].player_hash == format::hash(player.as_bytes()))?)
 }
 
 /// Returns the players that related games have erased since the restored time and still list as pending. These include

@@ -8,17 +8,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use galoo_cluster::{FIRST_SHARD, meta::MetaState};
 use galoo_proto::{
     GameId, ShardId,
+    backup_peer::ReplayedShard,
     meta::{GameRecord, NextIds, Restored, ShardRecord, StageGame},
 };
-use galoo_storage::{Result, shard::NewIds, view::View};
+use galoo_storage::{Result, shard::NewIds};
 
 /// A game as of the restored time.
 pub(super) struct Original<'a> {
     pub(super) catalog: &'a MetaState,
     pub(super) game: &'a GameRecord,
-    /// Each shard's group and view. The shards decide the ranges and groups, because the catalog can be ahead of or
+    /// The replayed shards. They decide the ranges and groups, because the catalog can be ahead of or
     /// behind them in a split or merge.
-    pub(super) shards: &'a [(ShardId, View)],
+    pub(super) shards: &'a [ReplayedShard],
 }
 
 /// Numbers `ids` in order, from `free` or from above all of them. Returns the mapping, its first id and the next one.
@@ -28,7 +29,7 @@ fn renumber(ids: BTreeSet<u64>, free: u64) -> (BTreeMap<u64, u64>, u64, u64) {
     (ids.into_iter().zip(first..).collect(), first, next)
 }
 
-/// Returns the command that stages a game on the node that `restored` names, in a cluster whose next ids are `target`.
+/// Returns the command that stages a game on the nodes that have replayed it, in a cluster whose next ids are `target`.
 pub(super) fn stage(
     Original { catalog, game, shards }: Original<'_>,
     target: NextIds,
@@ -38,31 +39,26 @@ pub(super) fn stage(
     let old = GameId(game.id);
     let source = catalog.next_ids();
     let mut rollups: BTreeSet<u64> = catalog.rollups(old).flat_map(|rollup| [rollup.id, rollup.replaces]).collect();
-    let mut revision = 0;
-    let mut invariants_revision = 0;
-    for (_, view) in shards {
-        rollups.extend(view.rollups()?.iter().flat_map(|rollup| [rollup.id, rollup.replaces]));
-        let declared = revision.max(view.declared()?.revision).max(view.leaderboards_revision()?);
-        revision = view.families()?.values().map(|family| family.revision).fold(declared, u64::max);
-        invariants_revision = invariants_revision.max(view.invariants()?.revision);
-    }
+    rollups.extend(shards.iter().flat_map(|shard| &shard.rollups));
+    let revision = shards.iter().map(|shard| shard.revision).max().unwrap_or(0);
+    let invariants_revision = shards.iter().map(|shard| shard.invariants_revision).max().unwrap_or(0);
     rollups.remove(&0);
     let (rollups, first_rollup, next_rollup) = renumber(rollups, target.rollup.max(source.rollup));
-    let former = shards.iter().map(|(_, view)| view.shard().0).collect();
+    let former = shards.iter().map(|shard| shard.id).collect();
     let (shard_ids, _, next_shard) = renumber(former, target.shard.max(source.shard).max(FIRST_SHARD.0));
     let ids = NewIds { game: GameId(target.game.max(source.game)), shards: shard_ids, rollups };
 
-    let record = |(group, view): &(ShardId, View)| {
-        let id = view.shard();
-        let range = view.range();
+    let record = |shard: &ReplayedShard| {
+        let id = ShardId(shard.id);
+        let range = shard.range.unwrap_or_default();
         let earlier = catalog.shard(id).map(|shard| shard.former_ids.as_slice()).unwrap_or_default();
         Ok(ShardRecord {
             id: ids.shard(id.0)?,
             game: ids.game.0,
             start: range.start,
             end: range.end,
-            voters: vec![restored.staging_node],
-            group: if *group == id { 0 } else { ids.shard(group.0)? },
+            voters: vec![shard.node],
+            group: if shard.group == shard.id { 0 } else { ids.shard(shard.group)? },
             former_ids: [earlier, &[id.0]].concat(),
             ..ShardRecord::default()
         })

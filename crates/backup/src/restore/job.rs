@@ -2,20 +2,19 @@
 //! before the last step ([`galoo_node::staging`]).
 
 use std::{
-    collections::{BTreeSet, VecDeque},
-    io,
-    path::PathBuf,
+    collections::{BTreeMap, BTreeSet, VecDeque},
     sync::Arc,
     time::{Duration, Instant},
 };
 
+use galoo_cluster::placement::spread::Candidates;
 use galoo_node::{
     Node, NodeError,
     access::{AuditEntry, AuditPages},
 };
 use galoo_proto::{
     ClusterVersion, GameId, Hlc, NodeId, ShardId,
-    backup::Erasure,
+    backup_peer::{GamePart, InstallPart, OpenTransactions, ReplayPart, ReplayedShard, part_request::Step},
     data::ShardPosition,
     meta::{GameRecord, PublishGames, Restored, StageGame, publish_games::Named},
     pipes::PipeKind,
@@ -23,18 +22,20 @@ use galoo_proto::{
     topic::SYSTEM_GAME,
 };
 use galoo_storage::{
-    shard::{NewIds, Replay},
+    shard::{NewIds, check_ring},
     view::View,
 };
 use prost::Message;
+use tonic::{Code, Status};
 
 use super::{
-    Progress, RestoreError, blocking,
+    Progress, RestoreError, Scratch, blocking,
     dependents::Dependents,
     erasures,
     identities::{self, Original},
-    shards,
+    plan, shards,
     source::Source,
+    workers::Workers,
 };
 
 /// Maximum size of a game's definitions, and of the objects that are published with the games. Each is one meta
@@ -42,6 +43,10 @@ use super::{
 const COMMAND_BYTES_MAX: usize = 4 << 20;
 /// Maximum attempts to claim new ids while other commands allocate them too.
 const STAGE_ATTEMPTS_MAX: u32 = 20;
+/// Maximum nodes after whose failure a restore starts over without them.
+const FAILED_NODES_MAX: usize = 3;
+/// A node has failed if it has the only replica of a restored group and is unreachable for this long.
+const UNREACHABLE_MAX: Duration = Duration::from_secs(30);
 /// Interval between checks of the replication.
 const REPLICATION_POLL: Duration = Duration::from_millis(50);
 /// A restore fails if no further group reaches its full replication for this long.
@@ -49,68 +54,77 @@ const REPLICATION_STALL_MAX: Duration = Duration::from_secs(3_600);
 /// Maximum entries of this cluster's audit log that move to a restored system game. The newest are kept.
 const AUDIT_ENTRIES_MAX: usize = 100_000;
 
-/// A game in the scratch directory.
+/// The groups that each node restores.
+type Parts = BTreeMap<NodeId, Vec<GamePart>>;
+
+/// A game in the scratch directories of the nodes.
 struct ReplayedGame<'a> {
     record: &'a GameRecord,
     name: &'a str,
     replicas: u32,
-    replay: Arc<Replay>,
-    shards: Vec<(ShardId, View)>,
-}
-
-impl ReplayedGame<'_> {
-    fn groups(&self) -> BTreeSet<ShardId> {
-        self.shards.iter().map(|(group, _)| *group).collect()
-    }
+    /// The number with which the placement of its groups starts.
+    first_number: usize,
+    shards: Vec<ReplayedShard>,
 }
 
 fn refused<T>(reason: String) -> Result<T, RestoreError> {
     Err(RestoreError::Refused(reason))
 }
 
-fn scratch_dir(node: &Node) -> PathBuf {
-    node.config().data_dir.join("restore")
-}
-
-/// Removes the scratch directory, and the hidden games of this node and of removed nodes. No restore may be running
-/// here.
-pub(super) async fn remove_remains(node: &Arc<Node>) -> Result<(), RestoreError> {
+/// Removes unused scratch data, and the hidden games of this node and of removed nodes. No restore may be running here.
+pub(super) async fn remove_remains(node: &Arc<Node>, scratch: &Scratch) -> Result<(), RestoreError> {
     let me = node.identity().node();
     let meta = node.meta();
-    let path = scratch_dir(node);
-    let removed = blocking(move || match std::fs::remove_dir_all(&path) {
-        Err(source) if source.kind() != io::ErrorKind::NotFound => {
-            Err(galoo_storage::Error::File { action: "remove", path, source }.into())
-        }
-        _ => Ok(()),
-    });
-    let removed = removed.await;
+    let removed = scratch.remove_unused(node).await;
     node.staging().discard_staged(|owner| owner == me || meta.was_removed(owner)).await?;
     removed
 }
 
 pub(super) async fn run(
     node: &Arc<Node>,
+    scratch: &Arc<Scratch>,
     request: &StartRestoreRequest,
     progress: &Progress,
 ) -> Result<(), RestoreError> {
-    let source = choose(node, request, false, progress).await?;
+    let source = choose(node, scratch, request, false, progress).await?;
     {
         let mut status = progress.lock();
         (status.backup, status.at_ms) = (source.point.manifest.id, source.point.time.millis());
     }
 
+    let nodes_at_start = node.staging().live_node_count();
+
     // The games that were unavailable at the restored time follow one by one, each at its own last time.
     let is_later = |game: &&GameRecord| request.game.is_empty() && game.name != SYSTEM_GAME && !source.covers(game);
     let later: Vec<String> = source.catalogs.at.games().filter(is_later).map(|game| game.name.clone()).collect();
-    restore(Job { node, request, progress, source: &source, later: &later, is_part_of_cluster: false }).await?;
+    restore(Job {
+        node,
+        scratch,
+        request,
+        progress,
+        source: &source,
+        later: &later,
+        is_part_of_cluster: false,
+        nodes_at_start,
+    })
+    .await?;
     let mut failures = Vec::new();
     for game in later {
         let at_ms = (request.backup != 0 || request.at_ms.is_some()).then_some(source.point.time.millis());
         let request = &StartRestoreRequest { game, backup: 0, at_ms, ..request.clone() };
         let restored = async {
-            let source = &choose(node, request, true, progress).await?;
-            restore(Job { node, request, progress, source, later: &[], is_part_of_cluster: true }).await
+            let source = &choose(node, scratch, request, true, progress).await?;
+            restore(Job {
+                node,
+                scratch,
+                request,
+                progress,
+                source,
+                later: &[],
+                is_part_of_cluster: true,
+                nodes_at_start,
+            })
+            .await
         };
         if let Err(failure) = Box::pin(restored).await {
             progress.check()?;
@@ -126,12 +140,13 @@ pub(super) async fn run(
 
 async fn choose(
     node: &Arc<Node>,
+    scratch: &Scratch,
     request: &StartRestoreRequest,
     accepts_earlier: bool,
     progress: &Progress,
 ) -> Result<Source, RestoreError> {
     node.catalog().refresh_meta().await?;
-    remove_remains(node).await?;
+    remove_remains(node, scratch).await?;
     check_target(node, request)?;
     let source = Source::choose(node, request, accepts_earlier, progress).await?;
     // An older node would misread the newer records. It would take a viewer's key for one that may append.
@@ -139,12 +154,38 @@ async fn choose(
     Ok(source)
 }
 
+/// Restores the games of a job. If another node fails, it starts over without that node.
 async fn restore(job: Job<'_>) -> Result<(), RestoreError> {
-    let Job { node, request, progress, source, .. } = job;
-    let journal = erasures::journal(node, source, request).await?;
-    let (games, system_game) = job.replay(&journal).await?;
-    let Dependents { mut publish, notes, rewound } = job.dependents(&games, &system_game);
-    drop(system_game);
+    let Job { node, scratch, progress, source, .. } = job;
+    let earlier_games = progress.lock().games.len();
+    let mut excluded = BTreeSet::new();
+    loop {
+        let mut workers = Workers::start(node, scratch, source, &excluded, progress).await?;
+        let restored = restore_on(&job, &mut workers).await;
+        workers.end().await;
+        match restored {
+            Err(RestoreError::Part { node: failed, failure }) if failed == node.identity().node() => {
+                return Err(RestoreError::OwnPart(failure));
+            }
+            // Another node would find the same damage in the repository.
+            Err(RestoreError::Part { node: failed, failure })
+                if failure.code() != Code::DataLoss && excluded.len() < FAILED_NODES_MAX =>
+            {
+                progress.note(format!("the restore started over without {failed}: {}", failure.message()));
+                progress.lock().games.truncate(earlier_games);
+                excluded.insert(failed);
+                remove_remains(node, scratch).await?;
+            }
+            restored => return restored,
+        }
+    }
+}
+
+async fn restore_on(job: &Job<'_>, workers: &mut Workers) -> Result<(), RestoreError> {
+    let Job { node, request, progress, source, .. } = *job;
+    let journal = erasures::journal(node, &source.repository, request.accept_missed_erasures).await?;
+    let games = job.replay(workers).await?;
+    let Dependents { mut publish, notes, rewound } = job.read_dependents(&games).await?;
     notes.into_iter().for_each(|note| progress.note(note));
     check_size("the topics, pipes, users, keys and grants", &publish)?;
     if request.dry_run {
@@ -153,16 +194,19 @@ async fn restore(job: Job<'_>) -> Result<(), RestoreError> {
 
     check_target(node, request)?;
     node.staging().discard_staged(|owner| !node.clock().is_reachable(owner)).await?;
-    progress.begin(Phase::Installing, games.iter().map(|game| game.groups().len()).sum());
+    let groups = games.iter().flat_map(|game| &game.shards).filter(|shard| shard.group == shard.id);
+    progress.begin(Phase::Installing, groups.count());
     let mut staged = Vec::new();
-    for game in games {
-        let id = job.install(&game).await?;
+    for game in &games {
+        let id = job.install(game, workers).await?;
         publish.games.push(Named { id: id.0, name: game.name.to_owned() });
-        staged.push((game.record, game.name, id));
+        staged.push((game, id));
     }
-    job.replicate(&publish.games).await?;
-    for (record, name, id) in staged {
-        for player in erasures::pending(node, source, record, name, &journal, progress).await {
+    // The replicas need the space of the scratch data.
+    workers.end().await;
+    job.replicate(&staged).await?;
+    for (game, id) in staged {
+        for player in erasures::pending(node, source, game.record, game.name, &journal, progress).await {
             node.staging().forget_in_staged(id, &player).await?;
         }
     }
@@ -215,6 +259,7 @@ fn check_size(description: &str, command: &impl Message) -> Result<(), RestoreEr
 
 struct Job<'a> {
     node: &'a Arc<Node>,
+    scratch: &'a Arc<Scratch>,
     request: &'a StartRestoreRequest,
     progress: &'a Progress,
     source: &'a Source,
@@ -222,6 +267,8 @@ struct Job<'a> {
     later: &'a [String],
     /// Whether this restores one of those games.
     is_part_of_cluster: bool,
+    /// The number of nodes that could take a replica when the restore began.
+    nodes_at_start: usize,
 }
 
 impl<'a> Job<'a> {
@@ -229,10 +276,12 @@ impl<'a> Job<'a> {
         let nodes = self.node.staging().live_node_count();
         let wanted = self.request.replicas;
         let fits = |replicas: &u32| *replicas as usize <= nodes;
-        let replicas =
-            if wanted == 0 { [game.replicas, 3, 1].into_iter().find(fits) } else { Some(wanted).filter(fits) };
+        // A node that fails during the restore must not silently cost the games their replication.
+        let default = [game.replicas, 3, 1].into_iter().find(|replicas| *replicas as usize <= self.nodes_at_start);
+        let chosen = if wanted == 0 { default.unwrap_or(1) } else { wanted };
+        let replicas = Some(chosen).filter(fits);
         let Some(replicas) = replicas else {
-            return refused(format!("replicas is {}; the cluster has {nodes} reachable active nodes", wanted.max(1)));
+            return refused(format!("replicas is {chosen}; the cluster has {nodes} reachable active nodes"));
         };
         if wanted == 0 && replicas < game.replicas {
             let name = &game.name;
@@ -242,47 +291,112 @@ impl<'a> Job<'a> {
         Ok(replicas)
     }
 
-    /// Returns the games to restore, and the shards of the system game if only its checkpoints are needed.
-    async fn replay(&self, journal: &[Erasure]) -> Result<(Vec<ReplayedGame<'a>>, Vec<View>), RestoreError> {
-        let catalog = &self.source.catalogs.at;
+    /// Returns the games to restore, without their shards, and each node's part of them.
+    fn plan(&self, nodes: &[NodeId]) -> Result<(Vec<ReplayedGame<'a>>, Parts), RestoreError> {
         let only = &self.request.game;
         let is_wanted =
             |game: &&GameRecord| game.name == *only || (only.is_empty() && !self.later.contains(&game.name));
-        let mut records: Vec<_> = catalog.games().filter(is_wanted).collect();
-        let replicas = records.iter().map(|game| self.replicas(game)).collect::<Result<Vec<_>, _>>()?;
-        let has_source = catalog.pipes().any(|pipe| pipe.game == *only && pipe.is(PipeKind::Source));
-        let checkpoints = catalog.game(SYSTEM_GAME).filter(|_| has_source);
-        records.extend(checkpoints);
-        let groups =
-            catalog.shards().filter(|shard| shard.group == 0 && records.iter().any(|game| game.id == shard.game));
-        self.progress.begin(Phase::Replaying, groups.count());
-        let mut replays =
-            shards::replay(self.node, self.source, scratch_dir(self.node), &records, self.progress).await?;
-        let system_game = checkpoints.and_then(|_| replays.pop()).map(|replay| replay.views()).transpose()?;
-        let system_game = system_game.into_iter().flatten().map(|(_, view)| view).collect();
+        let meta = self.node.meta();
+        let unreachable = self.node.clock().unreachable_nodes();
+        let candidates = Candidates::new(&meta, &unreachable);
         let mut games = Vec::new();
-        for ((record, replicas), replay) in records.into_iter().zip(replicas).zip(replays) {
+        let mut parts = Parts::new();
+        let mut first_number = meta.next_shard().0 as usize;
+        for record in self.source.catalogs.at.games().filter(is_wanted) {
             let name = if only.is_empty() { &record.name } else { restored_name(self.request) };
-            let (replay, erasures) = erasures::repeat(record, name, journal, replay).await?;
-            let shards = replay.views()?;
-            let game = ReplayedGame { record, name, replicas, replay: Arc::new(replay), shards };
-            self.check_clock(&game)?;
-            check_size(&format!("the definitions of game {name:?}"), &self.stage_command(&game)?.0)?;
-            self.progress.lock().games.push(RestoredGame {
-                name: name.to_owned(),
-                shards: game.shards.len() as u32,
-                replicas,
-                events: game.shards.iter().map(|(_, view)| view.state().events).sum(),
-                erasures: erasures as u64,
-            });
-            games.push(game);
+            let replicas = self.replicas(record)?;
+            let all_groups = plan::whole_game(self.source, record, name)?;
+            let node_of = |rank: usize| {
+                let number = first_number + rank;
+                let mut voters = candidates.of_new_group(number, replicas as usize).into_iter().map(NodeId);
+                voters.find(|voter| nodes.contains(voter)).unwrap_or(nodes[number % nodes.len()])
+            };
+            for (node, part) in plan::divide(&all_groups, &self.source.catalogs.links, node_of) {
+                parts.entry(node).or_default().push(part);
+            }
+            games.push(ReplayedGame { record, name, replicas, first_number, shards: Vec::new() });
+            first_number += plan::initial_groups(&all_groups).len();
         }
-        Ok((games, system_game))
+        Ok((games, parts))
+    }
+
+    /// Lets the nodes replay the games to restore.
+    async fn replay(&self, workers: &mut Workers) -> Result<Vec<ReplayedGame<'a>>, RestoreError> {
+        let (mut games, parts) = self.plan(&workers.nodes())?;
+        workers.retain(|node| parts.contains_key(&node));
+        let groups = parts.values().flatten().map(|part| plan::initial_groups(part).len());
+        self.progress.begin(Phase::Replaying, groups.sum());
+        let point = &self.source.point;
+        let replay = |node| {
+            let games = parts[&node].clone();
+            Step::Replay(ReplayPart {
+                hlc: point.time.0,
+                first_piece: point.pieces.start,
+                end_piece: point.pieces.end,
+                games,
+            })
+        };
+        let mut results = workers.run(replay, self.progress).await?;
+
+        // A transaction's locks and its decision can be in different parts.
+        for step in [Step::Decide, Step::Resolve] {
+            let transactions = results.into_iter().flat_map(|result| result.transactions).collect();
+            let step = step(OpenTransactions { transactions });
+            results = workers.run(|_| step.clone(), self.progress).await?;
+        }
+
+        let replayed: Vec<_> = results.into_iter().flat_map(|result| result.games).collect();
+        for game in &mut games {
+            let parts = replayed.iter().filter(|part| part.game == game.record.id);
+            game.shards = parts.clone().flat_map(|part| part.shards.clone()).collect();
+            game.shards.sort_by_key(|shard| shard.id);
+            let range = |shard: &ReplayedShard| (shard.range.unwrap_or_default().into(), ShardId(shard.id));
+            check_ring(game.shards.iter().map(range).collect())?;
+            self.check_clock(game)?;
+            check_size(&format!("the definitions of game {:?}", game.name), &self.stage_command(game)?.0)?;
+            self.progress.lock().games.push(RestoredGame {
+                name: game.name.to_owned(),
+                shards: game.shards.len() as u32,
+                replicas: game.replicas,
+                events: game.shards.iter().map(|shard| shard.events).sum(),
+                erasures: parts.map(|part| part.erasures).sum(),
+            });
+        }
+        Ok(games)
+    }
+
+    /// Selects the objects that are restored with the games. For a single game with a source, this node replays the
+    /// system game, which has the checkpoints.
+    async fn read_dependents(&self, games: &[ReplayedGame<'_>]) -> Result<Dependents, RestoreError> {
+        let Self { node, source, progress, .. } = *self;
+        let catalog = &source.catalogs.at;
+        let has_source = catalog.pipes().any(|pipe| pipe.game == self.request.game && pipe.is(PipeKind::Source));
+        let Some(system_game) = catalog.game(SYSTEM_GAME).filter(|_| has_source) else {
+            return Ok(self.dependents(games, &[]));
+        };
+        let all_groups = [plan::whole_game(source, system_game, SYSTEM_GAME)?];
+        let dir = self.scratch.reserve(node).await;
+        let read = async {
+            let replays =
+                shards::replay(node, (&source.repository, &source.point), &dir.path, &all_groups, progress).await?;
+            let views = blocking(move || {
+                let mut views = Vec::new();
+                for mut replay in replays {
+                    replay.finish()?;
+                    views.extend(replay.views()?.into_iter().map(|(_, view)| view));
+                }
+                Ok(views)
+            });
+            Ok(self.dependents(games, &views.await?))
+        };
+        let dependents = read.await;
+        self.scratch.release(node, dir).await;
+        dependents
     }
 
     /// Fails if restored timestamps are in this cluster's future. New writes would get those timestamps too.
     fn check_clock(&self, game: &ReplayedGame<'_>) -> Result<(), RestoreError> {
-        let newest_ms = game.shards.iter().map(|(_, view)| view.hlc().millis()).max().unwrap_or(0);
+        let newest_ms = game.shards.iter().map(|shard| Hlc(shard.hlc).millis()).max().unwrap_or(0);
         let ahead_ms = newest_ms.saturating_sub(self.node.clock().cluster_time_ms());
         if ahead_ms > self.node.config().clock.offset_max_ms {
             return refused(format!(
@@ -306,8 +420,7 @@ impl<'a> Job<'a> {
             }
             Some(game) => {
                 // A sink translates the former shard ids when it starts.
-                let end =
-                    |(_, view): &(ShardId, View)| ShardPosition { shard: view.shard().0, seq: view.state().last_seq };
+                let end = |shard: &ReplayedShard| ShardPosition { shard: shard.id, seq: shard.last_seq };
                 let ends: Vec<_> = game.shards.iter().map(end).collect();
                 let is_same_cluster = self.source.cluster_id() == self.node.identity().cluster_id;
                 // Without the drop, the archive may also lack the last revocations.
@@ -348,8 +461,8 @@ impl<'a> Job<'a> {
         Ok(identities::stage(original, self.node.meta().next_ids(), game.replicas, restored)?)
     }
 
-    /// Stages a game and starts its groups on this node. Returns its new id.
-    async fn install(&self, game: &ReplayedGame<'_>) -> Result<GameId, RestoreError> {
+    /// Stages a game and lets the nodes start its groups. Returns its new id.
+    async fn install(&self, game: &ReplayedGame<'_>, workers: &mut Workers) -> Result<GameId, RestoreError> {
         for _ in 0..STAGE_ATTEMPTS_MAX {
             let (stage, ids) = self.stage_command(game)?;
             let name = stage.game.as_ref().map(|game| game.name.clone()).unwrap_or_default();
@@ -357,21 +470,19 @@ impl<'a> Job<'a> {
                 continue;
             }
             self.node.staging().stage_tables(&name, &self.source.catalogs.at, GameId(game.record.id)).await?;
-            let ids = Arc::new(ids);
-            for group in game.groups() {
-                self.progress.check()?;
-                let replay = game.replay.clone();
-                let new_ids = ids.clone();
-                let export = blocking(move || Ok(replay.export(group, &new_ids)?)).await?;
-                self.node.staging().install_group(ids.game, ShardId(ids.shard(group.0)?), export).await?;
-                self.progress.finish_group();
-            }
+            let install = InstallPart {
+                game: game.record.id,
+                new_game: ids.game.0,
+                shards: ids.shards.into_iter().collect(),
+                rollups: ids.rollups.into_iter().collect(),
+            };
+            workers.run(|_| Step::Install(install.clone()), self.progress).await?;
             return Ok(ids.game);
         }
         refused("games, shards or rollups are being created too often; retry".to_owned())
     }
 
-    async fn replicate(&self, games: &[Named]) -> Result<(), RestoreError> {
+    async fn replicate(&self, games: &[(&ReplayedGame<'_>, GameId)]) -> Result<(), RestoreError> {
         self.progress.begin(Phase::Replicating, 0);
         let mut most_done = 0;
         let mut advanced = Instant::now();
@@ -379,8 +490,8 @@ impl<'a> Job<'a> {
             self.progress.check()?;
             let mut done = 0;
             let mut all = 0;
-            for game in games {
-                let counts = self.node.staging().replicate_staged(GameId(game.id)).await?;
+            for (game, id) in games {
+                let counts = self.node.staging().replicate_staged(*id, game.first_number).await?;
                 (done, all) = (done + counts.0 as u64, all + counts.1 as u64);
             }
             {
@@ -391,6 +502,10 @@ impl<'a> Job<'a> {
                 return Ok(());
             } else if done > most_done {
                 (most_done, advanced) = (done, Instant::now());
+            } else if advanced.elapsed() > UNREACHABLE_MAX
+                && let Some(node) = self.lost_node(games)
+            {
+                return Err(RestoreError::Part { node, failure: Status::unavailable("it is unreachable") });
             } else if advanced.elapsed() > REPLICATION_STALL_MAX {
                 return refused(format!(
                     "only {done} of {all} groups were replicated; check the nodes and their disks"
@@ -398,6 +513,15 @@ impl<'a> Job<'a> {
             }
             tokio::time::sleep(REPLICATION_POLL).await;
         }
+    }
+
+    /// Returns an unreachable node that is the only voter of a staged group.
+    fn lost_node(&self, games: &[(&ReplayedGame<'_>, GameId)]) -> Option<NodeId> {
+        let meta = self.node.meta();
+        let unreachable = self.node.clock().unreachable_nodes();
+        let staged = meta.shards().filter(|shard| games.iter().any(|(_, id)| id.0 == shard.game));
+        let alone = staged.filter(|shard| shard.group == 0 && shard.voters.len() == 1);
+        alone.map(|shard| NodeId(shard.voters[0])).find(|voter| unreachable.contains(voter))
     }
 
     async fn publish(&self, publish: PublishGames) -> Result<(), RestoreError> {

@@ -58,6 +58,11 @@ impl Progress {
         self.is_cancelled.store(true, Ordering::Relaxed);
     }
 
+    /// Returns whether the node is stopping.
+    pub(super) fn stopping(&self) -> watch::Receiver<bool> {
+        self.stopping.clone()
+    }
+
     /// Fails if the restore must stop.
     pub(super) fn check(&self) -> Result<(), RestoreError> {
         if *self.stopping.borrow() {
@@ -72,16 +77,23 @@ impl Progress {
         (status.phase, status.groups_done, status.groups_total) = (phase.into(), 0, groups as u64);
     }
 
-    /// Counts a finished group. A replay can meet more groups than it expected, because groups merge.
     pub(super) fn finish_group(&self) {
+        self.add(0, 1);
+    }
+
+    /// Counts bytes that were read, and finished groups. A replay can meet more groups than it expected, because groups
+    /// merge.
+    pub(super) fn add(&self, bytes_read: u64, groups: u64) {
         let mut status = self.lock();
-        status.groups_done += 1;
+        status.bytes_read += bytes_read;
+        status.groups_done += groups;
         status.groups_total = status.groups_total.max(status.groups_done);
     }
 
     pub(super) fn note(&self, note: String) {
         let mut status = self.lock();
-        if status.notes.len() < NOTES_MAX {
+        // A restore that starts over finds the same things again.
+        if status.notes.len() < NOTES_MAX && !status.notes.contains(&note) {
             status.notes.push(note);
         }
     }

@@ -5,7 +5,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashSet, VecDeque},
-    path::{Path, PathBuf},
+    path::Path,
     sync::Arc,
 };
 
@@ -16,7 +16,7 @@ use galoo_cluster::{
 };
 use galoo_consensus::entry;
 use galoo_node::{CapacityError, Node, NodeError};
-use galoo_proto::{GameId, ShardId, meta::GameRecord};
+use galoo_proto::{GameId, ShardId, backup_peer::GamePart};
 use galoo_storage::{
     engine::{
         Engine,
@@ -26,10 +26,10 @@ use galoo_storage::{
     shard::Replay,
 };
 
-use super::{Progress, RestoreError, blocking, source::Source};
+use super::{Progress, RestoreError, blocking};
 use crate::{
-    format::{Group, LogRun},
-    repository::Origin,
+    format::LogRun,
+    repository::{Origin, Repository, RestorePoint},
 };
 
 /// The memory of the scratch engine's memtables, in addition to the node's budget.
@@ -50,7 +50,7 @@ fn open_scratch(dir: &Path) -> Result<(Arc<dyn Engine>, Arc<SegmentFiles>), Rest
 
 /// Counts bytes that were read. Fails if the restore was cancelled or the disk is full.
 fn advance(node: &Node, progress: &Progress, bytes: usize) -> Result<(), RestoreError> {
-    progress.lock().bytes_read += bytes as u64;
+    progress.add(bytes as u64, 0);
     progress.check()?;
     Ok(node.local().disk_capacity().map_err(|full| NodeError::from(CapacityError::Disk(full)))?)
 }
@@ -59,24 +59,26 @@ fn bytes_of(run: &LogRun) -> usize {
     run.entries.iter().map(|entry| size_of_val(entry) + entry.len()).sum()
 }
 
-/// Returns the finished replay of each of `games`. Their data is in `dir`, which the caller removes after them.
+/// Replays the logs of each of `games`. Their data is in `dir`, which the caller removes after them.
 pub(super) async fn replay(
     node: &Node,
-    source: &Source,
-    dir: PathBuf,
-    games: &[&GameRecord],
+    (repository, point): (&Repository, &RestorePoint),
+    dir: &Path,
+    games: &[GamePart],
     progress: &Progress,
 ) -> Result<Vec<Replay>, RestoreError> {
+    let dir = dir.to_owned();
     let (engine, files) = blocking(move || open_scratch(&dir)).await?;
     let mut replays = Vec::new();
     for game in games {
-        let mut replay = Replay::new(engine.clone(), files.clone(), GameId(game.id));
-        load(node, source, game, &mut replay, progress).await?;
+        let id = GameId(game.record.as_ref().map_or(0, |record| record.id));
+        let mut replay = Replay::new(engine.clone(), files.clone(), id);
+        load(node, (repository, point), game, &mut replay, progress).await?;
         replays.push(replay);
     }
-    let started = source.point.manifest.groups.iter().map(|group| group.id).collect();
+    let started = point.manifest.groups.iter().map(|group| group.id).collect();
     let mut logs = Logs { replays, started, queued: VecDeque::new() };
-    let mut reader = source.repository.log(&source.point);
+    let mut reader = repository.log(point);
     let mut applying = Origin::Backup;
     let mut bytes = 0;
     while let Some((origin, run)) = reader.next().await? {
@@ -85,7 +87,7 @@ pub(super) async fn replay(
             logs = blocking(move || logs.apply_ready().map(|()| logs)).await?;
         }
         if origin != applying {
-            logs.replays.iter_mut().for_each(|replay| replay.set_cutoff(source.point.time));
+            logs.replays.iter_mut().for_each(|replay| replay.set_cutoff(point.time));
             applying = origin;
         }
         bytes += bytes_of(&run);
@@ -98,31 +100,20 @@ pub(super) async fn replay(
 /// Adds the groups that a game has at the start of the log: its snapshots, or the empty shards of a newer game.
 async fn load(
     node: &Node,
-    source: &Source,
-    game: &GameRecord,
+    (repository, point): (&Repository, &RestorePoint),
+    game: &GamePart,
     replay: &mut Replay,
     progress: &Progress,
 ) -> Result<(), RestoreError> {
-    if let Some(shards) = source.catalogs.created.get(&game.id) {
-        for primary in shards.iter().filter(|shard| shard.group == 0).map(group) {
-            let members = shards.iter().filter(|shard| group(shard) == primary);
-            replay.add_group(primary, &members.map(|shard| (ShardId(shard.id), range(shard))).collect::<Vec<_>>())?;
-            progress.finish_group();
-        }
-        return Ok(());
+    for primary in game.created.iter().filter(|shard| shard.group == 0).map(group) {
+        let members = game.created.iter().filter(|shard| group(shard) == primary);
+        replay.add_group(primary, &members.map(|shard| (ShardId(shard.id), range(shard))).collect::<Vec<_>>())?;
+        progress.finish_group();
     }
-    let groups: Vec<&Group> = source.point.manifest.groups.iter().filter(|group| group.game == game.id).collect();
-    if groups.is_empty() {
-        return Err(RestoreError::Refused(format!(
-            "backup {1} lacks the data of game {0:?}, which was unavailable or was itself restored later; choose a \
-             later backup, or restore it from its original backup",
-            game.name, source.point.manifest.id
-        )));
-    }
-    for group in groups {
+    for group in point.manifest.groups.iter().filter(|group| game.groups.contains(&group.id)) {
         let id = ShardId(group.id);
         let applied = group.applied;
-        let mut blocks = source.repository.blocks(&source.repository.snapshot(group).await?);
+        let mut blocks = repository.blocks(&repository.snapshot(group).await?);
         let mut import = replay.import(id)?;
         while let Some(block) = blocks.try_next().await? {
             advance(node, progress, block.len())?;
@@ -164,7 +155,8 @@ impl Logs {
             let find = || self.replays.iter().position(|replay| replay.applied(group).is_some());
             let owner = owners.get(&group).copied().or_else(find).filter(|_| !waiting.contains(&group));
             let Some(owner) = owner else {
-                // The group is of another game or was split off after the restored time, unless its split is waiting.
+                // The group is of another game or part, or was split off after the restored time, unless its split is
+                // waiting.
                 if !waiting.is_empty() {
                     waiting.insert(group);
                     self.queued.push_back(run);
@@ -203,7 +195,6 @@ impl Logs {
             self.pass(true)?;
             self.apply_ready()?;
         }
-        self.replays.iter_mut().try_for_each(Replay::finish)?;
         Ok(self.replays)
     }
 }

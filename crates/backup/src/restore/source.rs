@@ -2,7 +2,7 @@
 //! repository.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -17,11 +17,12 @@ use galoo_proto::{
     meta::{GameRecord, MetaCommand, ShardRecord, meta_command::Body},
     restore::StartRestoreRequest,
 };
+use galoo_storage::shard::joiner;
 use prost::Message;
 
 use super::{Progress, RestoreError};
 use crate::{
-    Error,
+    Error, archive,
     repository::{self, Origin, Repository, RestorePoint, Target},
 };
 
@@ -45,6 +46,8 @@ pub(super) struct Catalogs {
     pub(super) latest: MetaState,
     /// The initial shards of the games that were created between the backup and the restored time, by game id.
     pub(super) created: BTreeMap<u64, Vec<ShardRecord>>,
+    /// The pairs of groups between which a split or a merge in the log moves a shard.
+    pub(super) links: BTreeSet<(u64, u64)>,
     /// The drops in the log archive, by game id. Beyond [`GAMES_MAX`], those of the oldest games are left out.
     drops: BTreeMap<u64, DroppedGame>,
     /// The games whose archived logs end before the restored time, each with its last restorable time.
@@ -76,10 +79,17 @@ impl Catalogs {
         let mut at = None;
         let mut created = BTreeMap::new();
         let mut drops = BTreeMap::new();
+        let mut links = BTreeSet::new();
         let mut log = repository.log(point);
         while let Some((origin, run)) = log.next().await? {
             progress.check()?;
-            for data in run.entries.iter().filter(|_| run.group == META_GROUP) {
+            if run.group != META_GROUP {
+                let commands = run.entries.iter().flat_map(|data| entry::commands(data).unwrap_or_default());
+                links.extend(commands.filter_map(joiner).map(|shard| (run.group, shard.0)));
+                links.extend(archive::children(&run).into_iter().map(|(child, _)| (run.group, child)));
+                continue;
+            }
+            for data in &run.entries {
                 for bytes in entry::commands(data).ok_or_else(|| corrupt("an entry of the meta group is malformed"))? {
                     let MetaCommand { hlc, body, .. } = MetaCommand::decode(bytes).map_err(corrupt)?;
                     let is_archived = origin == Origin::Archive;
@@ -118,7 +128,7 @@ impl Catalogs {
         }
         let mut incomplete = log.incomplete_games();
         incomplete.retain(|_, until| *until < point.time);
-        Ok(Self { at: at.unwrap_or_else(|| state.clone()), latest: state, created, drops, incomplete })
+        Ok(Self { at: at.unwrap_or_else(|| state.clone()), latest: state, created, links, drops, incomplete })
     }
 
     /// Returns the last drop of a game with this name up to `time`.
@@ -279,9 +289,8 @@ async fn find_point(
 /// writes of a game that was dropped before it.
 async fn archived_time(repository: &Repository) -> Result<Hlc, Error> {
     let restorable = repository.restore_point(Target::Latest, "").await?.time;
-    let Some((chain, numbers)) = repository.chains().await?.pop_last() else { return Ok(restorable) };
-    let Some(last) = numbers.last() else { return Ok(restorable) };
-    Ok(restorable.min(Hlc(repository.piece(chain, *last).await?.closed_hlc)))
+    let Some((chain, last)) = repository.last_piece().await? else { return Ok(restorable) };
+    Ok(restorable.min(Hlc(repository.piece(chain, last).await?.closed_hlc)))
 }
 
 /// Waits until the archive has the time `time_ms`, so that a restore right after a mistake has the last writes before
