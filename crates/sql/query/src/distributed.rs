@@ -2,14 +2,16 @@
 //!
 //! A game's read snapshot may include shards on other nodes, each of which serves its part of the snapshot to the
 //! coordinator (the node that received the query). The scan of those shards is sent to their node, together with the
-//! filters, projections and partial aggregates above it ([`fragments`]). It runs on the same snapshot and returns its
-//! rows over Arrow Flight. Everything else (final aggregates, joins, windows) runs on the coordinator.
+//! operators above it that need no rows of other nodes ([`fragments`]). It runs on the same snapshot and returns its
+//! rows over Arrow Flight. Everything else runs on the coordinator.
 //! datafusion-distributed handles plan transfer, result streaming and cancellation.
 //!
 //! Each plan fragment has one task per node, and the first task is local. [`parts`] groups a scan's shards by node.
 
 mod codec;
 mod fragments;
+mod players;
+mod portable;
 #[cfg(test)]
 mod tests;
 
@@ -26,9 +28,10 @@ use datafusion::{
     physical_plan::ExecutionPlan,
 };
 use datafusion_distributed::{
-    ChannelResolver, DistributedExt, DistributedLeafExec, ExecuteTaskRequest, ProducerHead, RouteTasksEvent,
-    RouteTasksEventResponse, ScaleUpLeafNodeEvent, ScaleUpLeafNodeEventResponse, SessionStateBuilderExt, TaskKey,
-    Worker, WorkerChannel, WorkerQueryContext, WorkerResolver,
+    ChannelResolver, DistributedExt, DistributedLeafExec, ExecuteTaskRequest, NetworkBoundaryExt, ProducerHead,
+    RouteTasksEvent, RouteTasksEventResponse, ScaleUpLeafNodeEvent, ScaleUpLeafNodeEventResponse,
+    SessionStateBuilderExt, Stage, TaskKey, Worker, WorkerChannel, WorkerPlanRewriteEvent,
+    WorkerPlanRewriteEventResponse, WorkerQueryContext, WorkerResolver,
     grpc::{BoxCloneSyncChannel, create_worker_client},
 };
 use galoo_proto::{Keyspace, NodeId};
@@ -38,7 +41,7 @@ use url::Url;
 
 use self::{codec::ScanCodec, fragments::SendFragments};
 use crate::{
-    limits, memory,
+    Options, limits, memory,
     scan::{self, Shards, TableExec},
 };
 
@@ -67,16 +70,17 @@ pub trait Cluster: Send + Sync + 'static {
 }
 
 /// Derives from the node's shared session a session that plans distributed queries, and a worker that runs other nodes'
-/// fragments. Each task of the worker may use `memory_bytes_each` bytes.
+/// fragments. Each task of the worker may use the memory of one query.
 pub(crate) fn open(
     session: &Arc<SessionState>,
     cluster: &Arc<dyn Cluster>,
-    memory_bytes_each: usize,
+    options: &Options,
 ) -> (Arc<SessionState>, Worker) {
     let shared = Arc::downgrade(session);
 
     // The worker runs the fragments that coordinators send to this node.
-    let tasks = Tasks { shared: shared.clone(), cluster: cluster.clone(), memory_bytes_each };
+    let tasks =
+        Tasks { shared: shared.clone(), cluster: cluster.clone(), memory_bytes_each: options.memory_bytes_each };
     let build = move |context| std::future::ready(tasks.session(context));
     let worker = Worker::from_session_builder(build).with_runtime_env(session.runtime_env().clone());
 
@@ -92,9 +96,25 @@ pub(crate) fn open(
         .with_distributed_scale_up_leaf_node_handler(split)
         .with_distributed_planner()
         .with_distributed_route_tasks_handler(move |event: RouteTasksEvent<'_>| route(&event, &route_here))
-        .with_physical_optimizer_rule(Arc::new(SendFragments(shared, cluster.clone())));
-    distributed.config().get_or_insert_default().set_extension(local);
+        .with_physical_optimizer_rule(Arc::new(SendFragments {
+            shared,
+            cluster: cluster.clone(),
+            shuffle_rows_min: options.shuffle_rows_min,
+        }));
+    let config = distributed.config().get_or_insert_default();
+    config.set_extension(local);
+    config.set_extension(Arc::new(ReadsOtherNodes));
+    // Only operators with several partitions can run once per node.
+    config.options_mut().execution.target_partitions = options.partitions.max(2);
     (Arc::new(distributed.build()), worker)
+}
+
+/// Marks the sessions of snapshots with remote shards.
+struct ReadsOtherNodes;
+
+/// Returns whether a session's queries read shards on other nodes.
+pub fn reads_other_nodes(session: &SessionState) -> bool {
+    session.config().get_extension::<ReadsOtherNodes>().is_some()
 }
 
 /// Periodically makes `worker` release its finished tasks and the snapshots that they hold. Never returns.
@@ -141,11 +161,19 @@ impl Tasks {
             builder.config().get_or_insert_default().set_extension(cache);
         }
 
+        let operator_budget = budget.clone();
+        let guard = move |event: WorkerPlanRewriteEvent<'_>| {
+            limits::guard_fragment(event.plan, &operator_budget).map(WorkerPlanRewriteEventResponse::new)
+        };
+
         Ok(builder
             .with_runtime_env(memory::part_of(shared.runtime_env(), self.memory_bytes_each))
             .with_scalar_functions(functions.collect())
             .with_aggregate_functions(shared.aggregate_functions().values().cloned().collect())
+            .with_window_functions(shared.window_functions().values().cloned().collect())
             .with_distributed_user_codec(ScanCodec(self.cluster.clone()))
+            .with_distributed_channel_resolver(Channels(self.cluster.clone()))
+            .with_distributed_worker_plan_rewrite_handler(guard)
             .build())
     }
 }
@@ -216,10 +244,14 @@ fn split(event: ScaleUpLeafNodeEvent<'_>) -> Option<Result<ScaleUpLeafNodeEventR
     Some(leaf.map(|leaf| ScaleUpLeafNodeEventResponse::new(Arc::new(leaf))))
 }
 
-/// Routes each task to the node that holds its shards.
+/// Routes each task to the node that holds its shards. The consumers of a shuffle run on the nodes of its producers.
 fn route(event: &RouteTasksEvent<'_>, here: &Url) -> Option<Result<RouteTasksEventResponse>> {
     let mut urls = None;
     let found = event.plan.apply(|plan| {
+        if let Some(Stage::Remote(producers)) = plan.as_network_boundary().map(|boundary| boundary.input_stage()) {
+            urls = Some(producers.workers.clone());
+            return Ok(TreeNodeRecursion::Stop);
+        }
         let Some(leaf) = plan.downcast_ref::<DistributedLeafExec>() else { return Ok(TreeNodeRecursion::Continue) };
 
         // All shards of a variant are on one node, so the first decides. Only the local variant can be empty.

@@ -108,6 +108,8 @@ const MERGED_FILES_MAX: usize = 4;
 pub struct Options {
     /// Total memory for sorts, joins and aggregates, in bytes. Above it they spill to disk or fail.
     pub memory_bytes_max: usize,
+    /// The scanned rows from which the nodes share the last stage of an aggregate that is not grouped by player.
+    pub shuffle_rows_min: u64,
     /// The part of that memory that one query may use, in bytes.
     pub memory_bytes_each: usize,
     /// The number of partitions that one query processes in parallel.
@@ -142,7 +144,13 @@ impl Spill {
 
 impl Default for Options {
     fn default() -> Self {
-        Self { memory_bytes_max: 384 << 20, memory_bytes_each: 288 << 20, partitions: 2, spill: None }
+        Self {
+            shuffle_rows_min: 5_000_000,
+            memory_bytes_max: 384 << 20,
+            memory_bytes_each: 288 << 20,
+            partitions: 2,
+            spill: None,
+        }
     }
 }
 
@@ -237,7 +245,7 @@ impl Engine {
 
     /// Enables distributed execution. Also returns the worker that runs other nodes' query fragments on this node.
     pub fn in_cluster(self, cluster: &Arc<dyn Cluster>) -> (Self, Worker) {
-        let (session, worker) = distributed::open(&self.session, cluster, self.options.memory_bytes_each);
+        let (session, worker) = distributed::open(&self.session, cluster, &self.options);
         (Self { distributed: Some(session), ..self }, worker)
     }
 

@@ -50,9 +50,10 @@ pub(crate) use self::{
     dialect::GROUP_BY_DISTINCT,
     function::guarded,
     growth::can_grow,
-    operator::guard_operators,
+    operator::{guard_fragment, guard_operators},
     plan::{check_operators, check_type},
     rewrite::{guard_calls, guard_copies},
+    window::{window_calls, window_function},
 };
 pub use self::{
     dialect::{check_parse_time, parser},

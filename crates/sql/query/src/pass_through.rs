@@ -10,7 +10,7 @@ use datafusion::{
     common::tree_node::TreeNodeRecursion,
     error::{DataFusionError, Result},
     execution::{SendableRecordBatchStream, TaskContext},
-    physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, PhysicalExpr, PlanProperties},
+    physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, PhysicalExpr, PlanProperties, metrics::MetricsSet},
 };
 
 /// The behaviour of a [`PassThroughExec`].
@@ -89,5 +89,58 @@ impl<B: PassThrough> ExecutionPlan for PassThroughExec<B> {
 
     fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
         self.behaviour.execute(&self.input, partition, context)
+    }
+}
+
+/// An operator that executes a [`PassThroughExec`], but has the name, inputs and metrics of the operator below it. The
+/// plan cannot be changed any more.
+#[derive(Debug)]
+pub(crate) struct HiddenExec {
+    executed: Arc<dyn ExecutionPlan>,
+    shown: Arc<dyn ExecutionPlan>,
+}
+
+impl HiddenExec {
+    pub(crate) fn wrap(executed: Arc<dyn ExecutionPlan>, shown: Arc<dyn ExecutionPlan>) -> Arc<dyn ExecutionPlan> {
+        Arc::new(Self { executed, shown })
+    }
+}
+
+impl DisplayAs for HiddenExec {
+    fn fmt_as(&self, form: DisplayFormatType, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.shown.fmt_as(form, out)
+    }
+}
+
+impl ExecutionPlan for HiddenExec {
+    fn name(&self) -> &str {
+        self.shown.name()
+    }
+
+    fn properties(&self) -> &Arc<PlanProperties> {
+        self.shown.properties()
+    }
+
+    fn children(&self) -> Vec<&Arc<dyn ExecutionPlan>> {
+        self.shown.children()
+    }
+
+    fn metrics(&self) -> Option<MetricsSet> {
+        self.shown.metrics()
+    }
+
+    fn apply_expressions(
+        &self,
+        visit: &mut dyn FnMut(&Arc<dyn PhysicalExpr>) -> Result<TreeNodeRecursion>,
+    ) -> Result<TreeNodeRecursion> {
+        self.shown.apply_expressions(visit)
+    }
+
+    fn with_new_children(self: Arc<Self>, _: Vec<Arc<dyn ExecutionPlan>>) -> Result<Arc<dyn ExecutionPlan>> {
+        Err(DataFusionError::Internal(format!("cannot replace the inputs of a guarded {}", self.name())))
+    }
+
+    fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
+        self.executed.execute(partition, context)
     }
 }

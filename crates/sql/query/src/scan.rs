@@ -107,6 +107,11 @@ impl TableExec {
         Self { rows: Some(rows), ..self }
     }
 
+    /// Returns the number of rows before filtering, if it is known.
+    pub(crate) fn row_count(&self) -> Option<u64> {
+        self.rows
+    }
+
     /// Appends a note to the description in EXPLAIN.
     pub(crate) fn with_note(self, note: &str) -> Self {
         let (details, note) = (self.details.clone(), note.to_owned());

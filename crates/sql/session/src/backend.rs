@@ -24,7 +24,7 @@ use datafusion::{
     prelude::SessionContext,
 };
 use futures::{FutureExt, future::BoxFuture};
-use galoo_node::Node;
+use galoo_node::{Content, Node, Staleness};
 use galoo_pgtypes::sqlstate;
 use object_store::{ObjectStore, path::Path};
 
@@ -50,9 +50,16 @@ pub enum SnapshotScope {
     #[default]
     Shard,
     /// The views show one instant.
-    Statement,
+    Statement(Content, Staleness),
     /// The views are those of the statement's transaction.
     Transaction(TransactionSnapshot),
+}
+
+impl SnapshotScope {
+    /// Returns the scope of a new snapshot of all data.
+    pub(crate) fn current() -> Self {
+        Self::Statement(Content::All, Staleness::default())
+    }
 }
 
 /// The options with which a statement reads a game.

@@ -20,7 +20,7 @@ use crate::{
     access::{Access, run_command},
     cancel::{canceled, until},
     plan,
-    session::{Identity, Scope, Settings},
+    session::{Identity, MAX_STALENESS, Scope, Settings},
     statement::{self, Kind, RawStatement},
     write::Writer,
 };
@@ -40,6 +40,8 @@ pub struct JsonStatement {
     pub text: String,
     /// The values of `$1`, `$2` and so on.
     pub parameters: Vec<Value>,
+    /// The value of `galoo.max_staleness`, in milliseconds.
+    pub max_staleness_ms: u64,
 }
 
 impl JsonQueries {
@@ -91,6 +93,8 @@ impl JsonQueries {
         let timeout = shared.limits.statement_timeout;
         let mut settings = Settings::default();
         settings.set(Scope::Session, "statement_timeout", &timeout.as_millis().to_string())?;
+        settings.set(Scope::Session, MAX_STALENESS, &request.max_staleness_ms.to_string())?;
+        settings.note_statement(&kind);
         let settings = Arc::new(Mutex::new(settings));
         let session = Writer { shared, identity: &identity, settings: &settings };
 

@@ -21,6 +21,7 @@ mod executor;
 mod names;
 mod parser;
 mod planner;
+mod retry;
 mod rewrite;
 mod single_player;
 mod warnings;

@@ -11,6 +11,7 @@
 //! * `idle_in_transaction_session_timeout` closes connections that are idle in a transaction block and may hold
 //!   portals.
 //! * `galoo.rewrite` enables the rollup rewrite.
+//! * `galoo.max_staleness` lets queries reuse a recent snapshot.
 //! * `TimeZone` is the zone in which `timestamptz` values are read and shown.
 //! * `client_encoding` must be UTF8, and `standard_conforming_strings` must be on.
 //!
@@ -23,10 +24,12 @@ mod utility;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    time::Duration,
+    time::{Duration, Instant},
 };
 
+use galoo_node::Staleness;
 use galoo_pgtypes::{Zone, sqlstate};
+use galoo_proto::limits::STALENESS_MS_MAX;
 
 pub use self::{
     state::{Session, SessionObjects},
@@ -47,6 +50,8 @@ const SETTING_BYTES_MAX: usize = 8 << 10;
 
 /// The setting that enables rewriting aggregates over events to read rollups.
 const REWRITE: &str = "galoo.rewrite";
+/// The setting for the highest age of a snapshot that a query accepts.
+pub(crate) const MAX_STALENESS: &str = "galoo.max_staleness";
 
 /// The key under which `TimeZone` is stored.
 const TIME_ZONE: &str = "timezone";
@@ -144,6 +149,7 @@ const BUILTIN_SETTINGS: &[BuiltinSetting] = &[
     free(DEFAULT_ISOLATION, "read committed"),
     free(DEFAULT_READ_ONLY, "off"),
     free("extra_float_digits", "1"),
+    free(MAX_STALENESS, "0"),
     free(REWRITE, "on"),
     free(IDLE_TIMEOUT, "10min"),
     fixed("in_hot_standby", "off"),
@@ -208,6 +214,10 @@ pub struct Settings {
     ignored: BTreeSet<&'static str>,
     transaction: Transaction,
     writes: SessionWrites,
+    /// Whether the current transaction has run a write or DDL.
+    has_written: bool,
+    /// When the last such transaction ended.
+    wrote_at: Option<Instant>,
 }
 
 /// The values of `SET TIME ZONE` and `SET LOCAL TIME ZONE` at a savepoint.
@@ -346,6 +356,9 @@ impl Settings {
 
     /// Ends a transaction: discards `SET LOCAL` values and releases the snapshot.
     pub fn end_block(&mut self) {
+        if std::mem::take(&mut self.has_written) {
+            self.wrote_at = Some(Instant::now());
+        }
         self.committed = None;
         self.local.clear();
         self.transaction = Transaction::default();
@@ -391,6 +404,17 @@ impl Settings {
     /// Returns how long a client may be idle in a transaction block, or `None` if there is no limit.
     pub fn idle_timeout(&self) -> Option<Duration> {
         self.limit(IDLE_TIMEOUT)
+    }
+
+    /// Records that a statement is about to run, so that later queries see its changes.
+    pub(crate) fn note_statement(&mut self, kind: &crate::statement::Kind) {
+        self.has_written |= kind.is_ddl() || matches!(kind, crate::statement::Kind::Write(_));
+    }
+
+    /// Returns the conditions under which the next query accepts an earlier snapshot. A write never does.
+    pub(crate) fn staleness(&self) -> Staleness {
+        let age_max = self.limit(MAX_STALENESS).filter(|_| !self.has_written).unwrap_or_default();
+        Staleness { age_max, not_before: self.wrote_at, includes: None }
     }
 
     /// Returns a duration setting, or `None` if it is zero or invalid.
@@ -458,6 +482,12 @@ impl Settings {
             }
             Some(builtin) if ["statement_timeout", IDLE_TIMEOUT].contains(&builtin.name) => {
                 duration(value).map_err(|()| invalid())?;
+            }
+            Some(builtin) if builtin.name == MAX_STALENESS => {
+                let is_valid = duration(value).is_ok_and(|age| age <= Duration::from_millis(STALENESS_MS_MAX));
+                if !is_valid {
+                    return Err(invalid().with_hint(format!("use a duration of at most {STALENESS_MS_MAX} ms")));
+                }
             }
             Some(builtin) if [ISOLATION, DEFAULT_ISOLATION].contains(&builtin.name) => {
                 let hint = "valid values are serializable, repeatable read, read committed and read uncommitted";

@@ -206,7 +206,7 @@ impl<'a> Writer<'a> {
     }
 
     fn scope(&self) -> SnapshotScope {
-        self.settings().begin_query().map_or(SnapshotScope::Statement, SnapshotScope::Transaction)
+        self.settings().begin_query().map_or_else(SnapshotScope::current, SnapshotScope::Transaction)
     }
 
     /// Starts `COPY ... FROM STDIN`.

@@ -1,13 +1,17 @@
 //! Decides which fragments of a plan run on the nodes that hold the shards.
+//!
+//! A fragment is a scan of remote shards with as many operators above it as give the same result on each node alone:
+//! row-wise operators, partial aggregates, and the aggregates, windows and joins that are keyed by [player](super::players).
+//! A large aggregate with other keys is shuffled, so that each node finishes a share of its groups.
 
-use std::{fmt, sync::Arc};
+use std::{collections::HashMap, fmt, sync::Arc};
 
-use arrow::datatypes::DataType;
 use datafusion::{
-    common::tree_node::{TreeNode, TreeNodeRecursion},
+    common::tree_node::TreeNode,
     config::ConfigOptions,
     error::Result,
-    physical_expr::{PhysicalExpr, ScalarFunctionExpr, expressions::BinaryExpr},
+    execution::SessionState,
+    physical_expr::{PhysicalExpr, expressions::UnKnownColumn},
     physical_optimizer::PhysicalOptimizerRule,
     physical_plan::{
         ExecutionPlan, ExecutionPlanProperties, Partitioning,
@@ -17,33 +21,27 @@ use datafusion::{
         coop::CooperativeExec,
         execution_plan::{ChildrenPropertiesMode, ReplaceChildrenOptions},
         filter::FilterExec,
+        joins::HashJoinExec,
         limit::LocalLimitExec,
         projection::ProjectionExec,
         repartition::RepartitionExec,
-        sorts::sort::SortExec,
+        sorts::{sort::SortExec, sort_preserving_merge::SortPreservingMergeExec},
     },
 };
-use datafusion_distributed::NetworkCoalesceExec;
+use datafusion_distributed::{NetworkCoalesceExec, NetworkShuffleExec};
 
-use super::{Cluster, SharedSession, parts};
-use crate::{
-    limits,
-    scan::TableExec,
-    semantics::{aggregates, kernel},
-};
+use super::{Cluster, SharedSession, parts, players::PlayerColumns, portable};
+use crate::{limits, scan::TableExec};
 
-/// Maximum number of operators above the scan in one fragment. Each takes two levels of protobuf messages.
-const FRAGMENT_OPERATORS_MAX: usize = 10;
-/// Maximum levels of protobuf messages in one expression or type. With the operators and the scan, a fragment stays
-/// below the 100 levels that prost decodes.
-const MESSAGE_LEVELS_MAX: usize = 66;
-/// Maximum calls of functions that can build large values in one operator. A worker charges all calls of a function to
-/// its budget as one.
-const GROWING_CALLS_MAX: usize = 8;
+type Plan = Arc<dyn ExecutionPlan>;
 
-/// An optimizer rule that distributes each scan of remote shards, together with the row-wise operators and partial
-/// aggregates above it.
-pub(super) struct SendFragments(pub(super) SharedSession, pub(super) Arc<dyn Cluster>);
+/// An optimizer rule that distributes the scans of remote shards, together with the operators above them.
+pub(super) struct SendFragments {
+    pub(super) shared: SharedSession,
+    pub(super) cluster: Arc<dyn Cluster>,
+    /// The scanned rows from which an aggregate is shuffled.
+    pub(super) shuffle_rows_min: u64,
+}
 
 impl fmt::Debug for SendFragments {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -51,18 +49,14 @@ impl fmt::Debug for SendFragments {
     }
 }
 
-/// A plan and the number of nodes on which it can run. The number is `None` if the plan is local or its remote
-/// fragments are already behind a network boundary.
-type PlacedPlan = (Arc<dyn ExecutionPlan>, Option<usize>);
-
 impl PhysicalOptimizerRule for SendFragments {
-    fn optimize(&self, plan: Arc<dyn ExecutionPlan>, _: &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>> {
+    fn optimize(&self, plan: Plan, _: &ConfigOptions) -> Result<Plan> {
         // EXPLAIN ANALYZE executes its input.
         if let Some(analyze) = plan.downcast_ref::<AnalyzeExec>() {
-            let input = self.distribute(analyze.input().clone())?;
-            return with_children(plan, vec![input]);
+            let input = self.distribute(analyze.input())?;
+            return with_children(&plan, vec![input]);
         }
-        self.distribute(plan)
+        self.distribute(&plan)
     }
 
     fn name(&self) -> &'static str {
@@ -76,113 +70,197 @@ impl PhysicalOptimizerRule for SendFragments {
 
 impl SendFragments {
     /// Distributes a complete plan. If any fragment is sent to another node, the result has a single partition.
-    fn distribute(&self, plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
-        let before = plan.clone();
-        let plan = add_network_boundary(self.assign_nodes(plan)?)?;
-        let is_one = Arc::ptr_eq(&before, &plan) || plan.output_partitioning().partition_count() == 1;
-        Ok(if is_one { plan } else { Arc::new(CoalescePartitionsExec::new(plan)) })
+    fn distribute(&self, plan: &Plan) -> Result<Plan> {
+        let Some(shared) = self.shared.upgrade() else { return Ok(plan.clone()) };
+        let placed = Planner { rule: self, shared, fragments: HashMap::new() }.place(plan, false)?;
+        let is_one = Arc::ptr_eq(plan, &placed) || placed.output_partitioning().partition_count() == 1;
+        Ok(if is_one { placed } else { Arc::new(CoalescePartitionsExec::new(placed)) })
     }
+}
 
-    fn assign_nodes(&self, plan: Arc<dyn ExecutionPlan>) -> Result<PlacedPlan> {
-        if let Some(table) = plan.downcast_ref::<TableExec>() {
-            let nodes = table.shards().and_then(parts).map(|parts| parts.len());
-            return Ok((plan, nodes));
+/// A plan that can run on each of several nodes.
+#[derive(Clone)]
+struct Fragment {
+    plan: Plan,
+    /// The snapshot that each node reads, in the order of the tasks. That of this node is `None`.
+    snapshots: Vec<Option<u64>>,
+    players: PlayerColumns,
+    exchange: Option<Exchange>,
+    /// Whether all nodes have this node's build. Others get only operators that every release runs alike.
+    is_same_build: bool,
+    /// The rows of its scans, if they are known.
+    scanned_rows: u64,
+    /// The deepest nesting of its protobuf encoding.
+    levels: usize,
+}
+
+/// A redistribution of rows that is right only for certain consumers, so a fragment cannot end before the consumer.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Exchange {
+    /// Within each node. The consumer must be keyed by player.
+    Local,
+    /// Between the nodes, for a final aggregate.
+    Shuffle,
+}
+
+struct Planner<'a> {
+    rule: &'a SendFragments,
+    shared: Arc<SessionState>,
+    /// The results of [`Self::fragment`], by the operator's address.
+    fragments: HashMap<*const (), Option<Fragment>>,
+}
+
+impl Planner<'_> {
+    /// Puts a network boundary above each of the largest fragments of `plan`. `keeps_partitioning` is whether an
+    /// operator above may rely on the assignment of rows to partitions.
+    fn place(&mut self, plan: &Plan, keeps_partitioning: bool) -> Result<Plan> {
+        if let Some(fragment) = self.fragment(plan)?.filter(|fragment| fragment.exchange.is_none()) {
+            let collected = Arc::new(NetworkCoalesceExec::try_new(fragment.plan, fragment.snapshots.len(), 1)?);
+            let partitioning = plan.output_partitioning();
+            // No operator can rely on a key that a projection has dropped.
+            let is_dropped = |key: &Arc<dyn PhysicalExpr>| key.exists(|part| Ok(part.is::<UnKnownColumn>()));
+            let has_keys = matches!(partitioning, Partitioning::Hash(keys, _)
+                if keys.iter().all(|key| matches!(is_dropped(key), Ok(false))));
+            if !keeps_partitioning || !has_keys {
+                return Ok(collected);
+            }
+            return Ok(Arc::new(RepartitionExec::try_new(collected, partitioning.clone())?.with_preserve_order()));
         }
-        let before: Vec<_> = plan.children().into_iter().cloned().collect();
-        let placed = before.iter().cloned().map(|child| self.assign_nodes(child)).collect::<Result<Vec<_>>>()?;
-        if let [(child, Some(nodes))] = placed.as_slice()
-            && self.is_distributable(&plan)?
-        {
-            let nodes = *nodes;
-            let child = child.clone();
-            return Ok((with_children(plan, vec![child])?, Some(nodes)));
+        let redistributes =
+            plan.is::<RepartitionExec>() || plan.is::<CoalescePartitionsExec>() || plan.is::<SortPreservingMergeExec>();
+        let inputs_keep = !redistributes && (keeps_partitioning || !is_partition_wise(plan));
+        let inputs = plan.children().into_iter().map(|input| self.place(input, inputs_keep));
+        with_children(plan, inputs.collect::<Result<_>>()?)
+    }
+
+    /// Returns `plan` as a fragment, if it can run on each node over that node's rows.
+    fn fragment(&mut self, plan: &Plan) -> Result<Option<Fragment>> {
+        let address = Arc::as_ptr(plan).cast();
+        if let Some(fragment) = self.fragments.get(&address) {
+            return Ok(fragment.clone());
         }
-        let children = placed.into_iter().map(add_network_boundary).collect::<Result<Vec<_>>>()?;
-        let is_same = before.iter().zip(&children).all(|(before, child)| Arc::ptr_eq(before, child));
-        Ok((if is_same { plan } else { with_children(plan, children)? }, None))
-    }
-
-    /// Returns whether an operator can run on each node over that node's rows alone, without increasing their number.
-    fn is_distributable(&self, plan: &Arc<dyn ExecutionPlan>) -> Result<bool> {
-        let by_kind = plan.is::<FilterExec>()
-            || plan.is::<ProjectionExec>()
-            || plan.is::<CooperativeExec>()
-            || plan.is::<LocalLimitExec>()
-            || plan.downcast_ref::<AggregateExec>().is_some_and(|plan| *plan.mode() == AggregateMode::Partial)
-            || plan.downcast_ref::<SortExec>().is_some_and(SortExec::preserve_partitioning)
-            || plan
-                .downcast_ref::<RepartitionExec>()
-                .is_some_and(|plan| matches!(plan.partitioning(), Partitioning::RoundRobinBatch(_)));
-        Ok(by_kind && self.is_known(plan)? && is_within_limits(plan)? && limits::is_safe_unguarded(plan)?)
-    }
-
-    /// Returns whether other nodes know all functions that an operator calls. A session may define its own, and
-    /// release 0.1.0 lacks those of the semantics layer.
-    fn is_known(&self, plan: &Arc<dyn ExecutionPlan>) -> Result<bool> {
-        let Some(shared) = self.0.upgrade() else { return Ok(false) };
-        let is_upgraded = self.1.is_upgraded();
-        let calls = plan.downcast_ref::<AggregateExec>().map_or(&[][..], AggregateExec::aggr_expr);
-        let mut is_known = calls.iter().map(|call| call.fun().name()).all(|name| {
-            shared.aggregate_functions().contains_key(name) && (is_upgraded || !aggregates::ADDED.contains(&name))
-        });
-        plan.apply_expressions(&mut |expression| {
-            expression.apply(|expression| {
-                if let Some(call) = expression.downcast_ref::<ScalarFunctionExpr>() {
-                    is_known &= shared.scalar_functions().contains_key(call.name())
-                        && (is_upgraded || ![kernel::CALL, kernel::BUILD].contains(&call.name()));
+        let fragment = match plan.downcast_ref::<TableExec>() {
+            Some(table) => scan(plan, table),
+            None => {
+                let inputs = plan.children().into_iter().map(|input| self.fragment(input));
+                match inputs.collect::<Result<Option<Vec<_>>>>()? {
+                    Some(inputs) => self.extend(plan, &inputs)?,
+                    None => None,
                 }
-                Ok(TreeNodeRecursion::Continue)
-            })
-        })?;
-        Ok(is_known)
+            }
+        };
+        self.fragments.insert(address, fragment.clone());
+        Ok(fragment)
+    }
+
+    /// Adds an operator to the fragments of its inputs.
+    fn extend(&self, plan: &Plan, inputs: &[Fragment]) -> Result<Option<Fragment>> {
+        let extended = match inputs {
+            [input] => self.over_one_input(plan, input),
+            [left, right] => join(plan, left, right),
+            _ => None,
+        };
+        let Some(mut fragment) = extended else { return Ok(None) };
+        let is_portable = portable::calls_known_functions(plan, &self.shared, self.rule.cluster.is_upgraded())?
+            && (fragment.is_same_build || limits::is_safe_unguarded(plan)?);
+        let Some(own_levels) = portable::expression_levels(plan)?.filter(|_| is_portable) else { return Ok(None) };
+
+        // A join is later wrapped in an operator that lets it yield.
+        fragment.levels = fragment.levels.max(own_levels) + 2 * inputs.len();
+        fragment.plan = with_children(plan, inputs.iter().map(|input| input.plan.clone()).collect())?;
+        if fragment.exchange == Some(Exchange::Shuffle) {
+            fragment.plan = Arc::new(NetworkShuffleExec::try_new(fragment.plan, fragment.snapshots.len())?);
+        }
+        Ok((fragment.levels <= portable::FRAGMENT_LEVELS_MAX).then_some(fragment))
+    }
+
+    fn over_one_input(&self, plan: &Plan, input: &Fragment) -> Option<Fragment> {
+        let players = input.players.through(plan);
+        let extended = |players, exchange| Some(Fragment { players, exchange, ..input.clone() });
+        let aggregate = plan.downcast_ref::<AggregateExec>();
+        if input.exchange == Some(Exchange::Shuffle) {
+            aggregate.filter(|aggregate| *aggregate.mode() == AggregateMode::FinalPartitioned)?;
+            return extended(PlayerColumns::default(), None);
+        }
+        if plan.is::<CoalescePartitionsExec>() {
+            // It collects the build side of a join.
+            return extended(players, Some(Exchange::Local)).filter(|_| input.is_same_build && plan.fetch().is_none());
+        }
+        // In a single partition, an order or a limit holds for all rows.
+        if plan.output_partitioning().partition_count() == 1 {
+            return None;
+        }
+        if is_partition_wise(plan) {
+            return extended(players, input.exchange);
+        }
+        if let Some(repartition) = plan.downcast_ref::<RepartitionExec>() {
+            let is_large_aggregate = input.scanned_rows >= self.rule.shuffle_rows_min
+                && input.exchange.is_none()
+                && is_partial_aggregate(repartition.input())
+                && !repartition.preserve_order();
+            return match repartition.partitioning() {
+                Partitioning::RoundRobinBatch(_) => extended(players, input.exchange),
+                _ if !input.is_same_build => None,
+                Partitioning::Hash(keys, _) if players.are_among(keys) => extended(players, Some(Exchange::Local)),
+                Partitioning::Hash(..) if is_large_aggregate => extended(players, Some(Exchange::Shuffle)),
+                _ => None,
+            };
+        }
+        let windows = limits::window_calls(plan);
+        let is_by_player = match aggregate {
+            Some(_) => !players.is_empty(),
+            None => !windows.is_empty() && windows.iter().all(|call| players.are_among(call.partition_by())),
+        };
+        extended(players, None).filter(|_| is_by_player && input.is_same_build)
     }
 }
 
-/// Returns whether another node can decode an operator and bound its values. Otherwise it runs on the coordinator.
-fn is_within_limits(plan: &Arc<dyn ExecutionPlan>) -> Result<bool> {
-    let (mut operators, mut descendant) = (0, plan);
-    while let Some(child) = descendant.children().pop() {
-        operators += 1;
-        descendant = child;
-    }
-    let (mut levels, mut growing_calls) = (0, 0);
-    for field in plan.schema().fields() {
-        levels = message_levels_of_type(field.data_type())?.max(levels);
-    }
-    plan.apply_expressions(&mut |expression| {
-        levels = message_levels(expression, &mut growing_calls)?.max(levels);
-        Ok(TreeNodeRecursion::Continue)
-    })?;
-    Ok(operators <= FRAGMENT_OPERATORS_MAX && levels <= MESSAGE_LEVELS_MAX && growing_calls <= GROWING_CALLS_MAX)
+fn scan(plan: &Plan, table: &TableExec) -> Option<Fragment> {
+    let shards = table.shards()?;
+    let locations: Vec<_> = parts(shards)?.iter().map(|views| views.first()?.remote_location()).collect();
+    Some(Fragment {
+        plan: plan.clone(),
+        snapshots: locations.iter().map(|location| location.map(|location| location.snapshot_id)).collect(),
+        players: PlayerColumns::of_scan(plan, &shards.table),
+        exchange: None,
+        is_same_build: locations.iter().flatten().all(|location| location.is_same_build),
+        scanned_rows: table.row_count().unwrap_or(0),
+        levels: 0,
+    })
 }
 
-/// Returns an upper bound of the nesting of an expression's protobuf encoding, and adds its calls of functions that can
-/// build large values to `growing_calls`.
-fn message_levels(expression: &Arc<dyn PhysicalExpr>, growing_calls: &mut usize) -> Result<usize> {
-    let mut child_levels = 0;
-    if let Some(call) = expression.downcast_ref::<ScalarFunctionExpr>() {
-        *growing_calls += usize::from(limits::can_grow(call.name()));
-        child_levels = message_levels_of_type(call.return_type())?;
+/// Returns the fragment of a join by player whose inputs have each player in the same task.
+fn join(plan: &Plan, left: &Fragment, right: &Fragment) -> Option<Fragment> {
+    let players = PlayerColumns::of_join(plan.downcast_ref::<HashJoinExec>()?, &left.players, &right.players)?;
+    let is_shuffled = [left, right].iter().any(|input| input.exchange == Some(Exchange::Shuffle));
+    let is_local = left.snapshots == right.snapshots && left.is_same_build && !is_shuffled;
+    (is_local && plan.output_partitioning().partition_count() > 1).then(|| Fragment {
+        players,
+        exchange: None,
+        scanned_rows: left.scanned_rows.saturating_add(right.scanned_rows),
+        levels: left.levels.max(right.levels),
+        ..left.clone()
+    })
+}
+
+fn is_partial_aggregate(plan: &Plan) -> bool {
+    plan.downcast_ref::<AggregateExec>().is_some_and(|aggregate| *aggregate.mode() == AggregateMode::Partial)
+}
+
+/// Returns whether an operator is right however its rows are assigned to partitions.
+fn is_partition_wise(plan: &Plan) -> bool {
+    plan.is::<FilterExec>()
+        || plan.is::<ProjectionExec>()
+        || plan.is::<CooperativeExec>()
+        || plan.is::<LocalLimitExec>()
+        || is_partial_aggregate(plan)
+        || plan.downcast_ref::<SortExec>().is_some_and(SortExec::preserve_partitioning)
+}
+
+/// Returns `plan` itself if its inputs are unchanged.
+fn with_children(plan: &Plan, inputs: Vec<Plan>) -> Result<Plan> {
+    if plan.children().into_iter().zip(&inputs).all(|(before, after)| Arc::ptr_eq(before, after)) {
+        return Ok(plan.clone());
     }
-    for child in expression.children() {
-        child_levels = message_levels(child, growing_calls)?.max(child_levels);
-    }
-    Ok(child_levels + if expression.downcast_ref::<BinaryExpr>().is_some() { 2 } else { 3 })
-}
-
-fn message_levels_of_type(data_type: &DataType) -> Result<usize> {
-    Ok(3 * limits::check_type(data_type)?)
-}
-
-fn with_children(
-    plan: Arc<dyn ExecutionPlan>,
-    children: Vec<Arc<dyn ExecutionPlan>>,
-) -> Result<Arc<dyn ExecutionPlan>> {
-    plan.replace_children(children, ReplaceChildrenOptions::new(ChildrenPropertiesMode::Recompute))
-}
-
-/// Puts a network boundary above a distributable plan, which runs it on its nodes and collects the results.
-fn add_network_boundary((plan, nodes): PlacedPlan) -> Result<Arc<dyn ExecutionPlan>> {
-    let Some(nodes) = nodes else { return Ok(plan) };
-    Ok(Arc::new(NetworkCoalesceExec::try_new(plan, nodes, 1)?))
+    plan.clone().replace_children(inputs, ReplaceChildrenOptions::new(ChildrenPropertiesMode::Recompute))
 }

@@ -56,7 +56,7 @@ pub(super) fn add_guards(plan: &Arc<dyn ExecutionPlan>, guards: &mut Guards) -> 
     Ok(())
 }
 
-/// Returns whether an operator is safe to run without guards, as it does on other nodes. Its input must come from one
+/// Returns whether an operator is safe to run without guards, as it does on nodes of earlier releases. Its input must come from one
 /// table.
 pub(crate) fn is_safe_unguarded(plan: &Arc<dyn ExecutionPlan>) -> Result<bool> {
     let copies = copies(plan)?.into_values().max().unwrap_or(1).saturating_mul(grouping_sets(plan));

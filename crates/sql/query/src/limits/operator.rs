@@ -16,7 +16,7 @@ use std::{fmt, sync::Arc};
 
 use arrow::array::RecordBatch;
 use datafusion::{
-    common::tree_node::TreeNode,
+    common::tree_node::{Transformed, TreeNode},
     error::Result,
     execution::{SendableRecordBatchStream, TaskContext},
     physical_plan::{
@@ -29,7 +29,7 @@ use datafusion_distributed::NetworkBoundaryExt;
 use futures::{StreamExt, stream};
 
 use super::{Budget, coalesce, columns, join, unnest, window};
-use crate::pass_through::{PassThrough, PassThroughExec};
+use crate::pass_through::{HiddenExec, PassThrough, PassThroughExec};
 
 /// A check of the batches that pass between two operators.
 pub(super) trait Guard: fmt::Debug + Send + Sync {
@@ -61,19 +61,29 @@ impl Guards {
 
 /// Guards the operators that run on this node. `budget` must be the one that the logical plan's guards use.
 pub(crate) fn guard_operators(plan: Arc<dyn ExecutionPlan>, budget: &Budget) -> Result<Arc<dyn ExecutionPlan>> {
-    Ok(guard(plan, budget)?.0)
+    Ok(guard(plan, budget, with_guard)?.0)
 }
 
+/// Guards a fragment that this node runs for a coordinator. The guards are hidden, because the coordinator assigns the
+/// metrics of `EXPLAIN ANALYZE` to its own copy of the fragment by position.
+pub(crate) fn guard_fragment(plan: Arc<dyn ExecutionPlan>, budget: &Budget) -> Result<Arc<dyn ExecutionPlan>> {
+    let plan = plan.transform_up(|operator| window::guard_again(operator, budget).map(Transformed::yes))?.data;
+    Ok(guard(plan, budget, |input, guard| HiddenExec::wrap(with_guard(Arc::clone(&input), guard), input))?.0)
+}
+
+/// Adds a guard to an operator's output.
+type AddGuard = fn(Arc<dyn ExecutionPlan>, Arc<dyn Guard>) -> Arc<dyn ExecutionPlan>;
+
 /// Returns the guarded plan, and whether any of its operators computes values of variable size.
-fn guard(plan: Arc<dyn ExecutionPlan>, budget: &Budget) -> Result<(Arc<dyn ExecutionPlan>, bool)> {
-    // Other nodes cannot decode a guard. An operator that needs one is not sent to them.
+fn guard(plan: Arc<dyn ExecutionPlan>, budget: &Budget, add: AddGuard) -> Result<(Arc<dyn ExecutionPlan>, bool)> {
+    // A guard cannot be encoded, so each node guards its fragments itself.
     if plan.is_network_boundary() {
         let computes = plan.exists(|node| Ok(columns::computes(node)))?;
         return Ok((plan, computes));
     }
     let (mut children, mut computed_inputs) = (Vec::new(), Vec::new());
     for child in plan.children() {
-        let (child, computes) = guard(Arc::clone(child), budget)?;
+        let (child, computes) = guard(Arc::clone(child), budget, add)?;
         children.push(child);
         computed_inputs.push(computes);
     }
@@ -86,13 +96,13 @@ fn guard(plan: Arc<dyn ExecutionPlan>, budget: &Budget) -> Result<(Arc<dyn Execu
         coalesce::add_guards(&plan, &mut guards);
     }
     for (index, guard) in guards.inputs {
-        children[index] = with_guard(Arc::clone(&children[index]), guard);
+        children[index] = add(Arc::clone(&children[index]), guard);
     }
     let computes = computed_inputs.contains(&true) || columns::computes(&plan);
     let is_same = plan.children().into_iter().zip(&children).all(|(before, after)| Arc::ptr_eq(before, after));
     let options = ReplaceChildrenOptions::new(ChildrenPropertiesMode::Keep);
     let plan = if is_same { plan } else { plan.replace_children(children, options)? };
-    Ok((guards.outputs.into_iter().fold(plan, with_guard), computes))
+    Ok((guards.outputs.into_iter().fold(plan, add), computes))
 }
 
 fn with_guard(input: Arc<dyn ExecutionPlan>, guard: Arc<dyn Guard>) -> Arc<dyn ExecutionPlan> {

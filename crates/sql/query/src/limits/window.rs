@@ -23,10 +23,13 @@ use datafusion::{
         function::{AccumulatorArgs, ExpressionArgs, PartitionEvaluatorArgs, WindowUDFFieldArgs},
         window_state::WindowAggState,
     },
-    physical_expr::expressions::Literal,
+    physical_expr::{
+        expressions::Literal,
+        window::{StandardWindowExpr, WindowExpr},
+    },
     physical_plan::{
         ExecutionPlan, PhysicalExpr,
-        windows::{BoundedWindowAggExec, WindowAggExec},
+        windows::{BoundedWindowAggExec, WindowAggExec, WindowUDFExpr, create_udwf_window_expr},
     },
 };
 
@@ -41,6 +44,41 @@ const ROW_OVERHEAD_BYTES: usize = 32;
 
 pub(super) fn is_window(plan: &Arc<dyn ExecutionPlan>) -> bool {
     plan.is::<WindowAggExec>() || plan.is::<BoundedWindowAggExec>()
+}
+
+/// Returns the calls of a window operator, and none for any other operator.
+pub(crate) fn window_calls(plan: &Arc<dyn ExecutionPlan>) -> &[Arc<dyn WindowExpr>] {
+    let bounded = plan.downcast_ref::<BoundedWindowAggExec>().map(BoundedWindowAggExec::window_expr);
+    bounded.or(plan.downcast_ref::<WindowAggExec>().map(WindowAggExec::window_expr)).unwrap_or_default()
+}
+
+/// Returns the function of a call without its guard, unless it is an aggregate.
+pub(crate) fn window_function(call: &dyn WindowExpr) -> Option<(&Arc<WindowUDF>, &WindowUDFExpr)> {
+    let call = call.as_any().downcast_ref::<StandardWindowExpr>()?.get_standard_func_expr();
+    let call = call.as_any().downcast_ref::<WindowUDFExpr>()?;
+    let guarded = call.fun().inner().downcast_ref::<GuardedFunction>();
+    Some((guarded.map_or(call.fun(), |guarded| &guarded.inner), call))
+}
+
+/// Guards the functions of a fragment's window operator with the `budget` of its task. They have lost their guards in
+/// the transfer, or have those of the coordinator. A fragment has no call with options, and no guarded aggregate.
+pub(super) fn guard_again(plan: Arc<dyn ExecutionPlan>, budget: &Budget) -> Result<Arc<dyn ExecutionPlan>> {
+    let Some(&input) = plan.children().first().filter(|_| is_window(&plan)) else { return Ok(plan) };
+    let guard = |call: &Arc<dyn WindowExpr>| {
+        let is_variable = size::is_variable(call.field()?.data_type());
+        let Some((function, inner)) = window_function(call.as_ref()).filter(|_| is_variable) else {
+            return Ok(Arc::clone(call));
+        };
+        let guarded = GuardedFunction::over(function, budget);
+        let inner = create_udwf_window_expr(&guarded, inner.args(), &input.schema(), call.name().to_owned(), false)?;
+        let frame = Arc::clone(call.get_window_frame());
+        Ok(Arc::new(StandardWindowExpr::new(inner, call.partition_by(), call.order_by(), frame)) as _)
+    };
+    let calls = window_calls(&plan).iter().map(guard).collect::<Result<_>>()?;
+    Ok(match plan.downcast_ref::<BoundedWindowAggExec>().map(|bounded| bounded.input_order_mode.clone()) {
+        Some(order) => Arc::new(BoundedWindowAggExec::try_new(calls, Arc::clone(input), order, true)?),
+        None => Arc::new(WindowAggExec::try_new(calls, Arc::clone(input), true)?),
+    })
 }
 
 /// Adds the guards of `plan` if it is a window operator.

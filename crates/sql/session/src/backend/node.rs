@@ -172,7 +172,7 @@ impl NodeSql {
     /// Opens a consistent read snapshot of a game's shards, current or as of `as_of_ms`. It has no shards if the game
     /// does not exist.
     pub(super) async fn read_snapshot(&self, game: &str, as_of_ms: Option<i64>) -> Result<ReadSnapshot, SqlError> {
-        let snapshot = self.scoped_snapshot(game, as_of_ms, &SnapshotScope::Statement).await?;
+        let snapshot = self.scoped_snapshot(game, as_of_ms, &SnapshotScope::current()).await?;
         Ok(ReadSnapshot {
             lookups: VisibleTables::default().lookups(&self.node.catalog().lookup_tables(game).into()),
             ..snapshot
@@ -191,7 +191,9 @@ impl NodeSql {
             _ if !self.has_game(game) => Ok(Arc::default()),
             (Some(time), _) => node.reads().game_views_closed_at(game, time).await.map(Arc::from),
             (None, SnapshotScope::Shard) => node.reads().resolved_game_views(game).await.map(Arc::from),
-            (None, SnapshotScope::Statement) => node.reads().game_snapshot(game).await.map(Arc::from),
+            (None, SnapshotScope::Statement(content, staleness)) => {
+                node.reads().snapshot_of(game, *content, *staleness).await.map(Arc::from)
+            }
             (None, SnapshotScope::Transaction(transaction)) => transaction
                 .0
                 .get_or_try_init(|| async { node.reads().game_snapshot(game).await.map(Arc::from) })

@@ -2,7 +2,7 @@
 
 use std::{
     net::{Ipv4Addr, SocketAddr},
-    sync::Arc,
+    sync::{Arc, Mutex},
 };
 
 use datafusion::{
@@ -28,7 +28,7 @@ use crate::{
     cancel::canceled,
     json_query::rows::JsonRows,
     plan,
-    session::Identity,
+    session::{Identity, MAX_STALENESS, Scope, Settings},
     statement::{self, Kind},
 };
 
@@ -154,7 +154,9 @@ fn check_functions(plan: &LogicalPlan) -> Result<(), SqlError> {
 
 async fn select(shared: &Shared, identity: &Identity, sql: &str, limits: QueryLimits) -> Result<QueryRows, SqlError> {
     let parsed = parse_select(sql)?;
-    let planned = plan::plan(shared, identity, &Arc::default(), &parsed, true).await?;
+    let mut settings = Settings::default();
+    settings.set(Scope::Session, MAX_STALENESS, &limits.max_staleness.as_millis().to_string())?;
+    let planned = plan::plan(shared, identity, &Arc::new(Mutex::new(settings)), &parsed, true).await?;
     check_functions(&planned.plan)?;
     let mut rows = JsonRows::new(Columns::of_query(&planned.plan, &parsed), limits.rows_max);
     let mut batches = plan::execute(shared, planned).await?;

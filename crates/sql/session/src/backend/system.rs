@@ -122,6 +122,7 @@ fn shards() -> Vec<Column<ShardStatus>> {
         ("chunks", DataType::Int64, |shard| int(shard.chunks)),
         ("chunk_bytes", DataType::Int64, |shard| int(shard.chunk_bytes)),
         ("applied", DataType::Int64, |shard| int(shard.applied)),
+        ("state_bytes", DataType::Int64, |shard| int(shard.state_bytes)),
     ]
 }
 

@@ -221,7 +221,8 @@ fn alert(rest: &mut Tokens<'_>) -> Result<Alert, SqlError> {
     let url = string(rest).ok_or_else(|| expected("a string after TO WEBHOOK"))?;
     let mut options = Options::parse(rest, "with")?;
     let webhook = Some(webhook(url, &mut options)?);
-    options.finish().map(|()| Alert { query, every_ms, hold_ms, recover_ms, webhook })
+    let max_staleness_ms = options.parsed("max_staleness", DURATION, duration_ms)?.unwrap_or(0);
+    options.finish().map(|()| Alert { query, every_ms, hold_ms, recover_ms, webhook, max_staleness_ms })
 }
 
 #[cfg(test)]
@@ -302,13 +303,14 @@ mod tests {
         assert_eq!(
             definition(
                 "CREATE ALERT a WHEN (SELECT (1) FOR UPDATE) EVERY '1 minute' FOR INTERVAL '5m' RECOVER AFTER \
-                 '2 seconds' TO WEBHOOK 'http://h/' WITH (secret = $$k$$)"
+                 '2 seconds' TO WEBHOOK 'http://h/' WITH (secret = $$k$$, max_staleness = '3s')"
             ),
             Definition::Alert(Alert {
                 query,
                 every_ms: 60_000,
                 hold_ms: 300_000,
                 recover_ms: 2_000,
+                max_staleness_ms: 3_000,
                 webhook: Some(hook("k"))
             })
         );

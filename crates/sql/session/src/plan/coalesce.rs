@@ -34,6 +34,8 @@ pub(crate) struct QueryKey {
     pub(crate) text: String,
     pub(crate) rewrites: bool,
     pub(crate) time_zone: galoo_pgtypes::Zone,
+    /// `None` if the query needs a new snapshot.
+    pub(crate) staleness: Option<galoo_node::Staleness>,
 }
 
 /// A complete result, shared by the members of a flight.
@@ -223,6 +225,7 @@ mod tests {
             text: text.to_owned(),
             rewrites: true,
             time_zone: Default::default(),
+            staleness: None,
         }
     }
 

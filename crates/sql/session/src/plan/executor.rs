@@ -31,12 +31,15 @@ const SHARED_BYTES_MAX: usize = 1 << 20;
 const SHARED_WAIT_MAX: Duration = Duration::from_millis(100);
 
 /// Executes a plan and returns its rows as a stream.
-pub fn execute(shared: &Shared, planned: Planned) -> BoxFuture<'_, Result<SendableRecordBatchStream, SqlError>> {
-    start(shared, planned).boxed()
+pub fn execute(shared: &Shared, mut planned: Planned) -> BoxFuture<'_, Result<SendableRecordBatchStream, SqlError>> {
+    match planned.retry.take() {
+        Some(retry) => retry.run(shared, planned).boxed(),
+        None => start(shared, planned).boxed(),
+    }
 }
 
-async fn start(shared: &Shared, planned: Planned) -> Result<SendableRecordBatchStream, SqlError> {
-    let Planned { session, plan, coalescing } = planned;
+pub(super) async fn start(shared: &Shared, planned: Planned) -> Result<SendableRecordBatchStream, SqlError> {
+    let Planned { session, plan, coalescing, .. } = planned;
     let mut leader = match coalescing {
         Some(CoalesceOutcome::Shared(result)) => {
             return Ok(Box::pin(RecordBatchStreamAdapter::new(result.schema.clone(), rows_of(&result.batches))));

@@ -91,6 +91,7 @@ impl Parsed {
             text: self.text.clone(),
             rewrites: settings.rewrites(),
             time_zone: settings.time_zone(),
+            staleness: Some(settings.staleness()).filter(|staleness| !staleness.age_max.is_zero()),
         })
     }
 }
@@ -244,6 +245,15 @@ pub(super) fn reads(statement: &Statement, counts: impl Fn(&str) -> bool) -> boo
         if is_catalog { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     })
     .is_break()
+}
+
+/// Returns whether a statement reads no table but those of player state, so that its snapshot needs no events.
+pub(super) fn reads_only_state(statement: &Statement) -> bool {
+    let is_state = |name: String| ["state", "state_versions"].contains(&name.as_str());
+    visit_relations(statement, |name| {
+        if is_state(name.to_string().to_lowercase()) { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+    })
+    .is_continue()
 }
 
 fn single(statements: Result<Vec<Statement>, SqlError>) -> Result<Statement, SqlError> {

@@ -15,13 +15,15 @@ use datafusion::{
     sql::{parser::Statement as PlannedStatement, sqlparser::ast::Statement},
 };
 use futures::{FutureExt, future::BoxFuture};
+use galoo_node::Content;
 use galoo_pgtypes::sqlstate;
-use galoo_query::{QuerySettings, limits, semantics};
+use galoo_query::{QuerySettings, distributed::reads_other_nodes, limits, semantics};
 
 use super::{
     SYSTEM,
     coalesce::CoalesceOutcome,
-    parser::{Parsed, parse_rewritten, reads, reads_a_game, time_of},
+    parser::{Parsed, parse_rewritten, reads, reads_a_game, reads_only_state, time_of},
+    retry::Retry,
     single_player, warnings,
 };
 use crate::{
@@ -40,9 +42,16 @@ pub struct Planned {
     pub plan: LogicalPlan,
     /// The outcome of query coalescing, or `None` if the query is not eligible.
     pub(super) coalescing: Option<CoalesceOutcome>,
+    /// Present if the query reads other nodes and may take another snapshot.
+    pub(super) retry: Option<Box<Retry>>,
 }
 
 impl Planned {
+    /// Binds the query to its snapshot even if a node fails, as a cursor that is read later must be.
+    pub fn without_retry(self) -> Self {
+        Self { retry: None, ..self }
+    }
+
     /// Substitutes the values of `$1`, `$2` and so on, each in the representation that the plan expects.
     pub fn bind(&mut self, values: &ParamValues) -> Result<(), SqlError> {
         let mut values = values.clone();
@@ -55,6 +64,10 @@ impl Planned {
             }
         }
         self.plan = std::mem::take(&mut self.plan).replace_params_with_values(&values)?;
+        if let Some(retry) = &mut self.retry {
+            retry.values = Some(values);
+            retry.columns = self.plan.schema().inner().clone();
+        }
         Ok(())
     }
 }
@@ -116,12 +129,16 @@ async fn plan_visible(
 ) -> Result<Planned, SqlError> {
     // Only a query that may read rows of several shards needs a snapshot that is consistent across them.
     let reads_tables = parsed.written.as_ref().is_some_and(|written| reads(written, |schema| schema != SYSTEM));
+    let staleness = lock(settings).staleness();
     let scope = match lock(settings).begin_query() {
         Some(snapshot) => SnapshotScope::Transaction(snapshot),
         None if !runs || !reads_tables || parsed.written.as_ref().is_some_and(single_player::reads_one_player) => {
             SnapshotScope::Shard
         }
-        None => SnapshotScope::Statement,
+        None if parsed.written.as_ref().is_some_and(reads_only_state) => {
+            SnapshotScope::Statement(Content::State, staleness)
+        }
+        None => SnapshotScope::Statement(Content::All, staleness),
     };
     let writes = lock(settings).writes().clone();
     let tables = writes.visible(parsed.statement(), runs)?;
@@ -135,8 +152,18 @@ async fn plan_visible(
         None => None,
     };
     if let Some(CoalesceOutcome::Shared(result)) = &coalescing {
-        return Ok(Planned { session: result.session.clone(), plan: result.plan.clone(), coalescing });
+        return Ok(Planned { session: result.session.clone(), plan: result.plan.clone(), coalescing, retry: None });
     }
+
+    let may_retry = runs && !matches!(scope, SnapshotScope::Transaction(_));
+    let planned = |session: Arc<SessionState>, plan: LogicalPlan| {
+        let retry = (may_retry && reads_other_nodes(&session)).then(|| {
+            let columns = plan.schema().inner().clone();
+            let (identity, settings, parsed) = (identity.clone(), settings.clone(), parsed.clone());
+            Box::new(Retry { identity, settings, parsed, values: None, columns })
+        });
+        Planned { session, plan, coalescing, retry }
+    };
 
     let context = if identity.is_game {
         let as_of_ms = parsed.as_of.as_deref().map(|text| time_of(text, shared.backend.now_ms())).transpose()?;
@@ -166,7 +193,7 @@ async fn plan_visible(
             },
             None => plan_statement(&session, rewritten, parsed).await?,
         };
-        return Ok(Planned { session, plan, coalescing });
+        return Ok(planned(session, plan));
     }
 
     // A plain query is first planned without the cost of installing the catalog.
@@ -174,9 +201,9 @@ async fn plan_visible(
         return Err(SqlError::new(sqlstate::INTERNAL_ERROR, "a parsed statement is empty"));
     };
     let session = begin_execution(context);
-    let planned = plan_cached(&session, written, parsed).await;
-    let error = match warnings::with_cause(&session, &parsed.text, planned).await {
-        Ok(plan) => return Ok(Planned { session, plan, coalescing }),
+    let first_try = plan_cached(&session, written, parsed).await;
+    let error = match warnings::with_cause(&session, &parsed.text, first_try).await {
+        Ok(plan) => return Ok(planned(session, plan)),
         Err(error) if [sqlstate::UNDEFINED_FUNCTION, sqlstate::UNDEFINED_OBJECT].contains(&error.code) => error,
         Err(error) => return Err(error),
     };
@@ -185,11 +212,11 @@ async fn plan_visible(
     let context = SessionContext::new_with_state(Arc::unwrap_or_clone(session));
     let session = begin_execution(shared.catalogs.install(context, identity, settings, shared).await?);
     if let Ok(plan) = plan_statement(&session, written, parsed).await {
-        return Ok(Planned { session, plan, coalescing });
+        return Ok(planned(session, plan));
     }
     let Ok((rewritten, ..)) = parse_rewritten(&parsed.text) else { return Err(error) };
     let plan = plan_statement(&session, &rewritten, parsed).await.map_err(|_| error)?;
-    Ok(Planned { session, plan, coalescing })
+    Ok(planned(session, plan))
 }
 
 fn lock(settings: &Mutex<Settings>) -> MutexGuard<'_, Settings> {

@@ -122,8 +122,14 @@ impl Session {
         Ok(())
     }
 
+    /// Records that a statement runs, so that later queries see its writes even with `galoo.max_staleness`.
+    pub fn note_statement(&mut self, kind: &Kind) {
+        self.lock_settings().note_statement(kind);
+    }
+
     /// Authorizes the execution of a statement, and counts it against the rate limits.
     pub async fn admit(&mut self, shared: &Shared, kind: &Kind, text: &str) -> Result<(), SqlError> {
+        self.note_statement(kind);
         let admitted = Access::admit(shared, &self.identity, kind, text).await;
         // As in PostgreSQL, a commit that fails ends its transaction block.
         if admitted.is_err() && *kind == Kind::Commit {

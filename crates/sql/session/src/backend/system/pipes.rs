@@ -145,6 +145,7 @@ fn alerts() -> Vec<Column<PipeRow<Alert>>> {
         ("recover_ms", DataType::Int64, |row| int(row.definition.recover_ms)),
         ("state", DataType::Utf8, |row| text(&row.status.state)),
         ("incidents", DataType::Int64, |row| int(row.status.delivered)),
+        ("max_staleness_ms", DataType::Int64, |row| int(row.definition.max_staleness_ms)),
     ])
 }
 
