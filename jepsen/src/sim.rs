@@ -24,10 +24,12 @@
 mod bug;
 mod clients;
 mod clock;
+mod disk;
 mod drive;
 mod erasure;
 mod ineligible;
 mod log;
+mod marks;
 mod members;
 mod merges;
 mod network;
@@ -133,8 +135,10 @@ pub struct Report {
     pub expired: u64,
     /// Snapshot reads of a whole game that completed.
     pub snapshot_reads: u64,
-    /// Completed snapshot reads that needed a write pause.
-    pub paused_reads: u64,
+    /// Completed snapshot reads that needed marks.
+    pub marked_reads: u64,
+    /// Completed snapshot reads that overlaid a transaction.
+    pub overlaid_reads: u64,
     /// Rollup versions that were replaced because of an erasure.
     pub rollup_rebuilds: u64,
     /// Parts of pipelined batches that a shard rejected because they arrived before their predecessor.
@@ -181,7 +185,7 @@ impl Report {
             simulated_ms,
             ..
         } = other;
-        let Self { workload_writes, expired, snapshot_reads, paused_reads, rollup_rebuilds, out_of_order, .. } = other;
+        let Self { workload_writes, expired, snapshot_reads, marked_reads, rollup_rebuilds, out_of_order, .. } = other;
         let Self { transactions, duplicates, recoveries, past_reads, collections, .. } = other;
         self.acknowledged += acknowledged;
         self.reads += reads;
@@ -203,7 +207,8 @@ impl Report {
         self.workload_writes += workload_writes;
         self.expired += expired;
         self.snapshot_reads += snapshot_reads;
-        self.paused_reads += paused_reads;
+        self.marked_reads += marked_reads;
+        self.overlaid_reads += other.overlaid_reads;
         self.rollup_rebuilds += rollup_rebuilds;
         self.out_of_order += out_of_order;
         self.transactions += transactions;
@@ -246,14 +251,14 @@ impl fmt::Display for Report {
              {changes} membership changes, {splits} splits, {merges} merges, \
              {triggers} scenario triggers, {undecided} registers undecided"
         )?;
-        let Self { workload_writes, expired, snapshot_reads, paused_reads, rollup_rebuilds, out_of_order, .. } = self;
+        let Self { workload_writes, expired, snapshot_reads, marked_reads, rollup_rebuilds, out_of_order, .. } = self;
         if *workload_writes == 0 {
             return Ok(());
         }
         write!(
             f,
             ", {workload_writes} workload writes, {expired} events expired, {snapshot_reads} snapshot reads \
-             ({paused_reads} with a write pause), {rollup_rebuilds} rollup rebuilds, {out_of_order} parts out of order"
+             ({marked_reads} with marks), {rollup_rebuilds} rollup rebuilds, {out_of_order} parts out of order"
         )?;
         let Self { transactions, duplicates, recoveries, past_reads, collections, .. } = self;
         if *transactions == 0 {

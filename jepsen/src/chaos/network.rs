@@ -44,18 +44,25 @@ pub(super) enum Condition {
 pub(super) struct Network {
     conditions: watch::Sender<Conditions>,
     proxies: JoinSet<()>,
+    /// The delay of every link in each direction, in addition to its fault.
+    latency: Duration,
 }
 
 impl Network {
+    pub(super) fn new(latency: Duration) -> Self {
+        Self { latency, ..Self::default() }
+    }
+
     /// Starts the proxy of `link`, whose receiving node listens on `target`. Returns the proxy's port.
     pub(super) async fn add_proxy(&mut self, link: Link, target: SocketAddr, seed: u64) -> io::Result<u16> {
         let listener = TcpListener::bind("127.0.0.1:0").await?;
         let (port, conditions) = (listener.local_addr()?.port(), self.conditions.subscribe());
+        let latency = self.latency;
         self.proxies.spawn(async move {
             let (mut connections, mut rng) = (JoinSet::new(), Rng::new(seed));
             while let Ok((stream, _)) = listener.accept().await {
                 while connections.try_join_next().is_some() {}
-                connections.spawn(connect(stream, target, link, conditions.clone(), rng.next_u64()));
+                connections.spawn(connect(stream, target, link, latency, conditions.clone(), rng.next_u64()));
             }
         });
         Ok(port)
@@ -80,6 +87,7 @@ async fn connect(
     mut caller: TcpStream,
     target: SocketAddr,
     link: Link,
+    latency: Duration,
     mut conditions: watch::Receiver<Conditions>,
     seed: u64,
 ) -> io::Result<()> {
@@ -88,8 +96,8 @@ async fn connect(
     caller.set_nodelay(true)?;
     callee.set_nodelay(true)?;
     let ((from_caller, to_caller), (from_callee, to_callee)) = (caller.split(), callee.split());
-    let requests = forward(from_caller, to_callee, link, &conditions, Rng::new(seed));
-    let responses = forward(from_callee, to_caller, (link.1, link.0), &conditions, Rng::new(!seed));
+    let requests = forward(from_caller, to_callee, link, latency, &conditions, Rng::new(seed));
+    let responses = forward(from_callee, to_caller, (link.1, link.0), latency, &conditions, Rng::new(!seed));
     tokio::try_join!(requests, responses).map(drop)
 }
 
@@ -98,6 +106,7 @@ async fn forward(
     mut from: ReadHalf<'_>,
     mut to: WriteHalf<'_>,
     link: Link,
+    latency: Duration,
     conditions: &watch::Receiver<Conditions>,
     mut rng: Rng,
 ) -> io::Result<()> {
@@ -115,7 +124,8 @@ async fn forward(
                 Some(Condition::Delayed(delay)) => Some(delay),
                 _ => None,
             };
-            let due = delay.map(|delay| Instant::now() + delay);
+            let delay = delay.unwrap_or_default() + latency;
+            let due = (!delay.is_zero()).then(|| Instant::now() + delay);
             sender.send((due, buffer[..bytes].to_vec())).await.map_err(io::Error::other)?;
         }
         Ok(())

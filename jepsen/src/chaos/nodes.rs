@@ -118,18 +118,19 @@ impl Nodes {
             _ => cluster,
         };
         let uses = |layer| faults.iter().any(|fault| fault.layer() == layer);
+        let has_proxies = uses(Layer::Network) || options.latency_ms > 0;
         let records_disks = faults.contains(&Fault::PowerLoss);
         let libraries = [
-            (uses(Layer::Process) || uses(Layer::Network)).then(|| process::library("libgaloo_faults.so")),
+            (uses(Layer::Process) || has_proxies).then(|| process::library("libgaloo_faults.so")),
             records_disks.then(|| process::library("libgaloo_disk_recorder.so")),
             uses(Layer::Clock).then(galoo_harness::faketime),
         ];
         let preload = std::env::join_paths(libraries.into_iter().flatten().collect::<Result<Vec<_>>>()?)?;
 
-        let mut network = Network::default();
+        let mut network = Network::new(Duration::from_millis(options.latency_ms.into()));
         for node in 0..=count {
             let mut ports = Vec::new();
-            for peer in (0..=count).filter(|peer| *peer != node && uses(Layer::Network)) {
+            for peer in (0..=count).filter(|peer| *peer != node && has_proxies) {
                 let (grpc, seed) = (cluster.nodes()[peer].grpc, options.shared.seed ^ (node * 8 + peer) as u64);
                 ports.push(format!("{}:{}", grpc.port(), network.add_proxy((node, peer), grpc, seed).await?));
             }

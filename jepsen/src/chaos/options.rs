@@ -62,6 +62,9 @@ pub struct Options {
     /// Move every segment to cold storage
     #[arg(long, conflicts_with = "against")]
     pub(super) cold: bool,
+    /// Delay all traffic between the nodes by this many milliseconds in each direction, up to 100
+    #[arg(long, default_value_t = 0, value_parser = value_parser!(u8).range(..=100), conflicts_with = "against")]
+    pub(super) latency_ms: u8,
     /// Make the nodes' fsync do nothing, to see that a run with power-loss fails
     #[arg(long)]
     pub(super) ignore_syncs: bool,
@@ -101,8 +104,21 @@ impl Shared {
 impl Options {
     /// Returns the options of a run on new nodes, with defaults for the rest.
     pub(super) fn new(workload: &'static Definition, nemesis: Selection, nodes: u8, shared: Shared) -> Self {
-        let (secure, cold, ignore_syncs, against, kafka, redis) = Default::default();
-        Self { workload, nemesis, nodes, clients: CLIENTS, shared, secure, cold, ignore_syncs, against, kafka, redis }
+        let (secure, cold, latency_ms, ignore_syncs, against, kafka, redis) = Default::default();
+        Self {
+            workload,
+            nemesis,
+            nodes,
+            clients: CLIENTS,
+            shared,
+            secure,
+            cold,
+            latency_ms,
+            ignore_syncs,
+            against,
+            kafka,
+            redis,
+        }
     }
 
     /// Returns an error if the workload, the faults and the cluster do not fit together.
@@ -144,6 +160,7 @@ impl Options {
             ("time", Some(format_duration(*time).to_string().replace(' ', ""))),
             ("recovery", Some(format_duration(*recovery).to_string().replace(' ', ""))),
             ("seed", Some(seed.to_string())),
+            ("latency-ms", (self.latency_ms > 0).then(|| self.latency_ms.to_string())),
             ("binary", path(binary)),
             ("previous", path(previous)),
             ("against", self.against.clone()),

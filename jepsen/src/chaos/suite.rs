@@ -21,6 +21,9 @@ pub struct Suite {
     /// Keep the histories of runs that pass
     #[arg(long)]
     keep: bool,
+    /// The number of the first run, to continue an interrupted suite
+    #[arg(long, default_value_t = 1)]
+    from: usize,
 }
 
 /// Returns the workload that is most likely to expose a wrong response to a fault.
@@ -77,11 +80,13 @@ impl Suite {
         runs.iter().try_for_each(Options::validate)?;
 
         let out = self.shared.create_out()?;
+        let last = runs.len();
+        let skipped = runs.drain(..self.from.saturating_sub(1).min(last)).count();
         let count = runs.len();
         let mut results = Vec::new();
-        for (options, number) in runs.iter_mut().zip(1..) {
+        for (options, number) in runs.iter_mut().zip(skipped as u64 + 1..) {
             let name = format!("{}-{}", options.workload.name, options.nemesis);
-            eprintln!("run {number} of {count}: {name}");
+            eprintln!("run {number} of {last}: {name}");
             options.shared.out = Some(out.join(&name));
             options.shared.seed = self.shared.seed.wrapping_mul(100).wrapping_add(number);
             let result = super::run(options).await;

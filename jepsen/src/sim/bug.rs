@@ -75,6 +75,12 @@ pub enum Bug {
     FrozenIsRead,
     /// A read of several groups does not check that its views are one snapshot.
     SnapshotIsNotChecked,
+    /// A read accepts its marks although a hold has expired or lost its leader.
+    HoldIsNotConfirmed,
+    /// A leader under a hold tells its followers the actual commit index.
+    HoldRevealsCommit,
+    /// A replica opens its view when the reader collects it, not at the mark.
+    CaptureIsLate,
     /// A subscriber drops an event whose timestamp is far ahead of the previous one.
     StreamStopsAtJump,
     /// A client retries a command with a new batch number.
@@ -104,8 +110,10 @@ pub enum Bug {
     RetryDropsKey,
     /// A read of one player does not wait for the player's lock.
     ReadIgnoresLocks,
-    /// A snapshot read does not resolve the locks of committed transactions.
+    /// A snapshot read does not overlay the committed transactions that are still locked.
     SnapshotIgnoresUnresolved,
+    /// A read of events accepts an overlay that lacks a transaction's events.
+    OverlayOmitsEvents,
     /// A read of the past does not wait for the transactions that were prepared before its time.
     PastReadIgnoresLocks,
 }

@@ -371,7 +371,9 @@ impl World {
             Response::Refused { leader } => Some(*leader),
             // The request was routed to a shard that has since split. It had no effect.
             Response::Done(response) if is_rerouted(response) => Some(0),
-            Response::Done(_) | Response::Read(_) | Response::ReadIndex(_) => None,
+            Response::Done(_) | Response::Read(_) | Response::ReadIndex(_) | Response::Marked(_) | Response::Lapsed => {
+                None
+            }
         };
         if let Some(leader) = leader {
             let call = &mut client.calls[index];
@@ -386,7 +388,7 @@ impl World {
         }
         let (client, Call { operation, began, .. }) = (client.id, client.calls.remove(index));
         match response {
-            Response::Refused { .. } | Response::ReadIndex(_) => Ok(()),
+            Response::Refused { .. } | Response::ReadIndex(_) | Response::Marked(_) | Response::Lapsed => Ok(()),
             Response::Done(response) => {
                 self.trace.report.acknowledged += 1;
                 match *response {

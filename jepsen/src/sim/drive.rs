@@ -103,6 +103,7 @@ impl Node {
 impl World {
     /// Delivers the packets that have arrived.
     pub(crate) fn deliver(&mut self) -> Result<(), Violation> {
+        self.calls.broken_hold.take().map_or(Ok(()), Err)?;
         while let Some((from, to, packet)) = self.network.arrived(self.now) {
             let node = match to {
                 Endpoint::Client(client) => {
@@ -219,7 +220,10 @@ impl World {
     }
 
     fn send(&mut self, messages: Vec<(GroupId, Message)>) {
-        for (group, message) in messages {
+        for (group, mut message) in messages {
+            if self.bug == Bug::HoldRevealsCommit {
+                self.reveal_commit(group, &mut message);
+            }
             let (from, to) = (Endpoint::Node(message.from), Endpoint::Node(message.to));
             self.network.send(self.now, from, to, Packet::Raft(group, Box::new(message)), &mut self.rng);
         }
@@ -234,6 +238,9 @@ impl World {
             // Ticks are never delivered in bursts.
             process.raft.tick();
             (process.next_tick, process.is_woken) = (now + TICK_MS, true);
+        }
+        if let Some(process) = &mut self.nodes[at].process {
+            process.raft.expire_holds(boot_time);
         }
         loop {
             let Some(process) = &mut self.nodes[at].process else { return Ok(()) };
@@ -492,7 +499,7 @@ impl World {
         // merges a shard into the group is never batched with its successor.
         let alone = group != META && commands.iter().any(|command| joiner(command).is_some());
         let alone = alone || self.bug.acts_between_entries();
-        let follow_up = node.process.as_mut().filter(|_| !alone).and_then(|process| {
+        let mut follow_up = node.process.as_mut().filter(|_| !alone).and_then(|process| {
             let is_known = |index| group != META && self.oracle.knows_effect(group, index);
             let joins =
                 |(of, next): &mut (_, Committed)| *of == group && next.tickets.is_empty() && is_known(next.index);
@@ -505,6 +512,10 @@ impl World {
         let mut round = ApplyRound::default();
         let staged = process.applier().stage(group, &mut entries, node.disk.log.as_ref(), &mut round);
         staged.expect("engine write succeeds");
+        // Staging stops early at an index for which a capture waits.
+        if let Some(left) = follow_up.take_if(|_| !entries.is_empty()) {
+            process.queue.push_front(left);
+        }
         let touched = round.staged().iter().filter_map(|shard| process.machines.get(shard));
         let keyspaces: Vec<Keyspace> = touched.map(Machine::keyspace).collect();
         let hash = hash_of(round.batch(), &keyspaces);

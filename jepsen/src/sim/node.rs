@@ -1,4 +1,4 @@
-//! A simulated node: its durable disk, and the process state that a crash discards.
+//! A simulated node: its lifecycle, and the process state that a crash discards.
 
 use std::{
     borrow::Cow,
@@ -9,7 +9,7 @@ use std::{
 use galoo_cluster::{
     META_GROUP,
     apply::{Applier, ApplyEvent, ApplyState},
-    clock::{ClockRecord, ClusterClock, LocalTime},
+    clock::{ClusterClock, LocalTime},
     driver::{self, ChildOutcome},
     machine::{self, META_KEYSPACE, Machine, Machines, MetaMachine},
     meta::{MetaState, first_range},
@@ -21,20 +21,17 @@ use galoo_consensus::{
     BootTime, Committed, GroupId, StateMachine, Ticket, entry,
     log_store::{GroupRecord, GroupWrite, LogStore},
     members::Members,
-    raft_loop::{Limits, RaftLoop, Timing},
+    raft_loop::{Limits, Mark, RaftLoop, Timing},
 };
 use galoo_proto::{
     GameId, Hlc, Keyspace, NodeId, Seq, ShardId, Token, TokenRange,
     command::{Command, command::Body},
-    limits::GROUP_SHARDS_MAX,
     meta::{NodeRecord, ShardRecord},
     record::ShardState,
     value::{StoredEvent, Value, value::Kind},
 };
 use galoo_storage::{
     compaction::destroy_keyspace,
-    engine::{Change, Direction, Engine, Family, Reader, WriteBatch, cached::CachedEngine, memory::MemoryEngine},
-    key,
     key::Selection,
     rollup::read::cache::RollupCache,
     scan::EventFilter,
@@ -50,8 +47,9 @@ use super::{
     Bug, Violation,
     clients::Operation,
     clock::NodeClock,
+    disk::Disk,
     ineligible::Ineligibility,
-    log::SimLog,
+    marks::Capture,
     members::ReconcileState,
     oracle::Observation,
     rpc::DeferredCommand,
@@ -70,8 +68,6 @@ pub(crate) const TICK_MS: u64 = 100;
 /// The wall-clock time at the start of a run, in Unix milliseconds.
 pub(crate) const EPOCH_MS: u64 = 1_800_000_000_000;
 
-/// Number of keyspace ids reserved for each group.
-const KEYSPACES_PER_GROUP: u64 = GROUP_SHARDS_MAX as u64;
 /// Maximum initial offset of a node's wall clock, in either direction.
 pub(crate) const SKEW_MS_MAX: u64 = 500;
 
@@ -119,6 +115,10 @@ pub(crate) enum Response {
     Read(Observation),
     /// A group's read index.
     ReadIndex(u64),
+    /// A group is held at this mark.
+    Marked(Mark),
+    /// A hold has expired or lost its leader.
+    Lapsed,
 }
 
 /// A client id and an attempt number.
@@ -139,89 +139,6 @@ pub(crate) struct Node {
     pub(crate) ahead_ms: i64,
 }
 
-/// The state that survives a crash.
-pub(crate) struct Disk {
-    pub(crate) log: Arc<SimLog>,
-    memory: MemoryEngine,
-    pub(crate) engine: Arc<dyn Engine>,
-    pub(crate) files: Arc<SegmentFiles>,
-    /// The allocator for keyspace ids, offer ids and node epochs. Values are never reused.
-    numbers: u64,
-    /// Log writes are slow until `slow_until`, and fail for lack of space until `full_until`.
-    pub(crate) slow_until: u64,
-    pub(crate) full_until: u64,
-    /// The last record that the node's cluster clock has saved.
-    pub(crate) clock_record: Option<ClockRecord>,
-}
-
-/// Puts a row cache in front of an engine. Some nodes get one that is small enough to evict rows all the time.
-fn with_empty_cache(memory: &MemoryEngine, seed: u64) -> Arc<dyn Engine> {
-    let bytes_max = if seed.is_multiple_of(3) { 32 << 10 } else { 4 << 20 };
-    Arc::new(CachedEngine::new(Arc::new(memory.clone()), bytes_max, seed))
-}
-
-impl Disk {
-    /// Returns the current values of the cells that `batch` replaces.
-    pub(crate) fn replaced_cells(&self, batch: &WriteBatch) -> Vec<(Vec<u8>, Vec<u8>)> {
-        let current = |change: &Change| {
-            let Change::Put(Family::Cells, key, _) = change else { return None };
-            Some((key.clone(), self.engine.get(Family::Cells, key).expect("engine read succeeds")?))
-        };
-        batch.changes().iter().filter_map(current).collect()
-    }
-
-    /// Gives the row cache an outdated value of a cell, and leaves the engine behind it correct.
-    pub(crate) fn plant_stale_row(&self, key: &[u8], stale: Vec<u8>) {
-        let Some(current) = self.memory.get(Family::Cells, key).expect("engine read succeeds") else { return };
-        for (engine, value) in [(self.engine.as_ref(), stale), (&self.memory as &dyn Engine, current)] {
-            let mut batch = WriteBatch::default();
-            batch.put(Family::Cells, key.to_vec(), value);
-            engine.write(batch).expect("engine write succeeds");
-        }
-    }
-
-    /// Allocates an id, and reserves one consecutive id for each shard that a group can have.
-    pub(crate) fn number(&mut self) -> u64 {
-        self.numbers += KEYSPACES_PER_GROUP;
-        self.numbers
-    }
-
-    /// Restores `families` from a pre-crash snapshot, as if they had been flushed without the other column families.
-    fn restore(&self, before: &dyn Reader, families: &[Family]) {
-        let all = key::keyspace_range(Keyspace(0)).start
-            ..key::keyspace_range(Keyspace(self.numbers + KEYSPACES_PER_GROUP)).end;
-        let mut batch = WriteBatch::default();
-        for family in families {
-            batch.delete_range(*family, all.clone());
-            let mut rows = before.rows(*family, &all.start..&all.end, Direction::Forward).expect("row scan starts");
-            while let Some((key, value)) = rows.next().expect("row read succeeds") {
-                batch.put(*family, key.to_vec(), value.to_vec());
-            }
-        }
-        self.engine.write(batch).expect("engine write succeeds");
-        self.engine.flush().expect("in-memory flush succeeds");
-    }
-
-    /// Changes the stored state of the shard in a keyspace. Returns whether there is one.
-    pub(crate) fn edit_state(&self, keyspace: Keyspace, edit: impl FnOnce(&mut ShardState)) -> bool {
-        let row = self.engine.get(Family::Meta, &key::state(keyspace)).expect("engine read succeeds");
-        let Some(row) = row else { return false };
-        let mut state = ShardState::decode(row.as_slice()).expect("the shard state decodes");
-        edit(&mut state);
-        let mut batch = WriteBatch::default();
-        batch.put(Family::Meta, key::state(keyspace), state.encode_to_vec());
-        self.engine.write(batch).expect("engine write succeeds");
-        true
-    }
-
-    /// Deletes the stored outcomes of a shard's producer batches.
-    fn forget_outcomes(&self, keyspace: Keyspace) {
-        let mut batch = WriteBatch::default();
-        batch.delete_range(Family::Producers, key::all_outcomes(keyspace));
-        self.engine.write(batch).expect("engine write succeeds");
-    }
-}
-
 /// The state that a crash discards.
 pub(crate) struct Process {
     pub(crate) raft: RaftLoop,
@@ -236,6 +153,7 @@ pub(crate) struct Process {
     pub(crate) clock: Option<NodeClock>,
     /// The groups whose writes a snapshot read has paused.
     pub(crate) pauses: WritePauses<DeferredCommand>,
+    pub(crate) captures: Vec<Capture>,
     pub(crate) meta: watch::Receiver<Arc<MetaState>>,
     /// The meta group index that this node must apply before its metadata is at least as new as at its start.
     pub(crate) current_from: u64,
@@ -312,18 +230,7 @@ impl Node {
     }
 
     fn empty(id: u64, seed: u64, files: Arc<SegmentFiles>, bug: Bug) -> Self {
-        let memory = MemoryEngine::default();
-        let log = Arc::new(SimLog::new(bug));
-        let disk = Disk {
-            log,
-            engine: with_empty_cache(&memory, seed),
-            memory,
-            files,
-            numbers: 0,
-            slow_until: 0,
-            full_until: 0,
-            clock_record: None,
-        };
+        let disk = Disk::new(files, seed, bug);
         let ahead_ms = (seed % (2 * SKEW_MS_MAX)).cast_signed() - SKEW_MS_MAX.cast_signed();
         let process = None;
         let paused_until = 0;
@@ -359,6 +266,7 @@ impl Node {
             ineligibility: Ineligibility::default(),
             clock: None,
             pauses: WritePauses::default(),
+            captures: Vec::new(),
             meta,
             current_from: heard,
             reconcile_state: ReconcileState::default(),
@@ -449,6 +357,7 @@ impl Node {
                 ApplyEvent::Opened { .. } | ApplyEvent::Closed(_) => {}
             }
         }
+        self.serve_captures();
         refused
     }
 
@@ -540,13 +449,7 @@ impl Node {
 
     pub(crate) fn crash(&mut self) {
         self.process = None;
-        let before = (self.bug == Bug::StateIsFlushedInParts).then(|| self.disk.engine.snapshot());
-        self.disk.memory.crash();
-        self.disk.engine = with_empty_cache(&self.disk.memory, self.seed);
-        self.disk.log.crash();
-        if let Some(before) = before {
-            self.disk.restore(before.as_ref(), &[Family::Meta, Family::Chunks, Family::Producers, Family::Rollups]);
-        }
+        self.disk.crash(self.seed, self.bug);
     }
 
     /// Returns the timestamp for a new command. The shard raises it above all timestamps in its log.

@@ -67,7 +67,7 @@ pub(super) fn replace_and_stop(world: &mut World) -> Result<(), Violation> {
 
 impl World {
     /// Returns the nodes that have not run for a while, as the probes of a real node would find them.
-    pub(crate) fn unreachable_nodes(&mut self) -> BTreeSet<NodeId> {
+    pub fn unreachable_nodes(&mut self) -> BTreeSet<NodeId> {
         let last_ran = &mut self.scenario_state.last_ran;
         for node in &self.nodes {
             let at = last_ran.entry(node.id).or_insert(self.now);

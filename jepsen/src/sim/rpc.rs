@@ -6,8 +6,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use galoo_cluster::{machine::ApplyOutcome, snapshot_read::PAUSE_MS_MAX};
-use galoo_consensus::GroupId;
+use galoo_cluster::{
+    machine::ApplyOutcome,
+    snapshot_read::{PAUSE_MS_MAX, PauseScope},
+};
+use galoo_consensus::{
+    GroupId,
+    raft_loop::{HoldRequest, Mark},
+};
 use galoo_proto::command::{Command, Outcome, command::Body};
 use prost::Message;
 
@@ -32,8 +38,12 @@ pub(crate) enum Call {
     Propose { shard: GroupId, body: Box<Body> },
     /// Like [`Self::Propose`], but a copy that the network makes is ignored.
     Submit { shard: GroupId, body: Box<Body> },
-    /// Returns a group's read index, after pausing its writes for the reader `pause` if that is set.
+    /// Returns a group's read index, after pausing its commits of transactions for the reader `pause` if that is set.
     ReadIndex { group: GroupId, pause: Option<u64> },
+    /// Holds a group.
+    Mark { group: GroupId, request: HoldRequest },
+    /// Ends a hold. The response is a read index if the hold has lasted.
+    Confirm { group: GroupId, reader: u64, mark: Mark },
 }
 
 /// A command that waits for its group's write pause to end.
@@ -51,6 +61,11 @@ pub(super) struct Calls {
     pending: BTreeMap<u64, (Call, u64)>,
     outcomes: BTreeMap<u64, Outcome>,
     read_indexes: BTreeMap<u64, u64>,
+    hold_responses: BTreeMap<u64, Response>,
+    /// For each [`Call::Confirm`] that found its hold, the highest index that any replica had applied.
+    pub(super) applied_at_release: BTreeMap<u64, u64>,
+    /// A confirmed hold under which a replica had applied a later entry. The next delivery reports it.
+    pub(super) broken_hold: Option<super::Violation>,
     /// The submitted commands, each with its response once that has arrived.
     submitted: BTreeMap<u64, Option<Response>>,
     /// The submitted commands that no node has received.
@@ -70,6 +85,13 @@ impl Calls {
         self.pending.remove(&number);
         self.outcomes.remove(&number);
         self.read_indexes.remove(&number);
+        self.hold_responses.remove(&number);
+        self.applied_at_release.remove(&number);
+    }
+
+    /// Takes the response to a [`Call::Mark`], or the failure of a [`Call::Confirm`], if it has arrived.
+    pub(super) fn take_hold_response(&mut self, number: u64) -> Option<Response> {
+        self.hold_responses.remove(&number)
     }
 
     /// Takes the response to a [`Call::Propose`], if it has arrived.
@@ -101,6 +123,10 @@ impl Calls {
                     self.pending.remove(&number);
                     self.outcomes.insert(number, outcome);
                 }
+            }
+            Response::Marked(_) | Response::Lapsed => {
+                self.pending.remove(&number);
+                self.hold_responses.insert(number, response);
             }
             Response::ReadIndex(index) => {
                 self.pending.remove(&number);
@@ -141,7 +167,7 @@ impl World {
         for (number, (call, retry_at)) in pending.iter_mut().filter(|(_, (_, retry_at))| *retry_at <= now) {
             let target = match call {
                 Call::Propose { shard, .. } | Call::Submit { shard, .. } => *shard,
-                Call::ReadIndex { group, .. } => *group,
+                Call::ReadIndex { group, .. } | Call::Mark { group, .. } | Call::Confirm { group, .. } => *group,
             };
             let leaders = self.leaders_of(target);
             let to = if leaders.is_empty() { self.some_node() } else { *self.rng.of(&leaders) };
@@ -180,17 +206,18 @@ impl World {
         let Some(process) = &mut self.nodes[at].process else { return };
         match call {
             Call::Propose { shard, body } | Call::Submit { shard, body } => {
-                // The reader that paused the group needs committed transactions to finish.
-                let is_exempt = matches!(*body, Body::ResolveTransaction(_));
+                let scope = PauseScope::of(&body);
                 let (group, command) = (process.group_of(shard), DeferredCommand { requester, shard, body: *body });
-                match process.pauses.deferred(group).filter(|_| !is_exempt) {
+                match process.pauses.deferred(group, || scope) {
                     Some(deferred) => deferred.push(command),
                     None => self.propose_or_refuse(at, command),
                 }
             }
+            Call::Mark { group, request } => self.mark(at, requester, group, request),
+            Call::Confirm { group, reader, mark } => self.confirm(at, requester, group, reader, mark),
             Call::ReadIndex { group, pause } => {
                 if let Some(pause) = pause {
-                    process.pauses.pause(group, pause, boot_time.0, PAUSE_MS_MAX);
+                    process.pauses.pause(group, pause, PauseScope::Commits, boot_time.0, PAUSE_MS_MAX);
                 }
                 let (ticket, leased) = (process.ticket(), process.raft.leases().read_index(group, boot_time));
                 if let Some(index) = leased {

@@ -1,8 +1,8 @@
 //! Snapshot reads of all shards of a game, with the protocol of [`galoo_cluster::snapshot_read`].
 //!
-//! Writers append to random players. A reader opens each shard's view at a different time on a random replica. Its
-//! snapshot must contain every write that was acknowledged before the read began, or before any write in the snapshot
-//! began (P2, linearizable).
+//! Writers append to random players. A reader opens each shard's view at a different time on a random replica, and
+//! takes [marks](super::marks) if the check of those views fails. Its snapshot must contain every write that was
+//! acknowledged before the read began, or before any write in the snapshot began (P2, linearizable).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,6 +16,7 @@ use galoo_storage::view::View;
 
 use super::{
     Bug, Report, Violation, World,
+    marks::{MarkedRead, Progress},
     node::Node,
     rpc::Call,
     workload::{Workload, Writer, event_ids, random_event},
@@ -49,8 +50,9 @@ struct Write {
 
 /// A read in progress.
 struct Read {
-    /// The logical start time, which is also the id of the read's write pause.
+    /// The logical start time.
     began: u64,
+    began_at: u64,
     deadline: u64,
     shards: Vec<ShardId>,
     groups: BTreeSet<GroupId>,
@@ -61,7 +63,8 @@ struct Read {
     views: Vec<OpenedView>,
     /// The time before which no further view is opened.
     open_at: u64,
-    is_pausing: bool,
+    /// The current attempt with marks, once the check has failed.
+    marked: Option<MarkedRead>,
 }
 
 /// The content of a view. The view itself would pin a snapshot of its node's engine.
@@ -102,6 +105,7 @@ impl Read {
     fn begin(world: &mut World, game: &Game, began: u64) -> Self {
         let mut read = Self {
             began,
+            began_at: world.now,
             deadline: world.now + READ_TIMEOUT_MS,
             shards: game.shards.iter().map(|(shard, _)| shard).collect(),
             groups: game.groups.iter().map(|group| GroupId(group.0)).collect(),
@@ -109,15 +113,14 @@ impl Read {
             read_indexes: BTreeMap::new(),
             views: Vec::new(),
             open_at: 0,
-            is_pausing: false,
+            marked: None,
         };
         read.request_indexes(world);
         read
     }
 
     fn request_indexes(&mut self, world: &mut World) {
-        let pause = self.is_pausing.then_some(self.began);
-        let request = |group: &GroupId| (*group, world.calls.start(Call::ReadIndex { group: *group, pause }));
+        let request = |group: &GroupId| (*group, world.calls.start(Call::ReadIndex { group: *group, pause: None }));
         self.calls = self.groups.iter().map(request).collect();
         self.read_indexes.clear();
     }
@@ -126,8 +129,22 @@ impl Read {
         self.views.iter().map(|view| view.position).collect()
     }
 
-    /// Takes the read's next step. Returns whether `views` are its result.
-    fn advance(&mut self, world: &mut World) -> bool {
+    /// Takes the read's next step. Returns the events in its snapshot once it has one.
+    fn advance(&mut self, world: &mut World, game: &Game) -> Option<BTreeSet<u64>> {
+        let Some(marked) = &mut self.marked else {
+            let is_consistent = self.advance_check(world, game);
+            return is_consistent.then(|| self.views.iter().flat_map(|view| view.events.iter().copied()).collect());
+        };
+        match marked.advance(world) {
+            Progress::Pending => {}
+            Progress::Failed => *marked = MarkedRead::begin(world, game, self.began_at),
+            Progress::Done(views) => return Some(event_ids(&views).into_iter().collect()),
+        }
+        None
+    }
+
+    /// Takes the next step without marks. Returns whether `views` are the read's result.
+    fn advance_check(&mut self, world: &mut World, game: &Game) -> bool {
         for (group, call) in &self.calls {
             self.read_indexes.extend(world.calls.take_read_index(*call).map(|index| (*group, index)));
         }
@@ -141,9 +158,7 @@ impl Read {
             return true;
         }
         self.views.clear();
-        if !std::mem::replace(&mut self.is_pausing, true) {
-            self.request_indexes(world);
-        }
+        self.marked = Some(MarkedRead::begin(world, game, self.began_at));
         false
     }
 
@@ -157,9 +172,7 @@ impl Read {
         let Some(view) = open_view(node, shard, &self.read_indexes) else { return false };
         self.views.push(view);
         if self.views.len() < self.shards.len() {
-            if !self.is_pausing {
-                self.open_at = world.now + world.rng.next_below(VIEW_GAP_MS_MAX);
-            }
+            self.open_at = world.now + world.rng.next_below(VIEW_GAP_MS_MAX);
             return false;
         }
         if ShardRanges::new(self.views.iter().map(|view| (view.range, view.shard)).collect()).is_none() {
@@ -176,15 +189,12 @@ impl Read {
 
     fn end(&self, world: &mut World) {
         self.calls.values().for_each(|call| world.calls.cancel(*call));
-        if self.is_pausing {
-            world.resume_writes(self.began);
-        }
+        self.marked.iter().for_each(|marked| marked.end(world));
     }
 }
 
 impl SnapshotReads {
-    fn check_snapshot(&self, read: &Read) -> Result<(), Violation> {
-        let found: BTreeSet<u64> = read.views.iter().flat_map(|view| view.events.iter().copied()).collect();
+    fn check_snapshot(&self, read: &Read, found: &BTreeSet<u64>) -> Result<(), Violation> {
         let writes = || (0_u64..).zip(&self.writes);
         let latest = writes().filter(|(id, _)| found.contains(id)).map(|(id, write)| (write.began, id)).max();
         for (id, write) in writes().filter(|(id, _)| !found.contains(id)) {
@@ -195,8 +205,7 @@ impl SnapshotReads {
                 _ => continue,
             };
             return Err(Violation(format!(
-                "P2: the snapshot at {:?} lacks event {id}, which was acknowledged before {later_operation} began",
-                read.positions()
+                "P2: the snapshot lacks event {id}, which was acknowledged before {later_operation} began"
             )));
         }
         Ok(())
@@ -224,12 +233,12 @@ impl Workload for SnapshotReads {
             }
             return Ok(());
         };
-        if read.advance(world) {
-            world.trace.note(world.now, ("snapshot", read.positions()));
+        if let Some(found) = read.advance(world, game) {
+            world.trace.note(world.now, ("snapshot", &found));
             world.trace.report.snapshot_reads += 1;
-            world.trace.report.paused_reads += u64::from(read.is_pausing);
+            world.trace.report.marked_reads += u64::from(read.marked.is_some());
             read.end(world);
-            return self.check_snapshot(&read);
+            return self.check_snapshot(&read, &found);
         }
         if world.now < read.deadline {
             self.read = Some(read);

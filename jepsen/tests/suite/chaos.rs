@@ -49,6 +49,20 @@ fn release(commit: &str) -> PathBuf {
 }
 
 #[test]
+#[ignore = "full tier: two runs of half a minute"]
+fn snapshot_reads_complete_under_continuous_transfers_over_slow_links() {
+    for nodes in [3, 5] {
+        let run = run(&format!("--workload bank --nodes {nodes} --clients 12 --latency-ms 20 --time 20s"), 0);
+        let history = run.read("history.jsonl");
+        let operations = history.lines().map(|line| serde_json::from_str::<Value>(line).expect("JSON"));
+        let reads: Vec<_> = operations.filter(|operation| operation["f"] == "read").collect();
+        assert!(reads.len() > 10, "{} reads", reads.len());
+        assert!(reads.iter().all(|read| read["type"] == "ok"), "{:?}", reads.iter().find(|read| read["type"] != "ok"));
+        println!("{nodes} nodes: {} reads", reads.len());
+    }
+}
+
+#[test]
 fn transactions_survive_a_fault_of_each_layer() {
     let run = run("--workload list-append --nemesis kill,power-loss,partition-leader,clock-jump,split --time 20s", 0);
     let result = run.result();

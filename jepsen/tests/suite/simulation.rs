@@ -44,6 +44,9 @@ const BUGS: &[(Bug, Option<&str>)] = &[
     (Bug::ReadBeforeApplied, Some("R1")),
     (Bug::FrozenIsRead, Some("merged")),
     (Bug::SnapshotIsNotChecked, Some("snapshot")),
+    (Bug::HoldIsNotConfirmed, Some("snapshot")),
+    (Bug::HoldRevealsCommit, Some("snapshot")),
+    (Bug::CaptureIsLate, Some("snapshot")),
     (Bug::StreamStopsAtJump, None),
     (Bug::RetryHasNewNumber, None),
     (Bug::PredecessorIsNotNamed, Some("order")),
@@ -59,6 +62,8 @@ const BUGS: &[(Bug, Option<&str>)] = &[
     (Bug::RetryDropsKey, Some("bank")),
     (Bug::ReadIgnoresLocks, Some("lists")),
     (Bug::SnapshotIgnoresUnresolved, Some("bank")),
+    (Bug::SnapshotIgnoresUnresolved, Some("lists")),
+    (Bug::OverlayOmitsEvents, Some("bank")),
     (Bug::PastReadIgnoresLocks, Some("bank")),
 ];
 
@@ -154,7 +159,7 @@ fn retention_follows_true_time_when_clocks_jump() {
 fn snapshot_reads_see_one_instant() {
     let (count, all) = run_workload("snapshot");
     assert!(all.snapshot_reads > 2 * count, "too few snapshot reads complete");
-    assert!(all.paused_reads > count / 2, "too few snapshot reads complete with a write pause");
+    assert!(all.marked_reads > count / 2, "too few snapshot reads complete with marks");
 }
 
 #[test]
@@ -173,6 +178,7 @@ fn pipelined_batches_keep_their_order() {
 fn run_transactions(name: &str) -> (u64, Report) {
     let (count, all) = run_workload(name);
     assert!(all.transactions > 5 * count && all.snapshot_reads > count / 2, "too few transactions or snapshot reads");
+    assert!(all.marked_reads > count / 4, "too few snapshot reads complete with marks");
     assert!(all.duplicates > count / 2, "too few retries return the first result");
     assert!(all.recoveries > count && all.collections > count, "too few locks are recovered or records collected");
     (count, all)
@@ -186,7 +192,8 @@ fn transfers_conserve_the_total_in_every_read() {
 
 #[test]
 fn list_appends_are_strictly_serializable() {
-    run_transactions("lists");
+    let (count, all) = run_transactions("lists");
+    assert!(all.overlaid_reads > count / 4, "too few snapshots overlay a transaction");
 }
 
 #[test]

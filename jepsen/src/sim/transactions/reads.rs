@@ -1,14 +1,15 @@
 //! The read operations, each with the rule by which the `node` crate treats locks.
 //!
 //! - A read of one player waits for the locks in its first view.
-//! - A snapshot ignores undecided transactions, and is retaken after it has resolved the committed ones.
+//! - A snapshot ignores undecided transactions, and overlays the committed ones. If those have events, it pauses
+//!   further commits, resolves them and starts again.
 //! - A read of the past closes its time on every shard, and waits for the locks that were prepared before it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use galoo_cluster::{
     snapshot_read::{is_consistent, is_single_position},
-    transaction::{Request, Resolver, unresolved},
+    transaction::{Request, Resolver, resolutions, unresolved},
 };
 use galoo_consensus::{GroupId, StateMachine};
 use galoo_proto::{
@@ -23,12 +24,18 @@ use super::{
     history::Rows,
     token,
 };
-use crate::sim::{Bug, Violation, World, node::Node, rpc::Call, workload::covers};
+use crate::sim::{
+    Bug, Violation, World,
+    marks::{MarkedRead, Progress},
+    node::Node,
+    rpc::Call,
+    workload::covers,
+};
 
 /// The time after which a barrier is abandoned, for example because its shard map is stale.
 const BARRIER_TIMEOUT_MS: u64 = 2_000;
-/// The number of barriers after which a snapshot pauses writes: one to open its views and one to check them.
-const UNPAUSED_BARRIERS: u64 = 2;
+/// The number of barriers after which a snapshot takes marks: one to open its views and one to check them.
+const CHECK_BARRIERS: u64 = 2;
 
 /// The group of each view, and that group's applied index.
 type Positions = Vec<(GroupId, u64)>;
@@ -122,6 +129,19 @@ struct Candidate {
     positions: Positions,
     rows: Rows,
     unresolved: Vec<(Lock, Committed)>,
+    /// Whether the unresolved transactions have events, which `rows` lack.
+    omits_events: bool,
+}
+
+impl Candidate {
+    fn of(cx: &Context<'_>, views: &[View], positions: Positions) -> Self {
+        let mut unresolved = unresolved(views).expect("record read succeeds").expect("the views cover every token");
+        unresolved.retain(|_| cx.world.bug != Bug::SnapshotIgnoresUnresolved);
+        let overlay = |view: &View| view.with_resolved(&resolutions(view, &unresolved)).expect("the overlay succeeds");
+        let (views, omissions): (Vec<_>, Vec<bool>) = views.iter().map(overlay).unzip();
+        let omits_events = omissions.contains(&true) && cx.world.bug != Bug::OverlayOmitsEvents;
+        Self { positions, rows: cx.model.rows(&views, None, None), unresolved, omits_events }
+    }
 }
 
 /// A read in progress.
@@ -137,6 +157,9 @@ pub(super) struct Read {
     /// The player's locks in the first view.
     first_locks: Option<Vec<Lock>>,
     candidate: Option<Candidate>,
+    marked: Option<MarkedRead>,
+    /// Whether the read pauses the commits of transactions.
+    is_pausing: bool,
     /// The no-op commands that close the time of a read of the past.
     closing: Batch,
 }
@@ -152,12 +175,37 @@ impl Read {
             waiter: Waiter::default(),
             first_locks: None,
             candidate: None,
+            marked: None,
+            is_pausing: false,
             closing: Batch::default(),
         }
     }
 
-    fn pause(&self) -> Option<u64> {
-        (matches!(self.scope, Scope::Snapshot) && self.barriers > UNPAUSED_BARRIERS).then_some(self.began)
+    fn takes_marks(&self) -> bool {
+        matches!(self.scope, Scope::Snapshot) && self.barriers > CHECK_BARRIERS
+    }
+
+    /// Takes the next step of a snapshot whose check has failed.
+    fn advance_marks(&mut self, cx: &mut Context<'_>) -> Option<Rows> {
+        if let Some(barrier) = &mut self.barrier {
+            if !barrier.poll(cx.world) && cx.world.now < barrier.expires_at {
+                return None;
+            }
+            barrier.cancel(cx.world);
+            self.barrier = None;
+        }
+        let began_at = self.deadline - DEADLINE_MS;
+        let progress =
+            self.marked.get_or_insert_with(|| MarkedRead::begin(cx.world, cx.game, began_at)).advance(cx.world);
+        self.marked.take_if(|_| !matches!(progress, Progress::Pending));
+        let Progress::Done(views) = progress else { return None };
+        let candidate = Candidate::of(cx, &views, Vec::new());
+        let rows = self.accept(cx, candidate);
+        if rows.is_none() {
+            self.is_pausing = true;
+            self.barrier = Some(Barrier::start(cx, None, Some(self.began)));
+        }
+        rows
     }
 
     /// Takes the read's next step, and returns its result once it has one.
@@ -165,10 +213,13 @@ impl Read {
         if !self.waiter.poll(cx) || self.closing.poll(cx).is_none() {
             return None;
         }
+        self.barriers += u64::from(self.barrier.is_none());
+        if self.takes_marks() {
+            return self.advance_marks(cx);
+        }
         let Some(mut barrier) = self.barrier.take() else {
-            self.barriers += 1;
             let only = if let Scope::Player(of) = self.scope { Some(token(of)) } else { None };
-            self.barrier = Some(Barrier::start(cx, only, self.pause()));
+            self.barrier = Some(Barrier::start(cx, only, None));
             return None;
         };
         if cx.world.now >= barrier.expires_at {
@@ -176,10 +227,9 @@ impl Read {
             return None;
         }
         let is_complete = barrier.poll(cx.world);
-        if let Some(candidate) = self.candidate.take_if(|_| is_complete)
-            && is_consistent(&candidate.positions, &barrier.indexes)
-        {
-            return self.accept(cx, candidate);
+        if let Some(candidate) = self.candidate.take_if(|_| is_complete) {
+            let is_one_instant = is_consistent(&candidate.positions, &barrier.indexes);
+            return if is_one_instant { self.accept(cx, candidate) } else { None };
         }
         let opened = if is_complete { barrier.open(cx.world) } else { None };
         let Some((views, positions)) = opened else {
@@ -204,9 +254,8 @@ impl Read {
         Some(cx.model.rows(views, Some(of), None))
     }
 
-    fn read_snapshot(&mut self, cx: &Context<'_>, views: &[View], positions: Positions) -> Option<Rows> {
-        let unresolved = unresolved(views).expect("record read succeeds").expect("the views cover every token");
-        let candidate = Candidate { positions, rows: cx.model.rows(views, None, None), unresolved };
+    fn read_snapshot(&mut self, cx: &mut Context<'_>, views: &[View], positions: Positions) -> Option<Rows> {
+        let candidate = Candidate::of(cx, views, positions);
         if is_single_position(&candidate.positions) {
             return self.accept(cx, candidate);
         }
@@ -214,9 +263,10 @@ impl Read {
         None
     }
 
-    /// Returns the rows of views that show one instant, unless they have locks of committed transactions.
-    fn accept(&mut self, cx: &Context<'_>, candidate: Candidate) -> Option<Rows> {
-        if candidate.unresolved.is_empty() || cx.world.bug == Bug::SnapshotIgnoresUnresolved {
+    /// Returns the rows of views that show one instant, unless they lack events of committed transactions.
+    fn accept(&mut self, cx: &mut Context<'_>, candidate: Candidate) -> Option<Rows> {
+        if !candidate.omits_events {
+            cx.world.trace.report.overlaid_reads += u64::from(!candidate.unresolved.is_empty());
             return Some(candidate.rows);
         }
         for (lock, committed) in candidate.unresolved {
@@ -251,8 +301,9 @@ impl Task for Read {
         if let Some(barrier) = &self.barrier {
             barrier.cancel(cx.world);
         }
-        if let Some(pause) = self.pause() {
-            cx.world.resume_writes(pause);
+        self.marked.iter().for_each(|marked| marked.end(cx.world));
+        if self.is_pausing {
+            cx.world.resume_writes(self.began);
         }
         let Some(rows) = rows else { return Ok(true) };
         let elements: Vec<&Vec<usize>> = rows.values().map(|row| &row.elements).collect();
@@ -262,7 +313,7 @@ impl Task for Read {
             Scope::Player(_) => report.reads += 1,
             Scope::Snapshot => {
                 report.snapshot_reads += 1;
-                report.paused_reads += u64::from(self.pause().is_some());
+                report.marked_reads += u64::from(self.takes_marks());
             }
             Scope::AsOf(time) => {
                 report.past_reads += 1;

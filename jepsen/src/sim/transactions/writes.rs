@@ -143,7 +143,7 @@ impl Transaction {
             players.push(players[0]);
         }
         let (operation, writes) = cx.model.begin(cx.history, &players, rng);
-        let key = Idempotency { key_high: 1, key_low: operation as u64, content_hash: 1 };
+        let key = Idempotency { key_high: 1, key_low: operation as u64, content_hash: 1, sequence: 0 };
         let key = (!rng.one_in(UNKEYED_ONE_IN)).then_some(key);
         cx.world.trace.note(cx.world.now, ("transact", operation, players, key.is_some()));
         let coordination = Coordination::new(cx, &writes, key);
