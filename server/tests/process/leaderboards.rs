@@ -116,8 +116,13 @@ async fn submit_all(client: &Client, numbers: std::ops::Range<usize>) -> anyhow:
 }
 
 async fn read(client: &Client, query: Query) -> anyhow::Result<ReadLeaderboardResponse> {
-    let request =
-        ReadLeaderboardRequest { game: "g".into(), leaderboard: "top".into(), at_ms: None, query: Some(query) };
+    let request = ReadLeaderboardRequest {
+        game: "g".into(),
+        leaderboard: "top".into(),
+        at_ms: None,
+        query: Some(query),
+        ..Default::default()
+    };
     Ok(client.read_leaderboard(request).await?)
 }
 

@@ -48,6 +48,7 @@ mod restore;
 mod rollup_types;
 mod row_files;
 mod rust_sdk;
+mod scale;
 mod scripts;
 mod sdks;
 mod secure_cli;

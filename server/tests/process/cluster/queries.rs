@@ -86,19 +86,14 @@ fn begin(nodes: &Nodes, gateway: usize) -> (JoinHandle<Result<Vec<Row>, String>>
     (query, working)
 }
 
-/// If a node fails during a query, the client gets an error or the complete result, never a partial one. Another
-/// replica serves the next query.
+/// If a node fails before the first row, another replica runs the query again.
 #[test]
-fn a_query_that_loses_a_node_returns_no_partial_result() {
+fn a_query_that_loses_a_node_before_its_first_row_is_repeated() {
     let (mut nodes, gateway) = cluster_with_remote_game();
     let (query, working) = begin(&nodes, gateway);
     nodes.kill9(working);
-    match query.join().expect("ends") {
-        Ok(result) => assert_eq!(number(&result), SLOW_EVENTS),
-        Err(stderr) => {
-            assert!(stderr.contains("lost the connection to a node") && stderr.contains("retry the query"), "{stderr}")
-        }
-    }
+    assert_eq!(number(&query.join().expect("ends").expect("succeeds")), SLOW_EVENTS);
+    assert!(done(nodes.metric(gateway, "galoo_query_retries_total")) >= 1.0);
     assert_eq!(number(&run_sql(&nodes, gateway, "SELECT sum(price) FROM events")), (0..SLOW_EVENTS).sum::<u64>());
 }
 

@@ -1,0 +1,52 @@
+"""The HTTP port holds as many connections as the descriptors and the memory allow."""
+
+import resource
+import socket
+
+from rig import counters, main
+
+# isort: split
+from galoo_nodes import expect, expect_equal, running
+
+EVENT = b'{"player_id":"ann","event_type":"login"}'
+APPEND = b"POST /v1/games/g/events HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\n"
+
+
+def status(connection):
+    with connection.makefile("rb") as response:
+        code = int(response.readline().split()[1])
+        headers = dict(line.lower().split(b":", 1) for line in iter(response.readline, b"\r\n"))
+        response.read(int(headers[b"content-length"]))
+        return code
+
+
+def many_connections(binary):
+    """Each of 2,000 connections stores two events, and none is closed. The node needs 20,000 descriptors for them."""
+    _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (min(hard, 20_000), hard))
+    count = 2_000 if hard >= 20_000 else hard // 16
+    with running(binary, 1) as cluster:
+        cluster.cli("game", "create", "g", "--shards", "1")
+        [node] = cluster.nodes
+        address, connections = ("127.0.0.1", node.ports["http"]), []
+        request = APPEND + b"Content-Length: %d\r\n\r\n%s" % (len(EVENT), EVENT)
+        for is_new in [True, False]:
+            for first in range(0, count, 100):
+                if is_new:
+                    connections += [socket.create_connection(address, 30) for _ in range(min(100, count - first))]
+                for connection in connections[first : first + 100]:
+                    connection.sendall(request)
+                expect_equal(
+                    {status(connection) for connection in connections[first : first + 100]}, {200}, "the codes"
+                )
+        expect_equal(counters([node], "galoo_connections_shed_total").total(), 0, "the closed connections")
+        expect_equal(sum(shard["events"] for shard in cluster.shards("g")), 2 * count, "the events")
+
+        # The read buffer of a connection is limited, and with it the size of the headers.
+        with socket.create_connection(address, 30) as connection:
+            connection.sendall(APPEND + b"Padding: " + b"x" * (65 << 10) + b"\r\n\r\n")
+            expect(status(connection) == 431, "oversized headers are accepted")
+
+
+if __name__ == "__main__":
+    main([many_connections])

@@ -1,0 +1,136 @@
+"""Measures how much rank reads delay writes while one node is slow.
+
+Usage: slow_node.py GALOO [NODES ...]
+
+The last node runs for 3 ms at a time, with stops of 5 to 15 ms. It leads some groups. Clients of the other nodes write
+300 cells a second to the shards that it does not lead, and read 20 ranks a second. The ranks go either to the written
+game or to an equal game without writes. Both variants run in each round, in alternating order. The writers' latency
+counts from the time at which each write was due.
+"""
+
+import asyncio
+import multiprocessing
+import os
+import random
+import signal
+import statistics
+import sys
+import time
+from collections.abc import Awaitable, Callable
+from pathlib import Path
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "harness/python"))
+sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "sdk/python/src"))
+import galoo
+from galoo._token import token_of
+from galoo_nodes import Cluster, running, wait_until
+
+ROUNDS = 5
+SECONDS = 6
+WRITES_PER_SECOND = 300
+RANKS_PER_SECOND = 20
+PLAYERS = 600
+GAMES = ["written", "quiet"]
+
+
+def stutter(process_id: int) -> None:
+    while True:
+        os.kill(process_id, signal.SIGSTOP)
+        time.sleep(random.uniform(0.005, 0.015))
+        os.kill(process_id, signal.SIGCONT)
+        time.sleep(0.003)
+
+
+async def at_rate(per_second: int, call: Callable[[], Awaitable[object]]) -> list[float]:
+    """Starts calls on a fixed schedule, and returns their latencies in milliseconds. Fails if any call does."""
+
+    async def timed(due: float) -> float:
+        await call()
+        return (time.monotonic() - due) * 1e3
+
+    began, calls = time.monotonic(), []
+    for number in range(per_second * SECONDS):
+        due = began + number / per_second
+        await asyncio.sleep(due - time.monotonic())
+        calls.append(asyncio.create_task(timed(due)))
+    return list(await asyncio.gather(*calls))
+
+
+async def measure(urls: list[str], players: list[str], ranked_game: str) -> dict[str, float]:
+    async with galoo.connect_async(urls, "written") as game:
+        readers = [galoo.connect_async([url], ranked_game) for url in urls]
+
+        async def write() -> None:
+            transaction = game.transaction()
+            transaction.player(random.choice(players)).put("stats", "score", random.randrange(1 << 30))
+            await transaction.commit()
+
+        async def rank() -> None:
+            await random.choice(readers).leaderboard("top").rank(random.choice(players))
+
+        writes, ranks = await asyncio.gather(at_rate(WRITES_PER_SECOND, write), at_rate(RANKS_PER_SECOND, rank))
+        for reader in readers:
+            await reader.close()
+    return {
+        "write p50, ms": statistics.median(writes),
+        "write p99, ms": statistics.quantiles(writes, n=100)[-1],
+        "rank p50, ms": statistics.median(ranks),
+    }
+
+
+def create_games(cluster: Cluster) -> list[str]:
+    """Fills both games, and returns the players whose shards the last node does not lead."""
+    count, slow = len(cluster.nodes), cluster.nodes[-1]
+    players = [f"p{number}" for number in range(PLAYERS)]
+    for name in GAMES:
+        cluster.cli("game", "create", name, "--shards", str(count), "--groups", str(count))
+        cluster.cli("leaderboard", "create", name, "top", "--cell", "stats:score", "--mode", "latest")
+        with galoo.connect(cluster.urls, name) as game:
+            for player in players:
+                transaction = game.transaction()
+                transaction.player(player).put("stats", "score", 0)
+                transaction.commit()
+        shard = next(shard for shard in cluster.shards(name) if slow.id in shard["voters"])
+        cluster.cli("shard", "transfer-leader", f"s{shard['shard']}", "--to", f"n{slow.id}")
+    wait_until(lambda: all(cluster.cli("leaderboard", "list", name)[0]["ready"] for name in GAMES), "the leaderboards")
+    led = [shard for shard in cluster.shards("written") if shard["leader"] == slow.id]
+    ranges = [range(int(shard["start"], 16), int(shard["end"], 16) or 1 << 64) for shard in led]
+    return [player for player in players if not any((token_of(player) or 0) in tokens for tokens in ranges)]
+
+
+def spread(values: list[float]) -> str:
+    return f"{statistics.median(values):,.2f} ({min(values):,.2f} to {max(values):,.2f})"
+
+
+def compare(binary: str, count: int) -> None:
+    with running(binary, count) as cluster:
+        players, slow = create_games(cluster), cluster.nodes[-1].process
+        assert slow is not None
+        stutterer = multiprocessing.Process(target=stutter, args=(slow.pid,), daemon=True)
+        stutterer.start()
+        runs: dict[str, list[dict[str, float]]] = {name: [] for name in GAMES}
+        try:
+            asyncio.run(measure(cluster.urls[:-1], players, "quiet"))
+            for number in range(ROUNDS):
+                for name in GAMES[:: 1 if number % 2 else -1]:
+                    runs[name].append(asyncio.run(measure(cluster.urls[:-1], players, name)))
+        finally:
+            stutterer.kill()
+            stutterer.join()
+            slow.send_signal(signal.SIGCONT)
+    for figure in runs["quiet"][0]:
+        quiet, written = ([run[figure] for run in runs[name]] for name in ["quiet", "written"])
+        ratios = [same / other for other, same in zip(quiet, written, strict=True)]
+        print(f"| {count} | {figure} | {spread(quiet)} | {spread(written)} | {spread(ratios)} |", flush=True)
+
+
+def main() -> None:
+    if len(sys.argv) < 2:
+        sys.exit(__doc__)
+    print("| Nodes | Measurement | Ranks of another game | Ranks of the same game | Ratio |\n|---:|---|---:|---:|---:|")
+    for count in map(int, sys.argv[2:] or ["3", "9"]):
+        compare(sys.argv[1], count)
+
+
+if __name__ == "__main__":
+    main()
