@@ -120,6 +120,14 @@ pub struct Limits {
     pub home_bytes_max: u64,
 }
 
+impl Limits {
+    /// Returns the default limits, with the sizes in proportion to the size at which a shard splits. An operator who
+    /// lowers that size wants smaller games to spread.
+    pub fn for_split_bytes(split_bytes: u64) -> Self {
+        Self { bytes_min: split_bytes / 2, home_bytes_max: split_bytes.saturating_mul(16), ..Self::default() }
+    }
+}
+
 impl Default for Limits {
     fn default() -> Self {
         Self {

@@ -21,7 +21,9 @@ replace_after_ms = 600000
 [storage]
 memtable_bytes = 16777216
 """
-VALUE_BYTES = 4096
+VALUE_BYTES = 8192
+# A game stays together on one node up to 32 times the size of a shard, so the large cluster needs more data.
+SPREAD_VALUES = 1100
 PARTITIONS = 32
 # The topics are in the system game.
 GAMES = ["saves", "redis", "_system"]
@@ -111,11 +113,11 @@ def sizes(binary):
         cluster.form()
         create(cluster, 1)
         before = {game: len(cluster.shards(game)) for game in GAMES}
-        data, count = Data(cluster.nodes), 200
+        data, count = Data(cluster.nodes), 100
         for number in range(count):
             data.write(number)
         # The system game starts with several shards, so the topic needs more data.
-        for number in range(count, 800):
+        for number in range(count, 400):
             data.producer.produce("log", value(number), str(number), number % PARTITIONS)
         expect_equal(data.producer.flush(120), 0, "the undelivered records")
         for game in GAMES:
@@ -206,7 +208,7 @@ def lifecycle(binary):
         def write(number):
             data.write(number)
             # The first values fill the shards. The later ones only keep the cluster busy.
-            time.sleep(0.5 if number > 600 else 0)
+            time.sleep(0.5 if number > SPREAD_VALUES else 0)
 
         with repeating(write) as written:
             for number in range(12):
@@ -225,8 +227,8 @@ def lifecycle(binary):
                 for shard in shards:
                     by_node.update(dict.fromkeys(shard["voters"], size(shard)))
                 spans = [len({v for s in shards if s["game"] == game for v in s["voters"]}) for game in GAMES]
-                is_even = len(by_node) == 15 and max(by_node.values()) < 2 * by_node.total() / 15
-                return written()[0] > 600 and is_even and min(spans) >= 9 and not any(s["wanted"] for s in shards)
+                is_even = len(by_node) == 15 and max(by_node.values()) < 1.5 * by_node.total() / 15
+                return written()[0] > SPREAD_VALUES and is_even and min(spans) >= 12 and not any(s["wanted"] for s in shards)
 
             wait_until(is_spread, "the data to spread", 1200, 2)
             note(f"spread: {[len(cluster.shards(game)) for game in GAMES]} shards")

@@ -25,6 +25,8 @@ from typing import IO, Any, Literal, Self
 WAIT_SECONDS_MAX = 120
 LOG_SHOWN_BYTES_MAX = 4096
 EXIT_UNAVAILABLE = 4
+# The most addresses of `--join`. Further nodes join the initialized cluster.
+FOUNDERS_MAX = 9
 KILL_WITH_PARENT = ("setpriv", "--pdeathsig", "KILL")
 
 # The port range and block size of tools/harness/src/ports.rs.
@@ -205,7 +207,7 @@ class Cluster:
         """Returns the command line of the node's next start."""
         command = [node.binary, "server", "--data-dir", str(node.data), "--config", str(self.config)]
         if not self._is_standalone:
-            command += ["--join", ",".join(peer.grpc for peer in self.nodes)]
+            command += ["--join", ",".join(peer.grpc for peer in self.nodes[:FOUNDERS_MAX])]
         for listener in node.ports:
             command += [f"--{listener}", node.address(listener)]
         return [*command, *self._certs_options, *self.flags, *node.flags]
@@ -241,14 +243,16 @@ class Cluster:
 
     def form(self) -> None:
         """Starts all nodes and initializes the cluster."""
-        for node in self.nodes:
+        founders = self.nodes[:FOUNDERS_MAX]
+        for node in founders:
             self.launch(node)
         if not self._is_standalone:
-            for node in self.nodes:
+            for node in founders:
                 self.wait_for_state(node, "waiting")
             self.cli("cluster", "init")
-        for node in self.nodes:
+        for node in founders:
             self.wait_for_state(node, "ready")
+        self.restart(*self.nodes[FOUNDERS_MAX:])
         ids = {member["grpc"]: member["id"] for member in self.cli("node", "list")}
         for node in self.nodes:
             node.id = ids[node.grpc]

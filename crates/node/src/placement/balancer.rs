@@ -168,7 +168,8 @@ pub(crate) async fn run(node: Arc<Components>, mut stopped: watch::Receiver<bool
         for (id, load) in &mut view.nodes {
             load.slow |= node.clock.has_bad_clock(*id);
         }
-        let mut steps = balance(&view, &Limits::default(), &mut watch.hysteresis);
+        let limits = Limits::for_split_bytes(node.local.config().split_bytes);
+        let mut steps = balance(&view, &limits, &mut watch.hysteresis);
         // A leader without free space would reject its group's writes.
         steps.retain(|step| step.change != Change::Leader || view.nodes[&step.to].bytes_free > 0);
         let merge = watch.merge(&status, &node).filter(|_| steps.is_empty());
@@ -201,8 +202,9 @@ impl Placement {
     pub async fn plan_drain(self: &Arc<Self>, node: NodeId) -> Result<PlanDrainResponse, NodeError> {
         let mut status = self.status.own_status().await?;
         self.status.complete_status(&mut status).await;
+        let limits = Limits::for_split_bytes(self.local.config().split_bytes);
         let forecast = tokio::task::spawn_blocking(move || {
-            balance::drain(&balance::view(&status, |node| !node.reachable), node, &Limits::default())
+            balance::drain(&balance::view(&status, |node| !node.reachable), node, &limits)
         });
         let forecast = forecast.await.map_err(|_| NodeError::Stopping)?;
         let forecast = forecast.map_err(|refusal| NodeError::InvalidState(refusal.to_string()))?;
