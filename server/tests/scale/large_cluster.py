@@ -228,7 +228,12 @@ def lifecycle(binary):
                     by_node.update(dict.fromkeys(shard["voters"], size(shard)))
                 spans = [len({v for s in shards if s["game"] == game for v in s["voters"]}) for game in GAMES]
                 is_even = len(by_node) == 15 and max(by_node.values()) < 1.5 * by_node.total() / 15
-                return written()[0] > SPREAD_VALUES and is_even and min(spans) >= 12 and not any(s["wanted"] for s in shards)
+                return (
+                    written()[0] > SPREAD_VALUES
+                    and is_even
+                    and min(spans) >= 12
+                    and not any(s["wanted"] for s in shards)
+                )
 
             wait_until(is_spread, "the data to spread", 1200, 2)
             note(f"spread: {[len(cluster.shards(game)) for game in GAMES]} shards")

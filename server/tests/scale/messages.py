@@ -9,12 +9,12 @@ from rig import counters, main
 
 # isort: split
 import galoo
-from galoo_nodes import Cluster, expect, expect_equal, running, wait_until
+from galoo_nodes import NO_BALANCER, Cluster, expect, expect_equal, running, wait_until
 
 # Every node sends these to every other one. The balancer polls the status.
 ALL_PAIRS = {"Liveness", "Probe", "Status"}
 REQUESTS = 300
-IDLE_SECONDS = 12
+IDLE_SECONDS = 20
 
 
 def sent(cluster):
@@ -34,7 +34,9 @@ def wait_for_hibernation(cluster):
 
 def measure(binary, count):
     """Returns the messages per request of each kind, and per idle second and node."""
-    with Cluster(binary, count, listeners=["kafka"]) as cluster:
+    # The scrubber compares the replicas of each group now and then, which would only add noise.
+    config = NO_BALANCER + "[storage]\nscrub_bytes_per_second = 0\n"
+    with Cluster(binary, count, config=config, listeners=["kafka"]) as cluster:
         cluster.form()
         cluster.cli("game", "create", "g", "--shards", str(count), "--groups", str(count))
         cluster.cli("topic", "create", "t", "--partitions", "1")
@@ -42,7 +44,7 @@ def measure(binary, count):
         token = galoo._token.token_of("ann")
         [shard] = [s for s in cluster.shards("g") if int(s["start"], 16) <= token < (int(s["end"], 16) or 1 << 64)]
         outsider = next(node for node in cluster.nodes if node.id not in shard["voters"])
-        producer = Producer({"bootstrap.servers": outsider.address("kafka"), "linger.ms": 0})
+        producer = Producer({"bootstrap.servers": outsider.address("kafka"), "linger.ms": 0, "log_level": 0})
         with galoo.connect([outsider.url], "g") as game:
 
             def write():

@@ -41,6 +41,9 @@ use self::{
 
 /// The time between two searches for expired and abandoned groups.
 const SWEEP_INTERVAL_SECONDS: u64 = 60;
+/// That time on a broker that coordinates no group, while no broker comes or goes. A search reads every shard of the
+/// system game, and can then only find expired groups.
+const IDLE_SWEEP_INTERVAL_SECONDS: u64 = 900;
 
 /// The client that sent a request.
 pub(crate) struct Caller {
@@ -73,14 +76,15 @@ impl Groups {
     pub(crate) async fn run(self: Arc<Self>, mut stopped: watch::Receiver<bool>) {
         let sweeps = async {
             loop {
-                let due_ms = self.node.clock().expiry_time_ms() + SWEEP_INTERVAL_SECONDS * 1_000;
-                if let Err(error) = self.sweep().await {
-                    debug!(%error, "sweep of consumer groups failed");
-                }
-                // The expiry time jumps when the node or the operator accepts the clock.
-                for _ in 0..SWEEP_INTERVAL_SECONDS {
+                let due_ms = self.node.clock().expiry_time_ms() + IDLE_SWEEP_INTERVAL_SECONDS * 1_000;
+                let brokers = ownership::live_nodes(&self.node);
+                let swept = self.sweep().await.inspect_err(|error| debug!(%error, "sweep of consumer groups failed"));
+                let mut is_idle = swept.is_ok();
+                for seconds in 1..=IDLE_SWEEP_INTERVAL_SECONDS {
                     tokio::time::sleep(Duration::from_secs(1)).await;
-                    if self.node.clock().expiry_time_ms() >= due_ms {
+                    is_idle &= self.registry.is_empty() && ownership::live_nodes(&self.node) == brokers;
+                    // The expiry time jumps when the node or the operator accepts the clock.
+                    if self.node.clock().expiry_time_ms() >= due_ms || (!is_idle && seconds >= SWEEP_INTERVAL_SECONDS) {
                         break;
                     }
                 }
@@ -119,7 +123,7 @@ impl Groups {
 
     async fn heads(&self) -> Result<Vec<(String, Head)>, Failure> {
         let _permit = self.scans.acquire().await;
-        row::scan_heads(&self.node).await
+        row::scan_heads(&self.node, galoo_proto::TokenRange::FULL).await
     }
 
     /// Sends a request to a group's task, and waits for the response.

@@ -1,7 +1,7 @@
 //! Publishes the lag of consumer groups as a gauge and in the node's activity report.
 //!
-//! Each group is measured by the broker that [lists](lister) it, from its stored offsets. A group whose consumers have
-//! all stopped therefore keeps its series.
+//! Each group is measured by [one broker](measured_ranges) near its row, from its stored offsets. A group whose consumers
+//! have all stopped therefore keeps its series.
 
 use std::{
     cmp::Reverse,
@@ -14,8 +14,8 @@ use tracing::debug;
 
 use super::{
     Groups,
-    ownership::{lister, live_nodes},
-    row::{Failure, Opened, timed},
+    ownership::measured_ranges,
+    row::{Failure, Opened, scan_heads, timed},
 };
 
 /// The pause between two measurements.
@@ -62,9 +62,10 @@ impl Groups {
         if topics.is_empty() {
             return Ok(lags);
         }
-        let (me, live) = (self.node.identity().node().0, live_nodes(&self.node));
-        let mut heads = self.heads().await?;
-        heads.retain(|(group, head)| lister(group, head, &live) == Some(me));
+        let mut heads = Vec::new();
+        for tokens in measured_ranges(&self.node) {
+            heads.extend(scan_heads(&self.node, tokens).await?);
+        }
         heads.sort_by_key(|(_, head)| Reverse(head.has_members));
         let mut statuses: HashMap<u64, Vec<PartitionStatus>> = HashMap::new();
         for (group, _) in heads.into_iter().take(GROUPS_MAX) {

@@ -3,7 +3,7 @@
 //! The choice only affects availability. Nodes that disagree are safe, because writes are fenced by [`super::row`].
 
 use galoo_node::Node;
-use galoo_proto::Token;
+use galoo_proto::{ShardId, Token, TokenRange, topic::SYSTEM_GAME};
 
 use super::{
     format::{Head, row_of},
@@ -43,6 +43,19 @@ fn by_hash(token: Token, live: &[u64]) -> Option<u64> {
 /// Returns the one broker that lists a group. It ignores Raft leaders, on which brokers can disagree.
 pub(super) fn lister(group: &str, head: &Head, live: &[u64]) -> Option<u64> {
     if live.contains(&head.owner) { Some(head.owner) } else { by_hash(Token::of(&row_of(group)), live) }
+}
+
+/// Returns the token ranges of the system game whose groups this broker measures. Each shard has one such broker, which
+/// holds a replica of it if any broker does.
+pub(super) fn measured_ranges(node: &Node) -> Vec<TokenRange> {
+    let (me, live, meta) = (node.identity().node().0, live_nodes(node), node.meta());
+    let system = node.local().router().game(SYSTEM_GAME).cloned();
+    let is_mine = |(shard, _): &(ShardId, TokenRange)| {
+        let voters = meta.shard(*shard).map_or(&[][..], |record| &record.voters);
+        let near: Vec<u64> = voters.iter().copied().filter(|voter| live.contains(voter)).collect();
+        by_hash(Token(shard.0), if near.is_empty() { &live } else { &near }) == Some(me)
+    };
+    system.iter().flat_map(|game| game.shards.iter()).filter(is_mine).map(|(_, range)| range).collect()
 }
 
 impl Situation {

@@ -108,6 +108,11 @@ impl Registry {
         self.tasks().queues.contains_key(group)
     }
 
+    /// Returns whether no group is loaded.
+    pub(super) fn is_empty(&self) -> bool {
+        self.tasks().queues.is_empty()
+    }
+
     /// Refuses further requests, cancels all tasks and waits until they have ended.
     pub(super) async fn stop(&self) {
         let mut running = {

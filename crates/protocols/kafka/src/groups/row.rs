@@ -11,7 +11,7 @@ use galoo_node::{
     service::{RowConsistency, RowSnapshot},
 };
 use galoo_proto::{
-    Hlc, Token,
+    Hlc, Token, TokenRange,
     command::rejection::Reason,
     data::MutateRequest,
     limits::CELL_BYTES_MAX,
@@ -208,20 +208,20 @@ impl Row {
     }
 }
 
-/// Returns the id and the head of every stored group.
-pub(super) async fn scan_heads(node: &Arc<Node>) -> Result<Vec<(String, Head)>, Failure> {
-    let (mut heads, mut next) = (Vec::new(), Some(Token(0)));
+/// Returns the id and the head of every stored group whose row is in `tokens`.
+pub(super) async fn scan_heads(node: &Arc<Node>, tokens: TokenRange) -> Result<Vec<(String, Head)>, Failure> {
+    let (mut heads, mut next) = (Vec::new(), Some(Token(tokens.start)));
     while let Some(from) = next {
         let page = match timed(node.reads().scan_family(SYSTEM_GAME, HEAD_FAMILY, from, PAGE_ROWS)).await {
             Err(Failure::Node(NodeError::UnknownGame(_))) => break,
             page => page?,
         };
         for (player, cell) in &page.cells {
-            if let Some(group) = player.strip_prefix(ROW_PREFIX) {
+            if let Some(group) = player.strip_prefix(ROW_PREFIX).filter(|_| tokens.contains(Token::of(player))) {
                 heads.push((group.to_owned(), decode_head(cell)?));
             }
         }
-        next = page.next;
+        next = page.next.filter(|next| tokens.contains(*next));
     }
     Ok(heads)
 }
