@@ -1,9 +1,10 @@
 // Galoo processes on free loopback ports, with their data in the working directory.
 import assert from "node:assert/strict";
 import { execFile, spawn, type ChildProcess } from "node:child_process";
+import { createSocket } from "node:dgram";
 import { once } from "node:events";
 import { writeFileSync } from "node:fs";
-import { createServer, type AddressInfo } from "node:net";
+import { createServer } from "node:net";
 import { createInterface } from "node:readline";
 import { setTimeout } from "node:timers/promises";
 import { promisify } from "node:util";
@@ -90,12 +91,35 @@ export class Node {
   }
 }
 
+// The port range and block size of tools/harness/src/ports.rs. The kernel gives none of these ports to a connection.
+const FIRST_PORT = 12_000;
+const BLOCK_PORTS = 32;
+const BLOCKS = 625;
+
+/** Returns free ports. As in the Rust harness, a UDP socket on the first port of a block is the block's lock. */
+async function reservePorts(count: number) {
+  for (let step = 0; step < BLOCKS; step++) {
+    const first = FIRST_PORT + ((process.pid + step) % BLOCKS) * BLOCK_PORTS;
+    const ports = Array.from({ length: count }, (_, index) => first + index);
+    const lock = createSocket("udp4").unref();
+    try {
+      await once(lock.bind(first, "127.0.0.1"), "listening");
+      for (const port of ports) {
+        const probe = createServer().listen(port, "127.0.0.1");
+        await once(probe, "listening");
+        await once(probe.close(), "close");
+      }
+      return ports;
+    } catch {
+      lock.close();
+    }
+  }
+  throw new Error(`no block of ${count} free ports`);
+}
+
 /** Starts three nodes without the balancer, so that only the tests change the placement. */
 export async function startCluster(webhook: string) {
-  const probes = [0, 1, 2].map(() => createServer().listen(0, "127.0.0.1"));
-  await Promise.all(probes.map((probe) => once(probe, "listening")));
-  const addresses = probes.map((probe) => `127.0.0.1:${(probe.address() as AddressInfo).port}`);
-  await Promise.all(probes.map((probe) => once(probe.close(), "close")));
+  const addresses = (await reservePorts(3)).map((port) => `127.0.0.1:${port}`);
   writeFileSync("cluster.toml", "[cluster]\nbalance = false\n");
   const flags = ["--join", addresses.join(), "--config", "cluster.toml", "--webhook-allow", webhook];
   const nodes = addresses.map((address) => new Node(["--grpc", address, ...flags])) as [Node, Node, Node];
