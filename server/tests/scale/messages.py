@@ -15,6 +15,8 @@ from galoo_nodes import NO_BALANCER, Cluster, expect, expect_equal, running, wai
 ALL_PAIRS = {"Liveness", "Probe", "Status"}
 REQUESTS = 300
 IDLE_SECONDS = 20
+# A minute after a broker has joined, every broker lists the consumer groups once.
+STARTUP_SECONDS = 70
 
 
 def sent(cluster):
@@ -38,6 +40,7 @@ def measure(binary, count):
     config = NO_BALANCER + "[storage]\nscrub_bytes_per_second = 0\n"
     with Cluster(binary, count, config=config, listeners=["kafka"]) as cluster:
         cluster.form()
+        formed = time.monotonic()
         cluster.cli("game", "create", "g", "--shards", str(count), "--groups", str(count))
         cluster.cli("topic", "create", "t", "--partitions", "1")
         # Ann's requests go to a node that has no replica of her shard, which is the longest way.
@@ -62,6 +65,7 @@ def measure(binary, count):
                 wait_for_hibernation(cluster)
                 figures[name] = sent_during(cluster, lambda request=request: [request() for _ in range(REQUESTS)])
                 figures[name] = {kind: number / REQUESTS for kind, number in figures[name].items()}
+        time.sleep(max(0, formed + STARTUP_SECONDS - time.monotonic()))
         wait_for_hibernation(cluster)
         idle = sent_during(cluster, lambda: time.sleep(IDLE_SECONDS))
         figures["idle"] = {kind: number / IDLE_SECONDS / count for kind, number in idle.items()}
