@@ -9,6 +9,7 @@ counts from the time at which each write was due.
 """
 
 import asyncio
+import json
 import multiprocessing
 import os
 import random
@@ -56,21 +57,38 @@ async def at_rate(per_second: int, call: Callable[[], Awaitable[object]]) -> lis
     return list(await asyncio.gather(*calls))
 
 
-async def measure(urls: list[str], players: list[str], ranked_game: str) -> dict[str, float]:
-    async with galoo.connect_async(urls, "written") as game:
-        readers = [galoo.connect_async([url], ranked_game) for url in urls]
+class Connections:
+    """Keep-alive connections to one node. The SDK's pool would use more CPU than the nodes at this rate."""
 
-        async def write() -> None:
-            transaction = game.transaction()
-            transaction.player(random.choice(players)).put("stats", "score", random.randrange(1 << 30))
-            await transaction.commit()
+    def __init__(self, port: int) -> None:
+        self.port = port
+        self.idle: list[tuple[asyncio.StreamReader, asyncio.StreamWriter]] = []
 
-        async def rank() -> None:
-            await random.choice(readers).leaderboard("top").rank(random.choice(players))
+    async def request(self, method: str, path: str, body: str = "") -> None:
+        reader, writer = self.idle.pop() if self.idle else await asyncio.open_connection("127.0.0.1", self.port)
+        head = f"Host: localhost\r\nContent-Type: application/json\r\nContent-Length: {len(body)}"
+        writer.write(f"{method} /v1/games/{path} HTTP/1.1\r\n{head}\r\n\r\n{body}".encode())
+        response = (await reader.readuntil(b"\r\n\r\n")).lower()
+        content = await reader.readexactly(int(response.split(b"content-length: ")[1].split()[0]))
+        assert response.startswith(b"http/1.1 200"), content
+        self.idle.append((reader, writer))
 
-        writes, ranks = await asyncio.gather(at_rate(WRITES_PER_SECOND, write), at_rate(RANKS_PER_SECOND, rank))
-        for reader in readers:
-            await reader.close()
+
+async def measure(ports: list[int], players: list[str], ranked_game: str) -> dict[str, float]:
+    nodes = [Connections(port) for port in ports]
+
+    async def write() -> None:
+        put = {"op": "put", "family": "stats", "qualifier": "score", "value": random.randrange(1 << 30)}
+        path = f"written/players/{random.choice(players)}/mutate"
+        await random.choice(nodes).request("POST", path, json.dumps({"mutations": [put]}))
+
+    async def rank() -> None:
+        await random.choice(nodes).request("GET", f"{ranked_game}/leaderboards/top/players/{random.choice(players)}")
+
+    writes, ranks = await asyncio.gather(at_rate(WRITES_PER_SECOND, write), at_rate(RANKS_PER_SECOND, rank))
+    for node in nodes:
+        for _, writer in node.idle:
+            writer.close()
     return {
         "write p50, ms": statistics.median(writes),
         "write p99, ms": statistics.quantiles(writes, n=100)[-1],
@@ -106,14 +124,15 @@ def compare(binary: str, count: int) -> None:
     with running(binary, count) as cluster:
         players, slow = create_games(cluster), cluster.nodes[-1].process
         assert slow is not None
+        ports = [node.ports["http"] for node in cluster.nodes[:-1]]
         stutterer = multiprocessing.Process(target=stutter, args=(slow.pid,), daemon=True)
         stutterer.start()
         runs: dict[str, list[dict[str, float]]] = {name: [] for name in GAMES}
         try:
-            asyncio.run(measure(cluster.urls[:-1], players, "quiet"))
+            asyncio.run(measure(ports, players, "quiet"))
             for number in range(ROUNDS):
                 for name in GAMES[:: 1 if number % 2 else -1]:
-                    runs[name].append(asyncio.run(measure(cluster.urls[:-1], players, name)))
+                    runs[name].append(asyncio.run(measure(ports, players, name)))
         finally:
             stutterer.kill()
             stutterer.join()
