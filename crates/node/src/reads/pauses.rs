@@ -135,7 +135,8 @@ impl Reads {
         }
     }
 
-    /// Pauses all writes until a consistent snapshot is open. It serves clusters before version 3, which have no marks.
+    /// Pauses all writes until a consistent snapshot is open. It serves clusters before version 3, which have no marks,
+    /// and the reads of events that [`Self::open_views_without_commits`] has not served in time.
     pub(super) async fn open_views_under_pause(
         self: &Arc<Self>,
         game: &str,

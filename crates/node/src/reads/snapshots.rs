@@ -30,6 +30,8 @@ use crate::{NodeError, Reads, node::DEADLINE, replication::DriverError};
 
 /// How long a read of a few shards waits for other reads, and how long it tries to take a snapshot for them.
 const SHARING_WAIT_MAX: Duration = Duration::from_millis(500);
+/// How long a read of events tries with only the commits paused, before it pauses all writes.
+const COMMIT_PAUSE_ATTEMPTS_MAX: Duration = Duration::from_millis(500);
 
 /// The data that a snapshot's reader needs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -190,7 +192,16 @@ impl Reads {
                 Completion::NeedsAllShards => tokens = None,
                 Completion::Unresolved(locks) => {
                     drop(captured);
-                    return shared.in_pause_schedule(self.open_views_without_commits(game, locks, began)).await;
+                    let opened = async {
+                        let without_commits = self.open_views_without_commits(game, locks, began);
+                        if let Ok(opened) = timeout(COMMIT_PAUSE_ATTEMPTS_MAX, without_commits).await {
+                            return opened;
+                        }
+                        // Over slow links, the holds use up their share of time before the pause has taken effect.
+                        let views = self.open_views_under_pause(game, None, began + DEADLINE).await?.0.views;
+                        Ok((views.clone(), views))
+                    };
+                    return shared.in_pause_schedule(opened).await;
                 }
             }
         }
