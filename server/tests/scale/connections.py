@@ -6,7 +6,7 @@ import socket
 from rig import counters, main
 
 # isort: split
-from galoo_nodes import expect, expect_equal, running
+from galoo_nodes import expect_equal, running
 
 EVENT = b'{"player_id":"ann","event_type":"login"}'
 APPEND = b"POST /v1/games/g/events HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\n"
@@ -42,10 +42,16 @@ def many_connections(binary):
         expect_equal(counters([node], "galoo_connections_shed_total").total(), 0, "the closed connections")
         expect_equal(sum(shard["events"] for shard in cluster.shards("g")), 2 * count, "the events")
 
-        # The read buffer of a connection is limited, and with it the size of the headers.
-        with socket.create_connection(address, 30) as connection:
-            connection.sendall(APPEND + b"Padding: " + b"x" * (65 << 10) + b"\r\n\r\n")
-            expect(status(connection) == 431, "oversized headers are accepted")
+        # Release 0.2.0 accepts long headers. Only the connections beyond its limit have a smaller read buffer.
+        def status_with_long_headers():
+            with socket.create_connection(address, 30) as connection:
+                connection.sendall(request.replace(b"Host:", b"Padding: " + b"x" * (65 << 10) + b"\r\nHost:"))
+                return status(connection)
+
+        expect_equal(status_with_long_headers(), 200, "the code for long headers")
+        if count == 2_000:
+            connections += [socket.create_connection(address, 30) for _ in range(60)]
+            expect_equal(status_with_long_headers(), 431, "the code for long headers on a further connection")
 
 
 if __name__ == "__main__":

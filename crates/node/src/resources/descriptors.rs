@@ -15,7 +15,7 @@ const OPEN_FILES_MAX: u64 = 1 << 20;
 /// Below this limit, the reserve may not suffice for a large node: RocksDB alone keeps up to 1,024 files open.
 const OPEN_FILES_ADVISED: u64 = 4_096;
 /// The most memory of an HTTP/1 connection that no budget accounts for: its read buffer and a small body. An idle
-/// connection needs far less.
+/// connection needs far less, and only the first 2,048 can have a larger buffer.
 const HTTP_CONNECTION_BYTES: usize = 128 << 10;
 /// The HTTP and the ingest connections that a node accepts however little memory it has.
 const HTTP_CONNECTIONS_MIN: usize = 1_024;

@@ -38,7 +38,10 @@ use tokio::sync::watch;
 
 use crate::{Context, PROTOCOL, error::ApiError, is_live_rollup, is_monitoring};
 
-/// Maximum size of an HTTP/1 connection's read buffer, and so of a request's line and headers.
+/// The number of connections that get hyper's default read buffer of 408 KiB. Release 0.2.0 accepts as many, and their
+/// clients may rely on long headers.
+const LARGE_BUFFERS_MAX: usize = 2_048;
+/// Maximum size of each further HTTP/1 connection's read buffer, and so of a request's line and headers.
 const BUFFER_BYTES_MAX: usize = 64 << 10;
 
 /// Serves `routes` until `stopped` resolves and the requests in flight have ended.
@@ -53,7 +56,8 @@ pub(super) async fn serve(
             socket = listener.accept() => socket,
             () = &mut stopped => break,
         };
-        tokio::spawn(serve_connection(routes.clone(), socket, stop.subscribe()));
+        let has_large_buffer = stop.receiver_count() < LARGE_BUFFERS_MAX;
+        tokio::spawn(serve_connection(routes.clone(), socket, has_large_buffer, stop.subscribe()));
     }
     drop(listener);
     stop.send_replace(());
@@ -61,7 +65,7 @@ pub(super) async fn serve(
     Ok(())
 }
 
-async fn serve_connection(routes: Router, socket: Socket, mut stop: watch::Receiver<()>) {
+async fn serve_connection(routes: Router, socket: Socket, has_large_buffer: bool, mut stop: watch::Receiver<()>) {
     let client = Client::of(&socket);
     let routes = TowerToHyperService::new(routes);
     let service = service_fn(move |mut request: Request<Incoming>| {
@@ -69,7 +73,9 @@ async fn serve_connection(routes: Router, socket: Socket, mut stop: watch::Recei
         routes.call(request)
     });
     let mut builder = auto::Builder::new(TokioExecutor::new());
-    builder.http1().max_buf_size(BUFFER_BYTES_MAX);
+    if !has_large_buffer {
+        builder.http1().max_buf_size(BUFFER_BYTES_MAX);
+    }
     let mut connection = pin!(builder.serve_connection(TokioIo::new(socket), service));
     // An error only means that the client has gone or has sent no valid request.
     tokio::select! {
