@@ -278,7 +278,8 @@ impl Backup<'_> {
             queues.entry(source).or_default().push_back(id);
         }
 
-        let (node, report) = (self.node, self.report);
+        let node = self.node;
+        let report = self.report;
         let repository = &self.repository.clone();
         let mut idle: Vec<NodeId> = queues.keys().copied().collect();
         let mut copies = FuturesUnordered::new();

@@ -46,7 +46,8 @@ pub(crate) fn serve(
     stopping: watch::Receiver<bool>,
     requests: impl Stream<Item = PartRequest> + Send + 'static,
 ) -> ReceiverStream<Result<PartResponse, Status>> {
-    let (node, scratch) = (node.clone(), scratch.clone());
+    let node = node.clone();
+    let scratch = scratch.clone();
     let (responses, receiver) = mpsc::channel(1);
     tokio::spawn(async move {
         let dir = scratch.reserve(&node).await;
@@ -215,7 +216,8 @@ impl Part<'_> {
         self.node.catalog().refresh_meta().await?;
         for group in replay.views()?.into_iter().map(|(group, _)| group).collect::<BTreeSet<_>>() {
             self.progress.check()?;
-            let (replay, new_ids) = (replay.clone(), ids.clone());
+            let replay = replay.clone();
+            let new_ids = ids.clone();
             let export = blocking(move || Ok(replay.export(group, &new_ids)?)).await?;
             self.node.staging().install_group(ids.game, ShardId(ids.shard(group.0)?), export).await?;
             self.progress.finish_group();

@@ -91,7 +91,9 @@ impl Reads {
         let (sender, seqs) = watch::channel(views.iter().map(|view| (view.shard().0, view.state().last_seq)).collect());
 
         let mut task = JoinSet::new();
-        let (reads, name, count) = (self.clone(), game.to_owned(), views.len());
+        let reads = self.clone();
+        let name = game.to_owned();
+        let count = views.len();
         task.spawn(async move {
             let remote_nodes: Vec<_> = by_node.keys().flatten().copied().collect();
             let follow = by_node.into_iter().map(|(node, shards)| Box::pin(reads.follow_node(node, shards, &sender)));

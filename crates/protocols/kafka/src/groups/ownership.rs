@@ -48,7 +48,9 @@ pub(super) fn lister(group: &str, head: &Head, live: &[u64]) -> Option<u64> {
 /// Returns the token ranges of the system game whose groups this broker measures. Each shard has one such broker, which
 /// holds a replica of it if any broker does.
 pub(super) fn measured_ranges(node: &Node) -> Vec<TokenRange> {
-    let (me, live, meta) = (node.identity().node().0, live_nodes(node), node.meta());
+    let me = node.identity().node().0;
+    let live = live_nodes(node);
+    let meta = node.meta();
     let system = node.local().router().game(SYSTEM_GAME).cloned();
     let is_mine = |(shard, _): &(ShardId, TokenRange)| {
         let voters = meta.shard(*shard).map_or(&[][..], |record| &record.voters);

@@ -159,8 +159,13 @@ async fn plan_visible(
     let planned = |session: Arc<SessionState>, plan: LogicalPlan| {
         let retry = (may_retry && reads_other_nodes(&session)).then(|| {
             let columns = plan.schema().inner().clone();
-            let (identity, settings, parsed) = (identity.clone(), settings.clone(), parsed.clone());
-            Box::new(Retry { identity, settings, parsed, values: None, columns })
+            Box::new(Retry {
+                identity: identity.clone(),
+                settings: settings.clone(),
+                parsed: parsed.clone(),
+                values: None,
+                columns,
+            })
         });
         Planned { session, plan, coalescing, retry }
     };
