@@ -22,6 +22,8 @@ pub const HOLD_MS_MAX: u64 = 250;
 const SCHEDULE_FACTOR: u64 = 5;
 /// How far the schedule may run ahead before new holds are refused.
 const SCHEDULE_BURST_MS: u64 = 250;
+/// A read's age counts only beyond this. Until then all refused readers retry at the same time, and share one hold.
+const SENIORITY_AFTER_MS: u64 = 500;
 /// The most that a read's age adds to the burst. Older reads thereby take precedence over newer ones.
 const SENIORITY_MS_MAX: u64 = 1_000;
 
@@ -115,7 +117,8 @@ impl Replica {
             self.holds.end(now);
         }
 
-        let allowed_until = now.0 + SCHEDULE_BURST_MS + request.waited_ms.min(SENIORITY_MS_MAX);
+        let seniority_ms = request.waited_ms.saturating_sub(SENIORITY_AFTER_MS).min(SENIORITY_MS_MAX);
+        let allowed_until = now.0 + SCHEDULE_BURST_MS + seniority_ms;
         let retry_after_ms = self.holds.used_until.0.saturating_sub(allowed_until);
         if self.holds.current.is_none() && retry_after_ms > 0 {
             return Err(HoldRefused::Exhausted { retry_after_ms });

@@ -132,7 +132,10 @@ fn a_group_is_held_for_at_most_a_fifth_of_the_time() {
         cluster.now.0 += 10;
         cluster.loops[0].expire_holds(cluster.now);
     }
-    let older = HoldRequest { reader: 2, duration_ms: 10, waited_ms: 100 };
+    let refusal = mark(&mut cluster, 1, 10);
+    let recent = HoldRequest { reader: 2, duration_ms: 10, waited_ms: 100 };
+    assert_eq!(cluster.loops[0].mark(GROUP, recent, cluster.now).err(), refusal.err(), "both retry together");
+    let older = HoldRequest { reader: 2, duration_ms: 10, waited_ms: 600 };
     assert!(cluster.loops[0].mark(GROUP, older, cluster.now).is_ok(), "a read that has waited takes precedence");
 }
 
