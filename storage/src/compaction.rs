@@ -6,6 +6,7 @@
 //! [`commit_segment`] atomically replaces the chunks with the segment. Adjacent segments are merged in the same way
 //! ([`choose_merge`], [`merge_segments`], [`commit_merge`]).
 
+mod deletion;
 mod erasure;
 mod merge;
 mod retention;
@@ -18,6 +19,7 @@ use prost::Message;
 
 pub(crate) use self::retention::step_ms;
 pub use self::{
+    deletion::{commit_deletions, completed_deletions},
     erasure::{choose_erasure, clean, commit_clean, rewrite_rows},
     merge::{MergeMode, RetiredFiles, choose_merge, commit_merge, merge_segments},
     retention::{ExpiryAction, choose_expired, commit_drop, events_from, materialized_seq, retain_filter},

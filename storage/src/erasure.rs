@@ -13,7 +13,11 @@
 //! Each replica independently rewrites segments and row files without the hidden events ([`crate::compaction`]), and
 //! deletes the entry once none remain. A snapshot transfer carries the entry together with the events that it hides.
 
-use std::{collections::HashMap, ops::Range};
+use std::{
+    collections::HashMap,
+    ops::{Range, RangeInclusive},
+    sync::Arc,
+};
 
 use galoo_proto::{
     Hlc, Keyspace, Seq, Token,
@@ -23,11 +27,12 @@ use prost::Message;
 
 use crate::{
     Error, Result,
+    deletion::Deletions,
     engine::{Direction, Family, Reader},
     key,
 };
 
-/// The erased players whose events may still be stored.
+/// The erased players whose events may still be stored, and the [deleted events](crate::deletion) that may.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Erasures {
     players: HashMap<String, Player>,
@@ -35,6 +40,7 @@ pub struct Erasures {
     through: u64,
     /// The HLC of the latest erasure.
     last: u64,
+    deletions: Option<Arc<Deletions>>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -96,9 +102,15 @@ impl Erasures {
         erasures
     }
 
-    /// Returns a subset. `hidden_ms` returns the event times that a command hides, or `None` to omit it.
+    /// Adds the shard's pending deletions.
+    pub(crate) fn with_deletions(self, deletions: Option<Arc<Deletions>>) -> Self {
+        Self { deletions, ..self }
+    }
+
+    /// Returns a subset of the erasures with all deletions. `hidden_ms` returns the event times that a command hides, or
+    /// `None` to omit it.
     pub(crate) fn narrowed(&self, hidden_ms: impl Fn(&Time) -> Option<Range<i64>>) -> Self {
-        Self::of(self.players.values().map(|player| &player.erasure), hidden_ms)
+        Self::of(self.players.values().map(|player| &player.erasure), hidden_ms).with_deletions(self.deletions.clone())
     }
 
     /// Returns the first erasure command after `hlc`, with its player.
@@ -110,7 +122,7 @@ impl Erasures {
         all.filter(|(_, time)| time.hlc > hlc.0).min_by_key(|(_, time)| time.hlc)
     }
 
-    /// Returns whether there are no entries.
+    /// Returns whether there are no erased players.
     pub fn is_empty(&self) -> bool {
         self.players.is_empty()
     }
@@ -132,15 +144,40 @@ impl Erasures {
 
     /// Returns whether an event is hidden.
     pub(crate) fn hide(&self, player: &str, seq: Seq, time_ms: i64) -> bool {
-        seq.0 <= self.through && self.players.get(player).is_some_and(|player| player.hides(seq, time_ms))
+        (seq.0 <= self.through && self.players.get(player).is_some_and(|player| player.hides(seq, time_ms)))
+            || self.deletions.as_ref().is_some_and(|deletions| deletions.contains(seq))
     }
 
-    /// Returns whether any event at or after `first` may be hidden.
-    pub(crate) fn reach(&self, first: Seq) -> bool {
-        first.0 <= self.through
+    /// Returns whether any event of a chunk may be hidden.
+    pub(crate) fn may_hide_in_chunk(&self, chunk: &record::Chunk) -> bool {
+        chunk.first_seq <= self.through || self.deletes_in(chunk.first_seq..=chunk.last_seq, Hlc(0))
     }
 
-    /// Returns the players that may have hidden events in a segment.
+    /// Returns whether any event of a segment may be hidden.
+    pub(crate) fn may_hide_in_segment(&self, segment: &record::Segment) -> bool {
+        self.deletes_in_segment(segment) || !self.in_segment(segment).is_empty()
+    }
+
+    /// Returns whether a segment may hold deleted events.
+    pub(crate) fn deletes_in_segment(&self, segment: &record::Segment) -> bool {
+        segment.rows > 0 && self.deletes_in(segment.first_seq..=segment.last_seq, Hlc(segment.clean_hlc))
+    }
+
+    /// Returns whether a deletion after `clean` names one of `seqs`.
+    pub(crate) fn deletes_in(&self, seqs: RangeInclusive<u64>, clean: Hlc) -> bool {
+        self.deletions.as_ref().is_some_and(|deletions| deletions.first_in(seqs, clean).is_some())
+    }
+
+    /// Returns whether no event is hidden.
+    pub fn hides_nothing(&self) -> bool {
+        self.is_empty() && self.deletions.is_none()
+    }
+
+    pub(crate) fn deletions(&self) -> Option<&Arc<Deletions>> {
+        self.deletions.as_ref()
+    }
+
+    /// Returns the erased players that may have hidden events in a segment.
     pub(crate) fn in_segment(&self, segment: &record::Segment) -> Vec<String> {
         if segment.first_seq > self.through || segment.clean_hlc >= self.last || segment.rows == 0 {
             return Vec::new();

@@ -314,6 +314,7 @@ fn meta(rest: &mut &[u8], value: &[u8]) -> Result<RowDescription> {
         key::DECLARED => ("declared properties", vec![], message::<PropertyDeclarations>(value)?),
         key::INVARIANTS => ("invariants", vec![], message::<galoo_proto::value::Invariants>(value)?),
         key::ERASURE => ("erasure", vec![("player", text(rest)?)], message::<record::Erasure>(value)?),
+        key::DELETIONS => ("deletions", vec![], message::<record::Deletions>(value)?),
         key::CHILD => ("child", vec![("shard", number(rest)?.to_string())], message::<record::Child>(value)?),
         key::COLOCATED => ("fellow", vec![("shard", number(rest)?.to_string())], message::<record::Fellow>(value)?),
         other => return Err(Error::row("meta key", format!("unknown tag {other}"))),

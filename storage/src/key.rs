@@ -14,6 +14,7 @@
 //!             ... | 0x0a shard u64                                    -> Child (split off from this shard)
 //!             ... | 0x0b shard u64                                    -> Fellow (co-located in this shard's group)
 //!             ... | 0x0c                                              -> Invariants
+//!             ... | 0x0d                                              -> Deletions
 //! cells       ... | token u64, player text, 0x00                      -> row header (see `cell`)
 //!             ... | token u64, player text, 0x01, family text, qualifier text
 //!                                                                     -> current values
@@ -76,6 +77,7 @@ pub(crate) const DECLARED: u8 = 9;
 pub(crate) const CHILD: u8 = 10;
 pub(crate) const COLOCATED: u8 = 11;
 pub(crate) const INVARIANTS: u8 = 12;
+pub(crate) const DELETIONS: u8 = 13;
 
 /// The tag of leaderboard rows in the meta and producers column families ([`crate::leaderboard::layout`]).
 pub(crate) const LEADERBOARD: u8 = 0x10;
@@ -312,6 +314,11 @@ pub fn erasure(keyspace: Keyspace, player: &str) -> Vec<u8> {
 /// The range of all erasure entries.
 pub fn erasures(keyspace: Keyspace) -> Range<Vec<u8>> {
     prefix_range(tagged(keyspace, ERASURE))
+}
+
+/// The key of the pending deletions of events.
+pub fn deletions(keyspace: Keyspace) -> Vec<u8> {
+    tagged(keyspace, DELETIONS)
 }
 
 /// The key of the record of a child shard that was split off from this shard.

@@ -14,6 +14,7 @@
 pub mod cell;
 pub mod chunk;
 pub mod compaction;
+pub mod deletion;
 pub mod engine;
 pub mod erasure;
 pub mod error;

@@ -58,7 +58,7 @@ pub struct Visibility {
     pub from_ms: i64,
     /// Events of players outside this range are omitted.
     pub tokens: TokenRange,
-    /// Events that erasures up to this HLC hide are omitted.
+    /// Events that erasures and deletions up to this HLC hide are omitted.
     pub erased: Hlc,
 }
 
@@ -66,7 +66,7 @@ impl Visibility {
     /// Returns the filters of a shard in this state.
     pub(crate) fn of(state: &record::ShardState) -> Self {
         let tokens = state.range.unwrap_or_default().into();
-        Self { from_ms: state.events_from_ms, tokens, erased: Hlc(state.erased_hlc) }
+        Self { from_ms: state.events_from_ms, tokens, erased: Hlc(state.erased_hlc.max(state.deleted_hlc)) }
     }
 
     /// Returns whether these filters pass every event that `other` passes.

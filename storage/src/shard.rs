@@ -14,6 +14,7 @@ mod cell_ops;
 mod cells;
 mod checksum;
 mod colocated;
+mod deletion;
 mod erasure;
 mod event_ids;
 mod events;

@@ -53,6 +53,7 @@ pub use self::{
 use crate::{
     Error, Result,
     chunk::index::{ChunkIndexes, IndexedChunk},
+    deletion::Deletions,
     engine::{Direction, Family, Reader, bounded::BoundedReader, combined::CombinedReader},
     erasure::Erasures,
     key,
@@ -400,7 +401,7 @@ impl View {
         self.times_ms == other.times_ms && self.tokens == other.tokens && self.hidden == other.hidden
     }
 
-    /// Returns the erased players whose events the shard may still store.
+    /// Returns the erased players and the deletions whose events the shard may still store.
     pub fn erasures(&self) -> Result<Arc<Erasures>> {
         if let Some(cached) = self.erasures.get() {
             return Ok(cached.clone());
@@ -409,7 +410,27 @@ impl View {
         // Most shards have never erased a player.
         let none = self.state.erased_hlc == 0;
         let read = if none { Erasures::default() } else { Erasures::read(self.reader.as_ref(), self.keyspace)? };
+        let read = read.with_deletions(self.deletions()?);
         Ok(self.erasures.get_or_init(|| Arc::new(read)).clone())
+    }
+
+    /// Returns the deleted events that the shard may still store.
+    pub(crate) fn deletions(&self) -> Result<Option<Arc<Deletions>>> {
+        match self.erasures.get() {
+            _ if self.state.deleted_hlc == 0 => Ok(None),
+            Some(cached) => Ok(cached.deletions().cloned()),
+            None => Ok(Deletions::read(self.reader.as_ref(), self.keyspace)?.map(Arc::new)),
+        }
+    }
+
+    /// Returns the HLC of the last command that deleted events.
+    pub fn deleted(&self) -> Hlc {
+        Hlc(self.state.deleted_hlc)
+    }
+
+    /// Returns the HLC of the last erasure or deletion.
+    pub fn last_hidden(&self) -> Hlc {
+        self.erased().max(self.deleted())
     }
 
     /// Returns the HLC of the last erasure command.
@@ -421,8 +442,8 @@ impl View {
     fn hidden_in(&self, source: &Source) -> Result<Option<Arc<Erasures>>> {
         let hidden = self.hidden.clone().map_or_else(|| self.erasures(), Ok)?;
         let any = match source {
-            Source::Chunk(_) => hidden.reach(source.first_seq()),
-            Source::Segment(segment) => !hidden.in_segment(segment).is_empty(),
+            Source::Chunk(chunk) => hidden.may_hide_in_chunk(chunk),
+            Source::Segment(segment) => hidden.may_hide_in_segment(segment),
         };
         Ok(any.then_some(hidden))
     }

@@ -6,6 +6,8 @@
 
 #[path = "model/catalog.rs"]
 mod catalog;
+#[path = "model/deletions.rs"]
+mod deletions;
 #[path = "model/disk_faults.rs"]
 mod disk_faults;
 #[path = "model/erasure_guard.rs"]

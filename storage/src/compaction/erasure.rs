@@ -1,7 +1,8 @@
 //! Physical removal of hidden events.
 //!
-//! A segment is rewritten if it may hold events of erased players, or of players that a split moved to another shard. A
-//! player's erasure entry is deleted once no chunk, segment or row file holds the events that it hides.
+//! A segment is rewritten if it may hold deleted events, or events of erased players or of players that a split moved
+//! to another shard. A player's erasure entry is deleted once no chunk, segment or row file holds the events that it
+//! hides.
 
 use std::{collections::HashSet, sync::Arc};
 
@@ -28,6 +29,7 @@ pub fn choose_erasure(view: &View, materialized_seq: u64) -> Result<Option<Arc<r
         {
             let players = hidden.in_segment(segment);
             if view.holds_others(source)
+                || hidden.deletes_in_segment(segment)
                 || (!players.is_empty() && !view.file(segment)?.stored_players(&players)?.is_empty())
             {
                 return Ok(Some(segment.clone()));

@@ -69,7 +69,7 @@ pub fn retain_filter(view: &View, through: Seq) -> Result<RetainFilter> {
     if through.0 > materialized_seq(view)? {
         return Ok(RetainFilter::ALL);
     }
-    let hidden = Some((view.erased(), view.erasures()?));
+    let hidden = Some((view.last_hidden(), view.erasures()?));
     Ok(RetainFilter { from_ms: view.state().events_from_ms, tokens: view.range(), hidden })
 }
 

@@ -128,6 +128,7 @@ pub fn choose(view: &View, bytes_max: u64, is_idle: bool) -> Result<Option<RowTa
     for file in unchecked {
         if file.visibility().tokens != view.range()
             || is_half_expired(&file, view)
+            || hidden.deletes_in(file.seqs(), file.visibility().erased)
             || !stored_players(view, &file, &hidden, |_| true, 1).is_empty()
         {
             return Ok(Some(RowTask::Merge(vec![file])));

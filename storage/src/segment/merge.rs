@@ -117,7 +117,7 @@ pub struct RetainFilter {
     pub from_ms: i64,
     /// Retains events of players with these tokens.
     pub tokens: TokenRange,
-    /// Drops the events that these erasures hide. The HLC is that of the latest erasure included.
+    /// Drops the events that these erasures hide. The HLC is that of the latest erasure or deletion included.
     pub hidden: Option<(Hlc, Arc<Erasures>)>,
 }
 
@@ -137,14 +137,14 @@ impl RetainFilter {
             filter_record_batch(&batch, &rows.map(|row| Some(is_retained(row))).collect::<BooleanArray>())?
         };
         match &self.hidden {
-            Some((_, hidden)) if !hidden.is_empty() => Ok(filter_record_batch(&here, &visible(hidden, &here)?)?),
+            Some((_, hidden)) if !hidden.hides_nothing() => Ok(filter_record_batch(&here, &visible(hidden, &here)?)?),
             _ => Ok(here),
         }
     }
 
     /// Returns whether the record proves that all of a segment's events are retained.
     fn keeps(&self, record: &record::Segment) -> bool {
-        let hides = |(_, hidden): &(Hlc, Arc<Erasures>)| !hidden.in_segment(record).is_empty();
+        let hides = |(_, hidden): &(Hlc, Arc<Erasures>)| hidden.may_hide_in_segment(record);
         record.time_min_ms >= self.from_ms
             && self.tokens.holds(&(record.token_min..=record.token_max))
             && !self.hidden.as_ref().is_some_and(hides)

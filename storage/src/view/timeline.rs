@@ -104,9 +104,9 @@ impl View {
         match (&self.hidden, players) {
             (Some(hidden), _) => Ok(hidden.clone()),
             // One lookup, however many erasures are pending.
-            (None, [(_, player)]) if self.state.erased_hlc > 0 && self.erasures.get().is_none() => {
-                Ok(Arc::new(Erasures::read_player(self.reader(), self.keyspace, player)?))
-            }
+            (None, [(_, player)]) if self.state.erased_hlc > 0 && self.erasures.get().is_none() => Ok(Arc::new(
+                Erasures::read_player(self.reader(), self.keyspace, player)?.with_deletions(self.deletions()?),
+            )),
             (None, _) => self.erasures(),
         }
     }

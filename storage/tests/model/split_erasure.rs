@@ -1,18 +1,20 @@
-//! Model-based tests of erasure across shard splits: a rollup that removes forgotten players equals the same aggregate
-//! over the remaining events, in every bucket whose events are retained (P4, rollup = raw).
+//! Model-based tests of erasure and deletion across shard splits: a rollup that removes forgotten players equals the
+//! same aggregate over the remaining events, in every bucket whose events are retained (P4, rollup = raw).
 
 use std::ops::ControlFlow;
 
 use galoo_proto::{RollupId, Token, command::Split, rollup::Rollup};
 use galoo_storage::rollup::{
     Definition, FORMAT_VERSION,
-    definition::versions::RollupVersions,
+    definition::{drift::Drift, versions::RollupVersions},
     maintain::{materialize, rebuild},
     read::{
         Parts, Slice,
         verify::{SkipReason, Verified, skipped, verify},
     },
 };
+
+use galoo_storage::view::Catalog;
 
 use super::*;
 
@@ -85,6 +87,17 @@ impl Game {
         let range = Some(splits::range(world).into());
         let outcome = world.apply(Body::ForgetPlayer(ForgetPlayer { range, player_id }));
         assert!(matches!(outcome.result, Some(outcome::Result::PlayerForgotten(_))), "{outcome:?}");
+    }
+
+    /// Deletes the readable events whose time has a remainder, or gives them properties of another kind.
+    fn correct(&mut self, remainder: i64, kind: Option<u8>) {
+        for world in &mut self.shards {
+            for (original, replacement) in deletions::correct(world, remainder, kind) {
+                let position = self.events.iter().position(|event| event_content(event) == event_content(&original));
+                self.events.remove(position.expect("the model has the event"));
+                self.events.extend(replacement);
+            }
+        }
     }
 
     /// Moves a player and the higher tokens of its shard to a new shard, unless the player starts a shard already.
@@ -192,6 +205,24 @@ fn step(world: &mut World) -> bool {
 fn compact(world: &mut World) {
     while merges::expire(world) {}
     merges::clean_up(world);
+    deletions::complete(world);
+}
+
+#[test]
+fn readers_omit_deleted_events_before_the_rebuild_starts() {
+    for id in [SUBTRACT, RECOMPUTE] {
+        let dir = tempfile::tempdir().expect("directory");
+        let mut game = Game::filled(dir.path(), id);
+        game.split(player(3));
+        game.correct(0, None);
+        let views = game.views();
+        let stored = game.versions().remove(0);
+        assert_eq!(game.verify(&stored, 0).events, 120, "the stored cells are unchanged");
+        let (served, _) = Drift::of(&views, stored, || Catalog::of(&views).map(Arc::new)).expect("reads");
+        assert_eq!(game.verify(&served, 0).events, 96);
+        game.converge();
+        assert_eq!(game.verify(&game.versions()[0], 0).events, 96);
+    }
 }
 
 /// A release without rebuilds leaves the state that this test has before `rebuild`.
@@ -254,6 +285,7 @@ fn buckets_of_expired_events_survive_a_rebuild_and_are_reported() {
 enum GameStep {
     Append(Vec<(u8, i64, u8)>),
     Forget(u8),
+    Correct(i64, Option<u8>),
     Split(u8),
     Materialize(usize),
     Compact(usize),
@@ -268,6 +300,7 @@ fn game_step() -> impl Strategy<Value = GameStep> {
     prop_oneof![
         4 => prop::collection::vec((0..PLAYERS, 0i64..150, 0u8..6), 1..10).prop_map(GameStep::Append),
         3 => (0..PLAYERS).prop_map(GameStep::Forget),
+        2 => (0i64..5, prop::option::of(0u8..6)).prop_map(|(remainder, kind)| GameStep::Correct(remainder, kind)),
         3 => (0..PLAYERS).prop_map(GameStep::Split),
         3 => (0usize..6).prop_map(GameStep::Materialize),
         2 => (0usize..6).prop_map(GameStep::Compact),
@@ -282,7 +315,7 @@ fn game_step() -> impl Strategy<Value = GameStep> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(tier::pick(16, 500)))]
     #[test]
-    fn forgotten_players_leave_rollups_across_splits(steps in prop::collection::vec(game_step(), 8..30)) {
+    fn erased_and_deleted_events_leave_rollups_across_splits(steps in prop::collection::vec(game_step(), 8..30)) {
         let dir = tempfile::tempdir().expect("directory");
         let mut game = Game::new(dir.path(), &[SUBTRACT, RECOMPUTE, LIMITED]);
         game.append((0..18u8).map(|at| event((at % PLAYERS, i64::from(at) * 7, 1))).collect());
@@ -291,6 +324,7 @@ proptest! {
             match next {
                 GameStep::Append(events) => game.append(events.into_iter().map(event).collect()),
                 GameStep::Forget(number) => game.forget(number),
+                GameStep::Correct(remainder, kind) => game.correct(remainder, kind),
                 GameStep::Split(number) => game.split(number),
                 GameStep::Materialize(shard) => {
                     step(&mut game.shards[shard % count]);

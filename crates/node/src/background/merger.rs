@@ -14,7 +14,8 @@ use galoo_proto::{Hlc, Keyspace, SegmentId, Seq, ShardId, Token, record};
 use galoo_storage::{
     compaction::{
         ExpiryAction, MergeMode, RetiredFiles, choose_erasure, choose_expired, choose_merge, clean, commit_clean,
-        commit_drop, commit_merge, materialized_seq, merge_segments, retain_filter, rewrite_rows,
+        commit_deletions, commit_drop, commit_merge, completed_deletions, materialized_seq, merge_segments,
+        retain_filter, rewrite_rows,
     },
     engine::Family,
     key,
@@ -197,6 +198,10 @@ impl MergeContext<'_> {
             drop(view);
             return self.rewrite(vec![record::Segment::clone(&segment)], retain_filter, PAUSE_FACTOR).await;
         }
+        let hides_nothing = self.checks_erasures && view.erasures()?.hides_nothing();
+        if self.checks_erasures && !hides_nothing {
+            self.complete_deletions(view.clone()).await?;
+        }
         if self.checks_erasures && !view.erasures()?.is_empty() {
             return self.clean(view, shard_state).await.map(|()| None);
         }
@@ -208,8 +213,19 @@ impl MergeContext<'_> {
         let is_quiescent = self.is_first && shard_state.since.elapsed() >= quiescent_after;
         let can_merge = view.sources()?.iter().filter(|source| source.rows() > 0).count() > 1;
         let merged = self.merge(view, is_quiescent).await?;
-        shard_state.is_idle = merged.is_none() && self.checks_erasures && (is_quiescent || !can_merge);
+        shard_state.is_idle = merged.is_none() && hides_nothing && (is_quiescent || !can_merge);
         Ok(merged)
+    }
+
+    /// Drops the entries of the deletions whose events have left all files.
+    async fn complete_deletions(&self, view: View) -> anyhow::Result<()> {
+        let Some(completed) = spawn_blocking(move || completed_deletions(&view)).await?? else { return Ok(()) };
+        let engine = self.node.local.engine().clone();
+        let keyspace = self.keyspace;
+        let commit = move || commit_deletions(&engine, keyspace, completed);
+        self.node.local.commit_to_shard(self.shard, keyspace, commit).await?;
+        debug!(shard = %self.shard, "deletion of events completed");
+        Ok(())
     }
 
     /// Completes the erasure of players with no readable data left: compacts their rows out of the engine, then deletes

@@ -172,7 +172,7 @@ fn expired(view: &View, after: u64, through: u64, backlog: u64, caught_up_ms: u6
     let after = match u64::try_from(state.events_from_ms).unwrap_or(0) {
         0 => return Ok(0),
         cutoff_ms if cutoff_ms > caught_up_ms => after,
-        _ if Hlc(state.erased_hlc).millis() >= caught_up_ms => return Ok(0),
+        _ if view.last_hidden().millis() >= caught_up_ms => return Ok(0),
         _ => after.max(backlog).max(state.split.map_or(0, |split| split.seq)),
     };
     Ok(if after < through { (through - after).saturating_sub(count(view, after, through)?) } else { 0 })
@@ -199,7 +199,7 @@ pub(super) fn lag(views: &[View], after: &[ShardPosition]) -> Result<(u64, Optio
         let state = view.state();
         let seqs = view.state().last_seq.saturating_sub(after);
         let is_shared = state.split.is_some_and(|split| after < split.seq);
-        let has_gaps = is_shared || state.events_from_ms > 0 || state.erased_hlc != 0;
+        let has_gaps = is_shared || state.events_from_ms > 0 || view.last_hidden().0 != 0;
         lag += if has_gaps && seqs <= COUNTED_SEQS_MAX { count(view, after, state.last_seq)? } else { seqs };
         let first = first_stored_ms(view, after)?;
         oldest_ms = oldest_ms.into_iter().chain(first).min();

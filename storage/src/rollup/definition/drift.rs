@@ -5,13 +5,15 @@
 //! stored cells, so it aggregates the retained events at read time. Meanwhile the node stores the same definition as a
 //! new version, which is backfilled like any other ([`super::versions`]).
 //!
+//! A version that may count deleted events gets a transient version in the same way, until it is [rebuilt](rebuild).
+//!
 //! An outdated version serves only the buckets that have lost events to retention. A read fails if a retained event of
 //! those buckets has a value that the version counted differently than raw SQL does. It also fails if the rollup cannot
 //! be computed with the current types at all.
 
 use std::{fmt, iter, ops::Range, sync::Arc};
 
-use galoo_proto::{Hlc, RollupId};
+use galoo_proto::{Hlc, RollupId, rollup::Rollup};
 use prost::Message;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -19,6 +21,7 @@ use super::{Definition, Operand, Part, retype, versions::RollupVersions};
 use crate::{
     Error, Result,
     properties::{ColumnType, Kinds, Property},
+    rollup::maintain::rebuild,
     scan::EventFilter,
     view::{Catalog, View},
 };
@@ -131,33 +134,45 @@ impl Drift {
     ) -> Result<(RollupVersions, Self)> {
         let newest = rollup.newest.clone();
         let mut drift = Self::default();
-        let Some(view) = views.first().filter(|_| newest.properties().next().is_some()) else {
-            return Ok((rollup, drift));
-        };
-        let catalog = catalog()?;
-        let versions = iter::once(&newest)
-            .chain(&rollup.earlier)
-            .map(|candidate| (candidate.clone(), candidate.changes(&catalog)));
-        drift.outdated = versions.filter(|(_, changes)| !changes.is_empty()).collect();
-        let Some(changes) = drift.changes_of(newest.id) else { return Ok((rollup, drift)) };
-        let next = view.rollup(newest.id)?.and_then(|stored| retype::next_version(&stored, &catalog));
-        let Some(mut next) = next else {
+        let Some(view) = views.first() else { return Ok((rollup, drift)) };
+        let mut next = None;
+        if newest.properties().next().is_some() {
+            next = drift.retype(view, &rollup, &*catalog()?)?;
+        }
+        if next.is_none() && drift.refusal.is_none() && rebuild::misses_deletions(views, newest.id)? {
+            next = view.rollup(newest.id)?.as_ref().map(rebuild::next_version);
+        }
+
+        if let Some(mut next) = next {
+            // The id identifies the definition in the rollup cache.
+            next.id = TRANSIENT | xxh3_64(&next.encode_to_vec());
+            rollup.newest = Arc::new(Definition::of_row(&next)?);
+            rollup.earlier.insert(0, newest);
+        }
+        Ok((rollup, drift))
+    }
+
+    /// Records the outdated versions. If the newest is among them, returns its definition with the current types, or
+    /// records why there is none.
+    fn retype(&mut self, view: &View, rollup: &RollupVersions, catalog: &Catalog) -> Result<Option<Rollup>> {
+        let newest = &rollup.newest;
+        let versions =
+            iter::once(newest).chain(&rollup.earlier).map(|candidate| (candidate.clone(), candidate.changes(catalog)));
+        self.outdated = versions.filter(|(_, changes)| !changes.is_empty()).collect();
+        let Some(changes) = self.changes_of(newest.id) else { return Ok(None) };
+        let next = view.rollup(newest.id)?.and_then(|stored| retype::next_version(&stored, catalog));
+        if next.is_none() {
             let changes = changes.iter().filter(|change| change.stored != change.current);
             let causes: Vec<_> = changes.clone().map(Change::to_string).collect();
-            let fixes: Vec<_> = changes.filter_map(|change| change.declaration(&catalog)).collect();
+            let fixes: Vec<_> = changes.filter_map(|change| change.declaration(catalog)).collect();
             let fixes = if fixes.is_empty() { String::new() } else { format!("run {}, or ", fixes.join(" and ")) };
-            drift.refusal = Some(format!(
+            self.refusal = Some(format!(
                 "rollup {:?} cannot be computed, because {}; {fixes}drop the rollup and create it again",
                 newest.name,
                 causes.join(" and ")
             ));
-            return Ok((rollup, drift));
-        };
-        // The id identifies the definition in the rollup cache.
-        next.id = TRANSIENT | xxh3_64(&next.encode_to_vec());
-        rollup.newest = Arc::new(Definition::of_row(&next)?);
-        rollup.earlier.insert(0, newest);
-        Ok((rollup, drift))
+        }
+        Ok(next)
     }
 
     fn changes_of(&self, version: RollupId) -> Option<&[Change]> {

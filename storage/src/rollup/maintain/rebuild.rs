@@ -1,4 +1,4 @@
-//! Rebuilds: how a rollup removes a forgotten player whose events another shard has counted.
+//! Rebuilds: how a rollup removes deleted events, and a forgotten player whose events another shard has counted.
 //!
 //! A split leaves the cells of a rollup that is not grouped by player in the parent, whereas the events of the moved
 //! players end up only in the child. Neither shard can then apply an erasure to those cells. The child lacks the cells,
@@ -8,6 +8,9 @@
 //! shard backfills that version from its own players' events and omits the players forgotten so far. Later erasures
 //! apply locally again, until the next split. The old version keeps serving the buckets that have lost events to
 //! retention, so those cannot be corrected ([`correctable_from`]).
+//!
+//! A [deletion](crate::deletion) needs the same for every rollup that was defined before it. Until the new version
+//! exists, readers use a transient one ([`crate::rollup::definition::drift`]).
 //!
 //! The decision depends only on replicated state. It therefore survives restarts and snapshots, and also finds erasures
 //! that an older binary applied. A rebuild uses the commands of `ALTER ROLLUP`, which every release can apply.
@@ -23,9 +26,18 @@ use crate::{
     view::View,
 };
 
-/// Returns whether a shard may have forgotten a player that it cannot remove from `rollup`, which is the shard's own
-/// copy of the definition.
+/// Returns whether a shard has deleted events since it applied `rollup`, which is its own copy of the definition.
+fn precedes_deletion(view: &View, rollup: &Rollup) -> bool {
+    view.deleted().0 > rollup.defined_hlc
+}
+
+/// Returns whether a shard may have hidden events that it cannot remove from `rollup`, which is the shard's own copy of
+/// the definition.
 fn is_missed(view: &View, rollup: &Rollup) -> bool {
+    if precedes_deletion(view, rollup) {
+        return true;
+    }
+
     // A rollup has no split scope if it is grouped by player or was defined after the shard's last split.
     let Some(scope) = rollup.split else { return false };
     let has_inherited_events = scope.from_seq > 1;
@@ -40,7 +52,17 @@ fn is_missed(view: &View, rollup: &Rollup) -> bool {
     is_affected && view.erased().0 > since
 }
 
-/// Returns whether a rollup version may count forgotten players that only a rebuild can remove.
+/// Returns whether a rollup version may count deleted events.
+pub fn misses_deletions(views: &[View], rollup: RollupId) -> Result<bool> {
+    for view in views.iter().filter(|view| view.deleted().0 > 0) {
+        if view.rollup(rollup)?.is_some_and(|rollup| precedes_deletion(view, &rollup)) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// Returns whether a rollup version may count forgotten players or deleted events that only a rebuild can remove.
 pub fn misses_erasures(views: &[View], rollup: RollupId) -> Result<bool> {
     for view in views {
         if view.rollup(rollup)?.is_some_and(|rollup| is_missed(view, &rollup)) {
@@ -50,9 +72,10 @@ pub fn misses_erasures(views: &[View], rollup: RollupId) -> Result<bool> {
     Ok(false)
 }
 
-/// Returns the rollups that must be rebuilt because of a shard's erasures. Omits versions that are already replaced.
+/// Returns the rollups that must be rebuilt because of a shard's erasures and deletions. Omits versions that are
+/// already replaced.
 pub fn due(view: &View) -> Result<Vec<RollupId>> {
-    if view.state().split.is_none() || view.erased().0 == 0 {
+    if view.deleted().0 == 0 && (view.state().split.is_none() || view.erased().0 == 0) {
         return Ok(Vec::new());
     }
     let rollups = view.rollups()?;

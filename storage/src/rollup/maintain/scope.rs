@@ -66,7 +66,7 @@ impl RollupScope {
             // The shard may not have applied the definition yet. It will then count from its current state on.
             None => {
                 let from_ms = view.state().events_from_ms;
-                let now = view.erased();
+                let now = view.last_hidden();
                 let erased_to_ms = i64::MIN;
                 Self { from_ms, to_ms, defined: now, erased: now, erased_to_ms, tokens, from_seq, whole_from_ms, split }
             }
@@ -87,6 +87,11 @@ impl RollupScope {
             definition,
             if is_apart { time.events_from_ms.max(self.whole_from_ms) } else { time.events_from_ms },
         )
+    }
+
+    /// Returns whether the rollup may count events that the shard has deleted.
+    pub(in crate::rollup) fn misses_deletions(&self, view: &View) -> bool {
+        view.deleted() > self.defined
     }
 
     /// Returns the timestamp of the last erasure that the rollup reflects.

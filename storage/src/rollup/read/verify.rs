@@ -118,9 +118,12 @@ pub fn skipped(views: &[View], rollup: &RollupVersions, tier: usize, buckets_ms:
 }
 
 /// Returns, for each tier, the first bucket from which the rollup equals its `SELECT` over the stored events. Returns
-/// `None` while the rollup counts forgotten players.
+/// `None` while the rollup counts forgotten players or deleted events.
 pub(in crate::rollup) fn equal_from(shards: &[ScopedView], definition: &Definition) -> Result<Option<Vec<i64>>> {
-    if shards.iter().any(|shard| shard.view.erased() > shard.counts.erased()) {
+    if shards
+        .iter()
+        .any(|shard| shard.view.erased() > shard.counts.erased() || shard.counts.misses_deletions(&shard.view))
+    {
         return Ok(None);
     }
     // Earlier buckets may lack raw events, or may count forgotten players whose events are gone.

@@ -36,6 +36,7 @@ use crate::{
     syntax,
     visit::visit_expressions,
 };
+use galoo_storage::rollup::maintain::rebuild;
 
 const METRIC_ROWS: &str = "metric_rows";
 
@@ -67,7 +68,9 @@ fn days(tables: &GameTables) -> Result<Option<MetricScan>> {
     let rollup = found.map(|(rollup, _)| rollup).filter(|rollup| {
         tables.snapshot.as_of.is_none() && rollup.earlier.is_empty() && activity::can_index(&rollup.newest)
     });
-    Ok(rollup.map(|rollup| MetricScan { kind: Kind::Days.into(), rollup: rollup.newest.id.0, ..MetricScan::default() }))
+    let Some(id) = rollup.map(|rollup| rollup.newest.id) else { return Ok(None) };
+    let is_current = !rebuild::misses_deletions(&tables.snapshot.shards, id).map_err(external)?;
+    Ok(is_current.then(|| MetricScan { kind: Kind::Days.into(), rollup: id.0, ..MetricScan::default() }))
 }
 
 /// Returns a scan with the options of the view `sessions`, unless a user has replaced it or its gap contains months.
