@@ -111,6 +111,8 @@ pub const GROUP_SHARDS_MAX: u32 = 64;
 pub const GAME_SHARDS_MAX: u32 = 1_024;
 /// Maximum number of rollups in a game.
 pub const ROLLUPS_MAX: usize = 64;
+/// Maximum number of versions of all rollups in a game. Before cluster version 3 they count towards [`ROLLUPS_MAX`].
+pub const ROLLUP_VERSIONS_MAX: usize = 1_024;
 /// Maximum number of grouping and aggregate columns in a rollup.
 pub const ROLLUP_COLUMNS_MAX: usize = 64;
 /// Maximum number of bucket widths in a rollup.

@@ -3,10 +3,12 @@
 //! Adding aggregates creates a new rollup version, which replaces the previous one and takes its name. The old version
 //! stays until the cutover ends it, or permanently if it has buckets that the new version lacks.
 
+use std::collections::BTreeSet;
+
 use galoo_proto::{
-    GameId, RollupId,
+    ClusterVersion, GameId, RollupId,
     command::{self, command::Body as ShardBody},
-    limits::ROLLUPS_MAX,
+    limits::{ROLLUP_VERSIONS_MAX, ROLLUPS_MAX},
     meta::{CreateRollup, DropRollup, EndRollup, MetaOutcome, RollupRecord, meta_outcome, rejection::Reason},
     rollup::Rollup,
 };
@@ -69,9 +71,8 @@ impl MetaState {
         if rollup.tables().any(|name| is_taken(&name) || is_lookup(&name) || self.view(GameId(game), &name).is_some()) {
             return refused(Reason::TableExists, 0, 0);
         }
-        let found = self.rollups(GameId(game)).count();
-        if found >= ROLLUPS_MAX {
-            return refused(Reason::TooManyRollups, ROLLUPS_MAX as u64, found as u64);
+        if let Some((limit, found)) = self.reached_rollup_limit(GameId(game), &rollup) {
+            return refused(Reason::TooManyRollups, limit as u64, found as u64);
         }
         rollup.id = self.next.rollup.max(1);
         self.next.rollup = rollup.id + 1;
@@ -83,6 +84,18 @@ impl MetaState {
             (NEXT.to_vec(), Some(self.next.encode_to_vec())),
         ];
         (rollup_outcome(record), changes)
+    }
+
+    /// Returns the limit that keeps a game from adding `rollup`, and the number that has reached it.
+    fn reached_rollup_limit(&self, game: GameId, rollup: &Rollup) -> Option<(usize, usize)> {
+        let versions = self.rollups(game).count();
+        let names = self.rollups(game).map(|version| &version.name).collect::<BTreeSet<_>>().len();
+        // In a game with retention, every deletion of events leaves an earlier version of each rollup.
+        let versions_max = if self.cluster_version() >= ClusterVersion::V3 { ROLLUP_VERSIONS_MAX } else { ROLLUPS_MAX };
+        if versions >= versions_max {
+            return Some((versions_max, versions));
+        }
+        (rollup.replaces == 0 && names >= ROLLUPS_MAX).then_some((ROLLUPS_MAX, names))
     }
 
     /// Returns the reason why `rollup` cannot replace the version that it names, if any.
