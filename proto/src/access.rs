@@ -33,6 +33,8 @@ pub enum Action {
     Analyze,
     /// Defining families, properties, invariants, leaderboards and sources, or creating, altering and dropping a topic.
     Define,
+    /// Deleting or updating events.
+    Repair,
 }
 
 /// The type of the event that records a rollback of a player's state.
@@ -79,6 +81,7 @@ impl fmt::Display for Permission<'_> {
             Action::Read => "the viewer, analyst or backend role",
             Action::Analyze => "the analyst or backend role",
             Action::Write | Action::Define => "the backend role",
+            Action::Repair => "the repair role",
         };
         let shown = |name: &str| name.chars().take(256).collect::<String>();
         match self {
@@ -105,6 +108,7 @@ impl Role {
             Self::Export => "export",
             Self::Viewer => "viewer",
             Self::Monitor => "monitor",
+            Self::Repair => "repair",
         }
     }
 
@@ -115,13 +119,19 @@ impl Role {
 
     /// Returns the first cluster version that has the role.
     pub fn cluster_version(self) -> ClusterVersion {
-        if matches!(self, Self::Viewer | Self::Monitor) { ClusterVersion::V3 } else { ClusterVersion::V2 }
+        if matches!(self, Self::Viewer | Self::Monitor | Self::Repair) {
+            ClusterVersion::V3
+        } else {
+            ClusterVersion::V2
+        }
     }
 
     /// Returns whether the role permits `action` on its game or topic.
     pub fn permits(self, action: Action) -> bool {
         match self {
-            Self::Backend | Self::Operator => true,
+            Self::Operator => true,
+            Self::Backend => action != Action::Repair,
+            Self::Repair => matches!(action, Action::Describe | Action::Read | Action::Repair),
             Self::Ingest => matches!(action, Action::Describe | Action::Append),
             Self::Analyst => matches!(action, Action::Describe | Action::Read | Action::Analyze),
             Self::Viewer => matches!(action, Action::Describe | Action::Read),
@@ -170,7 +180,7 @@ impl Grant {
         let invalid = |field, value: &str, pattern| Err(Invalid::Pattern { field, value: value.to_owned(), pattern });
         match (self.role(), &self.target) {
             (Role::Operator | Role::Monitor, None) => Ok(()),
-            (Role::Ingest | Role::Backend | Role::Analyst | Role::Viewer, Some(Target::Game(game))) => {
+            (Role::Ingest | Role::Backend | Role::Analyst | Role::Viewer | Role::Repair, Some(Target::Game(game))) => {
                 validate::game_name(game)
             }
             (Role::Ingest | Role::Backend | Role::Analyst | Role::Viewer, Some(Target::Topics(pattern))) => {
@@ -194,8 +204,8 @@ impl Grant {
             (role, _) => invalid(
                 "role",
                 role.name(),
-                "ingest, backend, analyst or viewer with a game or topics, export with a destination, or operator or \
-                 monitor alone",
+                "ingest, backend, analyst or viewer with a game or topics, repair with a game, export with a \
+                 destination, or operator or monitor alone",
             ),
         }
     }
@@ -296,6 +306,7 @@ mod tests {
             Permission::Topic("rpg.events", Action::Append),
             Permission::Game("rpg.events", Action::Read),
             Permission::Export("rpg"),
+            Permission::Game("rpg", Action::Repair),
             Permission::Operate,
         ] {
             assert!(!topics.permits(permission) && !game.permits(permission), "{permission:?}");
@@ -311,6 +322,7 @@ mod tests {
             grant(Role::Analyst, Target::Game(SYSTEM_GAME.into())),
             grant(Role::Analyst, Target::Topics("a*b".into())),
             grant(Role::Analyst, Target::Destination("daily".into())),
+            grant(Role::Repair, Target::Topics("rpg".into())),
             grant(Role::Export, Target::Destination("/".into())),
             grant(Role::Export, Target::Destination("s3://".into())),
             grant(Role::Export, Target::Destination("s3://lake/*".into())),

@@ -23,6 +23,8 @@ enum RoleName {
     Operator,
     /// Write to a destination with COPY, a sink or an alert
     Export,
+    /// Read a game, and delete and update its events
+    Repair,
 }
 
 /// A role and its target.
@@ -30,7 +32,7 @@ enum RoleName {
 pub struct GrantArgs {
     /// Role
     role: RoleName,
-    /// Game of an ingest, backend, analyst or viewer role
+    /// Game of an ingest, backend, analyst, viewer or repair role
     #[arg(long = "game", id = "target_game", value_name = "GAME", conflicts_with_all = ["topics", "destination"])]
     game: Option<String>,
     /// Topics of an ingest, backend, analyst or viewer role: a name, or a prefix followed by *
@@ -53,6 +55,7 @@ impl GrantArgs {
             RoleName::Viewer => (Role::Viewer, "needs --game or --topics"),
             RoleName::Monitor => (Role::Monitor, "applies to the whole cluster and takes no target"),
             RoleName::Export => (Role::Export, "needs --destination"),
+            RoleName::Repair => (Role::Repair, "needs --game"),
         };
         let target = (self.game.clone().map(Target::Game))
             .or_else(|| self.topics.clone().map(Target::Topics))
@@ -60,6 +63,7 @@ impl GrantArgs {
         let fits = match target {
             None => role.is_cluster_wide(),
             Some(Target::Destination(_)) => role == Role::Export,
+            Some(Target::Topics(_)) if role == Role::Repair => false,
             Some(Target::Game(_) | Target::Topics(_)) => !role.is_cluster_wide() && role != Role::Export,
         };
         if !fits {

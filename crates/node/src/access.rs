@@ -160,7 +160,7 @@ fn is_for_data(permission: Permission<'_>) -> bool {
         Permission::Login => true,
         Permission::Game(SYSTEM_GAME, _) | Permission::Export(_) | Permission::Monitor | Permission::Operate => false,
         Permission::Game(_, action) | Permission::Topic(_, action) => {
-            !matches!(action, Action::Analyze | Action::Define)
+            !matches!(action, Action::Analyze | Action::Define | Action::Repair)
         }
     }
 }

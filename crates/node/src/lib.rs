@@ -99,5 +99,8 @@ pub use self::{
     status::StatusReporter,
     supervisor::Supervisor,
     token_bucket::TokenBucket,
-    writes::Writes,
+    writes::{
+        Writes,
+        corrections::{Corrected, EventChange},
+    },
 };

@@ -1,6 +1,7 @@
-//! The write path: appends, mutations, transactions, topic partitions and erasures.
+//! The write path: appends, mutations, transactions, topic partitions, erasures and corrections.
 
 pub(crate) mod append;
+pub(crate) mod corrections;
 pub(crate) mod erasures;
 pub(crate) mod idempotency;
 pub(crate) mod latches;

@@ -1,6 +1,6 @@
-//! The rebuilder: starts the rollup rebuilds that erasures after a shard split require ([`rebuild`]).
+//! The rebuilder: starts the rollup rebuilds that deletions, and erasures after a split, require ([`rebuild`]).
 //!
-//! The node that erases a player normally starts them itself. This task covers the other cases: that node failed or
+//! The node that makes the change normally starts them itself. This task covers the other cases: that node failed or
 //! ran an older release, or the rollup was still being backfilled. Every replica checks its own state, so idle shards
 //! are not woken. The meta group accepts only one replacement for a rollup version.
 
@@ -15,12 +15,14 @@ use galoo_storage::rollup::maintain::rebuild;
 use tokio::sync::watch;
 use tracing::warn;
 
-use crate::background::components;
+use crate::{background::components, unix_ms};
 
 components!(local: LocalNode, reads: Reads, catalog: Catalog);
 
 /// Interval between checks of a shard, and between attempts to start a rebuild.
 const ROUND: Duration = Duration::from_secs(5);
+/// How long after a deletion its statement may still send further ones, for which one rebuild should suffice.
+const DELETION_QUIET_MS: u64 = 30_000;
 
 /// Runs the rebuilder until `stopped` becomes true.
 pub(crate) async fn run(node: Arc<Components>, mut stopped: watch::Receiver<bool>) {
@@ -40,13 +42,16 @@ pub(crate) async fn run(node: Arc<Components>, mut stopped: watch::Receiver<bool
             } else {
                 scheduler.reschedule_now(shard, Instant::now());
             }
+            if unix_ms().abs_diff(view.deleted().millis()) < DELETION_QUIET_MS {
+                continue;
+            }
             due.extend(rollups.into_iter().map(|rollup| (view.state().game, rollup.0)));
         }
         for (game, rollup) in due {
             let Some(game) = node.catalog.games().into_iter().find(|record| record.id == game) else { continue };
             match node.catalog.rebuild_rollup(&game.name, RollupId(rollup)).await {
                 Err(failure) if !failure.is_transient() => {
-                    warn!(game = %game.name, rollup, %failure, "rollup rebuild after an erasure failed; retrying");
+                    warn!(game = %game.name, rollup, %failure, "rollup rebuild failed; retrying");
                 }
                 _ => {}
             }

@@ -72,7 +72,7 @@ impl Catalog {
         let Some(rollup) = meta.rollups(game_id).find(|version| version.id == id.0).cloned() else { return Ok(()) };
         let created = self.create_rollup(game, rebuild::next_version(&rollup)).await;
         if created.is_ok() {
-            info!(game, rollup = %rollup.name, "rollup rebuild started after an erasure in a split shard");
+            info!(game, rollup = %rollup.name, "rollup rebuild started after a deletion, or an erasure in a split shard");
         }
         if !matches!(created, Err(NodeError::InvalidState(_))) {
             return created;

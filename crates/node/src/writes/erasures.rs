@@ -79,7 +79,7 @@ fn names_players(rollup: &Rollup) -> bool {
 }
 
 /// How far an erasure reaches into a rollup that subtracts or recomputes.
-struct RollupReach {
+pub(super) struct RollupReach {
     /// The rollup's newest version.
     id: RollupId,
     /// Whether that version needs a rebuild.
@@ -119,8 +119,8 @@ fn rollup_erasure_status(rollup: &Rollup, footprint: Option<&PlayerFootprint>, r
         Err(failure) => incomplete(&format!("not confirmed: {failure}; repeat the erasure"), ""),
         Ok(None) => incomplete("not confirmed: the rollup is being created or dropped; repeat the erasure", ""),
         Ok(Some(RollupReach { misses_erasures: true, .. })) => incomplete(
-            "not removed yet: after a shard split the rollup must be rebuilt, which waits for a running backfill and \
-             needs a free slot in the game's rollup limit; repeat the erasure to confirm",
+            "not removed yet: after a shard split or a deletion the rollup must be rebuilt, which waits for a running \
+             backfill and needs a free slot in the game's rollup limit; repeat the erasure to confirm",
             "",
         ),
         Ok(Some(RollupReach { correctable_from_ms: Some(from_ms), .. })) => {
@@ -262,7 +262,7 @@ impl Writes {
     ///
     /// `unsplit` is a view of the player's shard if that has never taken part in a split. It then holds all cells that
     /// count the player, so the other shards are not read.
-    async fn rebuild_missed_rollups(
+    pub(super) async fn rebuild_missed_rollups(
         self: &Arc<Self>,
         game: &str,
         unsplit: Option<View>,
@@ -275,7 +275,7 @@ impl Writes {
         }
         for id in missed {
             if let Err(failure) = self.catalog.rebuild_rollup(game, id).await {
-                warn!(game, rollup = id.0, %failure, "rollup rebuild after an erasure failed; retrying");
+                warn!(game, rollup = id.0, %failure, "rollup rebuild failed; retrying");
             }
         }
         self.read_erasure_reaches(game, None).await

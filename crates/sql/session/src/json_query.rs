@@ -6,7 +6,7 @@
 mod parameters;
 pub(crate) mod rows;
 
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use datafusion::sql::sqlparser::tokenizer::Token;
 use futures::StreamExt;
@@ -123,6 +123,11 @@ impl JsonQueries {
         if matches!(kind, Kind::Write(_)) {
             // An interrupted commit could store only some of the events.
             Box::pin(session.commit()).await?;
+            let warnings = settings.lock().unwrap_or_else(PoisonError::into_inner).writes().take_warnings();
+            if !warnings.is_empty() {
+                let warnings: serde_json::Value = warnings.into_iter().map(|warning| warning.message).collect();
+                return Ok(format!(r#"{{"columns":[],"rows":[],"warnings":{warnings}}}"#));
+            }
         }
         Ok(result)
     }

@@ -1,8 +1,8 @@
-//! SQL writes: `INSERT INTO events`, `COPY FROM STDIN`, temporary tables and replicated lookup tables.
+//! SQL writes: changes to `events`, `COPY FROM STDIN`, temporary tables and replicated lookup tables.
 //!
 //! Every write belongs to a transaction, explicit or implicit, and changes only the connection's memory
 //! ([`SessionWrites`]) until [`Writer::commit`]. A commit first replaces the changed lookup tables in one meta command,
-//! which is rejected if another transaction changed one of them. It then appends the events.
+//! which is rejected if another transaction changed one of them. It then changes the events.
 //!
 //! Expressions and subqueries are evaluated as ordinary queries through [`crate::plan`].
 //!
@@ -14,11 +14,13 @@
 //! | `state`, `memory` | uncommitted writes, temporary tables and savepoints; their memory limit |
 //! | `visible` | these tables as DataFusion sees them |
 //! | `run`, `define`, `insert`, `modify` | name resolution and queries; DDL; `INSERT`; `UPDATE` and `DELETE` |
+//! | `correct` | `UPDATE` and `DELETE` on `events` |
 //! | `copy_in`, `records`, `binary` | `COPY FROM STDIN` and its formats |
 
 mod binary;
 mod convert;
 mod copy_in;
+mod correct;
 mod create;
 mod define;
 mod definition;
@@ -42,8 +44,10 @@ use std::{
 use async_trait::async_trait;
 use datafusion::{common::ParamValues, logical_expr::LogicalPlan};
 use futures::FutureExt;
+use galoo_node::EventChange;
 use galoo_pgtypes::sqlstate;
 use galoo_proto::{
+    GameId,
     meta::{LookupChange, LookupTable},
     value::Event,
 };
@@ -101,6 +105,15 @@ pub trait WriteBackend: Send + Sync {
 
     /// Stores valid events, each at most once.
     async fn append(&self, game: &str, events: Vec<Event>) -> Result<(), SqlError>;
+
+    /// Returns the game's id, or fails if the cluster cannot delete events yet.
+    async fn begin_correction(&self, game: &str) -> Result<GameId, SqlError>;
+
+    /// Describes what a correction of events from `earliest_ms` on cannot change.
+    async fn correction_receipt(&self, game: &str, earliest_ms: i64) -> Result<Vec<String>, SqlError>;
+
+    /// Deletes or replaces events. Returns the number of replacements that were skipped, because their original is gone.
+    async fn correct(&self, game: &str, id: GameId, changes: Vec<EventChange>) -> Result<usize, SqlError>;
 }
 
 /// Runs the writes of one connection.
@@ -167,7 +180,7 @@ impl<'a> Writer<'a> {
     async fn admit_writes(self) -> Result<(), SqlError> {
         let Identity { access, database, .. } = self.identity;
         let (has_events, has_tables, rows) = self.state(|state| {
-            (state.has_events(), !state.tables.lookups.is_empty(), std::mem::take(&mut state.uncounted_rows))
+            (state.has_new_events(), !state.tables.lookups.is_empty(), std::mem::take(&mut state.uncounted_rows))
         });
         for (is_needed, action) in [(has_events, access::Action::Append), (has_tables, access::Action::Analyze)] {
             if is_needed {
@@ -240,6 +253,7 @@ impl<'a> Writer<'a> {
     }
 
     async fn append_events(self) -> Result<(), SqlError> {
+        self.apply_correction().boxed().await?;
         let (events, _charge) = self.state(State::take_events);
         if events.iter().any(galoo_proto::access::is_reserved) {
             let Identity { access, database, .. } = self.identity;

@@ -2,9 +2,10 @@
 
 use std::{collections::BTreeSet, sync::PoisonError, time::Duration};
 
-use galoo_node::{ErrorKind, NodeError};
+use galoo_node::{Corrected, ErrorKind, EventChange, NodeError};
 use galoo_pgtypes::sqlstate;
 use galoo_proto::{
+    GameId,
     command::{BatchId, rejection::Reason},
     data::AppendRequest,
     limits::{BATCH_BYTES_MAX, BATCH_EVENTS_MAX},
@@ -56,7 +57,7 @@ impl NodeSql {
 
     fn has_leaderboards_table(&self, game: &str) -> bool {
         let meta = self.node.meta();
-        meta.game(game).is_some_and(|record| meta.leaderboards(galoo_proto::GameId(record.id)).is_some())
+        meta.game(game).is_some_and(|record| meta.leaderboards(GameId(record.id)).is_some())
     }
 
     fn is_rollup_table(&self, game: &str, name: &str) -> bool {
@@ -230,6 +231,33 @@ impl NodeSql {
         }
         Ok(())
     }
+
+    /// Implements [`WriteBackend::begin_correction`].
+    async fn correctable_game(&self, game: &str) -> Result<GameId, SqlError> {
+        self.node.writes().begin_correction(game).await.map_err(|error| match error {
+            NodeError::InvalidState(message) => SqlError::new(sqlstate::OBJECT_NOT_IN_PREREQUISITE_STATE, message),
+            error => sql_error(&error),
+        })
+    }
+
+    /// Implements [`WriteBackend::correction_receipt`].
+    async fn describe_uncorrected(&self, game: &str, earliest_ms: i64) -> Result<Vec<String>, SqlError> {
+        self.node.writes().correction_receipt(game, earliest_ms).await.map_err(|error| sql_error(&error))
+    }
+
+    /// Implements [`WriteBackend::correct`].
+    async fn correct_events(&self, game: &str, id: GameId, changes: Vec<EventChange>) -> Result<usize, SqlError> {
+        let total = changes.len();
+        let Corrected { done, skipped, failure } = self.node.writes().correct_events(game, id, changes).await;
+        match failure {
+            None => Ok(skipped),
+            Some(error) if done == 0 && !is_transient(&error) => Err(sql_error(&error)),
+            Some(error) => {
+                let message = format!("{error}; {done} of {total} events were changed, and others may be");
+                Err(SqlError::new(sqlstate::STATEMENT_COMPLETION_UNKNOWN, message))
+            }
+        }
+    }
 }
 
 fn is_transient(error: &NodeError) -> bool {
@@ -265,4 +293,16 @@ impl WriteBackend for NodeSql {
     );
 
     forward_async!(fn append<'a>(game: &'a str, events: Vec<Event>) -> Result<(), SqlError> => NodeSql::append_events);
+
+    forward_async!(fn begin_correction<'a>(game: &'a str) -> Result<GameId, SqlError> => NodeSql::correctable_game);
+
+    forward_async!(
+        fn correction_receipt<'a>(game: &'a str, earliest_ms: i64) -> Result<Vec<String>, SqlError>
+        => NodeSql::describe_uncorrected
+    );
+
+    forward_async!(
+        fn correct<'a>(game: &'a str, id: GameId, changes: Vec<EventChange>) -> Result<usize, SqlError>
+        => NodeSql::correct_events
+    );
 }

@@ -106,7 +106,8 @@ impl Session {
 
     /// Removes and returns the pending warnings, oldest first.
     pub fn take_warnings(&mut self) -> Vec<SqlError> {
-        std::mem::take(&mut self.warnings)
+        let of_writes = self.lock_settings().writes().take_warnings();
+        of_writes.into_iter().chain(std::mem::take(&mut self.warnings)).collect()
     }
 
     pub(super) fn warn(&mut self, code: &'static str, message: &str) {

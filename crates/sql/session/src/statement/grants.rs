@@ -17,8 +17,16 @@ use crate::SqlError;
 /// The number of hexadecimal digits in the id of an API key.
 const KEY_ID_DIGITS: usize = 16;
 
-const ROLES: [Role; 7] =
-    [Role::Ingest, Role::Backend, Role::Analyst, Role::Viewer, Role::Export, Role::Monitor, Role::Operator];
+const ROLES: [Role; 8] = [
+    Role::Ingest,
+    Role::Backend,
+    Role::Analyst,
+    Role::Viewer,
+    Role::Repair,
+    Role::Export,
+    Role::Monitor,
+    Role::Operator,
+];
 
 /// Parses a statement that begins with `GRANT` or `REVOKE`.
 pub(super) fn parse(words: &Keywords<'_>) -> Result<UserChange, SqlError> {
@@ -34,7 +42,7 @@ pub(super) fn parse(words: &Keywords<'_>) -> Result<UserChange, SqlError> {
             sqlstate::FEATURE_NOT_SUPPORTED,
             format!("{verb} of privileges or of this role is not supported by galoo"),
         )
-        .with_hint("the roles are ingest, backend, analyst, viewer, export, monitor and operator")
+        .with_hint("the roles are ingest, backend, analyst, viewer, repair, export, monitor and operator")
     })?;
     let invalid = || {
         let target = "[ON GAME name | ON TOPICS 'pattern' | ON DESTINATION 'prefix']";

@@ -33,12 +33,14 @@ enum Column {
     Ignored,
 }
 
-/// The target columns of an `INSERT INTO events` or `COPY events`.
+/// The target columns of an `INSERT INTO events`, `COPY events` or `UPDATE events`.
 #[derive(Debug)]
 pub(super) struct EventColumns {
     columns: Vec<Column>,
     /// The default event time in Unix milliseconds.
     now_ms: i64,
+    /// Whether a null property also removes the member of `properties` with its name.
+    removes_nulls: bool,
 }
 
 impl EventColumns {
@@ -66,7 +68,12 @@ impl EventColumns {
                 }
             })
         };
-        Ok(Self { columns: names.iter().map(column).collect::<Result<_, _>>()?, now_ms })
+        Ok(Self { columns: names.iter().map(column).collect::<Result<_, _>>()?, now_ms, removes_nulls: false })
+    }
+
+    /// Makes a null property remove the member of `properties` with its name, as `UPDATE` needs.
+    pub(super) fn removing_nulls(self) -> Self {
+        Self { removes_nulls: true, ..self }
     }
 
     pub(super) fn count(&self) -> usize {
@@ -111,8 +118,10 @@ impl EventColumns {
                     Value::Timestamp(micros) => event_time_ms = micros.div_euclid(1_000),
                     _ => return Err(null("event_time")),
                 },
-                Column::Property(_, _) if datum.0 == Value::Null => {}
-                Column::Property(name, kind) => named.push((name.as_str(), property(datum, *kind, name, zone)?)),
+                Column::Property(name, _) if datum.0 == Value::Null => {
+                    named.extend(self.removes_nulls.then_some((name.as_str(), None)));
+                }
+                Column::Property(name, kind) => named.push((name.as_str(), Some(property(datum, *kind, name, zone)?))),
                 Column::Ignored => {}
             }
         }
@@ -182,8 +191,9 @@ fn json(value: &Value<'_>, kind: Type, zone: &Zone) -> Result<String, SqlError> 
     })
 }
 
-/// Adds named properties, given as JSON, to the object in the `properties` column. They replace its members.
-fn merged(object: Option<String>, named: Vec<(&str, String)>) -> Result<String, SqlError> {
+/// Adds named properties, given as JSON, to the object in the `properties` column. They replace its members, and `None`
+/// removes one.
+fn merged(object: Option<String>, named: Vec<(&str, Option<String>)>) -> Result<String, SqlError> {
     if named.is_empty() {
         return Ok(object.unwrap_or_default());
     }
@@ -192,8 +202,10 @@ fn merged(object: Option<String>, named: Vec<(&str, String)>) -> Result<String, 
         serde_json::from_str(object).map_err(|error| invalid_properties(&error))?;
     let mut members = Vec::new();
     for (name, value) in named {
+        let original = others.remove(name);
+        let Some(value) = value else { continue };
         // A text column shows a nested or mixed value as its JSON text. A row that has both keeps the original.
-        let original = others.remove(name).map(RawValue::get).filter(|original| json_string(original) == value);
+        let original = original.map(RawValue::get).filter(|original| json_string(original) == value);
         members.push(format!("{}:{}", json_string(name), original.unwrap_or(value.as_str())));
     }
     members.extend(others.iter().map(|(name, value)| format!("{}:{}", json_string(name), value.get())));

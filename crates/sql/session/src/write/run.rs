@@ -67,7 +67,7 @@ pub(super) fn missing(name: &str) -> SqlError {
 /// Returns the error (25006) for a relation that the statement `verb` cannot change.
 pub(super) fn not_writable(verb: &str, name: &str) -> SqlError {
     SqlError::new(sqlstate::READ_ONLY_SQL_TRANSACTION, format!("cannot execute {verb} on \"{name}\""))
-        .with_hint("SQL can add rows to events, and change lookup tables and temporary tables")
+        .with_hint("SQL can insert, update and delete events, and change lookup tables and temporary tables")
 }
 
 impl<'a> Run<'a> {
@@ -98,6 +98,12 @@ impl<'a> Run<'a> {
             Action::Insert { table, columns, source, conflict } => {
                 format!("INSERT 0 {}", self.insert(table, columns, source, conflict.as_ref()).await?)
             }
+            Action::Update(table, change) if self.is_events(table).await? => {
+                format!("UPDATE {}", self.correct(change).await?)
+            }
+            Action::Delete(table, change) if self.is_events(table).await? => {
+                format!("DELETE {}", self.correct(change).await?)
+            }
             Action::Update(table, change) => {
                 format!("UPDATE {}", self.modify(&self.table(table, "UPDATE").await?, change).await?)
             }
@@ -126,6 +132,9 @@ impl<'a> Run<'a> {
             },
             Action::Insert { table, columns, source, conflict } => {
                 self.insert_queries(table, columns, source, conflict.as_ref()).await?
+            }
+            Action::Update(table, change) | Action::Delete(table, change) if self.is_events(table).await? => {
+                vec![(self.correction_query(change, false).await?.0, Entries::new())]
             }
             Action::Update(table, change) => vec![self.table(table, "UPDATE").await?.described(change, false)?],
             Action::Delete(table, change) => vec![self.table(table, "DELETE").await?.described(change, false)?],

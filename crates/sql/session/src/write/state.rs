@@ -18,6 +18,7 @@ use galoo_query::visit::visit_relations;
 
 use super::{
     TEMP_SCHEMA,
+    correct::Correction,
     memory::Charge,
     syntax::Write,
     table::{OnCommit, Table},
@@ -29,7 +30,7 @@ use crate::{SqlError, catalog::PUBLIC};
 /// Maximum memory of a transaction's uncommitted events.
 pub(super) const EVENTS_BYTES_MAX: usize = 256 << 20;
 /// The memory that an event takes besides its text.
-const EVENT_BYTES: usize = 160;
+pub(super) const EVENT_BYTES: usize = 160;
 /// Maximum number of savepoints in a transaction. A further one releases the oldest.
 const SAVEPOINTS_MAX: usize = 1_000;
 /// Maximum number of statements that a commit repeats after a conflict.
@@ -59,13 +60,25 @@ pub(super) struct Logged {
     pub(super) tag: String,
 }
 
+#[derive(Debug, Clone)]
+struct Savepoint {
+    name: String,
+    tables: Tables,
+    /// The number of uncommitted events.
+    events: usize,
+    has_correction: bool,
+}
+
 #[derive(Debug, Default)]
 pub(super) struct State {
     pub(super) tables: Tables,
     /// The temporary tables at the last commit.
     committed: BTreeMap<String, Arc<Table>>,
-    /// The name, tables and number of events of each savepoint.
-    savepoints: VecDeque<(String, Tables, usize)>,
+    savepoints: VecDeque<Savepoint>,
+    /// The deletion or update of events. It precedes `events`, because its query cannot follow uncommitted ones.
+    pub(super) correction: Option<Correction>,
+    /// The warnings of writes that the client has not received. They outlast the transaction.
+    pub(super) warnings: Vec<SqlError>,
     events: Vec<Event>,
     pub(super) events_charge: Charge,
     /// The number of events that the transaction has stored already.
@@ -79,7 +92,12 @@ pub(super) struct State {
 }
 
 impl State {
+    /// Returns whether the transaction has uncommitted changes to events.
     pub(super) fn has_events(&self) -> bool {
+        self.has_new_events() || self.correction.is_some()
+    }
+
+    pub(super) fn has_new_events(&self) -> bool {
         !self.events.is_empty()
     }
 
@@ -140,11 +158,11 @@ impl State {
 
     fn begin(&mut self, temp: BTreeMap<String, Arc<Table>>) {
         let tables = Tables { temp: temp.clone(), lookups: BTreeMap::new() };
-        *self = Self { tables, committed: temp, ..Self::default() };
+        *self = Self { tables, committed: temp, warnings: std::mem::take(&mut self.warnings), ..Self::default() };
     }
 
     fn savepoint(&self, name: &str) -> Result<usize, SqlError> {
-        let found = self.savepoints.iter().rposition(|(saved_name, ..)| saved_name == name);
+        let found = self.savepoints.iter().rposition(|savepoint| savepoint.name == name);
         found.ok_or_else(|| {
             SqlError::new(sqlstate::INVALID_SAVEPOINT_SPECIFICATION, format!("savepoint \"{name}\" does not exist"))
         })
@@ -178,6 +196,11 @@ impl SessionWrites {
         })
     }
 
+    /// Removes and returns the warnings of writes, oldest first.
+    pub fn take_warnings(&self) -> Vec<SqlError> {
+        self.with(|state| std::mem::take(&mut state.warnings))
+    }
+
     /// Drops all temporary tables, outside a transaction block.
     pub fn discard_temp(&self) {
         self.with(|state| state.tables.temp.clear());
@@ -194,7 +217,12 @@ impl SessionWrites {
             if state.savepoints.len() == SAVEPOINTS_MAX {
                 state.savepoints.pop_front();
             }
-            state.savepoints.push_back((name.to_owned(), state.tables.clone(), state.events.len()));
+            state.savepoints.push_back(Savepoint {
+                name: name.to_owned(),
+                tables: state.tables.clone(),
+                events: state.events.len(),
+                has_correction: state.correction.is_some(),
+            });
         });
     }
 
@@ -208,7 +236,8 @@ impl SessionWrites {
         self.with(|state| {
             let at = state.savepoint(name)?;
             state.savepoints.truncate(at + 1);
-            let (_, tables, events) = state.savepoints[at].clone();
+            let Savepoint { tables, events, has_correction, .. } = state.savepoints[at].clone();
+            state.correction.take_if(|_| !has_correction);
             let first = events.min(state.events.len());
             let bytes: usize = state.events.drain(first..).map(|event| event_bytes(&event) + EVENT_BYTES).sum();
             state.events_charge.shrink(bytes);

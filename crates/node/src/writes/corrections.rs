@@ -1,0 +1,254 @@
+//! Corrections: deletes the events that a query has chosen, or replaces them with changed copies.
+//!
+//! Each shard takes its part in commands of limited size, and each command is atomic. A deletion is idempotent. A
+//! replacement is not, and it must not bring back an erased player's events. So the node first checks which originals
+//! are still visible, and the shard applies the command only if nothing has been hidden since.
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
+    time::Duration,
+};
+
+use futures::{StreamExt, stream};
+use galoo_proto::{
+    ClusterVersion, GameId, Seq, ShardId, Token, TokenRange,
+    command::{DeleteEvents, command::Body, outcome, rejection::Reason},
+    limits::{BATCH_BYTES_MAX, BATCH_EVENTS_MAX},
+    pipes::PipeKind,
+    validate::event_bytes,
+    value::Event,
+};
+use galoo_storage::{
+    deletion::encode_seqs,
+    rollup::{definition::versions::RollupVersions, maintain::rebuild},
+};
+use tokio::{
+    task::spawn_blocking,
+    time::{Instant, sleep, timeout},
+};
+use tracing::warn;
+
+use super::append::{all_kinds, check_events};
+use crate::{ErrorKind, NodeError, Writes, error::unexpected, replication::DriverError};
+
+/// Maximum events that one command deletes. Its bitmap takes at most ten bytes for each, and usually two or fewer.
+const DELETED_EVENTS_MAX: usize = 200_000;
+/// Maximum shards that one correction changes concurrently.
+const CONCURRENT_SHARDS_MAX: usize = 32;
+/// How long one command is retried.
+const RETRY_TIME_MAX: Duration = Duration::from_secs(30);
+const RETRY_DELAY: Duration = Duration::from_millis(50);
+/// How long a correction waits for the rebuilds of rollups to start. The rebuilder starts the remaining ones.
+const REBUILD_WAIT_MAX: Duration = Duration::from_secs(10);
+
+/// The deletion or replacement of one event.
+#[derive(Debug)]
+pub struct EventChange {
+    /// The token of the event's player.
+    pub token: Token,
+    /// The event's sequence number in that player's shard.
+    pub seq: Seq,
+    /// The event to store instead. It must have the same player.
+    pub replacement: Option<Box<Event>>,
+}
+
+/// The result of [`Writes::correct_events`].
+#[derive(Debug)]
+pub struct Corrected {
+    /// The number of changes that were applied or skipped.
+    pub done: usize,
+    /// The number of replacements that were skipped, because their original was deleted, replaced or erased first.
+    pub skipped: usize,
+    /// The first failure. Further changes may then have been applied.
+    pub failure: Option<NodeError>,
+}
+
+/// One correction, which the tasks of its shards share.
+struct Correction<'c> {
+    writes: &'c Arc<Writes>,
+    game: &'c str,
+    id: GameId,
+    done: AtomicUsize,
+    skipped: AtomicUsize,
+}
+
+/// Removes the changes of the next command from the end of `changes`, and returns them in reverse order.
+fn take_batch(changes: &mut Vec<EventChange>) -> Vec<EventChange> {
+    let mut batch = Vec::new();
+    let mut bytes = 0;
+    while let Some(change) = changes.pop() {
+        let events_max = if change.replacement.is_some() { BATCH_EVENTS_MAX } else { DELETED_EVENTS_MAX };
+        bytes += change.replacement.as_deref().map_or(0, event_bytes);
+        batch.push(change);
+        if batch.len() >= events_max || bytes >= BATCH_BYTES_MAX / 2 {
+            break;
+        }
+    }
+    batch
+}
+
+fn is_retryable(error: &NodeError) -> bool {
+    !matches!(error, NodeError::Stopping)
+        && matches!(
+            error.kind(),
+            ErrorKind::ResourceExhausted { .. } | ErrorKind::Unavailable | ErrorKind::OutcomeUnknown
+        )
+}
+
+impl Correction<'_> {
+    /// Applies the changes of one shard, oldest event first, so that a player's replacements keep their order.
+    async fn apply_shard(&self, mut changes: Vec<EventChange>) -> Result<(), NodeError> {
+        changes.sort_unstable_by_key(|change| std::cmp::Reverse(change.seq));
+        while !changes.is_empty() {
+            let mut batch = take_batch(&mut changes);
+            let deadline = Instant::now() + RETRY_TIME_MAX;
+            let mut may_be_applied = false;
+
+            // After a split, the batch needs a command for each half.
+            while let Some(first) = batch.first() {
+                match self.apply_part(first.token, &batch, &mut may_be_applied).await {
+                    Ok(range) => batch.retain(|change| !range.contains(change.token)),
+                    Err(error) if is_retryable(&error) && Instant::now() < deadline => sleep(RETRY_DELAY).await,
+                    Err(error) => return Err(error),
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Applies the changes in `batch` that belong to the shard of `token`, and returns that shard's range.
+    async fn apply_part(
+        &self,
+        token: Token,
+        batch: &[EventChange],
+        may_be_applied: &mut bool,
+    ) -> Result<TokenRange, NodeError> {
+        let game = self.writes.dispatcher.game(self.game).await?;
+        if game.record.id != self.id.0 {
+            return Err(NodeError::InvalidState(format!("game {:?} was replaced after the query", self.game)));
+        }
+        let (shard, range) = game.shards.find(token);
+        let mut part: Vec<_> = batch.iter().filter(|change| range.contains(change.token)).collect();
+        let count = part.len();
+
+        let mut command = DeleteEvents { range: Some(range.into()), ..DeleteEvents::default() };
+        if part.iter().any(|change| change.replacement.is_some()) {
+            command.hidden_hlc = Some(self.retain_visible(shard, token, &mut part).await?);
+            command.replacements = part.iter().filter_map(|change| change.replacement.as_deref()).cloned().collect();
+        }
+        if !command.replacements.is_empty() {
+            command.properties = all_kinds(check_events(&command.replacements)?.iter().flatten())?;
+        }
+
+        // Originals that an earlier attempt has replaced are no longer visible either.
+        let skipped = if *may_be_applied { 0 } else { count - part.len() };
+        if !part.is_empty() {
+            command.seqs = encode_seqs(part.iter().map(|change| change.seq));
+            let proposed = self.writes.dispatcher.propose(shard, Body::DeleteEvents(command)).await;
+            *may_be_applied |= proposed.as_ref().is_err_and(|error| error.kind() == ErrorKind::OutcomeUnknown);
+            let outcome = proposed?;
+            match &outcome.result {
+                Some(outcome::Result::Done(_)) => {}
+                Some(outcome::Result::Rejected(rejection))
+                    if matches!(rejection.reason(), Reason::Reroute | Reason::PreconditionFailed) =>
+                {
+                    return Err(changing(shard));
+                }
+                _ => return Err(unexpected(shard, &outcome)),
+            }
+        }
+        self.done.fetch_add(count, Ordering::Relaxed);
+        self.skipped.fetch_add(skipped, Ordering::Relaxed);
+        Ok(range)
+    }
+
+    /// Removes the changes whose event the shard no longer has. Returns the time of its last erasure or deletion.
+    async fn retain_visible(
+        &self,
+        shard: ShardId,
+        token: Token,
+        part: &mut Vec<&EventChange>,
+    ) -> Result<u64, NodeError> {
+        let opened = self.writes.reads.open_views(self.game, Some(&[token]), &Default::default()).await?;
+        // A view from after a split would lack the events of the other half.
+        let is_whole = |view: &galoo_storage::view::View| {
+            view.shard() == shard && part.iter().all(|change| view.range().contains(change.token))
+        };
+        let view = opened.views.into_iter().find(is_whole).ok_or_else(|| changing(shard))?;
+        let last_hidden = view.last_hidden();
+        let seqs: Vec<_> = part.iter().map(|change| change.seq).collect();
+        let visible = spawn_blocking(move || view.has_events(&seqs)).await.map_err(|_| NodeError::Stopping)??;
+        let mut visible = visible.into_iter();
+        part.retain(|_| visible.next() == Some(true));
+        Ok(last_hidden.0)
+    }
+}
+
+fn changing(shard: ShardId) -> NodeError {
+    NodeError::Unavailable { shard, reason: DriverError::NotReady("a split, an erasure or a deletion has changed it") }
+}
+
+impl Writes {
+    /// Returns the id of a game whose events are about to be chosen for a correction.
+    ///
+    /// # Errors
+    /// The cluster version is below 3.
+    pub async fn begin_correction(&self, game: &str) -> Result<GameId, NodeError> {
+        self.local.require_version(ClusterVersion::V3, "deleting or updating events")?;
+        Ok(GameId(self.dispatcher.game(game).await?.record.id))
+    }
+
+    /// Describes what a correction cannot change. `earliest_ms` is the earliest time of its events.
+    pub async fn correction_receipt(&self, game: &str, earliest_ms: i64) -> Result<Vec<String>, NodeError> {
+        let views = self.reads.game_views(game).await?;
+        let rollups = spawn_blocking(move || -> galoo_storage::Result<Vec<String>> {
+            let uncorrected = |RollupVersions { newest, .. }: RollupVersions| {
+                let from_ms = rebuild::correctable_from(&views, &newest).filter(|from_ms| earliest_ms < *from_ms)?;
+                Some(format!(
+                    "rollup {:?} is not corrected in its buckets before {from_ms} (Unix ms), which have lost events \
+                     to retention",
+                    newest.name
+                ))
+            };
+            Ok(RollupVersions::all(&views)?.into_iter().filter_map(uncorrected).collect())
+        });
+        let mut receipt = rollups.await.map_err(|_| NodeError::Stopping)??;
+
+        let meta = self.local.meta();
+        let sinks = meta.pipes().filter(|pipe| pipe.game == game && pipe.is(PipeKind::Sink));
+        receipt.extend(
+            sinks.map(|sink| format!("sink {:?} does not retract the events that it has delivered", sink.name)),
+        );
+        let tables = meta.game(game).into_iter().flat_map(|record| &record.published_tables);
+        receipt.extend(tables.map(|table| format!("Iceberg table {:?} keeps the events that it has", table.location)));
+        Ok(receipt)
+    }
+
+    /// Applies changes to distinct events of the game with the `id` from [`Self::begin_correction`], and starts the
+    /// rebuild of its rollups.
+    pub async fn correct_events(self: &Arc<Self>, game: &str, id: GameId, changes: Vec<EventChange>) -> Corrected {
+        let routed = match self.dispatcher.game(game).await {
+            Ok(routed) => routed,
+            Err(failure) => return Corrected { done: 0, skipped: 0, failure: Some(failure) },
+        };
+        let mut by_shard: Vec<Vec<EventChange>> = routed.shards.iter().map(|_| Vec::new()).collect();
+        for change in changes {
+            by_shard[routed.shards.position(change.token)].push(change);
+        }
+
+        // One shard's failure does not cancel the others, so that the count of applied changes is exact for them.
+        let (done, skipped) = Default::default();
+        let correction = Correction { writes: self, game, id, done, skipped };
+        let shards: Vec<_> = by_shard.into_iter().map(|changes| correction.apply_shard(changes)).collect();
+        let results: Vec<_> = stream::iter(shards).buffer_unordered(CONCURRENT_SHARDS_MAX).collect().await;
+
+        if let Ok(Err(failure)) = timeout(REBUILD_WAIT_MAX, self.rebuild_missed_rollups(game, None)).await {
+            warn!(game, %failure, "rollup rebuild after a deletion failed; retrying");
+        }
+        let failure = results.into_iter().find_map(Result::err);
+        Corrected { done: correction.done.into_inner(), skipped: correction.skipped.into_inner(), failure }
+    }
+}

@@ -1,0 +1,217 @@
+//! Runs `DELETE` and `UPDATE` on `events`.
+//!
+//! Each becomes a query that returns the player and the sequence number of every affected event, and for `UPDATE` the
+//! columns of its replacement. The transaction holds the result until it commits, so a rollback makes it a dry run.
+
+use datafusion::arrow::{
+    array::{AsArray, RecordBatch},
+    compute::cast as cast_array,
+    datatypes::{DataType, Int64Type, TimeUnit, TimestampMillisecondType},
+};
+use futures::TryStreamExt;
+use galoo_node::EventChange;
+use galoo_pgtypes::sqlstate;
+use galoo_proto::{GameId, Seq, Token, access::is_reserved, validate::event_bytes};
+
+use super::{
+    Writer,
+    convert::datum,
+    events::EventColumns,
+    insert::{cast, kinds_of},
+    memory::Charge,
+    run::{EVENTS, Found, Run, not_writable, quoted},
+    state::{EVENT_BYTES, EVENTS_BYTES_MAX},
+    syntax::{Change, Name},
+    unsupported,
+    visible::Entries,
+};
+use crate::{
+    SnapshotScope, SqlError,
+    access::{Action, DENIED, Permission},
+};
+
+/// The columns that identify an event. They come first in the query.
+const KEY_COLUMNS: [&str; 3] = ["seq", "player_id", "event_time"];
+
+/// The uncommitted result of a `DELETE` or `UPDATE` on `events`.
+#[derive(Debug)]
+pub(super) struct Correction {
+    game: GameId,
+    changes: Vec<EventChange>,
+    /// The earliest time of the events, in Unix milliseconds.
+    earliest_ms: i64,
+    audit_action: &'static str,
+    charge: Charge,
+}
+
+impl Correction {
+    /// Adds the events of a query's rows. `columns` builds the replacements of an `UPDATE`.
+    fn add(&mut self, run: &Run<'_>, batch: &RecordBatch, columns: Option<&EventColumns>) -> Result<(), SqlError> {
+        let kinds = kinds_of(batch.schema_ref())?;
+        let seqs = cast_array(batch.column(0), &DataType::Int64)?;
+        let players = cast_array(batch.column(1), &DataType::Utf8View)?;
+        let times = cast_array(batch.column(2), &DataType::Timestamp(TimeUnit::Millisecond, None))?;
+        let times = times.as_primitive::<TimestampMillisecondType>().values();
+        self.earliest_ms = times.iter().copied().fold(self.earliest_ms, i64::min);
+
+        let mut bytes = batch.num_rows() * size_of::<EventChange>();
+        for (row, seq) in seqs.as_primitive::<Int64Type>().values().iter().enumerate() {
+            let mut replacement = None;
+            if let Some(columns) = columns {
+                let values = batch.columns().iter().zip(&kinds).skip(1);
+                let values = values.map(|(array, kind)| datum(array.as_ref(), row, *kind));
+                let event = columns.event(values.collect::<Result<_, _>>()?, &run.zone)?;
+                bytes += event_bytes(&event) + EVENT_BYTES;
+                replacement = Some(Box::new(event));
+            }
+            let token = Token::of(players.as_string_view().value(row));
+            self.changes.push(EventChange { token, seq: Seq(seq.cast_unsigned()), replacement });
+        }
+
+        if self.charge.bytes() + bytes > EVENTS_BYTES_MAX {
+            let message = format!("the events that one statement changes may take at most {EVENTS_BYTES_MAX} bytes");
+            return Err(SqlError::new(sqlstate::PROGRAM_LIMIT_EXCEEDED, message)
+                .with_hint("nothing was changed; divide the statement, for example by event_time"));
+        }
+        self.charge.grow(bytes)
+    }
+}
+
+fn audit_action(change: &Change) -> &'static str {
+    if change.assignments.is_empty() { "delete_events" } else { "update_events" }
+}
+
+impl Run<'_> {
+    /// Returns whether a statement's target is `events`.
+    pub(super) async fn is_events(&self, name: &Name) -> Result<bool, SqlError> {
+        Ok(name.table == EVENTS && matches!(self.find(self.schema_of(name)?, EVENTS).await?, Found::Events))
+    }
+
+    /// Authorizes a correction, and returns its query. For an `UPDATE`, it also returns the meaning of the columns
+    /// after the first. Unless the query `runs`, it casts the new values, which gives parameters their types.
+    pub(super) async fn correction_query(
+        &self,
+        change: &Change,
+        runs: bool,
+    ) -> Result<(String, Option<EventColumns>), SqlError> {
+        let verb = if change.assignments.is_empty() { "DELETE" } else { "UPDATE" };
+        let Some(filter) = &change.filter else {
+            let hint = "add a WHERE clause; to change all events, write WHERE true";
+            return Err(not_writable(&format!("{verb} without WHERE"), EVENTS).with_hint(hint));
+        };
+        self.writer.authorize_correction(audit_action(change)).await?;
+        self.check_writable(verb)?;
+
+        let is_assigned = |column: &str| change.assignments.iter().any(|(name, _)| name == column);
+        if let Some(column) = KEY_COLUMNS.into_iter().chain(["ingest_time"]).find(|column| is_assigned(column)) {
+            return Err(unsupported(&format!("updating the {column} of events"))
+                .with_hint("only event_type and properties can change; insert new events and delete the old ones"));
+        }
+
+        let mut names = KEY_COLUMNS.map(str::to_owned).to_vec();
+        if !change.assignments.is_empty() {
+            names.extend(["event_type", "properties"].into_iter().filter(|name| !is_assigned(name)).map(str::to_owned));
+        }
+        let alias = quoted(&change.alias);
+        let mut items: Vec<_> = names.iter().map(|name| format!("{alias}.{name}")).collect();
+        let mut columns = None;
+        if !change.assignments.is_empty() {
+            names.extend(change.assignments.iter().map(|(name, _)| name.clone()));
+            let updated = EventColumns::new(&names[1..], &*self.event_schema().await?, false, 0)?.removing_nulls();
+            for (_, value) in &change.assignments {
+                let kind = updated.kind(items.len() - 1).filter(|_| !runs);
+                items.push(format!("{} AS \"galoo {}\"", cast(value.as_deref().unwrap_or("NULL"), kind), items.len()));
+            }
+            columns = Some(updated);
+        }
+
+        // The schema keeps a query of the `WITH` clause from taking the table's place.
+        let others = change.from.as_ref().map(|from| format!(", {from}")).unwrap_or_default();
+        Ok((format!("SELECT {} FROM public.{EVENTS} AS {alias}{others} WHERE ({filter})", items.join(", ")), columns))
+    }
+
+    /// Chooses the events of a correction, leaves it to the commit, and returns their number.
+    pub(super) async fn correct(&self, change: &Change) -> Result<usize, SqlError> {
+        let (sql, columns) = self.correction_query(change, true).await?;
+        let backend = self.writer.backend()?;
+        let name = &self.writer.identity.database;
+
+        // Sequence numbers are valid only in the game that the query reads, which a restore can replace. A
+        // transaction's snapshot may be older than this statement.
+        let mut game = backend.begin_correction(name).await?;
+        let (planned, _) = self.plan(&sql, Entries::new(), true).await?;
+        if let SnapshotScope::Transaction(snapshot) = self.writer.scope()
+            && let Some(view) = snapshot.0.get().and_then(|views| views.first())
+        {
+            game = GameId(view.state().game);
+        }
+
+        let mut correction = Correction {
+            game,
+            changes: Vec::new(),
+            earliest_ms: i64::MAX,
+            audit_action: audit_action(change),
+            charge: Charge::default(),
+        };
+        let mut stream = self.stream(planned).await?;
+        while let Some(batch) = stream.try_next().await? {
+            correction.add(self, &batch, columns.as_ref())?;
+        }
+        drop(stream);
+
+        // As in PostgreSQL, an event that joins several rows is changed once.
+        correction.changes.sort_unstable_by_key(|change| (change.token, change.seq));
+        correction.changes.dedup_by_key(|change| (change.token, change.seq));
+        let count = correction.changes.len();
+        if count > 0 {
+            let receipt = backend.correction_receipt(name, correction.earliest_ms).await?;
+            self.writer.state(|state| {
+                state.warnings.extend(receipt.into_iter().map(|line| SqlError::new(sqlstate::WARNING, line)));
+                state.correction = Some(correction);
+            });
+        }
+        Ok(count)
+    }
+}
+
+impl Writer<'_> {
+    /// Checks that the client may correct events. Audits a denial.
+    async fn authorize_correction(self, audit_action: &str) -> Result<(), SqlError> {
+        let access = &self.identity.access;
+        let game = &self.identity.database;
+        let result = access.require(Permission::Game(game, Action::Repair)).await;
+        if let Some(error) = result.as_ref().err().filter(|error| error.code == DENIED) {
+            access.audit(audit_action, game, "").finish(Some(error.clone())).await;
+        }
+        result
+    }
+
+    /// Applies and audits the transaction's correction, if it has one.
+    pub(super) async fn apply_correction(self) -> Result<(), SqlError> {
+        let Some(correction) = self.state(|state| state.correction.take()) else { return Ok(()) };
+        let Correction { game, changes, audit_action, charge: _charge, .. } = correction;
+        let access = &self.identity.access;
+        let name = &self.identity.database;
+        self.authorize_correction(audit_action).await?;
+        if changes.iter().filter_map(|change| change.replacement.as_deref()).any(is_reserved) {
+            access.require(Permission::Game(name, Action::Write)).await?;
+        }
+
+        // The entry omits the condition, which may name players.
+        let count = changes.len();
+        let audit = access.audit(audit_action, name, &format!("{count} events"));
+        let result = self.backend()?.correct(name, game, changes).await;
+        audit.finish(result.as_ref().err().cloned()).await;
+
+        let skipped = result?;
+        self.state(|state| {
+            state.stored_events += count - skipped;
+            if skipped > 0 {
+                let message =
+                    format!("{skipped} of {count} events were not updated: they were deleted or updated first");
+                state.warnings.push(SqlError::new(sqlstate::WARNING, message));
+            }
+        });
+        Ok(())
+    }
+}
