@@ -23,10 +23,11 @@ use galoo_import::{
     dead_letter::{DeadLetters, default_path},
     detect::MappingOptions,
     format::{DecimalMark, Delimiter, Format, FormatOptions, TextEncoding},
-    input::{Input, InputError},
+    input::{Input, InputError, Opener},
     mapper::{Batch, Mapper, Rules},
     plan::PlanOptions,
     read_back::LineSet,
+    revision::Revision,
     time_format::TimeFormat,
     timestamp::TimeUnitOption,
     vendor::VendorOption,
@@ -123,6 +124,20 @@ fn refused(error: impl std::fmt::Display) -> Failure {
     Failure::Refused(error.to_string())
 }
 
+/// Describes an input that an earlier release cannot have imported with the present options.
+fn other_options(name: &str) -> Failure {
+    Failure::Refused(format!(
+        "an earlier version of Galoo imported {name} with other field options, so this import stored \
+         nothing.\n{HOW_TO_STORE}"
+    ))
+}
+
+/// Maps the first batch of `input`.
+fn first_batch(input: &Input, rules: Rules) -> Result<Option<Batch>, Failure> {
+    let mut mapper = Mapper::new(&input.plan, rules).map_err(refused)?;
+    Ok(input.first.as_ref().and_then(|run| mapper.map_run(run).into_iter().next()))
+}
+
 /// Describes lines that the shards skipped as duplicates, but that are not stored.
 fn missing_failure(missing: &LineSet) -> Failure {
     Failure::Refused(format!(
@@ -171,6 +186,7 @@ pub(super) struct Progress {
 pub(super) struct Import {
     args: ImportArgs,
     input: Input,
+    opener: Opener,
 }
 
 impl ImportArgs {
@@ -202,8 +218,8 @@ impl ImportArgs {
         &self.game
     }
 
-    /// Opens a file and detects its format and fields. A compressed file is first read to its end to verify it.
-    fn open(&self, file: &Path) -> Result<Input, InputError> {
+    /// Prepares to open a file with these options.
+    fn opener(&self, file: &Path) -> Result<Opener, InputError> {
         let fields = MappingOptions {
             player_field: self.player_field.clone(),
             time_field: self.time_field.clone(),
@@ -212,8 +228,9 @@ impl ImportArgs {
             id_field: self.id_field.clone(),
         };
         let Self { format, encoding, delimiter, decimal, .. } = *self;
-        let plan = PlanOptions { fields, time_format: self.time_format.clone(), vendor: self.from };
-        Input::open(file, self.source.as_deref(), FormatOptions { format, encoding, delimiter, decimal }, &plan)
+        let plan =
+            PlanOptions { fields, time_format: self.time_format.clone(), vendor: self.from, ..PlanOptions::default() };
+        Ok(Opener::new(file, self.source.as_deref(), FormatOptions { format, encoding, delimiter, decimal }, &plan)?)
     }
 
     /// Prepares the dead-letter file, which by default is named after `name`.
@@ -225,14 +242,15 @@ impl ImportArgs {
 impl Import {
     /// Opens the first file of `args`.
     pub(super) fn open(args: ImportArgs) -> Result<Self, Failure> {
-        let input = args.open(args.files.first().context("no file to import")?).map_err(refused)?;
-        Ok(Self { args, input })
+        let opener = args.opener(args.files.first().context("no file to import")?).map_err(refused)?;
+        let input = opener.open(Revision::Current).map_err(refused)?;
+        Ok(Self { args, input, opener })
     }
 
     /// Sends all events to an existing game, and calls `on_progress` with the progress after each run.
     pub(super) async fn send(self, client: &Client, on_progress: impl FnMut(Progress)) -> Result<Imported, Failure> {
         let mut dead_letters = self.args.dead_letters(&self.input.name)?;
-        let imported = send(self.input, client, self.args.game(), &mut dead_letters, on_progress).await?;
+        let imported = send(self.input, self.opener, client, self.args.game(), &mut dead_letters, on_progress).await?;
         dead_letters.finish().context(CANNOT_REJECT)?;
         Ok(imported)
     }
@@ -241,49 +259,30 @@ impl Import {
 /// Sends the events of `input` to an existing game, and calls `on_progress` with the progress after each run.
 async fn send(
     input: Input,
+    opener: Opener,
     client: &Client,
     game: &str,
     dead_letters: &mut DeadLetters,
     mut on_progress: impl FnMut(Progress),
 ) -> Result<Imported, Failure> {
-    // An earlier import of this input may have used either set of mapping rules, so map the first batch under each of
-    // them to recognize it.
-    let first_batch = |rules: Rules| -> Result<_, Failure> {
-        let mut mapper = Mapper::new(&input.plan, rules).map_err(refused)?;
-        Ok(input.first.as_ref().and_then(|run| mapper.map_run(run).into_iter().next()))
-    };
-    let first_content = |rules: Rules| first_batch(rules).map(|batch| batch.map(|batch| batch.content));
-    let first = first_content(Rules::Extended)?;
-    let first_basic = if input.is_verbatim { first_content(Rules::BasicRecorded)? } else { None };
-    let unconfirmed =
-        if input.is_verbatim && !input.plan.suits_basic_rules() { first_batch(Rules::Basic)? } else { None };
-
     // Continue an earlier import under its own rules, so that its lines map to the same events again.
-    let own_key = input.own_key.clone();
-    let name = input.name.clone();
-    let prefix = input.prefix.clone();
-    let history = History::open(client, game, own_key, &name, &prefix, first.as_ref(), first_basic.as_ref()).await?;
-    let rules = match (history.is_basic && input.is_verbatim, &history.manifest) {
-        (false, _) => Rules::Extended,
-        (true, Some(_)) => Rules::BasicRecorded,
-        (true, None) => Rules::Basic,
-    };
+    let (history, input) = History::open(client, game, input, opener).await?;
+    let rules = history.rules;
+    let is_unconfirmed = rules == Rules::Basic && !input.plan.suits_basic_rules();
+    let unconfirmed = if is_unconfirmed { first_batch(&input, rules)? } else { None };
 
     // Release 0.1.0 cannot have read the input with these options, and it recorded no fields. Unless the fields turn
     // out to be the same, the lines that it stored would be taken for repairs.
-    if rules == Rules::Basic
-        && let Some(batch) = unconfirmed
+    if let Some(batch) = unconfirmed
         && !is_any_stored(client, game, batch.events).await?
     {
-        return Err(refused(format!(
-            "an earlier version of Galoo imported {name} with other field options, so this import stored \
-             nothing.\n{HOW_TO_STORE}"
-        )));
+        return Err(other_options(&input.name));
     }
 
     let mapper = Mapper::new(&input.plan, rules).map_err(refused)?;
     let source = history.source.clone();
     let reuses_name = history.reuses_name;
+    let keeps_mapping = history.keeps_mapping;
     let meter = input.meter.clone();
     let mut sender = Sender::open(client, game, &source, history.manifest.is_some()).await?;
 
@@ -319,6 +318,9 @@ async fn send(
     let mut imported = reader.await.context("the reader thread failed")?;
     imported.source = source;
     imported.reuses_name = reuses_name;
+    if keeps_mapping {
+        imported.warn_of_earlier_mapping();
+    }
     imported.finish(report, &results.read_back.unverified);
     Ok(imported)
 }

@@ -1,6 +1,11 @@
 //! Opens one input: detects its format, reads its first run and makes its plan.
 
-use std::{path::Path, sync::Arc};
+use std::{
+    fs::File,
+    io::{self, Read},
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
 use bytes::Bytes;
 
@@ -8,10 +13,13 @@ use crate::{
     compression::Meter,
     detect::DetectError,
     format::{self, Format, FormatOptions, Opened},
+    identity::base_name,
     json::Members,
     mapping::shown,
     plan::{Plan, PlanOptions},
     repair,
+    replay::Replay,
+    revision::Revision,
     runs::{Run, RunReader},
     source::{Line, Source, SourceError},
 };
@@ -54,6 +62,64 @@ pub struct Input {
     pub runs: RunReader,
 }
 
+/// Opens one input any number of times, under any revision of the rules.
+///
+/// The bytes read from a pipe are retained until only one [`Input`] remains, so drop the opener before reading on.
+pub struct Opener {
+    path: PathBuf,
+    source_name: Option<String>,
+    format: FormatOptions,
+    options: PlanOptions,
+    /// The name and the content of an input that is not a regular file.
+    pipe: Option<(String, Replay)>,
+}
+
+impl Opener {
+    /// Prepares to read the file at `path`, or standard input if it is `-`. `source_name` is the value of `--source`.
+    ///
+    /// # Errors
+    /// A pipe cannot be opened, or standard input has no `source_name`.
+    pub fn new(
+        path: &Path,
+        source_name: Option<&str>,
+        format: FormatOptions,
+        options: &PlanOptions,
+    ) -> Result<Self, SourceError> {
+        let pipe = if path.as_os_str() == "-" {
+            if source_name.is_none() {
+                return Err(SourceError::StdinNeedsName);
+            }
+            let input: Box<dyn Read + Send> = Box::new(io::stdin());
+            Some(("standard input".to_owned(), Replay::new(input)))
+        } else if path.metadata().is_ok_and(|metadata| !metadata.is_file()) {
+            let file = File::open(path).map_err(|source| SourceError::Open { path: path.to_owned(), source })?;
+            Some((base_name(path), Replay::new(Box::new(file))))
+        } else {
+            None
+        };
+        let source_name = source_name.map(str::to_owned);
+        Ok(Self { path: path.to_owned(), source_name, format, options: options.clone(), pipe })
+    }
+
+    /// Opens the input from its start. A compressed file is verified each time.
+    ///
+    /// # Errors
+    /// See [`InputError`]. An empty input is accepted if the options specify everything.
+    pub fn open(&self, revision: Revision) -> Result<Input, InputError> {
+        self.read_start(revision)
+    }
+
+    fn read_start(&self, revision: Revision) -> Result<Input, InputError> {
+        let source_name = self.source_name.as_deref();
+        let source = match &self.pipe {
+            Some((name, pipe)) => Source::from_reader(name, Box::new(pipe.clone()), None, source_name)?,
+            None => Source::open(&self.path, source_name)?,
+        };
+        let options = PlanOptions { revision, ..self.options.clone() };
+        Input::of_source(source, self.format, options)
+    }
+}
+
 impl Input {
     /// Opens the file at `path`, or standard input if it is `-`. `source_name` is the value of `--source`.
     ///
@@ -65,7 +131,10 @@ impl Input {
         format: FormatOptions,
         options: &PlanOptions,
     ) -> Result<Self, InputError> {
-        let source = Source::open(path, source_name)?;
+        Opener::new(path, source_name, format, options)?.open(options.revision)
+    }
+
+    fn of_source(source: Source, format: FormatOptions, options: PlanOptions) -> Result<Self, InputError> {
         let name = source.name().to_owned();
         let prefix = source.prefix();
         let meter = source.meter();
@@ -73,7 +142,7 @@ impl Input {
         let total_bytes = source.total_bytes();
 
         // Only the first run is sampled to detect the fields.
-        let Opened { format, is_verbatim, records } = format::open(source, format, options)?;
+        let Opened { format, is_verbatim, records } = format::open(source, format, &options)?;
         let mut runs = RunReader::of_records(records);
         let first = runs.next_run()?;
         let lines = || first.iter().flat_map(Run::lines);
@@ -82,7 +151,7 @@ impl Input {
 
         // A detection error is only useful if an option is invalid or the sample has a valid record. Otherwise the
         // first malformed line explains the failure better.
-        let plan = match Plan::new(options, &texts, format == Format::Csv) {
+        let plan = match Plan::new(&options, &texts, format == Format::Csv) {
             Ok(plan) => plan,
             Err(error @ DetectError::FieldName(_)) => return Err(error.into()),
             Err(error) if texts.iter().any(|text| flaw(Line::Text(text)).is_none()) => return Err(error.into()),
@@ -120,3 +189,7 @@ mod tests;
 #[cfg(test)]
 #[path = "input_doubt_tests.rs"]
 mod doubt_tests;
+
+#[cfg(test)]
+#[path = "input_revision_tests.rs"]
+mod revision_tests;

@@ -9,7 +9,8 @@
 //!
 //! [`input`] assembles these stages for one file. [`detect`] and [`mapping`] are the *basic rules*, those of release
 //! 0.1.0. [`plan`] and [`mapper`] extend them. The results of the basic rules must never change, because an input that
-//! was first imported under them is recognized by the events that they produce.
+//! was first imported under them is recognized by the events that they produce. The same holds
+//! for each released [`revision`] of the extended rules.
 //!
 //! [`manifest`] and [`read_back`] determine which lines an earlier import has stored. [`message`] applies the field
 //! mapping to the records of a topic.
@@ -41,6 +42,8 @@ pub mod paths;
 pub mod plan;
 pub mod read_back;
 mod repair;
+mod replay;
+pub mod revision;
 pub mod runs;
 mod sample;
 mod scanner;

@@ -17,6 +17,7 @@
 //! ```text
 //! file:/imports/{hash of the source's group}:1:{source}.{hash of the first event}     marks a source as recorded
 //! file:/imports/{hash of the source's group}:2:{source}                               marks the extended rules
+//! file:/imports/{hash of the source's group}:3:{source}                               marks their revision of 0.3.0
 //! file:/manifest/{source}/{run / 64}:1:{record};{record}...
 //! source:/repairs/{source}/{run / 4096}                                               the producer of repairs
 //!
@@ -234,6 +235,12 @@ impl Manifest {
     /// registered before the source itself, because a source without it was imported under the basic rules.
     pub fn rules_marker(&self) -> String {
         format!("{}:2:{}", self.marker_group, self.source)
+    }
+
+    /// Returns the id that marks the source as imported under the current [revision](crate::revision) of the extended
+    /// rules. It must be registered before the source itself. Earlier releases ignore it.
+    pub fn revision_marker(&self) -> String {
+        format!("{}:3:{}", self.marker_group, self.source)
     }
 
     /// Returns whether the source's first event is in the run `first`. Only then can that run continue the source.

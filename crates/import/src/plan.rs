@@ -15,6 +15,7 @@ use crate::{
     fields::{FieldPath, Fields, Found, Role},
     mapping::{shown, time_text},
     names, repair,
+    revision::Revision,
     sample::Sample,
     time_format::TimeFormat,
     vendor::{VENDORS, Vendor, VendorOption},
@@ -32,6 +33,8 @@ pub struct PlanOptions {
     pub time_format: TimeFormat,
     /// `--from`.
     pub vendor: VendorOption,
+    /// The rules to apply.
+    pub revision: Revision,
 }
 
 /// The fields for one role. In each line, the first one with a value counts.

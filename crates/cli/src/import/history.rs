@@ -4,16 +4,20 @@
 
 use std::time::Duration;
 
+use anyhow::Context;
 use futures::future::try_join_all;
 use galoo_client::Client;
 use galoo_import::{
     identity,
+    input::{Input, Opener},
     manifest::{self, Manifest, RunContent, RunRecord},
+    mapper::Rules,
+    revision::Revision,
 };
 use galoo_proto::ids::producer_group;
 use tokio::{sync::mpsc, time::Instant};
 
-use super::{Batch, CONFLICT_CAUSES, HOW_TO_STORE};
+use super::{Batch, CONFLICT_CAUSES, HOW_TO_STORE, first_batch, other_options, refused};
 use crate::Failure;
 
 /// Maximum number of runs that are recorded together. Their records normally fit in one id.
@@ -31,64 +35,146 @@ pub(super) struct History {
     pub(super) manifest: Option<Manifest>,
     /// Whether the input is new, although a file with the same name was imported before.
     pub(super) reuses_name: bool,
-    /// Whether the source was first imported under the basic rules.
-    pub(super) is_basic: bool,
+    /// The rules under which the source was first imported.
+    pub(super) rules: Rules,
+    /// Whether the input keeps the mapping of an earlier release, although the current one starts with other events.
+    pub(super) keeps_mapping: bool,
     /// The group of the most recently read page, and its records.
     page: (String, Vec<RunRecord>),
 }
 
+/// The sources with an input's name, and their markers.
+struct Listing {
+    sources: Vec<String>,
+    markers: Vec<String>,
+}
+
+impl Listing {
+    async fn read(client: &Client, game: &str, own_key: &str) -> Result<Self, Failure> {
+        // A marker is registered before its source, so listing in this order finds the marker of every known source.
+        let sources = client.list_producers(game, producer_group(own_key)).await?;
+        let markers = client.list_producers(game, Manifest::of(own_key).marker_group()).await?;
+        Ok(Self { sources, markers })
+    }
+
+    /// Returns the source that has the identity of an input.
+    fn identify(&self, own_key: &str, name: &str, prefix: &[u8]) -> Option<String> {
+        let own = self.sources.iter().find(|key| key.as_str() == own_key);
+        own.cloned().or_else(|| identity::choose(&self.sources, name, prefix))
+    }
+
+    /// Returns whether the source `key` was first imported under the current revision of the rules.
+    fn is_current(&self, key: &str) -> bool {
+        self.markers.contains(&Manifest::of(key).revision_marker())
+    }
+
+    /// Returns the rules under which the source `key` was first imported, given the input that continues it.
+    fn rules(&self, key: &str, is_verbatim: bool) -> Rules {
+        let manifest = Manifest::of(key);
+        if self.markers.contains(&manifest.rules_marker()) || !is_verbatim {
+            Rules::Extended
+        } else if manifest.is_marked(&self.markers) {
+            Rules::BasicRecorded
+        } else {
+            Rules::Basic
+        }
+    }
+
+    /// Returns whether `first`, the first batch of an input, has the recorded events of the source `key`.
+    async fn is_continued(&self, client: &Client, game: &str, key: &str, first: &RunContent) -> Result<bool, Failure> {
+        let manifest = Manifest::of(key);
+        Ok(manifest.starts_in(&self.markers, first)
+            && first.continues(&read_page(client, game, &manifest.page(0)).await?))
+    }
+}
+
+/// Opens an input under the rules of earlier releases, on a blocking thread.
+async fn open_earlier(opener: Opener) -> Result<Result<Input, Failure>, Failure> {
+    let opened = tokio::task::spawn_blocking(move || opener.open(Revision::Earlier)).await;
+    Ok(opened.context("the reader thread failed")?.map_err(refused))
+}
+
+/// Returns whether an earlier release imported an input. A game that cannot be read has no such import.
+pub(super) async fn is_earlier_import(client: &Client, game: &str, own_key: &str, name: &str, prefix: &[u8]) -> bool {
+    let Ok(listing) = Listing::read(client, game, own_key).await else { return false };
+    listing.identify(own_key, name, prefix).is_some_and(|key| !listing.is_current(&key))
+}
+
 impl History {
-    /// Chooses the source to import under. `own_key` is used if the input continues no earlier import. `first` is
-    /// the content of the first batch, and `first_basic` its content under the basic rules, if they can read the input.
+    /// Chooses the source to import under, and returns the input under the revision of the rules that this source has.
+    /// `input` is replaced with one from `opener` if an earlier release imported it.
     pub(super) async fn open(
         client: &Client,
         game: &str,
-        own_key: String,
-        name: &str,
-        prefix: &[u8],
-        first: Option<&RunContent>,
-        first_basic: Option<&RunContent>,
-    ) -> Result<Self, Failure> {
-        // A marker is registered before its source, so listing in this order finds the marker of every known source.
-        let existing = client.list_producers(game, producer_group(&own_key)).await?;
-        let markers = client.list_producers(game, Manifest::of(&own_key).marker_group()).await?;
+        mut input: Input,
+        opener: Opener,
+    ) -> Result<(Self, Input), Failure> {
+        let own_key = input.own_key.clone();
+        let listing = Listing::read(client, game, &own_key).await?;
+        let first = first_batch(&input, Rules::Extended)?;
+        let content = first.as_ref().map(|batch| &batch.content);
 
-        let mut earlier =
-            if existing.contains(&own_key) { Some(own_key.clone()) } else { identity::choose(&existing, name, prefix) };
-        if earlier.is_none() {
-            // A repair within the first MiB changes the file's identity, but not its recorded events.
-            for key in &existing {
-                let manifest = Manifest::of(key);
-                let comparable = if markers.contains(&manifest.rules_marker()) { first } else { first_basic };
-                if let Some(first) = comparable
-                    && manifest.starts_in(&markers, first)
-                    && first.continues(&read_page(client, game, &manifest.page(0)).await?)
-                {
-                    earlier = Some(key.clone());
-                    break;
+        // A repair within the first MiB changes the file's identity, but not its recorded events.
+        let mut continued = listing.identify(&own_key, &input.name, &input.prefix);
+        for key in &listing.sources {
+            if continued.is_none()
+                && listing.is_current(key)
+                && let Some(content) = content
+                && listing.is_continued(client, game, key, content).await?
+            {
+                continued = Some(key.clone());
+            }
+        }
+
+        let earlier_keys: Vec<&String> = listing.sources.iter().filter(|key| !listing.is_current(key)).collect();
+        if continued.as_ref().is_some_and(|key| !listing.is_current(key)) {
+            input = open_earlier(opener).await?.map_err(|_| other_options(&input.name))?;
+        } else if continued.is_none() && !earlier_keys.is_empty() {
+            // If the earlier rules cannot read the input, it is not a repaired version of a file that they imported.
+            let earlier = open_earlier(opener).await?.ok();
+            if let Some(earlier) = earlier {
+                let extended = first_batch(&earlier, Rules::Extended)?;
+                let basic = if earlier.is_verbatim { first_batch(&earlier, Rules::BasicRecorded)? } else { None };
+                for key in earlier_keys {
+                    let is_extended = listing.rules(key, earlier.is_verbatim) == Rules::Extended;
+                    let comparable = if is_extended { &extended } else { &basic };
+                    if let Some(batch) = comparable
+                        && listing.is_continued(client, game, key, &batch.content).await?
+                    {
+                        continued = Some(key.clone());
+                        break;
+                    }
+                }
+                if continued.is_some() {
+                    input = earlier;
                 }
             }
         }
 
-        let is_new = earlier.is_none();
-        let source = earlier.unwrap_or(own_key);
+        let is_new = continued.is_none();
+        let source = continued.unwrap_or(own_key);
         let manifest = Manifest::of(&source);
         if is_new {
             client.register_producer(game, &manifest.rules_marker()).await?;
-            client.register_producer(game, &manifest.marker(first)).await?;
+            client.register_producer(game, &manifest.revision_marker()).await?;
+            client.register_producer(game, &manifest.marker(content)).await?;
         }
 
-        // A source without a rules marker was imported under the basic rules.
-        let is_basic = !is_new && !markers.contains(&manifest.rules_marker());
-        Ok(Self {
+        let rules = if is_new { Rules::Extended } else { listing.rules(&source, input.is_verbatim) };
+        let keeps_mapping = !is_new
+            && !listing.is_current(&source)
+            && first_batch(&input, Rules::Extended)?.map(|batch| batch.events) != first.map(|batch| batch.events);
+        let history = Self {
             client: client.clone(),
             game: game.to_owned(),
             source,
-            manifest: (is_new || manifest.is_marked(&markers)).then_some(manifest),
-            reuses_name: is_new && !existing.is_empty(),
-            is_basic,
+            manifest: (is_new || manifest.is_marked(&listing.markers)).then_some(manifest),
+            reuses_name: is_new && !listing.sources.is_empty(),
+            rules,
+            keeps_mapping,
             page: Default::default(),
-        })
+        };
+        Ok((history, input))
     }
 
     /// Passes the batches from `parsed` on to `recorded`, each after its record is stored and its repairs

@@ -99,6 +99,15 @@ impl Imported {
         Self { report, source, reuses_name: false, ended, format, mapper, warnings }
     }
 
+    /// Warns that the input was mapped as by the release that first imported it.
+    pub(super) fn warn_of_earlier_mapping(&mut self) {
+        let fields = &self.mapper.plan.detection.fields;
+        self.warnings.push(format!(
+            "an earlier version of Galoo imported this input, so it is still read as that version read it ({fields}); \
+             import it into a new game to get the current mapping"
+        ));
+    }
+
     /// Adds the counters and prints the warnings.
     pub(super) fn finish(&mut self, report: Report, unverified: &LineSet) {
         self.report = Report { unverified: unverified.count(), ..report };

@@ -1,0 +1,53 @@
+//! Tests each correction of the current revision of the rules, and that the earlier revision keeps its results.
+
+use std::fs;
+
+use super::*;
+use crate::mapper::{Mapper, Rules};
+
+/// 2025-03-01 10:00:00 UTC.
+const T: i64 = 1_740_823_200_000;
+
+/// Imports `content` from the relative path `name`. Returns each event as `player seconds-after-T type properties`,
+/// with `#id` if it has an id. The warnings and the reasons of invalid lines follow. An error is the only line.
+fn read_at(name: &str, content: &[u8], options: &PlanOptions) -> Vec<String> {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join(name);
+    fs::create_dir_all(path.parent().unwrap()).unwrap();
+    fs::write(&path, content).unwrap();
+    let mut input = match Input::open(&path, None, FormatOptions::default(), options) {
+        Ok(input) => input,
+        Err(error) => return vec![error.to_string()],
+    };
+    let mut mapper = Mapper::new(&input.plan, Rules::Extended).unwrap();
+    let mut lines = Vec::new();
+    let mut notes = input.plan.warnings.clone();
+    let mut next = input.first.take();
+    while let Some(run) = next {
+        for batch in mapper.map_run(&run) {
+            for event in batch.events {
+                let seconds = (event.event_time_ms - T) / 1000;
+                let id = if event.event_id.is_empty() { String::new() } else { format!(" #{}", event.event_id) };
+                lines.push(format!("{} {seconds} {} {}{id}", event.player_id, event.event_type, event.properties));
+            }
+            notes.extend(batch.bad.into_iter().map(|(_, reason, _)| reason));
+        }
+        next = input.runs.next_run().unwrap();
+    }
+    [lines, notes].concat()
+}
+
+fn current(content: impl AsRef<[u8]>) -> Vec<String> {
+    read_at("events", content.as_ref(), &PlanOptions::default())
+}
+
+fn earlier(content: impl AsRef<[u8]>) -> Vec<String> {
+    read_at("events", content.as_ref(), &PlanOptions { revision: Revision::Earlier, ..PlanOptions::default() })
+}
+
+#[test]
+fn an_ordinary_file_has_the_same_events_under_both_revisions() {
+    let csv = "user,ts,type,note\nann,1740823200,chat,\"a, \"\"b\"\"\nc\"\n";
+    assert_eq!(current(csv), [r#"ann 0 chat {"note":"a, \"b\"\nc"}"#]);
+    assert_eq!(earlier(csv), current(csv));
+}
