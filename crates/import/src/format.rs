@@ -8,6 +8,7 @@ mod csv;
 mod document;
 mod header;
 mod parquet;
+mod quotes;
 
 use std::{borrow::Cow, io::Read, str::FromStr};
 
@@ -21,6 +22,7 @@ use crate::{
     json::Members,
     plan::{Plan, PlanOptions},
     repair,
+    revision::Revision,
     runs::Records,
     source::{Source, SourceError},
 };
@@ -214,7 +216,11 @@ pub(crate) fn open(source: Source, options: FormatOptions, plan: &PlanOptions) -
             Box::new(document::Elements::new(name.clone(), stream, document::wrapper(&text, plan), decoder))
         }
         Format::Csv => {
-            let table = header::Table::detect(&text, is_whole, options, &plan.fields).map_err(refuse)?;
+            let table = header::Table::detect(&text, is_whole, options, plan).map_err(refuse)?;
+            let stream: Box<dyn Read + Send> = match plan.revision {
+                Revision::Current => Box::new(quotes::Requoted::new(stream, table.delimiter, table.header.len())),
+                Revision::Earlier => stream,
+            };
             Box::new(csv::Rows::new(name.clone(), stream, table, decoder))
         }
         Format::Ndjson | Format::Parquet => Box::new(Source::from_reader(&name, stream, None, None)?),

@@ -51,3 +51,30 @@ fn an_ordinary_file_has_the_same_events_under_both_revisions() {
     assert_eq!(current(csv), [r#"ann 0 chat {"note":"a, \"b\"\nc"}"#]);
     assert_eq!(earlier(csv), current(csv));
 }
+
+#[test]
+fn a_quote_in_the_text_of_a_cell_swallows_nothing() {
+    let table = |delimiter: char, notes: &[&str]| {
+        let rows: Vec<String> = notes.iter().map(|note| format!("ann|1740823200|chat|{note}|1\n")).collect();
+        format!("user|ts|type|note|n\n{}", rows.concat()).replace('|', &delimiter.to_string())
+    };
+    let event = |note: &&str| format!(r#"ann 0 chat {{"note":{},"n":1}}"#, serde_json::Value::from(*note));
+    let cases: [(char, &[&str]); 5] = [
+        ('\t', &["\"gg", "thanks", "a 27\" screen", "\"boss\" is easy"]),
+        ('\t', &["\"gg", "thanks", "27\""]),
+        ('\t', &["thanks", "\"", "bye"]),
+        (',', &["\"gg", "thanks", "a 27\" screen"]),
+        (';', &["\"boss\" is easy"]),
+    ];
+    for (delimiter, notes) in cases {
+        let expected: Vec<String> = notes.iter().map(event).collect();
+        assert_eq!(current(table(delimiter, notes)), expected);
+    }
+    let quoted = table('\t', &["\"a\tb\"", "\"c\n\"\"d\"\"\""]);
+    assert_eq!(current(quoted), [event(&"a\tb"), event(&"c\n\"d\"")]);
+    assert_eq!(earlier(table('\t', &["\"boss\" is easy"])), [event(&"boss is easy")]);
+
+    let mut late = vec!["thanks"; 40_000];
+    late[39_000] = "\"gg";
+    assert_eq!(current(table('\t', &late)).len(), late.len());
+}

@@ -2,19 +2,24 @@
 //!
 //! The header is the row with the most names that suggest a player, time or type field, which skips titles and notes.
 
-use std::collections::HashSet;
+use std::{
+    collections::HashSet,
+    io::{BufRead, BufReader},
+};
 
 use super::{
     FormatOptions,
     cells::{Column, DecimalMark, trimmed},
     csv::{Splitter, is_total},
+    quotes::Requoted,
 };
 use crate::{
-    detect::{MappingOptions, SAMPLE_LINES_MAX},
+    detect::SAMPLE_LINES_MAX,
     fields::Role,
     mapping::shown,
     names,
-    plan::TimeRule,
+    plan::{PlanOptions, TimeRule},
+    revision::Revision,
     time_format::TimeFormat,
 };
 
@@ -37,8 +42,8 @@ pub(super) struct Table {
 }
 
 /// Returns up to `count` rows of `text` with their line numbers.
-fn rows(text: &str, delimiter: u8, count: usize) -> Vec<(u64, Vec<String>)> {
-    let mut splitter = Splitter::new(text.as_bytes(), delimiter);
+fn rows(text: impl BufRead, delimiter: u8, count: usize) -> Vec<(u64, Vec<String>)> {
+    let mut splitter = Splitter::new(text, delimiter);
     let next = || {
         let row = splitter.next_row().ok()??;
         let cells =
@@ -54,21 +59,21 @@ impl Table {
         text: &str,
         is_whole: bool,
         options: FormatOptions,
-        fields: &MappingOptions,
+        plan: &PlanOptions,
     ) -> Result<Self, String> {
         let declared =
             text.trim_start_matches('"').strip_prefix("sep=").and_then(|rest| rest.bytes().next()).filter(u8::is_ascii);
         let delimiters =
             options.delimiter.map(|given| given.0).or(declared).map_or(DELIMITERS.to_vec(), |previous| vec![previous]);
-        let is_named = |role: Role, cell: &String| match fields.given(role) {
+        let is_named = |role: Role, cell: &String| match plan.fields.given(role) {
             Some(given) => names::loose(given) == names::loose(cell),
             None => names::tier(role, cell).is_some(),
         };
         let is_time =
             |cell: &String| TimeFormat::Auto.milliseconds(cell).is_some() || TimeRule::magnitude(cell).is_some();
-        let mut best: Option<(Score, u8, u64)> = None;
+        let mut best: Option<(Score, u8, u64, usize)> = None;
         for delimiter in delimiters {
-            for (line, cells) in rows(text, delimiter, HEADER_ROWS_MAX) {
+            for (line, cells) in rows(text.as_bytes(), delimiter, HEADER_ROWS_MAX) {
                 let filled = cells.iter().filter(|cell| !cell.is_empty()).count();
                 if filled < 2 {
                     continue;
@@ -77,7 +82,7 @@ impl Table {
                 let is_data = cells.iter().any(is_time);
                 let score = (!is_data, if roles >= 2 { roles } else { 0 }, filled);
                 if best.as_ref().is_none_or(|(best, ..)| score > *best) {
-                    best = Some((score, delimiter, line));
+                    best = Some((score, delimiter, line, cells.len()));
                 }
                 // The rows after the first one with a time are data.
                 if is_data && filled >= 3 {
@@ -85,7 +90,7 @@ impl Table {
                 }
             }
         }
-        let Some(((is_header, ..), delimiter, header_line)) = best else {
+        let Some(((is_header, ..), delimiter, header_line, width)) = best else {
             let first = shown(text.trim_start().lines().next().unwrap_or_default());
             return Err(format!(
                 "it is not JSON or Parquet, and has no columns separated by commas, tabs, semicolons or pipes (it \
@@ -99,7 +104,13 @@ impl Table {
                  columns"
             ));
         }
-        let mut rows = rows(text, delimiter, HEADER_ROWS_MAX + SAMPLE_LINES_MAX);
+        let count = HEADER_ROWS_MAX + SAMPLE_LINES_MAX;
+        let mut rows = match plan.revision {
+            Revision::Current => {
+                rows(BufReader::new(Requoted::new(text.as_bytes(), delimiter, width)), delimiter, count)
+            }
+            Revision::Earlier => rows(text.as_bytes(), delimiter, count),
+        };
         if !is_whole && rows.last().is_some_and(|(line, _)| *line > header_line) {
             rows.pop();
         }
