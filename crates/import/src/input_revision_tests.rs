@@ -78,3 +78,13 @@ fn a_quote_in_the_text_of_a_cell_swallows_nothing() {
     late[39_000] = "\"gg";
     assert_eq!(current(table('\t', &late)).len(), late.len());
 }
+
+#[test]
+fn a_column_of_t_and_f_is_boolean() {
+    let csv = "user,ts,type,won,gender,grade\nann,1740823200,end,t,f,f\nbo,1740823200,end,f,f,a\n";
+    assert_eq!(
+        current(csv),
+        [r#"ann 0 end {"won":true,"gender":"f","grade":"f"}"#, r#"bo 0 end {"won":false,"gender":"f","grade":"a"}"#]
+    );
+    assert!(earlier(csv)[0].contains(r#""won":"t""#));
+}

@@ -14,6 +14,7 @@ use crate::{
     names::{self, loose},
     plan::SERIALS,
     repair::is_non_finite,
+    revision::Revision,
     time_format::TimeFormat,
     timestamp::TimeUnit,
 };
@@ -89,6 +90,15 @@ fn boolean(cell: &str) -> Option<&'static str> {
     ["true", "false"].into_iter().find(|word| cell.eq_ignore_ascii_case(word))
 }
 
+/// Reads a boolean as PostgreSQL writes it.
+fn letter_boolean(cell: &str) -> Option<&'static str> {
+    match cell {
+        "t" => Some("true"),
+        "f" => Some("false"),
+        _ => None,
+    }
+}
+
 /// Returns whether a cell is digits that a number would not preserve.
 fn is_code(cell: &str) -> bool {
     cell.len() > 1
@@ -109,6 +119,8 @@ enum Type {
     Text,
     Number,
     Boolean,
+    /// Booleans that are written as `t` and `f`.
+    Letter,
     /// The sample has no value, so each cell has its own type.
     Unknown,
 }
@@ -142,7 +154,7 @@ pub(super) struct Column {
 
 impl Column {
     /// Chooses the column's type from a sample of its cells.
-    pub(super) fn new(name: String, cells: &[&str]) -> Self {
+    pub(super) fn new(name: String, cells: &[&str], revision: Revision) -> Self {
         let is_value = |cell: &&str| !NULLS.contains(cell) && !is_placeholder(cell) && !is_non_finite(cell);
         let values: Vec<&str> = cells.iter().copied().filter(is_value).collect();
         let is_most = |test: &dyn Fn(&str) -> bool| values.iter().filter(|cell| test(cell)).count() * 2 > values.len();
@@ -150,9 +162,14 @@ impl Column {
         let is_text = names::tier(Role::Type, &name).is_some()
             || TEXT_NAMES.iter().any(|ending| loose(&name).ends_with(ending))
             || values.iter().any(|cell| is_code(cell) || (is_id && (!is_number(cell) || is_dotted_id(cell))));
+        let has_letters = revision == Revision::Current
+            && values.iter().all(|cell| letter_boolean(cell).is_some())
+            && names::tier(Role::Player, &name).is_none()
+            && !["gender", "sex"].iter().any(|ending| loose(&name).ends_with(ending));
         let kind = match () {
             () if is_text => Type::Text,
             () if values.is_empty() => Type::Unknown,
+            () if has_letters => Type::Letter,
             () if is_most(&is_number) => Type::Number,
             () if is_most(&|cell| boolean(cell).is_some()) => Type::Boolean,
             () => Type::Text,
@@ -250,7 +267,7 @@ impl Column {
         if NULLS.contains(&cell) {
             return Ok(());
         }
-        let is_typed = matches!(self.kind, Type::Number | Type::Boolean);
+        let is_typed = matches!(self.kind, Type::Number | Type::Boolean | Type::Letter);
         if is_typed && is_placeholder(cell) {
             self.nulled.add(cell);
             return Ok(());
@@ -265,6 +282,7 @@ impl Column {
             _ if is_code(cell) => None,
             Type::Number => self.number(cell)?,
             Type::Boolean => boolean(cell).map(str::to_owned),
+            Type::Letter => letter_boolean(cell).map(str::to_owned),
             Type::Unknown => self.number(cell)?.or_else(|| boolean(cell).map(str::to_owned)),
         };
         object.push_str(&self.key);

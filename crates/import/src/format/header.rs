@@ -127,7 +127,7 @@ impl Table {
 
         let (names, warnings) = column_names(&header);
         let mut columns: Vec<Column> =
-            names.into_iter().zip(&samples).map(|(name, cells)| Column::new(name, cells)).collect();
+            names.into_iter().zip(&samples).map(|(name, cells)| Column::new(name, cells, plan.revision)).collect();
         let marks: HashSet<DecimalMark> = columns.iter().filter_map(Column::mark).collect();
         let usual = marks.iter().next().copied().filter(|_| marks.len() == 1);
         for (column, cells) in columns.iter_mut().zip(&samples) {
