@@ -168,7 +168,7 @@ pub(crate) fn open(source: Source, options: FormatOptions, plan: &PlanOptions) -
     let (name, prefix) = (source.name().to_owned(), source.prefix());
     let refuse = |problem: String| SourceError::Format { name: name.clone(), problem };
     if options.format.map_or(prefix.starts_with(b"PAR1"), |format| format == Format::Parquet) {
-        let records = Box::new(parquet::Rows::open(source)?);
+        let records = Box::new(parquet::Rows::open(source, plan.revision)?);
         return Ok(Opened { format: Format::Parquet, is_verbatim: false, records });
     }
     let encoding = options.encoding.map(|given| given.0).or_else(|| utf16(&prefix)).unwrap_or(UTF_8);

@@ -2,6 +2,12 @@
 
 use std::fs;
 
+use parquet::{
+    data_type::{ByteArray, DataType, FixedLenByteArray, FixedLenByteArrayType, Int32Type, Int96, Int96Type},
+    file::writer::{SerializedFileWriter, SerializedRowGroupWriter},
+    schema::parser::parse_message_type,
+};
+
 use super::*;
 use crate::mapper::{Mapper, Rules};
 
@@ -87,4 +93,66 @@ fn a_column_of_t_and_f_is_boolean() {
         [r#"ann 0 end {"won":true,"gender":"f","grade":"f"}"#, r#"bo 0 end {"won":false,"gender":"f","grade":"a"}"#]
     );
     assert!(earlier(csv)[0].contains(r#""won":"t""#));
+}
+
+/// Writes the next column of a row group with one row. The value of a repeated column is its only element.
+fn write_column<D: DataType>(group: &mut SerializedRowGroupWriter<'_, Vec<u8>>, value: D::T, is_repeated: bool) {
+    let mut column = group.next_column().unwrap().unwrap();
+    let definitions = is_repeated.then_some(&[1_i16][..]);
+    let repetitions = is_repeated.then_some(&[0_i16][..]);
+    column.typed::<D>().write_batch(&[value], definitions, repetitions).unwrap();
+    column.close().unwrap();
+}
+
+/// Returns a Parquet file with one row, and with a map of integers if `has_map`.
+fn parquet_file(has_map: bool) -> Vec<u8> {
+    let map = "required group items (MAP) { repeated group key_value { required int32 key; required int32 value; } }";
+    let schema = format!(
+        "message row {{
+            required fixed_len_byte_array(16) user_id (UUID);
+            required int96 ts;
+            required fixed_len_byte_array(4) event;
+            required group ban {{ required int96 until; required fixed_len_byte_array(2) hash; }}
+            required group friends (LIST) {{
+                repeated group list {{ required fixed_len_byte_array(16) element (UUID); }}
+            }}
+            {}
+        }}",
+        if has_map { map } else { "" }
+    );
+    let fixed = |bytes: &[u8]| FixedLenByteArray::from(ByteArray::from(bytes.to_vec()));
+    let int96 = |julian_day: u32, nanoseconds: u64| {
+        let mut value = Int96::new();
+        value.set_data(nanoseconds as u32, (nanoseconds >> 32) as u32, julian_day);
+        value
+    };
+    let schema = Arc::new(parse_message_type(&schema).unwrap());
+    let mut writer = SerializedFileWriter::new(Vec::new(), schema, Default::default()).unwrap();
+    let mut group = writer.next_row_group().unwrap();
+    write_column::<FixedLenByteArrayType>(&mut group, fixed(&[0xab; 16]), false);
+    write_column::<Int96Type>(&mut group, int96(2_460_736, 36_000_000_000_000), false);
+    write_column::<FixedLenByteArrayType>(&mut group, fixed(b"ban\0"), false);
+    write_column::<Int96Type>(&mut group, int96(5_373_484, 0), false);
+    write_column::<FixedLenByteArrayType>(&mut group, fixed(&[0xff, 1]), false);
+    write_column::<FixedLenByteArrayType>(&mut group, fixed(&[0x41; 16]), true);
+    if has_map {
+        write_column::<Int32Type>(&mut group, 101, true);
+        write_column::<Int32Type>(&mut group, 2, true);
+    }
+    group.close().unwrap();
+    writer.into_inner().unwrap()
+}
+
+#[test]
+fn parquet_uuids_fixed_strings_far_dates_and_maps_keep_their_values() {
+    let expected = concat!(
+        r#"abababab-abab-abab-abab-abababababab 0 ban {"ban":{"until":"9999-12-31T00:00:00","hash":"ff01"},"#,
+        r#""friends":["41414141-4141-4141-4141-414141414141"],"items":{"101":2}}"#
+    );
+    assert_eq!(current(parquet_file(true)), [expected]);
+    let events = earlier(parquet_file(false));
+    assert!(
+        events[0].starts_with(r#"abababababababababababababababab 0 62616e00 {"ban":{"until":"1816-"#),
+        "{events:?}"
+    );
 }

@@ -1,13 +1,17 @@
 //! Reads the rows of a Parquet file as JSON objects, a few at a time.
 //!
 //! Parquet is read from its end, so the decompressed input is first copied to a temporary file. Nulls are omitted,
-//! timestamps become RFC 3339 strings, and binary values become text if they are UTF-8 and hexadecimal otherwise.
+//! timestamps become RFC 3339 strings, and binary values become text if they are UTF-8 and hexadecimal otherwise. UUIDs
+//! get their usual spelling, and the keys of maps become strings.
 
 use std::{
     fmt::Display,
     io,
     panic::{AssertUnwindSafe, catch_unwind},
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
 };
 
 use arrow_array::{
@@ -16,10 +20,17 @@ use arrow_array::{
     types::{Float32Type, Float64Type},
 };
 use arrow_json::writer::{Encoder, EncoderFactory, EncoderOptions, NullableEncoder, make_encoder};
-use arrow_schema::{ArrowError, DataType, Field, FieldRef};
-use parquet::arrow::arrow_reader::{ArrowReaderOptions, ParquetRecordBatchReader, ParquetRecordBatchReaderBuilder};
+use arrow_schema::{ArrowError, DataType, Field, FieldRef, Schema, TimeUnit};
+use parquet::{
+    arrow::arrow_reader::{
+        ArrowReaderMetadata, ArrowReaderOptions, ParquetRecordBatchReader, ParquetRecordBatchReaderBuilder,
+    },
+    basic::{LogicalType, Type as PhysicalType},
+    errors::ParquetError,
+};
 
 use crate::{
+    revision::Revision,
     runs::Records,
     source::{LINE_BYTES_MAX, LINE_HEAD_BYTES, Line, Source, SourceError},
 };
@@ -31,6 +42,9 @@ const BATCH_ROWS: usize = 256;
 pub(super) struct Rows {
     name: String,
     batches: ParquetRecordBatchReader,
+    revision: Revision,
+    /// For each leaf column of the file, whether it holds UUIDs.
+    uuids: Vec<bool>,
     rows: std::vec::IntoIter<Vec<u8>>,
     row: Vec<u8>,
     number: u64,
@@ -50,27 +64,57 @@ fn guarded<T, E: Display>(name: &str, step: impl FnOnce() -> Result<T, E>) -> Re
 }
 
 impl Rows {
-    pub(super) fn open(mut source: Source) -> Result<Self, SourceError> {
+    pub(super) fn open(mut source: Source, revision: Revision) -> Result<Self, SourceError> {
         let name = source.name().to_owned();
         let copied = tempfile::tempfile().and_then(|mut file| io::copy(&mut source, &mut file).map(|_| file));
         let file = copied.map_err(|error| SourceError::Format {
             name: name.clone(),
             problem: format!("copying it to a temporary file (see TMPDIR) failed: {error}"),
         })?;
-        let batches = guarded(&name, || {
+        let (batches, uuids) = guarded(&name, || -> Result<_, ParquetError> {
             // Without the writer's Arrow schema, only the plain types occur, and every time zone is UTC.
             let options = ArrowReaderOptions::new().with_skip_arrow_metadata(true);
-            ParquetRecordBatchReaderBuilder::try_new_with_options(file, options)?.with_batch_size(BATCH_ROWS).build()
+            let mut metadata = ArrowReaderMetadata::load(&file, options)?;
+            let leaves = metadata.parquet_schema().columns();
+            let uuids: Vec<bool> =
+                leaves.iter().map(|leaf| matches!(leaf.logical_type_ref(), Some(LogicalType::Uuid))).collect();
+            let int96: Vec<bool> = leaves.iter().map(|leaf| leaf.physical_type() == PhysicalType::INT96).collect();
+            if revision == Revision::Current && int96.contains(&true) {
+                let mut int96 = int96.into_iter();
+                let fields: Vec<FieldRef> =
+                    metadata.schema().fields().iter().map(|field| in_microseconds(field, &mut int96)).collect();
+                let options = ArrowReaderOptions::new().with_schema(Arc::new(Schema::new(fields)));
+                metadata = ArrowReaderMetadata::try_new(metadata.metadata().clone(), options)?;
+            }
+            let builder = ParquetRecordBatchReaderBuilder::new_with_metadata(file, metadata);
+            Ok((builder.with_batch_size(BATCH_ROWS).build()?, uuids))
         })?;
-        Ok(Self { name, batches, rows: Vec::new().into_iter(), row: Vec::new(), number: 0 })
+        Ok(Self { name, batches, revision, uuids, rows: Vec::new().into_iter(), row: Vec::new(), number: 0 })
     }
 }
 
-fn next_rows(batches: &mut ParquetRecordBatchReader) -> Result<Vec<Vec<u8>>, ArrowError> {
+/// Returns `field` with its INT96 timestamps in microseconds, because nanoseconds wrap around outside the years 1677 to
+/// 2262. `int96` tells for each leaf column, in depth-first order, whether it has that type.
+fn in_microseconds(field: &FieldRef, int96: &mut std::vec::IntoIter<bool>) -> FieldRef {
+    let data_type = match field.data_type() {
+        DataType::Struct(fields) => {
+            DataType::Struct(fields.iter().map(|field| in_microseconds(field, int96)).collect())
+        }
+        DataType::List(item) => DataType::List(in_microseconds(item, int96)),
+        DataType::Map(entries, is_sorted) => DataType::Map(in_microseconds(entries, int96), *is_sorted),
+        leaf => match int96.next() {
+            Some(true) => DataType::Timestamp(TimeUnit::Microsecond, None),
+            _ => leaf.clone(),
+        },
+    };
+    Arc::new(Field::clone(field).with_data_type(data_type))
+}
+
+fn next_rows(batches: &mut ParquetRecordBatchReader, overrides: Overrides) -> Result<Vec<Vec<u8>>, ArrowError> {
     let Some(batch) = batches.next().transpose()? else { return Ok(Vec::new()) };
     let rows = StructArray::from(batch);
     let field = Arc::new(Field::new("row", rows.data_type().clone(), false));
-    let options = EncoderOptions::default().with_encoder_factory(Arc::new(Overrides));
+    let options = EncoderOptions::default().with_encoder_factory(Arc::new(overrides));
     let mut encoder = make_encoder(&field, &rows, &options)?;
     let encode = |index| {
         let mut row = Vec::new();
@@ -83,7 +127,9 @@ fn next_rows(batches: &mut ParquetRecordBatchReader) -> Result<Vec<Vec<u8>>, Arr
 impl Records for Rows {
     fn next_record(&mut self) -> Result<Option<(u64, Line<'_>)>, SourceError> {
         if self.rows.len() == 0 {
-            self.rows = guarded(&self.name, || next_rows(&mut self.batches))?.into_iter();
+            let overrides =
+                Overrides { revision: self.revision, uuids: self.uuids.clone(), leaves: AtomicUsize::new(0) };
+            self.rows = guarded(&self.name, || next_rows(&mut self.batches, overrides))?.into_iter();
         }
         let Some(row) = self.rows.next() else { return Ok(None) };
         (self.row, self.number) = (row, self.number + 1);
@@ -95,9 +141,60 @@ impl Records for Rows {
     }
 }
 
-/// Writes NaN as `NaN`, so that the mapper counts it, and text that was stored as binary as text.
+/// Writes NaN as `NaN`, so that the mapper counts it, and text that was stored as binary as text. Encodes one batch.
 #[derive(Debug)]
-struct Overrides;
+struct Overrides {
+    revision: Revision,
+    uuids: Vec<bool>,
+    /// The number of leaf columns that have an encoder. Encoders are created depth-first, in the order of `uuids`.
+    leaves: AtomicUsize,
+}
+
+/// Writes a map whose keys are not strings as an object.
+struct Entries<'a> {
+    offsets: &'a [i32],
+    keys: NullableEncoder<'a>,
+    values: NullableEncoder<'a>,
+}
+
+impl Encoder for Entries<'_> {
+    fn encode(&mut self, index: usize, out: &mut Vec<u8>) {
+        out.push(b'{');
+        let start = out.len();
+        for entry in self.offsets[index] as usize..self.offsets[index + 1] as usize {
+            if self.values.is_null(entry) {
+                continue;
+            }
+            if out.len() > start {
+                out.push(b',');
+            }
+            let mut key = Vec::new();
+            self.keys.encode(entry, &mut key);
+            if !key.starts_with(b"\"") {
+                key = quoted(String::from_utf8_lossy(&key).into_owned()).into_bytes();
+            }
+            out.extend_from_slice(&key);
+            out.push(b':');
+            self.values.encode(entry, out);
+        }
+        out.push(b'}');
+    }
+}
+
+fn quoted(text: String) -> String {
+    serde_json::Value::String(text).to_string()
+}
+
+/// Returns the text of a value with a fixed length: a UUID, a string without its padding, or else hexadecimal digits.
+fn fixed_text(bytes: &[u8], is_uuid: bool) -> String {
+    if is_uuid && bytes.len() == 16 {
+        return [&bytes[..4], &bytes[4..6], &bytes[6..8], &bytes[8..10], &bytes[10..]].map(hex::encode).join("-");
+    }
+    match std::str::from_utf8(bytes).map(|text| text.trim_end_matches('\0')) {
+        Ok(text) if !text.is_empty() && !text.contains(char::is_control) => text.to_owned(),
+        _ => hex::encode(bytes),
+    }
+}
 
 /// An encoder that gets the JSON text of a row from a function.
 struct Written<'a>(Box<dyn Fn(usize) -> String + 'a>);
@@ -111,17 +208,29 @@ impl Encoder for Written<'_> {
 impl EncoderFactory for Overrides {
     fn make_default_encoder<'a>(
         &self,
-        _: &'a FieldRef,
+        field: &'a FieldRef,
         array: &'a dyn Array,
-        _: &'a EncoderOptions,
+        options: &'a EncoderOptions,
     ) -> Result<Option<NullableEncoder<'a>>, ArrowError> {
+        let is_uuid = !array.data_type().is_nested()
+            && self.uuids.get(self.leaves.fetch_add(1, Ordering::Relaxed)) == Some(&true);
         let write: Box<dyn Fn(usize) -> String + 'a> = match array.data_type() {
+            DataType::Map(..) if array.as_map().keys().data_type() != &DataType::Utf8 => {
+                let map = array.as_map();
+                let keys = make_encoder(field, map.keys().as_ref(), options)?;
+                let values = make_encoder(field, map.values().as_ref(), options)?;
+                let entries = Entries { offsets: map.value_offsets(), keys, values };
+                return Ok(Some(NullableEncoder::new(Box::new(entries), array.nulls().cloned())));
+            }
+            DataType::FixedSizeBinary(_) if self.revision == Revision::Current => {
+                Box::new(move |index| quoted(fixed_text(array.as_fixed_size_binary().value(index), is_uuid)))
+            }
             DataType::Float32 => Box::new(|index| format!("{:?}", array.as_primitive::<Float32Type>().value(index))),
             DataType::Float64 => Box::new(|index| format!("{:?}", array.as_primitive::<Float64Type>().value(index))),
             DataType::Binary => Box::new(|index| {
                 let bytes = array.as_binary::<i32>().value(index);
                 let as_hex = |_| hex::encode(bytes);
-                serde_json::Value::String(std::str::from_utf8(bytes).map_or_else(as_hex, str::to_owned)).to_string()
+                quoted(std::str::from_utf8(bytes).map_or_else(as_hex, str::to_owned))
             }),
             _ => return Ok(None),
         };
