@@ -86,7 +86,7 @@ pub struct ImportArgs {
     /// Field that contains the event time [default: detected]
     #[arg(long)]
     time_field: Option<String>,
-    /// Unit of the time field: s, ms, us, ns, rfc3339 or auto
+    /// Unit of the time field: s, ms, us, ns, ticks, filetime, rfc3339 or auto
     #[arg(long, default_value = "auto")]
     time_unit: TimeUnitOption,
     /// Spelling of the time field: day-first, month-first, excel, auto, or a strftime pattern such as '%d/%m/%Y %H:%M'

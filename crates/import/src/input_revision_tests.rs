@@ -156,3 +156,13 @@ fn parquet_uuids_fixed_strings_far_dates_and_maps_keep_their_values() {
         "{events:?}"
     );
 }
+
+#[test]
+fn dotnet_ticks_and_file_times_are_not_nanoseconds() {
+    let line = |time: i64| format!(r#"{{"user":"ann","timestamp":{time},"event":"login"}}"#);
+    let ticks = 638_764_200_000_000_000;
+    for time in [ticks, ticks + (1 << 62), 133_852_968_000_000_000, T * 1_000_000] {
+        assert_eq!(current(line(time)), ["ann 0 login {}"], "{time}");
+    }
+    assert_eq!(earlier(line(ticks)), ["ann -1102059000 login {}"]);
+}

@@ -318,7 +318,7 @@ fn time_of(
         text = Cow::Owned(format!("{text} {}", clock.value().string().unwrap_or_default()));
     }
     // A fallback field, such as the time of arrival, has a unit of its own.
-    let magnitude = (*checks_unit || time.is_fallback).then(|| TimeRule::magnitude(&text)).flatten();
+    let magnitude = (*checks_unit || time.is_fallback).then(|| TimeRule::magnitude_in(plan.revision, &text)).flatten();
     match magnitude {
         Some(own) if time.is_fallback => unit = own,
         Some(other) if other != unit => {

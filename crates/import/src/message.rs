@@ -226,6 +226,7 @@ fn unit_of(field: &str, text: &str) -> Result<TimeUnit, &'static str> {
         (Some(unit), _) => Ok(unit),
         // In milliseconds, a number such as 202503011200 would be in 1976.
         (None, _) if text.len() == 12 && text.starts_with("20") => Err("which looks like a date (see time_format)"),
+        (None, Some(TimeUnit::Nanoseconds)) => Ok(TimeUnit::of_windows(text).unwrap_or(TimeUnit::Nanoseconds)),
         (None, Some(unit)) => Ok(unit),
         (None, None) => Err("whose unit is unclear (see time_unit and time_format)"),
     }
@@ -249,7 +250,7 @@ mod tests {
     fn fields_override_the_key_the_timestamp_and_the_constant_type() {
         let segment = r#"{"userId":null,"anonymousId":"a","event":"buy","sentAt":1798259708,"properties":{"n":1}}"#;
         let trade = r#"{"player_id":12,"t":"12/26/2026, 04:35:08.250937","event_type":"trade","n":1.50}"#;
-        let table: [(Options<'_>, _, _, _); 12] = [
+        let table: [(Options<'_>, _, _, _); 13] = [
             (
                 &[("from", "segment")],
                 None,
@@ -274,6 +275,7 @@ mod tests {
                 trade,
                 r#"12 1798259708250 trade {"n":1.50}"#,
             ),
+            (&[("time", "t")], Some("k"), r#"{"t":638764200000000000}"#, "k 1740823200000 topic {}"),
             (&[("time", "t")], Some("k"), r#"{"t":1798259708.25}"#, "k 1798259708250 topic {}"),
             (&[("time", "t")], Some("k"), r#"{"t":"2026-12-26 04:35:08"}"#, "k 1798259708000 topic {}"),
             (&[("time", "t"), ("time_unit", "s")], Some("k"), r#"{"t":5}"#, "k 5000 topic {}"),

@@ -78,6 +78,7 @@ pub struct Plan {
     /// The fields of each role, in the order of [`Role::ALL`].
     pub(crate) chains: [Chain; 3],
     pub(crate) time: TimeRule,
+    pub(crate) revision: Revision,
     pub(crate) envelopes: Vec<FieldPath>,
     /// Whether the input is CSV, which a spreadsheet may have saved.
     pub(crate) is_table: bool,
@@ -127,6 +128,7 @@ impl Plan {
             warnings,
             chains: [player, time, event_type],
             time: rule,
+            revision: options.revision,
             envelopes: vendor.iter().flat_map(|vendor| vendor.envelopes).map(|name| resolved(name)).collect(),
             is_table,
             is_framed: lines.first().is_some_and(|line| repair::opens_frame(&String::from_utf8_lossy(line))),

@@ -10,7 +10,7 @@ use chrono::{
     format::{Parsed, StrftimeItems},
 };
 
-use crate::timestamp::TimeUnit;
+use crate::timestamp::{TimeUnit, utc_ticks};
 
 /// Dates that have only one reading.
 const DATES: &[&str] = &[
@@ -158,11 +158,18 @@ pub(crate) fn is_finer_than_ms(text: &str, unit: TimeUnit) -> bool {
         }
         TimeUnit::Seconds | TimeUnit::Milliseconds => 0,
         TimeUnit::Microseconds => 3,
+        TimeUnit::Ticks | TimeUnit::FileTime => 4,
         TimeUnit::Nanoseconds => 6,
     };
+    if let Some(ticks) = utc_ticks(text).filter(|_| unit == TimeUnit::Ticks) {
+        return ticks % 10_000 != 0;
+    }
     if text.bytes().all(|byte| byte.is_ascii_digit()) {
         return text.bytes().rev().take(digits).any(|digit| digit != b'0');
     }
     // Parsing rounds down, so a number and its negation disagree exactly if digits were dropped.
-    unit.milliseconds(&format!("-{text}")).is_some_and(|negated| negated.checked_neg() != unit.milliseconds(text))
+    !matches!(unit, TimeUnit::Ticks | TimeUnit::FileTime)
+        && unit
+            .milliseconds(&format!("-{text}"))
+            .is_some_and(|negated| negated.checked_neg() != unit.milliseconds(text))
 }

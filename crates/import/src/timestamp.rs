@@ -32,6 +32,12 @@ pub enum TimeUnit {
     /// Nanoseconds since 1970.
     #[serde(rename = "ns")]
     Nanoseconds,
+    /// Units of 100 ns since the year 1, as in .NET's `DateTime.Ticks` and `ToBinary` of a UTC time.
+    #[serde(rename = "ticks")]
+    Ticks,
+    /// Units of 100 ns since 1601, as in Windows file times.
+    #[serde(rename = "filetime")]
+    FileTime,
     /// A string such as `2019-01-02T03:04:05.123Z`.
     #[serde(rename = "rfc3339")]
     Rfc3339,
@@ -39,8 +45,15 @@ pub enum TimeUnit {
 
 impl TimeUnit {
     /// Every unit, in the order in which `--time-unit` lists them.
-    pub const ALL: [TimeUnit; 5] =
-        [TimeUnit::Seconds, TimeUnit::Milliseconds, TimeUnit::Microseconds, TimeUnit::Nanoseconds, TimeUnit::Rfc3339];
+    pub const ALL: [TimeUnit; 7] = [
+        TimeUnit::Seconds,
+        TimeUnit::Milliseconds,
+        TimeUnit::Microseconds,
+        TimeUnit::Nanoseconds,
+        TimeUnit::Ticks,
+        TimeUnit::FileTime,
+        TimeUnit::Rfc3339,
+    ];
 
     /// Returns the unit's name as accepted by `--time-unit`.
     pub fn name(self) -> &'static str {
@@ -49,6 +62,8 @@ impl TimeUnit {
             TimeUnit::Milliseconds => "ms",
             TimeUnit::Microseconds => "us",
             TimeUnit::Nanoseconds => "ns",
+            TimeUnit::Ticks => "ticks",
+            TimeUnit::FileTime => "filetime",
             TimeUnit::Rfc3339 => "rfc3339",
         }
     }
@@ -79,6 +94,15 @@ impl TimeUnit {
         }
     }
 
+    /// Returns the unit of 100 ns in which a number is a time of this century. In nanoseconds, such a number would be
+    /// in 1973, 1974, 1989, 1990 or 2136.
+    pub(crate) fn of_windows(text: &str) -> Option<TimeUnit> {
+        const CENTURY_MS: Range<i64> = start_of_year_ms(2000)..start_of_year_ms(2100);
+        [TimeUnit::Ticks, TimeUnit::FileTime]
+            .into_iter()
+            .find(|unit| unit.milliseconds(text).is_some_and(|time_ms| CENTURY_MS.contains(&time_ms)))
+    }
+
     /// Parses a timestamp in this unit into milliseconds. Returns `None` if the text is malformed.
     ///
     /// A number outside the range of an `i64` saturates.
@@ -88,6 +112,11 @@ impl TimeUnit {
             TimeUnit::Milliseconds => decimal(text, 0),
             TimeUnit::Microseconds => decimal(text, -3),
             TimeUnit::Nanoseconds => decimal(text, -6),
+            TimeUnit::Ticks => {
+                let since_year_1 = utc_ticks(text).map(|ticks| ticks / 10_000).or_else(|| decimal(text, -4))?;
+                Some(since_year_1.saturating_add(start_of_year_ms(1)))
+            }
+            TimeUnit::FileTime => Some(decimal(text, -4)?.saturating_add(start_of_year_ms(1601))),
             TimeUnit::Rfc3339 => rfc3339(text),
         }
     }
@@ -111,7 +140,7 @@ pub enum TimeUnitOption {
 
 /// An invalid value of `--time-unit`.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("unknown time unit {value:?}: expected s, ms, us, ns, rfc3339 or auto")]
+#[error("unknown time unit {value:?}: expected s, ms, us, ns, ticks, filetime, rfc3339 or auto")]
 pub struct UnknownTimeUnit {
     /// The specified value.
     pub value: String,
@@ -130,6 +159,12 @@ impl FromStr for TimeUnitOption {
             .map(TimeUnitOption::Given)
             .ok_or_else(|| UnknownTimeUnit { value: text.to_owned() })
     }
+}
+
+/// Returns the ticks of a number with the flag that .NET's `ToBinary` sets for a UTC time.
+pub(crate) fn utc_ticks(text: &str) -> Option<i64> {
+    const UTC_FLAG: i64 = 1 << 62;
+    text.parse::<i64>().ok().filter(|number| *number >= UTC_FLAG).map(|number| number - UTC_FLAG)
 }
 
 /// Maximum number of significant digits. Further digits cannot affect the result in any unit.
@@ -379,7 +414,10 @@ mod tests {
             assert_eq!(serde_json::to_string(&unit).unwrap(), format!("{:?}", unit.name()));
         }
         let error = "min".parse::<TimeUnitOption>().unwrap_err();
-        assert_eq!(error.to_string(), "unknown time unit \"min\": expected s, ms, us, ns, rfc3339 or auto");
+        assert_eq!(
+            error.to_string(),
+            "unknown time unit \"min\": expected s, ms, us, ns, ticks, filetime, rfc3339 or auto"
+        );
     }
 
     proptest! {

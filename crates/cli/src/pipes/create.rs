@@ -35,7 +35,7 @@ pub struct MappingArgs {
     /// Field that contains the event time [default: the record's timestamp]
     #[arg(long)]
     time_field: Option<String>,
-    /// Unit of the time field: s, ms, us, ns, rfc3339 or auto
+    /// Unit of the time field: s, ms, us, ns, ticks, filetime, rfc3339 or auto
     #[arg(long)]
     time_unit: Option<String>,
     /// Spelling of the time field: day-first, month-first, excel, auto, or a strftime pattern such as '%d/%m/%Y %H:%M'

@@ -8,6 +8,7 @@ use crate::{
     fields::{FieldPath, Found},
     json::{Kind, Value},
     mapping::{shown, time_text},
+    revision::Revision,
     sample::Sample,
     time_format::TimeFormat,
     timestamp::{EVENT_TIME_MS, TimeUnit, TimeUnitOption},
@@ -44,6 +45,14 @@ impl TimeRule {
     /// Returns the unit in which a number is a plausible time.
     pub(crate) fn magnitude(text: &str) -> Option<TimeUnit> {
         TimeUnit::of_magnitude(TimeUnit::Milliseconds.milliseconds(text)?)
+    }
+
+    /// Like [`TimeRule::magnitude`], but the current revision tells the units of Windows from nanoseconds.
+    pub(crate) fn magnitude_in(revision: Revision, text: &str) -> Option<TimeUnit> {
+        match Self::magnitude(text)? {
+            unit @ TimeUnit::Nanoseconds if revision == Revision::Current => TimeUnit::of_windows(text).or(Some(unit)),
+            unit => Some(unit),
+        }
     }
 }
 
@@ -107,7 +116,7 @@ pub(super) fn choose(
     let (field, values) = (chain.name(), chain.values(planner.sample));
     let texts: Vec<_> = values.iter().filter_map(|found| time_text(found.value())).collect();
     let is_most = |count: usize| count * 2 > texts.len();
-    let magnitudes: Vec<_> = texts.iter().map(|text| TimeRule::magnitude(text)).collect();
+    let magnitudes: Vec<_> = texts.iter().map(|text| TimeRule::magnitude_in(planner.options.revision, text)).collect();
     let usual = TimeUnit::ALL
         .into_iter()
         .find(|unit| is_most(magnitudes.iter().filter(|magnitude| **magnitude == Some(*unit)).count()));
@@ -119,6 +128,7 @@ pub(super) fn choose(
     let (unit, why) = match (planner.options.fields.time_unit, basic, TimeUnit::of_suffix(field), usual) {
         _ if planner.options.time_format != TimeFormat::Auto => (TimeUnit::Rfc3339, UnitReason::Given),
         (TimeUnitOption::Given(unit), ..) => (unit, UnitReason::Given),
+        (_, _, None, Some(unit @ (TimeUnit::Ticks | TimeUnit::FileTime))) => (unit, UnitReason::Magnitude),
         (_, Some(basic), ..) => (basic.fields.time_unit, basic.why_unit),
         _ if is_most(spelled) => (TimeUnit::Rfc3339, UnitReason::Text),
         (_, _, Some(unit), _) => (unit, UnitReason::Suffix),
