@@ -29,6 +29,7 @@ use galoo_import::{
     read_back::LineSet,
     revision::Revision,
     time_format::TimeFormat,
+    time_zone::Zone,
     timestamp::TimeUnitOption,
     vendor::VendorOption,
 };
@@ -92,6 +93,9 @@ pub struct ImportArgs {
     /// Spelling of the time field: day-first, month-first, excel, auto, or a strftime pattern such as '%d/%m/%Y %H:%M'
     #[arg(long, default_value = "auto", conflicts_with = "time_unit")]
     time_format: TimeFormat,
+    /// Time zone of times without an offset, such as Asia/Tokyo or +09:00 [default: UTC]
+    #[arg(long, value_name = "ZONE", allow_hyphen_values = true)]
+    time_zone: Option<Zone>,
     /// Field that contains the event type [default: detected]
     #[arg(long)]
     type_field: Option<String>,
@@ -113,8 +117,8 @@ const CONFLICT_CAUSES: &str =
 const HOW_TO_STORE: &str = "\
 Stored events cannot be changed. To store new or corrected lines, copy only those lines to a file with another name \
 and import that file. To continue the earlier import, use its input and the same --player-field, --time-field, \
---time-unit, --type-field, --id-field and format options. To store the whole input as new events, pass --source with a \
-new name.";
+--time-unit, --time-zone, --type-field, --id-field and format options. To store the whole input as new events, pass \
+--source with a new name.";
 /// Maximum number of parsed runs that wait to be recorded.
 const RUNS_AHEAD_MAX: usize = 8;
 /// The context of errors from the dead-letter file.
@@ -206,6 +210,7 @@ impl ImportArgs {
             time_field: None,
             time_unit: TimeUnitOption::default(),
             time_format: TimeFormat::default(),
+            time_zone: None,
             type_field: None,
             id_field: None,
             rejected: Some(rejected),
@@ -228,8 +233,13 @@ impl ImportArgs {
             id_field: self.id_field.clone(),
         };
         let Self { format, encoding, delimiter, decimal, .. } = *self;
-        let plan =
-            PlanOptions { fields, time_format: self.time_format.clone(), vendor: self.from, ..PlanOptions::default() };
+        let plan = PlanOptions {
+            fields,
+            time_format: self.time_format.clone(),
+            time_zone: self.time_zone,
+            vendor: self.from,
+            ..PlanOptions::default()
+        };
         Ok(Opener::new(file, self.source.as_deref(), FormatOptions { format, encoding, delimiter, decimal }, &plan)?)
     }
 

@@ -166,3 +166,31 @@ fn dotnet_ticks_and_file_times_are_not_nanoseconds() {
     }
     assert_eq!(earlier(line(ticks)), ["ann -1102059000 login {}"]);
 }
+
+#[test]
+fn a_time_zone_applies_only_to_times_without_an_offset() {
+    for (zone, format, time, seconds) in [
+        ("Asia/Tokyo", "auto", "2025-03-01 19:00:00", 0),
+        ("Asia/Tokyo", "auto", "2025-03-01T10:00:00Z", 0),
+        ("Asia/Tokyo", "auto", "2025-03-01T05:00:00-05:00", 0),
+        ("Asia/Tokyo", "auto", "2025-03-01 10:00 UTC", 0),
+        ("Asia/Tokyo", "auto", "1 Mar 2025 19:00", 0),
+        ("Asia/Tokyo", "auto", "2025-03-02", 5 * 3_600),
+        ("Asia/Tokyo", "auto", "638764524000000000", 0),
+        ("Asia/Tokyo", "%Y%m%d %H", "20250301 19", 0),
+        ("Asia/Tokyo", "%Y%m%d %H%z", "20250301 11+0100", 0),
+        ("-05:00", "auto", "2025-03-01 05:00:00", 0),
+        // Berlin skips the first of these times, and has the second twice. Both are at 01:30 UTC.
+        ("Europe/Berlin", "auto", "2025-03-30 02:30:00", 29 * 86_400 - 30_600),
+        ("Europe/Berlin", "auto", "2025-10-26 02:30:00", 239 * 86_400 - 30_600),
+    ] {
+        let options = PlanOptions {
+            time_zone: Some(zone.parse().unwrap()),
+            time_format: format.parse().unwrap(),
+            ..PlanOptions::default()
+        };
+        let line = format!(r#"{{"user":"ann","ts":"{time}","event":"login"}}"#);
+        assert_eq!(read_at("events", line.as_bytes(), &options), [format!("ann {seconds} login {{}}")], "{time}");
+    }
+    assert!("Nowhere/Land".parse::<crate::time_zone::Zone>().is_err());
+}

@@ -49,6 +49,7 @@ mod sample;
 mod scanner;
 pub mod source;
 pub mod time_format;
+pub mod time_zone;
 pub mod timestamp;
 pub mod vendor;
 mod verify;

@@ -23,7 +23,7 @@ use crate::{
     runs::{RUN_BYTES_MAX, Run},
     source::{LINE_BYTES_MAX, Line},
     time_format::{TimeFormat, is_finer_than_ms},
-    timestamp::{EVENT_TIME_MS, TimeUnit},
+    timestamp::{EVENT_TIME_MS, TimeUnit, utc_ticks},
 };
 
 /// Maximum number of digits of an integer that every float holds exactly.
@@ -331,10 +331,13 @@ fn time_of(
     }
     let milliseconds = match unit {
         TimeUnit::Rfc3339 => format
-            .milliseconds(&text)
+            .milliseconds_in(plan.zone, &text)
             .ok_or_else(|| invalid("which is not a valid time in the expected format (see --time-format)"))?,
         _ => unit.milliseconds(&text).ok_or_else(|| BadLine::NoTime { field: field(), shown: shown(), unit })?,
     };
+    // Ticks have no zone of their own: those of `DateTime.Now` are local.
+    let zone = plan.zone.filter(|_| unit == TimeUnit::Ticks && utc_ticks(&text).is_none());
+    let milliseconds = zone.and_then(|zone| zone.utc_ms(milliseconds)).unwrap_or(milliseconds);
     if !EVENT_TIME_MS.contains(&milliseconds) {
         return Err(BadLine::TimeRange { field: field(), shown: shown(), unit });
     }

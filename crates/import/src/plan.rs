@@ -18,6 +18,8 @@ use crate::{
     revision::Revision,
     sample::Sample,
     time_format::TimeFormat,
+    time_zone::Zone,
+    timestamp::TimeUnit,
     vendor::{VENDORS, Vendor, VendorOption},
 };
 
@@ -31,6 +33,8 @@ pub struct PlanOptions {
     pub fields: MappingOptions,
     /// `--time-format`.
     pub time_format: TimeFormat,
+    /// `--time-zone`. The earlier revision ignores it.
+    pub time_zone: Option<Zone>,
     /// `--from`.
     pub vendor: VendorOption,
     /// The rules to apply.
@@ -78,6 +82,7 @@ pub struct Plan {
     /// The fields of each role, in the order of [`Role::ALL`].
     pub(crate) chains: [Chain; 3],
     pub(crate) time: TimeRule,
+    pub(crate) zone: Option<Zone>,
     pub(crate) revision: Revision,
     pub(crate) envelopes: Vec<FieldPath>,
     /// Whether the input is CSV, which a spreadsheet may have saved.
@@ -111,6 +116,11 @@ impl Plan {
         let (player, why_player) = planner.choose(Role::Player)?;
         let (time, why_time) = planner.choose(Role::Time)?;
         let (rule, why_unit) = times::choose(&mut planner, &time, is_table)?;
+        let zone = options.time_zone.filter(|_| options.revision == Revision::Current);
+        if zone.is_some() && !matches!(rule.unit, TimeUnit::Rfc3339 | TimeUnit::Ticks) {
+            let (field, unit) = (time.name(), rule.unit);
+            planner.warnings.push(format!("--time-zone has no effect: time field {field} counts {unit} in UTC"));
+        }
         let (event_type, why_type) = planner.choose(Role::Type)?;
         planner.warnings.extend(similar_types(&event_type.values(&sample)));
         let Planner { vendor, warnings, .. } = planner;
@@ -128,6 +138,7 @@ impl Plan {
             warnings,
             chains: [player, time, event_type],
             time: rule,
+            zone,
             revision: options.revision,
             envelopes: vendor.iter().flat_map(|vendor| vendor.envelopes).map(|name| resolved(name)).collect(),
             is_table,
@@ -166,6 +177,9 @@ impl fmt::Display for Plan {
         write!(f, "{}", self.detection)?;
         if let Some(clock) = &self.time.clock {
             write!(f, "\ntime of day: {}", clock.name())?;
+        }
+        if let Some(zone) = self.zone {
+            write!(f, "\ntimes without an offset: {zone}")?;
         }
         match self.time.format {
             TimeFormat::DayFirst => f.write_str("\ndates: day before month"),

@@ -10,7 +10,10 @@ use chrono::{
     format::{Parsed, StrftimeItems},
 };
 
-use crate::timestamp::{TimeUnit, utc_ticks};
+use crate::{
+    time_zone::Zone,
+    timestamp::{TimeUnit, utc_ticks},
+};
 
 /// Dates that have only one reading.
 const DATES: &[&str] = &[
@@ -79,21 +82,41 @@ impl FromStr for TimeFormat {
 impl TimeFormat {
     /// Parses a time into milliseconds since the Unix epoch. A time without an offset is UTC.
     pub(crate) fn milliseconds(&self, text: &str) -> Option<i64> {
+        self.milliseconds_in(None, text)
+    }
+
+    /// Like [`TimeFormat::milliseconds`], but a time without an offset is in `zone`, if there is one.
+    pub(crate) fn milliseconds_in(&self, zone: Option<Zone>, text: &str) -> Option<i64> {
+        let Reading { time_ms, has_offset } = self.read(text)?;
+        zone.filter(|_| !has_offset).map_or(Some(time_ms), |zone| zone.utc_ms(time_ms))
+    }
+
+    fn read(&self, text: &str) -> Option<Reading> {
         let ordered = match self {
             Self::Auto => &[],
             Self::DayFirst => DAY_FIRST,
             Self::MonthFirst => MONTH_FIRST,
             Self::Excel => {
                 let days = text.parse::<f64>().ok().filter(|days| days.is_finite())?;
-                return Some(((days - SERIAL_OF_1970) * 86_400_000.0).round() as i64);
+                let time_ms = ((days - SERIAL_OF_1970) * 86_400_000.0).round() as i64;
+                return Some(Reading { time_ms, has_offset: false });
             }
             Self::Pattern(pattern) => return by_pattern(text.trim(), pattern),
         };
-        TimeUnit::Rfc3339.milliseconds(text).or_else(|| spelled(text.trim(), ordered))
+        let Some(time_ms) = TimeUnit::Rfc3339.milliseconds(text) else { return spelled(text.trim(), ordered) };
+        let clock = text.get("2019-01-02".len()..).unwrap_or_default();
+        Some(Reading { time_ms, has_offset: clock.contains(['Z', 'z', '+', '-', '−']) })
     }
 }
 
-fn by_pattern(text: &str, pattern: &str) -> Option<i64> {
+/// A parsed time.
+struct Reading {
+    /// Milliseconds since the Unix epoch. A time without an offset counts as UTC.
+    time_ms: i64,
+    has_offset: bool,
+}
+
+fn by_pattern(text: &str, pattern: &str) -> Option<Reading> {
     let mut parsed = Parsed::new();
     chrono::format::parse(&mut parsed, text, StrftimeItems::new(pattern)).ok()?;
     if parsed.timestamp().is_none() && parsed.minute().is_none() {
@@ -103,10 +126,13 @@ fn by_pattern(text: &str, pattern: &str) -> Option<i64> {
         parsed.set_minute(0).ok()?;
     }
     let offset_s = parsed.offset().unwrap_or(0);
-    Some(parsed.to_naive_datetime_with_offset(offset_s).ok()?.and_utc().timestamp_millis() - i64::from(offset_s) * 1000)
+    let local_ms = parsed.to_naive_datetime_with_offset(offset_s).ok()?.and_utc().timestamp_millis();
+    let names_utc = pattern.ends_with('Z') || pattern.contains("UTC") || pattern.contains("GMT");
+    let has_offset = names_utc || parsed.offset().is_some() || parsed.timestamp().is_some();
+    Some(Reading { time_ms: local_ms - i64::from(offset_s) * 1000, has_offset })
 }
 
-fn spelled(text: &str, ordered: &[&str]) -> Option<i64> {
+fn spelled(text: &str, ordered: &[&str]) -> Option<Reading> {
     if text.len() > TEXT_BYTES_MAX {
         return None;
     }
@@ -121,15 +147,21 @@ fn spelled(text: &str, ordered: &[&str]) -> Option<i64> {
         (chrono::Datelike::year(&date) >= 1000 && is_whole).then_some(())?;
         let rest = rest.trim_start_matches([' ', ',', 'T', ':', '_']);
         if rest.is_empty() {
-            return Some(date.and_time(NaiveTime::MIN).and_utc().timestamp_millis());
+            let time_ms = date.and_time(NaiveTime::MIN).and_utc().timestamp_millis();
+            return Some(Reading { time_ms, has_offset: false });
         }
         CLOCKS.iter().find_map(|clock| {
             let (time, zone) = NaiveTime::parse_and_remainder(rest, clock).ok()?;
-            Some(date.and_time(time).and_utc().timestamp_millis() - offset_ms(zone)?)
+            let time_ms = date.and_time(time).and_utc().timestamp_millis() - offset_ms(zone)?;
+            Some(Reading { time_ms, has_offset: !zone.trim().is_empty() })
         })
     });
-    let year_last = || YEAR_LAST.iter().find_map(|format| NaiveDateTime::parse_from_str(text, format).ok());
-    dated.or_else(|| Some(year_last()?.and_utc().timestamp_millis()))
+    dated.or_else(|| {
+        YEAR_LAST.iter().find_map(|format| {
+            let time_ms = NaiveDateTime::parse_from_str(text, format).ok()?.and_utc().timestamp_millis();
+            Some(Reading { time_ms, has_offset: format.contains("UTC") })
+        })
+    })
 }
 
 /// Parses a zone such as `UTC`, `+01`, `GMT+0100 (Central European Time)` or `+0100 CET`.
