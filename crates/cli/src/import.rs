@@ -100,7 +100,7 @@ pub struct ImportArgs {
     #[arg(long)]
     type_field: Option<String>,
     /// Field that contains an event id; an event is skipped if any file or client stored the same id for the player
-    /// within the game's event id window (24h by default)
+    /// within the game's event id window (24h by default) [default: the id of a recognised export]
     #[arg(long)]
     id_field: Option<String>,
     /// File that receives invalid lines [default: FILE.rejected.ndjson in the current directory]

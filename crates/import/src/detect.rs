@@ -88,7 +88,7 @@ pub struct MappingOptions {
     pub time_unit: TimeUnitOption,
     /// `--type-field`.
     pub type_field: Option<String>,
-    /// `--id-field`. The id field is never detected automatically.
+    /// `--id-field`. The basic rules never detect the id field.
     pub id_field: Option<String>,
 }
 

@@ -25,7 +25,7 @@ pub enum Role {
     Time,
     /// The event type.
     Type,
-    /// The event id. It is never detected automatically.
+    /// The event id. It is detected only in the export of a known product.
     EventId,
 }
 

@@ -12,6 +12,7 @@ use bytes::Bytes;
 use crate::{
     compression::Meter,
     detect::DetectError,
+    fields::FieldPath,
     format::{self, Format, FormatOptions, Opened},
     identity::base_name,
     json::Members,
@@ -106,7 +107,33 @@ impl Opener {
     /// # Errors
     /// See [`InputError`]. An empty input is accepted if the options specify everything.
     pub fn open(&self, revision: Revision) -> Result<Input, InputError> {
-        self.read_start(revision)
+        let mut input = self.read_start(revision)?;
+        let (Some(mut absent), Some(name)) = (input.plan.absent_id.take(), &self.options.fields.id_field) else {
+            return Ok(input);
+        };
+
+        // An event need not have an id, so the first one may follow the sample. A pipe may be too long to search.
+        if self.pipe.is_some() && input.first.as_ref().is_some_and(|run| !run.may_grow()) {
+            input.plan.warnings.push(format!("{absent}; events without it are not deduplicated"));
+            return Ok(input);
+        }
+        let path = FieldPath::from_name(name);
+        let mut members = Members::default();
+        while let Some(run) = input.runs.next_run()? {
+            for (_, line) in run.lines() {
+                let Line::Text(text) = line else { continue };
+                let Ok(text) = std::str::from_utf8(text) else { continue };
+                let Ok(repaired) = repair::read(text, &mut members) else { continue };
+                let text = repaired.as_ref().map_or(text, |repaired| repaired.text.as_str());
+                if path.lookup(text, &members).is_some() {
+                    return self.read_start(revision);
+                }
+                if let DetectError::Absent { sampled, .. } = &mut absent {
+                    *sampled += 1;
+                }
+            }
+        }
+        Err(absent.into())
     }
 
     fn read_start(&self, revision: Revision) -> Result<Input, InputError> {

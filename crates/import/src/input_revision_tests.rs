@@ -194,3 +194,37 @@ fn a_time_zone_applies_only_to_times_without_an_offset() {
     }
     assert!("Nowhere/Land".parse::<crate::time_zone::Zone>().is_err());
 }
+
+#[test]
+fn an_export_supplies_its_own_event_ids() {
+    let posthog = r#"{"uuid":"u1","event":"buy","distinct_id":"ann","timestamp":1740823200}"#;
+    assert_eq!(current(posthog), [r#"ann 0 buy {"uuid":"u1"} #u1"#]);
+    assert_eq!(earlier(posthog), [r#"ann 0 buy {"uuid":"u1"}"#]);
+    assert_eq!(current(posthog.replace(r#""u1""#, "[]")), [r#"ann 0 buy {"uuid":[]}"#]);
+
+    // Mixpanel lets different events share an id.
+    let mixpanel = |event: &str| {
+        format!(r#"{{"event":"{event}","properties":{{"distinct_id":"ann","time":1740823200,"$insert_id":"i1"}}}}"#)
+    };
+    let events = current(["buy", "buy", "win"].map(mixpanel).join("\n"));
+    let ids: Vec<&str> = events.iter().map(|event| event.rsplit_once(" #").unwrap().1).collect();
+    assert!(ids[0] == ids[1] && ids[0] != ids[2], "{events:?}");
+}
+
+#[test]
+fn an_id_field_is_found_in_an_envelope_or_after_the_sample_or_else_refused() {
+    let read = |content: &str, field: &str, revision: Revision| {
+        let mut options = PlanOptions { revision, ..PlanOptions::default() };
+        options.fields.id_field = Some(field.to_owned());
+        read_at("events", content.as_bytes(), &options)
+    };
+    let mixpanel = r#"{"event":"buy","properties":{"distinct_id":"ann","time":1740823200,"$insert_id":"i1"}}"#;
+    assert!(read(mixpanel, "$insert_id", Revision::Current)[0].ends_with(" #i1"));
+    assert!(read(mixpanel, "$insert_id", Revision::Earlier)[0].ends_with('}'));
+
+    let line = r#"{"user":"ann","ts":1740823200,"event":"buy"}"#;
+    let late = format!("{line}\n").repeat(1_500) + &line.replace('}', r#","order":7}"#);
+    assert_eq!(read(&late, "order", Revision::Current)[1_500], r#"ann 0 buy {"order":7} #7"#);
+    assert!(read(&late, "odrer", Revision::Current)[0].starts_with("--id-field odrer was not found in 1501 lines"));
+    assert_eq!(read(line, "odrer", Revision::Earlier), ["ann 0 buy {}"]);
+}

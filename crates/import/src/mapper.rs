@@ -9,6 +9,7 @@
 use std::borrow::Cow;
 
 use galoo_proto::value::Event;
+use xxhash_rust::xxh3::xxh3_128;
 
 use crate::{
     counted, envelope,
@@ -216,6 +217,7 @@ impl Mapper {
         let id = self.event_id.as_ref().and_then(|path| Some((path, path.lookup(line, members)?)));
         let id = id.filter(|(_, found)| found.value().kind != Kind::Null);
         let event_id = id.map(|(path, found)| id_of(Role::EventId, path, found.value(), plan.is_table)).transpose()?;
+        let event_id = event_id.or_else(|| export_id(plan, line, members, &type_text, event_time_ms));
 
         let mut properties = mapping::properties(line, members, [player.taken, time.taken, event_type.taken])?;
         let fields_bytes = player_id.len() + type_text.len();
@@ -242,6 +244,20 @@ impl Mapper {
             event_id: event_id.unwrap_or_default(),
         }))
     }
+}
+
+/// Returns the event id that a product's export gives to a line. The user did not ask for it, so an invalid one is
+/// ignored instead of rejecting the line.
+fn export_id(plan: &Plan, line: &str, members: &Members, event_type: &str, time_ms: i64) -> Option<String> {
+    plan.export_ids.iter().find_map(|field| {
+        let found = field.path.lookup(line, members)?;
+        let id = id_of(Role::EventId, &field.path, found.value(), plan.is_table).ok()?;
+        if field.is_unique {
+            return Some(id);
+        }
+        // Some formats of an export have only whole seconds.
+        Some(format!("{:032x}", xxh3_128(format!("{id}\0{event_type}\0{}", time_ms / 1000).as_bytes())))
+    })
 }
 
 /// The value of a role in one line.

@@ -70,6 +70,15 @@ impl Chain {
     }
 }
 
+/// A field in which a product's export has its own event id.
+#[derive(Debug, Clone)]
+pub(crate) struct ExportId {
+    pub(crate) path: FieldPath,
+    /// Whether the value alone identifies the event, without its type and time.
+    pub(crate) is_unique: bool,
+    is_sampled: bool,
+}
+
 /// How the lines of one input become events. Displays as one line per decision.
 #[derive(Debug, Clone)]
 pub struct Plan {
@@ -85,6 +94,10 @@ pub struct Plan {
     pub(crate) zone: Option<Zone>,
     pub(crate) revision: Revision,
     pub(crate) envelopes: Vec<FieldPath>,
+    /// The fields for the event id if no option names one. In each line, the first one with a value counts.
+    pub(crate) export_ids: Vec<ExportId>,
+    /// The error to report if no line has the field of `--id-field`. `None` unless the sample lacks that field.
+    pub(crate) absent_id: Option<DetectError>,
     /// Whether the input is CSV, which a spreadsheet may have saved.
     pub(crate) is_table: bool,
     /// Whether the lines are the elements of a JSON document.
@@ -123,6 +136,16 @@ impl Plan {
         }
         let (event_type, why_type) = planner.choose(Role::Type)?;
         planner.warnings.extend(similar_types(&event_type.values(&sample)));
+        let export_ids = planner.export_ids();
+        let id_field = options.fields.id_field.as_deref();
+        let id_path = id_field.and_then(|name| planner.resolve_given(name));
+        let is_checked = options.revision == Revision::Current && id_path.is_none() && sample.len() > 0;
+        let absent_id = id_field.filter(|_| is_checked).map(|name| DetectError::Absent {
+            role: Role::EventId,
+            field: name.to_owned(),
+            sampled: sample.len(),
+            seen: sample.seen.clone(),
+        });
         let Planner { vendor, warnings, .. } = planner;
         let resolved = |name: &str| sample.resolve(name).unwrap_or_else(|| FieldPath::from_name(name));
         let fields = Fields {
@@ -130,7 +153,7 @@ impl Plan {
             time: time.name().to_owned(),
             time_unit: rule.unit,
             event_type: event_type.name().to_owned(),
-            event_id: options.fields.id_field.as_deref().map(|name| resolved(name).name().to_owned()),
+            event_id: id_path.as_ref().map(FieldPath::name).or(id_field).map(str::to_owned),
         };
         Ok(Self {
             detection: Detection { fields, why: [why_player, why_time, why_type], why_unit },
@@ -141,10 +164,21 @@ impl Plan {
             zone,
             revision: options.revision,
             envelopes: vendor.iter().flat_map(|vendor| vendor.envelopes).map(|name| resolved(name)).collect(),
+            export_ids,
+            absent_id,
             is_table,
             is_framed: lines.first().is_some_and(|line| repair::opens_frame(&String::from_utf8_lossy(line))),
             basic,
         })
+    }
+
+    /// Returns the field that supplies event ids: that of `--id-field`, or else the product's own if the sample has it.
+    pub fn id_field(&self) -> Option<&str> {
+        self.detection.fields.event_id.as_deref().or_else(|| self.export_id())
+    }
+
+    fn export_id(&self) -> Option<&str> {
+        self.export_ids.iter().find(|id| id.is_sampled).map(|id| id.path.name())
     }
 
     /// Returns whether the basic rules detect the fields of the input with the same options.
@@ -175,6 +209,9 @@ impl fmt::Display for Plan {
             writeln!(f, "export of: {}", vendor.name)?;
         }
         write!(f, "{}", self.detection)?;
+        if let Some(field) = self.export_id() {
+            write!(f, "\nid field: {field} (the export's own)")?;
+        }
         if let Some(clock) = &self.time.clock {
             write!(f, "\ntime of day: {}", clock.name())?;
         }
@@ -201,6 +238,31 @@ struct Planner<'a> {
 }
 
 impl Planner<'_> {
+    fn is_current(&self) -> bool {
+        self.options.revision == Revision::Current
+    }
+
+    /// Finds the field that an option names. It may be a key of an envelope, which is a property once it is stored.
+    fn resolve_given(&self, name: &str) -> Option<FieldPath> {
+        self.sample.resolve(name).or_else(|| {
+            let vendor = self.vendor.filter(|_| self.is_current())?;
+            vendor.envelopes.iter().find_map(|envelope| self.sample.resolve(&format!("{envelope}.{name}")))
+        })
+    }
+
+    /// Returns the product's id fields, unless an option names one.
+    fn export_ids(&self) -> Vec<ExportId> {
+        let vendor = self.vendor.filter(|_| self.is_current() && self.options.fields.id_field.is_none());
+        let Some(vendor) = vendor else { return Vec::new() };
+        let id = |name: &str, is_unique: bool| {
+            let found = self.sample.resolve(name);
+            let is_sampled = found.is_some();
+            ExportId { path: found.unwrap_or_else(|| FieldPath::from_name(name)), is_unique, is_sampled }
+        };
+        let unique = vendor.unique_ids.iter().map(|name| id(name, true));
+        unique.chain(vendor.reusable_ids.iter().map(|name| id(name, false))).collect()
+    }
+
     fn basic_field(&self, role: Role) -> Option<&str> {
         let Fields { player, time, event_type, .. } = &self.basic?.fields;
         Some([player, time, event_type][role as usize])
@@ -252,7 +314,7 @@ impl Planner<'_> {
     fn choose(&mut self, role: Role) -> Result<(Chain, FieldReason), DetectError> {
         let (sampled, seen) = (self.sample.len(), self.sample.seen.clone());
         let (chain, why) = if let Some(given) = self.options.fields.given(role) {
-            let path = self.sample.resolve(given).or_else(|| (sampled == 0).then(|| FieldPath::from_name(given)));
+            let path = self.resolve_given(given).or_else(|| (sampled == 0).then(|| FieldPath::from_name(given)));
             let path = path.ok_or_else(|| DetectError::Absent { role, field: given.to_owned(), sampled, seen })?;
             (Chain::of(path.name()), FieldReason::Given)
         } else {

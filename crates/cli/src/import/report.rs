@@ -135,7 +135,7 @@ impl Imported {
         let range = tally.times.map(|times| [times.min_ms, times.max_ms]);
         let own = json!({
             "source": self.source, "player_field": fields.player, "time_field": fields.time,
-            "time_unit": fields.time_unit.name(), "type_field": fields.event_type, "id_field": fields.event_id,
+            "time_unit": fields.time_unit.name(), "type_field": fields.event_type, "id_field": plan.id_field(),
             "time_range_ms": range, "format": self.format.name(), "from": plan.vendor.map(|vendor| vendor.name),
             "non_finite_values": tally.non_finite, "truncated_times": tally.truncated_times,
             "wrong_time_unit": tally.wrong_unit, "fallback_players": tally.fallback_players, "warnings": warnings,
