@@ -228,3 +228,19 @@ fn an_id_field_is_found_in_an_envelope_or_after_the_sample_or_else_refused() {
     assert!(read(&late, "odrer", Revision::Current)[0].starts_with("--id-field odrer was not found in 1501 lines"));
     assert_eq!(read(line, "odrer", Revision::Earlier), ["ann 0 buy {}"]);
 }
+
+#[test]
+fn a_display_name_is_never_the_player_without_a_warning() {
+    let line = |fields: &str| format!(r#"{{{fields},"ts":1740823200,"event":"kill"}}"#);
+    for (fields, event, warning) in [
+        (r#""steamid":"765","name":"Ann""#, r#"765 0 kill {"name":"Ann"}"#, "the player field is steamid"),
+        (r#""UserID":"u","name":"Ann""#, r#"u 0 kill {"name":"Ann"}"#, "the player field is UserID"),
+        (r#""xuid":"2","username":"Ann""#, r#"Ann 0 kill {"xuid":"2"}"#, "display name, unlike xuid"),
+        (r#""pid":"7","name":"Ann""#, r#"Ann 0 kill {"pid":"7"}"#, "name may be a display name"),
+    ] {
+        let lines = current(line(fields));
+        assert!(lines.len() == 2 && lines[0] == event && lines[1].contains(warning), "{lines:?}");
+    }
+    assert_eq!(current(line(r#""SteamID64":"765""#)), ["765 0 kill {}"]);
+    assert_eq!(earlier(line(r#""steamid":"765","name":"Ann""#)), [r#"Ann 0 kill {"steamid":"765"}"#]);
+}

@@ -6,6 +6,32 @@ use crate::fields::Role;
 pub(crate) const ANONYMOUS: &[&str] =
     &["anonymous_id", "anon_id", "user_pseudo_id", "device_id", "install_id", "installation_id", "visitor_id"];
 
+/// Names of the account ids of game platforms. They are chosen only if no other field, or only `name`, suggests a player.
+pub(crate) const PLATFORM: &[&str] = &[
+    "steam_id",
+    "steam_id_64",
+    "xuid",
+    "xbox_id",
+    "psn_id",
+    "epic_id",
+    "epic_account_id",
+    "product_user_id",
+    "puid",
+    "puuid",
+    "playfab_id",
+    "nintendo_id",
+    "nsa_id",
+    "game_center_id",
+    "roblox_id",
+    "discord_id",
+    "platform_user_id",
+    "player_guid",
+    "user_guid",
+    "gamer_id",
+    "profile_id",
+    "member_id",
+];
+
 const PLAYER: &[&[&str]] = &[
     &["player_id", "user_id", "player", "user"],
     &["uid", "account_id", "account", "actor", "actor_id", "distinct_id", "player_uuid", "user_uuid", "customer_id"],

@@ -3,7 +3,7 @@
 //! The options come first, then a recognized [product](crate::vendor), then the [basic rules](crate::detect), and then
 //! a wider list of names. Where the basic rules succeed, their choice stands and a rival field causes a warning. The
 //! exceptions are exports in which they would take `name` for the player, or a message class such as `track` for the
-//! event type. Where they fail, a rival field is an error.
+//! event type, and inputs that have an account id beside `name`. Where they fail, a rival field is an error.
 
 mod times;
 
@@ -323,6 +323,7 @@ impl Planner<'_> {
             });
             let chain = match of_vendor {
                 Some(chain) => chain,
+                None if role == Role::Player && self.is_current() => self.player_by_name()?,
                 None => self.by_name(role)?,
             };
             let lines = self.count_valid(role, &chain);
@@ -332,12 +333,55 @@ impl Planner<'_> {
         Ok((chain, why))
     }
 
+    /// Chooses the player field by its name. An id takes precedence over `name`, which players can change and share.
+    fn player_by_name(&mut self) -> Result<Chain, DetectError> {
+        let warnings_before = self.warnings.len();
+        let account = self.account_id();
+        let chain = match self.by_name(Role::Player) {
+            Ok(chain) => chain,
+            Err(error @ DetectError::Unknown { .. }) => return account.ok_or(error),
+            Err(error) => return Err(error),
+        };
+        let name = names::loose(chain.name());
+        let (chain, doubt) = match account {
+            Some(account) if name == "name" => {
+                self.warnings.truncate(warnings_before);
+                let doubt =
+                    format!("{} may be a display name, so the player field is {}", chain.name(), account.name());
+                (account, doubt)
+            }
+            Some(account) if name.ends_with("name") => {
+                let doubt = format!("player field {} may be a display name, unlike {}", chain.name(), account.name());
+                (chain, doubt)
+            }
+            None if name == "name" => {
+                let doubt = format!("player field {} may be a display name", chain.name());
+                (chain, doubt)
+            }
+            _ => return Ok(chain),
+        };
+        if self.warnings.len() == warnings_before {
+            self.warnings.push(format!("{doubt}; specify --player-field to choose"));
+        }
+        Ok(chain)
+    }
+
+    /// Returns the best field that has the name of an account id and is valid in nearly all lines.
+    fn account_id(&self) -> Option<Chain> {
+        let usual = names::tiers(Role::Player).iter().take(2).copied().flatten();
+        usual
+            .chain(names::PLATFORM)
+            .flat_map(|name| self.sample.spellings(name))
+            .filter(|name| Role::ALL.into_iter().all(|role| self.options.fields.given(role) != Some(name.as_str())))
+            .map(|name| self.with_fallbacks(Role::Player, name))
+            .find(|chain| is_nearly_all(self.count_valid(Role::Player, chain), self.sample.len()))
+    }
+
     /// Chooses among the fields whose names suggest `role`.
     fn by_name(&mut self, role: Role) -> Result<Chain, DetectError> {
         let (sampled, seen) = (self.sample.len(), self.sample.seen.clone());
         let candidates = self.candidates(role);
-        let is_enough =
-            |lines: usize| nearly_all(lines, sampled) || (sampled - lines <= STRAY_LINES_MAX && lines * 2 > sampled);
+        let is_enough = |lines: usize| is_nearly_all(lines, sampled);
         let basic = self.basic_field(role).filter(|name| !self.chosen.iter().any(|chosen| chosen == name));
         let (tier, chain) = match (basic, candidates.iter().find(|(_, _, lines)| is_enough(*lines))) {
             (Some(name), _) => (names::tier(role, name).unwrap_or(0), self.with_fallbacks(role, name)),
@@ -434,6 +478,11 @@ impl Planner<'_> {
                 meaning(first, left).zip(meaning(second, right)).is_some_and(|(left, right)| left != right)
             })
     }
+}
+
+/// Returns whether a field that is valid in `lines` of the sampled lines can be chosen.
+fn is_nearly_all(lines: usize, sampled: usize) -> bool {
+    nearly_all(lines, sampled) || (sampled - lines <= STRAY_LINES_MAX && lines * 2 > sampled)
 }
 
 /// Warns about the first two event types that look like one type that was typed in two ways.
