@@ -17,11 +17,12 @@ use crate::{
     identity::base_name,
     json::Members,
     mapping::shown,
+    partitions::{self, Partition, Partitioned},
     plan::{Plan, PlanOptions},
     repair,
     replay::Replay,
     revision::Revision,
-    runs::{Run, RunReader},
+    runs::{Records, Run, RunReader},
     source::{Line, Source, SourceError},
 };
 
@@ -143,7 +144,9 @@ impl Opener {
             None => Source::open(&self.path, source_name)?,
         };
         let options = PlanOptions { revision, ..self.options.clone() };
-        Input::of_source(source, self.format, options)
+        let has_partitions = revision == Revision::Current && self.pipe.is_none();
+        let partitions = if has_partitions { partitions::of_path(&self.path) } else { Vec::new() };
+        Input::of_source(source, partitions, self.format, options)
     }
 }
 
@@ -161,7 +164,12 @@ impl Input {
         Opener::new(path, source_name, format, options)?.open(options.revision)
     }
 
-    fn of_source(source: Source, format: FormatOptions, options: PlanOptions) -> Result<Self, InputError> {
+    fn of_source(
+        source: Source,
+        partitions: Vec<Partition>,
+        format: FormatOptions,
+        mut options: PlanOptions,
+    ) -> Result<Self, InputError> {
         let name = source.name().to_owned();
         let prefix = source.prefix();
         let meter = source.meter();
@@ -170,8 +178,11 @@ impl Input {
 
         // Only the first run is sampled to detect the fields.
         let Opened { format, is_verbatim, records } = format::open(source, format, &options)?;
+        let records: Box<dyn Records> =
+            if partitions.is_empty() { records } else { Box::new(Partitioned::new(records, partitions)) };
         let mut runs = RunReader::of_records(records);
         let first = runs.next_run()?;
+        options.partition_columns = runs.partition_columns();
         let lines = || first.iter().flat_map(Run::lines);
         let texts: Vec<&[u8]> =
             lines().filter_map(|(_, line)| if let Line::Text(text) = line { Some(text) } else { None }).collect();

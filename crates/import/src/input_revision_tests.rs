@@ -244,3 +244,21 @@ fn a_display_name_is_never_the_player_without_a_warning() {
     assert_eq!(current(line(r#""SteamID64":"765""#)), ["765 0 kill {}"]);
     assert_eq!(earlier(line(r#""steamid":"765","name":"Ann""#)), [r#"Ann 0 kill {"steamid":"765"}"#]);
 }
+
+#[test]
+fn partition_directories_become_columns() {
+    let path = "event_type=login/country=C%C3%B4te%20d%27I/month=10/build=42/team=__HIVE_DEFAULT_PARTITION__/part-0";
+    let expected = r#"ann 0 login {"country":"Côte d'I","month":"10","build":42,"name":"Ann"}"#;
+    for content in ["user_id,ts,name\nann,1740823200,Ann\n", r#"{"user_id":"ann","ts":1740823200,"name":"Ann"}"#] {
+        assert_eq!(read_at(path, content.as_bytes(), &PlanOptions::default()), [expected]);
+        let options = PlanOptions { revision: Revision::Earlier, ..PlanOptions::default() };
+        assert_eq!(read_at(path, content.as_bytes(), &options), ["ann 0 Ann {}"]);
+    }
+
+    // The file's own fields take precedence, as values and in detection.
+    let line = br#"{"user":"ann","event_timestamp":1740823200,"event":"buy","n":1}"#;
+    assert_eq!(
+        read_at("date=2025-03-01/type=raw/n=2/part-0", line, &PlanOptions::default()),
+        [r#"ann 0 buy {"date":"2025-03-01","type":"raw","n":1}"#]
+    );
+}

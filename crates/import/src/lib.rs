@@ -38,6 +38,7 @@ pub mod mapper;
 pub mod mapping;
 pub mod message;
 mod names;
+mod partitions;
 pub mod paths;
 pub mod plan;
 pub mod read_back;

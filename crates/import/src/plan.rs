@@ -37,6 +37,8 @@ pub struct PlanOptions {
     pub time_zone: Option<Zone>,
     /// `--from`.
     pub vendor: VendorOption,
+    /// The fields that come from partition directories. [`crate::input`] sets them.
+    pub partition_columns: Vec<String>,
     /// The rules to apply.
     pub revision: Revision,
 }
@@ -242,6 +244,10 @@ impl Planner<'_> {
         self.options.revision == Revision::Current
     }
 
+    fn is_partition(&self, name: &str) -> bool {
+        self.options.partition_columns.iter().any(|column| column == name)
+    }
+
     /// Finds the field that an option names. It may be a key of an envelope, which is a property once it is stored.
     fn resolve_given(&self, name: &str) -> Option<FieldPath> {
         self.sample.resolve(name).or_else(|| {
@@ -279,6 +285,7 @@ impl Planner<'_> {
             let is_own = |name: &str| {
                 self.options.fields.player_field.is_none()
                     && name != "name"
+                    && !self.is_partition(name)
                     && !vendor.fields[0].iter().any(|field| names::loose(field) == names::loose(name))
             };
             vendor.signatures.iter().any(|signature| signature.iter().all(|name| self.sample.has(name)))
@@ -308,6 +315,7 @@ impl Planner<'_> {
             |found: &Found<'_>| found.value().string().is_some_and(|text| vendor.message_classes.contains(&&*text));
         self.options.vendor == VendorOption::Auto
             && name != "name"
+            && !self.is_partition(name)
             && !(role == Role::Type && Chain::of(name).values(self.sample).iter().any(is_class))
     }
 
@@ -380,9 +388,19 @@ impl Planner<'_> {
     /// Chooses among the fields whose names suggest `role`.
     fn by_name(&mut self, role: Role) -> Result<Chain, DetectError> {
         let (sampled, seen) = (self.sample.len(), self.sample.seen.clone());
-        let candidates = self.candidates(role);
+        let mut candidates = self.candidates(role);
         let is_enough = |lines: usize| is_nearly_all(lines, sampled);
-        let basic = self.basic_field(role).filter(|name| !self.chosen.iter().any(|chosen| chosen == name));
+
+        // A partition column needs a more specific name than the file's own fields. `date=` is only the day of a time.
+        let own = candidates.iter().find(|(_, chain, lines)| is_enough(*lines) && !self.is_partition(chain.name()));
+        let own_tier = own.map(|(tier, ..)| *tier);
+        let is_outranked =
+            |name: &str| self.is_partition(name) && own_tier.is_some_and(|own| Some(own) <= names::tier(role, name));
+        candidates.retain(|(_, chain, _)| !is_outranked(chain.name()));
+
+        let basic = self
+            .basic_field(role)
+            .filter(|name| !self.chosen.iter().any(|chosen| chosen == name) && !is_outranked(name));
         let (tier, chain) = match (basic, candidates.iter().find(|(_, _, lines)| is_enough(*lines))) {
             (Some(name), _) => (names::tier(role, name).unwrap_or(0), self.with_fallbacks(role, name)),
             (None, Some((tier, chain, _))) => (*tier, chain.clone()),

@@ -182,6 +182,11 @@ pub(crate) trait Records: Send {
     fn warnings(&self, _mapped: &[&str]) -> Vec<String> {
         Vec::new()
     }
+
+    /// Returns the names of the fields that came only from the input's directories in the records read so far.
+    fn partition_columns(&self) -> Vec<String> {
+        Vec::new()
+    }
 }
 
 impl Records for Source {
@@ -217,6 +222,10 @@ impl RunReader {
     /// Returns warnings about the conversion of the lines read so far, except those about the columns in `mapped`.
     pub fn warnings(&self, mapped: &[&str]) -> Vec<String> {
         self.source.warnings(mapped)
+    }
+
+    pub(crate) fn partition_columns(&self) -> Vec<String> {
+        self.source.partition_columns()
     }
 
     /// Returns the next run, or `None` at the end of the input and after an error.
