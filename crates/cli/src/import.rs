@@ -58,7 +58,7 @@ pub struct ImportArgs {
     #[arg(long)]
     dry_run: bool,
     /// Product that exported the input: posthog, mixpanel, amplitude, segment, ga4, firebase, unity, playfab,
-    /// gameanalytics, aws, none or auto
+    /// gameanalytics, aws, snowplow, none or auto
     #[arg(long, default_value = "auto", value_name = "NAME")]
     from: VendorOption,
     /// Format of the input: ndjson, json, csv, tsv or parquet [default: detected]

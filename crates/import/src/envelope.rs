@@ -106,6 +106,12 @@ pub(crate) fn copy_keys(
     properties.pop();
     let mut extension = Extension { text: properties, names, bytes_max, omitted: Omitted::default() };
     for path in envelopes {
+        if let Some(start) = path.name().strip_suffix('*') {
+            for member in members.list().iter().filter(|member| member.name(line).starts_with(start)) {
+                extension.add_all(member.value(line));
+            }
+            continue;
+        }
         if let Some(found) = path.lookup(line, members) {
             let embedded = found.value().embedded();
             extension.add_all(embedded.as_deref().and_then(Value::parse).unwrap_or(found.value()));

@@ -9,6 +9,7 @@ mod document;
 mod header;
 mod parquet;
 mod quotes;
+mod snowplow;
 
 use std::{borrow::Cow, io::Read, str::FromStr};
 

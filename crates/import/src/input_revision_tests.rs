@@ -262,3 +262,28 @@ fn partition_directories_become_columns() {
         [r#"ann 0 buy {"date":"2025-03-01","type":"raw","n":1}"#]
     );
 }
+
+#[test]
+fn snowplow_events_are_recognized_as_json_and_as_enriched_tsv() {
+    let json = |fields: &str| {
+        let times = r#""collector_tstamp":"2025-03-01T10:00:05Z","derived_tstamp":"2025-03-01T10:00:01Z""#;
+        format!(r#"{{{times},"domain_userid":"d1","event_id":"e",{fields}}}"#)
+    };
+    let lines = [
+        r#""user_id":"ann","event":"unstruct","event_name":"level_up","unstruct_event_com_acme_level_up_1":{"n":3}"#,
+        r#""user_id":null,"event":"struct","event_name":"event","se_action":"buy""#,
+    ];
+    let events = current(lines.map(json).join("\n"));
+    assert!(events[0].starts_with("ann 1 level_up {") && events[0].contains(r#","n":3} #"#), "{events:?}");
+    assert!(events[1].starts_with("d1 1 buy {"), "{events:?}");
+
+    let mut cells = [""; 131];
+    cells[3] = "2025-03-01 10:00:05.000";
+    cells[5] = "unstruct";
+    cells[12] = "ann";
+    cells[58] = r#"{"schema":"s","data":{"schema":"t","data":{"n":3}}}"#;
+    cells[124] = "2025-03-01 10:00:01.000";
+    cells[126] = "level_up";
+    let events = current(cells.join("\t") + "\n");
+    assert!(events[0].starts_with("ann 1 level_up {") && events[0].ends_with(r#","n":3}"#), "{events:?}");
+}

@@ -20,7 +20,7 @@ use crate::{
     time_format::TimeFormat,
     time_zone::Zone,
     timestamp::TimeUnit,
-    vendor::{VENDORS, Vendor, VendorOption},
+    vendor::{SNOWPLOW, VENDORS, Vendor, VendorOption},
 };
 
 /// Number of invalid lines that never make detection fail while most lines are valid, such as a row of units.
@@ -149,7 +149,9 @@ impl Plan {
             seen: sample.seen.clone(),
         });
         let Planner { vendor, warnings, .. } = planner;
-        let resolved = |name: &str| sample.resolve(name).unwrap_or_else(|| FieldPath::from_name(name));
+        let resolved = |name: &str| {
+            sample.resolve(name).filter(|_| !name.ends_with('*')).unwrap_or_else(|| FieldPath::from_name(name))
+        };
         let fields = Fields {
             player: player.name().to_owned(),
             time: time.name().to_owned(),
@@ -293,7 +295,9 @@ impl Planner<'_> {
                 && !self.basic_field(Role::Player).is_some_and(is_own)
         };
         match self.options.vendor {
-            VendorOption::Auto => VENDORS.iter().find(matches),
+            VendorOption::Auto => {
+                VENDORS.iter().filter(|vendor| self.is_current() || vendor.name != SNOWPLOW).find(matches)
+            }
             VendorOption::None => None,
             VendorOption::Given(vendor) => Some(vendor),
         }

@@ -22,9 +22,12 @@ pub struct Vendor {
     pub(crate) reusable_ids: Names,
     /// Values of `type` that name a class of messages instead of an event.
     pub(crate) message_classes: Names,
-    /// The objects whose keys become properties. An earlier one takes precedence.
+    /// The objects whose keys become properties. An earlier one takes precedence. A final `*` matches any ending.
     pub(crate) envelopes: Names,
 }
+
+/// The product that the earlier [revision](crate::revision) does not recognize.
+pub(crate) const SNOWPLOW: &str = "snowplow";
 
 /// The known products, in the order in which their signatures are tried.
 pub(crate) const VENDORS: &[Vendor] = &[
@@ -193,6 +196,25 @@ pub(crate) const VENDORS: &[Vendor] = &[
         reusable_ids: &[],
         message_classes: &[],
         envelopes: &["event_data", "event.event_data", "event"],
+    },
+    Vendor {
+        name: SNOWPLOW,
+        signatures: &[
+            &["collector_tstamp", "event"],
+            &["collector_tstamp", "event_name"],
+            &["derived_tstamp", "event_name"],
+        ],
+        fields: [
+            &["user_id", "domain_userid", "network_userid"],
+            // The derived time is the device's, corrected for the error of its clock.
+            &["derived_tstamp", "collector_tstamp", "dvce_created_tstamp"],
+            // The `event_name` of every structured event is `event`.
+            &["se_action", "event_name", "event"],
+        ],
+        unique_ids: &[],
+        reusable_ids: &["event_id"],
+        message_classes: &["struct", "unstruct"],
+        envelopes: &["unstruct_event.data.data", "unstruct_event_*"],
     },
 ];
 

@@ -12,6 +12,7 @@ use super::{
     cells::{Column, DecimalMark, trimmed},
     csv::{Splitter, is_total},
     quotes::Requoted,
+    snowplow,
 };
 use crate::{
     detect::SAMPLE_LINES_MAX,
@@ -33,7 +34,7 @@ type Score = (bool, usize, usize);
 /// The layout of a table.
 pub(super) struct Table {
     pub(super) delimiter: u8,
-    /// The line on which the header row starts.
+    /// The line on which the header row starts, or 0 if the format implies the header.
     pub(super) header_line: u64,
     /// The cells of the header row.
     pub(super) header: Vec<String>,
@@ -90,6 +91,8 @@ impl Table {
                 }
             }
         }
+        let implied = snowplow::header(text).filter(|_| plan.revision == Revision::Current);
+        let best = implied.as_ref().map(|header| ((true, 0, 0), b'\t', 0, header.len())).or(best);
         let Some(((is_header, ..), delimiter, header_line, width)) = best else {
             let first = shown(text.trim_start().lines().next().unwrap_or_default());
             return Err(format!(
@@ -115,7 +118,7 @@ impl Table {
             rows.pop();
         }
         let mut rows = rows.into_iter().filter(|(line, _)| *line >= header_line).map(|(_, cells)| cells);
-        let header = rows.next().unwrap_or_default();
+        let header = implied.or_else(|| rows.next()).unwrap_or_default();
         let rows: Vec<Vec<String>> = rows.filter(|cells| *cells != header).collect();
         let rows: Vec<Vec<&str>> =
             rows.iter().map(|cells| cells.iter().map(String::as_str).collect::<Vec<_>>()).collect();
