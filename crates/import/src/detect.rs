@@ -215,7 +215,7 @@ impl fmt::Display for FieldReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             FieldReason::Given => f.write_str("specified"),
-            FieldReason::Fits { sampled: 1, .. } => f.write_str("valid in the only line"),
+            FieldReason::Fits { lines: 1, sampled: 1 } => f.write_str("valid in the only line"),
             FieldReason::Fits { lines, sampled } => write!(f, "valid in {lines} of the first {sampled} lines"),
         }
     }

@@ -287,3 +287,18 @@ fn snowplow_events_are_recognized_as_json_and_as_enriched_tsv() {
     let events = current(cells.join("\t") + "\n");
     assert!(events[0].starts_with("ann 1 level_up {") && events[0].ends_with(r#","n":3}"#), "{events:?}");
 }
+
+#[test]
+fn an_aws_event_without_a_player_gets_the_pseudo_player_of_the_rest_api() {
+    let line = |data: &str| {
+        format!(r#"{{"event_id":"e1","event_type":"start","event_timestamp":1740823200,"event_data":{{{data}}}}}"#)
+    };
+    let pseudo = format!("anonymous-{} 0 start ", galoo_proto::Token::of("e1").0 % 256);
+    let alone = current(line(""));
+    assert!(alone[0].starts_with(&pseudo) && alone[0].ends_with(" #e1"), "{alone:?}");
+
+    let mixed = [r#""user_id":"ann""#, r#""user_id":null"#, ""].map(line).join("\n");
+    let events = current(&mixed);
+    assert!(events[0].starts_with("ann ") && events[1..].iter().all(|event| event.starts_with(&pseudo)), "{events:?}");
+    assert!(earlier(&mixed)[2].starts_with("missing player field"));
+}

@@ -25,6 +25,7 @@ use crate::{
     source::{LINE_BYTES_MAX, Line},
     time_format::{TimeFormat, is_finer_than_ms},
     timestamp::{EVENT_TIME_MS, TimeUnit, utc_ticks},
+    vendor::pseudo_player,
 };
 
 /// Maximum number of digits of an integer that every float holds exactly.
@@ -81,6 +82,8 @@ pub struct Tally {
     pub wrong_unit: u64,
     /// Events whose player id came from another field than the main one.
     pub fallback_players: u64,
+    /// Events without a player that were stored under a pseudo-player.
+    pub pseudo_players: u64,
     /// Events in which some envelope keys exceeded a limit.
     pub incomplete_envelopes: u64,
     /// Events in which a property hides an envelope key with the same name and another value.
@@ -101,6 +104,7 @@ impl Tally {
             (self.truncated_times, "event time", "truncated to milliseconds"),
             (self.wrong_unit, "line", "set aside because the time is in the wrong unit"),
             (self.fallback_players, "event", "without a player id stored under the anonymous or device id"),
+            (self.pseudo_players, "event", "without a player, which game metrics do not count as players"),
             (self.incomplete_envelopes, "event", "with too many or too large envelope keys to copy all to properties"),
             (self.hidden_keys, "event", hidden.as_str()),
         ];
@@ -207,11 +211,16 @@ impl Mapper {
         let line = repaired.as_ref().map_or(line, |repaired| &repaired.text);
 
         let Self { plan, members, tally, .. } = self;
-        let player = pick(Role::Player, &plan.chains[0], line, members)?;
+        let player = pick(Role::Player, &plan.chains[0], line, members);
+        let has_player = player.as_ref().is_ok_and(|player| !player.found.is_empty());
+        let player = if has_player || !plan.has_pseudo_players() { Some(player?) } else { None };
         let time = pick(Role::Time, &plan.chains[1], line, members)?;
         let event_type = pick(Role::Type, &plan.chains[2], line, members)?;
 
-        let player_id = id_of(Role::Player, player.path, player.found.value(), plan.is_table)?;
+        let player_id = match &player {
+            Some(player) => id_of(Role::Player, player.path, player.found.value(), plan.is_table)?,
+            None => pseudo_player(line, members),
+        };
         let (event_time_ms, is_truncated) = time_of(plan, &time, line, members, tally)?;
         let type_text = text_of(Role::Type, event_type.path, event_type.found.value())?.into_owned();
         let id = self.event_id.as_ref().and_then(|path| Some((path, path.lookup(line, members)?)));
@@ -219,7 +228,8 @@ impl Mapper {
         let event_id = id.map(|(path, found)| id_of(Role::EventId, path, found.value(), plan.is_table)).transpose()?;
         let event_id = event_id.or_else(|| export_id(plan, line, members, &type_text, event_time_ms));
 
-        let mut properties = mapping::properties(line, members, [player.taken, time.taken, event_type.taken])?;
+        let taken = [player.as_ref().and_then(|player| player.taken), time.taken, event_type.taken];
+        let mut properties = mapping::properties(line, members, taken)?;
         let fields_bytes = player_id.len() + type_text.len();
         if fields_bytes + properties.len() > EVENT_BYTES_MAX {
             return Err(BadLine::EventBytes { bytes: fields_bytes + properties.len(), max: EVENT_BYTES_MAX });
@@ -235,7 +245,8 @@ impl Mapper {
         // Count these only now that the line can no longer be rejected.
         tally.non_finite += repaired.as_ref().map_or(0, |repaired| repaired.non_finite);
         tally.truncated_times += u64::from(is_truncated);
-        tally.fallback_players += u64::from(player.is_fallback);
+        tally.fallback_players += u64::from(player.as_ref().is_some_and(|player| player.is_fallback));
+        tally.pseudo_players += u64::from(player.is_none());
         Ok(Some(MappedEvent {
             player_id,
             event_time_ms,

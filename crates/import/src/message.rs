@@ -24,7 +24,7 @@ use crate::{
     source::LINE_BYTES_MAX,
     time_format::TimeFormat,
     timestamp::{EVENT_TIME_MS, TimeUnit, TimeUnitOption},
-    vendor::VendorOption,
+    vendor::{AWS, VendorOption, pseudo_player},
 };
 
 /// A message of a stream.
@@ -45,6 +45,8 @@ pub struct MessageMapper {
     fields: [Vec<FieldPath>; 3],
     event_id: Option<FieldPath>,
     envelopes: Vec<FieldPath>,
+    /// Whether a message without a player goes to a pseudo-player instead of being rejected.
+    has_pseudo_players: bool,
     unit: TimeUnitOption,
     format: TimeFormat,
     default_player: FieldPath,
@@ -64,6 +66,7 @@ impl MessageMapper {
             fields: Default::default(),
             event_id: None,
             envelopes: Vec::new(),
+            has_pseudo_players: false,
             unit: TimeUnitOption::Auto,
             format: TimeFormat::Auto,
             default_player: FieldPath::from_name("player_id"),
@@ -110,6 +113,7 @@ impl MessageMapper {
                     *fields = paths(names);
                 }
                 mapper.envelopes = paths(vendor.envelopes);
+                mapper.has_pseudo_players = vendor.name == AWS;
             }
         }
         match (mapper.unit != TimeUnitOption::Auto, mapper.format != TimeFormat::Auto) {
@@ -164,7 +168,11 @@ impl MessageMapper {
     /// Returns the player id and the index of the member that it was taken from.
     fn player(&self, line: &str, key: Option<&[u8]>) -> Result<(String, Option<usize>), BadLine> {
         let other = |reason: &str| BadLine::Other(reason.to_owned());
-        let (path, found) = match (self.specified(Role::Player, line)?, key.filter(|key| !key.is_empty())) {
+        let specified = self.specified(Role::Player, line);
+        if self.has_pseudo_players && !matches!(&specified, Ok(Some((_, found))) if !found.is_empty()) {
+            return Ok((pseudo_player(line, &self.members), None));
+        }
+        let (path, found) = match (specified?, key.filter(|key| !key.is_empty())) {
             (Some(found), _) => found,
             (None, Some(key)) => {
                 let key = std::str::from_utf8(key).map_err(|_| other("the key is not UTF-8, so it is no player id"))?;
@@ -283,6 +291,13 @@ mod tests {
         for (options, key, value, expected) in table {
             assert_eq!(map(options, key, value).as_deref(), Ok(expected), "{options:?} {value}");
         }
+    }
+
+    #[test]
+    fn an_aws_event_without_a_player_goes_to_a_pseudo_player() {
+        let value = r#"{"event":{"event_id":"e1","event_type":"start","event_timestamp":1740823200}}"#;
+        let expected = format!("anonymous-{} 1740823200000 start ", galoo_proto::Token::of("e1").0 % 256);
+        assert!(map(&[("from", "aws")], None, value).unwrap().starts_with(&expected));
     }
 
     #[test]

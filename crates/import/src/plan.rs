@@ -20,7 +20,7 @@ use crate::{
     time_format::TimeFormat,
     time_zone::Zone,
     timestamp::TimeUnit,
-    vendor::{SNOWPLOW, VENDORS, Vendor, VendorOption},
+    vendor::{AWS, SNOWPLOW, VENDORS, Vendor, VendorOption},
 };
 
 /// Number of invalid lines that never make detection fail while most lines are valid, such as a row of units.
@@ -181,6 +181,11 @@ impl Plan {
         self.detection.fields.event_id.as_deref().or_else(|| self.export_id())
     }
 
+    /// Returns whether an event without a player goes to a pseudo-player instead of being rejected.
+    pub(crate) fn has_pseudo_players(&self) -> bool {
+        self.revision == Revision::Current && self.vendor.is_some_and(|vendor| vendor.name == AWS)
+    }
+
     fn export_id(&self) -> Option<&str> {
         self.export_ids.iter().find(|id| id.is_sampled).map(|id| id.path.name())
     }
@@ -282,6 +287,7 @@ impl Planner<'_> {
             let fits = |role: Role| {
                 self.options.fields.given(role).is_some()
                     || self.vendor_chain(vendor, role).is_some_and(|chain| self.count_valid(role, &chain) > 0)
+                    || (role == Role::Player && self.lacks_players(vendor))
             };
             // A file that has a usual player field of its own is not an export.
             let is_own = |name: &str| {
@@ -301,6 +307,14 @@ impl Planner<'_> {
             VendorOption::None => None,
             VendorOption::Given(vendor) => Some(vendor),
         }
+    }
+
+    /// Returns whether `vendor` allows events without a player, and no sampled field has one.
+    fn lacks_players(&self, vendor: &Vendor) -> bool {
+        self.is_current()
+            && vendor.name == AWS
+            && self.candidates(Role::Player).iter().all(|(_, _, lines)| *lines == 0)
+            && self.account_id().is_none()
     }
 
     /// Returns a product's fields for `role`, or `None` if none of them occurs.
@@ -335,6 +349,11 @@ impl Planner<'_> {
             });
             let chain = match of_vendor {
                 Some(chain) => chain,
+                None if role == Role::Player && self.vendor.is_some_and(|vendor| self.lacks_players(vendor)) => {
+                    // Lines after the sample may have a player.
+                    let names = self.vendor.iter().flat_map(|vendor| vendor.fields[0]);
+                    Chain { paths: names.map(|name| FieldPath::from_name(name)).collect(), main: 0 }
+                }
                 None if role == Role::Player && self.is_current() => self.player_by_name()?,
                 None => self.by_name(role)?,
             };

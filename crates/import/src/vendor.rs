@@ -5,6 +5,10 @@
 
 use std::str::FromStr;
 
+use galoo_proto::Token;
+
+use crate::{fields::FieldPath, json::Members};
+
 type Names = &'static [&'static str];
 
 /// The layout of one product's exports.
@@ -26,6 +30,8 @@ pub struct Vendor {
     pub(crate) envelopes: Names,
 }
 
+/// The product whose events need no player.
+pub(crate) const AWS: &str = "aws";
 /// The product that the earlier [revision](crate::revision) does not recognize.
 pub(crate) const SNOWPLOW: &str = "snowplow";
 
@@ -165,7 +171,7 @@ pub(crate) const VENDORS: &[Vendor] = &[
         envelopes: &["data", "data.custom_fields", "custom_fields"],
     },
     Vendor {
-        name: "aws",
+        name: AWS,
         signatures: &[
             &["event.event_timestamp", "event.event_type"],
             &["event_timestamp", "event_type", "event_data"],
@@ -217,6 +223,19 @@ pub(crate) const VENDORS: &[Vendor] = &[
         envelopes: &["unstruct_event.data.data", "unstruct_event_*"],
     },
 ];
+
+/// Returns the pseudo-player of an AWS event without a player.
+///
+/// It must equal the one that the pipeline's REST API in `galoo-http` assigns, so that an event which arrives on both
+/// routes is deduplicated. A line without an event id, which that API rejects, is hashed as a whole.
+pub(crate) fn pseudo_player(line: &str, members: &Members) -> String {
+    const PSEUDO_PLAYERS: u64 = 256;
+    let id = ["event_id", "event.event_id"].into_iter().find_map(|name| {
+        let found = FieldPath::from_name(name).lookup(line, members)?;
+        found.value().string().map(|id| id.into_owned())
+    });
+    format!("anonymous-{}", Token::of(id.as_deref().unwrap_or(line)).0 % PSEUDO_PLAYERS)
+}
 
 /// A value of `--from`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

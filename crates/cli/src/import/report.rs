@@ -139,6 +139,7 @@ impl Imported {
             "time_range_ms": range, "format": self.format.name(), "from": plan.vendor.map(|vendor| vendor.name),
             "non_finite_values": tally.non_finite, "truncated_times": tally.truncated_times,
             "wrong_time_unit": tally.wrong_unit, "fallback_players": tally.fallback_players, "warnings": warnings,
+            "events_without_player": tally.pseudo_players,
         });
         let mut object = self.report.json(started, rejected, is_dry);
         if let (Value::Object(object), Value::Object(own)) = (&mut object, own) {

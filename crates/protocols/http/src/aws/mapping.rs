@@ -22,6 +22,7 @@ use serde::{
 use serde_json::{Number, Value, value::RawValue};
 
 /// The number of players over which events without a player are spread. Changing it breaks deduplication.
+/// The importer assigns the same pseudo-players, and the game metrics exclude them.
 const PSEUDO_PLAYERS: u64 = 256;
 
 type Members<'a> = BTreeMap<String, &'a RawValue>;
