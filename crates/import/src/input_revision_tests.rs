@@ -197,10 +197,10 @@ fn a_time_zone_applies_only_to_times_without_an_offset() {
 
 #[test]
 fn an_export_supplies_its_own_event_ids() {
-    let posthog = r#"{"uuid":"u1","event":"buy","distinct_id":"ann","timestamp":1740823200}"#;
-    assert_eq!(current(posthog), [r#"ann 0 buy {"uuid":"u1"} #u1"#]);
-    assert_eq!(earlier(posthog), [r#"ann 0 buy {"uuid":"u1"}"#]);
-    assert_eq!(current(posthog.replace(r#""u1""#, "[]")), [r#"ann 0 buy {"uuid":[]}"#]);
+    let segment = r#"{"messageId":"m1","type":"buy","userId":"ann","timestamp":1740823200}"#;
+    assert_eq!(current(segment), [r#"ann 0 buy {"messageId":"m1"} #m1"#]);
+    assert_eq!(earlier(segment), [r#"ann 0 buy {"messageId":"m1"}"#]);
+    assert_eq!(current(segment.replace(r#""m1""#, "[]")), [r#"ann 0 buy {"messageId":[]}"#]);
 
     // Mixpanel lets different events share an id.
     let mixpanel = |event: &str| {

@@ -350,6 +350,9 @@ impl Planner<'_> {
             let chain = match of_vendor {
                 Some(chain) => chain,
                 None if role == Role::Player && self.vendor.is_some_and(|vendor| self.lacks_players(vendor)) => {
+                    let doubt = "the first lines have no player; specify --player-field if a field names one";
+                    self.warnings.push(doubt.to_owned());
+
                     // Lines after the sample may have a player.
                     let names = self.vendor.iter().flat_map(|vendor| vendor.fields[0]);
                     Chain { paths: names.map(|name| FieldPath::from_name(name)).collect(), main: 0 }
