@@ -85,6 +85,15 @@ const OPTIONS: [(&str, Kind, Option<&str>); 12] = [
 
 const FUNNEL: &str = "funnel";
 
+/// The value of `{is_player}` in the templates: the condition that excludes the pseudo-players which hold events without
+/// a player. The native forms use `is_pseudo_player` of the activity index.
+const IS_PLAYER: &str = "player_id !~ '^anonymous-(25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])$'";
+
+/// Returns a rollup of the metrics as release 0.2.0 defined it, which counts pseudo-players and so needs no expression.
+pub fn without_player_filter(rollup: &NewRollup) -> NewRollup {
+    NewRollup { select: rollup.select.replace(&format!(" FILTER (WHERE {IS_PLAYER})"), ""), ..rollup.clone() }
+}
+
 /// Maximum number of event types in one option, and therefore of steps in a funnel.
 const TYPES_MAX: usize = 20;
 
@@ -140,6 +149,7 @@ fn options(
     let defaults = OPTIONS.iter().filter_map(|(name, kind, value)| Some((*name, written(name, *kind, (*value)?))));
     let mut values =
         defaults.map(|(name, value)| Ok((name, value?))).collect::<Result<BTreeMap<_, _>, DefineError>>()?;
+    values.insert("is_player", IS_PLAYER.to_owned());
     syntax::options(parser, |option, parser| {
         let value = parser.parse_literal_string()?;
         let Some((name, kind, _)) = OPTIONS.iter().find(|(name, ..)| *name == option) else {
@@ -219,7 +229,8 @@ fn part(sql: &str) -> Result<MetricObject, DefineError> {
 fn funnel(steps: &str) -> String {
     let names: Vec<&str> = steps.split(", ").collect();
     let positions = 1..=names.len();
-    let mut taken = format!("SELECT player_id, event_type, event_time FROM events WHERE event_type IN ({steps})");
+    let mut taken =
+        format!("SELECT player_id, event_type, event_time FROM events WHERE event_type IN ({steps}) AND {IS_PLAYER}");
     for (position, name) in positions.clone().zip(&names) {
         let after = if position == 1 { String::new() } else { format!(" AND event_time >= at_{}", position - 1) };
         let first = format!("min(CASE WHEN event_type = {name}{after} THEN event_time END)");
@@ -390,6 +401,42 @@ mod tests {
             let found = world.rows(sql).await;
             assert_eq!(found.iter().map(|row| cells(row)).collect::<Vec<_>>(), expected, "{sql}");
         }
+    }
+
+    #[tokio::test]
+    async fn pseudo_players_add_events_and_revenue_but_no_players() {
+        let mut world = Fixture::empty();
+        let buy = |player: &str, day: i64| event(player, day * DAY_MS, "purchase", r#"{"item":"gem","price":5}"#);
+        world.append(vec![buy("anonymous-256", 0), buy("anonymous-0", 0), buy("anonymous-255", 1)]);
+        let options = "price = 'price', item = 'item', score = 'price', funnel = 'purchase'";
+        with_metrics(&mut world, &format!("CREATE GAME METRICS WITH ({options})")).await;
+        for (sql, expected) in [
+            ("SELECT players FROM daily_players", vec![vec!["1"]]),
+            ("SELECT players FROM retention", vec![vec!["1"]]),
+            ("SELECT players FROM funnel", vec![vec!["1"]]),
+            ("SELECT player_id FROM sessions", vec![vec!["anonymous-256"]]),
+            ("SELECT player_id FROM player_lifetimes", vec![vec!["anonymous-256"]]),
+            ("SELECT player_id FROM player_revenue", vec![vec!["anonymous-256"]]),
+            ("SELECT player_id FROM leaderboard", vec![vec!["anonymous-256"]]),
+            ("SELECT purchases, buyers FROM item_sales ORDER BY day", vec![vec!["2", "1"], vec!["1", "0"]]),
+            (
+                "SELECT players, payers, revenue FROM daily_revenue ORDER BY day",
+                vec![vec!["1", "1", "10"], vec!["0", "0", "5"]],
+            ),
+        ] {
+            let found = world.ordered(sql).await;
+            assert_eq!(found.iter().map(|row| cells(row)).collect::<Vec<_>>(), expected, "{sql}");
+        }
+    }
+
+    #[test]
+    fn the_rollups_of_an_earlier_release_are_recognized() {
+        let Ok(Some(Statement::Create(parts))) = Statement::parse("CREATE GAME METRICS WITH (item = 'item')") else {
+            panic!("no metrics")
+        };
+        let Some(MetricObject::Rollup(sales)) = parts.last() else { panic!("no rollup") };
+        assert!(sales.select.contains("FILTER"));
+        assert!(without_player_filter(sales).select.contains("count(DISTINCT player_id) AS buyers"));
     }
 
     #[test]

@@ -41,6 +41,14 @@ const IDLE_MAX: Duration = Duration::from_secs(6 * 3_600);
 /// A callback that is told the current size of an index in bytes while it grows. It may cancel the read.
 pub type Reserve<'a> = &'a dyn Fn(usize) -> Step;
 
+/// Returns whether an id is one of `anonymous-0` to `anonymous-255`, which hold the AWS pipeline's events without a
+/// player. The game metrics do not count them as players.
+pub fn is_pseudo_player(player_id: &str) -> bool {
+    player_id
+        .strip_prefix("anonymous-")
+        .is_some_and(|digits| digits.parse::<u8>().is_ok_and(|number| number.to_string() == digits))
+}
+
 /// Returns whether a rollup counts all events by player and UTC day, and retains all days.
 pub fn can_index(definition: &Definition) -> bool {
     definition.groups.len() == 1
@@ -52,6 +60,7 @@ pub fn can_index(definition: &Definition) -> bool {
 }
 
 /// Returns the counts of the players in a view of a shard, exactly as the rows of `rollup` in that view imply.
+/// [Pseudo-players](is_pseudo_player) are not counted.
 ///
 /// # Errors
 /// [`Error::Cancelled`] if the view's cancellation check or `reserve` cancels. The read also fails if the shard has no

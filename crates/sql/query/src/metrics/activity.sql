@@ -1,4 +1,5 @@
--- A player is active on a UTC day if they have an event on that day.
+-- A player is active on a UTC day if they have an event on that day. The rollup includes pseudo-players, because the
+-- activity index needs one without a condition.
 CREATE ROLLUP player_days AS
 SELECT time_bucket('1 day', event_time) AS day, player_id, count(*) AS events,
     min(event_time) AS first_event, max(event_time) AS last_event
@@ -9,7 +10,7 @@ FROM events GROUP BY 1, 2;
 CREATE VIEW daily_players AS
 WITH seen AS (
     SELECT day, lag(day) OVER player AS before, lead(day) OVER player AS next
-    FROM player_days WHERE day <= now() WINDOW player AS (PARTITION BY player_id ORDER BY day)
+    FROM player_days WHERE day <= now() AND {is_player} WINDOW player AS (PARTITION BY player_id ORDER BY day)
 ), changes AS (
     -- A player enters a window on an active day, and leaves it after 7 or 30 days without another active day.
     SELECT day + span AS day,
@@ -20,19 +21,20 @@ WITH seen AS (
     FROM seen CROSS JOIN (VALUES (0, INTERVAL '0 days'), (7, INTERVAL '7 days'), (30, INTERVAL '30 days')) AS spans (days, span)
     WHERE days = 0 OR next IS NULL OR next >= day + span
     UNION ALL
-    SELECT unnest(generate_series(min(day), max(day), INTERVAL '1 day')), 0, 0, 0, 0 FROM player_days WHERE day <= now()
+    SELECT unnest(generate_series(min(day), max(day), INTERVAL '1 day')), 0, 0, 0, 0
+    FROM player_days WHERE day <= now() AND {is_player}
 ), days AS (
     SELECT day, sum(active) AS active, sum(new) AS new, sum(week) AS week, sum(month) AS month FROM changes GROUP BY day
 )
 SELECT day, active AS players, new AS new_players, active - new AS returning_players,
     sum(week) OVER (ORDER BY day) AS players_of_7_days, sum(month) OVER (ORDER BY day) AS players_of_30_days
-FROM days WHERE day <= (SELECT max(day) FROM player_days WHERE day <= now());
+FROM days WHERE day <= (SELECT max(day) FROM player_days WHERE day <= now() AND {is_player});
 
 -- For each day's cohort of new players, the percentage who were active exactly N days later. It is null until that day
 -- is over.
 CREATE VIEW retention AS
 WITH seen AS (
-    SELECT day, min(day) OVER (PARTITION BY player_id) AS cohort FROM player_days WHERE day <= now()
+    SELECT day, min(day) OVER (PARTITION BY player_id) AS cohort FROM player_days WHERE day <= now() AND {is_player}
 ), counted AS (
     SELECT cohort, count(*) FILTER (WHERE day = cohort) AS players,
         count(*) FILTER (WHERE day = cohort + INTERVAL '1 day') AS on_1,
@@ -53,4 +55,4 @@ FROM counted;
 -- One row per player. The row remains after the player's events are dropped.
 CREATE VIEW player_lifetimes AS
 SELECT player_id, min(first_event) AS first_event, max(last_event) AS last_event, count(*) AS active_days, sum(events) AS events
-FROM player_days GROUP BY player_id;
+FROM player_days WHERE {is_player} GROUP BY player_id;

@@ -59,7 +59,8 @@ pub(crate) async fn plan(tables: &GameTables, view: &ViewDefinition) -> Result<O
     let rows = Arc::new(MetricTable { scan, views: tables.snapshot.shards.clone(), partitions: tables.partitions });
     let schema = Arc::new(WithMetricRows { tables: tables.clone(), rows });
     let session = crate::context(&tables.session, &tables.game, schema)?.state();
-    syntax::plan_with_types(&session, sql).await.map(Some)
+    let sql = sql.replace("{is_player}", super::IS_PLAYER);
+    syntax::plan_with_types(&session, &sql).await.map(Some)
 }
 
 /// Returns the scan of the activity index. With `AS OF`, the stored query reports that rollups have no history.

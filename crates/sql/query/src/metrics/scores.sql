@@ -5,6 +5,6 @@ SELECT time_bucket('1 day', event_time) AS day, player_id, max({score}) AS score
 -- Players ranked by their all-time best score. Equal scores share a rank.
 CREATE VIEW leaderboard AS
 WITH best AS (
-    SELECT player_id, max(score) AS score FROM player_scores GROUP BY player_id
+    SELECT player_id, max(score) AS score FROM player_scores WHERE {is_player} GROUP BY player_id
 )
 SELECT rank() OVER (ORDER BY score DESC) AS rank, player_id, score FROM best;

@@ -24,7 +24,7 @@ WITH marks AS (
     FROM marked
 )
 SELECT player_id, session, min(event_time) AS started, max(event_time) AS ended, count(*) AS events
-FROM numbered GROUP BY player_id, session;
+FROM numbered WHERE {is_player} GROUP BY player_id, session;
 
 -- The number of players with an open session at the end of each minute in which a session started or ended.
 CREATE VIEW concurrent_players AS

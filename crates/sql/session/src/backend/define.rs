@@ -3,7 +3,7 @@
 use datafusion::sql::sqlparser::ast::SelectItem;
 use galoo_node::NodeError;
 use galoo_pgtypes::sqlstate;
-use galoo_proto::{meta::ViewDefinition, rollup::Rollup};
+use galoo_proto::{ClusterVersion, meta::ViewDefinition, rollup::Rollup};
 use galoo_query::{
     ReadSnapshot,
     metrics::{self, MetricObject},
@@ -194,11 +194,16 @@ impl NodeSql {
             }
             match (part, known_rollup) {
                 (MetricObject::View(view), _) => views.push(view),
-                (MetricObject::Rollup(new), Some(rollup)) if rollup.statement == new.text() => {}
+                (MetricObject::Rollup(new), Some(rollup))
+                    if rollup.statement == new.text()
+                        || rollup.statement == metrics::without_player_filter(&new).text() => {}
                 (MetricObject::Rollup(new), Some(_)) => {
                     return Err(taken(&new.name, "with different options").with_hint("run DROP GAME METRICS first"));
                 }
                 (MetricObject::Rollup(new), None) => {
+                    // Version 1 has neither expressions in rollups nor the API that assigns pseudo-players.
+                    let has_expressions = self.node.local().cluster_version() >= ClusterVersion::V2;
+                    let new = if has_expressions { new } else { metrics::without_player_filter(&new) };
                     rollups.push(Rollup { is_metric: true, ..self.plan_rollup(game, &new).await? });
                 }
             }

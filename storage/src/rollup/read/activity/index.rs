@@ -15,7 +15,7 @@ use arrow::{
 };
 use galoo_proto::{Hlc, Seq};
 
-use super::{DAY_MS, Reserve, counts::Counts, players::Players};
+use super::{DAY_MS, Reserve, counts::Counts, is_pseudo_player, players::Players};
 use crate::{
     Error, Result,
     engine::{Direction, Family},
@@ -82,7 +82,7 @@ impl Index {
         let mut is_complete = true;
         let mut stored = StoredPlayers::new(view, definition);
         while let Some(page) = stored.next_page()? {
-            for (player, days) in page {
+            for (player, days) in page.into_iter().filter(|(player, _)| !is_pseudo_player(player)) {
                 let existing = players.find(&player);
                 if existing.is_none() {
                     counts.add(&days);
@@ -207,13 +207,15 @@ fn batches_after(shard: &ScopedView, source: &Source, seq: u64) -> Result<Batche
     shard.events.source_batches(source, &columns, &filter)
 }
 
-/// Returns the player, day and sequence number of each event in a batch from [`batches_after`].
+/// Returns the player, day and sequence number of each event in a batch from [`batches_after`], except those of
+/// pseudo-players.
 fn events(batch: &RecordBatch) -> impl Iterator<Item = (&str, i64, u64)> {
     let players = batch.column(0).as_string_view();
     let times = batch.column(1).as_primitive::<TimestampMillisecondType>();
     let seqs = batch.column(2).as_primitive::<Int64Type>();
     (0..batch.num_rows())
         .map(move |row| (players.value(row), times.value(row).div_euclid(DAY_MS), seqs.value(row).cast_unsigned()))
+        .filter(|(player, ..)| !is_pseudo_player(player))
 }
 
 /// A player's id and active days, in ascending order.

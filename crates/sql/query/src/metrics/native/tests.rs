@@ -59,7 +59,10 @@ impl Game {
     fn play(&mut self, count: usize) {
         let mut events = Vec::new();
         while events.len() < count {
-            let player = format!("p{}", self.random_below(40));
+            let player = match self.random_below(40) {
+                number @ 37.. => format!("anonymous-{number}"),
+                number => format!("p{number}"),
+            };
             let day = if self.random_below(30) == 0 {
                 80_000
             } else {

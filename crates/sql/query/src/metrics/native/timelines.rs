@@ -18,7 +18,7 @@ use galoo_proto::{
     peer::{MetricScan, metric_scan::Kind},
 };
 use galoo_storage::{
-    rollup::read::sliced::token_slices,
+    rollup::read::{activity::is_pseudo_player, sliced::token_slices},
     scan::{Column, EventFilter},
     view::{BATCH_ROWS_MAX, Source, View},
 };
@@ -141,6 +141,9 @@ impl Timelines {
                         continue;
                     }
                     let id = ids.value(row);
+                    if is_pseudo_player(id) {
+                        continue;
+                    }
                     let player = numbers.get(id).copied().unwrap_or_else(|| {
                         let player = numbers.len() as u32;
                         numbers.insert(id.to_owned(), player);
