@@ -4,6 +4,8 @@ import { within } from "../values/sql";
 import { bucketWidthMs, DAY_MS, floorTo, HOUR_MS, MINUTE_MS, type Range } from "../values/time";
 
 const PLAYERS = "count(DISTINCT player_id)";
+/** Excludes the pseudo-players that hold events without a player, as the game metrics do. */
+const IS_PLAYER = "player_id !~ '^anonymous-(25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])$'";
 
 const days = (column: string, range: Range): string =>
   within(column, { ...range, fromMs: floorTo(range.fromMs, DAY_MS) });
@@ -11,7 +13,7 @@ const days = (column: string, range: Range): string =>
 function overTime(aggregate: string, name: string, range: Range, widthMs = bucketWidthMs(range)): string {
   return `SELECT time_bucket_gapfill('${widthMs / MINUTE_MS} minutes', event_time) AS time,
   coalesce(${aggregate}, 0) AS ${name}
-FROM events WHERE ${within("event_time", range)}
+FROM events WHERE ${within("event_time", range)}${aggregate === PLAYERS ? ` AND ${IS_PLAYER}` : ""}
 GROUP BY 1 ORDER BY 1`;
 }
 
@@ -24,7 +26,7 @@ export function concurrent({ range, nowMs }: Period): string {
   return overTime(PLAYERS, "players", { fromMs: Math.max(range.fromMs, toMs - HOUR_MS), toMs }, MINUTE_MS);
 }
 
-export const ONLINE = `SELECT ${PLAYERS} AS players, count(*) AS events FROM events
+export const ONLINE = `SELECT ${PLAYERS} FILTER (WHERE ${IS_PLAYER}) AS players, count(*) AS events FROM events
 WHERE event_time > now() - interval '5 minutes' AND event_time <= now()`;
 
 export const active = ({ range }: Period): string =>
