@@ -5,7 +5,13 @@ use std::{fs, ops::Range, process::Output};
 use galoo_client::{Client, Producer};
 use galoo_import::{
     detect::{MappingOptions, detect},
+    format::FormatOptions,
+    input::Input,
+    manifest::Manifest,
+    mapper::{Mapper, Rules},
     mapping::Mapping,
+    plan::PlanOptions,
+    revision::Revision,
     source::Line,
 };
 use galoo_proto::value::Event;
@@ -82,6 +88,32 @@ impl Game {
         assert_eq!(support::psql(self.server.pg().port(), "g", sql), Ok(vec![vec![Some(count.to_string()); 2]]));
     }
 
+    /// Imports a short `events.ndjson`, or the named source, like release 0.2.0, which stored no revision marker.
+    fn import_under_earlier_revision(&self, content: &str, source: Option<&str>) {
+        let path = self.dir.path().join("events.ndjson");
+        fs::write(&path, content).expect("writes");
+        let options = PlanOptions { revision: Revision::Earlier, ..PlanOptions::default() };
+        let input = Input::open(&path, source, FormatOptions::default(), &options).expect("opens");
+        let mut mapper = Mapper::new(&input.plan, Rules::Extended).expect("valid fields");
+        let batch = mapper.map_run(input.first.as_ref().expect("a run")).remove(0);
+        let key = input.own_key;
+        let manifest = Manifest::of(&key);
+        let record = batch.content.plan(&[]).and_then(|plan| plan.record).expect("a record");
+        let mut ids = vec![manifest.rules_marker(), manifest.marker(Some(&batch.content))];
+        ids.extend(manifest.ids(&[record]));
+        let events = batch.events;
+        done(async {
+            let client = Client::connect(&self.server.grpc().to_string()).await?;
+            for id in &ids {
+                client.register_producer("g", id).await?;
+            }
+            let mut stream = Producer::register(&client, "g", &key).await?.stream(32).await?;
+            stream.send(0, events, true).await?;
+            stream.finish().await?;
+            Ok(())
+        });
+    }
+
     /// Imports `lines` as the source `old` like release 0.1.0, which stored no records.
     fn import_without_records(&self, lines: &[String]) {
         let options = MappingOptions {
@@ -113,6 +145,46 @@ impl Game {
             Ok(())
         });
     }
+}
+
+/// Release 0.2.0 took `name` for the player, and accepted an `--id-field` that no line has.
+#[test]
+fn a_file_that_the_second_release_imported_keeps_its_mapping() {
+    let game = Game::new();
+    let line = |n: usize| format!(r#"{{"steamid":"765","name":"Ann","ts":{},"event":"kill"}}"#, 1_700_000_000 + n);
+    let lines: Vec<String> = (0..5).map(line).collect();
+    let mut torn = lines[..3].to_vec();
+    torn[1] = "not JSON".to_owned();
+    game.import_under_earlier_revision(&text(&torn), None);
+    assert_eq!(counts(&game.import(text(&torn), &[])), [0, 2]);
+    assert_eq!(counts(&game.import(text(&torn), &["--id-field", "absent"])), [0, 2]);
+    let repaired = game.import(text(&lines[..4]), &[]);
+    assert_eq!(counts(&repaired), [2, 2]);
+    assert!(String::from_utf8_lossy(&repaired.stderr).contains("an earlier version"), "{repaired:?}");
+
+    game.import_under_earlier_revision(&text(&lines[4..]), Some("piped"));
+    let piped = ["import", "-", "--source", "piped", "--game", "g"];
+    assert_eq!(counts(&game.galoo(&piped, &text(&lines[4..]))), [0, 1]);
+    game.assert_events(5);
+
+    // Any other input gets the current mapping.
+    assert_refused(&game.import(line(9), &["--id-field", "absent"]), "--id-field absent was not found");
+    assert_eq!(counts(&game.import(line(9), &[])), [1, 0]);
+    let sql = "select player_id, count(*) from events group by 1 order by 2";
+    let expected = [["765", "1"], ["Ann", "5"]].map(|row| row.map(|cell| Some(cell.to_owned())).to_vec());
+    assert_eq!(support::psql(game.server.pg().port(), "g", sql), Ok(expected.to_vec()));
+}
+
+#[test]
+fn overlapping_exports_are_stored_once() {
+    let game = Game::new();
+    let line = |n: usize| {
+        let time = 1_700_000_000 + n;
+        format!(r#"{{"event":"buy","properties":{{"distinct_id":"ann","time":{time},"$insert_id":"i{n}"}}}}"#)
+    };
+    assert_eq!(counts(&game.import(text(&[0, 1].map(line)), &[])), [2, 0]);
+    assert_eq!(counts(&game.import(text(&[1, 2, 2].map(line)), &[])), [1, 2]);
+    game.assert_events(3);
 }
 
 /// Release 0.1.0 took `name` for the player of a Unity export, and rejected NaN.
