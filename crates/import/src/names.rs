@@ -6,7 +6,7 @@ use crate::fields::Role;
 pub(crate) const ANONYMOUS: &[&str] =
     &["anonymous_id", "anon_id", "user_pseudo_id", "device_id", "install_id", "installation_id", "visitor_id"];
 
-/// Names of the account ids of game platforms. They are chosen only if no other field, or only `name`, suggests a player.
+/// Names of the account ids of game platforms. They are chosen only if no field but `name` suggests a player.
 pub(crate) const PLATFORM: &[&str] = &[
     "steam_id",
     "steam_id_64",

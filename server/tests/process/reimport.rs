@@ -163,7 +163,8 @@ fn a_file_that_the_second_release_imported_keeps_its_mapping() {
     assert!(String::from_utf8_lossy(&repaired.stderr).contains("an earlier version"), "{repaired:?}");
 
     game.import_under_earlier_revision(&text(&lines[4..]), Some("piped"));
-    let piped = ["import", "-", "--source", "piped", "--game", "g"];
+    let rejected = game.dir.path().join("rejected").display().to_string();
+    let piped = ["import", "-", "--source", "piped", "--game", "g", "--rejected", &rejected];
     assert_eq!(counts(&game.galoo(&piped, &text(&lines[4..]))), [0, 1]);
     game.assert_events(5);
 

@@ -85,8 +85,8 @@ const OPTIONS: [(&str, Kind, Option<&str>); 12] = [
 
 const FUNNEL: &str = "funnel";
 
-/// The value of `{is_player}` in the templates: the condition that excludes the pseudo-players which hold events without
-/// a player. The native forms use `is_pseudo_player` of the activity index.
+/// The value of `{is_player}` in the templates: the condition that excludes the pseudo-players, which hold events
+/// without a player. The native forms use `is_pseudo_player` of the activity index.
 const IS_PLAYER: &str = "player_id !~ '^anonymous-(25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])$'";
 
 /// Returns a rollup of the metrics as release 0.2.0 defined it, which counts pseudo-players and so needs no expression.
