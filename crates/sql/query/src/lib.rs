@@ -220,12 +220,16 @@ impl Engine {
             .with_extension(cache.clone())
             .with_option_extension(QuerySettings::default());
         let mut rules = Optimizer::new().rules;
+        for rule in rules.iter_mut().filter(|rule| rule.name() == "push_down_filter") {
+            *rule = Arc::new(semantics::optimizer::FilterPushdown(Arc::clone(rule)));
+        }
         let constants = rules.iter().position(|rule| rule.name() == "simplify_expressions").unwrap_or_default();
         rules.insert(constants + 1, Arc::new(RollupRewriteRule));
         rules.push(Arc::new(latest_events::LatestEventsRule));
         let session = SessionStateBuilder::new().with_config(config).with_runtime_env(runtime).with_default_features();
         let rules = rules.into_iter().map(|rule| Arc::new(interrupt::Checked(rule)) as _).collect();
         let mut physical_rules = datafusion::physical_optimizer::optimizer::PhysicalOptimizer::new().rules;
+        physical_rules.insert(0, Arc::new(semantics::optimizer::GroupingSetInputs));
         physical_rules.push(Arc::new(player_slices::PlayerSlicesRule::default()));
         let physical_rules = physical_rules.into_iter().map(|rule| Arc::new(interrupt::Checked(rule)) as _).collect();
         let session = session.with_physical_optimizer_rules(physical_rules);

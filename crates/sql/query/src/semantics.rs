@@ -21,6 +21,7 @@ mod expression;
 mod expression_syntax;
 mod grouping;
 pub(crate) mod kernel;
+pub(crate) mod optimizer;
 mod output;
 mod overloads;
 mod pending;
