@@ -157,8 +157,12 @@ fn rewrite_subquery(context: &Context, mut expr: Expr) -> Result<Transformed<Exp
 
 /// Rejects an aggregate of outer columns only, which PostgreSQL evaluates as an aggregate of the outer query.
 fn check_aggregate_level(aggregate: &Aggregate) -> Result<()> {
-    let is_local = |expr: &Expr| matches!(expr, Expr::Column(_)) || subquery_of(expr).is_some();
-    if aggregate.aggr_expr.iter().any(|call| call.contains_outer() && !contains(call, is_local)) {
+    let is_local = |expr: &Expr| {
+        matches!(expr, Expr::Column(_))
+            || outer_columns(expr).any(|column| has_column(aggregate.input.schema(), column))
+    };
+    let is_outer = |expr: &Expr| matches!(expr, Expr::OuterReferenceColumn(..)) || outer_columns(expr).next().is_some();
+    if aggregate.aggr_expr.iter().any(|call| contains(call, is_outer) && !contains(call, is_local)) {
         return Err(unsupported("an aggregate in a subquery that reads only columns of the outer query"));
     }
     Ok(())

@@ -44,7 +44,9 @@ fn replace(expr: &mut Expr, build: &Builder) -> Result<()> {
         }
         Expr::Function(function) => match &mut function.args {
             FunctionArguments::Subquery(query) if tree::last_name(&function.name).as_deref() == Some("array") => {
-                Expr::Subquery(Box::new(build.query(ARRAY, &[], vec![("elements", build::take_query(query))])?))
+                let elements = build.query(ARRAY, &[], vec![("elements", build::take_query(query))])?;
+                // Without the parentheses, `ANY` and `ALL` would compare with the subquery's rows.
+                Expr::Nested(Box::new(Expr::Subquery(Box::new(elements))))
             }
             _ => return Ok(()),
         },
