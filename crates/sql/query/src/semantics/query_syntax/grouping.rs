@@ -5,11 +5,11 @@ use std::{collections::HashSet, mem};
 
 use datafusion::{
     error::Result,
-    sql::sqlparser::ast::{Expr, GroupByExpr, Select, SelectItem},
+    sql::sqlparser::ast::{Expr, GroupByExpr, Select, SelectItem, UnaryOperator},
 };
 
 use super::{
-    build::Builder,
+    build::{self, Builder},
     tree::{self, at_most},
 };
 use crate::limits::GROUP_BY_DISTINCT;
@@ -20,6 +20,7 @@ const SETS_MAX: usize = 4_096;
 pub(super) const KEYS_MAX: usize = 64;
 
 pub(super) fn normalize(select: &mut Select, build: &Builder) -> Result<()> {
+    distinguish_items(select, build)?;
     let GroupByExpr::Expressions(keys, _) = &mut select.group_by else { return Ok(()) };
     let has_clause = !keys.is_empty();
     let is_distinct = keys.first().is_some_and(|key| tree::is_call(key, &[GROUP_BY_DISTINCT]));
@@ -58,6 +59,58 @@ pub(super) fn normalize(select: &mut Select, build: &Builder) -> Result<()> {
     };
     *keys = vec![Expr::GroupingSets(sets.iter().map(members).collect::<Result<_>>()?)];
     Ok(())
+}
+
+/// Rewrites the select items that `GROUP BY` refers to, where DataFusion would take them for other items.
+fn distinguish_items(select: &mut Select, build: &Builder) -> Result<()> {
+    let mut names = HashSet::new();
+    let mut positions = HashSet::new();
+    let mut has_sets = false;
+    tree::inspect(&select.group_by, |expr| {
+        names.extend(tree::identifier(expr));
+        positions.extend(tree::ordinal(expr));
+        has_sets |= matches!(expr, Expr::Rollup(_) | Expr::Cube(_) | Expr::GroupingSets(_));
+    });
+    let is_named = |item: &SelectItem| tree::item_name(item).is_some_and(|name| names.contains(&name));
+
+    // DataFusion replaces an alias by its expression first, and then reads an integer as a position.
+    for item in select.projection.iter_mut().filter(|item| is_named(item)) {
+        if let SelectItem::ExprWithAlias { expr, .. } = item
+            && is_integer(expr)
+        {
+            *expr = build.expr("CAST($1 AS BIGINT)", &[&*expr])?;
+        }
+    }
+    if !has_sets {
+        return Ok(());
+    }
+
+    // Two items with one expression are two keys, of which a set can omit one. A plain column stays as it is.
+    let items = select.projection.iter_mut().enumerate();
+    let mut keys: Vec<&mut SelectItem> = items
+        .filter(|(index, item)| is_named(item) || positions.contains(&(index + 1)))
+        .map(|(_, item)| item)
+        .collect();
+    keys.sort_by_key(|item| !tree::is_plain(item));
+    let mut earlier: Vec<Expr> = Vec::new();
+    for item in keys.into_iter().take(KEYS_MAX) {
+        let (Some(expr), Some(name)) = (tree::item_expr(item).cloned(), tree::output_name(item)) else { continue };
+        let repeats = earlier.iter().filter(|other| tree::same(other, &expr)).count();
+        if repeats > 0 && !tree::is_plain(item) {
+            let mut arguments = vec![build.copy(&expr)?];
+            arguments.resize_with(repeats + 1, build::null);
+            *item = build::aliased(build::call("coalesce", arguments), &name);
+        }
+        earlier.push(expr);
+    }
+    Ok(())
+}
+
+fn is_integer(expr: &Expr) -> bool {
+    match tree::bare(expr) {
+        Expr::UnaryOp { op: UnaryOperator::Plus | UnaryOperator::Minus, expr } => is_integer(expr),
+        other => tree::ordinal(other).is_some_and(|value| i64::try_from(value).is_ok()),
+    }
 }
 
 fn flatten(key: Expr, keys: &mut Vec<Expr>) {
