@@ -197,8 +197,14 @@ fn lower(expr: Expr) -> Result<Expr> {
             op => Expr::UnaryOp { op, expr },
         },
         Expr::Function(function) => Expr::Function(lower_function(function)?),
+        Expr::QualifiedWildcard(table, _) => return Err(whole_row(&table)),
         other => other,
     })
+}
+
+/// Returns the error for a `t.*` that is still in an expression. DataFusion would take it for a constant.
+fn whole_row(table: &ObjectName) -> DataFusionError {
+    unsupported(format!("this use of the whole row {table}.*"))
 }
 
 fn field_name(field: &datafusion::sql::sqlparser::ast::DateTimeField) -> String {
@@ -213,6 +219,11 @@ fn lower_function(mut function: Function) -> Result<Function> {
     }
     let name = function.name.to_string().to_lowercase();
     let FunctionArguments::List(list) = &mut function.args else { return Ok(function) };
+    for arg in &list.args {
+        if let FunctionArg::Unnamed(FunctionArgExpr::QualifiedWildcard(table)) = arg {
+            return Err(whole_row(table));
+        }
+    }
     if let ("pg_typeof", [FunctionArg::Unnamed(FunctionArgExpr::Expr(value))]) =
         (name.as_str(), list.args.as_mut_slice())
         && digits_of(value).is_some_and(|digits| digits.parse::<i32>().is_ok())

@@ -109,7 +109,7 @@ impl Rewriter<'_> {
     }
 
     fn joins(&mut self, table: &mut TableWithJoins) -> Result<Scope> {
-        let mut scope = self.table(&mut table.relation, FromPosition::Lateral, Order::Ignored)?;
+        let mut scope = self.joined_table(&mut table.relation, FromPosition::Lateral)?;
         for join in &mut table.joins {
             let position = match join.join_operator {
                 JoinOperator::Right(_) | JoinOperator::RightOuter(_) | JoinOperator::FullOuter(_) => {
@@ -117,11 +117,16 @@ impl Rewriter<'_> {
                 }
                 _ => FromPosition::Lateral,
             };
-            let right = self.table(&mut join.relation, position, Order::Ignored)?;
+            let right = self.joined_table(&mut join.relation, position)?;
             self.subqueries(&mut join.join_operator)?;
             scope = scope.join(right, &mut join.join_operator, self.build)?;
         }
         Ok(scope)
+    }
+
+    fn joined_table(&mut self, table: &mut TableFactor, position: FromPosition) -> Result<Scope> {
+        let scope = self.table(table, position, Order::Ignored)?;
+        Ok(scope.mark_rows(table, &self.references, self.build))
     }
 
     fn table(&mut self, table: &mut TableFactor, position: FromPosition, order: Order) -> Result<Scope> {

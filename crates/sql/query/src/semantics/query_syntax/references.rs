@@ -25,7 +25,7 @@ pub(super) struct References {
     qualified: HashSet<(String, String)>,
     /// The default names of the expressions that are referenced by DataFusion's name: `count` for `"count(*)"`.
     by_planner_name: HashSet<String>,
-    /// The names that are passed to a function that accepts a whole row.
+    /// The names that are used where a whole row is accepted.
     whole_rows: HashSet<String>,
     /// The aliases of each named table.
     aliases: HashMap<String, Vec<String>>,
@@ -45,6 +45,10 @@ impl References {
 
     pub(super) fn has_qualified(&self, table: &str, name: &str) -> bool {
         self.qualified.contains(&(table.to_owned(), name.to_owned()))
+    }
+
+    pub(super) fn has_whole_row(&self, table: &str) -> bool {
+        self.whole_rows.contains(table)
     }
 
     /// Whether the statement uses DataFusion's name for an expression with this default name.
@@ -140,7 +144,7 @@ impl Visitor for References {
             self.qualified.extend(table.map(|table| (table, name.clone())));
             self.add(name);
         }
-        self.whole_rows.extend(scope::whole_row(expr));
+        self.whole_rows.extend(scope::whole_row(expr).map(|(table, _)| table));
         ControlFlow::Continue(())
     }
 }

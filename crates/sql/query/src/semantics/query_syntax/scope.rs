@@ -4,17 +4,19 @@
 //! DataFusion keeps both columns of `USING`, and lets an unqualified name or `*` pick one of them whatever the join
 //! type. Such references are therefore replaced by the column that is never padded with nulls, or by a `coalesce`.
 
+mod whole_rows;
+
 use std::mem;
 
 use datafusion::{
     error::Result,
     sql::sqlparser::ast::{
-        BinaryOperator, Distinct, Expr, FunctionArg, FunctionArgExpr, FunctionArguments, JoinConstraint, JoinOperator,
-        ObjectName, OrderByExpr, OrderByOptions, Select, SelectItem, SelectItemQualifiedWildcardKind,
-        WildcardAdditionalOptions,
+        BinaryOperator, Distinct, Expr, JoinConstraint, JoinOperator, ObjectName, OrderByExpr, OrderByOptions, Select,
+        SelectItem, SelectItemQualifiedWildcardKind, WildcardAdditionalOptions,
     },
 };
 
+pub(super) use self::whole_rows::whole_row;
 use super::{
     build::{self, Builder},
     names::Taken,
@@ -65,6 +67,8 @@ pub(super) struct Relation {
     pub(super) columns: Columns,
     /// The columns that `USING` has merged.
     merged: Vec<String>,
+    /// The generated column that is null only in the rows that an outer join adds.
+    marker: Option<String>,
 }
 
 impl Relation {
@@ -113,7 +117,7 @@ enum Preserved {
 impl Scope {
     pub(super) fn of(path: Option<ObjectName>, columns: Columns) -> Self {
         Self {
-            parts: vec![Part::Relation(Box::new(Relation { path, columns, merged: Vec::new() }))],
+            parts: vec![Part::Relation(Box::new(Relation { path, columns, merged: Vec::new(), marker: None }))],
             ..Self::default()
         }
     }
@@ -159,6 +163,7 @@ impl Scope {
             JoinConstraint::On(condition) => {
                 let scope = self.cross(right);
                 scope.replace_merged(condition, build)?;
+                scope.expand_whole_rows(condition, &[], build)?;
                 return Ok(scope);
             }
             JoinConstraint::Using(names) => names.iter().map(tree::last_name).collect(),
@@ -283,7 +288,10 @@ impl Scope {
             }
         }
         select.distinct = distinct;
-        tree::walk(select, |expr| self.expand_whole_row(expr, build).map(|()| true))
+        for key in keys {
+            self.expand_whole_rows(key, &names, build)?;
+        }
+        self.expand_whole_rows(select, &names, build)
     }
 
     fn expand_wildcards(&self, items: &mut Vec<SelectItem>, build: &Builder) -> Result<()> {
@@ -315,20 +323,6 @@ impl Scope {
                 _ => {}
             }
             items.push(item);
-        }
-        Ok(())
-    }
-
-    /// Turns `to_json(t)` into `to_json("row.json"('a', t.a, ...))` if the columns of `t` are known.
-    fn expand_whole_row(&self, expr: &mut Expr, build: &Builder) -> Result<()> {
-        if let Some(table) = whole_row(expr)
-            && !self.relations().any(|relation| relation.has(&table))
-            && let Some(names) = self.relation(&table).and_then(|relation| relation.columns.all_names())
-            && let Expr::Function(function) = expr
-            && let FunctionArguments::List(list) = &mut function.args
-        {
-            let fields = names.iter().flat_map(|name| [build::text(name), build::qualified(&table, name)]);
-            list.args = vec![build::argument(build.copy(&build::call("row.json", fields.collect()))?)];
         }
         Ok(())
     }
@@ -376,17 +370,4 @@ pub(super) fn omits(options: &WildcardAdditionalOptions, name: &str) -> bool {
     options.opt_except.as_ref().is_some_and(|except| {
         except.first_element.value == name || except.additional_elements.iter().any(|other| other.value == name)
     })
-}
-
-/// Returns the name of the only argument, `t` or `t.*`, of a function that accepts a whole row.
-pub(super) fn whole_row(expr: &Expr) -> Option<String> {
-    let Expr::Function(function) = expr else { return None };
-    if !tree::is_call(expr, &["row_to_json", "to_json", "to_jsonb", "json_agg", "jsonb_agg"]) {
-        return None;
-    }
-    match tree::arguments(function) {
-        [FunctionArg::Unnamed(FunctionArgExpr::Expr(expr))] => tree::identifier(expr),
-        [FunctionArg::Unnamed(FunctionArgExpr::QualifiedWildcard(path))] => tree::last_name(path),
-        _ => None,
-    }
 }
