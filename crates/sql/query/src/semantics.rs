@@ -21,6 +21,7 @@ mod expression;
 mod expression_syntax;
 mod grouping;
 pub(crate) mod kernel;
+mod keyed_table;
 pub(crate) mod optimizer;
 mod output;
 mod overloads;
@@ -43,7 +44,7 @@ use datafusion::{
 use galoo_pgtypes::{Type, Zone};
 
 use self::types::{Scope, SqlType};
-pub use self::{output::unmarked, provider::ExtraTypes, query_syntax::default_name};
+pub use self::{keyed_table::KeyedTable, output::unmarked, provider::ExtraTypes, query_syntax::default_name};
 use crate::rollup::rewrite::QuerySettings;
 
 /// Adds the layer's functions and analyzer rule to a session.
@@ -73,7 +74,7 @@ pub async fn plan_with_parameters(
     let mut tables = provider::Tables::new();
     provider::add_tables(session, &statement, &mut tables).await?;
 
-    query_syntax::rewrite(&mut statement, &|name| provider::column_names(session, &tables, name))?;
+    query_syntax::rewrite(&mut statement, &provider::Loaded { session, tables: &tables })?;
     // The rewrite can reveal further names, such as that of `TABLE name`.
     provider::add_tables(session, &statement, &mut tables).await?;
     expression_syntax::rewrite(&mut statement)?;

@@ -7,7 +7,7 @@ use datafusion::{
     catalog::TableFunctionArgs,
     common::{DFSchema, ResolvedTableReference, TableReference, plan_datafusion_err},
     config::ConfigOptions,
-    datasource::{cte_worktable::CteWorkTable, provider_as_source},
+    datasource::{cte_worktable::CteWorkTable, provider_as_source, source_as_provider},
     error::Result,
     execution::SessionState,
     logical_expr::{
@@ -25,8 +25,9 @@ use datafusion::{
 };
 
 use super::{
-    Environment, Typer, aggregate_calls, calls,
+    Environment, KeyedTable, Typer, aggregate_calls, calls,
     pending::{Callee, Functions, Pending, PendingAggregate},
+    query_syntax::Catalog,
     types::Scope,
 };
 
@@ -82,10 +83,34 @@ pub(super) async fn add_tables(session: &SessionState, statement: &Statement, ta
     Ok(())
 }
 
-/// Returns the column names of a table that [`add_tables`] found.
-pub(super) fn column_names(session: &SessionState, tables: &Tables, name: &ObjectName) -> Option<Vec<String>> {
-    let table = tables.get(&resolve(session, object_name_to_table_reference(name.clone(), true).ok()?))?;
-    Some(table.schema().fields().iter().map(|field| field.name().clone()).collect())
+/// The session's functions, and the tables that [`add_tables`] found.
+pub(super) struct Loaded<'a> {
+    pub(super) session: &'a SessionState,
+    pub(super) tables: &'a Tables,
+}
+
+impl Loaded<'_> {
+    fn table(&self, name: &ObjectName) -> Option<&Arc<dyn TableSource>> {
+        self.tables.get(&resolve(self.session, object_name_to_table_reference(name.clone(), true).ok()?))
+    }
+}
+
+impl Catalog for Loaded<'_> {
+    fn columns(&self, table: &ObjectName) -> Option<Vec<String>> {
+        Some(self.table(table)?.schema().fields().iter().map(|field| field.name().clone()).collect())
+    }
+
+    fn key(&self, table: &ObjectName) -> Vec<String> {
+        let provider = self.table(table).and_then(|source| source_as_provider(source).ok());
+        provider
+            .and_then(|provider| provider.downcast_ref::<KeyedTable>().map(|table| table.key.clone()))
+            .unwrap_or_default()
+    }
+
+    fn is_scalar_function(&self, name: &str) -> bool {
+        !self.session.table_functions().contains_key(name)
+            && (self.session.scalar(name).is_some() || !galoo_pgtypes::overloads(name).is_empty())
+    }
 }
 
 pub(super) fn plan(

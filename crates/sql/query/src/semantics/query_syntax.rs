@@ -54,25 +54,29 @@ use crate::{
     visit::{SyntaxNode, visit_tree_mut},
 };
 
-/// Rewrites a query, or the `EXPLAIN` of one, and ignores other statements. `columns_of` returns the column names of a
-/// table or view, in order.
-pub(super) fn rewrite(
-    statement: &mut Statement,
-    columns_of: &dyn Fn(&ObjectName) -> Option<Vec<String>>,
-) -> Result<()> {
+/// The tables and functions that a statement can use.
+pub(super) trait Catalog {
+    /// Returns the column names of a table or view, in order.
+    fn columns(&self, table: &ObjectName) -> Option<Vec<String>>;
+
+    /// Returns the columns of a table's primary key, or none.
+    fn key(&self, table: &ObjectName) -> Vec<String>;
+
+    /// Returns whether a function in `FROM` returns one value rather than a table.
+    fn is_scalar_function(&self, name: &str) -> bool;
+}
+
+/// Rewrites a query, or the `EXPLAIN` of one, and ignores other statements.
+pub(super) fn rewrite(statement: &mut Statement, catalog: &dyn Catalog) -> Result<()> {
     let query = match statement {
         Statement::Query(query) => query.as_mut(),
-        Statement::Explain { statement, .. } => return rewrite(statement, columns_of),
+        Statement::Explain { statement, .. } => return rewrite(statement, catalog),
         _ => return Ok(()),
     };
     let build = Builder::default();
     forms::rewrite(query, &build)?;
     let references = References::of(&*query);
-    Rewriter { build: &build, references, columns_of, with: Vec::new() }.query(
-        query,
-        Naming::Unchanged,
-        Order::Shown,
-    )?;
+    Rewriter { build: &build, references, catalog, with: Vec::new() }.query(query, Naming::Unchanged, Order::Shown)?;
     rows::rewrite(query, &build)?;
     if build.is_used() { limits::check_syntax(&*query) } else { Ok(()) }
 }
@@ -81,7 +85,7 @@ struct Rewriter<'a> {
     build: &'a Builder,
     /// The names that the whole statement uses.
     references: References,
-    columns_of: &'a dyn Fn(&ObjectName) -> Option<Vec<String>>,
+    catalog: &'a dyn Catalog,
     /// The `WITH` queries in scope, innermost last.
     with: Vec<WithQuery>,
 }
@@ -214,6 +218,7 @@ impl Rewriter<'_> {
         self.subqueries(select)?;
         self.subqueries(keys)?;
         scope.resolve(select, keys, self.build)?;
+        grouping::add_dependent_columns(select, &scope, &self.references);
         if order == Order::Exposed {
             let inherited = inherit::apply(select, &scope, self.build)?;
             if inherits {

@@ -28,6 +28,14 @@ pub(super) struct Constraints {
     pub(super) keys: Vec<Key>,
 }
 
+impl Constraints {
+    /// Returns the column names of the first key that identifies every row, or none.
+    pub(super) fn primary_key(&self, schema: &Schema) -> Vec<String> {
+        let key = self.keys.iter().find(|key| key.columns.iter().all(|at| !schema.field(*at).is_nullable()));
+        key.map(|key| key.columns.iter().map(|at| schema.field(*at).name().clone()).collect()).unwrap_or_default()
+    }
+}
+
 /// The default and the length limit of a column.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct Rule {

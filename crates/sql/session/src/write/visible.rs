@@ -19,8 +19,14 @@ use datafusion::{
     prelude::SessionContext,
 };
 use galoo_proto::meta::LookupTable;
+use galoo_query::semantics::KeyedTable;
 
-use super::{TEMP_SCHEMA, table::Table, uncommitted_events};
+use super::{
+    TEMP_SCHEMA,
+    definition::{Constraints, Definition},
+    table::Table,
+    uncommitted_events,
+};
 use crate::{SqlError, boxed::forward_async, catalog::PUBLIC};
 
 /// The committed lookup tables of a game at one instant.
@@ -33,20 +39,31 @@ pub(super) type Entries = BTreeMap<String, Entry>;
 #[derive(Debug, Clone)]
 pub(super) enum Entry {
     Memory(SchemaRef, Vec<RecordBatch>),
+    Open(Arc<Definition>, Vec<RecordBatch>),
     Stored(Arc<LookupTable>),
 }
 
 impl Entry {
     pub(super) fn of(table: &Table) -> Self {
-        Self::Memory(table.definition.schema.clone(), table.batches().to_vec())
+        Self::Open(table.definition.clone(), table.batches().to_vec())
     }
 
     fn provider(&self) -> Result<Arc<dyn TableProvider>> {
         Ok(match self {
             Self::Memory(schema, batches) => Arc::new(MemTable::try_new(schema.clone(), vec![batches.clone()])?),
+            Self::Open(definition, batches) => {
+                let rows = MemTable::try_new(definition.schema.clone(), vec![batches.clone()])?;
+                Arc::new(KeyedTable {
+                    rows: Arc::new(rows),
+                    key: definition.constraints.primary_key(&definition.schema),
+                })
+            }
             Self::Stored(stored) => {
                 let schema = StreamReader::try_new(stored.rows.as_slice(), None)?.schema();
-                Arc::new(StoredTable { schema, stored: stored.clone() })
+                // A corrupt definition fails writes, but the rows stay readable.
+                let constraints = serde_json::from_str::<Constraints>(&stored.definition);
+                let key = constraints.map(|constraints| constraints.primary_key(&schema)).unwrap_or_default();
+                Arc::new(KeyedTable { rows: Arc::new(StoredTable { schema, stored: stored.clone() }), key })
             }
         })
     }

@@ -161,7 +161,7 @@ impl Rewriter<'_> {
             }
             _ => {
                 self.subqueries(table)?;
-                set_functions::in_from(table, position, &self.references, self.build)
+                set_functions::in_from(table, position, &self.references, self.catalog, self.build)
             }
         }
     }
@@ -169,7 +169,8 @@ impl Rewriter<'_> {
     fn named_table(&mut self, name: &mut ObjectName, alias: &mut Option<TableAlias>) -> Result<Columns> {
         let written = unqualified(name);
         let Some(with) = self.with.iter_mut().rfind(|with| Some(&with.name) == written.as_ref()) else {
-            return Ok((self.columns_of)(name).map(Columns::of).unwrap_or_default());
+            let columns = self.catalog.columns(name).map(Columns::of).unwrap_or_default();
+            return Ok(Columns { key: self.catalog.key(name), ..columns });
         };
         with.uses += 1;
         if with.is_volatile && with.uses > 1 {

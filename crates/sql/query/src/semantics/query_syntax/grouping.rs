@@ -10,6 +10,8 @@ use datafusion::{
 
 use super::{
     build::{self, Builder},
+    references::References,
+    scope::{self, Scope},
     tree::{self, at_most},
 };
 use crate::limits::GROUP_BY_DISTINCT;
@@ -104,6 +106,30 @@ fn distinguish_items(select: &mut Select, build: &Builder) -> Result<()> {
         earlier.push(expr);
     }
     Ok(())
+}
+
+/// Adds the other columns of a table to a `GROUP BY` that has its primary key, so that the query can read them.
+pub(super) fn add_dependent_columns(select: &mut Select, scope: &Scope, references: &References) {
+    let items = &select.projection;
+    let GroupByExpr::Expressions(keys, _) = &mut select.group_by else { return };
+    let has_wildcard = items.iter().any(|item| scope::wildcard(item).is_some());
+    for relation in scope.relations().filter(|relation| !relation.columns.key.is_empty()) {
+        let Some(table) = relation.name() else { continue };
+        let grouped: HashSet<String> = keys
+            .iter()
+            .filter_map(|key| tree::column(tree::item_at(items, key).unwrap_or(key)))
+            .filter(|(qualifier, _)| qualifier.as_ref().is_none_or(|qualifier| *qualifier == table))
+            .map(|(_, name)| name)
+            .collect();
+        if !relation.columns.key.iter().all(|name| grouped.contains(name)) {
+            continue;
+        }
+        for name in relation.columns.names.iter().flatten() {
+            if !grouped.contains(name) && (has_wildcard || references.has(name)) {
+                keys.push(build::qualified(&table, name));
+            }
+        }
+    }
 }
 
 fn is_integer(expr: &Expr) -> bool {

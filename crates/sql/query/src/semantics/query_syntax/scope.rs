@@ -41,6 +41,8 @@ pub(super) struct Columns {
     pub(super) extra: Vec<String>,
     /// The columns by which the query sorts its rows. Empty if it does not, or if a key is not a column.
     pub(super) order: Vec<(String, OrderByOptions)>,
+    /// The primary key of a stored table. Empty if there is none.
+    pub(super) key: Vec<String>,
 }
 
 impl Columns {

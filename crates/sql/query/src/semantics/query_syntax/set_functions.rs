@@ -13,6 +13,7 @@ use datafusion::{
 use galoo_pgtypes::sqlstate;
 
 use super::{
+    Catalog,
     build::{self, Builder},
     from::{path, stop_if},
     names::Taken,
@@ -231,6 +232,7 @@ pub(super) fn in_from(
     table: &mut TableFactor,
     position: FromPosition,
     references: &References,
+    catalog: &dyn Catalog,
     build: &Builder,
 ) -> Result<Scope> {
     let Some(call) = Call::of(table) else { return Ok(Scope::of(None, Columns::default())) };
@@ -254,6 +256,8 @@ pub(super) fn in_from(
         columns.chain(ordinality.map(|value| ("ordinality".to_owned(), value))).unzip()
     } else if call.has_ordinality {
         return Err(unsupported(format!("WITH ORDINALITY for {}", call.name)));
+    } else if catalog.is_scalar_function(&call.name) {
+        (vec![relation.clone()], vec![build::call_with(&call.name, call.arguments.clone())])
     } else {
         return Ok(unchanged);
     };

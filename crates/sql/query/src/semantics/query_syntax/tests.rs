@@ -1,10 +1,31 @@
 //! Compares rewritten statements with the results of PostgreSQL 15 for the same events.
 
 use arrow::util::display::{ArrayFormatter, FormatOptions};
-use datafusion::{error::Result, physical_plan::collect, sql::sqlparser::ast::Statement};
+use datafusion::{
+    error::Result,
+    physical_plan::collect,
+    sql::sqlparser::ast::{ObjectName, Statement},
+};
 
-use super::rewrite;
+use super::{Catalog, rewrite};
 use crate::fixture::{Fixture, event};
+
+/// A catalog in which every table has these columns.
+struct SameColumns(Option<Vec<String>>);
+
+impl Catalog for SameColumns {
+    fn columns(&self, _: &ObjectName) -> Option<Vec<String>> {
+        self.0.clone()
+    }
+
+    fn key(&self, _: &ObjectName) -> Vec<String> {
+        Vec::new()
+    }
+
+    fn is_scalar_function(&self, _: &str) -> bool {
+        false
+    }
+}
 
 fn fixture() -> Fixture {
     let at = |hour: i64| (24 + hour) * 3_600_000;
@@ -241,7 +262,7 @@ fn statements_that_would_be_misread_are_refused() {
         ("select time_bucket_gapfill('1 hour', event_time) from events group by 1", "a start and a finish"),
         (nested.as_str(), "too complex"),
     ] {
-        let error = rewrite(&mut parse(sql), &|_| None).expect_err(sql).to_string();
+        let error = rewrite(&mut parse(sql), &SameColumns(None)).expect_err(sql).to_string();
         assert!(error.contains(message), "{sql}: {error}");
     }
     let error = crate::limits::parser("select sum(x) over (rows unbounded preceding exclude ties)").err();
@@ -251,7 +272,7 @@ fn statements_that_would_be_misread_are_refused() {
 #[test]
 fn the_columns_of_tables_are_used_if_known() {
     let mut statement = parse("select to_json(t) from t");
-    rewrite(&mut statement, &|_| Some(vec!["a".to_owned()])).unwrap();
+    rewrite(&mut statement, &SameColumns(Some(vec!["a".to_owned()]))).unwrap();
     assert_eq!(statement.to_string(), r#"SELECT to_json("row.json"('a', "t"."a")) FROM t"#);
 }
 
@@ -259,6 +280,6 @@ fn the_columns_of_tables_are_used_if_known() {
 fn an_ordinary_query_is_not_rewritten() {
     let sql = "select item, count(*) from events e where price > 1 group by 1 having count(*) > 1 limit 3";
     let mut statement = parse(sql);
-    rewrite(&mut statement, &|_| None).unwrap();
+    rewrite(&mut statement, &SameColumns(None)).unwrap();
     assert_eq!(statement, parse(sql));
 }
