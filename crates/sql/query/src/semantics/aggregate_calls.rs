@@ -9,6 +9,7 @@ use datafusion::{
         Expr, SortExpr, WindowFunctionDefinition,
         expr::{AggregateFunction, AggregateFunctionParams, WindowFunction, WindowFunctionParams},
         function::WindowUDFFieldArgs,
+        lit,
         type_coercion::functions::fields_with_udf,
     },
 };
@@ -155,6 +156,12 @@ impl Typer<'_> {
                 let result = Typed::new(call(name, vec![value])?.expr, SqlType::inexact(None));
                 let result = if is_whole && name == "avg" { result } else { self.corrected(result) };
                 if is_decimal && name == "avg" { self.convert(result, &SqlType::decimal(None)) } else { Ok(result) }
+            }
+            ("var_pop" | "stddev_pop", [value]) if value.ty.is(Type::Float8) || value.ty.is(Type::Float4) => {
+                // DataFusion returns 0 for any single value. The second term is NaN unless that value is finite.
+                let value = self.convert(value.clone(), &SqlType::of(Type::Float8))?;
+                let spread = call(name, vec![value.clone()])?;
+                Ok(Typed::new(spread.expr + call("sum", vec![value])?.expr * lit(0.0_f64), spread.ty))
             }
             ("every", _) => call("bool_and", args),
             ("string_agg", [value, separator]) => {

@@ -1,6 +1,7 @@
 //! The aggregate functions that DataFusion lacks, or computes differently from PostgreSQL.
 
 mod interval;
+mod moving_sum;
 mod ordered_set;
 mod sliding;
 mod sum;

@@ -117,7 +117,7 @@ impl Typer<'_> {
     }
 }
 
-/// Replaces the call that `find` returns in each output with a column. Returns the calls and the new outputs.
+/// Replaces the calls that `find` returns in each output with columns. Returns the calls and the new outputs.
 fn extract(
     outputs: Vec<Typed>,
     names: &[Column],
@@ -125,9 +125,12 @@ fn extract(
 ) -> Result<(Vec<Expr>, Vec<Typed>)> {
     let (mut calls, mut rest) = (Vec::new(), Vec::new());
     for (Typed { mut expr, ty }, name) in outputs.into_iter().zip(names) {
-        if let Some(call) = find(&expr).pop() {
-            let column =
-                if call == expr { name.clone() } else { Column::from_name(format!("part of {}", name.flat_name())) };
+        for (index, call) in find(&expr).into_iter().enumerate() {
+            let column = match index {
+                0 if call == expr => name.clone(),
+                0 => Column::from_name(format!("part of {}", name.flat_name())),
+                _ => Column::from_name(format!("part {} of {}", index + 1, name.flat_name())),
+            };
             let replace = |part: Expr| {
                 Ok(if part == call { Transformed::yes(Expr::Column(column.clone())) } else { Transformed::no(part) })
             };

@@ -14,9 +14,14 @@ use datafusion::{
     physical_expr::aggregate::{AggregateExprBuilder, AggregateFunctionExpr},
 };
 
+use super::moving_sum::MovingSum;
+
+/// The aggregates that DataFusion slides by subtracting floats, which leaves rounding errors and NaN behind.
+const INEXACT_PREFIXES: [&str; 5] = ["var", "stddev", "covar", "corr", "regr_"];
+
 /// Returns `function` with support for sliding frames.
 pub(in crate::semantics) fn sliding(function: Arc<AggregateUDF>) -> Arc<AggregateUDF> {
-    if ["sum", "count", "avg", "min", "max"].contains(&function.name()) {
+    if ["sum", "count", "min", "max"].contains(&function.name()) {
         return function;
     }
     Arc::new(AggregateUDF::new_from_impl(Sliding(function)))
@@ -55,8 +60,11 @@ impl AggregateUDFImpl for Sliding {
     }
 
     fn create_sliding_accumulator(&self, args: AccumulatorArgs) -> Result<Box<dyn Accumulator>> {
+        if self.name() == "avg" && *args.return_type() == DataType::Float64 && !args.is_distinct {
+            return Ok(Box::new(MovingSum::average()));
+        }
         let own = self.0.create_sliding_accumulator(args.clone())?;
-        if own.supports_retract_batch() {
+        if own.supports_retract_batch() && !INEXACT_PREFIXES.iter().any(|prefix| self.name().starts_with(prefix)) {
             return Ok(own);
         }
         let call = AggregateExprBuilder::new(self.0.clone(), args.exprs.to_vec())

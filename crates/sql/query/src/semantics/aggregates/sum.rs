@@ -21,6 +21,7 @@ use datafusion::{
 };
 use datafusion_functions_aggregate_common::aggregate::groups_accumulator::prim_op::PrimitiveGroupsAccumulator;
 
+use super::moving_sum::MovingSum;
 use crate::semantics::raised;
 
 pub(crate) fn checked_sum() -> Arc<AggregateUDF> {
@@ -68,6 +69,8 @@ impl AggregateUDFImpl for CheckedSum {
     fn create_sliding_accumulator(&self, args: AccumulatorArgs) -> Result<Box<dyn Accumulator>> {
         if is_integer(&args) && !args.is_distinct {
             self.accumulator(args)
+        } else if *args.return_type() == DataType::Float64 && !args.is_distinct {
+            Ok(Box::<MovingSum>::default())
         } else {
             self.0.create_sliding_accumulator(args)
         }
