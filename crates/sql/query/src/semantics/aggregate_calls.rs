@@ -17,7 +17,7 @@ use galoo_pgtypes::{Type, arrow::Operation, sqlstate};
 
 use super::{
     Typer,
-    aggregates::sliding,
+    aggregates::{distinct_key, sliding},
     compare::needs_key,
     failure,
     overloads::{exactly, fields_of, inherited, no_function},
@@ -45,6 +45,20 @@ pub(super) fn is_ordered_set(name: &str) -> bool {
     ["mode", "percentile_cont", "percentile_disc"].contains(&name)
 }
 
+/// Returns whether DataFusion sorts an array of this type as PostgreSQL does.
+fn is_sortable(ty: &SqlType) -> bool {
+    ty.known_type().is_some() && !ty.arrow.is_nested() && !needs_key(ty)
+}
+
+/// Extends the filter of an aggregate, so that it skips the rows in which `value` is null.
+fn skip_nulls(filter: &mut Option<Box<Expr>>, value: &Expr) {
+    let is_known = value.clone().is_not_null();
+    *filter = Some(Box::new(match filter.take() {
+        Some(own) => (*own).and(is_known),
+        None => is_known,
+    }));
+}
+
 /// Builds the call of a DataFusion aggregate from its name and its typed arguments.
 type Build<'a> = &'a dyn Fn(std::sync::Arc<datafusion::logical_expr::AggregateUDF>, Vec<Expr>) -> Expr;
 
@@ -64,9 +78,19 @@ impl Typer<'_> {
         if is_ordered_set(name) {
             args.push(Typed::constant(order_by.pop().is_some_and(|key| !key.asc)));
         } else if params.distinct && name == "count" {
-            args = args.into_iter().map(|arg| self.sort_key(arg)).collect::<Result<_>>()?;
+            args = args.into_iter().map(|arg| self.counted_key(arg)).collect::<Result<_>>()?;
         }
-        let filter = self.filter(params.filter.as_deref(), scope)?;
+        let mut filter = self.filter(params.filter.as_deref(), scope)?;
+
+        // PostgreSQL finds distinct values by sorting them, and queries rely on that order.
+        let sorts = params.distinct && order_by.is_empty() && args.first().is_some_and(|value| is_sortable(&value.ty));
+        let separator = match (name, args.as_slice()) {
+            ("string_agg", [value, separator]) if sorts && value.ty.is(Type::Text) && separator.as_text().is_some() => {
+                skip_nulls(&mut filter, &value.expr);
+                Some(separator.clone())
+            }
+            _ => None,
+        };
         let build = |func, args: Vec<Expr>| {
             // DataFusion requires a distinct aggregate to be ordered by its argument, which may have been converted.
             let is_by_argument = params.distinct && params.order_by.iter().map(|key| &key.expr).eq(params.args.first());
@@ -79,7 +103,25 @@ impl Typer<'_> {
             let params = AggregateFunctionParams { args, order_by, filter: filter.clone(), ..params.clone() };
             Expr::AggregateFunction(AggregateFunction { func, params })
         };
+        if (sorts && name == "array_agg") || separator.is_some() {
+            args.truncate(1);
+            let values = self.aggregate_call("array_agg", args, &build)?;
+            let sorted =
+                self.builtin("array_sort", vec![values, Typed::constant("ASC"), Typed::constant("NULLS LAST")])?;
+            return match separator {
+                Some(separator) => self.function("array_to_string", vec![sorted, separator]),
+                None => Ok(sorted),
+            };
+        }
         self.aggregate_call(name, args, &build)
+    }
+
+    /// Returns the value that `count(DISTINCT value)` collects.
+    fn counted_key(&self, value: Typed) -> Result<Typed> {
+        if value.ty.arrow.is_nested() {
+            return Ok(Typed::new(distinct_key(value.expr), SqlType::of(Type::Bytea)));
+        }
+        self.sort_key(value)
     }
 
     pub(super) fn window(&self, call: &WindowFunction, scope: &Scope) -> Result<Typed> {
@@ -140,6 +182,9 @@ impl Typer<'_> {
                     _ => value.clone(),
                 };
                 let sum = call(name, vec![value])?;
+                if ty.is(Type::Float4) {
+                    return Ok(Typed::new(sum.expr, SqlType::new(Type::Float4, sum.ty.arrow)));
+                }
                 if !ty.is(Type::Int8) && !ty.is(Type::Numeric) {
                     return Ok(sum);
                 }
@@ -164,6 +209,12 @@ impl Typer<'_> {
                 Ok(Typed::new(spread.expr + call("sum", vec![value])?.expr * lit(0.0_f64), spread.ty))
             }
             ("every", _) => call("bool_and", args),
+            ("string_agg", [value, separator]) if value.ty.is(Type::Bytea) => {
+                let hex = |bytes: &Typed| {
+                    self.function("encode", vec![self.coerce(bytes.clone(), Type::Bytea)?, Typed::constant("hex")])
+                };
+                self.function("decode", vec![call(name, vec![hex(value)?, hex(separator)?])?, Typed::constant("hex")])
+            }
             ("string_agg", [value, separator]) => {
                 call(name, vec![self.coerce(value.clone(), Type::Text)?, self.coerce(separator.clone(), Type::Text)?])
             }

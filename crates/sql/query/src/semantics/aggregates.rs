@@ -1,5 +1,6 @@
 //! The aggregate functions that DataFusion lacks, or computes differently from PostgreSQL.
 
+mod distinct_key;
 mod interval;
 mod moving_sum;
 mod ordered_set;
@@ -13,8 +14,8 @@ use datafusion::{
     logical_expr::{AggregateUDF, registry::FunctionRegistry},
 };
 
-pub(super) use self::sliding::sliding;
 pub(crate) use self::sum::checked_sum;
+pub(super) use self::{distinct_key::distinct_key, sliding::sliding};
 
 /// The aggregates that release 0.1.0 does not have.
 pub(crate) const ADDED: [&str; 7] = [
