@@ -29,6 +29,7 @@ mod pending;
 mod provider;
 mod query_syntax;
 mod relations;
+mod shift;
 mod subqueries;
 mod type_names;
 mod types;

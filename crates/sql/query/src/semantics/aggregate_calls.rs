@@ -21,6 +21,7 @@ use super::{
     compare::needs_key,
     failure,
     overloads::{exactly, fields_of, inherited, no_function},
+    shift,
     types::{Scope, SqlType, Typed},
 };
 
@@ -161,7 +162,15 @@ impl Typer<'_> {
         }
         let fields = fields_with_udf(&fields_of(&args), function.as_ref()).map_err(|_| no_function(name, &args))?;
         let ty = inherited(name, &args, function.field(WindowUDFFieldArgs::new(&fields, name))?.data_type());
-        Ok(Typed::new(build(call.fun.clone(), args.into_iter().map(|arg| arg.expr).collect()), ty))
+        let varies = matches!(name, "lag" | "lead")
+            && params.null_treatment.is_none()
+            && args.iter().skip(1).any(|arg| !arg.is_constant());
+        let fun = if varies {
+            WindowFunctionDefinition::WindowUDF(shift::function(name == "lead"))
+        } else {
+            call.fun.clone()
+        };
+        Ok(Typed::new(build(fun, args.into_iter().map(|arg| arg.expr).collect()), ty))
     }
 
     fn aggregate_call(&self, name: &str, args: Vec<Typed>, build: Build<'_>) -> Result<Typed> {
