@@ -45,6 +45,8 @@ pub(super) static FUNCTIONS: &[Function] = &[
     Function::new("regexp_substr", &[Text, Text, Int8, Int8], Text, substr),
     Function::new("regexp_substr", &[Text, Text, Int8, Int8, Text], Text, substr),
     Function::new("regexp_substr", &[Text, Text, Int8, Int8, Text, Int8], Text, substr),
+    Function::new("regexp_extract", &[Text, Text], Text, extract),
+    Function::new("regexp_extract", &[Text, Text, Int8], Text, extract),
     Function::new("regexp_instr", &[Text, Text], Int8, instr),
     Function::new("regexp_instr", &[Text, Text, Int8], Int8, instr),
     Function::new("regexp_instr", &[Text, Text, Int8, Int8], Int8, instr),
@@ -231,6 +233,18 @@ fn locate(call: &Call, flags_index: usize) -> Result<Option<Range<usize>>> {
 
 fn substr<'a>(call: &Call<'a>) -> Result<Value<'a>> {
     Ok(slice(call.text(0)?, locate(call, 4)?))
+}
+
+/// Returns a group of the first match, as in Presto. Group 0, the default, is the whole match.
+fn extract<'a>(call: &Call<'a>) -> Result<Value<'a>> {
+    let text = call.text(0)?;
+    let matcher = Matcher::cached(call.text(1)?, Options::default())?;
+    let group = at_least(call, 2, "group", 0)?;
+    if group > matcher.group_count() {
+        return Err(invalid_parameter("group", group));
+    }
+    let found = matcher.matches(text, 0).next();
+    Ok(slice(text, found.and_then(|found| matcher.groups(text, found).into_iter().nth(group).flatten())))
 }
 
 fn instr<'a>(call: &Call<'a>) -> Result<Value<'a>> {

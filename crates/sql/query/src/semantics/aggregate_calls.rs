@@ -20,13 +20,13 @@ use super::{
     aggregates::{distinct_key, sliding},
     compare::needs_key,
     failure,
-    overloads::{exactly, fields_of, inherited, no_function},
+    overloads::{exactly, fields_of, inherited, no_function, unsupported},
     shift,
     types::{Scope, SqlType, Typed},
 };
 
 /// The aggregates that DataFusion lacks, or whose argument types it would reject.
-pub(super) const NAMES: [&str; 10] = [
+pub(super) const NAMES: [&str; 15] = [
     "sum",
     "avg",
     "every",
@@ -37,6 +37,11 @@ pub(super) const NAMES: [&str; 10] = [
     "jsonb_agg",
     "json_object_agg",
     "jsonb_object_agg",
+    "approx_percentile",
+    "arbitrary",
+    "count_if",
+    "max_by",
+    "min_by",
 ];
 
 /// The statistical aggregates that return a `numeric` for exact input.
@@ -82,6 +87,18 @@ impl Typer<'_> {
             args = args.into_iter().map(|arg| self.counted_key(arg)).collect::<Result<_>>()?;
         }
         let mut filter = self.filter(params.filter.as_deref(), scope)?;
+
+        if let ("max_by" | "min_by", [value, key]) = (name, args.as_slice()) {
+            let key = self.sort_key(key.clone())?.expr;
+            skip_nulls(&mut filter, &key);
+            let order_by = vec![key.sort(name == "min_by", false)];
+            let first = |func, args| {
+                let (order_by, filter) = (order_by.clone(), filter.clone());
+                let params = AggregateFunctionParams { args, distinct: false, filter, order_by, null_treatment: None };
+                Expr::AggregateFunction(AggregateFunction { func, params })
+            };
+            return self.builtin_aggregate("first_value", vec![value.clone()], &first);
+        }
 
         // PostgreSQL finds distinct values by sorting them, and queries rely on that order.
         let sorts = params.distinct && order_by.is_empty() && args.first().is_some_and(|value| is_sortable(&value.ty));
@@ -216,6 +233,23 @@ impl Typer<'_> {
                 let value = self.convert(value.clone(), &SqlType::of(Type::Float8))?;
                 let spread = call(name, vec![value.clone()])?;
                 Ok(Typed::new(spread.expr + call("sum", vec![value])?.expr * lit(0.0_f64), spread.ty))
+            }
+            ("arbitrary", [_]) => call("any_value", args),
+            ("count_if", [test]) => {
+                let test = self.coerce(test.clone(), Type::Bool)?;
+                call("count", vec![self.function("nullif", vec![test, Typed::constant(false)])?])
+            }
+            ("max_by" | "min_by", [_, _]) => Err(unsupported(format!("{name} as a window function"))),
+            ("approx_percentile", [value, fractions]) if fractions.ty.element().is_some() => self.aggregate_call(
+                "percentile_disc",
+                vec![value.clone(), fractions.clone(), Typed::constant(false)],
+                build,
+            ),
+            ("approx_percentile", [value, _]) => {
+                // Presto returns the type of the values.
+                let is_integer = value.ty.known_type().is_some_and(Type::is_integer);
+                let quantile = call(crate::approx_quantile::NAME, args)?;
+                if is_integer { self.coerce(quantile, Type::Int8) } else { Ok(quantile) }
             }
             ("every", _) => call("bool_and", args),
             ("string_agg", [value, separator]) if value.ty.is(Type::Bytea) => {

@@ -4,7 +4,7 @@ use arrow::datatypes::{DataType, TimeUnit};
 use datafusion::{
     common::ScalarValue,
     error::Result,
-    logical_expr::{Expr, Like, Operator, binary::BinaryTypeCoercer, binary_expr, cast, lit, when},
+    logical_expr::{Case, Expr, Like, Operator, binary::BinaryTypeCoercer, binary_expr, cast, lit, when},
 };
 use galoo_pgtypes::{Type, time::field_scale};
 
@@ -18,7 +18,8 @@ use super::{
 use crate::time_bucket;
 
 /// The functions that this module defines and that are in no registry.
-pub(super) const NAMES: [&str; 13] = [
+pub(super) const NAMES: [&str; 14] = [
+    "if",
     "mod",
     "generate_subscripts",
     "array_lower",
@@ -185,6 +186,13 @@ impl Typer<'_> {
             }
             ("coalesce" | "ifnull" | "nvl" | "greatest" | "least" | "make_array", [_, ..]) => {
                 return self.of_one_type(name, args);
+            }
+            ("if", [test, results @ ..]) if matches!(results.len(), 1 | 2) => {
+                let test = Box::new(self.coerce(test.clone(), Type::Bool)?.expr);
+                let (results, ty) = self.unify("IF", results.to_vec())?;
+                let mut results = results.into_iter().map(|result| Box::new(result.expr));
+                let branches = vec![(test, results.next().unwrap_or_default())];
+                return Ok(Typed::new(Expr::Case(Case::new(None, branches, results.next())), ty));
             }
             ("nullif", [value, other]) => return self.null_if(value.clone(), other.clone()),
             ("extract" | "date_part" | "datepart", [unit, time]) => {

@@ -230,10 +230,11 @@ impl AggregateUDFImpl for PendingAggregate {
         let value = match self.name.as_str() {
             json if json.starts_with("json") => DataType::Utf8View,
             "every" => DataType::Boolean,
+            "count_if" => DataType::Int64,
             "avg" | "percentile_cont" if first.is_numeric() => DataType::Float64,
             _ => first,
         };
-        let is_list = self.name.starts_with("percentile") && matches!(types.get(1), Some(DataType::List(_)));
+        let is_list = self.name.contains("percentile") && matches!(types.get(1), Some(DataType::List(_)));
         Ok(if is_list { DataType::new_list(value, true) } else { value })
     }
 
