@@ -26,6 +26,7 @@ pub(crate) mod optimizer;
 mod output;
 mod overloads;
 mod pending;
+mod presto;
 mod provider;
 mod query_syntax;
 mod relations;

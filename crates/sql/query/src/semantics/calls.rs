@@ -194,6 +194,8 @@ impl Typer<'_> {
                 let branches = vec![(test, results.next().unwrap_or_default())];
                 return Ok(Typed::new(Expr::Case(Case::new(None, branches, results.next())), ty));
             }
+            ("from_unixtime", [seconds, zone]) => return self.unix_time_in_zone(seconds.clone(), zone.clone()),
+            ("date_format", [time, format]) => return self.date_format(time.clone(), format.clone()),
             ("nullif", [value, other]) => return self.null_if(value.clone(), other.clone()),
             ("extract" | "date_part" | "datepart", [unit, time]) => {
                 return self.field(name == "extract", unit.clone(), time.clone());

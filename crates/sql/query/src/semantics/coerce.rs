@@ -40,6 +40,10 @@ pub(super) fn widens(from: Type, to: Type) -> bool {
 impl Typer<'_> {
     /// Returns a call of `operation`. A call on constants is evaluated now, unless it fails or builds a value.
     pub(super) fn apply(&self, operation: Operation, parameters: &[Type], args: Vec<Typed>, ty: SqlType) -> Typed {
+        // A time that is computed from a time with its own zone has that zone too.
+        let is_time = matches!(operation, Operation::Function(_)) && ty.is(Type::TimestampTz);
+        let zoned = args.iter().find(|arg| is_time && arg.ty.own_zone().is_some());
+        let ty = zoned.map_or(ty, |arg| arg.ty.clone());
         let routine = self.routine(operation, parameters, &args);
         let constants: Option<Vec<&ScalarValue>> = args.iter().map(|arg| arg.expr.as_literal()).collect();
         let is_small = ty.arrow.is_primitive() || matches!(routine.operation, Operation::Cast(_));
@@ -52,7 +56,11 @@ impl Typer<'_> {
     }
 
     fn routine(&self, operation: Operation, parameters: &[Type], args: &[Typed]) -> Routine {
-        let zone = if matches!(operation, Operation::Arithmetic(_)) { Zone::default() } else { self.zone.clone() };
+        let zone = if matches!(operation, Operation::Arithmetic(_)) {
+            Zone::default()
+        } else {
+            args.iter().find_map(|arg| arg.ty.own_zone()).unwrap_or_else(|| self.zone.clone())
+        };
         let arguments = parameters.iter().zip(args).map(|(sql, arg)| (*sql, arg.ty.scale)).collect();
         Routine { operation, arguments, zone }
     }

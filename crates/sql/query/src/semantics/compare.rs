@@ -132,6 +132,9 @@ impl Typer<'_> {
 
     /// Compares a time such as `event_time` with a bound that is rounded to milliseconds, so that scans can use it.
     fn compare_milliseconds(&self, column: Typed, operator: Operator, bound: Typed) -> Result<Expr> {
+        // A comparison is between instants, whatever zone the bound carries.
+        let bound =
+            if bound.ty.own_zone().is_some() { self.convert(bound, &SqlType::of(Type::TimestampTz))? } else { bound };
         let milliseconds = SqlType::of_arrow(DataType::Timestamp(TimeUnit::Millisecond, None));
         let (mut exact, mut limit) = (None, self.coerce(bound.clone(), Type::Timestamp)?);
         if bound.ty.is(Type::TimestampTz) && !self.zone.is_utc() {

@@ -8,7 +8,7 @@ use datafusion::{
     logical_expr::{Expr, LogicalPlan, lit},
 };
 use galoo_pgtypes::{
-    Type,
+    Type, Zone,
     arrow::{TEXT_KEY, UNCONSTRAINED, data_type_of, type_of, type_of_field},
 };
 
@@ -83,6 +83,17 @@ impl SqlType {
     /// Returns whether this is the type of `event_time`.
     pub(super) fn is_milliseconds(&self) -> bool {
         self.arrow == DataType::Timestamp(TimeUnit::Millisecond, None)
+    }
+
+    /// Returns the zone that a `timestamptz` carries in its Arrow type, as Presto's values do. Functions and casts use it
+    /// instead of the session's zone.
+    pub(super) fn own_zone(&self) -> Option<Zone> {
+        let DataType::Timestamp(_, Some(name)) = &self.arrow else { return None };
+        match &**name {
+            "+00:00" | "UTC" => None,
+            offset if offset.starts_with(['+', '-']) => Zone::for_session(&format!("INTERVAL '{offset}'")).ok(),
+            name => Zone::for_session(name).ok(),
+        }
     }
 
     /// Returns the number of fractional digits of an exact number, if that is fixed.
