@@ -3,6 +3,7 @@
 //! Results are limited to [`VALUE_BYTES_MAX`] and patterns to 256 KiB. The locale is `C.UTF-8`.
 
 mod bytes;
+mod hashing;
 mod matcher;
 mod number_format;
 mod number_pattern;
@@ -25,9 +26,16 @@ const ELEMENT_BYTES_MIN: usize = 8;
 
 /// Returns the string functions and operators.
 pub fn functions() -> impl Iterator<Item = &'static Function> {
-    [regexp::FUNCTIONS, quoting::FUNCTIONS, number_format::FUNCTIONS, strings::FUNCTIONS, bytes::FUNCTIONS]
-        .into_iter()
-        .flatten()
+    [
+        regexp::FUNCTIONS,
+        quoting::FUNCTIONS,
+        number_format::FUNCTIONS,
+        strings::FUNCTIONS,
+        bytes::FUNCTIONS,
+        hashing::FUNCTIONS,
+    ]
+    .into_iter()
+    .flatten()
 }
 
 fn borrowed(text: &str) -> Value<'_> {

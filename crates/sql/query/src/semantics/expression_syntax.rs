@@ -7,9 +7,9 @@ use std::{mem, ops::ControlFlow};
 use datafusion::{
     error::{DataFusionError, Result},
     sql::sqlparser::ast::{
-        AccessExpr, BinaryOperator, CastKind, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArgumentList,
-        FunctionArguments, Ident, Interval, NamedWindowExpr, ObjectName, Select, Statement, Subscript, UnaryOperator,
-        Value, VisitorMut, WindowFrame, WindowFrameBound, WindowSpec, WindowType,
+        AccessExpr, BinaryOperator, CastKind, DataType, Expr, Function, FunctionArg, FunctionArgExpr,
+        FunctionArgumentList, FunctionArguments, Ident, Interval, NamedWindowExpr, ObjectName, Select, Statement,
+        Subscript, UnaryOperator, Value, VisitorMut, WindowFrame, WindowFrameBound, WindowSpec, WindowType,
     },
 };
 use galoo_pgtypes::{Type, sqlstate};
@@ -58,6 +58,11 @@ impl VisitorMut for Rewriter {
                     *expr = Expr::value(Value::Number(negative, false));
                 }
             }
+            Expr::Cast { expr: operand, data_type, .. } => match type_names::resolve(data_type) {
+                Some((Type::Int4, _)) => read_bits(operand, 32),
+                Some((Type::Int8, _)) => read_bits(operand, 64),
+                _ => {}
+            },
             Expr::Interval(interval) => {
                 let signed = match interval.value.as_ref() {
                     Expr::UnaryOp { op, expr } => digits_of(expr).map(|digits| format!("{op}{digits}")),
@@ -104,6 +109,20 @@ impl Rewriter {
                 });
             }
         }
+    }
+}
+
+/// Replaces `text::bit(n)`, as the operand of a cast to an integer of `width` bits, by its value. There is no type for
+/// bit strings, but `('x' || md5(id))::bit(32)::int` is PostgreSQL's idiom for a hash.
+fn read_bits(operand: &mut Expr, width: i64) {
+    match operand {
+        Expr::Nested(inner) => read_bits(inner, width),
+        Expr::Cast { expr, data_type: DataType::Bit(length), .. } => {
+            let length = i64::try_from(length.unwrap_or(1)).unwrap_or(i64::MAX);
+            let digits = mem::replace(expr.as_mut(), Expr::value(Value::Null));
+            *operand = call("bits.integer", [digits, integer(length), integer(width)]);
+        }
+        _ => {}
     }
 }
 
