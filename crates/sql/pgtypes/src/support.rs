@@ -18,6 +18,11 @@ pub(crate) static FUNCTIONS: &[Function] = &[
     Function::new("time.modify", &[Time, Int8], Time, |call| {
         Ok(Value::Time(time::round_duration(call.time(0)?, precision(call)?)))
     }),
+    Function::new("time.modify", &[Interval, Int8], Interval, |call| {
+        let interval = call.interval(0)?;
+        let micros = time::round_duration(interval.micros, precision(call)?);
+        Ok(Value::Interval(crate::Interval { micros, ..interval }))
+    }),
     Function::new("interval.literal", &[Text, Text, Text], Interval, |call| {
         time::parse_interval_in(call.text(0)?, call.text(1).ok(), call.text(2).ok()).map(Value::Interval)
     })

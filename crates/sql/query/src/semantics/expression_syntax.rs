@@ -162,12 +162,24 @@ fn lower(expr: Expr) -> Result<Expr> {
             None => call(NATIVE_CAST, [Expr::TypedString(typed)]),
         },
         Expr::Interval(Interval { value, leading_field: None, .. }) => cast(*value, Type::Interval, Vec::new()),
-        Expr::Interval(Interval { value, leading_field, last_field, .. }) => {
+        Expr::Interval(Interval {
+            value,
+            leading_field,
+            leading_precision,
+            last_field,
+            fractional_seconds_precision,
+        }) => {
+            let is_seconds = leading_field.as_ref().is_some_and(|field| field_name(field).starts_with("second"));
+            let digits = fractional_seconds_precision.or(leading_precision.filter(|_| is_seconds));
             let name = |field: Option<_>| {
                 field
                     .map_or(Expr::value(Value::Null), |field| text(field_name(&field).trim_end_matches('s').to_owned()))
             };
-            call("interval.literal", [*value, name(leading_field), name(last_field)])
+            let literal = call("interval.literal", [*value, name(leading_field), name(last_field)]);
+            match digits {
+                Some(digits) => cast(literal, Type::Interval, vec![digits.min(6).cast_signed()]),
+                None => literal,
+            }
         }
         Expr::AtTimeZone { timestamp, time_zone } => call("timezone", [*time_zone, *timestamp]),
         Expr::Extract { field, expr, .. } => call("extract", [text(field_name(&field)), *expr]),

@@ -9,7 +9,6 @@ use galoo_pgtypes::{Type, sqlstate};
 
 use super::{
     Typer, failure,
-    overloads::unsupported,
     types::{SqlType, Typed},
 };
 
@@ -90,8 +89,7 @@ impl Typer<'_> {
                 return Err(failure(sqlstate::INVALID_PARAMETER_VALUE, "NUMERIC precision must be between 1 and 1000"));
             }
             (Type::Text, [_]) => ("varchar.modify", to),
-            (Type::Time | Type::Timestamp | Type::TimestampTz, [_]) => ("time.modify", to),
-            (Type::Interval, [_]) => return Err(unsupported("a precision for the type interval")),
+            (Type::Time | Type::Timestamp | Type::TimestampTz | Type::Interval, [_]) => ("time.modify", to),
             _ => return Ok(value),
         };
         self.function_as(name, [value].into_iter().chain(modifiers).collect(), ty)

@@ -10,7 +10,7 @@ use datafusion::{
     },
     common::ScalarValue,
 };
-use galoo_pgtypes::{Type, Value, Zone, arrow, format, parse, sqlstate};
+use galoo_pgtypes::{Type, Value, Zone, arrow, format, parse, sqlstate, time};
 
 use super::{definition::Rule, unsupported};
 use crate::SqlError;
@@ -112,8 +112,15 @@ pub(super) fn assign<'a>(datum: Datum<'a>, to: Type, column: &str, zone: &Zone) 
     Ok(parse(&text, to, zone)?)
 }
 
-/// Applies a column's length limit. As in PostgreSQL, only spaces may be cut off.
+/// Applies a column's precision or length limit. As in PostgreSQL, only spaces may be cut off.
 pub(super) fn limited<'a>(value: Value<'a>, rule: &Rule) -> Result<Value<'a>, SqlError> {
+    match (&value, rule.precision) {
+        (Value::Time(micros), Some(digits)) => return Ok(Value::Time(time::round_duration(*micros, digits))),
+        (Value::Timestamp(micros), Some(digits)) => {
+            return Ok(Value::Timestamp(time::round_to_precision(*micros, digits)));
+        }
+        _ => {}
+    }
     let (Value::Text(text), Some(length)) = (&value, rule.length) else { return Ok(value) };
     let end = text.char_indices().nth(length as usize).map_or(text.len(), |(at, _)| at);
     if text[end..].bytes().any(|byte| byte != b' ') {

@@ -234,9 +234,9 @@ fn typed(column: &str, mut rest: Tokens<'_>) -> Result<(Field, Rule), SqlError> 
         }
         ("bytea", []) => Type::Bytea,
         ("date", []) => Type::Date,
-        ("time" | "time without time zone", [] | [6]) => Type::Time,
-        ("timestamp" | "timestamp without time zone", [] | [6]) => Type::Timestamp,
-        ("timestamptz" | "timestamp with time zone", [] | [6]) => Type::TimestampTz,
+        ("time" | "time without time zone", [] | [0..=6]) => Type::Time,
+        ("timestamp" | "timestamp without time zone", [] | [0..=6]) => Type::Timestamp,
+        ("timestamptz" | "timestamp with time zone", [] | [0..=6]) => Type::TimestampTz,
         ("interval", []) => Type::Interval,
         ("json", []) if !is_array => Type::Json,
         ("jsonb", []) if !is_array => Type::Jsonb,
@@ -247,7 +247,10 @@ fn typed(column: &str, mut rest: Tokens<'_>) -> Result<(Field, Rule), SqlError> 
         (Type::Numeric, Some(&precision), scale) => DataType::Decimal128(precision as u8, scale as i8),
         _ => convert::storage_type(kind),
     };
-    if is_array && rule.length.is_some() {
+    if matches!(kind, Type::Time | Type::Timestamp | Type::TimestampTz) {
+        rule.precision = numbers.first().copied().filter(|digits| *digits < 6);
+    }
+    if is_array && (rule.length.is_some() || rule.precision.is_some()) {
         return Err(lacking());
     }
     let data_type = if is_array { DataType::new_list(data_type, true) } else { data_type };

@@ -45,6 +45,9 @@ pub(super) struct Rule {
     pub(super) length: Option<u32>,
     /// Whether the type is `char(n)`, whose trailing spaces are removed.
     pub(super) is_char: bool,
+    /// The fractional digits to which a time is rounded, if fewer than six.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) precision: Option<u32>,
 }
 
 /// A primary key or unique constraint.

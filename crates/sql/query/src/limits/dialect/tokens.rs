@@ -100,6 +100,31 @@ fn replacements(tokens: &[TokenWithSpan]) -> Result<HashMap<usize, Vec<Token>>, 
             && *text.token(at + 1) != Token::LParen
         {
             replace(at, 1, vec![keyword("IS"), keyword("NULL")]);
+        } else if *text.token(at + 1) == Token::Assignment {
+            replace(at + 1, 1, vec![Token::RArrow]);
+        } else if text.is(at, &["trim"]) && *text.token(at + 1) == Token::LParen {
+            // `trim([side] FROM text [, characters])`
+            let sides = [("both", "btrim"), ("leading", "ltrim"), ("trailing", "rtrim")];
+            let side = sides.into_iter().find(|(side, _)| text.is(at + 2, &[*side]));
+            let words = 1 + usize::from(side.is_some());
+            if text.is(at + 1 + words, &["from"]) {
+                replace(at, 1, vec![Token::make_word(side.map_or("btrim", |(_, function)| function), None)]);
+                replace(at + 2, words, Vec::new());
+            }
+        } else if text.is(at, &["interval"]) {
+            let is_string = |at: usize| matches!(text.token(at), Token::SingleQuotedString(_));
+            let is_cast = *text.token(before) == Token::DoubleColon && is_string(at.wrapping_sub(2));
+            if is_cast && text.is(at + 1, &["preceding", "following"]) {
+                // sqlparser reads a string in a window frame as an interval, and accepts nothing after it.
+                replace(before, 2, Vec::new());
+            } else if *text.token(at + 1) == Token::LParen && *text.token(at + 3) == Token::RParen && is_string(at + 4)
+            {
+                // sqlparser drops the precision of `interval(1) '2.34 s'`.
+                let mut cast = vec![keyword("CAST"), Token::LParen, text.token(at + 4).clone(), keyword("AS")];
+                cast.extend((at..at + 4).map(|part| text.token(part).clone()));
+                cast.push(Token::RParen);
+                replace(at, 5, cast);
+            }
         } else if text.is(at, &["fetch"]) && text.is(at + 1, &["first", "next"]) {
             fetches.push(at);
         } else if text.is(at, &["row", "rows"]) && text.is(at + 1, &["only"]) && !text.is(before, &["percent"]) {
