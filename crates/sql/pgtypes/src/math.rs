@@ -247,7 +247,10 @@ fn float_bucket<'a>(call: &Call<'a>) -> Result<Value<'a>> {
             "the operand cannot be NaN, and the bounds must be finite",
         ));
     }
-    bucket(value, low, high, count, || Ok((count as f64 * ((value - low) / (high - low))) as i64))
+    // The distance between the bounds can overflow, but half of it cannot.
+    let factor = if (high - low).is_finite() { 1.0 } else { 0.5 };
+    let fraction = (value * factor - low * factor) / (high * factor - low * factor);
+    bucket(value, low, high, count, || Ok((count as f64 * fraction) as i64))
 }
 
 fn numeric_bucket<'a>(call: &Call<'a>) -> Result<Value<'a>> {

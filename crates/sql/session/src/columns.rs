@@ -7,7 +7,7 @@ use std::sync::Arc;
 use arrow_pg::datatypes::{PG_OID_ALIAS_KEY, field_into_pg_type};
 use datafusion::{
     arrow::{
-        array::{Array, ArrayRef, RecordBatch, RecordBatchOptions, StringArray},
+        array::{Array, ArrayRef, AsArray, RecordBatch, RecordBatchOptions, StringArray, StructArray, new_null_array},
         compute::{CastOptions, can_cast_types, cast_with_options},
         datatypes::{DataType, Field, FieldRef, IntervalUnit, Schema, SchemaRef, TimeUnit},
         error::ArrowError,
@@ -91,6 +91,11 @@ impl Columns {
         {
             return Ok(texts);
         }
+        if let Some(rows) = array.as_struct_opt()
+            && let Some(texts) = record_texts(rows, zone)?
+        {
+            return Ok(texts);
+        }
         let is_nested = matches!(array.data_type(), DataType::Struct(_) | DataType::Map(..) | DataType::Union(..));
         let is_list_as_text = *kind == DataType::Utf8 && array.data_type().is_nested();
         if !is_nested && !is_list_as_text && can_cast_types(array.data_type(), kind) {
@@ -129,6 +134,35 @@ impl Columns {
             }
         };
         Ok(Some(Arc::new((0..array.len()).map(text).collect::<Result<StringArray, _>>()?)))
+    }
+}
+
+/// Returns row values in the form `(a,b)`, or `None` for a struct with named fields or of types that Postgres lacks.
+fn record_texts(rows: &StructArray, zone: &Zone) -> Result<Option<ArrayRef>, SqlError> {
+    let mut columns = Vec::new();
+    for (index, (field, column)) in rows.fields().iter().zip(rows.columns()).enumerate() {
+        let texts = match field.data_type() {
+            _ if *field.name() != format!("c{index}") => None,
+            DataType::Null => Some(new_null_array(&DataType::Utf8, rows.len())),
+            _ => Columns::as_text(column.as_ref(), None, zone)?,
+        };
+        let Some(texts) = texts else { return Ok(None) };
+        columns.push(texts.as_string::<i32>().clone());
+    }
+    let record = |row: usize| {
+        let field =
+            |texts: &StringArray| if texts.is_null(row) { String::new() } else { record_field(texts.value(row)) };
+        rows.is_valid(row).then(|| format!("({})", columns.iter().map(field).collect::<Vec<_>>().join(",")))
+    };
+    Ok(Some(Arc::new((0..rows.len()).map(record).collect::<StringArray>())))
+}
+
+fn record_field(text: &str) -> String {
+    let is_special = |character: char| character.is_ascii_whitespace() || "\"\\(),".contains(character);
+    if text.is_empty() || text.contains(is_special) {
+        format!("\"{}\"", text.replace('\\', "\\\\").replace('"', "\"\""))
+    } else {
+        text.to_owned()
     }
 }
 

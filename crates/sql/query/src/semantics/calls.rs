@@ -181,8 +181,19 @@ impl Typer<'_> {
             ("text", [_]) => return self.explicit_cast("text", args),
             ("timestamptz", [_]) => return self.explicit_cast(&Type::TimestampTz.to_string(), args),
             ("numeric.literal", [text]) => return self.numeric_constant(text.clone()),
+            ("json.subscript", [json, _]) => {
+                let is_sent_as_text = json.ty.is_sent_as_text || json.ty.is(Type::Text);
+                return self.function_as(
+                    "jsonb_extract_path",
+                    args,
+                    SqlType { is_sent_as_text, ..SqlType::of(Type::Jsonb) },
+                );
+            }
             ("pg_typeof", [value]) => {
-                return self.coerce(Typed::constant(value.ty.to_string().as_str()), Type::Text);
+                // A constant becomes text when a subquery returns it.
+                let is_text = value.ty.is_unknown && value.expr.as_literal().is_none();
+                let name = if is_text { Type::Text.to_string() } else { value.ty.to_string() };
+                return self.coerce(Typed::constant(name.as_str()), Type::Text);
             }
             ("coalesce" | "ifnull" | "nvl" | "greatest" | "least" | "make_array", [_, ..]) => {
                 return self.of_one_type(name, args);

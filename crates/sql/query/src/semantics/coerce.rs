@@ -17,6 +17,7 @@ use galoo_pgtypes::{
 
 use super::{
     Typer, failure, kernel,
+    overloads::unsupported,
     types::{SqlType, Typed},
 };
 
@@ -165,6 +166,11 @@ impl Typer<'_> {
         if value.ty.arrow == to.arrow {
             return Ok(Typed::new(value.expr, to));
         }
+        // DataFusion would convert each inner array to one string.
+        let is_nested = matches!(&value.ty.arrow, DataType::List(element) if element.data_type().is_nested());
+        if is_nested && to.element().is_some() {
+            return Err(unsupported(format!("a cast of a multidimensional array or an array of rows to {to}")));
+        }
         if !can_cast_types(&value.ty.arrow, &to.arrow) {
             return Err(failure(sqlstate::CANNOT_COERCE, format!("cannot cast type {} to {to}", value.ty)));
         }
@@ -263,7 +269,11 @@ pub(super) fn common(all: &[&SqlType]) -> Option<SqlType> {
     Some(match sql {
         Type::Array(_) => {
             let elements: Vec<SqlType> = types.iter().map(|ty| ty.element()).collect::<Option<_>>()?;
-            common(&elements.iter().collect::<Vec<_>>())?.array()
+            let element = common(&elements.iter().collect::<Vec<_>>())?;
+            // Each element keeps its own digits, so none is padded to the scale of another array.
+            let scale =
+                element.scale.filter(|scale| elements.iter().all(|own| own.is_unknown || own.digits() == Some(*scale)));
+            SqlType { scale, ..element }.array()
         }
         Type::Numeric => {
             let scale = types.iter().try_fold(0, |scale, ty| Some(ty.digits()?.max(scale))).filter(|_| !has_text);

@@ -275,6 +275,13 @@ impl ExprPlanner for OperatorPlanner {
     ) -> Result<PlannerResult<RawFieldAccessExpr>> {
         let step = match &access.field_access {
             _ if !access.expr.get_type(schema).is_ok_and(|base| base.is_string()) => None,
+            // Unlike the operand of `->`, such a string is also an index into an array.
+            GetFieldAccess::NamedStructField { name }
+                if name.try_as_str().flatten().is_some_and(|step| step.parse::<i32>().is_ok()) =>
+            {
+                let subscript = Pending::udf(Callee::Function("json.subscript".to_owned()), &self.0, None);
+                return Ok(PlannerResult::Planned(subscript.call(vec![access.expr.clone(), lit(name.clone())])));
+            }
             GetFieldAccess::NamedStructField { name } => Some(lit(name.clone())),
             GetFieldAccess::ListIndex { key } => Some(key.as_ref().clone()),
             GetFieldAccess::ListRange { .. } => None,

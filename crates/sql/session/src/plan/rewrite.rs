@@ -237,6 +237,14 @@ fn escape_with_backslash(pattern: &mut Expr, escape: &mut Option<ValueWithSpan>)
     if char == "\\" {
         return;
     }
+    if let Expr::Value(constant) = pattern
+        && let Value::SingleQuotedString(text) = &mut constant.value
+        && char.chars().count() <= 1
+    {
+        *text = with_backslashes(text, char.chars().next());
+        *escape = None;
+        return;
+    }
     let doubled = format!(r"replace({pattern}, '\', '\\')");
     let changed =
         if char.is_empty() { doubled } else { format!(r"replace({doubled}, '{}', '\')", char.replace('\'', "''")) };
@@ -244,6 +252,25 @@ fn escape_with_backslash(pattern: &mut Expr, escape: &mut Option<ValueWithSpan>)
         *pattern = changed;
         *escape = None;
     }
+}
+
+/// Translates a constant pattern. Unlike `replace`, this also handles an escape character that escapes itself.
+fn with_backslashes(pattern: &str, escape: Option<char>) -> String {
+    let mut translated = String::new();
+    let mut is_escaped = false;
+    for character in pattern.chars() {
+        if !is_escaped && Some(character) == escape {
+            is_escaped = true;
+            continue;
+        }
+        if character == '\\' || (is_escaped && matches!(character, '%' | '_')) {
+            translated.push('\\');
+        }
+        translated.push(character);
+        is_escaped = false;
+    }
+    translated.extend(is_escaped.then_some('\\'));
+    translated
 }
 
 fn instead_of(function: &Function) -> Option<Expr> {
