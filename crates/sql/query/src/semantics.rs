@@ -17,6 +17,7 @@ mod arithmetic;
 mod calls;
 mod coerce;
 mod compare;
+mod describe;
 mod expression;
 mod expression_syntax;
 mod grouping;
@@ -41,7 +42,7 @@ use datafusion::{
     error::{DataFusionError, Result},
     execution::SessionState,
     logical_expr::{LogicalPlan, registry::FunctionRegistry},
-    sql::sqlparser::ast::Statement,
+    sql::sqlparser::ast::{DescribeAlias, Statement},
 };
 use galoo_pgtypes::{Type, Zone};
 
@@ -69,9 +70,17 @@ pub async fn plan(session: &SessionState, statement: Statement) -> Result<Logica
 /// Like [`plan`], with the types that the client declared for `$1`, `$2` and so on.
 pub async fn plan_with_parameters(
     session: &SessionState,
-    mut statement: Statement,
+    statement: Statement,
     declared: &[Option<Type>],
 ) -> Result<LogicalPlan> {
+    // DataFusion would describe a query before it is typed.
+    let (mut statement, is_described) = match statement {
+        Statement::Explain { describe_alias: DescribeAlias::Describe | DescribeAlias::Desc, statement, .. } => {
+            (*statement, true)
+        }
+        other => (other, false),
+    };
+
     // Table lookups are async and planning is not, so the tables are loaded first.
     let mut tables = provider::Tables::new();
     provider::add_tables(session, &statement, &mut tables).await?;
@@ -89,7 +98,8 @@ pub async fn plan_with_parameters(
     // A parameter without a declared type gets the type that its first use implies.
     let declared = (1..).zip(declared).filter_map(|(number, sql)| Some((format!("${number}"), SqlType::of((*sql)?))));
     let typer = Typer::new(&environment, session, declared.collect());
-    output::marked(typer.relation(&untyped)?)
+    let rows = typer.relation(&untyped)?;
+    if is_described { describe::plan(rows.plan.schema().fields(), &rows.types) } else { output::marked(rows) }
 }
 
 /// The session's settings that affect types and values.

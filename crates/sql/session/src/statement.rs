@@ -282,6 +282,11 @@ fn long_form(tokens: &[Token]) -> Result<Option<String>, SqlError> {
     if tokens.len() == 2 && words.is(0, "show") && is_listing(&words.at(1)) {
         return Ok(Some(format!("SELECT * FROM galoo.{}", words.at(1))));
     }
+    if tokens.len() == 2 && words.is(0, "show") && words.is(1, "tables") {
+        let tables = "SELECT table_name, table_type FROM information_schema.tables \
+            WHERE table_schema NOT IN ('galoo', 'information_schema', 'pg_catalog') ORDER BY table_name";
+        return Ok(Some(tables.to_owned()));
+    }
     if !words.is(0, "verify") || !words.is(1, "rollup") {
         return Ok(None);
     }

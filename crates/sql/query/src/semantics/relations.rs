@@ -126,7 +126,11 @@ impl Typer<'_> {
                 let input = Arc::new(self.relation(&node.input)?.plan);
                 Ok(Relation::new(LogicalPlan::Analyze(Analyze { input, ..node.clone() }), []))
             }
-            LogicalPlan::EmptyRelation(_) | LogicalPlan::DescribeTable(_) => Ok(Relation::new(plan.clone(), [])),
+            LogicalPlan::DescribeTable(node) => {
+                let types: Vec<SqlType> = node.schema.fields().iter().map(|field| SqlType::of_field(field)).collect();
+                Ok(Relation::new(super::describe::plan(node.schema.fields(), &types)?, []))
+            }
+            LogicalPlan::EmptyRelation(_) => Ok(Relation::new(plan.clone(), [])),
             _ => Err(unsupported("this kind of statement")),
         }
     }
