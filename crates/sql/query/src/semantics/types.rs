@@ -85,8 +85,8 @@ impl SqlType {
         self.arrow == DataType::Timestamp(TimeUnit::Millisecond, None)
     }
 
-    /// Returns the zone that a `timestamptz` carries in its Arrow type, as Presto's values do. Functions and casts use it
-    /// instead of the session's zone.
+    /// Returns the zone that a `timestamptz` carries in its Arrow type, as Presto's values do. Functions and casts
+    /// use it instead of the session's zone.
     pub(super) fn own_zone(&self) -> Option<Zone> {
         let DataType::Timestamp(_, Some(name)) = &self.arrow else { return None };
         match &**name {
