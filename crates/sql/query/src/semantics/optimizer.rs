@@ -36,7 +36,7 @@ impl OptimizerRule for FilterPushdown {
 
 fn must_follow_aggregate(mut plan: &LogicalPlan) -> bool {
     // The rule merges adjacent filters and pushes them down in one step.
-    let mut conditions = Vec::new();
+    let mut conditions: Vec<&Expr> = Vec::new();
     while let LogicalPlan::Filter(filter) = plan {
         conditions.extend(split_conjunction(&filter.predicate));
         plan = filter.input.as_ref();
