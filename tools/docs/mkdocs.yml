@@ -72,6 +72,7 @@ nav:
   - Analytics:
       - analytics/sql.md
       - analytics/rollups.md
+      - analytics/corrections.md
       - analytics/game-metrics.md
       - analytics/console.md
   - Operating:

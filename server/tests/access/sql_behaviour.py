@@ -53,6 +53,24 @@ def logins_need_tls_and_credentials(world, operator):
     wait_until(lambda: "retry in" in failure(lambda: connect(world, ann)), "the throttling of wrong passwords")
 
 
+def the_repair_role_corrects_events_and_is_audited(world, operator):
+    mender = world.user("mender")
+    operator.execute(f"GRANT repair ON GAME {GAME} TO mender")
+    operator.execute(f"{INSERT} VALUES ('mended', 'wrong')")
+    with connect(world, mender) as connection:
+        update = "UPDATE events SET event_type = '{}' WHERE player_id = 'mended'"
+        for statement, expected in [
+            (f"{INSERT} VALUES ('a', 'b')", "42501"),
+            (update.format("galoo.rollback"), "42501"),
+            (update.format("right"), None),
+            ("DELETE FROM events WHERE player_id = 'mended' AND event_type = 'right'", None),
+        ]:
+            expect_equal(sqlstate(connection, statement), expected, statement)
+    audited = "SELECT action, detail FROM galoo.audit_log WHERE action LIKE '%_events' AND outcome = 'ok' ORDER BY 1"
+    entries = [("delete_events", "1 events"), ("update_events", "1 events")]
+    wait_until(lambda: rows(operator, audited) == entries, "the audit entries")
+
+
 def flight_tokens_stand_for_their_user(world, operator):
     bob = world.user("bob", "analyst")
     options = {"username": bob.user, "password": bob.secret}
@@ -196,6 +214,7 @@ def main(binary):
     with running(binary, nodes=1) as world, connect(world, world.identity("operator")) as operator:
         for check in [
             logins_need_tls_and_credentials,
+            the_repair_role_corrects_events_and_is_audited,
             flight_tokens_stand_for_their_user,
             revocation_ends_open_work,
             listings_show_only_what_the_client_may_see,

@@ -132,6 +132,8 @@ def write_rows():
         Row("Write.Copy", ANALYZE, "COPY prices FROM STDIN"),
         Row("Write.Update", ANALYZE, "UPDATE prices SET n = 2 WHERE n = 0"),
         Row("Write.Delete", ANALYZE, "DELETE FROM prices WHERE n = 0"),
+        Row("Write.Update", OPERATE, "UPDATE events SET n = 2 WHERE player_id = 'missing'"),
+        Row("Write.Delete", OPERATE, "DELETE FROM events WHERE player_id = 'missing'"),
         Row("Write.Truncate", ANALYZE, "TRUNCATE prices"),
         Row("Write.Index", ANALYZE, "CREATE INDEX ON prices (n)"),
         Row("Write.Create", ANALYZE, "CREATE TABLE prices (n int)", "42P07"),

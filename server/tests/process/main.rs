@@ -44,6 +44,7 @@ mod recovery;
 mod redis;
 mod reference;
 mod reimport;
+mod repair;
 mod restore;
 mod rollup_types;
 mod row_files;
