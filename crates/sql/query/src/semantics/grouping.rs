@@ -123,10 +123,15 @@ fn extract(
     names: &[Column],
     find: impl Fn(&Expr) -> Vec<Expr>,
 ) -> Result<(Vec<Expr>, Vec<Typed>)> {
-    let (mut calls, mut rest) = (Vec::new(), Vec::new());
+    let mut calls = Vec::new();
+    let mut rest = Vec::new();
+    // A rewritten call can contain another output's call, and DataFusion cannot plan a window that has both.
+    let mut extracted: Vec<(Expr, Column)> = Vec::new();
     for (Typed { mut expr, ty }, name) in outputs.into_iter().zip(names) {
         for (index, call) in find(&expr).into_iter().enumerate() {
+            let earlier = extracted.iter().find(|(other, _)| *other == call).map(|(_, column)| column.clone());
             let column = match index {
+                _ if let Some(column) = &earlier => column.clone(),
                 0 if call == expr => name.clone(),
                 0 => Column::from_name(format!("part of {}", name.flat_name())),
                 _ => Column::from_name(format!("part {} of {}", index + 1, name.flat_name())),
@@ -135,7 +140,12 @@ fn extract(
                 Ok(if part == call { Transformed::yes(Expr::Column(column.clone())) } else { Transformed::no(part) })
             };
             expr = expr.transform_down(replace)?.data;
-            calls.push(named(call, &column));
+            if earlier.is_none() {
+                if matches!(call, Expr::WindowFunction(_)) && !call.is_volatile() {
+                    extracted.push((call.clone(), column.clone()));
+                }
+                calls.push(named(call, &column));
+            }
         }
         rest.push(Typed::new(expr, ty));
     }
