@@ -25,7 +25,7 @@ use galoo_proto::{
     value::ValueKind,
 };
 use galoo_storage::{
-    properties::{ColumnType, Kinds},
+    properties::ColumnType,
     rollup::read::cache::RollupCache,
     scan::{Column, EventFilter, ReadStats},
     view::{CancelCheck, Catalog, CatalogEntry, Source, View},
@@ -41,6 +41,7 @@ use crate::{
     rollup::analyze::ExprAnalyzer,
     scan::{self, TableExec},
     stream::Partition,
+    type_warnings::TypeWarning,
 };
 
 /// With at most this many columns, decoding a whole page is faster than first selecting its matching rows.
@@ -67,8 +68,8 @@ struct Layout {
     columns: Vec<Column>,
     schema: SchemaRef,
     catalog: Arc<Catalog>,
-    /// The name and the warning of each text column that holds numbers.
-    type_warnings: Vec<(String, String)>,
+    /// The name and the warning of each column whose type is doubtful.
+    type_warnings: Vec<(String, TypeWarning)>,
 }
 
 /// A cache of table layouts by set of shards. An entry is valid while the shards' property revisions are unchanged.
@@ -119,27 +120,10 @@ impl Layout {
         names.push("properties".to_owned());
         let schema = Arc::new(Schema::new(names.iter().zip(&columns).map(field).collect::<Vec<_>>()));
         let type_warnings =
-            properties.iter().filter_map(|(name, entry)| Some((column_name(name), type_warning(name, entry)?)));
+            properties.iter().filter_map(|(name, entry)| Some((column_name(name), TypeWarning::of(name, entry)?)));
         let type_warnings = type_warnings.collect();
         Self { columns, schema, catalog: Arc::new(properties), type_warnings }
     }
-}
-
-/// Returns the warning for an undeclared property whose column is text although it holds numbers.
-fn type_warning(name: &str, entry: &CatalogEntry) -> Option<String> {
-    let profile = entry.profile();
-    if entry.declared != ValueKind::Any || entry.column_type != ColumnType::Text || !profile.has_numbers() {
-        return None;
-    }
-    let values = match profile.kinds.within(Kinds::NULL.with(Kinds::STRING)) {
-        true => "numbers written as strings",
-        false => "values of several types",
-    };
-    let numeric = if profile.fits_int() { "int" } else { "float" };
-    Some(format!(
-        "property {name:?} has {values}, so it is text and '900' sorts after '12000'; run \
-         `galoo property declare --game GAME {name} {numeric}` to read it as numbers, or declare it as string"
-    ))
 }
 
 impl std::fmt::Debug for EventsTable {
@@ -209,8 +193,8 @@ impl EventsTable {
         &self.layout.catalog
     }
 
-    /// Returns the name and the warning of each text column that holds numbers.
-    pub(crate) fn type_warnings(&self) -> &[(String, String)] {
+    /// Returns the name and the warning of each column whose type is doubtful.
+    pub(crate) fn type_warnings(&self) -> &[(String, TypeWarning)] {
         &self.layout.type_warnings
     }
 

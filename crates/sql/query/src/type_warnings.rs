@@ -2,12 +2,14 @@
 //!
 //! A text column that holds numbers sorts `'900'` after `'12000'`. [`of_plan`] follows such columns from the `events`
 //! table through projections, aliases, joins, aggregates and views, and reports those that the query orders or compares
-//! by range. A cast to a number ends the trace. Declaring the property's type, also as `string`, ends the warning.
+//! by range. A cast to a number ends the trace. A float column that holds strings makes the versions `"1.10"` and `"1.1"`
+//! equal, so it is reported where the query tests or groups by equality. Declaring the property's type, also as
+//! `string`, ends the warning.
 
 #[cfg(test)]
 mod tests;
 
-use std::{collections::BTreeSet, rc::Rc};
+use std::{collections::BTreeSet, sync::Arc};
 
 use datafusion::{
     common::{
@@ -17,6 +19,11 @@ use datafusion::{
     datasource::source_as_provider,
     execution::SessionState,
     logical_expr::{BinaryExpr, Distinct, Expr, LogicalPlan, Operator, SortExpr, TableScan},
+};
+use galoo_proto::value::ValueKind;
+use galoo_storage::{
+    properties::{ColumnType, Kinds},
+    view::CatalogEntry,
 };
 
 use crate::{EventsTable, RollupTable};
@@ -39,8 +46,54 @@ const PRESERVING: [&str; 12] = [
     "lead",
 ];
 
+/// The comparison that a doubtful type may get wrong.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Comparison {
+    Order,
+    Equality,
+}
+
+/// The warning about an undeclared property whose column type is doubtful.
+#[derive(Clone, Debug)]
+pub(crate) struct TypeWarning {
+    comparison: Comparison,
+    message: Arc<str>,
+}
+
+impl TypeWarning {
+    /// Returns the warning for a text column that holds numbers, or a float column that holds strings.
+    pub(crate) fn of(name: &str, entry: &CatalogEntry) -> Option<Self> {
+        let profile = entry.profile();
+        let declare = format!("galoo property declare --game GAME {name}");
+        let (comparison, message) = match entry.column_type {
+            _ if entry.declared != ValueKind::Any => return None,
+            ColumnType::Text if profile.has_numbers() => {
+                let values = match profile.kinds.within(Kinds::NULL.with(Kinds::STRING)) {
+                    true => "numbers written as strings",
+                    false => "values of several types",
+                };
+                let numeric = if profile.fits_int() { "int" } else { "float" };
+                let message = format!(
+                    "property {name:?} has {values}, so it is text and '900' sorts after '12000'; run \
+                     `{declare} {numeric}` to read it as numbers, or declare it as string"
+                );
+                (Comparison::Order, message)
+            }
+            ColumnType::Float if !profile.kinds.within(Kinds(!Kinds::STRING.0)) => {
+                let message = format!(
+                    "property {name:?} has both numbers and strings, so it is a number and '1.10' equals '1.1'; run \
+                     `{declare} string` to read it as text, or declare it as float"
+                );
+                (Comparison::Equality, message)
+            }
+            _ => return None,
+        };
+        Some(Self { comparison, message: message.into() })
+    }
+}
+
 /// The columns of a plan that hold a doubtful property, each with the property's warning.
-type Traced = Vec<(Column, Rc<str>)>;
+type Traced = Vec<(Column, TypeWarning)>;
 
 /// Returns the warnings for a plan that has not been optimized. Each names a property and the fix.
 pub fn of_plan(plan: &LogicalPlan) -> Vec<String> {
@@ -58,7 +111,8 @@ pub async fn of_text(session: &SessionState, sql: &str) -> Vec<String> {
     let is_separator = |char: char| !char.is_alphanumeric() && char != '_';
     let words: BTreeSet<String> = sql.split(is_separator).map(str::to_lowercase).collect();
     let is_named = |column: &str| words.contains(column) || sql.contains(&format!("\"{column}\""));
-    events.type_warnings().iter().filter(|(column, _)| is_named(column)).map(|(_, warning)| warning.clone()).collect()
+    let of_text = events.type_warnings().iter().filter(|(_, warning)| warning.comparison == Comparison::Order);
+    of_text.filter(|(column, _)| is_named(column)).map(|(_, warning)| warning.message.to_string()).collect()
 }
 
 /// Adds the warnings for `plan` and returns its traced output columns. [`crate::limits`] bounds the recursion.
@@ -76,22 +130,31 @@ fn trace(plan: &LogicalPlan, warnings: &mut BTreeSet<String>) -> Traced {
     if traced.is_empty() {
         return traced;
     }
-    let mut warn = |expr: &Expr| warnings.extend(origin(expr, &traced).map(|warning| warning.to_string()));
+    let mut warn = |comparison: Comparison, expr: &Expr| {
+        let warning = origin(expr, &traced).filter(|warning| warning.comparison == comparison);
+        warnings.extend(warning.map(|warning| warning.message.to_string()));
+    };
     match plan {
-        LogicalPlan::Sort(sort) => keys(&sort.expr).for_each(&mut warn),
+        LogicalPlan::Sort(sort) => keys(&sort.expr).for_each(|key| warn(Comparison::Order, key)),
+        LogicalPlan::Aggregate(all) => all.group_expr.iter().for_each(|key| warn(Comparison::Equality, key)),
+        LogicalPlan::Distinct(Distinct::All(_)) => {
+            traced.iter().for_each(|(column, _)| warn(Comparison::Equality, &Expr::Column(column.clone())));
+        }
         LogicalPlan::Distinct(Distinct::On(on)) => {
-            keys(on.sort_expr.as_deref().unwrap_or_default()).for_each(&mut warn)
+            on.on_expr.iter().for_each(|key| warn(Comparison::Equality, key));
+            keys(on.sort_expr.as_deref().unwrap_or_default()).for_each(|key| warn(Comparison::Order, key));
         }
         _ => {}
     }
     let _ = plan.apply_expressions(|expr| {
         expr.apply(|expr| {
-            ordered(expr).into_iter().for_each(&mut warn);
+            ordered(expr).into_iter().for_each(|operand| warn(Comparison::Order, operand));
+            equated(expr).into_iter().for_each(|operand| warn(Comparison::Equality, operand));
             Ok(TreeNodeRecursion::Continue)
         })
     });
     let schema = plan.schema();
-    let output = |index: usize, warning: Rc<str>| {
+    let output = |index: usize, warning: TypeWarning| {
         (index < schema.fields().len()).then(|| (Column::from(schema.qualified_field(index)), warning))
     };
     let computed = |first: usize, exprs: &[Expr]| -> Traced {
@@ -128,7 +191,7 @@ fn of_scan(scan: &TableScan, warnings: &mut BTreeSet<String>) -> Traced {
     let Ok(table) = source_as_provider(&scan.source) else { return Traced::new() };
     warnings.extend(table.downcast_ref::<RollupTable>().and_then(RollupTable::warning));
     let type_warnings = table.downcast_ref::<EventsTable>().map(EventsTable::type_warnings).unwrap_or_default();
-    type_warnings.iter().map(|(name, warning)| (column(name), Rc::from(warning.as_str()))).collect()
+    type_warnings.iter().map(|(name, warning)| (column(name), warning.clone())).collect()
 }
 
 fn keys(order: &[SortExpr]) -> impl Iterator<Item = &Expr> {
@@ -159,8 +222,24 @@ fn ordered(expr: &Expr) -> Vec<&Expr> {
     operands
 }
 
-/// Returns the warning of the traced column whose text `expr` returns, if any.
-fn origin(expr: &Expr, traced: &Traced) -> Option<Rc<str>> {
+/// Returns the direct operands of `expr` that it tests or groups by equality.
+fn equated(expr: &Expr) -> Vec<&Expr> {
+    use Operator::{Eq, IsDistinctFrom, IsNotDistinctFrom, NotEq};
+    match expr {
+        Expr::BinaryExpr(BinaryExpr { left, op: Eq | NotEq | IsDistinctFrom | IsNotDistinctFrom, right }) => {
+            vec![left.as_ref(), right.as_ref()]
+        }
+        Expr::InList(list) => vec![list.expr.as_ref()],
+        Expr::InSubquery(test) => vec![test.expr.as_ref()],
+        Expr::GroupingSet(sets) => sets.distinct_expr(),
+        Expr::AggregateFunction(call) if call.params.distinct => call.params.args.iter().collect(),
+        Expr::WindowFunction(call) => call.params.partition_by.iter().collect(),
+        _ => Vec::new(),
+    }
+}
+
+/// Returns the warning of the traced column whose value `expr` returns, if any.
+fn origin(expr: &Expr, traced: &Traced) -> Option<TypeWarning> {
     match expr {
         Expr::Column(column) => {
             let is_same = |candidate: &Column| {

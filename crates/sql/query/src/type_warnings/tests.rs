@@ -74,6 +74,24 @@ async fn ordering_a_mixed_column_warns() {
 }
 
 #[tokio::test]
+async fn equating_strings_that_are_read_as_floats_warns() {
+    let mut world = Fixture::empty();
+    append(&mut world, 1, r#""1.10" "1.1" 2"#);
+    let session = world.context().state();
+    for (sql, warns) in [
+        ("SELECT seq FROM events WHERE x = '1.10'", true),
+        ("SELECT seq FROM events WHERE x IN ('1.10', '2')", true),
+        ("SELECT count(DISTINCT x) FROM events", true),
+        ("SELECT DISTINCT x FROM events", true),
+        ("SELECT y, count(*) FROM (SELECT x AS y FROM events) AS t GROUP BY 1", true),
+        ("SELECT sum(x), max(x) FROM events WHERE x > 1", false),
+    ] {
+        let warnings = super::of_plan(&session.create_logical_plan(sql).await.expect(sql));
+        assert_eq!(warnings.concat().contains("galoo property declare --game GAME x string"), warns, "{sql}");
+    }
+}
+
+#[tokio::test]
 async fn a_rollup_equals_the_raw_query_after_a_type_change() {
     let aggregates = "sum(x) AS s, min(x) AS l, max(x) AS h, count(x) AS n FROM events GROUP BY 1";
     let groups = "x, count(*) AS n FROM events GROUP BY 1, 2";
