@@ -22,9 +22,9 @@ use super::{
 
 /// The time after which an attempt is abandoned, for example because a group has no leader.
 const ATTEMPT_TIMEOUT_MS: u64 = 2_000;
-/// One in this many attempts marks its groups one after another, so slowly that holds expire.
-const SLOW_ONE_IN: u64 = 4;
-const SLOW_GAP_MS_MAX: u64 = 600;
+/// The choices for the longest gap between the marks of an attempt. With the medium gap, writes commit under holds that
+/// are still confirmed. With the long one, holds expire.
+const GAPS_MS_MAX: [u64; 4] = [0, 0, 100, 600];
 
 /// A request for views of a group's shards at its mark, on one replica.
 pub(crate) struct Capture {
@@ -67,12 +67,12 @@ pub(super) struct MarkedRead {
 
 impl MarkedRead {
     pub(super) fn begin(world: &mut World, game: &Game, began_at: u64) -> Self {
-        let is_slow = world.rng.one_in(SLOW_ONE_IN);
+        let gap_ms_max = *world.rng.of(&GAPS_MS_MAX);
         let mut mark_at = world.now;
         let mut targets = BTreeMap::new();
         for ((shard, _), group) in game.shards.iter().zip(&game.groups) {
             let new = || {
-                mark_at += if is_slow { world.rng.next_below(SLOW_GAP_MS_MAX) } else { 0 };
+                mark_at += world.rng.next_below(gap_ms_max + 1);
                 Target { shards: Vec::new(), mark_at, call: None, marked: None, is_confirmed: false }
             };
             targets.entry(GroupId(group.0)).or_insert_with(new).shards.push(GroupId(shard.0));
