@@ -99,6 +99,8 @@ fn a_row_with_many_deleted_cells_is_swept() {
     let to = Hlc::from_millis(1_001).0;
     world.apply(Body::MoveGcTime(MoveGcTime { to }));
     world.engine.flush().expect("flushes");
+    // A compaction that the flush starts must end before the engine learns the time, or it would drop the rows.
+    world.engine.compact(Family::Cells, None).expect("compacts");
     world.shard.persisted().expect("reads");
     read(&world, &sparse);
     read(&world, &sparse);
