@@ -115,7 +115,7 @@ const CONFLICT_CAUSES: &str =
     "The input has changed, or it was first imported with different fields, or this --source named another input.";
 /// The advice for an input that differs from an earlier import.
 const HOW_TO_STORE: &str = "\
-Stored events cannot be changed. To store new or corrected lines, copy only those lines to a file with another name \
+An import cannot change stored events. To store new or corrected lines, copy only those lines to a file with another name \
 and import that file. To continue the earlier import, use its input and the same --player-field, --time-field, \
 --time-unit, --time-zone, --type-field, --id-field and format options. To store the whole input as new events, pass \
 --source with a new name.";

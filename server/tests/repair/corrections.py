@@ -71,7 +71,12 @@ def wait_for_rebuild(cluster, game="g"):
 def statements(binary):
     with filled(binary, 1) as (cluster, session):
         expect_equal(session.run("CREATE GAME METRICS WITH (price = 'price')"), "CREATE GAME METRICS", "the metrics")
+        # A rebuild needs no free slot in the limit of rollups.
+        filler = "CREATE ROLLUP r{} AS SELECT time_bucket('1 day', event_time), count(*) FROM events GROUP BY 1"
+        for number in range(len(cluster.cli("rollup", "list", "--game", "g")["rollups"]), 64):
+            session.check((filler.format(number), "CREATE ROLLUP"))
         session.check(
+            (filler.format(64), "22023"),
             ("DELETE FROM events", "25006"),
             ("UPDATE events SET player_id = 'ann' WHERE true", "0A000"),
             ("UPDATE events SET event_type = NULL WHERE true", "23502"),
@@ -109,6 +114,8 @@ def statements(binary):
         wait_for_rebuild(cluster)
         cluster.cli("compact", "--game", "g")
         wait_until(lambda: session.run("SELECT sum(events) FROM galoo.segments") == [(100,)], "the files' rewrite")
+        explain = "EXPLAIN SELECT * FROM daily"
+        wait_until(lambda: ", 0 unmaterialized" in str(session.run(explain)), "a stored version of the rollup")
         session.check_totals(100, 2000)
 
 
