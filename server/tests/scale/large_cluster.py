@@ -211,6 +211,8 @@ def lifecycle(binary):
             time.sleep(0.5 if number > SPREAD_VALUES else 0)
 
         with repeating(write) as written:
+            # The founders hold all data first, so that the balancer has to move it and not just a few empty shards.
+            wait_until(lambda: written()[0] > SPREAD_VALUES, "the first values", 600, 1)
             for number in range(12):
                 node = cluster.new_node()
                 node.flags = ["--zone", ZONES[number % 3]]
@@ -228,12 +230,7 @@ def lifecycle(binary):
                     by_node.update(dict.fromkeys(shard["voters"], size(shard)))
                 spans = [len({v for s in shards if s["game"] == game for v in s["voters"]}) for game in GAMES]
                 is_even = len(by_node) == 15 and max(by_node.values()) < 1.5 * by_node.total() / 15
-                return (
-                    written()[0] > SPREAD_VALUES
-                    and is_even
-                    and min(spans) >= 12
-                    and not any(s["wanted"] for s in shards)
-                )
+                return written() and is_even and min(spans) >= 12 and not any(s["wanted"] for s in shards)
 
             wait_until(is_spread, "the data to spread", 1200, 2)
             note(f"spread: {[len(cluster.shards(game)) for game in GAMES]} shards")
