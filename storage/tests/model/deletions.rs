@@ -85,6 +85,22 @@ fn a_bitmap_must_name_stored_events_of_the_shard() {
     assert_eq!(readable(&world).len(), 12);
 }
 
+#[test]
+fn deletions_match_their_golden_bytes() {
+    let dir = tempfile::tempdir().expect("directory");
+    let mut world = filled(dir.path());
+    let first = world.log.len();
+    correct(&mut world, 0, None);
+    correct(&mut world, 1, Some(2));
+    let row = |key: Vec<u8>| {
+        let value = world.engine.get(Family::Meta, &key).expect("reads").expect("is stored");
+        format!("{} {}", hex::encode(key), hex::encode(value))
+    };
+    let commands = world.log[first..].iter().map(hex::encode);
+    let lines: Vec<_> = commands.chain([key::deletions(KEYSPACE), key::state(KEYSPACE)].map(row)).collect();
+    formats::expect_lines("deletions.txt", &lines);
+}
+
 #[derive(Clone, Debug)]
 enum DeletionStep {
     Append(Vec<(u8, i64, u8)>),

@@ -210,8 +210,8 @@ fn every_format_matches_its_golden_bytes() {
     }
 }
 
-/// A cluster at version 2 still writes format 11. Format 12 differs only in the inner nodes of leaderboards, so the
-/// tests of its golden files also guard those of format 11.
+/// A cluster at version 2 still writes format 11. Format 12 adds deletions and changes only the inner nodes of
+/// leaderboards, so the tests of its golden files also guard those of format 11.
 #[test]
 fn format_12_repeats_the_golden_files_of_format_11() {
     // The first field of a command and of a shard's state is its format.
