@@ -21,7 +21,9 @@ fn hash(bytes: &[u8]) -> u32 {
         add_byte(&mut state, index % 12, *byte);
         if index % 12 == 11 {
             for (step, bits) in [4, 6, 8, 16, 19, 4].into_iter().enumerate() {
-                let (own, next, previous) = (step % 3, (step + 1) % 3, (step + 2) % 3);
+                let own = step % 3;
+                let next = (step + 1) % 3;
+                let previous = (step + 2) % 3;
                 state[own] = state[own].wrapping_sub(state[previous]) ^ state[previous].rotate_left(bits);
                 state[previous] = state[previous].wrapping_add(state[next]);
             }
@@ -33,7 +35,8 @@ fn hash(bytes: &[u8]) -> u32 {
         add_byte(&mut state, index + usize::from(index >= 8), *byte);
     }
     for (step, bits) in [14, 11, 25, 16, 4, 14, 24].into_iter().enumerate() {
-        let (own, previous) = ((step + 2) % 3, (step + 1) % 3);
+        let own = (step + 2) % 3;
+        let previous = (step + 1) % 3;
         state[own] = (state[own] ^ state[previous]).wrapping_sub(state[previous].rotate_left(bits));
     }
     state[2]
