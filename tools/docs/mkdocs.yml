@@ -91,6 +91,7 @@ nav:
       - analytics/corrections.md
       - analytics/game-metrics.md
       - analytics/analysis.md
+      - analytics/dbt.md
       - analytics/prometheus.md
       - analytics/console.md
   - Operating:
