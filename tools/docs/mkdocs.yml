@@ -93,6 +93,7 @@ nav:
       - analytics/analysis.md
       - analytics/dbt.md
       - analytics/prometheus.md
+      - analytics/schedules.md
       - analytics/console.md
   - Operating:
       - operating/deployment.md
@@ -114,6 +115,7 @@ nav:
       - reference/configuration.md
       - reference/sql.md
       - reference/http.md
+      - reference/documents.md
       - reference/grpc.md
       - reference/kafka.md
       - reference/redis.md

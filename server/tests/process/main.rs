@@ -62,6 +62,7 @@ mod row_files;
 mod rust_sdk;
 mod scale;
 mod schemas;
+mod schedules;
 mod scripts;
 mod sdks;
 mod secure_cli;
