@@ -8,6 +8,8 @@ import "./sql";
 import "./dashboards";
 import "./players";
 import "./live";
+import "./support";
+import "./manage";
 import "./login";
 import "./cluster";
 
