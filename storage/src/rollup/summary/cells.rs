@@ -9,7 +9,7 @@ use std::{
     ops::Range,
 };
 
-use galoo_proto::{Seq, Token, TokenRange};
+use galoo_proto::{Seq, Token, TokenRange, record::Move};
 
 use super::Since;
 use crate::{
@@ -78,6 +78,13 @@ impl PlayerCells<'_> {
         // Events that are counted in the cells but no longer stored cannot be subtracted.
         let is_dropped = |source: &Source| source.gone() > 0 && source.first_seq().0 <= watermark.seq;
         if since.seq < watermark.seq && view.sources_after(Seq(since.seq))?.iter().any(is_dropped) {
+            return Ok(false);
+        }
+        // The same holds for moved events that have expired since the move, because compaction may have dropped them.
+        let events_from_ms = view.state().events_from_ms;
+        let has_expired =
+            |entry: &Move| entry.slots.iter().any(|slot| slot.saturating_mul(entry.slot_ms) < events_from_ms);
+        if since.moves.iter().any(|(_, entry)| has_expired(entry)) {
             return Ok(false);
         }
 
