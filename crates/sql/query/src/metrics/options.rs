@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use arrow::{compute::kernels::cast_utils::parse_interval_month_day_nano, datatypes::Schema};
 use datafusion::sql::sqlparser::parser::Parser;
 use galoo_pgtypes::Zone;
+use galoo_proto::access::{CELL_EDIT_EVENT_TYPE, ROLLBACK_EVENT_TYPE};
 
 use super::column;
 use crate::{EventsTable, rollup::define::DefineError, syntax, time_bucket};
@@ -74,6 +75,9 @@ const REQUIREMENTS: [(&str, &str); 6] = [
     ("rates", "price_currency"),
 ];
 
+/// The events that support staff cause. They are passive in the extended metrics, unless `active` lists them.
+const SUPPORT_TYPES: [&str; 2] = [CELL_EDIT_EVENT_TYPE, ROLLBACK_EVENT_TYPE];
+
 /// Maximum number of event types in one option, and therefore of steps in a funnel.
 const TYPES_MAX: usize = 20;
 /// Maximum length of a currency's code or a table's name, in bytes.
@@ -107,7 +111,7 @@ pub(super) fn fixed_span_ms(value: &str) -> Option<i64> {
 /// The validated options of one statement, including defaults.
 #[derive(Default)]
 pub(super) struct Options {
-    /// Each value as it was written.
+    /// Each value as it was written. Only `passive` can have additions.
     given: BTreeMap<&'static str, String>,
     /// Each value as a SQL fragment.
     sql: BTreeMap<&'static str, String>,
@@ -136,8 +140,21 @@ impl Options {
         })?;
         if options.is_extended {
             options.check_combinations().map_err(DefineError::Syntax)?;
+            options.make_support_passive();
         }
         Ok(options)
+    }
+
+    /// Adds the [`SUPPORT_TYPES`] to the option `passive`, which both the stored SQL and the native forms follow.
+    fn make_support_passive(&mut self) {
+        if self.given("active").is_some() {
+            return;
+        }
+        let mut passive = self.given("passive").map(types).unwrap_or_default();
+        passive.retain(|name| !SUPPORT_TYPES.contains(&name.as_str()));
+        passive.extend(SUPPORT_TYPES.map(str::to_owned));
+        self.sql.insert("passive", passive.iter().map(|name| quoted(name)).collect::<Vec<_>>().join(", "));
+        self.given.insert("passive", passive.join(", "));
     }
 
     /// Returns an option's value as it was written.

@@ -113,15 +113,10 @@ impl Fragments {
         self.define("day", day);
         self.define("today", "date_trunc('day', now() AT TIME ZONE {time_zone})");
 
-        let is_active = match (options.given("active"), options.given("passive")) {
-            (Some(_), _) => Some("event_type IN ({active})"),
-            (None, Some(_)) => Some("event_type NOT IN ({passive})"),
-            (None, None) => None,
-        };
-        self.define("is_active", is_active.unwrap_or("true"));
-        if is_active.is_some() {
-            self.define("if_active", " FILTER (WHERE {is_active})");
-        }
+        // Without `active`, there are always passive types: those of support staff.
+        let has_active = options.given("active").is_some();
+        self.define("is_active", if has_active { "event_type IN ({active})" } else { "event_type NOT IN ({passive})" });
+        self.define("if_active", " FILTER (WHERE {is_active})");
         if options.given("exclude").is_some() {
             self.define("where_counted", " WHERE {exclude} IS NOT TRUE");
             self.define("and_counted", " AND {exclude} IS NOT TRUE");

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use galoo_proto::{
     RollupId, TokenRange,
+    access::{CELL_EDIT_EVENT_TYPE, ROLLBACK_EVENT_TYPE},
     command::{ForgetPlayer, command::Body},
     rollup::Rollup,
 };
@@ -174,6 +175,26 @@ async fn the_basic_metrics_use_summaries_too() {
     let daily = ["SELECT * FROM daily_players", "SELECT * FROM retention", "SELECT * FROM daily_revenue"];
     game.check(&daily, "with late events").await;
     game.check(&QUERIES[5..8], "with late events").await;
+}
+
+#[tokio::test]
+async fn support_events_are_activity_only_if_listed() {
+    for (options, is_activity) in
+        [("time_zone = 'UTC'", false), ("passive = 'gift'", false), ("active = 'play, galoo.cell_edit'", true)]
+    {
+        let mut game = Game::new(options).await;
+        let queries = ["SELECT * FROM daily_players", "SELECT * FROM daily_sessions"];
+        let mut before = Vec::new();
+        for sql in queries {
+            before.push(game.world.rows(sql).await);
+        }
+        let types = [CELL_EDIT_EVENT_TYPE, ROLLBACK_EVENT_TYPE];
+        game.world.append(types.map(|event_type| event("p1", 200 * DAY_MS, event_type, "")).into());
+        for (sql, before) in queries.into_iter().zip(before) {
+            assert_eq!(game.world.rows(sql).await != before, is_activity, "{sql} with {options}");
+        }
+        game.check(&queries, options).await;
+    }
 }
 
 #[tokio::test]
