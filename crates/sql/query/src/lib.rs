@@ -241,6 +241,7 @@ impl Engine {
         }
         let constants = rules.iter().position(|rule| rule.name() == "simplify_expressions").unwrap_or_default();
         rules.insert(constants + 1, Arc::new(RollupRewriteRule));
+        rules.insert(constants + 2, Arc::new(semantics::conditional::FilteredArguments));
         rules.push(Arc::new(latest_events::LatestEventsRule));
         rules.push(Arc::new(metrics::native::RecentMinutesRule));
         let session = SessionStateBuilder::new().with_config(config).with_runtime_env(runtime).with_default_features();

@@ -17,6 +17,7 @@ mod arithmetic;
 mod calls;
 mod coerce;
 mod compare;
+pub(crate) mod conditional;
 mod describe;
 mod expression;
 mod expression_syntax;

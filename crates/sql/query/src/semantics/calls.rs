@@ -12,6 +12,7 @@ use super::{
     Typer,
     coerce::common,
     compare::{comparison, needs_key, opposite_zero},
+    conditional::{can_fail, lazy_case},
     overloads::{choose, exactly, no_function, unsupported},
     types::{SqlType, Typed},
 };
@@ -203,7 +204,7 @@ impl Typer<'_> {
                 let (results, ty) = self.unify("IF", results.to_vec())?;
                 let mut results = results.into_iter().map(|result| Box::new(result.expr));
                 let branches = vec![(test, results.next().unwrap_or_default())];
-                return Ok(Typed::new(Expr::Case(Case::new(None, branches, results.next())), ty));
+                return Ok(Typed::new(lazy_case(Case::new(None, branches, results.next()), ty.is(Type::Bool)), ty));
             }
             ("from_unixtime", [seconds, zone]) => return self.unix_time_in_zone(seconds.clone(), zone.clone()),
             ("date_format", [time, format]) => return self.date_format(time.clone(), format.clone()),
@@ -282,6 +283,15 @@ impl Typer<'_> {
         let (args, ty) = self.unify(&construct, args)?;
         if matches!(name, "greatest" | "least") && needs_key(&ty) {
             return self.function(&format!("interval.{name}"), args);
+        }
+        if matches!(name, "coalesce" | "ifnull" | "nvl")
+            && ty.is(Type::Bool)
+            && args.iter().skip(1).any(|arg| can_fail(&arg.expr))
+        {
+            // DataFusion would simplify booleans to AND and OR, which evaluate every argument for every row.
+            let number = |arg: Typed| Typed::new(cast(arg.expr, DataType::Int32), SqlType::of(Type::Int4));
+            let first = self.builtin("coalesce", args.into_iter().map(number).collect())?;
+            return Ok(Typed::boolean(cast(first.expr, DataType::Boolean)));
         }
         let call = self.builtin(name, args)?;
         let ty = if name == "make_array" { ty.array() } else { ty };

@@ -18,6 +18,7 @@ use galoo_pgtypes::{Type, sqlstate};
 
 use super::{
     Typer,
+    conditional::lazy_case,
     expression_syntax::NATIVE_CAST,
     failure,
     overloads::exactly,
@@ -175,7 +176,7 @@ impl Typer<'_> {
             self.unify("CASE", results.map(|result| self.expression(result, scope)).collect::<Result<_>>()?)?;
         let mut results = results.into_iter().map(|result| Box::new(result.expr));
         let branches = tests.into_iter().map(Box::new).zip(results.by_ref()).collect();
-        Ok(Typed::new(Expr::Case(Case::new(operand, branches, results.next())), ty))
+        Ok(Typed::new(lazy_case(Case::new(operand, branches, results.next()), ty.is(Type::Bool)), ty))
     }
 
     /// Types a plan that can refer to the columns of `scope`.
