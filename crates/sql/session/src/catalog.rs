@@ -158,14 +158,14 @@ impl Catalogs {
             .ok_or_else(|| SqlError::new(sqlstate::INTERNAL_ERROR, format!("context has no catalog \"{database}\"")))?;
         let (own, listed) = list(&inner).await?;
         let tables = self.database(database)?.tables(identity.access.visible_games(shared.backend.games()), &own);
-        let definitions = view_definitions::definitions_of(&context);
-        let tables = Arc::new(view_definitions::Described::new(tables, &definitions, &own).await?);
-        tables.register_functions(&context);
-        let information = Arc::new(InformationSchema::new(database, own, definitions));
-        let settings_here = settings.lock().unwrap_or_else(PoisonError::into_inner).all();
         let declared = shared.backend.node().map(|node| Declared::read(node, database)).unwrap_or_default();
         let objects = Arc::new(Objects::read(database, tables.as_ref(), listed, declared, &self.index_oids).await?);
         object_functions::register(&context, &objects);
+        let definitions = view_definitions::definitions_of(&context);
+        let tables = Arc::new(view_definitions::Described::new(tables, &definitions, &own, &objects.oids()));
+        tables.register_functions(&context);
+        let information = Arc::new(InformationSchema::new(database, own, definitions));
+        let settings_here = settings.lock().unwrap_or_else(PoisonError::into_inner).all();
         let information = Arc::new(KeyViews { other: information, objects: objects.clone() });
         let pg_catalog = Arc::new(PgCatalog {
             tables,

@@ -35,6 +35,9 @@ use crate::Columns;
 /// The OID of `btree` in `pg_am`.
 const BTREE: i32 = 403;
 
+/// The OIDs of tables and views, by schema and name.
+pub(super) type Oids = HashMap<(String, String), i32>;
+
 /// One of the game's own tables or views.
 #[derive(Debug)]
 pub(super) struct Table {
@@ -105,6 +108,12 @@ impl Objects {
     /// Returns the schema and the name of a table, a view or an index.
     pub(super) fn name_of(&self, oid: i32) -> Option<&(String, String)> {
         self.names.get(&oid)
+    }
+
+    /// Returns the OIDs of all tables and views. Indexes are left out, because one may have the name of a table.
+    pub(super) fn oids(&self) -> Oids {
+        let relations = self.names.iter().filter(|(oid, _)| !self.index_tables.contains_key(*oid));
+        relations.map(|(oid, name)| (name.clone(), *oid)).collect()
     }
 
     /// Looks up an index and its table.
@@ -308,8 +317,9 @@ fn constraint_row(table_oid: i32, table: &Table, index_oid: i32, index: &Index) 
     row
 }
 
-/// Scans a table of `pg_catalog`.
-async fn rows_of(catalog: &dyn SchemaProvider, name: &str) -> Result<RecordBatch> {
+/// Scans a table of `pg_catalog`. The statement's own session is not used, because its catalog must not refer back
+/// to it.
+pub(super) async fn rows_of(catalog: &dyn SchemaProvider, name: &str) -> Result<RecordBatch> {
     let Some(table) = catalog.table(name).await? else { return internal_err!("the catalog lacks {name}") };
     let session = SessionStateBuilder::new().build();
     let batches = collect(table.scan(&session, None, &[], None).await?, session.task_ctx()).await?;

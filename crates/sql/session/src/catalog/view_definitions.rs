@@ -17,21 +17,20 @@ use datafusion::{
     },
     catalog::{SchemaProvider, TableProvider},
     datasource::MemTable,
-    error::{DataFusionError, Result},
-    execution::session_state::SessionStateBuilder,
+    error::Result,
     logical_expr::{ColumnarValue, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility},
-    physical_plan::collect,
     prelude::SessionContext,
 };
 
-use super::{OWNER, PG_CATALOG, Schemas, relation::Row};
+use super::{
+    OWNER, PG_CATALOG, Schemas,
+    objects::{Oids, rows_of},
+    relation::Row,
+};
 use crate::{boxed::forward_async, definitions::Definitions};
 
 /// The OID of a view's rule is that of the view plus this number, which no relation's OID reaches.
 const RULE_OID_OFFSET: i32 = 1 << 30;
-
-/// The OIDs of relations, by schema and name.
-type Oids = HashMap<(String, String), i32>;
 
 /// Results of a function, by its arguments as text, joined by colons.
 type Results = BTreeMap<String, String>;
@@ -58,9 +57,7 @@ pub(super) fn shown_query(query: &str) -> String {
 
 impl Described {
     /// Describes the `definitions` of a statement that sees the schemas `own` and the `pg_catalog` tables `tables`.
-    pub(super) async fn new(tables: Arc<dyn SchemaProvider>, definitions: &Definitions, own: &Schemas) -> Result<Self> {
-        let is_empty = definitions.views.is_empty() && definitions.namespace.comments.is_empty();
-        let oids = if is_empty { Oids::new() } else { read_oids(tables.as_ref()).await? };
+    pub(super) fn new(tables: Arc<dyn SchemaProvider>, definitions: &Definitions, own: &Schemas, oids: &Oids) -> Self {
         let mut described = Self {
             tables,
             rows: HashMap::new(),
@@ -68,9 +65,9 @@ impl Described {
             relation_comments: Results::new(),
             column_comments: Results::new(),
         };
-        described.add_views(definitions, &oids);
-        described.add_comments(definitions, &oids, own);
-        Ok(described)
+        described.add_views(definitions, oids);
+        described.add_comments(definitions, oids, own);
+        described
     }
 
     fn add_views(&mut self, definitions: &Definitions, oids: &Oids) {
@@ -158,19 +155,16 @@ impl Described {
 
     /// Implements [`SchemaProvider::table`].
     async fn find_table(&self, name: &str) -> Result<Option<Arc<dyn TableProvider>>> {
-        let (table, rows) = match (self.tables.table(name).await?, self.rows.get(name)) {
-            (Some(table), Some(rows)) => (table, rows),
-            (table, _) => return Ok(table),
-        };
-        let schema = table.schema();
+        let Some(rows) = self.rows.get(name) else { return self.tables.table(name).await };
+        let existing = rows_of(self.tables.as_ref(), name).await?;
+        let schema = existing.schema();
         let mut columns = Vec::new();
         for field in schema.fields() {
             let values = rows.iter().map(|row| row.iter().find(|(column, _)| *column == field.name().as_str()));
             let values: StringArray = values.map(|cell| cell.map(|(_, value)| value.as_str())).collect();
             columns.push(cast(&values, field.data_type())?);
         }
-        let mut batches = read_all(table.as_ref()).await?;
-        batches.push(RecordBatch::try_new(schema.clone(), columns)?);
+        let batches = vec![existing, RecordBatch::try_new(schema.clone(), columns)?];
         Ok(Some(Arc::new(MemTable::try_new(schema, vec![batches])?)))
     }
 }
@@ -191,29 +185,6 @@ fn oid_of(oids: &Oids, (schema, name): (&str, &str)) -> Option<i32> {
     oids.get(&(schema.to_owned(), name.to_owned())).copied()
 }
 
-/// Returns the rows of a catalog table. The statement's own session is not used, because its catalog must not refer
-/// back to it.
-async fn read_all(table: &dyn TableProvider) -> Result<Vec<RecordBatch>> {
-    let session = SessionStateBuilder::new().build();
-    let scan = table.scan(&session, None, &[], None).await?;
-    collect(scan, session.task_ctx()).await
-}
-
-/// Returns some columns of a catalog table as text. Null becomes an empty string.
-async fn read_columns(tables: &dyn SchemaProvider, name: &str, columns: &[&str]) -> Result<Vec<Vec<String>>> {
-    let table = tables.table(name).await?;
-    let table = table.ok_or_else(|| DataFusionError::Internal(format!("the catalog lacks {name}")))?;
-    let mut rows = Vec::new();
-    for batch in read_all(table.as_ref()).await? {
-        let mut arrays = Vec::new();
-        for column in columns {
-            arrays.push(batch.column(batch.schema().index_of(column)?).clone());
-        }
-        rows.extend(text_rows(&arrays, batch.num_rows())?);
-    }
-    Ok(rows)
-}
-
 fn text_rows(arrays: &[ArrayRef], count: usize) -> Result<Vec<Vec<String>>> {
     let mut rows = vec![Vec::new(); count];
     for array in arrays {
@@ -223,21 +194,6 @@ fn text_rows(arrays: &[ArrayRef], count: usize) -> Result<Vec<Vec<String>>> {
         }
     }
     Ok(rows)
-}
-
-/// Reads the OIDs from `pg_class`, because the provider of that table assigns them.
-async fn read_oids(tables: &dyn SchemaProvider) -> Result<Oids> {
-    let schemas = read_columns(tables, "pg_namespace", &["oid", "nspname"]).await?;
-    let relations = read_columns(tables, "pg_class", &["oid", "relname", "relnamespace"]).await?;
-    let mut oids = Oids::new();
-    for relation in relations {
-        if let Some(schema) = schemas.iter().find(|schema| schema[0] == relation[2])
-            && let Ok(oid) = relation[0].parse::<i32>()
-        {
-            oids.insert((schema[1].clone(), relation[1].clone()), oid);
-        }
-    }
-    Ok(oids)
 }
 
 /// A function whose results are listed. It returns null for all other arguments.
