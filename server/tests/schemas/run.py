@@ -181,6 +181,28 @@ def readers_see_one_version(session, other):
         swaps.result()
 
 
+def keys(session, other):
+    session.check(
+        ("CREATE SCHEMA shop", "CREATE SCHEMA"),
+        ("CREATE TABLE shop.players (id int PRIMARY KEY, name text)", "CREATE TABLE"),
+        ("CREATE UNIQUE INDEX ON shop.players (name)", "CREATE INDEX"),
+    )
+    other.check(
+        (
+            "SELECT indexdef FROM pg_indexes WHERE schemaname = 'shop' ORDER BY indexname",
+            [
+                ("CREATE UNIQUE INDEX players_name_idx ON shop.players USING btree (name)",),
+                ("CREATE UNIQUE INDEX players_pkey ON shop.players USING btree (id)",),
+            ],
+        ),
+        (
+            "SELECT table_name, column_name FROM information_schema.key_column_usage WHERE table_schema = 'shop'",
+            [("players", "id")],
+        ),
+        ("DROP SCHEMA shop CASCADE", "DROP SCHEMA"),
+    )
+
+
 def conflicts_and_reserved_names(session, other):
     # A snapshot keeps the names of its instant, but sees its own new view.
     other.check(("BEGIN ISOLATION LEVEL REPEATABLE READ", "BEGIN"), ("SELECT n FROM doubled", [(22,)]))
@@ -227,6 +249,7 @@ def statements(binary):
         other = Session(cluster.nodes[0])
         for part in [models, transactions, concurrent_renames, readers_see_one_version, conflicts_and_reserved_names]:
             part(session, other)
+        keys(session, other)
 
 
 def faults(binary):

@@ -97,7 +97,8 @@ impl Run<'_> {
         if !statement.is_unique || handle.definition.constraints.keys.iter().any(|key| key.columns == columns) {
             return Ok(());
         }
-        let name = statement.name.clone().unwrap_or_else(|| format!("{}_{}_idx", handle.name, names.join("_")));
+        let default_name = || format!("{}_{}_idx", statement.table.unqualified(), names.join("_"));
+        let name = statement.name.clone().unwrap_or_else(default_name);
         self.move_to_memory(&handle).await?;
         self.edit(&handle, |table| table.add_key(Key { name, columns, kind: Some(KeyKind::Index) }))
     }
