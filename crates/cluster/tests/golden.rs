@@ -438,7 +438,7 @@ fn records_and_commands_match_their_golden_bytes() {
         rows.push(format!("{} {}", hex::encode(key), hex::encode(value)));
     }
     drop(stored);
-    assert_eq!(kinds.len(), 19, "the applied index and eighteen kinds of records: {kinds:?}");
+    assert_eq!(kinds.len(), 20, "the applied index and nineteen kinds of records: {kinds:?}");
     let to_line = |(command, outcome): (&Vec<u8>, &MetaOutcome)| {
         let outcome = outcome.encode_to_vec();
         format!("{} {}", hex::encode(command), hex::encode(outcome))
