@@ -48,5 +48,5 @@ pub use self::{
     runner::run,
     schedule::{ScheduleRun, owner_of},
     source::Rewound,
-    webhook::{check_alert_templates, check_allow_entry, check_report_template, shown_url},
+    webhook::{audited_url, check_alert_templates, check_allow_entry, check_report_template, shown_url},
 };

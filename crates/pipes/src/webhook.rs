@@ -21,7 +21,7 @@ use async_trait::async_trait;
 use galoo_node::{Node, NodeError};
 use galoo_proto::{
     ClusterVersion,
-    pipes::{Pipe, SetPipePausedRequest, Webhook},
+    pipes::{Pipe, SetPipePausedRequest, Webhook, pipe::Definition, sink::Destination as Target},
 };
 use serde_json::Value;
 
@@ -85,8 +85,32 @@ pub(crate) fn redact(webhook: &mut Webhook) {
 /// Returns the URL that statuses show. A template suggests a chat service, and those put their token into the path.
 fn listed_url(webhook: &Webhook) -> String {
     match allow::parse(&webhook.url) {
-        Ok(url) if !webhook.body.is_empty() => format!("{}/{HIDDEN}", url.origin().ascii_serialization()),
+        Ok(_) if !webhook.body.is_empty() => without_path(&webhook.url),
         _ => shown_url(&webhook.url),
+    }
+}
+
+/// Returns the URL of a pipe's webhook as the audit log shows it, or `None` if the pipe has no webhook.
+///
+/// The path is hidden even without a template, because entries are also logged, and record rejected definitions too.
+pub fn audited_url(definition: &Definition) -> Option<String> {
+    let webhook = match definition {
+        Definition::Source(_) => None,
+        Definition::Sink(sink) => match &sink.destination {
+            Some(Target::Webhook(webhook)) => Some(webhook),
+            _ => None,
+        },
+        Definition::Alert(alert) => alert.webhook.as_ref(),
+        Definition::Schedule(schedule) => schedule.webhook.as_ref(),
+    };
+    webhook.map(|webhook| without_path(&webhook.url))
+}
+
+/// Returns a URL's scheme, host and port, followed by a placeholder.
+fn without_path(url: &str) -> String {
+    match allow::parse(url) {
+        Ok(url) => format!("{}/{HIDDEN}", url.origin().ascii_serialization()),
+        Err(_) => "(invalid URL)".to_owned(),
     }
 }
 
@@ -180,5 +204,32 @@ impl Destination for WebhookSink {
             Attempt::Retry { error, after } => Err(Retry { message: error, after: Some(after) }),
             Attempt::GiveUp { reason } => Ok(events.iter().map(|event| Rejected::new(&reason, event)).collect()),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use galoo_proto::pipes::{Alert, Schedule, Sink};
+
+    use super::*;
+
+    #[test]
+    fn the_audit_log_shows_only_the_origin_of_a_webhook() {
+        for (url, expected) in [
+            ("https://chat.example/services/token?key=token", "https://chat.example/***"),
+            ("HTTP://chat.example:8080/token", "http://chat.example:8080/***"),
+            ("htps://chat.example/token", "(invalid URL)"),
+            ("chat.example/token", "(invalid URL)"),
+        ] {
+            let webhook = || Some(Webhook { url: url.to_owned(), ..Webhook::default() });
+            for definition in [
+                Definition::Sink(Sink { destination: webhook().map(Target::Webhook), ..Sink::default() }),
+                Definition::Alert(Alert { webhook: webhook(), ..Alert::default() }),
+                Definition::Schedule(Schedule { webhook: webhook(), ..Schedule::default() }),
+            ] {
+                assert_eq!(audited_url(&definition).as_deref(), Some(expected), "{url}");
+            }
+        }
+        assert_eq!(audited_url(&Definition::Schedule(Schedule::default())), None);
     }
 }

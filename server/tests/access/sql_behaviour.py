@@ -210,6 +210,7 @@ def the_audit_log_has_definitions_exports_and_denials(world, operator):
             "DROP ROLLUP missing",
             "COPY (SELECT 1) TO 'dan/one/'",
             "DROP USER ann",
+            "CREATE SCHEDULE s EVERY '1h' AS (SELECT 1) TO WEBHOOK 'https://chat.example/token' WITH (secret = 'k')",
             "SELECT 1",
         ]:
             sqlstate(connection, statement)
@@ -221,6 +222,7 @@ def the_audit_log_has_definitions_exports_and_denials(world, operator):
         ("postgres", "drop_rollup", GAME, "DROP ROLLUP missing", "failed"),
         ("postgres", "export", GAME, "dan/one", "ok"),
         ("postgres", "drop_user", None, 'DROP USER "ann"', "denied"),
+        ("postgres", "create_schedule", GAME, 'CREATE SCHEDULE "s" to https://chat.example/***', "denied"),
         ("http", "drop_table", GAME, "t", "ok"),
         ("flight", "drop_view", GAME, "DROP VIEW v", "ok"),
     }

@@ -10,7 +10,7 @@ use galoo_node::{
     access::{Action, AuditEntry, Client, Permission},
     service::Service,
 };
-use galoo_pipes::shown_url;
+use galoo_pipes::{audited_url, shown_url};
 use galoo_proto::{
     access::{self, access_server::Access, change_access_request::Change},
     admin::admin_server::Admin,
@@ -56,13 +56,13 @@ fn on_pipe<'a>(game: &'a str, name: &str, kind: PipeKind) -> Rule<'a> {
 fn new_pipe(pipe: Option<&pipes::Pipe>) -> Rule<'_> {
     let Some(pipe) = pipe else { return LOGIN };
     let needed = galoo_pipes::other_end(pipe);
-    let end = match needed {
+    let end = pipe.definition.as_ref().and_then(audited_url).unwrap_or_else(|| match needed {
         Permission::Topic(topic, _) => topic.to_owned(),
         Permission::Export(to) if to.starts_with("http") && to.contains("://") => shown_url(to),
         // These characters may belong to a secret.
         Permission::Export(to) if !to.contains(['@', '?', '#']) => to.to_owned(),
         _ => String::new(),
-    };
+    });
     let mut rule = on_pipe(&pipe.game, &format!("{}: {end}", pipe.name), pipe.kind());
     rule.needs.push(needed);
     rule

@@ -130,7 +130,10 @@ impl Requirements {
         };
         let detail = match (&other, &change.action) {
             (Some(Need::Topic(topic, _)), _) => format!("{change} with topic {topic}"),
-            (Some(Need::Export(destination)), _) => format!("{change} to {destination}"),
+            (Some(Need::Export(destination)), pipes::Action::Create(_, definition)) => {
+                let destination = galoo_pipes::audited_url(definition).unwrap_or_else(|| destination.clone());
+                format!("{change} to {destination}")
+            }
             (_, pipes::Action::SetPaused(_, true)) => format!("{change} PAUSE"),
             (_, pipes::Action::SetPaused(_, false)) => format!("{change} RESUME"),
             _ => change.to_string(),
