@@ -145,7 +145,7 @@ mod tests {
     use parquet::arrow::arrow_reader::ParquetRecordBatchReader;
 
     use super::*;
-    use crate::host::{QueryLimits, QueryRows};
+    use crate::host::{FailureKind, Occurrence, QueryLimits, QueryRows, RunFailure, RunOutput};
 
     /// Records every write, and fails the second one. The real host is in a crate that depends on this one.
     #[derive(Default)]
@@ -155,6 +155,10 @@ mod tests {
     impl Host for Writes {
         async fn query(&self, _: &str, _: &str, _: QueryLimits) -> Result<QueryRows, String> {
             Err("no queries".to_owned())
+        }
+
+        async fn run_occurrence(&self, _: Occurrence) -> Result<RunOutput, RunFailure> {
+            Err(RunFailure::new(FailureKind::Failed, "no schedules"))
         }
 
         async fn write_file(&self, location: &str, path: &str, contents: Vec<u8>) -> Result<(), String> {
