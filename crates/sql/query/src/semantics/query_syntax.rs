@@ -19,6 +19,7 @@ mod grouping;
 mod inherit;
 mod names;
 mod order;
+mod qualifiers;
 mod references;
 mod rows;
 mod scope;
@@ -76,6 +77,7 @@ pub(super) fn rewrite(statement: &mut Statement, catalog: &dyn Catalog) -> Resul
         Statement::Explain { statement, .. } => return rewrite(statement, catalog),
         _ => return Ok(()),
     };
+    qualifiers::check(query)?;
     let build = Builder::default();
     forms::rewrite(query, &build)?;
     let references = References::of(&*query);
