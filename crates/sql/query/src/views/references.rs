@@ -87,18 +87,19 @@ fn for_each_table(query: &mut Query, visit: impl FnMut(&mut ObjectName, &mut Opt
     let _all = visit_tree_mut(query, &mut Tables { scopes: Vec::new(), visit });
 }
 
-/// Calls a closure on the qualifiers of each column reference and each `table.*`. It returns how many to remove from
-/// the front.
+/// Calls a closure on the qualifiers of each column reference and each `table.*`. It may change them, and returns
+/// how many to remove from the front.
 struct Qualifiers<F>(F);
 
-impl<F: FnMut(&[Ident]) -> usize> VisitorMut for Qualifiers<F> {
+impl<F: FnMut(&mut [Ident]) -> usize> VisitorMut for Qualifiers<F> {
     type Break = ();
 
     fn pre_visit_select(&mut self, select: &mut Select) -> ControlFlow<()> {
         for item in &mut select.projection {
             if let SelectItem::QualifiedWildcard(SelectItemQualifiedWildcardKind::ObjectName(name), _) = item {
-                let parts: Vec<Ident> = name.0.iter().filter_map(|part| part.as_ident().cloned()).collect();
-                name.0.drain(..(self.0)(&parts));
+                let mut parts: Vec<Ident> = name.0.iter().filter_map(|part| part.as_ident().cloned()).collect();
+                let count = (self.0)(&mut parts);
+                *name = ObjectName::from(parts.split_off(count));
             }
         }
         ControlFlow::Continue(())
@@ -106,7 +107,7 @@ impl<F: FnMut(&[Ident]) -> usize> VisitorMut for Qualifiers<F> {
 
     fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
         if let Expr::CompoundIdentifier(parts) = expr {
-            let count = parts.split_last().map_or(0, |(_, qualifiers)| (self.0)(qualifiers));
+            let count = parts.split_last_mut().map_or(0, |(_, qualifiers)| (self.0)(qualifiers));
             parts.drain(..count);
         }
         ControlFlow::Continue(())
@@ -133,33 +134,52 @@ pub(super) fn localize(query: &mut Query, game: &str) -> Result<Vec<String>, Def
     if let Some(name) = foreign {
         return Err(DefineError::View(format!("it reads {name}, but a view can read only the tables of its own game")));
     }
-    let database = |parts: &[Ident]| usize::from(parts.len() == 3 && spelled(&parts[0]) == game);
+    let database = |parts: &mut [Ident]| usize::from(parts.len() == 3 && spelled(&parts[0]) == game);
     let _all = visit_tree_mut(query, &mut Qualifiers(database));
     Ok(tables)
 }
 
 /// Returns a view's query after the table with the stored name `from` has become `schema.to`.
 ///
-/// The table keeps its old name as an alias, so that the references to its columns stay valid.
+/// The table keeps its old name as an alias, so that the references to its columns stay valid. If the query tells it
+/// from another table of that name by their schemas, the references get the new name instead.
 ///
 /// # Errors
 /// The query cannot be parsed.
 pub fn with_renamed_table(sql: &str, from: &str, schema: &str, to: &str) -> Result<String, DefineError> {
     let mut query = syntax::parser(sql)?.parse_query()?;
+    let old_name = from.strip_prefix(stored_name(schema, "").as_str()).unwrap_or(from);
+    let mut has_namesake = false;
+    for_each_table(&mut query, |name, alias| {
+        let last = name.0.last().and_then(|part| part.as_ident()).map(spelled);
+        has_namesake |= alias.is_none() && last.as_deref() == Some(old_name) && table(name).as_deref() != Some(from);
+    });
+    let mut has_short_reference = false;
+    let find_short = |parts: &mut [Ident]| {
+        has_short_reference |= parts.len() == 1 && spelled(&parts[0]) == old_name;
+        0
+    };
+    let _all = visit_tree_mut(&mut query, &mut Qualifiers(find_short));
+    let needs_alias = !has_namesake || has_short_reference;
+
     for_each_table(&mut query, |name, alias| {
         if table(name).as_deref() != Some(from) {
             return;
         }
-        let old_name = name.0.last().and_then(|part| part.as_ident()).cloned();
+        let old_name = name.0.last().and_then(|part| part.as_ident()).filter(|_| needs_alias).cloned();
         let old_alias = old_name.map(|name| TableAlias { explicit: true, name, columns: Vec::new(), at: None });
         *alias = alias.take().or(old_alias);
         // No `WITH` query can hide a qualified name.
         *name = ObjectName::from(vec![Ident::with_quote('"', schema), Ident::with_quote('"', to)]);
     });
 
-    // An alias has no schema, so `schema.table.column` becomes `table.column`.
-    let old_schema = |parts: &[Ident]| {
-        usize::from(parts.len() == 2 && table(&ObjectName::from(parts.to_vec())).as_deref() == Some(from))
+    // An alias has no schema, so `schema.table.column` becomes `table.column`, unless a namesake could capture that.
+    let old_schema = |parts: &mut [Ident]| {
+        let is_renamed = parts.len() == 2 && table(&ObjectName::from(parts.to_vec())).as_deref() == Some(from);
+        if is_renamed && !needs_alias {
+            parts[1] = Ident::with_quote('"', to);
+        }
+        usize::from(is_renamed && !has_namesake)
     };
     let _all = visit_tree_mut(&mut query, &mut Qualifiers(old_schema));
     Ok(text_of(&query))
@@ -174,6 +194,11 @@ mod tests {
         for (sql, expected) in [
             ("SELECT t.a, 'it''s t' FROM t", "SELECT t.a, 'it''s t' FROM NEW AS t"),
             ("SELECT public.t.a, public.t.* FROM public.t", "SELECT t.a, t.* FROM NEW AS t"),
+            ("SELECT public.t.a, s.t.a FROM public.t, s.t", "SELECT public.\"new\".a, s.t.a FROM NEW, s.t"),
+            (
+                "SELECT t.a FROM t WHERE EXISTS (SELECT 1 FROM s.t WHERE s.t.a = public.t.a)",
+                "SELECT t.a FROM NEW AS t WHERE EXISTS (SELECT 1 FROM s.t WHERE s.t.a = public.t.a)",
+            ),
             ("SELECT 1 FROM t AS x, s.t, u AS t", "SELECT 1 FROM NEW AS x, s.t, u AS t"),
             ("WITH t AS (SELECT * FROM t) SELECT * FROM t", "WITH t AS (SELECT * FROM NEW AS t) SELECT * FROM t"),
             (
