@@ -216,7 +216,10 @@ impl<'a> Writer<'a> {
         let effects = |state: &State| (state.temp_changes, state.immediate_statements);
         let (log, before) = self.state(|state| (state.take_log(), effects(state)));
         let tag = self.execute(write, values).await.map_err(|error| self.interrupted(error))?;
-        let is_repeatable = !matches!(self.scope(), SnapshotScope::Transaction(_));
+        // The setting may have changed by the commit, and a repetition would then declare another player column.
+        let reads_setting = matches!(write.action, Action::Create(_))
+            && self.settings().get(large::PLAYER_COLUMN).is_some_and(|column| !column.is_empty());
+        let is_repeatable = !reads_setting && !matches!(self.scope(), SnapshotScope::Transaction(_));
         self.state(|state| {
             if is_repeatable && effects(state) == before && !state.has_events() {
                 state.extend_log(log, Logged { write: write.clone(), values: values.cloned(), tag: tag.clone() });

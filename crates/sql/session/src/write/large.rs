@@ -35,7 +35,7 @@ use crate::{
 };
 
 /// The setting that declares the player column of the tables that the connection creates.
-const PLAYER_COLUMN: &str = "galoo.player_column";
+pub(super) const PLAYER_COLUMN: &str = "galoo.player_column";
 /// The size in memory at which a table becomes large, and at which a statement stores the rows that it has collected.
 const BUFFER_BYTES: usize = 16 << 20;
 /// The number of rows with the same effect.
