@@ -160,6 +160,24 @@ def erasure(binary):
             cluster.cli("forget", "--game", "g", "p2")
         session.check(("SELECT player_id FROM t WHERE player_id = 'p2' OR id = 0", [("new",)]))
 
+        # A renamed table in a schema, which has the name of a table in public.
+        session.check(
+            ("CREATE SCHEMA s", "CREATE SCHEMA"),
+            ("BEGIN", "BEGIN"),
+            (f"CREATE TABLE s.fresh WITH (player_column = 'player_id') AS {ROWS.format(10, 100)}", "SELECT 100"),
+            ("CREATE VIEW s.v AS SELECT player_id, id FROM s.fresh", "CREATE VIEW"),
+            ("ALTER TABLE s.fresh RENAME TO t", "ALTER TABLE"),
+            ("COMMIT", "COMMIT"),
+        )
+        expect("table s.t" in str(cluster.cli("forget", "--game", "g", "p1")), "the receipt omits the renamed table")
+        session.check(
+            ("DELETE FROM s.t USING public.t WHERE s.t.id = public.t.id", "42702"),
+            ('DELETE FROM "g"."s"."t" WHERE "g"."s"."t".id = 100', "DELETE 1"),
+            (TOTALS.format("s.v"), [(89, 5050 - 460 - 100, 0)]),
+            ("DROP SCHEMA s CASCADE", "DROP SCHEMA"),
+            ("SELECT count(*) FROM pg_tables WHERE schemaname = 's'", [(0,)]),
+        )
+
 
 def collected(nodes):
     lines = [line for node in nodes for line in httpx.get(f"{node.url}/metrics", trust_env=False).text.splitlines()]
