@@ -1,7 +1,9 @@
 //! Reads a segment, decoding only the requested columns and the pages that can contain a match.
 
 mod bloom;
+mod bulk;
 mod decoded;
+mod player_ids;
 mod statistics;
 
 use std::{
@@ -22,14 +24,15 @@ use parquet::{
     arrow::{
         ProjectionMask,
         arrow_reader::{
-            ArrowPredicate, ArrowPredicateFn, ArrowReaderMetadata, ArrowReaderOptions, ParquetRecordBatchReader,
-            ParquetRecordBatchReaderBuilder, RowFilter, RowSelection, statistics::StatisticsConverter,
+            ArrowPredicate, ArrowPredicateFn, ArrowReaderMetadata, ArrowReaderOptions, ParquetRecordBatchReaderBuilder,
+            RowFilter, RowSelection, statistics::StatisticsConverter,
         },
     },
     bloom_filter::Sbbf,
     file::metadata::PageIndexPolicy,
 };
 
+use self::bulk::BulkScan;
 pub(super) use self::decoded::Decoded;
 use super::{
     PropertyTag,
@@ -158,6 +161,35 @@ impl SegmentFile {
     fn select<T>(&self, pages: &[Bounds<T>], takes: impl Fn(&RangeInclusive<T>) -> bool) -> RowSelection {
         let taken = pages.iter().filter(|page| takes(&page.values));
         RowSelection::from_consecutive_ranges(taken.map(|page| page.rows.clone()), self.rows())
+    }
+
+    /// Selects exactly the rows of a token range. They are consecutive, so only the pages at its ends are decoded.
+    fn rows_of(&self, tokens: TokenRange, reads: Option<&Arc<ReadStats>>) -> Result<RowSelection> {
+        let start = self.rows_below(tokens.start, reads)?;
+        let end = if tokens.end == 0 { self.rows() } else { self.rows_below(tokens.end, reads)? };
+        Ok(RowSelection::from_consecutive_ranges(std::iter::once(start..end.max(start)), self.rows()))
+    }
+
+    /// Returns the number of rows with a smaller token.
+    fn rows_below(&self, token: u64, reads: Option<&Arc<ReadStats>>) -> Result<usize> {
+        let earlier = self.tokens.iter().filter(|page| *page.values.end() < token);
+        let mut rows: usize = earlier.map(|page| page.rows.len()).sum();
+        let mixed = self.select(&self.tokens, |page| *page.start() < token && token <= *page.end());
+        if mixed.selects_any() {
+            for batch in self.builder(&[names::TOKEN.to_owned()], reads).with_row_selection(mixed).build()? {
+                let batch = batch?;
+                let found = column(&batch, names::TOKEN)?.as_primitive::<Int64Type>();
+                rows += found.values().iter().filter(|found| found.cast_unsigned() < token).count();
+            }
+        }
+        Ok(rows)
+    }
+
+    /// Starts to build a reader of the named columns, which counts its I/O in `reads`.
+    fn builder(&self, columns: &[String], reads: Option<&Arc<ReadStats>>) -> ParquetRecordBatchReaderBuilder<Blocks> {
+        ParquetRecordBatchReaderBuilder::new_with_metadata(self.blocks.counting(reads), self.metadata.clone())
+            .with_batch_size(BATCH_ROWS)
+            .with_projection(self.mask(columns))
     }
 
     /// Returns the number of pages with at least one selected row.
@@ -432,7 +464,8 @@ impl ColumnPredicate {
 /// Translates a filter, except for its players, into row predicates. Returns `None` if no row can match.
 fn rules(file: &SegmentFile, filter: &Arc<EventFilter>, hidden: Option<Arc<Erasures>>) -> Option<Vec<ColumnPredicate>> {
     let mut rules = Vec::new();
-    if filter.tokens != TokenRange::FULL {
+    // A scan of all players selects the rows of its token range instead.
+    if filter.tokens != TokenRange::FULL && filter.players.is_some() {
         let tokens = filter.tokens;
         rules.push(ColumnPredicate::of_ints(names::TOKEN, move |token| tokens.contains(Token(token.cast_unsigned()))));
     }
@@ -470,9 +503,7 @@ fn spans<T: PartialOrd>(range: &impl RangeBounds<T>, (first, last): (T, T)) -> b
 /// An iterator over a segment's matching rows, as batches of stored columns.
 pub struct SegmentScan {
     /// `None` if no row can match.
-    found: Option<Box<ParquetRecordBatchReader>>,
-    /// The requested players. Rows are checked by id because another player may have the same token.
-    players: Option<Vec<String>>,
+    found: Option<Box<dyn Iterator<Item = Result<RecordBatch>> + Send>>,
 }
 
 impl SegmentScan {
@@ -491,7 +522,7 @@ impl SegmentScan {
             }
         };
         let players = filter.players.clone();
-        let nothing = Self { found: None, players: None };
+        let nothing = Self { found: None };
         let Some(mut rules) = rules(file, filter, hidden) else {
             count(0);
             return Ok(nothing);
@@ -517,7 +548,10 @@ impl SegmentScan {
             stored.push(names::PLAYER_ID.to_owned());
         }
         if filter.tokens != TokenRange::FULL {
-            narrow(file.select(&file.tokens, |page| filter.tokens.meets(page)));
+            narrow(match players {
+                Some(_) => file.select(&file.tokens, |page| filter.tokens.meets(page)),
+                None => file.rows_of(filter.tokens, reads)?,
+            });
         }
         if !spans(&filter.time_ms, file.times_ms) {
             narrow(file.select(&file.times, |page| overlaps(&filter.time_ms, page)));
@@ -543,10 +577,13 @@ impl SegmentScan {
         if selection.as_ref().is_some_and(|selection| !selection.selects_any()) {
             return Ok(nothing);
         }
-        let mut builder =
-            ParquetRecordBatchReaderBuilder::new_with_metadata(file.blocks.counting(reads), file.metadata.clone())
-                .with_batch_size(BATCH_ROWS)
-                .with_projection(file.mask(&stored));
+        if players.is_none() {
+            let rows = selection.clone().unwrap_or_else(|| file.select(&file.tokens, |_| true));
+            if BulkScan::is_faster(file, &rows, &rules, reads)? {
+                return Ok(Self { found: Some(Box::new(BulkScan::open(file, &stored, rows, rules, reads)?)) });
+            }
+        }
+        let mut builder = file.builder(&stored, reads);
         if let Some(selection) = selection {
             builder = builder.with_row_selection(selection);
         }
@@ -554,7 +591,10 @@ impl SegmentScan {
             let predicates = rules.into_iter().map(|rule| rule.into_predicate(file));
             builder = builder.with_row_filter(RowFilter::new(predicates.collect()));
         }
-        Ok(Self { found: Some(Box::new(builder.build()?)), players })
+        // Rows are checked by id, because another player may have the same token.
+        let found =
+            builder.build()?.map(move |found| -> Result<RecordBatch> { Ok(of_players(found?, players.as_deref())?) });
+        Ok(Self { found: Some(Box::new(found)) })
     }
 }
 
@@ -567,8 +607,7 @@ impl Iterator for SegmentScan {
     type Item = Result<RecordBatch>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        let found = self.found.as_mut()?.next()?;
-        Some(found.and_then(|found| of_players(found, self.players.as_deref())).map_err(Into::into))
+        self.found.as_mut()?.next()
     }
 }
 

@@ -13,7 +13,7 @@ use arrow::{
     record_batch::RecordBatch,
 };
 use galoo_proto::{Keyspace, SegmentId};
-use parquet::arrow::arrow_reader::{ParquetRecordBatchReaderBuilder, RowSelection};
+use parquet::arrow::arrow_reader::RowSelection;
 use xxhash_rust::xxh3::Xxh3;
 
 use super::{BATCH_ROWS, SegmentFile, SegmentScan, column};
@@ -108,9 +108,17 @@ impl SegmentFile {
             Lookup::Hit(events) => events,
             Lookup::Bypass => return Ok(None),
             Lookup::Admit => {
-                let found = SegmentScan::open(self, columns, &Arc::new(minute), None, reads)?.take(2);
-                let found = found.map(|found| from_segment(columns, &found?)).collect::<Result<Vec<_>>>()?;
-                let events = (found.len() < 2).then(|| compact(columns, &found)).transpose()?;
+                let mut found = Vec::new();
+                let mut rows = 0;
+                for batch in SegmentScan::open(self, columns, &Arc::new(minute), None, reads)? {
+                    let batch = batch?;
+                    rows += batch.num_rows();
+                    if rows > BATCH_ROWS {
+                        break;
+                    }
+                    found.push(from_segment(columns, &batch)?);
+                }
+                let events = (rows <= BATCH_ROWS).then(|| compact(columns, &found)).transpose()?;
                 let bytes = events.as_ref().map_or(0, RecordBatch::get_array_memory_size) + size_of::<MinuteId>();
                 lock(&self.cache.minutes).keep(id, events.clone(), bytes);
                 events
@@ -153,9 +161,7 @@ impl SegmentFile {
     }
 
     fn time_order(&self, reads: Option<&Arc<ReadStats>>) -> Result<TimeIndex> {
-        let metadata = self.metadata.clone();
-        let reader = ParquetRecordBatchReaderBuilder::new_with_metadata(self.blocks.counting(reads), metadata);
-        let times = reader.with_batch_size(BATCH_ROWS).with_projection(self.mask(&[names::EVENT_TIME.to_owned()]));
+        let times = self.builder(&[names::EVENT_TIME.to_owned()], reads);
         let mut all = Vec::with_capacity(self.rows());
         for batch in times.build()? {
             all.extend_from_slice(column(&batch?, names::EVENT_TIME)?.as_primitive::<Int64Type>().values());
