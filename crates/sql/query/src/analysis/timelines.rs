@@ -34,6 +34,9 @@ use super::{
 /// The approximate memory usage of an entry of [`Texts`], without the text.
 const TEXT_OVERHEAD_BYTES: usize = 80;
 
+/// The number of texts whose ids a [`TextColumn`] remembers.
+const RECENT_TEXTS: usize = 64;
+
 /// One more than the index of a text in [`Texts`].
 pub(super) type TextId = NonZeroU32;
 
@@ -137,9 +140,36 @@ impl Texts {
         self.latest = Some(id);
         id
     }
+}
 
-    fn intern_row(&mut self, column: &StringViewArray, row: usize) -> Option<TextId> {
-        column.is_valid(row).then(|| self.intern(column.value(row)))
+/// A column of labels or names, which remembers the ids of its recent values.
+///
+/// The rows of a dictionary-encoded page repeat a few views, and equal views in one array are equal strings.
+struct TextColumn<'a> {
+    values: &'a StringViewArray,
+    recent: [(u128, Option<TextId>); RECENT_TEXTS],
+}
+
+impl<'a> TextColumn<'a> {
+    fn new(values: &'a ArrayRef) -> Self {
+        Self { values: values.as_string_view(), recent: [(0, None); RECENT_TEXTS] }
+    }
+
+    /// Returns the id of a row's text if it `is_needed`. That varies unpredictably, so a hit does not branch on it.
+    fn id(&mut self, row: usize, is_needed: bool, texts: &mut Texts) -> Option<TextId> {
+        if self.values.is_null(row) {
+            return None;
+        }
+        let view = self.values.views()[row];
+        let hash = ((view as u64) ^ ((view >> 64) as u64)).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+        let slot = &mut self.recent[(hash >> (u64::BITS - RECENT_TEXTS.ilog2())) as usize];
+        if slot.0 != view || slot.1.is_none() {
+            if !is_needed {
+                return None;
+            }
+            *slot = (view, Some(texts.intern(self.values.value(row))));
+        }
+        slot.1.filter(|_| is_needed)
     }
 }
 
@@ -148,8 +178,8 @@ struct Arguments<'a> {
     players: &'a StringViewArray,
     times_ms: &'a [i64],
     seqs: &'a [i64],
-    labels: &'a StringViewArray,
-    names: &'a StringViewArray,
+    labels: TextColumn<'a>,
+    names: TextColumn<'a>,
     /// The conditions that each row meets, as bits.
     conditions: Vec<u32>,
     /// The bit and the values of each metric.
@@ -178,18 +208,18 @@ impl<'a> Arguments<'a> {
             players: players.as_string_view(),
             times_ms: times.as_primitive::<TimestampMillisecondType>().values(),
             seqs: seqs.as_primitive::<Int64Type>().values(),
-            labels: labels.as_string_view(),
-            names: names.as_string_view(),
+            labels: TextColumn::new(labels),
+            names: TextColumn::new(names),
             conditions,
             metrics,
         })
     }
 
     /// Appends the events of one row to a timeline.
-    fn read(&self, row: usize, entry_marks: u32, texts: &mut Texts, events: &mut Vec<Event>) {
+    fn read(&mut self, row: usize, entry_marks: u32, texts: &mut Texts, events: &mut Vec<Event>) {
         let marks = self.conditions[row];
-        let label = if marks & entry_marks == 0 { None } else { texts.intern_row(self.labels, row) };
-        let name = texts.intern_row(self.names, row);
+        let label = self.labels.id(row, marks & entry_marks != 0, texts);
+        let name = self.names.id(row, true, texts);
         let event = Event { time_ms: self.times_ms[row], seq: self.seqs[row], value: 0.0, marks, label, name };
         if marks != 0 || name.is_some() {
             events.push(event);
@@ -244,8 +274,9 @@ impl GroupsAccumulator for Timelines {
         total_num_groups: usize,
     ) -> Result<()> {
         self.players.resize_with(total_num_groups, Vec::new);
-        let arguments = Arguments::of(values)?;
+        let mut arguments = Arguments::of(values)?;
         let entry_marks = self.analysis.entry_marks();
+        let mut run_events = Vec::new();
         let mut end = 0;
         for run in group_indices.chunk_by(|previous, next| previous == next) {
             let rows = end..end + run.len();
@@ -253,12 +284,13 @@ impl GroupsAccumulator for Timelines {
             if !is_player(arguments.players.value(rows.start), &self.entity_prefixes) {
                 continue;
             }
+            // Not every row is relevant, so the timeline grows only once the number of events is known.
+            for row in rows.filter(|row| passes(opt_filter, *row)) {
+                arguments.read(row, entry_marks, &mut self.texts, &mut run_events);
+            }
             let events = &mut self.players[run[0]];
             let capacity_before = events.capacity();
-            events.reserve(run.len());
-            for row in rows.filter(|row| passes(opt_filter, *row)) {
-                arguments.read(row, entry_marks, &mut self.texts, events);
-            }
+            events.append(&mut run_events);
             self.event_capacity += events.capacity() - capacity_before;
         }
         Ok(())
@@ -305,7 +337,7 @@ impl GroupsAccumulator for Timelines {
     }
 
     fn convert_to_state(&self, values: &[ArrayRef], opt_filter: Option<&BooleanArray>) -> Result<Vec<ArrayRef>> {
-        let arguments = Arguments::of(values)?;
+        let mut arguments = Arguments::of(values)?;
         let mut states = LargeBinaryBuilder::new();
         let mut texts = Texts::default();
         let mut events = Vec::new();
