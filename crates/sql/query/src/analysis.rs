@@ -18,6 +18,7 @@
 mod experiment;
 mod funnel;
 mod paths;
+mod relevance;
 mod retention;
 mod rows;
 mod settings;
@@ -43,7 +44,7 @@ use datafusion::{
     sql::sqlparser::ast::ObjectName,
 };
 
-pub(crate) use self::{rows::LABEL, settings::invalid};
+pub(crate) use self::{relevance::approximate_condition, rows::LABEL, settings::invalid};
 use self::{
     rows::{Layout, Rows},
     settings::Settings,
@@ -154,6 +155,7 @@ pub(crate) fn register(session: &mut SessionState) -> Result<()> {
     for function in statistics::functions() {
         session.register_udf(Arc::new(function))?;
     }
+    session.register_udf(Arc::new(relevance::function()))?;
     Ok(())
 }
 

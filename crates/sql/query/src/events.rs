@@ -15,7 +15,7 @@ use datafusion::{
     common::tree_node::{Transformed, TreeNode},
     datasource::provider_as_source,
     error::Result,
-    logical_expr::{Expr, LogicalPlan, TableProviderFilterPushDown, TableType},
+    logical_expr::{Expr, LogicalPlan, TableProviderFilterPushDown, TableType, utils::split_conjunction},
     physical_plan::{ExecutionPlan, streaming::PartitionStream},
 };
 use galoo_proto::{
@@ -37,6 +37,7 @@ use moka::sync::Cache;
 
 use crate::{
     EVENT_COLUMNS, PROPERTY_PREFIX,
+    analysis::approximate_condition,
     assumed_types::Types,
     external,
     game::Rollups,
@@ -279,7 +280,10 @@ impl EventsTable {
         let Layout { columns, schema, .. } = &*self.layout;
         let all: Vec<usize> = (0..columns.len()).collect();
         let column = |index: &usize| message_of(schema.field(*index).name(), &columns[*index]);
-        let filter = pushdown::event_filter(filters);
+        let conjuncts =
+            filters.iter().flat_map(|filter| split_conjunction(approximate_condition(filter).unwrap_or(filter)));
+        let filters: Vec<Expr> = conjuncts.cloned().collect();
+        let filter = pushdown::event_filter(&filters);
         let texts = |texts: Option<Vec<String>>| texts.map(|texts| Texts { texts });
         let scan = EventsScan {
             columns: projection.unwrap_or(&all).iter().map(column).collect(),
@@ -319,9 +323,15 @@ impl TableProvider for EventsTable {
     }
 
     fn supports_filters_pushdown(&self, filters: &[&Expr]) -> Result<Vec<TableProviderFilterPushDown>> {
-        Ok(pushdown::decide(filters, |filter| {
+        let mut decisions = pushdown::decide(filters, |filter| {
             pushdown::is_useful(filter) || !self.predicates(filter).is_empty() || self.lookup(filter).is_some()
-        }))
+        });
+        for (decision, filter) in decisions.iter_mut().zip(filters) {
+            if approximate_condition(filter).is_some() {
+                *decision = TableProviderFilterPushDown::Exact;
+            }
+        }
+        Ok(decisions)
     }
 
     forward_scan!(plan_scan);

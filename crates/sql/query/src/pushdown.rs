@@ -3,7 +3,8 @@
 //!
 //! A pushed-down filter only narrows the scan. DataFusion applies every filter again, so an over-approximation costs
 //! time but never gives a wrong result. The exception is [`is_exact`], which must be precise because two callers apply
-//! a limit or return rows without that second check: `latest_events` and `fast_path::player`.
+//! a limit or return rows without that second check: `latest_events` and `fast_path::player`. An
+//! [analysis](crate::analysis) needs no second check of its conditions, because its aggregate evaluates them.
 
 pub(crate) mod lookups;
 pub(crate) mod properties;

@@ -156,6 +156,7 @@ async fn a_funnel_reads_only_its_columns_and_ignores_a_with_query_named_events()
     let plan = crate::physical_plan(&session, &plan).await.expect("plans");
     let shown = displayable(plan.as_ref()).indent(false).to_string();
     assert!(shown.contains("price") && !shown.contains("weight") && !shown.contains("properties"), "{shown}");
+    assert!(!shown.contains("FilterExec"), "the scan and the aggregate suffice to skip other events: {shown}");
 }
 
 /// DataFusion chooses among these paths by its memory and by the number of groups.

@@ -150,6 +150,9 @@ impl Expansion<'_> {
         if breakdown.is_some() && player_breakdown.is_some() {
             return Err(invalid(self.kind, "breakdown and player_breakdown exclude each other"));
         }
+        // An approximate filter passes further events. A computed breakdown or variant could fail on those.
+        let is_column = |expr: &Expr| tree::column(expr).is_some();
+        let is_approximate = self.kind != Kind::Experiment && breakdown.as_ref().is_none_or(is_column);
         let field = |name: &str| format!("\"~row\"['{name}']");
         let label = if player_breakdown.is_some() { "\"~cell\"".to_owned() } else { field(LABEL) };
         // The left side of a join is held in memory, and a player's cells are smaller than the player's rows.
@@ -177,6 +180,7 @@ impl Expansion<'_> {
             fields = fields.join(", "),
             players = players,
             using = using,
+            relevant = if is_approximate { "\"analysis.relevant\"" } else { "" },
             aggregate = self.kind.aggregate(),
             settings = settings,
             marks = marks.join(", "),

@@ -8,7 +8,8 @@ FROM (
     ) AS "~rows"
     FROM public.events
     WHERE (event_time >= $from_time OR $from_time IS NULL) AND (event_time < $to_time OR $to_time IS NULL)
-      AND $filter AND $is_relevant
+      -- `OR` rejects a condition that is not boolean with the usual message.
+      AND $filter AND {relevant}($is_relevant OR false)
     GROUP BY player_id
   ) AS "~timelines" {using}
   WHERE $player_filter
