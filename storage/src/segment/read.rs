@@ -433,7 +433,7 @@ impl ColumnPredicate {
                 let view = views[row];
                 let slot = &mut recent[slot_of(view)];
                 match *slot {
-                    Some((known, is_taken)) if known == view => is_taken,
+                    Some((cached, is_taken)) if cached == view => is_taken,
                     _ => slot.insert((view, takes_row(row))).1,
                 }
             });

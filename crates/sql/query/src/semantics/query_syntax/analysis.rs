@@ -284,14 +284,16 @@ impl Expansion<'_> {
         self.arguments.check_per_row("metrics", &filter)?;
 
         let name = tree::last_name(&call.name).unwrap_or_default();
-        let one = build::number(1);
+        let unit = build::number(1);
         let (counts, value) = match (name.as_str(), operand) {
-            ("count", FunctionArgExpr::Wildcard) => (filter, &one),
+            ("count", FunctionArgExpr::Wildcard) => (filter, &unit),
             ("count", FunctionArgExpr::Expr(counted)) => {
-                (self.build.expr("($1) AND ($2) IS NOT NULL", &[&filter, counted])?, &one)
+                (self.build.expr("($1) AND ($2) IS NOT NULL", &[&filter, counted])?, &unit)
             }
             ("sum", FunctionArgExpr::Expr(summed)) => (filter, summed),
-            ("bool_or", FunctionArgExpr::Expr(tested)) => (self.build.expr("($1) AND ($2)", &[&filter, tested])?, &one),
+            ("bool_or", FunctionArgExpr::Expr(tested)) => {
+                (self.build.expr("($1) AND ($2)", &[&filter, tested])?, &unit)
+            }
             _ => return Err(unknown()),
         };
         self.marks.push(self.build.expr("CASE WHEN $1 THEN CAST($2 AS FLOAT8) END", &[&counts, value])?);

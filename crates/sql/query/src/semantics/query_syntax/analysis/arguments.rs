@@ -19,7 +19,7 @@ pub(super) struct Arguments {
     /// The arguments that have not been taken.
     given: Vec<(String, Expr)>,
     /// The names that the function has looked for.
-    known: Vec<&'static str>,
+    accepted: Vec<&'static str>,
 }
 
 impl Arguments {
@@ -38,11 +38,11 @@ impl Arguments {
             }
             given.push((name, value.clone()));
         }
-        Ok(Self { kind, given, known: Vec::new() })
+        Ok(Self { kind, given, accepted: Vec::new() })
     }
 
     fn take(&mut self, name: &'static str) -> Option<Expr> {
-        self.known.push(name);
+        self.accepted.push(name);
         let position = self.given.iter().position(|(given, _)| given == name)?;
         Some(self.given.remove(position).1)
     }
@@ -123,6 +123,6 @@ impl Arguments {
     /// Fails if an argument has not been taken.
     pub(super) fn finish(&self) -> Result<()> {
         let Some((name, _)) = self.given.first() else { return Ok(()) };
-        Err(invalid(self.kind, format!("there is no argument {name}; the arguments are {}", self.known.join(", "))))
+        Err(invalid(self.kind, format!("there is no argument {name}; the arguments are {}", self.accepted.join(", "))))
     }
 }
