@@ -150,6 +150,9 @@ impl Expansion<'_> {
         if breakdown.is_some() && player_breakdown.is_some() {
             return Err(invalid(self.kind, "breakdown and player_breakdown exclude each other"));
         }
+        // An approximate filter passes further events. A computed breakdown or variant could fail on those.
+        let is_column = |expr: &Expr| tree::column(expr).is_some();
+        let is_approximate = self.kind != Kind::Experiment && breakdown.as_ref().is_none_or(is_column);
         let field = |name: &str| format!("\"~row\"['{name}']");
         let label = if player_breakdown.is_some() { "\"~cell\"".to_owned() } else { field(LABEL) };
         // The left side of a join is held in memory, and a player's cells are smaller than the player's rows.
@@ -177,6 +180,7 @@ impl Expansion<'_> {
             fields = fields.join(", "),
             players = players,
             using = using,
+            relevant = if is_approximate { "\"analysis.relevant\"" } else { "" },
             aggregate = self.kind.aggregate(),
             settings = settings,
             marks = marks.join(", "),
@@ -280,15 +284,15 @@ impl Expansion<'_> {
         self.arguments.check_per_row("metrics", &filter)?;
 
         let name = tree::last_name(&call.name).unwrap_or_default();
-        let increment = build::number(1);
+        let unit = build::number(1);
         let (counts, value) = match (name.as_str(), operand) {
-            ("count", FunctionArgExpr::Wildcard) => (filter, &increment),
+            ("count", FunctionArgExpr::Wildcard) => (filter, &unit),
             ("count", FunctionArgExpr::Expr(counted)) => {
-                (self.build.expr("($1) AND ($2) IS NOT NULL", &[&filter, counted])?, &increment)
+                (self.build.expr("($1) AND ($2) IS NOT NULL", &[&filter, counted])?, &unit)
             }
             ("sum", FunctionArgExpr::Expr(summed)) => (filter, summed),
             ("bool_or", FunctionArgExpr::Expr(tested)) => {
-                (self.build.expr("($1) AND ($2)", &[&filter, tested])?, &increment)
+                (self.build.expr("($1) AND ($2)", &[&filter, tested])?, &unit)
             }
             _ => return Err(unknown()),
         };
