@@ -171,6 +171,7 @@ fn parse_catalog_query(piece: &RawStatement, mut written: Option<Statement>) -> 
     // The rewrites replace expressions, so the column names come from the written form where there is one.
     let mut names = rewritten_names;
     if let Some(written) = &mut written {
+        rewrite::resolve_search_path(written);
         rewrite::apply_to_plain(written);
         names = names::prepare(written);
         check(written)?;
