@@ -99,6 +99,8 @@ pub(crate) fn is(argument: &[u8], name: &str) -> bool {
 
 /// Parses the index of a database.
 pub(crate) fn database(index: &[u8]) -> Result<u8, Error> {
-    let index = u8::try_from(integer(index)?).ok().filter(|index| *index < DATABASES);
+    let index = i32::try_from(integer(index)?)
+        .map_err(|_| Error::fixed("ERR value is out of range, value must between -2147483648 and 2147483647"))?;
+    let index = u8::try_from(index).ok().filter(|index| *index < DATABASES);
     index.ok_or(Error::fixed("ERR DB index is out of range"))
 }

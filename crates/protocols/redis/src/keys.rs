@@ -194,6 +194,7 @@ mod tests {
         let mut context = Context::empty();
         context.check("HSET h f 0 => :1\nSET s 0 EX 9 => +OK\nCOPY h h DB 1 => :1\nMOVE s 1 => :1\nEXISTS s h => :1");
         context.check("MOVE h 1 => :0\nMOVE h 16 => -ERR DB index is out of range");
+        context.check("MOVE h 4294967296 => -ERR value is out of range, value must between -2147483648 and 2147483647");
         context.select(1);
         context.check("HSET h f 1 => :0\nGET s => $1 0\nTTL s => :9");
         context.select(0);

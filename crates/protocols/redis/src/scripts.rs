@@ -102,7 +102,13 @@ fn parse(source: &[u8]) -> Result<Arc<Script>, Error> {
 }
 
 fn evaluate(context: &mut Context, args: &[Bytes], source: Source, mode: Mode) -> Result<Reply, Error> {
+    const NO_SCRIPT: Error = Error::fixed("NOSCRIPT No matching script. Please use EVAL.");
+    const DIGEST_DIGITS: usize = 40;
+
     let started = Instant::now();
+    if matches!(source, Source::Digest) && args[1].len() != DIGEST_DIGITS {
+        return Err(NO_SCRIPT);
+    }
     let Ok(key_count) = usize::try_from(integer(&args[2])?) else {
         return Err(Error::fixed("ERR Number of keys can't be negative"));
     };
@@ -111,10 +117,7 @@ fn evaluate(context: &mut Context, args: &[Bytes], source: Source, mode: Mode) -
     };
     let script = match source {
         Source::Text => parse(&args[1])?,
-        Source::Digest => {
-            let cached = context.services().scripts.get(&args[1]);
-            cached.ok_or(Error::fixed("NOSCRIPT No matching script. Please use EVAL."))?
-        }
+        Source::Digest => context.services().scripts.get(&args[1]).ok_or(NO_SCRIPT)?,
     };
     let mode = match (script.declares_writes, mode) {
         (Some(true), Mode::ReadOnly) => {

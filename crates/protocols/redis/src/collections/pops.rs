@@ -15,7 +15,7 @@ use super::{
 };
 use crate::{
     command::is,
-    reply::{Blocked, Error, Reply, parse_double},
+    reply::{Blocked, Error, LongDouble, Reply, parse_double, parse_double_bound},
     store::{Context, Kind},
 };
 
@@ -56,7 +56,10 @@ impl Side {
 
 /// Parses a timeout in seconds. 0 waits for ever.
 fn timeout(context: &Context, text: &[u8]) -> Result<Option<Duration>, Error> {
-    let seconds = parse_double(text).ok_or(Error::fixed("ERR timeout is not a float or out of range"))?;
+    // Redis reads a timeout with extended precision, whose range exceeds that of a score.
+    let seconds = parse_double_bound(text).filter(|_| LongDouble::parse(text).is_some());
+    let seconds = seconds.ok_or(Error::fixed("ERR timeout is not a float or out of range"))?;
+    let is_zero = parse_double(text) == Some(0.0);
     let ms = (seconds * 1_000.0).ceil();
     if ms < 0.0 {
         return Err(Error::fixed("ERR timeout is negative"));
@@ -64,7 +67,9 @@ fn timeout(context: &Context, text: &[u8]) -> Result<Option<Duration>, Error> {
     if ms + context.now_ms() as f64 >= i64::MAX as f64 {
         return Err(Error::fixed("ERR timeout is out of range"));
     }
-    Ok((ms > 0.0).then(|| Duration::from_millis(ms as u64)))
+    // A positive number that is too small for `f64` must not wait for ever.
+    let is_positive = !is_zero && seconds.is_sign_positive();
+    Ok(is_positive.then(|| Duration::from_millis(ms.max(1.0) as u64)))
 }
 
 fn blocked(keys: &[Bytes], timeout: Option<Duration>, otherwise: Reply) -> Reply {
@@ -160,6 +165,9 @@ mod tests {
             ZADD z 1 x 2 y => :2
             BZPOPMAX z 0 => *3 $1 z $1 y $1 2
             BZMPOP 0 1 z MIN COUNT 5 => *2 $1 z *1 *2 $1 x $1 1
+            BLPOP a 1e400 => -ERR timeout is out of range
+            BLPOP a 1e5000 => -ERR timeout is not a float or out of range
+            BLPOP a -1e400 => -ERR timeout is negative
             BLPOP a -1 => -ERR timeout is negative",
         );
     }

@@ -64,6 +64,7 @@ fn arguments_and_shebangs_are_checked() {
         "EVAL return{KEYS,ARGV} 1 k a b => *2 *1 $1 k *2 $1 a $1 b
         EVAL return -1 => -ERR Number of keys can't be negative
         EVAL return 2 k => -ERR Number of keys can't be greater than number of args
+        EVALSHA abc x => -NOSCRIPT No matching script. Please use EVAL.
         EVALSHA abc 0 => -NOSCRIPT No matching script. Please use EVAL.",
     );
     for (code, expected) in [
