@@ -1,7 +1,7 @@
 // Draws the result of each kind of analysis. The columns are those of the statements in statement.ts.
 import type { VNode } from "preact";
 import type { Period } from "../state/range";
-import { Chart } from "../ui/chart";
+import { Chart, seriesColours } from "../ui/chart";
 import { CohortGrid, CohortTable } from "../ui/cohorts";
 import { Badge } from "../ui/panel";
 import { Meter, Table, type TableColumn } from "../ui/table";
@@ -47,6 +47,8 @@ function TrendView({ result, hasBreakdown, trend, period }: Props & { trend: Tre
 }
 
 function FunnelView({ result, hasBreakdown }: Props): VNode {
+  const names = hasBreakdown ? groupRows(result.rows, 0).map(({ name }) => name) : [];
+  const colours = seriesColours(names);
   return (
     <ol class="funnel steps">
       {groupRows(result.rows, 1).map(({ rows }, index) => (
@@ -69,7 +71,7 @@ function FunnelView({ result, hasBreakdown }: Props): VNode {
                 )}
                 <b>{number(players)}</b>
               </div>
-              <Meter share={amount(conversion)} />
+              <Meter share={amount(conversion)} colour={colours[names.indexOf(groupName(group))]} />
             </div>
           ))}
         </li>

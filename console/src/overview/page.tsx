@@ -180,7 +180,7 @@ function Panels({ game, params, period, metrics: { tables, settings } }: Props):
           game={game}
           of={events}
           title="Events"
-          note={`Per ${duration(bucketMs)}, in UTC.${ofEvents}${groups}`}
+          note={`Per ${duration(bucketMs)}, in UTC.${ofEvents}${groups}${by ? " Events without the value are in (none)." : ""}`}
         >
           {(result) => <Chart bars={!by} result={result} unfinishedFromMs={floorTo(utcNowMs, bucketMs)} />}
         </QueryPanel>

@@ -34,7 +34,7 @@ function Trend({ period, of, previous, figure }: Days & { figure: Figure }): VNo
   const [tone, arrow] = Math.abs(by) < 0.05 ? ["", ""] : by > 0 ? ["good", "▲ "] : ["bad", "▼ "];
   return (
     <p class={`trend ${tone}`} title="Compares the days that are over with the same days of the previous period.">
-      <b>{arrow + percent(Math.abs(by))}</b> vs. previous {duration(toMs - fromMs)}
+      <b>{arrow + percent(Math.abs(by))}</b> <span>vs. previous {duration(toMs - fromMs)}</span>
     </p>
   );
 }
@@ -59,7 +59,7 @@ function Headline({ title, note, format = number, isAverage, ...trend }: Props):
 }
 
 const totalNote = ({ range, nowMs }: Period): string =>
-  wholePeriods(range, "day").toMs > nowMs ? "Total, with today so far" : "Total of the range's days";
+  wholePeriods(range, "day").toMs > nowMs ? "Including today" : "Total of the range";
 
 /** Shows one column of the statement `online`. */
 export function RecentTile({
@@ -88,7 +88,7 @@ export function PlayerTiles(days: Days): VNode {
         title="Daily actives"
         figure={dailyAverage(1)}
         format={rounded}
-        note="Average of finished days"
+        note="Per finished day"
       />
       <Headline {...days} title="Monthly actives" figure={latest(2)} note={`On ${lastDay}`} />
       <Headline {...days} title="New players" figure={total(3)} note={totalNote(days.period)} />
@@ -101,14 +101,7 @@ export function RevenueTiles({ currency, ...days }: Days & { currency?: string }
   return (
     <>
       <Headline {...days} title="Total revenue" figure={total(1)} format={format} note={totalNote(days.period)} />
-      <Headline
-        {...days}
-        isAverage
-        title="ARPDAU"
-        figure={ratio(1, 2)}
-        format={format}
-        note="Average of finished days"
-      />
+      <Headline {...days} isAverage title="ARPDAU" figure={ratio(1, 2)} format={format} note="Per finished day" />
     </>
   );
 }

@@ -53,7 +53,7 @@ export function Levels({ rows }: Result): VNode {
     <Table
       rows={rows}
       columns={[
-        ["Level", ([level]) => text(level)],
+        ["Level", ([level]) => groupName(level)],
         count("Starts", 1),
         count("Fails", 2),
         count("Completions", 3),
@@ -69,7 +69,7 @@ export function Items({ result: { rows }, currency }: { result: Result; currency
     <Table
       rows={rows}
       columns={[
-        ["Item", ([item]) => text(item)],
+        ["Item", ([item]) => groupName(item)],
         ["", (row) => <Meter share={ratio(row[1], rows[0]?.[1])} />, "wide"],
         ["Revenue", ([, revenue]) => money(revenue, currency), "numeric"],
       ]}

@@ -18,6 +18,8 @@ const DAY = new Intl.DateTimeFormat("en-US", { month: "short", day: "numeric", t
 /** All charts of a tab share the colours of their series. */
 const rememberedColours = new Map<string, number>();
 
+export const seriesColours = (names: string[]): string[] => assignColours(names, rememberedColours);
+
 interface Style {
   bars?: boolean;
   /** The points at this time and later belong to periods that have not ended. */
@@ -129,7 +131,7 @@ function Canvas({ plot, ...style }: Style & { plot: Plot }): VNode {
   const [isolated, setIsolated] = useState<string>();
   const isShown = (name: string): boolean => name === isolated || !plot.series.some((each) => each.name === isolated);
   const names = plot.series.map(({ name }) => name);
-  const colours = useMemo(() => assignColours(names, rememberedColours), [JSON.stringify(names)]);
+  const colours = useMemo(() => seriesColours(names), [JSON.stringify(names)]);
   const finished = plot.xs.filter((x) => x < unfinishedFromMs).length;
   // The dashed part of a line starts at the last finished point.
   const dashedFrom = bars || finished === plot.xs.length ? finished : finished - 1;

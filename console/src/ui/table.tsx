@@ -87,10 +87,10 @@ export function PlayerLink({ game, id }: { game: string; id: string }): VNode {
 }
 
 /** A horizontal bar that fills `share` (0 to 1) of its track. */
-export function Meter({ share }: { share: number }): VNode {
+export function Meter({ share, colour }: { share: number; colour?: string }): VNode {
   return (
     <div class="meter">
-      <div style={{ width: `${100 * Math.min(1, Math.max(0, share || 0))}%` }} />
+      <div style={{ width: `${100 * Math.min(1, Math.max(0, share || 0))}%`, background: colour }} />
     </div>
   );
 }
