@@ -101,7 +101,8 @@ function options(
       {
         ...style,
         size: 24,
-        space: 70,
+        // A shortened name says more than a bar without one.
+        space: axis === "category" ? 44 : 70,
         grid: { show: false },
         ...(axis === "category" && { incrs: [1, 2, 5, 10, 20, 50, 100, 500, 1000, 5000, 20_000] }),
         values: (_chart, ticks, _axis, space, step) => ticks.map((x) => tick(plot(), x, step, space)),
