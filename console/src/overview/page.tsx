@@ -86,6 +86,7 @@ function Panels({ game, params, period, metrics: { tables, settings } }: Props):
   const perDay = `Per day in ${period.zone}.`;
   const groups = by ? ` The ${GROUPS_MAX} largest groups by ${by}.` : "";
   const ofEvents = isFiltered ? " Only events that have the filters' values." : "";
+  const ungrouped = by ? " Events without the value are in (none)." : "";
   const allTime = `All time; ignores the time range${isFiltered ? " and the filters" : ""}.`;
   const unconverted = total(4)(revenue.data?.rows ?? [], wholePeriods(range, "day"));
   const missing = Object.entries(OPTIONS).flatMap(([table, option]) => (has(table) ? [] : option));
@@ -180,7 +181,7 @@ function Panels({ game, params, period, metrics: { tables, settings } }: Props):
           game={game}
           of={events}
           title="Events"
-          note={`Per ${duration(bucketMs)}, in UTC.${ofEvents}${groups}${by ? " Events without the value are in (none)." : ""}`}
+          note={`Per ${duration(bucketMs)}, in UTC.${ofEvents}${groups}${ungrouped}`}
         >
           {(result) => <Chart bars={!by} result={result} unfinishedFromMs={floorTo(utcNowMs, bucketMs)} />}
         </QueryPanel>
