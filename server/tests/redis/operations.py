@@ -265,6 +265,9 @@ def is_comparable(command: Command) -> bool:
     if name == b"LSET":
         # The negation of this index overflows in Redis, which then changes an element.
         return b"%d" % -(2**63) not in arguments
+    if name == b"BITFIELD":
+        # Redis's range check overflows on this value, so that a signed field saturates to its maximum.
+        return b"%d" % -(2**63) not in arguments
     # This aggregate is newer than Redis 7.2.
     return b"COUNT" not in after(b"AGGREGATE")
 

@@ -325,6 +325,7 @@ mod tests {
     fn fields_wrap_saturate_or_fail() {
         Context::empty().check(
             "BITFIELD k SET i8 #1 127 INCRBY i8 8 1 GET u4 8 => *3 :0 :-128 :8
+            BITFIELD least OVERFLOW SAT SET i8 0 -9223372036854775808 GET i8 0 => *2 :0 :-128
             BITFIELD k OVERFLOW SAT INCRBY i8 8 -1 SET u8 0 -1 GET u8 0 => *3 :-128 :0 :255
             BITFIELD k OVERFLOW FAIL INCRBY u8 0 1 SET i64 3 -9223372036854775808 => *2 $-1 :-288230376151711744
             BITFIELD_RO k GET i64 3 => *1 :-9223372036854775808",

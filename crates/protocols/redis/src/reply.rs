@@ -287,14 +287,21 @@ pub(crate) fn cursor(text: &[u8]) -> Result<u64, Error> {
     str::from_utf8(text).ok().and_then(|text| text.parse().ok()).ok_or(Error::CURSOR)
 }
 
-/// Returns the first 128 bytes of an argument, for an error message.
+/// Returns the first 128 bytes of an argument, for an error message. As in Redis, a zero byte ends it.
 pub(crate) fn excerpt(argument: &[u8]) -> Cow<'_, str> {
-    String::from_utf8_lossy(&argument[..argument.len().min(128)])
+    let len = argument.iter().take(128).take_while(|byte| **byte != 0).count();
+    String::from_utf8_lossy(&argument[..len])
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_excerpt_ends_at_a_zero_byte_or_after_128_bytes() {
+        assert_eq!(excerpt(b"key\0rest"), "key");
+        assert_eq!(excerpt(&[b'x'; 200]).len(), 128);
+    }
 
     #[test]
     fn only_transient_node_failures_are_retryable() {
