@@ -93,7 +93,7 @@ fn game_metrics_are_created_and_dropped_with_one_statement() {
     query(&server, &format!("CREATE VIEW big AS {big}"));
     query(&server, "CREATE VIEW bigger AS SELECT since FROM big");
     assert_eq!(cells(&server, "SELECT count(*), min(since) FROM bigger"), [["2", "1970"]]);
-    refused(&server, "CREATE OR REPLACE VIEW big AS SELECT * FROM g.public.big", &["g.public.big"]);
+    refused(&server, "CREATE OR REPLACE VIEW big AS SELECT * FROM g.public.big", &["big", "nested"]);
     refused(&server, "CREATE OR REPLACE VIEW big AS SELECT * FROM big", &["big"]);
     refused(&server, "CREATE OR REPLACE VIEW big AS SELECT 1 AS one", &["bigger"]);
     refused(&server, "DROP VIEW IF EXISTS nothing, big", &["bigger"]);
