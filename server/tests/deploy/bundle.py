@@ -50,7 +50,8 @@ def plant(network: Network, cluster: Compose) -> list[str]:
         program = cluster.cli("sql", "--game", "rpg", "--user", user, "-c", statement)
         return network.run(replace(program, environment=program.environment | {"GALOO_PASSWORD": password})).returncode
 
-    assert sql("CREATE USER ann PASSWORD 'planted-in-sql'") == 0
+    # The audit log shows this name, so the full log has a planted value.
+    assert sql("CREATE USER planted_name PASSWORD 'planted-in-sql'") == 0
     sink = f"CREATE SINK hook TO WEBHOOK '{WEBHOOK}?token=planted-token' WITH (secret = 'whsec_{WEBHOOK_SECRET}')"
     assert sql(sink) == 0
     cluster.galoo("append", "--game", "rpg", "planted-player", "login", "--properties", '{"mail": "planted-mail"}')
