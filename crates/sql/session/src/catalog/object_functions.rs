@@ -35,8 +35,8 @@ pub(super) fn register(context: &SessionContext, objects: &Arc<Objects>) {
         ("pg_get_indexdef", DataType::Utf8, index_definition),
         ("pg_table_is_visible", DataType::Boolean, is_visible),
         // `plan::rewrite` replaces casts with calls of these two.
-        ("galoo_relation_name", DataType::Utf8, relation_name),
-        ("galoo_type_names", DataType::Utf8, type_names),
+        ("catalog_relation_name", DataType::Utf8, relation_name),
+        ("catalog_type_names", DataType::Utf8, type_names),
     ];
     for (name, result_type, evaluate) in functions {
         let signature = Signature::variadic_any(Volatility::Stable);

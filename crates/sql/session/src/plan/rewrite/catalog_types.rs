@@ -68,11 +68,11 @@ fn type_name(data_type: &DataType) -> String {
 fn name_lookup(operand: &Expr, data_type: &DataType) -> Option<Expr> {
     match (type_name(data_type).as_str(), operand) {
         ("regtype[]", _) if !matches!(operand, Expr::Value(_) | Expr::Array(_)) => {
-            parse(&format!("string_to_array(galoo_type_names({operand}), ',')"))
+            parse(&format!("string_to_array(catalog_type_names({operand}), ',')"))
         }
         ("text" | "varchar" | "name", Expr::Cast { data_type: inner, .. }) => match type_name(inner).as_str() {
-            "regtype" => parse(&format!("galoo_type_names({operand})")),
-            "regclass" => parse(&format!("galoo_relation_name({operand})")),
+            "regtype" => parse(&format!("catalog_type_names({operand})")),
+            "regclass" => parse(&format!("catalog_relation_name({operand})")),
             _ => None,
         },
         _ => None,
