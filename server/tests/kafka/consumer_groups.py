@@ -225,6 +225,21 @@ def only_the_coordinator_accepts_commits(servers, name):
 
 
 @check
+def every_broker_reports_that_a_new_group_has_no_offsets(servers, name):
+    """Such a group has no owner yet, so its coordinator changes whenever the leader of its shard does."""
+    new_topic(servers, name)
+    topics = [{"name": name, "partition_indexes": [0]}]
+    for server in servers.split(","):
+        fetched = Connection(server).call("OffsetFetch", 5, group_id=name, topics=topics)
+        equal(fetched.error_code, 0)
+        equal(fetched.topics[0].partitions[0].committed_offset, -1)
+
+    equal(Connection(servers).coordinator(name).commit(name, name, 1, ""), 0)
+    fetches = [Connection(server).call("OffsetFetch", 5, group_id=name, topics=topics) for server in servers.split(",")]
+    equal(sorted(fetched.error_code for fetched in fetches), [0] + [NOT_COORDINATOR] * (len(fetches) - 1))
+
+
+@check
 def a_commit_on_a_closed_connection_does_not_replace_a_newer_one(servers, name):
     connection = new_topic(servers, name)
     old, new = connection.coordinator(name), connection.coordinator(name)

@@ -20,6 +20,7 @@ use crate::groups::{
     access::may_read,
     coordinator::{Commit, Request},
     format::Offset,
+    row::Opened,
 };
 
 fn committed(partition: &OffsetCommitRequestPartition) -> (i32, Offset) {
@@ -74,7 +75,14 @@ impl Groups {
         caller: &Caller,
         request: OffsetFetchRequest,
     ) -> OffsetFetchResponse {
-        let result = self.call(&caller.principal, &request.group_id, Request::FetchOffsets).await;
+        let mut result = self.call(&caller.principal, &request.group_id, Request::FetchOffsets).await;
+        // The coordinator of a group that is not stored follows a Raft leader, so routine balancing moves it. Any
+        // broker answers for such a group, because librdkafka does not repeat this request for a manual assignment.
+        if matches!(result, Err(ResponseError::NotCoordinator))
+            && Opened::new(&self.node, &request.group_id).await.is_ok_and(|opened| opened.head.is_none())
+        {
+            result = Ok(Default::default());
+        }
         let (error_code, version) = (code(&result), caller.version);
         // Version 1 can only report an error for each partition.
         if error_code != 0 && version >= 2 {
