@@ -61,7 +61,9 @@ def check_pgcli():
     for text, expected in [
         ("SELECT * FROM eve", "events"),
         ("SELECT * FROM galoo.sha", "shards"),
-        ("SELECT * FROM events WHERE pri", "price"),
+        ("SELECT * FROM items WHERE pri", "price"),
+        # pgcli's own parser takes a bare `events` for a keyword.
+        ("SELECT * FROM public.events WHERE pri", "price"),
     ]:
         offered = [completion.text for completion in completer.get_completions(Document(text), None)]
         assert expected in offered, (text, offered)
