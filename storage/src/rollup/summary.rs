@@ -55,7 +55,7 @@ const VERSION: u8 = 1;
 /// backfilled, and the build would aggregate the same events a second time.
 const UNMATERIALIZED_MAX: u64 = 1 << 20;
 
-/// What a summary counts.
+/// The totals that a summary holds.
 #[derive(Clone, Copy, Debug)]
 pub enum Subject<'a> {
     /// The totals of [`days`].

@@ -1,10 +1,10 @@
-//! What a player contributes to the daily totals: activity, retention and revenue, by dimension.
+//! A player's contribution to the daily totals: activity, retention and revenue, by dimension.
 //!
 //! The source is a rollup with cells per player and day, whose columns are found by name. `player_days` has only the
 //! events and their times. `player_facts` may have all of them. The view `metric_totals` defines the result in SQL.
 //!
 //! A group is the encoded values of the [`DIMENSIONS`], a currency and an age. A row without an age describes its day.
-//! A row with one describes the purchases of that day's new players, so many days later.
+//! A row with an age of n describes the purchases of that day's new players n days later.
 
 use std::{
     borrow::Cow,

@@ -33,7 +33,7 @@ pub(super) struct Listed {
     pub(super) provider: Arc<dyn TableProvider>,
 }
 
-/// What an index enforces.
+/// The kind of constraint that an index enforces, if any.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum IndexKind {
     PrimaryKey,
