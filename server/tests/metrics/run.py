@@ -1,5 +1,6 @@
 """The extended game metrics on real nodes. Usage: run.py GALOO SCENARIO ..."""
 
+import contextlib
 import datetime
 import decimal
 import json
@@ -29,6 +30,8 @@ ORACLE = (Path(__file__).parent / "oracle.sql").read_text()
 VIEWS = re.findall(r"CREATE VIEW want_(\w+)", ORACLE)
 # The views that have a summary or a native form of their own.
 CORE = ["daily_segments", "cohort_segments", "value_segments", "player_lifetimes", "concurrent_players", "sessions"]
+# The views whose rollups name no player. They keep a forgotten player's contribution until they are rebuilt.
+ANONYMOUS = [view for view in VIEWS if view.startswith(("item", "level"))]
 RANGES = [
     "SELECT * FROM {}concurrent_players WHERE minute >= '2025-03-30 00:20:00'",
     "SELECT player_id, started, ended, events FROM {}sessions WHERE started >= '2025-03-30 00:20:00'",
@@ -212,7 +215,18 @@ def faults(binary):
         cluster.kill(cluster.nodes[3])
         game.play(40)
         game.alias(0, 1, 2)
-        game.check("after a split and an erasure, with a dead node", VIEWS, RANGES)
+        personal = [view for view in VIEWS if view not in ANONYMOUS]
+        game.check("after a split and an erasure, with a dead node", personal, RANGES)
+
+        def omits_the_forgotten_player():
+            with contextlib.suppress(AssertionError):
+                game.check("during a rebuild", ANONYMOUS)
+                return True
+            return False
+
+        game.run_on_both("DELETE FROM events WHERE event_type = 'login' AND country = 'JP'")
+        wait_until(omits_the_forgotten_player, "the rebuild that a deletion starts", poll_seconds=1)
+        game.check("after a rebuild, with a dead node", VIEWS, RANGES)
 
         cluster.restart(cluster.nodes[3])
         cluster.check_replicas("g")
