@@ -1,5 +1,7 @@
 //! Runs the tests of secure mode in `tests/access`. Each script starts its own nodes.
 
+use galoo_harness::tier;
+
 use crate::scripts::run_script;
 
 const CLIENTS: &str = "import grpc, grpc_reflection, psycopg, pyarrow, kafka, confluent_kafka, redis";
@@ -7,15 +9,18 @@ const TOKEN_CLIENTS: &str = "import grpc, grpc_reflection, httpx, pyarrow";
 
 #[test]
 fn every_operation_is_permitted_to_exactly_its_roles() {
-    run_script("access/table.py", CLIENTS, &[]);
+    // The full tier runs the tables of all protocols.
+    run_script("access/table.py", CLIENTS, tier::pick(&["grpc", "http"][..], &[]));
 }
 
 #[test]
+#[ignore = "full tier: slow"]
 fn grpc_calls_are_revoked_limited_throttled_and_audited() {
     run_script("access/grpc_behaviour.py", CLIENTS, &[]);
 }
 
 #[test]
+#[ignore = "full tier: slow"]
 fn http_kafka_and_redis_are_revoked_limited_throttled_and_audited() {
     run_script("access/protocol_behaviour.py", CLIENTS, &[]);
 }

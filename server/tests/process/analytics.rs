@@ -157,6 +157,7 @@ fn as_of_queries_read_past_state() {
 
 /// Identical concurrent queries may share a result, but each sees all writes that were acknowledged before it began.
 #[test]
+#[ignore = "full tier: slow"]
 fn identical_concurrent_queries_see_earlier_writes() {
     let dir = tempfile::tempdir().expect("directory");
     let server = served(dir.path(), "{\"player_id\":\"ann\",\"ts_ms\":1000,\"event_type\":\"login\"}\n");

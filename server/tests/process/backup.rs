@@ -20,6 +20,7 @@ fn a_backup_survives_its_coordinator_a_split_and_a_merge() {
 }
 
 #[test]
+#[ignore = "full tier: slow"]
 fn the_archive_follows_changing_groups_and_old_backups_expire() {
     run("archive");
 }

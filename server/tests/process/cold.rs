@@ -59,6 +59,7 @@ fn an_outdated_copy_of_a_removed_node_deletes_no_live_object() {
 }
 
 #[test]
+#[ignore = "full tier: slow"]
 fn the_cold_store_moves_to_another_location() {
     run_change("move");
 }

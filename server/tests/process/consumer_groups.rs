@@ -74,6 +74,7 @@ fn groups_rebalance_and_keep_their_rules() {
 }
 
 #[test]
+#[ignore = "full tier: slow"]
 fn a_group_loses_a_member_while_the_leader_is_killed_and_shards_split() {
     run_scenario("a_group_loses_a_member_while_the_leader_is_killed_and_shards_split", "failover", 3);
 }

@@ -70,6 +70,7 @@ fn counts(server: &Server) -> Vec<support::Row> {
 }
 
 #[test]
+#[ignore = "full tier: slow"]
 fn an_import_survives_the_death_of_either_side() {
     let dir = tempfile::tempdir().expect("directory");
     let (data, events, config) =

@@ -103,6 +103,7 @@ fn only_the_sql_crates_depend_on_datafusion() {
 }
 
 #[test]
+#[ignore = "full tier: slow"]
 fn testing_one_crate_reuses_the_dependencies_of_the_workspace() {
     let workspace = compiled(&["--workspace"]);
     for name in dependencies().into_keys() {

@@ -22,6 +22,7 @@ fn only_a_game_client_gets_a_location() {
 }
 
 #[test]
+#[ignore = "full tier: slow"]
 fn the_quarantine_survives_a_split_a_dead_node_an_erasure_and_a_restore() {
     run("faults");
 }

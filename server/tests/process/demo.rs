@@ -46,6 +46,7 @@ fn a_simulated_game_is_loaded_through_an_outage_and_verified() {
 }
 
 #[test]
+#[ignore = "full tier: slow"]
 fn a_file_is_imported_through_an_outage_and_verified() {
     let directory = tempfile::tempdir().expect("directory");
     let (nodes, file) = (directory.path().join("nodes"), directory.path().join("game.ndjson"));

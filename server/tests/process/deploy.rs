@@ -25,6 +25,7 @@ fn run(script: &str, arguments: &[&str], needs: &[&str]) {
 }
 
 #[test]
+#[ignore = "full tier: slow"]
 fn alerts_pass_their_unit_tests_and_manifests_match_their_schemas() {
     run("files.py", &[], &[HAS_TOOLS]);
 }

@@ -127,6 +127,7 @@ fn readme_examples_run() {
 }
 
 #[test]
+#[ignore = "full tier: slow"]
 fn tutorial_backend_survives_the_loss_of_a_node() {
     run_examples("docs/start/tutorial.md");
 }

@@ -13,6 +13,7 @@ const JDBC: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/clients/Jdbc.java
 const SESSIONS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/clients/sessions.py");
 
 #[test]
+#[ignore = "full tier: slow"]
 fn the_jdbc_driver_reads_metadata_binds_and_writes() {
     let Some(jar) = env::var("GALOO_JDBC_JAR").ok().filter(|jar| fs::exists(jar).is_ok_and(|exists| exists)) else {
         return skip_without("the_jdbc_driver_reads_metadata_binds_and_writes", "jdbc", "GALOO_JDBC_JAR");

@@ -82,6 +82,7 @@ fn the_store_reports_purchases_by_provider() {
 }
 
 #[test]
+#[ignore = "full tier: slow"]
 fn the_shop_reports_sales_and_guilds() {
     assert_output("shop", SHOP);
 }

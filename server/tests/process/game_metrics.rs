@@ -115,6 +115,7 @@ fn follow_the_events(players: u64) {
 }
 
 #[test]
+#[ignore = "full tier: slow"]
 fn metrics_follow_late_events_a_split_and_erasure() {
     follow_the_events(60);
 }
@@ -130,11 +131,13 @@ fn run_extended(scenario: &str) {
 }
 
 #[test]
+#[ignore = "full tier: slow"]
 fn extended_metrics_equal_plain_sql_on_duckdb() {
     run_extended("oracle");
 }
 
 #[test]
+#[ignore = "full tier: slow"]
 fn a_dashboard_reads_no_more_with_a_longer_history_or_after_a_restart() {
     run_extended("cost");
 }
@@ -146,6 +149,7 @@ fn extended_metrics_survive_an_erasure_a_dead_node_and_a_restore() {
 }
 
 #[test]
+#[ignore = "full tier: slow"]
 fn metrics_include_remote_shards() {
     let (dir, mut model) = (tempfile::tempdir().expect("directory"), Model::default());
     let mut cluster = support::cluster(dir.path(), 3);

@@ -477,6 +477,7 @@ impl Digits {
 /// On a full disk, the node rejects writes with an error that gives the free space and the reserve. It loses no
 /// acknowledged data and accepts writes again once space is freed.
 #[test]
+#[ignore = "full tier: slow"]
 fn a_full_disk_rejects_writes_until_space_is_freed() {
     let Some(disk) = SmallDisk::mount("a_full_disk_rejects_writes_until_space_is_freed") else { return };
     let reserve_bytes = 64 << 20;
@@ -632,6 +633,7 @@ fn flip_unnoticed(packed: &[u8], from: usize) -> Vec<u8> {
 /// An import stores no line that may be affected by corruption that only a checksum detects. The repaired file is then
 /// stored exactly once.
 #[test]
+#[ignore = "full tier: slow"]
 fn corruption_detected_only_by_a_checksum_stores_no_wrong_events() {
     let dir = tempfile::tempdir().expect("directory");
     let server = Server::start(&dir.path().join("data"), &[]);

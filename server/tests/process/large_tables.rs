@@ -13,6 +13,7 @@ fn statements_on_large_tables_give_the_results_of_postgresql() {
 }
 
 #[test]
+#[ignore = "full tier: slow"]
 fn a_growing_table_moves_to_the_shards() {
     run("growth");
 }

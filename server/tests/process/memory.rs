@@ -26,6 +26,7 @@ fn slow_readers_stay_within_the_budget() {
 }
 
 #[test]
+#[ignore = "full tier: slow"]
 fn a_union_of_a_hundred_scans_stays_within_the_budget() {
     run("union");
 }

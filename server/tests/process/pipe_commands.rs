@@ -8,6 +8,7 @@ use crate::clients::{python_that_can, run};
 const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/pipes/commands.py");
 
 #[test]
+#[ignore = "full tier: slow"]
 fn topics_and_pipes_are_managed_with_sql_and_commands() {
     let test = "topics_and_pipes_are_managed_with_sql_and_commands";
     let Some(python) = python_that_can(test, "import adbc_driver_flightsql, psycopg, pyarrow") else { return };

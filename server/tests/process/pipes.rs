@@ -21,6 +21,7 @@ fn dead_letters_of_a_source_are_replayed_with_another_mapping() {
 }
 
 #[test]
+#[ignore = "full tier: slow"]
 fn the_source_of_a_restored_game_loads_each_record_exactly_once() {
     run_script("pipes/reload.py", CLIENTS, &["rewind"]);
 }

@@ -23,6 +23,7 @@ fn long_decimal_constants_keep_their_digits() {
 }
 
 #[test]
+#[ignore = "full tier: slow"]
 fn the_catalog_shows_keys_indexes_and_types() {
     let needed = "import psycopg, shutil, sqlalchemy; assert shutil.which('psql')";
     let Some(python) = python_that_can("the_catalog_shows_keys_indexes_and_types", needed) else { return };

@@ -55,6 +55,7 @@ fn analysts_statements_give_the_known_results() {
 }
 
 #[test]
+#[ignore = "full tier: slow"]
 fn exports_of_other_tools_give_the_known_results() {
     run_cases("exports");
 }

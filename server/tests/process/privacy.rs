@@ -102,6 +102,7 @@ fn rollup_rows_of_a_player_are_exported_and_erased() {
 /// An open read snapshot pins the erased data across compactions, so the erasure must stay pending until the reader
 /// finishes.
 #[test]
+#[ignore = "full tier: slow"]
 fn an_erasure_stays_pending_while_an_older_snapshot_is_open() {
     /// Longer than the interval at which a node checks for completed erasures.
     const CHECK_WAIT: Duration = Duration::from_secs(12);

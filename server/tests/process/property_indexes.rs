@@ -12,6 +12,7 @@ fn an_index_is_declared_and_used_through_http_sql_and_the_cli() {
 }
 
 #[test]
+#[ignore = "full tier: slow"]
 fn a_lookup_runs_on_the_nodes_that_hold_the_shards() {
     run("remote");
 }

@@ -3,6 +3,7 @@
 use crate::scripts::run_script;
 
 #[test]
+#[ignore = "full tier: slow"]
 fn one_survivor_of_three_is_recovered() {
     run_script("recovery/survivors.py", "", &["one_of_three"]);
 }

@@ -7,6 +7,7 @@ fn run(scenario: &str) {
 }
 
 #[test]
+#[ignore = "full tier: slow"]
 fn corrections_follow_transactions_and_reach_rollups_and_metrics() {
     run("statements");
 }
@@ -32,11 +33,13 @@ fn aliases_merge_players_in_queries_rollups_metrics_and_erasures() {
 }
 
 #[test]
+#[ignore = "full tier: slow"]
 fn sinks_and_iceberg_tables_receive_a_moved_event_once() {
     run_aliases("delivery");
 }
 
 #[test]
+#[ignore = "full tier: slow"]
 fn a_long_history_moves_in_several_transactions() {
     run_aliases("history");
 }

@@ -37,6 +37,7 @@ fn an_unavailable_game_is_omitted_and_every_game_stays_restorable() {
 }
 
 #[test]
+#[ignore = "full tier: slow"]
 fn a_restore_waits_for_a_game_that_elects_a_leader() {
     run_script("restore/restorable.py", "import httpx", &["election"]);
 }
@@ -54,6 +55,7 @@ fn a_lost_game_keeps_its_last_backup_and_is_restored_after_its_drop() {
 }
 
 #[test]
+#[ignore = "full tier: slow"]
 fn restoring_one_game_leaves_no_gap_for_the_others() {
     run_script("restore/restorable.py", "import httpx", &["restored_game"]);
 }
@@ -65,11 +67,13 @@ fn retention_keeps_the_base_backup_of_its_window() {
 }
 
 #[test]
+#[ignore = "full tier: slow"]
 fn an_erasure_in_a_copy_does_not_affect_restores_of_the_original() {
     run_script("restore/erasures.py", "import httpx", &["copies"]);
 }
 
 #[test]
+#[ignore = "full tier: slow"]
 fn deleted_files_of_the_erasure_journal_are_detected() {
     run_script("restore/erasures.py", "import httpx", &["deleted_files"]);
 }
@@ -86,6 +90,7 @@ fn a_repository_needs_only_the_new_key_after_a_rotation() {
 }
 
 #[test]
+#[ignore = "full tier: slow"]
 fn a_restore_drill_writes_its_erasures_under_the_key_of_the_repository() {
     run_script("restore/encryption.py", "import httpx, zstandard", &["drill"]);
 }

@@ -48,6 +48,7 @@ fn definitions_precede_their_events_and_omit_mistyped_values() {
 }
 
 #[test]
+#[ignore = "full tier: slow"]
 fn mistyped_values_are_counted_after_a_split_an_erasure_a_dead_node_and_a_restore() {
     run_script("repair/mistyped.py", "import httpx, psycopg", &["faults"]);
 }

@@ -28,6 +28,7 @@ fn messages_per_request_are_the_same_on_five_and_on_fifteen_nodes() {
 }
 
 #[test]
+#[ignore = "full tier: slow"]
 fn state_and_redis_data_and_topics_split_by_size() {
     run_script("scale/large_cluster.py", CLIENTS, &["sizes"]);
 }

@@ -61,8 +61,9 @@ fn every_sdk_conforms_across_a_leader_kill() {
         example.display()
     );
 
-    let mut arguments = vec!["conformance", "--kills", tier::pick("1", "3"), "python", "python-async", rust.as_str()];
-    for (sdk, program) in [("typescript", "npm"), ("go", "go")] {
+    let mut arguments = vec!["conformance", "--kills", tier::pick("1", "3"), "python", rust.as_str()];
+    arguments.extend(tier::pick(None, Some("python-async")));
+    for (sdk, program) in tier::pick(vec![], vec![("typescript", "npm"), ("go", "go")]) {
         if is_installed(&format!("the {sdk} part of every_sdk_conforms_across_a_leader_kill"), program) {
             arguments.push(sdk);
         }

@@ -20,6 +20,7 @@ fn run_scenarios(test: &str, scenarios: &[&str]) {
 }
 
 #[test]
+#[ignore = "full tier: slow"]
 fn sinks_and_alerts_deliver_across_a_failover() {
     run_scenarios(
         "sinks_and_alerts_deliver_across_a_failover",

@@ -163,6 +163,7 @@ fn statements_beyond_the_limits_are_rejected() {
 
 /// The sizes are just above the limits, so that a node without the limits survives the test.
 #[test]
+#[ignore = "full tier: slow"]
 fn huge_values_are_rejected() {
     let dir = tempfile::tempdir().expect("directory");
     let (server, client) = start(dir.path());
@@ -211,6 +212,7 @@ const SPARSE: &str = "(SELECT v, repeat('x', 1 / v * 1000000) AS s FROM generate
 
 /// Each statement makes about 300 MB of copies, so that a node without the limits survives the test.
 #[test]
+#[ignore = "full tier: slow"]
 fn copies_of_large_values_are_rejected() {
     let dir = tempfile::tempdir().expect("directory");
     let (_server, client) = start(dir.path());

@@ -105,6 +105,7 @@ fn pages_by_column(pieces: &Pieces) -> BTreeMap<String, usize> {
 /// Reading 100 events of a player touches only a few Parquet pages, regardless of the number of segments. This holds in
 /// both directions and after merges.
 #[test]
+#[ignore = "full tier: slow"]
 fn a_page_reads_no_more_than_it_needs() {
     const SEGMENTS: i64 = 1_000;
     const EVENTS: i64 = 1_000;

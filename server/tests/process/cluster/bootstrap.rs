@@ -32,6 +32,7 @@ fn assert_one_cluster(nodes: &mut Nodes) {
 
 /// If any node crashes during bootstrap, including the coordinator, `cluster init` on another node resumes it.
 #[test]
+#[ignore = "full tier: slow"]
 fn bootstrap_resumes_after_a_crash() {
     // `cluster init` is sent to `target`. `victim` is killed as soon as `member` has stored its identity.
     for (victim, member, target) in [(0, 0, 0), (1, 0, 2), (0, 2, 1)] {

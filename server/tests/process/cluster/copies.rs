@@ -98,6 +98,7 @@ fn a_node_restored_from_a_copy_of_the_same_run_rejoins() {
 
 /// The restored node and a lagging peer are a quorum that lacks acknowledged writes, so they must not form one.
 #[test]
+#[ignore = "full tier: slow"]
 fn a_lagging_peer_that_restarted_detects_a_restored_node() {
     let mut nodes = cluster();
     assert!(done(nodes.stop(2)).success());
@@ -118,6 +119,7 @@ fn a_lagging_peer_that_restarted_detects_a_restored_node() {
 }
 
 #[test]
+#[ignore = "full tier: slow"]
 fn a_restored_majority_waits_and_a_restored_cluster_starts() {
     let mut nodes = cluster();
     done(nodes.kill(&[0, 1, 2]));

@@ -58,6 +58,7 @@ fn totals(nodes: &Nodes, node: usize) -> Result<(String, String), String> {
 }
 
 #[test]
+#[ignore = "full tier: slow"]
 fn an_import_survives_the_death_of_every_node_in_turn() {
     let mut nodes = Nodes::formed(3);
     let addrs = nodes.addrs();

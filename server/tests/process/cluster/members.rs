@@ -140,6 +140,7 @@ fn a_member_that_lost_its_data_rejoins_as_a_new_node() {
 
 /// Two nodes join, one is drained and removed, and a dead one is removed. The balancer reassigns all affected replicas.
 #[test]
+#[ignore = "full tier: slow"]
 fn the_balancer_follows_added_and_removed_nodes() {
     let (mut nodes, join) = three_of(Nodes::with_config(5, ""));
     let addr = nodes.grpc(2);

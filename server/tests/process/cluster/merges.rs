@@ -71,6 +71,7 @@ fn shards_of_a_group_are_read_before_they_are_written() {
 /// Batches from many producers to multi-shard groups are stored exactly once, across concurrent shard splits and a
 /// crash of all nodes.
 #[test]
+#[ignore = "full tier: slow"]
 fn batches_for_many_shards_survive_splits_and_kills() {
     const BATCH: u64 = 50;
     let (mut nodes, _) = three_of(Nodes::new(3));
@@ -119,6 +120,7 @@ fn a_merge_is_cancelled_when_a_node_is_down() {
 }
 
 #[test]
+#[ignore = "full tier: slow"]
 fn a_small_cold_shard_is_merged_automatically() {
     let config = "[cluster]\nsplit_bytes = 1000000\nmerge_after_ms = 1000\n";
     let (nodes, _) = three_of(Nodes::with_config(3, config));

@@ -72,6 +72,7 @@ fn a_replaced_node_hands_over_its_vote_and_its_replicas() {
 }
 
 #[test]
+#[ignore = "full tier: slow"]
 fn games_and_topics_gain_replicas_after_the_cluster_grows() {
     let mut nodes = Nodes::new(3);
     let addr = nodes.grpc(0);

@@ -124,6 +124,7 @@ fn a_cancelled_query_ends_on_the_other_nodes_too() {
 
 /// Unmaterialized events are aggregated on the node that stores them, so only rollup cells cross the network.
 #[test]
+#[ignore = "full tier: slow"]
 fn a_remote_rollup_read_transfers_cells_instead_of_events() {
     let (nodes, gateway) = cluster_with_remote_game();
     run_sql(

@@ -47,6 +47,7 @@ fn gold(game: &str, addr: &str, players: &[&str]) -> Vec<String> {
 /// The cluster finds a single node that changes address. If all addresses change at once, `--join` supplies the new
 /// ones.
 #[test]
+#[ignore = "full tier: slow"]
 fn nodes_are_found_after_their_addresses_change() {
     let mut nodes = Nodes::formed(3);
     galoo(&["game", "create", "g", "--shards", "3", "--addr", &nodes.grpc(0)]).expect("created");
@@ -84,6 +85,7 @@ fn lines(arguments: &[&str]) -> usize {
 
 /// Every node serves reads and writes of players and entire games, even if no node stores all of a game's shards.
 #[test]
+#[ignore = "full tier: slow"]
 fn games_are_served_by_nodes_that_do_not_hold_them() {
     let mut nodes = Nodes::formed(5);
     let addrs = nodes.addrs();

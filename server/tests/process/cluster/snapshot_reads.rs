@@ -176,6 +176,7 @@ fn queries_and_scans_see_one_instant() {
 }
 
 #[test]
+#[ignore = "full tier: slow"]
 fn exports_see_one_instant_and_the_past_is_repeatable() {
     let nodes = skewed_nodes();
     while_writing(&nodes, |written| {
@@ -238,6 +239,7 @@ fn repeatable_read_holds_one_snapshot_and_rollback_warns_of_ddl() {
 
 /// No node has every shard, and the replicas keep moving.
 #[test]
+#[ignore = "full tier: slow"]
 fn queries_succeed_while_replicas_move() {
     let mut nodes = Nodes::with_config(5, CONFIG);
     done(nodes.form());

@@ -133,6 +133,7 @@ fn shards_are_split_while_players_are_written_and_read() {
 
 /// Co-located shards share a leader and replicas. They move together, but split individually.
 #[test]
+#[ignore = "full tier: slow"]
 fn shards_of_a_group_are_co_located_and_move_together() {
     let mut nodes = Nodes::formed(4);
     let addr = nodes.grpc(0);

@@ -1,5 +1,7 @@
 //! The command line still accepts the released subcommands, flags and variables, and prints the released JSON keys.
 
+use std::collections::HashMap;
+
 use super::{deployment::Deployment, release::Release, source, transcript};
 use crate::support;
 
@@ -13,25 +15,53 @@ fn help(command_line: &str) -> Option<String> {
     output.status.success().then(|| String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
+/// Returns the recorded command lines that the parser rejects.
+///
+/// A process for each line would take minutes. The flags of a subcommand are therefore tried together, and one by one
+/// only if that fails.
+fn rejected(lines: &[String]) -> Vec<&str> {
+    // The values of an enumerated flag go into different batches, because a flag may occur only once.
+    let mut occurrences: HashMap<&str, usize> = HashMap::new();
+    let mut batches: HashMap<(&str, usize), Vec<&str>> = HashMap::new();
+    for line in lines {
+        // The parser stops at `--help` and `--version`, so the flags after them would not be tested.
+        let is_flag = |(_, flag): &(&str, &str)| !["help", "version"].contains(flag);
+        let command = line.split_once(" --").filter(is_flag).map_or(line.as_str(), |(command, _)| command);
+        let without_value = line.split_once('=').map_or(line.as_str(), |(start, _)| start);
+        let occurrence = occurrences.entry(without_value).or_default();
+        batches.entry((command, *occurrence)).or_default().push(line);
+        *occurrence += 1;
+    }
+    batches.retain(|(command, _), batch| {
+        let flags: String = batch.iter().map(|line| &line[command.len()..]).collect();
+        help(&format!("{command}{flags}")).is_none()
+    });
+    batches.into_values().flatten().filter(|line| help(line).is_none()).collect()
+}
+
 #[test]
 fn released_subcommands_and_flags_are_accepted() {
     for invalid in ["galoo no-such-command", "galoo scan --no-such-flag", "galoo scan --limit", "galoo scan --json=1"] {
-        assert!(help(invalid).is_none(), "--help hides the error in `{invalid}`, so this test would miss a removal");
+        let lines = ["galoo scan --game=1".to_owned(), invalid.to_owned(), "galoo scan --addr=1".to_owned()];
+        assert_eq!(rejected(&lines), [invalid], "this test would miss a removal");
     }
     for release in Release::all() {
-        let rejected = release.surface("cli").into_iter().filter(|line| help(line).is_none());
-        release.assert_compatible(&rejected.map(|line| format!("no longer accepted: {line}")).collect::<Vec<_>>());
+        let lines = release.surface("cli");
+        let regressions: Vec<_> = rejected(&lines).iter().map(|line| format!("no longer accepted: {line}")).collect();
+        release.assert_compatible(&regressions);
     }
 }
 
 #[test]
 fn released_environment_variables_are_read() {
     let files = source::product_files();
-    let is_read = |line: &str| match line.split_once(' ') {
-        Some((variable, command)) => help(command).is_some_and(|help| {
+    let mut helps: HashMap<String, String> = HashMap::new();
+    let mut is_read = |line: &str| match line.split_once(' ') {
+        Some((variable, command)) => {
+            let help = helps.entry(command.to_owned()).or_insert_with(|| help(command).unwrap_or_default());
             help.split(|character: char| !character.is_ascii_alphanumeric() && character != '_')
                 .any(|word| word == variable)
-        }),
+        }
         None => source::has_literals(&files, &[line]),
     };
     for release in Release::all() {

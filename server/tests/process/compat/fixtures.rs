@@ -58,6 +58,7 @@ fn released_standalone_data_opens_and_accepts_writes() {
 }
 
 #[test]
+#[ignore = "full tier: slow"]
 fn released_cluster_data_opens_and_accepts_writes() {
     for release in Release::all() {
         upgrade(&release, "cluster");
@@ -70,6 +71,7 @@ fn released_standalone_features_work_and_restore() {
 }
 
 #[test]
+#[ignore = "full tier: slow"]
 fn released_cluster_features_work_and_restore() {
     replay_features("cluster-features");
 }

@@ -51,6 +51,7 @@ fn released_items_of_the_go_sdk_are_unchanged() {
 }
 
 #[test]
+#[ignore = "full tier: slow"]
 fn removals_fail_and_additions_pass() {
     run_script("../../tools/release/test_interfaces.py", "import tomllib", &[]);
 }

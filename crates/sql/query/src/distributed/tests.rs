@@ -188,6 +188,7 @@ const NOT_BY_PLAYER: [&str; 22] = [
 ];
 
 #[tokio::test]
+#[ignore = "full tier: slow"]
 async fn queries_about_players_have_the_same_results_on_two_nodes() {
     for partitions in [1, 2, 3] {
         let TwoNodeFixture { local, distributed, engines: _engines } = TwoNodeFixture::new(partitions).await;
