@@ -106,7 +106,16 @@ impl<'a> Run<'a> {
         fs::create_dir(&scratch)?;
         let game = format!("jepsen_{}", SystemTime::now().duration_since(UNIX_EPOCH)?.as_micros());
         let (kafka, redis) = (options.kafka.clone(), options.redis.clone());
-        let mut target = Target { nodes: Vec::new(), kafka, redis, game, scratch, credentials: None };
+        let mut target = Target {
+            nodes: Vec::new(),
+            kafka,
+            redis,
+            game,
+            scratch,
+            credentials: None,
+            clients: options.clients(),
+            shared_clients: Arc::default(),
+        };
         let nodes = match &options.against {
             Some(addresses) => {
                 let status = Client::connect(addresses).await?.status().await?;
@@ -141,7 +150,7 @@ impl<'a> Run<'a> {
         let Self { options, workload, target, nodes, recorder, rounds, anomalies } = self;
         let seed = options.shared.seed;
         let recovery = options.shared.recovery;
-        let clients = usize::from(options.clients);
+        let clients = usize::from(options.clients());
         let setup = timeout(recovery, workload.setup(target)).await.context("the workload's setup timed out")?;
         setup.context("the workload's setup failed")?;
         let mut tasks = JoinSet::new();

@@ -13,15 +13,15 @@ use humantime::format_duration;
 
 use super::fault::{Fault, Selection};
 
-/// The default of `--clients`.
-const CLIENTS: u8 = 6;
-
 /// The options of both a run and a suite.
 #[derive(Args, Clone)]
 pub(super) struct Shared {
     /// How long a run starts new faults, from 1s to 1h; it continues until each listed fault has been injected
     #[arg(long, default_value = "60s", value_parser = duration)]
     pub(super) time: Duration,
+    /// The number of concurrent clients, from 4 to 128 [default: 6 to 64, depending on the workload]
+    #[arg(long, value_parser = value_parser!(u8).range(4..=128))]
+    clients: Option<u8>,
     /// The seed of the faults and operations
     #[arg(long, default_value_t = 1)]
     pub(super) seed: u64,
@@ -51,9 +51,6 @@ pub struct Options {
     /// The number of nodes, from 3 to 5
     #[arg(long, default_value_t = 3, value_parser = value_parser!(u8).range(3..=5))]
     pub(super) nodes: u8,
-    /// The number of concurrent clients, from 4 to 32
-    #[arg(long, default_value_t = CLIENTS, value_parser = value_parser!(u8).range(4..=32))]
-    pub(super) clients: u8,
     #[command(flatten)]
     pub(super) shared: Shared,
     /// Run the nodes in secure mode, and encrypt their backups and cold segments; the clients use an API key
@@ -105,20 +102,12 @@ impl Options {
     /// Returns the options of a run on new nodes, with defaults for the rest.
     pub(super) fn new(workload: &'static Definition, nemesis: Selection, nodes: u8, shared: Shared) -> Self {
         let (secure, cold, latency_ms, ignore_syncs, against, kafka, redis) = Default::default();
-        Self {
-            workload,
-            nemesis,
-            nodes,
-            clients: CLIENTS,
-            shared,
-            secure,
-            cold,
-            latency_ms,
-            ignore_syncs,
-            against,
-            kafka,
-            redis,
-        }
+        Self { workload, nemesis, nodes, shared, secure, cold, latency_ms, ignore_syncs, against, kafka, redis }
+    }
+
+    /// Returns the number of concurrent clients.
+    pub(super) fn clients(&self) -> u8 {
+        self.shared.clients.unwrap_or(self.workload.clients)
     }
 
     /// Returns an error if the workload, the faults and the cluster do not fit together.
@@ -150,13 +139,13 @@ impl Options {
 
     /// Returns the shell command that repeats this run into a new directory.
     pub(super) fn replay(&self) -> String {
-        let Shared { time, seed, binary, previous, recovery, out: _ } = &self.shared;
+        let Shared { time, seed, binary, previous, recovery, clients: _, out: _ } = &self.shared;
         let path = |path: &Option<PathBuf>| path.as_ref().map(|path| path.display().to_string());
         let flags = [
             ("workload", Some(self.workload.name.to_owned())),
             ("nemesis", self.against.is_none().then(|| self.nemesis.to_string())),
             ("nodes", self.against.is_none().then(|| self.nodes.to_string())),
-            ("clients", Some(self.clients.to_string())),
+            ("clients", Some(self.clients().to_string())),
             ("time", Some(format_duration(*time).to_string().replace(' ', ""))),
             ("recovery", Some(format_duration(*recovery).to_string().replace(' ', ""))),
             ("seed", Some(seed.to_string())),

@@ -18,6 +18,10 @@ fn run(arguments: &str, code: i32) -> Run {
     let dir = tempfile::tempdir().expect("a directory");
     let mut command = Command::new(env!("CARGO_BIN_EXE_galoo-jepsen"));
     command.arg("run").args(shlex::split(arguments).expect("balanced quotes")).arg("--out").arg(dir.path());
+    // Other tests share the machine, so the load stays light.
+    if !arguments.contains("--clients") {
+        command.args(["--clients", "6"]);
+    }
     let output = command.args(["--seed", &tier::seed(1).to_string()]).output().expect("runs");
     let printed = String::from_utf8_lossy(&[output.stderr, output.stdout].concat()).into_owned();
     assert_eq!(output.status.code(), Some(code), "{printed}\nresults: {}", dir.keep().display());

@@ -30,6 +30,7 @@ pub(crate) const DEFINITION: Definition = Definition {
     summary: "Indexes equal the rows, no unique value is held twice, and replaying the change stream gives the state",
     requires: Requirement::CurrentVersion,
     stores_events: false,
+    clients: 6,
     // A client looks a name up only after it was refused.
     essential: &["mutate", "keyed", "transact", "lookup", "page", "forget", "poll", "final-read"],
     create: || Box::new(Accounts::new()),

@@ -29,6 +29,7 @@ pub(crate) const DEFINITION: Definition = Definition {
     summary: "Scheduled backups succeed, and a restore to a time of the log archive is a consistent, complete cut",
     requires: Requirement::OwnCluster,
     stores_events: true,
+    clients: 6,
     essential: &["write", "scheduled-backup", "restore"],
     create: || Box::<Archive>::default(),
 };

@@ -20,6 +20,7 @@ pub(crate) const DEFINITION: Definition = Definition {
     summary: "A restored backup is a consistent cut with every write that was acknowledged before it began",
     requires: Requirement::OwnCluster,
     stores_events: true,
+    clients: 6,
     essential: &["write", "start-backup", "restore"],
     create: || Box::<Backup>::default(),
 };

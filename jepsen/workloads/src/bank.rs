@@ -30,6 +30,7 @@ pub(crate) const DEFINITION: Definition = Definition {
     summary: "Every SQL snapshot conserves gold, and no acknowledged transfer is lost or applied twice",
     requires: Requirement::CurrentVersion,
     stores_events: true,
+    clients: 6,
     essential: &["transfer", "read", "audit"],
     create: || Box::new(Bank::new(Economy { players: 8, endowment: &[100] }, |rng| vec![(0, rng.within(1, 10))])),
 };

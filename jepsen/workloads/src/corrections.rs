@@ -43,6 +43,7 @@ pub(crate) const DEFINITION: Definition = Definition {
     summary: "Aliases move each event exactly once, deleted events never return, and rollups follow both",
     requires: Requirement::CurrentVersion,
     stores_events: true,
+    clients: 6,
     essential: &["append", "alias", "delete", "forget", "read", "scan", "poll", "rollup", "verify"],
     create: || Box::<Corrections>::default(),
 };

@@ -22,6 +22,7 @@ pub(crate) const DEFINITION: Definition = Definition {
     summary: "A forgotten player's state and events never reappear, and other players lose nothing",
     requires: Requirement::None,
     stores_events: true,
+    clients: 6,
     essential: &["write", "forget", "read-state", "read-events"],
     create: || Box::<Erasure>::default(),
 };

@@ -18,6 +18,7 @@ pub(crate) const DEFINITION: Definition = Definition {
     summary: "Records are stored once at consecutive offsets, and a group's committed offsets never go back",
     requires: Requirement::Kafka,
     stores_events: false,
+    clients: 32,
     essential: &["append", "join", "heartbeat", "poll", "commit", "committed", "scan"],
     create: || Box::new(Kafka),
 };

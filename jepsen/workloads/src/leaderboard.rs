@@ -18,6 +18,7 @@ pub(crate) const DEFINITION: Definition = Definition {
     summary: "A top list ranks the best scores at one instant, including every acknowledged score",
     requires: Requirement::CurrentVersion,
     stores_events: false,
+    clients: 32,
     essential: &["write", "top"],
     create: || Box::new(Scores::default()),
 };

@@ -96,11 +96,16 @@ pub struct Definition {
     pub requires: Requirement,
     /// Whether the clients store events, which are the only data that moves to cold storage.
     pub stores_events: bool,
+    /// The default of `--clients`. It is low where further clients would mostly add SQL scans or conflicts.
+    pub clients: u8,
     /// The operations that must each succeed at least once, because the check would otherwise be vacuous.
     pub essential: &'static [&'static str],
     /// Creates the state of one run.
     pub create: fn() -> Box<dyn Workload>,
 }
+
+/// The operations that only maintain a client's session or clean up. No checker examines them.
+pub const UNCHECKED_OPERATIONS: &[&str] = &["register", "join", "heartbeat", "leave", "drop-copy"];
 
 /// All workloads.
 pub const WORKLOADS: &[Definition] = &[

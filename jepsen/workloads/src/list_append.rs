@@ -21,12 +21,13 @@ pub(crate) const DEFINITION: Definition = Definition {
     summary: "Transactions that read and append to several players are strictly serializable",
     requires: Requirement::CurrentVersion,
     stores_events: false,
+    clients: 48,
     essential: &["transact", "read"],
     create: || Box::new(Lists::default()),
 };
 
 const QUALIFIER: &str = "list";
-/// The number of keys in use at one time.
+/// The number of keys in use at one time, before [`Target::scale_keys`].
 const KEYS: u64 = 10;
 /// The number of transactions after which the oldest key is replaced. A list reaches about this length.
 const ROTATION_TRANSACTIONS: u64 = 12;
@@ -42,13 +43,13 @@ struct Lists {
 }
 
 impl Lists {
-    fn draw(&self, rng: &mut Rng) -> Transaction {
+    fn draw(&self, target: &Target, rng: &mut Rng) -> Transaction {
         let number = self.begun.fetch_add(1, Ordering::Relaxed);
         let (reads, appends) = *rng.pick(&[(1, 0), (4, 0), (0, 1), (0, 3), (1, 1), (2, 1), (2, 2)]);
         let mut keys = |count: usize| {
             let mut keys = Vec::new();
             while keys.len() < count {
-                let key = number / ROTATION_TRANSACTIONS + rng.next_below(KEYS);
+                let key = number / ROTATION_TRANSACTIONS + rng.next_below(target.scale_keys(KEYS));
                 if !keys.contains(&key) {
                     keys.push(key);
                 }
@@ -68,7 +69,7 @@ impl Workload for Lists {
     async fn client(&self, target: &Target, process: &mut Process) {
         let mut session = Session::new(target, process.id);
         while process.proceed().await {
-            let input = self.draw(&mut process.rng);
+            let input = self.draw(target, &mut process.rng);
             let f = if input.appends.is_empty() { "read" } else { "transact" };
             let _ = process.call(f, &input, run(&mut session, &target.game, &input)).await;
         }
@@ -76,7 +77,8 @@ impl Workload for Lists {
 
     async fn finish(&self, target: &Target, process: &mut Process) -> Result<()> {
         let mut session = Session::at_random_node(target, process);
-        let keys: Vec<u64> = (0..self.begun.load(Ordering::Relaxed) / ROTATION_TRANSACTIONS + KEYS).collect();
+        let end = self.begun.load(Ordering::Relaxed) / ROTATION_TRANSACTIONS + target.scale_keys(KEYS);
+        let keys: Vec<u64> = (0..end).collect();
         for keys in keys.chunks(FINAL_READ_KEYS) {
             let input = Transaction { reads: keys.to_vec(), appends: Vec::new() };
             process.call("read", &input, run(&mut session, &target.game, &input)).await.map_err(Failure::into_error)?;

@@ -34,6 +34,7 @@ pub(crate) const DEFINITION: Definition = Definition {
     summary: "Appended events are stored and delivered exactly once, in order",
     requires: Requirement::None,
     stores_events: true,
+    clients: 64,
     essential: &["append", "poll", "scan"],
     create: || Box::<Log>::default(),
 };

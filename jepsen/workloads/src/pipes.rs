@@ -21,6 +21,7 @@ pub(crate) const DEFINITION: Definition = Definition {
     summary: "Sinks to a topic and to files, and a source from that topic, deliver each event exactly once",
     requires: Requirement::OwnCluster,
     stores_events: true,
+    clients: 6,
     essential: &["write", "read-events", "read-loaded", "read-files"],
     create: || Box::<Pipes>::default(),
 };

@@ -11,10 +11,12 @@ pub(crate) const DEFINITION: Definition = Definition {
     summary: "Redis INCR and GET are linearizable, and no increment is lost or applied twice",
     requires: Requirement::Redis,
     stores_events: false,
+    clients: 64,
     essential: &["increment", "read"],
     create: || Box::new(Counters),
 };
 
+/// The number of counters, before [`Target::scale_keys`].
 const KEYS: u64 = 8;
 
 struct Counters;
@@ -30,7 +32,7 @@ impl Workload for Counters {
         let mut client = RedisSession::new(target, process.id);
         while process.proceed().await {
             let (f, command) = *process.rng.pick(&[("increment", "INCR"), ("read", "GET")]);
-            let key = process.rng.next_below(KEYS);
+            let key = process.rng.next_below(target.scale_keys(KEYS));
             let _ = process.call(f, key, send(&mut client, command, key)).await;
         }
     }
@@ -38,7 +40,7 @@ impl Workload for Counters {
     async fn finish(&self, target: &Target, process: &mut Process) -> Result<()> {
         let next_listener = process.rng.next_below(target.redis.len() as u64) as usize;
         let mut client = RedisSession::new(target, next_listener);
-        for key in 0..KEYS {
+        for key in 0..target.scale_keys(KEYS) {
             process.call("read", key, send(&mut client, "GET", key)).await.map_err(Failure::into_error)?;
         }
         Ok(())
@@ -51,7 +53,7 @@ impl Workload for Counters {
     async fn teardown(&self, target: &Target) -> Result<()> {
         ensure!(!target.redis.is_empty(), "the workload needs the address of a Redis listener");
         let mut client = RedisSession::new(target, 0);
-        for key in 0..KEYS {
+        for key in 0..target.scale_keys(KEYS) {
             while let Err(failure) = send(&mut client, "DEL", key).await {
                 // A deletion with an unknown outcome could still reset a counter, so it is not retried.
                 if matches!(failure, Failure::Unknown(_)) || client.next_listener >= target.redis.len() {

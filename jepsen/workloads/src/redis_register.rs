@@ -20,14 +20,15 @@ pub(crate) const DEFINITION: Definition = Definition {
     summary: "Redis SET, GET and transactions with WATCH are linearizable",
     requires: Requirement::Redis,
     stores_events: false,
+    clients: 64,
     essential: &["read", "write", "cas"],
     create: || Box::new(Strings::default()),
 };
 
-/// The number of keys in use at one time.
+/// The number of keys in use at one time, before [`Target::scale_keys`].
 const KEYS: u64 = 8;
-/// The number of operations after which all keys are replaced, which bounds the checker's search.
-const ROTATION_OPERATIONS: u64 = 1_600;
+/// The mean number of operations on a key before all keys are replaced, which bounds the checker's search.
+const OPERATIONS_PER_KEY: u64 = 200;
 
 #[derive(Default)]
 struct Strings {
@@ -41,8 +42,9 @@ fn name(target: &Target, key: u64) -> String {
 }
 
 impl Strings {
-    fn keys(&self) -> std::ops::Range<u64> {
-        0..(self.begun.load(Ordering::Relaxed) / ROTATION_OPERATIONS + 1) * KEYS
+    fn keys(&self, target: &Target) -> std::ops::Range<u64> {
+        let keys = target.scale_keys(KEYS);
+        0..(self.begun.load(Ordering::Relaxed) / (OPERATIONS_PER_KEY * keys) + 1) * keys
     }
 }
 
@@ -55,6 +57,7 @@ impl Workload for Strings {
 
     async fn client(&self, target: &Target, process: &mut Process) {
         let mut session = RedisSession::new(target, process.id);
+        let keys = target.scale_keys(KEYS);
         let mut key = 0;
         let mut last_value = None;
         while process.proceed().await {
@@ -62,7 +65,7 @@ impl Workload for Strings {
             let f = *process.rng.pick(&["read", "read", "write", "write", "cas"]);
             // A compare-and-set uses the previous operation's key and value, so that it often succeeds.
             if f != "cas" {
-                key = number / ROTATION_OPERATIONS * KEYS + process.rng.next_below(KEYS);
+                key = number / (OPERATIONS_PER_KEY * keys) * keys + process.rng.next_below(keys);
             }
             let input =
                 Input { key, from: last_value.filter(|_| f == "cas"), to: (f != "read").then_some(number as i64) };
@@ -73,7 +76,7 @@ impl Workload for Strings {
 
     async fn finish(&self, target: &Target, process: &mut Process) -> Result<()> {
         let mut session = RedisSession::new(target, process.rng.next_below(target.redis.len() as u64) as usize);
-        for key in self.keys() {
+        for key in self.keys(target) {
             let input = Input { key, from: None, to: None };
             process.call("read", input, run(&mut session, "read", input)).await.map_err(Failure::into_error)?;
         }
@@ -87,7 +90,7 @@ impl Workload for Strings {
     async fn teardown(&self, target: &Target) -> Result<()> {
         ensure!(!target.redis.is_empty(), "the workload needs the address of a Redis listener");
         let mut session = RedisSession::new(target, 0);
-        for key in self.keys() {
+        for key in self.keys(target) {
             while let Err(failure) = session.query::<()>(cmd("DEL").arg(name(target, key))).await {
                 // A deletion with an unknown outcome could still remove a later value, so it is not retried.
                 if matches!(failure, Failure::Unknown(_)) || session.next_listener >= target.redis.len() {

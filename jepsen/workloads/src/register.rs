@@ -31,14 +31,15 @@ pub(crate) const DEFINITION: Definition = Definition {
     summary: "Reads, writes and compare-and-set operations on one player are linearizable",
     requires: Requirement::None,
     stores_events: false,
+    clients: 64,
     essential: &["read", "write", "cas"],
     create: || Box::new(Registers::default()),
 };
 
-/// The number of keys in use at one time.
+/// The number of keys in use at one time, before [`Target::scale_keys`].
 const KEYS: u64 = 8;
-/// The number of operations after which all keys are replaced, which bounds the checker's search.
-const ROTATION_OPERATIONS: u64 = 1_600;
+/// The mean number of operations on a key before all keys are replaced, which bounds the checker's search.
+const OPERATIONS_PER_KEY: u64 = 200;
 /// A short timeout lets a client of an isolated node try several shards during one fault.
 const PINNED_TIMEOUT: Duration = Duration::from_millis(500);
 
@@ -60,13 +61,14 @@ impl Workload for Registers {
             Ok(endpoint) if process.id % 2 == 1 => Route::Pinned(DataClient::new(endpoint.connect_lazy())),
             _ => Route::Library(Box::new(Session::new(target, node))),
         };
+        let keys = target.scale_keys(KEYS);
         let (mut key, mut last_value) = (0, None);
         while process.proceed().await {
             let number = self.begun.fetch_add(1, Ordering::Relaxed);
             let f = *process.rng.pick(&["read", "read", "write", "cas"]);
             // A compare-and-set uses the previous operation's key and value, so that it often succeeds.
             if f != "cas" {
-                key = number / ROTATION_OPERATIONS * KEYS + process.rng.next_below(KEYS);
+                key = number / (OPERATIONS_PER_KEY * keys) * keys + process.rng.next_below(keys);
             }
             let input =
                 Input { key, from: last_value.filter(|_| f == "cas"), to: (f != "read").then_some(number as i64) };
@@ -82,7 +84,8 @@ impl Workload for Registers {
 
     async fn finish(&self, target: &Target, process: &mut Process) -> Result<()> {
         let mut route = Route::Library(Box::new(Session::new(target, process.id)));
-        for key in 0..(self.begun.load(Ordering::Relaxed) / ROTATION_OPERATIONS + 1) * KEYS {
+        let keys = target.scale_keys(KEYS);
+        for key in 0..(self.begun.load(Ordering::Relaxed) / (OPERATIONS_PER_KEY * keys) + 1) * keys {
             let read = route.get(cell::get(&target.game, key));
             process.call("read", Input { key, from: None, to: None }, read).await.map_err(Failure::into_error)?;
         }

@@ -23,6 +23,7 @@ pub(crate) const DEFINITION: Definition = Definition {
     summary: "A rollup equals the raw events and the acknowledged appends, however late the events are",
     requires: Requirement::None,
     stores_events: true,
+    clients: 6,
     essential: &["write", "read-hourly", "read-daily", "read-raw"],
     create: || Box::new(Rollup { today: now_ms().cast_unsigned() / DAY_MS }),
 };

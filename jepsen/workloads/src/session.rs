@@ -32,7 +32,8 @@ impl Session {
         if let Some(client) = &self.client {
             return Ok(client.clone());
         }
-        let client = self.target.client(self.first_node).await.map_err(|error| Failure::Definite(error.to_string()))?;
+        let connected = self.target.shared_client(self.first_node).await;
+        let client = connected.map_err(|error| Failure::Definite(error.to_string()))?;
         Ok(self.client.insert(client).clone())
     }
 

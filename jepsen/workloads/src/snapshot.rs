@@ -18,6 +18,7 @@ pub(crate) const DEFINITION: Definition = Definition {
     summary: "A SQL read that contains a write contains all writes acknowledged before that write began",
     requires: Requirement::None,
     stores_events: true,
+    clients: 6,
     essential: &["write", "read"],
     create: || Box::new(Snapshot),
 };

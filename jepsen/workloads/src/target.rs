@@ -1,6 +1,6 @@
 //! The cluster under test, as its clients see it.
 
-use std::{path::PathBuf, time::Duration};
+use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use anyhow::{Result, anyhow};
 use galoo_client::Client;
@@ -8,6 +8,7 @@ use galoo_proto::{
     data::MutateRequest,
     value::{Mutation, mutation::Change},
 };
+use tokio::sync::OnceCell;
 
 use crate::Credentials;
 
@@ -16,6 +17,8 @@ pub const PROBE_FAMILY: &str = "probe";
 
 /// The time for which the client library retries a request. It is below the timeout of an operation.
 const RETRY_DEADLINE: Duration = Duration::from_secs(3);
+/// The number of clients for which a workload's own count of keys is chosen.
+const CLIENTS_PER_KEY_SET: u64 = 6;
 
 /// The addresses of one node.
 #[derive(Clone, Debug)]
@@ -27,7 +30,7 @@ pub struct Endpoint {
 }
 
 /// The addresses of a cluster and the names that a run may use in it.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct Target {
     /// The nodes. Any of them may be down.
     pub nodes: Vec<Endpoint>,
@@ -41,6 +44,10 @@ pub struct Target {
     pub scratch: PathBuf,
     /// Present if the cluster runs in secure mode.
     pub credentials: Option<Credentials>,
+    /// The number of concurrent clients.
+    pub clients: u8,
+    /// The handles that [`Target::shared_client`] has connected, by their first node. Start with the default.
+    pub shared_clients: Arc<[OnceCell<Client>; 5]>,
 }
 
 impl Target {
@@ -49,6 +56,18 @@ impl Target {
         let mut addresses: Vec<_> = self.nodes.iter().map(|node| node.grpc.as_str()).collect();
         addresses.rotate_left(first % self.nodes.len());
         Ok(self.connect(&addresses.join(",")).await?.with_deadline(RETRY_DEADLINE))
+    }
+
+    /// Like [`Target::client`], but callers with the same first node share connections, as the tasks of a backend do.
+    /// The library batches their concurrent calls.
+    pub async fn shared_client(&self, first: usize) -> galoo_client::Result<Client> {
+        let node = first % self.nodes.len().min(self.shared_clients.len());
+        self.shared_clients[node].get_or_try_init(|| self.client(node)).await.cloned()
+    }
+
+    /// Scales a number of keys with the clients, so that the contention for a key and the cost of its check stay level.
+    pub fn scale_keys(&self, keys: u64) -> u64 {
+        keys * u64::from(self.clients).div_ceil(CLIENTS_PER_KEY_SET)
     }
 
     /// Connects the client library with `addresses`.

@@ -54,7 +54,7 @@ impl Writer {
         let (id, mut writer) = (process.id, None);
         while writer.is_none() && process.proceed().await {
             let register = async {
-                let client = target.client(id).await?;
+                let client = target.shared_client(id).await?;
                 let producer = Producer::register(&client, &target.game, &format!("writer{id}")).await?;
                 writer = Some(Self { client, game: target.game.clone(), producer, batches: 0 });
                 Ok(())
