@@ -15,14 +15,12 @@ use galoo_checkers::{
     history::Operation,
     registers::{self, Input},
 };
+use galoo_client::NodeChannel;
 use galoo_proto::{
     command::Rejection,
     data::{GetRequest, MutateRequest, data_client::DataClient, mutate_response},
 };
-use tonic::{
-    Status,
-    transport::{Channel, Endpoint},
-};
+use tonic::Status;
 
 use crate::{Definition, Failure, Process, Requirement, Target, Workload, cell, session::Session};
 
@@ -57,10 +55,9 @@ impl Workload for Registers {
 
     async fn client(&self, target: &Target, process: &mut Process) {
         let node = process.id / 2 % target.nodes.len();
-        let mut route = match Endpoint::from_shared(format!("http://{}", target.nodes[node].grpc)) {
-            Ok(endpoint) if process.id % 2 == 1 => Route::Pinned(DataClient::new(endpoint.connect_lazy())),
-            _ => Route::Library(Box::new(Session::new(target, node))),
-        };
+        // No fault has begun yet, so only a node of an existing cluster can be down.
+        let pinned = if process.id % 2 == 1 { Route::pin(target, node).await } else { None };
+        let mut route = pinned.unwrap_or_else(|| Route::Library(Box::new(Session::new(target, node))));
         let keys = target.scale_keys(KEYS);
         let (mut key, mut last_value) = (0, None);
         while process.proceed().await {
@@ -99,10 +96,16 @@ impl Workload for Registers {
 
 enum Route {
     Library(Box<Session>),
-    Pinned(DataClient<Channel>),
+    Pinned(Box<DataClient<NodeChannel>>),
 }
 
 impl Route {
+    /// Connects to one node with the run's credentials. Returns `None` if the node is unreachable.
+    async fn pin(target: &Target, node: usize) -> Option<Self> {
+        let client = target.connect(&target.nodes[node].grpc).await.ok()?;
+        Some(Self::Pinned(Box::new(DataClient::new(client.channel().ok()?))))
+    }
+
     /// Returns the value that a read or a compare-and-set found, or `None` for a write.
     async fn run(&mut self, game: &str, f: &str, Input { key, from, to }: Input) -> Result<Option<i64>, Failure> {
         let request = match to {
