@@ -62,7 +62,7 @@ impl Target {
     /// The library batches their concurrent calls.
     pub async fn shared_client(&self, first: usize) -> galoo_client::Result<Client> {
         let node = first % self.nodes.len().min(self.shared_clients.len());
-        self.shared_clients[node].get_or_try_init(|| self.client(node)).await.cloned()
+        self.shared_clients[node].get_or_try_init(|| Box::pin(self.client(node))).await.cloned()
     }
 
     /// Scales a number of keys with the clients, so that the contention for a key and the cost of its check stay level.
