@@ -35,7 +35,8 @@ const FAILURES_SHOWN_MAX: u64 = 5;
 enum Command {
     /// Run a workload on real nodes under faults; exit with code 1 after an anomaly, or 3 if the run cannot complete
     Run(chaos::Options),
-    /// Run each fault alone, and each workload under mixed faults; exit with code 1 unless all runs pass
+    /// Run each fault alone, and each workload under mixed faults, or only mixed faults for --minutes; exit with
+    /// code 1 unless all runs pass
     Suite(chaos::Suite),
     /// Simulate a cluster with faults for each seed; exit with code 1 if an invariant is violated
     Sim(Sim),

@@ -12,6 +12,7 @@ use std::{
 };
 
 use anyhow::Result;
+use galoo_chaos_workloads::UNCHECKED_OPERATIONS;
 use galoo_checkers::{Anomaly, history::Operation};
 use serde::Serialize;
 
@@ -30,8 +31,10 @@ pub struct Summary {
     pub(super) duration_ns: u64,
     pub(super) operations: usize,
     pub(super) succeeded: usize,
-    failed: usize,
-    unknown: usize,
+    /// The successful operations that the workload's checker examined.
+    pub(super) checked: usize,
+    pub(super) failed: usize,
+    pub(super) unknown: usize,
     pub(super) rounds: Vec<Round>,
     pub(super) anomaly_count: usize,
     anomalies: Vec<Anomaly>,
@@ -63,6 +66,8 @@ impl Summary {
             }
         }
         let succeeded = history.iter().filter_map(Operation::output).count();
+        let examined = history.iter().filter(|operation| !UNCHECKED_OPERATIONS.contains(&operation.f.as_str()));
+        let checked = examined.filter_map(Operation::output).count();
         let failed = history.iter().filter(|operation| operation.failed()).count();
         let ends = history.iter().map(|operation| operation.ended_ns).chain(rounds.iter().map(|round| round.healed_ns));
         Self {
@@ -73,6 +78,7 @@ impl Summary {
             duration_ns: ends.max().unwrap_or_default(),
             operations: history.len(),
             succeeded,
+            checked,
             failed,
             unknown: history.len() - succeeded - failed,
             rounds,
@@ -107,9 +113,12 @@ impl Summary {
     }
 
     fn counts(&self) -> String {
-        let Self { operations, succeeded, failed, unknown, anomaly_count, .. } = self;
+        let Self { operations, succeeded, checked, failed, unknown, anomaly_count, .. } = self;
         let outcomes = format!("{succeeded} succeeded, {failed} failed, {unknown} unknown");
-        format!("operations: {operations} ({outcomes}), faults: {}, anomalies: {anomaly_count}", self.faults())
+        let faults = self.faults();
+        format!(
+            "operations: {operations} ({outcomes}), checked: {checked}, faults: {faults}, anomalies: {anomaly_count}"
+        )
     }
 
     fn title(&self) -> String {
@@ -140,6 +149,27 @@ mod tests {
     fn parse(line: &str) -> Options {
         let words = shlex::split(line).unwrap().into_iter().skip(1);
         Options::from_arg_matches(&Options::augment_args(Command::new("run")).get_matches_from(words)).unwrap()
+    }
+
+    #[test]
+    fn only_successful_operations_that_a_checker_examines_count_as_checked() {
+        let history = [
+            ("register", Outcome::Ok(0.into())),
+            ("append", Outcome::Ok(0.into())),
+            ("append", Outcome::Fail(String::new())),
+            ("poll", Outcome::Unknown(String::new())),
+        ];
+        let history = history.map(|(f, outcome)| Operation {
+            process: 0,
+            f: f.into(),
+            input: 0.into(),
+            began_ns: 0,
+            ended_ns: 0,
+            outcome,
+        });
+        let options = parse("galoo-jepsen run --workload log");
+        let summary = Summary::new(&options, PathBuf::new(), &history, Vec::new(), Vec::new());
+        assert_eq!((summary.succeeded, summary.checked, summary.failed, summary.unknown), (2, 1, 1, 1));
     }
 
     #[test]

@@ -1,10 +1,16 @@
 //! The covering set: each fault alone, and each workload under mixed faults on three to five nodes.
+//!
+//! `--minutes` replaces it with as many mixed runs as fit into that time.
 
-use std::{collections::BTreeMap, fs};
+use std::{
+    collections::BTreeMap,
+    fs,
+    time::{Duration, Instant},
+};
 
 use anyhow::Result;
-use clap::{Args, ValueEnum};
-use galoo_chaos_workloads::WORKLOADS;
+use clap::{Args, ValueEnum, value_parser};
+use galoo_chaos_workloads::{Definition, WORKLOADS};
 
 use super::{
     Interrupted, Summary,
@@ -12,6 +18,9 @@ use super::{
     options::{self, Options, Shared},
     report::{junit, seconds},
 };
+
+/// The number of consecutive runs without a result at which a suite ends, because the cause is probably permanent.
+const ERRORS_IN_A_ROW_MAX: usize = 3;
 
 /// The options of `galoo-jepsen suite`.
 #[derive(Args)]
@@ -24,6 +33,12 @@ pub struct Suite {
     /// The number of the first run, to continue an interrupted suite
     #[arg(long, default_value_t = 1)]
     from: usize,
+    /// Instead of the covering set, start runs under mixed faults for this many minutes, each with a new seed
+    #[arg(long, value_parser = value_parser!(u16).range(1..))]
+    minutes: Option<u16>,
+    /// The workloads that take turns in those runs [default: all]
+    #[arg(long, value_name = "NAMES", value_delimiter = ',', value_parser = options::workload, requires = "minutes")]
+    workloads: Vec<&'static Definition>,
 }
 
 /// Returns the workload that is most likely to expose a wrong response to a fault.
@@ -47,11 +62,54 @@ fn workload_for(fault: Fault) -> &'static str {
 }
 
 impl Suite {
-    /// Runs the covering set, and writes `summary.md` and `junit.xml`. Returns whether every run passed.
+    /// Runs the suite, and rewrites `summary.md` and `junit.xml` after each run. Returns whether every run passed.
     ///
     /// # Errors
     /// The options are invalid, the results cannot be written, or the suite was interrupted.
     pub async fn run(&self) -> Result<bool> {
+        let runs: Box<dyn Iterator<Item = Options> + '_> = match self.minutes {
+            Some(minutes) => {
+                let deadline = Instant::now() + Duration::from_secs(60 * u64::from(minutes));
+                self.nth_mixed(0).validate()?;
+                Box::new((0..).map(|index| self.nth_mixed(index)).take_while(move |_| Instant::now() < deadline))
+            }
+            None => Box::new(self.covering_set()?.into_iter()),
+        };
+        let out = self.shared.create_out()?;
+        let mut results: Vec<(Options, Result<Summary>)> = Vec::new();
+        for (mut options, number) in runs.zip(1_u64..).skip(self.from.saturating_sub(1)) {
+            let name = format!("{number:03}-{}-{}", options.workload.name, options.nemesis);
+            eprintln!("run {name}");
+            options.shared.out = Some(out.join(&name));
+            options.shared.seed = self.shared.seed.wrapping_mul(100).wrapping_add(number);
+            let result = super::run(&options).await;
+            match &result {
+                Ok(summary) => println!("{summary}"),
+                Err(error) if error.is::<Interrupted>() => return Err(Interrupted.into()),
+                Err(error) => println!("ERROR {name}: {error:#}"),
+            }
+            if !self.keep && result.as_ref().is_ok_and(Summary::passed) {
+                ["history.jsonl", "history.edn"]
+                    .iter()
+                    .try_for_each(|file| fs::remove_file(out.join(&name).join(file)))?;
+            }
+            results.push((options, result));
+
+            let cases =
+                results.iter().map(|(run, result)| (run.workload.name, run.nemesis.to_string(), result.as_ref()));
+            fs::write(out.join("junit.xml"), junit::render(&cases.collect::<Vec<_>>()))?;
+            fs::write(out.join("summary.md"), totals(&results))?;
+            if results.iter().rev().take_while(|(_, result)| result.is_err()).count() == ERRORS_IN_A_ROW_MAX {
+                println!("STOP: {ERRORS_IN_A_ROW_MAX} runs in a row could not complete");
+                break;
+            }
+        }
+        print!("\n{}", totals(&results));
+        Ok(results.iter().all(|(_, result)| result.as_ref().is_ok_and(Summary::passed)))
+    }
+
+    /// Returns the runs that together have every fault and every workload.
+    fn covering_set(&self) -> Result<Vec<Options>> {
         let mut runs = Vec::new();
         for fault in Fault::value_variants() {
             if *fault == Fault::Upgrade && self.shared.previous.is_none() {
@@ -66,12 +124,7 @@ impl Suite {
             run.cold = matches!(fault, Fault::Membership | Fault::Split | Fault::Wipe);
             runs.push(run);
         }
-        for (number, (workload, nodes)) in WORKLOADS.iter().zip([3, 5, 3, 4].into_iter().cycle()).enumerate() {
-            let mut run = Options::new(workload, Selection::Mixed, nodes, self.shared.clone());
-            run.secure = number.is_multiple_of(2) && workload.requires.allows_secure_mode();
-            run.cold = workload.stores_events && number % 3 != 1;
-            runs.push(run);
-        }
+        runs.extend(WORKLOADS.iter().enumerate().map(|(variant, workload)| self.mixed(workload, variant)));
         // An old copy also refers to cold objects that have been deleted since, which only a workload of events shows.
         let old_copy = Selection::Listed(vec![Fault::OldCopy]);
         let mut run = Options::new(options::workload("log")?, old_copy, 3, self.shared.clone());
@@ -85,53 +138,48 @@ impl Suite {
             runs.push(run);
         }
         runs.iter().try_for_each(Options::validate)?;
+        Ok(runs)
+    }
 
-        let out = self.shared.create_out()?;
-        let last = runs.len();
-        let skipped = runs.drain(..self.from.saturating_sub(1).min(last)).count();
-        let count = runs.len();
-        let mut results = Vec::new();
-        for (options, number) in runs.iter_mut().zip(skipped as u64 + 1..) {
-            let name = format!("{}-{}", options.workload.name, options.nemesis);
-            eprintln!("run {number} of {last}: {name}");
-            options.shared.out = Some(out.join(&name));
-            options.shared.seed = self.shared.seed.wrapping_mul(100).wrapping_add(number);
-            let result = super::run(options).await;
-            match &result {
-                Ok(summary) => println!("{summary}"),
-                Err(error) if error.is::<Interrupted>() => return Err(Interrupted.into()),
-                Err(error) => println!("ERROR {name}: {error:#}"),
-            }
-            if !self.keep && result.as_ref().is_ok_and(Summary::passed) {
-                ["history.jsonl", "history.edn"]
-                    .iter()
-                    .try_for_each(|file| fs::remove_file(out.join(&name).join(file)))?;
-            }
-            results.push(result);
-        }
+    /// Returns the run of `--minutes` at `index`. The workloads take turns, each with another variant in each pass.
+    fn nth_mixed(&self, index: usize) -> Options {
+        let workloads: Vec<&'static Definition> =
+            if self.workloads.is_empty() { WORKLOADS.iter().collect() } else { self.workloads.clone() };
+        let (pass, position) = (index / workloads.len(), index % workloads.len());
+        self.mixed(workloads[position], pass + position)
+    }
 
-        let cases = runs
-            .iter()
-            .zip(&results)
-            .map(|(run, result)| (run.workload.name, run.nemesis.to_string(), result.as_ref()));
-        fs::write(out.join("junit.xml"), junit::render(&cases.collect::<Vec<_>>()))?;
-        let passed = results.iter().flatten().filter(|summary| summary.passed()).count();
-        let summary =
-            format!("{passed} of {count} runs passed. {}", totals(&results.iter().flatten().collect::<Vec<_>>()));
-        print!("\n{summary}");
-        fs::write(out.join("summary.md"), summary)?;
-        Ok(passed == count)
+    /// Returns a run under mixed faults. `variant` selects the number of nodes, secure mode and cold storage.
+    fn mixed(&self, workload: &'static Definition, variant: usize) -> Options {
+        let mut run = Options::new(workload, Selection::Mixed, [3, 5, 3, 4][variant % 4], self.shared.clone());
+        run.secure = variant.is_multiple_of(2) && workload.requires.allows_secure_mode();
+        run.cold = workload.stores_events && variant % 3 != 1;
+        run
     }
 }
 
 /// Returns the totals, and a Markdown table of the longest unavailability by kind of fault.
-fn totals(summaries: &[&Summary]) -> String {
+fn totals(results: &[(Options, Result<Summary>)]) -> String {
+    let summaries: Vec<&Summary> = results.iter().filter_map(|(_, result)| result.as_ref().ok()).collect();
+    // A power loss stops all nodes at once, so no cluster can serve through it.
+    let rounds = summaries.iter().flat_map(|summary| &summary.rounds);
+    let single = rounds.filter(|round| round.faults.len() == 1 && round.faults[0] != Fault::PowerLoss);
+    let longest_gap = single.max_by_key(|round| round.unavailable_ns).map_or_else(
+        || "not measured".to_owned(),
+        |round| format!("{:.1} s (`{}`)", seconds(round.unavailable_ns), round.faults[0]),
+    );
     let sum = |count: fn(&Summary) -> usize| summaries.iter().map(|summary| count(summary)).sum::<usize>();
     let mut text = format!(
-        "Operations: {} ({} succeeded). Faults: {}. Anomalies: {}.\n\n\
+        "{} of {} runs passed. Operations: {} ({} succeeded, {} failed, {} unknown). Checked: {}.\n\
+         Faults: {}. Anomalies: {}. Longest gap under one fault other than `power-loss`: {longest_gap}.\n\n\
          | Fault | Injected | Of those, alone | Longest gap alone |\n|---|---:|---:|---:|\n",
+        summaries.iter().filter(|summary| summary.passed()).count(),
+        results.len(),
         sum(|summary| summary.operations),
         sum(|summary| summary.succeeded),
+        sum(|summary| summary.failed),
+        sum(|summary| summary.unknown),
+        sum(|summary| summary.checked),
         sum(Summary::faults),
         sum(|summary| summary.anomaly_count),
     );

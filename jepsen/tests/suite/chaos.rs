@@ -94,6 +94,18 @@ fn indexes_and_the_change_stream_survive_splits_and_lost_leaders() {
 }
 
 #[test]
+#[ignore = "full tier: takes over a minute"]
+fn a_timed_suite_runs_mixed_faults_and_reports_totals() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let mut command = Command::new(env!("CARGO_BIN_EXE_galoo-jepsen"));
+    command.args("suite --minutes 1 --workloads register --clients 12 --time 20s --out".split(' ')).arg(dir.path());
+    let output = command.output().expect("runs");
+    assert!(output.status.success(), "{output:?}\nresults: {}", dir.keep().display());
+    assert!(fs::read_to_string(dir.path().join("summary.md")).expect("a summary").contains("Checked: "));
+    assert!(dir.path().join("001-register-mixed/result.json").exists());
+}
+
+#[test]
 fn unsupported_runs_are_refused() {
     for (arguments, code, cause) in [
         ("--workload nothing", 2, "expected one of"),
