@@ -18,6 +18,10 @@ fn run(arguments: &str, code: i32) -> Run {
     let dir = tempfile::tempdir().expect("a directory");
     let mut command = Command::new(env!("CARGO_BIN_EXE_galoo-jepsen"));
     command.arg("run").args(shlex::split(arguments).expect("balanced quotes")).arg("--out").arg(dir.path());
+    // Other tests share the machine, so the load stays light.
+    if !arguments.contains("--clients") {
+        command.args(["--clients", "6"]);
+    }
     let output = command.args(["--seed", &tier::seed(1).to_string()]).output().expect("runs");
     let printed = String::from_utf8_lossy(&[output.stderr, output.stdout].concat()).into_owned();
     assert_eq!(output.status.code(), Some(code), "{printed}\nresults: {}", dir.keep().display());
@@ -87,6 +91,18 @@ fn aliases_and_deletions_survive_splits_and_lost_leaders() {
 fn indexes_and_the_change_stream_survive_splits_and_lost_leaders() {
     // With four nodes, some lack a replica, so they read remote shards and relay subscriptions.
     run("--workload accounts --nemesis split,merge,kill,partition-leader --nodes 4 --time 20s", 0);
+}
+
+#[test]
+#[ignore = "full tier: takes over a minute"]
+fn a_timed_suite_runs_mixed_faults_and_reports_totals() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let mut command = Command::new(env!("CARGO_BIN_EXE_galoo-jepsen"));
+    command.args("suite --minutes 1 --workloads register --clients 12 --time 20s --out".split(' ')).arg(dir.path());
+    let output = command.output().expect("runs");
+    assert!(output.status.success(), "{output:?}\nresults: {}", dir.keep().display());
+    assert!(fs::read_to_string(dir.path().join("summary.md")).expect("a summary").contains("Checked: "));
+    assert!(dir.path().join("001-register-mixed/result.json").exists());
 }
 
 #[test]

@@ -15,14 +15,12 @@ use galoo_checkers::{
     history::Operation,
     registers::{self, Input},
 };
+use galoo_client::NodeChannel;
 use galoo_proto::{
     command::Rejection,
     data::{GetRequest, MutateRequest, data_client::DataClient, mutate_response},
 };
-use tonic::{
-    Status,
-    transport::{Channel, Endpoint},
-};
+use tonic::Status;
 
 use crate::{Definition, Failure, Process, Requirement, Target, Workload, cell, session::Session};
 
@@ -31,14 +29,15 @@ pub(crate) const DEFINITION: Definition = Definition {
     summary: "Reads, writes and compare-and-set operations on one player are linearizable",
     requires: Requirement::None,
     stores_events: false,
+    clients: 64,
     essential: &["read", "write", "cas"],
     create: || Box::new(Registers::default()),
 };
 
-/// The number of keys in use at one time.
+/// The number of keys in use at one time, before [`Target::scale_keys`].
 const KEYS: u64 = 8;
-/// The number of operations after which all keys are replaced, which bounds the checker's search.
-const ROTATION_OPERATIONS: u64 = 1_600;
+/// The mean number of operations on a key before all keys are replaced, which bounds the checker's search.
+const OPERATIONS_PER_KEY: u64 = 200;
 /// A short timeout lets a client of an isolated node try several shards during one fault.
 const PINNED_TIMEOUT: Duration = Duration::from_millis(500);
 
@@ -56,17 +55,17 @@ impl Workload for Registers {
 
     async fn client(&self, target: &Target, process: &mut Process) {
         let node = process.id / 2 % target.nodes.len();
-        let mut route = match Endpoint::from_shared(format!("http://{}", target.nodes[node].grpc)) {
-            Ok(endpoint) if process.id % 2 == 1 => Route::Pinned(DataClient::new(endpoint.connect_lazy())),
-            _ => Route::Library(Box::new(Session::new(target, node))),
-        };
+        // No fault has begun yet, so only a node of an existing cluster can be down.
+        let pinned = if process.id % 2 == 1 { Route::pin(target, node).await } else { None };
+        let mut route = pinned.unwrap_or_else(|| Route::Library(Box::new(Session::new(target, node))));
+        let keys = target.scale_keys(KEYS);
         let (mut key, mut last_value) = (0, None);
         while process.proceed().await {
             let number = self.begun.fetch_add(1, Ordering::Relaxed);
             let f = *process.rng.pick(&["read", "read", "write", "cas"]);
             // A compare-and-set uses the previous operation's key and value, so that it often succeeds.
             if f != "cas" {
-                key = number / ROTATION_OPERATIONS * KEYS + process.rng.next_below(KEYS);
+                key = number / (OPERATIONS_PER_KEY * keys) * keys + process.rng.next_below(keys);
             }
             let input =
                 Input { key, from: last_value.filter(|_| f == "cas"), to: (f != "read").then_some(number as i64) };
@@ -82,7 +81,8 @@ impl Workload for Registers {
 
     async fn finish(&self, target: &Target, process: &mut Process) -> Result<()> {
         let mut route = Route::Library(Box::new(Session::new(target, process.id)));
-        for key in 0..(self.begun.load(Ordering::Relaxed) / ROTATION_OPERATIONS + 1) * KEYS {
+        let keys = target.scale_keys(KEYS);
+        for key in 0..(self.begun.load(Ordering::Relaxed) / (OPERATIONS_PER_KEY * keys) + 1) * keys {
             let read = route.get(cell::get(&target.game, key));
             process.call("read", Input { key, from: None, to: None }, read).await.map_err(Failure::into_error)?;
         }
@@ -96,10 +96,16 @@ impl Workload for Registers {
 
 enum Route {
     Library(Box<Session>),
-    Pinned(DataClient<Channel>),
+    Pinned(Box<DataClient<NodeChannel>>),
 }
 
 impl Route {
+    /// Connects to one node with the run's credentials. Returns `None` if the node is unreachable.
+    async fn pin(target: &Target, node: usize) -> Option<Self> {
+        let client = target.connect(&target.nodes[node].grpc).await.ok()?;
+        Some(Self::Pinned(Box::new(DataClient::new(client.channel().ok()?))))
+    }
+
     /// Returns the value that a read or a compare-and-set found, or `None` for a write.
     async fn run(&mut self, game: &str, f: &str, Input { key, from, to }: Input) -> Result<Option<i64>, Failure> {
         let request = match to {
