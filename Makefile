@@ -104,7 +104,8 @@ tuning: prepare-build ## build bin/galoo for profiling: an optimised request pat
 	@$(call link_binary,$(TUNING_DIR))
 
 # `galoo --version` prints the commit of an optimised build. Other builds leave it out, or each commit would relink them.
-build bench dist: export GALOO_COMMIT ?= $(shell git describe --always --dirty --abbrev=7 --exclude '*' 2>/dev/null)
+OPTIMISED_TARGETS := build bench dist $(if $(call enabled,RELEASE),jepsen crash-points)
+$(OPTIMISED_TARGETS): export GALOO_COMMIT ?= $(shell git describe --always --dirty --abbrev=7 --exclude '*' 2>/dev/null)
 build: prepare-build ## build the optimised binary at bin/galoo
 	$(CARGO) build $(CARGO_FLAGS) --release --bin galoo
 	@mkdir -p bin && rm -f bin/galoo && install -m 755 "$(RELEASE_DIR)/galoo" bin/galoo && bin/galoo --version
