@@ -29,10 +29,12 @@ def run(tools):
             before, apart = applied(tools, nodes, 1), nodes[2].process
             apart.send_signal(signal.SIGSTOP)
             writes = threads.submit(ask, tools, nodes[:2], *load, "--seconds", str(SECONDS_APART + SECONDS_AFTER))
-            time.sleep(SECONDS_APART)
-            missed = applied(tools, nodes[:2], 1) - before
+            try:
+                time.sleep(SECONDS_APART)
+                missed = applied(tools, nodes[:2], 1) - before
+            finally:
+                apart.send_signal(signal.SIGCONT)
             began = time.monotonic()
-            apart.send_signal(signal.SIGCONT)
             # Half a second of the load is always under way.
             while applied(tools, nodes[:2], 1) - applied(tools, nodes[:2], 3) > peak / 4 and not writes.done():
                 time.sleep(0.5)

@@ -9,6 +9,7 @@ import subprocess
 import sys
 import tempfile
 import time
+from collections.abc import Iterator
 from dataclasses import dataclass, field
 
 
@@ -44,7 +45,7 @@ def table(figures):
         result = "" if figure.goal is None else "missed" if figure.missed() else "met"
         goal = "" if figure.goal is None else f"{figure.goal[0]} {figure.goal[1]:g}"
         least, most = min(figure.values), max(figure.values)
-        places = 0 if most >= 1_000 else 2
+        places = 0 if most >= 1_000 else 2 if most >= 1 else 3
         numbers = "".join(f"{value:12,.{places}f}" for value in (median, least, most))
         print(f"{figure.name:50}{goal:>8}{numbers}{len(figure.values):9}  {result}")
     return any(figure.missed() for figure in figures)
@@ -102,17 +103,40 @@ class Node:
 
     def stop(self):
         self.process.terminate()
-        self.process.wait(60)
-        self.log.close()
+        try:
+            self.process.wait(60)
+        finally:
+            # A node that stayed would compete with the following benchmarks.
+            self.process.kill()
+            self.process.wait()
+            self.log.close()
+
+    def print_log(self) -> None:
+        """Prints the end of the log, which is deleted with the scratch directory."""
+        with open(self.log.name, errors="replace") as log:
+            print(f"--- last lines of {self.log.name}:\n{log.read()[-3_000:]}", file=sys.stderr)
+
+
+@contextlib.contextmanager
+def stopping(nodes: list[Node]) -> Iterator[None]:
+    """Stops the nodes that are in the list when the block ends, and prints their logs if it has failed."""
+    try:
+        yield
+    except (Exception, SystemExit):
+        for one in nodes:
+            one.print_log()
+        raise
+    finally:
+        with contextlib.ExitStack() as stack:
+            for one in nodes:
+                stack.callback(one.stop)
 
 
 @contextlib.contextmanager
 def node(tools, folder, *flags):
     one = Node(tools, f"{folder}/galoo", *flags)
-    try:
+    with stopping([one]):
         yield one.ready()
-    finally:
-        one.stop()
 
 
 @contextlib.contextmanager
@@ -121,7 +145,7 @@ def cluster(tools, folder, count=3, *flags, environment={}):
     addrs = [f"127.0.0.1:{port}" for port in free_ports(count)]
     join = ["--join", ",".join(addrs)]
     nodes = [Node(tools, f"{folder}/n{place}", *join, *flags, grpc=addr, environment=environment) for place, addr in enumerate(addrs)]
-    try:
+    with stopping(nodes):
         for one in nodes:
             one.process.stdout.readline()
         subprocess.run([tools.galoo, "cluster", "init", "--addr", addrs[0]], check=True, stdout=subprocess.DEVNULL)
@@ -129,9 +153,6 @@ def cluster(tools, folder, count=3, *flags, environment={}):
             one.ready()
         # Whoever starts one anew puts it into its place here.
         yield nodes
-    finally:
-        for one in nodes:
-            one.stop()
 
 
 def ask(tools, nodes, *command):
@@ -154,7 +175,7 @@ def psql(pg, database, *commands):
     """Runs statements in one session of psql and returns what it printed, unaligned."""
     host, port = pg.rsplit(":", 1)
     flags = [part for command in commands for part in ("-c", command)]
-    command = ["psql", "-XAt", f"postgresql://galoo@{host}:{port}/{database}", *flags]
+    command = ["psql", "-XAt", "-vON_ERROR_STOP=1", f"postgresql://galoo@{host}:{port}/{database}", *flags]
     return subprocess.run(command, check=True, stdout=subprocess.PIPE, text=True).stdout
 
 
