@@ -1,12 +1,15 @@
 """Daily, weekly and monthly actives and retention over 35 days, for 100,000 and 1,000,000 players, through psql.
 
-One node with the default limits holds generated events, about 30 per player.
+One node with the default limits holds generated events, about 30 per player. The queries follow a restart, once
+the summaries are stored.
 """
 
 import random
 import subprocess
+from pathlib import Path
 
-from harness import Figure, Node, Tools, node, psql, psql_ms, scratch, wait_until
+from game_metrics import await_summaries
+from harness import SETTLED, Figure, Node, Tools, node, psql, psql_ms, scratch
 
 DAYS = 35
 FIRST_DAY_MS = 1_767_225_600_000
@@ -57,11 +60,12 @@ def load(tools: Tools, server: Node, players: int) -> list[int]:
 def measure(tools: Tools, players: int, repeats: int) -> dict[str, list[float]]:
     """Returns the times of each query in milliseconds. The first time is that of the first read after a restart."""
     with scratch() as folder:
-        with node(tools, folder) as server:
+        config = Path(folder, "galoo.toml")
+        config.write_text(SETTLED)
+        with node(tools, folder, "--config", str(config)) as server:
             actives = load(tools, server, players)
             psql(server.pg, "bench", "CREATE GAME METRICS")
-            behind = "SELECT max(events_behind) FROM galoo.rollups"
-            wait_until(lambda: int(psql(server.pg, "bench", behind)) <= 3_000_000, 1_200, "the rollup is backfilled")
+            await_summaries(server, "bench")
         with node(tools, folder) as server:
             psql(server.pg, "bench", "SELECT count(*) FROM state")
             times = {

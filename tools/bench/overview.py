@@ -16,7 +16,8 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
-from harness import SETTLED, Figure, Node, Tools, create_game, node, psql, psql_ms, scratch, table, wait_until
+from game_metrics import await_summaries
+from harness import SETTLED, Figure, Node, Tools, create_game, node, psql, psql_ms, scratch, table
 from load_generator import CHECKOUT, positive_integer
 
 GAME = "bench"
@@ -28,6 +29,8 @@ HISTORY_MS = 28 * 86_400_000
 RANKED_PLAYERS_MAX = 100_000
 LEVEL_SHARE, PURCHASE_SHARE = 0.5, 0.1
 EVENTS_PER_SESSION = 1 + LEVEL_SHARE * (2 + PURCHASE_SHARE)
+# The age of the snapshots that the overview accepts, from console/src/api/staleness.ts.
+STALENESS_SECONDS = 5
 METRICS = """CREATE GAME METRICS WITH (price = 'price', item = 'item', level = 'level', score = 'score',
     funnel = 'login, level_start, purchase')"""
 TILES = ["Online now", "Daily actives", "Monthly actives", "New players", "Total revenue", "ARPDAU"]
@@ -109,7 +112,7 @@ def import_events(tools: Tools, server: Node, source: str, lines: Iterable[str])
 
 
 def load(tools: Tools, server: Node, players: int, events_per_player: int) -> Game:
-    """Creates the game with a leaderboard, its history and the game metrics, and waits for the rollups."""
+    """Creates the game with a leaderboard, its history and the game metrics, and waits for their summaries."""
     create_game(tools, [server], GAME, shards=8, replicas=1)
     tools.report(
         tools.galoo, "leaderboard", "create", GAME, "top", "--cell=stats:score", "--json", "--addr", server.grpc
@@ -121,8 +124,7 @@ def load(tools: Tools, server: Node, players: int, events_per_player: int) -> Ga
     import_events(tools, server, "history", game.sessions(sessions, players, HISTORY_MS))
     print(f"imported {game.events:,} events of {game.players:,} players", flush=True)
     psql(server.pg, GAME, METRICS)
-    behind = "SELECT max(events_behind) FROM galoo.rollups"
-    wait_until(lambda: int(psql(server.pg, GAME, behind)) == 0, 1_200, "the rollups are materialized")
+    await_summaries(server, GAME)
     return game
 
 
@@ -134,6 +136,8 @@ def cpu_ms(server: Node) -> float:
 def visit(tools: Tools, server: Node, game: Game) -> Visit:
     """Imports a minute of new sessions, so that players are online and no result is cached, and opens the overview."""
     import_events(tools, server, f"after-{game.events}", game.sessions(100, 50, 60_000))
+    # Otherwise the page could be drawn from a snapshot of the previous visit, which lacks these sessions.
+    time.sleep(STALENESS_SECONDS)
     url = f"http://{server.http}/#/overview?game={GAME}"
     cpu_before_ms = cpu_ms(server)
     report = tools.report(CHECKOUT / "console/time-overview", url, *PANELS)
@@ -165,7 +169,7 @@ def run(
         config.write_text(SETTLED)
         with node(tools, directory, "--config", str(config)) as server:
             game = load(tools, server, players, events_per_player)
-            # The first visit builds the index of active players, so it is reported separately.
+            # The first visit finds the caches empty, so it is reported separately.
             first, *visits = [visit(tools, server, game) for _ in range(1 + rounds)]
             print_slowest(server, visits)
     return [

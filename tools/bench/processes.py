@@ -9,6 +9,8 @@ from pathlib import Path
 
 QUIET_CORES = 0.25
 QUIET_SAMPLE_SECONDS = 0.2
+IDLE_CORES = 0.05
+IDLE_WAIT_SECONDS_MAX = 1_200
 
 
 def stat_fields(pid: int) -> list[str]:
@@ -53,6 +55,19 @@ def await_quiet(roots: Sequence[int], seconds_max: float) -> None:
         time.sleep(QUIET_SAMPLE_SECONDS)
         if cpu_seconds(roots) - before < QUIET_CORES * QUIET_SAMPLE_SECONDS:
             return
+
+
+def await_idle(roots: Sequence[int], seconds: float) -> None:
+    """Waits for a period without background work. It must be longer than the pauses of a throttled worker."""
+    end = time.monotonic() + IDLE_WAIT_SECONDS_MAX
+    while True:
+        before = cpu_seconds(roots)
+        time.sleep(seconds)
+        cores = (cpu_seconds(roots) - before) / seconds
+        if cores < IDLE_CORES:
+            return
+        if time.monotonic() > end:
+            raise SystemExit(f"a server without load still uses {cores:.2f} cores after {IDLE_WAIT_SECONDS_MAX} s")
 
 
 def evict_from_page_cache(directory: Path) -> None:

@@ -54,7 +54,6 @@ DASHBOARD_SECONDS = 5
 STATUS_SECONDS = 2
 # A shard seals its last chunk and merges its row files a minute after its last event.
 REST_SECONDS = 70
-RESTING_CORES = 0.05
 ROLLUP = (
     "CREATE ROLLUP by_minute AS SELECT time_bucket('1 minute', event_time) AS bucket, event_type,"
     " count(*) AS events FROM events GROUP BY 1, 2"
@@ -93,16 +92,7 @@ class Run:
     def await_rest(self, server: Server) -> None:
         """Waits until the background work that the last write causes has ended."""
         time.sleep(REST_SECONDS * min(1, self.scale * 10))
-        await_idle(server, 5)
-
-
-def await_idle(server: Server, seconds: float) -> None:
-    """Waits for a period without background work. It must be longer than the pauses of a throttled worker."""
-    while True:
-        before = processes.cpu_seconds(server.pids)
-        time.sleep(seconds)
-        if processes.cpu_seconds(server.pids) - before < seconds * RESTING_CORES:
-            return
+        processes.await_idle(server.pids, 5)
 
 
 @contextlib.contextmanager
@@ -201,12 +191,12 @@ def reads(run: Run) -> list[Figure]:
                 with server.resumed():
                     run.generator.call(server, "history", *flags)
                     # Background work would count as the cost of the reads.
-                    await_idle(server, 1.5)
+                    processes.await_idle(server.pids, 1.5)
                     measure(server, "just written", flags)
         for server in servers:
             with server.resumed():
                 server.settle()
-                await_idle(server, 5)
+                processes.await_idle(server.pids, 5)
         for turn, flags in enumerate(cohorts):
             for server in rotated(servers, turn):
                 with server.resumed():
