@@ -15,7 +15,7 @@ def run(tools, repeats=5):
     with scratch() as folder, cluster(tools, folder) as nodes:
         for game in (f"game{number}" for number in range(repeats)):
             create_game(tools, nodes, game, 8, 1)
-            wait_until(lambda: len(homes(tools, nodes, game)) == 1, 120, "the balancer gives one node the game")
+            wait_until(lambda: len(homes(tools, nodes, game)) == 1, 300, "the balancer gives one node the game")
             ask(tools, nodes, "import", "--game", game, tools.data)
             (home,) = homes(tools, nodes, game)
             home, other = nodes[home - 1], nodes[home % len(nodes)]

@@ -19,7 +19,14 @@ def failover(tools, pid, addrs, *flags):
 
 def galoo_once(tools, nodes):
     """Kills the node that leads the game's only shard, and starts it again."""
-    place = ask(tools, nodes, "shard", "list", "--game", "failover")[0]["leader"] - 1
+    leader = 0
+    def has_leader() -> bool:
+        nonlocal leader
+        leader = ask(tools, nodes, "shard", "list", "--game", "failover")[0]["leader"]
+        return leader != 0
+
+    wait_until(has_leader, 30, "Galoo has a leader")
+    place = leader - 1
     others = [one.grpc for one in nodes if one is not nodes[place]]
     took = failover(tools, nodes[place].process.pid, others, "--game", "failover")
     nodes[place].process.wait()

@@ -103,7 +103,9 @@ def await_segments(server: Galoo) -> None:
 def grow(server: Galoo, path: str, events: int, step: Step) -> None:
     """Imports a file. The CPU time includes building and merging segments, but not the importer."""
     cpu_before, began = processes.cpu_seconds(server.pids), time.monotonic()
-    stored = server.command("import", "--game", GAME, path)["events_stored"]
+    report = server.command("import", "--game", GAME, path)
+    # The events of a batch that was retried after a timeout are reported as duplicates.
+    stored = report["events_stored"] + report["duplicates"]
     if stored != events:
         raise SystemExit(f"{server.name} stored {stored} of {events} events")
     step.add("import, events/s", server.name, events / (time.monotonic() - began))

@@ -56,7 +56,7 @@ def run(tools, repeats=5):
                 report = json.loads(importer.stdout.read())
                 _, status, usage = os.wait4(importer.pid, 0)
                 own.values.append(time.perf_counter() - begin)
-                if status != 0 or report["events_stored"] != report["lines"]:
+                if status != 0 or report["events_stored"] + report["duplicates"] != report["lines"]:
                     raise SystemExit(f"the import failed: {report}")
                 events = report["lines"]
 

@@ -31,7 +31,7 @@ def run(tools, repeats=5):
                     with open(delay, "w") as file:
                         file.write(f"/log/ {ms}")
                     before = log_writes(nodes)
-                    load = ["--game", "syncs", "--batch", "1", "--in-flight", str(IN_FLIGHT), "--seconds", "10"]
+                    load = ["--game", "syncs", "--batch", "1", "--in-flight", str(IN_FLIGHT), "--seconds", "10", "--warm-up-seconds", "0"]
                     events = ask(tools, nodes, "bench", "append", *load)["calls"]
                     figure.values.append((log_writes(nodes) - before) / len(nodes) / events)
     return [slow, quick]
