@@ -11,7 +11,6 @@ first alone and then during continuous full backups.
 import argparse
 import json
 import random
-import statistics
 import subprocess
 import sys
 import tempfile
@@ -19,12 +18,15 @@ import time
 from pathlib import Path
 from typing import Any
 
+from harness import Figure, Tools, table
+
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "harness/python"))
 from galoo_nodes import running
 
 # The write load, well below saturation, so that latency is not queueing time.
 WRITES = ["--batch", "10", "--rate", "500", "--in-flight", "16", "--warm-up-seconds", "1"]
-GOALS = {"write p99, backup / quiet": "<= 1.5", "import time / restore time": ">= 5"}
+GOALS = {"write p99, backup / quiet": ("<=", 1.5), "import time / restore time": (">=", 5)}
+EVENTS, ROUNDS, SECONDS = 5_000_000, 3, 10
 
 
 def write_events(path: Path, count: int) -> None:
@@ -76,21 +78,23 @@ def measure(galoo: str, events: Path, seconds: int) -> dict[str, float]:
     }
 
 
+def run(tools: Tools, count: int = EVENTS, rounds: int = ROUNDS, seconds: int = SECONDS) -> list[Figure]:
+    with tempfile.TemporaryDirectory(prefix="galoo-bench-") as directory:
+        events = Path(directory, "events.ndjson")
+        write_events(events, count)
+        results = [measure(tools.galoo, events, seconds) for _ in range(rounds)]
+    return [Figure(name, [result[name] for result in results], GOALS.get(name)) for name in results[0]]
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("galoo")
-    parser.add_argument("--events", type=int, default=5_000_000)
-    parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument("--seconds", type=int, default=10)
+    parser.add_argument("--events", type=int, default=EVENTS)
+    parser.add_argument("--rounds", type=int, default=ROUNDS)
+    parser.add_argument("--seconds", type=int, default=SECONDS)
     arguments = parser.parse_args()
-    with tempfile.TemporaryDirectory(prefix="galoo-bench-") as directory:
-        events = Path(directory, "events.ndjson")
-        write_events(events, arguments.events)
-        rounds = [measure(arguments.galoo, events, arguments.seconds) for _ in range(arguments.rounds)]
-    for name in rounds[0]:
-        values = [figures[name] for figures in rounds]
-        spread = f"{statistics.median(values):,.2f} ({min(values):,.2f} to {max(values):,.2f})"
-        print(f"{name:36}{spread:32}{GOALS.get(name, '')}")
+    tools = Tools(arguments.galoo, None, None, None)
+    sys.exit(1 if table(run(tools, arguments.events, arguments.rounds, arguments.seconds)) else 0)
 
 
 if __name__ == "__main__":

@@ -97,4 +97,6 @@ def many_shards_bare(tools, repeats=5):
 
 
 def run(tools):
-    return under_load(tools) + many_shards(tools) + many_shards_bare(tools)
+    yield from under_load(tools)
+    yield from many_shards(tools)
+    yield from many_shards_bare(tools)

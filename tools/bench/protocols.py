@@ -151,8 +151,9 @@ def freshness(tools: Tools, plan: Plan) -> list[Figure]:
 PARTS = {"kafka": kafka, "redis": redis, "freshness": freshness}
 
 
-def run(tools: Tools, plan: Plan = FULL) -> list[Figure]:
-    return [figure for part in PARTS.values() for figure in part(tools, plan)]
+def run(tools: Tools, plan: Plan = FULL) -> Iterator[Figure]:
+    for part in PARTS.values():
+        yield from part(tools, plan)
 
 
 if __name__ == "__main__":

@@ -7,6 +7,7 @@ time, PostgreSQL with an index on them. Each is asked in turn, through its own c
 import collections
 import contextlib
 import os
+import shutil
 import subprocess
 import threading
 import time
@@ -293,6 +294,8 @@ def loads(tools, folder, repeats):
     plain, rolled = Figure("import until all rests, events/s"), Figure("the same with a rollup of three tiers")
     count = EVENTS // 5
     events = simulated(tools, folder, count)
+    with open(f"{folder}/config.toml", "w") as config:
+        config.write(SETTLED)
     for repeat in range(repeats):
         for figure, rollup in ((plain, False), (rolled, True)):
             at = f"{folder}/{'rolled' if rollup else 'plain'}{repeat}"
@@ -307,6 +310,7 @@ def loads(tools, folder, repeats):
                 ask(tools, [server], "import", "--game", "bench", events)
                 wait_until(lambda: covered(server), 600, "what was imported rests")
                 figure.values.append(count / (time.monotonic() - began))
+            shutil.rmtree(at)
     ratios = [slow / quick for slow, quick in zip(rolled.values, plain.values)]
     return [plain, rolled, Figure("with / without the rollup", ratios, (">=", 0.85))]
 
@@ -335,14 +339,16 @@ def real(tools, repeats):
 
 
 def run(tools, repeats=int(os.environ.get("GALOO_BENCH_QUERY_REPEATS", "5"))):
-    figures = real(tools, repeats)
+    yield from real(tools, repeats)
     with scratch() as folder:
         with loaded(tools, folder, simulated(tools, folder, EVENTS), "price_cents") as (server, duck):
+            os.unlink(f"{folder}/events.ndjson")
             with connect(server) as connection:
                 (latest,) = connection.execute("SELECT max(event_time) FROM events").fetchone()
-            figures += scans(tools, folder, server, duck, repeats)
-            figures += one_player(folder, server, duck, repeats)
-            figures += flood(tools, folder, server, repeats)
-            figures += dashboards(tools, server, latest, repeats)
-        figures += loads(tools, folder, repeats)
-    return figures
+            yield from scans(tools, folder, server, duck, repeats)
+            yield from one_player(folder, server, duck, repeats)
+            shutil.rmtree(f"{folder}/pg")
+            yield from flood(tools, folder, server, repeats)
+            yield from dashboards(tools, server, latest, repeats)
+    with scratch() as folder:
+        yield from loads(tools, folder, repeats)

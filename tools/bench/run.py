@@ -1,68 +1,89 @@
 #!/usr/bin/env python3
-"""Runs the figures of docs/benchmarks.md and ends with a table; exit code 1 when one is missed.
+"""Runs the figures of docs/benchmarks.md and prints a table after each benchmark; exit code 1 when one is missed, 2 when a benchmark fails.
 
 Usage: run.py GALOO GALOO_BENCH GALOO_WORKLOAD DATA [ONLY]    (duckdb, chdb and psycopg from PyPI, psql, PostgreSQL and etcd from Debian; Linux)
 """
 
+import importlib
+import multiprocessing
+import signal
 import sys
+import time
+import traceback
 
-import actives
-import balancer
-import catchup
-import elastic
-import elsewhere
-import failover
-import funnels
-import growth
-import http_ingest
-import idle
-import load
-import overview
-import protocols
-import query
-import reads
-import rollup
-import simulator
-import soak
-import storage
-import stores
-import syncs
-import timelines
-import tls
-import trades
-import writes
 from harness import Tools, table
 
-BENCHMARKS = {
-    "load": load,
-    "rollup": rollup,
-    "actives": actives,
-    "query": query,
-    "reads": reads,
-    "writes": writes,
-    "tls": tls,
-    "trades": trades,
-    "http_ingest": http_ingest,
-    "protocols": protocols,
-    "stores": stores,
-    "growth": growth,
-    "timelines": timelines,
-    "overview": overview,
-    "funnels": funnels,
-    "storage": storage,
-    "simulator": simulator,
-    "balancer": balancer,
-    "catchup": catchup,
-    "elastic": elastic,
-    "elsewhere": elsewhere,
-    "failover": failover,
-    "idle": idle,
-    "syncs": syncs,
-}
-DEFAULT = list(BENCHMARKS)
-BENCHMARKS["soak"] = soak
+DEFAULT = [
+    "load",
+    "rollup",
+    "actives",
+    "query",
+    "reads",
+    "writes",
+    "tls",
+    "trades",
+    "http_ingest",
+    "protocols",
+    "stores",
+    "growth",
+    "timelines",
+    "overview",
+    "funnels",
+    "backup",
+    "snapshots",
+    "slow_node",
+    "storage",
+    "simulator",
+    "balancer",
+    "catchup",
+    "elastic",
+    "elsewhere",
+    "failover",
+    "idle",
+    "syncs",
+]
+BENCHMARKS = [*DEFAULT, "soak"]
 # Names of several.
 GROUPS = {"cluster": ["balancer", "catchup", "elastic", "elsewhere", "failover", "idle", "syncs"]}
+MET, MISSED, FAILED = 0, 1, 2
+
+
+def measure(name: str, tools: Tools) -> None:
+    """Runs one benchmark and exits with its result. The figures that it yielded before a failure are printed too."""
+    figures = []
+    has_failed = False
+    try:
+        benchmark = importlib.import_module(name)
+        print(f"{name}: {benchmark.__doc__.strip().splitlines()[0]}", flush=True)
+        for figure in benchmark.run(tools):
+            figures.append(figure)
+    except BaseException as failure:
+        # `OPTIONS=--help` exits successfully.
+        has_failed = not (isinstance(failure, SystemExit) and failure.code == 0)
+        if has_failed:
+            traceback.print_exc()
+    try:
+        has_missed = bool(figures) and table(figures)
+    except Exception:
+        # Python's own exit code for an exception would be taken for MISSED.
+        traceback.print_exc()
+        sys.exit(FAILED)
+    sys.exit(FAILED if has_failed else MISSED if has_missed else MET)
+
+
+def measure_in_process(name: str, tools: Tools) -> int:
+    """Returns the result of one benchmark, whose libraries, memory and crashes then cannot affect the others."""
+    process = multiprocessing.get_context("fork").Process(target=measure, args=(name, tools))
+    process.start()
+    try:
+        process.join()
+    except SystemExit:
+        process.terminate()
+        raise
+    finally:
+        # An interrupted benchmark still has to stop its servers.
+        process.join()
+    return process.exitcode if process.exitcode in (MET, MISSED) else FAILED
 
 
 def main():
@@ -72,11 +93,17 @@ def main():
     if unknown:
         raise SystemExit(f"no benchmark {unknown[0]!r}; there are {', '.join([*BENCHMARKS, *GROUPS])}")
     tools = Tools(galoo, bench, workload, data)
-    figures = []
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit("terminated"))
+    sys.stdout.reconfigure(line_buffering=True)
+    results = []
     for name in only or DEFAULT:
-        print(f"{name}: {BENCHMARKS[name].__doc__.strip().splitlines()[0]}", flush=True)
-        figures += BENCHMARKS[name].run(tools)
-    sys.exit(1 if table(figures) else 0)
+        began = time.monotonic()
+        result = measure_in_process(name, tools)
+        verdict = {MET: "completed", MISSED: "missed a goal", FAILED: "FAILED"}[result]
+        results.append((result, f"{name:14}{(time.monotonic() - began) / 60:6.1f} min  {verdict}"))
+        print()
+    print(*(line for _, line in results), sep="\n")
+    sys.exit(max(result for result, _ in results))
 
 
 if __name__ == "__main__":

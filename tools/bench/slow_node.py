@@ -17,8 +17,11 @@ import signal
 import statistics
 import sys
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from pathlib import Path
+
+from harness import Figure, Tools, table
+from rounds import ratio
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "harness/python"))
 sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "sdk/python/src"))
@@ -31,6 +34,7 @@ SECONDS = 6
 WRITES_PER_SECOND = 300
 RANKS_PER_SECOND = 20
 PLAYERS = 600
+NODE_COUNTS = (3, 9)
 GAMES = ["written", "quiet"]
 
 
@@ -116,11 +120,7 @@ def create_games(cluster: Cluster) -> list[str]:
     return [player for player in players if not any((token_of(player) or 0) in tokens for tokens in ranges)]
 
 
-def spread(values: list[float]) -> str:
-    return f"{statistics.median(values):,.2f} ({min(values):,.2f} to {max(values):,.2f})"
-
-
-def compare(binary: str, count: int) -> None:
+def compare(binary: str, count: int) -> Iterator[Figure]:
     with running(binary, count) as cluster:
         players, slow = create_games(cluster), cluster.nodes[-1].process
         assert slow is not None
@@ -137,18 +137,26 @@ def compare(binary: str, count: int) -> None:
             stutterer.kill()
             stutterer.join()
             slow.send_signal(signal.SIGCONT)
-    for figure in runs["quiet"][0]:
-        quiet, written = ([run[figure] for run in runs[name]] for name in ["quiet", "written"])
-        ratios = [same / other for other, same in zip(quiet, written, strict=True)]
-        print(f"| {count} | {figure} | {spread(quiet)} | {spread(written)} | {spread(ratios)} |", flush=True)
+    for name in runs["quiet"][0]:
+        quiet = Figure(f"{count} nodes, ranks of another game, {name}", [result[name] for result in runs["quiet"]])
+        written = Figure(f"{count} nodes, ranks of the same game, {name}", [result[name] for result in runs["written"]])
+        yield from (
+            quiet,
+            written,
+            ratio(f"{count} nodes, same / another, {name.removesuffix(', ms')}", written, quiet, None),
+        )
+
+
+def run(tools: Tools, counts: Sequence[int] = NODE_COUNTS) -> Iterator[Figure]:
+    for count in counts:
+        yield from compare(tools.galoo, count)
 
 
 def main() -> None:
     if len(sys.argv) < 2:
         sys.exit(__doc__)
-    print("| Nodes | Measurement | Ranks of another game | Ranks of the same game | Ratio |\n|---:|---|---:|---:|---:|")
-    for count in map(int, sys.argv[2:] or ["3", "9"]):
-        compare(sys.argv[1], count)
+    counts = [int(count) for count in sys.argv[2:]]
+    table(list(run(Tools(sys.argv[1], None, None, None), counts or NODE_COUNTS)))
 
 
 if __name__ == "__main__":

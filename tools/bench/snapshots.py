@@ -1,9 +1,9 @@
 """Measures what consistent snapshots cost: write throughput beside queries, and query latency beside writes.
 
-Usage: snapshots.py BASELINE CANDIDATE
+Usage: snapshots.py GALOO [BASELINE]
 
-Both arguments are `galoo` binaries built with the same profile. The baseline predates consistent snapshots. Each round
-runs both on a new three-node cluster, in alternating order, and the table shows medians and ranges over the rounds.
+Each round uses a new three-node cluster. A baseline is a second `galoo` binary of the same profile, and the two run in
+alternating order.
 
 The game has eight shards. 64 clients append single events, while one client runs a query that only opens every shard.
 """
@@ -16,6 +16,8 @@ import time
 from pathlib import Path
 
 import psycopg
+from harness import Figure, Tools, table
+from rounds import ratio, rotated
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "harness/python"))
 from galoo_nodes import running
@@ -56,23 +58,30 @@ def measure(galoo: str) -> dict[str, float]:
     return figures
 
 
-def spread(values: list[float]) -> str:
-    return f"{statistics.median(values):,.2f} ({min(values):,.2f} to {max(values):,.2f})"
+def run(tools: Tools, baseline: str | None = None) -> list[Figure]:
+    binaries = [tools.galoo, baseline] if baseline else [tools.galoo]
+    runs: list[list[dict[str, float]]] = [[] for _ in binaries]
+    for turn in range(ROUNDS):
+        for side, binary in rotated(list(enumerate(binaries)), turn):
+            runs[side].append(measure(binary))
+
+    own = {name: Figure(name, [result[name] for result in runs[0]]) for name in sorted(runs[0][0])}
+    figures = list(own.values())
+    for load, interval in LOADS.items():
+        if interval is not None:
+            name = f"appends/s, {load}"
+            figures.append(ratio(f"{name} / no queries", own[name], own["appends/s, no queries"], None))
+    if baseline:
+        for name, figure in own.items():
+            other = Figure(f"baseline, {name}", [result[name] for result in runs[1]])
+            figures += [other, ratio(f"{name} / baseline", figure, other, None)]
+    return figures
 
 
 def main() -> None:
-    if len(sys.argv) != 3:
+    if len(sys.argv) not in (2, 3):
         sys.exit(__doc__)
-    binaries = sys.argv[1:]
-    runs: list[list[dict[str, float]]] = [[], []]
-    for number in range(ROUNDS):
-        for side in (number % 2, 1 - number % 2):
-            runs[side].append(measure(binaries[side]))
-    print("| Measurement | Baseline | Candidate | Candidate / baseline |\n|---|---:|---:|---:|")
-    for name in sorted(runs[0][0]):
-        baseline, candidate = ([run[name] for run in side] for side in runs)
-        ratios = [new / old for old, new in zip(baseline, candidate, strict=True)]
-        print(f"| {name} | {spread(baseline)} | {spread(candidate)} | {spread(ratios)} |")
+    table(run(Tools(sys.argv[1], None, None, None), *sys.argv[2:]))
 
 
 if __name__ == "__main__":

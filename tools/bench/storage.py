@@ -122,7 +122,10 @@ def run(tools, repeats=5):
         print(f"storage {repeat + 1}: {applied.values[-1]:,.0f} events/s applied", flush=True)
     engine_figures = [puts, applied, apply_ratio, named, plain, rolled, sustain_ratio, gets, reads, read_ratio, theirs]
     engine_figures += [*own.values(), *range_ratios.values()]
-    return engine_figures + at_rest(tools) + ingest(tools) + merging(tools, repeats)
+    yield from engine_figures
+    yield from at_rest(tools)
+    yield from ingest(tools)
+    yield from merging(tools, repeats)
 
 
 def at_rest(tools):

@@ -20,6 +20,8 @@ players. One client reads the ranks of random players without concurrent writes,
 list. --quick stops writing scores after 45 seconds.
 """
 
+from collections.abc import Iterator
+
 import pg_trades
 from harness import Figure, Tools, ask, cluster, create_game, node, scratch
 from rounds import FULL, Plan, main, ratio, rotated
@@ -119,8 +121,9 @@ def rank(tools: Tools, plan: Plan) -> list[Figure]:
 PARTS = {"throughput": throughput, "latency": latency, "rank": rank}
 
 
-def run(tools: Tools) -> list[Figure]:
-    return [figure for part in PARTS.values() for figure in part(tools, FULL)]
+def run(tools: Tools) -> Iterator[Figure]:
+    for part in PARTS.values():
+        yield from part(tools, FULL)
 
 
 if __name__ == "__main__":
