@@ -18,6 +18,7 @@ import argparse
 import contextlib
 import shutil
 import statistics
+import subprocess
 import sys
 import tempfile
 import time
@@ -107,7 +108,10 @@ class Soak:
             # Backlogs drain between the intervals, so the node is sampled while the load runs.
             time.sleep(seconds * 0.8)
             sample = Sample(self.seconds())
-            self.node.fill(sample)
+            try:
+                self.node.fill(sample)
+            except (*REQUEST_ERRORS, subprocess.CalledProcessError) as error:
+                sample.faults.append(f"sampling the node: {error!r}")
         for name, run in runs.items():
             result = run.result()
             sample.add(

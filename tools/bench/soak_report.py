@@ -87,11 +87,12 @@ def last_activity(samples: Sequence[Sample]) -> dict[str, float | None]:
 
 
 def idle_features(header: Header, samples: Sequence[Sample]) -> list[str]:
-    """Returns the features that are overdue. The slowest, the expiry of backups, starts after two periods."""
+    """Returns the features that are overdue. The slowest, the expiry of backups, starts within two periods."""
     latest = samples[-1]
+    expiries = {name for sample in samples for name in sample.oldest}
     idle = []
     for name, seconds in last_activity(samples).items():
-        periods = 2 if name in latest.oldest else 1
+        periods = 2 if name in expiries else 1
         if latest.seconds - (seconds or 0) > periods * header.retention_seconds + IDLE_GRACE_SECONDS:
             idle.append(name)
     return idle

@@ -3,7 +3,7 @@
 - Events, past state, changes, the sink's topic and the buckets of the live rollup last one retention period, and event
   ids up to two.
 - Segments move to cold storage after a third of a period, and expire there.
-- A backup is taken every half period. Backups and the log archive are kept for one period.
+- A backup is taken every half period. Backups and the log archive are kept for three quarters of one.
 - The game metrics have a row per player and UTC day, so they grow at midnight. Their summary of sessions gains a row
   per shard and minute, which is too little to measure.
 """
@@ -72,7 +72,9 @@ cache_bytes = {COLD_CACHE_BYTES}
                 FROM events GROUP BY 1, 2 WITH (retention = '{self.retention_seconds} seconds')""")
             client.sql(f"CREATE SINK logins WHERE event_type = '{SINK_EVENT_TYPE}' TO TOPIC logins")
         every = f"{self.retention_seconds // 2}s"
-        server.command("backup", "schedule", "--to", str(self.backups), "--every", every, "--keep", period)
+        # With a multiple of the interval, the duration of a backup would decide how many backups are kept.
+        keep = f"{self.retention_seconds * 3 // 4}s"
+        server.command("backup", "schedule", "--to", str(self.backups), "--every", every, "--keep", keep)
 
 
 def retention_seconds(run_seconds: float) -> int:
