@@ -15,6 +15,7 @@
 //! An aggregate by player runs on the node that holds the shard ([`crate::distributed`]) and on a few players at a time
 //! ([`crate::player_slices`]). It spills like any other.
 
+mod event_store;
 mod experiment;
 mod funnel;
 mod paths;

@@ -13,7 +13,7 @@ use datafusion::{
     catalog::{SchemaProvider, TableProvider},
     common::{ScalarValue, plan_err},
     datasource::{ViewTable, provider_as_source},
-    error::Result,
+    error::{DataFusionError, Result},
     execution::session_state::SessionState,
     logical_expr::{LogicalPlanBuilder, TableType, ident, lit},
     prelude::SessionContext,
@@ -135,7 +135,11 @@ impl GameTables {
             None if has_types => crate::syntax::plan_with_types(&tables.context()?.state(), &query).await,
             None => assumed_types::plan_text(&tables.context()?.state(), &query, Purpose::Stored).await,
         };
-        let plan = plan.map_err(|error| error.context(format!("view {:?}", view.name)))?;
+        // An error names the view that failed and the one that the statement reads. A cycle has many more in between.
+        let plan = plan.map_err(|error| match error {
+            DataFusionError::Context(..) if self.depth > 0 => error,
+            _ => error.context(format!("view {:?}", view.name)),
+        })?;
         Ok(Arc::new(ViewTable::new(plan, Some(view.query.clone()))))
     }
 
@@ -266,7 +270,9 @@ impl SchemaProvider for GameTables {
 
 #[cfg(test)]
 mod tests {
-    use galoo_proto::{RollupId, command::command::Body, rollup::Rollup, value::FamilyDefinition};
+    use galoo_proto::{
+        RollupId, command::command::Body, meta::ViewDefinition, rollup::Rollup, value::FamilyDefinition,
+    };
     use galoo_storage::{
         engine::{Family, WriteBatch},
         key,
@@ -364,5 +370,17 @@ mod tests {
                 assert_eq!(rows.len(), count, "{table} where {filter}");
             }
         }
+    }
+
+    #[tokio::test]
+    async fn an_error_in_nested_views_names_only_the_outermost_and_the_innermost() {
+        let mut world = Fixture::empty();
+        for (name, source) in [("first", "second"), ("second", "third"), ("third", "missing")] {
+            let query = format!("SELECT * FROM {source}");
+            world.views.push(ViewDefinition { name: name.to_owned(), query, ..ViewDefinition::default() });
+        }
+        let error = Fixture::plan(&world.context().state(), "SELECT * FROM first").await.unwrap_err().to_string();
+        let is_named = ["first", "second", "third", "missing"].map(|name| error.contains(name));
+        assert_eq!(is_named, [true, false, true, true], "{error}");
     }
 }

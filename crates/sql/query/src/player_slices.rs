@@ -8,11 +8,13 @@
 //! DataFusion aggregates twice, with a hash repartition in between, and holds all groups until the input ends. With
 //! millions of groups, that spills. But if `player_id` is a group key, all rows of a group have the same token, and
 //! segments are sorted by token. Each slice is therefore aggregated once and independently, and only the groups of the
-//! running slices are in memory.
+//! running slices are in memory. If the player is the only key, a slice is aggregated in [`runs`].
 //!
 //! The rule runs after DataFusion's own. It leaves small scans and scans of remote shards unchanged. A worker applies
 //! it to the fragments of an [analysis](crate::analysis), whose groups are as large as their input.
 
+mod conditions;
+mod runs;
 mod sequential;
 #[cfg(test)]
 mod tests;

@@ -17,6 +17,7 @@ use std::{collections::HashMap, num::NonZeroU32, sync::Arc};
 
 use arrow::{
     array::{Array, ArrayRef, AsArray, BooleanArray, Float64Array, LargeBinaryBuilder, StringViewArray},
+    buffer::NullBuffer,
     datatypes::{Float64Type, Int64Type, TimestampMillisecondType},
 };
 use datafusion::{
@@ -28,6 +29,7 @@ use galoo_storage::rollup::read::activity::is_player;
 
 use super::{
     Analysis,
+    event_store::EventStore,
     rows::{Layout, Rows},
 };
 
@@ -120,6 +122,7 @@ impl Texts {
         Some(&*self.texts[id?.get() as usize - 1])
     }
 
+    #[inline(never)]
     fn intern(&mut self, text: &str) -> TextId {
         if let Some(id) = self.latest
             && self.get(Some(id)) == Some(text)
@@ -147,20 +150,27 @@ impl Texts {
 /// The rows of a dictionary-encoded page repeat a few views, and equal views in one array are equal strings.
 struct TextColumn<'a> {
     values: &'a StringViewArray,
+    views: &'a [u128],
+    nulls: Option<&'a NullBuffer>,
     recent: [(u128, Option<TextId>); RECENT_TEXTS],
 }
 
 impl<'a> TextColumn<'a> {
-    fn new(values: &'a ArrayRef) -> Self {
-        Self { values: values.as_string_view(), recent: [(0, None); RECENT_TEXTS] }
+    /// Returns `None` if all values are null.
+    fn new(values: &'a ArrayRef) -> Option<Self> {
+        let values = values.as_string_view();
+        let nulls = values.nulls().filter(|nulls| nulls.null_count() > 0);
+        let recent = [(0, None); RECENT_TEXTS];
+        (values.null_count() < values.len()).then_some(Self { values, views: values.views(), nulls, recent })
     }
 
     /// Returns the id of a row's text if it `is_needed`. That varies unpredictably, so a hit does not branch on it.
+    #[inline(always)]
     fn id(&mut self, row: usize, is_needed: bool, texts: &mut Texts) -> Option<TextId> {
-        if self.values.is_null(row) {
+        if self.nulls.is_some_and(|nulls| nulls.is_null(row)) {
             return None;
         }
-        let view = self.values.views()[row];
+        let view = self.views[row];
         let hash = ((view as u64) ^ ((view >> 64) as u64)).wrapping_mul(0x9e37_79b9_7f4a_7c15);
         let slot = &mut self.recent[(hash >> (u64::BITS - RECENT_TEXTS.ilog2())) as usize];
         if slot.0 != view || slot.1.is_none() {
@@ -169,7 +179,7 @@ impl<'a> TextColumn<'a> {
             }
             *slot = (view, Some(texts.intern(self.values.value(row))));
         }
-        slot.1.filter(|_| is_needed)
+        TextId::new(slot.1.map_or(0, TextId::get) * u32::from(is_needed))
     }
 }
 
@@ -178,8 +188,8 @@ struct Arguments<'a> {
     players: &'a StringViewArray,
     times_ms: &'a [i64],
     seqs: &'a [i64],
-    labels: TextColumn<'a>,
-    names: TextColumn<'a>,
+    labels: Option<TextColumn<'a>>,
+    names: Option<TextColumn<'a>>,
     /// The conditions that each row meets, as bits.
     conditions: Vec<u32>,
     /// The bit and the values of each metric.
@@ -216,10 +226,11 @@ impl<'a> Arguments<'a> {
     }
 
     /// Appends the events of one row to a timeline.
+    #[inline(always)]
     fn read(&mut self, row: usize, entry_marks: u32, texts: &mut Texts, events: &mut Vec<Event>) {
         let marks = self.conditions[row];
-        let label = self.labels.id(row, marks & entry_marks != 0, texts);
-        let name = self.names.id(row, true, texts);
+        let label = self.labels.as_mut().and_then(|labels| labels.id(row, marks & entry_marks != 0, texts));
+        let name = self.names.as_mut().and_then(|names| names.id(row, true, texts));
         let event = Event { time_ms: self.times_ms[row], seq: self.seqs[row], value: 0.0, marks, label, name };
         if marks != 0 || name.is_some() {
             events.push(event);
@@ -240,25 +251,24 @@ pub(super) struct Timelines {
     analysis: Box<dyn Analysis>,
     layout: Layout,
     entity_prefixes: Vec<String>,
-    players: Vec<Vec<Event>>,
-    /// The sum of the capacities of the elements of `players`.
-    event_capacity: usize,
+    events: EventStore,
     texts: Texts,
 }
 
 impl Timelines {
     pub(super) fn new(analysis: Box<dyn Analysis>, layout: Layout, entity_prefixes: Vec<String>) -> Self {
-        Self { analysis, layout, entity_prefixes, players: Vec::new(), event_capacity: 0, texts: Texts::default() }
+        Self { analysis, layout, entity_prefixes, events: EventStore::default(), texts: Texts::default() }
     }
 
     /// Removes players and passes each one's events to `visit`.
-    fn drain(&mut self, emit_to: EmitTo, mut visit: impl FnMut(&Self, &mut [Event]) -> Result<()>) -> Result<()> {
-        for mut events in emit_to.take_needed(&mut self.players) {
-            self.event_capacity -= events.capacity();
-            visit(self, &mut events)?;
-        }
+    fn drain(
+        &mut self,
+        emit_to: EmitTo,
+        mut visit: impl FnMut(&dyn Analysis, &Texts, &mut [Event]) -> Result<()>,
+    ) -> Result<()> {
+        self.events.drain(emit_to, |events| visit(self.analysis.as_ref(), &self.texts, events))?;
         // After a spill, DataFusion expects the memory to be free.
-        if self.players.is_empty() {
+        if self.events.is_empty() {
             self.texts = Texts::default();
         }
         Ok(())
@@ -273,35 +283,29 @@ impl GroupsAccumulator for Timelines {
         opt_filter: Option<&BooleanArray>,
         total_num_groups: usize,
     ) -> Result<()> {
-        self.players.resize_with(total_num_groups, Vec::new);
         let mut arguments = Arguments::of(values)?;
         let entry_marks = self.analysis.entry_marks();
-        let mut run_events = Vec::new();
         let mut end = 0;
-        for run in group_indices.chunk_by(|previous, next| previous == next) {
-            let rows = end..end + run.len();
-            end = rows.end;
-            if !is_player(arguments.players.value(rows.start), &self.entity_prefixes) {
-                continue;
+        let runs = group_indices.chunk_by(|previous, next| previous == next).map(|run| {
+            end += run.len();
+            (run[0], end - run.len()..end)
+        });
+        self.events.add(total_num_groups, group_indices.len(), runs, |rows, events| {
+            if is_player(arguments.players.value(rows.start), &self.entity_prefixes) {
+                for row in rows.filter(|row| passes(opt_filter, *row)) {
+                    arguments.read(row, entry_marks, &mut self.texts, events);
+                }
             }
-            // Not every row is relevant, so the timeline grows only once the number of events is known.
-            for row in rows.filter(|row| passes(opt_filter, *row)) {
-                arguments.read(row, entry_marks, &mut self.texts, &mut run_events);
-            }
-            let events = &mut self.players[run[0]];
-            let capacity_before = events.capacity();
-            events.append(&mut run_events);
-            self.event_capacity += events.capacity() - capacity_before;
-        }
-        Ok(())
+            Ok(())
+        })
     }
 
     fn evaluate(&mut self, emit_to: EmitTo) -> Result<ArrayRef> {
         let mut rows = Rows::new(self.layout);
-        self.drain(emit_to, |timelines, events| {
+        self.drain(emit_to, |analysis, texts, events| {
             // The stable sort finds sorted runs and merges them.
             events.sort_by_key(Event::position);
-            timelines.analysis.add_player(events, &timelines.texts, &mut rows)?;
+            analysis.add_player(events, texts, &mut rows)?;
             rows.end_player();
             Ok(())
         })?;
@@ -311,9 +315,9 @@ impl GroupsAccumulator for Timelines {
     fn state(&mut self, emit_to: EmitTo) -> Result<Vec<ArrayRef>> {
         let mut states = LargeBinaryBuilder::new();
         let mut bytes = Vec::new();
-        self.drain(emit_to, |timelines, events| {
+        self.drain(emit_to, |_, texts, events| {
             bytes.clear();
-            events.iter().for_each(|event| event.encode(&timelines.texts, &mut bytes));
+            events.iter().for_each(|event| event.encode(texts, &mut bytes));
             states.append_value(&bytes);
             Ok(())
         })?;
@@ -321,19 +325,16 @@ impl GroupsAccumulator for Timelines {
     }
 
     fn merge_batch(&mut self, values: &[ArrayRef], group_indices: &[usize], total_num_groups: usize) -> Result<()> {
-        self.players.resize_with(total_num_groups, Vec::new);
         let [states] = values else { return internal_err!("the state of an analysis has {} columns", values.len()) };
-        for (state, player) in states.as_binary::<i64>().iter().zip(group_indices) {
-            let events = &mut self.players[*player];
-            let capacity_before = events.capacity();
+        let runs = group_indices.iter().copied().zip(states.as_binary::<i64>().iter());
+        self.events.add(total_num_groups, group_indices.len(), runs, |state, events| {
             let mut bytes: &[u8] = state.unwrap_or_default();
             while !bytes.is_empty() {
                 let event = Event::decode(&mut bytes, &mut self.texts);
                 events.push(event.ok_or_else(|| exec_datafusion_err!("the state of an analysis is malformed"))?);
             }
-            self.event_capacity += events.capacity() - capacity_before;
-        }
-        Ok(())
+            Ok(())
+        })
     }
 
     fn convert_to_state(&self, values: &[ArrayRef], opt_filter: Option<&BooleanArray>) -> Result<Vec<ArrayRef>> {
@@ -354,10 +355,7 @@ impl GroupsAccumulator for Timelines {
     }
 
     fn size(&self) -> usize {
-        size_of::<Self>()
-            + self.players.capacity() * size_of::<Vec<Event>>()
-            + self.event_capacity * size_of::<Event>()
-            + self.texts.bytes
+        size_of::<Self>() + self.events.size() + self.texts.bytes
     }
 }
 

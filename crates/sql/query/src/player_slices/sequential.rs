@@ -1,4 +1,4 @@
-//! An operator that limits how many partitions of its input run at once.
+//! An operator that runs the slices of an aggregate, and limits how many run at once.
 
 use std::{fmt, sync::Arc};
 
@@ -14,7 +14,7 @@ use datafusion::{
 };
 use futures::{StreamExt, TryStreamExt, stream};
 
-use super::Plan;
+use super::{Plan, runs};
 
 /// With `n` partitions, partition `i` concatenates the input's partitions `i`, `i + n` and so on. Each of those starts
 /// only after the previous one has ended and released its memory.
@@ -77,7 +77,8 @@ impl ExecutionPlan for SequentialExec {
     fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
         let input = self.input.clone();
         let slices = (partition..input.output_partitioning().partition_count()).step_by(self.partitions());
-        let batches = stream::iter(slices).map(move |slice| input.execute(slice, context.clone())).try_flatten();
+        let batches =
+            stream::iter(slices).map(move |slice| runs::execute(&input, slice, context.clone())).try_flatten();
         Ok(Box::pin(RecordBatchStreamAdapter::new(self.schema(), batches)))
     }
 }

@@ -1,7 +1,23 @@
 //! Tests that slicing applies to the intended queries and never changes a result.
 
-use arrow::util::pretty::pretty_format_batches;
-use datafusion::physical_plan::{collect, displayable};
+use std::{
+    fmt,
+    sync::atomic::{AtomicUsize, Ordering},
+};
+
+use arrow::{array::AsArray, datatypes::Int64Type, util::pretty::pretty_format_batches};
+use datafusion::{
+    common::{
+        resources_err,
+        tree_node::{TreeNode, TreeNodeRecursion},
+    },
+    execution::{
+        TaskContext,
+        memory_pool::{MemoryPool, MemoryReservation, UnboundedMemoryPool},
+        runtime_env::RuntimeEnv,
+    },
+    physical_plan::{collect, displayable},
+};
 use proptest::prelude::*;
 
 use super::*;
@@ -73,6 +89,11 @@ async fn slices_change_no_result() {
             "SELECT player_id, friend, sum(count(*)) OVER (PARTITION BY player_id, friend) FROM events GROUP BY 1, 2",
         ),
         (true, "SELECT * FROM analyze_funnel(steps => ARRAY['login', gold > 8, 'buy'], breakdown => friend)"),
+        (
+            true,
+            "SELECT player_id, count(*), bool_or(friend = 'p3'), sum((event_type = 'buy')::int) FROM events GROUP BY 1",
+        ),
+        (true, "SELECT player_id, avg(gold), min(friend) FROM events WHERE player_id LIKE 'p49_' GROUP BY 1"),
         (false, "SELECT friend, count(*) FROM events GROUP BY 1"),
         (false, "SELECT player_id, count(*) FROM (SELECT friend AS player_id FROM events) AS e GROUP BY 1"),
         (false, "SELECT friend, count(*) FROM events WHERE player_id <> 'p1' GROUP BY 1"),
@@ -98,6 +119,70 @@ async fn a_count_of_distinct_players_does_not_repartition_the_players() {
     let (rows, plan) = run(&world(), &SMALL, "SELECT count(DISTINCT player_id) FROM events").await;
     assert!(rows.iter().any(|row| row.contains(" 499 ")), "{rows:?}");
     assert!(plan.contains("7 slices of players, 2 at a time") && !plan.contains("RepartitionExec"), "{plan}");
+}
+
+#[tokio::test]
+async fn a_slice_that_exceeds_the_memory_starts_again_in_the_aggregate_that_spills() {
+    let world = world();
+    let session = world.context().state();
+    let plan = Fixture::plan(&session, "SELECT player_id, count(*) FROM events GROUP BY 1").await.expect("plans");
+    let plan = session.create_physical_plan(&plan).await.expect("plans");
+    for (refusals, restarted_slices) in [(0, 0), (1, 1)] {
+        let plan = SMALL.optimize(plan.clone(), session.config_options()).expect("optimizes");
+        let pool = Arc::new(RefusingPool { refusals: AtomicUsize::new(refusals), ..RefusingPool::default() });
+        let runtime = Arc::new(RuntimeEnv { memory_pool: pool.clone(), ..RuntimeEnv::default() });
+        let batches = collect(plan.clone(), Arc::new(TaskContext::from(&session).with_runtime(runtime))).await;
+        let batches = batches.expect("runs");
+        let counts = batches.iter().flat_map(|batch| batch.column(1).as_primitive::<Int64Type>().values().to_vec());
+        let counts: Vec<i64> = counts.collect();
+        assert_eq!((counts.len(), counts.iter().sum::<i64>(), pool.reserved()), (499, 13_000, 0));
+
+        let mut started = 0;
+        let count = |operator: &Plan| {
+            let metrics = aggregate(operator, AggregateMode::SinglePartitioned).and_then(ExecutionPlan::metrics);
+            started += metrics.map_or(0, |all| all.iter().filter(|one| one.value().name() == "output_rows").count());
+            Ok(TreeNodeRecursion::Continue)
+        };
+        plan.apply(count).expect("visits");
+        assert_eq!(started, restarted_slices);
+    }
+}
+
+/// A pool without a limit, which refuses its first requests.
+#[derive(Debug, Default)]
+struct RefusingPool {
+    refusals: AtomicUsize,
+    unbounded: UnboundedMemoryPool,
+}
+
+impl fmt::Display for RefusingPool {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.name())
+    }
+}
+
+impl MemoryPool for RefusingPool {
+    fn name(&self) -> &'static str {
+        "refusing"
+    }
+
+    fn grow(&self, reservation: &MemoryReservation, bytes: usize) {
+        self.unbounded.grow(reservation, bytes);
+    }
+
+    fn shrink(&self, reservation: &MemoryReservation, bytes: usize) {
+        self.unbounded.shrink(reservation, bytes);
+    }
+
+    fn try_grow(&self, reservation: &MemoryReservation, bytes: usize) -> Result<()> {
+        let is_refused = reservation.consumer().can_spill()
+            && self.refusals.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1)).is_ok();
+        if is_refused { resources_err!("refused") } else { self.unbounded.try_grow(reservation, bytes) }
+    }
+
+    fn reserved(&self) -> usize {
+        self.unbounded.reserved()
+    }
 }
 
 proptest! {

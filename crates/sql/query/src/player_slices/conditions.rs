@@ -1,0 +1,139 @@
+//! Faster forms of the conditions that an aggregate by player evaluates most: `text = 'constant'` and `IS TRUE`.
+//!
+//! A player's events of all types are interleaved, so the outcome changes from row to row. Arrow's kernels branch on it,
+//! and these do not. They cannot be sent to another node, so they are substituted only when a slice starts to run.
+
+use std::sync::Arc;
+
+use arrow::{
+    array::{Array, ArrayRef, AsArray, BooleanArray, BooleanBufferBuilder, StringViewArray, make_view},
+    buffer::BooleanBuffer,
+    datatypes::{DataType, Field, Schema},
+};
+use datafusion::{
+    common::{
+        ScalarValue,
+        tree_node::{Transformed, TreeNode},
+    },
+    config::ConfigOptions,
+    error::Result,
+    logical_expr::{ColumnarValue, Operator, Volatility, create_udf},
+    physical_expr::{
+        PhysicalExpr, ScalarFunctionExpr,
+        expressions::{BinaryExpr, Literal},
+    },
+};
+
+/// The length up to which a view holds its whole string. A longer one has its length and first four bytes in 64 bits.
+const INLINE_BYTES_MAX: usize = 12;
+
+type Kernel = Box<dyn Fn(&ArrayRef) -> BooleanArray + Send + Sync>;
+
+/// Returns an expression with the same values as `root`.
+pub(super) fn with_fast_conditions(
+    root: Arc<dyn PhysicalExpr>,
+    schema: &Schema,
+    options: &Arc<ConfigOptions>,
+) -> Result<Arc<dyn PhysicalExpr>> {
+    let replaced = root.transform_up(|expr| {
+        let Some(binary) = expr.downcast_ref::<BinaryExpr>() else { return Ok(Transformed::no(expr)) };
+        let operand = Arc::clone(binary.left());
+        let operand_type = operand.data_type(schema)?;
+        let Some(kernel) = kernel(binary, &operand_type) else { return Ok(Transformed::no(expr)) };
+
+        let invoke = move |arguments: &[ColumnarValue]| -> Result<ColumnarValue> {
+            Ok(match &arguments[0] {
+                ColumnarValue::Array(values) => ColumnarValue::Array(Arc::new(kernel(values))),
+                ColumnarValue::Scalar(value) => ScalarValue::try_from_array(&kernel(&value.to_array()?), 0)?.into(),
+            })
+        };
+        // Physical expressions are equal if their functions' names are, so the name includes the constant.
+        let name = expr.to_string();
+        let function =
+            create_udf(&name, vec![operand_type], DataType::Boolean, Volatility::Immutable, Arc::new(invoke));
+        let field = Arc::new(Field::new(&name, DataType::Boolean, expr.nullable(schema)?));
+        let call = ScalarFunctionExpr::new(&name, Arc::new(function), vec![operand], field, Arc::clone(options));
+        Ok(Transformed::yes(Arc::new(call) as Arc<dyn PhysicalExpr>))
+    });
+    Ok(replaced?.data)
+}
+
+/// Returns the function of the left operand that equals `binary`, if there is one.
+fn kernel(binary: &BinaryExpr, operand_type: &DataType) -> Option<Kernel> {
+    match (operand_type, binary.op(), binary.right().downcast_ref::<Literal>()?.value()) {
+        (DataType::Utf8View, Operator::Eq, ScalarValue::Utf8View(Some(text))) => {
+            let text = text.clone();
+            Some(Box::new(move |values: &ArrayRef| equals(values.as_string_view(), &text)))
+        }
+        (DataType::Boolean, Operator::IsNotDistinctFrom, ScalarValue::Boolean(Some(true))) => {
+            Some(Box::new(|values: &ArrayRef| is_true(values.as_boolean())))
+        }
+        _ => None,
+    }
+}
+
+fn is_true(values: &BooleanArray) -> BooleanArray {
+    let bits = values.nulls().map_or_else(|| values.values().clone(), |nulls| values.values() & nulls.inner());
+    BooleanArray::new(bits, None)
+}
+
+fn equals(values: &StringViewArray, text: &str) -> BooleanArray {
+    let views: &[u128] = values.views();
+    let wanted = make_view(text.as_bytes(), 0, 0);
+    if text.len() <= INLINE_BYTES_MAX {
+        let bits = BooleanBuffer::collect_bool(views.len(), |row| views[row] == wanted);
+        return BooleanArray::new(bits, values.nulls().cloned());
+    }
+
+    let candidates = BooleanBuffer::collect_bool(views.len(), |row| views[row] as u64 == wanted as u64);
+    let mut bits = BooleanBufferBuilder::new(views.len());
+    bits.append_buffer(&candidates);
+    // The rows of a dictionary-encoded page repeat a few views, and equal views in one array are equal strings.
+    let mut verified = None;
+    for row in candidates.set_indices() {
+        if verified == Some(views[row]) {
+            continue;
+        }
+        if values.is_valid(row) && values.value(row) == text {
+            verified = Some(views[row]);
+        } else {
+            bits.set_bit(row, false);
+        }
+    }
+    BooleanArray::new(bits.finish(), values.nulls().cloned())
+}
+
+#[cfg(test)]
+mod tests {
+    use arrow::{array::RecordBatch, compute::take};
+    use datafusion::physical_expr::expressions::{col, lit};
+    use proptest::{collection::vec, option, prelude::*};
+
+    use super::*;
+
+    /// Texts around the inline length, which mostly share their length and their first bytes.
+    const TEXT: &str = "(level_compl)?[aé]{0,2}";
+
+    proptest! {
+        #[test]
+        fn the_fast_conditions_equal_the_original_ones(
+            texts in vec(option::of(TEXT), 4),
+            rows in vec(option::of(0..4u32), 1..200),
+            wanted in TEXT,
+        ) {
+            let texts = take(&StringViewArray::from_iter(texts), &arrow::array::UInt32Array::from(rows), None)?;
+            let batch = RecordBatch::try_from_iter_with_nullable([("text", texts.slice(1, texts.len() - 1), true)])?;
+            let schema = batch.schema();
+            let constant = lit(ScalarValue::Utf8View(Some(wanted)));
+            let binary = |left, op, right| Arc::new(BinaryExpr::new(left, op, right)) as Arc<dyn PhysicalExpr>;
+            let equal = binary(col("text", &schema)?, Operator::Eq, Arc::clone(&constant));
+            let is_equal = binary(Arc::clone(&equal), Operator::IsNotDistinctFrom, lit(true));
+            for original in [equal, is_equal, binary(Arc::clone(&constant), Operator::Eq, constant)] {
+                let fast = with_fast_conditions(Arc::clone(&original), &schema, &Arc::default())?;
+                prop_assert!(fast.downcast_ref::<BinaryExpr>().is_none());
+                let values = |expr: Arc<dyn PhysicalExpr>| expr.evaluate(&batch)?.into_array(batch.num_rows());
+                prop_assert_eq!(values(fast)?.to_data(), values(original)?.to_data());
+            }
+        }
+    }
+}
