@@ -1,9 +1,9 @@
 //! The client's errors, organised by what the caller should do next.
 
-use std::time::Duration;
+use std::{error::Error as _, iter, time::Duration};
 
 use galoo_proto::{command::Rejection, data::CallError};
-use tonic::{Code, Status};
+use tonic::{Code, ConnectError, Status};
 
 /// The metadata key of a status's retry delay, in milliseconds.
 const RETRY_AFTER: &str = "galoo-retry-after-ms";
@@ -90,8 +90,8 @@ impl Error {
 impl Error {
     /// Returns whether the request definitely had no effect.
     ///
-    /// Nodes return `UNAVAILABLE` and `RESOURCE_EXHAUSTED` only in that case, and the HTTP/2 library returns them only
-    /// for a request that was never sent.
+    /// Nodes return `UNAVAILABLE` and `RESOURCE_EXHAUSTED` only in that case. A connection's failure has one of these
+    /// codes only if the connection was never established.
     pub fn is_surely_not_done(&self) -> bool {
         match self {
             Self::Status { code, .. } => matches!(code, Code::Unavailable | Code::ResourceExhausted),
@@ -159,8 +159,23 @@ impl Error {
     }
 }
 
+/// Returns the root cause of a status that reports the failure of an established connection.
+fn connection_failure(status: &Status) -> Option<String> {
+    let causes = || iter::successors(status.source(), |cause| (*cause).source());
+    let was_sent = !causes().any(|cause| cause.is::<ConnectError>() || cause.is::<Status>());
+    causes().last().filter(|_| was_sent).map(ToString::to_string)
+}
+
 impl From<Status> for Error {
     fn from(status: Status) -> Self {
+        if let Some(cause) = connection_failure(&status) {
+            // The HTTP/2 library reports an unanswered ping as UNAVAILABLE, although the node may have the request.
+            let code = match status.code() {
+                Code::Unavailable | Code::ResourceExhausted => Code::DeadlineExceeded,
+                code => code,
+            };
+            return Self::Status { code, message: format!("the connection failed before the node responded: {cause}") };
+        }
         let delay_ms = status.metadata().get(RETRY_AFTER).and_then(|value| value.to_str().ok()?.parse().ok());
         Self::with_delay(status.code(), status.message().to_owned(), delay_ms.unwrap_or(0))
     }
@@ -168,7 +183,30 @@ impl From<Status> for Error {
 
 #[cfg(test)]
 mod tests {
+    use galoo_proto::admin::{CreateGameRequest, admin_client::AdminClient};
+    use tokio::net::TcpListener;
+    use tonic::transport::Endpoint;
+
     use super::*;
+
+    #[tokio::test]
+    async fn a_request_to_a_frozen_node_has_an_unknown_outcome_and_one_to_a_closed_port_does_not() {
+        // The kernel accepts connections and their bytes for a listener that does nothing.
+        let frozen = TcpListener::bind("127.0.0.1:0").await.expect("binds");
+        let ping = Duration::from_millis(50);
+        let endpoint = Endpoint::from_shared(format!("http://{}", frozen.local_addr().expect("bound")));
+        let endpoint = endpoint.expect("an address").http2_keep_alive_interval(ping).keep_alive_timeout(ping);
+        let fails = async || {
+            let response = AdminClient::new(endpoint.connect_lazy()).create_game(CreateGameRequest::default()).await;
+            Error::from(response.expect_err("no node responds"))
+        };
+
+        let error = fails().await;
+        assert!(error.is_uncertain() && error.is_retryable() && error.is_of_connection(), "{error:?}");
+        assert!(error.to_string().contains("timed out"), "{error}");
+        drop(frozen);
+        assert!(fails().await.is_surely_not_done());
+    }
 
     #[test]
     fn the_retry_delay_survives_the_conversion_of_a_status() {
