@@ -375,6 +375,8 @@ mod tests {
     #[tokio::test]
     async fn an_error_in_nested_views_names_only_the_outermost_and_the_innermost() {
         let mut world = Fixture::empty();
+        // A shard cannot be read before its first write.
+        world.put("ann", &[("s", "gold", 1)]);
         for (name, source) in [("first", "second"), ("second", "third"), ("third", "missing")] {
             let query = format!("SELECT * FROM {source}");
             world.views.push(ViewDefinition { name: name.to_owned(), query, ..ViewDefinition::default() });
