@@ -140,7 +140,8 @@ async fn a_slice_that_exceeds_the_memory_starts_again_in_the_aggregate_that_spil
         let mut started = 0;
         let count = |operator: &Plan| {
             let metrics = aggregate(operator, AggregateMode::SinglePartitioned).and_then(ExecutionPlan::metrics);
-            started += metrics.map_or(0, |all| all.iter().filter(|one| one.value().name() == "output_rows").count());
+            started +=
+                metrics.map_or(0, |all| all.iter().filter(|metric| metric.value().name() == "output_rows").count());
             Ok(TreeNodeRecursion::Continue)
         };
         plan.apply(count).expect("visits");
