@@ -106,6 +106,9 @@ def kafka_python_rebalances_and_resumes(servers, name):
     def consume(key, stop):
         settings = {"auto_offset_reset": "earliest", "heartbeat_interval_ms": 100}
         consumer = kafka.KafkaConsumer(name, bootstrap_servers=servers.split(","), group_id=name, **settings)
+        # If kafka-python 3.0.13 joins before it knows the partitions, it joins again when it learns of them. It never
+        # completes that join if a poll times out between the responses to JoinGroup and SyncGroup.
+        equal(consumer.partitions_for_topic(name), ALL)
         while not stop.is_set():
             received.extend(record.value for records in consumer.poll(100).values() for record in records)
             owned[key] = {partition.partition for partition in consumer.assignment()}
