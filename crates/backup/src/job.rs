@@ -405,8 +405,9 @@ impl Backup<'_> {
         };
         self.tail.follow().await?;
         let Cut { log_status, indexes, meta, hlc } = Cut::take(self.node, &self.omitted).await?;
+        let truncated = self.copied.keys().copied().find(|id| !self.tail.positions.contains_key(id));
         if !self.missing_groups(&meta).is_empty() {
-            return Err(shards_changed());
+            return Err(truncated.map_or_else(shards_changed, log_truncated));
         }
         self.tail.copy(&log_status).await?;
         if let Some((id, _)) = indexes.iter().find(|(id, index)| self.tail.positions.get(*id) != Some(*index)) {
@@ -470,4 +471,8 @@ impl Backup<'_> {
 
 fn shards_changed() -> Error {
     Error::Unavailable("shards were created, split, merged or dropped during the backup".to_owned())
+}
+
+fn log_truncated(group: u64) -> Error {
+    Error::Unavailable(format!("the log of Raft group {group} was truncated before the backup had copied it"))
 }

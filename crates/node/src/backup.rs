@@ -208,7 +208,10 @@ impl Backups {
         let shard = ShardId(group.0);
         self.dispatcher.wait_for_barrier(shard).await?;
         let store = self.local.store().clone();
+        let backups = self.clone();
         let export = move |machine: &mut Machine| {
+            // No later entry can be applied, and therefore truncated, while this runs.
+            backups.hold_after_snapshot(group, machine.applied());
             let export =
                 (!machine.is_colocated()).then(|| machine.export_snapshot(store.engine.as_ref(), &store.files));
             export.map(|export| export.map(|export| (export, machine.applied())))

@@ -1,9 +1,9 @@
 //! Retains Raft log entries until the log archive or the running backup has copied them.
 //!
 //! The coordinator sends each node the positions that it has reached. A node that has not received them since it
-//! started retains everything while there is a schedule. Both the bytes and the delay of a replica's removal are
-//! limited, so an unreachable store cannot fill the disk. The coordinator detects entries that were removed at such a
-//! limit.
+//! started retains everything while there is a schedule. It also retains the entries after a snapshot that it has
+//! opened, until it receives a position for them. Both the bytes and the delay of a replica's removal are limited, so
+//! an unreachable store cannot fill the disk. The coordinator detects entries that were removed at such a limit.
 
 use std::{
     collections::HashMap,
@@ -20,6 +20,8 @@ use crate::Backups;
 const LOG_GROWTH_MAX: u64 = 4;
 /// The longest delay of a replica's removal.
 const REMOVAL_DELAY_MAX: Duration = Duration::from_secs(120);
+/// How long the entries after a snapshot are retained without a position, which a cancelled backup never sends.
+const POSITION_WAIT_MAX: Duration = Duration::from_secs(120);
 const REMOVAL_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The latest positions of the readers.
@@ -27,6 +29,8 @@ const REMOVAL_POLL_INTERVAL: Duration = Duration::from_millis(500);
 pub(super) struct Holds {
     archive: Option<LogHold>,
     job: Option<LogHold>,
+    /// The applied index and the time of each snapshot for whose entries the backup has not sent a position yet.
+    opened: HashMap<GroupId, (u64, Instant)>,
     /// When the removal of each replica was first delayed.
     delayed: HashMap<GroupId, Instant>,
 }
@@ -35,7 +39,18 @@ impl Backups {
     /// Records the positions of the log archive or of a backup.
     pub fn hold_logs(&self, hold: LogHold) {
         let holds = &mut self.lock().holds;
-        if hold.job == 0 { holds.archive = Some(hold) } else { holds.job = Some(hold) }
+        if hold.job == 0 {
+            holds.archive = Some(hold);
+            return;
+        }
+        let is_covered = |group: &GroupId, index| hold.positions.get(&group.0).is_some_and(|copied| *copied >= index);
+        holds.opened.retain(|group, (index, at)| !is_covered(group, *index) && at.elapsed() < POSITION_WAIT_MAX);
+        holds.job = Some(hold);
+    }
+
+    /// Retains the entries after a snapshot at index `applied` until the backup sends its position in them.
+    pub(super) fn hold_after_snapshot(&self, group: GroupId, applied: u64) {
+        self.lock().holds.opened.insert(group, (applied, Instant::now()));
     }
 
     /// Returns this node's latest share of a backup's rate limit in bytes per second, or 0 if it has received none.
@@ -57,7 +72,11 @@ impl Backups {
     pub(crate) fn backup_truncation_limit(&self, group: GroupId) -> u64 {
         let job = self.local.meta_watch().borrow().backups().job.as_ref().map(|job| job.id);
         let of_job = |hold: &LogHold| hold.positions.get(&group.0).copied().filter(|_| Some(hold.job) == job);
-        let copied = self.lock().holds.job.as_ref().and_then(of_job);
+        let copied = {
+            let holds = &self.lock().holds;
+            let opened = holds.opened.get(&group).filter(|(_, at)| at.elapsed() < POSITION_WAIT_MAX);
+            opened.map(|(index, _)| *index).or_else(|| holds.job.as_ref().and_then(of_job))
+        };
         let has_capacity = |_: &u64| {
             self.local.log().bytes() <= self.local.config().log_bytes.saturating_mul(LOG_GROWTH_MAX)
                 && self.local.disk_capacity().is_ok()
