@@ -44,7 +44,7 @@ fn with_server(data_dir: &Path, file: File, test: impl FnOnce(&Threads, &Server)
 }
 
 async fn connect(server: &Server) -> Client {
-    Client::connect(&server.node_handle().config().grpc.to_string()).await.unwrap()
+    Client::connect(&server.node_handle().config().grpc.to_string()).await.expect("connects")
 }
 
 #[test]
@@ -72,17 +72,17 @@ async fn append_noise(client: &Client, game: &str, kib: u64) {
     let noise: String = (0..kib * 64).map(|n| format!("{:016x}", Token::of(&n.to_string()).0)).collect();
     let properties = format!(r#"{{"noise":"{noise}"}}"#);
     let events = vec![Event { player_id: "ann".into(), event_type: "noise".into(), properties, ..Event::default() }];
-    client.append(AppendRequest { game: game.into(), producer: None, events }).await.unwrap();
+    client.append(AppendRequest { game: game.into(), producer: None, events }).await.expect("appends");
 }
 
 fn only_group(node: &Node, game: &str) -> GroupId {
     let meta = node.meta();
-    let game = meta.game(game).unwrap().id;
-    GroupId(meta.shards().find(|shard| shard.game == game).unwrap().id)
+    let game = meta.game(game).expect("the game exists").id;
+    GroupId(meta.shards().find(|shard| shard.game == game).expect("the game has a shard").id)
 }
 
 fn truncated_index(node: &Node, group: GroupId) -> u64 {
-    node.local().log().record(group).unwrap().unwrap().truncated_index
+    node.local().log().record(group).expect("reads").expect("the group exists").truncated_index
 }
 
 /// Writes to the game `busy` until the log has outgrown its limit, and the node has removed entries written by this
@@ -90,7 +90,7 @@ fn truncated_index(node: &Node, group: GroupId) -> u64 {
 async fn force_truncation(client: &Client, node: &Node) {
     let busy = only_group(node, "busy");
     append_noise(client, "busy", 1).await;
-    let (_, last) = node.local().log().bounds(busy).unwrap().unwrap();
+    let (_, last) = node.local().log().bounds(busy).expect("reads").expect("the log has entries");
     let deadline = Instant::now() + Duration::from_secs(60);
     while truncated_index(node, busy) < last {
         assert!(Instant::now() < deadline, "the log is not truncated");
