@@ -229,7 +229,9 @@ impl NodeHandle {
     /// Verifies that `caller` is a member of this cluster. Returns the node and the caller's id.
     pub fn verify_caller(&self, caller: &Caller) -> Result<(&Arc<Node>, NodeId), Status> {
         let node = self.starting_node()?;
-        let from = node.local().transport().check(caller).inspect_err(|status| {
+        let transport = node.local().transport();
+        transport.add_newer_member(caller, &node.meta());
+        let from = transport.check(caller).inspect_err(|status| {
             warn!(reason = status.message(), "rejected a peer request");
         })?;
         Ok((node, from))

@@ -12,7 +12,7 @@
 //!
 //! A node whose address changed is found automatically, because its calls carry the new address before the meta group
 //! has it. The address is used only after the Raft handshake has shown that the caller is not a copy of that node
-//! (`lifecycle::lineage`).
+//! (`lifecycle::lineage`). A member that this node's meta state does not name yet is found in the same way.
 
 mod dial;
 pub mod frames;
@@ -30,9 +30,11 @@ use std::{
     sync::{Arc, Mutex, RwLock},
 };
 
+use galoo_cluster::meta::MetaState;
 use galoo_consensus::{GroupId, wire};
 use galoo_proto::{
     NodeId,
+    limits::NODES_MAX,
     peer::{Caller, RaftMessage},
 };
 use tokio::{sync::Semaphore, task::AbortHandle};
@@ -56,6 +58,10 @@ use crate::{
 
 /// Maximum bytes of incoming messages that wait for the Raft thread. At the limit, connections are not read.
 pub const INCOMING_BYTES_MAX: usize = 64 << 20;
+
+/// Number of peers at which callers are no longer added. A stale meta state may name as many former members as the
+/// cluster has current ones.
+const PEERS_MAX: usize = 2 * NODES_MAX;
 
 const CLUSTER: &str = "galoo-cluster";
 const FROM: &str = "galoo-from";
@@ -181,6 +187,22 @@ impl Transport {
         }
     }
 
+    /// Adds `caller` as a peer if it has joined this cluster after the local meta state `meta`.
+    ///
+    /// This node cannot wait until its meta state names the caller, because the caller may lead the meta group.
+    pub(crate) fn add_newer_member(&self, caller: &Caller, meta: &MetaState) {
+        let from = NodeId(caller.from);
+        let is_for_this_node = caller.cluster_id == self.stated.cluster_id && caller.to == self.stated.node.0;
+        let has_addr = !caller.addr.is_empty() && !location::is_wildcard(&caller.addr);
+        if self.peer(from).is_some() || !is_for_this_node || !has_addr {
+            return;
+        }
+        let has_capacity = self.peers.read().expect("peer map lock poisoned").len() < PEERS_MAX;
+        if has_capacity && !meta.was_removed(from) {
+            self.set_nodes([(from, caller.addr.clone())]);
+        }
+    }
+
     /// Closes the connections to a node that has left the cluster, and forgets it.
     pub(crate) fn remove(&self, node: NodeId) {
         let mut peers = self.peers.write().expect("peer map lock poisoned");
@@ -276,6 +298,9 @@ impl Transport {
 
 #[cfg(test)]
 mod tests {
+    use galoo_proto::meta::{MetaCommand, NodeRecord, NodeState, SetNodeState, meta_command::Body};
+    use prost::Message;
+
     use super::*;
 
     #[tokio::test]
@@ -314,6 +339,33 @@ mod tests {
             refused(caller(Request::new(()).metadata()).and_then(|caller| here.check(&caller)))
                 .contains("galoo-cluster")
         );
+        here.stop();
+    }
+
+    #[tokio::test]
+    async fn only_a_newer_member_of_this_cluster_is_added_as_a_peer() {
+        let founders = [1, 2].map(|id| NodeRecord { id, grpc_addr: format!("127.0.0.1:{id}"), ..Default::default() });
+        let records: Vec<_> = MetaState::initial_records(founders);
+        let pairs = records.iter().filter_map(|(key, value)| Some((key.as_slice(), value.as_deref()?)));
+        let mut meta = MetaState::load(pairs).expect("loads");
+        let removal = Body::SetNodeState(SetNodeState { node: 2, state: NodeState::NodeRemoved.into() });
+        meta.apply(&MetaCommand { body: Some(removal), ..Default::default() }.encode_to_vec()).expect("applies");
+
+        let here = Transport::new("aa".to_owned(), NodeId(1), "127.0.0.1:1".to_owned());
+        for (cluster, from, to, addr, is_added) in [
+            ("aa", 2, 1, "127.0.0.1:2", false),
+            ("bb", 3, 1, "127.0.0.1:3", false),
+            ("aa", 3, 2, "127.0.0.1:3", false),
+            ("aa", 3, 1, "0.0.0.0:3", false),
+            ("aa", 3, 1, "", false),
+            ("aa", 3, 1, "127.0.0.1:3", true),
+        ] {
+            let caller =
+                Caller { cluster_id: cluster.to_owned(), from, to, addr: addr.to_owned(), ..Caller::default() };
+            here.add_newer_member(&caller, &meta);
+            assert_eq!(here.peer(NodeId(from)).is_some(), is_added, "{caller:?}");
+        }
+        // The peer's task is stopped before it first runs, so the test opens no connection.
         here.stop();
     }
 

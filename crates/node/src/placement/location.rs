@@ -104,11 +104,11 @@ impl Placement {
     pub(crate) async fn drop_removed_peers(self: Arc<Self>) {
         loop {
             tokio::time::sleep(REMOVED_PEERS_INTERVAL).await;
-            // The peers are listed first, so that the meta state is at least as new as each of them.
-            let peers = self.local.transport().peers();
+            // A peer can also be missing from the meta state because it has joined since.
             let meta = self.local.meta();
-            for node in peers.iter().map(|peer| peer.id()).filter(|node| meta.node(*node).is_none()).collect::<Vec<_>>()
-            {
+            let has_left = |node: &NodeId| meta.node(*node).is_none() && meta.was_removed(*node);
+            let peers = self.local.transport().peers();
+            for node in peers.iter().map(|peer| peer.id()).filter(has_left).collect::<Vec<_>>() {
                 let members = self.local.driver().members(GroupId(META_GROUP)).await;
                 if members.is_some_and(|(members, _)| !members.contains(node.0)) {
                     self.local.transport().remove(node);

@@ -138,6 +138,57 @@ fn a_member_that_lost_its_data_rejoins_as_a_new_node() {
     assert_eq!(rows(&reported, "nodes").count(), 4);
 }
 
+/// Waits until exactly `voters` vote in the meta group.
+fn wait_for_meta_voters(addr: &str, voters: &[u64]) {
+    let expected = Value::from(voters);
+    wait_until("the meta group has its voters", || (status(addr)["meta_voters"] == expected).then_some(()));
+}
+
+/// When n3 returns, every node that it knows is down, and the meta group is led by a node that joined in its absence.
+#[test]
+fn a_node_catches_up_from_members_that_joined_while_it_was_down() {
+    let (mut nodes, join) = three_of(Nodes::new(5));
+    nodes.kill9(2);
+    for node in [3, 4] {
+        nodes.launch_to_join(node, &join);
+        done(nodes.ready(node));
+    }
+    let newer = nodes.grpc(3);
+    galoo(&["game", "create", "g", "--shards", "1", "--addr", &newer]).expect("created");
+    wait_for_meta_voters(&newer, &[1, 2, 4]);
+    nodes.kill9(0);
+    for node in [3, 4] {
+        wait_for_meta_voters(&nodes.grpc(node), &[2, 4, 5]);
+    }
+    nodes.kill9(1);
+
+    nodes.launch_to_join(2, &join);
+    done(nodes.ready(2));
+    let games = galoo(&["game", "list", "--addr", &nodes.grpc(2)]).expect("listed");
+    assert_eq!(games.as_array().map(Vec::len), Some(1), "{games}");
+}
+
+/// A crash loses the unflushed meta state. Until the node has replayed its log, it does not know the newer members.
+#[test]
+fn a_node_that_crashed_after_a_join_finds_its_quorum_at_once() {
+    let mut nodes = Nodes::new(3);
+    let join = nodes.grpc(0);
+    nodes.launch_to_join(0, &join);
+    wait_until("a cluster is made", || init(&join).ok());
+    done(nodes.ready(0));
+    for node in [1, 2] {
+        nodes.launch_to_join(node, &join);
+        done(nodes.ready(node));
+    }
+    wait_for_meta_voters(&join, &[1, 2, 3]);
+
+    nodes.kill9(0);
+    nodes.launch_to_join(0, &join);
+    done(nodes.ready(0));
+    let log = nodes.log(0);
+    assert!(!log.contains("no meta group quorum"), "{log}");
+}
+
 /// Two nodes join, one is drained and removed, and a dead one is removed. The balancer reassigns all affected replicas.
 #[test]
 #[ignore = "full tier: slow"]
