@@ -33,7 +33,7 @@ endif
 
 # --workspace gives every command the same dependency features, so that no dependency is compiled twice.
 CARGO_FLAGS := --workspace --locked
-CARGO := .ci/mirror cargo
+CARGO := .ci/mirror .ci/cargo
 NEXTEST := .ci/mirror .ci/nextest
 DEV_DIR := $(CARGO_TARGET_DIR)/debug
 TUNING_DIR := $(CARGO_TARGET_DIR)/tuning
