@@ -12,7 +12,7 @@
 //!
 //! A node whose address changed is found automatically, because its calls carry the new address before the meta group
 //! has it. The address is used only after the Raft handshake has shown that the caller is not a copy of that node
-//! (`lifecycle::lineage`). A member that this node's meta state does not name yet is found in the same way.
+//! (`lifecycle::lineage`). A member that is newer than the local meta state is dialled at its stated address at once.
 
 mod dial;
 pub mod frames;
