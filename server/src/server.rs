@@ -113,6 +113,9 @@ pub struct Server {
     postgres: Option<TcpListener>,
     kafka: Option<(TcpListener, galoo_kafka::Config)>,
     redis: Option<(TcpListener, galoo_redis::Config)>,
+    services: galoo_grpc::Services,
+    /// The gRPC listener. It also serves the other nodes, so it ends after the rest.
+    grpc: JoinSet<anyhow::Result<()>>,
     listeners: JoinSet<anyhow::Result<()>>,
     workers: Option<Workers>,
     stop: watch::Sender<bool>,
@@ -157,14 +160,15 @@ impl Server {
         let routes = galoo_backup::add_routes(flight, &node_handle);
         let routes = routes.add_service(crate::debug::service::service(node_handle.clone(), &config));
         let services = galoo_grpc::Services::new(node_handle.clone(), routes)?;
-        listeners.spawn(galoo_grpc::serve(services.clone(), grpc, stopped(&stop).boxed()));
+        let grpc = JoinSet::from_iter([galoo_grpc::serve(services.clone(), grpc)]);
         if let Some(ingest) = ingest {
             let ingest = galoo_http::serve_ingest(node_handle.clone(), ingest, stopped(&stop).boxed());
             listeners.spawn(async { Ok(ingest.await?) });
         }
         let (origin, http_sql) = (config.http_allow_origin.clone(), Arc::new(HttpSql::default()));
+        let web = services.clone();
         let rpc: galoo_http::RpcRunner =
-            Arc::new(move |client, origin, request| Box::pin(services.clone().call_web(client, origin, request)));
+            Arc::new(move |client, origin, request| Box::pin(web.clone().call_web(client, origin, request)));
         let http = galoo_http::serve(
             node_handle.clone(),
             http,
@@ -186,6 +190,8 @@ impl Server {
             postgres: Some(postgres),
             kafka,
             redis,
+            services,
+            grpc,
             listeners,
             workers: None,
             stop,
@@ -267,6 +273,7 @@ impl Server {
     /// Waits until a listener fails or the node is fenced, and returns the error.
     pub async fn failed(&mut self) -> anyhow::Error {
         let ended = tokio::select! {
+            ended = self.grpc.join_next() => ended,
             ended = self.listeners.join_next() => ended,
             failure = self.node_handle.fenced() => return failure,
         };
@@ -276,12 +283,21 @@ impl Server {
         }
     }
 
-    /// Stops the listeners, then the background tasks, then the node.
+    /// Hands over the node's leaderships. Then stops the listeners, the background tasks and the node, in that order.
     pub async fn stop(mut self) -> anyhow::Result<()> {
+        if let Ok(node) = self.node_handle.starting_node() {
+            node.placement().hand_over().await;
+        }
         self.stop.send_replace(true);
-        let drained = async { while self.listeners.join_next().await.is_some() {} };
+        let drained = async {
+            while self.listeners.join_next().await.is_some() {}
+            self.services.drain().await;
+            self.node_handle.disconnect_peers();
+            self.grpc.join_next().await;
+        };
         if tokio::time::timeout(STOP_WAIT, drained).await.is_err() {
             warn!(waited = ?STOP_WAIT, "aborting requests that are still running at shutdown");
+            self.node_handle.disconnect_peers();
         }
         if let Some(workers) = self.workers {
             let _ = tokio::time::timeout(STOP_WAIT, workers.join()).await;

@@ -61,6 +61,8 @@ pub struct NodeHandle {
     entered: watch::Sender<bool>,
     serving: watch::Sender<bool>,
     stopping: watch::Receiver<bool>,
+    /// Set at shutdown, once no request needs the other nodes any longer.
+    disconnected: watch::Sender<bool>,
     /// Set when this process must stop acting as its node id.
     fence: watch::Sender<Option<Fence>>,
     /// Present if an earlier process found that the data directory was restored. The node then never starts.
@@ -99,6 +101,7 @@ impl NodeHandle {
             entered: watch::channel(false).0,
             serving: watch::channel(false).0,
             stopping,
+            disconnected: watch::Sender::new(false),
             fence: watch::Sender::new(None),
             restored,
             addrs_at_start: OnceLock::new(),
@@ -212,6 +215,19 @@ impl NodeHandle {
     /// Returns a watch that becomes true at shutdown. Unbounded streams must end then.
     pub fn stopping(&self) -> watch::Receiver<bool> {
         self.stopping.clone()
+    }
+
+    /// Closes the gRPC port, the other nodes' Raft connections and their streams of forwarded commands.
+    ///
+    /// Call this after the running requests have ended, because they may wait for this node's replicas to advance.
+    pub fn disconnect_peers(&self) {
+        self.disconnected.send_replace(true);
+    }
+
+    /// Resolves after [`NodeHandle::disconnect_peers`].
+    pub fn peers_disconnected(&self) -> impl Future<Output = ()> + use<> {
+        let mut disconnected = self.disconnected.subscribe();
+        async move { drop(disconnected.wait_for(|disconnected| *disconnected).await) }
     }
 
     /// Returns the node for peer requests, which are accepted before client requests.

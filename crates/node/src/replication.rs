@@ -192,6 +192,8 @@ enum Input {
     },
     /// Allows or forbids this node to lead.
     MayLead(bool),
+    /// Forbids this node to lead, whatever a later `MayLead` says.
+    Resign,
     /// An apply thread has closed the group's state machines after a failure.
     ApplyFailed {
         group: GroupId,
@@ -319,6 +321,7 @@ impl Driver {
             wrote_at: None,
             to_write: Vec::new(),
             last_write_was_batched: false,
+            has_resigned: false,
         };
         threads.push(spawn("raft".to_owned(), move || raft_thread.run(received))?);
 
@@ -462,6 +465,11 @@ impl Driver {
     /// Allows or forbids this node to lead, in all groups; see [`RaftLoop::set_may_lead`]. Repeating a value is cheap.
     pub fn set_may_lead(&self, may_lead: bool) {
         self.send(Input::MayLead(may_lead));
+    }
+
+    /// Like `set_may_lead(false)`, but for as long as this process runs.
+    pub(crate) fn resign(&self) {
+        self.send(Input::Resign);
     }
 
     /// Returns whether this node's replica of a group has failed to apply its log.

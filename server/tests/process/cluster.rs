@@ -13,6 +13,7 @@
 //! - [`clocks`]: a wrong clock deletes nothing.
 //! - [`low_disk`]: a leader without disk space hands over.
 //! - [`snapshot_reads`]: reads of several shards see one instant.
+//! - [`stopping`]: a node that gets SIGTERM hands over its shards and completes its running requests.
 //! - [`upgrade`]: a rolling upgrade from the previous release, and a rollback.
 //! - [`connections`] and [`stalled_streams`]: idle connections and unread streams block no other request.
 //! - [`readiness`]: `/readyz`, gRPC health and `galoo status --check` agree.
@@ -40,6 +41,7 @@ mod routing;
 mod snapshot_reads;
 mod splits;
 mod stalled_streams;
+mod stopping;
 mod upgrade;
 
 use std::{

@@ -1,11 +1,52 @@
-//! Leadership transfers, requested by an operator or the balancer.
+//! Leadership transfers, requested by an operator or the balancer, or before the node stops.
 
+use std::time::Duration;
+
+use futures::future::join_all;
 use galoo_cluster::META_GROUP;
+use galoo_consensus::GroupId;
 use galoo_proto::{NodeId, ShardId};
+use tracing::warn;
 
 use crate::{NodeError, Placement, replication::DriverError};
 
+/// How long a stopping node waits for new leaders. A leader that finds none steps down after two seconds.
+const HANDOVER_WAIT: Duration = Duration::from_secs(2);
+
 impl Placement {
+    /// Gives up leading for good, and waits briefly until other nodes lead this node's groups.
+    ///
+    /// Their clients then need not wait for an election when the node stops.
+    pub async fn hand_over(&self) {
+        // A fenced node sends no Raft messages.
+        if self.local.transport().lineage().is_fenced() {
+            return;
+        }
+        let (driver, me) = (self.local.driver(), self.local.identity().node().0);
+        let mut roles = driver.roles();
+        let led: Vec<GroupId> = roles.borrow().iter().filter(|(_, role)| role.leads).map(|(group, _)| *group).collect();
+        driver.resign();
+        let handed_over = async {
+            let can_transfer = join_all(led.iter().map(|group| self.has_connected_voter(*group))).await;
+            let awaited: Vec<_> =
+                led.iter().zip(can_transfer).filter_map(|(group, has)| has.then_some(group)).collect();
+            let changed = roles.wait_for(|roles| {
+                awaited.iter().filter_map(|group| roles.get(group)).all(|role| role.leader != 0 && role.leader != me)
+            });
+            drop(changed.await);
+        };
+        if tokio::time::timeout(HANDOVER_WAIT, handed_over).await.is_err() {
+            warn!(waited = ?HANDOVER_WAIT, "stopping before other nodes have taken over all leaderships");
+        }
+    }
+
+    /// Returns whether this node is connected to another voter of `group`.
+    async fn has_connected_voter(&self, group: GroupId) -> bool {
+        let Some((members, _)) = self.local.driver().members(group).await else { return false };
+        let mut peers = members.voters.iter().filter_map(|voter| self.local.transport().peer(NodeId(*voter)));
+        peers.any(|peer| peer.is_connected())
+    }
+
     /// Starts transferring the leadership of a shard from this node to `to`. Does not wait for the transfer.
     pub async fn transfer_leader(&self, shard: ShardId, to: NodeId) -> Result<(), NodeError> {
         // The local meta state may lack a move or a split that has just completed. Only a rejection needs the current
@@ -34,10 +75,9 @@ impl Placement {
 
 #[cfg(test)]
 mod tests {
-    use std::{pin::pin, sync::mpsc, time::Duration};
+    use std::{pin::pin, sync::mpsc};
 
     use futures::FutureExt;
-    use galoo_consensus::GroupId;
     use galoo_proto::meta::{CreateGame, meta_command::Body};
     use tokio::sync::{oneshot, watch};
 

@@ -72,6 +72,8 @@ pub(super) struct RaftThread {
     pub(super) to_write: Vec<Input>,
     /// Whether the last write batched several inputs.
     pub(super) last_write_was_batched: bool,
+    /// Whether the node has given up leading for good.
+    pub(super) has_resigned: bool,
 }
 
 impl RaftThread {
@@ -281,7 +283,11 @@ impl RaftThread {
             Input::AnnounceCommit { group } => self.raft.announce_commit(group),
             Input::Hold(input) => self.handle_hold(input),
             Input::Transfer { group, to } => self.raft.transfer_leader(group, to),
-            Input::MayLead(may_lead) => self.raft.set_may_lead(may_lead),
+            Input::MayLead(may_lead) => self.raft.set_may_lead(may_lead && !self.has_resigned),
+            Input::Resign => {
+                self.has_resigned = true;
+                self.raft.set_may_lead(false);
+            }
             Input::ApplyFailed { group } => self.raft.apply_failed(group),
             Input::RetainLog { group, from } => self.raft.retain_log_from(group, from),
             Input::Relocate { group, index, keyspace, done } => {

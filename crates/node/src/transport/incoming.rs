@@ -2,7 +2,7 @@
 //!
 //! In secure mode, a Raft connection needs a node certificate, and every other connection needs TLS.
 
-use std::{convert::Infallible, io, sync::Arc};
+use std::{convert::Infallible, io, pin::pin, sync::Arc};
 
 use futures::{Stream, future::ready, stream::once};
 use galoo_auth::CertificateRole;
@@ -31,15 +31,15 @@ const NEEDS_TLS: &str = "this node runs in secure mode and requires TLS; connect
 const NEEDS_CERTIFICATE: &str =
     "the peer runs in secure mode and requires a node certificate; start this node with --certs-dir";
 
-/// Serves incoming Raft connections until the node stops. Returns a stream of all other connections, for gRPC.
+/// Serves incoming Raft connections until [`NodeHandle::disconnect_peers`]. Returns all other connections, for gRPC.
 pub fn taken_out(node_handle: Arc<NodeHandle>, mut listener: Listener) -> impl Stream<Item = io::Result<Socket>> {
     let (others, rest) = mpsc::channel(CONNECTIONS_AHEAD_MAX);
     tokio::spawn(async move {
-        let mut stopping = node_handle.stopping();
+        let mut disconnected = pin!(node_handle.peers_disconnected());
         loop {
             let socket = tokio::select! {
                 socket = listener.accept() => socket,
-                _ = stopping.wait_for(|stopping| *stopping) => break,
+                () = &mut disconnected => break,
             };
             tokio::spawn(sort(node_handle.clone(), socket, others.clone()));
         }
@@ -103,11 +103,11 @@ async fn serve(node_handle: &NodeHandle, stream: Socket) -> Result<(), Status> {
     };
     incoming.respond(&Welcome::default()).await?;
     let lineage = node.local().transport().lineage();
-    let mut stopping = node_handle.stopping();
+    let mut disconnected = pin!(node_handle.peers_disconnected());
     loop {
         let batch = tokio::select! {
             batch = incoming.batch() => batch?,
-            _ = stopping.wait_for(|stopping| *stopping) => None,
+            () = &mut disconnected => None,
         };
         let Some(batch) = batch else { return Ok(()) };
         if lineage.is_fenced() {

@@ -156,12 +156,10 @@ impl Peer for PeerService {
         let accepted = tokio::time::timeout(HANDSHAKE_WAIT, accepted).await;
         accepted.map_err(|_| Status::unavailable("the caller's Raft connection has not been accepted"))?;
         let node = node.clone();
-        let mut stopping = self.0.stopping();
-        let stopped = async move {
-            let _ = stopping.wait_for(|stopping| *stopping).await;
-        };
+        // The caller closes its Raft connection when this stream ends, so both must last equally long.
+        let disconnected = self.0.peers_disconnected();
         // `then` submits commands in order. Responses are sent in order of completion.
-        let begun = request.into_inner().take_until(Box::pin(stopped)).then(move |request| {
+        let begun = request.into_inner().take_until(Box::pin(disconnected)).then(move |request| {
             let node = node.clone();
             async move {
                 let ProposeRequest { id, group, command, crc } = request?;

@@ -82,20 +82,22 @@ impl Services {
             .add_service(transport::peer_service(node_handle.clone()));
         Ok(Self(limits::Limited::new(node_handle, router::Router::new(data, routes))))
     }
+
+    /// Rejects new calls, and waits for the running ones other than health checks and streams of forwarded commands.
+    pub async fn drain(&self) {
+        self.0.drain().await;
+    }
 }
 
-/// Serves until `stopped` resolves, then waits for running calls.
+/// Serves until [`NodeHandle::disconnect_peers`], then waits for running calls.
 ///
-/// The futures are boxed, so that the server's code is compiled in this crate, at its optimisation level.
-pub fn serve(
-    services: Services,
-    listener: Listener,
-    stopped: BoxFuture<'static, ()>,
-) -> BoxFuture<'static, anyhow::Result<()>> {
-    Box::pin(run(services, listener, stopped))
+/// The future is boxed, so that the server's code is compiled in this crate, at its optimisation level.
+pub fn serve(services: Services, listener: Listener) -> BoxFuture<'static, anyhow::Result<()>> {
+    Box::pin(run(services, listener))
 }
 
-async fn run(services: Services, listener: Listener, stopped: BoxFuture<'static, ()>) -> anyhow::Result<()> {
+async fn run(services: Services, listener: Listener) -> anyhow::Result<()> {
+    let stopped = services.0.node_handle.peers_disconnected();
     let incoming = transport::taken_out(services.0.node_handle.clone(), listener).map_ok(|socket| {
         let connection = socket.connection();
         Coalescing::new(socket, move || connection.is_idle())

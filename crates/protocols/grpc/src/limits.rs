@@ -1,5 +1,5 @@
 //! Applies the node's limits on busy connections and on open scans to every gRPC call, including Flight SQL, and
-//! passes the call on to [`gate`].
+//! passes the call on to [`gate`]. It also counts the running calls, so that a shutdown can wait for them.
 
 use std::{
     convert::Infallible,
@@ -35,6 +35,12 @@ pub const SCANS_MAX: usize = 2_048;
 /// The methods that count towards [`SCANS_MAX`].
 const SCAN_METHODS: [&str; 4] = ["ScanPlayer", "ExportPlayer", "ScanGame", "Tail"];
 
+/// The number of permits for running calls, which is too large to limit them.
+const CALL_PERMITS: u32 = u32::MAX;
+const HEALTH_PREFIX: &str = "/grpc.health.v1.Health/";
+/// Another node's stream of forwarded commands. It ends only after the other calls.
+const PROPOSE_PATH: &str = "/galoo.peer.v1.Peer/Propose";
+
 /// A call's share of [`SCANS_MAX`]. It is held until the response ends, and is in the request's extensions.
 #[derive(Clone)]
 pub(super) struct ScanPermit(Arc<Mutex<Option<OwnedSemaphorePermit>>>);
@@ -54,11 +60,27 @@ pub(super) struct Limited {
     pub(super) node_handle: Arc<NodeHandle>,
     router: Arc<Router>,
     scans: Arc<Semaphore>,
+    /// Each running call holds one of its [`CALL_PERMITS`].
+    calls: Arc<Semaphore>,
+    /// The same for the calls of other nodes that begin while `calls` is drained. Those nodes rely on this one for as
+    /// long as they are connected, so they are rejected only for the last moment.
+    late_calls: Arc<Semaphore>,
 }
 
 impl Limited {
     pub(super) fn new(node_handle: Arc<NodeHandle>, router: Router) -> Self {
-        Self { node_handle, router: Arc::new(router), scans: Arc::new(Semaphore::new(SCANS_MAX)) }
+        let [calls, late_calls] = [(); 2].map(|()| Arc::new(Semaphore::new(CALL_PERMITS as usize)));
+        Self { node_handle, router: Arc::new(router), scans: Arc::new(Semaphore::new(SCANS_MAX)), calls, late_calls }
+    }
+
+    /// Rejects new calls, and waits for the running ones.
+    pub(super) async fn drain(&self) {
+        for calls in [&self.calls, &self.late_calls] {
+            // The semaphore is fair, so new calls get no permit while this waits.
+            if let Ok(all) = calls.acquire_many(CALL_PERMITS).await {
+                all.forget();
+            }
+        }
     }
 
     /// Runs a call that its connection has admitted. `in_flight` is held until the response ends.
@@ -68,8 +90,11 @@ impl Limited {
         in_flight: Option<RequestGuard>,
         mut request: Request<Body>,
     ) -> BoxFuture<'static, Result<Response<Body>, Infallible>> {
-        let guards = match self.admit_scan(request.uri().path()) {
-            Ok(scan) => (in_flight, scan.map(|permit| ScanPermit(Arc::new(Mutex::new(Some(permit)))))),
+        let path = request.uri().path();
+        // Only a client's call counts as a request of its connection.
+        let call = self.admit_call(path, in_flight.is_some());
+        let guards = match call.and_then(|call| Ok((call, self.admit_scan(path)?))) {
+            Ok((call, scan)) => (in_flight, scan.map(|permit| ScanPermit(Arc::new(Mutex::new(Some(permit))))), call),
             Err(status) => return Box::pin(std::future::ready(Ok(status.into_http()))),
         };
         if let Some(permit) = &guards.1 {
@@ -77,6 +102,18 @@ impl Limited {
         }
         let response = gate::serve(self.node_handle.clone(), self.router.clone(), origin, request);
         Box::pin(async move { response.await.map(|response| with_guard(response, guards)) })
+    }
+
+    /// Counts a call as running, unless it must also work while the node drains its calls.
+    fn admit_call(&self, path: &str, is_client: bool) -> Result<Option<OwnedSemaphorePermit>, Status> {
+        if path == PROPOSE_PATH || path.starts_with(HEALTH_PREFIX) {
+            return Ok(None);
+        }
+        let permit = match self.calls.clone().try_acquire_owned() {
+            Err(_) if !is_client => self.late_calls.clone().try_acquire_owned(),
+            permit => permit,
+        };
+        permit.map(Some).map_err(|_| Status::unavailable("the node is stopping"))
     }
 
     /// Reserves a place among the open scans if `path` names a scan.
@@ -101,7 +138,7 @@ fn admit_request(request: &mut Request<Body>) -> Result<Option<RequestGuard>, St
     if connection.is_from_node(request) {
         connection.release();
         Ok(None)
-    } else if request.uri().path().starts_with("/grpc.health.v1.Health/") {
+    } else if request.uri().path().starts_with(HEALTH_PREFIX) {
         connection.touch();
         Ok(None)
     } else {
