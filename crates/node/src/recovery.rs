@@ -2,7 +2,7 @@
 //!
 //! Each directory is copied, and its whole log is applied to the copy ([`survivor`]). The most recent replica of each
 //! Raft group is chosen ([`choice`]). The result is the data directory of a single-node cluster with a new cluster id,
-//! which copies its shards to the nodes that join it ([`crate::placement::regrowth`]). The survivors are not modified.
+//! which copies its shards to the nodes that join it ([`crate::placement::resize`]). The survivors are not modified.
 //!
 //! A survivor's meta state and its shards may be at different points in time. The shards decide their own token ranges
 //! and groups, and the meta state supplies everything else.
