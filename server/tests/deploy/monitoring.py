@@ -29,6 +29,7 @@ def start_cluster(network: Network) -> Compose:
     cluster.up()
     for user in ["prometheus", "admin"]:
         cluster.galoo("user", "set", user, stdin=PASSWORD)
+    cluster.galoo("user", "grant", "prometheus", "monitor")
     cluster.galoo("user", "grant", "admin", "operator")
     return cluster
 
