@@ -68,6 +68,22 @@ fn player_state_bytes(engine: &dyn Engine, keyspace: Keyspace, range: TokenRange
     engine.file_bytes(Family::Cells, &keys) + engine.file_bytes(Family::History, &keys)
 }
 
+/// Returns the first token and the size of the player state of each slice of `range`.
+///
+/// RocksDB attributes the whole of a file that holds only range tombstones to every range that overlaps it. Moves and
+/// splits leave such files. If the slices were measured separately, each would count them again, and an empty shard
+/// could seem too large after any number of splits. So each slice gets what it adds to the size of those before it.
+fn player_state_by_slice(engine: &dyn Engine, keyspace: Keyspace, range: TokenRange) -> Vec<(u64, u64)> {
+    let mut before = 0;
+    let measure = |slice: TokenRange| {
+        let through = player_state_bytes(engine, keyspace, TokenRange { start: range.start, end: slice.end });
+        let bytes = through.saturating_sub(before);
+        before += bytes;
+        (slice.start, bytes)
+    };
+    slices(range).into_iter().map(measure).collect()
+}
+
 /// Returns the start of the part before which half of `parts` lies, unless the split would be too uneven.
 fn balanced_start(mut parts: Vec<(u64, u64)>) -> Option<Token> {
     parts.sort_unstable();
@@ -102,11 +118,11 @@ impl View {
 
     /// Measures the data that a split would distribute, without the state that is not flushed yet.
     pub fn divisible_size(&self, engine: &dyn Engine) -> Result<DivisibleSize> {
-        let range = self.range();
-        let slices = slices(range);
-        let shared_out = (self.player_index_bytes(engine)? + self.table_bytes(engine)?) / slices.len() as u64;
-        let slice = |slice: TokenRange| (slice.start, player_state_bytes(engine, self.keyspace, slice) + shared_out);
-        let mut rows: Vec<_> = slices.into_iter().map(slice).collect();
+        let mut rows = player_state_by_slice(engine, self.keyspace, self.range());
+        let shared_out = (self.player_index_bytes(engine)? + self.table_bytes(engine)?) / rows.len() as u64;
+        for (_, bytes) in &mut rows {
+            *bytes += shared_out;
+        }
         for id in self.partitions()?.into_iter().filter_map(|partition| partition.id) {
             rows.push((id.token().0, self.partition_status(id)?.bytes));
         }
@@ -213,6 +229,10 @@ fn halfway(TokenRange { start, end }: TokenRange) -> Token {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::engine::{
+        WriteBatch,
+        rocks::{Options, RocksEngine},
+    };
 
     #[test]
     fn token_ranges_are_split_at_their_midpoint() {
@@ -228,6 +248,42 @@ mod tests {
             assert_eq!((slices[0].start, slices[slices.len() - 1].end), (range.start, range.end));
             assert!(slices.windows(2).all(|pair| pair[0].end == pair[1].start && pair[0].start < pair[1].start));
         }
+    }
+
+    #[test]
+    fn a_file_of_range_tombstones_counts_once() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let engine = RocksEngine::open(dir.path(), &Options::default()).expect("opens");
+        let keyspace = Keyspace(7);
+        let store = |batch| {
+            engine.write(batch).expect("writes");
+            engine.flush().expect("flushes");
+        };
+        let measure = |range| {
+            let parts = player_state_by_slice(&engine, keyspace, range);
+            (parts.iter().map(|(_, bytes)| bytes).sum::<u64>(), balanced_start(parts))
+        };
+
+        // A replica that left the node and came back leaves such a file.
+        let mut batch = WriteBatch::default();
+        batch.delete_range(Family::Cells, key::keyspace_range(keyspace));
+        store(batch);
+        let file = player_state_bytes(&engine, keyspace, TokenRange::FULL);
+        let narrow = TokenRange { start: 1 << 62, end: (1 << 62) + 1_000 };
+        assert!(file > 0);
+        assert_eq!(player_state_bytes(&engine, keyspace, narrow), file, "RocksDB counts it for every range");
+        assert_eq!([measure(TokenRange::FULL), measure(narrow)], [(file, None); 2]);
+
+        // Rows in the first quarter of the ring are still divided at their middle.
+        let mut batch = WriteBatch::default();
+        for player in 0..16_384_u64 {
+            let value = (0..8).flat_map(|part| Token::of(&format!("{player} {part}")).0.to_be_bytes()).collect();
+            batch.put(Family::Cells, key::players(keyspace, Token(player << 48)).start, value);
+        }
+        store(batch);
+        let (bytes, middle) = measure(TokenRange::FULL);
+        assert!(bytes.abs_diff(player_state_bytes(&engine, keyspace, TokenRange::FULL)) <= file, "{bytes}");
+        assert!(middle.is_some_and(|middle| middle.0.abs_diff(1 << 61) <= 1 << 58), "{middle:?}");
     }
 
     #[test]
