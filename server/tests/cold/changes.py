@@ -46,6 +46,11 @@ def outdated_copy(cluster):
     cluster.wait_until_cold()
     live = cluster.objects()
     expect(live, "no segment is cold")
+    # A member that still dials the node would tell it that its directory is outdated, and it would never sweep.
+    wait_until(
+        lambda: all("dropped the connections to a removed node" in node.log() for node in members),
+        "the members to stop dialling the removed node",
+    )
 
     shutil.rmtree(founder.data)
     outdated.rename(founder.data)
