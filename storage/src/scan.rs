@@ -7,6 +7,7 @@ pub(crate) mod condition;
 mod effort;
 pub(crate) mod layout;
 pub(crate) mod lookup;
+mod player_set;
 mod read_stats;
 
 use std::ops::{Range, RangeInclusive};
@@ -22,6 +23,7 @@ pub(crate) use self::{
     columns::{Shredded, extra_members, from_segment, with_own_texts},
     condition::all_hold,
     effort::Effort,
+    player_set::PlayerSet,
     read_stats::ReadKind,
 };
 
@@ -81,9 +83,8 @@ impl EventFilter {
         self.time_ms.start <= time_max_ms && time_min_ms < self.time_ms.end
     }
 
-    pub(crate) fn takes_player(&self, player: &str) -> bool {
-        self.players.as_ref().is_none_or(|players| players.iter().any(|wanted| wanted == player))
-            && (self.tokens == TokenRange::FULL || self.tokens.contains(Token::of(player)))
+    pub(crate) fn takes_token_of(&self, player: &str) -> bool {
+        self.tokens == TokenRange::FULL || self.tokens.contains(Token::of(player))
     }
 
     pub(crate) fn takes_type(&self, event_type: &str) -> bool {

@@ -45,7 +45,7 @@ use crate::{
     Error, Result,
     erasure::Erasures,
     properties::ColumnType,
-    scan::{Column, Condition, EventFilter, ReadKind, ReadStats, Shredded, all_hold},
+    scan::{Column, Condition, EventFilter, PlayerSet, ReadKind, ReadStats, Shredded, all_hold},
 };
 
 /// The number of rows that a scan decodes at a time.
@@ -341,14 +341,6 @@ fn in_order(pages: Vec<Bounds<i64>>) -> Vec<Bounds<u64>> {
     each.collect()
 }
 
-/// Returns the players' tokens, sorted and deduplicated.
-fn tokens_of(players: &[String]) -> Vec<u64> {
-    let mut tokens: Vec<_> = players.iter().map(|player| Token::of(player).0).collect();
-    tokens.sort_unstable();
-    tokens.dedup();
-    tokens
-}
-
 /// The names of all columns that a property can have.
 fn property_columns(property: &str) -> [String; 5] {
     use PropertyTag::{Bool, Float, Int, Json, String};
@@ -521,7 +513,7 @@ impl SegmentScan {
                 reads.count(ReadKind::PagePruned, file.times.len() - pages);
             }
         };
-        let players = filter.players.clone();
+        let players = filter.players.as_deref().map(|players| Arc::new(PlayerSet::new(players)));
         let nothing = Self { found: None };
         let Some(mut rules) = rules(file, filter, hidden) else {
             count(0);
@@ -535,15 +527,14 @@ impl SegmentScan {
             });
         };
         let mut stored = file.stored_columns(columns);
-        if let Some(players) = &players {
-            if !file.may_hold(players)? {
+        if let Some(players) = players.clone() {
+            if !file.may_hold(players.ids())? {
                 count(0);
                 return Ok(nothing);
             }
-            let tokens = tokens_of(players);
-            narrow(file.select(&file.tokens, |page| tokens.iter().any(|token| page.contains(token))));
+            narrow(file.select(&file.tokens, |page| players.meets(page)));
             // Filter by token first, because integers compare faster than strings. Ids are checked on the matches.
-            let is_wanted = move |found: i64| tokens.iter().any(|token| token.cast_signed() == found);
+            let is_wanted = move |found: i64| players.meets(&(found.cast_unsigned()..=found.cast_unsigned()));
             rules.insert(0, ColumnPredicate::of_ints(names::TOKEN, is_wanted));
             stored.push(names::PLAYER_ID.to_owned());
         }
@@ -612,17 +603,49 @@ impl Iterator for SegmentScan {
 }
 
 /// Filters a batch to the rows of `players`, or returns it unchanged for `None`.
-fn of_players(found: RecordBatch, players: Option<&[String]>) -> Result<RecordBatch, ArrowError> {
+fn of_players(found: RecordBatch, players: Option<&PlayerSet>) -> Result<RecordBatch, ArrowError> {
     let (Some(players), Some(names)) = (players, found.column_by_name(names::PLAYER_ID)) else { return Ok(found) };
     let names = names.as_string_view().iter();
-    let wanted: BooleanArray =
-        names.map(|name| Some(name.is_some_and(|name| players.iter().any(|player| player == name)))).collect();
+    let wanted: BooleanArray = names.map(|name| Some(name.is_some_and(|name| players.contains(name)))).collect();
     if wanted.true_count() == found.num_rows() { Ok(found) } else { filter_record_batch(&found, &wanted) }
 }
 
 #[cfg(test)]
 mod tests {
+    use galoo_proto::{Hlc, ShardId, value::PropertyDeclarations};
+
     use super::*;
+    use crate::{
+        chunk::EventRow,
+        segment::{SegmentFiles, SegmentWriter},
+    };
+
+    /// Comparing each row with each listed player would take 10^11 steps, and exceed the test runner's time limit.
+    #[test]
+    fn a_scan_can_name_half_a_million_players() {
+        let mut players: Vec<String> = (0..500_000).map(|number| format!("p{number}")).collect();
+        players.sort_by_cached_key(|player| Token::of(player).0);
+        let dir = tempfile::tempdir().expect("a directory");
+        let files = SegmentFiles::new(dir.path()).expect("opens");
+        let mut writer = SegmentWriter::new(&PropertyDeclarations::default());
+        for (seq, player) in (1..).map(Seq).zip(&players) {
+            let event = EventRow { player, time_ms: 0, seq, ingest: Hlc(1), event_type: "login", properties: "" };
+            writer.push(Token::of(player), &event).expect("is in order");
+        }
+        let record = writer.finish(&files.path(Keyspace(1), SegmentId(1)), SegmentId(1)).expect("writes");
+        let file = files.open(ShardId(1), Keyspace(1), &record).expect("opens");
+
+        players.retain(|player| !player.ends_with("00"));
+        let listed = players.iter().rev().cloned().chain(["absent".to_owned()]).collect();
+        let filter = Arc::new(EventFilter { players: Some(listed), ..EventFilter::default() });
+        let mut found = Vec::new();
+        for batch in SegmentScan::open(&file, &[Column::PlayerId], &filter, None, None).expect("opens") {
+            let batch = batch.expect("reads");
+            let ids = column(&batch, names::PLAYER_ID).expect("has the ids").as_string_view();
+            found.extend(ids.iter().flatten().map(str::to_owned));
+        }
+        assert!(found == players, "found {} of {} players", found.len(), players.len());
+    }
 
     #[test]
     fn a_page_spanning_the_sign_bit_is_bounded_by_its_neighbours() {

@@ -19,7 +19,7 @@ use crate::{
     erasure::Erasures,
     key,
     scan::{
-        Column, Effort, EventFilter, ReadKind,
+        Column, Effort, EventFilter, PlayerSet, ReadKind,
         columns::{RowColumns, from_segment},
         condition::all_hold,
     },
@@ -176,6 +176,7 @@ struct ChunkBatches {
     view: View,
     columns: Arc<[Column]>,
     filter: Arc<EventFilter>,
+    players: Option<PlayerSet>,
     hidden: Option<Arc<Erasures>>,
     chunk: ChunkId,
     left: Remaining,
@@ -227,6 +228,7 @@ impl SeqRange {
 /// A batch that is being filled.
 struct Page<'a> {
     filter: &'a EventFilter,
+    players: Option<&'a PlayerSet>,
     hidden: Option<&'a Erasures>,
     columns: RowColumns<'a>,
     bytes: usize,
@@ -242,7 +244,8 @@ impl Page<'_> {
         if time_ms.contains(&event.time_ms)
             && seqs.contains(&event.seq.0)
             && self.filter.takes_type(event.event_type)
-            && self.filter.takes_player(event.player)
+            && self.players.is_none_or(|players| players.contains(event.player))
+            && self.filter.takes_token_of(event.player)
             && !self.hidden.is_some_and(|hidden| hidden.hide(event.player, event.seq, event.time_ms))
             && (self.filter.conditions.is_empty() || all_hold(&self.filter.conditions, event.properties)?)
         {
@@ -262,11 +265,14 @@ impl ChunkBatches {
         hidden: Option<Arc<Erasures>>,
     ) -> Result<Self> {
         let id = Source::chunk_id(chunk);
-        let locations = match &filter.players {
-            Some(players) => {
-                let tokens: Vec<_> = players.iter().map(|player| Token::of(player)).collect();
-                Some(view.indexes.find(&view.indexed(chunk), &tokens, &filter.time_ms, &Effort::unlimited())?)
-            }
+        let players = filter.players.as_deref().map(PlayerSet::new);
+        let locations = match &players {
+            Some(players) => Some(view.indexes.find(
+                &view.indexed(chunk),
+                players.tokens(),
+                &filter.time_ms,
+                &Effort::unlimited(),
+            )?),
             None => view.indexed_locations(chunk, filter)?,
         };
         let left = match locations {
@@ -283,7 +289,7 @@ impl ChunkBatches {
                 if next.0 > chunk.first_seq { Remaining::Tail(stretch) } else { Remaining::All(stretch) }
             }
         };
-        Ok(Self { view, columns: columns.clone(), filter: filter.clone(), hidden, chunk: id, left })
+        Ok(Self { view, columns: columns.clone(), filter: filter.clone(), players, hidden, chunk: id, left })
     }
 
     fn page(&mut self) -> Result<Option<RecordBatch>> {
@@ -291,7 +297,8 @@ impl ChunkBatches {
         let chunk = self.chunk;
         let filter = &*self.filter;
         let hidden = self.hidden.as_deref();
-        let mut page = Page { filter, hidden, columns: RowColumns::new(&self.columns), bytes: 0 };
+        let mut page =
+            Page { filter, players: self.players.as_ref(), hidden, columns: RowColumns::new(&self.columns), bytes: 0 };
         match &mut self.left {
             Remaining::All(stretch) => view.read_runs(chunk, stretch, &mut page)?,
             Remaining::Tail(stretch) => {

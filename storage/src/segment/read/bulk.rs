@@ -162,7 +162,7 @@ mod tests {
             ] {
                 let filter = Arc::new(filter);
                 let matches = events.iter().filter(|event| {
-                    filter.takes_player(event.player)
+                    filter.takes_token_of(event.player)
                         && filter.takes_type(event.event_type)
                         && filter.time_ms.contains(&event.time_ms)
                 });

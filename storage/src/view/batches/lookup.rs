@@ -59,8 +59,9 @@ impl View {
         let mut events = events.iter().peekable();
         let mut batches = Vec::new();
         while events.peek().is_some() {
-            let mut page =
-                Page { filter: &filter, hidden: hidden.as_deref(), columns: RowColumns::new(columns), bytes: 0 };
+            let columns = RowColumns::new(columns);
+            // A filter that an index serves names no players.
+            let mut page = Page { filter: &filter, players: None, hidden: hidden.as_deref(), columns, bytes: 0 };
             while let Some(event) = events.next_if(|_| !page.is_full()) {
                 page.take(event)?;
             }
