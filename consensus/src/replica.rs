@@ -91,7 +91,7 @@ pub(crate) struct Replica {
     proposal_batch: ProposalBatch,
     /// Proposals that raft-rs dropped, to be reported in the next ready batch.
     dropped: Vec<Ticket>,
-    /// Entries proposed here that are not yet committed, in log order.
+    /// Entries proposed here that are not yet committed, ordered by index. Those of different terms can share one.
     pending: VecDeque<PendingEntry>,
     /// Reads that the next ready batch confirms together.
     reads: Vec<Ticket>,
@@ -414,7 +414,9 @@ impl Replica {
         if self.is_acting_leader() && self.node.propose(Vec::new(), entry.finish()).is_ok() {
             let index = self.node.raft.raft_log.last_index();
             let term = self.node.raft.term;
-            self.pending.push_back(PendingEntry { index, term, tickets });
+            // Another leader may have truncated this log, so proposals of an earlier term can wait at higher indexes.
+            let position = self.pending.partition_point(|pending| pending.index <= index);
+            self.pending.insert(position, PendingEntry { index, term, tickets });
         } else {
             self.dropped.extend(tickets);
         }

@@ -29,6 +29,8 @@ struct TestCluster {
     reads: Vec<(usize, Read)>,
     reads_lost: Vec<Ticket>,
     lost: Vec<Ticket>,
+    /// The tickets of the committed entries.
+    acknowledged: Vec<Ticket>,
     partitioned: BTreeSet<u64>,
     events: SnapshotEvents,
     /// The time on all nodes' clocks.
@@ -80,8 +82,8 @@ impl TestCluster {
         let loops: Vec<_> = voters.iter().map(open).collect();
         let applied = vec![Vec::new(); loops.len()];
         let through = vec![0; loops.len()];
-        let (reads, reads_lost, lost, partitioned, events, now, sent) = Default::default();
-        Self { loops, applied, through, reads, reads_lost, lost, partitioned, events, now, sent }
+        let (reads, reads_lost, lost, acknowledged, partitioned, events, now, sent) = Default::default();
+        Self { loops, applied, through, reads, reads_lost, lost, acknowledged, partitioned, events, now, sent }
     }
 
     /// Starts a ready batch on one node.
@@ -114,6 +116,7 @@ impl TestCluster {
                     self.through[at] = entries.last().map_or(0, |entry| entry.index);
                     raft.applied(group, self.through[at]);
                     for entry in entries {
+                        self.acknowledged.extend(&entry.tickets);
                         let commands = crate::entry::commands(&entry.data).expect("an entry");
                         self.applied[at].extend(commands.into_iter().map(|command| (entry.index, command.to_vec())));
                     }
@@ -213,6 +216,36 @@ fn a_partitioned_leader_commits_nothing_and_loses_its_proposal_after_healing() {
     assert_eq!(words(old), vec![b"kept".to_vec(), b"new".to_vec()]);
     assert_eq!(words(old), words(new));
     assert_eq!(nodes.lost, vec![Ticket(2)]);
+}
+
+/// A caller retries a lost proposal, so reporting an applied one as lost would apply its command twice.
+#[test]
+fn a_reelected_leader_acknowledges_a_proposal_below_those_of_its_earlier_term() {
+    let mut nodes = TestCluster::new(3);
+    let old = nodes.leader();
+    nodes.partitioned.insert(old as u64 + 1);
+    for ticket in 1..=5 {
+        nodes.loops[old].propose(GROUP, Ticket(ticket), b"lost").expect("proposed");
+        nodes.run_until_idle();
+    }
+    let new = nodes.leader();
+    nodes.partitioned.clear();
+    for _ in 0..5 {
+        nodes.tick();
+        nodes.run_until_idle();
+    }
+    nodes.loops[new].transfer_leader(GROUP, old as u64 + 1);
+    nodes.run_until_idle();
+    assert_eq!(nodes.leader(), old);
+
+    // The first entries of the two later terms have replaced two proposals. These replace the other three.
+    for ticket in 6..=9 {
+        nodes.loops[old].propose(GROUP, Ticket(ticket), b"kept").expect("proposed");
+        nodes.run_until_idle();
+    }
+    assert_eq!(nodes.applied[old].len(), 4);
+    assert_eq!(nodes.lost, (1..=5).map(Ticket).collect::<Vec<_>>());
+    assert_eq!(nodes.acknowledged, (6..=9).map(Ticket).collect::<Vec<_>>());
 }
 
 #[test]
