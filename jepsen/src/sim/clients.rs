@@ -221,7 +221,7 @@ pub(crate) struct Client {
     next_event: u64,
     /// Pending calls, each for a different player. There are at most `calls_max`.
     calls: Vec<Call>,
-    calls_max: usize,
+    pub(crate) calls_max: usize,
     attempts: u64,
     finishing: bool,
 }

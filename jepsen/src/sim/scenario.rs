@@ -57,6 +57,8 @@ pub(crate) struct ScenarioState {
     paused: Vec<(usize, u64)>,
     /// A lagging node, its deadline to catch up, and the indexes that other nodes had applied when it recovered.
     late: Option<(usize, u64, BTreeMap<GroupId, u64>)>,
+    /// The smallest block of a snapshot. A transfer takes one round trip per block, so this sets its lowest speed.
+    pub(crate) block_bytes_min: usize,
     /// Shards whose replicas are moving, each with the leader that has just completed the move, if any.
     moved: BTreeMap<u64, Option<usize>>,
     /// A partitioned leader, and the time at which other nodes rebuild from its state.
@@ -374,6 +376,11 @@ fn impair_and_catch_up(world: &mut World, harm: fn(&mut Node, u64)) -> Result<()
     const HANGS_AT_MS: u64 = 8_000;
     const HANGS_MS: u64 = 12_000;
     const CATCHES_UP_MS: u64 = 10_000;
+    const BLOCK_BYTES_PER_CALL: usize = 50;
+    // The state grows with the load. With the smallest blocks, a busy shard's transfer alone would exceed the deadline.
+    // With these it still takes about a second, during which the leader must retain its log.
+    world.scenario_state.block_bytes_min =
+        BLOCK_BYTES_PER_CALL * world.clients.iter().map(|client| client.calls_max).sum::<usize>();
     // Disable the other faults, since catching up cannot be required while they continue.
     world.fault_interval = u64::MAX >> 4;
     world.network.stop_faults();

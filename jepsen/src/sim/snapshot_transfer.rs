@@ -48,7 +48,7 @@ pub(crate) struct SnapshotTransfer {
 impl World {
     /// Exports a snapshot of a group between two commands and offers it to followers.
     pub(crate) fn freeze(&mut self, at: usize, group: GroupId) -> Result<(), Violation> {
-        let block_bytes = *self.rng.of(&BLOCK_BYTES);
+        let block_bytes = self.scenario_state.block_bytes_min.max(*self.rng.of(&BLOCK_BYTES));
         let node = &mut self.nodes[at];
         let number = node.disk.number();
         let Some(process) = &mut node.process else { return Ok(()) };
@@ -120,6 +120,7 @@ impl World {
     }
 
     pub(crate) fn begin_transfer(&mut self, at: usize, group: GroupId, fetch: &SnapshotFetch) {
+        self.trace.note(self.now, ("fetches", at, group.0, fetch.index));
         let node = &mut self.nodes[at];
         let keyspace = Keyspace(node.disk.number());
         let files = (group != META).then(|| node.disk.files.clone());
@@ -167,6 +168,7 @@ impl World {
     }
 
     fn give_up(&mut self, at: usize, group: GroupId) {
+        self.trace.note(self.now, ("abandons fetch", at, group.0));
         let node = &mut self.nodes[at];
         let Some(process) = &mut node.process else { return };
         if let Some(transfer) = process.transfers.remove(&group) {

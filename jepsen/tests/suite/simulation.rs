@@ -140,6 +140,23 @@ fn a_removed_replica_does_not_campaign() {
     assert!(sum(&run_all(&[848_198_554], Some(barred))).triggers > 0, "no node is barred");
 }
 
+/// In this seed, a re-elected leader applies a commit at a lower index than a proposal of its earlier term.
+#[test]
+fn a_commit_is_applied_once_after_a_reelection() {
+    let reelection = Scenario::named("R11").expect("a scenario of this name");
+    assert!(sum(&run_all(&[20_270_200_002], Some(reelection))).transactions > 0, "no transaction commits");
+}
+
+/// These seeds combine the heaviest load with the smallest snapshot blocks.
+#[test]
+#[ignore = "full tier: the heaviest load"]
+fn a_node_catches_up_under_the_heaviest_load() {
+    for (name, seed) in [("R22", 20_270_200_059), ("R28", 20_270_200_013)] {
+        let scenario = Scenario::named(name).expect("a scenario of this name");
+        assert!(sum(&run_all(&[seed], Some(scenario))).snapshots > 0, "{name}: no snapshot is installed");
+    }
+}
+
 /// Runs a scenario that has a workload. Returns the number of seeds and the sum of their reports.
 fn run_workload(name: &str) -> (u64, Report) {
     let count = tier::pick(8, 200);
