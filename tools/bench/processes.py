@@ -4,7 +4,7 @@ import contextlib
 import os
 import signal
 import time
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from pathlib import Path
 
 QUIET_CORES = 0.25
@@ -68,6 +68,17 @@ def await_idle(roots: Sequence[int], seconds: float) -> None:
             return
         if time.monotonic() > end:
             raise SystemExit(f"a server without load still uses {cores:.2f} cores after {IDLE_WAIT_SECONDS_MAX} s")
+
+
+def load_into_page_cache(directory: Path, skipped: Collection[str]) -> None:
+    """Reads a directory's files, except for those below a directory whose name is in `skipped`."""
+    buffer = bytearray(1 << 20)
+    for parent, subdirectories, names in os.walk(directory):
+        subdirectories[:] = [name for name in subdirectories if name not in skipped]
+        for path in filter(Path.is_file, (Path(parent, name) for name in names)):
+            with contextlib.suppress(FileNotFoundError), open(path, "rb", buffering=0) as file:
+                while file.readinto(buffer):
+                    pass
 
 
 def evict_from_page_cache(directory: Path) -> None:

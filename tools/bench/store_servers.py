@@ -3,6 +3,7 @@
 import abc
 import contextlib
 import glob
+import math
 import os
 import secrets
 import shutil
@@ -10,6 +11,7 @@ import signal
 import socket
 import subprocess
 import sys
+import time
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Any, Self
@@ -27,6 +29,10 @@ SDK_DRIVER = "galoo-sdk"
 STRINGS_DRIVER = "redis-strings"
 START_SECONDS_MAX = 600
 RESUME_SECONDS_MAX = 5
+# Some hosts reclaim the page cache of idle files. That would penalise the system that was paused the longest.
+PAGE_CACHE_REFRESH_SECONDS = 20
+# The write-ahead logs of Galoo, PostgreSQL, Redis and Cassandra, which no request reads.
+LOG_DIRECTORIES = frozenset({"log", "pg_wal", "appendonlydir", "commitlog"})
 
 
 def output_of(*command: str) -> str:
@@ -64,6 +70,7 @@ class Server(abc.ABC):
         # The addresses for each further driver that can reach the system.
         self.other_drivers: dict[str, list[str]] = {}
         self.children: list[subprocess.Popen[bytes]] = []
+        self.files_cached_at = -math.inf
 
     @abc.abstractmethod
     def describe(self) -> str:
@@ -117,7 +124,13 @@ class Server(abc.ABC):
 
     @contextlib.contextmanager
     def resumed(self) -> Iterator[None]:
-        """Runs a paused system for one turn. The turn starts after the work that became due during the pause."""
+        """Runs a paused system for one turn.
+
+        The turn starts with the system's files in the page cache, and after the work that became due during the pause.
+        """
+        if time.monotonic() - self.files_cached_at > PAGE_CACHE_REFRESH_SECONDS:
+            processes.load_into_page_cache(self.directory, LOG_DIRECTORIES)
+            self.files_cached_at = time.monotonic()
         processes.send(self.pids, signal.SIGCONT)
         processes.await_quiet(self.pids, RESUME_SECONDS_MAX)
         yield
