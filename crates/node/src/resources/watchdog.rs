@@ -2,7 +2,8 @@
 //!
 //! It covers what no budget sees, such as the values that expressions compute. It reads the kernel's count of the
 //! process's anonymous memory, which is what a container's limit applies to. That includes memory which the allocator
-//! has kept, so near the limit the watchdog first has it released.
+//! has kept, so near the limit the watchdog first has it released. It does so without statements too, because segment
+//! builds and merges free hundreds of megabytes within seconds.
 
 use std::{
     collections::BTreeMap,
@@ -13,11 +14,13 @@ use std::{
 use tokio::{
     sync::{Notify, oneshot},
     task::spawn_blocking,
-    time::sleep,
+    time::{sleep, timeout},
 };
 use tracing::warn;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// The interval while no statement runs. Background work grows the process by about 100 MiB a second.
+const IDLE_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The time that a cancelled statement has to release its memory before the next one is cancelled.
 const RELEASE_TIME: Duration = Duration::from_millis(200);
 /// A statement is cancelled only if the process has grown by this much while it ran. Otherwise memory that has another
@@ -38,7 +41,7 @@ struct Statements {
     running: BTreeMap<u64, Statement>,
 }
 
-/// Watches the process's memory while statements run.
+/// Watches the process's memory.
 pub struct Watchdog {
     bytes_max: Option<usize>,
     release_freed_memory: fn(),
@@ -129,7 +132,12 @@ impl Watchdog {
     pub(crate) async fn run(self: Arc<Self>) {
         loop {
             if self.lock().running.is_empty() {
-                self.registered.notified().await;
+                let registered = self.registered.notified();
+                if self.bytes_max.is_some() {
+                    let _elapsed = timeout(IDLE_POLL_INTERVAL, registered).await;
+                } else {
+                    registered.await;
+                }
             }
             if !self.has_capacity() {
                 let _stopping = spawn_blocking(self.release_freed_memory).await;
@@ -157,5 +165,14 @@ mod tests {
         drop(small);
         assert!(!watchdog.check(110 * MIB));
         assert!(anonymous_bytes().is_some_and(|bytes| bytes > 0));
+    }
+
+    #[tokio::test]
+    async fn freed_memory_is_released_near_the_limit_while_no_statement_runs() {
+        static RELEASED: Notify = Notify::const_new();
+        let watchdog = Watchdog::new(Some(1), || RELEASED.notify_one());
+        let running = tokio::spawn(watchdog.run());
+        assert!(timeout(Duration::from_secs(30), RELEASED.notified()).await.is_ok());
+        running.abort();
     }
 }
