@@ -126,7 +126,9 @@ def freshness(tools: Tools, plan: Plan) -> list[Figure]:
         create_game(tools, nodes, "bench", 8, 3)
         ask(tools, nodes, "topic", "create", "events", "--partitions", str(PARTITIONS))
         psql(nodes[0].pg, "bench", "CREATE SOURCE load FROM TOPIC events")
-        producer, sent = Producer({"bootstrap.servers": brokers, "enable.idempotence": True}), 0
+        # The queue holds one burst, so a record that stays in it fails the next probe, also in a short run.
+        settings = {"enable.idempotence": True, "queue.buffering.max.messages": FRESHNESS_RECORDS_PER_PROBE}
+        producer, sent = Producer({"bootstrap.servers": brokers, **settings}), 0
         with psycopg.connect(f"postgresql://galoo@{nodes[1].pg}/bench", autocommit=True) as connection:
             for turn in range(-1, plan.rounds):
                 delays_ms = []
@@ -140,10 +142,11 @@ def freshness(tools: Tools, plan: Plan) -> list[Figure]:
                         if time.monotonic() > began + 60:
                             raise SystemExit(f"SQL does not count the {sent} records that were produced")
                     delays_ms.append((time.monotonic() - began) * 1_000)
+                    # A record leaves the queue only when its delivery report is served.
+                    producer.flush()
                 if turn >= 0:
                     p50.values.append(statistics.median(delays_ms))
                     p99.values.append(statistics.quantiles(delays_ms, n=100, method="inclusive")[98])
-        producer.flush()
         del producer
     return [p50, p99]
 
