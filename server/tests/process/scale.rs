@@ -46,6 +46,11 @@ fn a_cluster_grows_to_fifteen_nodes_loses_a_zone_is_restored_and_shrinks() {
 }
 
 #[test]
+fn background_workers_stop_reading_idle_shards() {
+    run_script("scale/idle.py", CLIENTS, &["idle_shards"]);
+}
+
+#[test]
 fn thousands_of_http_connections_are_served() {
     run_script("scale/connections.py", CLIENTS, &["many_connections"]);
 }

@@ -21,7 +21,10 @@ use galoo_proto::{
 use tokio::{sync::watch, task::spawn_blocking};
 use tracing::debug;
 
-use crate::{NodeError, background::components};
+use crate::{
+    NodeError,
+    background::{components, scheduler::ShardScheduler},
+};
 
 components!(local: LocalNode, dispatcher: Dispatcher, reads: Reads);
 
@@ -41,6 +44,29 @@ struct UnlistedPart {
     renewed_hlc: u64,
 }
 
+/// The shards of this node that have had table parts.
+///
+/// Each round must read all of these, because a dropped table changes only the meta group. The other shards are read
+/// only after a change.
+struct TableShards {
+    scheduler: ShardScheduler,
+    with_parts: HashSet<ShardId>,
+}
+
+impl TableShards {
+    fn refresh(&mut self, node: &Components) {
+        for (shard, _) in node.local.take_due_shards(&mut self.scheduler) {
+            // A shard that cannot be read stays on the schedule.
+            let Ok(view) = node.reads.stale_view(shard) else { continue };
+            if view.state().has_table_parts {
+                self.with_parts.insert(shard);
+            }
+            self.scheduler.postpone_until_change(shard, Instant::now());
+        }
+        self.with_parts.retain(|shard| node.local.keyspace(*shard).is_some());
+    }
+}
+
 /// Runs the sweeper until `stopped` becomes true.
 pub(crate) async fn run(node: Arc<Components>, mut stopped: watch::Receiver<bool>) {
     tokio::select! {
@@ -50,11 +76,17 @@ pub(crate) async fn run(node: Arc<Components>, mut stopped: watch::Receiver<bool
 }
 
 async fn sweep_rounds(node: &Arc<Components>) {
+    let mut shards = TableShards { scheduler: node.local.new_scheduler(ROUND), with_parts: HashSet::new() };
     let mut first_seen: HashMap<UnlistedPart, Instant> = HashMap::new();
     loop {
         tokio::time::sleep(ROUND).await;
         let components = node.clone();
-        let Ok(unlisted) = spawn_blocking(move || unlisted_parts(&components)).await else { return };
+        let round = spawn_blocking(move || {
+            shards.refresh(&components);
+            (unlisted_parts(&components, &shards.with_parts), shards)
+        });
+        let Ok((unlisted, returned)) = round.await else { return };
+        shards = returned;
         let earlier = std::mem::take(&mut first_seen);
         let mut due = Vec::new();
         for part in unlisted {
@@ -79,14 +111,13 @@ fn listed_parts(meta: &MetaState, game: GameId) -> Option<HashSet<u64>> {
     Some(meta.lookup_tables(game).flat_map(|table| &table.parts).map(|part| part.id).collect())
 }
 
-/// Returns the unlisted parts of the shards that this node leads. A shard that cannot be read has none.
-fn unlisted_parts(node: &Components) -> Vec<UnlistedPart> {
+/// Returns the unlisted parts of those `shards` that this node leads. A shard that cannot be read has none.
+fn unlisted_parts(node: &Components, shards: &HashSet<ShardId>) -> Vec<UnlistedPart> {
     let meta = node.local.meta();
     let mut listed: HashMap<GameId, Option<HashSet<u64>>> = HashMap::new();
     let mut unlisted = Vec::new();
-    for (shard, _) in node.local.open_shards() {
-        let view = node.local.leads(shard).then(|| node.reads.stale_view(shard).ok()).flatten();
-        let Some(view) = view.filter(|view| view.state().has_table_parts) else { continue };
+    for &shard in shards {
+        let Some(view) = node.local.leads(shard).then(|| node.reads.stale_view(shard).ok()).flatten() else { continue };
         let game = GameId(view.state().game);
         let Some(ids) = listed.entry(game).or_insert_with(|| listed_parts(&meta, game)) else { continue };
         let range = view.range();

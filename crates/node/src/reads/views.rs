@@ -219,6 +219,7 @@ impl Reads {
 
     /// Returns a possibly stale view of a local shard, without contacting other nodes.
     pub fn stale_view(&self, shard: ShardId) -> Result<View, NodeError> {
+        metrics::counter!("galoo_stale_views_total").increment(1);
         let open = self.local.open_shard(shard)?;
         self.open_local_view(shard, &open, self.local.engine().snapshot())
     }

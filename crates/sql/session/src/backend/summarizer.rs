@@ -23,6 +23,12 @@ const MEMORY_BYTES_MAX: usize = 256 << 20;
 /// The time for which a shard is left alone after one of its summaries has failed or was too large.
 const FAILURE_PAUSE: Duration = Duration::from_secs(300);
 
+enum NextVisit {
+    Scheduled,
+    /// The shard has no game metrics.
+    AfterChange,
+}
+
 /// Runs the summarizer until `stopped` becomes true.
 pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
     let stopping = stopped.clone();
@@ -33,12 +39,17 @@ pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
             let began = Instant::now();
             failed.retain(|(_, at)| at.elapsed() < FAILURE_PAUSE);
             for (shard, keyspace) in node.local().take_due_shards(&mut scheduler) {
-                if failed.iter().all(|(other, _)| *other != shard)
-                    && let Err(failure) = refresh(&node, shard, keyspace, &stopping).await
-                {
-                    // Queries then compute the totals themselves, and report any error that matters.
-                    debug!(%shard, %failure, "a summary of the game metrics was not stored");
-                    failed.push((shard, Instant::now()));
+                if failed.iter().any(|(other, _)| *other == shard) {
+                    continue;
+                }
+                match refresh(&node, shard, keyspace, &stopping).await {
+                    Ok(NextVisit::Scheduled) => {}
+                    Ok(NextVisit::AfterChange) => scheduler.postpone_until_change(shard, Instant::now()),
+                    Err(failure) => {
+                        // Queries then compute the totals themselves, and report any error that matters.
+                        debug!(%shard, %failure, "a summary of the game metrics was not stored");
+                        failed.push((shard, Instant::now()));
+                    }
                 }
             }
             sleep((began.elapsed() * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX)).await;
@@ -56,18 +67,21 @@ async fn refresh(
     shard: ShardId,
     keyspace: Keyspace,
     stopped: &watch::Receiver<bool>,
-) -> Result<(), Error> {
+) -> Result<NextVisit, Error> {
     // `galoo debug check` of an earlier release would report the rows as corrupt.
     if node.local().cluster_version() < ClusterVersion::V3 {
-        return Ok(());
+        return Ok(NextVisit::Scheduled);
     }
     let work = {
         let node = node.clone();
         let stopped = stopped.clone();
         move || prepare(&node, shard, keyspace, stopped)
     };
-    let mut outcome = Ok(());
-    for prepared in spawn_blocking(work).await.map_err(|_| Error::Cancelled)?? {
+    let Some(refreshes) = spawn_blocking(work).await.map_err(|_| Error::Cancelled)?? else {
+        return Ok(NextVisit::AfterChange);
+    };
+    let mut outcome = Ok(NextVisit::Scheduled);
+    for prepared in refreshes {
         match prepared {
             Ok(refresh) => {
                 let engine = node.local().engine().clone();
@@ -79,22 +93,27 @@ async fn refresh(
     outcome
 }
 
+/// Computes a shard's outdated summaries. Returns `None` if the shard has no game metrics.
 fn prepare(
     node: &Node,
     shard: ShardId,
     keyspace: Keyspace,
     stopped: watch::Receiver<bool>,
-) -> Result<Vec<Result<Refresh, Error>>, Error> {
+) -> Result<Option<Vec<Result<Refresh, Error>>>, Error> {
     // A replica that cannot be read yet changes when it can, and is then due again.
-    let Ok(view) = node.reads().stale_view(shard) else { return Ok(Vec::new()) };
-    if view.keyspace() != keyspace || !view.rollups()?.iter().any(|rollup| rollup.is_metric) {
-        return Ok(Vec::new());
+    let Ok(view) = node.reads().stale_view(shard) else { return Ok(Some(Vec::new())) };
+    if view.keyspace() != keyspace {
+        return Ok(Some(Vec::new()));
+    }
+    if !view.rollups()?.iter().any(|rollup| rollup.is_metric) {
+        return Ok(None);
     }
     let Some(game) = node.catalog().games().into_iter().find(|game| game.id == view.state().game) else {
-        return Ok(Vec::new());
+        return Ok(Some(Vec::new()));
     };
     let step = |must_stop: bool| if must_stop { Step::Cancel } else { Step::Continue };
     let view = view.with_cancel_check(Arc::new(move || step(*stopped.borrow())));
     let views = node.catalog().named_queries(&game.name);
     summaries::prepare(&view, &views, &entity::prefixes(&game.entity_kinds), &|bytes| step(bytes > MEMORY_BYTES_MAX))
+        .map(Some)
 }
