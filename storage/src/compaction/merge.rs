@@ -13,7 +13,7 @@ use prost::Message;
 
 use super::Policy;
 use crate::{
-    Result,
+    Error, Result,
     engine::{Engine, Family, WriteBatch},
     key,
     scan::Step,
@@ -25,8 +25,12 @@ use crate::{
 const FAN_IN: usize = 8;
 /// The maximum number of inputs to one merge. The merge holds one batch of each in memory.
 const INPUTS_MAX: usize = 64;
-/// The number of low bits of a segment id that hold its first chunk's id. The high bits count merge generations.
-const CHUNK_BITS: u32 = 48;
+/// The number of low bits of a segment id that hold its first chunk's id. See [`merged_id`].
+const CHUNK_BITS: u32 = 36;
+/// The number of high bits of a segment id that hold the low bits of its generation.
+const GENERATION_LOW_BITS: u32 = 16;
+/// The largest generation that fits into a segment id.
+const GENERATION_MAX: u64 = u64::MAX >> CHUNK_BITS;
 
 /// How aggressively segments are merged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -74,11 +78,33 @@ pub fn choose_merge(policy: &Policy, segments: &[record::Segment], eagerness: Me
     }
 }
 
-/// Returns the id of the merged segment, which is never reused, or `None` if the generation counter is exhausted.
-fn merged_id(segments: &[record::Segment]) -> Option<SegmentId> {
-    let merges = segments.iter().map(|segment| segment.id >> CHUNK_BITS).max()? + 1;
-    let first = segments.first()?.first_chunk;
-    (merges < 1 << (u64::BITS - CHUNK_BITS)).then_some(SegmentId(merges << CHUNK_BITS | first))
+/// Returns the id of the segment that replaces `segments`. Files and caches rely on ids never being reused.
+///
+/// A segment built from chunks has generation 0, and a merged one has one more than the highest of its inputs. The
+/// record of dropped events keeps its generation, so with retention it can rise throughout a shard's life.
+///
+/// | Bits | Content |
+/// |---|---|
+/// | 0 to 35 | The id of the first chunk |
+/// | 36 to 47 | The generation's high 12 bits, which are 0 in the ids that versions 0.1.0 and 0.2.0 assign |
+/// | 48 to 63 | The generation's low 16 bits |
+///
+/// Only this function interprets the bits.
+fn merged_id(segments: &[record::Segment]) -> Result<SegmentId> {
+    let low_shift = u64::BITS - GENERATION_LOW_BITS;
+    let generation_of = |segment: &record::Segment| {
+        let high = (segment.id >> CHUNK_BITS) & (GENERATION_MAX >> GENERATION_LOW_BITS);
+        high << GENERATION_LOW_BITS | segment.id >> low_shift
+    };
+    let generation = segments.iter().map(generation_of).max().expect("a merge has an input") + 1;
+    let chunk = segments[0].first_chunk;
+    if generation > GENERATION_MAX || chunk >> CHUNK_BITS > 0 {
+        return Err(Error::Engine(format!(
+            "no segment id is left for generation {generation} of chunk {chunk}; the limits are {GENERATION_MAX} \
+             generations and 2^{CHUNK_BITS} - 1 chunks: export the game and import it into a new one"
+        )));
+    }
+    Ok(SegmentId(generation << low_shift | (generation >> GENERATION_LOW_BITS) << CHUNK_BITS | chunk))
 }
 
 /// Merges the events that `retain` retains from adjacent segments into a new file, and returns its record.
@@ -93,7 +119,10 @@ pub fn merge_segments(
     retain: &RetainFilter,
     throttle: &mut dyn FnMut(usize) -> Step,
 ) -> Result<Option<record::Segment>> {
-    let Some(id) = merged_id(segments) else { return Ok(None) };
+    if segments.is_empty() {
+        return Ok(None);
+    }
+    let id = merged_id(segments)?;
     let mut inputs = Vec::with_capacity(segments.len());
     for segment in segments {
         // Bypass the cache, because the input file is about to be deleted.
@@ -291,6 +320,26 @@ mod tests {
         let once = merged_id(&[segment(3, 3), segment(7, 7)]).expect("fits");
         let twice = merged_id(&[segment(once.0, 3), segment(9, 9)]).expect("fits");
         assert_eq!((once.0, twice.0), ((1 << 48) + 3, (2 << 48) + 3));
-        assert_eq!(merged_id(&[segment(0xffff << 48, 3)]), None);
+        assert_eq!(merged_id(&[segment(0xffff << 48 | 3, 3)]).expect("fits").0, (1 << 36) + 3);
+        let mixed = [segment(0xffff << 48 | 3, 3), segment(1 << 36 | 7, 7)];
+        assert_eq!(merged_id(&mixed).expect("fits").0, (1 << 48) + (1 << 36) + 3, "the second has more generations");
+    }
+
+    #[test]
+    fn repeated_rewrites_never_reuse_an_id() {
+        let mut segments = [record::Segment { id: 3, first_chunk: 3, ..Default::default() }];
+        let mut used = std::collections::HashSet::from([3]);
+        for rewrite in 1..200_000 {
+            segments[0].id = merged_id(&segments).expect("fits").0;
+            assert!(used.insert(segments[0].id), "rewrite {rewrite}");
+        }
+    }
+
+    #[test]
+    fn exhausted_segment_ids_are_an_error() {
+        for (id, first_chunk) in [(u64::MAX << 36 | 3, 3), (1 << 36, 1 << 36)] {
+            let error = merged_id(&[record::Segment { id, first_chunk, ..Default::default() }]).expect_err("is full");
+            assert!(error.to_string().contains("no segment id is left"), "{error}");
+        }
     }
 }

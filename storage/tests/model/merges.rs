@@ -240,6 +240,45 @@ fn a_released_snapshot_is_not_reported_as_corruption() {
     assert_eq!(stored(&world).len(), 4);
 }
 
+/// Creates a world with a segment of the players `p1` and `p2` that has been rewritten 65,535 times.
+fn world_after_many_rewrites(dir: &std::path::Path) -> World {
+    let world = world(dir, &[vec![event((1, 1, 1)), event((2, 2, 2))]]);
+    let built = segments(&world);
+    let rewritten = record::Segment { id: 0xffff << 48 | built[0].first_chunk, ..built[0].clone() };
+    let path = |segment: &record::Segment| world.files.path(world.keyspace, galoo_proto::SegmentId(segment.id));
+    std::fs::rename(path(&built[0]), path(&rewritten)).expect("renames");
+    assert!(commit_merge(&world.engine, world.keyspace, &built, &rewritten).expect("commits"));
+    world
+}
+
+#[test]
+fn an_erasure_completes_after_65535_rewrites() {
+    let dir = tempfile::tempdir().expect("directory");
+    let mut world = world_after_many_rewrites(dir.path());
+    world.apply(Body::ForgetPlayer(ForgetPlayer { range: Some(TokenRange::FULL.into()), player_id: "p1".into() }));
+    assert!(expire(&mut world));
+    assert_eq!(clean_up(&world), 1);
+    assert_eq!(segments(&world)[0].rows, 1);
+    assert_eq!(stored(&world), [event_content(&event((2, 2, 2)))]);
+}
+
+/// The record of dropped events keeps their generation, and passes it on to the next merge.
+#[test]
+fn merges_continue_after_dropping_a_segment_with_65535_rewrites() {
+    let dir = tempfile::tempdir().expect("directory");
+    let mut world = world_after_many_rewrites(dir.path());
+    let view = world.view();
+    assert!(commit_drop(&world.engine, &view, &view.sources().expect("reads")[..1]).expect("commits").is_some());
+
+    let events: Vec<_> = (3..11).map(|time| event((1, time, 1))).collect();
+    fill(&mut world, &events.iter().map(|event| vec![event.clone()]).collect::<Vec<_>>());
+    let all = segments(&world);
+    let chosen = choose_merge(&Policy::default(), &all, MergeMode::WhenMany).expect("eight segments have files");
+    assert!(merge(&mut world, &all[chosen]));
+    assert_eq!(segments(&world).len(), 1);
+    assert_eq!(stored(&world), events.iter().map(event_content).collect::<Vec<_>>());
+}
+
 #[test]
 fn a_cancelled_merge_leaves_no_file() {
     let dir = tempfile::tempdir().expect("directory");
