@@ -3,6 +3,7 @@
 import contextlib
 import os
 import time
+import zlib
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -49,6 +50,8 @@ FAULTS = (
     "row_files_corrupt_total",
     "shards_unavailable",
 )
+# Compressing this takes about 65 ms on a 2 GHz core.
+REFERENCE_INPUT = " ".join(str(number * number) for number in range(50_000)).encode()
 
 
 def file_stats(directory: Path) -> Iterator[os.stat_result]:
@@ -71,6 +74,14 @@ def oldest_file_time(directory: Path) -> float | None:
 def machine_busy_seconds() -> float:
     user, nice, system, _idle, _iowait, *others = map(int, Path("/proc/stat").read_text().split()[1:9])
     return (user + nice + system + sum(others)) / os.sysconf("SC_CLK_TCK")
+
+
+def reference_work_ms() -> float:
+    """Returns the CPU time of constant work, which rises when a shared host slows down."""
+    began = time.thread_time()
+    # zlib releases the interpreter's lock, so it does not block the clients' threads.
+    zlib.compress(REFERENCE_INPUT)
+    return (time.thread_time() - began) * 1000
 
 
 class NodeSampler:
@@ -151,6 +162,7 @@ class NodeSampler:
         change = {name: total - previous[name] for name, total in self._totals.items()}
         sample.add(Kind.COST, "node CPU, cores", change["node CPU"] / change["seconds"], slack=0.02)
         sample.add(Kind.CONTEXT, "machine CPU, cores", change["machine CPU"] / change["seconds"])
+        sample.add(Kind.CONTEXT, "reference work, CPU ms", reference_work_ms())
         sample.add(Kind.CONTEXT, "query CPU limit, %", metrics.total("query_cpu_limit_percent"))
         if change["log writes"]:
             sample.add(Kind.CONTEXT, "log write and sync, ms", 1000 * change["log seconds"] / change["log writes"])
