@@ -20,8 +20,7 @@ use crate::{
     segment::{RetainFilter, SegmentFiles, has_file, merge},
 };
 
-/// The number of adjacent, similarly sized segments that triggers a merge. An event is rewritten once per eightfold
-/// growth of its segment.
+/// The number of adjacent segments that triggers a merge on a shard with writes.
 const FAN_IN: usize = 8;
 /// The maximum number of inputs to one merge. The merge holds one batch of each in memory.
 const INPUTS_MAX: usize = 64;
@@ -35,10 +34,10 @@ const GENERATION_MAX: u64 = u64::MAX >> CHUNK_BITS;
 /// How aggressively segments are merged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MergeMode {
-    /// Merge only when at least eight adjacent segments are in the same size tier.
+    /// Merge at least eight adjacent segments, small ones first, if the result is at least twice the size of the
+    /// largest input. An event is thus rewritten at most once per doubling of its segment.
     WhenMany,
-    /// Also merge a few segments if the result is at least twice the size of the largest input. An idle shard ends up
-    /// with few files, and an event is rewritten at most once per doubling of its segment.
+    /// Merge as few as two segments under the same condition, so that an idle shard ends up with few files.
     WhenIdle,
     /// Merge any adjacent segments that fit within the size limit.
     Always,
@@ -63,18 +62,17 @@ pub fn choose_merge(policy: &Policy, segments: &[record::Segment], eagerness: Me
         let bytes = || segments[run.clone()].iter().map(|segment| segment.event_bytes);
         bytes().sum::<u64>() >= bytes().max().unwrap_or_default().saturating_mul(2)
     };
+    let parts = |run: Range<usize>| (run.start..run.end).rev().map(move |last| run.start..last + 1);
     match eagerness {
         MergeMode::Always => runs(most).find(|run| files(run) >= 2),
         MergeMode::WhenMany => {
             let smaller = |size: &u64| Some(size / FAN_IN as u64).filter(|size| *size >= policy.segment_bytes_min);
             let mut sizes: Vec<_> = std::iter::successors(Some(most), smaller).collect();
             sizes.reverse();
-            sizes.into_iter().flat_map(runs).find(|run| files(run) >= FAN_IN)
+            // A tier includes all smaller segments, so a count alone would rewrite a large one for every seven new ones.
+            sizes.into_iter().flat_map(runs).flat_map(parts).find(|run| files(run) >= FAN_IN && doubles(run))
         }
-        MergeMode::WhenIdle => {
-            let parts = |run: Range<usize>| (run.start..run.end).rev().map(move |last| run.start..last + 1);
-            runs(most).flat_map(parts).find(|run| files(run) >= 2 && doubles(run))
-        }
+        MergeMode::WhenIdle => runs(most).flat_map(parts).find(|run| files(run) >= 2 && doubles(run)),
     }
 }
 
@@ -271,12 +269,39 @@ mod tests {
         assert_eq!(when_many(&[1; 7]), None);
         assert_eq!(when_many(&[1; 8]), Some(0..8));
         assert_eq!(when_many(&[&[200, 200][..], &[3; 9]].concat()), Some(2..11), "the large ones stay");
-        assert_eq!(when_many(&[&[3; 4][..], &[200], &[3; 4]].concat()), Some(0..9), "or are written again with many");
-        assert_eq!(when_many(&[&[3; 4][..], &[256], &[3; 4]].concat()), None, "a full one never is");
+        assert_eq!(when_many(&[&[3; 4][..], &[200], &[3; 4]].concat()), None, "also between small ones");
+        assert_eq!(when_many(&[&[200][..], &[3; 7]].concat()), None, "and before them");
+        assert_eq!(when_many(&[&[21][..], &[3; 7]].concat()), Some(0..8), "unless the merge doubles them");
+        assert_eq!(when_many(&[&[3; 4][..], &[256], &[3; 4]].concat()), None, "a full one is never merged");
         assert_eq!(when_many(&[&[31; 8][..], &[3; 8]].concat()), Some(8..16), "small ones first");
         assert_eq!(when_many(&[31; 8]), Some(0..8));
         assert_eq!(when_many(&[33; 8]), None, "too many bytes");
         assert_eq!(when_many(&[1; 100]), Some(0..64));
+    }
+
+    /// A rewrite also restarts a segment's wait for cold storage.
+    #[test]
+    fn steady_writes_do_not_keep_rewriting_a_large_segment() {
+        const BUILDS: usize = 2_000;
+        let policy = Policy::default();
+        let segment = |event_bytes| record::Segment { rows: 1, event_bytes, ..Default::default() };
+        for sizes_kib in [&[100][..], &[4_096], &[16_384], &[1, 1, 1, 1, 1, 1, 3_000], &[10, 900, 30, 9_000, 200]] {
+            let mut segments = Vec::new();
+            let mut built_bytes = 0;
+            let mut merged_bytes = 0;
+            for kib in sizes_kib.iter().cycle().take(BUILDS) {
+                built_bytes += kib << 10;
+                segments.push(segment(kib << 10));
+                while let Some(run) = choose_merge(&policy, &segments, MergeMode::WhenMany) {
+                    let bytes: u64 = segments.drain(run.clone()).map(|input| input.event_bytes).sum();
+                    merged_bytes += bytes;
+                    segments.insert(run.start, segment(bytes));
+                }
+                let files_max = 24 + built_bytes / (32 << 20);
+                assert!(segments.len() as u64 <= files_max, "{sizes_kib:?}: {} files", segments.len());
+            }
+            assert!(merged_bytes <= 6 * built_bytes, "{sizes_kib:?}: {} rewrites", merged_bytes / built_bytes);
+        }
     }
 
     #[test]
