@@ -33,8 +33,9 @@ use crate::support;
 const WAIT_MAX: Duration = Duration::from_secs(120);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
+/// The status is renamed into place, because a redirection creates its file before the command writes to it.
 const PROLOGUE: &str = r#"set -euo pipefail
-trap 'echo $? >"$DOCS_TEST_DIR/exited"; kill -KILL -- -$$' EXIT"#;
+trap 'echo $? >"$DOCS_TEST_DIR/status"; mv "$DOCS_TEST_DIR/status" "$DOCS_TEST_DIR/exited"; kill -KILL -- -$$' EXIT"#;
 
 pub struct Shell {
     /// Not reaped before `drop`, so that its id, which is also the group's id, cannot be reused.
@@ -201,6 +202,14 @@ fn variables_outlast_their_block_and_a_failed_command_fails_the_page() {
     let mut shell = Shell::start(&super::repository().join("examples"));
     shell.run("first", "code=7");
     shell.run("second", "(exit $code) | cat\ntrue");
+}
+
+#[test]
+#[should_panic(expected = "second: exit status 7")]
+fn an_exit_status_that_is_written_slowly_is_reported() {
+    let mut shell = Shell::start(&super::repository().join("examples"));
+    shell.run("first", r#"echo() { sleep 0.2; builtin echo "$@"; }"#);
+    shell.run("second", "exit 7");
 }
 
 #[test]
