@@ -6,7 +6,11 @@
 #![allow(dead_code, reason = "the compiler performs this test")]
 #![allow(deprecated, reason = "a released item may become a deprecated alias")]
 
+#[macro_use]
+mod macros;
+
 mod game;
+mod game_0_3;
 
 use std::{
     fmt::{Debug, Display},
@@ -19,10 +23,10 @@ use galoo_client::{
 use galoo_proto::{
     Hlc, access, admin,
     command::{BatchId, Mutated, Rejection},
-    data,
+    data, index,
     meta::NodeState,
     pipes,
-    value::{Cell, Event, FamilyDefinition, Invariant, Leaderboard, PropertyDefinition},
+    value::{Cell, EntityKind, Event, FamilyDefinition, Invariant, Leaderboard, PropertyDefinition},
 };
 use tonic::{Code, Status, codegen::tokio_stream::Stream};
 
@@ -121,6 +125,36 @@ client_methods! {
     fn set_history_retention(game: &str, history_retention_ms: u64) -> admin::Game;
     fn player_history(request: admin::PlayerHistoryRequest) -> admin::PlayerHistoryResponse;
     fn rollback_player(request: admin::RollbackPlayerRequest) -> admin::RollbackPlayerResponse;
+}
+
+// Added by release 0.3.0.
+client_methods! {
+    fn issue_player_token(request: access::IssuePlayerTokenRequest) -> access::IssuePlayerTokenResponse;
+    fn revoke_player_tokens(game: &str, player_id: &str) -> ();
+    fn revoke_all_player_tokens(game: &str) -> ();
+    fn alias(request: data::AliasRequest) -> Vec<data::AliasResult>;
+    fn get_page(request: data::GetRequest) -> data::GetResponse;
+    fn declare_entity_kind(game: &str, kind: EntityKind) -> admin::DeclareEntityKindResponse;
+    fn list_entity_kinds(game: &str) -> Vec<EntityKind>;
+    fn drop_entity_kind(game: &str, name: &str) -> ();
+    fn create_index(game: &str, definition: index::Index) -> index::IndexStatus;
+    fn list_indexes(game: &str) -> Vec<index::IndexStatus>;
+    fn drop_index(game: &str, name: &str) -> ();
+    fn query_index(request: index::QueryIndexRequest) -> index::QueryIndexResponse;
+    fn set_property_index(game: &str, property: &str, is_indexed: bool) -> admin::SetPropertyIndexResponse;
+    fn list_property_indexes(game: &str) -> Vec<admin::PropertyIndexStatus>;
+    fn declare_leaderboard(game: &str, leaderboard: Leaderboard) -> (Leaderboard, bool);
+    fn remove_leaderboard_entries(request: admin::RemoveLeaderboardEntriesRequest) -> u64;
+    fn replay_dead_letters(request: &pipes::ReplayDeadLettersRequest) -> pipes::ReplayDeadLettersResponse;
+    fn set_game_replicas(game: &str, replicas: u32) -> admin::SetGameReplicasResponse;
+    fn undo_import(request: admin::UndoImportRequest) -> admin::UndoImportResponse;
+}
+
+fn other_methods_of_release_0_3(client: &Client) {
+    opens_stream::<data::WatchResponse, _>(client.watch(data::WatchRequest::default()));
+    let _: fn(&Client) -> bool = Client::has_player_token;
+    let _: fn(ConnectOptions) -> ConnectOptions = ConnectOptions::with_gzip;
+    let _: fn(Producer) -> Producer = Producer::undoable;
 }
 
 fn secure_connections(client: &Client, addrs: &str, text: String, pem: Vec<u8>) {

@@ -22,37 +22,6 @@ use serde::{Serialize, de::DeserializeOwned};
 
 use super::resolves_to;
 
-/// Calls each listed function of a type with the listed argument types and requires the listed result.
-macro_rules! functions {
-    ($owner:ident: $(fn $name:ident($($argument:ident: $kind:ty),*) -> $output:ty;)*) => {
-        const _: () = {
-            $(fn $name($($argument: $kind),*) {
-                let _: $output = $owner::$name($($argument),*);
-            })*
-        };
-    };
-}
-
-/// Like `functions`, for asynchronous functions. Their futures must be able to move between threads.
-macro_rules! async_functions {
-    ($owner:ident: $(fn $name:ident($($argument:ident: $kind:ty),*) -> $output:ty;)*) => {
-        const _: () = {
-            $(fn $name($($argument: $kind),*) {
-                resolves_to::<$output>($owner::$name($($argument),*));
-            })*
-        };
-    };
-}
-
-/// Requires public fields of these types.
-macro_rules! fields {
-    ($owner:ident: $($field:ident: $kind:ty),*) => {
-        const _: fn($owner) = |value| {
-            $(let _: $kind = value.$field;)*
-        };
-    };
-}
-
 functions! { Client:
     fn game(client: &Client, name: &str) -> Game;
 }
@@ -277,14 +246,6 @@ fn error_variants(error: &Error) {
     let _: fn(String) -> Error = Error::Invalid;
     let _: fn(galoo_client::Error) -> Error = Error::Request;
     let _: [Error; 2] = [Error::BufferFull, Error::BufferStopped];
-}
-
-/// Requires that each listed type satisfies the bounds.
-macro_rules! implemented {
-    ([$($bounds:tt)*] for $($kind:ty),*) => {{
-        fn require<T: $($bounds)*>() {}
-        $(require::<$kind>();)*
-    }};
 }
 
 fn trait_implementations() {
