@@ -12,6 +12,9 @@ import tempfile
 from collections.abc import Callable
 from pathlib import Path
 
+import cpp_surface
+import csharp_surface
+import godot_surface
 import protocol_surface
 import python_surface
 import signatures
@@ -45,6 +48,9 @@ FROM_SOURCE: dict[str, Callable[[Path], list[str]]] = {
     "sdk-python": python_surface.items,
     "sdk-typescript": typescript_items,
     "sdk-go": go_items,
+    "sdk-csharp": csharp_surface.items,
+    "sdk-cpp": cpp_surface.items,
+    "sdk-godot": godot_surface.items,
 }
 NAMES = [*FROM_BINARY, *FROM_SOURCE]
 
@@ -62,7 +68,7 @@ def record(binary: Path, source: Path, scratch: Path) -> dict[str, list[str]]:
 
 
 def regressions(name: str, current: list[str]) -> list[str]:
-    """Compares an interface with each release that has it. Release 0.1.0 has none of them."""
+    """Compares an interface with each release that has it."""
     recordings = sorted(REPOSITORY.glob(f"server/tests/fixtures/*/surface/{name}.txt"))
     require(recordings, f"no release has a recording of the {name} interface")
     problems = []

@@ -10,7 +10,7 @@ from pathlib import Path
 from nodes import RecordingError
 
 # The classes that programs instantiate, besides exceptions. The constructors of all others may change.
-INSTANTIATED = {"Event", "Writes"}
+INSTANTIATED = {"Event", "IndexColumn", "Writes"}
 
 Function = ast.FunctionDef | ast.AsyncFunctionDef
 Definition = ast.ClassDef | Function | ast.expr
@@ -137,7 +137,8 @@ class Package:
         """Yields the name and the description of each member that a class defines itself."""
         for field in fields(node):
             yield ast.unparse(field.target), f"provides {self.text(field.annotation)}"
-        if any(decorator.startswith("dataclass") for decorator in decorators(node)):
+        is_named_tuple = "NamedTuple" in map(ast.unparse, node.bases)
+        if is_named_tuple or any(decorator.startswith("dataclass") for decorator in decorators(node)):
             parts = [self.parameter(ast.unparse(f.target), f.annotation, f.value) for f in fields(node)]
             yield (
                 "__init__",

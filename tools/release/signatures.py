@@ -17,6 +17,7 @@ name `Old` stand for `New`, so a rename passes if it keeps the old name.
 
 import re
 from collections import defaultdict
+from collections.abc import Iterator
 from dataclasses import dataclass
 
 # The types that contain every value.
@@ -134,6 +135,16 @@ def change(kind: str, released: str, current: str) -> str:
             return function_change(released, current)
         case _:
             return "" if released == current else "changed"
+
+
+def enum_items(name: str, members: list[tuple[str, str]]) -> Iterator[str]:
+    """Lists an enum's members, each a name and its explicit value or "". Programs store the values, so they count."""
+    base, offset = "", 0
+    for member, value in members:
+        if value:
+            base, offset = ("", int(value)) if value.isdigit() else (f"{value} + ", 0)
+        yield f"{name}.{member}: value {base}{offset}"
+        offset += 1
 
 
 def parse(line: str) -> tuple[str, str, str]:

@@ -126,6 +126,7 @@ class Guards(unittest.TestCase):
     def test_python(self):
         edits = [
             ("src/galoo/__init__.py", '    "Column",\n', ""),
+            ("src/galoo/_models.py", "path: Sequence[str] = ()", "path: Sequence[str] = ('changed',)"),
             ("src/galoo/_writes.py", "def delete_row(", "def remove_row("),
             ("src/galoo/_writes.py", "def delete_family(self, family: str", "def delete_family(self, name: str"),
             (
@@ -135,12 +136,14 @@ class Guards(unittest.TestCase):
             ),
         ]
         expected = ["removed: Column", "removed: PlayerWrite.delete_row", "renamed the parameter family"]
+        expected += ["IndexColumn.__init__ changed the default of path"]
         self.assert_edits_reported("python", edits, *expected)
 
     @unittest.skipUnless(shutil.which("npm"), "npm is not installed")
     def test_typescript(self):
         edits = [
             ("src/index.ts", "export { Float, float,", "export { Float,"),
+            ("src/client/game-client.ts", "  optIn(", "  consent("),
             ("src/transactions.ts", "  deleteRow(", "  removeRow("),
             ("src/transactions.ts", "interface CellOptions {", "interface CellOptions { readonly added?: number;"),
             ("src/security.ts", "interface User {", "interface User { readonly added: number;"),
@@ -148,6 +151,7 @@ class Guards(unittest.TestCase):
             ("src/errors.ts", "type ErrorCode =", 'type ErrorCode = "added"'),
         ]
         expected = ["removed: float", "removed: PlayerWrite.deleteRow", "User now requires added"]
+        expected += ["removed: GameClient.optIn"]
         self.assert_edits_reported("typescript", edits, *expected)
 
     @unittest.skipUnless(shutil.which("go"), "go is not installed")
@@ -158,6 +162,112 @@ class Guards(unittest.TestCase):
             ("sql.go", "type Table struct {", "type Table struct {\nAdded int"),
         ]
         self.assert_edits_reported("go", edits, "removed: (*Write).DeleteRow", "(*Write).DeleteFamily changed")
+
+    def test_csharp(self):
+        additions = [
+            ("src/ClientOptions.cs", "    public string? User {", "    public int Added;\n    public string? User {"),
+            ("src/Game/GameClient.cs", "public void Logout()", "public void Logout(bool added = false)"),
+            ("src/Game/GameClient.cs", "SetToken(string playerId, string ", "SetToken(string playerId,\nstring? "),
+            ("src/Game/Lines.cs", "Encode(byte[] json)", "Internal(byte[] json)"),
+            ("src/State/Changes.cs", "    Oldest,\n", "    Oldest,\n    Added = 1 << 4,\n"),
+        ]
+        changes = [
+            ("src/State/PlayerWrite.cs", " DeleteRow(", " RemoveRow("),
+            ("src/State/PlayerWrite.cs", "DeleteFamily(string family", "DeleteFamily(string name"),
+            ("src/State/PlayerWrite.cs", "long amount = 1", "long amount = 2"),
+            ("src/State/Reads.cs", "public class CellSelection", "public sealed class CellSelection"),
+            ("src/ClientOptions.cs", "FromSeconds(60)", "FromSeconds(61)"),
+            ("src/ClientOptions.cs", "Password { get; set; }", "Password { get; internal set; }"),
+            ("src/Values/Value.cs", "operator Value(byte value)", "operator Value(sbyte value)"),
+            ("src/Queries/Leaderboard.cs", '"galoo.leaderboard_period_ended"', '"changed"'),
+            ("src/Protocol/Transport.cs", "    Tls,\n", "    Inserted,\n    Tls,\n"),
+            ("src/Protocol/Transport.cs", "abstract void Close()", "abstract void Close(int added = 0)"),
+            ("src/Protocol/Transport.cs", "class Transport\n{", "class Transport\n{ public abstract void Added();"),
+            ("unity/Runtime/GalooUnity.cs", "public static GameClient Open", "internal static GameClient Open"),
+        ]
+        expected = [
+            "removed: Galoo.PlayerWrite.DeleteRow",
+            "DeleteFamily lost, moved or renamed the parameter family",
+            "Increment changed the default of amount",
+            "CellSelection modifiers now requires sealed",
+            "ClientOptions.Timeout changed",
+            "removed: Galoo.ClientOptions.Password",
+            "no longer accepts byte for value",
+            "PeriodEndedEventType changed",
+            "TransportFailure.Tls changed",
+            "TransportReader.Close changed",
+            "Transport now requires Added",
+            "removed: static Galoo.GalooUnity.Open",
+        ]
+        self.assert_edits_reported("csharp", additions + changes, *expected)
+
+    def test_cpp(self):
+        additions = [
+            ("error.h", "    unavailable,\n", "    unavailable,\n    added,\n"),
+            ("error.h", "events = 0;", "events = 0;\n    int added = 0;"),
+            ("game_client.h", "void logout();", "void logout(bool added = false);\n    void added();"),
+            ("game_client.h", "record(std::string_view type,", "record(std::string_view renamed,\n"),
+            ("game_client.h", "bool flush();", "bool flush() const noexcept;"),
+            ("properties.h", "names_;", "private_names_;"),
+        ]
+        changes = [
+            ("error.h", "    denied,\n    /// The node cannot", "    forbidden,\n    /// The node cannot"),
+            ("game_client.h", "void pause();", "void suspend();"),
+            ("game_client.h", "void resume();", "void resume(int added);"),
+            ("game_client.h", "token = {}", 'token = "changed"'),
+            ("game_client.h", "pending() const", "pending()"),
+            ("game_client.h", "10'000", "20'000"),
+            ("properties.h", "    Value(const char* text)", "    explicit Value(const char* text)"),
+            ("token_issuer.h", "revoke(std::string_view player_id", "revoke(int player_id"),
+            ("transport.h", "    bool is_untrusted", "    int inserted;\n    bool is_untrusted"),
+            ("transport.h", "{4} << 20", "{2} << 20"),
+        ]
+        expected = [
+            "removed: galoo.ErrorCode.denied",
+            "removed: galoo.GameClient.pause",
+            "resume has the new required parameter added",
+            "login changed the default of token",
+            "removed: const galoo.GameClient.pending",
+            "send_interval_ms changed",
+            "implicit galoo.Value.Value no longer accepts const char*",
+            "revoke no longer accepts std::string_view",
+            "is_untrusted changed",
+            "response_bytes_max changed",
+        ]
+        edits = [(f"include/galoo/{file}", old, new) for file, old, new in additions + changes]
+        self.assert_edits_reported("cpp", edits, *expected)
+
+    def test_godot(self):
+        additions = [
+            ("client.gd", "func logout()", "func logout(added := false)"),
+            ("client.gd", "func record(type: String", "func record(renamed: String"),
+            ("client.gd", "func _are_valid(", "func _private("),
+            ("result.gd", 'var code := ""', 'signal added\nenum Added { A }\nvar code: String = ""'),
+            ("player.gd", '\t"prefix": TYPE_STRING,', '\t"added": TYPE_INT,\n\t"prefix": TYPE_STRING,'),
+        ]
+        changes = [
+            ("client.gd", "func pause()", "func suspend()"),
+            ("client.gd", "func resume()", "func resume(added: int)"),
+            ("client.gd", "16 << 10", "8 << 10"),
+            ("client.gd", "\t\t_worker.set_opted_out(true)", "\t\tawait _worker.set_opted_out(true)"),
+            ("result.gd", "var values := []", "var values := {}"),
+            ("write.gd", "elements_max := 0", "elements_max := 1"),
+            ("internal/endpoint.gd", '"ca_file": TYPE', '"ca_path": TYPE'),
+            ("internal/client_options.gd", "10_000", "20_000"),
+        ]
+        expected = [
+            "removed: GalooClient.pause",
+            "resume has the new required parameter added",
+            "PROPERTIES_BYTES_MAX changed",
+            "opt_out can now return Awaitable",
+            "GalooResult.values changed",
+            "append changed the default of elements_max",
+            "removed: GalooClient.open ca_file",
+            "removed: GalooPlayer._init ca_file",
+            "send_interval_ms changed",
+        ]
+        edits = [(f"addons/galoo/{file}", old, new) for file, old, new in additions + changes]
+        self.assert_edits_reported("godot", edits, *expected)
 
 
 if __name__ == "__main__":
