@@ -1,4 +1,4 @@
-//! The HTTP API, the Kafka APIs, the Redis commands and the Python, TypeScript and Go SDKs keep their released items.
+//! The HTTP API, the Kafka APIs, the Redis commands and the SDKs keep their released items.
 //!
 //! `tools/release/interfaces.py` lists each interface with the recorder's code and compares it with the recordings.
 
@@ -6,8 +6,10 @@ use std::env;
 
 use crate::{clients::skip_without, scripts::run_script};
 
+const IMPORTS: &str = "import tomllib, gdtoolkit, tree_sitter, tree_sitter_c_sharp, tree_sitter_cpp";
+
 fn check(interface: &str) {
-    run_script("../../tools/release/interfaces.py", "import tomllib", &[interface]);
+    run_script("../../tools/release/interfaces.py", IMPORTS, &[interface]);
 }
 
 /// Checks an SDK whose items `program` lists, or reports that the check is skipped.
@@ -51,7 +53,22 @@ fn released_items_of_the_go_sdk_are_unchanged() {
 }
 
 #[test]
+fn released_items_of_the_csharp_sdk_are_unchanged() {
+    check("sdk-csharp");
+}
+
+#[test]
+fn released_items_of_the_cpp_sdk_are_unchanged() {
+    check("sdk-cpp");
+}
+
+#[test]
+fn released_items_of_the_godot_add_on_are_unchanged() {
+    check("sdk-godot");
+}
+
+#[test]
 #[ignore = "full tier: slow"]
 fn removals_fail_and_additions_pass() {
-    run_script("../../tools/release/test_interfaces.py", "import tomllib", &[]);
+    run_script("../../tools/release/test_interfaces.py", IMPORTS, &[]);
 }
