@@ -11,6 +11,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "tools/harness/pyth
 
 from game_browser import Browser
 from game_fixture import Client, GameTest
+from game_releases import Recording, Releases
 from game_scenarios import Clocks, Delivery, Players, Queue, SecureMode, Sessions
 
 from galoo_nodes import Cluster, expect
@@ -28,7 +29,7 @@ CLIENTS = {
 
 # The scenarios for an insecure node and for a secure one.
 SCENARIOS: dict[bool, list[type[GameTest]]] = {
-    False: [Sessions, Delivery, Queue, Clocks, Players, Browser],
+    False: [Sessions, Delivery, Queue, Clocks, Players, Browser, Releases],
     True: [SecureMode],
 }
 
@@ -51,14 +52,17 @@ def main() -> None:
     parser.add_argument("binary", help="the galoo binary")
     parser.add_argument("clients", nargs="+", metavar="CLIENT[=DIR]", help=", ".join(CLIENTS))
     parser.add_argument("-k", dest="words", action="append", help="run only the scenarios whose name has this text")
+    parser.add_argument("--record", metavar="RELEASE", help="write the clients' archives to devices/RELEASE instead")
     arguments = parser.parse_args()
+    Recording.release = arguments.record
+    scenarios = {False: [Recording]} if arguments.record else SCENARIOS
     loader = unittest.TestLoader()
     loader.testNamePatterns = [f"*{word}*" for word in arguments.words or [""]]
 
     results = []
     with tempfile.TemporaryDirectory() as scratch:
         clients = [build(argument, Path(scratch)) for argument in arguments.clients]
-        for is_secure, classes in SCENARIOS.items():
+        for is_secure, classes in scenarios.items():
             if not any(loader.getTestCaseNames(tests) for tests in classes):
                 continue
             with Cluster(arguments.binary, 1, listeners=["ingest"], is_secure=is_secure, is_standalone=True) as cluster:

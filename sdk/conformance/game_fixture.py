@@ -123,7 +123,15 @@ class GameTest(unittest.TestCase):
         return f"{self.client.name}: {self._testMethodName}"
 
     def setUp(self) -> None:
-        self.game = f"game{next(_GAME_NUMBERS)}"
+        self.create_game(f"game{next(_GAME_NUMBERS)}")
+        self.relay = GameRelay(self.cluster.nodes[0].ports["ingest"])
+        self.addCleanup(self.relay.close)
+        self.scratch = Path(self.enterContext(tempfile.TemporaryDirectory(ignore_cleanup_errors=True)))
+        self.device = self.scratch / "device"
+
+    def create_game(self, name: str) -> None:
+        """Creates a game, which all later runs and requests use."""
+        self.game = name
         self.cluster.cli("game", "create", self.game, "--shards", "2")
         self.ingest_key: str = self.cluster.cli("key", "create", self.game, "--scope", "ingest")["key"]
         # Without certificates, a request without credentials may do everything, including DDL.
@@ -131,10 +139,6 @@ class GameTest(unittest.TestCase):
         if self.cluster.ca_file:
             key = self.cluster.cli("key", "create", self.game, "--scope", "backend")["key"]
             self._headers["Authorization"] = f"Bearer {key}"
-        self.relay = GameRelay(self.cluster.nodes[0].ports["ingest"])
-        self.addCleanup(self.relay.close)
-        self._scratch = Path(self.enterContext(tempfile.TemporaryDirectory(ignore_cleanup_errors=True)))
-        self.device = self._scratch / "device"
 
     def start(self, *commands: Command, **options: Any) -> Run:
         """Starts the driver. An option of None is left out of `open`."""
@@ -175,19 +179,19 @@ class GameTest(unittest.TestCase):
         return run
 
     def _launch(self, program: str, script: list[Json], **variables: str) -> Run:
-        run = Run(self.client.directory / program, Path(tempfile.mkdtemp(dir=self._scratch)), script, **variables)
+        run = Run(self.client.directory / program, Path(tempfile.mkdtemp(dir=self.scratch)), script, **variables)
         self.addCleanup(run.kill)
         return run
 
     def open_console(self) -> Console:
-        console = Console(self.cluster.urls[0], self.game, Path(tempfile.mkdtemp(dir=self._scratch)))
+        console = Console(self.cluster.urls[0], self.game, Path(tempfile.mkdtemp(dir=self.scratch)))
         self.addCleanup(console.close)
         return console
 
-    def device_bytes(self) -> bytes:
-        """Returns the contents of all files on the device, which a running client may be replacing."""
+    def device_bytes(self, part: str = "") -> bytes:
+        """Returns the contents of all files in a part of the device, which a running client may be replacing."""
         contents = []
-        for directory, _, names in os.walk(self.device):
+        for directory, _, names in os.walk(self.device / part):
             for path in (Path(directory, name) for name in names):
                 with contextlib.suppress(FileNotFoundError):
                     contents.append(path.read_bytes() if path.is_file() else b"")
