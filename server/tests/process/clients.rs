@@ -34,7 +34,13 @@ const WAIT_MAX: Duration = Duration::from_secs(120);
 /// Returns the Python interpreter if it can run the code `needed`. Otherwise skips the test, or fails it in CI.
 pub(crate) fn python_that_can(test: &str, needed: &str) -> Option<String> {
     let python = env::var("GALOO_PYTHON").unwrap_or_else(|_| "python3".to_owned());
-    if Command::new(&python).args(["-c", needed]).output().is_ok_and(|output| output.status.success()) {
+    // Importing the clients takes up to seconds, and the test imports them again. Finding them is enough.
+    let is_module_list = |list: &&str| list.split(", ").all(|module| !module.contains([' ', ';', '\n']));
+    let probe = match needed.strip_prefix("import ").filter(is_module_list) {
+        Some(list) => format!("from importlib.util import find_spec; assert all(map(find_spec, '{list}'.split(', ')))"),
+        None => needed.to_owned(),
+    };
+    if Command::new(&python).args(["-c", probe.as_str()]).output().is_ok_and(|output| output.status.success()) {
         return Some(python);
     }
     assert!(env::var("CI").as_deref() != Ok("true"), "{python} cannot {needed} (GALOO_PYTHON)");
