@@ -64,8 +64,8 @@ fn run(command: Command) {
 }
 
 #[test]
-fn clients_produce_consume_and_administer() {
-    let test = "clients_produce_consume_and_administer";
+fn clients_produce_consume_and_administer_and_their_state_survives_a_kill() {
+    let test = "clients_produce_consume_and_administer_and_their_state_survives_a_kill";
     let Some(mut brokers) = Brokers::start(test) else { return };
     let mut scripts =
         Vec::from(["protocol", "with_kafka_python", "with_confluent"].map(|name| brokers.script(name, &[])));
@@ -86,11 +86,7 @@ fn clients_produce_consume_and_administer() {
         }
     });
     brokers.nodes.all_run().expect("no node has exited");
-}
 
-#[test]
-fn records_offsets_and_producers_survive_a_kill_of_all_nodes() {
-    let Some(mut brokers) = Brokers::start("records_offsets_and_producers_survive_a_kill_of_all_nodes") else { return };
     run(brokers.script("restart", &["before"]));
     support::done(brokers.nodes.kill(&[0, 1, 2]));
     support::done(brokers.nodes.start_again(&[0, 1, 2]));

@@ -13,7 +13,7 @@ fn restart_with_reserve(nodes: &mut Nodes, bytes: u64) {
 }
 
 #[test]
-fn a_follower_stops_appending_before_its_disk_is_full_and_catches_up_later() {
+fn a_full_follower_catches_up_later_and_full_disks_accept_commands_that_free_space() {
     let mut nodes = Nodes::formed(3);
     let addr = nodes.grpc(0);
     galoo(&["game", "create", "g", "--shards", "1", "--addr", &addr]).expect("created");
@@ -34,6 +34,17 @@ fn a_follower_stops_appending_before_its_disk_is_full_and_catches_up_later() {
 
     restart_with_reserve(&mut nodes, 0);
     wait_until("the node catches up", || (local_events(&nodes) == Some(1)).then_some(()));
+    (0..3).for_each(|node| assert_eq!(nodes.events(node, "g").as_deref(), Ok("1")));
+
+    restart_with_reserve(&mut nodes, 1 << 60);
+    for node in 0..2 {
+        nodes.kill9(node);
+        nodes.restart(node);
+    }
+    wait_until("the player is forgotten while all disks are full", || {
+        galoo(&["forget", "--game", "g", "p", "--addr", &addr]).ok()
+    });
+    assert_eq!(nodes.events(0, "g").as_deref(), Ok("0"));
 }
 
 #[test]
@@ -51,20 +62,4 @@ fn a_leader_without_disk_space_transfers_leadership() {
     wait_until("a write succeeds", || galoo(&["append", "--game", "g", "p", "e", "--addr", &addr]).ok());
     assert_ne!(status(&addr)["shards"][0]["leader"].as_u64().expect("a leader"), 3);
     assert_eq!(nodes.events(2, "g").as_deref(), Ok("1"));
-}
-
-#[test]
-fn commands_that_free_space_commit_when_all_disks_are_full() {
-    let mut nodes = Nodes::formed(3);
-    let addr = nodes.grpc(0);
-    galoo(&["game", "create", "g", "--shards", "1", "--addr", &addr]).expect("created");
-    galoo(&["append", "--game", "g", "p", "e", "--addr", &addr]).expect("appended");
-    (0..3).for_each(|node| assert_eq!(nodes.events(node, "g").as_deref(), Ok("1")));
-    restart_with_reserve(&mut nodes, 1 << 60);
-    for node in 0..2 {
-        nodes.kill9(node);
-        nodes.restart(node);
-    }
-    wait_until("the player is forgotten", || galoo(&["forget", "--game", "g", "p", "--addr", &addr]).ok());
-    assert_eq!(nodes.events(0, "g").as_deref(), Ok("0"));
 }

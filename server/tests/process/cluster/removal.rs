@@ -1,7 +1,5 @@
 //! A removed node whose process still runs.
 
-use std::{thread, time::Duration};
-
 use super::{Nodes, galoo, members::three_of, rows, status, support::done, wait_until};
 
 /// Bootstraps three of `count` nodes and adds a fourth. Also returns the `--join` list of the first three.
@@ -14,7 +12,6 @@ fn with_fourth(count: usize) -> (Nodes, String) {
 
 fn wait_until_n4_logs_its_removal(nodes: &Nodes) {
     wait_until("n4 knows that it was removed", || {
-        thread::sleep(Duration::from_millis(50));
         nodes.log(3).contains("n4 was removed from the cluster").then_some(())
     });
 }
@@ -38,11 +35,17 @@ fn a_removed_node_does_not_block_a_node_that_joins_through_it() {
 }
 
 #[test]
-fn a_node_that_was_removed_while_it_was_down_finds_out() {
+fn a_node_that_was_removed_while_it_was_down_is_skipped_and_finds_out() {
     let (mut nodes, join) = with_fourth(4);
     let member = nodes.grpc(0);
     nodes.kill9(3);
     galoo(&["node", "remove", "n4", "--addr", &member]).expect("removed");
+
+    // Commands that visit every node skip it at once.
+    galoo(&["game", "create", "g", "--shards", "1", "--addr", &member]).expect("created");
+    let pending = galoo(&["forget", "--game", "g", "--pending", "--addr", &member]).expect("listed");
+    assert_eq!(pending.as_array().map(Vec::len), Some(0), "{pending}");
+
     // After a restart, the members reject the connections of a node that they no longer list.
     done(nodes.kill(&[0, 1, 2]));
     (0..3).for_each(|node| nodes.launch_to_join(node, &join));
@@ -50,15 +53,4 @@ fn a_node_that_was_removed_while_it_was_down_finds_out() {
     wait_until("the cluster has three nodes", || (rows(&status(&member), "nodes").count() == 3).then_some(()));
     nodes.launch_to_join(3, &join);
     wait_until_n4_logs_its_removal(&nodes);
-}
-
-#[test]
-fn commands_that_visit_every_node_skip_a_node_that_was_just_removed() {
-    let (mut nodes, _) = with_fourth(4);
-    let member = nodes.grpc(0);
-    nodes.kill9(3);
-    galoo(&["node", "remove", "n4", "--addr", &member]).expect("removed");
-    galoo(&["game", "create", "g", "--shards", "1", "--addr", &member]).expect("created");
-    let pending = galoo(&["forget", "--game", "g", "--pending", "--addr", &member]).expect("listed");
-    assert_eq!(pending.as_array().map(Vec::len), Some(0), "{pending}");
 }

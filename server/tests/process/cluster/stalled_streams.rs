@@ -73,7 +73,7 @@ async fn assert_served(relay: &str, client: &Client) -> anyhow::Result<()> {
 }
 
 #[test]
-fn unread_streams_do_not_fill_a_shared_window() {
+fn streams_exhaust_neither_a_shared_window_nor_a_shared_stream_limit() {
     let (_nodes, relay) = relay_and_replica();
     done(async {
         let client = Client::connect(&relay).await?;
@@ -81,13 +81,8 @@ fn unread_streams_do_not_fill_a_shared_window() {
         for _ in 0..10 {
             unread.push(timeout(RESPONSE_TIMEOUT, client.tail(tail(true))).await??);
         }
-        assert_served(&relay, &client).await
+        assert_served(&relay, &client).await.context("beside unread streams")
     });
-}
-
-#[test]
-fn open_streams_do_not_exhaust_a_shared_stream_limit() {
-    let (_nodes, relay) = relay_and_replica();
     done(async {
         let client = Client::connect(&relay).await?;
         let mut open = Vec::new();
@@ -95,7 +90,7 @@ fn open_streams_do_not_exhaust_a_shared_stream_limit() {
             let opened = timeout(RESPONSE_TIMEOUT, client.tail(tail(false))).await;
             open.push(opened.with_context(|| format!("tail {number} is blocked"))??);
         }
-        assert_served(&relay, &client).await
+        assert_served(&relay, &client).await.context("beside many open streams")
     });
 }
 

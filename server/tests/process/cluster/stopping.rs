@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 use futures::{channel::oneshot, stream};
 use galoo_proto::data::{GetRequest, GetResponse, data_client::DataClient};
 use tokio::{
@@ -13,31 +13,35 @@ use tonic::{Request, client::Grpc, codegen::http::uri::PathAndQuery, transport::
 
 use super::{Nodes, galoo, leader_of, rows, status, support::done};
 
-/// Starts three nodes with the game `g`. Returns them with the leader of its first shard, and another node's address.
-fn cluster() -> (Nodes, usize, String) {
-    let nodes = Nodes::formed(3);
+/// Each case stops the leader of the first shard. It gets that node's index and another node's address.
+#[test]
+fn a_stopping_node_hands_over_its_shards_and_completes_running_reads() {
+    let mut nodes = Nodes::formed(3);
     galoo(&["game", "create", "g", "--shards", "4", "--addr", &nodes.grpc(0)]).expect("created");
-    (0..3).for_each(|node| assert_eq!(nodes.events(node, "g").as_deref(), Ok("0")));
-    let leader = leader_of("g", &nodes.grpc(0));
-    let other = nodes.grpc((leader + 1) % 3);
-    (nodes, leader, other)
+    let cases =
+        [other_nodes_lead_by_the_time_a_node_has_stopped, a_running_grpc_read_completes, a_running_http_read_completes];
+    for case in cases {
+        (0..3).for_each(|node| assert_eq!(nodes.events(node, "g").as_deref(), Ok("0")));
+        let leader = leader_of("g", &nodes.grpc(0));
+        let other = nodes.grpc((leader + 1) % 3);
+        case(&mut nodes, leader, other);
+        nodes.restart(leader);
+    }
 }
 
-/// Waits until a node has closed its HTTP port `stopping`, and then writes a cell through `other`.
+/// Waits until a node has closed its HTTP port `stopping`, and then writes a new cell of ann through `other`.
 ///
 /// To read that cell, the stopping node must still receive the Raft log.
-async fn write_during_stop(stopping: &str, other: &str) {
+async fn write_during_stop(stopping: &str, other: &str, cell: &'static str) {
     while TcpStream::connect(stopping).await.is_ok() {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     let other = other.to_owned();
-    let put = move || galoo(&["put", "--game", "g", "ann", "bag:gold", "7", "--addr", &other]);
+    let put = move || galoo(&["put", "--game", "g", "ann", cell, "7", "--addr", &other]);
     tokio::task::spawn_blocking(put).await.expect("runs").expect("written");
 }
 
-#[test]
-fn other_nodes_lead_by_the_time_a_node_has_stopped() {
-    let (mut nodes, leader, other) = cluster();
+fn other_nodes_lead_by_the_time_a_node_has_stopped(nodes: &mut Nodes, leader: usize, other: String) {
     assert!(done(nodes.stop(leader)).success());
 
     // An election would begin only a second after the stop.
@@ -47,9 +51,7 @@ fn other_nodes_lead_by_the_time_a_node_has_stopped() {
     assert!(leaders.iter().all(|id| ![0, leader as u64 + 1].contains(id)), "{leaders:?}");
 }
 
-#[test]
-fn a_running_grpc_read_completes() {
-    let (mut nodes, leader, other) = cluster();
+fn a_running_grpc_read_completes(nodes: &mut Nodes, leader: usize, other: String) {
     let (addr, http) = (nodes.grpc(leader), nodes.nodes()[leader].http.to_string());
     done(async {
         // The call begins before the stop, and its message follows during it.
@@ -68,22 +70,20 @@ fn a_running_grpc_read_completes() {
             // The node has received the first call once it responds to a later one on the same connection.
             DataClient::new(channel).get(get.clone()).await?;
             let finish = async {
-                write_during_stop(&http, &other).await;
+                write_during_stop(&http, &other, "bag:gold").await;
                 send.send(get).expect("the call is running");
             };
             tokio::join!(nodes.stop(leader), finish).0
         };
         let (response, exit): (Result<GetResponse>, _) = tokio::join!(biased; read, stop);
-        assert_eq!(response?.cells.len(), 1);
+        assert_eq!(response.context("the gRPC read")?.cells.len(), 1);
         assert!(exit?.success());
         Ok(())
     });
     assert!(!nodes.log(leader).contains("aborting requests"), "{}", nodes.log(leader));
 }
 
-#[test]
-fn a_running_http_read_completes() {
-    let (mut nodes, leader, other) = cluster();
+fn a_running_http_read_completes(nodes: &mut Nodes, leader: usize, other: String) {
     let addr = nodes.nodes()[leader].http.to_string();
     done(async {
         let body = r#"{"player_ids": ["ann"]}"#;
@@ -99,15 +99,15 @@ fn a_running_http_read_completes() {
         assert!(proceed.starts_with(b"HTTP/1.1 100"), "{}", String::from_utf8_lossy(&proceed));
 
         let finish = async {
-            write_during_stop(&addr, &other).await;
+            write_during_stop(&addr, &other, "bag:silver").await;
             connection.write_all(body.as_bytes()).await?;
             let mut response = String::new();
             connection.read_to_string(&mut response).await?;
             anyhow::Ok(response)
         };
         let (exit, response) = tokio::join!(nodes.stop(leader), finish);
-        let response = response?;
-        assert!(response.starts_with("HTTP/1.1 200") && response.contains("gold"), "{response}");
+        let response = response.context("the HTTP read")?;
+        assert!(response.starts_with("HTTP/1.1 200") && response.contains("silver"), "{response}");
         assert!(exit?.success());
         Ok(())
     });
