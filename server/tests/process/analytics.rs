@@ -287,6 +287,7 @@ fn system_tables_report_properties_late_events_pruned_shards_and_slow_queries() 
         let since = Instant::now();
         while cells(&server, "SELECT events_behind FROM galoo.rollups") != [["0"]] {
             assert!(since.elapsed() < WAIT_MAX, "the rollup stays behind");
+            std::thread::sleep(Duration::from_millis(100));
         }
     };
     wait_until_materialized();

@@ -47,6 +47,7 @@ mod upgrade;
 use std::{
     fs,
     ops::{Deref, DerefMut},
+    thread,
     time::{Duration, Instant},
 };
 
@@ -57,6 +58,7 @@ use crate::support::{self, done};
 
 /// The timeout of every wait. An election or one of the small imports takes a second or two.
 const WAIT_MAX: Duration = Duration::from_secs(120);
+const POLL_INTERVAL_MAX: Duration = Duration::from_millis(250);
 /// A short log, short history and small chunks, so that a short test triggers snapshots and uses every storage tier.
 /// The balancer is off, so only the test moves replicas.
 const CONFIG: &str = "[cluster]\nbalance = false\n[storage]\nseal_bytes = 65536\nsegment_bytes_min = 65536\n\
@@ -161,6 +163,7 @@ impl Nodes {
     }
 }
 
+/// Polls until `done` returns a value. Most polls start a process, so they back off to a tenth of the time waited.
 fn wait_until<T>(description: &str, mut done: impl FnMut() -> Option<T>) -> T {
     let since = Instant::now();
     loop {
@@ -168,6 +171,7 @@ fn wait_until<T>(description: &str, mut done: impl FnMut() -> Option<T>) -> T {
             return done;
         }
         assert!(since.elapsed() < WAIT_MAX, "never: {description}");
+        thread::sleep((since.elapsed() / 10).min(POLL_INTERVAL_MAX));
     }
 }
 

@@ -326,6 +326,7 @@ fn an_event_with_an_id_is_stored_once() {
     let deadline = std::time::Instant::now() + std::time::Duration::from_secs(60);
     while append(&server, "ann", "a-0") == 0 {
         assert!(std::time::Instant::now() < deadline, "the id is known for longer than its window");
+        std::thread::sleep(std::time::Duration::from_millis(100));
     }
     for (window, words) in [("999ms", "at least 1000"), ("32d", "the limit is 2678400000")] {
         let refused = alter(window).output().expect("runs");

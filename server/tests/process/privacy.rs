@@ -70,6 +70,7 @@ fn rollup_rows_of_a_player_are_exported_and_erased() {
             break listed;
         }
         assert!(since.elapsed() < WAIT_MAX, "never covered: {listed}");
+        std::thread::sleep(Duration::from_millis(100));
     };
     assert!(rollups[0]["other"].is_null(), "{rollups}");
     let other = rollups[1]["other"].as_u64().expect("a number");

@@ -72,6 +72,7 @@ fn the_first_fraction_rebuilds_integer_rollups() {
     let changing = "select type_change from galoo.rollups where type_change is not null";
     while !query(&server, changing).is_empty() {
         assert!(since.elapsed() < WAIT_MAX, "{:?}", query(&server, changing));
+        std::thread::sleep(Duration::from_millis(100));
     }
     server.kill9();
     let server = Server::start(&dir.path().join("data"), &[]);

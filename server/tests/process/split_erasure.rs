@@ -35,6 +35,7 @@ fn wait_for_count(server: &Server, sql: &str, expected: u64) {
             return;
         }
         assert!(since.elapsed() < WAIT_MAX, "{sql} returns {found:?}, not {expected}");
+        std::thread::sleep(Duration::from_millis(100));
     }
 }
 

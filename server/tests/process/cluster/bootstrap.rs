@@ -40,6 +40,10 @@ fn bootstrap_resumes_after_a_crash() {
         nodes.wait_for_cluster();
         let addr = nodes.grpc(target);
         let first = thread::spawn(move || init(&addr));
+        // The pauses of `wait_until` could outlast the rest of the bootstrap.
+        while whose(&nodes, member).is_none() && !first.is_finished() {
+            thread::yield_now();
+        }
         wait_until("a node is a member", || whose(&nodes, member));
         nodes.kill9(victim);
         let first = first.join().expect("ends");

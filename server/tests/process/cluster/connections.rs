@@ -136,10 +136,7 @@ fn silent_connections_are_closed_and_idle_sessions_are_replaced() {
         assert!(matches!(ended, Ok(_) | Err(ErrorKind::ConnectionReset)), "{stream:?}: {ended:?}");
     }
 
-    let _new = wait_until("a new session is accepted", || {
-        std::thread::sleep(Duration::from_millis(200));
-        done(async { Ok(postgres_session(node.pg).await.ok()) })
-    });
+    let _new = wait_until("a new session is accepted", || done(async { Ok(postgres_session(node.pg).await.ok()) }));
     wait_until("the oldest session is closed", || sessions[0].is_closed().then_some(()));
     assert_eq!(sessions.iter().filter(|session| session.is_closed()).count(), 1);
 }

@@ -66,7 +66,6 @@ fn a_stream_keeps_each_players_order_across_a_leader_failure_and_splits() {
         let more_are_stored = || {
             let goal = acknowledged.load(Ordering::Relaxed) + 2 * WINDOW as u64;
             wait_until("batches are stored", || {
-                thread::yield_now();
                 (writer.is_finished() || acknowledged.load(Ordering::Relaxed) > goal).then_some(())
             });
         };

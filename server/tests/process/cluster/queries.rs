@@ -80,7 +80,6 @@ fn begin(nodes: &Nodes, gateway: usize) -> (JoinHandle<Result<Vec<Row>, String>>
     let query = thread::spawn(move || support::psql(port, "g", SLOW));
     let working = wait_until("another node works on the query", || {
         assert!(!query.is_finished(), "the query ended before another node worked on it");
-        thread::yield_now();
         (0..nodes.count()).find(|&node| node != gateway && query_ticks(nodes, node) > before[node] + BEGUN_TICKS)
     });
     (query, working)
