@@ -1,7 +1,6 @@
 """The gRPC and gRPC-Web rows of the access table. A destructive call names an object that does not exist."""
 
 import functools
-import os
 
 import grpc
 from google.protobuf import json_format, message_factory
@@ -162,6 +161,8 @@ def run_web(world, method, fields, identity):
         expect(response.status == 200, f"the status is {response.status}")
         # A call that fails before its first message has its status in the headers.
         code = next(code for code in grpc.StatusCode if str(code.value[0]) == response.headers.get("grpc-status", "0"))
+        if code != grpc.StatusCode.OK or not method.server_streaming:
+            response.read()
         if code in DENIALS or (service in NODE_SERVICES and code == grpc.StatusCode.UNIMPLEMENTED):
             raise Denied(response.headers["grpc-message"])
         expect(code in (grpc.StatusCode.OK, *REJECTIONS), f"{code}: {response.headers['grpc-message']}")
@@ -181,8 +182,5 @@ def operations(world):
         for name, allowed, fields in rows
         if not client.methods[name].client_streaming and not name.startswith("Health.")
     ]
-    if os.environ.get("GALOO_TEST_TIER") != "full":
-        # Each call needs a TLS handshake, so the gate makes one for each service and set of roles.
-        web_calls = {(call[0].split(".")[0], frozenset(call[1])): call for call in web_calls}.values()
     web = [Operation("grpc", *call, ("user", "key", "none")) for call in web_calls]
     return [Operation("grpc", *call, KINDS) for call in calls] + web

@@ -1,5 +1,6 @@
 """The HTTP rows of the access table: every operation of the OpenAPI document, and the ingest listener."""
 
+import collections
 import contextlib
 import functools
 import json
@@ -9,6 +10,8 @@ from http.client import HTTPSConnection
 from world import ANALYZE, ANYONE, APPEND, DEFINE, GAME, LOGIN, NOBODY, OPERATE, READ, WRITE, Denied, Operation, expect
 
 WAIT_SECONDS = 60
+# By port. A TLS handshake costs more than most requests, and a connection must not remember its last credentials.
+IDLE_CONNECTIONS = collections.defaultdict(collections.deque)
 EVENT = {"player_id": "ann", "event_type": "login"}
 PIPELINE_EVENT = {"event_id": "e", "event_type": "login", "event_name": "login", "event_timestamp": 1_700_000_000}
 PUT = {"mutations": [{"op": "put", "family": "bag", "qualifier": "a", "value": 1}]}
@@ -64,14 +67,28 @@ def tls(ca):
 
 @contextlib.contextmanager
 def request(world, identity, method, path, body=None, headers=(), listener="http"):
-    """Sends a request to the first node, and yields the response before its body is read."""
+    """Sends a request to the first node, and yields the response. Reading all its body frees the connection."""
     headers = {"Content-Type": "application/json", **dict(headers)}
     if identity.authorization:
         headers["Authorization"] = identity.authorization
-    connection = HTTPSConnection("127.0.0.1", world.ports[listener], timeout=WAIT_SECONDS, context=tls(world.ca))
-    with contextlib.closing(connection):
-        connection.request(method, path, body if isinstance(body, bytes | None) else json.dumps(body), headers)
-        yield connection.getresponse()
+    port, body = world.ports[listener], body if isinstance(body, bytes | None) else json.dumps(body)
+
+    def send(connection):
+        connection.request(method, path, body, headers)
+        return connection, connection.getresponse()
+
+    try:
+        connection, response = send(IDLE_CONNECTIONS[port].popleft())
+    except (IndexError, ConnectionError, ssl.SSLEOFError):
+        # No connection is idle, or the node has closed it.
+        connection, response = send(HTTPSConnection("127.0.0.1", port, timeout=WAIT_SECONDS, context=tls(world.ca)))
+    try:
+        yield response
+    finally:
+        if response.isclosed():
+            IDLE_CONNECTIONS[port].append(connection)
+        else:
+            connection.close()
 
 
 def run(world, method, path, body, listener, identity):
@@ -82,6 +99,8 @@ def run(world, method, path, body, listener, identity):
             expect(is_unknown == ("WWW-Authenticate" in response.headers), "only a 401 has a challenge")
             raise Denied(response.read().decode())
         expect(response.status in (200, 400, 404) or path == "/readyz", f"the status is {response.status}")
+        if response.headers.get_content_type() != "text/event-stream":
+            response.read()
 
 
 def operations(world):

@@ -16,8 +16,8 @@ TOPIC_DENIED, GROUP_DENIED, LOGIN_FAILED = 29, 30, 58
 GROUP = "table"
 TOPIC_RESOURCE = 2
 RECORD = (1, None, b"value", [])
-# Concurrent runs share the connection of the group's owner.
-OWNER_LOCK = threading.Lock()
+# Held from the commit that restores the group until the request that deletes it has ended.
+GROUP_LOCK = threading.Lock()
 
 
 class Connection(wire.Connection):
@@ -102,11 +102,24 @@ def table():
     yield "DeleteGroups", 1, READ, {"groups_names": [GROUP]}
 
 
+def connect(owner, identity):
+    """Connects to the broker of `owner`, which coordinates the group."""
+    return Connection(owner.world, identity, "{}:{}".format(*owner.socket.getpeername()))
+
+
+shared_connection = functools.cache(connect)
+
+
 def run(owner, api, version, fields, identity):
-    if api in ("OffsetDelete", "DeleteGroups"):
-        with OWNER_LOCK:
+    with contextlib.ExitStack() as stack:
+        if api in ("OffsetDelete", "DeleteGroups"):
+            stack.enter_context(GROUP_LOCK)
             expect_equal(owner.commit(GROUP, TOPIC, 0, ""), 0, "the commit that restores the group")
-    with contextlib.closing(Connection(owner.world, identity, "{}:{}".format(*owner.socket.getpeername()))) as client:
+        if identity.secret and not api.startswith("Sasl"):
+            client = shared_connection(owner, identity)
+        else:
+            # The broker closes a connection that has no login, or that repeats it.
+            client = stack.enter_context(contextlib.closing(connect(owner, identity)))
         sent = client.send(api, version, **fields)
         if identity.kind == "none" and api not in ("ApiVersions", "SaslHandshake"):
             expect(client.is_closed(), "a response before the login")

@@ -1,15 +1,12 @@
 """Clients of the three SQL protocols that raise `Denied` when the server refuses their credentials or grants."""
 
 import contextlib
-import functools
 import json
-import ssl
-import urllib.error
-import urllib.request
 from pathlib import Path
 
 import psycopg
 import pyarrow
+from http_operations import request
 from pyarrow import flight
 from world import GAME, Denied
 
@@ -45,26 +42,12 @@ def sqlstate(connection, statement):
     return None
 
 
-@functools.cache
-def opener(ca):
-    https = urllib.request.HTTPSHandler(context=ssl.create_default_context(cafile=ca))
-    return urllib.request.build_opener(urllib.request.ProxyHandler({}), https)
-
-
 def post(world, identity, statement, game=GAME):
     """Runs a statement over HTTP. Returns the status and the JSON body."""
-    headers = {"Content-Type": "application/json"}
-    if identity.authorization:
-        headers["Authorization"] = identity.authorization
-    url = f"https://127.0.0.1:{world.ports['http']}/v1/games/{game}/sql"
-    request = urllib.request.Request(url, json.dumps({"query": statement}).encode(), headers)
-    try:
-        with opener(world.ca).open(request, timeout=60) as response:
-            return response.status, json.load(response)
-    except urllib.error.HTTPError as error:
-        if error.code in (401, 403):
-            raise Denied(error.read()) from error
-        return error.code, json.load(error)
+    with request(world, identity, "POST", f"/v1/games/{game}/sql", {"query": statement}) as response:
+        if response.status in (401, 403):
+            raise Denied(response.read())
+        return response.status, json.load(response)
 
 
 def field(number, value):

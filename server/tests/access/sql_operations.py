@@ -326,7 +326,8 @@ def operations(world):
         except psycopg.Error as error:
             expect_equal(error.sqlstate, row.error, f"the SQLSTATE of {error}")
         finally:
-            expect_equal(sqlstate(connection, "ROLLBACK; DISCARD ALL"), None, "resetting the session")
+            if row.needs_session or "TEMP" in row.statement:
+                expect_equal(sqlstate(connection, "ROLLBACK; DISCARD ALL"), None, "resetting the session")
 
     def over_http(row, identity):
         _, body = post(world, identity, row.text(world))

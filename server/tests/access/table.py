@@ -33,8 +33,8 @@ def mismatches(world, pool, operation):
     identities = [identity for identity in world.identities if identity.kind in operation.kinds]
     run = functools.partial(mismatch, operation)
     # Each denial waits for a read barrier, which concurrent requests share. Permitted runs could conflict.
-    denied = list(pool.map(run, [one for one in identities if one.role not in operation.allowed]))
-    return filter(None, denied + [run(one) for one in identities if one.role in operation.allowed])
+    denied = pool.map(run, [one for one in identities if one.role not in operation.allowed])
+    return filter(None, [*(run(one) for one in identities if one.role in operation.allowed), *denied])
 
 
 def main(binary, *modules):
