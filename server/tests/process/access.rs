@@ -1,7 +1,5 @@
 //! Runs the tests of secure mode in `tests/access`. Each script starts its own nodes.
 
-use galoo_harness::tier;
-
 use crate::scripts::run_script;
 
 const CLIENTS: &str = "import grpc, grpc_reflection, psycopg, pyarrow, kafka, confluent_kafka, redis";
@@ -9,8 +7,7 @@ const TOKEN_CLIENTS: &str = "import grpc, grpc_reflection, httpx, pyarrow";
 
 #[test]
 fn every_operation_is_permitted_to_exactly_its_roles() {
-    // The full tier runs the tables of all protocols.
-    run_script("access/table.py", CLIENTS, tier::pick(&["grpc", "http"][..], &[]));
+    run_script("access/table.py", CLIENTS, &[]);
 }
 
 #[test]
