@@ -53,6 +53,7 @@ def populate(deployment: Deployment) -> None:
     galoo("family", "set", "--game", GAME, "ranks", "--versions", "3", "--kind", "int")
     galoo("family", "set", "--game", GAME, "avatars", "--kind", "bytes")
     galoo("property", "declare", "--game", GAME, "level", "int")
+    galoo("property", "index", "--game", GAME, "item")
     load("segments")
     for statement in dataset.SCHEMA:
         deployment.psql(CONNECTION, statement)

@@ -84,6 +84,8 @@ QUERIES = [
     "SELECT event_time, player_id, event_type FROM events ORDER BY event_time DESC, player_id LIMIT 10",
     "SELECT item, count(*), sum(price) FROM events WHERE price > 10 AND event_time >= '2024-01-02' "
     "GROUP BY 1 ORDER BY 1",
+    # It uses the index on the property.
+    "SELECT player_id, count(*), sum(price) FROM events WHERE item = 'gem' GROUP BY 1 ORDER BY 1",
     "SELECT * FROM state WHERE player_id = 'p01' ORDER BY family, qualifier",
     "SELECT * FROM state_versions WHERE player_id = 'p01' ORDER BY family, qualifier, version",
     "SELECT family, qualifier, count(*) FROM state_versions GROUP BY 1, 2 ORDER BY 1, 2",

@@ -7,12 +7,14 @@ must keep its name and its meaning. Results omit text for people, such as error 
 import contextlib
 import io
 import json
+import re
 import socket
 import time
 from collections.abc import Iterator
 from http.client import HTTPSConnection
 from typing import Any
 
+import kinesis_client
 from feature_site import SecureDeployment
 from kafka_client import Kafka, RetriableError, encode_batch
 from nodes import TIMEOUT_S, RecordingError, execute, json_lines, require
@@ -59,7 +61,7 @@ def event_numbers(events: list[Any]) -> list[int]:
 
 
 class Client:
-    """Sends requests to one node of a deployment. `keys` has the secrets of the API keys by name."""
+    """Sends requests to one node of a deployment. `keys` has the secrets of API keys and player tokens by name."""
 
     def __init__(self, deployment: SecureDeployment, keys: dict[str, str], node: int = 0) -> None:
         self._deployment = deployment
@@ -96,7 +98,7 @@ class Client:
         """Runs a client command as the operator. Returns its JSON lines, or its exit code if it is rejected."""
         deployment = self._deployment
         command = [*arguments, "--json", "--addr", deployment.nodes[self._node].grpc]
-        result = execute(deployment.binary, command, variables=deployment.variables)
+        result = execute(deployment.binary, command, variables=deployment.variables, directory=deployment.directory)
         require(result.returncode in (0, 3), f"galoo {' '.join(arguments)}: {result.stdout}{result.stderr}")
         return {"exit_code": result.returncode} if result.returncode else json_lines(result.stdout)
 
@@ -114,18 +116,20 @@ class Client:
         address, tls = self._deployment.nodes[self._node].http, self._deployment.tls
         return contextlib.closing(HTTPSConnection(address, timeout=TIMEOUT_S, context=tls))
 
-    def send_http(self, connection: HTTPSConnection, key: str, route: str, body: Any, idempotency_key: str) -> None:
+    def send_http(
+        self, connection: HTTPSConnection, key: str, route: str, body: Any, idempotency_key: str, method: str = "POST"
+    ) -> None:
         """Like `http`, but does not wait for the response."""
         headers = {"Authorization": f"Bearer {self._keys[key]}", "Content-Type": "application/json"}
         if idempotency_key:
             headers["Idempotency-Key"] = idempotency_key
-        method, payload = ("GET", None) if body is None else ("POST", json.dumps(body))
+        method, payload = ("GET", None) if body is None else (method, json.dumps(body))
         connection.request(method, f"/v1/games/{route}", payload, headers)
 
-    def http(self, key: str, route: str, body: Any = None, idempotency_key: str = "") -> Any:
+    def http(self, key: str, route: str, body: Any = None, idempotency_key: str = "", method: str = "POST") -> Any:
         """Sends a request below `/v1/games/` with an API key. Returns the response, or the status and the error."""
         with self.connect_http() as connection:
-            self.send_http(connection, key, route, body, idempotency_key)
+            self.send_http(connection, key, route, body, idempotency_key, method)
             response = connection.getresponse()
             result = json.loads(response.read())
         if response.status in (429, 503):
@@ -133,6 +137,23 @@ class Client:
         if response.status == 200:
             return result
         return {"status": response.status} | {name: item for name, item in result["error"].items() if name != "message"}
+
+    def issue_token(self, name: str, key: str, route: str, body: Any) -> Any:
+        """Issues a player token, which later requests use as the key `name`."""
+        result = self.http(key, route, body)
+        self._keys[name] = result.pop("token", "")
+        return result
+
+    def kinesis(self, key_id: str, key: str, stream: str, shard: str) -> Any:
+        """Returns the first records of a stream's shard, read with a Kinesis key."""
+        with self.connect_http() as connection:
+            # A signature must have the cluster's time, which is that of the recording until the clock is confirmed.
+            connection.request("GET", "/metrics", headers={"Authorization": f"Bearer {self._keys['operator']}"})
+            offset = re.search(rb"^galoo_clock_offset_seconds (\S+)$", connection.getresponse().read(), re.MULTILINE)
+            if offset is None:
+                raise RetriableError("the node has not checked its clock")
+            signer = kinesis_client.Signer(key_id, self._keys[key], time.time() - float(offset[1]))
+            return kinesis_client.read_shard(connection, signer, stream, shard)
 
     def sql(self, game: str, query: str) -> Any:
         """Runs a statement with the operator key. Returns its rows or its error."""
@@ -174,13 +195,16 @@ class Client:
         with self._broker() as broker:
             return broker.new_producer()
 
-    def produce(self, topic: str, partition: int, producer_id: int, sequence: int, records: list[list[str]]) -> Any:
+    def produce(self, topic: str, partition: int, producer_id: int, sequence: int, records: list[list[Any]]) -> Any:
         with self._broker() as broker:
             return broker.produce(topic, partition, encode_batch(records, producer_id, sequence))
 
     def fetch(self, topic: str, partition: int) -> list[list[Any]]:
         with self._broker() as broker:
             return broker.fetch(topic, partition)
+
+    def offsets(self, topic: str, partition: int) -> list[int]:
+        return [offset for offset, _, _ in self.fetch(topic, partition)]
 
     def join(self, group: str, topic: str, partitions: list[int]) -> tuple[int, str]:
         with self._coordinator(group) as coordinator:
@@ -202,6 +226,15 @@ class Client:
         """Returns the numbers of the events that a sink has appended to a topic with one partition."""
         return event_numbers([json.loads(value) for _, _, value in self.fetch(topic, 0)])
 
+    def topic_changes(self, topic: str, player: str) -> list[list[Any]]:
+        """Returns a player's state changes that a sink has appended to a topic with one partition."""
+        events = [json.loads(value) for _, _, value in self.fetch(topic, 0)]
+        return [
+            [event["event_type"], *map(event["properties"].get, ["qualifier", "old_value", "new_value"])]
+            for event in events
+            if event["player_id"] == player
+        ]
+
     def file_events(self, location: str) -> list[int]:
         """Returns the numbers of the events that a sink has written to NDJSON files."""
         paths = (self._deployment.directory / "exports" / location).glob("*/[!.]*")
@@ -216,3 +249,10 @@ class Client:
         ]
         events = event_numbers([event for batch in batches for event in batch])
         return {"ids": list(messages), "events": events, "notifications": others}
+
+    def first_webhook(self, path: str) -> dict[str, Any]:
+        """Returns the id, the body and the custom header of the first request that a webhook has received."""
+        inbox = self._deployment.site.inbox
+        for message_id, body in dict(inbox.messages.get(path, {})).items():
+            return {"id": message_id, "body": body, "team": inbox.teams[path]}
+        return {}

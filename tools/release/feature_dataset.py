@@ -1,4 +1,4 @@
-"""The contents of the feature fixtures: everything that needs cluster version 2.
+"""The contents of the feature fixtures that need cluster version 2. The package `features` has the later ones.
 
 The game `rpg` has most features, `redis` has the Redis keys, and `bank` has the interrupted transactions (see
 pending_transactions.py). Each event of `rpg` has a unique property `n`, which shows what a pipe has delivered:
@@ -10,21 +10,15 @@ pending_transactions.py). Each event of `rpg` has a unique property `n`, which s
 | 300 to 399 | Only in the log archive, before the recorded point in time |
 | 400 to 499 | After that point, while some pipes are paused |
 | 500 to 599 | Written after the fixture is opened |
-
-The results that a step states are requirements on the release. The recording has the complete results.
 """
 
 import json
-import shlex
 from collections.abc import Iterable
-from dataclasses import dataclass
 from typing import Any
 
-from feature_client import Request
 from feature_site import HERE, REPOSITORY, WEBHOOK_SECRET
+from feature_steps import START_MS, YEAR_2200_MS, Step, galoo, increment, redis
 
-START_MS = 1_704_067_200_000  # 2024-01-01T00:00:00Z
-YEAR_2200_MS = 7_258_118_400_000
 PLAYERS = ["ann", "bob", "cid", "dee", "eve", "Zoë 玩家"]
 PASSWORDS = {"analyst": "analyst-password", "guest": "guest-password"}
 # The arguments of `galoo key create`, by name.
@@ -56,28 +50,8 @@ after_ms = 0
 """
 
 
-@dataclass(frozen=True)
-class Step:
-    """A request, and the part of its result that is known in advance."""
-
-    request: Request
-    expected: Any = None
-    # Whether the result changes once cluster time has advanced by days or years.
-    expires: bool = False
-    # Object keys whose values differ between replays.
-    volatile: tuple[str, ...] = ()
-
-
-def galoo(command: str, expected: Any = None, volatile: tuple[str, ...] = ()) -> Step:
-    return Step(["galoo", *shlex.split(command)], expected, volatile=volatile)
-
-
 def sql(query: str, expected: Any = None, expires: bool = False) -> Step:
     return Step(["sql", "rpg", query], expected, expires)
-
-
-def redis(*commands: str | list[str], expected: Any = None) -> Step:
-    return Step(["redis", *(words.split() if isinstance(words, str) else words for words in commands)], expected)
 
 
 def as_analyst(game: str, query: str, expected: Any) -> Step:
@@ -95,10 +69,6 @@ def append(numbers: Iterable[int], event_type: str, duplicate: bool = False) -> 
     events = [event(number, event_type) for number in numbers]
     request = ["http", "ingest", "rpg/events", events, f"append-{events[0]['properties']['n']}"]
     return Step(request, {"failed": 0, "duplicate": duplicate})
-
-
-def increment(family: str, qualifier: str, amount: int) -> dict[str, Any]:
-    return {"op": "increment", "family": family, "qualifier": qualifier, "value": amount}
 
 
 def pay(key: str, amounts: dict[str, int], expected: Any, source: bool = False) -> Step:

@@ -10,6 +10,7 @@ The results file has lists of checks. A check is a request (see feature_client.p
   restored         reads on a new node that has restored the time `restore_at_ms` and the backup `backup_id`
   restored_writes, restored_after    writes on that node, and the reads that follow them
 A check with `expires` holds only until the clock is confirmed, which moves cluster time from the recording to today.
+A check with `waits` is a read among writes, which is repeated until background work has produced its result.
 """
 
 import argparse
@@ -25,7 +26,7 @@ from typing import Any
 from data_fixture import unpack
 from feature_client import Client
 from feature_site import REPOSITORY, SecureDeployment, Site, open_site
-from nodes import RecordingError, execute, require, wait_until
+from nodes import RecordingError, require, wait_until
 
 # The recorder uses lower ports, so every node gets a new address.
 FIRST_PORT = 11_000
@@ -38,7 +39,8 @@ def verify(
 ) -> None:
     """Runs checks on the nodes in turn. Writes must not be polled, because a second attempt could hide a failure."""
     for index, check in enumerate(checks, first_node):
-        Client(deployment, keys, index % len(deployment.nodes)).check(check["request"], check["result"], poll)
+        client = Client(deployment, keys, index % len(deployment.nodes))
+        client.check(check["request"], check["result"], poll or "waits" in check)
 
 
 def verify_replicas(deployment: SecureDeployment) -> None:
@@ -53,8 +55,14 @@ def verify_replicas(deployment: SecureDeployment) -> None:
         wait_until(f"the replicas of {game} agree", agree)
 
 
+def restore_copy(deployment: SecureDeployment, expected: dict[str, Any]) -> None:
+    """Restores the game `rpg` of the release's backup, without the log archive, as `early`."""
+    backup = ["--from", REPOSITORY, "--backup", str(expected["backup_id"])]
+    deployment.galoo("backup", "restore", *backup, "--game", "rpg", "--as", "early")
+
+
 def upgrade(site: Site, directory: Path, expected: dict[str, Any]) -> None:
-    """Opens the nodes, writes, raises the cluster version, crashes them, and then lets the years since pass."""
+    """Opens the nodes, writes, raises the cluster version, crashes them, lets the years since pass, and restores."""
     keys = expected["keys"]
     with SecureDeployment(site, directory, expected["nodes"]) as deployment:
         print("opening", flush=True)
@@ -77,14 +85,18 @@ def upgrade(site: Site, directory: Path, expected: dict[str, Any]) -> None:
 
         print("confirming the clock and compacting", flush=True)
         deployment.galoo("cluster", "confirm-clock")
-        deployment.galoo("compact", "--game", "rpg")
+        for game in expected.get("compacted_games", ["rpg"]):
+            deployment.galoo("compact", "--game", game)
         verify(deployment, keys, [check for check in expected["after"] if "expires" not in check], first_node=2)
         verify_replicas(deployment)
 
+        print("restoring into the upgraded cluster", flush=True)
+        restore_copy(deployment, expected)
+        verify(deployment, keys, [check for check in expected["restored"] if check["request"][:2] == ["sql", "early"]])
+
         deployment.stop()
         for node in deployment.nodes:
-            result = execute(site.binary, ["debug", "check", str(node.data)], directory=directory)
-            require(result.returncode == 0, f"{node.data.name} is corrupt: {result.stdout}{result.stderr}")
+            deployment.debug(node, "check")
 
 
 @contextlib.contextmanager
@@ -97,12 +109,12 @@ def restored_node(site: Site, directory: Path, expected: dict[str, Any]) -> Iter
         if path.is_dir() and path.name != "backups":
             shutil.rmtree(path)
     (directory / "galoo.toml").write_text("[storage]\ndisk_reserve_bytes = 0\n")
+    site.inbox.messages.clear()
     with SecureDeployment(site, directory, 1) as node:
         node.launch()
         node.galoo("backup", "verify", "--from", REPOSITORY)
-        restore = ["backup", "restore", "--from", REPOSITORY]
-        node.galoo(*restore, "--at", str(expected["restore_at_ms"]))
-        node.galoo(*restore, "--backup", str(expected["backup_id"]), "--game", "rpg", "--as", "early")
+        node.galoo("backup", "restore", "--from", REPOSITORY, "--at", str(expected["restore_at_ms"]))
+        restore_copy(node, expected)
         yield node
 
 
@@ -129,7 +141,7 @@ def main() -> None:
     try:
         replay(arguments.binary.resolve(), arguments.fixture)
     except RecordingError as error:
-        sys.exit(f"incompatible with {arguments.fixture} (see docs/operating/compatibility.md):\n{error}")
+        sys.exit(f"incompatible with {arguments.fixture} (see docs/operating/upgrades.md):\n{error}")
 
 
 if __name__ == "__main__":

@@ -5,7 +5,7 @@ and whenever the fixture is opened:
 - Each kind of fixture has a loopback address of its own. The receiver's port is the lock on that whole address, so no
   node starts, and no webhook is allowed, unless this process is the receiver.
 - Directories are below `/proc/self/cwd`, which is the deployment's directory in each node.
-- Certificates are not part of a fixture. Each site creates new ones.
+- Certificates are not part of a fixture. Each site creates new ones. The key of its encrypted objects is.
 """
 
 import base64
@@ -23,7 +23,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from nodes import Deployment, Node, execute, free_address, require, wait_until
+from nodes import Deployment, Node, execute, free_address, json_lines, require, wait_until
 
 # By number of nodes. Recorded fixtures contain these addresses, so they must not change.
 HOSTS = {1: "127.71.77.1", 3: "127.71.77.3"}
@@ -33,6 +33,7 @@ WEBHOOK_SECRET = "whsec_" + base64.b64encode(WEBHOOK_KEY).decode()
 
 HERE = "/proc/self/cwd"
 REPOSITORY = f"{HERE}/backups"
+KEY_FILE = "galoo.keys"
 
 
 @dataclass
@@ -41,6 +42,8 @@ class Inbox:
 
     # The bodies by path and `webhook-id`, so a repeated request counts once. An invalid signature replaces the body.
     messages: dict[str, dict[str, Any]] = field(default_factory=dict)
+    # The latest value of the custom header `X-Team`, by path.
+    teams: dict[str, str | None] = field(default_factory=dict)
     # The paths that respond with 503.
     failing: set[str] = field(default_factory=set)
 
@@ -58,6 +61,7 @@ def start_receiver(host: str, inbox: Inbox) -> http.server.HTTPServer:
             signature = "v1," + base64.b64encode(hmac.digest(WEBHOOK_KEY, signed, "sha256")).decode()
             is_signed = self.headers["webhook-signature"] == signature
             message = json.loads(body) if is_signed else {"type": "invalid signature", "data": {}}
+            inbox.teams[self.path] = self.headers["x-team"]
             inbox.messages.setdefault(self.path, {})[message_id] = message
             self.send_response(503 if self.path in inbox.failing else 204)
             self.end_headers()
@@ -112,12 +116,17 @@ def open_site(binary: Path, node_count: int, scratch: Path, first_port: int) -> 
 
 
 class SecureDeployment(Deployment):
-    """Nodes in secure mode with Kafka and Redis listeners. Client commands use the operator certificate."""
+    """Nodes in secure mode with Kafka and Redis listeners. Client commands use the operator certificate.
+
+    The nodes encrypt their backups and cold segments if the directory has a KEY_FILE.
+    """
 
     def __init__(self, site: Site, directory: Path, node_count: int) -> None:
         super().__init__(site.binary, directory, node_count, site.new_address)
         self.site = site
         self.variables["GALOO_CERTS_DIR"] = str(site.certificates)
+        if (self.directory / KEY_FILE).exists():
+            self.variables["GALOO_ENCRYPTION_KEY_FILE"] = str(self.directory / KEY_FILE)
         self.tls = ssl.create_default_context(cafile=site.certificates / "ca.crt")
         self.kafka = [site.new_address() for _ in self.nodes]
         self.redis = [site.new_address() for _ in self.nodes]
@@ -136,3 +145,15 @@ class SecureDeployment(Deployment):
     def launch(self) -> None:
         """Starts the nodes with the deployment's `galoo.toml`."""
         self.start(self.directory / "galoo.toml")
+
+    def debug(self, node: Node, *arguments: str) -> list[Any]:
+        """Runs a subcommand of `galoo debug` on a stopped node. The command must succeed."""
+        command = ["debug", *arguments, str(node.data), "--json"]
+        result = execute(self.binary, command, variables=self.variables, directory=self.directory)
+        require(result.returncode == 0, f"galoo {' '.join(command)}: {result.stdout}{result.stderr}")
+        return json_lines(result.stdout)
+
+    def stored_rows(self, shards: list[str], families: list[str]) -> list[Any]:
+        """Returns the decoded rows that the stopped last node has in some of RocksDB's column families."""
+        selections = [["--shard", shard, "--family", family] for shard in shards for family in families]
+        return [row for words in selections for row in self.debug(self.nodes[-1], "rows", *words, "--limit", "1000000")]

@@ -50,6 +50,11 @@ def varint(number: int) -> bytes:
     return bytes([*encoded, rest])
 
 
+def varint_blob(text: str | None) -> bytes:
+    """Encodes the key or the value of a record. The length of null is -1."""
+    return b"\x01" if text is None else varint(len(text.encode())) + text.encode()
+
+
 def crc32c(data: bytes) -> int:
     crc = 0xFFFFFFFF
     for byte in data:
@@ -59,12 +64,11 @@ def crc32c(data: bytes) -> int:
     return crc ^ 0xFFFFFFFF
 
 
-def encode_batch(records: Sequence[Sequence[str]], producer_id: int, sequence: int) -> bytes:
+def encode_batch(records: Sequence[Sequence[str | None]], producer_id: int, sequence: int) -> bytes:
     """Encodes key-value pairs as an uncompressed batch of an idempotent producer."""
     encoded = b""
     for index, (key, value) in enumerate(records):
-        fields = b"".join(varint(len(field)) + field for field in (key.encode(), value.encode()))
-        record = b"\0" + varint(0) + varint(index) + fields + varint(0)
+        record = b"\0" + varint(0) + varint(index) + varint_blob(key) + varint_blob(value) + varint(0)
         encoded += varint(len(record)) + record
     times = (RECORD_TIME_MS, RECORD_TIME_MS)
     body = struct.pack(">hiqqqhii", 0, len(records) - 1, *times, producer_id, 0, sequence, len(records)) + encoded
@@ -103,6 +107,10 @@ class Reader:
         number |= byte << shift
         return (number >> 1) ^ -(number & 1)
 
+    def varint_string(self) -> str | None:
+        size = self.varint()
+        return None if size < 0 else self.take(size).decode()
+
     def error_code(self) -> int:
         """Returns the next error code, or raises RetriableError."""
         code = self.integer(2)
@@ -131,7 +139,7 @@ def decode_batches(data: bytes) -> list[list[Any]]:
             record.take(1)
             record.varint()
             offset = base_offset + record.varint()
-            records.append([offset, record.take(record.varint()).decode(), record.take(record.varint()).decode()])
+            records.append([offset, record.varint_string(), record.varint_string()])
     return records
 
 
@@ -174,18 +182,20 @@ class Kafka:
         return {"error": response.error_code(), "offset": response.integer(8)}
 
     def fetch(self, topic: str, partition: int) -> list[list[Any]]:
-        """Returns all records of a partition that starts at offset 0."""
+        """Returns all records of a partition that starts at offset 0. Compaction never removes the last one."""
         records: list[list[Any]] = []
+        offset = 0
         while True:
-            topics = array(string(topic) + array(struct.pack(">iqi", partition, len(records), 1 << 20)))
+            topics = array(string(topic) + array(struct.pack(">iqi", partition, offset, 1 << 20)))
             response = self._call(FETCH, 4, struct.pack(">iiiib", -1, 0, 0, 1 << 20, 0), topics)
             response.take(4)
             code, end_offset = response.only_partition().error_code(), response.integer(8)
             require(code == 0, f"fetching {topic}/{partition} failed with error {code}")
             response.take(8)
             response.take(16 * response.integer(4))
-            records += decode_batches(response.blob())
-            if len(records) >= end_offset:
+            records += [record for record in decode_batches(response.blob()) if record[0] >= offset]
+            offset = records[-1][0] + 1 if records else 0
+            if offset >= end_offset:
                 return records
 
     def coordinator(self, group: str) -> str:

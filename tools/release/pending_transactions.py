@@ -10,13 +10,12 @@ import random
 import re
 import signal
 import time
-from pathlib import Path
 from typing import Any
 
 from feature_client import Client, Request
-from feature_dataset import START_MS, Step, increment
 from feature_site import SecureDeployment
-from nodes import execute, json_lines, require
+from feature_steps import START_MS, Step, increment
+from nodes import require
 
 GAME = "bank"
 PAIRS = 16
@@ -111,15 +110,9 @@ def crash_during_transfers(deployment: SecureDeployment, keys: dict[str, str]) -
     deployment.kill()
 
 
-def stored_intents(binary: Path, data: Path, shards: list[str]) -> list[dict[str, Any]]:
-    """Lists the intents in a stopped node's RocksDB, and whether their home shard has a record of the commit."""
-    rows = []
-    for shard in shards:
-        for family in ("meta", "producers"):
-            selection = ["--shard", shard, "--family", family, "--limit", "1000000"]
-            result = execute(binary, ["debug", "rows", str(data), *selection, "--json"], directory=data.parent)
-            require(result.returncode == 0, f"galoo debug rows: {result.stderr}")
-            rows += json_lines(result.stdout)
+def stored_intents(deployment: SecureDeployment, shards: list[str]) -> list[dict[str, Any]]:
+    """Lists the intents in the stopped last node's RocksDB, and whether their home shard has a record of the commit."""
+    rows = deployment.stored_rows(shards, ["meta", "producers"])
     records = {(row["key"]["started"], row["key"]["nonce"]) for row in rows if row["kind"] == "transaction"}
     lock_tables = "".join(row["value"] for row in rows if row["kind"] == "locks")
     locks = re.findall(r'started: (\d+), nonce: (\d+).*?player_id: "(\w+)"', lock_tables)
