@@ -7,17 +7,18 @@ from nodes import RecordingError, execute, require
 from source_tree import product_code
 
 # Each argument is recorded with the first of these values that it accepts. `--help` exits before a value is used.
-SAMPLE_VALUES = ["1", "1s", "127.0.0.1:0", "s1:1", "auto", "cells", "int", "2026-03-01T12:00:00Z"]
+SAMPLE_VALUES = ["1", "1s", "127.0.0.1:0", "s1:1", "auto", "cells", "int", "2026-03-01T12:00:00Z", "UTC"]
 
 # Values that the help text gives only in prose. They apply to a flag of that name whose help mentions one of them.
 UNLISTED_VALUES = {
-    "--time-unit": ["s", "ms", "us", "ns", "rfc3339", "auto"],
+    "--time-unit": ["s", "ms", "us", "ns", "ticks", "filetime", "rfc3339", "auto"],
     "--family": ["meta", "cells", "history", "chunks", "producers", "rollups"],
     "--ttl": ["500ms", "90s", "15m", "12h", "30d", "never"],
     "--retention": ["90d", "never"],
     "--history-retention": ["12h", "default"],
     "--format": ["ndjson", "json", "csv", "tsv", "parquet"],
     "--encoding": ["utf-16le", "windows-1252", "shift_jis"],
+    "--cleanup-policy": ["delete", "compact", "compact,delete"],
     "--decimal": ["point", "comma"],
     "--time-format": ["day-first", "month-first", "excel", "auto"],
     "--from": [
@@ -31,6 +32,7 @@ UNLISTED_VALUES = {
         "playfab",
         "gameanalytics",
         "aws",
+        "snowplow",
         "none",
         "auto",
     ],

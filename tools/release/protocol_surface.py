@@ -1,4 +1,4 @@
-"""Lists what a running node offers over HTTP, Kafka and Redis, as the items of signatures.py."""
+"""Lists what a running node offers over HTTP, Kinesis, Kafka and Redis, as the items of signatures.py."""
 
 import http.client
 import json
@@ -13,6 +13,7 @@ from typing import Any
 
 import http_surface
 from nodes import TIMEOUT_S, RecordingError, environment, read_line, require
+from scenarios import key_paths
 
 KAFKA_API_VERSIONS = 18
 
@@ -37,8 +38,8 @@ REDIS_PROBES = [
 
 
 @contextmanager
-def listener(binary: Path, scratch: Path, protocol: str) -> Iterator[tuple[str, int]]:
-    """Runs an empty standalone node, and yields the host and the port on which it serves a protocol."""
+def empty_node(binary: Path, scratch: Path, protocol: str) -> Iterator[dict[str, str]]:
+    """Runs an empty standalone node that serves a protocol, and yields the address of each listener."""
     scratch.mkdir(parents=True, exist_ok=True)
     # The node chooses its ports, because tests run in parallel.
     addresses = [f"--{flag}=127.0.0.1:0" for flag in sorted({"grpc", "pg", "http", protocol})]
@@ -51,10 +52,17 @@ def listener(binary: Path, scratch: Path, protocol: str) -> Iterator[tuple[str, 
         try:
             line = read_line(node)
             require(line, f"the node did not start:\n{log.read_text()}")
-            host, port = json.loads(line)[protocol].split(":")
-            yield host, int(port)
+            yield json.loads(line)
         finally:
             node.kill()
+
+
+@contextmanager
+def listener(binary: Path, scratch: Path, protocol: str) -> Iterator[tuple[str, int]]:
+    """Runs an empty standalone node, and yields the host and the port on which it serves a protocol."""
+    with empty_node(binary, scratch, protocol) as addresses:
+        host, port = addresses[protocol].split(":")
+        yield host, int(port)
 
 
 def openapi_document(host: str, port: int) -> Any:
@@ -69,6 +77,60 @@ def http_items(binary: Path, scratch: Path) -> list[str]:
     """Returns the `openapi` list."""
     with listener(binary, scratch, "http") as (host, port):
         return http_surface.items(openapi_document(host, port))
+
+
+def kinesis_items(binary: Path, scratch: Path) -> list[str]:
+    """Returns the `kinesis` list: the response fields of each operation, and the errors of some invalid calls."""
+    lines: list[str] = []
+    with (
+        listener(binary, scratch / "kinesis", "http") as (host, port),
+        closing(http.client.HTTPConnection(host, port, timeout=TIMEOUT_S)) as connection,
+    ):
+
+        def send(operation: str, request: dict[str, object]) -> tuple[int, Any]:
+            headers = {"X-Amz-Target": f"Kinesis_20131202.{operation}", "Content-Type": "application/x-amz-json-1.1"}
+            connection.request("POST", "/", json.dumps(request), headers)
+            response = connection.getresponse()
+            return response.status, json.loads(response.read() or "{}")
+
+        def call(operation: str, **request: object) -> Any:
+            status, body = send(operation, request)
+            require(status == 200, f"{operation} returned {status}: {body}")
+            name = f"{operation}({','.join(request)})"
+            lines.extend(f"{name} {path}: provides {kind}" for path, kind in sorted(key_paths(body)))
+            return body
+
+        call("CreateStream", StreamName="events", ShardCount=2)
+        call("CreateStream", StreamName="other")
+        arn = call("DescribeStream", StreamName="events", Limit=1)["StreamDescription"]["StreamARN"]
+        call("DescribeStreamSummary", StreamARN=arn)
+        call("ListStreams", NextToken=call("ListStreams", Limit=1)["NextToken"])
+        call("ListShards", NextToken=call("ListShards", StreamName="events", MaxResults=1)["NextToken"])
+        record = {"PartitionKey": "ann", "Data": "e30=", "ExplicitHashKey": "0"}
+        stored = call("PutRecord", StreamName="events", **record)
+        call("PutRecords", StreamName="events", Records=[record])
+
+        # The shard has two records, so each type of iterator has a meaning that the count shows.
+        starts: dict[str, dict[str, object]] = {
+            "TRIM_HORIZON": {},
+            "LATEST": {},
+            "AT_SEQUENCE_NUMBER": {"StartingSequenceNumber": stored["SequenceNumber"]},
+            "AFTER_SEQUENCE_NUMBER": {"StartingSequenceNumber": stored["SequenceNumber"]},
+            "AT_TIMESTAMP": {"Timestamp": 1},
+        }
+        for kind, start in starts.items():
+            found = call("GetShardIterator", StreamARN=arn, ShardId=stored["ShardId"], ShardIteratorType=kind, **start)
+            records = call("GetRecords", ShardIterator=found["ShardIterator"], Limit=10)["Records"]
+            lines.append(f"records from {kind}: count {len(records)}")
+
+        for case, operation, stream in [
+            ("an existing stream", "CreateStream", "events"),
+            ("an invalid name", "CreateStream", "not a name"),
+            ("a missing stream", "DescribeStream", "missing"),
+        ]:
+            status, body = send(operation, {"StreamName": stream})
+            lines.append(f"{operation} of {case}: returns {status} {body.get('__type')}")
+    return list(dict.fromkeys(lines))
 
 
 def kafka_items(binary: Path, scratch: Path) -> list[str]:

@@ -105,6 +105,10 @@ EXIT_CODE_SCENARIO = """
     run 3 sql --game g -c 'SELECT * FROM missing'
     run 3 sql --game g -c 'NOT SQL'
     run 3 rollup verify --game g missing
+    run 3 index query g missing
+    run 3 job wait --game g missing
+    run 3 watch --game g --family inventory --until-now
+    run 3 alias --game g ann ann
     run 3 shard split s99
     run 3 debug check {dir}
     run 3 debug check {dir}/node1
@@ -113,6 +117,8 @@ EXIT_CODE_SCENARIO = """
         --grpc 127.0.0.1:0 --pg 127.0.0.1:0 --http 127.0.0.1:0
     run 3 server --data-dir {dir}/node1 --grpc 127.0.0.1:0 --pg 127.0.0.1:0 --http 127.0.0.1:0
     run 4 status --addr {closed}
+    poll 0 status --check
+    run 2 status --check --addr {closed}
 """
 
 LOCAL_COMMANDS = {"cert", "debug", "demo", "recover", "server"}

@@ -19,11 +19,14 @@ CONFIG_VALUES: list[tuple[str, object]] = [
     ("grpc|pg|http|ingest|kafka.listen|redis.listen", "127.0.0.1:0"),
     ("http_allow_origin", "*"),
     ("zone", "zone-a"),
-    ("join|webhook_allow", []),
+    ("encryption_key_file", "{dir}/galoo.keys"),
+    ("join|webhook_allow|geoip.databases", []),
+    ("geoip.trusted_proxies", ["127.0.0.0/8"]),
     ("memory_bytes", 1 << 30),
-    ("cluster.balance", False),
+    ("cluster.balance|cluster.strict_replicas", False),
     ("cluster.player_requests_per_second", 1_000),
     ("cold.location", "{dir}/cold"),
+    ("cold.previous_location", "{dir}/previous-cold"),
     ("kafka.advertise", "127.0.0.1:9092"),
     ("kafka.auto_create_topics", False),
     ("kafka.partitions", 2),
@@ -77,6 +80,7 @@ def record_config(binary: Path, scratch: Path) -> list[str]:
     with Deployment(binary, scratch / "configured", 1) as deployment:
         created = execute(binary, ["cert", "init", "--certs-dir", str(deployment.directory / "certs")])
         require(created.returncode == 0, f"galoo cert init: {created.stderr}")
+        (deployment.directory / "galoo.keys").write_text("ab" * 32)
         # The standard library cannot generate a certificate, so only the test uses the TLS keys.
         text = "\n".join(line for line in lines if not line.startswith("tls."))
         config = deployment.directory / "galoo.toml"
