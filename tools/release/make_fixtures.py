@@ -20,6 +20,7 @@ import interfaces
 import proto_surface
 import scenarios
 import server_surface
+import sql_surface
 from nodes import RecordingError
 
 REPOSITORY = Path(__file__).resolve().parents[2]
@@ -41,6 +42,7 @@ def record_surface(binary: Path, release: str, scratch: Path) -> dict[str, list[
     lists |= server_surface.record(binary, source, scratch / "server")
     lists["json"] = scenarios.record_json(binary, scratch / "json")
     lists["demo"] = scenarios.record_demo(binary, scratch / "demo")
+    lists |= sql_surface.record(binary, source, scratch / "sql")
     lists |= interfaces.record(binary, source, scratch / "interfaces")
     return lists
 
