@@ -18,6 +18,7 @@ fn released_configuration_keys_are_accepted() {
         for (name, contents) in [
             ("certificate.pem", identity.cert.pem()),
             ("key.pem", identity.signing_key.serialize_pem()),
+            ("galoo.keys", "ab".repeat(32)),
             ("galoo.toml", text),
         ] {
             fs::write(directory.join(name), contents).expect("a writable directory");

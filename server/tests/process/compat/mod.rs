@@ -14,6 +14,7 @@ mod interfaces;
 mod proto;
 mod release;
 mod source;
+mod sql;
 mod system_tables;
 mod transcript;
 
