@@ -40,6 +40,7 @@ mod kafka_ecosystem;
 mod kinesis;
 mod large_tables;
 mod leaderboards;
+mod lifecycle;
 mod memory;
 mod pipe_commands;
 mod pipes;
