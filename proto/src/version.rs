@@ -12,6 +12,7 @@ use std::fmt;
 /// | 1 | 10 | 7 | 1 |
 /// | 2 | 11 | 8 | 2 |
 /// | 3 | 12 | 9 | 3 |
+/// | 4 | 13 | 10 | 4 |
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClusterVersion(u32);
 
@@ -22,8 +23,10 @@ impl ClusterVersion {
     pub const V2: Self = Self(2);
     /// The version of release 0.3.0.
     pub const V3: Self = Self(3);
+    /// The version of release 0.4.0. Its formats can change until that release.
+    pub const V4: Self = Self(4);
     /// The newest version that this binary supports.
-    pub const NEWEST: Self = Self::V3;
+    pub const NEWEST: Self = Self::V4;
 
     /// Converts a stored or reported number. An absent protobuf field is 0, which means [`Self::V1`].
     pub fn from_number(number: u32) -> Self {
@@ -40,7 +43,8 @@ impl ClusterVersion {
         match self {
             Self::V1 => 10,
             Self::V2 => 11,
-            _ => 12,
+            Self::V3 => 12,
+            _ => 13,
         }
     }
 
@@ -49,7 +53,8 @@ impl ClusterVersion {
         match self {
             Self::V1 => 7,
             Self::V2 => 8,
-            _ => 9,
+            Self::V3 => 9,
+            _ => 10,
         }
     }
 }

@@ -355,8 +355,9 @@ fn a_server_refuses_to_start_with_invalid_settings() {
     assert!(server.stop().success());
     let identity = data.join("node.json");
     let good = fs::read_to_string(&identity).expect("reads");
-    fs::write(&identity, good.replace("\"format\":3", "\"format\":4")).expect("writes");
-    server_fails(&data, &[], &["has format 4", "up to 3"]);
+    let newest = galoo_proto::ClusterVersion::NEWEST.number();
+    fs::write(&identity, good.replace(&format!("\"format\":{newest}"), "\"format\":99")).expect("writes");
+    server_fails(&data, &[], &["has format 99", &format!("up to {newest}")]);
     fs::write(&identity, good).expect("writes");
     let server = Server::start(&data, &[]);
     assert_eq!(checksums(&server), before);

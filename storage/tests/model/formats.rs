@@ -239,6 +239,20 @@ fn format_12_repeats_the_golden_files_of_format_11() {
     }
 }
 
+/// A cluster at version 3 still writes format 12, so the tests of the golden files of format 13 must guard it too.
+#[test]
+fn format_13_repeats_the_golden_files_of_format_12() {
+    for file in fs::read_dir(Path::new(GOLDEN).join("v12")).expect("lists") {
+        let name = file.expect("lists").file_name();
+        let read = |version: &str| {
+            let bytes = fs::read(Path::new(GOLDEN).join(version).join(&name)).expect("reads");
+            // The first field of a command and of a shard's state is its format.
+            String::from_utf8(bytes).map(|text| text.replace("080d", "080c"))
+        };
+        assert!(read("v12") == read("v13"), "{}", name.display());
+    }
+}
+
 /// A merged segment is encoded differently from a newly built one. Its record must match the golden bytes, which covers
 /// each block of the file through its CRC. Merged segments from older versions must be readable.
 #[test]

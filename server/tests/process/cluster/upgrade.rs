@@ -105,7 +105,13 @@ fn upgrade(nodes: &Nodes, node: usize) -> super::CliResult {
 #[test]
 #[ignore = "full tier: builds and runs the previous release"]
 fn a_rolling_upgrade_and_a_rollback_lose_nothing() {
-    // Release 0.2.0.
+    // Release 0.3.0.
+    upgrade_and_roll_back("1764012", ClusterVersion::V3);
+}
+
+#[test]
+#[ignore = "full tier: builds and runs release 0.2.0"]
+fn a_rolling_upgrade_from_cluster_version_2_loses_nothing() {
     upgrade_and_roll_back("9544a2f", ClusterVersion::V2);
 }
 
