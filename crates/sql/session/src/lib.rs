@@ -49,6 +49,7 @@ mod json_query;
 pub mod pipes;
 pub mod plan;
 mod queries;
+mod scalars;
 pub mod session;
 mod shared;
 pub mod statement;

@@ -48,6 +48,7 @@ use crate::{
     access::{Access, Action, Permission},
     activity::{Activity, Session as Connection},
     boxed::forward_async,
+    scalars::array_of,
 };
 
 /// The name of the system schema.
@@ -266,7 +267,7 @@ fn schema_of<R>(columns: &[Column<R>]) -> SchemaRef {
 fn batch_of<R>(columns: &[Column<R>], rows: &[R]) -> Result<RecordBatch> {
     let arrays = columns.iter().map(|(_, data_type, value)| match rows.is_empty() {
         true => Ok(new_empty_array(data_type)),
-        false => ScalarValue::iter_to_array(rows.iter().map(value)),
+        false => array_of(rows.iter().map(value).collect()),
     });
     Ok(RecordBatch::try_new(schema_of(columns), arrays.collect::<Result<Vec<ArrayRef>>>()?)?)
 }

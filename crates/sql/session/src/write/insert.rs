@@ -25,7 +25,7 @@ use super::{
     unsupported,
     visible::Entries,
 };
-use crate::{SessionRequest, SqlError, plan::Planned, statement::syntax_error};
+use crate::{SessionRequest, SqlError, plan::Planned, scalars::array_of, statement::syntax_error};
 
 /// The number of `VALUES` expressions that one query evaluates.
 const EXPRESSIONS_PER_QUERY: usize = 256;
@@ -67,7 +67,7 @@ impl ColumnBuilder {
 
     fn seal(&mut self) -> Result<(), SqlError> {
         if !self.pending.is_empty() {
-            let array = ScalarValue::iter_to_array(std::mem::take(&mut self.pending))?;
+            let array = array_of(std::mem::take(&mut self.pending))?;
             self.charge.grow(bytes_of(&array))?;
             self.arrays.push(array);
             self.pending_bytes = 0;

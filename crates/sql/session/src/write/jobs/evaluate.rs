@@ -34,6 +34,7 @@ use super::{
 use crate::{
     Shared, SqlError,
     access::Access,
+    scalars::array_of,
     session::{Identity, Scope, Settings},
     transaction::TransactionSnapshot,
     write::{
@@ -212,7 +213,7 @@ impl Evaluator {
     fn table(&self, candidates: &[Candidate<'_>]) -> Result<Entries, SqlError> {
         let mut batch = RecordBatch::new_empty(self.schema.clone());
         if !candidates.is_empty() {
-            let array = |at: usize| ScalarValue::iter_to_array(candidates.iter().map(|row| row.values[at].clone()));
+            let array = |at: usize| array_of(candidates.iter().map(|row| row.values[at].clone()).collect());
             let arrays = (0..self.schema.fields().len()).map(array).collect::<Result<Vec<_>, _>>()?;
             batch = RecordBatch::try_new(self.schema.clone(), arrays)?;
         }
