@@ -42,6 +42,7 @@ def typescript_items(source: Path) -> list[str]:
 FROM_BINARY: dict[str, Callable[[Path, Path], list[str]]] = {
     "openapi": protocol_surface.http_items,
     "kafka": protocol_surface.kafka_items,
+    "kinesis": protocol_surface.kinesis_items,
     "redis": protocol_surface.redis_items,
 }
 FROM_SOURCE: dict[str, Callable[[Path], list[str]]] = {

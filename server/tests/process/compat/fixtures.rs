@@ -4,8 +4,8 @@
 //! release itself produced all expected results, including those that follow the writes of this test.
 //!
 //! The fixtures `single` and `cluster` hold events, state and rollups. From release 0.2.0 on, `single-features` and
-//! `cluster-features` hold everything that needs cluster version 2, including a backup repository. Those need Kafka and
-//! Redis clients and a webhook receiver, so `tools/release/feature_replay.py` checks them.
+//! `cluster-features` hold every other kind of data that the release stores, including a backup repository. Those need
+//! Kafka and Redis clients and a webhook receiver, so `tools/release/feature_replay.py` checks them.
 
 use std::{path::Path, process::Command, time::Duration};
 
@@ -21,6 +21,10 @@ use crate::{
     support::{self, Row, done},
 };
 
+/// The release whose cluster fixtures the gate opens.
+const NEWEST_RELEASE: &str = "1764012";
+/// Release 0.1.0 has no feature fixtures. A missing fixture of any other release fails the test.
+const FIRST_RELEASE: &str = "d188639";
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// The contents of `NAME.expected.json`, as written by `tools/release/data_fixture.py`.
@@ -58,31 +62,50 @@ fn released_standalone_data_opens_and_accepts_writes() {
 }
 
 #[test]
+fn cluster_data_of_the_newest_release_opens_and_accepts_writes() {
+    upgrade(&newest_release(), "cluster");
+}
+
+#[test]
 #[ignore = "full tier: slow"]
-fn released_cluster_data_opens_and_accepts_writes() {
-    for release in Release::all() {
+fn cluster_data_of_earlier_releases_opens_and_accepts_writes() {
+    for release in releases_except(&[NEWEST_RELEASE]) {
         upgrade(&release, "cluster");
     }
 }
 
 #[test]
 fn released_standalone_features_work_and_restore() {
-    replay_features("single-features");
+    for release in releases_except(&[FIRST_RELEASE]) {
+        replay_features(&release, "single-features");
+    }
+}
+
+#[test]
+fn cluster_features_of_the_newest_release_work_and_restore() {
+    replay_features(&newest_release(), "cluster-features");
 }
 
 #[test]
 #[ignore = "full tier: slow"]
-fn released_cluster_features_work_and_restore() {
-    replay_features("cluster-features");
+fn cluster_features_of_earlier_releases_work_and_restore() {
+    for release in releases_except(&[FIRST_RELEASE, NEWEST_RELEASE]) {
+        replay_features(&release, "cluster-features");
+    }
 }
 
-fn replay_features(name: &str) {
-    // Release 0.1.0 has none of these features. A missing fixture of any other release fails the test.
-    let fixtures = Release::all().into_iter().map(|release| release.path(name));
-    for fixture in fixtures.filter(|fixture| !fixture.ends_with(Path::new("d188639").join(name))) {
-        let fixture = fixture.to_str().expect("a UTF-8 path");
-        run_script("../../tools/release/feature_replay.py", "from typing import Self", &[fixture]);
-    }
+fn newest_release() -> Release {
+    Release::all().into_iter().find(|release| release.is(NEWEST_RELEASE)).expect("the newest release is recorded")
+}
+
+fn releases_except(commits: &[&str]) -> Vec<Release> {
+    Release::all().into_iter().filter(|release| !commits.iter().any(|commit| release.is(commit))).collect()
+}
+
+fn replay_features(release: &Release, name: &str) {
+    let fixture = release.path(name);
+    let fixture = fixture.to_str().expect("a UTF-8 path");
+    run_script("../../tools/release/feature_replay.py", "from typing import Self", &[fixture]);
 }
 
 fn upgrade(release: &Release, name: &str) {
@@ -107,8 +130,10 @@ fn upgrade(release: &Release, name: &str) {
     fixture.deployment.crash_and_restart();
     fixture.verify("after a restart", &expected.after);
 
+    // The release's rows and segments must also survive a compaction in the newest formats.
+    fixture.galoo(0, &["cluster", "upgrade"]).expect("the cluster version is raised");
     fixture.galoo(0, &["compact", "--game", &expected.game]).expect("compaction succeeds");
-    fixture.verify("after compaction", &expected.after);
+    fixture.verify("after an upgrade and a compaction", &expected.after);
 
     // The release split a shard after it had materialized `hourly`. These players are on both sides of that split.
     for player in ["p00", "p01", "p02", "p03", "p04", "p05", "p06", "p07"] {

@@ -33,6 +33,11 @@ fn released_kafka_api_versions_are_supported() {
 }
 
 #[test]
+fn released_kinesis_responses_are_unchanged() {
+    check("kinesis");
+}
+
+#[test]
 fn released_redis_commands_are_supported() {
     check("redis");
 }

@@ -22,6 +22,11 @@ impl Release {
         directories.into_iter().map(|directory| Self { directory }).collect()
     }
 
+    /// Returns whether this is the release with the given abbreviated commit id.
+    pub fn is(&self, commit: &str) -> bool {
+        self.directory.ends_with(commit)
+    }
+
     /// Returns the path of a recorded file.
     pub fn path(&self, file: &str) -> PathBuf {
         self.directory.join(file)
