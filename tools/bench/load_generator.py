@@ -175,7 +175,7 @@ def run_from_make(benchmark: Benchmark, parser: argparse.ArgumentParser, tools: 
 
 def run_from_shell(benchmark: Benchmark, parser: argparse.ArgumentParser) -> None:
     """Runs a benchmark with the options of the command line. Exits with 1 if a figure misses its goal."""
-    data = Path(os.environ.get("GALOO_SHARED", CHECKOUT.parent / "shared"), "data/sc2.ndjson.zst")
+    data = Path(os.environ.get("GALOO_SHARED", CHECKOUT), "data/sc2.ndjson.zst")
     parser.add_argument("galoo", help="path of the galoo binary")
     parser.add_argument("galoo_bench", help="path of the galoo-bench binary, with galoo-workload in its directory")
     parser.add_argument("--data", default=str(data), help="NDJSON events for the payloads, optionally zstd-compressed")

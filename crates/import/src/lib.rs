@@ -61,16 +61,14 @@ pub fn counted<N: std::fmt::Display + PartialEq + From<u8>>(count: N, noun: &str
     format!("{count} {noun}{}", if count == N::from(1) { "" } else { "s" })
 }
 
-/// Returns the path of a test data set under `GALOO_SHARED` (default: `shared` next to the clone). If the file is
-/// missing, prints that the test is skipped and returns `None`.
+/// Returns the path of a test data set under `GALOO_SHARED`. If the variable is not set or the file is missing, prints
+/// that the test is skipped and returns `None`.
 #[cfg(test)]
 fn shared_data(name: &str) -> Option<std::path::PathBuf> {
-    let beside = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../shared");
-    let dir = std::env::var_os("GALOO_SHARED").unwrap_or_else(|| beside.into());
-    let path = std::path::Path::new(&dir).join("data").join(name);
-    if path.exists() {
+    let path = std::env::var_os("GALOO_SHARED").map(|shared| std::path::Path::new(&shared).join("data").join(name));
+    if let Some(path) = path.filter(|path| path.exists()) {
         return Some(path);
     }
-    println!("SKIPPED: no shared data {} (GALOO_SHARED)", path.display());
+    println!("SKIPPED: no shared data {name} (GALOO_SHARED)");
     None
 }

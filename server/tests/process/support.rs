@@ -187,16 +187,13 @@ pub fn output(command: Command, wait_max: Duration) -> Output {
     done(galoo_harness::output(command, wait_max))
 }
 
-/// Returns the directory of the shared data sets: `data` in `GALOO_SHARED`, or by default in `shared` next to the
-/// workspace.
+/// Returns the directory of the shared data sets, which is `data` in `GALOO_SHARED`, or `None` if that is not set.
 ///
-/// Returns `None` if the default directory is missing. Panics if `GALOO_SHARED` is set and has no `data` directory.
+/// Panics if the directory is missing.
 pub fn shared_data() -> Option<PathBuf> {
-    let named = env::var_os("GALOO_SHARED").map(PathBuf::from);
-    let shared = named.clone().unwrap_or_else(|| Path::new(env!("CARGO_MANIFEST_DIR")).join("../../shared"));
-    let data = shared.join("data");
-    assert!(named.is_none() || data.is_dir(), "GALOO_SHARED has no directory {}", data.display());
-    data.is_dir().then_some(data)
+    let data = PathBuf::from(env::var_os("GALOO_SHARED")?).join("data");
+    assert!(data.is_dir(), "GALOO_SHARED has no directory {}", data.display());
+    Some(data)
 }
 
 /// Reports a skipped test, even if the test runner captures output.
