@@ -6,18 +6,13 @@
 SHELL := /bin/bash
 .SHELLFLAGS := -eu -o pipefail -c
 .DEFAULT_GOAL := help
-# Targets run in order: tests before lints, and tools before the builds that use them. Cargo is parallel by itself.
+# Targets run in order: tools before the builds that use them. Cargo is parallel by itself.
 .NOTPARALLEL:
 MAKEFLAGS += --no-print-directory
 
 export GALOO_CACHE ?= $(HOME)/.cache/galoo
 export CARGO_TARGET_DIR ?= $(GALOO_CACHE)/target
 export CARGO_TERM_COLOR ?= never
-ifndef ROCKSDB_LIB_DIR
-ROCKSDB_LIB_DIR := $(shell GALOO_CACHE="$(GALOO_CACHE)" .ci/rocksdb --dir)
-endif
-export ROCKSDB_LIB_DIR
-export ROCKSDB_STATIC := 1
 
 # The interpreter that has DuckDB and the Python clients.
 export GALOO_PYTHON ?= $(GALOO_CACHE)/venv/bin/python
@@ -26,6 +21,14 @@ export GALOO_JDBC_JAR ?= $(GALOO_CACHE)/jars/postgresql.jar
 # .ci/setup installs Node.js and Go here if the system's are missing or too old.
 export PATH := $(GALOO_CACHE)/toolchains/node/bin:$(GALOO_CACHE)/toolchains/go/bin:$(PATH)
 
+# For those who edit the code: rebuilds take a fraction of the time, and backtraces have line numbers. The first build
+# takes longer. Dependencies are compiled in the same way with and without it.
+ifneq ($(filter-out 0,$(GALOO_INCREMENTAL)),)
+export CARGO_PROFILE_DEV_INCREMENTAL := true
+export CARGO_PROFILE_DEV_CODEGEN_UNITS := 256
+export CARGO_PROFILE_DEV_DEBUG := line-tables-only
+endif
+
 # SEED=number replays a test run.
 ifdef SEED
 export GALOO_SEED := $(SEED)
@@ -33,8 +36,11 @@ endif
 
 # --workspace gives every command the same dependency features, so that no dependency is compiled twice.
 CARGO_FLAGS := --workspace --locked
-CARGO := .ci/mirror .ci/cargo
-NEXTEST := .ci/mirror .ci/nextest
+# Development builds may link a prebuilt RocksDB. Optimised builds compile it.
+ROCKSDB = .ci/rocksdb prebuilt
+CARGO = $(ROCKSDB) .ci/mirror .ci/cargo
+QUIET_CARGO = $(ROCKSDB) .ci/mirror .ci/quiet-cargo
+NEXTEST = $(ROCKSDB) .ci/mirror .ci/nextest
 DEV_DIR := $(CARGO_TARGET_DIR)/debug
 TUNING_DIR := $(CARGO_TARGET_DIR)/tuning
 RELEASE_DIR := $(CARGO_TARGET_DIR)/release
@@ -48,9 +54,9 @@ enabled = $(filter-out 0,$($(1)))
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  make %-13s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
 
-# Installs the tools of one level of .ci/setup and compiles RocksDB.
+# Installs the tools of one level of .ci/setup.
 prepare-%:
-	@$(if $(GALOO_PHASE_LOG),.ci/phase 'setup: $*') $(SHELL) -c '.ci/setup $* && .ci/rocksdb'
+	@.ci/phase 'install the tools: $*' .ci/setup $*
 
 setup: prepare-$(or $(LEVEL),test) ## install tools ahead of time; LEVEL=build, chaos, sdks, check, test (default), full, bench or dist
 
@@ -60,8 +66,7 @@ link_binary = mkdir -p bin && rm -f bin/galoo && \
 	{ ln "$(1)/galoo" bin/galoo 2>/dev/null || ln -s "$$(realpath "$(1)/galoo")" bin/galoo; }
 
 dev-binary: prepare-build
-	@echo 'Building bin/galoo (a development build; `make build` produces an optimised one)'
-	@.ci/mirror .ci/quiet-cargo build $(CARGO_FLAGS) --bin galoo
+	@.ci/phase 'build bin/galoo for development' $(QUIET_CARGO) build $(CARGO_FLAGS) --bin galoo
 	@$(call link_binary,$(DEV_DIR))
 
 demo: dev-binary ## run three nodes through a load and a crash; DATA=file or EVENTS=1000000; ONCE=1 exits at the end
@@ -100,14 +105,15 @@ docs: ## build the manual as a static site in dist/docs
 	tools/docs/build
 
 tuning: prepare-build ## build bin/galoo for profiling: an optimised request path that rebuilds incrementally
-	$(CARGO) build $(CARGO_FLAGS) --profile tuning --bin galoo
+	@.ci/phase 'build bin/galoo for profiling' $(QUIET_CARGO) build $(CARGO_FLAGS) --profile tuning --bin galoo
 	@$(call link_binary,$(TUNING_DIR))
 
 # `galoo --version` prints the commit of an optimised build. Other builds leave it out, or each commit would relink them.
 OPTIMISED_TARGETS := build bench dist $(if $(call enabled,RELEASE),jepsen crash-points)
 $(OPTIMISED_TARGETS): export GALOO_COMMIT ?= $(shell git describe --always --dirty --abbrev=7 --exclude '*' 2>/dev/null)
+$(OPTIMISED_TARGETS) tuning $(if $(call enabled,RELEASE),sim fuzz): ROCKSDB = .ci/rocksdb source
 build: prepare-build ## build the optimised binary at bin/galoo
-	$(CARGO) build $(CARGO_FLAGS) --release --bin galoo
+	@.ci/phase 'build an optimised bin/galoo' $(QUIET_CARGO) build $(CARGO_FLAGS) --release --bin galoo
 	@mkdir -p bin && rm -f bin/galoo && install -m 755 "$(RELEASE_DIR)/galoo" bin/galoo && bin/galoo --version
 
 dist: prepare-dist build ## write a tarball, a Debian package and their checksums to dist/
@@ -128,7 +134,7 @@ check: prepare-check ## check formatting, names and lints, and run the SDKs' uni
 		server/tests/redis/libraries/redsync; do \
 		.ci/phase $$part $$part/check; \
 	done
-	@.ci/phase clippy $(CARGO) clippy $(CARGO_FLAGS) --all-targets -- -D warnings
+	@.ci/phase clippy $(QUIET_CARGO) clippy $(CARGO_FLAGS) --all-targets -- -D warnings
 
 rustdoc: prepare-build ## build the API documentation; warnings are errors
 	RUSTDOCFLAGS="-D warnings" $(CARGO) doc $(CARGO_FLAGS) --no-deps --document-private-items
@@ -137,28 +143,28 @@ lint: check
 
 # The fault-injection tests load the galoo binary and two preload libraries, and the SDK tests run the Rust conformance
 # driver. nextest does not build these for them.
-BUILD_TEST_PROGRAMS := .ci/phase 'build the programs' $(CARGO) build $(CARGO_FLAGS) --bins --examples
+BUILD_TEST_PROGRAMS = .ci/phase 'build the programs' $(QUIET_CARGO) build $(CARGO_FLAGS) --bin galoo --examples
 TEST_PACKAGES = $(if $(P),-p $(P) --locked,$(CARGO_FLAGS))
 
-unit: prepare-test ## run the tests without the lints; P=galoo-storage selects a crate, T=text filters test names
+unit: prepare-test ## run some tests; P=galoo-storage selects a crate, T=text filters test names
 	@$(if $(filter galoo-jepsen galoo-server,$(or $(P),galoo-jepsen)),$(BUILD_TEST_PROGRAMS))
-	@.ci/phase 'build the tests' $(CARGO) test $(TEST_PACKAGES) --no-run
+	@.ci/phase 'build the tests' $(QUIET_CARGO) test $(TEST_PACKAGES) --no-run
 	@PROPTEST_RNG_SEED=$${PROPTEST_RNG_SEED:-$(or $(SEED),1)} \
 		.ci/phase 'run the tests' $(NEXTEST) default $(TEST_PACKAGES) $(if $(T),--final-status-level slow '$(T)')
 
 # Only the client library has documentation examples.
 doctest: prepare-build
-	@.ci/phase doctests $(CARGO) test -p galoo-client --locked --doc
+	@.ci/phase doctests $(QUIET_CARGO) test -p galoo-client --locked --doc
 
 # The gate always runs every test.
 test: override P :=
 test: override T :=
-test: unit doctest check ## the gate: every kind of test with small case counts, then `make check`
-	@echo "make test: all checks passed"
+test: unit doctest ## run every kind of test with small case counts; with `make check`, this is the gate
+	@echo "make test: all tests passed"
 
-# The upgrade tests run the releases 0.1.0 and 0.2.0. They are built once, before the tests, so as not to starve them.
-PREVIOUS_RELEASE := 9544a2f
-RELEASES := d188639 $(PREVIOUS_RELEASE)
+# The upgrade tests run the earlier releases. They are built once, before the tests, so as not to starve them.
+PREVIOUS_RELEASE := 1764012
+RELEASES := d188639 9544a2f $(PREVIOUS_RELEASE)
 
 # In CI, a test may skip a missing program only if GALOO_UNAVAILABLE names it.
 test-full: export GALOO_PGTOOLS_PYTHON ?= $(GALOO_CACHE)/pgtools/bin/python
@@ -167,22 +173,18 @@ test-full: export GALOO_GODOT ?= $(GALOO_CACHE)/toolchains/godot/godot
 test-full: export GALOO_CPP_TOOLS ?= $(GALOO_CACHE)/toolchains/cpp/bin
 test-full: export GALOO_ICEBERG_JAR ?= $(GALOO_CACHE)/jars/iceberg-spark-runtime.jar
 test-full: export PATH := $(GALOO_CACHE)/toolchains/dotnet/lib/dotnet:$(PATH)
-test-full: prepare-full rustdoc docs ## run all tests with large case counts, Spark, an object store and real data; SEED=n replays a run
-	$(BUILD_TEST_PROGRAMS)
+test-full: prepare-full rustdoc docs ## run all tests with large case counts, or resume that; PARTS='1 2' of 12, SEED=n replays a run
+	@$(BUILD_TEST_PROGRAMS)
+	@.ci/phase 'build the tests' $(QUIET_CARGO) test $(CARGO_FLAGS) --no-run
 	for release in $(RELEASES); do tools/release/build $$release; done
-	export GALOO_SEED=$${GALOO_SEED:-$$((RANDOM * 32768 + RANDOM))}; \
-	trap 'echo "replay with: make test-full SEED=$$GALOO_SEED"' EXIT; \
-	GALOO_TEST_TIER=full PROPTEST_RNG_SEED=$$GALOO_SEED \
-		GALOO_UNAVAILABLE="$${GALOO_UNAVAILABLE-$$(cat "$(GALOO_CACHE)/unavailable")}" \
-		$(NEXTEST) full $(CARGO_FLAGS) --run-ignored all
-	@echo "make test-full: all tests passed"
+	@GALOO_UNAVAILABLE="$${GALOO_UNAVAILABLE-$$(cat "$(GALOO_CACHE)/unavailable")}" $(ROCKSDB) .ci/full-tier $(PARTS)
 
 # OPTIONS="--quick" passes options to the benchmarks stores, growth, timelines and soak. OPTIONS=--help lists them.
 bench: export GALOO_BENCH_OPTIONS := $(OPTIONS)
 bench: prepare-bench build ## run the benchmarks of docs/benchmarks.md; ONLY=name selects some of them
 	$(CARGO) build $(CARGO_FLAGS) --release --bins --examples
 	$(GALOO_PYTHON) tools/bench/run.py bin/galoo $(RELEASE_DIR)/galoo-bench $(RELEASE_DIR)/galoo-workload \
-		$(or $(DATA),$(or $(GALOO_SHARED),../shared)/data/sc2.ndjson.zst) $(ONLY)
+		$(or $(DATA),$(or $(GALOO_SHARED),.)/data/sc2.ndjson.zst) $(ONLY)
 
 # The fault tests and fuzz share the build of the tests. RELEASE=1 selects the release profile, which suits long runs.
 SOAK_FLAGS := $(CARGO_FLAGS) $(if $(call enabled,RELEASE),--release)
