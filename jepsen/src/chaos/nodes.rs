@@ -144,13 +144,16 @@ impl Nodes {
                 (JOURNAL_VARIABLE, data.with_extension("journal").into()),
                 ("FAKETIME_TIMESTAMP_FILE", data.with_extension("clock").into()),
                 ("FAKETIME_CACHE_DURATION", "0".into()),
-                ("FAKETIME_DONT_FAKE_MONOTONIC", "1".into()),
                 ("NO_FAKE_STAT", "1".into()),
                 // Resolving a backtrace would delay the exit of a failed node by seconds.
                 ("RUST_BACKTRACE", "0".into()),
             ];
             let settings = cluster.node_mut(node);
             settings.variables = variables.map(|(name, value)| (name.to_owned(), value)).into();
+            if uses(Layer::Clock) {
+                let variables = galoo_harness::FAKETIME_VARIABLES;
+                settings.variables.extend(variables.map(|(name, value)| (name.to_owned(), value.into())));
+            }
             if faults.contains(&Fault::ZoneLoss) {
                 settings.variables.push(("GALOO_ZONE".to_owned(), format!("zone{}", zone(node, count)).into()));
             }

@@ -16,12 +16,6 @@ use crate::{
 
 const SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/kafka");
 const IMPORTS: &str = "import confluent_kafka, kafka";
-/// The environment of a node whose wall clock is eight days ahead. The dynamic linker expands `$LIB`.
-const LATER: [(&str, &str); 3] = [
-    ("LD_PRELOAD", "/usr/$LIB/faketime/libfaketimeMT.so.1"),
-    ("FAKETIME", "+8d"),
-    ("FAKETIME_DONT_FAKE_MONOTONIC", "1"),
-];
 
 /// Starts nodes without the balancer, so that leaders and replicas stay where a script puts them. Also returns the
 /// Kafka addresses.
@@ -53,7 +47,7 @@ fn run_scenario(test: &str, scenario: &str, nodes: usize) {
             "kill" => drop(done(cluster.kill(&nodes))),
             "start" => done(cluster.start_again(&nodes)),
             "skip" => nodes.iter().for_each(|node| {
-                cluster.node_mut(*node).variables = LATER.map(|(name, value)| (name.into(), value.into())).to_vec();
+                cluster.node_mut(*node).variables = galoo_harness::shifted_clock("+8d").expect("run `make setup`");
             }),
             _ => assert_eq!(action, "pid"),
         }

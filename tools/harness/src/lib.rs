@@ -17,7 +17,7 @@ mod process;
 pub mod tier;
 
 pub use self::{
-    clock::faketime,
+    clock::{FAKETIME_VARIABLES, faketime, shifted_clock},
     cluster::{Cluster, Node, Replica, Security},
     command::{Galoo, output},
     ports::free_addresses,

@@ -18,14 +18,8 @@ const EVERYTHING: [usize; 3] = [EVENTS, EVENTS, 1];
 
 /// Shifts a node's wall clock from its next start, by an offset such as `+365d`. `None` restores the real clock.
 pub(super) fn set_clock(nodes: &mut Nodes, node: usize, offset: Option<&str>) {
-    let library = galoo_harness::faketime().expect("run `make setup`");
-    nodes.node_mut(node).variables = offset.map_or_else(Vec::new, |offset| {
-        vec![
-            ("LD_PRELOAD".to_owned(), library.into()),
-            ("FAKETIME".to_owned(), offset.into()),
-            ("FAKETIME_DONT_FAKE_MONOTONIC".to_owned(), "1".into()),
-        ]
-    });
+    let shifted = |offset| galoo_harness::shifted_clock(offset).expect("run `make setup`");
+    nodes.node_mut(node).variables = offset.map_or_else(Vec::new, shifted);
 }
 
 fn restart_with_clock(nodes: &mut Nodes, which: &[usize], offset: Option<&str>) {
