@@ -1,6 +1,6 @@
 //! The command line still accepts the released subcommands, flags and variables, and prints the released JSON keys.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
 use super::{deployment::Deployment, release::Release, source, transcript};
 use crate::support;
@@ -45,8 +45,11 @@ fn released_subcommands_and_flags_are_accepted() {
         let lines = ["galoo scan --game=1".to_owned(), invalid.to_owned(), "galoo scan --addr=1".to_owned()];
         assert_eq!(rejected(&lines), [invalid], "this test would miss a removal");
     }
+    // Each release repeats most lines of the others.
+    let mut tried = HashSet::new();
     for release in Release::all() {
-        let lines = release.surface("cli");
+        let mut lines = release.surface("cli");
+        lines.retain(|line| tried.insert(line.clone()));
         let regressions: Vec<_> = rejected(&lines).iter().map(|line| format!("no longer accepted: {line}")).collect();
         release.assert_compatible(&regressions);
     }
