@@ -6,7 +6,8 @@ import scenarios
 from nodes import Deployment
 
 # The commands on single API keys are missing, because a transcript cannot refer to a generated id. So are those
-# that need a webhook, which the node does not allow.
+# that need a webhook, which the node does not allow. `backup release` is refused until the backup that the schedule has
+# started is complete.
 SCENARIO = """
     run 0 cluster upgrade --json
     run 0 cluster confirm-clock --json
@@ -100,7 +101,7 @@ SCENARIO = """
     run 0 backup schedule --to {dir}/backups --every 6h --keep 7d --json
     poll 0 backup status --json
     run 0 backup schedule --off --json
-    run 0 backup release {dir}/backups --json
+    poll 0 backup release {dir}/backups --json
     run 0 debug bundle --out {dir}/bundle.tar.gz --json --addr {addr}
     password 0 user set analyst
     run 0 user grant analyst analyst --game g --json
