@@ -69,8 +69,9 @@ dev-binary: prepare-build
 	@.ci/phase 'build bin/galoo for development' $(QUIET_CARGO) build $(CARGO_FLAGS) --bin galoo
 	@$(call link_binary,$(DEV_DIR))
 
+demo: EVENTS ?= $(if $(DATA),,300000)
 demo: dev-binary ## run three nodes through a load and a crash; DATA=file or EVENTS=300000; ONCE=1 exits at the end
-	@bin/galoo demo $(if $(DATA),--data "$(DATA)",--events $(or $(EVENTS),300000)) $(if $(call enabled,ONCE),--once)
+	@bin/galoo demo $(if $(DATA),--data "$(DATA)") $(if $(EVENTS),--events $(EVENTS)) $(if $(call enabled,ONCE),--once)
 
 example-trade: ## run a Flask trade engine on Galoo's Kafka and Redis ports; GALOO_BIN=file skips the build
 example-hosts: ## the same for a store whose purchases are analysed by internet provider
