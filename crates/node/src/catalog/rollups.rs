@@ -6,6 +6,7 @@
 use std::{
     collections::HashMap,
     sync::{Arc, MutexGuard},
+    time::Duration,
 };
 
 use futures::future::try_join_all;
@@ -38,6 +39,9 @@ use tracing::info;
 
 use super::rollup_types::{type_changes, with_current_types};
 use crate::{Catalog, NodeError, error::unexpected, unix_ms};
+
+/// How long listing the rollups waits for the meta group. This covers an election.
+const LIST_BARRIER_WAIT: Duration = Duration::from_secs(3);
 
 /// The result of verifying a rollup table against the raw events.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -210,16 +214,22 @@ impl Catalog {
     }
 
     /// Returns a game's rollups and their materialization progress on this node's replicas.
+    ///
+    /// The list includes every acknowledged change of a definition, unless the meta group is unavailable.
     pub async fn rollups(&self, game: &str) -> Result<ListRollupsResponse, NodeError> {
+        // An operator also needs the list during an outage, so a failed barrier leaves this node's own state.
+        let _ = tokio::time::timeout(LIST_BARRIER_WAIT, self.refresh_meta()).await;
         let views = self.reads.open_replica_views(game).await?;
-        let game = self.dispatcher.game(game).await?;
+        let game = GameId(self.dispatcher.game(game).await?.record.id);
+        // The router follows the meta state with a delay, which the barrier does not cover.
+        let meta = self.local.meta_watch().borrow().clone();
         let all = move || -> galoo_storage::Result<Vec<_>> {
             let changes = type_changes(&views)?;
             let status = |rollup: &Rollup| {
                 let type_change = changes.get(&rollup.name).cloned();
                 rollup_status(rollup, &views).map(|status| RollupStatus { type_change, ..status })
             };
-            game.rollups.iter().map(status).collect()
+            meta.rollups(game).filter(|rollup| !rollup.is_replaced(meta.rollups(game))).map(status).collect()
         };
         let rollups = spawn_blocking(all).await.map_err(|_| NodeError::Stopping)??;
         Ok(ListRollupsResponse { node: self.local.identity().node().0, rollups })
