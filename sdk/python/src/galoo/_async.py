@@ -1,4 +1,4 @@
-"""The asyncio client. It mirrors `_sync`."""
+"""The asyncio client. `generate_sync.py` derives the blocking client from this file."""
 
 import contextlib
 import functools
@@ -359,7 +359,7 @@ class AsyncGame:
     async def close(self) -> None:
         """Ends the subscriptions and watches, flushes the buffers and closes the connections."""
         async with contextlib.AsyncExitStack() as stack:
-            stack.push_async_callback(self._transport.client.aclose)
+            stack.push_async_callback(self._transport.close)
             for buffer in list(self._buffers):
                 stack.push_async_callback(buffer.close)
             for subscription in list(self._subscriptions):

@@ -176,7 +176,7 @@ def sql(
     encoded = [encode_parameter(value) for value in parameters]
     body = dumps({"query": query, "parameters": encoded} | present(max_staleness_ms=max_staleness_ms))
     if auth:
-        endpoint.credentials.check_encrypted(endpoint.urls)
+        endpoint.credentials.check_encrypted(endpoint.addresses)
     headers = basic(auth) if auth else None
     is_query = bool(_QUERY_START.match(query)) and not _WRITE_WORD.search(query)
     return endpoint.send(

@@ -10,11 +10,9 @@ import random
 import time
 import uuid
 from collections.abc import Callable, Generator, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import Any, TypeAlias, TypeVar
 from urllib.parse import quote
-
-import httpx
 
 from ._errors import (
     GalooError,
@@ -25,37 +23,17 @@ from ._errors import (
     Unavailable,
     UniqueViolation,
 )
+from ._http import Address, ConnectError, Request, Response, TransportError, parse_address
 from ._routing import ROUTED_ATTEMPT_SECONDS_MAX, Router
 from ._security import VISIBLE_ASCII, Credentials, tls_hint
 from ._values import decode
 
 BACKOFF_FIRST_SECONDS = 0.02
 BACKOFF_MAX_SECONDS = 1.0
-CONNECT_SECONDS = 5.0
 # A smaller body fits in a few packets, so compressing it would only add latency.
 COMPRESSED_BYTES_MIN = 16 << 10
 
 _DENIALS = {"unauthenticated": Unauthenticated, "permission_denied": PermissionDenied}
-
-
-@dataclass(frozen=True)
-class Request:
-    """The step that sends a request. Its result is a `Response` or an `httpx.RequestError`."""
-
-    method: str
-    url: str
-    headers: dict[str, str] = field(repr=False)
-    body: bytes = field(repr=False)
-    timeout: float
-
-
-@dataclass(frozen=True)
-class Response:
-    """A complete HTTP response. `route` is its `Galoo-Route` header, or empty."""
-
-    status: int
-    body: bytes
-    route: str = ""
 
 
 @dataclass(frozen=True)
@@ -97,13 +75,13 @@ def server_error(fields: dict[str, Any]) -> GalooError:
     return _DENIALS.get(code, GalooError)(str(fields["message"]), code=code, details=fields)
 
 
-def failure_of(outcome: Response | httpx.RequestError, url: str) -> Failure:
+def failure_of(outcome: Response | TransportError, url: str) -> Failure:
     """Classifies a transport error or a response other than 200."""
-    if isinstance(outcome, httpx.RequestError):
-        if isinstance(outcome, httpx.ConnectError) and (hint := tls_hint(outcome)):
+    if isinstance(outcome, TransportError):
+        is_unsent = isinstance(outcome, ConnectError)
+        if is_unsent and (hint := tls_hint(outcome)):
             return Failure(GalooError(f"{url}: {outcome}; {hint}", code="unavailable"), True, False, is_tls=True)
-        unsent = isinstance(outcome, httpx.ConnectError | httpx.ConnectTimeout | httpx.PoolTimeout)
-        return Failure(GalooError(f"{url}: {outcome!r}", code="unavailable"), True, not unsent)
+        return Failure(GalooError(f"{url}: {outcome}", code="unavailable"), True, not is_unsent)
     try:
         fields = json.loads(outcome.body)["error"]
         error = server_error(fields)
@@ -127,7 +105,7 @@ def failure_of(outcome: Response | httpx.RequestError, url: str) -> Failure:
     return Failure(error, retryable, outcome.status >= 500 and outcome.status != 503)
 
 
-def _result_of(outcome: Response | httpx.RequestError, url: str, parse: Callable[[bytes], T | Failure]) -> T | Failure:
+def _result_of(outcome: Response | TransportError, url: str, parse: Callable[[bytes], T | Failure]) -> T | Failure:
     if not isinstance(outcome, Response) or outcome.status != 200:
         return failure_of(outcome, url)
     try:
@@ -164,21 +142,15 @@ def path_segment(name: str) -> str:
     return quote(name, safe="")
 
 
-def _base_url(address: str, needs_tls: bool) -> str:
-    # The messages omit the address, which may contain a password.
-    try:
-        url = httpx.URL(address if "://" in address else f"{'https' if needs_tls else 'http'}://{address}")
-    except httpx.InvalidURL:
-        raise GalooError("an address is not a valid URL; use the form http://HOST:PORT") from None
-    if url.scheme not in ("http", "https") or not url.host or url.userinfo or url.query or url.fragment:
-        raise GalooError("an address must have the form http://HOST:PORT or https://HOST:PORT, without credentials")
-    if needs_tls and url.scheme != "https":
+def _game_address(text: str, game: str, needs_tls: bool) -> Address:
+    address = parse_address(text if "://" in text else f"{'https' if needs_tls else 'http'}://{text}")
+    if needs_tls and address.scheme != "https":
         raise GalooError("with ca_file, every address must use https://")
-    return str(url).rstrip("/")
+    return address._replace(prefix=f"{address.prefix}/v1/games/{path_segment(game)}")
 
 
 class Endpoint:
-    """A game's URLs and credentials. Calls use the `current` node until it fails, and then the next one.
+    """A game's addresses and credentials. Calls use the `current` node until it fails, and then the next one.
 
     A single-player request may first make one routed attempt on another node, which `Router` chooses.
     """
@@ -198,20 +170,20 @@ class Endpoint:
             raise GalooError("no address was given")
         if not (timeout > 0 and attempt_timeout > 0):
             raise GalooError(f"timeout ({timeout}) and attempt_timeout ({attempt_timeout}) must be positive")
-        self.urls = [f"{_base_url(address.strip(), needs_tls)}/v1/games/{path_segment(game)}" for address in addresses]
+        self.addresses = [_game_address(address.strip(), game, needs_tls) for address in addresses]
         self.credentials = credentials
         self.headers = credentials.headers
         if self.headers:
-            credentials.check_encrypted(self.urls)
+            credentials.check_encrypted(self.addresses)
         self.timeout = timeout
         self.attempt_timeout = attempt_timeout
         self.current = 0
-        self._router = Router(len(self.urls)) if len(self.urls) > 1 else None
+        self._router = Router(len(self.addresses)) if len(self.addresses) > 1 else None
 
     def fail_over(self, node: int, error: GalooError, failures: int) -> float:
         """Leaves a node that failed, unless a concurrent call already has. Returns the delay before the retry."""
         if self.current == node:
-            self.current = (node + 1) % len(self.urls)
+            self.current = (node + 1) % len(self.addresses)
         return backoff(failures) + _requested_delay(error)
 
     def send(
@@ -252,15 +224,15 @@ class Endpoint:
         routed = router.choose(player_id, self.current, time.monotonic()) if router and player_id else None
         while True:
             node = self.current if routed is None else routed
-            url = self.urls[node] + path
+            address = self.addresses[node]
             seconds = deadline - time.monotonic()
             if routed is not None:
                 # An address that hangs must leave time for the preferred one.
                 seconds = min(seconds / 2, ROUTED_ATTEMPT_SECONDS_MAX)
             outcome = failure = None
             try:
-                outcome = yield Request(method, url, headers, body, max(min(attempt_timeout, seconds), 0.01))
-                result = _result_of(outcome, url, parse)
+                outcome = yield Request(method, address, path, headers, body, max(min(attempt_timeout, seconds), 0.01))
+                result = _result_of(outcome, address.url(path), parse)
                 if not isinstance(result, Failure):
                     return result
                 failure = result
@@ -285,7 +257,7 @@ class Endpoint:
             elif failure.retryable:
                 delay = self.fail_over(node, failure.error, failures)
                 failures += 1
-                if only_tls_failed and failures == len(self.urls):
+                if only_tls_failed and failures == len(self.addresses):
                     raise Unavailable(failure.error.message, code="unavailable")
                 if (is_repeatable or not may_have_applied) and time.monotonic() + delay < deadline:
                     yield Sleep(delay)

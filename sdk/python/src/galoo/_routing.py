@@ -15,7 +15,6 @@ from typing import NamedTuple
 
 from ._token import token_of
 
-ROUTE_HEADER = "Galoo-Route"
 # A table that would exceed this size is emptied and learned again.
 RANGES_MAX = 16_384
 # The limit of an attempt on another address than the preferred one.

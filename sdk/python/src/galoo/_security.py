@@ -9,9 +9,10 @@ import ssl
 from collections.abc import Sequence
 from typing import TypeAlias
 
-import httpx
+import certifi
 
 from ._errors import GalooError
+from ._http import Address
 
 FilePath: TypeAlias = str | os.PathLike[str]
 
@@ -21,15 +22,25 @@ VISIBLE_ASCII = re.compile(r"[!-~]+")
 @functools.cache
 def _default_tls() -> ssl.SSLContext:
     # Loading the root certificates takes tens of milliseconds, so clients share them.
-    context = httpx.create_ssl_context()
+    if file := os.environ.get("SSL_CERT_FILE"):
+        context = ssl.create_default_context(cafile=file)
+    elif directory := os.environ.get("SSL_CERT_DIR"):
+        context = ssl.create_default_context(capath=directory)
+    else:
+        context = ssl.create_default_context(cafile=certifi.where())
     context.load_default_certs()
     return context
 
 
-def tls_context(tls: ssl.SSLContext | None, ca_file: FilePath | None) -> ssl.SSLContext:
+def tls_context(tls: ssl.SSLContext | str | bool | None, ca_file: FilePath | None) -> ssl.SSLContext:
     """Returns the caller's context, one that trusts only `ca_file`, or one with the public and the system's roots."""
     if ca_file is None:
-        return tls or _default_tls()
+        # Untyped programs may pass True, or the path of a file or directory with CA certificates.
+        if not tls or tls is True:
+            return _default_tls()
+        if not isinstance(tls, str):
+            return tls
+        return ssl.create_default_context(capath=tls) if os.path.isdir(tls) else ssl.create_default_context(cafile=tls)
     if tls is not None:
         raise GalooError("give either tls or ca_file")
     try:
@@ -51,11 +62,11 @@ def tls_hint(error: BaseException | None) -> str | None:
     return None
 
 
-def _is_exposed(url: httpx.URL) -> bool:
-    if url.scheme == "https" or url.host == "localhost":
+def _is_exposed(address: Address) -> bool:
+    if address.scheme == "https" or address.host == "localhost":
         return False
     try:
-        return not ipaddress.ip_address(url.host).is_loopback
+        return not ipaddress.ip_address(address.host).is_loopback
     except ValueError:
         return True
 
@@ -71,12 +82,12 @@ class Credentials:
         self.headers = {"Authorization": f"Bearer {api_key}"} if api_key else basic(auth) if auth else {}
         self._allows_plaintext = allows_plaintext
 
-    def check_encrypted(self, urls: Sequence[str]) -> None:
-        """Raises if credentials that are sent to one of the URLs would cross the network in plaintext."""
-        for url in map(httpx.URL, urls):
-            if _is_exposed(url) and not self._allows_plaintext:
+    def check_encrypted(self, addresses: Sequence[Address]) -> None:
+        """Raises if credentials that are sent to one of the addresses would cross the network in plaintext."""
+        for address in addresses:
+            if _is_exposed(address) and not self._allows_plaintext:
                 fix = "use https://, or pass allow_plaintext_credentials=True"
-                raise GalooError(f"credentials are not sent to {url.host} without TLS; {fix}")
+                raise GalooError(f"credentials are not sent to {address.host} without TLS; {fix}")
 
 
 def basic(auth: tuple[str, str]) -> dict[str, str]:

@@ -8,18 +8,19 @@ import time
 from abc import ABC, abstractmethod
 from collections.abc import Iterable, Iterator
 from typing import Any
-
-import httpx
+from urllib.parse import urlencode
 
 from ._errors import GalooError
+from ._http import Request, Response, TransportError
 from ._models import Batch, Change, ChangeBatch
 from ._operations import stored_events
-from ._protocol import Endpoint, Failure, Response, failure_of, gave_up, server_error
+from ._protocol import Endpoint, Failure, failure_of, gave_up, server_error
 from ._values import decode, strings
 
 # Three keep-alive intervals.
 SILENCE_SECONDS = 45.0
 FRAME_BYTES_MAX = 64 << 20
+URL_BYTES_MAX = 64 << 10
 # A connection that delivers anything at this age has ended the preceding series of failures.
 HEALTHY_SECONDS = 5.0
 
@@ -55,18 +56,19 @@ class Stream(ABC):
         self._fields: dict[bytes, bytes] = {}
         self._failure: Failure | None = None
 
-    def connect(self) -> tuple[str, dict[str, str]]:
-        """Discards the previous connection's partial frame, and returns the URL and headers of the next one."""
+    def connect(self) -> Request:
+        """Discards the previous connection's partial frame, and returns the request of the next one."""
         self._pending, self._fields, self._failure = bytearray(), {}, None
         self._node = self._endpoint.current
-        self._url = self._endpoint.urls[self._node] + self._path
+        address = self._endpoint.addresses[self._node]
+        self._url = address.url(self._path)
         self._connected_at = time.monotonic()
         position = {"from": self._start} if self.cursor is None else {"cursor": self.cursor}
         headers = self._endpoint.headers | {"Accept": "text/event-stream", "Accept-Encoding": "identity"}
-        try:
-            return str(httpx.URL(self._url, params={**position, **self._filters})), headers
-        except httpx.InvalidURL as error:
-            raise GalooError(f"the filters and the cursor do not fit in a URL: {error}") from None
+        query = urlencode({**position, **self._filters}, doseq=True)
+        if len(query) > URL_BYTES_MAX:
+            raise GalooError(f"the filters and the cursor do not fit in a URL: {len(query)} of {URL_BYTES_MAX} bytes")
+        return Request("GET", address, f"{self._path}?{query}", headers, b"", SILENCE_SECONDS)
 
     @property
     def has_failed(self) -> bool:
@@ -112,9 +114,9 @@ class Stream(ABC):
         except (ValueError, KeyError, TypeError) as error:
             raise GalooError(f"{self._url}: invalid frame: {error!r}", code="internal") from None
 
-    def disconnected(self, outcome: Response | httpx.RequestError | None) -> float:
+    def disconnected(self, outcome: Response | TransportError | None) -> float:
         """Returns the delay before reconnecting. Raises if the error is permanent or has lasted for the timeout."""
-        failure = self._failure or failure_of(outcome or httpx.ReadError("the stream ended"), self._url)
+        failure = self._failure or failure_of(outcome or TransportError("the stream ended"), self._url)
         if self._failures == 0:
             self._deadline = time.monotonic() + self._endpoint.timeout
         if failure.retryable:

@@ -1,27 +1,17 @@
 """Subscriptions to events and watches of changes, which connect a `Stream` to the network."""
 
 import asyncio
-import contextlib
 import itertools
-import socket
 import threading
+import time
 from collections.abc import AsyncGenerator, Generator
 from typing import Any, Self
 
-import httpx
-
-from . import _stream
+from ._connection import Connection
+from ._http import Response, ResponseReader, TransportError
 from ._models import Batch, ChangeBatch
-from ._protocol import Response
 from ._stream import Stream
-from ._transport import AsyncTransport, Transport, check_open, timeouts
-
-
-def _interrupt(response: httpx.Response | None) -> None:
-    # Closing a socket does not wake a reader that is blocked on it, but shutting it down does.
-    if response is not None and not response.is_closed:
-        with contextlib.suppress(OSError):
-            response.extensions["network_stream"].get_extra_info("socket").shutdown(socket.SHUT_RDWR)
+from ._transport import AsyncTransport, Transport
 
 
 def _is_delivered(batch: Batch | ChangeBatch) -> bool:
@@ -33,11 +23,11 @@ class Follower:
     """Reads a stream in the caller's thread, and reconnects."""
 
     def __init__(self, transport: Transport, stream: Stream) -> None:
-        self._client = transport.client
+        self._transport = transport
         self._stream = stream
         self._closed = threading.Event()
         self._reading = threading.Lock()
-        self._response: httpx.Response | None = None
+        self._connection: Connection | None = None
         self._batches = self._follow()
         # The first frame fixes the position, so everything that is written after this call returns is delivered.
         first = next(self._batches)
@@ -62,7 +52,8 @@ class Follower:
     def close(self) -> None:
         """Ends the iteration, also if another thread is waiting for a batch."""
         self._closed.set()
-        _interrupt(self._response)
+        if connection := self._connection:
+            connection.interrupt()
         if self._reading.acquire(blocking=False):
             self._batches.close()
             self._reading.release()
@@ -75,20 +66,18 @@ class Follower:
 
     def _follow(self) -> Generator[Batch | ChangeBatch, None, None]:
         while not self._closed.is_set():
-            check_open(self._client)
-            url, headers = self._stream.connect()
-            timeout = timeouts(_stream.SILENCE_SECONDS)
-            outcome: Response | httpx.RequestError | None = None
+            request = self._stream.connect()
+            reader = ResponseReader()
+            outcome: Response | TransportError | None = None
             try:
-                with self._client.stream("GET", url, headers=headers, timeout=timeout) as self._response:
-                    if self._response.status_code != 200:
-                        outcome = Response(self._response.status_code, self._response.read())
-                    elif not self._closed.is_set():
-                        for chunk in self._response.iter_bytes():
-                            yield from self._stream.feed(chunk)
-                            if self._stream.has_failed:
-                                break
-            except httpx.RequestError as error:
+                with self._transport.stream(request) as self._connection:
+                    while not (reader.is_complete or self._stream.has_failed or self._closed.is_set()):
+                        self._connection.receive(reader, time.monotonic() + request.timeout)
+                        if reader.status == 200:
+                            yield from self._stream.feed(reader.take())
+                        elif reader.is_complete:
+                            outcome = reader.response()
+            except TransportError as error:
                 outcome = error
             if not self._closed.is_set():
                 self._closed.wait(self._stream.disconnected(outcome))
@@ -114,7 +103,7 @@ class AsyncFollower:
     """Reads a stream in a task, and reconnects."""
 
     def __init__(self, transport: AsyncTransport, stream: Stream) -> None:
-        self._client = transport.client
+        self._transport = transport
         self._stream = stream
         self._is_closed = False
         self._batches = self._follow()
@@ -165,21 +154,22 @@ class AsyncFollower:
 
     async def _follow(self) -> AsyncGenerator[Batch | ChangeBatch, None]:
         while True:
-            check_open(self._client)
-            url, headers = self._stream.connect()
-            timeout = timeouts(_stream.SILENCE_SECONDS)
-            outcome: Response | httpx.RequestError | None = None
+            request = self._stream.connect()
+            reader = ResponseReader()
+            outcome: Response | TransportError | None = None
             try:
-                async with self._client.stream("GET", url, headers=headers, timeout=timeout) as response:
-                    if response.status_code != 200:
-                        outcome = Response(response.status_code, await response.aread())
-                    else:
-                        async for chunk in response.aiter_bytes():
-                            for batch in self._stream.feed(chunk):
+                async with self._transport.stream(request, reader) as connection:
+                    is_complete = False
+                    while not (is_complete or self._stream.has_failed):
+                        await connection.receive(time.monotonic() + request.timeout)
+                        # The reader is also fed while this generator is suspended, and those bytes need another pass.
+                        is_complete = reader.is_complete
+                        if reader.status == 200:
+                            for batch in self._stream.feed(reader.take()):
                                 yield batch
-                            if self._stream.has_failed:
-                                break
-            except httpx.RequestError as error:
+                        elif is_complete:
+                            outcome = reader.response()
+            except TransportError as error:
                 outcome = error
             await asyncio.sleep(self._stream.disconnected(outcome))
 

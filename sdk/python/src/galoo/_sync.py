@@ -1,4 +1,4 @@
-"""The blocking client."""
+"""The blocking client. `generate_sync.py` generates this file from `_async.py`, so do not edit it."""
 
 import contextlib
 import functools
@@ -358,7 +358,7 @@ class Game:
     def close(self) -> None:
         """Ends the subscriptions and watches, flushes the buffers and closes the connections."""
         with contextlib.ExitStack() as stack:
-            stack.callback(self._transport.client.close)
+            stack.callback(self._transport.close)
             for buffer in list(self._buffers):
                 stack.callback(buffer.close)
             for subscription in list(self._subscriptions):
