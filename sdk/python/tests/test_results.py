@@ -49,6 +49,15 @@ class Results(Case):
         where = [{"property": "n", "op": "in", "value": [1]}, {"property": "m", "op": "absent"}]
         self.assertEqual(server.seen[2].json, {"player_id": "a", "cursor": "y", "limit": 5, "where": where})
 
+    async def test_a_special_value_does_not_affect_the_rest_of_its_column(self):
+        columns = [{"name": "c", "type": name} for name in ("date", "real", "bigint")]
+        rows = [["2026-01-02", 1, None], ["infinity", {"$float": "Infinity"}, 2], [None, None, 3]]
+        server = self.serve({"columns": columns, "rows": rows}, {"columns": [], "rows": [[], []]})
+        game = self.connect(server)
+        expected = [(date(2026, 1, 2), 1.0, None), ("infinity", float("inf"), 2), (None, None, 3)]
+        self.assertEqual(repr((await self.do(game.sql, "SELECT")).rows), repr(expected))
+        self.assertEqual((await self.do(game.sql, "SELECT")).rows, [(), ()])
+
     async def test_sql_values_are_native(self):
         cases = [
             ("numeric", "0.12345678901234567890123", Decimal("0.12345678901234567890123")),

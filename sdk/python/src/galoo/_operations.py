@@ -11,7 +11,7 @@ from ._models import Aliased, Appended, Column, Event, PlayerToken, StoredEvent,
 from ._protocol import Endpoint, Failure, Operation, idempotency_key, path_segment, server_error
 from ._routing import only_player
 from ._security import basic
-from ._values import Parameter, Value, decode_sql, dumps, encode, encode_parameter, present, strings
+from ._values import Parameter, Value, decode_sql_rows, dumps, encode, encode_parameter, present, strings
 
 Condition: TypeAlias = (
     tuple[str, Literal["eq", "ne", "lt", "le", "gt", "ge", "in"], Value] | tuple[str, Literal["exists", "absent"]]
@@ -37,9 +37,14 @@ class ScanOptions(TypedDict, total=False):
 
 def encode_event(event: Event) -> EncodedEvent:
     """Returns an event with its JSON."""
-    fields = present(player_id=event.player_id, event_type=event.event_type, event_id=event.event_id)
-    properties = None if event.properties is None else dict(event.properties)
-    return event, dumps(fields | present(event_time_ms=event.event_time_ms, properties=properties))
+    fields = present(
+        player_id=event.player_id,
+        event_type=event.event_type,
+        event_id=event.event_id,
+        event_time_ms=event.event_time_ms,
+        properties=None if event.properties is None else dict(event.properties),
+    )
+    return event, dumps(fields)
 
 
 def stored_events(document: Any) -> list[StoredEvent]:
@@ -165,11 +170,7 @@ def sql(
     def parse(body: bytes) -> Table:
         document = json.loads(body, parse_float=Decimal)
         columns = [Column(column["name"], column["type"]) for column in document["columns"]]
-        rows = [
-            tuple(decode_sql(value, column.type) for value, column in zip(row, columns, strict=True))
-            for row in document["rows"]
-        ]
-        return Table(columns, rows)
+        return Table(columns, decode_sql_rows(document["rows"], [column.type for column in columns]))
 
     if isinstance(parameters, str | bytes | Mapping | Set):
         raise GalooError(f"parameters must be a list of values for $1, $2 and so on, not a {type(parameters).__name__}")

@@ -1,9 +1,10 @@
 """Conversion between native values and the JSON of the HTTP API."""
 
 import base64
+import contextlib
 import json
 import math
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import UTC, date, datetime
 from decimal import Decimal
 from typing import Any, TypeAlias
@@ -17,18 +18,29 @@ Parameter: TypeAlias = Value | Decimal | date
 """A parameter of a SQL statement."""
 
 _WRAPPERS = frozenset(("$bytes", "$float", "$json"))
+_ENCODER = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":"))
+# By the start of a SQL type's name.
+_SQL_CONVERSIONS: dict[str, Callable[[Any], Any]] = {
+    "numeric": Decimal,
+    "double precision": float,
+    "real": float,
+    "timestamp": datetime.fromisoformat,
+    "date": date.fromisoformat,
+}
 
 
 def dumps(document: object) -> bytes:
     """Serialises a document as UTF-8. A float is always written with a fraction or an exponent."""
     try:
-        return json.dumps(document, ensure_ascii=False, allow_nan=False, separators=(",", ":")).encode()
+        return _ENCODER.encode(document).encode()
     except (TypeError, ValueError, RecursionError) as error:
         raise GalooError(f"cannot encode the value as JSON: {error}") from None
 
 
 def copy_document(document: object) -> Any:
     """Returns a deep copy of a JSON document."""
+    if document is None or type(document) in (int, str, bool):
+        return document
     return json.loads(dumps(document))
 
 
@@ -86,6 +98,25 @@ def encode_parameter(value: Parameter) -> Any:
     if isinstance(value, date):
         return value.isoformat()
     return str(value) if isinstance(value, Decimal) else encode(value)
+
+
+def decode_sql_rows(rows: list[list[Any]], type_names: Sequence[str]) -> list[tuple[Any, ...]]:
+    """Applies `decode_sql` to every value. It works by column, so that it examines each type only once."""
+    if not set(map(len, rows)) <= {len(type_names)}:
+        raise ValueError(f"a row does not have {len(type_names)} values")
+    columns = [_decode_sql_column([row[index] for row in rows], name) for index, name in enumerate(type_names)]
+    return list(zip(*columns, strict=True)) if columns else [()] * len(rows)
+
+
+def _decode_sql_column(values: list[Any], type_name: str) -> list[Any]:
+    if not type_name.startswith(("json", "bytea")) and {list, dict}.isdisjoint(map(type, values)):
+        convert = next((convert for start, convert in _SQL_CONVERSIONS.items() if type_name.startswith(start)), None)
+        if convert is None:
+            return values
+        # A time outside Python's range needs the general conversion.
+        with contextlib.suppress(ValueError, TypeError):
+            return [None if value is None else convert(value) for value in values]
+    return [decode_sql(value, type_name) for value in values]
 
 
 def decode_sql(wire: Any, type_name: str) -> Any:
