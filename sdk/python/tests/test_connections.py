@@ -282,11 +282,13 @@ class Connections(Case):
 
         self.enterContext(mock.patch("galoo._pool.IDLE_SECONDS_MAX", 3600))
         server = self.listen(lambda peer, name: echo(peer, name) if name else peer.sendall(OK + b"\r\n" + POSITION))
-        game = self.connect(server)
+        game = self.connect(server, server)
         subscription = await self.do(game.subscribe)
         await self.reads(game, "a")
-        if (pid := os.fork()) == 0:
-            child()
+        # Another thread may be routing a call at the time of a fork.
+        with game._endpoint._router._lock:
+            if (pid := os.fork()) == 0:
+                child()
         self.assertEqual(os.waitpid(pid, 0)[1], 0)
         await self.reads(game, "b")
         server.peers[0].sendall(b'event: events\nid: c1\ndata: {"events":[]}\n\n')

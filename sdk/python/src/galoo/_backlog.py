@@ -26,7 +26,12 @@ _log = logging.getLogger("galoo")
 def stamp(event: Event) -> Item:
     """Gives an event without a time the current one, and encodes it."""
     if event.event_time_ms is None:
-        event = dataclasses.replace(event, event_time_ms=time.time_ns() // 1_000_000)
+        now_ms = time.time_ns() // 1_000_000
+        # `replace` takes twice as long, but keeps the class and the fields of a subclass.
+        if type(event) is Event:
+            event = Event(event.player_id, event.event_type, event.properties, now_ms, event.event_id)
+        else:
+            event = dataclasses.replace(event, event_time_ms=now_ms)
     return _operations.encode_event(event)
 
 
@@ -71,9 +76,10 @@ class Backlog:
         if not self.may_add():
             message = f"the event buffer is full: {len(self._items)} events of {self._bytes} bytes are pending"
             raise BufferFull(message, code="resource_exhausted")
+        was_due = self.is_due()
         self._items.append(item)
         self._bytes += len(item[1])
-        return len(self._items) == 1 or self.is_due()
+        return len(self._items) == 1 or (not was_due and self.is_due())
 
     def has_work(self) -> bool:
         """Returns whether the sender has an event to send, or must exit."""

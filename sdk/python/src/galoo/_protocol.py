@@ -6,9 +6,9 @@ asyncio, so both clients share every decision.
 
 import gzip
 import json
+import os
 import random
 import time
-import uuid
 from collections.abc import Callable, Generator, Sequence
 from dataclasses import dataclass
 from typing import Any, TypeAlias, TypeVar
@@ -129,7 +129,7 @@ def _encode_body(body: bytes) -> tuple[bytes, dict[str, str]]:
 def idempotency_key(key: str | None) -> str:
     """Returns the caller's key, or a random one."""
     if key is None:
-        return uuid.uuid4().hex
+        return os.urandom(16).hex()
     if len(key) > 128 or not VISIBLE_ASCII.fullmatch(key):
         raise GalooError(f"the idempotency key {key[:140]!r} must have 1 to 128 visible ASCII characters")
     return key

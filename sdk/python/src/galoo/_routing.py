@@ -6,8 +6,11 @@ SDKs follow the same rules, which docs/backends/sdks.md describes.
 """
 
 import bisect
+import functools
+import os
 import re
 import threading
+import weakref
 from collections.abc import Iterable
 from dataclasses import dataclass
 from operator import attrgetter
@@ -42,6 +45,8 @@ class Route(NamedTuple):
     last: int
 
 
+# Every response repeats the header of its shard.
+@functools.lru_cache(maxsize=1024)
 def parse_route(header: str) -> Route | None:
     """Returns None if the header is empty or malformed. Ignores unknown fields."""
     fields = {}
@@ -99,6 +104,7 @@ class Router:
         self._addresses = [_Address() for _ in range(address_count)]
         # Sorted and disjoint.
         self._ranges: list[Route] = []
+        _routers.add(self)
 
     def choose(self, player_id: str, preferred: int, now: float) -> int | None:
         """Returns the address to try before the preferred one, if any. The caller must `record` that attempt."""
@@ -154,3 +160,16 @@ class Router:
         self._ranges[start:end] = [route]
         if len(self._ranges) > RANGES_MAX:
             self._ranges = [route]
+
+
+_routers: weakref.WeakSet[Router] = weakref.WeakSet()
+
+
+def _replace_locks() -> None:
+    # A thread that held a lock during the fork does not exist in the child.
+    for router in _routers:
+        router._lock = threading.Lock()
+
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_replace_locks)
