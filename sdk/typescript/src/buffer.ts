@@ -16,6 +16,8 @@ import type { ApiRequest, Transport } from "./transport.js";
 const KEEPALIVE_BYTES_MAX = 60_000;
 const ENVELOPE_BYTES = '{"events":[]}'.length;
 
+const encoder = new TextEncoder();
+
 /** A buffered event that was not stored, or whose outcome is unknown. */
 export interface FailedEvent {
   readonly event: GameEvent;
@@ -63,7 +65,6 @@ export class EventBuffer {
   readonly #bytesMax: number;
   readonly #onError: (failures: readonly FailedEvent[]) => void;
   readonly #listeners = new AbortController();
-  readonly #encoder = new TextEncoder();
 
   readonly #queue: Entry[] = [];
   #queueBytes = 0;
@@ -120,9 +121,10 @@ export class EventBuffer {
       const message = `the event buffer is full with ${this.pending} events (${limits}); await flush()`;
       throw new GalooError("resource_exhausted", message, { retryable: true });
     }
-    const stamped = { ...event, eventTimeMs: event.eventTimeMs ?? Date.now() };
+    // V8 is slow to add a property to a copy that was made by spreading.
+    const stamped = Object.assign({}, event, { eventTimeMs: event.eventTimeMs ?? Date.now() });
     const encoded = encodeEvent(stamped);
-    const bytes = this.#encoder.encode(encoded.text).length + 1;
+    const bytes = utf8Length(encoded.text) + 1;
     this.#queue.push({ event: stamped, encoded, bytes });
     this.#queueBytes += bytes;
     this.#pendingBytes += bytes;
@@ -293,6 +295,10 @@ export class EventBuffer {
     this.#keepaliveBytes = budget;
     this.#dropQueue(overflow);
   }
+}
+
+function utf8Length(text: string): number {
+  return /^[ -~]*$/.test(text) ? text.length : encoder.encode(text).length;
 }
 
 function logFailures(failures: readonly FailedEvent[]): void {

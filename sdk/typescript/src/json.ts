@@ -63,8 +63,8 @@ export function stringifyJson(value: unknown): string {
 
 function write(value: unknown, depth: number): string {
   if (depth > DEPTH_MAX) throw invalid(`a value is cyclic or nested more than ${DEPTH_MAX} levels deep`);
-  if (value === null || typeof value === "boolean" || typeof value === "bigint") return String(value);
   if (typeof value === "string") return quote(value);
+  if (value === null || typeof value === "boolean" || typeof value === "bigint") return String(value);
   if (typeof value === "number" && Number.isSafeInteger(value)) return String(value);
   if (typeof value === "number" || value instanceof Float) {
     const text = float(Number(value)).toString();
@@ -72,17 +72,29 @@ function write(value: unknown, depth: number): string {
     return text;
   }
   if (value instanceof Encoded) return value.text;
-  if (Array.isArray(value)) return `[${Array.from(value, (element) => write(element, depth + 1)).join(",")}]`;
-  const tag = Object.prototype.toString.call(value).slice("[object ".length, -1);
-  if (tag !== "Object") throw invalid(`JSON cannot represent a value of type ${tag}; convert it first`);
-  const members: string[] = [];
-  for (const [name, member] of Object.entries(value as object)) {
-    if (member !== undefined) members.push(`${quote(name)}:${write(member, depth + 1)}`);
+
+  // Unlike concatenation, join gives a flat string, which takes less memory while an event is queued.
+  const parts: string[] = [];
+  if (Array.isArray(value)) {
+    for (const element of value) parts.push(write(element, depth + 1));
+    return `[${parts.join(",")}]`;
   }
-  return `{${members.join(",")}}`;
+  const tag = Object.prototype.toString.call(value);
+  if (tag !== "[object Object]") {
+    throw invalid(`JSON cannot represent a value of type ${tag.slice("[object ".length, -1)}; convert it first`);
+  }
+  for (const name of Object.keys(value as object)) {
+    const member = (value as Record<string, unknown>)[name];
+    if (member !== undefined) parts.push(`${quote(name)}:${write(member, depth + 1)}`);
+  }
+  return `{${parts.join(",")}}`;
 }
 
+/** Printable ASCII without quotes and backslashes, which needs no escapes. */
+const PLAIN = /^[ !#-[\]-~]*$/;
+
 function quote(text: string): string {
+  if (PLAIN.test(text)) return `"${text}"`;
   // The server would refuse the whole request, and with it the valid events of a batch.
   if (/\p{Surrogate}/u.test(text)) throw invalid("a string contains an unpaired surrogate, which UTF-8 cannot encode");
   return JSON.stringify(text);
@@ -96,9 +108,34 @@ export interface ParseOptions {
 
 /** Parses JSON text. An integer is a number if that is exact, and otherwise a bigint. Throws a `SyntaxError`. */
 export function parseJson(text: string, options: ParseOptions = {}): JsonValue {
-  return new Parser(text, options.exactFloats ?? false).document();
+  const exactFloats = options.exactFloats ?? false;
+  if (!LONG_INTEGER.test(text) && !(exactFloats && MAYBE_FLOAT.test(text))) {
+    try {
+      // The native parser is several times faster, and loses nothing in most documents.
+      const value = JSON.parse(text) as JsonValue;
+      if (isExact(value, 0)) return value;
+    } catch {
+      // The native error quotes the text, which may contain a token.
+    }
+  }
+  return new Parser(text, exactFloats).document();
 }
 
+/** Returns whether a result of `JSON.parse` is within the depth limit and has no integer that may be rounded. */
+function isExact(value: unknown, depth: number): boolean {
+  if (depth > DEPTH_MAX) return false;
+  if (typeof value === "number") return Math.abs(value) <= Number.MAX_SAFE_INTEGER;
+  if (typeof value !== "object" || value === null) return true;
+  for (const member of Array.isArray(value) ? value : Object.values(value)) {
+    if (!isExact(member, depth + 1)) return false;
+  }
+  return true;
+}
+
+/** Finds most integers that `JSON.parse` would round, which saves parsing the text twice. */
+const LONG_INTEGER = /[:,[]-?\d{17,}[,\]}]/;
+/** Matches every number with a fraction or an exponent, and some strings. */
+const MAYBE_FLOAT = /\d[.eE]/;
 const NUMBER = /-?(?:0|[1-9]\d*)(\.\d+)?([eE][+-]?\d+)?/y;
 const QUOTE_OR_ESCAPE = /["\\]/g;
 const LITERALS = [null, true, false];
@@ -121,12 +158,15 @@ class Parser {
 
   #value(depth: number): JsonValue {
     if (depth > DEPTH_MAX) throw new SyntaxError(`JSON is nested more than ${DEPTH_MAX} levels deep`);
-    if (this.#peek() === '"') return this.#string();
+    const next = this.#peek() ?? "";
+    if (next === '"') return this.#string();
+    if (next === "-" || (next >= "0" && next <= "9")) return this.#number();
     if (this.#accept("[")) return this.#list("]", () => this.#value(depth + 1));
     // Unlike assignment, fromEntries makes "__proto__" an ordinary member.
     if (this.#accept("{")) return Object.fromEntries(this.#list("}", () => this.#member(depth + 1)));
     const literal = LITERALS.find((candidate) => this.#accept(String(candidate)));
-    return literal === undefined ? this.#number() : literal;
+    if (literal === undefined) throw this.#error();
+    return literal;
   }
 
   #list<T>(end: string, element: () => T): T[] {

@@ -7,8 +7,8 @@ const CALL_OPTIONS = ["deadlineMs", "attemptTimeoutMs", "signal"];
 /** Throws `invalid_argument` unless `given` is an object whose defined fields are all in `known`. */
 export function checkFields(name: string, given: unknown, known: readonly string[]): void {
   if (typeof given !== "object" || given === null) throw invalid(`${name} must be an object`);
-  for (const [field, value] of Object.entries(given)) {
-    if (value !== undefined && !known.includes(field)) {
+  for (const field of Object.keys(given)) {
+    if (!known.includes(field) && (given as Record<string, unknown>)[field] !== undefined) {
       throw invalid(`unknown field ${field} in ${name}; expected ${known.join(", ")}`);
     }
   }

@@ -122,15 +122,20 @@ export class Player extends Row {
 }
 
 function stateOf(cells: readonly Cell[]): Record<string, Record<string, Value>> {
-  const families = new Map<string, Map<string, Value>>();
+  const state: Record<string, Record<string, Value>> = {};
   for (const { family, qualifier, value } of cells) {
-    const values = families.get(family) ?? new Map<string, Value>();
-    families.set(family, values);
+    const values = (Object.hasOwn(state, family) ? state[family] : undefined) ?? addMember(state, family, {});
     // A cell's newest version comes first.
-    if (!values.has(qualifier)) values.set(qualifier, value);
+    if (!Object.hasOwn(values, qualifier)) addMember(values, qualifier, value);
   }
-  // Unlike assignment, fromEntries makes "__proto__" an ordinary member.
-  return Object.fromEntries(Array.from(families, ([family, values]) => [family, Object.fromEntries(values)]));
+  return state;
+}
+
+/** Adds an ordinary member, even if it is named like an inherited one such as `__proto__`. Returns its value. */
+function addMember<T>(object: Record<string, T>, name: string, value: T): T {
+  if (!(name in object)) object[name] = value;
+  else Object.defineProperty(object, name, { value, writable: true, enumerable: true, configurable: true });
+  return value;
 }
 
 function decodePlayer({ player_id: playerId, cells, version, cursor }: WirePlayer): Player {

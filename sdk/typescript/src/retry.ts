@@ -31,7 +31,10 @@ export function sleep(ms: number, signal?: AbortSignal): Promise<void> {
   });
 }
 
-/** Returns 128 random bits in hexadecimal. `crypto.randomUUID` does not exist on pages served over plain HTTP. */
+/** Returns 32 hexadecimal digits with at least 122 random bits. */
 export function randomKey(): string {
+  // The faster `randomUUID` does not exist on pages served over plain HTTP.
+  const uuid = (crypto as Partial<Crypto>).randomUUID?.();
+  if (uuid) return uuid.replaceAll("-", "");
   return Array.from(crypto.getRandomValues(new Uint8Array(16)), (byte) => byte.toString(16).padStart(2, "0")).join("");
 }

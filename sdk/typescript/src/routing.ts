@@ -11,6 +11,8 @@ import { tokenOf } from "./token.js";
 export const ROUTE_HEADER = "Galoo-Route";
 /** A table that would exceed this size is emptied and learned again. */
 export const RANGES_MAX = 16_384;
+/** A longer header is parsed each time. */
+const CACHED_HEADER_LENGTH_MAX = 128;
 /** The limit of an attempt on another address than the preferred one. */
 export const ROUTED_ATTEMPT_MS_MAX = 5_000;
 /** An address that fails is avoided for a time that doubles with each consecutive failure. */
@@ -79,6 +81,8 @@ export class Router {
   readonly #addresses: readonly Address[];
   /** Sorted and disjoint. */
   #ranges: Route[] = [];
+  /** Parsed headers, at most `RANGES_MAX`. A stable cluster sends one for each node and range. */
+  readonly #routes = new Map<string, Route>();
 
   constructor(addressCount: number) {
     this.#addresses = Array.from({ length: addressCount }, () => new Address());
@@ -109,7 +113,7 @@ export class Router {
   record(index: number, header: string, nowMs: number, hasFailed: boolean): void {
     const address = this.#addresses[index];
     if (!address) throw new RangeError(`no address has the index ${index}`);
-    const route = parseRoute(header);
+    const route = this.#parse(header);
     address.waitingSinceMs = undefined;
     if (route) {
       address.node = route.node;
@@ -131,6 +135,15 @@ export class Router {
       address.avoidMs = Math.min(2 * address.avoidMs, AVOID_MS_MAX);
     }
     address.isHealthy = false;
+  }
+
+  #parse(header: string): Route | undefined {
+    const cached = this.#routes.get(header);
+    if (cached) return cached;
+    const route = parseRoute(header);
+    if (this.#routes.size === RANGES_MAX) this.#routes.clear();
+    if (route && header.length <= CACHED_HEADER_LENGTH_MAX) this.#routes.set(header, route);
+    return route;
   }
 
   #insert(route: Route): void {

@@ -46,6 +46,26 @@ test("values that would change silently are refused", () => {
   }
 });
 
+test("long integers and the depth limit hold at every position of a document", () => {
+  assert.deepEqual(parseJson('{"a": [ 9007199254740993 ], "b": -9007199254740992}'), {
+    a: [9007199254740993n],
+    b: -9007199254740992n,
+  });
+  assert.equal(parseJson("9".repeat(400)), 10n ** 400n - 1n);
+  assert.deepEqual(parseJson('["[12345678901234567890]",1e400,-0]'), ["[12345678901234567890]", Infinity, -0]);
+  assert.deepEqual(parseJson("[1E2]", { exactFloats: true }), [float(100)]);
+  const nested = (depth: number): string => `${"[".repeat(depth)}1${"]".repeat(depth)}`;
+  parseJson(nested(160));
+  assert.throws(() => parseJson(nested(161)), /nested more than 160/);
+});
+
+test("every character is written as JSON.stringify writes it", () => {
+  for (let code = 0; code < 256; code++) {
+    const text = `a${String.fromCharCode(code)}`;
+    assert.equal(stringifyJson({ [text]: text }), JSON.stringify({ [text]: text }));
+  }
+});
+
 test("invalid JSON is refused", () => {
   for (const text of ["", "[1,]", "[1", '{"a" 1}', "{a:1}", '"a', '"\\', "01", "1 2", "nul", "[".repeat(100_000)]) {
     assert.throws(() => parseJson(text), SyntaxError, text.slice(0, 10));
