@@ -1,4 +1,4 @@
-/** Compression of request bodies. Responses are negotiated and decompressed by `fetch`. */
+/** Compression of request bodies. Responses are decompressed by `fetch` or in http.ts. */
 
 /** A shorter body fits in a few packets, so compressing it would only add latency. */
 const COMPRESSED_BYTES_MIN = 16 << 10;

@@ -6,6 +6,7 @@
  */
 
 import { GalooError, invalid, positive } from "./errors.js";
+import type { Connection } from "./http.js";
 import { checkList } from "./options.js";
 import { Backoff, sleep } from "./retry.js";
 import { type Message, readMessages } from "./sse.js";
@@ -33,7 +34,7 @@ export interface Feed<Batch> {
 }
 
 interface Stream {
-  readonly connection: AbortController;
+  readonly connection: Connection;
   readonly messages: AsyncGenerator<Message, void>;
   /** The first message, until the iteration has taken it. */
   first: Message | undefined;
@@ -137,7 +138,7 @@ export class Follower<Batch> implements AsyncIterable<Batch> {
     const { path, filters, from, events } = this.#feed;
     const query = (this.#cursor ? filters : [`from=${from}`, ...filters]).join("&");
     const headers = { Accept: "text/event-stream", ...(this.#cursor ? { "Last-Event-ID": this.#cursor } : {}) };
-    const request = { path: query ? `${path}?${query}` : path, headers };
+    const request = { path: query ? `${path}?${query}` : path, headers, isStream: true };
     this.#stream = await this.#transport.send(request, { ...this.#options, signal }, async (response, connection) => {
       const messages = readMessages(response, connection, this.#idleTimeoutMs);
       const { done, value: first } = await messages.next();

@@ -8,6 +8,7 @@ import { createSecureContext } from "node:tls";
 import { createGunzip } from "node:zlib";
 
 import { invalid } from "./errors.js";
+import { dispatchers, newAgent } from "./http.js";
 import { checkFields } from "./options.js";
 import { ROUTE_HEADER } from "./routing.js";
 import type { Fetch } from "./security.js";
@@ -38,8 +39,9 @@ export interface TlsOptions {
 export function tlsFetch(options: TlsOptions): Fetch {
   checkFields("the TLS options", options, ["ca", "cert", "key"]);
   if (options.ca?.includes("-----BEGIN CERTIFICATE-----") === false) throw invalid("ca must be PEM text, not a path");
-  const agent = new Agent({ secureContext: createSecureContext(options), keepAlive: true, timeout: IDLE_MS_MAX });
-  return async (url, { method, headers, body, signal }) => {
+  const secureContext = createSecureContext(options);
+  const agent = new Agent({ secureContext, keepAlive: true, timeout: IDLE_MS_MAX });
+  const fetch: Fetch = async (url, { method, headers, body, signal }) => {
     if (!url.startsWith("https:")) throw invalid("with tlsFetch, every address must use https://");
     const response = await new Promise<IncomingMessage>((resolve, reject) => {
       const sentHeaders = { ...(headers as Record<string, string>), "Accept-Encoding": "gzip" };
@@ -56,6 +58,11 @@ export function tlsFetch(options: TlsOptions): Fetch {
     const passedOn = RESPONSE_HEADERS.map((name): [string, string] => [name, String(received[name] ?? "")]);
     return new Response(streamOf(decompressed(response)), { status, headers: passedOn });
   };
+
+  // Like `agent`, this pool waits for a response as long as the call does.
+  const dispatcher = newAgent({ connect: { secureContext }, headersTimeout: 0, bodyTimeout: 0 });
+  if (dispatcher) dispatchers.set(fetch, dispatcher);
+  return fetch;
 }
 
 function decompressed(response: IncomingMessage): Readable {

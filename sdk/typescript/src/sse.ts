@@ -1,6 +1,7 @@
 /** A reader of server-sent events. `EventSource` cannot send an API key or change nodes, and Node 20 lacks it. */
 
 import { GalooError } from "./errors.js";
+import type { Connection, HttpResponse } from "./http.js";
 
 /** The limit for one message, in UTF-16 code units. */
 const MESSAGE_LENGTH_MAX = 128 << 20;
@@ -19,8 +20,8 @@ export interface Message {
  * count.
  */
 export async function* readMessages(
-  response: Response,
-  connection: AbortController,
+  response: HttpResponse,
+  connection: Pick<Connection, "abort">,
   idleTimeoutMs: number,
 ): AsyncGenerator<Message, void> {
   if (!response.body) return;

@@ -7,6 +7,7 @@
 
 import { compressible, gzip } from "./compression.js";
 import { errorOf, GalooError, invalid, OutcomeUnknown, positive, Rejected, UniqueViolation } from "./errors.js";
+import { type Connection, fetchWith, type HttpRequest, type HttpResponse, start } from "./http.js";
 import { type JsonValue, parseJson, type ParseOptions } from "./json.js";
 import { Backoff, sleep } from "./retry.js";
 import { ROUTE_HEADER, ROUTED_ATTEMPT_MS_MAX, Router } from "./routing.js";
@@ -53,6 +54,8 @@ export interface ApiRequest {
   readonly write?: { readonly key: string | undefined; readonly isIdempotent?: boolean };
   /** The player of a request that names exactly one. Such a request must be safe to repeat. */
   readonly playerId?: string | undefined;
+  /** The response is read while it arrives, and may never end. */
+  readonly isStream?: boolean;
 }
 
 /** The `write` of a request that is safe to repeat without a key. */
@@ -66,10 +69,13 @@ interface Prepared extends ApiRequest {
 
 /** One attempt on one address. */
 interface Exchange {
-  readonly origin: string;
+  /** The index of the address. */
+  readonly node: number;
   readonly timeoutMs: number;
   /** The `Galoo-Route` header of the response, or empty. */
   route: string;
+  /** The attempt has timed out or was cancelled. */
+  isAborted: boolean;
 }
 
 /** The `error` member of a failed response. */
@@ -150,7 +156,8 @@ function isSettling({ method }: ApiRequest, { code }: GalooError): boolean {
 /** The connection settings of one game, and the address that currently responds. */
 export class Transport {
   readonly #origins: readonly string[];
-  readonly #game: string;
+  /** For each address, the two parts of the URL that precede a route. */
+  readonly #targets: readonly { readonly origin: string; readonly prefix: string }[];
   readonly #authorizations: ReturnType<typeof authorizations>;
   readonly #customFetch: Fetch | undefined;
   readonly #parseOptions: ParseOptions;
@@ -165,7 +172,11 @@ export class Transport {
     if (addresses.length === 0) throw invalid("at least one address is required");
     this.#origins = addresses.map(baseUrl);
     this.#router = addresses.length > 1 ? new Router(addresses.length) : undefined;
-    this.#game = pathSegment("game", game);
+    const route = `/v1/games/${pathSegment("game", game)}/`;
+    this.#targets = this.#origins.map((url) => {
+      const { origin } = new URL(url);
+      return { origin, prefix: url.slice(origin.length) + route };
+    });
     this.#authorizations = authorizations(this.#origins, options);
     this.#customFetch = options.fetch;
     this.#parseOptions = { exactFloats };
@@ -197,7 +208,7 @@ export class Transport {
   async send<T>(
     request: ApiRequest,
     options: CallOptions,
-    read: (response: Response, connection: AbortController) => Promise<T>,
+    read: (response: HttpResponse, connection: Connection) => Promise<T>,
   ): Promise<T> {
     const { write, playerId } = request;
     const { signal } = options;
@@ -225,7 +236,7 @@ export class Transport {
       const node = routed ?? this.#current;
       // An address that hangs must leave time for the current one.
       const limitMs = routed === undefined ? deadline - nowMs : Math.min((deadline - nowMs) / 2, ROUTED_ATTEMPT_MS_MAX);
-      const exchange = { origin: this.#origin(node), timeoutMs: Math.max(1, Math.min(attemptMs, limitMs)), route: "" };
+      const exchange = { node, timeoutMs: Math.max(1, Math.min(attemptMs, limitMs)), route: "", isAborted: false };
       let error: GalooError;
       let isTransient = false;
       try {
@@ -267,7 +278,8 @@ export class Transport {
   /** Starts one attempt that outlives the page. It is not compressed, because the page may end before that. */
   async sendKeepalive(request: ApiRequest): Promise<void> {
     try {
-      await (await this.#fetch(this.#origin(this.#current), request, { keepalive: true })).arrayBuffer();
+      const sent = this.#httpRequest(this.#current, request);
+      await (await fetchWith(this.#customFetch ?? fetch, sent, { keepalive: true })).arrayBuffer();
     } catch {
       // If the page is still alive to see this failure, the buffer's regular delivery repeats the request.
     }
@@ -278,27 +290,31 @@ export class Transport {
     request: Prepared,
     exchange: Exchange,
     signal: AbortSignal | undefined,
-    read: (response: Response, connection: AbortController) => Promise<T>,
+    read: (response: HttpResponse, connection: Connection) => Promise<T>,
   ): Promise<T> {
-    const { origin, timeoutMs } = exchange;
-    const connection = new AbortController();
+    const { node, timeoutMs } = exchange;
+    const origin = this.#origins[node] ?? "";
+    let connection: Connection | undefined;
     const abort = (): void => {
-      connection.abort();
+      exchange.isAborted = true;
+      connection?.abort();
     };
     const timer = setTimeout(abort, timeoutMs);
     signal?.addEventListener("abort", abort);
     try {
-      const response = await this.#fetch(origin, request, { signal: connection.signal });
+      connection = start(this.#customFetch ?? fetch, this.#httpRequest(node, request), request.isStream ?? false);
+      // A caller's own `fetch` may have cancelled the call before it returned.
+      if (exchange.isAborted) connection.abort();
+      const response = await connection.response;
       exchange.route = response.headers.get(ROUTE_HEADER) ?? "";
       if (!response.ok) throw this.#failure(origin, response, await response.text());
       return await read(response, connection);
     } catch (cause) {
-      const timedOut = connection.signal.aborted;
-      abort();
+      connection?.abort();
       if (cause instanceof GalooError || cause instanceof MaybeApplied) throw cause;
       if (signal?.aborted) throw new MaybeApplied(cancelled(signal));
       const code = (cause as { cause?: { code?: string } }).cause?.code;
-      const reason = timedOut ? `no response in ${Math.round(timeoutMs)} ms` : (code ?? String(cause));
+      const reason = exchange.isAborted ? `no response in ${Math.round(timeoutMs)} ms` : (code ?? String(cause));
       const [message, hint] = [`request to ${origin} failed: ${reason}`, tlsHint(code)];
       if (hint) throw new TlsFailed("unavailable", `${message}; ${hint}`, { retryable: true, cause });
       const error = new GalooError("unavailable", message, { retryable: true, cause });
@@ -309,27 +325,24 @@ export class Transport {
     }
   }
 
-  #origin(node: number): string {
-    return this.#origins[node] ?? "";
-  }
-
-  #fetch(origin: string, request: Prepared, init: RequestInit): Promise<Response> {
+  #httpRequest(node: number, request: Prepared): HttpRequest {
     const { path, compressed, headers: extra, write } = request;
     const body = compressed ?? request.body;
-    const headers: Record<string, string> = { ...extra };
+    const headers: Record<string, string> = {};
+    // V8 is slow to add a property to a copy that was made by spreading.
+    Object.assign(headers, extra);
     const authorization = this.#authorizations[path === "sql" ? "sql" : "other"];
     if (authorization !== undefined) headers.Authorization = authorization;
     if (write?.key !== undefined) headers["Idempotency-Key"] = write.key;
     if (body !== undefined) headers["Content-Type"] = "application/json";
     if (compressed) headers["Content-Encoding"] = "gzip";
     const method = request.method ?? (body === undefined ? "GET" : "POST");
-    const url = `${origin}/v1/games/${this.#game}/${path}`;
-    const send = this.#customFetch ?? fetch;
-    return send(url, { ...init, method, headers, body: body ?? null, redirect: "manual", credentials: "omit" });
+    const { origin = "", prefix = "" } = this.#targets[node] ?? {};
+    return { origin, path: prefix + path, method, headers, body: body ?? null };
   }
 
   /** Converts a failed response, which may come from a proxy instead of Galoo. */
-  #failure(origin: string, { status, headers }: Response, text: string): GalooError | MaybeApplied {
+  #failure(origin: string, { status, headers }: HttpResponse, text: string): GalooError | MaybeApplied {
     try {
       const { error } = this.parse(text) as { error: WireError };
       if (typeof error.code === "string") return decodeError(error);

@@ -1,19 +1,23 @@
 /** A scripted HTTP server on loopback. */
 
+import { execFileSync } from "node:child_process";
 import { once } from "node:events";
-import { createServer, type IncomingHttpHeaders, type ServerResponse } from "node:http";
-import type { AddressInfo } from "node:net";
+import { createServer, type IncomingHttpHeaders, type RequestListener, type ServerResponse } from "node:http";
+import { createServer as createTlsServer } from "node:https";
+import type { AddressInfo, Socket } from "node:net";
 import { buffer } from "node:stream/consumers";
 import type { TestContext } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { gunzipSync } from "node:zlib";
 
 import { connect, type ConnectOptions, type Game } from "galoo";
+import { tlsFetch } from "galoo/node";
 
 export interface Received {
   method: string;
   url: string;
   headers: IncomingHttpHeaders;
+  socket: Socket;
   key: unknown;
   /** Decompressed, if necessary. */
   body: string;
@@ -29,22 +33,48 @@ export interface Mock {
 }
 
 /** Starts a server that gives the replies in order and then repeats the last one. */
-export async function mock(t: TestContext, ...replies: Reply[]): Promise<Mock> {
+export function mock(t: TestContext, ...replies: Reply[]): Promise<Mock> {
+  return serve(t, replies, undefined);
+}
+
+/** Starts such a server with TLS. Its clients trust it through `tlsFetch`. */
+export function mockTls(t: TestContext, ...replies: Reply[]): Promise<Mock> {
+  return serve(t, replies, certificate());
+}
+
+const certificates = new Map<string, string>();
+
+/** Returns the PEM text of a key and its self-signed certificate for a name. */
+export function certificate(name = "IP:127.0.0.1"): string {
+  const key = "-newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout -";
+  const flags = `req -x509 ${key} -subj /CN=mock -addext subjectAltName=${name}`.split(" ");
+  const pem = certificates.get(name) ?? execFileSync("openssl", flags, { encoding: "utf8", stdio: "pipe" });
+  certificates.set(name, pem);
+  return pem;
+}
+
+/** Starts such a server, with TLS if `pem` is a key and its certificate. */
+export async function serve(t: TestContext, replies: Reply[], pem: string | undefined): Promise<Mock> {
   const requests: Received[] = [];
-  const server = createServer((request, response) => {
+  const listener: RequestListener = (request, response) => {
+    const { socket } = request;
     void buffer(request).then((bytes) => {
       const { method = "", url = "", headers } = request;
       const body = (headers["content-encoding"] === "gzip" ? gunzipSync(bytes) : bytes).toString();
-      const received = { method, url, headers, key: headers["idempotency-key"], body };
+      const received = { method, url, headers, socket, key: headers["idempotency-key"], body };
       requests.push(received);
       replies[Math.min(requests.length, replies.length) - 1]?.(response, received);
     }, hang);
-  });
+  };
+  const tls = { key: pem, cert: pem, ca: pem, requestCert: true, rejectUnauthorized: false };
+  const server = pem ? createTlsServer(tls, listener) : createServer(listener);
   await once(server.listen(0, "127.0.0.1"), "listening");
   const stop = (): void => server.close().closeAllConnections();
   t.after(stop);
-  const address = `http://127.0.0.1:${(server.address() as AddressInfo).port}`;
-  return { address, requests, stop, game: (options) => connect(address, { game: "g", ...options }) };
+  const address = `${pem ? "https" : "http"}://127.0.0.1:${(server.address() as AddressInfo).port}`;
+  const game: Mock["game"] = (options) =>
+    connect(address, { game: "g", fetch: pem ? tlsFetch({ ca: pem }) : undefined, ...options });
+  return { address, requests, stop, game };
 }
 
 /** Responds with a value, or with JSON text. */

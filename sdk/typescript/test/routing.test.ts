@@ -1,6 +1,4 @@
 import assert from "node:assert/strict";
-import { Agent } from "node:https";
-import { createConnection, type TcpNetConnectOpts } from "node:net";
 import { test } from "node:test";
 
 import { type CommitOptions, connect, type Game, OutcomeUnknown, Rejected } from "galoo";
@@ -8,7 +6,8 @@ import { tlsFetch } from "galoo/node";
 
 import { parseRoute, RANGES_MAX, Router } from "../src/routing.js";
 import { tokenOf } from "../src/token.js";
-import { committed, drop, failure, hang, type Mock, mock, ok, type Reply, stored, until } from "./mock.js";
+import { certificate, committed, drop, failure, hang, type Mock, mock, mockTls, ok, type Reply } from "./mock.js";
+import { stored, until } from "./mock.js";
 
 // The token of the player "b" is in the lower half, and that of "a" in the upper half.
 const LOWER = "0000000000000000-7fffffffffffffff";
@@ -235,16 +234,12 @@ test("load balancers cause no extra requests", async (t) => {
   assert.equal(requests, 12);
 });
 
-test("tlsFetch passes the header on", async (t) => {
-  // The mock has no certificate, so the agent connects without TLS.
-  t.mock.method(Agent.prototype as Agent & { createConnection: typeof plain }, "createConnection", plain);
-  const nodes = [await mock(t, asNode(1)), await mock(t, asNode(2))];
-  const addresses = nodes.map(({ address }) => address.replace("http:", "https:"));
-  const game = connect(addresses, { game: "g", fetch: tlsFetch({}) });
-  for (let i = 0; i < 3; i++) await write(game);
-  assert.deepEqual(counts(...nodes), [1, 2]);
+test("tlsFetch passes the header on, also when it is wrapped", async (t) => {
+  const direct = tlsFetch({ ca: certificate() });
+  for (const fetch of [direct, direct.bind(undefined)]) {
+    const nodes = [await mockTls(t, asNode(1)), await mockTls(t, asNode(2))];
+    const game = connect(nodes.map(({ address }) => address), { game: "g", fetch });
+    for (let i = 0; i < 3; i++) await write(game);
+    assert.deepEqual(counts(...nodes), [1, 2]);
+  }
 });
-
-function plain({ port, host }: TcpNetConnectOpts): ReturnType<typeof createConnection> {
-  return createConnection(port, host);
-}
