@@ -1,0 +1,83 @@
+/**
+ * The stored state of a game client, and the changes that tabs make to it. This file does no I/O.
+ *
+ * A tab never writes its own copy of the state. It applies its changes to the stored manifest in one transaction, so
+ * tabs cannot overwrite each other. Changes are plain data, because a closing page leaves them to the next one.
+ */
+import { randomKey } from "../retry.js";
+const SEGMENT_BYTES_MAX = 64 << 10;
+const MERGES_MAX = 16;
+/** A tab's number is needed only until its last changes have been removed from `localStorage`. */
+const WRITERS_MAX = 32;
+export function newAnonymousId() {
+    return `device-${randomKey()}`;
+}
+export function newManifest() {
+    return { identity: { anonymousId: newAnonymousId() }, offsetMs: 0, merges: [], segments: [], applied: [] };
+}
+/** Returns the identity after a change. Only an opt-in ends an opt-out, of which the writer may not have known. */
+export function identityAfter(identity, change) {
+    if (identity.anonymousId === undefined)
+        return change.kind === "opt_in" ? { anonymousId: change.anonymousId } : {};
+    if (change.kind === "opt_out")
+        return {};
+    if (change.kind === "login")
+        return { anonymousId: change.anonymousId, playerId: change.playerId };
+    return change.kind === "logout" ? { anonymousId: change.anonymousId } : identity;
+}
+/** Applies the changes that have not been applied before. */
+export function applyChanges(manifest, chunks, { writer, first, changes }) {
+    const applied = manifest.applied.find(([name]) => name === writer)?.[1] ?? 0;
+    if (applied >= first + changes.length)
+        return;
+    const others = manifest.applied.filter(([name]) => name !== writer).slice(1 - WRITERS_MAX);
+    manifest.applied = [...others, [writer, first + changes.length]];
+    const added = new Map();
+    for (const change of changes.slice(Math.max(applied - first, 0))) {
+        manifest.identity = identityAfter(manifest.identity, change);
+        if (manifest.identity.anonymousId === undefined) {
+            for (const { id } of manifest.segments.splice(0))
+                chunks.delete(id);
+            manifest.merges = [];
+            added.clear();
+        }
+        else if (change.kind === "event") {
+            const segment = extendSegment(manifest, change);
+            added.set(segment, (added.get(segment) ?? "") + change.line);
+        }
+        else if (change.kind === "login") {
+            const { anonymousId, playerId } = change;
+            // As on the node, the first merge of an id wins.
+            if (manifest.merges.some((merge) => merge.anonymousId === anonymousId))
+                continue;
+            manifest.merges = [...manifest.merges, { anonymousId, playerId }].slice(-MERGES_MAX);
+        }
+        else if (change.kind === "offset") {
+            manifest.offsetMs = change.offsetMs;
+        }
+    }
+    for (const [segment, text] of added)
+        chunks.put(segment.id, segment.chunks++, text);
+}
+/** Counts an event in the newest segment or a new one, and returns that segment. */
+function extendSegment({ segments }, { playerId, bytes, timeMs }) {
+    let segment = segments.at(-1);
+    if (segment?.playerId !== playerId || segment.isSealed || segment.bytes + bytes > SEGMENT_BYTES_MAX) {
+        segment = { id: randomKey(), playerId, events: 0, bytes: 0, chunks: 0, newestMs: 0, isSealed: false };
+        segments.push(segment);
+    }
+    segment.events += 1;
+    segment.bytes += bytes;
+    segment.newestMs = Math.max(segment.newestMs, timeMs);
+    return segment;
+}
+/** Deletes the oldest segments until the others fit, and returns the number of deleted events. */
+export function evict(manifest, chunks, bytesMax) {
+    let bytes = manifest.segments.reduce((sum, segment) => sum + segment.bytes, 0);
+    let events = 0;
+    for (let oldest; bytes > bytesMax && (oldest = manifest.segments.shift()); bytes -= oldest.bytes) {
+        chunks.delete(oldest.id);
+        events += oldest.events;
+    }
+    return events;
+}

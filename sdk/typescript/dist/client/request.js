@@ -1,0 +1,63 @@
+/** One request of a game client, and the meaning of its response. */
+import { gzip } from "../compression.js";
+import { messageOf } from "./options.js";
+const COMPRESSED_BYTES_MIN = 1 << 10;
+const TIMEOUT_MS = 30_000;
+/** The codes with which Galoo refuses a request's content. A retry would get the same response. */
+const FINAL_CODES = ["invalid_argument", "too_large", "alias_refused"];
+/** Sends a request once. Aborting `controller` ends it. Never rejects. */
+export async function send(request, now, controller) {
+    const timer = setTimeout(() => controller.abort(new Error(`timed out after ${TIMEOUT_MS} ms`)), TIMEOUT_MS);
+    try {
+        const plain = new TextEncoder().encode(request.body);
+        const compressed = plain.length < COMPRESSED_BYTES_MIN ? undefined : await gzip(plain);
+        const headers = {
+            Authorization: `Bearer ${request.credential}`,
+            "Content-Type": request.events === undefined ? "application/json" : "application/x-ndjson",
+            // The clock is read last, because the node counts any delay after this as an error of the clock.
+            "Galoo-Sent-At-Ms": String(now()),
+            ...(compressed && { "Content-Encoding": "gzip" }),
+        };
+        const { signal } = controller;
+        const body = compressed ?? plain;
+        const response = await fetch(request.url, { method: "POST", headers, body, signal, redirect: "error" });
+        return outcomeOf(request.events, response.status, await response.text());
+    }
+    catch (error) {
+        return { kind: "failed", status: 0, reason: `no response: ${messageOf(error)}`, retryAfterMs: 0 };
+    }
+    finally {
+        clearTimeout(timer);
+    }
+}
+function outcomeOf(events, status, text) {
+    const body = parse(text);
+    let { error } = body;
+    if (status === 200 && events === undefined && typeof body.player_id === "string") {
+        return { kind: "final", rejected: 0, reason: undefined };
+    }
+    if (status === 200 && Array.isArray(body.results) && body.results.length === events) {
+        const failures = body.results.filter((result) => result?.status !== "ok");
+        // An unknown outcome is not `retryable` without an idempotency key, but the event ids make every retry safe.
+        const transient = failures.filter((result) => result?.error?.code !== "invalid_argument");
+        if (transient.length === 0) {
+            const reason = failures.length > 0 ? String(failures[0]?.error?.message) : undefined;
+            return { kind: "final", rejected: failures.length, reason };
+        }
+        error = transient[0]?.error;
+    }
+    else if (status !== 200 && FINAL_CODES.includes(error?.code)) {
+        return { kind: "final", rejected: events ?? 0, reason: String(error?.message) };
+    }
+    const message = typeof error?.message === "string" ? error.message : "the response is not from Galoo";
+    const retryAfterMs = typeof error?.retry_after_ms === "number" ? error.retry_after_ms : 0;
+    return { kind: "failed", status, reason: `HTTP ${status}: ${message}`, retryAfterMs };
+}
+function parse(text) {
+    try {
+        return JSON.parse(text) ?? {};
+    }
+    catch {
+        return {};
+    }
+}

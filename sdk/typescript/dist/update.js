@@ -1,0 +1,95 @@
+/** The optimistic read-decide-commit loop, which guards each player with the version of the whole row. */
+import { GalooError, positive, Rejected } from "./errors.js";
+import { checkOptions } from "./options.js";
+import { Player, read, SELECTION } from "./players.js";
+import { Backoff, sleep } from "./retry.js";
+import { commit, EXEMPTIONS, Writes } from "./transactions.js";
+import { limitsOf } from "./transport.js";
+/** A row's maximum number of cells, so that only its size ends a page. */
+const PAGE_CELLS = 100_000;
+/** Implements `Game.update`. */
+export async function update(transport, playerIds, decide, options) {
+    checkOptions(options, "attemptsMax", ...EXEMPTIONS, ...SELECTION);
+    const { attemptsMax: givenMax, source, sink, sources, sinks, ...readOptions } = options;
+    const attemptsMax = positive("attemptsMax", givenMax ?? 100);
+    const commitOptions = { ...limitsOf(options), source, sink, sources, sinks };
+    const backoff = new Backoff(10, 500);
+    let conflict;
+    for (let attempt = 0; attempt < attemptsMax; attempt++) {
+        if (attempt > 0)
+            await sleep(backoff.nextMs(), options.signal);
+        const reading = await readWithVersions(transport, playerIds, readOptions);
+        if (!reading)
+            continue;
+        const guards = new Writes();
+        for (const { playerId, version } of reading.players) {
+            if (version === undefined)
+                throw new GalooError("internal", `the read of player ${playerId} has no row version`);
+            guards.player(playerId).requireVersion(version);
+        }
+        const writes = new Writes();
+        const decision = await decide(reading.players, writes);
+        const changes = writes.wire.filter((write) => write.preconditions ?? write.mutations ?? write.events);
+        // Only the guards prove that players who were read one after another had these states at the same time.
+        if (changes.length === 0 && reading.isSnapshot)
+            return decision;
+        try {
+            // The guards come first, so that a stale read is retried even if it also breaks a precondition of the caller.
+            await commit(transport, [...guards.wire, ...changes], commitOptions);
+            return decision;
+        }
+        catch (error) {
+            if (!(error instanceof Rejected) || error.write === undefined)
+                throw error;
+            const change = changes[error.write - guards.wire.length];
+            if (change || error.code !== "precondition_failed") {
+                throw Object.assign(error, { write: change && writes.wire.indexOf(change) });
+            }
+            conflict = error;
+        }
+    }
+    const message = `the players changed in each of ${attemptsMax} attempts; use increments or raise attemptsMax`;
+    throw new GalooError("aborted", message, { retryable: true, cause: conflict });
+}
+/** Reads the selected cells and the row versions of players of any size. Returns undefined after a conflict. */
+async function readWithVersions(transport, playerIds, options) {
+    let tooLarge;
+    try {
+        // A read of the whole row has its version anyway, also on a server that does not know the option.
+        const withRowVersion = SELECTION.some((field) => options[field] !== undefined && options[field] !== false);
+        return { players: await read(transport, playerIds, { ...options, withRowVersion }), isSnapshot: true };
+    }
+    catch (error) {
+        // The error has no code of its own.
+        if (!(error instanceof GalooError) || !error.message.includes("the response limit is"))
+            throw error;
+        tooLarge = error;
+    }
+    const players = [];
+    for (const playerId of playerIds) {
+        const player = await readInPages(transport, playerId, options).catch((error) => {
+            // A server without pages refuses their fields, which would hide the cause.
+            throw error instanceof GalooError && error.code === "invalid_argument" ? tooLarge : error;
+        });
+        if (!player)
+            return undefined;
+        players.push(player);
+    }
+    return { players, isSnapshot: players.length === 1 };
+}
+/** Reads one page if the caller has set a limit, and otherwise all. Returns undefined if the row changes meanwhile. */
+async function readInPages(transport, playerId, options) {
+    const paged = { ...options, limit: options.limit ?? PAGE_CELLS, withRowVersion: true };
+    let [page] = await read(transport, [playerId], paged);
+    if (options.limit !== undefined)
+        return page;
+    const { version } = page;
+    let { cells } = page;
+    while (page.cursor !== undefined) {
+        [page] = await read(transport, [playerId], { ...paged, cursor: page.cursor });
+        if (page.version !== version)
+            return undefined;
+        cells = cells.concat(page.cells);
+    }
+    return new Player(playerId, cells, version, undefined);
+}
