@@ -201,7 +201,7 @@ impl Destination for WebhookSink {
         let id = format!("msg_{}-{}", self.unique_name, batch.number);
         match self.endpoint.send(&id, body("events", batch.created_ms, &data)).await {
             Attempt::Delivered => Ok(Vec::new()),
-            Attempt::Retry { error, after } => Err(Retry { message: error, after: Some(after) }),
+            Attempt::Retry { error, after } => Err(Retry { after: Some(after), ..Retry::new(error) }),
             Attempt::GiveUp { reason } => Ok(events.iter().map(|event| Rejected::new(&reason, event)).collect()),
         }
     }

@@ -1,9 +1,12 @@
 //! Sends a signed message to a webhook, and decides what follows a failure.
 //!
 //! As Standard Webhooks describes, every response other than 2xx is retried for days, and 410 disables the endpoint.
+//! A *refusal* says that the message itself is wrong. It is retried only briefly, because later messages wait for it. If
+//! the next message is refused too, the receiver is at fault, and the full attempts apply until it accepts one.
 //!
 //! A request goes only to the URL that the allow list matched: redirects are not followed and proxy variables are
-//! ignored. Errors contain no URL, header or body, because any of them may hold a secret.
+//! ignored. Errors contain no URL or header, because either may hold a secret. Of a response's body they show only the
+//! start of a refusal, without the webhook's secrets.
 
 use std::{error::Error, time::Duration};
 
@@ -13,7 +16,7 @@ use reqwest::{Client, StatusCode, header, redirect};
 use url::Url;
 
 use super::{
-    allow,
+    HIDDEN, allow,
     custom_body::{CustomBody, Sender},
     headers, listed_url,
     signature::SigningKey,
@@ -26,12 +29,25 @@ const EARLY_ATTEMPTS: u32 = 30;
 const LATE_DELAY_FACTOR: u32 = 10;
 /// These attempts span about three days.
 const ATTEMPTS_DEFAULT: u32 = 525;
+/// The statuses that refuse a message.
+const REFUSALS: [StatusCode; 4] = [
+    StatusCode::BAD_REQUEST,
+    StatusCode::PAYLOAD_TOO_LARGE,
+    StatusCode::UNSUPPORTED_MEDIA_TYPE,
+    StatusCode::UNPROCESSABLE_ENTITY,
+];
+/// The default attempts end after this many consecutive refusals, which span about 25 seconds.
+const REFUSALS_MAX: u32 = 8;
+/// The most characters of a refusal's body that an error shows.
+const REASON_CHARS_MAX: usize = 200;
+/// A shorter word of the URL or of a header, such as `v1`, is not a secret.
+const SECRET_BYTES_MIN: usize = 6;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The time limit of a whole attempt, including the response.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 /// The longest `Retry-After` that takes effect.
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(600);
-/// A response's body is read only so that the connection can be reused. A longer one closes it.
+/// A response's body is read to its end so that the connection can be reused. A longer one closes it.
 const RESPONSE_BYTES_MAX: usize = 64 << 10;
 const RESPONSE_BODY_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -61,6 +77,14 @@ pub(crate) struct Endpoint {
     custom_body: Option<CustomBody>,
     allow_list: Vec<String>,
     attempts_max: u32,
+    /// The consecutive refusals after which a message is given up.
+    refusals_max: u32,
+    /// The consecutive refusals of the latest message.
+    refusals: u32,
+    /// Whether a message was given up for its refusals, and none has been delivered since.
+    refuses_all: bool,
+    /// The words that a receiver must not echo into an error, longest first.
+    secrets: Vec<String>,
     /// The id of the latest message, and how often this endpoint has tried to send it.
     latest: (String, u32),
     is_gone: bool,
@@ -81,6 +105,10 @@ impl Endpoint {
             .build()
             .map_err(|error| format!("failed to create the webhook's HTTP client: {}", cause(error)))?;
         Ok(Self {
+            refusals_max: if webhook.attempts_max == 0 { REFUSALS_MAX } else { webhook.attempts_max },
+            refusals: 0,
+            refuses_all: false,
+            secrets: secrets(&url, webhook),
             client,
             url,
             listed_url: listed_url(webhook),
@@ -99,6 +127,7 @@ impl Endpoint {
     pub(crate) async fn send(&mut self, id: &str, body: String) -> Attempt {
         if self.latest.0 != id {
             self.latest = (id.to_owned(), 0);
+            self.refusals = 0;
         }
         self.latest.1 = self.latest.1.saturating_add(1);
         let attempts = self.latest.1;
@@ -114,9 +143,18 @@ impl Endpoint {
             // Another attempt would fail in the same way.
             Some(Err(reason)) => return Attempt::GiveUp { reason },
         };
-        let (error, retry_after) = match self.post(id, body).await {
-            Ok((status, _)) if status.is_success() => return Attempt::Delivered,
-            Ok((status, retry_after)) => {
+        let response = self.post(id, body).await;
+        let is_refused = response.as_ref().is_ok_and(|(status, ..)| REFUSALS.contains(status));
+        self.refusals = if is_refused { self.refusals + 1 } else { 0 };
+        let (error, retry_after) = match response {
+            Ok((status, ..)) if status.is_success() => {
+                self.refuses_all = false;
+                return Attempt::Delivered;
+            }
+            Ok((status, retry_after, body)) if is_refused => {
+                (format!("the webhook responded with {status}{}", self.reason(&body)), retry_after)
+            }
+            Ok((status, retry_after, _)) => {
                 self.is_gone = status == StatusCode::GONE;
                 let note = if status.is_redirection() { ", and redirects are not followed" } else { "" };
                 (format!("the webhook responded with {status}{note}"), retry_after)
@@ -128,7 +166,9 @@ impl Endpoint {
             // The caller pauses the pipe instead of making the next attempt, and the message waits for its resumption.
             return Attempt::Retry { error, after: Duration::ZERO };
         }
-        if attempts >= self.attempts_max {
+        let is_wrong = self.refusals >= self.refusals_max && !self.refuses_all;
+        self.refuses_all |= is_wrong;
+        if is_wrong || attempts >= self.attempts_max {
             return Attempt::GiveUp { reason: format!("{error} (attempt {attempts})") };
         }
         Attempt::Retry { error, after: backoff.max(retry_after.unwrap_or_default()) }
@@ -152,8 +192,18 @@ impl Endpoint {
         self.is_gone = false;
     }
 
-    /// Returns the response's status and `Retry-After`.
-    async fn post(&self, id: &str, body: String) -> reqwest::Result<(StatusCode, Option<Duration>)> {
+    /// Returns the start of a refusal's body as one line after a colon, or nothing if it is empty.
+    fn reason(&self, body: &[u8]) -> String {
+        let text = String::from_utf8_lossy(body).into_owned();
+        let text = self.secrets.iter().fold(text, |text, secret| text.replace(secret, HIDDEN));
+        let words =
+            text.split(|letter: char| letter.is_whitespace() || letter.is_control()).filter(|word| !word.is_empty());
+        let reason: String = words.flat_map(|word| " ".chars().chain(word.chars())).take(REASON_CHARS_MAX).collect();
+        if reason.is_empty() { reason } else { format!(":{reason}") }
+    }
+
+    /// Returns the response's status, `Retry-After` and body.
+    async fn post(&self, id: &str, body: String) -> reqwest::Result<(StatusCode, Option<Duration>, Vec<u8>)> {
         let unix_seconds = galoo_node::unix_ms() / 1_000;
         let content_type = self.custom_body.as_ref().map_or("application/json", CustomBody::content_type);
         let request = self
@@ -168,17 +218,33 @@ impl Endpoint {
         let status = response.status();
         let retry_after = response.headers().get(header::RETRY_AFTER).and_then(|value| value.to_str().ok());
         let retry_after = retry_after.and_then(|text| parse_retry_after(text, galoo_node::unix_ms()));
+        let mut body = Vec::new();
         let drain = async {
-            let mut bytes = 0;
-            while bytes <= RESPONSE_BYTES_MAX
+            while body.len() <= RESPONSE_BYTES_MAX
                 && let Ok(Some(chunk)) = response.chunk().await
             {
-                bytes += chunk.len();
+                body.extend_from_slice(&chunk);
             }
         };
         let _ = tokio::time::timeout(RESPONSE_BODY_TIMEOUT, drain).await;
-        Ok((status, retry_after))
+        Ok((status, retry_after, body))
     }
+}
+
+/// Returns the words of a webhook's settings that may be secrets, longest first. A template may hold a token too.
+fn secrets(url: &Url, webhook: &Webhook) -> Vec<String> {
+    let texts = [url.path(), url.query().unwrap_or_default(), &webhook.secret, &webhook.headers];
+    let words = texts
+        .into_iter()
+        .flat_map(|text| text.split(|letter: char| letter.is_whitespace() || "/&=:;,".contains(letter)));
+    let is_token = |word: &&str| word.len() >= 3 * SECRET_BYTES_MIN;
+    let in_templates = [&webhook.body, &webhook.resolved_body].into_iter().flat_map(|template| {
+        template.split(|letter: char| !letter.is_ascii_alphanumeric() && !"-_".contains(letter)).filter(is_token)
+    });
+    let mut secrets: Vec<String> =
+        words.chain(in_templates).filter(|word| word.len() >= SECRET_BYTES_MIN).map(str::to_owned).collect();
+    secrets.sort_by_key(|secret| std::cmp::Reverse(secret.len()));
+    secrets
 }
 
 /// Parses a number of seconds or an HTTP date.
@@ -226,7 +292,7 @@ mod tests {
                 counter.fetch_add(1, Ordering::SeqCst);
                 let mut request = Vec::new();
                 while !request.ends_with(b"{}") && stream.read_buf(&mut request).await.unwrap() > 0 {}
-                let response = format!("HTTP/1.1 {head}\r\nconnection: close\r\n\r\nhidden");
+                let response = format!("HTTP/1.1 {head}\r\nconnection: close\r\n\r\nno text\nin hidden");
                 stream.write_all(response.as_bytes()).await.unwrap();
                 while is_endless && stream.write_all(&[0; 4096]).await.is_ok() {}
             }
@@ -266,6 +332,16 @@ mod tests {
         }
         let (url, _) = serve("no HTTP".to_owned(), false).await;
         assert_eq!(results(endpoint(std::slice::from_ref(&url), &url, 2), "aa").await, "rg");
+    }
+
+    #[tokio::test]
+    async fn a_refused_message_is_given_up_soon_and_its_error_has_the_reason() {
+        let (url, _) = serve("400 No".to_owned(), false).await;
+        let allowed = std::slice::from_ref(&url);
+        assert_eq!(results(endpoint(allowed, &url, 0), "aaaaaaaabbbbbbbbb").await, "rrrrrrrgrrrrrrrrr");
+        assert_eq!(results(endpoint(allowed, &url, 9), "aaaaaaaaa").await, "rrrrrrrrg", "explicit attempts hold");
+        let error = endpoint(allowed, &url, 0).send_once("a", "{}".to_owned()).await.unwrap_err();
+        assert_eq!(error, "the webhook responded with 400 Bad Request: no text in ***");
     }
 
     #[tokio::test]
