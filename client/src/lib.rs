@@ -416,10 +416,16 @@ impl Client {
             .await
     }
 
-    /// Returns the reasons why the connected node should not receive traffic, or none if it is ready.
+    /// Returns the connected node's problems. It should not receive traffic unless all of them are advisory.
     pub async fn readiness(&self) -> Result<Vec<admin::ReadinessProblem>> {
         let request = admin::ReadinessRequest {};
         Ok(self.admin(&request, |mut admin, request| async move { admin.readiness(request).await }).await?.problems)
+    }
+
+    /// Makes the connected node ready although it has not caught up since its start. Returns what it was waiting for.
+    pub async fn skip_catch_up(&self) -> Result<String> {
+        let request = admin::SkipCatchUpRequest {};
+        Ok(self.admin(&request, |mut admin, request| async move { admin.skip_catch_up(request).await }).await?.skipped)
     }
 
     /// Returns the checksum of each shard of a game.

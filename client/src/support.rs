@@ -31,6 +31,12 @@ impl Client {
         self.admin(&request, |mut admin, request| async move { admin.set_game_replicas(request).await }).await
     }
 
+    /// Protects a game, names the zone of its leaders, or sets a retention that starts a day later.
+    pub async fn configure_game(&self, request: admin::ConfigureGameRequest) -> Result<admin::Game> {
+        let set = self.admin(&request, |mut admin, request| async move { admin.configure_game(request).await });
+        set.await?.game.ok_or(Error::Malformed("ConfigureGame returned no game"))
+    }
+
     /// Sets how long a game's past player state stays readable, in milliseconds. 0 selects the nodes' setting.
     pub async fn set_history_retention(&self, game: &str, history_retention_ms: u64) -> Result<admin::Game> {
         let request = admin::SetHistoryRetentionRequest { game: game.to_owned(), history_retention_ms };

@@ -18,7 +18,10 @@ use crate::{
     replica::{Replica, ReplicaEffects, WakeReason},
 };
 pub use crate::{
-    replica::{HOLD_MS_MAX, HoldRefused, HoldRequest, LogTruncated, Mark, Progress, Rejection, Role},
+    replica::{
+        Behind, DISTANT_HOLD_MS_MAX, HOLD_MS_MAX, HoldRefused, HoldRequest, LogTruncated, Mark, Progress, Rejection,
+        Role,
+    },
     snapshot::{Limits, OfferRejected, SnapshotFetch, SnapshotOffer},
 };
 

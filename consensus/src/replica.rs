@@ -27,8 +27,8 @@ use self::{
     holds::Holds,
 };
 pub use self::{
-    holds::{HOLD_MS_MAX, HoldRefused, HoldRequest, Mark},
-    progress::Progress,
+    holds::{DISTANT_HOLD_MS_MAX, HOLD_MS_MAX, HoldRefused, HoldRequest, Mark},
+    progress::{Behind, Progress},
 };
 use crate::{
     Committed, Error, GroupId, Result, Ticket,

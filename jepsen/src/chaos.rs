@@ -3,6 +3,7 @@
 //! The workloads are in `galoo-chaos-workloads` and their checkers in `galoo-checkers`. This module adds the cluster,
 //! the faults, the checks that apply to every workload ([`health`]), and the reports. See `docs/contributing/chaos.md`.
 
+mod availability;
 mod config;
 mod fault;
 mod health;
@@ -25,6 +26,7 @@ use anyhow::{Context, Result, bail, ensure};
 use galoo_chaos_workloads::{Endpoint, Recorder, Target, Workload};
 use galoo_checkers::{Anomaly, history::Operation};
 use galoo_client::Client;
+use galoo_proto::admin::ConfigureGameRequest;
 use tokio::{
     signal::unix::{SignalKind, signal},
     task::JoinSet,
@@ -32,13 +34,14 @@ use tokio::{
 };
 use walkdir::WalkDir;
 
-pub use self::{fault::Fault, options::Options, report::Summary, suite::Suite};
 use self::{
+    availability::Availability,
     health::eventually,
     nemesis::{Nemesis, Round},
     nodes::Nodes,
     probes::Probes,
 };
+pub use self::{fault::Fault, options::Options, report::Summary, suite::Suite};
 
 /// The number of shards of the run's game.
 const SHARDS: u32 = 4;
@@ -140,6 +143,9 @@ impl<'a> Run<'a> {
         // 0 selects the cluster's default.
         let replicas = if options.nodes == 5 { 5 } else { 0 };
         target.client(0).await?.create_game(&target.game, SHARDS, replicas).await.context("cannot create the game")?;
+        if let Some(nodes) = nodes.as_ref().filter(|_| options.zone_latency_ms > 0) {
+            prefer_first_zone(nodes, &target.game).await?;
+        }
         let (workload, target) = ((options.workload.create)().into(), Arc::new(target));
         let (rounds, anomalies) = Default::default();
         Ok(Self { options, workload, target, nodes, recorder: Recorder::start(), rounds, anomalies })
@@ -163,7 +169,10 @@ impl<'a> Run<'a> {
         let mut recovered = Ok(());
         if let Some(nodes) = nodes {
             let probes = Probes::start(target, recorder);
-            recovered = Nemesis { options, nodes, target, recorder, probes: &probes }.run(rounds).await;
+            let availability = Availability::default();
+            let nemesis = Nemesis { options, nodes, target, recorder, probes: &probes, availability: &availability };
+            recovered = nemesis.run(rounds).await;
+            anomalies.extend(availability.into_anomalies());
         } else {
             sleep(options.shared.time).await;
         }
@@ -204,6 +213,23 @@ impl<'a> Run<'a> {
         let cold = (self.options.cold && !has_segments).then(|| "no segment moved to cold storage".to_owned());
         operations.chain(faults.map(|fault| format!("the fault {fault} never took effect"))).chain(cold)
     }
+}
+
+/// Makes the first zone the leaders' zone, and waits until they are there.
+async fn prefer_first_zone(nodes: &Nodes, game: &str) -> Result<()> {
+    let zone = "zone0";
+    let moved = async || {
+        // The request is refused until the nodes have registered their zones.
+        let request = ConfigureGameRequest { game: game.into(), leader_zone: Some(zone.into()), ..Default::default() };
+        nodes.client(0).await?.configure_game(request).await?;
+        let status = nodes.status(0).await?;
+        for shard in status.shards.iter().filter(|shard| shard.game == game) {
+            let is_inside = status.nodes.iter().any(|node| node.id == shard.leader && node.zone == zone);
+            ensure!(is_inside, "s{} is led by n{}", shard.shard, shard.leader);
+        }
+        Ok(())
+    };
+    eventually("the leaders to move to their zone", nodes.recovery, moved).await
 }
 
 /// Replaces a wildcard in a node's Postgres address with the host of its gRPC address.

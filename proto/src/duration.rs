@@ -9,6 +9,8 @@ const UNITS: [(&str, u64); 5] = [("ms", 1), ("s", 1_000), ("m", 60_000), ("h", 3
 pub fn duration_ms(text: &str) -> Result<u64, String> {
     let digits = text.bytes().take_while(u8::is_ascii_digit).count();
     let (count, unit) = text.split_at(digits);
+    // Unlike `m`, `min` cannot be mistaken for months.
+    let unit = if unit == "min" { "m" } else { unit };
     let unit_ms = UNITS.iter().find(|(name, _)| *name == unit).map(|(_, unit_ms)| *unit_ms);
     let ms = count.parse::<u64>().ok().zip(unit_ms).and_then(|(count, unit_ms)| count.checked_mul(unit_ms));
     let expected = "expected an integer with the unit ms, s, m, h or d, from 1ms to 36500d";
@@ -43,6 +45,7 @@ mod tests {
         }
         assert_eq!((duration_text(0), duration_text(60_000)), ("never".to_owned(), "1m".to_owned()));
         assert_eq!((duration_or_never_ms("never"), duration_or_never_ms("1m")), (Ok(0), Ok(60_000)));
+        assert_eq!(duration_ms("15min"), Ok(900_000));
         for text in ["", "5", "d", "0s", "-5s", "1.5h", "36501d", "5 s", "99999999999999999999d", "213503982335d"] {
             assert!(duration_ms(text).is_err(), "{text}");
         }

@@ -165,6 +165,9 @@ impl From<meta::GameRecord> for admin::Game {
             events_retention_ms,
             event_id_window_ms,
             history_retention_ms: record.history_retention_ms,
+            protected: record.protected,
+            leader_zone: record.leader_zone,
+            retention_starts_ms: record.retention_starts_ms,
         }
     }
 }

@@ -218,3 +218,6 @@ pub const UNDOABLE_BATCHES_MAX: u64 = 262_144;
 
 /// A full batch and its encoding overhead must fit in one gRPC message.
 const _: () = assert!(BATCH_BYTES_MAX + BATCH_EVENTS_MAX * 32 < GRPC_MESSAGE_BYTES_MAX);
+
+/// How long a retention that may be a mistake waits before any event expires: one day.
+pub const RETENTION_DELAY_MS: u64 = 86_400_000;

@@ -14,6 +14,12 @@ impl GameRecord {
         self.restored.as_ref().map(|restored| restored.event_id_prefix).filter(|id| *id != 0).unwrap_or(self.id)
     }
 
+    /// Returns the id of the created game from which this one descends through any number of restores, or its own id.
+    /// Returns 0 if a release that did not record it has restored the game.
+    pub fn root_game(&self) -> u64 {
+        self.restored.as_ref().map_or(self.id, |restored| restored.root_game)
+    }
+
     /// Returns whether two games, each in its cluster, are the same, or one was restored from the other, or both from a
     /// third.
     pub fn shares_origin(&self, cluster_id: &str, other: &Self, other_cluster_id: &str) -> bool {

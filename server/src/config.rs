@@ -42,6 +42,10 @@ pub struct Config {
     pub kafka: Option<Kafka>,
     /// The Redis listener, if it is enabled.
     pub redis: Option<Redis>,
+    /// How long the node keeps serving after a signal to stop, while it reports that it is not ready.
+    pub shutdown_delay: Duration,
+    /// A request that takes at least this long is logged. Zero disables the log.
+    pub slow_request: Duration,
 }
 
 /// The TOML configuration file. Every key is optional, and unknown keys are rejected.
@@ -59,6 +63,7 @@ pub struct File {
     certs_dir: Option<PathBuf>,
     encryption_key_file: Option<PathBuf>,
     grpc: Option<SocketAddr>,
+    grpc_advertise: Option<String>,
     pg: Option<SocketAddr>,
     http: Option<SocketAddr>,
     http_allow_origin: Option<String>,
@@ -69,6 +74,8 @@ pub struct File {
     /// The total memory budget, shared by the memtables, caches, queries and buffers.
     memory_bytes: Option<u64>,
     buffer_bytes: Option<u64>,
+    shutdown_delay_ms: Option<u64>,
+    slow_request_ms: Option<u64>,
     cluster: ClusterFile,
     storage: StorageFile,
     query: QueryFile,
@@ -128,6 +135,7 @@ struct StorageFile {
     background_bytes_per_second: Option<u64>,
     scrub_bytes_per_second: Option<u64>,
     disk_reserve_bytes: Option<u64>,
+    hang_ms_max: Option<u64>,
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -209,6 +217,10 @@ pub struct Overrides {
     pub data_dir: Option<PathBuf>,
     /// `--grpc`.
     pub grpc: Option<SocketAddr>,
+    /// `--grpc-advertise`.
+    pub grpc_advertise: Option<String>,
+    /// `--shutdown-delay`, in milliseconds.
+    pub shutdown_delay_ms: Option<u64>,
     /// `--pg`.
     pub pg: Option<SocketAddr>,
     /// `--http`.
@@ -381,6 +393,16 @@ fn join(addrs: Vec<String>) -> Result<Vec<String>, ConfigError> {
     Ok(addrs)
 }
 
+/// Validates the address that a node gives to other nodes and to clients.
+fn advertised(addr: String) -> Result<String, ConfigError> {
+    let is_wildcard = addr.parse::<SocketAddr>().is_ok_and(|addr| addr.ip().is_unspecified());
+    if is_wildcard || !addr.bytes().all(|byte| byte.is_ascii_graphic()) || join(vec![addr.clone()]).is_err() {
+        let reason = "expected HOST:PORT, at which the other nodes reach this one".to_owned();
+        return Err(ConfigError::Value { field: "grpc_advertise", value: addr, reason });
+    }
+    Ok(addr)
+}
+
 /// Maximum length of a failure zone's name.
 const ZONE_BYTES_MAX: usize = 64;
 
@@ -432,7 +454,16 @@ impl Config {
                 }
             }
         }
+        let delay_ms = given.shutdown_delay_ms.or(file.shutdown_delay_ms);
         Ok(Self {
+            shutdown_delay: Duration::from_millis(within("shutdown_delay_ms", delay_ms, 0, 0, SHUTDOWN_DELAY_MS_MAX)?),
+            slow_request: Duration::from_millis(within(
+                "slow_request_ms",
+                file.slow_request_ms,
+                SLOW_REQUEST_MS,
+                0,
+                VALUE_MAX,
+            )?),
             http_allow_origin: file.http_allow_origin.as_deref().map(origin).transpose()?,
             queries: queries(&file.query, &node.data_dir, node.memory.queries, given.insecure)?,
             iceberg: Iceberg::new(&file.iceberg)?,
@@ -461,6 +492,10 @@ fn keyring(path: Option<&PathBuf>) -> Result<Keyring, ConfigError> {
     })
 }
 
+/// The default of `slow_request_ms`.
+const SLOW_REQUEST_MS: u64 = 1_000;
+/// The longest time for which a node keeps serving after a signal to stop.
+const SHUTDOWN_DELAY_MS_MAX: u64 = 600_000;
 /// The largest size, count or duration in milliseconds of a key that has no tighter limit.
 const VALUE_MAX: u64 = 1 << 40;
 
@@ -478,6 +513,7 @@ fn node(file: &File, given: &Overrides, default: galoo_node::Config) -> Result<g
         data_dir: default.data_dir,
         security: security(file, given)?,
         grpc: given.grpc.or(file.grpc).unwrap_or(default.grpc),
+        grpc_advertised: given.grpc_advertise.clone().or(file.grpc_advertise.clone()).map(advertised).transpose()?,
         pg: given.pg.or(file.pg).unwrap_or(default.pg),
         http: given.http.or(file.http).unwrap_or(default.http),
         ingest: given.ingest.or(file.ingest),
@@ -554,6 +590,7 @@ fn node(file: &File, given: &Overrides, default: galoo_node::Config) -> Result<g
             0,
             1 << 60,
         )?,
+        disk_hang_max: millis("storage.hang_ms_max", storage.hang_ms_max, default.disk_hang_max, 10_000)?,
         log_bytes: within("storage.log_bytes", storage.log_bytes, default.log_bytes, MIB, VALUE_MAX)?,
         encryption: Arc::new(keyring(given.encryption_key_file.as_ref().or(file.encryption_key_file.as_ref()))?),
         cold: file.cold.as_ref().map(cold::ColdFile::config).transpose()?,

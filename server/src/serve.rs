@@ -12,6 +12,7 @@ use galoo_node::{
     access::Security,
     lifecycle::{BootstrapError, DuplicateNode, data_dir::DataDirError, rejoin},
 };
+use galoo_proto::duration::duration_ms;
 use tokio::signal::unix::{SignalKind, signal};
 use tracing::{info, warn};
 use tracing_subscriber::filter::LevelFilter;
@@ -30,6 +31,10 @@ pub(super) struct ServerArgs {
     /// Listen address of the gRPC API; port 0 picks a free port [default: 127.0.0.1:7400]
     #[arg(long, env = "GALOO_GRPC")]
     grpc: Option<SocketAddr>,
+    /// Address at which other nodes and clients reach the gRPC API; give a name that outlasts the node's IP address
+    /// [default: the node's entry in --join, or its IP address]
+    #[arg(long, env = "GALOO_GRPC_ADVERTISE", value_name = "HOST:PORT")]
+    grpc_advertise: Option<String>,
     /// Listen address of the Postgres protocol [default: 127.0.0.1:5433]
     #[arg(long, env = "GALOO_PG")]
     pg: Option<SocketAddr>,
@@ -62,6 +67,10 @@ pub(super) struct ServerArgs {
     /// not needed once the node belongs to a cluster
     #[arg(long, env = "GALOO_JOIN", value_delimiter = ',', value_name = "A1,A2,A3")]
     join: Option<Vec<String>>,
+    /// After SIGTERM, keep serving for this long while /readyz responds with 503, so that load balancers move away
+    /// first: 500ms, 10s [default: none]
+    #[arg(long, env = "GALOO_SHUTDOWN_DELAY", value_name = "TIME", value_parser = duration_ms)]
+    shutdown_delay: Option<u64>,
     /// Configuration file (TOML); flags and environment variables override it
     #[arg(long, env = "GALOO_CONFIG")]
     config: Option<PathBuf>,
@@ -108,6 +117,8 @@ fn config(args: &ServerArgs) -> Result<Config, ConfigError> {
     let given = Overrides {
         data_dir: args.data_dir.clone(),
         grpc: args.grpc,
+        grpc_advertise: args.grpc_advertise.clone(),
+        shutdown_delay_ms: args.shutdown_delay,
         pg: args.pg,
         http: args.http,
         ingest: args.ingest,
@@ -191,6 +202,14 @@ async fn serve(config: Config, args: &ServerArgs, threads: &Threads) -> anyhow::
     };
     if let Ok(signal) = result {
         info!(signal, "stopping");
+    }
+    // SIGINT comes from a terminal, and a second signal from an operator who does not want to wait.
+    if matches!(result, Ok("SIGTERM")) {
+        tokio::select! {
+            () = server.drain() => {}
+            _ = interrupt.recv() => {}
+            _ = terminate.recv() => {}
+        }
     }
     server.stop().await?;
     info!("stopped");

@@ -153,6 +153,7 @@ impl Server {
         let postgres = bind("the Postgres protocol", &mut config.node.pg).await?;
         let http = listener(bind("HTTP", &mut config.node.http).await?, Protocol::Http, limits.http);
         let metrics = telemetry::start_metrics()?;
+        galoo_node::trace::log_requests_from(config.slow_request);
         let stop = watch::Sender::new(false);
         let node_handle = Arc::new(NodeHandle::open(config.node.clone(), stop.subscribe())?);
         let (query_gate, mut listeners) = (QueryGate::default(), JoinSet::new());
@@ -283,9 +284,17 @@ impl Server {
         }
     }
 
+    /// Reports that the node is stopping and hands over its leaderships, but keeps serving for the shutdown delay.
+    pub async fn drain(&self) {
+        let Some(node) = self.node_handle.node().ok().filter(|_| !self.config.shutdown_delay.is_zero()) else { return };
+        node.local().announce_stop();
+        tokio::join!(node.placement().hand_over(), tokio::time::sleep(self.config.shutdown_delay));
+    }
+
     /// Hands over the node's leaderships. Then stops the listeners, the background tasks and the node, in that order.
     pub async fn stop(mut self) -> anyhow::Result<()> {
         if let Ok(node) = self.node_handle.starting_node() {
+            node.local().announce_stop();
             node.placement().hand_over().await;
         }
         self.stop.send_replace(true);

@@ -15,8 +15,10 @@ use raft::eraftpb::{Message, MessageType};
 use super::{Rejection, Replica};
 use crate::{BootTime, Ticket};
 
-/// The longest hold.
+/// The longest hold, unless a single reader needs more for its round trips.
 pub const HOLD_MS_MAX: u64 = 250;
+/// The longest hold that such a reader gets.
+pub const DISTANT_HOLD_MS_MAX: u64 = 2_500;
 /// Each hold uses up this multiple of its duration from the group's schedule, so that the group is held for at most a
 /// fifth of the time.
 const SCHEDULE_FACTOR: u64 = 5;
@@ -41,7 +43,7 @@ pub struct Mark {
 pub struct HoldRequest {
     /// The id of the reader's attempt.
     pub reader: u64,
-    /// The time after which the hold expires, up to [`HOLD_MS_MAX`].
+    /// The time after which the hold expires, up to [`DISTANT_HOLD_MS_MAX`].
     pub duration_ms: u64,
     /// The time since the read began.
     pub waited_ms: u64,
@@ -127,8 +129,9 @@ impl Replica {
         // An earlier mark also serves a later reader, because nothing after it has become visible since. A succession
         // of readers must not prolong the hold without end.
         let hold = self.holds.current.get_or_insert(Hold { mark: end, readers: Vec::new(), since: now, until: now });
-        let limit_ms = hold.since.0 + request.duration_ms.saturating_mul(2).min(HOLD_MS_MAX);
-        hold.until = hold.until.max(BootTime(now.0.saturating_add(request.duration_ms).min(limit_ms)));
+        let duration_ms = request.duration_ms.min(DISTANT_HOLD_MS_MAX);
+        let limit_ms = hold.since.0 + (2 * duration_ms).min(HOLD_MS_MAX).max(duration_ms);
+        hold.until = hold.until.max(BootTime((now.0 + duration_ms).min(limit_ms)));
         if !hold.readers.contains(&request.reader) {
             hold.readers.push(request.reader);
         }

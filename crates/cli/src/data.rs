@@ -258,6 +258,8 @@ pub struct PutArgs {
     /// Delete the cell, the whole family (FAMILY alone), or all of the player's cells (no cell argument)
     #[arg(long)]
     delete: bool,
+    #[command(flatten)]
+    loss: crate::loss::LossArgs,
     /// Apply only if the cell does not exist
     #[arg(long)]
     if_absent: bool,
@@ -407,6 +409,16 @@ pub(super) async fn put(args: PutArgs) -> Result<(), Failure> {
     let mutations = vec![mutation(&args, kind, family.clone(), qualifier.clone())?];
     let game = args.game.into_name();
     let player_id = args.player;
+    // An unset shell variable in place of the cell would otherwise delete the row unnoticed.
+    if matches!(mutations[0].change, Some(Change::DeleteRow(_))) {
+        let request = GetRequest { game: game.clone(), player_id: player_id.clone(), ..Default::default() };
+        let count = client.get(request).await.ok().map(|cells| cells.len());
+        if count != Some(0) {
+            let count = count.map(|count| format!(" {count}")).unwrap_or_default();
+            let lost = format!("no cell was named, so this deletes all{count} cells of player {player_id}");
+            args.loss.announce(&lost, true).await;
+        }
+    }
     let events = event.into_iter().collect();
     let (values, version, duplicate) = if args.key.is_given() || args.sums.is_given() || client.supports_keys().await? {
         let writes = vec![PlayerWrite { player_id, preconditions, mutations, events }];

@@ -1,9 +1,9 @@
-//! `galoo family`: declares, tracks, lists and drops the column families of player state.
+//! `galoo family`: declares, alters, tracks, lists and drops the column families of player state.
 
-use clap::{Subcommand, ValueEnum};
+use clap::{ArgGroup, Subcommand, ValueEnum};
 use galoo_proto::{
     changes::RETENTION_MS_DEFAULT,
-    duration::{duration_ms, duration_text},
+    duration::{duration_ms, duration_or_never_ms, duration_text},
     limits::CELL_VERSIONS_MAX,
     value::{FamilyDefinition, ValueKind},
 };
@@ -12,6 +12,7 @@ use serde_json::json;
 use super::{
     Connection, Failure,
     game_name::{Destructive, GameFlag},
+    loss::LossArgs,
     output,
 };
 
@@ -33,6 +34,31 @@ pub enum FamilyCommand {
         kind: Kind,
         /// Track the family's changes and retain them for this long; without it, tracking stops
         #[arg(long, value_name = "TIME", value_parser = duration_ms)]
+        track: Option<u64>,
+        #[command(flatten)]
+        loss: LossArgs,
+        #[command(flatten)]
+        game: GameFlag,
+        #[command(flatten)]
+        connection: Connection,
+    },
+    /// Change the given options of a declared family, and keep the others; applies to later writes
+    #[command(after_help = "Example: galoo family alter --game rpg inventory --ttl 30d")]
+    #[command(group = ArgGroup::new("options").required(true).multiple(true))]
+    Alter {
+        /// Family name
+        name: String,
+        /// Number of versions to keep per cell
+        #[arg(long, group = "options", value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..=i64::from(CELL_VERSIONS_MAX)))]
+        versions: Option<u32>,
+        /// Time to live of written values: 500ms, 90s, 15m, 12h, 30d or never
+        #[arg(long, group = "options", value_name = "TIME", value_parser = duration_or_never_ms)]
+        ttl: Option<u64>,
+        /// Kind of the values, which `galoo put` uses to parse its input
+        #[arg(long, group = "options")]
+        kind: Option<Kind>,
+        /// Track the family's changes and retain them for this long
+        #[arg(long, group = "options", value_name = "TIME", value_parser = duration_ms)]
         track: Option<u64>,
         #[command(flatten)]
         game: GameFlag,
@@ -135,20 +161,45 @@ async fn define(game: &str, connection: &Connection, family: FamilyDefinition) -
     output::line(format_args!("declared family {name} in {game}: {versions} versions, expiry {ttl}{tracked}"))
 }
 
+async fn declared(game: &str, connection: &Connection, name: &str) -> Result<Option<FamilyDefinition>, Failure> {
+    let families = connection.connect().await?.list_families(game).await?;
+    Ok(families.into_iter().find(|family| family.name == name))
+}
+
+fn undeclared(name: &str) -> Failure {
+    Failure::Refused(format!("family {name:?} is not declared"))
+}
+
 /// Changes only the retention of a family's changes. 0 stops the tracking.
 async fn set_tracking(game: &str, connection: &Connection, name: String, retention_ms: u64) -> Result<(), Failure> {
-    let families = connection.connect().await?.list_families(game).await?;
-    let family = match families.into_iter().find(|family| family.name == name) {
+    let family = match declared(game, connection, &name).await? {
         Some(family) => family,
-        None if retention_ms == 0 => return Err(Failure::Refused(format!("family {name:?} is not declared"))),
+        None if retention_ms == 0 => return Err(undeclared(&name)),
         None => FamilyDefinition { name, versions_max: 1, ..Default::default() },
     };
     define(game, connection, FamilyDefinition { changes_retention_ms: retention_ms, ..family }).await
 }
 
+/// States the options that a new declaration resets to their defaults.
+async fn announce_resets(old: &FamilyDefinition, new: &FamilyDefinition, loss: &LossArgs) {
+    let stops_tracking = old.changes_retention_ms > 0 && new.changes_retention_ms == 0;
+    let resets = [
+        stops_tracking.then(|| "its tracking, which deletes its unread changes".to_owned()),
+        (old.ttl_ms > 0 && new.ttl_ms == 0).then(|| format!("its expiry of {}", duration_text(old.ttl_ms))),
+        (old.versions_max > 1 && new.versions_max == 1).then(|| format!("its {} versions", old.versions_max)),
+        (old.kind() != ValueKind::Any && new.kind() == ValueKind::Any).then(|| "its kind".to_owned()),
+    ];
+    let resets: Vec<String> = resets.into_iter().flatten().collect();
+    if !resets.is_empty() {
+        let (name, resets) = (&old.name, resets.join("; "));
+        let lost = format!("family {name} loses {resets}. `galoo family alter` changes only the given options");
+        loss.announce(&lost, stops_tracking).await;
+    }
+}
+
 pub(super) async fn run(command: FamilyCommand) -> Result<(), Failure> {
     match command {
-        FamilyCommand::Set { name, versions, ttl, kind, track, game, connection } => {
+        FamilyCommand::Set { name, versions, ttl, kind, track, loss, game, connection } => {
             let family = FamilyDefinition {
                 name,
                 versions_max: versions,
@@ -156,6 +207,21 @@ pub(super) async fn run(command: FamilyCommand) -> Result<(), Failure> {
                 kind: ValueKind::from(kind).into(),
                 changes_retention_ms: track.unwrap_or(0),
                 ..Default::default()
+            };
+            // Credentials that may declare a family need not be able to list them.
+            if let Ok(Some(old)) = declared(&game, &connection, &family.name).await {
+                announce_resets(&old, &family, &loss).await;
+            }
+            define(&game, &connection, family).await
+        }
+        FamilyCommand::Alter { name, versions, ttl, kind, track, game, connection } => {
+            let old = declared(&game, &connection, &name).await?.ok_or_else(|| undeclared(&name))?;
+            let family = FamilyDefinition {
+                versions_max: versions.unwrap_or(old.versions_max),
+                ttl_ms: ttl.unwrap_or(old.ttl_ms),
+                kind: kind.map_or(old.kind, |kind| ValueKind::from(kind).into()),
+                changes_retention_ms: track.unwrap_or(old.changes_retention_ms),
+                ..old
             };
             define(&game, &connection, family).await
         }

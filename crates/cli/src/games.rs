@@ -1,19 +1,27 @@
 //! `galoo game`: creates, alters, lists and drops games.
 
+mod retention;
+
 use clap::Subcommand;
+use galoo_client::Client;
 use galoo_proto::{
     access::{Subject, subject::Kind},
-    admin::{AlterGameRequest, Game, StatusResponse},
-    duration::{duration_ms, duration_or_never_ms, duration_text},
+    admin::{AlterGameRequest, ConfigureGameRequest, Game, StatusResponse},
+    duration::{duration_ms, duration_text},
     limits::EVENT_ID_WINDOW_MS_DEFAULT,
 };
 use serde_json::json;
 
+use self::retention::{LARGE_EVENTS, Retention};
 use super::{
     Connection, Failure, access,
     game_name::{Destructive, GameAnd},
+    loss::LossArgs,
     nodes, output,
 };
+
+/// The loss of this many bytes is large.
+const LARGE_BYTES: u64 = 1 << 20;
 
 #[derive(Subcommand)]
 pub enum GameCommand {
@@ -37,15 +45,16 @@ pub enum GameCommand {
         #[command(flatten)]
         connection: Connection,
     },
-    /// Change a game's retention or replicas; expired events cannot be restored, and rollups keep their data
+    /// Change a game's retention, replicas, protection or leader zone; expired events cannot be restored, and rollups keep their data
     #[command(after_help = "Example: galoo game alter sc2 --retention 90d --event-id-window 2h")]
     Alter {
         #[command(flatten)]
         target: GameAnd<(), Destructive>,
-        /// Delete events this long after their event time: 90s, 15m, 12h, 30d or never
-        #[arg(long, value_name = "TIME", value_parser = duration_or_never_ms)]
-        #[arg(required_unless_present_any = ["event_id_window", "history_retention", "replicas"])]
-        retention: Option<u64>,
+        /// Delete events this long after their event time: 90s, 15min, 12h, 30d or never. A time in m (minutes) that
+        /// would delete events older than a day starts a day later, unless --now is given
+        #[arg(long, value_name = "TIME", value_parser = Retention::parse)]
+        #[arg(required_unless_present_any = ["event_id_window", "history_retention", "replicas", "protected", "leader_zone"])]
+        retention: Option<Retention>,
         /// How long event ids are remembered for deduplication: 15m, 12h, up to 31d (24h in a new game)
         #[arg(long, value_name = "TIME", value_parser = duration_ms)]
         event_id_window: Option<u64>,
@@ -59,6 +68,14 @@ pub enum GameCommand {
         /// Do not wait for the replicas; the change continues in the cluster
         #[arg(long, requires = "replicas")]
         detach: bool,
+        /// Refuse a drop of the game and shorter retentions, or stop doing so
+        #[arg(long, value_name = "BOOL")]
+        protected: Option<bool>,
+        /// Place the game's leaders in this zone where possible; "" removes the preference
+        #[arg(long, value_name = "ZONE")]
+        leader_zone: Option<String>,
+        #[command(flatten)]
+        loss: LossArgs,
         #[command(flatten)]
         connection: Connection,
     },
@@ -82,6 +99,8 @@ pub enum GameCommand {
         #[command(flatten)]
         target: GameAnd<(), Destructive>,
         #[command(flatten)]
+        loss: LossArgs,
+        #[command(flatten)]
         connection: Connection,
     },
 }
@@ -92,6 +111,8 @@ fn object(game: &Game) -> serde_json::Value {
         "name": name, "shards": shards, "replicas": replicas, "events_retention_ms": events_retention_ms,
         "event_id_window_ms": window_ms(game),
         "history_retention_ms": (game.history_retention_ms > 0).then_some(game.history_retention_ms),
+        "protected": game.protected, "leader_zone": game.leader_zone,
+        "retention_starts_ms": (game.retention_starts_ms > 0).then_some(game.retention_starts_ms),
     })
 }
 
@@ -107,6 +128,31 @@ fn duration_or_default_ms(text: &str) -> Result<u64, String> {
 
 fn history_text(game: &Game) -> String {
     if game.history_retention_ms == 0 { "default".to_owned() } else { duration_text(game.history_retention_ms) }
+}
+
+/// Describes the settings that few games have.
+fn options_text(game: &Game) -> Vec<String> {
+    let starts = Some(game.retention_starts_ms).filter(|starts_ms| *starts_ms > retention::unix_ms());
+    let options = [
+        game.protected.then(|| "protected".to_owned()),
+        (!game.leader_zone.is_empty()).then(|| format!("leader zone: {}", game.leader_zone)),
+        starts.map(|starts_ms| format!("expiry starts at {} UTC", output::time_text(starts_ms.cast_signed()))),
+    ];
+    options.into_iter().flatten().collect()
+}
+
+/// States what the drop of a game deletes, unless the node will refuse it or the game is empty.
+async fn announce_drop(client: &Client, name: &str, loss: &LossArgs) {
+    // A drop may be the way out of the trouble that makes the status fail.
+    let Ok(status) = client.status().await else { return };
+    let shards = || status.shards.iter().filter(|shard| shard.game == name);
+    let events: u64 = shards().map(|shard| shard.events).sum();
+    let bytes: u64 = shards().map(|shard| shard.bytes()).sum();
+    if bytes > 0 && status.games.iter().any(|game| game.name == name && !game.protected) {
+        let lost =
+            format!("this permanently deletes game {name}, with {events} events and about {bytes} bytes of data");
+        loss.announce(&lost, events >= LARGE_EVENTS || bytes >= LARGE_BYTES).await;
+    }
 }
 
 /// Describes the shards of a game that do not have its number of replicas yet, or returns `None` if all do.
@@ -127,10 +173,34 @@ pub(super) async fn run(command: GameCommand) -> Result<(), Failure> {
                 output::line(format_args!("created game {name} with {shards} shards, {replicas} replicas each"))
             }
         }
-        GameCommand::Alter { target, retention, event_id_window, history_retention, replicas, detach, connection } => {
+        GameCommand::Alter {
+            target,
+            retention,
+            event_id_window,
+            history_retention,
+            replicas,
+            detach,
+            protected,
+            leader_zone,
+            loss,
+            connection,
+        } => {
             let name = target.game().to_owned();
-            let (events_retention_ms, event_id_window_ms) = (retention, event_id_window);
             let client = connection.connect().await?;
+            let configure = |protected, leader_zone| {
+                let request = ConfigureGameRequest { game: name.clone(), protected, leader_zone, ..Default::default() };
+                client.configure_game(request)
+            };
+            // Protection is removed first and added last, so that one command can also shorten a retention.
+            if protected == Some(false) || leader_zone.is_some() {
+                configure(protected.filter(|protected| !protected), leader_zone).await?;
+            }
+            let mut events_retention_ms = retention.map(|retention| retention.ms);
+            if let Some(retention) = retention
+                && retention.guard(&client, &name, &loss).await?.is_some()
+            {
+                events_retention_ms = None;
+            }
             if let Some(history_retention_ms) = history_retention {
                 client.set_history_retention(&name, history_retention_ms).await?;
             }
@@ -139,10 +209,15 @@ pub(super) async fn run(command: GameCommand) -> Result<(), Failure> {
                 None => None,
             };
             // The system game permits no change but that of its replicas.
-            let game = match resized.as_ref().and_then(|resized| resized.game.clone()) {
+            let alter =
+                AlterGameRequest { name: name.clone(), events_retention_ms, event_id_window_ms: event_id_window };
+            let mut game = match resized.as_ref().and_then(|resized| resized.game.clone()) {
                 Some(game) if retention.is_none() && event_id_window.is_none() => game,
-                _ => client.alter_game(AlterGameRequest { name, events_retention_ms, event_id_window_ms }).await?,
+                _ => client.alter_game(alter).await?,
             };
+            if protected == Some(true) {
+                game = configure(protected, None).await?;
+            }
             match resized.map(|resized| resized.warning) {
                 Some(warning) if !warning.is_empty() => output::stderr_line(format!(
                     "warning: {warning}; the shards get their replicas when more nodes are available"
@@ -159,7 +234,7 @@ pub(super) async fn run(command: GameCommand) -> Result<(), Failure> {
                      replicas: {}",
                     game.name,
                     history_text(&game),
-                    game.replicas
+                    [vec![game.replicas.to_string()], options_text(&game)].concat().join("; ")
                 ))
             }
         }
@@ -172,19 +247,24 @@ pub(super) async fn run(command: GameCommand) -> Result<(), Failure> {
             if connection.json {
                 output::line(serde_json::Value::from(games.iter().map(object).collect::<Vec<_>>()))
             } else {
+                let has_options = games.iter().any(|game| !options_text(game).is_empty());
                 let row = |game: Game| {
                     let (shards, replicas) = (game.shards.to_string(), game.replicas.to_string());
                     let (after, window) = (duration_text(game.events_retention_ms), duration_text(window_ms(&game)));
                     let history = history_text(&game);
-                    vec![game.name, shards, replicas, after, window, history]
+                    let options = has_options.then(|| options_text(&game).join("; "));
+                    [game.name, shards, replicas, after, window, history].into_iter().chain(options).collect()
                 };
                 let titles = ["game", "shards", "replicas", "events expire", "event id window", "history retention"];
+                let titles: Vec<_> = titles.into_iter().chain(has_options.then_some("options")).collect();
                 output::table(&titles, games.into_iter().map(row))
             }
         }
-        GameCommand::Drop { target, connection } => {
+        GameCommand::Drop { target, loss, connection } => {
             let name = target.game();
-            connection.connect().await?.drop_game(name).await?;
+            let client = connection.connect().await?;
+            announce_drop(&client, name, &loss).await;
+            client.drop_game(name).await?;
             if connection.json {
                 output::line(json!({"dropped": name}))
             } else {

@@ -31,6 +31,7 @@ mod indexes;
 mod invariants;
 mod leaderboards;
 pub mod load_loop;
+mod loss;
 mod merges;
 mod nodes;
 pub mod output;

@@ -1,16 +1,23 @@
-//! `galoo node`: lists, adds, drains and removes nodes.
+//! `galoo node`: lists, adds, drains and removes nodes, and tells whether one may stop.
 //!
 //! Placement changes are stored in the replicated metadata, so they continue if a node fails or the command is
 //! interrupted. The printed plan is computed with the balancer's own rules.
 
-use std::time::Duration;
+use std::{
+    net::ToSocketAddrs,
+    time::{Duration, Instant},
+};
 
 use clap::{Args, Subcommand};
 use galoo_client::Client;
-use galoo_cluster::balance::{self, Forecast, Limits, NodeLoad, without_majority};
+use galoo_cluster::{
+    balance::{self, Forecast, Limits, NodeLoad, without_majority},
+    health::stop_risks,
+};
 use galoo_proto::{
     NodeId,
     admin::{NodeStatus, StatusResponse},
+    duration::duration_ms,
     meta::NodeState,
 };
 use serde_json::{Value, json};
@@ -41,6 +48,30 @@ pub enum NodeCommand {
     /// Permanently remove a drained or dead node from the cluster
     #[command(after_help = "Example: galoo node remove n4")]
     Remove(RemoveArgs),
+    /// Check that every shard keeps a working majority without a node; exit code 3 if it does not
+    #[command(after_help = "Example: galoo node safe-to-stop n2 --wait 10m")]
+    SafeToStop(SafeToStopArgs),
+    /// Make the node at --addr ready although it has not caught up since its start
+    #[command(
+        after_help = "Stopping another node may then interrupt writes, and replacing its disk may lose data.\n\n\
+                            Example: galoo node skip-catch-up --addr 10.0.0.4:7400"
+    )]
+    SkipCatchUp {
+        #[command(flatten)]
+        connection: Connection,
+    },
+}
+
+#[derive(Args)]
+pub struct SafeToStopArgs {
+    /// Node to check, such as n2 [default: the node at --addr]
+    #[arg(value_parser = |text: &str| id(text, 'n'))]
+    node: Option<u64>,
+    /// Keep checking for up to this long, until the node may stop: 90s, 10m
+    #[arg(long, value_name = "TIME", value_parser = duration_ms)]
+    wait: Option<u64>,
+    #[command(flatten)]
+    connection: Connection,
 }
 
 #[derive(Args)]
@@ -81,6 +112,15 @@ pub(super) async fn node(command: NodeCommand) -> Result<(), Failure> {
         NodeCommand::Add(args) => add(args).await,
         NodeCommand::Drain(args) => drain(args).await,
         NodeCommand::Remove(args) => remove(args).await,
+        NodeCommand::SafeToStop(args) => safe_to_stop(args).await,
+        NodeCommand::SkipCatchUp { connection } => {
+            let skipped = connection.connect().await?.skip_catch_up().await?;
+            let words = match skipped.as_str() {
+                "" => "the node had already caught up".to_owned(),
+                skipped => format!("the node no longer waits; it reported: {skipped}"),
+            };
+            end(&connection, json!({"skipped": skipped}), Some(words))
+        }
         NodeCommand::List { connection } => {
             let nodes = connection.connect().await?.status().await?.nodes;
             if connection.json {
@@ -129,19 +169,46 @@ pub(super) async fn wait(
     Ok(())
 }
 
+async fn safe_to_stop(SafeToStopArgs { node, wait, connection }: SafeToStopArgs) -> Result<(), Failure> {
+    let client = connection.connect().await?;
+    let deadline = Instant::now() + Duration::from_millis(wait.unwrap_or(0));
+    let mut status = client.status().await?;
+    // A client with several addresses may ask another node later.
+    let node = node_of(&status, node.unwrap_or(status.node_id))?.id;
+    let mut risks = stop_risks(&status, node);
+    while !risks.is_empty() && Instant::now() < deadline {
+        tokio::time::sleep(LOOK_EVERY).await;
+        status = client.status().await?;
+        risks = stop_risks(&status, node);
+    }
+    let words = risks.is_empty().then(|| format!("n{node} is safe to stop"));
+    end(&connection, json!({"node": node, "safe": risks.is_empty(), "risks": risks}), words)?;
+    if risks.is_empty() {
+        Ok(())
+    } else {
+        Err(Failure::Refused(format!("n{node} is not safe to stop: {}", risks.join("; "))))
+    }
+}
+
+/// Returns whether two addresses are equal, or resolve to a common one. A node may have registered a name.
+fn is_same_addr(left: &str, right: &str) -> bool {
+    let resolve = |addr: &str| addr.to_socket_addrs().map(Vec::from_iter).unwrap_or_default();
+    left == right || resolve(left).iter().any(|addr| resolve(right).contains(addr))
+}
+
 async fn add(args: AddArgs) -> Result<(), Failure> {
     let AddArgs { addr, way: OperationArgs { dry_run, detach, connection } } = args;
     let client = connection.connect().await?;
     if dry_run {
         let status = client.status().await?;
         let next = NodeId(status.nodes.iter().map(|node| node.id + 1).max().unwrap_or(1));
-        let load = NodeLoad { zone: String::new(), state: balance::NodeState::Live, bytes_free: u64::MAX, slow: false };
+        let load = NodeLoad { bytes_free: u64::MAX, ..NodeLoad::default() };
         let forecast = balance::join(&view(&status), next, load, &Limits::default());
         print_forecast(&forecast, connection.json)?;
         return end(&connection, json!({"addr": addr, "steps": forecast.steps.len(), "bytes": forecast.bytes}), None);
     }
     let mut node = None;
-    let is_added_node = |member: &&NodeStatus| member.grpc_addr == addr && member.reachable;
+    let is_added_node = |member: &&NodeStatus| member.reachable && is_same_addr(&member.grpc_addr, &addr);
     wait(&client, |status| {
         node = status.nodes.iter().find(is_added_node).map(|member| member.id);
         node.is_none().then(|| format!("waiting for the node at {addr} to join"))
@@ -245,10 +312,18 @@ pub(super) fn is_disk_full(node: &NodeStatus) -> bool {
     node.reachable && node.bytes_free == 0
 }
 
+/// Returns the nodes that a node cannot reach although others can.
+pub(super) fn lost_links(node: &NodeStatus) -> &[u64] {
+    node.health.as_ref().map_or(&[], |health| &health.lost_links)
+}
+
 pub(super) fn node_row(node: NodeStatus) -> Vec<String> {
     let state = match (node.state(), node.reachable) {
+        (NodeState::NodeActive, true) if node.health.as_ref().is_some_and(|health| health.stopping) => "stopping",
         (NodeState::NodeActive, true) if node.failed_replicas > 0 => "degraded",
         (NodeState::NodeActive, true) if is_disk_full(&node) => "disk full",
+        (NodeState::NodeActive, true) if !lost_links(&node).is_empty() => "partitioned",
+        (NodeState::NodeActive, true) if node.stalled_replicas > 0 => "catching up",
         (NodeState::NodeActive, true) if node.slow => "slow",
         (NodeState::NodeActive, true) => "up",
         (NodeState::NodeActive, false) => "unreachable",
@@ -266,5 +341,7 @@ pub(super) fn node_json(node: &NodeStatus) -> Value {
         "slow": node.slow, "log_write_us": node.log_write_us, "failed_replicas": node.failed_replicas,
         "clock_problem": node.clock_problem, "backlog_problem": node.backlog_problem,
         "bytes_free": node.bytes_free, "disk_full": is_disk_full(node),
+        "stalled_replicas": node.stalled_replicas, "lost_links": lost_links(node),
+        "round_trip_us": node.health.as_ref().map_or(0, |health| health.round_trip_us),
     })
 }

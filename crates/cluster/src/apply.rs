@@ -3,11 +3,14 @@
 //! The server's apply threads and the simulator both run this code. The caller decides when to apply and how many
 //! entries to take, delivers the responses, and handles the [`ApplyEvent`]s after each call.
 //!
-//! A group *fails* on this node if one of its entries cannot be staged, or if a co-located shard or a snapshot cannot
-//! be opened. Its state machines are then closed and its later entries discarded, until the group is destroyed or the
-//! node restarts. An entry is never skipped, because a newer binary or a healthy disk may be able to apply it.
+//! A group *fails* on this node if staging one of its entries fails or panics, or if a co-located shard or a snapshot
+//! cannot be opened. Its state machines are then closed and its later entries discarded, until the group is destroyed or
+//! the node restarts. An entry is never skipped, because a newer binary or a healthy disk may be able to apply it.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    panic::{AssertUnwindSafe, catch_unwind},
+};
 
 use galoo_consensus::{Committed, Entry, GroupId, StateMachine, entry, log_store::LogStore};
 use galoo_proto::{
@@ -301,7 +304,10 @@ impl Applier<'_> {
             return Ok(());
         }
         let had_changes = !round.batch.is_empty();
-        let Err(error) = self.evaluate(group, entries, log, round) else { return Ok(()) };
+        // A panic that an entry causes recurs on every replica and at every replay, so it must not end the process. The
+        // half-changed state belongs to the group's machines, which are closed below.
+        let evaluated = catch_unwind(AssertUnwindSafe(|| self.evaluate(group, entries, log, round)));
+        let Err(error) = evaluated.unwrap_or(Err(MachineError::Panicked)) else { return Ok(()) };
         entries.clear();
         // Staging writes the whole batch itself if a command depends on earlier changes.
         let took_batch = had_changes && round.batch.is_empty();

@@ -4,13 +4,14 @@
 //! it. From most to least important, the terms are:
 //!
 //! 1. Replicas on dead nodes, of shards that still have a quorum ([`without_majority`] lists the others).
-//! 2. Replicas on draining nodes.
+//! 2. Replicas on nodes that are draining or full.
 //! 3. Replicas of one shard that share a zone.
-//! 4. Shards missing from their game's *home node*, which holds the entire game (see `planner::Game::home`).
+//! 4. Shards without a replica in the zone that their game prefers for its leaders.
 //! 5. The sum of squares of each live node's share of all bytes and of all replicas.
 //!
-//! Leaderships are balanced in the same way: first off draining and slow nodes, then evenly by load and count. No step
-//! worsens a more important term, so balancing terminates. [`Hysteresis`] prevents oscillation as loads change.
+//! Leaderships are balanced in the same way: first off nodes with lost links, then off draining and slow nodes, into the
+//! preferred zone, off distant nodes, and then evenly by load and count. No step worsens a more important term, so
+//! balancing terminates. [`Hysteresis`] prevents oscillation as loads change.
 //!
 //! A node that is down receives no replica and no leadership. While a shard has a replica on such a node, its other
 //! replicas stay where they are: they are the only available copies, and the quorum depends on each of them.
@@ -18,10 +19,9 @@
 //! Nodes are compared in pairs between which a replica may move, never with the cluster mean: if zones differ in size,
 //! some nodes are always above the mean. A replica that is already moving counts at its destination.
 //!
-//! The unit of placement is the Raft group, so a "shard" here is a primary shard with its co-located shards. Only games
-//! below a size limit have a home node.
+//! The unit of placement is the Raft group, so a "shard" here is a primary shard with its co-located shards.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use galoo_proto::{GameId, NodeId, ShardId};
 
@@ -48,10 +48,14 @@ pub struct View {
     pub nodes: BTreeMap<NodeId, NodeLoad>,
     /// All shards.
     pub shards: BTreeMap<ShardId, ShardLoad>,
+    /// The replicas that [do not work](crate::health), and therefore get no leadership.
+    pub stalled: BTreeSet<(ShardId, NodeId)>,
+    /// The zone that a game prefers for its leaders, if it has one.
+    pub leader_zones: BTreeMap<GameId, String>,
 }
 
 /// The balancer's view of a node.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct NodeLoad {
     /// The node's failure domain. Nodes in one zone may fail together.
     pub zone: String,
@@ -61,15 +65,22 @@ pub struct NodeLoad {
     pub bytes_free: u64,
     /// Whether the node should not lead, because it is [`slow()`] or its clock is wrong.
     pub slow: bool,
+    /// The number of live nodes that the node cannot reach.
+    pub lost_links: usize,
+    /// Whether the node [is distant](crate::health::is_distant) from the others.
+    pub is_distant: bool,
 }
 
 /// A node's availability for replicas and leaderships.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum NodeState {
     /// The node accepts replicas and leaderships.
+    #[default]
     Live,
     /// The node is running, but its replicas and leaderships must move elsewhere.
     Draining,
+    /// The node is running, but its disk has stopped its replicas. They move until it has space again.
+    Full,
     /// The node is unreachable, but may return. It keeps its replicas.
     Unreachable,
     /// The node is unreachable and not expected to return.
@@ -79,7 +90,7 @@ pub enum NodeState {
 impl NodeState {
     /// Returns whether the node's replicas take part in their groups.
     fn is_up(self) -> bool {
-        matches!(self, Self::Live | Self::Draining)
+        matches!(self, Self::Live | Self::Draining | Self::Full)
     }
 }
 
@@ -116,15 +127,13 @@ pub struct Limits {
     /// If nodes hold fewer bytes than this on average, size counts for less, because a move would cost more than it
     /// gains.
     pub bytes_min: u64,
-    /// The largest game that gets a home node. A game that is already complete on one node may grow to twice this size.
-    pub home_bytes_max: u64,
 }
 
 impl Limits {
-    /// Returns the default limits, with the sizes in proportion to the size at which a shard splits. An operator who
+    /// Returns the default limits, with the size in proportion to the size at which a shard splits. An operator who
     /// lowers that size wants smaller games to spread.
     pub fn for_split_bytes(split_bytes: u64) -> Self {
-        Self { bytes_min: split_bytes / 2, home_bytes_max: split_bytes.saturating_mul(16), ..Self::default() }
+        Self { bytes_min: split_bytes / 2, ..Self::default() }
     }
 }
 
@@ -137,7 +146,6 @@ impl Default for Limits {
             uneven_percent: 20,
             even_percent: 5,
             bytes_min: 8 << 30,
-            home_bytes_max: 256 << 30,
         }
     }
 }

@@ -16,6 +16,7 @@ pub mod apply;
 pub mod balance;
 pub mod clock;
 pub mod driver;
+pub mod health;
 pub mod machine;
 pub mod meta;
 pub mod pipeline;

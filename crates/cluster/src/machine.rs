@@ -55,6 +55,9 @@ pub enum MachineError {
     /// The Raft log failed while looking up the keyspace of a shard that merges into the group.
     #[error(transparent)]
     Log(#[from] galoo_consensus::Error),
+    /// The state machine panicked. The panic's message can quote user data, so only the node's log has it.
+    #[error("the state machine panicked; the node's log has the message")]
+    Panicked,
 }
 
 impl MachineError {

@@ -307,7 +307,11 @@ impl MetaState {
             Some(Body::SetGameReplicas(set)) => self.set_game_replicas(&set),
             Some(Body::DeclareEntityKind(declare)) => self.declare_entity_kind(declare),
             Some(Body::DropEntityKind(drop)) => self.drop_entity_kind(&drop),
+            Some(Body::DropGame(drop)) if self.game(&drop.name).is_some_and(is_protected) => {
+                refused(Reason::GameIsProtected, 0, 0)
+            }
             Some(Body::DropGame(drop)) => self.drop_game(&drop.name),
+            Some(Body::ConfigureGame(configure)) => self.configure_game(configure, Hlc(command.hlc)),
             Some(Body::AlterGame(alter)) => self.alter_game(&alter),
             Some(Body::SetHistoryRetention(set)) => self.set_history_retention(&set),
             Some(Body::CreateIndex(create)) => self.create_index(create),
@@ -458,6 +462,11 @@ impl MetaState {
         changes.extend(self.forget_removed());
         (MetaOutcome { result: Some(meta_outcome::Result::Game(game)) }, changes)
     }
+}
+
+/// Returns whether a game cannot be dropped. The hidden copy of a protected game can, in case its restore fails.
+pub fn is_protected(game: &GameRecord) -> bool {
+    game.protected && game.restored.as_ref().is_none_or(|restored| restored.staging_node == 0)
 }
 
 /// Returns the record key of an object that is identified by game and name.

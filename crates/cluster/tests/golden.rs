@@ -300,6 +300,14 @@ fn commands() -> Vec<Vec<u8>> {
         Body::DropIndex(galoo_proto::index::DropIndexRequest { game: game(), name: "dropped".into() }),
         Body::SetPropertyIndex(meta::SetPropertyIndex { game: game(), property: "match_id".into(), indexed: true }),
         Body::SetIngestPolicy(meta::SetIngestPolicy { game: 1, policy: Some(ingest_policy()) }),
+        Body::ConfigureGame(meta::ConfigureGame {
+            game: game(),
+            protected: Some(true),
+            leader_zone: Some("east".into()),
+            delayed_retention_ms: Some(360_000),
+            retention_delay_ms: 86_400_000,
+        }),
+        Body::DropGame(meta::DropGame { name: game() }),
     ];
     let commands = (1u64..).zip(bodies.map(Some).into_iter().chain([None]));
     commands.map(|(at, body)| MetaCommand { version: FORMAT_VERSION, hlc: at << 16, body }.encode_to_vec()).collect()

@@ -100,7 +100,10 @@ impl Backups {
         // The local meta state may not know a new repository yet, so the meta group decides whether there is one.
         self.local.require_version(ClusterVersion::V2, "backups").ok()?;
         let player_hash = ring::digest::digest(&ring::digest::SHA256, player.as_bytes()).as_ref().to_vec();
-        let erasure = Erasure { game: game.to_owned(), token: Token::of(player).0, player_hash, hlc };
+        // Every cluster creates its own system game, whose erasures still apply to that of a backup.
+        let has_root = game != galoo_proto::topic::SYSTEM_GAME && self.local.cluster_version() >= ClusterVersion::V4;
+        let root_game = self.local.meta().game(game).filter(|_| has_root).map_or(0, |record| record.root_game());
+        let erasure = Erasure { game: game.to_owned(), token: Token::of(player).0, player_hash, hlc, root_game };
         let (done, incomplete) = match timeout(ERASURE_WAIT_MAX, self.change_backups(Change::Erasure(erasure))).await {
             Ok(Ok(outcome)) if outcome.repositories == 0 => return None,
             Ok(Ok(_)) => ("kept in existing backups; every restore erases the player again", false),

@@ -11,7 +11,10 @@ use std::{
 };
 
 use futures::future::join_all;
-use galoo_cluster::clock::{Agreement, ClockProblem, ClockRecord, ClusterClock, LocalTime, PeerClock, ProbeRound};
+use galoo_cluster::{
+    clock::{Agreement, ClockProblem, ClockRecord, ClusterClock, LocalTime, PeerClock, ProbeRound},
+    health::Probe,
+};
 use galoo_proto::{ClusterVersion, Hlc, NodeId, meta::NodeState, peer::ProbeResponse};
 use tokio::task::spawn_blocking;
 use tonic::Code;
@@ -185,7 +188,8 @@ impl Clock {
     }
 
     /// Returns the response to another node's probe.
-    pub(crate) fn respond_to_probe(&self) -> ProbeResponse {
+    pub(crate) fn respond_to_probe(&self, caller: NodeId) -> ProbeResponse {
+        let health = Some(self.local.health_report(caller));
         let (state, now) = self.lock();
         let agreement = state.cluster.agreement();
         let record = state.cluster.record();
@@ -197,6 +201,7 @@ impl Clock {
             skewed: agreement == Agreement::Skewed,
             trusted_ms: record.map_or(0, |record| record.trusted_ms),
             expiry_limit_ms: record.map_or(0, |record| record.expiry_limit_ms),
+            health,
         }
     }
 
@@ -221,27 +226,30 @@ impl Clock {
         unreachable.map(|(node, _)| node).collect()
     }
 
-    /// Probes the other members once and updates cluster time.
+    /// Probes the other members once, and updates cluster time and the health of the links.
     pub(crate) async fn check_clock(&self) {
         let meta = self.local.meta();
         let me = self.local.identity().node();
         let members = meta.nodes().filter(|node| node.state() != NodeState::NodeRemoved).map(|node| NodeId(node.id));
         let others: Vec<_> = members.filter(|node| *node != me).collect();
         let probes = others.iter().filter_map(|node| self.local.transport().peer(*node)).map(|peer| async move {
-            let sent_ms = self.monotonic_ms();
-            let response = peer.probe().await;
-            (peer.id(), response, sent_ms, self.monotonic_ms())
+            let (sent, sent_ms) = (Instant::now(), self.monotonic_ms());
+            let mut response = peer.probe().await;
+            // A node of cluster version 1 responds that it does not know the call.
+            let has_responded = response.as_ref().err().is_none_or(|status| status.code() == Code::Unimplemented);
+            let report = response.as_mut().ok().and_then(|response| response.health.take()).unwrap_or_default();
+            let probe = has_responded.then(|| Probe { round_trip: sent.elapsed(), report });
+            ((peer.id(), probe), (peer.id(), response, has_responded, sent_ms, self.monotonic_ms()))
         });
-        let responses = join_all(probes).await;
+        let (links, responses): (Vec<_>, Vec<_>) = join_all(probes).await.into_iter().unzip();
+        self.local.record_probes(links, self.started.elapsed());
 
         let (mut state, now) = self.lock();
         let mut round = ProbeRound { members: others.len() + 1, ..Default::default() };
         state.peers.retain(|node, _| others.contains(node));
         state.missed_probes.retain(|node, _| others.contains(node));
-        for (node, response, sent_ms, received_ms) in responses {
+        for (node, response, has_responded, sent_ms, received_ms) in responses {
             let missed = state.missed_probes.entry(node).or_default();
-            // A node of cluster version 1 responds that it does not know the call.
-            let has_responded = response.as_ref().err().is_none_or(|status| status.code() == Code::Unimplemented);
             *missed = if has_responded { 0 } else { missed.saturating_add(1) };
             match response {
                 Ok(ProbeResponse { wall_ms, verified, skewed, trusted_ms, expiry_limit_ms, .. }) => {

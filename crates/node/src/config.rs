@@ -19,6 +19,8 @@ pub struct Config {
     pub data_dir: PathBuf,
     /// The gRPC listen address.
     pub grpc: SocketAddr,
+    /// The address at which other nodes and clients reach the gRPC port, if it is not derived from the listen address.
+    pub grpc_advertised: Option<String>,
     /// The Postgres protocol listen address.
     pub pg: SocketAddr,
     /// The HTTP listen address, which serves metrics.
@@ -50,7 +52,8 @@ pub struct Config {
     pub credential_grace: Duration,
     /// A shard larger than this is split.
     pub split_bytes: u64,
-    /// A shard that sustains more events and mutations per second than this is split.
+    /// A shard that sustains more events and mutations per second than this is split. One apply thread serves a
+    /// shard, and the default leaves it room for bursts and for other shards.
     pub split_writes: u64,
     /// A shard created by a split joins its neighbour's Raft group after both have been small and idle for this long.
     pub merge_after: Duration,
@@ -80,6 +83,8 @@ pub struct Config {
     pub scrub_bytes_per_second: u64,
     /// Writes are rejected while the data directory's file system has less free space than this.
     pub disk_reserve_bytes: u64,
+    /// A node with peers exits once a write to its Raft log has hung for this long.
+    pub disk_hang_max: Duration,
     /// Raft log size above which the engine is flushed, so that the log can be truncated.
     pub log_bytes: u64,
     /// The keys of backups and cold objects.
@@ -103,6 +108,7 @@ impl Config {
         Self {
             data_dir,
             grpc: loopback(7400),
+            grpc_advertised: None,
             pg: loopback(5433),
             http: loopback(7480),
             ingest: None,
@@ -118,7 +124,7 @@ impl Config {
             strict_replicas: false,
             credential_grace: Duration::ZERO,
             split_bytes: 16 << 30,
-            split_writes: 100_000,
+            split_writes: 20_000,
             merge_after: Duration::from_hours(1),
             player_requests_per_second: 0,
             clock: ClockLimits::default(),
@@ -133,6 +139,7 @@ impl Config {
             background_bytes_per_second: 256 << 20,
             scrub_bytes_per_second: 8 << 20,
             disk_reserve_bytes: 1 << 30,
+            disk_hang_max: Duration::from_mins(1),
             log_bytes: 256 << 20,
             encryption: Arc::default(),
             cold: None,

@@ -2,6 +2,7 @@
 
 pub(crate) mod admission;
 pub(crate) mod forward;
+mod outages;
 pub(crate) mod write_pause;
 
 use std::{
@@ -18,7 +19,7 @@ use galoo_cluster::{
 use galoo_consensus::GroupId;
 use galoo_proto::{NodeId, ShardId};
 
-use self::{admission::Admission, write_pause::Pauses};
+use self::{admission::Admission, outages::Outages, write_pause::Pauses};
 use crate::{
     Clock, LocalNode, NodeError,
     node::{DEADLINE, WAITING_BYTES_MAX},
@@ -34,6 +35,8 @@ pub struct Dispatcher {
     pauses: Pauses,
     /// Admission control for uncommitted commands.
     admission: Admission,
+    /// The groups in which writes wait for a leader.
+    outages: Outages,
 }
 
 impl Dispatcher {
@@ -44,6 +47,7 @@ impl Dispatcher {
             leaders: Mutex::default(),
             pauses: Pauses::default(),
             admission: Admission::new(WAITING_BYTES_MAX),
+            outages: Outages::default(),
         })
     }
 

@@ -31,6 +31,8 @@
 //! | [`cold`] | the object store for old segments |
 //! | `resources` | disk, memory and file descriptor limits |
 //! | [`recovery`] | rebuilding a cluster from a surviving minority |
+//! | [`trace`] | the log of slow requests |
+//! | `health` | lagging replicas, a hung disk, and the round trips and lost links to other nodes |
 //! | `readiness` | whether the node should receive client traffic |
 //!
 //! To run a node, call [`NodeHandle::open`] with a [`Config`], then [`NodeHandle::start_node`] and [`Workers::spawn`].
@@ -45,6 +47,7 @@ pub mod cold;
 pub mod config;
 mod dispatcher;
 mod error;
+mod health;
 pub mod ingest;
 pub mod lifecycle;
 mod local;
@@ -60,6 +63,7 @@ pub mod staging;
 mod status;
 mod supervisor;
 mod token_bucket;
+pub mod trace;
 pub mod transport;
 mod writes;
 
@@ -90,6 +94,7 @@ pub use self::{
     local::LocalNode,
     node::{Node, unix_ms},
     placement::Placement,
+    readiness::{catch_up::CatchUp, is_ready},
     reads::{
         Reads,
         fanout::ShardLog,

@@ -35,6 +35,7 @@ use tokio::sync::watch;
 use tonic::Status;
 use tracing::{info, warn};
 
+pub(crate) use self::bootstrap::identify;
 pub use self::{bootstrap::BootstrapError, restore::DuplicateNode};
 use self::{
     data_dir::{DataDir, DataDirError, Identity, RejoinMarker},

@@ -33,6 +33,7 @@ use crate::{
     background::{query_limit::QueryLimit, scheduler::ShardScheduler, throttle::Throttle},
     cold::ColdStorage,
     config::Config,
+    health::Health,
     lifecycle::data_dir::Identity,
     node::KEYSPACES_PER_GROUP,
     replication::{Driver, OpenShard, Store},
@@ -69,6 +70,7 @@ pub struct LocalNode {
     watchdog: Arc<Watchdog>,
     memtables: Memtables,
     compaction_backlog: CompactionBacklog,
+    health: Health,
     /// The cluster version in the data directory.
     recorded_version: AtomicU32,
     /// Whether this node has learned that it was removed from the cluster.
@@ -111,6 +113,11 @@ impl LocalNode {
     /// Returns the monitor of the data directory's file system.
     pub(crate) fn disk(&self) -> &Disk {
         &self.disk
+    }
+
+    /// Returns the evidence about the replicas, the disk and the links.
+    pub(crate) fn health(&self) -> &Health {
+        &self.health
     }
 
     /// Returns the controller of the CPU share of long queries.
@@ -353,17 +360,32 @@ impl LocalNode {
         self.keyspace(shard).is_none() && parent.is_some_and(|shard| self.keyspace(ShardId(shard.parent)).is_some())
     }
 
-    /// Returns whether a shard is on this node, or is about to be created here by a split. A replica that
-    /// has failed to apply its log does not count, and neither does a follower that has no disk space to replicate, or
-    /// that is moving away: it stops receiving entries some time before it is destroyed.
+    /// Returns whether a shard is on this node, or is about to be created here by a split, and should be read here.
+    ///
+    /// A replica that has failed to apply its log does not count, and neither does one on a hung disk if there are
+    /// others. A follower does not count if it lags, has no disk space to replicate, or is moving away: it stops
+    /// receiving entries some time before it is destroyed.
     pub fn has_local_replica(&self, shard: ShardId) -> bool {
-        let is_starved = self.disk.is_exhausted() && !self.other_replicas(shard).is_empty();
         let group = self.group(shard);
-        let me = self.identity.node().0;
-        let is_leaving = self.meta.borrow().shard(ShardId(group.0)).is_some_and(|record| !wanted(record).contains(&me));
-        (self.keyspace(shard).is_some() || self.is_pending_child(shard))
-            && !self.driver.has_failed(group)
-            && (!(is_starved || is_leaving) || self.leads(shard))
+        if (self.keyspace(shard).is_none() && !self.is_pending_child(shard)) || self.driver.has_failed(group) {
+            return false;
+        }
+
+        let me = self.identity.node();
+        let (is_hung, is_behind) = {
+            let evidence = self.health.read();
+            (evidence.is_disk_hung, evidence.is_behind(group, me))
+        };
+        let has_others = || !self.other_replicas(shard).is_empty();
+        if is_hung && has_others() {
+            return false;
+        }
+        let is_starved = self.disk.is_exhausted() && has_others();
+        let is_leaving =
+            self.meta.borrow().shard(ShardId(group.0)).is_some_and(|record| !wanted(record).contains(&me.0));
+        // Without a leader no other replica is known to be better, and stale reads still work here.
+        let is_outrun = is_behind && self.driver.role(group).is_some_and(|role| role.leader != 0);
+        !(is_starved || is_leaving || is_outrun) || self.leads(shard)
     }
 
     /// Returns the other nodes that have a replica of a shard.

@@ -14,8 +14,9 @@ use galoo_proto::{NodeId, ShardId, limits::GROUP_SHARDS_MAX};
 use tracing::warn;
 
 use crate::{
-    Access, Activity, Backups, Catalog, Clock, Config, Dispatcher, LocalNode, Maintenance, NodeHandle, Placement,
-    Reads, Staging, StatusReporter, Transfers, Writes, lifecycle::data_dir::Identity, reads::remote::RemoteCache,
+    Access, Activity, Backups, Catalog, CatchUp, Clock, Config, Dispatcher, LocalNode, Maintenance, NodeHandle,
+    Placement, Reads, Staging, StatusReporter, Transfers, Writes, lifecycle::data_dir::Identity,
+    reads::remote::RemoteCache,
 };
 
 /// Timeout of a proposal or a read.
@@ -47,6 +48,7 @@ pub struct Node {
     status: Arc<StatusReporter>,
     placement: Arc<Placement>,
     staging: Arc<Staging>,
+    catch_up: Arc<CatchUp>,
 }
 
 /// Returns the wall-clock time in Unix milliseconds, or 0 if the clock is before 1970.
@@ -75,6 +77,7 @@ impl Node {
         supervisor.spawn("follow_moves", transfers.clone().follow_moves(state_events));
         supervisor.spawn("confirm_freshness", access.clone().confirm_freshness());
         supervisor.spawn("watch_clock", clock.clone().watch_clock());
+        supervisor.spawn("watch_replicas", local.clone().watch_replicas());
         supervisor.spawn("record_versions", local.clone().record_versions());
         placement.reconcile(false).await?;
         node_handle.register_node(node.clone());
@@ -99,7 +102,8 @@ impl Node {
         supervisor.spawn("split_grown", placement.clone().split_grown());
         supervisor.spawn("announce_address", placement.clone().announce_address());
         supervisor.spawn("drop_removed_peers", placement.clone().drop_removed_peers());
-        supervisor.spawn("yield_leaderships_on_low_disk", placement.clone().yield_leaderships_on_low_disk());
+        supervisor.spawn("yield_leaderships", placement.clone().yield_leaderships());
+        supervisor.spawn("catch_up", node.catch_up.clone().run(local.clone(), dispatcher.clone()));
         supervisor.spawn("watch_disk", reads.clone().watch_disk());
         supervisor.spawn("expire_activity", activity.clone().expire_activity());
         supervisor.spawn("sample_usage", activity.clone().sample_usage());
@@ -136,6 +140,7 @@ impl Node {
             status,
             placement,
             staging,
+            catch_up: CatchUp::new(),
         }
     }
 
@@ -227,5 +232,10 @@ impl Node {
     /// Returns the component for the hidden games of a restore.
     pub fn staging(&self) -> &Arc<Staging> {
         &self.staging
+    }
+
+    /// Returns the gate that keeps the node unready until it has caught up after its start.
+    pub fn catch_up(&self) -> &CatchUp {
+        &self.catch_up
     }
 }

@@ -6,7 +6,6 @@ pub(crate) mod balancer;
 pub(crate) mod growth;
 pub(crate) mod leaders;
 pub(crate) mod location;
-mod low_disk;
 pub(crate) mod members;
 pub(crate) mod merges;
 pub(crate) mod reconcile;

@@ -6,9 +6,10 @@
 //! which owns its state machines, responds to its proposals and runs jobs between its commands
 //! ([`Driver::with_machine`]). Senders limit the bytes of queued inputs (see [`crate::node`] and [`crate::transport`]).
 //!
-//! A thread panic or a failed write to the log or the engine aborts the process, which recovers from its durable state
-//! at the next start. A process that kept running would hold its leases and connections without making progress.
-//! Any other failure to apply stops only that group's replica, which gives up its leadership ([`Driver::failures`]).
+//! A failure or a panic in a state machine stops only that group's replica, which gives up its leadership
+//! ([`Driver::failures`]). Any other panic of a thread, or a failed write to the log or the engine, aborts the process,
+//! which recovers from its durable state at the next start. A process that kept running would hold its leases and
+//! connections without making progress.
 //!
 //! The decisions are in [`galoo_cluster::driver`] and [`galoo_cluster::apply`], which the simulator also runs.
 
@@ -60,7 +61,12 @@ use self::{
     raft::{RaftThread, boot_time, count_read},
 };
 use crate::resources::disk::Disk;
-use crate::{resources::capacity::CapacityError, supervisor::end_process, transport::Transport};
+use crate::{
+    resources::capacity::CapacityError,
+    supervisor::end_process,
+    trace::{Phase, Span},
+    transport::Transport,
+};
 
 /// The duration of one Raft tick.
 pub const TICK: Duration = Duration::from_millis(100);
@@ -88,6 +94,21 @@ pub enum DriverError {
     OutcomeUnknown,
 }
 
+impl DriverError {
+    /// The group is between two leaders, or has no quorum.
+    pub(crate) const NO_LEADER: Self = Self::NotReady("it has no leader at the moment");
+    /// This node has no connection to the group's leader.
+    pub(crate) const LEADER_UNREACHABLE: Self = Self::NotReady("its leader cannot be reached");
+    /// This node has no connection to any replica.
+    pub(crate) const REPLICAS_UNREACHABLE: Self = Self::NotReady("none of its replicas can be reached");
+
+    /// Returns whether the request found no leader, as opposed to a leader that is busy.
+    pub(crate) fn is_leaderless(self) -> bool {
+        matches!(self, Self::NotLeader { .. })
+            || [Self::NO_LEADER, Self::LEADER_UNREACHABLE, Self::REPLICAS_UNREACHABLE].contains(&self)
+    }
+}
+
 impl From<Rejection> for DriverError {
     fn from(rejection: Rejection) -> Self {
         match rejection {
@@ -112,8 +133,26 @@ pub enum RelocateOutcome {
 
 type Reply<T> = oneshot::Sender<Result<T, DriverError>>;
 /// The reply channels for an entry's commands, in order. Empty if the commands were proposed on another node.
-type Replies = Vec<Option<Reply<ApplyOutcome>>>;
+type Replies = Vec<Option<ProposalReply>>;
 type Job = Box<dyn FnOnce(&mut Machine) + Send>;
+
+/// The reply channel of a proposal. The outcome comes with the time of the commit, if there was one.
+struct ProposalReply {
+    sender: oneshot::Sender<(Result<ApplyOutcome, DriverError>, Option<Instant>)>,
+    committed_at: Option<Instant>,
+}
+
+impl ProposalReply {
+    fn channel() -> (Self, oneshot::Receiver<(Result<ApplyOutcome, DriverError>, Option<Instant>)>) {
+        let (sender, response) = oneshot::channel();
+        (Self { sender, committed_at: None }, response)
+    }
+
+    /// Responds, unless the caller has left.
+    fn send(self, outcome: Result<ApplyOutcome, DriverError>) {
+        let _ = self.sender.send((outcome, self.committed_at));
+    }
+}
 
 enum Input {
     /// Opens a group. Without a record, the replica joins the existing group with an empty state.
@@ -132,7 +171,7 @@ enum Input {
     Propose {
         group: GroupId,
         data: Vec<u8>,
-        reply: Reply<ApplyOutcome>,
+        reply: ProposalReply,
     },
     Read {
         group: GroupId,
@@ -369,9 +408,16 @@ impl Driver {
         group: GroupId,
         data: Vec<u8>,
     ) -> impl Future<Output = Result<ApplyOutcome, DriverError>> + use<> {
-        let (reply, response) = oneshot::channel();
+        let (reply, response) = ProposalReply::channel();
+        let mut span = Span::begin(Phase::Sync);
         self.send(Input::Propose { group, data, reply });
-        async { response.await.unwrap_or(Err(DriverError::OutcomeUnknown)) }
+        async move {
+            let (outcome, committed_at) = response.await.unwrap_or((Err(DriverError::OutcomeUnknown), None));
+            if let Some(at) = committed_at {
+                span.continue_as(Phase::Apply, at);
+            }
+            outcome
+        }
     }
 
     /// Returns the index that a linearizable read on any replica must see. Under a lease, this needs no round trip.
@@ -380,6 +426,7 @@ impl Driver {
             return Ok(index);
         }
         let (reply, response) = oneshot::channel();
+        let _span = Span::begin(Phase::Sync);
         self.send(Input::Read { group, reply });
         response.await.unwrap_or(Err(DriverError::NotReady("it stopped")))
     }
@@ -402,6 +449,7 @@ impl Driver {
     /// Waits until the group has applied `index` on this node.
     pub async fn applied(&self, group: GroupId, index: u64) -> Result<(), DriverError> {
         let (reply, response) = oneshot::channel();
+        let _span = Span::begin(Phase::Apply);
         apply_thread(&self.apply, group).send(ApplyInput::Await { group, index, reply });
         response.await.unwrap_or(Err(DriverError::NotReady("it is not on this node")))
     }

@@ -6,13 +6,19 @@ use std::{
     time::{Duration, Instant},
 };
 
-use galoo_cluster::{META_GROUP, balance::slow, meta, placement::health};
+use galoo_cluster::{
+    META_GROUP,
+    balance::slow,
+    health::{Working, stop_risks},
+    meta,
+    placement::health,
+};
 use galoo_consensus::GroupId;
 use galoo_proto::{
     NodeId, ShardId,
     admin::{
-        GameTopology, NodeAddr, NodeStatus, ReplicaStatus, ShardStatus, ShardTopology, StatusRequest, StatusResponse,
-        StatusScope, TopologyResponse, admin_client::AdminClient,
+        GameTopology, NodeAddr, NodeStatus, ReplicaStatus, ShardStatus, ShardTopology, StalledReplica, StatusRequest,
+        StatusResponse, StatusScope, TopologyResponse, admin_client::AdminClient,
     },
     limits::GRPC_MESSAGE_BYTES_MAX,
 };
@@ -20,11 +26,16 @@ use galoo_storage::view::Source;
 
 use crate::{
     Catalog, Clock, Dispatcher, LocalNode, Maintenance, NodeError, Reads, background::scrubber::LOG_ADVICE,
-    config::Config, transport::Peer,
+    config::Config, lifecycle::identify, transport::Peer,
 };
 
 /// A node that does not report its status within this time is shown as unreachable.
 pub(super) const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How long to wait for the node at an address to identify itself.
+const IDENTIFY_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long the question whether this node may stop waits for the status. The Raft thread of a hung disk delays it.
+const STOP_CHECK_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// The age at which the statistics of an unchanged shard are recomputed, because the engine compacts its rows.
 const STATS_AGE_MAX: Duration = Duration::from_secs(60);
@@ -50,6 +61,8 @@ pub struct StatusReporter {
     maintenance: Arc<Maintenance>,
     /// Cached storage statistics of each shard.
     stored: Mutex<StorageStatsCache>,
+    /// Admits one check of whether the node may stop at a time, because it asks every node and needs no credentials.
+    stop_check: tokio::sync::Mutex<()>,
 }
 
 impl StatusReporter {
@@ -69,6 +82,7 @@ impl StatusReporter {
             catalog: catalog.clone(),
             maintenance: maintenance.clone(),
             stored: Mutex::default(),
+            stop_check: tokio::sync::Mutex::default(),
         })
     }
 
@@ -138,7 +152,21 @@ impl StatusReporter {
             cluster_version_max: galoo_proto::ClusterVersion::NEWEST.number(),
             clock_problem: self.clock.clock_problem().unwrap_or_default(),
             backlog_problem: self.local.compaction_backlog().problem().unwrap_or_default(),
+            stalled: self.local.stalled_replicas().into_iter().map(stalled_replica).collect(),
+            health: Some(self.local.own_health()),
         })
+    }
+
+    /// Returns why this node must not stop now, or nothing if every group keeps a working majority without it.
+    pub async fn stop_risks(self: &Arc<Self>) -> Vec<String> {
+        let check = async {
+            let _one = self.stop_check.lock().await;
+            let mut status = self.own_status().await.ok()?;
+            self.complete_status(&mut status).await;
+            Some(stop_risks(&status, status.node_id))
+        };
+        let risks = tokio::time::timeout(STOP_CHECK_TIMEOUT, check).await.ok().flatten();
+        risks.unwrap_or_else(|| vec!["the status of the cluster is not available on this node".to_owned()])
     }
 
     /// Returns the state of the shards in `scope` as this node knows it, by id.
@@ -233,10 +261,29 @@ impl StatusReporter {
     /// shards.
     pub async fn complete_status(&self, status: &mut StatusResponse) {
         let peers = self.local.transport().peers();
-        let responses =
-            futures::future::join_all(peers.iter().map(|peer| status_of(peer, StatusScope::StatusOwnShards))).await;
-        let mut reports: BTreeMap<u64, StatusResponse> =
-            peers.iter().zip(responses).filter_map(|(peer, response)| Some((peer.id().0, response?))).collect();
+        let ask = |peer: &Arc<Peer>| {
+            let peer = peer.clone();
+            async move {
+                let began = Instant::now();
+                let report = status_of(&peer, StatusScope::StatusOwnShards).await;
+                // A successor rejects the request at once. After a timeout, nothing responds at the address.
+                let is_rejected = report.is_none() && began.elapsed() < STATUS_TIMEOUT;
+                let responder = if is_rejected { responder_at(&self.local, &peer.addr()).await } else { None };
+                (peer.id().0, report, responder.filter(|responder| *responder > peer.id()))
+            }
+        };
+        let mut reports: BTreeMap<u64, StatusResponse> = BTreeMap::new();
+        let mut successors: BTreeMap<u64, NodeId> = BTreeMap::new();
+        for (node, report, successor) in futures::future::join_all(peers.iter().map(ask)).await {
+            reports.extend(report.map(|report| (node, report)));
+            successors.extend(successor.map(|successor| (node, successor)));
+        }
+
+        // A leader and its follower may report the same replica. Those of a node that is down need no entries.
+        let stalled = status.stalled.iter().chain(reports.values().flat_map(|report| &report.stalled));
+        let stalled = stalled.filter(|replica| replica.node == status.node_id || reports.contains_key(&replica.node));
+        let stalled: BTreeSet<_> = stalled.map(|replica| (GroupId(replica.group), NodeId(replica.node))).collect();
+        status.stalled = stalled.into_iter().map(stalled_replica).collect();
         status.diverged.extend(reports.values().flat_map(|report| report.diverged.iter().cloned()));
         let mut others: HashMap<u64, Vec<ShardStatus>> = HashMap::new();
         for shard in reports.values_mut().flat_map(|report| std::mem::take(&mut report.shards)) {
@@ -272,6 +319,7 @@ impl StatusReporter {
         status.nodes = meta.nodes().map(|node| self.node_status(node.id, status, reports.get(&node.id))).collect();
         for (node, record) in status.nodes.iter_mut().zip(meta.nodes()) {
             (node.zone, node.state) = (record.zone.clone(), record.state);
+            node.replaced_by = successors.get(&node.id).map_or(0, |successor| successor.0);
             if self.local.is_removed() && node.id == self.local.identity().node().0 {
                 node.set_state(galoo_proto::meta::NodeState::NodeRemoved);
             }
@@ -284,6 +332,12 @@ impl StatusReporter {
         let writes = status.nodes.iter().filter(|node| node.log_write_us > 0);
         let slow = slow(&writes.map(|node| (NodeId(node.id), Duration::from_micros(node.log_write_us))).collect());
         status.nodes.iter_mut().for_each(|node| node.slow = slow.contains(&NodeId(node.id)));
+        let working = Working::of(status);
+        for node in status.nodes.iter_mut().filter(|node| node.reachable) {
+            let groups =
+                status.shards.iter().filter(|shard| shard.group == shard.shard && shard.voters.contains(&node.id));
+            node.stalled_replicas = groups.filter(|shard| !working.contains(shard.group, node.id)).count() as u64;
+        }
         status.placement = Some(health::assess(status));
     }
 
@@ -296,6 +350,7 @@ impl StatusReporter {
             node.clock_problem.clone_from(&report.clock_problem);
             node.backlog_problem.clone_from(&report.backlog_problem);
             node.failed_replicas = report.failed_replicas.len() as u64;
+            node.health.clone_from(&report.health);
         }
         for shard in &all.shards {
             let furthest = shard.replicas.iter().map(|replica| replica.applied).max().unwrap_or(0);
@@ -335,11 +390,21 @@ impl StatusReporter {
     }
 }
 
+fn stalled_replica((group, node): (GroupId, NodeId)) -> StalledReplica {
+    StalledReplica { group: group.0, node: node.0 }
+}
+
+/// Returns the member of this cluster that responds at an address, which may be a name or an IP address.
+pub(crate) async fn responder_at(local: &LocalNode, addr: &str) -> Option<NodeId> {
+    let who = tokio::time::timeout(IDENTIFY_TIMEOUT, identify(addr, &local.config().security)).await.ok()?.ok()?;
+    (who.cluster_id == local.identity().cluster_id).then_some(NodeId(who.node_id))
+}
+
 /// Requests a peer's local status. Returns `None` on failure or timeout.
 pub(crate) async fn status_of(peer: &Peer, scope: StatusScope) -> Option<StatusResponse> {
     let mut client = AdminClient::new(peer.channel().ok()?).max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX);
     let call = client.status(peer.request(StatusRequest { local: true, scope: scope.into() }));
-    let status = tokio::time::timeout(STATUS_TIMEOUT, call).await.ok()?.ok()?.into_inner();
+    let status = tokio::time::timeout(peer.extend_timeout(STATUS_TIMEOUT), call).await.ok()?.ok()?.into_inner();
     // The node that has replaced the peer at its address responds too, and must not make the peer look alive.
     (status.node_id == peer.id().0).then_some(status)
 }

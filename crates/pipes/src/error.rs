@@ -14,6 +14,13 @@ pub(crate) enum PipeError {
     /// A node operation failed. Report it and restart after a backoff.
     #[error(transparent)]
     Node(#[from] NodeError),
+    /// The destination has batches that the checkpoint does not know, and would discard new ones as repeats. The pipe
+    /// records this in its checkpoint, and every later run fails in the same way.
+    #[error(
+        "stopped, because the pipe's checkpoint is behind its destination, which would discard new data as repeated; \
+         drop the pipe and create it again"
+    )]
+    Behind,
     /// Any other failure. Report it and restart after a backoff.
     #[error("{0}")]
     Failed(String),

@@ -160,7 +160,7 @@ async fn run_once(context: &Context) -> Result<(), PipeError> {
         false => Checkpoint::load(node, pipe).await?,
     };
     let result = catch_panic(Box::pin(drive(context, &mut checkpoint))).await;
-    if let Err(error @ (PipeError::Node(_) | PipeError::Failed(_))) = &result {
+    if let Err(error @ (PipeError::Node(_) | PipeError::Behind | PipeError::Failed(_))) = &result {
         // This is safe after a commit with an unknown outcome: the precondition lets at most one of the two succeed.
         let _ = checkpoint.report(&error.to_string()).await;
     }

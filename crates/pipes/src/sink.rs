@@ -124,6 +124,8 @@ pub(crate) struct Batch {
     /// The number of partitions that the destination topic had then. 0 for other destinations, and if release 0.2.0
     /// formed the batch.
     pub(crate) partitions: u32,
+    /// No run has sent the batch before, so the destination cannot have it.
+    pub(crate) is_new: bool,
     /// Never empty. Each player's events are in the order in which they were stored.
     ///
     /// A later attempt has the same events, except those that expired or were erased in between. After a split, the
@@ -137,12 +139,14 @@ pub(crate) struct Retry {
     pub(crate) message: String,
     /// The delay, of at most an hour. `None` selects [`crate::backoff::delay`].
     pub(crate) after: Option<Duration>,
+    /// The destination already had a new batch's number. The sink stops instead of trying again.
+    pub(crate) is_behind: bool,
 }
 
 impl Retry {
     /// Returns a failure with the default backoff.
     pub(crate) fn new(message: impl ToString) -> Self {
-        Self { message: message.to_string(), after: None }
+        Self { message: message.to_string(), after: None, is_behind: false }
     }
 }
 

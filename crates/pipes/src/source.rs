@@ -73,6 +73,9 @@ struct State {
     /// The start of the producers' names, if the source was [rewound](Rewound). Otherwise empty.
     #[prost(string, tag = "7")]
     producer_stem: String,
+    /// The game has later batches of this source than the checkpoint; see [`PipeError::Behind`].
+    #[prost(bool, tag = "8")]
+    is_behind: bool,
 }
 
 fn producer_stem(state: &State, pipe: &Pipe) -> String {
@@ -145,6 +148,9 @@ pub(crate) async fn run(context: &Context, source: &Source, checkpoint: &mut Che
     let topic = context.node.catalog().topic(&source.topic).await?;
     let mapper = mapper(source)?;
     let state = decode(source, &topic, checkpoint.state())?;
+    if state.is_behind {
+        return if context.pipe.paused { Ok(()) } else { Err(PipeError::Behind) };
+    }
     let mut partitions = Partitions::new(context, topic, mapper);
     let mut loader = Loader { context, checkpoint, state, confirmation: None };
     if !loader.state.intent.is_empty() {
@@ -247,7 +253,7 @@ impl Loader<'_> {
         let mut attempts = 0;
         retain_outside(&mut events, &stored);
         while !events.is_empty() {
-            let responses = self.append(&events).await?;
+            let responses = self.append(&events, may_be_stored).await?;
             count += responses.count;
             attempts += 1;
             may_be_stored |= responses.has_unknown_outcome;
@@ -278,7 +284,14 @@ impl Loader<'_> {
         Ok(())
     }
 
-    async fn append(&mut self, events: &[Loaded]) -> Result<Responses, PipeError> {
+    /// Records that the source is behind, and returns the error that ends the run.
+    async fn stop_behind(&mut self) -> PipeError {
+        self.state.is_behind = true;
+        self.commit().await.err().unwrap_or(PipeError::Behind)
+    }
+
+    /// Sends the open batch once. `may_be_stored` says whether an earlier attempt may have reached a shard.
+    async fn append(&mut self, events: &[Loaded], may_be_stored: bool) -> Result<Responses, PipeError> {
         // The game may have been dropped, and its name reused.
         self.checkpoint.check_declaration()?;
         let (producer_id, State { number, registered_at, .. }) = (self.producer_id(), &self.state);
@@ -295,9 +308,14 @@ impl Loader<'_> {
         for part in parts {
             let accepted = part.accepted() as u64;
             let repeated = match part.result {
+                // A duplicate without a time is older than the batches whose outcomes the shard still has.
+                Ok(Ok(appended)) if appended.duplicate && appended.hlc == 0 => return Err(self.stop_behind().await),
                 Ok(Ok(appended)) => appended.repeated.into(),
                 // The shard stored this batch before retention or compaction removed some of its records.
-                Ok(Err(rejection)) if rejection.reason() == Reason::BatchConflict => 0,
+                Ok(Err(rejection)) if rejection.reason() == Reason::BatchConflict && may_be_stored => 0,
+                Ok(Err(rejection)) if rejection.reason() == Reason::BatchConflict => {
+                    return Err(self.stop_behind().await);
+                }
                 Ok(Err(rejection)) if rejection.reason() == Reason::ProducerExpired => continue,
                 Ok(Err(rejection)) => {
                     responses.failure = Some(PipeError::Failed(format!("{}: {}", part.shard, rejection.detail)));

@@ -26,8 +26,10 @@ pub enum Fault {
     PartitionLeader,
     /// Stalls and closes a node's connections at random, as packet loss does.
     Loss,
-    /// Delays a node's traffic by 20 to 300 ms.
+    /// Delays a node's traffic by 150 ms in each direction the first time, and then by 20 to 300 ms.
     Delay,
+    /// Restarts a node that has missed several megabytes, and limits its links to 64 KiB per second.
+    SlowCatchUp,
     /// Shifts a node's wall clock by between a second and a year, in either direction.
     ClockJump,
     /// Makes a node's wall clock gain or lose up to 0.9 seconds per second.
@@ -54,6 +56,8 @@ pub enum Fault {
     ZoneLoss,
     /// Restarts a node with an empty data directory, and then kills another. The rest must keep serving.
     ReplaceAndStop,
+    /// Restarts each node in turn with an empty data directory, as soon as all nodes are ready.
+    RollingWipe,
     /// Splits one shard after another.
     Split,
     /// Merges one Raft group after another.
@@ -84,7 +88,9 @@ impl Fault {
             PartitionHalves | PartitionBridge | PartitionOneWay | PartitionLeader | Loss | Delay => Layer::Network,
             ClockJump | ClockDrift => Layer::Clock,
             Split | Merge | Move => Layer::Placement,
-            BitFlip | Wipe | OldCopy | Membership | ZoneLoss | ReplaceAndStop | Upgrade => Layer::Replacement,
+            BitFlip | Wipe | OldCopy | Membership | ZoneLoss | ReplaceAndStop | RollingWipe | SlowCatchUp | Upgrade => {
+                Layer::Replacement
+            }
         }
     }
 

@@ -64,6 +64,7 @@ fn check(status: &StatusResponse, members: usize) -> Result<()> {
     ensure!(status.diverged.is_empty(), "replicas have diverged: {:?}", status.diverged);
     ensure!(status.failed_replicas.is_empty(), "replicas have failed: {:?}", status.failed_replicas);
     ensure!(status.clock_problem.is_empty(), "{}", status.clock_problem);
+    ensure!(status.stalled.is_empty(), "replicas lag: {:?}", status.stalled);
     for node in &status.nodes {
         ensure!(node.reachable && node.state() == NodeState::NodeActive, "n{} is unreachable or leaving", node.id);
     }

@@ -16,6 +16,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::{
     Options,
+    availability::{Availability, SETTLE},
     fault::{self, Fault, Layer},
     health,
     nodes::Nodes,
@@ -57,6 +58,7 @@ pub(super) struct Nemesis<'a> {
     pub(super) target: &'a Target,
     pub(super) recorder: &'a Recorder,
     pub(super) probes: &'a Probes,
+    pub(super) availability: &'a Availability,
 }
 
 /// One occurrence of a fault. Each of its methods injects a fault, heals it and returns a description.
@@ -64,6 +66,8 @@ struct Injection<'a> {
     nodes: &'a Nodes,
     target: &'a Target,
     probes: &'a Probes,
+    availability: &'a Availability,
+    fault: Fault,
     rng: Rng,
     /// The faulty node, which leads one of the game's shards.
     victim: usize,
@@ -84,6 +88,10 @@ impl Nemesis<'_> {
         for occurrence in 0.. {
             let mut schedule = nemesis.schedule(&mut rng);
             schedule.retain(|faults| occurrence == 0 || !faults.contains(&Fault::Upgrade));
+            if self.options.hold.is_some_and(|hold| hold > SETTLE) {
+                // Two faults together may take a majority.
+                schedule = schedule.concat().into_iter().map(|fault| vec![fault]).collect();
+            }
             if schedule.is_empty() {
                 break;
             }
@@ -112,9 +120,10 @@ impl Nemesis<'_> {
         let injections = faults.iter().map(|fault| {
             let mut rng = Rng::new(rng.next_u64());
             let hold_ms = if occurrence == 0 { HOLD_MS_MAX } else { rng.within(HOLD_MS_MIN, HOLD_MS_MAX) };
-            let (hold, victim) = (Duration::from_millis(hold_ms.unsigned_abs()), *rng.pick(&leaders));
-            Injection { nodes: self.nodes, target: self.target, probes: self.probes, rng, victim, hold, occurrence }
-                .run(*fault)
+            let hold = self.options.hold.unwrap_or(Duration::from_millis(hold_ms.unsigned_abs()));
+            let victim = *rng.pick(&leaders);
+            let Self { nodes, target, probes, availability, .. } = *self;
+            Injection { nodes, target, probes, availability, fault: *fault, rng, victim, hold, occurrence }.run()
         });
         self.probes.take_longest_gap_ns();
         let began_ns = self.recorder.now_ns();
@@ -161,8 +170,8 @@ impl Nemesis<'_> {
 
 impl Injection<'_> {
     /// Returns `None` if the fault had no effect.
-    async fn run(mut self, fault: Fault) -> Result<Option<String>> {
-        let description = match fault {
+    async fn run(mut self) -> Result<Option<String>> {
+        let description = match self.fault {
             Fault::Kill => self.kill().await?,
             Fault::Pause => self.pause().await?,
             Fault::PowerLoss => self.power_loss().await?,
@@ -172,6 +181,7 @@ impl Injection<'_> {
             Fault::PartitionOneWay => self.partition_one_way().await,
             Fault::Loss => self.loss().await,
             Fault::Delay => self.delay().await,
+            Fault::SlowCatchUp => self.slow_catch_up().await?,
             Fault::ClockJump => self.clock_jump().await?,
             Fault::ClockDrift => self.clock_drift().await?,
             Fault::DiskLow => self.disk_low().await?,
@@ -185,12 +195,18 @@ impl Injection<'_> {
             Fault::Membership => self.membership().await?,
             Fault::ZoneLoss => self.zone_loss().await?,
             Fault::ReplaceAndStop => self.replace_and_stop().await?,
+            Fault::RollingWipe => self.rolling_wipe().await?,
             Fault::Upgrade => self.upgrade().await?,
             Fault::Split => return Ok(self.storm("split", Self::split).await),
             Fault::Merge => return Ok(self.storm("merged", Self::merge).await),
             Fault::Move => return Ok(self.storm("moved", Self::move_replica).await),
         };
         Ok(Some(description))
+    }
+
+    /// Lets the fault of the nodes `faulty` last, and checks the availability if it lasts long enough.
+    async fn last(&self, faulty: &[usize]) {
+        self.availability.hold(self.nodes, self.target, &self.fault.to_string(), faulty, self.hold).await;
     }
 
     /// Returns the members other than the victim, in random order.

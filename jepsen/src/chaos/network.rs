@@ -15,7 +15,7 @@ use tokio::{
     },
     sync::{mpsc, watch},
     task::JoinSet,
-    time::{Instant, sleep_until},
+    time::{Instant, sleep, sleep_until},
 };
 
 /// The size of one read, and the number of reads that a connection buffers in each direction.
@@ -37,6 +37,8 @@ pub(super) enum Condition {
     Blocked,
     Lossy,
     Delayed(Duration),
+    /// Each connection carries at most this many bytes per second.
+    Throttled(u32),
 }
 
 /// The proxies. Dropping it closes them and their connections.
@@ -44,20 +46,21 @@ pub(super) enum Condition {
 pub(super) struct Network {
     conditions: watch::Sender<Conditions>,
     proxies: JoinSet<()>,
-    /// The delay of every link in each direction, in addition to its fault.
-    latency: Duration,
 }
 
 impl Network {
-    pub(super) fn new(latency: Duration) -> Self {
-        Self { latency, ..Self::default() }
-    }
-
     /// Starts the proxy of `link`, whose receiving node listens on `target`. Returns the proxy's port.
-    pub(super) async fn add_proxy(&mut self, link: Link, target: SocketAddr, seed: u64) -> io::Result<u16> {
+    ///
+    /// `latency` delays each direction, in addition to any fault.
+    pub(super) async fn add_proxy(
+        &mut self,
+        link: Link,
+        target: SocketAddr,
+        latency: Duration,
+        seed: u64,
+    ) -> io::Result<u16> {
         let listener = TcpListener::bind("127.0.0.1:0").await?;
         let (port, conditions) = (listener.local_addr()?.port(), self.conditions.subscribe());
-        let latency = self.latency;
         self.proxies.spawn(async move {
             let (mut connections, mut rng) = (JoinSet::new(), Rng::new(seed));
             while let Ok((stream, _)) = listener.accept().await {
@@ -138,6 +141,10 @@ async fn forward(
             }
             unblocked(&mut conditions, link).await?;
             to.write_all(&bytes).await?;
+            let condition = conditions.borrow().get(&link).copied();
+            if let Some(Condition::Throttled(bytes_per_second)) = condition {
+                sleep(Duration::from_secs(bytes.len() as u64) / bytes_per_second).await;
+            }
         }
         unblocked(&mut conditions, link).await?;
         to.shutdown().await
@@ -152,7 +159,7 @@ mod tests {
     #[tokio::test]
     async fn a_blocked_link_holds_one_direction_until_it_heals() -> io::Result<()> {
         let (listener, mut network) = (TcpListener::bind("127.0.0.1:0").await?, Network::default());
-        let port = network.add_proxy((0, 1), listener.local_addr()?, 1).await?;
+        let port = network.add_proxy((0, 1), listener.local_addr()?, Duration::ZERO, 1).await?;
         let mut caller = TcpStream::connect(("127.0.0.1", port)).await?;
         let (mut callee, _) = listener.accept().await?;
 

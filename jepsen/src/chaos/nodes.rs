@@ -42,6 +42,7 @@ pub(super) const DISK_RESERVE_BYTES: u64 = 64 << 20;
 /// The number of zones of a run that can lose one.
 pub(super) const ZONES: usize = 3;
 const STATUS_TIMEOUT: Duration = Duration::from_secs(10);
+const READINESS_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The cluster of a run. Dropping it kills the nodes.
 pub(super) struct Nodes {
@@ -118,7 +119,8 @@ impl Nodes {
             _ => cluster,
         };
         let uses = |layer| faults.iter().any(|fault| fault.layer() == layer);
-        let has_proxies = uses(Layer::Network) || options.latency_ms > 0;
+        let has_latency = options.latency_ms > 0 || options.zone_latency_ms > 0;
+        let has_proxies = uses(Layer::Network) || faults.contains(&Fault::SlowCatchUp) || has_latency;
         let records_disks = faults.contains(&Fault::PowerLoss);
         let libraries = [
             (uses(Layer::Process) || has_proxies).then(|| process::library("libgaloo_faults.so")),
@@ -127,12 +129,14 @@ impl Nodes {
         ];
         let preload = std::env::join_paths(libraries.into_iter().flatten().collect::<Result<Vec<_>>>()?)?;
 
-        let mut network = Network::new(Duration::from_millis(options.latency_ms.into()));
+        let mut network = Network::default();
         for node in 0..=count {
             let mut ports = Vec::new();
             for peer in (0..=count).filter(|peer| *peer != node && has_proxies) {
                 let (grpc, seed) = (cluster.nodes()[peer].grpc, options.shared.seed ^ (node * 8 + peer) as u64);
-                ports.push(format!("{}:{}", grpc.port(), network.add_proxy((node, peer), grpc, seed).await?));
+                let zone_ms = if zone(node, count) == zone(peer, count) { 0 } else { options.zone_latency_ms };
+                let latency = Duration::from_millis(u64::from(options.latency_ms) + u64::from(zone_ms));
+                ports.push(format!("{}:{}", grpc.port(), network.add_proxy((node, peer), grpc, latency, seed).await?));
             }
             let data = work.join(name(node));
             let variables: [(&str, OsString); _] = [
@@ -154,7 +158,7 @@ impl Nodes {
                 let variables = galoo_harness::FAKETIME_VARIABLES;
                 settings.variables.extend(variables.map(|(name, value)| (name.to_owned(), value.into())));
             }
-            if faults.contains(&Fault::ZoneLoss) {
+            if faults.contains(&Fault::ZoneLoss) || options.zone_latency_ms > 0 {
                 settings.variables.push(("GALOO_ZONE".to_owned(), format!("zone{}", zone(node, count)).into()));
             }
             settings.log = out.join(name(node)).with_extension("log");
@@ -194,7 +198,7 @@ impl Nodes {
         Ok(Credentials { ca_pem: fs::read(self.processes.lock().await.cluster.certs_dir().join("ca.crt"))?, api_key })
     }
 
-    /// Returns the number of a node's zone. The nodes know it only in a run that can lose a zone.
+    /// Returns the number of a node's zone. The nodes know it only in a run that can lose a zone or delays zones.
     pub(super) fn zone(&self, node: usize) -> usize {
         zone(node, self.settings.len() - 1)
     }
@@ -223,6 +227,14 @@ impl Nodes {
         let status =
             async { timeout(STATUS_TIMEOUT, async { anyhow::Ok(self.client(node).await?.status().await?) }).await? };
         status.await.with_context(|| format!("no status from {}", name(node)))
+    }
+
+    /// Returns whether a node reports that it is ready, as it does to a load balancer.
+    pub(super) async fn is_ready(&self, node: usize) -> bool {
+        let problems = timeout(READINESS_TIMEOUT, async { anyhow::Ok(self.client(node).await?.readiness().await?) });
+        problems
+            .await
+            .is_ok_and(|problems| problems.is_ok_and(|problems| problems.iter().all(|problem| problem.advisory)))
     }
 
     /// Starts a node without waiting for it to become ready.

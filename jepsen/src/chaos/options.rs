@@ -62,6 +62,14 @@ pub struct Options {
     /// Delay all traffic between the nodes by this many milliseconds in each direction, up to 100
     #[arg(long, default_value_t = 0, value_parser = value_parser!(u8).range(..=100), conflicts_with = "against")]
     pub(super) latency_ms: u8,
+    /// Put the nodes into three zones and the leaders into the first, and delay the traffic between zones by this many
+    /// further milliseconds in each direction, up to 100
+    #[arg(long, default_value_t = 0, value_parser = value_parser!(u8).range(..=100), conflicts_with = "against")]
+    pub(super) zone_latency_ms: u8,
+    /// How long each fault lasts, from 1s to 1h; above 30s, faults do not overlap and availability is checked
+    /// [default: 8s the first time, then at random]
+    #[arg(long, value_parser = duration, conflicts_with = "against")]
+    pub(super) hold: Option<Duration>,
     /// Make the nodes' fsync do nothing, to see that a run with power-loss fails
     #[arg(long)]
     pub(super) ignore_syncs: bool,
@@ -101,8 +109,22 @@ impl Shared {
 impl Options {
     /// Returns the options of a run on new nodes, with defaults for the rest.
     pub(super) fn new(workload: &'static Definition, nemesis: Selection, nodes: u8, shared: Shared) -> Self {
-        let (secure, cold, latency_ms, ignore_syncs, against, kafka, redis) = Default::default();
-        Self { workload, nemesis, nodes, shared, secure, cold, latency_ms, ignore_syncs, against, kafka, redis }
+        let (secure, cold, latency_ms, zone_latency_ms, hold, ignore_syncs, against, kafka, redis) = Default::default();
+        Self {
+            workload,
+            nemesis,
+            nodes,
+            shared,
+            secure,
+            cold,
+            latency_ms,
+            zone_latency_ms,
+            hold,
+            ignore_syncs,
+            against,
+            kafka,
+            redis,
+        }
     }
 
     /// Returns the number of concurrent clients.
@@ -150,6 +172,8 @@ impl Options {
             ("recovery", Some(format_duration(*recovery).to_string().replace(' ', ""))),
             ("seed", Some(seed.to_string())),
             ("latency-ms", (self.latency_ms > 0).then(|| self.latency_ms.to_string())),
+            ("zone-latency-ms", (self.zone_latency_ms > 0).then(|| self.zone_latency_ms.to_string())),
+            ("hold", self.hold.map(|hold| format_duration(hold).to_string().replace(' ', ""))),
             ("binary", path(binary)),
             ("previous", path(previous)),
             ("against", self.against.clone()),

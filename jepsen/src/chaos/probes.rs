@@ -16,7 +16,7 @@ use anyhow::{Context, Result, ensure};
 use galoo_chaos_workloads::{PROBE_FAMILY, Recorder, Target};
 use galoo_proto::{
     Token,
-    data::{data_client::DataClient, mutate_response},
+    data::{MutateRequest, data_client::DataClient, mutate_response},
 };
 use tokio::{
     task::JoinSet,
@@ -30,6 +30,22 @@ use crate::calls;
 const TOKEN_BITS: u32 = 3;
 const PAUSE: Duration = Duration::from_millis(100);
 const TIMEOUT: Duration = Duration::from_millis(1_500);
+
+/// Returns a player of each eighth of the token ring.
+pub(super) fn players() -> impl Iterator<Item = String> {
+    (0..1 << TOKEN_BITS).map(|part: u64| {
+        let mut players = (0..u32::MAX).map(|number| format!("probe-{number}"));
+        let player = players.find(|player| Token::of(player).0 >> (u64::BITS - TOKEN_BITS) == part);
+        player.expect("tokens are spread over the ring")
+    })
+}
+
+/// Returns a write that no checker sees.
+pub(super) fn write(game: &str, player: &str) -> MutateRequest {
+    let mut request = calls::increment(game, player, None);
+    request.mutations[0].family = PROBE_FAMILY.to_owned();
+    request
+}
 
 /// The running probes. Dropping it stops them.
 pub(super) struct Probes {
@@ -50,7 +66,7 @@ impl Probes {
         let (acknowledged_ns, longest_gap_ns) = Default::default();
         let state =
             Arc::new(State { target: target.clone(), recorder: recorder.clone(), acknowledged_ns, longest_gap_ns });
-        let tasks = (0..state.acknowledged_ns.len()).map(|probe| state.clone().run(probe)).collect();
+        let tasks = players().enumerate().map(|(probe, player)| state.clone().run(probe, player)).collect();
         Self { state, _tasks: tasks }
     }
 
@@ -74,10 +90,7 @@ impl Probes {
 }
 
 impl State {
-    async fn run(self: Arc<Self>, probe: usize) {
-        let mut players = (0..u32::MAX).map(|number| format!("probe-{number}"));
-        let player = players.find(|player| Token::of(player).0 >> (u64::BITS - TOKEN_BITS) == probe as u64);
-        let player = player.expect("tokens are spread over the ring");
+    async fn run(self: Arc<Self>, probe: usize, player: String) {
         for node in self.target.nodes.iter().cycle().skip(probe) {
             let _failed = self.write_until_error(probe, &player, &node.grpc).await;
             sleep(PAUSE).await;
@@ -85,8 +98,7 @@ impl State {
     }
 
     async fn write_until_error(&self, probe: usize, player: &str, address: &str) -> Result<()> {
-        let mut request = calls::increment(&self.target.game, player, None);
-        request.mutations[0].family = PROBE_FAMILY.to_owned();
+        let request = write(&self.target.game, player);
         let mut node = DataClient::new(timeout(TIMEOUT, self.target.connect(address)).await??.channel()?);
         loop {
             let response = timeout(TIMEOUT, node.mutate(request.clone())).await??.into_inner();

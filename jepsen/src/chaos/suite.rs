@@ -44,8 +44,8 @@ pub struct Suite {
 /// Returns the workload that is most likely to expose a wrong response to a fault.
 fn workload_for(fault: Fault) -> &'static str {
     match fault {
-        Fault::Pause | Fault::PartitionLeader | Fault::PartitionOneWay => "register",
-        Fault::PowerLoss | Fault::ClockJump | Fault::BitFlip | Fault::Upgrade => "log",
+        Fault::Pause | Fault::PartitionLeader | Fault::PartitionOneWay | Fault::SlowCatchUp => "register",
+        Fault::PowerLoss | Fault::ClockJump | Fault::BitFlip | Fault::RollingWipe | Fault::Upgrade => "log",
         Fault::PartitionBridge | Fault::Merge | Fault::OldCopy => "list-append",
         Fault::PartitionHalves | Fault::DiskError => "bank",
         Fault::Split | Fault::DiskFull => "trade",
@@ -137,6 +137,17 @@ impl Suite {
             run.secure = true;
             runs.push(run);
         }
+        // The availability checker needs faults that last.
+        let lasting = Selection::Listed(vec![
+            Fault::PartitionBridge,
+            Fault::Delay,
+            Fault::SlowCatchUp,
+            Fault::DiskLow,
+            Fault::DiskHang,
+        ]);
+        let mut run = Options::new(options::workload("trade")?, lasting, 3, self.shared.clone());
+        run.hold = Some(Duration::from_secs(40));
+        runs.push(run);
         runs.iter().try_for_each(Options::validate)?;
         Ok(runs)
     }

@@ -37,6 +37,18 @@ impl Run {
         serde_json::from_str(&self.read("result.json")).expect("JSON")
     }
 
+    /// Returns whether an operation began and succeeded within the first fault, after its first ten seconds.
+    fn succeeded_during_the_fault(&self, name: &str) -> bool {
+        let time_ns = |value: &Value, field: &str| value[field].as_u64().expect("a time");
+        let round = self.result()["rounds"][0].clone();
+        let fault = time_ns(&round, "began_ns") + 10_000_000_000..time_ns(&round, "healed_ns");
+        let history = self.read("history.jsonl");
+        history.lines().map(|line| serde_json::from_str::<Value>(line).expect("JSON")).any(|operation| {
+            let is_inside = ["began_ns", "ended_ns"].iter().all(|field| fault.contains(&time_ns(&operation, field)));
+            operation["f"] == name && operation["type"] == "ok" && is_inside
+        })
+    }
+
     fn assert_found(&self, kind: &str) {
         let result = self.result();
         let mut anomalies = result["anomalies"].as_array().expect("anomalies").iter();
@@ -205,4 +217,68 @@ fn porcupine_agrees_on_real_histories() {
         let output = porcupine.arg(run.dir.path().join("history.jsonl")).output().expect("Go is installed");
         assert!(output.stdout.starts_with(verdict.as_bytes()), "{output:?}\n{}", run.printed);
     }
+}
+
+#[test]
+fn all_nodes_serve_while_the_link_between_two_is_cut() {
+    run("--workload trade --nemesis partition-bridge --hold 32s --time 1s", 0);
+}
+
+#[test]
+#[ignore = "full tier: five faults of 40 seconds"]
+fn the_other_nodes_serve_while_one_works_only_in_part() {
+    run("--workload trade --nemesis delay,slow-catch-up,disk-low,disk-hang,pause --hold 36s --time 1s", 0);
+}
+
+#[test]
+#[ignore = "full tier: takes two minutes"]
+fn a_node_whose_disk_hangs_exits() {
+    let run = run("--workload register --nemesis disk-hang --hold 70s --time 1s", 0);
+    assert!(run.printed.contains("which exited"), "{}", run.printed);
+}
+
+#[test]
+#[ignore = "full tier: takes two minutes"]
+fn nodes_that_lack_replicas_serve_across_a_partial_partition_in_secure_mode() {
+    run("--workload log --nemesis partition-bridge,kill --nodes 4 --secure --hold 36s --time 1s", 0);
+}
+
+#[test]
+#[ignore = "full tier: takes a minute"]
+fn a_rolling_replacement_of_all_disks_loses_nothing() {
+    run("--workload log --nemesis rolling-wipe --time 1s", 0);
+}
+
+#[test]
+#[ignore = "full tier: takes a minute"]
+fn backups_complete_while_one_node_is_distant() {
+    let run = run("--workload backup --nemesis delay --hold 45s --time 1s", 0);
+    assert!(run.succeeded_during_the_fault("start-backup"), "{}", run.printed);
+}
+
+#[test]
+#[ignore = "full tier: three runs of two minutes on five nodes"]
+fn three_distant_zones_serve_before_and_after_the_loss_of_the_leaders_zone() {
+    // A trade's reads are SQL.
+    for (workload, operations) in
+        [("trade", &["transfer", "read"][..]), ("leaderboard", &["write", "top"]), ("backup", &["start-backup"])]
+    {
+        let layout = "--nodes 5 --zone-latency-ms 40 --nemesis zone-loss --hold 45s --time 1s --recovery 3m";
+        let run = run(&format!("--workload {workload} {layout}"), 0);
+        for operation in operations {
+            assert!(run.succeeded_during_the_fault(operation), "{workload}: no {operation}\n{}", run.printed);
+        }
+    }
+}
+
+#[test]
+#[ignore = "full tier: builds and runs an earlier release"]
+fn half_working_nodes_are_detected_in_release_0_3() {
+    let binary = release("1764012");
+    for fault in ["partition-bridge", "disk-hang"] {
+        let arguments = format!("--workload log --nemesis {fault} --hold 32s --time 1s --binary {binary:?}");
+        run(&arguments, 1).assert_found("unavailable");
+    }
+    let arguments = format!("--workload log --nemesis rolling-wipe --time 1s --recovery 30s --binary {binary:?}");
+    run(&arguments, 1).assert_found("no-recovery");
 }

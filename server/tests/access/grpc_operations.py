@@ -125,8 +125,8 @@ def table():
         (DEFINE, MISSING, "DropInvariant DropFamily DropLeaderboard"),
         (READ, IN_GAME, "ListPropertyIndexes"),
         (DEFINE, IN_GAME, "SetPropertyIndex"),
-        (OPERATE, IN_GAME, "SetHistoryRetention Checksum Compact ListApiKeys EnableApiKey RevokeApiKey"),
-        (OPERATE, {}, "InitCluster UpgradeCluster ConfirmClock SetUser ListUsers DropUser SetNodeState"),
+        (OPERATE, IN_GAME, "SetHistoryRetention ConfigureGame Checksum Compact ListApiKeys EnableApiKey RevokeApiKey"),
+        (OPERATE, {}, "InitCluster UpgradeCluster ConfirmClock SkipCatchUp SetUser ListUsers DropUser SetNodeState"),
         (MONITOR, {}, "Status"),
         (OPERATE, {}, "TransferLeader SetReplicas SplitShard CancelSplit MergeShard CancelMerge PlanDrain Activity"),
     ]:

@@ -85,10 +85,14 @@ class Kubernetes:
     def program(self, pod: dict, name: str) -> Program:
         [spec] = pod["containers"]
         environment = {}
+        pod_name = name.split(".")[0]
+        fields = {
+            "metadata.namespace": NAMESPACE,
+            "metadata.name": pod_name,
+            "metadata.labels['topology.kubernetes.io/zone']": f"zone-of-{pod_name}",
+        }
         for variable in spec["env"]:
-            if "valueFrom" in variable:
-                assert variable["valueFrom"] == {"fieldRef": {"fieldPath": "metadata.namespace"}}
-            value = variable.get("value", NAMESPACE)
+            value = variable.get("value") or fields[variable["valueFrom"]["fieldRef"]["fieldPath"]]
             environment[variable["name"]] = re.sub(r"\$\((\w+)\)", lambda match: environment[match[1]], value)
         sources = {claim["metadata"]["name"]: f"data-{name}" for claim in self.set["volumeClaimTemplates"]}
         sources |= {volume["name"]: volume["secret"]["secretName"] for volume in pod["volumes"] if "secret" in volume}
@@ -111,6 +115,11 @@ class Kubernetes:
         [port] = [port["containerPort"] for port in spec["ports"] if port["name"] == request["port"]]
         url = f"{request['scheme'].lower()}://{self.network.addresses[host]}:{port}{request['path']}"
         return get(url, ssl._create_unverified_context(), timeout=spec[kind]["timeoutSeconds"])[0] == 200
+
+    def run_pre_stop(self, host: str) -> None:
+        pod = self.set["template"]["spec"]
+        hook = self.program(pod, host).running(*pod["containers"][0]["lifecycle"]["preStop"]["exec"]["command"])
+        assert self.network.run(hook, inside=host).stdout == "ok\n"
 
     def wait_until_ready(self, *hosts: str) -> None:
         wait_for(f"the readiness of {hosts}", lambda: all(self.probe("readinessProbe", host) for host in hosts))
@@ -136,6 +145,7 @@ def kubernetes(network: Network) -> None:
     cluster = Kubernetes(network)
     cluster.up()
     hosts = cluster.founders
+    cluster.run_pre_stop(hosts[0])
     cluster.reschedule(hosts[0])
     write_through(network, cluster.job, hosts[0], "4712")
     check_cluster(network, cluster.job, hosts, "4712")

@@ -11,6 +11,8 @@
 //! - [`guilds`]: concurrent transactions on one counter are applied once, and a subscription outlives its node.
 //! - [`corruption`]: a node with a corrupt engine is replaced.
 //! - [`clocks`]: a wrong clock deletes nothing.
+//! - [`half_working`]: readiness gates a replacement, and an unavailable shard or replica spares the others.
+//! - [`load_balancer`]: a rolling restart behind HAProxy fails no request.
 //! - [`low_disk`]: a leader without disk space hands over.
 //! - [`snapshot_reads`]: reads of several shards see one instant.
 //! - [`stopping`]: a node that gets SIGTERM hands over its shards and completes its running requests.
@@ -29,6 +31,8 @@ mod copies;
 mod corruption;
 mod durability;
 mod guilds;
+mod half_working;
+mod load_balancer;
 mod low_disk;
 mod members;
 mod merges;

@@ -137,3 +137,53 @@ fn entries_after_a_backup_snapshot_are_retained_until_the_backup_sends_its_posit
         });
     });
 }
+
+#[test]
+fn a_pipe_that_has_lost_its_checkpoint_stops_and_says_so() {
+    let directory = tempfile::tempdir().unwrap();
+    with_server(directory.path(), File::default(), |threads, server| {
+        let config = server.node_handle().config();
+        let run = |line: &str| {
+            let line = format!("{line} --addr {}", config.grpc);
+            let output = crate::support::galoo(&line.split(' ').collect::<Vec<_>>());
+            assert!(output.status.success(), "{line}: {output:?}");
+        };
+        let wait_for = |game: &str, query: &str, expected: &str| {
+            let began = std::time::Instant::now();
+            while !psql(config.pg.port(), game, query).unwrap()[0][0]
+                .as_ref()
+                .is_some_and(|found| found.starts_with(expected))
+            {
+                assert!(began.elapsed().as_secs() < 60, "{query} never gives {expected}");
+                std::thread::sleep(std::time::Duration::from_millis(100));
+            }
+        };
+        for line in [
+            "game create origin --shards 1",
+            "game create copy --shards 1",
+            "topic create feed --partitions 1",
+            "sink create out --game origin --topic feed",
+            "source create in --game copy --topic feed",
+        ] {
+            run(line);
+        }
+        for count in 1..=3 {
+            run("append --game origin ann e");
+            wait_for("copy", "SELECT count(*) FROM events", &count.to_string());
+        }
+
+        let node = server.node_handle().node().unwrap();
+        for (kind, name, game) in [("source", "in", "copy"), ("sink", "out", "origin")] {
+            run(&format!("{kind} pause {name} --game {game}"));
+            let row = format!("pipe/{}", node.meta().pipe(game, name).unwrap().id);
+            threads.block_on(node.writes().forget_player(galoo_proto::topic::SYSTEM_GAME, &row)).unwrap();
+            run(&format!("{kind} resume {name} --game {game}"));
+            run("append --game origin bob e");
+            wait_for(
+                game,
+                &format!("SELECT error FROM galoo.{kind}s"),
+                "stopped, because the pipe's checkpoint is behind",
+            );
+        }
+    });
+}

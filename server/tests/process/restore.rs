@@ -73,6 +73,11 @@ fn an_erasure_in_a_copy_does_not_affect_restores_of_the_original() {
 }
 
 #[test]
+fn a_restore_repeats_no_erasure_of_a_namesake_or_of_a_dropped_pipe() {
+    run_script("restore/erasures.py", "import httpx", &["namesakes", "dropped_pipes"]);
+}
+
+#[test]
 #[ignore = "full tier: slow"]
 fn deleted_files_of_the_erasure_journal_are_detected() {
     run_script("restore/erasures.py", "import httpx", &["deleted_files"]);

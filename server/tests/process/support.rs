@@ -175,8 +175,20 @@ fn cells_of(record: &str) -> Row {
 
 /// Sends an HTTP GET request and returns the raw response, including the headers.
 pub fn get(address: SocketAddr, path: &str) -> String {
+    request(address, &format!("GET {path}"), "", "")
+}
+
+/// Like [`get`], for a POST request with a JSON body.
+pub fn post(address: SocketAddr, path: &str, body: &str) -> String {
+    request(address, &format!("POST {path}"), "Content-Type: application/json\r\n", body)
+}
+
+/// Sends an HTTP request with further `headers`, each of which ends its line. Returns the raw response.
+pub fn request(address: SocketAddr, method_and_path: &str, headers: &str, body: &str) -> String {
     let mut stream = TcpStream::connect(address).expect("connects");
-    write!(stream, "GET {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n").expect("asks");
+    let length = if body.is_empty() { String::new() } else { format!("Content-Length: {}\r\n", body.len()) };
+    let head = format!("{method_and_path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n{length}{headers}\r\n");
+    stream.write_all((head + body).as_bytes()).expect("asks");
     let mut response = String::new();
     stream.read_to_string(&mut response).expect("answers");
     response

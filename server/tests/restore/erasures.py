@@ -6,10 +6,23 @@ Usage: erasures.py GALOO SCENARIO..., with the names of the scenario functions.
 import sys
 from pathlib import Path
 
-from rig import create_game, earn, expect_gold, forget, main, refused, restore, verify
+from rig import (
+    create_game,
+    earn,
+    expect_gold,
+    forget,
+    main,
+    now_ms,
+    refused,
+    restore,
+    schedule,
+    sql,
+    verify,
+    wait_for_archive,
+)
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[3] / "tools/harness/python"))
-from galoo_nodes import expect, expect_equal, running
+from galoo_nodes import expect, expect_equal, running, wait_until
 
 
 def back_up_players(cluster):
@@ -43,6 +56,57 @@ def copies(binary):
         expect_gold(other, "rpg", {"ann": 1, "bob": 1})
         expect_gold(other, "clone", {"ann": 1})
         expect("--game clone" in str(forget(other, "rpg", "bob")), "the receipt after a restore omits the clone")
+
+
+def namesakes(binary):
+    """A game under the name of a dropped one neither erases that one's players nor hides it from a restore."""
+    with running(binary, 1) as cluster:
+        create_game(cluster, "rpg", ("--shards", "1"))
+        earn(cluster, "rpg", "ann", 1)
+        repository = schedule(cluster)
+        cluster.cli("game", "drop", "rpg")
+        create_game(cluster, "rpg", ("--shards", "1"))
+        forget(cluster, "rpg", "ann")
+        cluster.cli("game", "drop", "rpg")
+        wait_for_archive(cluster, repository)
+
+        notes = restore(cluster, repository, "--game", "rpg", "--as", "empty")["notes"]
+        [advice] = [note for note in notes if "an earlier game" in note]
+        restore(cluster, repository, "--game", "rpg", *advice.split()[-2:])
+        expect_gold(cluster, "rpg", {"ann": 1})
+
+
+def dropped_pipes(binary):
+    """The clean-up after the drop of a pipe is no erasure, so a restore to before the drop keeps the checkpoint."""
+
+    def count(cluster, game, table="events"):
+        return sql(cluster, game, f"SELECT count(*) FROM {table}")[0][0]
+
+    def pass_events(cluster, total):
+        while (sent := count(cluster, "origin")) < total:
+            cluster.cli("append", "--game", "origin", "ann", "e")
+            wait_until(lambda sent=sent: count(cluster, "copy") > sent, "the event's copy")
+
+    with running(binary, 1) as cluster, running(binary, 1) as other:
+        for game in ["origin", "copy"]:
+            cluster.cli("game", "create", game, "--shards", "1")
+        cluster.cli("topic", "create", "feed", "--partitions", "1")
+        cluster.cli("sink", "create", "out", "--game", "origin", "--topic", "feed")
+        cluster.cli("source", "create", "in", "--game", "copy", "--topic", "feed")
+        repository = schedule(cluster)
+        pass_events(cluster, 3)
+        at = now_ms()
+        pipes = [("sink", "out", "origin"), ("source", "in", "copy")]
+        for kind, name, game in pipes:
+            cluster.cli(kind, "drop", name, "--game", game)
+        wait_until(lambda: count(cluster, "_system", "state WHERE player_id LIKE 'pipe/%'") == 0, "the clean-up")
+        wait_for_archive(cluster, repository)
+
+        restore(other, repository, "--at", at)
+        for kind, name, game in pipes:
+            other.cli(kind, "resume", name, "--game", game)
+        pass_events(other, 4)
+        expect_equal(count(other, "copy"), 4, "the copied events")
 
 
 def deleted_files(binary):
@@ -79,4 +143,4 @@ def deleted_files(binary):
 
 
 if __name__ == "__main__":
-    main([copies, deleted_files])
+    main([copies, namesakes, dropped_pipes, deleted_files])

@@ -5,7 +5,10 @@
 //!
 //! The group's primary shard records the applied index, and is never written without the other shards (INV-S2).
 
-use std::collections::BTreeSet;
+use std::{
+    collections::BTreeSet,
+    panic::{AssertUnwindSafe, catch_unwind},
+};
 
 use galoo_proto::{
     Hlc, ShardId,
@@ -91,7 +94,10 @@ impl<S: Shards> Group<S> {
     /// `within` is the index of the current entry if only some of its commands have been evaluated.
     fn finish_batches(&mut self, within: Option<u64>, batch: &mut WriteBatch) -> Result<Vec<ShardId>> {
         let all: Vec<_> = self.touched.iter().copied().chain([self.primary]).collect();
-        all.iter().try_for_each(|shard| self.open(*shard).finish_batch(within, batch))?;
+        // `batch` is shared with other groups and is written even if this one fails, so it gets all changes or none.
+        let mut changes = WriteBatch::default();
+        all.iter().try_for_each(|shard| self.open(*shard).finish_batch(within, &mut changes))?;
+        batch.append(changes);
         Ok(all)
     }
 
@@ -138,7 +144,9 @@ impl<S: Shards> Group<S> {
         if pending_batch.needs_write_before(&item, bytes_max) {
             // Write all touched shards together, so that the primary's applied index is never ahead of theirs.
             self.finish_batches(Some(index), batch)?;
-            self.open(primary).engine.write(std::mem::take(batch))?;
+            // The caller confines a panic to this group, but a failed write has also lost the changes of the others.
+            let write = AssertUnwindSafe(|| self.open(primary).engine.write(std::mem::take(batch)));
+            catch_unwind(write).unwrap_or_else(|_| Err(Error::Engine("a write panicked".to_owned())))?;
             return self.open(to).apply_command(header, item);
         }
         shard.apply_command(header, item)

@@ -377,8 +377,13 @@ impl Replay {
     ///
     /// These are the erasures in the logs after the cutoff, and those of `journal` that are later than their shard. Its
     /// entries are a player's token and the time of the erasure. `is_player` tells whether an entry, given by its
-    /// index, is of the player with an id.
-    pub fn forget(&mut self, journal: &[(Token, Hlc)], is_player: impl Fn(usize, &str) -> bool) -> Result<usize> {
+    /// index, is of the player with an id. An erasure of either kind is repeated only if `is_personal` accepts its id.
+    pub fn forget(
+        &mut self,
+        journal: &[(Token, Hlc)],
+        is_player: impl Fn(usize, &str) -> bool,
+        is_personal: impl Fn(&str) -> bool,
+    ) -> Result<usize> {
         let mut all = std::mem::take(&mut self.erased_later);
         let mut later = BTreeMap::<ShardId, BTreeMap<Token, Vec<usize>>>::new();
         for (index, (token, at)) in journal.iter().enumerate() {
@@ -391,6 +396,7 @@ impl Replay {
             let is_erased = |player: &String| entries[&Token::of(player)].iter().any(|index| is_player(*index, player));
             all.extend(players::find(&view, &entries.keys().copied().collect())?.into_iter().filter(is_erased));
         }
+        all.retain(|player| is_personal(player));
         let mut count = 0;
         let mut left: Vec<String> = all.iter().rev().cloned().collect();
         while let Some(player_id) = left.pop() {

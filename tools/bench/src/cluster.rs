@@ -24,7 +24,6 @@ const LIMITS: Limits = Limits {
     uneven_percent: 20,
     even_percent: 5,
     bytes_min: 8 << 30,
-    home_bytes_max: 256 << 30,
 };
 /// Time limit for each phase, in simulated minutes.
 const MINUTES_MAX: u64 = 48 * 60;
@@ -148,7 +147,7 @@ impl SimulatedCluster {
     }
 
     fn add_node(&mut self, node: u64) {
-        let load = NodeLoad { zone: (node % 5).to_string(), state: NodeState::Live, bytes_free: 4 << 40, slow: false };
+        let load = NodeLoad { zone: (node % 5).to_string(), bytes_free: 4 << 40, ..NodeLoad::default() };
         self.view.nodes.insert(NodeId(node), load);
     }
 

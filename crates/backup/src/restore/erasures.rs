@@ -27,6 +27,15 @@ fn erasing_games<'a>(original: &'a GameRecord, name: &'a str) -> BTreeSet<&'a st
     [original.name.as_str(), name].into_iter().chain(ancestor).collect()
 }
 
+/// Returns whether an erasure of the journal applies when `original` is restored as `name`.
+///
+/// A game that was created under the name of a dropped one has other players. If either origin is unknown, the name
+/// decides, because a player who returns is worse than one who is missing.
+fn applies(erasure: &Erasure, original: &GameRecord, name: &str) -> bool {
+    let roots = [erasure.root_game, original.root_game()];
+    (roots.contains(&0) || roots[0] == roots[1]) && erasing_games(original, name).contains(erasure.game.as_str())
+}
+
 /// Returns the names of this cluster's games that are `original`, or share their origin with it through a restore.
 fn related_games(node: &Node, source: &Source, original: &GameRecord) -> Vec<String> {
     let cluster_id = &node.identity().cluster_id;
@@ -67,12 +76,10 @@ pub(super) fn repeat(game: &GamePart, journal: &[Erasure], replay: &mut Replay) 
     let Some(record) = game.record.as_ref() else { return Ok(0) };
     // The system game's other erasures removed the rows of dropped pipes, which the restore brings back.
     let is_personal = |row: &str| record.name != SYSTEM_GAME || row.starts_with(QUARANTINE_ROW_PREFIX);
-    let erasing = erasing_games(record, &game.name);
-    let of_game: Vec<_> = journal.iter().filter(|erasure| erasing.contains(erasure.game.as_str())).collect();
+    let of_game: Vec<_> = journal.iter().filter(|erasure| applies(erasure, record, &game.name)).collect();
     let times: Vec<_> = of_game.iter().map(|erasure| (Token(erasure.token), Hlc(erasure.hlc))).collect();
-    Ok(replay.forget(&times, |index, player| {
-        is_personal(player) && of_game[index].player_hash == format::hash(player.as_bytes())
-    })?)
+    let is_player = |index: usize, player: &str| of_game[index].player_hash == format::hash(player.as_bytes());
+    Ok(replay.forget(&times, is_player, is_personal)?)
 }
 
 /// Returns the players that related games have erased since the restored time and still list as pending. These include
@@ -110,7 +117,7 @@ pub(super) async fn pending(
             Err(failure) => progress.note(format!("cannot read the pending erasures of game {game:?}: {failure}")),
         }
     }
-    let later = journal.iter().filter(|erasure| erasure.hlc > time.0 && erasing.contains(erasure.game.as_str()));
+    let later = journal.iter().filter(|erasure| erasure.hlc > time.0 && applies(erasure, original, name));
     let repeated: BTreeSet<_> = later.map(|erasure| &erasure.player_hash).collect();
     players.retain(|player| !repeated.contains(&format::hash(player.as_bytes())));
     players

@@ -448,6 +448,9 @@ impl<'a> Job<'a> {
             retention_paused: true,
             ..Restored::default()
         };
+        if self.node.local().cluster_version() >= ClusterVersion::V4 {
+            restored.root_game = game.record.root_game();
+        }
         if self.node.local().cluster_version() >= ClusterVersion::V3 {
             let earlier =
                 game.record.restored.as_ref().map(|earlier| earlier.original_name.clone()).unwrap_or_default();

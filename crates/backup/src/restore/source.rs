@@ -30,6 +30,8 @@ use crate::{
 const ARCHIVE_WAIT_MAX: Duration = Duration::from_secs(30);
 /// Interval between checks of the archive during that wait.
 const ARCHIVE_POLL: Duration = Duration::from_millis(250);
+/// The number of older backups that are searched for a dropped game of the same name.
+const NAMESAKE_BACKUPS_MAX: usize = 14;
 
 /// What a restore reads.
 pub(super) struct Source {
@@ -97,7 +99,8 @@ impl Catalogs {
                         at = Some(state.clone());
                     }
                     if let Some(Body::DropGame(drop)) = &body
-                        && let Some(game) = state.game(&drop.name)
+                        && let Some(game) =
+                            state.game(&drop.name).filter(|game| !galoo_cluster::meta::is_protected(game))
                         && is_archived
                         && (only.is_empty() || only == game.name)
                     {
@@ -234,9 +237,16 @@ impl Source {
                 )));
             }
             (point, catalogs) = last_existence(&repository, game, point, catalogs, progress).await?;
-        } else if let Some(drop) = catalogs.last_drop(game, point.time) {
+        }
+        // An application that creates its game at startup leaves an empty namesake after an accidental drop.
+        if let Some(drop) = catalogs.last_drop(game, point.time) {
             let before_ms = drop.hlc.millis().saturating_sub(1);
             progress.note(format!("an earlier game {game:?} was dropped; restore that one with --at {before_ms}"));
+        } else if target == Target::Latest
+            && let Some(record) = catalogs.at.game(game)
+            && let Some(backup) = backup_with_namesake(&repository, record, point.manifest.id).await
+        {
+            progress.note(format!("an earlier game {game:?} was dropped; restore that one with --backup {backup}"));
         }
         let lagged_since = catalogs.at.game(game).and_then(|record| catalogs.incomplete.get(&record.id)).copied();
         if let Some(until) = lagged_since.or(outdated_since) {
@@ -311,6 +321,21 @@ async fn wait_for_archive(repository: &Repository, time_ms: u64, progress: &Prog
         }
         tokio::time::sleep(ARCHIVE_POLL).await;
     }
+}
+
+/// Returns the newest of the last few backups before `before` that has another game with the name of `game`.
+///
+/// This is only advice, so a backup that cannot be read ends the search.
+async fn backup_with_namesake(repository: &Repository, game: &GameRecord, before: u64) -> Option<u64> {
+    let older = repository.backup_ids().await.ok()?.into_iter().rev().filter(|backup| *backup < before);
+    for backup in older.take(NAMESAKE_BACKUPS_MAX) {
+        let records = repository.meta_records(&repository.manifest(backup).await.ok()?).await.ok()?;
+        let state = MetaState::load(records.iter().map(|(key, value)| (&key[..], &value[..]))).ok()?;
+        if state.game(&game.name).is_some_and(|other| other.id != game.id && other.root_game() != game.root_game()) {
+            return Some(backup);
+        }
+    }
+    None
 }
 
 /// Finds the last restorable time of a game that the newest point lacks, searching the backups from the newest.

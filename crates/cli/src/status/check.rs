@@ -107,6 +107,14 @@ fn of_cluster(status: &StatusResponse) -> Vec<Finding> {
         if node.failed_replicas > 0 {
             findings.push((State::Warning, format!("failed replicas on n{}: {}", node.id, node.failed_replicas)));
         }
+        // A full disk has a finding of its own.
+        if node.stalled_replicas > node.failed_replicas && !nodes::is_disk_full(node) {
+            let count = node.stalled_replicas - node.failed_replicas;
+            findings.push((State::Warning, format!("replicas on n{} that are catching up: {count}", node.id)));
+        }
+        for peer in nodes::lost_links(node) {
+            findings.push((State::Warning, format!("n{} cannot reach n{peer}, which other nodes reach", node.id)));
+        }
         if !node.backlog_problem.is_empty() {
             findings.push((State::Warning, format!("n{}: {}", node.id, node.backlog_problem)));
         }
@@ -159,7 +167,8 @@ mod tests {
 
     #[test]
     fn a_problem_that_is_not_critical_is_a_warning() {
-        let clock = ReadinessProblem { reason: "clock".to_owned(), message: "wrong clock".to_owned(), critical: false };
+        let clock =
+            ReadinessProblem { reason: "clock".to_owned(), message: "wrong clock".to_owned(), ..Default::default() };
         let findings = [vec![of_problem(clock)], cluster(&[1, 2, 3, 4, 5])].concat();
         assert_eq!(summarize(findings), (State::Warning, "wrong clock".to_owned()));
     }

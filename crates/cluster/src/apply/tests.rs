@@ -101,6 +101,28 @@ fn an_entry_that_cannot_be_staged_fails_only_its_own_group() {
 }
 
 #[test]
+fn a_panic_during_apply_fails_only_its_own_group() {
+    let mut node = TestNode::new();
+    node.open(GROUP);
+    node.open(OTHER);
+    assert_eq!(node.apply(1, &[(GROUP, 1), (OTHER, 1)]), [GROUP, OTHER]);
+
+    // An entry that arrives out of order violates an invariant of the shard.
+    let (engine, log, mut round) = (node.engine.clone(), MemoryLog::default(), ApplyRound::default());
+    for (group, index) in [(OTHER, 2), (GROUP, 1)] {
+        let committed = Committed { index, data: entry::pack([&[][..]]).into(), tickets: Vec::new() };
+        node.applier().stage(group, &mut vec![(committed, vec![Some(group)])], &log, &mut round).expect("stages");
+    }
+    assert_eq!(node.applier().write(engine.as_ref(), round).expect("writes").len(), 1);
+    assert!(matches!(
+        node.state.events.iter().rfind(|event| matches!(event, ApplyEvent::Failed { .. })),
+        Some(ApplyEvent::Failed { error: MachineError::Panicked, .. })
+    ));
+    node.assert_failed();
+    assert_eq!(node.state.read_state(&node.machines, OTHER, 2), ReadState::Ready);
+}
+
+#[test]
 fn a_colocated_shard_that_cannot_be_opened_fails_its_group() {
     let mut node = TestNode::new();
     let mut batch = WriteBatch::default();

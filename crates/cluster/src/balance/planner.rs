@@ -1,11 +1,8 @@
 //! The balancer's planner: a cluster view with per-node totals, which it keeps up to date as it chooses steps.
 
-use std::{
-    cmp::{Ordering, Reverse},
-    collections::HashMap,
-};
+use std::{cmp::Ordering, collections::BTreeSet};
 
-use galoo_proto::{GameId, NodeId, ShardId};
+use galoo_proto::{NodeId, ShardId};
 
 use super::{Change, Limits, NodeLoad, NodeState, ShardLoad, Step, View, has_majority};
 
@@ -21,7 +18,7 @@ pub(super) struct Planner<'a> {
     /// The live nodes of each zone.
     zones: Vec<Vec<NodeIndex>>,
     shards: Vec<Shard<'a>>,
-    games: Vec<Game>,
+    stalled: &'a BTreeSet<(ShardId, NodeId)>,
     /// The minimum of each replica weight component over all live nodes.
     least: Weight,
     /// The replica weight of the live node with the smallest sum of both components.
@@ -40,14 +37,13 @@ struct Node<'a> {
     bytes_free: u64,
     /// The number of incoming replicas.
     arriving: usize,
-    /// The total bytes of the games whose home node this is.
-    at_home: u64,
 }
 
 struct Shard<'a> {
     id: ShardId,
     view: &'a ShardLoad,
-    game: usize,
+    /// The zone that the shard's game prefers for its leaders.
+    leader_zone: Option<usize>,
     /// The nodes of the target replicas. Empty if the shard has no quorum, so that it is never moved.
     replicas: Vec<NodeIndex>,
     /// The destination of a move in progress.
@@ -58,39 +54,25 @@ struct Shard<'a> {
     leadership: Weight,
 }
 
-struct Game {
-    id: GameId,
-    shards: usize,
-    bytes: u64,
-    /// Each node's share of the game, by node index.
-    parts: Vec<GameUsage>,
-    /// The live node that holds, or should hold, every shard of the game. Replicas never leave it merely to even out
-    /// load, and it is the preferred destination of moves.
-    ///
-    /// Such a node can run a query over the game without remote reads. If no node has all shards, the home is the one
-    /// that lacks the fewest and has space for the rest. Ties go to the node that is home to the fewest bytes. A large
-    /// game has no home, because it would fill a node ([`Limits::home_bytes_max`]).
-    home: Option<NodeIndex>,
-}
-
-#[derive(Clone, Copy, Default)]
-struct GameUsage {
-    /// The number of shards whose replica is on the node and is not moving away.
-    resident: usize,
-    /// The number of shards whose replica is on the node or incoming.
-    shards: usize,
-    /// The total size of those shards.
-    bytes: u64,
-}
-
 /// The amount by which a move lowers each term of the cost, most important first.
 #[derive(Clone, Copy, Debug, Default, PartialEq, PartialOrd)]
 struct Gain {
     dead: i32,
     draining: i32,
     zones: i32,
-    home: i32,
+    leader_zone: i32,
     even: f64,
+}
+
+/// The reasons against a node as a shard's leader, most important first.
+///
+/// A node moves its leaderships itself if it has lost links. That term comes first, so that none is moved back.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Handicap {
+    lost_links: usize,
+    is_unwell: bool,
+    is_outside_zone: bool,
+    is_distant: bool,
 }
 
 /// A possible step.
@@ -130,7 +112,6 @@ impl<'a> Planner<'a> {
             leaderships: [0.0; 2],
             bytes_free: view.bytes_free,
             arriving: 0,
-            at_home: 0,
         };
         let nodes: Vec<Node> = view.nodes.iter().map(node).collect();
         let mut planner = Self {
@@ -138,7 +119,7 @@ impl<'a> Planner<'a> {
             nodes,
             zones: vec![Vec::new(); zones.len()],
             shards: Vec::new(),
-            games: Vec::new(),
+            stalled: &view.stalled,
             least: [0.0; 2],
             emptiest: [0.0; 2],
         };
@@ -152,17 +133,13 @@ impl<'a> Planner<'a> {
         let bytes = part(bytes.max(limits.bytes_min as f64 * live as f64));
         let load = part(view.shards.values().map(|shard| shard.load as f64).sum());
         let (replica, leadership) = (part(replicas().sum()), part(view.shards.len() as f64));
-        let mut games = HashMap::new();
         for (id, shard) in &view.shards {
-            let game = *games.entry(shard.game).or_insert_with(|| {
-                let parts = vec![GameUsage::default(); planner.nodes.len()];
-                planner.games.push(Game { id: shard.game, shards: 0, bytes: 0, parts, home: None });
-                planner.games.len() - 1
-            });
+            let preferred = view.leader_zones.get(&shard.game);
+            let leader_zone = preferred.and_then(|zone| zones.binary_search(&zone.as_str()).ok());
             let replica = [shard.bytes as f64 * bytes, replica];
             let leadership = [shard.load as f64 * load, leadership];
             planner.push(
-                Shard { id: *id, view: shard, game, replicas: Vec::new(), arriving: None, replica, leadership },
+                Shard { id: *id, view: shard, leader_zone, replicas: Vec::new(), arriving: None, replica, leadership },
                 view,
             );
         }
@@ -170,22 +147,15 @@ impl<'a> Planner<'a> {
         let least = carried().reduce(|a, b| [a[0].min(b[0]), a[1].min(b[1])]).unwrap_or_default();
         let emptiest = carried().min_by(|a, b| (a[0] + a[1]).total_cmp(&(b[0] + b[1]))).unwrap_or_default();
         (planner.least, planner.emptiest) = (least, emptiest);
-        (0..planner.games.len()).for_each(|game| planner.find_home(game));
         planner
     }
 
     fn push(&mut self, mut shard: Shard<'a>, view: &View) {
-        let game = &mut self.games[shard.game];
-        game.shards += 1;
-        game.bytes = game.bytes.saturating_add(shard.view.bytes);
         for node in &shard.view.wanted {
             let Some(index) = node_index(&self.nodes, *node) else { continue };
             let is_resident = shard.view.voters.contains(node);
-            let (node, part) = (&mut self.nodes[index], &mut game.parts[index]);
+            let node = &mut self.nodes[index];
             add(&mut node.replicas, 1.0, shard.replica);
-            part.resident += usize::from(is_resident);
-            part.shards += 1;
-            part.bytes = part.bytes.saturating_add(shard.view.bytes);
             if !is_resident {
                 node.arriving += 1;
                 node.bytes_free = node.bytes_free.saturating_sub(shard.view.bytes);
@@ -200,29 +170,6 @@ impl<'a> Planner<'a> {
             shard.replicas.clear();
         }
         self.shards.push(shard);
-    }
-
-    /// Recomputes a game's home node.
-    fn find_home(&mut self, game: usize) {
-        let game = &mut self.games[game];
-        if let Some(home) = game.home.take() {
-            self.nodes[home].at_home = self.nodes[home].at_home.saturating_sub(game.bytes);
-        }
-        let is_complete = |part: &GameUsage| part.resident == game.shards;
-        let times = if game.parts.iter().any(is_complete) { 2 } else { 1 };
-        if game.bytes > self.limits.home_bytes_max.saturating_mul(times) {
-            return;
-        }
-        let fits =
-            |index: &NodeIndex| game.bytes.saturating_sub(game.parts[*index].bytes) <= self.nodes[*index].bytes_free;
-        let rank = |index: &NodeIndex| {
-            let part = &game.parts[*index];
-            (is_complete(part), part.shards, Reverse(self.nodes[*index].at_home))
-        };
-        game.home = self.zones.iter().flatten().copied().filter(fits).max_by_key(rank);
-        if let Some(home) = game.home {
-            self.nodes[home].at_home = self.nodes[home].at_home.saturating_add(game.bytes);
-        }
     }
 
     /// Returns whether the gain `evened` justifies a step. The threshold is lower while rebalancing is under way.
@@ -277,8 +224,7 @@ impl<'a> Planner<'a> {
             let node = &self.nodes[*index];
             node.view.state == NodeState::Live && in_zone(node.zone) <= fewest + 1
         };
-        let home = self.games[shard.game].home;
-        if !shard.replicas.iter().all(is_well_located) || home.is_some_and(|home| !shard.replicas.contains(&home)) {
+        if !shard.replicas.iter().all(is_well_located) || shard.leader_zone.is_some_and(|zone| in_zone(zone) == 0) {
             return self.best_move(shard, was_under_way).map(|choice| choice.gain);
         }
         let free = || shard.replicas.iter().filter(|from| self.is_free(shard, **from)).map(|from| &self.nodes[*from]);
@@ -308,7 +254,7 @@ impl<'a> Planner<'a> {
             // A move in progress is redirected only if it cannot succeed.
             Some(arriving) => from == arriving && self.nodes[arriving].view.state == NodeState::Dead,
             None if self.replicas_down(shard) > 0 => self.nodes[from].view.state == NodeState::Dead,
-            None => Some(from) != self.games[shard.game].home,
+            None => true,
         }
     }
 
@@ -320,11 +266,10 @@ impl<'a> Planner<'a> {
             let evens = zone.iter().copied().filter(takes).map(even);
             evens.reduce(|best, next| if next.0 > best.0 { next } else { best }).map(|(_, to)| to)
         };
-        let home = self.games[shard.game].home.filter(takes);
         let targets: Vec<NodeIndex> = match self.departing(shard) {
             // The destination and another replica are down. Revert the move, so that no running replica is removed.
             Some(departing) if self.replicas_down(shard) > 1 => vec![departing],
-            _ => self.zones.iter().filter_map(lightest).chain(home).collect(),
+            _ => self.zones.iter().filter_map(lightest).collect(),
         };
         let choices = shard.replicas.iter().filter(|from| self.is_free(shard, **from)).flat_map(|from| {
             targets.iter().map(|to| Candidate { gain: self.gain(shard, *from, *to), from: *from, to: *to })
@@ -342,11 +287,12 @@ impl<'a> Planner<'a> {
             shard.replicas.iter().filter(|replica| **replica != from && self.nodes[**replica].zone == zone).count()
                 as i32
         };
+        let is_only_leader_zone = |zone| i32::from(shard.leader_zone == Some(zone) && others_in(zone) == 0);
         Gain {
             dead: i32::from(source.view.state == NodeState::Dead),
-            draining: i32::from(source.view.state == NodeState::Draining),
+            draining: i32::from(matches!(source.view.state, NodeState::Draining | NodeState::Full)),
             zones: others_in(source.zone) - others_in(target.zone),
-            home: i32::from(self.games[shard.game].home == Some(to)),
+            leader_zone: is_only_leader_zone(target.zone) - is_only_leader_zone(source.zone),
             even: evened(shard.replica, source.replicas, target.replicas),
         }
     }
@@ -361,15 +307,7 @@ impl<'a> Planner<'a> {
         add(&mut self.nodes[to].replicas, 1.0, shard.replica);
         self.nodes[to].arriving += 1;
         self.nodes[to].bytes_free = self.nodes[to].bytes_free.saturating_sub(shard.view.bytes);
-        let parts = &mut self.games[shard.game].parts;
-        parts[from].resident -= usize::from(shard.view.voters.contains(&self.nodes[from].id));
-        parts[from].shards -= 1;
-        parts[from].bytes = parts[from].bytes.saturating_sub(shard.view.bytes);
-        parts[to].shards += 1;
-        parts[to].bytes = parts[to].bytes.saturating_add(shard.view.bytes);
-        let (shard, game) = (shard.id, shard.game);
-        self.find_home(game);
-        Step { change: Change::Replica, shard, from: self.nodes[from].id, to: self.nodes[to].id, reason }
+        Step { change: Change::Replica, shard: shard.id, from: self.nodes[from].id, to: self.nodes[to].id, reason }
     }
 
     fn reason(&self, shard: usize, gain: Gain, from: NodeIndex, to: NodeIndex) -> String {
@@ -379,11 +317,11 @@ impl<'a> Planner<'a> {
         if gain.dead > 0 {
             format!("{} is dead", source.id)
         } else if gain.draining > 0 {
-            format!("{} is draining", source.id)
+            unwell_reason(source)
         } else if gain.zones > 0 {
             format!("zone {} has fewer replicas than {}", target.view.zone, source.view.zone)
-        } else if gain.home > 0 {
-            format!("{} is the home node of game {}", target.id, self.games[shard.game].id)
+        } else if gain.leader_zone > 0 {
+            zone_reason(shard, target)
         } else {
             compare(source, target, |node| node.replicas, shard.replica, ["bytes", "replicas"])
         }
@@ -403,10 +341,17 @@ impl<'a> Planner<'a> {
             let source = &self.nodes[from];
             let target = &self.nodes[to];
             let shard = &self.shards[shard];
-            let reason = match gain.is_only_even() {
-                true => compare(source, target, |node| node.leaderships, shard.leadership, ["load", "leaderships"]),
-                false if source.view.state == NodeState::Draining => format!("{} is draining", source.id),
-                false => format!("{} is slow", source.id),
+            let (before, after) = (self.handicap(shard, from), self.handicap(shard, to));
+            let reason = if after.lost_links < before.lost_links {
+                format!("{} cannot reach every node", source.id)
+            } else if before.is_unwell {
+                unwell_reason(source)
+            } else if before.is_outside_zone && !after.is_outside_zone {
+                zone_reason(shard, target)
+            } else if before.is_distant && !after.is_distant {
+                format!("{} is far from the other nodes", source.id)
+            } else {
+                compare(source, target, |node| node.leaderships, shard.leadership, ["load", "leaderships"])
             };
             steps.push(Step { change: Change::Leader, shard: shard.id, from: source.id, to: target.id, reason });
             let leadership = shard.leadership;
@@ -423,17 +368,49 @@ impl<'a> Planner<'a> {
             .leader
             .filter(|_| shard.arriving.is_none())
             .and_then(|leader| node_index(&self.nodes, leader))?;
-        let state = |index: NodeIndex| self.nodes[index].view.state;
-        let leads_well = |index: &NodeIndex| state(*index) == NodeState::Live && !self.nodes[*index].view.slow;
-        let others = shard.replicas.iter().copied().filter(|to| *to != from && leads_well(to));
+        // A leader without free space would reject writes, and a transfer to a lagging replica pauses them.
+        let can_lead = |to: &NodeIndex| {
+            let node = &self.nodes[*to];
+            !self.handicap(shard, *to).is_unwell
+                && node.view.bytes_free > 0
+                && !self.stalled.contains(&(shard.id, node.id))
+        };
+        let others = shard.replicas.iter().copied().filter(|to| *to != from && can_lead(to));
         let even = |to: &NodeIndex| evened(shard.leadership, self.nodes[from].leaderships, self.nodes[*to].leaderships);
-        let to = others.min_by(|a, b| even(b).total_cmp(&even(a)))?;
-        let gain = Gain { draining: i32::from(!leads_well(&from)), even: even(&to), ..Gain::default() };
+        let by_handicap = |a: &NodeIndex, b: &NodeIndex| self.handicap(shard, *a).cmp(&self.handicap(shard, *b));
+        let to = others.min_by(|a, b| by_handicap(a, b).then(even(b).total_cmp(&even(a))))?;
+
+        let is_worth_it = match by_handicap(&to, &from) {
+            Ordering::Less => true,
+            Ordering::Equal => self.is_uneven(even(&to), shard.leadership, was_under_way),
+            Ordering::Greater => false,
+        };
+        let gain = Gain { draining: i32::from(by_handicap(&to, &from).is_lt()), even: even(&to), ..Gain::default() };
         // If the leader is down, the other replicas elect a new one themselves.
-        let is_worth_it =
-            self.is_up(from) && (!leads_well(&from) || self.is_uneven(gain.even, shard.leadership, was_under_way));
-        is_worth_it.then_some(Candidate { gain, from, to })
+        (is_worth_it && self.is_up(from)).then_some(Candidate { gain, from, to })
     }
+
+    fn handicap(&self, shard: &Shard, index: NodeIndex) -> Handicap {
+        let node = &self.nodes[index];
+        Handicap {
+            lost_links: node.view.lost_links,
+            is_unwell: node.view.state != NodeState::Live || node.view.slow,
+            is_outside_zone: shard.leader_zone.is_some_and(|zone| zone != node.zone),
+            is_distant: node.view.is_distant,
+        }
+    }
+}
+
+fn unwell_reason(node: &Node) -> String {
+    match node.view.state {
+        NodeState::Draining => format!("{} is draining", node.id),
+        NodeState::Full => format!("the disk of {} is full", node.id),
+        NodeState::Live | NodeState::Unreachable | NodeState::Dead => format!("{} is slow", node.id),
+    }
+}
+
+fn zone_reason(shard: &Shard, target: &Node) -> String {
+    format!("game {} prefers zone {} for its leaders", shard.view.game, target.view.zone)
 }
 
 impl Gain {

@@ -12,8 +12,11 @@ const GIB: u64 = 1 << 30;
 
 /// Parses a comma-separated description of a cluster.
 ///
-/// - `n1 a` is a live node in zone `a`. A third word, `drained`, `dead` or `slow`, sets another state.
+/// - `n1 a` is a live node in zone `a`. A third word sets another state: `drained`, `dead`, `full`, `slow`, `far`,
+///   or `cut` for a lost link.
+/// - `g1 a` makes game 1 prefer zone `a` for its leaders.
 /// - `s2 g1 1 2 3` is a shard of game 1 with these voters. `3>4` is a replica moving to n4, and `1*` is the leader.
+///   `2!` is a replica that lags.
 fn view(words: &str) -> View {
     let mut view = View::default();
     for line in words.split(',').map(str::trim) {
@@ -21,15 +24,20 @@ fn view(words: &str) -> View {
         let id = words[0][1..].parse().expect("a number");
         if line.starts_with('n') {
             let state = match words.get(2) {
-                None | Some(&"slow") => NodeState::Live,
+                None | Some(&"slow" | &"far" | &"cut") => NodeState::Live,
+                Some(&"full") => NodeState::Full,
                 Some(&"drained") => NodeState::Draining,
                 Some(&"dead") => NodeState::Dead,
                 Some(other) => panic!("no state {other}"),
             };
-            let (zone, slow) = (words[1].to_owned(), words.get(2) == Some(&"slow"));
-            view.nodes.insert(NodeId(id), NodeLoad { zone, state, bytes_free: 1_000 * GIB, slow });
+            let is = |word| words.get(2) == Some(&word);
+            let (slow, is_distant, lost_links) = (is("slow"), is("far"), usize::from(is("cut")));
+            view.nodes.insert(NodeId(id), NodeLoad { state, slow, is_distant, lost_links, ..live(words[1]) });
+        } else if line.starts_with('g') {
+            view.leader_zones.insert(GameId(id), words[1].to_owned());
         } else {
-            let node = |word: &str| NodeId(word.trim_end_matches('*').parse().expect("a number"));
+            let node = |word: &str| NodeId(word.trim_end_matches(['*', '!']).parse().expect("a number"));
+            view.stalled.extend(words.iter().filter(|word| word.ends_with('!')).map(|word| (ShardId(id), node(word))));
             let ends: Vec<_> = words[2..].iter().map(|word| word.split_once('>').unwrap_or((word, word))).collect();
             let voters: Vec<_> = ends.iter().map(|(from, _)| node(from)).collect();
             let wanted = ends.iter().map(|(_, to)| node(to)).collect();
@@ -39,6 +47,10 @@ fn view(words: &str) -> View {
         }
     }
     view
+}
+
+fn live(zone: &str) -> NodeLoad {
+    NodeLoad { zone: zone.to_owned(), bytes_free: 1_000 * GIB, ..NodeLoad::default() }
 }
 
 fn print(steps: &[Step]) -> String {
@@ -96,10 +108,37 @@ fn each_step_has_its_reason() {
             "s2 moves from n3 to n5: n3 is draining",
         ),
         (
-            "a game has a node with all of it",
-            "n1 a, n2 a, n3 a, n4 a, s2 g1 1 2 3, s3 g1 1 2 3, s4 g1 2 3 4, s5 g1 1 4 3",
+            "a full node is left",
+            "n1 a, n2 a, n3 a full, n4 a, s2 g1 1 2 3",
+            "s2 moves from n3 to n4: the disk of n3 is full",
+        ),
+        (
+            "a leader reaches every node",
+            "n1 a cut, n2 a cut, n3 a, s2 g1 1* 2 3",
+            "s2 led by n3, not n1: n1 cannot reach every node",
+        ),
+        (
+            "a leader is near the others",
+            "n1 a far, n2 a, n3 a, s2 g1 1* 2! 3",
+            "s2 led by n3, not n1: n1 is far from the other nodes",
+        ),
+        (
+            "no leadership returns for evenness",
+            "n1 a far, n2 a cut, n3 a, s2 g1 1 2 3*, s3 g1 1 2 3*, s4 g1 1 2 3*",
             "",
         ),
+        (
+            "a preferred zone outranks distance",
+            "n1 a, n2 b, n3 c far, g1 c, s2 g1 1* 2 3, s3 g1 1 2 3*",
+            "s2 led by n3, not n1: game g1 prefers zone c for its leaders",
+        ),
+        ("but not a slow disk", "n1 a, n2 b, n3 c slow, g1 c, s2 g1 1* 2 3", ""),
+        (
+            "a preferred zone gets a replica",
+            "n1 a, n2 b, n3 c, n4 d, g1 d, s2 g1 1 2 3",
+            "s2 moves from n1 to n4: game g1 prefers zone d for its leaders",
+        ),
+        ("an unknown zone is ignored", "n1 a, n2 b, n3 c, g1 x, s2 g1 1* 2 3", ""),
         ("what moves is not moved again", "n1 a, n2 a, n3 a dead, n4 a, n5 a, s2 g1 1 2 3>4", ""),
         (
             "unless where it goes to has died",
@@ -163,7 +202,7 @@ fn a_move_to_a_dead_node_is_reverted_if_another_replica_is_dead() {
 #[test]
 fn a_small_difference_in_bytes_causes_no_move() {
     let mut view = view("n1 a, n2 a, s2 g1 1, s3 g2 1, s4 g3 2, s5 g4 2");
-    let limits = Limits { home_bytes_max: 0, ..Limits::default() };
+    let limits = Limits::default();
     let mut moves = |bytes| {
         for shard in view.shards.values_mut() {
             shard.bytes = if shard.voters == [NodeId(1)] { bytes } else { 0 };
@@ -174,11 +213,11 @@ fn a_small_difference_in_bytes_causes_no_move() {
     assert_eq!(moves(40 * GIB), "s2 moves from n1 to n2: n2 has 0 % of n1's bytes");
 }
 
-/// Balances a game that starts on three of four nodes. Returns the nodes' replica counts, sorted.
-fn spread(home_bytes_max: u64) -> Vec<usize> {
+#[test]
+fn a_game_spreads_evenly_over_more_nodes() {
     let shards: Vec<_> = (2..14).map(|shard| format!("s{shard} g1 1 2 3")).collect();
     let mut view = view(&format!("n1 a, n2 a, n3 a, n4 a, {}", shards.join(", ")));
-    let (limits, mut hysteresis) = (Limits { home_bytes_max, ..Limits::default() }, Hysteresis::default());
+    let (limits, mut hysteresis) = (Limits::default(), Hysteresis::default());
     loop {
         let steps = balance(&view, &limits, &mut hysteresis);
         if steps.is_empty() {
@@ -190,16 +229,17 @@ fn spread(home_bytes_max: u64) -> Vec<usize> {
         }
     }
     let replica_counts = |node: &NodeId| view.shards.values().filter(|shard| shard.voters.contains(node)).count();
-    let mut replica_counts: Vec<_> = view.nodes.keys().map(replica_counts).collect();
-    replica_counts.sort_unstable();
-    replica_counts
+    assert_eq!(view.nodes.keys().map(replica_counts).collect::<Vec<_>>(), [9, 9, 9, 9]);
 }
 
 #[test]
-fn a_large_game_has_no_home_node() {
-    assert_eq!(spread(12 * GIB), [8, 8, 8, 12]);
-    assert_eq!(spread(6 * GIB), [8, 8, 8, 12], "it was whole before");
-    assert_eq!(spread(5 * GIB), [9, 9, 9, 9]);
+fn a_node_is_dead_at_once_if_a_newer_one_responds_at_its_address() {
+    let state = |replaced_by| {
+        let node = NodeStatus { id: 1, grpc_addr: "galoo-0:7400".to_owned(), replaced_by, ..NodeStatus::default() };
+        super::view(&StatusResponse { nodes: vec![node], ..StatusResponse::default() }, |_| false).nodes[&NodeId(1)]
+            .state
+    };
+    assert_eq!([state(0), state(4)], [NodeState::Unreachable, NodeState::Dead]);
 }
 
 #[test]
@@ -218,12 +258,10 @@ fn cost(view: &View) -> (usize, usize, usize, usize, f64) {
         zones.clone().map(|zone| zones.clone().filter(|other| *other == zone).count() - 1).sum::<usize>() / 2
     };
     let live = || view.nodes.iter().filter(|(_, node)| node.state == NodeState::Live).map(|(id, _)| id);
-    let lacking = |game: &GameId| {
-        let shards: Vec<_> = view.shards.values().filter(|shard| shard.game == *game).collect();
-        let lacks = |node| shards.iter().filter(|shard| !shard.wanted.contains(node)).count();
-        live().map(lacks).min().unwrap_or(shards.len())
+    let lacks_leader_zone = |shard: &&ShardLoad| {
+        let preferred = view.leader_zones.get(&shard.game);
+        preferred.is_some_and(|zone| shard.wanted.iter().all(|node| view.nodes[node].zone != *zone))
     };
-    let games: BTreeSet<_> = view.shards.values().map(|shard| shard.game).collect();
     let replicas = || view.shards.values().flat_map(|shard| shard.wanted.iter().map(|node| (node, shard.bytes as f64)));
     let (count, bytes) = (replicas().count() as f64, replicas().map(|(_, bytes)| bytes).sum::<f64>().max(1.0));
     let squares = |node| {
@@ -234,21 +272,9 @@ fn cost(view: &View) -> (usize, usize, usize, usize, f64) {
         on(NodeState::Dead),
         on(NodeState::Draining),
         movable.iter().map(pairs).sum(),
-        games.iter().map(lacking).sum(),
+        view.shards.values().filter(lacks_leader_zone).count(),
         live().map(squares).sum(),
     )
-}
-
-/// Returns the games that are complete on at least one live node.
-fn complete_games(view: &View) -> BTreeSet<GameId> {
-    let has = |node, shard: &ShardLoad| shard.voters.contains(node) && shard.wanted.contains(node);
-    let is_complete = |game: &GameId| {
-        view.nodes
-            .iter()
-            .filter(|(_, node)| node.state == NodeState::Live)
-            .any(|(node, _)| view.shards.values().filter(|shard| shard.game == *game).all(|shard| has(node, shard)))
-    };
-    view.shards.values().map(|shard| shard.game).filter(is_complete).collect()
 }
 
 prop_compose! {
@@ -258,7 +284,7 @@ prop_compose! {
     ) -> View {
         let node = |(index, (zone, state)): (usize, &(i32, i32))| {
             let state = match state { 0 => NodeState::Dead, 1 => NodeState::Draining, _ => NodeState::Live };
-            (NodeId(index as u64 + 1), NodeLoad { zone: zone.to_string(), state, bytes_free: 1 << 50, slow: false })
+            (NodeId(index as u64 + 1), NodeLoad { state, bytes_free: 1 << 50, ..live(&zone.to_string()) })
         };
         let nodes: BTreeMap<_, _> = nodes.iter().enumerate().map(node).collect();
         let shard = |(index, (game, replicas, order, size, load)): (usize, &(u64, usize, u64, u32, u64))| {
@@ -270,15 +296,15 @@ prop_compose! {
             (ShardId(index as u64 + 2), shard)
         };
         let shards = shards.iter().enumerate().map(shard).collect();
-        View { nodes, shards }
+        View { nodes, shards, leader_zones: [(GameId(1), "1".to_owned())].into(), ..View::default() }
     }
 }
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(galoo_harness::tier::pick(200, 2_000)))]
 
-    /// For any cluster, even if a node dies midway: every move lowers the cost, no game loses its last complete copy,
-    /// moves stay within the limits, no placement repeats, and balancing terminates.
+    /// For any cluster, even if a node dies midway: every move lowers the cost, moves stay within the limits, no
+    /// placement repeats, and balancing terminates.
     #[test]
     fn balancing_terminates(mut view in views(), slow in 1..5_usize, (death, dies) in (0..20, 1..9_u64)) {
         let limits = Limits { moves_max: 5, bytes_min: 0, ..Limits::default() };
@@ -294,7 +320,6 @@ proptest! {
                 newcomer(shard).is_some_and(|node| view.nodes[&node].state != NodeState::Dead)
             };
             let steps = balance(&view, &limits, &mut hysteresis);
-            let before = complete_games(&view);
             for step in &steps {
                 let (cost_before, is_moving) = (cost(&view), arrives(&view, &view.shards[&step.shard]));
                 prop_assert!(!is_moving, "{}", print(&steps));
@@ -306,7 +331,6 @@ proptest! {
                     view.shards.values().map(|shard| (shard.wanted.clone(), shard.leader)).collect();
                 prop_assert!(seen.insert(placement), "again: {}", print(&steps));
             }
-            prop_assert!(before.is_subset(&complete_games(&view)), "{}", print(&steps));
             let moving = view.shards.iter().filter(|(_, shard)| arrives(&view, shard)).map(|(id, _)| *id);
             let moving: Vec<_> = moving.collect();
             prop_assert!(moving.len() <= limits.moves_max);
@@ -346,8 +370,7 @@ fn a_drain_is_forecast_or_refused_with_numbers() {
         "shard s2 has lost its quorum and cannot move off node n1"
     );
     let mut full = four.clone();
-    full.nodes
-        .insert(NodeId(4), NodeLoad { zone: "a".to_owned(), state: NodeState::Live, bytes_free: GIB, slow: false });
+    full.nodes.insert(NodeId(4), NodeLoad { bytes_free: GIB, ..live("a") });
     assert!(
         refused(&full, 3).starts_with("cannot move 1 replicas (1073741824 bytes) off node n3"),
         "{}",
@@ -359,7 +382,7 @@ fn a_drain_is_forecast_or_refused_with_numbers() {
 fn a_new_node_gets_its_share() {
     let shards: Vec<_> = (0..300).map(|shard| format!("s{} g{} 1 2 3", shard + 2, shard / 10)).collect();
     let three = view(&format!("n1 a, n2 b, n3 c, {}", shards.join(", ")));
-    let node = NodeLoad { zone: "d".to_owned(), state: NodeState::Live, bytes_free: 1_000 * GIB, slow: false };
+    let node = live("d");
     let forecast = join(&three, NodeId(4), node, &Limits::default());
     let moves = forecast.steps.iter().filter(|step| step.change == Change::Replica);
     assert!(moves.clone().all(|step| step.to == NodeId(4)), "{}", print(&forecast.steps));

@@ -238,7 +238,7 @@ mod tests {
     fn records_have_golden_bytes() {
         let mut state = MetaState::default();
         state.change_backups(BackupChange { change: Some(register("/a", 1)) }, Hlc(0));
-        let erasure = Erasure { game: "g".to_owned(), token: 2, player_hash: vec![3], hlc: 4 };
+        let erasure = Erasure { game: "g".to_owned(), token: 2, player_hash: vec![3], hlc: 4, root_game: 0 };
         let (_, records) = state.change_backups(BackupChange { change: Some(Change::Erasure(erasure)) }, Hlc(0));
         let golden: [(&[u8], &[u8]); 2] = [
             (

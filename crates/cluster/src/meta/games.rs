@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 
 use galoo_proto::{
-    GameId, NodeId, ShardId, TokenRange,
+    GameId, Hlc, NodeId, ShardId, TokenRange,
     limits::{GAMES_MAX, REPLICAS_MAX},
     meta::{
-        AlterGame, CreateGame, GameRecord, GroupNodes, MetaOutcome, NextIds, NodeRecord, NodeState, SetGameReplicas,
-        ShardRecord, meta_outcome, rejection::Reason,
+        AlterGame, ConfigureGame, CreateGame, GameRecord, GroupNodes, MetaOutcome, NextIds, NodeRecord, NodeState,
+        SetGameReplicas, ShardRecord, meta_outcome, rejection::Reason,
     },
 };
 use prost::Message;
@@ -82,8 +82,32 @@ impl MetaState {
 
     pub(super) fn alter_game(&mut self, alter: &AlterGame) -> Applied {
         let Some(mut game) = self.games.get(&alter.name).cloned() else { return refused(Reason::GameUnknown, 0, 0) };
-        game.events_retention_ms = alter.events_retention_ms.unwrap_or(game.events_retention_ms);
+        if let Some(retention_ms) = alter.events_retention_ms {
+            if forbids_retention(&game, retention_ms) {
+                return refused(Reason::GameIsProtected, 0, 0);
+            }
+            (game.events_retention_ms, game.retention_starts_ms) = (retention_ms, 0);
+        }
         game.event_id_window_ms = alter.event_id_window_ms.unwrap_or(game.event_id_window_ms);
+        self.store_game(game)
+    }
+
+    pub(super) fn configure_game(&mut self, configure: ConfigureGame, now: Hlc) -> Applied {
+        let Some(mut game) = self.games.get(&configure.game).cloned() else {
+            return refused(Reason::GameUnknown, 0, 0);
+        };
+        if let Some(retention_ms) = configure.delayed_retention_ms {
+            if forbids_retention(&game, retention_ms) {
+                return refused(Reason::GameIsProtected, 0, 0);
+            }
+            // A script that repeats its command must not postpone the start for ever.
+            if retention_ms != game.events_retention_ms {
+                game.retention_starts_ms = now.millis().saturating_add(configure.retention_delay_ms);
+            }
+            game.events_retention_ms = retention_ms;
+        }
+        game.protected = configure.protected.unwrap_or(game.protected);
+        game.leader_zone = configure.leader_zone.unwrap_or(game.leader_zone);
         self.store_game(game)
     }
 
@@ -97,5 +121,77 @@ impl MetaState {
             game.maintains_replicas = true;
         }
         self.store_game(game)
+    }
+}
+
+/// Returns whether a game is protected from a new retention of its events. 0 means forever.
+fn forbids_retention(game: &GameRecord, retention_ms: u64) -> bool {
+    let is_shorter = retention_ms != 0 && (game.events_retention_ms == 0 || retention_ms < game.events_retention_ms);
+    game.protected && is_shorter
+}
+
+#[cfg(test)]
+mod tests {
+    use galoo_proto::meta::{DropGame, SetHistoryRetention, meta_command::Body};
+
+    use super::{
+        super::tests::{of_one_node, reason},
+        *,
+    };
+
+    fn configure(change: ConfigureGame) -> Body {
+        Body::ConfigureGame(ConfigureGame { game: "g".into(), ..change })
+    }
+
+    fn retention(retention_ms: u64) -> Body {
+        Body::AlterGame(AlterGame { name: "g".into(), events_retention_ms: Some(retention_ms), ..Default::default() })
+    }
+
+    fn delayed(retention_ms: u64, retention_delay_ms: u64) -> Body {
+        configure(ConfigureGame { delayed_retention_ms: Some(retention_ms), retention_delay_ms, ..Default::default() })
+    }
+
+    fn create() -> Body {
+        Body::CreateGame(CreateGame { name: "g".into(), shards: 1, replicas: 1, groups: 0 })
+    }
+
+    #[test]
+    fn a_protected_game_refuses_a_drop_and_shorter_retentions() {
+        let (mut state, mut apply) = of_one_node();
+        let protect = |protected| configure(ConfigureGame { protected: Some(protected), ..Default::default() });
+        let history = |retention_ms| Body::SetHistoryRetention(SetHistoryRetention { game: "g".into(), retention_ms });
+        let drop = || Body::DropGame(DropGame { name: "g".into() });
+        let refusal = Some(Reason::GameIsProtected);
+        for (command, expected) in [
+            (create(), None),
+            (retention(5_000), None),
+            (history(5_000), None),
+            (protect(true), None),
+            (drop(), refusal),
+            (retention(4_000), refusal),
+            (delayed(4_000, 1), refusal),
+            (history(4_000), refusal),
+            (history(0), refusal),
+            (retention(5_000), None),
+            (history(6_000), None),
+            (retention(0), None),
+            (retention(9_000), refusal),
+            (protect(false), None),
+            (drop(), None),
+        ] {
+            assert_eq!(reason(&apply(&mut state, command.clone())), expected, "{command:?}");
+        }
+    }
+
+    #[test]
+    fn a_delayed_retention_keeps_its_start_until_the_retention_is_set_again() {
+        let (mut state, mut apply) = of_one_node();
+        apply(&mut state, create());
+        for (command, starts_ms) in
+            [(delayed(1_000, 70), 70), (delayed(1_000, 80), 70), (delayed(2_000, 90), 90), (retention(2_000), 0)]
+        {
+            apply(&mut state, command);
+            assert_eq!(state.game("g").expect("exists").retention_starts_ms, starts_ms);
+        }
     }
 }

@@ -48,6 +48,10 @@ impl MetaState {
 
     pub(super) fn set_history_retention(&mut self, set: &SetHistoryRetention) -> (MetaOutcome, Vec<RecordChange>) {
         let Some(game) = self.games.get_mut(&set.game) else { return refused(Reason::GameUnknown, 0, 0) };
+        // 0 selects the nodes' setting, which the meta group does not know. It may be shorter than the game's own.
+        if game.protected && set.retention_ms < game.history_retention_ms {
+            return refused(Reason::GameIsProtected, 0, 0);
+        }
         game.history_retention_ms = set.retention_ms;
         changed(game)
     }

@@ -9,6 +9,7 @@ use galoo_proto::{
 };
 
 use super::spread::{REPLICAS_DEFAULT, survives_zone_loss};
+use crate::{META_GROUP, health::Working};
 
 /// The weaknesses of the meta group, or of one game's shards. Each field counts groups or shards.
 #[derive(Default)]
@@ -28,8 +29,10 @@ pub fn assess(status: &StatusResponse) -> PlacementHealth {
 
     let mut critical_nodes = BTreeSet::new();
     let mut critical_zones = BTreeSet::new();
-    let mut examine = |voters: &[u64], replicas: usize, exposure: &mut Exposure| {
-        let live: Vec<(u64, &str)> = voters.iter().filter_map(|node| Some((*node, *zones.get(node)?))).collect();
+    let working = Working::of(status);
+    let mut examine = |group: u64, voters: &[u64], replicas: usize, exposure: &mut Exposure| {
+        let live = voters.iter().filter(|node| working.contains(group, **node));
+        let live: Vec<(u64, &str)> = live.filter_map(|node| Some((*node, *zones.get(node)?))).collect();
         let has_quorum = |count: usize| 2 * count > voters.len();
         if !has_quorum(live.len()) {
             // The group is already unavailable, which the status reports by itself.
@@ -53,7 +56,7 @@ pub fn assess(status: &StatusResponse) -> PlacementHealth {
 
     let mut warnings = Vec::new();
     let mut meta = Exposure::default();
-    examine(&status.meta_voters, 0, &mut meta);
+    examine(META_GROUP, &status.meta_voters, 0, &mut meta);
     if meta.to_a_node + meta.to_a_zone > 0 {
         let voters: Vec<String> = status.meta_voters.iter().map(|node| NodeId(*node).to_string()).collect();
         let unit = if meta.to_a_node > 0 { "node" } else { "zone" };
@@ -65,7 +68,7 @@ pub fn assess(status: &StatusResponse) -> PlacementHealth {
     for shard in &status.shards {
         // The shards of a game that is being restored have no game yet.
         if let Some((replicas, exposure)) = games.get_mut(shard.game.as_str()) {
-            examine(&shard.voters, *replicas, exposure);
+            examine(shard.group, &shard.voters, *replicas, exposure);
         }
     }
     for (game, (replicas, Exposure { incomplete, to_a_node, to_a_zone })) in games {

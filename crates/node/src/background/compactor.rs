@@ -335,11 +335,12 @@ async fn expire(node: &Arc<Components>, view: &View, now: Hlc, work: &mut Compac
         }
     }
 
-    let retention_ms = node.catalog.events_retention_ms(game);
+    let (retention_ms, starts_ms) = node.catalog.events_retention_ms(game);
     if retention_ms > 0
         && let Some(from_ms) = compaction::events_from(retention_ms, view, now)?
     {
-        is_complete &= work.holds.drop_events_before(node, view, from_ms).await?;
+        // A retention that may be a mistake waits, so that the operator can correct it.
+        is_complete &= now.millis() >= starts_ms && work.holds.drop_events_before(node, view, from_ms).await?;
     }
 
     for drop in expiry::expired_buckets(view, now)? {

@@ -65,12 +65,12 @@ impl ShardCounts {
     /// Counts one shard. `role` is that of this node's replica, if it is a voter.
     ///
     /// The role alone is not enough, because a hibernating leader does not notice that it has lost its followers.
-    fn add(&mut self, voters: &[u64], up: &HashSet<u64>, role: Option<&Role>) {
+    fn add(&mut self, voters: &[u64], up: &HashSet<u64>, is_stalled: impl Fn(u64) -> bool, role: Option<&Role>) {
         let reachable = voters.iter().filter(|voter| up.contains(voter)).count();
         self.all += 1;
         self.led += u32::from(role.is_some_and(|role| role.leads));
         self.unavailable += u32::from(reachable * 2 <= voters.len() || role.is_some_and(|role| role.leader == 0));
-        self.under_replicated += u32::from(reachable < voters.len());
+        self.under_replicated += u32::from(reachable < voters.len() || voters.iter().copied().any(is_stalled));
     }
 }
 
@@ -102,11 +102,26 @@ fn publish_membership(node: &Components) {
     }
 
     let roles = node.local.driver().roles().borrow().clone();
+    let (own, own_stalled) = (node.local.own_health(), node.local.stalled_groups());
+    gauge!("galoo_stalled_replicas").set(u32::try_from(own_stalled.len()).unwrap_or(u32::MAX));
+    gauge!("galoo_lost_links").set(u32::try_from(own.lost_links.len()).unwrap_or(u32::MAX));
+    let evidence = node.local.health().read();
+    for peer in peers(&meta, me) {
+        let round_trip = evidence.links.round_trip(peer).filter(|_| up.contains(&peer.0));
+        let seconds = round_trip.map_or(f64::NAN, |round_trip| round_trip.as_secs_f64());
+        gauge!("galoo_peer_round_trip_seconds", "peer" => peer.to_string()).set(seconds);
+    }
     let mut games: HashMap<u64, ShardCounts> = HashMap::new();
     for shard in meta.shards() {
         let role = roles.get(&GroupId(meta::group(shard).0)).filter(|_| shard.voters.contains(&me));
-        games.entry(shard.game).or_default().add(&shard.voters, &up, role);
+        let group = GroupId(meta::group(shard).0);
+        let is_stalled = |voter: u64| match voter == me {
+            true => own.disk_exhausted || own_stalled.contains(&group),
+            false => evidence.lags(group, NodeId(voter)) || evidence.links.is_stalled(NodeId(voter), group),
+        };
+        games.entry(shard.game).or_default().add(&shard.voters, &up, is_stalled, role);
     }
+    drop(evidence);
     for game in meta.games() {
         let counts = games.get(&game.id).copied().unwrap_or_default();
         let labels = [("game", game.name.clone())];
@@ -134,7 +149,8 @@ async fn publish_replication(node: &Components) {
 
     let Some((members, _)) = node.local.driver().members(GroupId(META_GROUP)).await else { return };
     let mut meta_group = ShardCounts::default();
-    meta_group.add(&members.voters, &reachable_nodes(node), node.local.driver().role(GroupId(META_GROUP)).as_ref());
+    let role = node.local.driver().role(GroupId(META_GROUP));
+    meta_group.add(&members.voters, &reachable_nodes(node), |_| false, role.as_ref());
     gauge!("galoo_meta_leader").set(u8::from(meta_group.led > 0 && meta_group.unavailable == 0));
 }
 
@@ -166,9 +182,11 @@ mod tests {
             (vec![1, 2, 3, 4], vec![1, 2], role(2), (0, 1, 1)),
             (vec![2, 3, 4], vec![1, 2, 3], None, (0, 0, 1)),
             (vec![2], vec![1, 3], None, (0, 1, 1)),
+            // The replica of n5 is stalled.
+            (vec![1, 2, 5], vec![1, 2, 5], role(1), (1, 0, 1)),
         ] {
             let mut counts = ShardCounts::default();
-            counts.add(&voters, &up.iter().copied().collect(), role.as_ref());
+            counts.add(&voters, &up.iter().copied().collect(), |voter| voter == 5, role.as_ref());
             assert_eq!((counts.led, counts.unavailable, counts.under_replicated), expected, "{voters:?} {up:?}");
         }
     }

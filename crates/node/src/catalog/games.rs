@@ -5,11 +5,13 @@ use std::{collections::BTreeSet, sync::Arc};
 use futures::{StreamExt, TryStreamExt};
 use galoo_cluster::{META_GROUP, meta::MetaState};
 use galoo_proto::{
-    GameId, ShardId,
+    ClusterVersion, GameId, ShardId,
+    admin::ConfigureGameRequest,
     command::{SetEventIdWindow, command},
-    limits::{GAME_SHARDS_MAX, GROUP_SHARDS_MAX},
+    limits::{GAME_SHARDS_MAX, GROUP_SHARDS_MAX, RETENTION_DELAY_MS},
     meta::{
-        AlterGame, CreateGame, DropGame, GameRecord, MetaOutcome, meta_command::Body, meta_outcome, rejection::Reason,
+        AlterGame, ConfigureGame, CreateGame, DropGame, GameRecord, MetaOutcome, meta_command::Body, meta_outcome,
+        rejection::Reason,
     },
     record::EventIds,
     topic::SYSTEM_GAME,
@@ -25,6 +27,8 @@ const DEFAULT_SHARDS: u32 = 8;
 const DEFAULT_GROUPS_MAX: u32 = 64;
 /// Maximum concurrent readiness probes to the leaders of a new game's groups.
 const CONCURRENT_PROBES_MAX: usize = 64;
+/// An error message shows this much of an unknown zone.
+const ZONE_CHARS_SHOWN: usize = 64;
 
 impl Catalog {
     /// Creates a game. Returns once its shards accept writes.
@@ -89,6 +93,27 @@ impl Catalog {
         Ok(game)
     }
 
+    /// Protects a game, names the zone of its leaders, or sets a retention that starts after a delay.
+    pub async fn configure_game(self: &Arc<Self>, request: ConfigureGameRequest) -> Result<GameRecord, NodeError> {
+        let ConfigureGameRequest { game: name, protected, leader_zone, delayed_retention_ms } = request;
+        delayed_retention_ms.map_or(Ok(()), validate::events_retention)?;
+        self.local.require_version(ClusterVersion::V4, "protection, a leader zone or a delayed retention")?;
+        if let Some(zone) = leader_zone.as_ref().filter(|zone| !zone.is_empty()) {
+            // A mistyped zone would otherwise have no effect and no error.
+            let (meta, _) = self.read_latest_meta(&name).await?;
+            let zones: BTreeSet<&str> =
+                meta.nodes().map(|node| node.zone.as_str()).filter(|zone| !zone.is_empty()).collect();
+            if !zones.contains(zone.as_str()) {
+                let zone: String = zone.chars().take(ZONE_CHARS_SHOWN).collect();
+                return Err(NodeError::InvalidRequest(format!("no node is in zone {zone:?}; the zones are {zones:?}")));
+            }
+        }
+        let retention_delay_ms = RETENTION_DELAY_MS;
+        let configure =
+            ConfigureGame { game: name.clone(), protected, leader_zone, delayed_retention_ms, retention_delay_ms };
+        game(&name, self.dispatcher.propose_meta(Body::ConfigureGame(configure)).await?)
+    }
+
     /// Returns the command that sets a shard's event id window, if that differs from its game's.
     pub async fn missing_event_id_window(
         &self,
@@ -118,10 +143,11 @@ impl Catalog {
         Ok((meta, id))
     }
 
-    /// Returns a game's event retention in milliseconds. 0 means forever.
-    pub fn events_retention_ms(&self, game: GameId) -> u64 {
+    /// Returns a game's event retention in milliseconds, and the time at which it starts. A retention of 0 means forever.
+    pub fn events_retention_ms(&self, game: GameId) -> (u64, u64) {
         let meta = self.local.meta_watch().borrow();
-        meta.games().find(|record| record.id == game.0).map_or(0, |record| record.events_retention_ms)
+        let record = meta.games().find(|record| record.id == game.0);
+        record.map_or((0, 0), |record| (record.events_retention_ms, record.retention_starts_ms))
     }
 
     /// Drops a game and all its data.
@@ -156,6 +182,13 @@ impl Catalog {
     }
 }
 
+pub(super) fn protected_error(name: &str) -> NodeError {
+    NodeError::InvalidState(format!(
+        "game {name:?} is protected from a drop and from a shorter retention; `galoo game alter {name} --protected \
+         false` removes the protection"
+    ))
+}
+
 pub(super) fn game(name: &str, outcome: MetaOutcome) -> Result<GameRecord, NodeError> {
     match outcome.result {
         Some(meta_outcome::Result::Game(game)) => Ok(game),
@@ -165,6 +198,7 @@ pub(super) fn game(name: &str, outcome: MetaOutcome) -> Result<GameRecord, NodeE
             Err(match rejection.reason() {
                 Reason::GameExists => NodeError::GameExists(name.to_owned()),
                 Reason::GameUnknown => NodeError::UnknownGame(name.to_owned()),
+                Reason::GameIsProtected => protected_error(name),
                 Reason::TooManyGames => {
                     NodeError::InvalidState(format!("too many games: the cluster has {found}; the limit is {limit}"))
                 }

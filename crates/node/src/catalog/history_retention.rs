@@ -3,13 +3,13 @@
 
 use std::sync::Arc;
 
-use galoo_cluster::META_GROUP;
 use galoo_proto::{
-    ClusterVersion, ShardId,
-    meta::{GameRecord, SetHistoryRetention, meta_command::Body, meta_outcome},
+    ClusterVersion,
+    meta::{GameRecord, SetHistoryRetention, meta_command::Body},
     validate,
 };
 
+use super::games::{self, protected_error};
 use crate::{Catalog, NodeError};
 
 impl Catalog {
@@ -21,11 +21,14 @@ impl Catalog {
     ) -> Result<GameRecord, NodeError> {
         validate::history_retention(retention_ms)?;
         self.local.require_version(ClusterVersion::V2, "a game's history retention")?;
-        let set = SetHistoryRetention { game: game.to_owned(), retention_ms };
-        match self.dispatcher.propose_meta(Body::SetHistoryRetention(set)).await?.result {
-            Some(meta_outcome::Result::Game(record)) => Ok(record),
-            Some(meta_outcome::Result::Rejected(_)) => Err(NodeError::UnknownGame(game.to_owned())),
-            _ => Err(NodeError::OutcomeUnknown { shard: ShardId(META_GROUP) }),
+        // The meta group protects a game's own retention, but does not know the setting of the nodes.
+        let has_default = |record: &GameRecord| record.protected && record.history_retention_ms == 0;
+        if (1..self.local.config().compaction.history_ms).contains(&retention_ms)
+            && self.read_latest_meta(game).await?.0.game(game).is_some_and(has_default)
+        {
+            return Err(protected_error(game));
         }
+        let set = SetHistoryRetention { game: game.to_owned(), retention_ms };
+        games::game(game, self.dispatcher.propose_meta(Body::SetHistoryRetention(set)).await?)
     }
 }

@@ -27,11 +27,15 @@ use crate::{
     node::{ADMISSION_WAIT, DEADLINE, RETRY_DELAY, WAITING_BYTES_MAX},
     replication::{DriverError, OpenShard},
     resources::capacity::CapacityError,
+    trace::{Phase, Span, Trace, log_if_slow},
     transport::{NotSent, Peer},
 };
 
 /// Timeout of one read index request. Raft may lose the request in a leader change, and a retry is cheap.
 pub(crate) const READ_INDEX_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The attempts that a command may need to find a leader that exists: a cached one, a follower, and then its leader.
+const ROUTING_ATTEMPTS: usize = 2;
 
 /// The protobuf tag of a command's `hlc` field (field 2, fixed64). The last value of a field wins, so a timestamp can
 /// be appended to an encoded command.
@@ -181,7 +185,7 @@ pub(crate) enum Leader {
     /// Another node.
     Remote(Arc<Peer>),
     /// No leader is known, for the given reason. Retry shortly.
-    Unknown(&'static str),
+    Unknown(DriverError),
 }
 
 /// A read barrier: the index that a group must apply before a read sees every previously acknowledged write.
@@ -189,6 +193,12 @@ pub(crate) enum Leader {
 pub(crate) struct Barrier {
     pub(crate) group: GroupId,
     pub(crate) index: u64,
+}
+
+/// Waits before the retry of an attempt that has failed for `reason`.
+async fn pause_after(reason: DriverError) {
+    let _span = Span::begin(if reason.is_leaderless() { Phase::Election } else { Phase::Admission });
+    tokio::time::sleep(RETRY_DELAY).await;
 }
 
 fn count_refused(full: &CapacityError) {
@@ -260,6 +270,7 @@ impl Dispatcher {
 
         // A command above the limit is charged the limit, or it could never be admitted.
         let admitted = self.admission.admit(game, bytes.min(WAITING_BYTES_MAX));
+        let _span = Span::begin(Phase::Admission);
         tokio::time::timeout(ADMISSION_WAIT, admitted).await.map_err(|_| {
             metrics::counter!("galoo_refused_total", "reason" => "busy").increment(1);
             ProposeFailure::Busy
@@ -297,10 +308,15 @@ impl Dispatcher {
         deadline: Instant,
     ) -> Result<ApplyOutcome, ProposeFailure> {
         let mut attempt = 0;
+        let mut allowance = None;
         loop {
+            let group = self.local.group(proposal.shard);
             // An attempt that timed out may still commit, so it is not retried.
             let reason = match response.unwrap_or(Err(DriverError::OutcomeUnknown)) {
-                Ok(response) => return Ok(response),
+                Ok(response) => {
+                    self.outages.end(group);
+                    return Ok(response);
+                }
                 Err(reason) => reason,
             };
             let is_transient = matches!(reason, DriverError::NotLeader { .. } | DriverError::NotReady(_));
@@ -308,8 +324,19 @@ impl Dispatcher {
                 return Err(ProposeFailure::Failed(proposal.shard, reason));
             }
 
-            self.update_cached_leader(self.local.group(proposal.shard), reason);
-            tokio::time::sleep(RETRY_DELAY).await;
+            self.update_cached_leader(group, reason);
+            // The first attempts may only have followed an outdated leader, after the outage has ended.
+            if reason.is_leaderless()
+                && self.outages.record(group)
+                && attempt >= ROUTING_ATTEMPTS
+                && allowance.is_none()
+            {
+                let Some(permit) = self.outages.allow(proposal.command.len()) else {
+                    return Err(ProposeFailure::Failed(proposal.shard, reason));
+                };
+                allowance = Some(permit);
+            }
+            pause_after(reason).await;
             attempt += 1;
             response = tokio::time::timeout_at(deadline, self.submit_to_leader(proposal, attempt)).await;
         }
@@ -349,14 +376,14 @@ impl Dispatcher {
                 _ => return self.propose_locally(group, &proposal.command).boxed(),
             },
             Leader::Remote(peer) => peer,
-            Leader::Unknown(reason) => return std::future::ready(Err(DriverError::NotReady(reason))).boxed(),
+            Leader::Unknown(reason) => return std::future::ready(Err(reason)).boxed(),
         };
 
         metrics::counter!("galoo_forwarded_commands_total").increment(1);
 
         // The leader checks its own capacity when it receives the command.
         match peer.propose(group, proposal.command.clone()) {
-            Err(NotSent(_)) => std::future::ready(Err(DriverError::NotReady("its leader cannot be reached"))).boxed(),
+            Err(NotSent(_)) => std::future::ready(Err(DriverError::LEADER_UNREACHABLE)).boxed(),
             Ok(response) => async move {
                 let bytes = response.await?;
                 let response = match group {
@@ -373,13 +400,17 @@ impl Dispatcher {
     /// group's voters in turn.
     pub(crate) fn find_leader(&self, group: GroupId, attempt: usize) -> Leader {
         let me = self.local.identity().node();
-        let role = self.local.driver().role(group);
+        let role = self.current_role(group);
 
         let presumed = self.leader_by(group, role);
         if presumed == Some(me) {
             return Leader::Local;
         }
-        if let Some(peer) = presumed.and_then(|leader| self.local.transport().peer(leader)) {
+        // A cached leader that hangs would never say that it has been replaced. If it does lead, a voter names it again.
+        let is_doubtful = |leader: &NodeId| role.is_none() && attempt == 0 && self.is_impaired(*leader);
+        if let Some(peer) =
+            presumed.filter(|leader| !is_doubtful(leader)).and_then(|id| self.local.transport().peer(id))
+        {
             return Leader::Remote(peer);
         }
 
@@ -388,22 +419,38 @@ impl Dispatcher {
             return Leader::Local;
         }
         if role.is_some() {
-            return Leader::Unknown("it has no leader at the moment");
+            return Leader::Unknown(DriverError::NO_LEADER);
         }
 
         // Any voter either leads or names the leader in its rejection.
-        let peers: Vec<_> =
-            self.local.voters(group).into_iter().filter_map(|node| self.local.transport().peer(node)).collect();
-        let reachable: Vec<_> = peers.into_iter().filter(|peer| peer.is_connected()).collect();
-        match reachable.len() {
-            0 => Leader::Unknown("none of its replicas can be reached"),
-            count => Leader::Remote(reachable[attempt % count].clone()),
+        let mut peers = self.connected_peers(self.local.voters(group));
+        if peers.iter().any(|peer| !self.is_impaired(peer.id())) {
+            peers.retain(|peer| !self.is_impaired(peer.id()));
         }
+        match peers.len() {
+            0 => Leader::Unknown(DriverError::REPLICAS_UNREACHABLE),
+            count => Leader::Remote(peers[attempt % count].clone()),
+        }
+    }
+
+    fn is_impaired(&self, node: NodeId) -> bool {
+        self.local.health().read().links.is_impaired(node)
+    }
+
+    fn connected_peers(&self, nodes: impl IntoIterator<Item = NodeId>) -> Vec<Arc<Peer>> {
+        let peers = nodes.into_iter().filter_map(|node| self.local.transport().peer(node));
+        peers.filter(|peer| peer.is_connected()).collect()
+    }
+
+    /// Returns the role of this node's replica, unless a hung disk has frozen it while other replicas have moved on.
+    fn current_role(&self, group: GroupId) -> Option<Role> {
+        let is_hung = self.local.health().read().is_disk_hung;
+        self.local.driver().role(group).filter(|_| !is_hung || self.local.voters(group).len() <= 1)
     }
 
     /// Returns the node that leads a group as far as this node knows.
     pub(crate) fn presumed_leader(&self, group: GroupId) -> Option<NodeId> {
-        self.leader_by(group, self.local.driver().role(group))
+        self.leader_by(group, self.current_role(group))
     }
 
     fn leader_by(&self, group: GroupId, role: Option<Role>) -> Option<NodeId> {
@@ -448,20 +495,21 @@ impl Dispatcher {
                 check_erasure(shard, &forget.player_id)?;
             }
         }
-        let admitted = self
-            .admit_command(ShardId(group.0), command.len())
-            .await
-            .map_err(|_| DriverError::NotReady("its leader is busy"))?;
+        // The sender sees only the time of forwarding, so the leader logs a slow command too.
+        let (trace, began) = (Trace::default(), Instant::now());
+        let admitted = trace.clone().scope(self.admit_command(ShardId(group.0), command.len())).await;
+        let admitted = admitted.map_err(|_| DriverError::NotReady("its leader is busy"))?;
 
         let response = self.propose_locally(group, command);
-        Ok(async move {
+        Ok(trace.scope(async move {
             let _admitted = admitted;
-            let response = tokio::time::timeout(DEADLINE, response).await.map_err(|_| DriverError::OutcomeUnknown)?;
+            let response = tokio::time::timeout(DEADLINE, response).await.unwrap_or(Err(DriverError::OutcomeUnknown));
+            log_if_slow("peer", "Propose", if response.is_ok() { "ok" } else { "error" }, began.elapsed());
             Ok(match response? {
                 ApplyOutcome::Shard(outcome) => outcome.encode_to_vec(),
                 ApplyOutcome::Meta(outcome) => outcome.encode_to_vec(),
             })
-        })
+        }))
     }
 
     /// Returns the read index of a group that this node leads.
@@ -479,17 +527,18 @@ impl Dispatcher {
             let read_index_result = match self.find_leader(group, attempt) {
                 Leader::Local => self.own_read_index(group).await,
                 Leader::Remote(peer) => peer.read_index(group).await,
-                Leader::Unknown(reason) => Err(DriverError::NotReady(reason)),
+                Leader::Unknown(reason) => Err(reason),
             };
-            match read_index_result {
+            let reason = match read_index_result {
                 Ok(index) => return Ok(Barrier { group, index }),
-                Err(reason) if reason == DriverError::ApplyFailed || Instant::now() + RETRY_DELAY >= deadline => {
-                    return Err(NodeError::Unavailable { shard, reason });
-                }
-                Err(reason) => self.update_cached_leader(group, reason),
+                Err(reason) => reason,
+            };
+            if reason == DriverError::ApplyFailed || Instant::now() + RETRY_DELAY >= deadline {
+                return Err(NodeError::Unavailable { shard, reason });
             }
+            self.update_cached_leader(group, reason);
             attempt += 1;
-            tokio::time::sleep(RETRY_DELAY).await;
+            pause_after(reason).await;
         }
     }
 
@@ -526,24 +575,33 @@ impl Dispatcher {
         }
     }
 
-    /// Returns a connected node with a replica of `shard`, preferably the leader, or `None` if the shard is local.
+    /// Returns a connected node with a replica of `shard`, or `None` if the shard is local. It prefers a replica that
+    /// works, and among those the leader.
     pub fn forward_target(&self, shard: ShardId) -> Result<Option<Arc<Peer>>, NodeError> {
         if self.local.has_local_replica(shard) {
             return Ok(None);
         }
-        let unreachable = DriverError::NotReady("none of its replicas can be reached");
         let group = self.local.group(shard);
-        match self.find_leader(group, 0) {
-            Leader::Remote(peer) if peer.is_connected() => Ok(Some(peer)),
-            Leader::Local if self.local.driver().has_failed(group) => {
-                Err(NodeError::Unavailable { shard, reason: DriverError::ApplyFailed })
-            }
-            Leader::Remote(_) | Leader::Local | Leader::Unknown(_) => {
-                // Evict the cached leader, so that the next request tries a connected voter.
-                self.lock_leaders().remove(&group);
-                Err(NodeError::Unavailable { shard, reason: unreachable })
-            }
+        let leader = self.presumed_leader(group).filter(|leader| *leader != self.local.identity().node());
+        if leader.is_none() && self.local.driver().has_failed(group) {
+            return Err(NodeError::Unavailable { shard, reason: DriverError::ApplyFailed });
         }
+
+        let peers = self.connected_peers(self.local.voters(group).into_iter().chain(leader));
+        let evidence = self.local.health().read();
+        // Ties are broken at random, so that a retry finds another replica.
+        let rank = |peer: &Arc<Peer>| {
+            let is_leader = Some(peer.id()) == leader;
+            let serves = is_leader || !evidence.links.is_stalled(peer.id(), group);
+            (!evidence.links.is_impaired(peer.id()), serves, is_leader, rand::random::<u8>())
+        };
+        let best = peers.into_iter().max_by_key(rank);
+        best.map(Some).ok_or(NodeError::Unavailable { shard, reason: DriverError::REPLICAS_UNREACHABLE })
+    }
+
+    /// Forgets that `node` leads any group without a local replica, after a request to it has failed.
+    pub(crate) fn forget_leader(&self, node: NodeId) {
+        self.lock_leaders().retain(|_, leader| *leader != node);
     }
 }
 

@@ -100,7 +100,7 @@ pub enum BootstrapError {
 }
 
 /// Requests the identity of the node at `addr`.
-pub(super) async fn identify(addr: &str, security: &Security) -> Result<IdentifyResponse, BootstrapError> {
+pub(crate) async fn identify(addr: &str, security: &Security) -> Result<IdentifyResponse, BootstrapError> {
     let unreachable = |reason: String| BootstrapError::Unreachable { addr: addr.to_owned(), reason };
     let call = async {
         let channel = transport::connect(addr, security).await?;

@@ -4,7 +4,7 @@
 //! member that lost its data rejoins the same way. With a new id, nothing depends on its earlier votes and
 //! acknowledgements.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{collections::BTreeSet, net::SocketAddr, time::Duration};
 
 use galoo_proto::{
     ClusterVersion, NodeId,
@@ -46,6 +46,7 @@ impl NodeHandle {
     async fn request_join(&self, logged: &mut BTreeSet<String>) -> Result<(), BootstrapError> {
         let mut found: Option<(String, String)> = None;
         let mut members = Vec::new();
+        let mut advertised = self.config.grpc_advertised.as_ref();
         for addr in &self.config.join {
             let who = match identify(addr, &self.config.security).await {
                 Ok(who) => who,
@@ -56,6 +57,10 @@ impl NodeHandle {
                     continue;
                 }
             };
+            // A name outlasts the IP address of a container, and shows which member this node replaces.
+            if who.instance == self.instance {
+                advertised = advertised.or(Some(addr).filter(|addr| addr.parse::<SocketAddr>().is_err()));
+            }
             match &found {
                 _ if !who.begun => continue,
                 None => found = Some((addr.clone(), who.cluster_id)),
@@ -75,19 +80,22 @@ impl NodeHandle {
         }
         // Try every member, because one may be removed or partitioned. Admission is idempotent.
         for addr in members {
-            self.request_admission(addr).await?;
+            self.request_admission(addr, advertised).await?;
         }
         Ok(())
     }
 
     /// Requests admission through the member at `addr`, unless this node already has an identity.
-    async fn request_admission(&self, addr: &str) -> Result<(), BootstrapError> {
+    async fn request_admission(&self, addr: &str, advertised: Option<&String>) -> Result<(), BootstrapError> {
         let _one = self.joining.lock().await;
         if self.identity().is_some() {
             return Ok(());
         }
         let instance = self.instance;
-        let grpc = crate::placement::location::addr_towards(self.config.grpc, addr).await;
+        let grpc = match advertised {
+            Some(advertised) => advertised.clone(),
+            None => crate::placement::location::addr_towards(self.config.grpc, addr).await,
+        };
         let version_max = ClusterVersion::NEWEST.number();
         let request = AdmitRequest { instance, addr: grpc, zone: self.config.zone.clone(), version_max };
         let call = async {

@@ -65,7 +65,10 @@ impl LocalNode {
         let (machine, meta) = opening.await??;
 
         let me = identity.node();
-        let addr = location::own_addr(&meta.borrow(), me, config.grpc).await;
+        let addr = match &config.grpc_advertised {
+            Some(advertised) => advertised.clone(),
+            None => location::own_addr(&meta.borrow(), me, config.grpc).await,
+        };
         let nodes = location::addrs(&meta.borrow());
         let lineage = node_handle.begin_run(&identity, &log, nodes).await?;
         let security = config.security.clone();
@@ -128,6 +131,7 @@ impl LocalNode {
             query_limit,
             disk,
             memtables,
+            health: Default::default(),
             removed: AtomicBool::new(false),
             engine_corruption: watch::Sender::new(None),
         };

@@ -37,7 +37,7 @@ const PAUSE_FACTOR: u32 = 1_000;
 /// determines how long a drain or a repair takes.
 const BUSY_PAUSE_FACTOR: u32 = 20;
 const PAUSE_MAX: Duration = Duration::from_secs(60);
-/// A node is given no leaders for this long after it was last seen to be slow.
+/// A node is given no leaders for this long after it was last seen to be slow or distant.
 const SLOW_FOR: Duration = Duration::from_secs(60);
 /// Two groups merge only if their total size is at most the split threshold divided by this.
 const MERGED_PART: u64 = 4;
@@ -51,6 +51,8 @@ struct BalancerState {
     reached: BTreeMap<u64, Instant>,
     /// When each node was last seen to be slow.
     slow: BTreeMap<NodeId, Instant>,
+    /// When each node was last seen to be distant.
+    distant: BTreeMap<NodeId, Instant>,
     /// Each shard's last applied index and its smoothed load in entries per second.
     loads: BTreeMap<u64, (u64, u64)>,
     looked: Option<Instant>,
@@ -71,10 +73,12 @@ impl BalancerState {
         let is_dead = |node: &NodeStatus| self.reached[&node.id] + replace_after <= now;
         let mut view = balance::view(status, is_dead);
         for (id, node) in &mut view.nodes {
-            if node.slow {
-                self.slow.insert(*id, now);
+            for (flag, seen) in [(&mut node.slow, &mut self.slow), (&mut node.is_distant, &mut self.distant)] {
+                if *flag {
+                    seen.insert(*id, now);
+                }
+                *flag = seen.get(id).is_some_and(|seen| *seen + SLOW_FOR > now);
             }
-            node.slow = self.slow.get(id).is_some_and(|seen| *seen + SLOW_FOR > now);
         }
         let seconds = self.looked.replace(now).map_or(0, |looked| (now - looked).as_secs());
         let before = std::mem::take(&mut self.loads);
@@ -169,9 +173,7 @@ pub(crate) async fn run(node: Arc<Components>, mut stopped: watch::Receiver<bool
             load.slow |= node.clock.has_bad_clock(*id);
         }
         let limits = Limits::for_split_bytes(node.local.config().split_bytes);
-        let mut steps = balance(&view, &limits, &mut watch.hysteresis);
-        // A leader without free space would reject its group's writes.
-        steps.retain(|step| step.change != Change::Leader || view.nodes[&step.to].bytes_free > 0);
+        let steps = balance(&view, &limits, &mut watch.hysteresis);
         let merge = watch.merge(&status, &node).filter(|_| steps.is_empty());
         worked += began.elapsed();
         had_steps = !steps.is_empty();

@@ -1,19 +1,53 @@
-//! Leadership transfers, requested by an operator or the balancer, or before the node stops.
+//! Leadership transfers: requested by an operator or the balancer, or by a node that stops or leads badly.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use futures::future::join_all;
 use galoo_cluster::META_GROUP;
 use galoo_consensus::GroupId;
 use galoo_proto::{NodeId, ShardId};
-use tracing::warn;
+use tracing::{info, warn};
 
 use crate::{NodeError, Placement, replication::DriverError};
 
 /// How long a stopping node waits for new leaders. A leader that finds none steps down after two seconds.
 const HANDOVER_WAIT: Duration = Duration::from_secs(2);
+/// The pause between two attempts to yield leaderships.
+const YIELD_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Placement {
+    /// Moves leaderships off this node while its disk is low or it has lost links, for as long as it runs.
+    ///
+    /// Such a leader rejects writes or is out of reach for some nodes. The node acts itself, because the balancer polls
+    /// rarely and may be on the wrong side of the link. The balancer also does not place the meta group's leader.
+    pub(crate) async fn yield_leaderships(self: Arc<Self>) {
+        for attempt in 0usize.. {
+            tokio::time::sleep(YIELD_INTERVAL).await;
+            let own = self.local.own_health();
+            let groups: Vec<GroupId> = match own.disk_low || !own.lost_links.is_empty() {
+                true => self.local.driver().roles().borrow().keys().copied().collect(),
+                false => vec![GroupId(META_GROUP)],
+            };
+
+            let led = groups.into_iter().filter(|group| self.local.leads(ShardId(group.0)));
+            for (index, group) in led.enumerate() {
+                let Some((members, _)) = self.local.driver().members(group).await else { continue };
+                let mut better = {
+                    let evidence = self.local.health().read();
+                    let better = evidence.links.better_leaders(&own, group, &members.voters, group.0 == META_GROUP);
+                    Vec::from_iter(better.into_iter().filter(|node| !evidence.lags(group, *node)))
+                };
+                better.retain(|node| !self.clock.has_bad_clock(*node));
+                // Rotating spreads the groups, and gets past a voter that does not take over.
+                if let Some(to) = better.get((attempt + index) % better.len().max(1)) {
+                    self.local.driver().transfer_leader(group, to.0);
+                    let (disk_low, lost_links) = (own.disk_low, own.lost_links.len());
+                    info!(%group, %to, disk_low, lost_links, "another node would lead better; leadership transfer started");
+                }
+            }
+        }
+    }
+
     /// Gives up leading for good, and waits briefly until other nodes lead this node's groups.
     ///
     /// Their clients then need not wait for an election when the node stops.

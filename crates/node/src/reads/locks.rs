@@ -56,6 +56,7 @@ impl LockWaiter {
             return Err(still_locked(reads.dispatcher.game(game).await?.shards.find(Token(lock.token)).0));
         }
         metrics::counter!("galoo_lock_waits_total").increment(1);
+        let _span = crate::trace::Span::begin(crate::trace::Phase::Locks);
         match self.wait.delay_ms(&lock, reads.clock.monotonic_ms()) {
             Some(delay_ms) => tokio::time::sleep(Duration::from_millis(delay_ms)).await,
             // Boxed, so that this rare path does not enlarge the future of every request.

@@ -111,7 +111,7 @@ impl HeldGroups {
         reads: &Arc<Reads>,
         targets: &Targets,
         attempts: &Attempts,
-        round_trips: u64,
+        round_trips: u32,
     ) -> Result<Self, Failure> {
         let by_leader = reads.group_by_leader(targets.keys().copied());
         let led: BTreeSet<_> = by_leader.values().flatten().collect();
@@ -123,7 +123,8 @@ impl HeldGroups {
         let reader = rand::random();
         let (leaders, served, hlc) = Default::default();
         let mut holds = Self { reads: reads.clone(), reader, leaders, served, hlc };
-        let waves = reads.lock_latencies().waves(&Vec::from_iter(by_leader.keys().copied()), attempts.lapses);
+        let waves =
+            reads.lock_latencies().waves(&Vec::from_iter(by_leader.keys().copied()), round_trips, attempts.lapses);
         for Wave { nodes, hold_ms } in waves {
             let mut requests = Vec::new();
             for node in &nodes {
@@ -136,7 +137,7 @@ impl HeldGroups {
                 let request = MarkRequest {
                     reader,
                     groups,
-                    hold_ms: hold_ms * round_trips,
+                    hold_ms,
                     waited_ms: attempts.began.elapsed().as_millis().try_into().unwrap_or(u64::MAX),
                     served_shards: served.iter().map(|shard| shard.0).collect(),
                     closed_hlc: 0,
@@ -278,7 +279,7 @@ impl Reads {
             }
 
             let attempt = async {
-                let mut holds = HeldGroups::take(self, &targets, &attempts, 1 + u64::from(close.is_some())).await?;
+                let mut holds = HeldGroups::take(self, &targets, &attempts, 1 + u32::from(close.is_some())).await?;
                 let marks: Vec<_> = holds.leaders.values().flatten().copied().collect();
                 let captures = self.begin_captures(&here, &marks).ok_or(Failure::Changing)?;
                 let closed = close.map(|choose| choose(holds.hlc));

@@ -43,9 +43,6 @@ pub use self::reader::RemoteCache;
 use super::views::ShardViews;
 use crate::{NodeError, Reads, replication::DriverError, transport::Peer};
 
-/// The reason why a read fails if this node has no connection to any replica of a shard.
-pub(crate) const UNREACHABLE: DriverError = DriverError::NotReady("none of its replicas can be reached");
-
 /// Maximum read snapshots held for other nodes. Beyond it, a request is rejected and the reader tries another node.
 const SERVED_SNAPSHOTS_MAX: usize = 1_024;
 /// Initial and maximum bytes per page of rows. Pages start small because many reads need only a few rows.
@@ -276,7 +273,11 @@ impl Reads {
         };
         let request = ResolveInCutRequest { cut: at.snapshot_id, shards: views.iter().filter_map(part).collect() };
 
-        let peer = self.local.transport().peer(at.node).ok_or(NodeError::Unavailable { shard, reason: UNREACHABLE })?;
+        let peer = self
+            .local
+            .transport()
+            .peer(at.node)
+            .ok_or(NodeError::Unavailable { shard, reason: DriverError::REPLICAS_UNREACHABLE })?;
         let failed = |status: Status| Error::Remote(format!("remote read on {} failed: {}", at.node, status.message()));
         let ResolveInCutResponse { snapshot, omits_events } =
             peer.resolve_in_snapshot(request).await.map_err(failed)?;
@@ -284,6 +285,17 @@ impl Reads {
         let opened = opened.ok_or_else(|| failed(Status::internal("the response lacks shards")))?;
         let shards: Vec<_> = views.iter().map(|(view, _)| view.shard()).collect();
         Ok(self.open_remote_views(&peer, &shards, opened)?.into_iter().map(|view| (view, omits_events)).collect())
+    }
+
+    /// Returns the connected ones of `nodes`, and only those whose replica of `shard` works if there are any.
+    fn best_replicas(&self, shard: ShardId, nodes: impl Iterator<Item = NodeId>) -> Vec<NodeId> {
+        let group = self.local.group(shard);
+        let connected = nodes.filter(|node| self.local.transport().peer(*node).is_some_and(|peer| peer.is_connected()));
+        let connected: Vec<NodeId> = connected.collect();
+        let evidence = self.local.health().read();
+        let works = |node: &NodeId| !evidence.links.is_impaired(*node) && !evidence.links.is_stalled(*node, group);
+        let (working, others): (Vec<_>, Vec<_>) = connected.into_iter().partition(works);
+        if working.is_empty() { others } else { working }
     }
 
     /// Returns linearizable views of remote shards, choosing nodes greedily so that few are involved.
@@ -294,16 +306,17 @@ impl Reads {
         while let Some((shard, _)) = left.first() {
             let mut assigned: BTreeMap<NodeId, Vec<ShardId>> = BTreeMap::new();
             for (shard, voters) in &left {
-                voters.iter().for_each(|node| assigned.entry(*node).or_default().push(*shard));
+                let untried = voters.iter().filter(|node| !failed.contains(*node));
+                for node in self.best_replicas(*shard, untried.copied()) {
+                    assigned.entry(node).or_default().push(*shard);
+                }
             }
-            assigned.retain(|node, _| !failed.contains(node));
             let reached = assigned
                 .into_iter()
                 .filter_map(|(node, assigned)| Some((self.local.transport().peer(node)?, assigned)));
-            let most = reached.filter(|(peer, _)| peer.is_connected()).max_by_key(|(_, assigned)| assigned.len());
-            let Some((peer, assigned)) = most else {
+            let Some((peer, assigned)) = reached.max_by_key(|(_, assigned)| assigned.len()) else {
                 let reason = if failed.is_empty() {
-                    UNREACHABLE
+                    DriverError::REPLICAS_UNREACHABLE
                 } else {
                     DriverError::NotReady("none of its replicas can serve it")
                 };
@@ -313,7 +326,7 @@ impl Reads {
                 Ok(opened) if opened.keyspaces.len() == assigned.len() => {
                     views.positions.extend(opened.positions.iter().map(|at| (GroupId(at.group), at.index)));
                     views.views.extend(self.open_remote_views(&peer, &assigned, opened)?);
-                    left.retain(|(_, voters)| !voters.contains(&peer.id()));
+                    left.retain(|(shard, _)| !assigned.contains(shard));
                 }
                 // The peer may have just lost one of the replicas. Try another node.
                 response => {

@@ -23,7 +23,6 @@ use galoo_storage::{
 use tokio::{sync::watch, time::Instant};
 use tracing::debug;
 
-use super::remote::UNREACHABLE;
 use crate::{
     NodeError, Reads,
     dispatcher::forward::Barrier,
@@ -147,11 +146,13 @@ impl Reads {
         view.with_indexes(self.indexes.clone()).at(self.clock.now())
     }
 
-    /// Returns another node that has all of `shards`, preferably a connected one.
+    /// Returns another node that has all of `shards` and responds.
     fn find_peer_with_shards(&self, shards: &[ShardId]) -> Option<Arc<Peer>> {
         let holders: Vec<_> = shards.iter().map(|shard| self.local.voters(GroupId(shard.0))).collect();
         let has_all = |peer: &Arc<Peer>| holders.iter().all(|voters| voters.contains(&peer.id()));
-        self.local.transport().peers().into_iter().filter(has_all).max_by_key(|peer| peer.is_connected())
+        let is_well =
+            |peer: &Arc<Peer>| peer.is_connected() && !self.local.health().read().links.is_impaired(peer.id());
+        self.local.transport().peers().into_iter().filter(has_all).rfind(is_well)
     }
 
     /// Returns a connected node with all shards of a game, if this node lacks any of them and such a node exists.
@@ -160,7 +161,7 @@ impl Reads {
         if shards.iter().all(|shard| self.local.has_local_replica(*shard)) {
             return Ok(None);
         }
-        Ok(self.find_peer_with_shards(&shards).filter(|peer| peer.is_connected()))
+        Ok(self.find_peer_with_shards(&shards))
     }
 
     /// Returns a linearizable view of one shard.
@@ -291,7 +292,9 @@ impl Reads {
                     let differs = |view: &&View| routed.shards.find(Token(view.range().start)).1 != view.range();
                     splitting_error(opened.views.iter().find(differs).map_or(ShardId(0), View::shard))
                 }
-                Err(error @ NodeError::Unavailable { reason: UNREACHABLE, .. }) if began.elapsed() >= CONNECT_WAIT => {
+                Err(error @ NodeError::Unavailable { reason: DriverError::REPLICAS_UNREACHABLE, .. })
+                    if began.elapsed() >= CONNECT_WAIT =>
+                {
                     return Err(error);
                 }
                 // A replica has just left this node or another one, or has not applied anything yet.

@@ -22,7 +22,7 @@ use std::{
 
 use galoo_cluster::{
     apply::{Applier, ApplyRound, ApplyState, ReadState},
-    machine::{ApplyOutcome, Machine, Machines},
+    machine::{Machine, Machines},
 };
 use galoo_consensus::{GroupId, StateMachine, log_store::shared::SharedLog};
 use galoo_proto::{Keyspace, Seq, ShardId};
@@ -30,7 +30,7 @@ use galoo_storage::engine::Reader;
 use tokio::sync::{oneshot, watch};
 
 use super::{
-    ApplyProgress, DriverError, Input, Job, Reply, Store,
+    ApplyProgress, DriverError, Input, Job, ProposalReply, Reply, Store,
     batching::{ApplyQueue, Entries, bytes_of, is_awaited},
     courier::{Outcomes, respond},
     end_process,
@@ -364,7 +364,7 @@ impl ApplyWorker {
     }
 
     /// Writes a round that stems from `bytes` of entries, reports the progress and returns the outcomes.
-    fn write(&mut self, round: ApplyRound<Reply<ApplyOutcome>>, bytes: usize) -> Outcomes {
+    fn write(&mut self, round: ApplyRound<ProposalReply>, bytes: usize) -> Outcomes {
         let engine = self.store.engine.clone();
         let entries = round.entries();
         let outcomes = match self.applier().write(engine.as_ref(), round) {

@@ -91,8 +91,6 @@ pub(super) fn bytes_of(entries: &[(Committed, Replies)]) -> usize {
 
 #[cfg(test)]
 mod tests {
-    use tokio::sync::oneshot;
-
     use super::*;
 
     fn entry(index: u64, bytes: usize) -> Entries {
@@ -108,7 +106,7 @@ mod tests {
         let entry = |replies| (Committed { index: 1, data: Vec::new().into(), tickets: Vec::new() }, replies);
         assert!(!is_awaited(&entry(vec![])), "a follower's");
         assert!(!is_awaited(&entry(vec![None, None])));
-        assert!(is_awaited(&entry(vec![None, Some(oneshot::channel().0)])));
+        assert!(is_awaited(&entry(vec![None, Some(super::super::ProposalReply::channel().0)])));
     }
 
     #[test]

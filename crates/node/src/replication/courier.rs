@@ -13,15 +13,15 @@ use galoo_cluster::machine::ApplyOutcome;
 use nix::sys::eventfd::{EfdFlags, EventFd};
 use tokio::{net::unix::pipe, task::AbortHandle};
 
-use super::Reply;
+use super::ProposalReply;
 
 /// Outcomes with the reply channels of their proposals.
-pub(super) type Outcomes = Vec<(Reply<ApplyOutcome>, ApplyOutcome)>;
+pub(super) type Outcomes = Vec<(ProposalReply, ApplyOutcome)>;
 
 /// Responds from the calling thread.
 pub(super) fn respond(outcomes: Outcomes) {
     for (reply, outcome) in outcomes {
-        let _ = reply.send(Ok(outcome));
+        reply.send(Ok(outcome));
     }
 }
 
@@ -95,7 +95,7 @@ impl Drop for Courier {
 
 #[cfg(test)]
 mod tests {
-    use tokio::{runtime::Builder, sync::oneshot};
+    use tokio::runtime::Builder;
 
     use super::*;
 
@@ -104,7 +104,7 @@ mod tests {
         let runtime = Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
         let courier = runtime.block_on(async { Courier::spawn() }).unwrap();
         let deliver = || {
-            let (reply, response) = oneshot::channel();
+            let (reply, response) = ProposalReply::channel();
             courier.deliver(vec![(reply, ApplyOutcome::Shard(Default::default()))]);
             response
         };

@@ -16,7 +16,7 @@ use std::{
 use galoo_cluster::{
     META_GROUP,
     driver::{self, ChildOutcome, Relocation},
-    machine::{ApplyOutcome, Machine},
+    machine::Machine,
 };
 use galoo_consensus::{
     BootTime, Committed, GroupId, StateMachine, Ticket,
@@ -31,8 +31,8 @@ use tokio::sync::watch;
 use tracing::{debug, error, info, warn};
 
 use super::{
-    ApplyInput, ApplyProgress, ApplyThread, DriverError, HoldInput, Input, OpenShard, RelocateOutcome, Replies, Reply,
-    StateEvent, Store, TICK, apply_thread, courier::Courier, end_process, log_latency::LogWriteLatency,
+    ApplyInput, ApplyProgress, ApplyThread, DriverError, HoldInput, Input, OpenShard, ProposalReply, RelocateOutcome,
+    Replies, Reply, StateEvent, Store, TICK, apply_thread, courier::Courier, end_process, log_latency::LogWriteLatency,
 };
 use crate::{
     background::scheduler::Change, dispatcher::forward::needs_capacity, resources::disk::Disk, transport::Transport,
@@ -61,7 +61,7 @@ pub(super) struct RaftThread {
     pub(super) apply: Arc<[ApplyThread]>,
     pub(super) courier: Courier,
     pub(super) roles: watch::Sender<Arc<HashMap<GroupId, Role>>>,
-    pub(super) proposals: BTreeMap<Ticket, Reply<ApplyOutcome>>,
+    pub(super) proposals: BTreeMap<Ticket, ProposalReply>,
     pub(super) reads: BTreeMap<Ticket, Reply<u64>>,
     pub(super) tickets: u64,
     /// The latency of log writes.
@@ -101,7 +101,7 @@ impl RaftThread {
                 self.raft.tick();
                 ticks += 1;
                 if ticks % SWEEP_TICKS == 0 {
-                    self.proposals.retain(|_, reply| !reply.is_closed());
+                    self.proposals.retain(|_, reply| !reply.sender.is_closed());
                     self.reads.retain(|_, reply| !reply.is_closed());
                 }
 
@@ -218,9 +218,7 @@ impl RaftThread {
                     Ok(()) => {
                         self.proposals.insert(ticket, reply);
                     }
-                    Err(rejection) => {
-                        let _ = reply.send(Err(rejection.into()));
-                    }
+                    Err(rejection) => reply.send(Err(rejection.into())),
                 }
             }
             Input::Read { group, reply } => {
@@ -346,7 +344,7 @@ impl RaftThread {
     fn fail_proposals(&mut self, tickets: Vec<Ticket>, why: DriverError) {
         for ticket in tickets {
             if let Some(reply) = self.proposals.remove(&ticket) {
-                let _ = reply.send(Err(why));
+                reply.send(Err(why));
             }
         }
     }
@@ -442,10 +440,10 @@ impl RaftThread {
                 let _ = reply.send(Err(DriverError::NotReady("its leader changed")));
             }
             for reply in failed.lost {
-                let _ = reply.send(Err(DriverError::NotReady("its leader changed")));
+                reply.send(Err(DriverError::NotReady("its leader changed")));
             }
             for reply in failed.unknown {
-                let _ = reply.send(Err(DriverError::OutcomeUnknown));
+                reply.send(Err(DriverError::OutcomeUnknown));
             }
         }
     }
@@ -459,8 +457,10 @@ impl RaftThread {
         };
         let is_inline = driver::should_apply_inline(&committed, pending);
         for (group, entries) in committed {
+            let committed_at = Some(Instant::now());
             let with_replies = entries.into_iter().map(|entry| {
-                let replies = driver::take_proposals(&entry, &mut self.proposals);
+                let mut replies = driver::take_proposals(&entry, &mut self.proposals);
+                replies.iter_mut().flatten().for_each(|reply| reply.committed_at = committed_at);
                 (entry, replies)
             });
             let entries: Vec<(Committed, Replies)> = with_replies.collect();

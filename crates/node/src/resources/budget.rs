@@ -22,6 +22,8 @@ use tokio::{
     time::{Instant, timeout},
 };
 
+use crate::trace::{Phase, Span};
+
 /// The smallest budget. It holds the largest request of any protocol.
 const BYTES_MIN: usize = 64 << 20;
 /// The smallest [share](MemoryBudget::share) of a component.
@@ -160,6 +162,7 @@ impl MemoryBudget {
     ) -> Result<MemoryCharge, MemoryExhausted> {
         let account = self.account(consumer);
         let _waiting = Waiting::enter(&account.waiting);
+        let _span = Span::begin(Phase::Admission);
         let mut admitted = pin!(async {
             let _first_in_queue = account.queue.lock().await;
             let since = Instant::now();

@@ -6,7 +6,7 @@
 //!
 //! A group's leader makes this check. Its followers use half of their reserve, and then stop appending entries, so
 //! that their disks do not fill either. They catch up when they have space again.
-//! A node below its reserve gives up its leaderships where a quorum has space (`placement/low_disk.rs`).
+//! A node below its reserve gives up its leaderships where a quorum has space (`placement/leaders.rs`).
 
 use std::{
     path::{Path, PathBuf},

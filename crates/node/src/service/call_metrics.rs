@@ -4,7 +4,10 @@ use std::{cell::RefCell, collections::HashMap, time::Duration};
 
 use metrics::{Counter, Histogram};
 
-use crate::activity::latency::{Latencies, of_call};
+use crate::{
+    activity::latency::{Latencies, of_call},
+    trace::log_if_slow,
+};
 
 /// The label values of [`CallOutcome`], in the order of its variants.
 const OUTCOMES: [&str; 5] = ["ok", "rejected", "denied", "throttled", "error"];
@@ -59,8 +62,9 @@ thread_local! {
     static SERIES: RefCell<HashMap<(&'static str, &'static str), CallSeries>> = RefCell::default();
 }
 
-/// Counts one request. Both names are static, so that clients cannot add label values.
+/// Counts one request, and logs it if it was slow. Both names are static, so that clients cannot add label values.
 pub fn record_call(protocol: &'static str, call: &'static str, outcome: CallOutcome, elapsed: Duration) {
+    log_if_slow(protocol, call, OUTCOMES[outcome as usize], elapsed);
     // This fails only for a request that is dropped while its thread exits.
     let _ = SERIES.try_with(|all| {
         let mut all = all.borrow_mut();

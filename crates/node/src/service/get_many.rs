@@ -18,7 +18,7 @@ use tonic::Status;
 
 use super::{
     RequestContext, Service,
-    routing::{data_client, not_here_yet},
+    routing::{Scope, data_client},
 };
 use crate::{
     Node, NodeError,
@@ -26,6 +26,7 @@ use crate::{
         cells::{read_cells, row_version},
         views::{check_response_size, query},
     },
+    transport::Peer,
 };
 
 /// Shards that one request reads concurrently.
@@ -83,7 +84,7 @@ async fn get_in_rounds(
 ) -> Result<GetManyResponse, Status> {
     if context.is_forwarded {
         for (shard, _) in partition_players(node, &of_each.game, &request.player_ids).await? {
-            node.dispatcher().forward_target(shard)?.map_or(Ok(()), |_| Err(not_here_yet()))?;
+            Scope::Shard(shard).target(node, context).await?;
         }
         return Ok(get_local(node, of_each.clone(), request.player_ids.clone()).await?);
     }
@@ -112,12 +113,11 @@ async fn read_round(node: &Arc<Node>, of_each: &GetRequest, player_ids: &[String
     let parts = partition_players(node, &of_each.game, player_ids).await?;
     let reads = parts.into_iter().map(|(shard, indexes)| async move {
         let player_ids: Vec<_> = indexes.iter().map(|index| player_ids[*index].clone()).collect();
-        let response = match node.dispatcher().forward_target(shard)? {
-            None => get_local(node, of_each.clone(), player_ids).await?,
-            Some(peer) => {
-                let request = GetManyRequest { of_each: Some(of_each.clone()), player_ids };
-                data_client(&peer)?.get_many(peer.request(request)).await?.into_inner()
-            }
+        let request = GetManyRequest { of_each: Some(of_each.clone()), player_ids };
+        let call = |peer: Arc<Peer>, request| async move { data_client(&peer)?.get_many(request).await };
+        let response = match Scope::Shard(shard).relay(node, RequestContext::default(), &request, call).await? {
+            Some(response) => response,
+            None => get_local(node, of_each.clone(), request.player_ids).await?,
         };
         if response.players.len() != indexes.len() {
             let message = format!("shard {shard} returned {} of {} players", response.players.len(), indexes.len());

@@ -1,5 +1,7 @@
 //! Pages of a player's history. Each page is a linearizable read on a node that has the player's shard.
 
+use std::sync::Arc;
+
 use galoo_proto::{
     Hlc,
     admin::{PlayerHistoryRequest, PlayerHistoryResponse},
@@ -13,8 +15,11 @@ use galoo_storage::{
 };
 use tonic::Status;
 
-use super::{RequestContext, Service, routing::admin_client};
-use crate::NodeError;
+use super::{
+    RequestContext, Service,
+    routing::{Scope, admin_client},
+};
+use crate::{NodeError, transport::Peer};
 
 /// Returns the selection of a request in which an empty name selects everything.
 pub(super) fn selection<'a>(family: &'a str, qualifier: &'a str) -> Selection<'a> {
@@ -33,8 +38,11 @@ impl Service {
         request: PlayerHistoryRequest,
     ) -> Result<PlayerHistoryResponse, Status> {
         validate::player_history(&request).map_err(NodeError::from)?;
-        if let Some(peer) = self.route_player(context, &request.game, &request.player_id).await? {
-            return Ok(admin_client(&peer)?.player_history(peer.request(request)).await?.into_inner());
+        let call = |peer: Arc<Peer>, request| async move { admin_client(&peer)?.player_history(request).await };
+        if let Some(response) =
+            Scope::Player(&request.game, &request.player_id).relay(self.node()?, context, &request, call).await?
+        {
+            return Ok(response);
         }
         let view = self.node()?.reads().player_view(&request.game, &request.player_id).await?;
         let read = tokio::task::spawn_blocking(move || read_page(&view, &request));

@@ -9,8 +9,11 @@ use prost::Message;
 use tokio::task::spawn_blocking;
 use tonic::Status;
 
-use super::{RequestContext, Service, routing::data_client};
-use crate::{Content, Node, NodeError, Staleness, reads::views::check_response_size};
+use super::{
+    RequestContext, Service,
+    routing::{Scope, data_client},
+};
+use crate::{Content, Node, NodeError, Staleness, reads::views::check_response_size, transport::Peer};
 
 impl Service {
     /// Finds rows through an index. Fails with `FAILED_PRECONDITION` until the index has been built.
@@ -20,8 +23,9 @@ impl Service {
         query: QueryIndexRequest,
     ) -> Result<QueryIndexResponse, Status> {
         index::check_query(&query).map_err(NodeError::from)?;
-        if let Some(peer) = self.route_game(context, &query.game).await? {
-            return Ok(data_client(&peer)?.query_index(peer.request(query)).await?.into_inner());
+        let call = |peer: Arc<Peer>, request| async move { data_client(&peer)?.query_index(request).await };
+        if let Some(response) = Scope::Game(&query.game).relay(self.node()?, context, &query, call).await? {
+            return Ok(response);
         }
         let node = self.node()?;
         let response = match node.reads().look_up_unique(&query).await? {

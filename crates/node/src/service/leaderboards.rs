@@ -11,8 +11,11 @@ use galoo_storage::{leaderboard::Leaderboards, view::View};
 use tokio::task::spawn_blocking;
 use tonic::Status;
 
-use super::{RequestContext, Service, routing::data_client};
-use crate::{Content, NodeError, Staleness};
+use super::{
+    RequestContext, Service,
+    routing::{Scope, data_client},
+};
+use crate::{Content, NodeError, Staleness, transport::Peer};
 
 impl Service {
     /// Reads a leaderboard at one instant. Fails with `UNAVAILABLE` until its backfill has finished.
@@ -28,8 +31,9 @@ impl Service {
                 .local()
                 .require_version(ClusterVersion::V3, "reading a partition or a page of a leaderboard")?;
         }
-        if let Some(peer) = self.route_game(context, &request.game).await? {
-            return Ok(data_client(&peer)?.read_leaderboard(peer.request(request)).await?.into_inner());
+        let call = |peer: Arc<Peer>, request| async move { data_client(&peer)?.read_leaderboard(request).await };
+        if let Some(response) = Scope::Game(&request.game).relay(self.node()?, context, &request, call).await? {
+            return Ok(response);
         }
         let staleness = Staleness {
             age_max: Duration::from_millis(request.max_staleness_ms),

@@ -29,7 +29,11 @@ use galoo_storage::view::{RollbackPlan, View};
 use prost::Message;
 use tonic::Status;
 
-use super::{RequestContext, Service, end_of_millisecond, history::selection, routing::admin_client};
+use super::{
+    RequestContext, Service, end_of_millisecond,
+    history::selection,
+    routing::{Scope, admin_client},
+};
 use crate::{Node, NodeError};
 
 /// Maximum attempts of a rollback whose player keeps changing.
@@ -51,7 +55,7 @@ impl Service {
         validate::rollback(&request).map_err(NodeError::from)?;
         let node = self.node()?;
         node.local().require_version(ClusterVersion::V2, "a rollback")?;
-        if let Some(peer) = self.route_player(context, &request.game, &request.player_id).await? {
+        if let Some(peer) = Scope::Player(&request.game, &request.player_id).target(node, context).await? {
             return Ok(admin_client(&peer)?.rollback_player(peer.request(request)).await?.into_inner());
         }
         Ok(roll_back(node, request).await?)

@@ -3,7 +3,7 @@
 //! Writes need no routing here: [`crate::Dispatcher`] sends each command to the leader of its Raft group. Results are
 //! [`Status`] values because a forwarded request fails with the other node's status.
 
-use std::sync::Arc;
+use std::{error::Error, sync::Arc, time::Duration};
 
 use galoo_proto::{
     NodeId, ShardId, Token, TokenRange,
@@ -14,12 +14,89 @@ use galoo_proto::{
     data::{GetRequest, GetResponse, ListProducersRequest, ListProducersResponse, data_client::DataClient},
     streams::ChannelPool,
 };
-use tonic::{Request, Status, transport::Channel};
+use tokio::time::{Instant, sleep};
+use tonic::{Code, Request, Response, Status, transport::Channel};
 
 use crate::{
     Node, NodeHandle,
+    trace::{Phase, Span},
     transport::{Peer, was_forwarded},
 };
+
+/// The delay before the first retry of a forwarded read. It doubles with each further one.
+const RELAY_DELAY: Duration = Duration::from_millis(10);
+/// Maximum retries of a forwarded read. Their delays total 2.5 s, which covers an election.
+const RELAY_RETRIES_MAX: u32 = 8;
+/// No retry starts after this long. It exceeds the time in which the connection to a frozen node is closed.
+const RELAY_TIME_MAX: Duration = Duration::from_secs(10);
+
+/// The replicas that a request reads.
+#[derive(Clone, Copy)]
+pub(super) enum Scope<'a> {
+    /// The shard of a player, given as the game and the player's id.
+    Player(&'a str, &'a str),
+    /// One shard.
+    Shard(ShardId),
+    /// All shards of a game. Unless another node has them all, the request runs here and reads some of them remotely.
+    Game(&'a str),
+}
+
+impl Scope<'_> {
+    /// Returns the node to forward to, or `None` if the request runs on this one.
+    pub(super) async fn target(self, node: &Node, context: RequestContext) -> Result<Option<Arc<Peer>>, Status> {
+        let peer = match self {
+            Self::Game(_) if context.is_forwarded => None,
+            Self::Game(game) => node.reads().forward_target_of_game(game).await?,
+            Self::Player(game, player) => node.reads().forward_target_of(game, player).await?,
+            Self::Shard(shard) => node.dispatcher().forward_target(shard)?,
+        };
+        match peer {
+            // The sender's routing is stale. Forwarding again could loop, so the sender retries.
+            Some(_) if context.is_forwarded => {
+                Err(Status::unavailable("the requested replica is not on this node yet"))
+            }
+            peer => Ok(peer),
+        }
+    }
+
+    /// Forwards a read with `call`, to another replica if the first fails. Returns `None` if it must run on this node.
+    pub(super) async fn relay<T: Clone, R, F: Future<Output = Result<Response<R>, Status>>>(
+        self,
+        node: &Node,
+        context: RequestContext,
+        request: &T,
+        call: impl Fn(Arc<Peer>, Request<T>) -> F,
+    ) -> Result<Option<R>, Status> {
+        let Some(mut peer) = self.target(node, context).await? else { return Ok(None) };
+        // Boxed, so that a local read has a small future.
+        Box::pin(async move {
+            let _span = Span::begin(Phase::Forwarding);
+            let began = Instant::now();
+            let mut retries = 0;
+            loop {
+                let status = match call(peer.clone(), peer.request(request.clone())).await {
+                    Ok(response) => return Ok(Some(response.into_inner())),
+                    Err(status) => status,
+                };
+                // A status with a source comes from the connection. Any other is the peer's verdict on the request.
+                let is_verdict = status.source().is_none() && status.code() != Code::Unavailable;
+                if is_verdict {
+                    return Err(status);
+                }
+                if retries == RELAY_RETRIES_MAX || began.elapsed() > RELAY_TIME_MAX {
+                    return Err(if status.source().is_some() { Status::unavailable(status.message()) } else { status });
+                }
+
+                node.dispatcher().forget_leader(peer.id());
+                sleep(RELAY_DELAY * 2_u32.pow(retries)).await;
+                retries += 1;
+                let Some(next) = self.target(node, context).await? else { return Ok(None) };
+                peer = next;
+            }
+        })
+        .await
+    }
+}
 
 /// The properties of a request besides its message. The default describes a client's request.
 #[derive(Clone, Copy, Debug, Default)]
@@ -75,36 +152,14 @@ impl Service {
         Some(Route { node: node.identity().node(), leader, tokens })
     }
 
-    /// Returns the node to forward to if this node has no replica of the player's shard.
-    pub(super) async fn route_player(
-        &self,
-        context: RequestContext,
-        game: &str,
-        player: &str,
-    ) -> Result<Option<Arc<Peer>>, Status> {
-        match self.node()?.reads().forward_target_of(game, player).await? {
-            // The sender's routing is stale. Forwarding again could loop, so the client retries.
-            Some(_) if context.is_forwarded => Err(not_here_yet()),
-            peer => Ok(peer),
-        }
-    }
-
-    /// Returns the node to forward to if this node lacks a shard of the game and another node has them all.
-    ///
-    /// A forwarded request always runs here, and reads missing shards remotely.
-    pub(super) async fn route_game(&self, context: RequestContext, game: &str) -> Result<Option<Arc<Peer>>, Status> {
-        if context.is_forwarded {
-            return Ok(None);
-        }
-        Ok(self.node()?.reads().forward_target_of_game(game).await?)
-    }
-
     /// Reads cells of one player.
     pub async fn get(&self, context: RequestContext, request: GetRequest) -> Result<GetResponse, Status> {
         self.require_read_features(context, &request)?;
-        if let Some(peer) = self.route_player(context, &request.game, &request.player_id).await? {
-            // Boxed, so that a local read has a small future.
-            return Ok(Box::pin(data_client(&peer)?.get(peer.request(request))).await?.into_inner());
+        let call = |peer: Arc<Peer>, request| async move { data_client(&peer)?.get(request).await };
+        if let Some(response) =
+            Scope::Player(&request.game, &request.player_id).relay(self.node()?, context, &request, call).await?
+        {
+            return Ok(response);
         }
         Ok(self.node()?.reads().get_page(&request).await?)
     }
@@ -115,8 +170,11 @@ impl Service {
         context: RequestContext,
         request: ListProducersRequest,
     ) -> Result<ListProducersResponse, Status> {
-        if let Some(peer) = self.route_player(context, &request.game, &request.group).await? {
-            return Ok(data_client(&peer)?.list_producers(peer.request(request)).await?.into_inner());
+        let call = |peer: Arc<Peer>, request| async move { data_client(&peer)?.list_producers(request).await };
+        if let Some(response) =
+            Scope::Player(&request.game, &request.group).relay(self.node()?, context, &request, call).await?
+        {
+            return Ok(response);
         }
         Ok(ListProducersResponse {
             producer_ids: self.node()?.reads().list_producers(&request.game, &request.group).await?,
@@ -129,7 +187,7 @@ impl Service {
         context: RequestContext,
         request: ForgetPlayerRequest,
     ) -> Result<ForgetPlayerResponse, Status> {
-        if let Some(peer) = self.route_player(context, &request.game, &request.player_id).await? {
+        if let Some(peer) = Scope::Player(&request.game, &request.player_id).target(self.node()?, context).await? {
             return Ok(admin_client(&peer)?.forget_player(peer.request(request)).await?.into_inner());
         }
         Ok(self.node()?.writes().forget_player(&request.game, &request.player_id).await?)
@@ -137,9 +195,8 @@ impl Service {
 
     /// Returns the token that halves a shard's data. Runs on a replica of the shard.
     pub async fn split_point(&self, context: RequestContext, shard: ShardId) -> Result<Token, Status> {
-        match self.node()?.dispatcher().forward_target(shard)? {
+        match Scope::Shard(shard).target(self.node()?, context).await? {
             None => Ok(self.node()?.placement().find_split_token(shard).await?),
-            Some(_) if context.is_forwarded => Err(not_here_yet()),
             Some(peer) => {
                 // A dry run returns the split point without splitting.
                 let request = SplitShardRequest { shard: shard.0, start: None, dry_run: true };
@@ -157,7 +214,7 @@ impl Service {
         let node = self.node()?;
         let checksums = if request.local {
             node.reads().local_checksums(&request.game).await?
-        } else if let Some(peer) = self.route_game(context, &request.game).await? {
+        } else if let Some(peer) = Scope::Game(&request.game).target(node, context).await? {
             return Ok(admin_client(&peer)?.checksum(peer.request(request)).await?.into_inner());
         } else {
             node.reads().checksums(&request.game).await?
@@ -179,8 +236,4 @@ pub(super) fn data_client(peer: &Peer) -> Result<DataClient<ChannelPool>, Status
 
 pub(crate) fn admin_client(peer: &Peer) -> Result<AdminClient<Channel>, Status> {
     peer.channel().map(AdminClient::new).map_err(|error| Status::unavailable(error.to_string()))
-}
-
-pub(super) fn not_here_yet() -> Status {
-    Status::unavailable("the requested replica is not on this node yet")
 }

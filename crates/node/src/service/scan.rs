@@ -32,8 +32,11 @@ use self::{
     cursor::{GameScanPosition, Order},
     filter::scanned,
 };
-use super::{RequestContext, Service, routing::data_client};
-use crate::NodeError;
+use super::{
+    RequestContext, Service,
+    routing::{Scope, data_client},
+};
+use crate::{NodeError, transport::Peer};
 
 /// Maximum events per page.
 const PAGE_EVENTS_MAX: usize = 1_000;
@@ -181,8 +184,11 @@ fn direction(newest_first: bool) -> Direction {
 impl Service {
     /// Streams one player's events in order of event time.
     pub async fn scan_player(&self, context: RequestContext, request: ScanPlayerRequest) -> Result<Pages, Status> {
-        if let Some(peer) = self.route_player(context, &request.game, &request.player_id).await? {
-            return Ok(Box::pin(data_client(&peer)?.scan_player(peer.request(request)).await?.into_inner()));
+        let call = |peer: Arc<Peer>, request| async move { data_client(&peer)?.scan_player(request).await };
+        if let Some(response) =
+            Scope::Player(&request.game, &request.player_id).relay(self.node()?, context, &request, call).await?
+        {
+            return Ok(Box::pin(response));
         }
         let view = self.node()?.reads().player_view(&request.game, &request.player_id).await?;
         let direction = direction(request.newest_first);
@@ -202,8 +208,11 @@ impl Service {
 
     /// Streams everything that is stored about one player: cells, leaderboard entries, events and rollup rows.
     pub async fn export_player(&self, context: RequestContext, request: ExportPlayerRequest) -> Result<Pages, Status> {
-        if let Some(peer) = self.route_player(context, &request.game, &request.player_id).await? {
-            return Ok(Box::pin(data_client(&peer)?.export_player(peer.request(request)).await?.into_inner()));
+        let call = |peer: Arc<Peer>, request| async move { data_client(&peer)?.export_player(request).await };
+        if let Some(response) =
+            Scope::Player(&request.game, &request.player_id).relay(self.node()?, context, &request, call).await?
+        {
+            return Ok(Box::pin(response));
         }
         let ExportPlayerRequest { game, player_id } = request;
         let view = self.node()?.reads().player_view(&game, &player_id).await?;
@@ -248,8 +257,9 @@ impl Service {
 
     /// Streams a game's events shard by shard, in sequence order within each shard.
     pub async fn scan_game(&self, context: RequestContext, request: ScanGameRequest) -> Result<Pages, Status> {
-        if let Some(peer) = self.route_game(context, &request.game).await? {
-            return Ok(Box::pin(data_client(&peer)?.scan_game(peer.request(request)).await?.into_inner()));
+        let call = |peer: Arc<Peer>, request| async move { data_client(&peer)?.scan_game(request).await };
+        if let Some(response) = Scope::Game(&request.game).relay(self.node()?, context, &request, call).await? {
+            return Ok(Box::pin(response));
         }
         let (filter, columns) = scanned(request.filter.clone(), request.projection.as_ref())?;
         let local = self.node()?.local().clone();
@@ -284,10 +294,11 @@ impl Service {
             return Ok(player_tail::tail(node, request, context.is_forwarded, stopping).await?);
         }
         // A filtered tail is only relayed shard by shard, because a node of release 0.2.0 would ignore its filter.
+        let call = |peer: Arc<Peer>, request| async move { data_client(&peer)?.tail(request).await };
         if request.event_types.is_empty()
-            && let Some(peer) = self.route_game(context, &request.game).await?
+            && let Some(response) = Scope::Game(&request.game).relay(&node, context, &request, call).await?
         {
-            return Ok(Box::pin(data_client(&peer)?.tail(peer.request(request)).await?.into_inner()));
+            return Ok(Box::pin(response));
         }
         Ok(tail::tail(node, request, context.is_forwarded, stopping).await?)
     }

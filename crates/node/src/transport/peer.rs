@@ -5,7 +5,10 @@
 
 use std::{
     collections::HashMap,
-    sync::{Arc, Mutex},
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicU64, Ordering},
+    },
     time::Duration,
 };
 
@@ -44,6 +47,7 @@ use crate::{
         disk::DiskFull,
         memory::{EngineStalled, MemtablesFull},
     },
+    trace::{Phase, Span},
 };
 
 /// Commands buffered for the gRPC stream.
@@ -62,6 +66,9 @@ const READY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Timeout of one merge readiness request, for which the peer flushes its engine.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Each timeout grows by this many round trips: the call's own, and those that the peer needs for a quorum.
+const TIMEOUT_ROUND_TRIPS: u32 = 3;
 
 /// A gRPC channel that adds this node's identity to every request.
 pub type QueryChannel = BoxCloneSyncService<http::Request<Body>, http::Response<Body>, tonic::transport::Error>;
@@ -85,6 +92,8 @@ pub struct Peer {
     /// Notified when the peer is seen alive, which ends the reconnection backoff.
     heard: Notify,
     sent: SentMessages,
+    /// The measured round trip in microseconds, or 0 until the first probe.
+    round_trip_us: AtomicU64,
 }
 
 /// The candidate addresses of a peer.
@@ -157,6 +166,7 @@ impl Peer {
             pool: watch::channel(None).0,
             heard: Notify::new(),
             sent: SentMessages::default(),
+            round_trip_us: AtomicU64::new(0),
         });
         let task = supervisor.spawn("peer", peer.clone().run(waiting)).abort_handle();
         (peer, task)
@@ -175,6 +185,16 @@ impl Peer {
     /// Returns whether the gRPC connection is established.
     pub fn is_connected(&self) -> bool {
         self.channel.borrow().is_some()
+    }
+
+    /// Records the measured round trip, which lengthens the timeouts of calls.
+    pub(crate) fn set_round_trip(&self, round_trip: Duration) {
+        self.round_trip_us.store(round_trip.as_micros().try_into().unwrap_or(u64::MAX), Ordering::Relaxed);
+    }
+
+    /// Returns `timeout`, which suits a peer in the same data centre, extended by this peer's distance.
+    pub(crate) fn extend_timeout(&self, timeout: Duration) -> Duration {
+        timeout + Duration::from_micros(self.round_trip_us.load(Ordering::Relaxed)) * TIMEOUT_ROUND_TRIPS
     }
 
     /// Records the peer's address from the meta state.
@@ -249,12 +269,16 @@ impl Peer {
         sent.map_err(|_| NotSent(self.id))?;
         self.sent.proposals.increment(1);
         // A command that was sent without a response may have been committed.
-        Ok(async { response.await.unwrap_or(Err(DriverError::OutcomeUnknown)) })
+        let span = Span::begin(Phase::Forwarding);
+        Ok(async move {
+            let _span = span;
+            response.await.unwrap_or(Err(DriverError::OutcomeUnknown))
+        })
     }
 
     /// Requests a group's read index from the peer, which must be its leader.
     pub async fn read_index(&self, group: GroupId) -> Result<u64, DriverError> {
-        let unreachable = DriverError::NotReady("its leader cannot be reached");
+        let unreachable = DriverError::LEADER_UNREACHABLE;
         let request = ReadIndexRequest { group: group.0 };
         let response = self.call(READ_INDEX_TIMEOUT, request, async |client, request| client.read_index(request).await);
         match response.await.map_err(|_| unreachable)?.result {
@@ -294,7 +318,7 @@ impl Peer {
         self.call(READY_TIMEOUT, ProbeRequest {}, async |client, request| client.probe(request).await).await
     }
 
-    /// Makes a unary call to the peer with the timeout `wait_max`.
+    /// Makes a unary call to the peer with the timeout `wait_max`, [extended](Self::extend_timeout).
     async fn call<T, R>(
         &self,
         wait_max: Duration,
@@ -303,6 +327,8 @@ impl Peer {
     ) -> Result<R, Status> {
         let channel = self.channel().map_err(|error| Status::unavailable(error.to_string()))?;
         let mut client = PeerClient::new(channel).max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX);
+        let wait_max = self.extend_timeout(wait_max);
+        let _span = Span::begin(Phase::Forwarding);
         let response = tokio::time::timeout(wait_max, call(&mut client, self.request(message))).await;
         Ok(response.map_err(|_| Status::deadline_exceeded(format!("no response within {wait_max:?}")))??.into_inner())
     }
@@ -473,7 +499,7 @@ impl Peer {
             }
             self.outbox.close();
             while let Ok(Forward { reply, .. }) = commands.try_recv() {
-                let _ = reply.send(Err(DriverError::NotReady("its leader cannot be reached")));
+                let _ = reply.send(Err(DriverError::LEADER_UNREACHABLE));
             }
             tokio::select! {
                 () = tokio::time::sleep(backoff) => {}

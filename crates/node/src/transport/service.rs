@@ -336,7 +336,8 @@ impl Peer for PeerService {
     }
 
     async fn probe(&self, request: Request<ProbeRequest>) -> Result<Response<ProbeResponse>, Status> {
-        Ok(Response::new(self.checked(request.metadata())?.clock().respond_to_probe()))
+        let (node, caller) = self.0.verify_caller(&transport::caller(request.metadata())?)?;
+        Ok(Response::new(node.clock().respond_to_probe(caller)))
     }
 
     async fn read_index(&self, request: Request<ReadIndexRequest>) -> Result<Response<ReadIndexResponse>, Status> {

@@ -38,6 +38,7 @@ impl Latches {
     ///
     /// The home shard locks no players, so their latches are shared.
     pub(super) async fn acquire(&self, game: GameId, shards: &ShardRanges, tokens: &[Token]) -> (Token, LatchGuard) {
+        let _span = crate::trace::Span::begin(crate::trace::Phase::Locks);
         let mut guard = LatchGuard { all: self.clone(), game, latches: Vec::new(), permits: Vec::new() };
         {
             let mut all = self.lock();

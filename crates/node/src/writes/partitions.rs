@@ -92,6 +92,18 @@ impl Writes {
         batches: Vec<RecordBatch>,
         pipe: Option<PipeMark>,
     ) -> Result<RecordsAppended, NodeError> {
+        Ok(self.append_records_with_retries(topic, index, batches, pipe).await?.0)
+    }
+
+    /// Like [`Self::append_records`]. Also returns whether it has repeated an attempt with an unknown outcome, so that a
+    /// duplicate may be its own.
+    pub async fn append_records_with_retries(
+        self: &Arc<Self>,
+        topic: &Topic,
+        index: u32,
+        batches: Vec<RecordBatch>,
+        pipe: Option<PipeMark>,
+    ) -> Result<(RecordsAppended, bool), NodeError> {
         let missing = || NodeError::ObjectMissing(format!("topic {:?} has no partition {index}", topic.name));
         let partition = topic.partition(index).ok_or_else(missing)?;
         let count = batches.len();
@@ -109,7 +121,7 @@ impl Writes {
         let mut unknown = None;
         loop {
             match self.change_partition(partition, Body::AppendRecords(append.clone())).await {
-                Ok(outcome::Result::RecordsAppended(appended)) => return Ok(appended),
+                Ok(outcome::Result::RecordsAppended(appended)) => return Ok((appended, unknown.is_some())),
                 Ok(other) => return Err(NodeError::Internal(format!("unexpected outcome of an append: {other:?}"))),
                 Err(error @ NodeError::OutcomeUnknown { .. }) if is_repeatable && Instant::now() < deadline => {
                     unknown = Some(error);

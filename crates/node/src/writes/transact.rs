@@ -187,7 +187,7 @@ impl Writes {
                 coordinating.await;
             } else {
                 // The coordinator must release its locks even if the client leaves.
-                self.local.runtime().spawn(coordinating);
+                self.local.runtime().spawn(crate::trace::Trace::inherit(coordinating));
             }
             completed.await
         };

@@ -62,6 +62,9 @@ struct State {
     /// See [`Found::caught_up_ms`].
     #[prost(uint64, tag = "5")]
     caught_up_ms: u64,
+    /// The destination has later batches of this sink than the checkpoint; see [`PipeError::Behind`].
+    #[prost(bool, tag = "6")]
+    is_behind: bool,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -121,6 +124,9 @@ pub(crate) async fn run(
     checkpoint: &mut Checkpoint,
 ) -> Result<(), PipeError> {
     let mut state = decode(sink, checkpoint.state())?.with_restored_ids(&context.node, &context.pipe.game);
+    if state.is_behind {
+        return Err(PipeError::Behind);
+    }
     let thresholds = destination.thresholds();
     let feed = Feed::of(sink);
     if state.caught_up_ms == 0 {
@@ -147,11 +153,13 @@ pub(crate) async fn run(
         watch: None,
     };
     let mut events = None;
+    let mut is_new = false;
     loop {
         if let Some(intent) = driver.state.intent.clone() {
-            driver.deliver(destination, intent, events).await?;
+            driver.deliver(destination, intent, events, is_new).await?;
         }
         events = driver.form_batch().await?;
+        is_new = true;
     }
 }
 
@@ -327,12 +335,13 @@ impl Driver<'_> {
         Ok((self.context.budget.run(read).await?, reservation))
     }
 
-    /// Delivers the open batch, and leaves its confirmation for the next commit.
+    /// Delivers the open batch, and leaves its confirmation for the next commit. It `is_new` if this run has formed it.
     async fn deliver(
         &mut self,
         destination: &mut dyn Destination,
         mut intent: Intent,
         mut loaded: Option<Loaded>,
+        is_new: bool,
     ) -> Result<(), PipeError> {
         let (count, dead_letters) = loop {
             let (mut events, reservation) = match loaded.take() {
@@ -350,7 +359,8 @@ impl Driver<'_> {
             events.iter_mut().for_each(|event| event.game_id = prefix);
             let count = events.len() as u64;
             let Intent { created_ms, partitions, .. } = intent;
-            let batch = Batch { game, number: self.state.number, created_ms, partitions, events };
+            let is_new = is_new && intent.failures == 0;
+            let batch = Batch { game, number: self.state.number, created_ms, partitions, is_new, events };
             let retry = match destination.deliver(batch, intent.failures.saturating_add(1)).await {
                 Ok(dead_letters) => break (count, dead_letters),
                 Err(retry) => retry,
@@ -359,7 +369,11 @@ impl Driver<'_> {
             metrics::counter!("galoo_pipe_failures_total", "kind" => "sink").increment(1);
             intent.failures = intent.failures.saturating_add(1);
             self.state.intent = Some(intent.clone());
+            self.state.is_behind = retry.is_behind;
             self.commit(retry.message).await?;
+            if retry.is_behind {
+                return Err(PipeError::Behind);
+            }
             sleep(retry.after.unwrap_or_else(|| backoff::delay(intent.failures)).min(RETRY_AFTER_MAX)).await;
         };
         let delivered = count.saturating_sub(dead_letters.len() as u64);
@@ -384,7 +398,14 @@ mod tests {
     fn the_stored_state_is_stable() {
         let at = |seq| vec![ShardPosition { shard: 1, seq }];
         let intent = Intent { through: at(3), created_ms: 4, events: 5, bytes: 6, failures: 7, partitions: 0 };
-        let state = State { position: at(2), number: 8, intent: Some(intent), backlog: at(9), caught_up_ms: 10 };
+        let state = State {
+            position: at(2),
+            number: 8,
+            intent: Some(intent),
+            backlog: at(9),
+            caught_up_ms: 10,
+            is_behind: false,
+        };
         let golden = [
             10, 4, 8, 1, 16, 2, 16, 8, 26, 14, 10, 4, 8, 1, 16, 3, 16, 4, 24, 5, 32, 6, 40, 7, 34, 4, 8, 1, 16, 9, 40,
             10,

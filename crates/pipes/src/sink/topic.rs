@@ -16,7 +16,10 @@ use galoo_proto::{
 use galoo_records::BatchBuilder;
 
 use super::{Batch, Destination, Rejected, Retry, Thresholds};
-use crate::{backoff, error::blocking};
+use crate::{
+    backoff,
+    error::{PipeError, blocking},
+};
 
 /// With one further event of 1 MiB, a batch fits one append.
 const THRESHOLDS: Thresholds = Thresholds { events: 5_000, bytes: 2 << 20, wait: Duration::ZERO };
@@ -41,7 +44,8 @@ impl TopicSink {
         Self { node: node.clone(), pipe: pipe.id, topic: topic.to_owned() }
     }
 
-    async fn append(&self, batch: Batch) -> Result<(), NodeError> {
+    async fn append(&self, batch: Batch) -> Result<(), PipeError> {
+        let is_new = batch.is_new;
         let topic = self.node.catalog().topic(&self.topic).await?;
         let mark = PipeMark { pipe: self.pipe, number: batch.number };
         let settings = topic.clone();
@@ -50,13 +54,12 @@ impl TopicSink {
             let node = self.node.clone();
             let topic = topic.clone();
             async move {
-                let appended = node.writes().append_records(&topic, index, batches, Some(mark)).await?;
-                let mut statuses = appended.results.iter().map(|result| result.status());
-                match statuses.find(|status| !matches!(status, Status::Stored | Status::Duplicate)) {
-                    Some(status) => {
-                        Err(NodeError::InvalidState(format!("partition {index} rejected records: {status:?}")))
-                    }
-                    None => Ok(()),
+                let (appended, was_repeated) =
+                    node.writes().append_records_with_retries(&topic, index, batches, Some(mark)).await?;
+                match appended.results.iter().map(|result| result.status()).find(|status| *status != Status::Stored) {
+                    Some(Status::Duplicate) if is_new && !was_repeated => Err(PipeError::Behind),
+                    Some(Status::Duplicate) | None => Ok(()),
+                    Some(status) => Err(PipeError::Failed(format!("partition {index} rejected records: {status:?}"))),
                 }
             }
         };
@@ -71,7 +74,8 @@ impl Destination for TopicSink {
     }
 
     async fn deliver(&mut self, batch: Batch, attempt: u32) -> Result<Vec<Rejected>, Retry> {
-        let retry = |error| Retry { after: Some(backoff::delay(attempt).min(RETRY_DELAY_MAX)), ..Retry::new(error) };
+        let after = Some(backoff::delay(attempt).min(RETRY_DELAY_MAX));
+        let retry = |error| Retry { after, is_behind: matches!(error, PipeError::Behind), ..Retry::new(error) };
         self.append(batch).await.map(|()| Vec::new()).map_err(retry)
     }
 }

@@ -7,7 +7,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use galoo_node::service::record_call;
+use galoo_node::{service::record_call, trace::Trace};
 use http_body::Frame;
 use tonic::{Code, Status, body::Body, codegen::http};
 
@@ -21,13 +21,15 @@ pub(super) struct Call {
     pub(super) name: &'static str,
     began: Instant,
     code: Code,
+    /// The response is sent outside the scope of the request's trace.
+    trace: Trace,
 }
 
 impl Call {
     pub(super) fn begin(path: &str) -> Self {
         let names = [HANDSHAKE, "GetFlightInfo", "DoGet", "DoPut", "DoAction"];
         let name = names.into_iter().find(|name| path.rsplit('/').next() == Some(*name)).unwrap_or("other");
-        Self { name, began: Instant::now(), code: Code::Cancelled }
+        Self { name, began: Instant::now(), code: Code::Cancelled, trace: Trace::current().unwrap_or_default() }
     }
 
     /// Makes the call last until its response has been sent.
@@ -46,7 +48,7 @@ impl Call {
 
 impl Drop for Call {
     fn drop(&mut self) {
-        record_call(PROTOCOL, self.name, self.code.into(), self.began.elapsed());
+        self.trace.clone().enter(|| record_call(PROTOCOL, self.name, self.code.into(), self.began.elapsed()));
     }
 }
 

@@ -61,6 +61,15 @@ impl AdminService {
         Ok(Response::new(AlterGameResponse { game: Some(record.into()) }))
     }
 
+    pub(super) async fn configure_game(
+        &self,
+        request: Request<admin::ConfigureGameRequest>,
+    ) -> Result<Response<AlterGameResponse>, Status> {
+        check_writable(&request.get_ref().game)?;
+        let record = self.0.node()?.catalog().configure_game(request.into_inner()).await?;
+        Ok(Response::new(AlterGameResponse { game: Some(record.into()) }))
+    }
+
     pub(super) async fn set_game_replicas(
         &self,
         request: Request<galoo_proto::admin::SetGameReplicasRequest>,
@@ -424,6 +433,13 @@ impl AdminService {
         _: Request<galoo_proto::admin::ReadinessRequest>,
     ) -> Result<Response<galoo_proto::admin::ReadinessResponse>, Status> {
         Ok(Response::new(galoo_proto::admin::ReadinessResponse { problems: self.0.node_handle().readiness().await }))
+    }
+
+    pub(super) async fn skip_catch_up(
+        &self,
+        _: Request<admin::SkipCatchUpRequest>,
+    ) -> Result<Response<admin::SkipCatchUpResponse>, Status> {
+        Ok(Response::new(admin::SkipCatchUpResponse { skipped: self.0.node()?.catch_up().skip().unwrap_or_default() }))
     }
 
     pub(super) async fn activity(

@@ -256,18 +256,20 @@ impl Data for DataService {
             }
         });
 
-        let responses = submitted.map(|submitted| async move {
-            let (started, submitted) = submitted?;
-            let parts = match submitted {
-                Ok(pending) => Ok(pending.await),
-                Err(error) => Err(error),
-            };
-            let response = match parts.and_then(|parts| batch_rejection(&parts).map_or(Ok(parts), Err)) {
-                Ok(parts) => AppendResponse { parts: parts.into_iter().map(part_response).collect(), error: None },
-                Err(error) => AppendResponse { parts: Vec::new(), error: Some(call_error(&error.into())) },
-            };
-            record_call(gate::PROTOCOL, "Append", outcome_of(&response), started.elapsed());
-            Ok(response)
+        let responses = submitted.map(|submitted| {
+            galoo_node::trace::Trace::default().scope(async move {
+                let (started, submitted) = submitted?;
+                let parts = match submitted {
+                    Ok(pending) => Ok(pending.await),
+                    Err(error) => Err(error),
+                };
+                let response = match parts.and_then(|parts| batch_rejection(&parts).map_or(Ok(parts), Err)) {
+                    Ok(parts) => AppendResponse { parts: parts.into_iter().map(part_response).collect(), error: None },
+                    Err(error) => AppendResponse { parts: Vec::new(), error: Some(call_error(&error.into())) },
+                };
+                record_call(gate::PROTOCOL, "Append", outcome_of(&response), started.elapsed());
+                Ok(response)
+            })
         });
         Ok(Response::new(self.with_token_error(principal, responses.buffered(STREAM_BATCHES_MAX))))
     }

@@ -212,9 +212,9 @@ pub(super) async fn serve(
             let call = router.call(request);
             let response = match audience {
                 // The call has its own task, so that a disconnect cannot separate its effect from its audit entry.
-                Audience::Operators => {
-                    tokio::spawn(call).await.unwrap_or_else(|_| Ok(Status::internal("the call failed").into_http()))
-                }
+                Audience::Operators => tokio::spawn(galoo_node::trace::Trace::inherit(call))
+                    .await
+                    .unwrap_or_else(|_| Ok(Status::internal("the call failed").into_http())),
                 _ => call.await,
             };
             (response?, is_counted)

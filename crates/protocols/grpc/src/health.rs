@@ -35,7 +35,7 @@ impl Probe {
     async fn run(self, node_handle: &NodeHandle) -> ServingStatus {
         let is_serving = match self {
             Self::Liveness => true,
-            Self::Readiness => node_handle.readiness().await.is_empty(),
+            Self::Readiness => galoo_node::is_ready(&node_handle.readiness().await),
         };
         if is_serving { ServingStatus::Serving } else { ServingStatus::NotServing }
     }

@@ -100,7 +100,9 @@ impl Limited {
         if let Some(permit) = &guards.1 {
             request.extensions_mut().insert(permit.clone());
         }
-        let response = gate::serve(self.node_handle.clone(), self.router.clone(), origin, request);
+        let trace =
+            galoo_node::trace::Trace::of_caller(request.headers().get("traceparent").map(|header| header.as_bytes()));
+        let response = trace.scope(gate::serve(self.node_handle.clone(), self.router.clone(), origin, request));
         Box::pin(async move { response.await.map(|response| with_guard(response, guards)) })
     }
 

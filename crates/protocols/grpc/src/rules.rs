@@ -239,6 +239,12 @@ guard! {
         let changed = settings.into_iter().filter_map(|(name, value)| Some(format!("{name} {}", value?)));
         operator(&r.name).audited(changed.collect::<Vec<_>>().join(", "))
     };
+    configure_game(ConfigureGameRequest) -> AlterGameResponse: |r| {
+        let protected = r.protected.map(|protected| format!("protected {protected}"));
+        let zone = r.leader_zone.as_ref().map(|zone| format!("leader_zone {zone:.64}"));
+        let retention = r.delayed_retention_ms.map(|retention_ms| format!("delayed_retention_ms {retention_ms}"));
+        operator(&r.game).audited([protected, zone, retention].into_iter().flatten().collect::<Vec<_>>().join(", "))
+    };
     set_game_replicas(SetGameReplicasRequest) -> SetGameReplicasResponse:
         |r| operator(&r.game).audited(r.replicas.to_string());
     set_history_retention(SetHistoryRetentionRequest) -> AlterGameResponse:
@@ -264,6 +270,7 @@ guard! {
     init_cluster(InitClusterRequest) -> InitClusterResponse: |_| operator("").audited("");
     upgrade_cluster(UpgradeClusterRequest) -> UpgradeClusterResponse: |_| operator("").audited("");
     confirm_clock(ConfirmClockRequest) -> ConfirmClockResponse: |_| operator("").audited("");
+    skip_catch_up(SkipCatchUpRequest) -> SkipCatchUpResponse: |_| operator("").audited("");
     set_node_state(SetNodeStateRequest) -> SetNodeStateResponse:
         |r| operator("").audited(format!("n{} {}", r.node, r.state().as_str_name()));
     transfer_leader(TransferLeaderRequest) -> TransferLeaderResponse:

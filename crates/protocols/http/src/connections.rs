@@ -21,6 +21,7 @@ use axum::{
 use futures::future::BoxFuture;
 use galoo_node::{
     service::{CallOutcome, record_call},
+    trace::Trace,
     transport::listener::{Connection, Listener, Socket},
 };
 use galoo_proto::streams::with_guard;
@@ -70,7 +71,7 @@ async fn serve_connection(routes: Router, socket: Socket, has_large_buffer: bool
     let routes = TowerToHyperService::new(routes);
     let service = service_fn(move |mut request: Request<Incoming>| {
         request.extensions_mut().insert(ConnectInfo(client.clone()));
-        routes.call(request)
+        Trace::of_caller(request.headers().get("traceparent").map(HeaderValue::as_bytes)).scope(routes.call(request))
     });
     let mut builder = auto::Builder::new(TokioExecutor::new());
     if !has_large_buffer {

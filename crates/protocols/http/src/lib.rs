@@ -137,6 +137,7 @@ pub fn serve(
     let routes = Router::new()
         .route("/healthz", get(|| async { "ok\n" }))
         .route("/readyz", get(ready))
+        .route("/safe-to-stop", get(safe_to_stop))
         .route("/games/{game}/rollups/{table}/live", get(rollups::live))
         .route("/v1/openapi.json", get(openapi))
         .merge(monitoring::routes(metrics))
@@ -189,7 +190,7 @@ async fn intercept(
 
 /// Returns whether a path is a probe, the metrics or a live rollup. The API's middleware does not apply to these.
 fn is_monitoring(path: &str) -> bool {
-    matches!(path, "/healthz" | "/readyz" | "/metrics") || is_live_rollup(path)
+    matches!(path, "/healthz" | "/readyz" | "/safe-to-stop" | "/metrics") || is_live_rollup(path)
 }
 
 fn is_live_rollup(path: &str) -> bool {
@@ -218,9 +219,19 @@ async fn unknown_method(method: Method, uri: Uri) -> ApiError {
 /// Responds with 200 if the node is ready, and otherwise with 503 and one `reason: message` line per problem.
 async fn ready(State(context): State<Context>) -> (StatusCode, String) {
     let problems = context.service.node_handle().readiness().await;
-    if problems.is_empty() {
+    if galoo_node::is_ready(&problems) {
         return (StatusCode::OK, "ok\n".to_owned());
     }
     let lines: Vec<_> = problems.iter().map(|problem| format!("{}: {}\n", problem.reason, problem.message)).collect();
     (StatusCode::SERVICE_UNAVAILABLE, lines.concat())
+}
+
+/// Responds with 200 if every group keeps a working majority without this node, and otherwise with 503 and the reasons.
+async fn safe_to_stop(State(context): State<Context>) -> (StatusCode, String) {
+    let risks = match context.service.node() {
+        Ok(node) => node.status().stop_risks().await,
+        Err(status) => vec![status.message().to_owned()],
+    };
+    let status = if risks.is_empty() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
+    (status, if risks.is_empty() { "ok\n".to_owned() } else { risks.join("\n") + "\n" })
 }

@@ -138,7 +138,7 @@ async fn accept(broker: &Arc<Broker>, listener: TcpListener, connections: &mut J
             Some(ended) = connections.join_next() => log_panic(ended),
             accepted = listener.accept() => match accepted {
                 Ok(_) if connections.len() >= broker.config.connections_max => count_shed("busy"),
-                Ok((socket, peer)) => drop(connections.spawn(connection::run(broker.clone(), socket, peer))),
+                Ok((socket, peer)) => drop(connections.spawn(galoo_node::trace::Trace::default().scope(connection::run(broker.clone(), socket, peer)))),
                 Err(error) => {
                     tracing::warn!(%error, "failed to accept a kafka connection");
                     tokio::time::sleep(ACCEPT_RETRY).await;

@@ -108,6 +108,7 @@ pub async fn serve(
                 Ok((socket, peer)) => {
                     if let Some(permit) = shared.handshakes.acquire().await {
                         let work = connection::run(socket, peer, shared.clone(), stopped.clone(), permit);
+                        let work = galoo_sql::access::Trace::default().scope(work);
                         tasks.spawn(shared.sql.backend.for_client(peer, Box::pin(work)));
                         // A connection becomes evictable only when its task first runs.
                         tokio::task::yield_now().await;

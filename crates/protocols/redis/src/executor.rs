@@ -10,6 +10,7 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
+use galoo_node::trace::{Phase, Trace};
 use tokio::sync::{oneshot, watch};
 
 use crate::{
@@ -27,6 +28,8 @@ const INTERRUPTED: Error =
 struct Job {
     units: Vec<Arc<Unit>>,
     replies: oneshot::Sender<Vec<Reply>>,
+    /// The connection's trace, and when the job was queued.
+    trace: Option<(Trace, std::time::Instant)>,
 }
 
 /// Executes units for all connections of a node.
@@ -71,7 +74,10 @@ impl Executor {
             return Box::pin(self.database.execute(&units)).await;
         }
         let (count, (replies, replied)) = (units.len(), oneshot::channel());
-        self.enqueue(players, Job { units, replies });
+        self.enqueue(
+            players,
+            Job { units, replies, trace: Trace::current().map(|trace| (trace, std::time::Instant::now())) },
+        );
         replied.await.unwrap_or_else(|_| vec![INTERRUPTED.into(); count])
     }
 
@@ -169,10 +175,15 @@ impl Queue {
             let guards = tokio::time::timeout(DEADLINE, lock_players).await;
             let jobs = self.take_jobs();
             let units: Vec<_> = jobs.iter().flat_map(|job| &job.units).cloned().collect();
+            let (shared, began) = (Trace::default(), std::time::Instant::now());
             let replies = match guards {
-                Ok(_guards) => self.executor.database.execute(&units).await,
+                Ok(_guards) => shared.clone().scope(self.executor.database.execute(&units)).await,
                 Err(_) => vec![CONTENDED.into(); units.len()],
             };
+            for (trace, queued) in jobs.iter().filter_map(|job| job.trace.as_ref()) {
+                trace.record(Phase::Locks, *queued, began);
+                trace.include(&shared);
+            }
             self.finish(jobs, replies);
         }
     }

@@ -85,7 +85,8 @@ async fn accept(node: Arc<Node>, listener: TcpListener, config: Config, mut stop
                 let _ = SockRef::from(&stream).set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEPALIVE));
                 let local_address = stream.local_addr().unwrap_or(address);
                 let client = Client::new(shared.clone(), executor.database.services.clone(), address, local_address);
-                connections.spawn(run(executor.clone(), stream, client, address.ip(), connection_stopped.clone()));
+                let connection = run(executor.clone(), stream, client, address.ip(), connection_stopped.clone());
+                connections.spawn(galoo_node::trace::Trace::default().scope(connection));
             }
             Err(error) => {
                 tracing::warn!(%error, "cannot accept a Redis connection");

@@ -29,6 +29,7 @@ pub use galoo_node::{
     Node,
     access::{Action, Client, Origin, Permission, Principal},
     service::{CallOutcome, record_call},
+    trace::Trace,
 };
 use galoo_node::{NodeError, access::AuditEntry};
 use galoo_pgtypes::sqlstate;

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Result, anyhow};
+use galoo_proto::value::{Null, Value, mutation::Change, value::Kind};
 use galoo_workload::Rng;
 use nix::sys::signal::Signal;
 use tokio::time::sleep;
@@ -10,12 +11,22 @@ use tokio::time::sleep;
 use super::Injection;
 use crate::{
     chaos::{
+        health::eventually,
         network::{Condition, Link},
         nodes::{DISK_RESERVE_BYTES, name},
+        probes,
     },
     disk::Loss,
 };
 
+/// The delay of the first slow link, which makes a round trip of 300 ms.
+const FIRST_DELAY_MS: u64 = 150;
+/// The value that each of the eight probes' players gets while a node is down. Together they outlast a minute of
+/// catching up.
+const BALLAST_BYTES: usize = 768 << 10;
+const CATCH_UP_BYTES_PER_SECOND: u32 = 64 << 10;
+/// A node whose disk hangs for about this long may exit.
+const HANG_EXIT_AFTER: Duration = Duration::from_secs(40);
 const DAY_MS: i64 = 86_400_000;
 /// Successive clock jumps: beyond the jump limit, beyond the offset limit, and within both.
 const JUMPS_MS: [i64; 8] = [365 * DAY_MS, -1_500, -365 * DAY_MS, 1_500, 10 * DAY_MS, -60_000, 60_000, -DAY_MS];
@@ -33,7 +44,7 @@ impl Injection<'_> {
     pub(super) async fn kill(&mut self) -> Result<String> {
         self.stagger().await;
         self.nodes.kill(&[self.victim]).await?;
-        sleep(self.hold).await;
+        self.last(&[self.victim]).await;
         self.nodes.start(self.victim).await?;
         Ok(format!("killed {}", name(self.victim)))
     }
@@ -41,7 +52,7 @@ impl Injection<'_> {
     pub(super) async fn pause(&mut self) -> Result<String> {
         self.stagger().await;
         self.nodes.signal(self.victim, Signal::SIGSTOP).await?;
-        sleep(self.hold).await;
+        self.last(&[self.victim]).await;
         self.nodes.signal(self.victim, Signal::SIGCONT).await?;
         Ok(format!("paused {}", name(self.victim)))
     }
@@ -67,37 +78,74 @@ impl Injection<'_> {
     pub(super) async fn partition(&mut self, size: usize, bridges: usize) -> String {
         let nodes = [vec![self.victim], self.others()].concat();
         let (left, right) = (&nodes[..size], &nodes[size + bridges..]);
-        self.impair(between(left, right), Condition::Blocked).await;
+        let faulty = match (bridges, nodes.len()) {
+            (0, count) if 2 * size < count => left.to_vec(),
+            // The bridge has a replica of every shard, so it can lead them all and both sides can serve.
+            (1, 3) => Vec::new(),
+            _ => [left, right].concat(),
+        };
+        self.impair(between(left, right), Condition::Blocked, &faulty).await;
         format!("separated {} from {}", names(left), names(right))
     }
 
     pub(super) async fn partition_one_way(&mut self) -> String {
         let (mut links, is_outgoing) = (self.victim_links(), self.rng.percent(50));
         links.retain(|(from, _)| (*from == self.victim) == is_outgoing);
-        self.impair(links, Condition::Blocked).await;
+        self.impair(links, Condition::Blocked, &[self.victim]).await;
         format!("blocked the traffic {} {}", if is_outgoing { "from" } else { "to" }, name(self.victim))
     }
 
     pub(super) async fn loss(&mut self) -> String {
         let links = self.victim_links();
-        self.impair(links, Condition::Lossy).await;
+        self.stagger().await;
+        self.nodes.network.impair(links, Condition::Lossy);
+        // A connection that closes at random fails the write that it carries, so availability is not checked.
+        sleep(self.hold).await;
+        self.nodes.network.heal();
         format!("made the links of {} lossy", name(self.victim))
     }
 
     pub(super) async fn delay(&mut self) -> String {
-        let (links, delay) = (self.victim_links(), Duration::from_millis(20 + self.rng.next_below(281)));
-        self.impair(links, Condition::Delayed(delay)).await;
+        let (links, delay_ms) = (self.victim_links(), 20 + self.rng.next_below(281));
+        let delay = Duration::from_millis(if self.occurrence == 0 { FIRST_DELAY_MS } else { delay_ms });
+        self.impair(links, Condition::Delayed(delay), &[self.victim]).await;
         format!("delayed the traffic of {} by {delay:?}", name(self.victim))
+    }
+
+    pub(super) async fn slow_catch_up(&mut self) -> Result<String> {
+        let (nodes, victim) = (self.nodes, self.victim);
+        nodes.kill(&[victim]).await?;
+        let client = self.target.client(self.others()[0]).await?;
+        let change = async |player: &str, change| {
+            let mut request = probes::write(&self.target.game, player);
+            (request.mutations[0].qualifier, request.mutations[0].change) = ("ballast".to_owned(), Some(change));
+            let write = async || Ok(client.mutate(request.clone()).await?.map(drop));
+            eventually("a write of ballast", nodes.recovery, write).await?.map_err(|rejection| anyhow!("{rejection:?}"))
+        };
+        for player in probes::players() {
+            let mut rng = Rng::new(self.rng.next_u64());
+            let bytes = (0..BALLAST_BYTES / 8).flat_map(|_| rng.next_u64().to_le_bytes()).collect();
+            change(&player, Change::Put(Value { kind: Some(Kind::Bytes(bytes)) })).await?;
+        }
+
+        nodes.network.impair(between(&[victim], &nodes.members()), Condition::Throttled(CATCH_UP_BYTES_PER_SECOND));
+        nodes.start(victim).await?;
+        self.last(&[victim]).await;
+        nodes.network.heal();
+        for player in probes::players() {
+            change(&player, Change::Delete(Null::Null.into())).await?;
+        }
+        Ok(format!("let {} catch up over slow links", name(victim)))
     }
 
     fn victim_links(&mut self) -> Vec<Link> {
         between(&[self.victim], &self.others())
     }
 
-    async fn impair(&mut self, links: Vec<Link>, condition: Condition) {
+    async fn impair(&mut self, links: Vec<Link>, condition: Condition, faulty: &[usize]) {
         self.stagger().await;
         self.nodes.network.impair(links, condition);
-        sleep(self.hold).await;
+        self.last(faulty).await;
         self.nodes.network.heal();
     }
 
@@ -122,12 +170,14 @@ impl Injection<'_> {
 
     /// The node reads the free space without the C library, so this raises its reserve instead.
     pub(super) async fn disk_low(&self) -> Result<String> {
-        for (reserve_bytes, hold) in [(1 << 60, self.hold), (DISK_RESERVE_BYTES, Duration::ZERO)] {
+        let restart = async |reserve_bytes| {
             self.nodes.kill(&[self.victim]).await?;
             self.nodes.set_disk_reserve(self.victim, reserve_bytes)?;
-            self.nodes.start(self.victim).await?;
-            sleep(hold).await;
-        }
+            self.nodes.start(self.victim).await
+        };
+        restart(1 << 60).await?;
+        self.last(&[self.victim]).await;
+        restart(DISK_RESERVE_BYTES).await?;
         Ok(format!("left {} with less free space than its reserve", name(self.victim)))
     }
 
@@ -148,13 +198,16 @@ impl Injection<'_> {
     }
 
     pub(super) async fn disk_hang(&self) -> Result<String> {
+        if self.hold >= HANG_EXIT_AFTER {
+            return self.disk_failure("hang", "disk").await;
+        }
         self.impair_disk("hang").await?;
         Ok(format!("blocked the disk of {}", name(self.victim)))
     }
 
     async fn impair_disk(&self, fault: &str) -> Result<()> {
         self.nodes.set_disk_fault(self.victim, Some(fault))?;
-        sleep(self.hold).await;
+        self.last(&[self.victim]).await;
         self.nodes.set_disk_fault(self.victim, None)
     }
 }

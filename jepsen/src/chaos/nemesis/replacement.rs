@@ -23,6 +23,25 @@ impl Injection<'_> {
         Ok(format!("wiped {}", name(self.victim)))
     }
 
+    /// Trusts readiness alone, as an orchestrator does that replaces a pool of machines.
+    pub(super) async fn rolling_wipe(&mut self) -> Result<String> {
+        let nodes = self.nodes;
+        for node in shuffled(nodes.members(), &mut self.rng) {
+            nodes.kill(&[node]).await?;
+            fs::remove_dir_all(&nodes.settings(node).data)?;
+            nodes.start(node).await?;
+            let all_ready = async || {
+                for member in nodes.members() {
+                    ensure!(nodes.is_ready(member).await, "{} is not ready", name(member));
+                }
+                Ok(())
+            };
+            nodes.while_running(eventually("all nodes to be ready", nodes.recovery, all_ready)).await?;
+        }
+        self.remove_former_ids().await?;
+        Ok("wiped every node in turn".to_owned())
+    }
+
     /// Starts the stopped victim with an empty directory, and removes its former ids from the cluster.
     async fn rejoin_empty(&self) -> Result<()> {
         self.start_empty().await?;

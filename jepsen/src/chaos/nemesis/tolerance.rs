@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use galoo_proto::admin::StatusResponse;
-use tokio::time::{Instant, sleep_until};
 
 use super::Injection;
 use crate::chaos::{
@@ -55,9 +54,7 @@ impl Injection<'_> {
         };
         nodes.while_running(eventually("the balancer", nodes.recovery, converged)).await?;
         nodes.kill(lost).await?;
-        let until = Instant::now() + self.hold;
-        let served = self.serve(survivor).await;
-        sleep_until(until).await;
+        let (served, ()) = tokio::join!(self.serve(survivor), self.last(lost));
         for node in lost {
             nodes.start(*node).await?;
         }

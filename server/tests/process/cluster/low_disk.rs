@@ -30,7 +30,11 @@ fn a_full_follower_catches_up_later_and_full_disks_accept_commands_that_free_spa
     assert_eq!(nodes.events(2, "g").as_deref(), Ok("1"), "the node reads from another replica");
     assert_ne!(local_events(&nodes), Some(1));
     let output = support::galoo(&["status", "--check", "--addr", &addr]);
-    assert_eq!(String::from_utf8_lossy(&output.stdout), "GALOO WARNING - the disk of n3 is full\n");
+    let summary = String::from_utf8_lossy(&output.stdout);
+    assert!(summary.starts_with("GALOO WARNING - ") && summary.contains("the disk of n3 is full"), "{summary}");
+    let (code, refusal) = galoo(&["node", "safe-to-stop", "n2", "--addr", &addr]).expect_err("n3 stores nothing");
+    assert!(code == Some(3) && refusal.contains("n3 has a full disk"), "{refusal}");
+    assert_eq!(galoo(&["node", "safe-to-stop", "n3", "--addr", &addr]).expect("safe")["safe"], true);
 
     restart_with_reserve(&mut nodes, 0);
     wait_until("the node catches up", || (local_events(&nodes) == Some(1)).then_some(()));
@@ -57,7 +61,7 @@ fn a_leader_without_disk_space_transfers_leadership() {
     wait_until("the node is made the leader and hands over", || {
         // The command fails if the node has handed over before the command sees it lead.
         let _ = galoo(&["shard", "transfer-leader", "s2", "--to", "n3", "--addr", &addr]);
-        nodes.log(2).contains("disk space is low").then_some(())
+        nodes.log(2).contains("another node would lead better").then_some(())
     });
     wait_until("a write succeeds", || galoo(&["append", "--game", "g", "p", "e", "--addr", &addr]).ok());
     assert_ne!(status(&addr)["shards"][0]["leader"].as_u64().expect("a leader"), 3);

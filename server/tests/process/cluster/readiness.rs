@@ -68,7 +68,11 @@ fn readiness_follows_initialization_and_quorum() {
     wait_until("the check is OK", || (check(&grpc).0 == Some(0)).then_some(()));
     assert!(status_code(http, "/readyz") == Some(200) && is_serving(&grpc, ""));
 
+    assert_eq!(status_code(http, "/safe-to-stop"), Some(200));
+
     nodes.kill9(2);
+    let response = support::get(http, "/safe-to-stop");
+    assert!(response.starts_with("HTTP/1.1 503") && response.ends_with("n3 is unreachable\n"), "{response}");
     let warning = (Some(1), "GALOO WARNING - unreachable nodes: n3\n".to_owned());
     wait_until("the check warns", || (check(&grpc) == warning).then_some(()));
     assert_eq!(check(&nodes.grpc(2)).0, Some(2), "a dead node is critical");
@@ -82,12 +86,15 @@ fn readiness_follows_initialization_and_quorum() {
 }
 
 #[test]
-fn a_node_with_a_full_disk_is_not_ready() {
+fn a_node_with_a_full_disk_stays_ready_and_is_critical() {
     let dir = tempfile::tempdir().expect("directory");
     let config = dir.path().join("full.toml");
     fs::write(&config, format!("[storage]\ndisk_reserve_bytes = {}\n", 1u64 << 60)).expect("writes");
     let server = Server::start(&dir.path().join("data"), &["--config", config.to_str().expect("UTF-8")]);
-    assert_not_ready(&server.grpc().to_string(), server.http(), "disk_full", "bytes free");
+    let grpc = server.grpc().to_string();
+    assert!(status_code(server.http(), "/readyz") == Some(200) && is_serving(&grpc, ""));
+    let (code, line) = check(&grpc);
+    assert!(code == Some(2) && line.starts_with("GALOO CRITICAL - ") && line.contains("bytes free"), "{line}");
 }
 
 #[test]

@@ -60,7 +60,7 @@ fn replay(initial: &[(ShardId, TokenRange)], log: &[Logged], cutoff: u64) -> Res
         replay.apply(*group, index, &[&command])?;
     }
     replay.finish()?;
-    replay.forget(&[(Token::of(&player(HIGH)), ERASED)], |_, _| true)?;
+    replay.forget(&[(Token::of(&player(HIGH)), ERASED)], |_, _| true, |_| true)?;
     let views = replay.views()?;
     assert!(views.iter().all(|(_, view)| !view.has_locks() && !view.state().merge.unwrap_or_default().frozen));
     assert!(views.iter().all(|(_, view)| view.state().version <= FORMAT));

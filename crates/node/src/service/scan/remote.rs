@@ -9,7 +9,7 @@ use galoo_storage::{Error, view::RemoteLocation};
 use tonic::Status;
 
 use super::{Pager, Pages, direction, filter::scanned, scan, scan_shard};
-use crate::{LocalNode, NodeError, Reads, reads::remote::UNREACHABLE};
+use crate::{LocalNode, NodeError, Reads, replication::DriverError};
 
 /// Like [`scan_shard`], for a shard in a read snapshot on another node. Blocks.
 pub(super) fn find_events(
@@ -20,7 +20,10 @@ pub(super) fn find_events(
     request: &ScanGameRequest,
     cursor: impl Fn(Seq) -> Vec<u8>,
 ) -> Result<bool, NodeError> {
-    let peer = local.transport().peer(at.node).ok_or(NodeError::Unavailable { shard, reason: UNREACHABLE })?;
+    let peer = local
+        .transport()
+        .peer(at.node)
+        .ok_or(NodeError::Unavailable { shard, reason: DriverError::REPLICAS_UNREACHABLE })?;
     let failed = |status: Status| Error::Remote(format!("remote read on {} failed: {}", at.node, status.message()));
     let request = FindEventsRequest {
         snapshot_id: at.snapshot_id,

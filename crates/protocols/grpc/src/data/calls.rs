@@ -64,7 +64,7 @@ impl CallStream {
                 }
                 batch = self.calls.message(), if self.open && self.running.len() < RUNNING_MAX => match batch {
                     Ok(Some(batch)) => {
-                        let begin = |call| execute(self.service.clone(), self.client.clone(), call).boxed();
+                        let begin = |call| galoo_node::trace::Trace::default().scope(execute(self.service.clone(), self.client.clone(), call)).boxed();
                         let begun = batch.calls.into_iter().map(begin);
                         self.running.extend(begun);
                     }

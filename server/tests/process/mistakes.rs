@@ -1,0 +1,120 @@
+//! Destructive commands say what they delete, a protected game refuses them, and a doubtful retention waits.
+
+use std::time::{Duration, Instant};
+
+use serde_json::Value;
+use tokio::process::Command;
+
+use crate::support::{self, Server};
+
+struct Node(Server, #[expect(dead_code, reason = "it is removed when dropped")] tempfile::TempDir);
+
+impl Node {
+    fn start() -> Self {
+        let dir = tempfile::tempdir().expect("directory");
+        Self(Server::start(&dir.path().join("data"), &[]), dir)
+    }
+
+    /// Runs a command, which must exit with `code`. Returns its JSON output and its standard error.
+    fn run(&self, line: &str, code: i32) -> (Value, String) {
+        let line = format!("{line} --json --addr {}", self.0.grpc());
+        let output = support::galoo(&line.split(' ').collect::<Vec<_>>());
+        assert_eq!(output.status.code(), Some(code), "{line}: {output:?}");
+        (serde_json::from_slice(&output.stdout).unwrap_or_default(), String::from_utf8_lossy(&output.stderr).into())
+    }
+
+    fn assert_says(&self, line: &str, code: i32, words: &str) -> Value {
+        let (json, stderr) = self.run(line, code);
+        assert!(stderr.contains(words), "{line}: {stderr}");
+        json
+    }
+
+    /// Creates a game with one event of 2020.
+    fn create_game(&self, game: &str) {
+        self.run(&format!("game create {game} --shards 1"), 0);
+        let event = r#"{"player_id":"ann","event_type":"e","event_time_ms":1600000000000}"#;
+        assert!(support::post(self.0.http(), &format!("/v1/games/{game}/events"), event).starts_with("HTTP/1.1 200"));
+    }
+
+    fn events(&self, game: &str) -> String {
+        support::psql(self.0.pg().port(), game, "SELECT count(*) FROM events").expect("counts")[0][0]
+            .clone()
+            .expect("a count")
+    }
+
+    fn wait_until_empty(&self, game: &str) {
+        let began = Instant::now();
+        while self.events(game) != "0" {
+            assert!(began.elapsed() < Duration::from_secs(120), "the events of {game} never expire");
+            std::thread::sleep(Duration::from_millis(200));
+        }
+    }
+}
+
+#[test]
+fn a_retention_that_may_have_meant_months_waits_and_can_be_corrected() {
+    let node = Node::start();
+    ["doubtful", "minutes", "now"].into_iter().for_each(|game| node.create_game(game));
+    let game = node.assert_says("game alter doubtful --retention 6m", 0, "m means minutes");
+    assert!(game["events_retention_ms"] == 360_000 && game["retention_starts_ms"].is_u64(), "{game}");
+
+    // The same worker expires these games, which shows that it has passed the first.
+    node.assert_says("game alter minutes --retention 6min", 0, "deletes the 1 events of game minutes");
+    node.assert_says("game alter now --retention 6m --now", 0, "older than 6m (minutes)");
+    ["minutes", "now"].into_iter().for_each(|game| node.wait_until_empty(game));
+    assert_eq!(node.events("doubtful"), "1");
+
+    let (game, stderr) = node.run("game alter doubtful --retention 36500d", 0);
+    assert!(game["retention_starts_ms"].is_null() && stderr.is_empty(), "{game} {stderr}");
+    assert_eq!(node.events("doubtful"), "1");
+    let (game, stderr) = node.run("game alter now --retention 5m", 0);
+    assert!(game["retention_starts_ms"].is_null() && stderr.is_empty(), "nothing old would be deleted: {stderr}");
+}
+
+#[test]
+fn a_protected_game_refuses_a_drop_and_other_commands_state_their_loss() {
+    let node = Node::start();
+    node.create_game("g");
+    assert_eq!(node.run("game alter g --protected true", 0).0["protected"], true);
+    for line in [
+        "game drop g",
+        "game alter g --retention 6m",
+        "game alter g --retention 9d",
+        "game alter g --history-retention 1s",
+    ] {
+        node.assert_says(line, 3, "is protected");
+    }
+    node.assert_says("game alter g --leader-zone mars", 3, "no node is in zone \"mars\"");
+
+    node.run("family set --game g bag --versions 3 --track 1d", 0);
+    let (family, stderr) = node.run("family alter --game g bag --ttl 30d", 0);
+    assert!(family["versions"] == 3 && family["changes_retention_ms"] == 86_400_000 && stderr.is_empty(), "{family}");
+    node.assert_says("family alter --game g absent --ttl 30d", 3, "is not declared");
+    node.assert_says(
+        "family set --game g bag --ttl 7d",
+        0,
+        "loses its tracking, which deletes its unread changes; its 3 versions",
+    );
+
+    for cell in ["bag:gold", "bag:gems"] {
+        node.run(&format!("put --game g ann {cell} 1"), 0);
+    }
+    node.assert_says("put --game g ann --delete", 0, "deletes all 2 cells of player ann");
+
+    // At a terminal, an interrupt during the countdown cancels the command.
+    node.run("put --game g ann bag:gold 1", 0);
+    let script = "import os, pty, sys\n\
+                  pid, terminal = pty.fork()\n\
+                  if pid == 0: os.execv(sys.argv[1], sys.argv[1:])\n\
+                  seen = b''\n\
+                  while b'Ctrl-C' not in seen: seen += os.read(terminal, 1024)\n\
+                  os.write(terminal, b'\\x03'); os.waitpid(pid, 0)";
+    let mut command = Command::new("python3");
+    command.args(["-c", script, env!("CARGO_BIN_EXE_galoo"), "put", "--game", "g", "ann", "--delete", "--addr"]);
+    command.arg(node.0.grpc().to_string());
+    assert!(support::output(command, Duration::from_secs(60)).status.success());
+    assert!(support::get(node.0.http(), "/v1/games/g/players/ann").contains("gold"));
+
+    node.run("game alter g --protected false", 0);
+    node.assert_says("game drop g", 0, "permanently deletes game g, with 1 events");
+}
