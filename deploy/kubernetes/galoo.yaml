@@ -47,8 +47,8 @@ spec:
   replicas: 3
   # The default policy would wait for the first pod to become ready, which it cannot without a quorum.
   podManagementPolicy: Parallel
-  # Lets a restarted node catch up before a rolling update stops the next one.
-  minReadySeconds: 30
+  # A node is ready only once it has caught up. This is a further margin before a rolling update stops the next one.
+  minReadySeconds: 10
   selector:
     matchLabels: {app.kubernetes.io/name: galoo}
   template:
@@ -58,7 +58,8 @@ spec:
       automountServiceAccountToken: false
       # Service links would add variables that start with GALOO_.
       enableServiceLinks: false
-      terminationGracePeriodSeconds: 120
+      # Covers the preStop hook, the shutdown delay and the shutdown itself.
+      terminationGracePeriodSeconds: 420
       securityContext:
         runAsNonRoot: true
         fsGroup: 10001
@@ -70,6 +71,13 @@ spec:
             - topologyKey: kubernetes.io/hostname
               labelSelector:
                 matchLabels: {app.kubernetes.io/name: galoo}
+      topologySpreadConstraints:
+        # DoNotSchedule is stricter, but needs a zone label on every machine.
+        - topologyKey: topology.kubernetes.io/zone
+          maxSkew: 1
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels: {app.kubernetes.io/name: galoo}
       containers:
         - name: galoo
           image: galoo:0.4.0
@@ -78,6 +86,17 @@ spec:
             - name: NAMESPACE
               valueFrom:
                 fieldRef: {fieldPath: metadata.namespace}
+            - name: POD
+              valueFrom:
+                fieldRef: {fieldPath: metadata.name}
+            # The name stays when a pod loses its volume, which shows the cluster whom the new node replaces.
+            - {name: GALOO_GRPC_ADVERTISE, value: "$(POD).galoo.$(NAMESPACE).svc:7400"}
+            # Kubernetes 1.35 and later copy this label from the machine to the pod. Without it, the zone is empty.
+            - name: GALOO_ZONE
+              valueFrom:
+                fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}
+            # Lets load balancers see the node's 503 before its ports close.
+            - {name: GALOO_SHUTDOWN_DELAY, value: 20s}
             # The founding nodes. Further pods join through them, so this list does not change with `replicas`.
             - name: GALOO_JOIN
               value: "galoo-0.galoo.$(NAMESPACE).svc:7400,\
@@ -103,6 +122,12 @@ spec:
             httpGet: {path: /readyz, port: http, scheme: HTTPS}
             periodSeconds: 5
             timeoutSeconds: 5
+          lifecycle:
+            # Delays a stop by up to five minutes while another node is down or catching up.
+            preStop:
+              exec:
+                command: [curl, --fail, --silent, --retry, "150", --retry-delay, "2", --retry-max-time, "300",
+                  --cacert, /etc/galoo/certs/ca.crt, "https://localhost:7480/safe-to-stop"]
           resources:
             requests: {cpu: "2", memory: 4Gi}
             limits: {memory: 4Gi}
