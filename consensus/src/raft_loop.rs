@@ -19,8 +19,7 @@ use crate::{
 };
 pub use crate::{
     replica::{
-        Behind, DISTANT_HOLD_MS_MAX, HOLD_MS_MAX, HoldRefused, HoldRequest, LogTruncated, Mark, Progress, Rejection,
-        Role,
+        DISTANT_HOLD_MS_MAX, HOLD_MS_MAX, HoldRefused, HoldRequest, Lag, LogTruncated, Mark, Progress, Rejection, Role,
     },
     snapshot::{Limits, OfferRejected, SnapshotFetch, SnapshotOffer},
 };

@@ -28,7 +28,7 @@ use self::{
 };
 pub use self::{
     holds::{DISTANT_HOLD_MS_MAX, HOLD_MS_MAX, HoldRefused, HoldRequest, Mark},
-    progress::{Behind, Progress},
+    progress::{Lag, Progress},
 };
 use crate::{
     Committed, Error, GroupId, Result, Ticket,

@@ -19,13 +19,13 @@ pub struct Progress {
     /// A member that has never responded to this leader counts as lacking the whole log.
     pub lag_entries: BTreeMap<u64, u64>,
     /// The replicas behind those totals, in order of their groups.
-    pub behind: Vec<Behind>,
+    pub lagging: Vec<Lag>,
 }
 
 /// A replica on this node that has not applied every committed entry, or a follower of a leader on this node that has
 /// not acknowledged every one. Under load this is normal for a moment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Behind {
+pub struct Lag {
     /// The replica's group.
     pub group: GroupId,
     /// The replica's node.
@@ -44,13 +44,12 @@ impl Replica {
         total.hibernating += u64::from(self.is_hibernating());
         total.active += u64::from(!self.is_hibernating());
         total.unapplied_entries += committed.saturating_sub(self.applied);
-        let behind =
-            |node, reached| (reached < committed).then_some(Behind { group: self.group, node, reached, committed });
-        total.behind.extend(behind(raft.id, self.applied));
+        let lag = |node, reached| (reached < committed).then_some(Lag { group: self.group, node, reached, committed });
+        total.lagging.extend(lag(raft.id, self.applied));
         if self.role.leads {
             for (member, progress) in raft.prs().iter().filter(|(member, _)| **member != raft.id) {
                 *total.lag_entries.entry(*member).or_default() += committed.saturating_sub(progress.matched);
-                total.behind.extend(behind(*member, progress.matched));
+                total.lagging.extend(lag(*member, progress.matched));
             }
         }
     }

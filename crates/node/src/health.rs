@@ -141,7 +141,7 @@ impl LocalNode {
         let started = Instant::now();
         let mut watch = LagWatch::default();
         while let Some(progress) = self.sample_progress().await {
-            watch.record(&progress.behind, started.elapsed());
+            watch.record(&progress.lagging, started.elapsed());
             self.health().write().lagging = watch.lagging().collect();
             sleep(SAMPLE_INTERVAL).await;
         }

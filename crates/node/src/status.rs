@@ -261,22 +261,22 @@ impl StatusReporter {
     /// shards.
     pub async fn complete_status(&self, status: &mut StatusResponse) {
         let peers = self.local.transport().peers();
-        let ask = |peer: &Arc<Peer>| {
+        let query = |peer: &Arc<Peer>| {
             let peer = peer.clone();
             async move {
                 let began = Instant::now();
                 let report = status_of(&peer, StatusScope::StatusOwnShards).await;
-                // A successor rejects the request at once. After a timeout, nothing responds at the address.
+                // A replacement rejects the request at once. After a timeout, nothing responds at the address.
                 let is_rejected = report.is_none() && began.elapsed() < STATUS_TIMEOUT;
                 let responder = if is_rejected { responder_at(&self.local, &peer.addr()).await } else { None };
                 (peer.id().0, report, responder.filter(|responder| *responder > peer.id()))
             }
         };
         let mut reports: BTreeMap<u64, StatusResponse> = BTreeMap::new();
-        let mut successors: BTreeMap<u64, NodeId> = BTreeMap::new();
-        for (node, report, successor) in futures::future::join_all(peers.iter().map(ask)).await {
+        let mut replacements: BTreeMap<u64, NodeId> = BTreeMap::new();
+        for (node, report, replacement) in futures::future::join_all(peers.iter().map(query)).await {
             reports.extend(report.map(|report| (node, report)));
-            successors.extend(successor.map(|successor| (node, successor)));
+            replacements.extend(replacement.map(|replacement| (node, replacement)));
         }
 
         // A leader and its follower may report the same replica. Those of a node that is down need no entries.
@@ -319,7 +319,7 @@ impl StatusReporter {
         status.nodes = meta.nodes().map(|node| self.node_status(node.id, status, reports.get(&node.id))).collect();
         for (node, record) in status.nodes.iter_mut().zip(meta.nodes()) {
             (node.zone, node.state) = (record.zone.clone(), record.state);
-            node.replaced_by = successors.get(&node.id).map_or(0, |successor| successor.0);
+            node.replaced_by = replacements.get(&node.id).map_or(0, |replacement| replacement.0);
             if self.local.is_removed() && node.id == self.local.identity().node().0 {
                 node.set_state(galoo_proto::meta::NodeState::NodeRemoved);
             }

@@ -253,9 +253,14 @@ mod tests {
 
     #[test]
     fn only_a_well_formed_traceparent_reaches_the_log() {
-        let kept = |text: &str| Trace::of_caller(Some(text.as_bytes())).0.traceparent.is_some();
+        let is_valid = |text: &str| Trace::of_caller(Some(text.as_bytes())).0.traceparent.is_some();
         let valid = format!("00-{}-{}-01", "a".repeat(32), "1".repeat(16));
-        assert!(kept(&valid));
-        assert!(!kept(&valid[1..]) && !kept(&valid.replace('a', " ")) && !kept(&valid.replace('-', "0")) && !kept(""));
+        assert!(is_valid(&valid));
+        assert!(
+            !is_valid(&valid[1..])
+                && !is_valid(&valid.replace('a', " "))
+                && !is_valid(&valid.replace('-', "0"))
+                && !is_valid("")
+        );
     }
 }

@@ -1,6 +1,6 @@
 //! The availability checker: a lasting fault of some nodes must not cost the clients of the others anything.
 //!
-//! Once a fault has lasted [`SETTLE`], every node outside it must be ready and serve reads, writes and SQL. A faulty
+//! Once a fault has lasted [`ADAPTATION_TIME`], every node outside it must be ready and serve reads, writes and SQL. A faulty
 //! node may be unready, but if it is ready, it must serve reads. Every fault that is checked leaves each shard a
 //! working majority. Requests go to one node, without the client's retries, as they do behind a load balancer.
 
@@ -19,7 +19,7 @@ use super::{
 };
 
 /// The time that the cluster has to adapt to a fault.
-pub(super) const SETTLE: Duration = Duration::from_secs(30);
+pub(super) const ADAPTATION_TIME: Duration = Duration::from_secs(30);
 /// The time limit of all requests of one check of a node.
 const REQUESTS_TIMEOUT: Duration = Duration::from_secs(15);
 const PAUSE: Duration = Duration::from_millis(500);
@@ -29,11 +29,11 @@ const PAUSE: Duration = Duration::from_millis(500);
 pub(super) struct Availability(Mutex<Vec<Anomaly>>);
 
 impl Availability {
-    /// Waits for `hold`, while a fault affects the nodes `faulty`, and checks the cluster after [`SETTLE`].
+    /// Waits for `hold`, while a fault affects the nodes `faulty`, and checks the cluster after [`ADAPTATION_TIME`].
     pub(super) async fn hold(&self, nodes: &Nodes, target: &Target, fault: &str, faulty: &[usize], hold: Duration) {
-        let (checked_from, until) = (Instant::now() + SETTLE, Instant::now() + hold);
+        let (checked_from, until) = (Instant::now() + ADAPTATION_TIME, Instant::now() + hold);
         sleep_until(checked_from.min(until)).await;
-        let mut is_due = hold > SETTLE;
+        let mut is_due = hold > ADAPTATION_TIME;
         while is_due {
             let check = async |node| check(nodes, target, node, faulty.contains(&node)).await.context(name(node));
             let failures = join_all(nodes.members().into_iter().map(check)).await.into_iter().filter_map(Result::err);

@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::{
     Options,
-    availability::{Availability, SETTLE},
+    availability::{ADAPTATION_TIME, Availability},
     fault::{self, Fault, Layer},
     health,
     nodes::Nodes,
@@ -88,7 +88,7 @@ impl Nemesis<'_> {
         for occurrence in 0.. {
             let mut schedule = nemesis.schedule(&mut rng);
             schedule.retain(|faults| occurrence == 0 || !faults.contains(&Fault::Upgrade));
-            if self.options.hold.is_some_and(|hold| hold > SETTLE) {
+            if self.options.hold.is_some_and(|hold| hold > ADAPTATION_TIME) {
                 // Two faults together may take a majority.
                 schedule = schedule.concat().into_iter().map(|fault| vec![fault]).collect();
             }

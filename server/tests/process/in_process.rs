@@ -139,7 +139,7 @@ fn entries_after_a_backup_snapshot_are_retained_until_the_backup_sends_its_posit
 }
 
 #[test]
-fn a_pipe_that_has_lost_its_checkpoint_stops_and_says_so() {
+fn a_pipe_that_has_lost_its_checkpoint_stops_with_an_error() {
     let directory = tempfile::tempdir().unwrap();
     with_server(directory.path(), File::default(), |threads, server| {
         let config = server.node_handle().config();

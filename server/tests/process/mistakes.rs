@@ -23,7 +23,7 @@ impl Node {
         (serde_json::from_slice(&output.stdout).unwrap_or_default(), String::from_utf8_lossy(&output.stderr).into())
     }
 
-    fn assert_says(&self, line: &str, code: i32, words: &str) -> Value {
+    fn assert_reports(&self, line: &str, code: i32, words: &str) -> Value {
         let (json, stderr) = self.run(line, code);
         assert!(stderr.contains(words), "{line}: {stderr}");
         json
@@ -55,12 +55,12 @@ impl Node {
 fn a_retention_that_may_have_meant_months_waits_and_can_be_corrected() {
     let node = Node::start();
     ["doubtful", "minutes", "now"].into_iter().for_each(|game| node.create_game(game));
-    let game = node.assert_says("game alter doubtful --retention 6m", 0, "m means minutes");
+    let game = node.assert_reports("game alter doubtful --retention 6m", 0, "m means minutes");
     assert!(game["events_retention_ms"] == 360_000 && game["retention_starts_ms"].is_u64(), "{game}");
 
     // The same worker expires these games, which shows that it has passed the first.
-    node.assert_says("game alter minutes --retention 6min", 0, "deletes the 1 events of game minutes");
-    node.assert_says("game alter now --retention 6m --now", 0, "older than 6m (minutes)");
+    node.assert_reports("game alter minutes --retention 6min", 0, "deletes the 1 events of game minutes");
+    node.assert_reports("game alter now --retention 6m --now", 0, "older than 6m (minutes)");
     ["minutes", "now"].into_iter().for_each(|game| node.wait_until_empty(game));
     assert_eq!(node.events("doubtful"), "1");
 
@@ -82,15 +82,15 @@ fn a_protected_game_refuses_a_drop_and_other_commands_state_their_loss() {
         "game alter g --retention 9d",
         "game alter g --history-retention 1s",
     ] {
-        node.assert_says(line, 3, "is protected");
+        node.assert_reports(line, 3, "is protected");
     }
-    node.assert_says("game alter g --leader-zone mars", 3, "no node is in zone \"mars\"");
+    node.assert_reports("game alter g --leader-zone mars", 3, "no node is in zone \"mars\"");
 
     node.run("family set --game g bag --versions 3 --track 1d", 0);
     let (family, stderr) = node.run("family alter --game g bag --ttl 30d", 0);
     assert!(family["versions"] == 3 && family["changes_retention_ms"] == 86_400_000 && stderr.is_empty(), "{family}");
-    node.assert_says("family alter --game g absent --ttl 30d", 3, "is not declared");
-    node.assert_says(
+    node.assert_reports("family alter --game g absent --ttl 30d", 3, "is not declared");
+    node.assert_reports(
         "family set --game g bag --ttl 7d",
         0,
         "loses its tracking, which deletes its unread changes; its 3 versions",
@@ -99,7 +99,7 @@ fn a_protected_game_refuses_a_drop_and_other_commands_state_their_loss() {
     for cell in ["bag:gold", "bag:gems"] {
         node.run(&format!("put --game g ann {cell} 1"), 0);
     }
-    node.assert_says("put --game g ann --delete", 0, "deletes all 2 cells of player ann");
+    node.assert_reports("put --game g ann --delete", 0, "deletes all 2 cells of player ann");
 
     // At a terminal, an interrupt during the countdown cancels the command.
     node.run("put --game g ann bag:gold 1", 0);
@@ -116,5 +116,5 @@ fn a_protected_game_refuses_a_drop_and_other_commands_state_their_loss() {
     assert!(support::get(node.0.http(), "/v1/games/g/players/ann").contains("gold"));
 
     node.run("game alter g --protected false", 0);
-    node.assert_says("game drop g", 0, "permanently deletes game g, with 1 events");
+    node.assert_reports("game drop g", 0, "permanently deletes game g, with 1 events");
 }

@@ -79,8 +79,13 @@ def namesakes(binary):
 def dropped_pipes(binary):
     """The clean-up after the drop of a pipe is no erasure, so a restore to before the drop keeps the checkpoint."""
 
-    def count(cluster, game, table="events"):
-        return sql(cluster, game, f"SELECT count(*) FROM {table}")[0][0]
+    def count(cluster, game):
+        return sql(cluster, game, "SELECT count(*) FROM events")[0][0]
+
+    def checkpoints(cluster):
+        """Counts the checkpoints. The topic and the two pipes share a sequence of ids."""
+        rows = [f"pipe/{pipe}" for pipe in range(5)]
+        return sum(bool(cluster.cli("get", "--game", "_system", row, "_galoo.pipe:checkpoint")) for row in rows)
 
     def pass_events(cluster, total):
         while (sent := count(cluster, "origin")) < total:
@@ -96,10 +101,11 @@ def dropped_pipes(binary):
         repository = schedule(cluster)
         pass_events(cluster, 3)
         at = now_ms()
+        expect_equal(checkpoints(cluster), 2, "the checkpoints")
         pipes = [("sink", "out", "origin"), ("source", "in", "copy")]
         for kind, name, game in pipes:
             cluster.cli(kind, "drop", name, "--game", game)
-        wait_until(lambda: count(cluster, "_system", "state WHERE player_id LIKE 'pipe/%'") == 0, "the clean-up")
+        wait_until(lambda: checkpoints(cluster) == 0, "the clean-up")
         wait_for_archive(cluster, repository)
 
         restore(other, repository, "--at", at)

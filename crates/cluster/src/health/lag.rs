@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use galoo_consensus::{GroupId, raft_loop::Behind};
+use galoo_consensus::{GroupId, raft_loop::Lag};
 use galoo_proto::NodeId;
 
 /// A replica lags if it needs longer than this to reach a commit index.
@@ -23,8 +23,8 @@ struct Target {
 
 impl LagWatch {
     /// Records a sample. A replica that it does not list has caught up.
-    pub fn record(&mut self, behind: &[Behind], now: Duration) {
-        let next = |replica: &Behind| {
+    pub fn record(&mut self, lags: &[Lag], now: Duration) {
+        let next = |replica: &Lag| {
             let key = (replica.group, NodeId(replica.node));
             let fresh = Target { index: replica.committed, set_at: now, is_late: false };
             let target = self.0.get(&key).map_or(fresh, |target| {
@@ -37,7 +37,7 @@ impl LagWatch {
             });
             (key, target)
         };
-        self.0 = behind.iter().map(next).collect();
+        self.0 = lags.iter().map(next).collect();
     }
 
     /// Returns the replicas that lag, in order of their groups.
@@ -54,9 +54,9 @@ mod tests {
     fn verdicts(reached: &[u64]) -> String {
         let mut watch = LagWatch::default();
         let verdict = |(second, reached): (u64, &u64)| {
-            let replica = Behind { group: GroupId(2), node: 1, reached: *reached, committed: 1_000 + 100 * second };
-            let behind = Some(replica).filter(|replica| replica.reached < replica.committed);
-            watch.record(behind.as_slice(), Duration::from_secs(second));
+            let replica = Lag { group: GroupId(2), node: 1, reached: *reached, committed: 1_000 + 100 * second };
+            let lag = Some(replica).filter(|replica| replica.reached < replica.committed);
+            watch.record(lag.as_slice(), Duration::from_secs(second));
             if watch.lagging().next().is_some() { 'L' } else { '.' }
         };
         (0..).zip(reached).map(verdict).collect()

@@ -223,17 +223,17 @@ mod tests {
     fn leaderships_go_to_nodes_with_space_and_with_all_links() {
         let well = || NodeHealth { round_trip_us: 500, ..Default::default() };
         let low = || NodeHealth { disk_low: true, ..well() };
-        let cut = || NodeHealth { lost_links: vec![9], ..well() };
+        let partitioned = || NodeHealth { lost_links: vec![9], ..well() };
         let far = || NodeHealth { round_trip_us: 150_000, ..well() };
         for (rule, own, others, expected) in [
             ("equals stay", well(), [well(), well()], &[][..]),
             ("a quorum has space", low(), [well(), well()], &[2, 3]),
             ("no quorum has space", low(), [low(), well()], &[]),
-            ("a lost link", cut(), [cut(), well()], &[3]),
-            ("not to a node without space", cut(), [low(), cut()], &[]),
-            ("not to a stopping node", cut(), [NodeHealth { stopping: true, ..well() }, well()], &[3]),
+            ("a lost link", partitioned(), [partitioned(), well()], &[3]),
+            ("not to a node without space", partitioned(), [low(), partitioned()], &[]),
+            ("not to a stopping node", partitioned(), [NodeHealth { stopping: true, ..well() }, well()], &[3]),
             ("a slow link", far(), [far(), well()], &[3]),
-            ("a slow link is better than none", far(), [cut(), cut()], &[]),
+            ("a slow link is better than none", far(), [partitioned(), partitioned()], &[]),
         ] {
             let mut links = Links::default();
             let round = (2..).zip(others).map(|(node, health)| (NodeId(node), probe(1, health, &[])));

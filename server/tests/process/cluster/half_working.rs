@@ -50,7 +50,7 @@ fn a_rolling_replacement_that_waits_only_for_readiness_loses_nothing() {
 }
 
 #[test]
-fn a_successor_without_replicas_is_not_ready_until_an_operator_says_so() {
+fn a_replacement_without_replicas_is_not_ready_until_an_operator_skips_the_wait() {
     // The balancer is off, so the replicas stay on the predecessor.
     let mut nodes = Nodes::new(3);
     let join = form_by_name(&mut nodes);
