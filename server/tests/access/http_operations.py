@@ -52,7 +52,8 @@ TABLE = {
     "runSql": (READ, {"query": "SELECT count(*) FROM events"}),
     **dict.fromkeys(["listEvents", "listPlayerEvents", "streamEvents", "readPlayer"], (READ, None)),
     **dict.fromkeys(["readTop", "readRank", "watchRollup", "scrapeTable"], (READ, None)),
-    **dict.fromkeys(["checkLiveness", "checkReadiness", "readConsole", "readConsoleFile"], (ANYONE, None)),
+    **dict.fromkeys(["checkLiveness", "checkReadiness", "checkSafeToStop"], (ANYONE, None)),
+    **dict.fromkeys(["readConsole", "readConsoleFile"], (ANYONE, None)),
     **dict.fromkeys(["readMetrics", "readOpenApi"], (LOGIN, None)),
     **dict.fromkeys(["createApplication", "putApplication", "createAuthorization", "putAuthorization"], (OPERATE, {})),
     **dict.fromkeys(["listApplications", "getApplication", "deleteApplication"], (OPERATE, None)),
@@ -98,7 +99,8 @@ def run(world, method, path, body, listener, identity):
             expect(response.status == (401 if is_unknown else 403), f"the status is {response.status}")
             expect(is_unknown == ("WWW-Authenticate" in response.headers), "only a 401 has a challenge")
             raise Denied(response.read().decode())
-        expect(response.status in (200, 400, 404) or path == "/readyz", f"the status is {response.status}")
+        is_probe = path in ("/readyz", "/safe-to-stop")
+        expect(response.status in (200, 400, 404) or is_probe, f"the status is {response.status}")
         if response.headers.get_content_type() != "text/event-stream":
             response.read()
 

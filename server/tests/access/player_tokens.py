@@ -28,7 +28,7 @@ TOKEN_ROUTES = [
     "post /players/{player}/alias",
     "get /changes",
 ]
-PUBLIC_ROUTES = ["checkLiveness", "checkReadiness", "readConsole", "readConsoleFile"]
+PUBLIC_ROUTES = ["checkLiveness", "checkReadiness", "checkSafeToStop", "readConsole", "readConsoleFile"]
 UNAUTHENTICATED, PERMISSION_DENIED = grpc.StatusCode.UNAUTHENTICATED, grpc.StatusCode.PERMISSION_DENIED
 
 

@@ -265,6 +265,8 @@ def main():
     all_prefixes = sorted({prefix for item in DOCUMENT["paths"].values() for prefix in prefixes(item)})
     by_prefix = {prefix: load_operations(prefix) for prefix in all_prefixes}
     by_prefix[""]["runSql"].call(200, {"query": "ALTER FAMILY wallet TRACK CHANGES"})
+    # The only node of a cluster is never safe to stop.
+    by_prefix[""].pop("checkSafeToStop").call(503)
     for operations in by_prefix.values():
         send_examples(operations)
         for operation in operations.values():
