@@ -68,21 +68,21 @@ pub fn clean(view: &View) -> Result<Vec<String>> {
 }
 
 /// Compacts the engine ranges that may still hold deleted rows of the players returned by [`clean`]: player state,
-/// aliases, per-player rollup cells, indexes, leaderboards, and chunks that have become segments.
+/// intents, aliases, per-player rollup cells, indexes, leaderboards, and chunks that have become segments.
 pub fn rewrite_rows(engine: &dyn Engine, view: &View, players: &[String]) -> Result<()> {
     let keyspace = view.keyspace();
     let definitions = view.rollups()?.iter().map(Definition::of_row).collect::<Result<Vec<_>>>()?;
     for token in players.iter().map(|player| Token::of(player)) {
         // The ranges use tokens and never player ids, because the engine logs the ranges that it compacts.
         let rows = key::players(keyspace, token);
-        let mut ranges = vec![(Family::Cells, rows.clone()), (Family::History, rows)];
+        // The intent of a transaction or of a move has held the player's writes.
+        let intents = key::aliases_of(keyspace, key::INTENT, token);
+        let mut ranges = vec![(Family::Cells, rows.clone()), (Family::History, rows), (Family::Producers, intents)];
         if view.state().changes.is_some() {
             ranges.extend(key::CHANGE_TAGS.map(|tag| (Family::Producers, key::change_rows_with(keyspace, tag, token))));
         }
         if view.state().has_aliases {
-            // The intent of a move has held the player's events.
-            let tags = key::ALIAS_TAGS.into_iter().chain([key::INTENT]);
-            ranges.extend(tags.map(|tag| (Family::Producers, key::aliases_of(keyspace, tag, token))));
+            ranges.extend(key::ALIAS_TAGS.map(|tag| (Family::Producers, key::aliases_of(keyspace, tag, token))));
         }
         for definition in definitions.iter().filter(|definition| definition.groups_by_player()) {
             let of_tier = |tier| (Family::Rollups, definition.cells_of(keyspace, tier, token));

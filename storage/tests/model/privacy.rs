@@ -2,6 +2,10 @@
 
 use std::{fs, path::Path, slice};
 
+use galoo_proto::{
+    command::{Lock, PrepareTransaction, ResolveTransaction, TransactionId, TransactionPart},
+    value::PlayerWrite,
+};
 use galoo_storage::{
     compaction::{clean, commit_clean, rewrite_rows},
     rollup::{
@@ -130,7 +134,7 @@ fn names(dir: &Path, text: &str) -> bool {
 }
 
 /// Deleted rows stay in SST files until a compaction rewrites them. After an erasure completes, no file contains the
-/// player's state, events, rollup cells or erasure record.
+/// player's state, intents, events, rollup cells or erasure record.
 #[test]
 fn no_engine_file_contains_an_erased_players_id() {
     let dir = tempfile::tempdir().expect("directory");
@@ -159,6 +163,14 @@ fn no_engine_file_contains_an_erased_players_id() {
     world.engine.flush().expect("flushes");
     assert!(names(&rocks, hero));
     assert_eq!(world.view().count_events(hero).expect("reads"), 2);
+
+    let id = Some(TransactionId { started: 1, ..Default::default() });
+    let write = PlayerWrite { player_id: player_id.clone(), mutations: vec![put("gold", None)], ..Default::default() };
+    let part = Some(TransactionPart { writes: vec![write], players: vec![0], ..Default::default() });
+    let prepare = PrepareTransaction { range, lock: Some(Lock { id, ..Lock::default() }), part };
+    assert!(matches!(world.apply(Body::PrepareTransaction(prepare)).result, Some(outcome::Result::Prepared(_))));
+    world.engine.flush().expect("flushes");
+    world.apply(Body::ResolveTransaction(ResolveTransaction { range, id, committed: None }));
 
     let forget = ForgetPlayer { range, player_id: player_id.clone() };
     match world.apply(Body::ForgetPlayer(forget)).result {
