@@ -165,6 +165,8 @@ struct Drafts {
     prefetched: Vec<(Vec<u8>, Option<Vec<u8>>)>,
     /// The first keys of the rows and families whose live cells all have drafts.
     scanned: BTreeSet<Vec<u8>>,
+    /// The cells that have been used since the first of those was deleted, and that no repeated deletion has covered.
+    touched: BTreeSet<Vec<u8>>,
 }
 
 /// The result of one mutation besides its value.
@@ -507,7 +509,7 @@ impl ApplyBatch {
         let mut rows = self.get_many(Family::Cells, &keys)?;
         let header = self.live_header(rows.pop().flatten())?;
         let prefetched = keys.into_iter().zip(rows).collect();
-        Ok((header, Drafts { by_key: BTreeMap::new(), prefetched, scanned: BTreeSet::new() }))
+        Ok((header, Drafts { by_key: BTreeMap::new(), prefetched, scanned: BTreeSet::new(), touched: BTreeSet::new() }))
     }
 
     /// Checks the changed drafts against the invariants, and adds their changes to `sums`.
@@ -622,8 +624,13 @@ impl ApplyBatch {
                     vacant.insert(draft);
                 }
             }
+            drafts.by_key.range_mut(range).for_each(|(_, draft)| draft.set(None, retention));
+        } else {
+            // The other cells are still deleted. Visiting them would cost their number times the number of repeats.
+            for cell in drafts.touched.extract_if(range, |_| true) {
+                drafts.by_key.get_mut(&cell).expect("a touched cell has a draft").set(None, retention);
+            }
         }
-        drafts.by_key.range_mut(range).for_each(|(_, draft)| draft.set(None, retention));
         Ok(Ok((None, Effect { expires: retention.expires, has_stored_expiry: false, increment: None })))
     }
 
@@ -659,6 +666,9 @@ impl ApplyBatch {
 
     fn draft<'d>(&self, drafts: &'d mut Drafts, player: &str, family: &str, qualifier: &str) -> Result<&'d mut Draft> {
         let cell = key::cell(self.keyspace, player, family, qualifier);
+        if !drafts.scanned.is_empty() {
+            drafts.touched.insert(cell.clone());
+        }
         Ok(match drafts.by_key.entry(cell) {
             Entry::Occupied(draft) => draft.into_mut(),
             Entry::Vacant(vacant) => {

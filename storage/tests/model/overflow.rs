@@ -125,6 +125,26 @@ fn deletions_and_erasures_leave_no_overflow_cell() {
     assert!(world.view().has_overflow("p1").expect("reads"));
 }
 
+/// The writes of a transaction to one player are merged, so each can repeat a deletion.
+#[test]
+fn a_repeated_deletion_removes_the_cells_written_since_the_last_one() {
+    let dir = tempfile::tempdir().expect("directory");
+    let mut world = World::new(dir.path(), Arc::new(MemoryEngine::default()), None);
+    let put = |family, qualifier: &str| mutation(family, qualifier, Change::Put(int(1)));
+    let (family, row) = (mutation("m", "", Change::DeleteFamily(0)), mutation("", "", Change::DeleteRow(0)));
+    let counts = |world: &World| ["m", "z"].map(|family| world.view().count_family("p0", family, 9).expect("reads"));
+
+    write(&mut world, "p0", vec![put("m", "a"), put("m", "b"), put("z", "a")]);
+    write(
+        &mut world,
+        "p0",
+        vec![family.clone(), put("m", "a"), put("m", "c"), put("z", "b"), family.clone(), put("m", "d")],
+    );
+    assert_eq!(counts(&world), [1, 2]);
+    write(&mut world, "p0", vec![row.clone(), put("m", "a"), family, put("m", "b"), put("z", "a"), row, put("z", "c")]);
+    assert_eq!(counts(&world), [0, 1]);
+}
+
 #[test]
 fn deleted_cells_neither_fill_a_row_nor_count() {
     let dir = tempfile::tempdir().expect("directory");
