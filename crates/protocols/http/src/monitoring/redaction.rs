@@ -4,8 +4,8 @@
 
 use std::fmt::Write;
 
-/// The labels whose values users choose.
-const NAMED_LABELS: [&str; 4] = ["game", "rollup", "topic", "consumer_group"];
+/// The labels whose values Galoo chooses. Any other label may hold a name, so a new one is hidden by default.
+const FIXED_LABELS: [&str; 4] = ["action", "le", "quantile", "rule"];
 
 /// Splits the text after `{` into its labels, with their values still escaped, and the rest from `}` on.
 fn split_labels(mut text: &str) -> Option<(Vec<(&str, &str)>, &str)> {
@@ -46,9 +46,9 @@ pub(super) fn redact(
         for (index, (name, value)) in labels.into_iter().enumerate() {
             output.push(if index == 0 { '{' } else { ',' });
             // Writing to a string cannot fail.
-            let _ = match NAMED_LABELS.contains(&name) {
-                true => write!(output, "{name}=\"hidden-{}\"", pseudonym(name, value)),
-                false => write!(output, "{name}=\"{value}\""),
+            let _ = match FIXED_LABELS.contains(&name) {
+                true => write!(output, "{name}=\"{value}\""),
+                false => write!(output, "{name}=\"hidden-{}\"", pseudonym(name, value)),
             };
         }
         output.push_str(rest);
@@ -67,5 +67,11 @@ mod tests {
         let expected = "# HELP a {x}\nup 1\na{game=\"ours\"} 2\nb{game=\"hidden-4\",rollup=\"hidden-6\",le=\"1\"} 3\n\
                         c{consumer_group=\"hidden-14\",topic=\"hidden-5\"} 4\n";
         assert_eq!(redact(metrics, |_, value| value == "theirs", |name, _| name.len() as u64), expected);
+    }
+
+    #[test]
+    fn a_label_that_is_not_known_to_be_fixed_is_hidden() {
+        let redacted = redact("a{game=\"g\",event_type=\"raid\",rule=\"type\"} 1", |_, _| true, |_, _| 7);
+        assert_eq!(redacted, "a{game=\"hidden-7\",event_type=\"hidden-7\",rule=\"type\"} 1");
     }
 }
