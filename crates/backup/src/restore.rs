@@ -101,7 +101,7 @@ impl From<RestoreError> for Status {
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, RestoreError> + Send + 'static,
 ) -> Result<T, RestoreError> {
-    tokio::task::spawn_blocking(work).await.map_err(|_| NodeError::Stopping)?
+    galoo_node::blocking(work).await?
 }
 
 /// The service `galoo.restore.v1.Restore`. Clones share their state.

@@ -27,10 +27,10 @@ use galoo_proto::{
     peer::{ReadIndexesRequest, ResumeWritesRequest},
 };
 use galoo_storage::snapshot::Export;
-use tokio::{task::spawn_blocking, time::timeout};
+use tokio::time::timeout;
 use tonic::Status;
 
-use crate::{Clock, Dispatcher, LocalNode, NodeError, replication::DriverError};
+use crate::{Clock, Dispatcher, LocalNode, NodeError, blocking, replication::DriverError};
 
 /// The size at which a response of log entries ends. It has at least one entry.
 const LOG_BYTES_MAX: u64 = 2 << 20;
@@ -201,7 +201,7 @@ impl Backups {
             let data = entries.iter().map(|entry| if entry.entry_type as i32 == 0 { &entry.data[..] } else { &[] });
             Ok(Some(data.map(<[u8]>::to_vec).collect()))
         };
-        let entries = spawn_blocking(read).await.map_err(|_| NodeError::Stopping)?.map_err(log_failed)?;
+        let entries = blocking(read).await?.map_err(log_failed)?;
         entries.ok_or_else(|| Status::out_of_range(format!("the log of {group} has no entries after index {after}")))
     }
 
@@ -239,7 +239,7 @@ impl Backups {
             open.1.clone()
         });
         let export = export.ok_or_else(|| Status::unavailable("the snapshot is no longer open"))?;
-        let block = spawn_blocking(move || export.block(&read.cursor)).await.map_err(|_| NodeError::Stopping)?;
+        let block = blocking(move || export.block(&read.cursor)).await?;
         Ok(block.map_err(NodeError::from)?.into())
     }
 

@@ -16,14 +16,13 @@ use galoo_cluster::{
     health::Probe,
 };
 use galoo_proto::{ClusterVersion, Hlc, NodeId, meta::NodeState, peer::ProbeResponse};
-use tokio::task::spawn_blocking;
 use tonic::Code;
 use tracing::{debug, error, info};
 
 use crate::{
     LocalNode, NodeError,
     background::{gauges, scheduler::Change},
-    unix_ms,
+    blocking, unix_ms,
 };
 
 /// Interval between rounds of probes.
@@ -319,7 +318,7 @@ impl Clock {
     async fn save_clock(&self) -> Result<(), String> {
         let Some(clock) = self.lock().0.cluster.record() else { return Ok(()) };
         let dir = self.local.config().data_dir.clone();
-        let written = spawn_blocking(move || record::write(&dir, clock)).await;
+        let written = blocking(move || record::write(&dir, clock)).await;
         written.map_err(|failure| failure.to_string())?.map_err(|failure| failure.to_string())
     }
 

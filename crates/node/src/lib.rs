@@ -25,7 +25,7 @@
 //! | [`service`] | requests that are forwarded to other nodes or streamed |
 //! | [`ingest`] | event schemas, ingest rules, clock correction and the quarantine |
 //! | `background` | the workers: compaction, rollup materialization, scrubbing and repair |
-//! | `supervisor` | ending the process when a worker or another long-lived task panics |
+//! | `supervisor` | what follows a panic: the end of the process for a worker, and an error for a request |
 //! | `replication` | the Raft thread and the apply threads |
 //! | [`transport`] | connections to and from other nodes |
 //! | [`cold`] | the object store for old segments |
@@ -106,7 +106,7 @@ pub use self::{
     resources::{capacity::CapacityError, descriptors::ConnectionLimits, disk::DiskFull, memory::QueryMemory},
     staging::Staging,
     status::StatusReporter,
-    supervisor::Supervisor,
+    supervisor::{Supervisor, blocking},
     token_bucket::TokenBucket,
     writes::{
         Writes,

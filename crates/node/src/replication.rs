@@ -136,14 +136,17 @@ type Reply<T> = oneshot::Sender<Result<T, DriverError>>;
 type Replies = Vec<Option<ProposalReply>>;
 type Job = Box<dyn FnOnce(&mut Machine) + Send>;
 
-/// The reply channel of a proposal. The outcome comes with the time of the commit, if there was one.
+/// A proposal's outcome, with the time of its commit if there was one.
+type TimedOutcome = (Result<ApplyOutcome, DriverError>, Option<Instant>);
+
+/// The reply channel of a proposal.
 struct ProposalReply {
-    sender: oneshot::Sender<(Result<ApplyOutcome, DriverError>, Option<Instant>)>,
+    sender: oneshot::Sender<TimedOutcome>,
     committed_at: Option<Instant>,
 }
 
 impl ProposalReply {
-    fn channel() -> (Self, oneshot::Receiver<(Result<ApplyOutcome, DriverError>, Option<Instant>)>) {
+    fn channel() -> (Self, oneshot::Receiver<TimedOutcome>) {
         let (sender, response) = oneshot::channel();
         (Self { sender, committed_at: None }, response)
     }

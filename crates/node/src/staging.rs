@@ -33,12 +33,11 @@ use galoo_storage::{
     shard::{Child, RESTORED_INDEX, Shard},
     snapshot::{Export, Import},
 };
-use tokio::task::spawn_blocking;
 use tracing::{debug, info};
 
 use crate::{
-    Catalog, Clock, Dispatcher, LocalNode, NodeError, Placement, Transfers, error::unexpected, node::DEADLINE,
-    placement::members::refusal,
+    Catalog, Clock, Dispatcher, LocalNode, NodeError, Placement, Transfers, blocking, error::unexpected,
+    node::DEADLINE, placement::members::refusal,
 };
 
 /// Maximum attempts of an idempotent meta command whose outcome is unknown or that found no leader.
@@ -184,7 +183,7 @@ impl Staging {
             )?)
         };
         let installed = async {
-            let filled: Result<Shard, NodeError> = spawn_blocking(fill).await.map_err(|_| NodeError::Stopping)?;
+            let filled: Result<Shard, NodeError> = blocking(fill).await?;
             let machine = Machine::Shard(Box::new(filled?));
             self.local.meta().shard(group).ok_or_else(discarded)?;
             let nodes = vec![self.local.identity().node().0];

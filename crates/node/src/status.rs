@@ -25,7 +25,7 @@ use galoo_proto::{
 use galoo_storage::view::Source;
 
 use crate::{
-    Catalog, Clock, Dispatcher, LocalNode, Maintenance, NodeError, Reads, background::scrubber::LOG_ADVICE,
+    Catalog, Clock, Dispatcher, LocalNode, Maintenance, NodeError, Reads, background::scrubber::LOG_ADVICE, blocking,
     config::Config, lifecycle::identify, transport::Peer,
 };
 
@@ -98,7 +98,7 @@ impl StatusReporter {
         let engine =
             self.local.engine_corruption().borrow().as_ref().map(|failure| format!("storage engine: {failure}"));
         let local = self.clone();
-        let shards = tokio::task::spawn_blocking(move || local.shard_status(scope)).await;
+        let shards = blocking(move || local.shard_status(scope)).await;
         let meta_members = self.local.driver().members(GroupId(META_GROUP)).await;
         // During a change, the group also depends on the votes of its former members.
         let meta_voters: BTreeSet<u64> =
@@ -130,7 +130,7 @@ impl StatusReporter {
                 StatusScope::StatusAllShards => self.catalog.games().into_iter().map(Into::into).collect(),
                 StatusScope::StatusOwnShards | StatusScope::StatusNoShards => Vec::new(),
             },
-            shards: shards.map_err(|_| NodeError::Stopping)??,
+            shards: shards??,
             // Row files and the copies of property indexes give way to other data, so they must not keep a replica from
             // moving here.
             bytes_free: match self.local.disk().bytes_free() {

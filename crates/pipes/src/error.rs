@@ -38,11 +38,7 @@ where
     T: Send + 'static,
     E: From<NodeError> + Send + 'static,
 {
-    match tokio::task::spawn_blocking(work).await {
-        Ok(result) => result,
-        Err(error) if error.is_cancelled() => Err(NodeError::Stopping.into()),
-        Err(error) => Err(NodeError::Internal(format!("internal error: {error}")).into()),
-    }
+    galoo_node::blocking(work).await?
 }
 
 /// Converts a panic of `run` into a failure, so that the status shows it and the restart backs off.

@@ -30,7 +30,7 @@ use tokio::{
 use tracing::{debug, info};
 
 use super::Client;
-use crate::{Access, Node, NodeError};
+use crate::{Access, Node, NodeError, blocking};
 
 const ROW: &str = "audit";
 const EVENT_TYPE: &str = "audit.v1";
@@ -284,7 +284,7 @@ impl AuditPages {
         let read = move || {
             view.player_page(&EventFilter::player(ROW), &Column::event(None), Direction::Forward, after, BATCH_MAX)
         };
-        let page = tokio::task::spawn_blocking(read).await.map_err(|_| NodeError::Stopping)??;
+        let page = blocking(read).await??;
         self.is_done = !page.more;
         let mut entries = Vec::new();
         for (seq, event) in page.events.into_iter().filter_map(|stored| Some((stored.seq, stored.event?))) {

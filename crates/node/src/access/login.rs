@@ -19,7 +19,7 @@ use galoo_proto::{
 use tokio::{sync::Semaphore, time::Instant};
 
 use super::{AuditEntry, Client, Origin, Principal, player_tokens, verifier_hash};
-use crate::{Access, ApiKeyGrant, NodeError};
+use crate::{Access, ApiKeyGrant, NodeError, blocking};
 
 /// Maximum passwords that are hashed at once, which leaves CPU time for requests during a flood of logins.
 const HASHING_MAX: usize = 1;
@@ -161,8 +161,8 @@ impl Access {
         let verifier = login.verifier.clone();
         let password = password.to_owned();
         let digest = verifier.digest(&password);
-        let hashed = tokio::task::spawn_blocking(move || (verifier.accepts(&password), permit));
-        let (is_accepted, _turn) = hashed.await.map_err(|_| NodeError::Stopping)?;
+        let hashed = blocking(move || (verifier.accepts(&password), permit));
+        let (is_accepted, _turn) = hashed.await?;
         if !is_accepted && matches.is_some() {
             return Err(NodeError::Unauthenticated(WRONG_PASSWORD));
         }

@@ -12,10 +12,10 @@ use galoo_proto::{
     command::{command::Body, outcome},
 };
 use galoo_storage::changes::maintenance::plan;
-use tokio::{sync::watch, task::spawn_blocking};
+use tokio::sync::watch;
 use tracing::warn;
 
-use crate::{NodeError, background::components};
+use crate::{NodeError, background::components, blocking};
 
 components!(local: LocalNode, clock: Clock, dispatcher: Dispatcher, reads: Reads);
 
@@ -85,7 +85,7 @@ async fn visit(node: &Arc<Components>, shard: ShardId) -> Result<NextVisit, Node
 
     // Resuming the retention of a restored game changes its record, which causes another visit.
     let may_trim = !node.local.meta().is_retention_paused(GameId(view.state().game));
-    let planned = spawn_blocking(move || plan(&view, now, may_trim)).await.map_err(|_| NodeError::Stopping)??;
+    let planned = blocking(move || plan(&view, now, may_trim)).await??;
     let Some(step) = planned.step else { return Ok(planned.next_ms.map_or(NextVisit::AfterChange, NextVisit::At)) };
 
     // A step changes nothing if it waits for a locked player, or if the shard is frozen for a merge.

@@ -12,11 +12,12 @@ use std::{
 use galoo_cluster::{META_GROUP, meta::MetaState};
 use galoo_proto::{NodeId, ShardId};
 use galoo_storage::segment::{ColdStats, ColdTier};
-use tokio::{sync::watch, task::spawn_blocking, time::sleep};
+use tokio::{sync::watch, time::sleep};
 use tracing::{info, warn};
 
 use crate::{
     background::components,
+    blocking,
     cold::{ColdStorage, node_of},
 };
 
@@ -120,13 +121,13 @@ fn is_listing_due(listed_at: Option<Instant>, upload_failed_at: Option<Instant>,
 async fn sweep_own(tier: &Arc<ColdTier>, listed_at: &mut Option<Instant>) -> anyhow::Result<()> {
     loop {
         let tier = tier.clone();
-        if spawn_blocking(move || tier.delete_obsolete(DELETES_MAX)).await?? == 0 {
+        if blocking(move || tier.delete_obsolete(DELETES_MAX)).await?? == 0 {
             break;
         }
     }
     if is_listing_due(*listed_at, tier.upload_failed_at(), Instant::now()) {
         let tier = tier.clone();
-        *listed_at = spawn_blocking(move || tier.find_leftovers()).await??.then(Instant::now);
+        *listed_at = blocking(move || tier.find_leftovers()).await??.then(Instant::now);
     }
     Ok(())
 }
@@ -170,7 +171,7 @@ async fn sweep_removed_nodes(
         claim(&lister, &tier)?;
         anyhow::Ok(lister.store.list_prefixes(&parent)?)
     };
-    let prefixes = spawn_blocking(list).await??;
+    let prefixes = blocking(list).await??;
     // A node writes only after it has joined, so metadata that is newer than the listing has every listed member.
     node.dispatcher.wait_for_barrier(ShardId(META_GROUP)).await?;
     let meta = node.local.meta();
@@ -181,11 +182,11 @@ async fn sweep_removed_nodes(
     for prefix in prefixes.into_iter().map(|prefix| format!("{cluster}/{prefix}")) {
         let lister = storage.clone();
         let parent = prefix.clone();
-        let names = spawn_blocking(move || lister.store.list(&parent)).await??;
+        let names = blocking(move || lister.store.list(&parent)).await??;
         for name in &names {
             let storage = storage.clone();
             let name = format!("{prefix}/{name}");
-            spawn_blocking(move || storage.store.delete(&name)).await??;
+            blocking(move || storage.store.delete(&name)).await??;
         }
         if !names.is_empty() {
             info!(prefix, objects = names.len(), "deleted the cold objects of a removed node");

@@ -27,14 +27,14 @@ use galoo_storage::{
     shard::is_expiry_due,
     view::{Source, View},
 };
-use tokio::{sync::watch, task::spawn_blocking};
+use tokio::sync::watch;
 use tracing::{debug, warn};
 
 use super::{
     history_gc::HistoryGc, indexer, retention_hold::RetentionHolds, row_builder, scheduler::ShardScheduler, throttle,
     throttle::ThrottledWorker,
 };
-use crate::{NodeError, background::components};
+use crate::{NodeError, background::components, blocking};
 
 components!(
     local: LocalNode,
@@ -190,7 +190,7 @@ async fn compact_engine(
     let engine = node.local.engine().clone();
     let rewrite = move || engine.compact(family, range.as_ref().map(|range| &*range.start..&*range.end));
     let result = tokio::select! {
-        result = spawn_blocking(rewrite) => result,
+        result = blocking(rewrite) => result,
         _ = stopped.wait_for(|stopped| *stopped) => return,
     };
     match result {
@@ -262,7 +262,7 @@ async fn compact(
                         indexer::index_new(&local, (shard, keyspace), built, true, &mut |_| until_stopped());
                     })
                 };
-                let built = spawn_blocking(build).await??;
+                let built = blocking(build).await??;
                 // Urgent builds are not charged to the throttle, because they would starve segment merges.
                 if gives_way {
                     work.builder.charge(built.event_bytes);
@@ -381,7 +381,7 @@ impl LogTruncator {
         if flushes {
             self.flushed_at_bytes = bytes;
             let engine = node.local.engine().clone();
-            spawn_blocking(move || engine.flush()).await??;
+            blocking(move || engine.flush()).await??;
             // An idle shard may be pinning the oldest log files.
             shards = node.local.open_shards();
         }
@@ -406,7 +406,7 @@ impl LogTruncator {
         // entries one by one, which takes minutes for a thousand shards.
         if is_too_large && !flushes {
             let log = node.local.log().clone();
-            spawn_blocking(move || log.purge()).await??;
+            blocking(move || log.purge()).await??;
         }
 
         // After a flush, the next round must run even if no shard changes.

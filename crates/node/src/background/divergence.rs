@@ -21,7 +21,6 @@ use galoo_proto::{
 use galoo_storage::{scan::Step, shard::Checksum, view::View};
 use tokio::{
     sync::{Semaphore, mpsc, watch},
-    task::spawn_blocking,
     time::{sleep, timeout},
 };
 use tokio_stream::wrappers::ReceiverStream;
@@ -29,7 +28,7 @@ use tonic::{Code, Status};
 use tracing::{debug, error, info};
 
 use super::throttle::ThrottledWorker;
-use crate::{LocalNode, Maintenance, NodeError, background::components};
+use crate::{LocalNode, Maintenance, NodeError, background::components, blocking};
 
 components!(local: LocalNode, reads: Reads, maintenance: Maintenance);
 
@@ -89,11 +88,11 @@ async fn checksum(
 ) -> Result<Checksum, NodeError> {
     let rate = local.config().scrub_bytes_per_second;
     let mut worker = ThrottledWorker::new(local.throttle().clone(), BUSY_PAUSE_FACTOR).with_rate(rate);
-    let computed = spawn_blocking(move || {
+    let computed = blocking(move || {
         let mut throttle = |bytes: usize| if is_cancelled() { Step::Cancel } else { worker.pause(bytes, &stopping) };
         Checksum::throttled(&view, &mut throttle)
     });
-    Ok(computed.await.map_err(|_| NodeError::Stopping)??)
+    Ok(computed.await??)
 }
 
 /// Compares replicas until `stopped` becomes true. Returns at once if scrubbing is disabled.

@@ -17,11 +17,11 @@ use galoo_storage::{
     scan::Step,
     segment::IndexTarget,
 };
-use tokio::{sync::watch, task::spawn_blocking};
+use tokio::sync::watch;
 use tracing::{debug, warn};
 
 use super::throttle::ThrottledWorker;
-use crate::{LocalNode, background::components};
+use crate::{LocalNode, background::components, blocking};
 
 components!(local: LocalNode, reads: Reads);
 
@@ -145,7 +145,7 @@ async fn visit(node: &Arc<Components>, shard: ShardId, stopped: &watch::Receiver
         debug!(%shard, segment = task.segment.id, is_installed, took = ?started.elapsed(), "indexed a segment");
         Ok(if is_installed { Visit::Built } else { Visit::Waiting })
     };
-    Ok(spawn_blocking(work).await??)
+    Ok(blocking(work).await??)
 }
 
 /// Evicts the oldest copies beyond the disk limit, and has corrupt indexes rebuilt.
@@ -163,7 +163,7 @@ async fn remove_files(node: &Arc<Components>, mut stopped: watch::Receiver<bool>
         metrics::gauge!("galoo_property_index_bytes").set(indexes.bytes() as f64);
         let bytes_max = copy_bytes_max(&node.local);
         if indexes.copy_bytes() > bytes_max {
-            if let Ok(Err(failure)) = spawn_blocking(move || indexes.evict(bytes_max)).await {
+            if let Ok(Err(failure)) = blocking(move || indexes.evict(bytes_max)).await {
                 warn!(%failure, "failed to evict the copy of a property index; retrying");
             }
             // The limit depends on the free space, which has just grown.

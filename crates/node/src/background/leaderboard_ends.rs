@@ -26,12 +26,11 @@ use galoo_proto::{
 use galoo_storage::{leaderboard::ending::plan, view::View};
 use tokio::{
     sync::watch,
-    task::spawn_blocking,
     time::{MissedTickBehavior, interval},
 };
 use tracing::warn;
 
-use crate::{NodeError, background::components};
+use crate::{NodeError, background::components, blocking};
 
 components!(local: LocalNode, clock: Clock, dispatcher: Dispatcher, reads: Reads);
 
@@ -133,7 +132,7 @@ async fn propose_steps(node: &Arc<Components>, id: GameId, game: &str, closed: H
     }
     let now = node.clock.now();
     let expiry_time = node.clock.expiry_time();
-    let planned = spawn_blocking(move || plan(&views, now, expiry_time)).await.map_err(|_| NodeError::Stopping)??;
+    let planned = blocking(move || plan(&views, now, expiry_time)).await??;
 
     // A shard ignores a step that is outdated or meets a merge, so only a later visit can confirm that the work is
     // done.

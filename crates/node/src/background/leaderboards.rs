@@ -11,10 +11,10 @@ use galoo_proto::{
     command::{command::Body, outcome},
 };
 use galoo_storage::leaderboard::maintenance::{STEP_PLAYERS, plan};
-use tokio::{sync::watch, task::spawn_blocking};
+use tokio::sync::watch;
 use tracing::warn;
 
-use crate::{NodeError, background::components};
+use crate::{NodeError, background::components, blocking};
 
 components!(local: LocalNode, clock: Clock, dispatcher: Dispatcher, reads: Reads);
 
@@ -68,8 +68,8 @@ async fn visit(node: &Arc<Components>, shard: ShardId) -> Result<NextVisit, Node
     }
     let expiry_time =
         node.clock.expiry_time().filter(|_| !node.local.meta().is_retention_paused(GameId(view.state().game)));
-    let planned = spawn_blocking(move || plan(&view, expiry_time, STEP_PLAYERS)).await;
-    let planned = planned.map_err(|_| NodeError::Stopping)??;
+    let planned = blocking(move || plan(&view, expiry_time, STEP_PLAYERS)).await;
+    let planned = planned??;
     let mut changed = false;
     for step in planned.steps {
         // A step changes nothing if the view was outdated, or if the shard is frozen for a merge.

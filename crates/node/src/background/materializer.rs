@@ -22,11 +22,11 @@ use galoo_storage::{
         },
     },
 };
-use tokio::{sync::watch, task::spawn_blocking};
+use tokio::sync::watch;
 use tracing::{debug, warn};
 
 use super::throttle;
-use crate::background::components;
+use crate::{background::components, blocking};
 
 components!(local: LocalNode, reads: Reads, catalog: Catalog);
 
@@ -125,7 +125,7 @@ async fn materialize_next(
     let node = node.clone();
     let stopped = stopped.clone();
     let piece = StepLimits { awaited, starts_round, ..StepLimits::default() };
-    spawn_blocking(move || {
+    blocking(move || {
         let mut more = false;
         let mut recomputed = Duration::ZERO;
         let mut failed = None;
@@ -184,7 +184,7 @@ async fn pack_next(node: &Arc<Components>, shard: ShardId, keyspace: Keyspace) -
     for rollup in view.rollups()?.to_vec() {
         let (view, packing) = (view.clone(), Packing::at(view.hlc().millis().cast_signed()));
         let work = move || packed::prepare(&view, &Definition::parse(&rollup)?, &packing).map_err(anyhow::Error::from);
-        let Some(prepared) = spawn_blocking(work).await?? else { continue };
+        let Some(prepared) = blocking(work).await?? else { continue };
         let engine = node.local.engine().clone();
         let rows = prepared.rows();
         let committed = node

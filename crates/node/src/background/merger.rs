@@ -22,11 +22,11 @@ use galoo_storage::{
     segment::RetainFilter,
     view::{Source, View},
 };
-use tokio::{sync::watch, task::spawn_blocking};
+use tokio::sync::watch;
 use tracing::{debug, warn};
 
 use super::{indexer, throttle::ThrottledWorker};
-use crate::background::components;
+use crate::{background::components, blocking};
 
 components!(local: LocalNode, reads: Reads, maintenance: Maintenance);
 
@@ -188,7 +188,7 @@ impl MergeContext<'_> {
             None if self.checks_erasures => {
                 // This may wait for cold storage, and must not block the workers that share the merger's task.
                 let view = view.clone();
-                spawn_blocking(move || choose_erasure(&view, covered)).await??
+                blocking(move || choose_erasure(&view, covered)).await??
             }
             None => None,
         };
@@ -219,7 +219,7 @@ impl MergeContext<'_> {
 
     /// Drops the entries of the deletions whose events have left all files.
     async fn complete_deletions(&self, view: View) -> anyhow::Result<()> {
-        let Some(completed) = spawn_blocking(move || completed_deletions(&view)).await?? else { return Ok(()) };
+        let Some(completed) = blocking(move || completed_deletions(&view)).await?? else { return Ok(()) };
         let engine = self.node.local.engine().clone();
         let keyspace = self.keyspace;
         let commit = move || commit_deletions(&engine, keyspace, completed);
@@ -244,7 +244,7 @@ impl MergeContext<'_> {
         }
         let Some((_, found)) = shard_state.clean.take() else {
             let mark = engine.snapshot_mark();
-            let found = spawn_blocking(move || all_clean(&view)).await??;
+            let found = blocking(move || all_clean(&view)).await??;
             shard_state.clean = Some((mark, found)).filter(|(_, found)| !found.is_empty());
             return Ok(());
         };
@@ -258,7 +258,7 @@ impl MergeContext<'_> {
         };
         let mut stopped = self.stopped.clone();
         let (view, players) = tokio::select! {
-            cleaned = spawn_blocking(work) => cleaned??,
+            cleaned = blocking(work) => cleaned??,
             // Shutdown cancels the engine's compaction instead of waiting for it.
             _ = stopped.wait_for(|stopped| *stopped) => return Ok(()),
         };
@@ -299,7 +299,7 @@ impl MergeContext<'_> {
         if shard_state.has_deleted_entries {
             let engine = self.node.local.engine().clone();
             let entries = key::erasures(self.keyspace);
-            spawn_blocking(move || engine.compact(Family::Meta, Some(&entries.start..&entries.end))).await??;
+            blocking(move || engine.compact(Family::Meta, Some(&entries.start..&entries.end))).await??;
             shard_state.has_deleted_entries = false;
         }
         Ok(())
@@ -387,7 +387,7 @@ impl MergeContext<'_> {
             }
             Ok(merged)
         };
-        let Some(merged) = spawn_blocking(work).await?? else { return Ok(None) };
+        let Some(merged) = blocking(work).await?? else { return Ok(None) };
         let engine = self.node.local.engine().clone();
         let inputs = segments.clone();
         let record = merged.clone();
@@ -420,7 +420,7 @@ async fn sweep(node: &Arc<Components>, retired: &mut RetiredFiles, erasure_waits
     if retired.wants_flush(Instant::now()) || (erasure_waits && retired.has_unflushed()) {
         let engine = node.local.engine().clone();
         let count = retired.len();
-        spawn_blocking(move || engine.flush()).await??;
+        blocking(move || engine.flush()).await??;
         retired.flushed(count);
     }
     let removed = retired.sweep(node.local.engine().as_ref(), node.local.files())?;

@@ -9,10 +9,10 @@ use std::{
 
 use futures::{StreamExt, stream};
 use galoo_proto::{GameId, ShardId};
-use tokio::{sync::watch, task::spawn_blocking, time::timeout};
+use tokio::{sync::watch, time::timeout};
 use tracing::{debug, warn};
 
-use crate::{NodeError, background::components, writes::aliases::Backlog};
+use crate::{NodeError, background::components, blocking, writes::aliases::Backlog};
 
 components!(local: LocalNode, reads: Reads, writes: Writes);
 
@@ -64,7 +64,7 @@ async fn move_pending(node: &Arc<Components>, shard: ShardId) -> Result<(), Node
     let view = node.reads.stale_view(shard)?;
     let game = node.local.meta().game_with_id(GameId(view.state().game)).map(|record| record.name.clone());
     let Some(game) = game else { return Ok(()) };
-    let aliases = spawn_blocking(move || view.pending_aliases(VISIT_ALIASES_MAX)).await;
-    let mut backlog = aliases.map_err(|_| NodeError::Stopping)??.into_iter().map(Backlog::new).collect();
+    let aliases = blocking(move || view.pending_aliases(VISIT_ALIASES_MAX)).await;
+    let mut backlog = aliases??.into_iter().map(Backlog::new).collect();
     node.writes.move_events(&game, &mut backlog).await
 }

@@ -12,11 +12,11 @@ use std::{
 use galoo_proto::{GameId, Keyspace, SegmentId, ShardId, record};
 use galoo_storage::{Error, compaction::materialized_seq, engine::Family, key, view::Source};
 use prost::Message;
-use tokio::{sync::watch, task::spawn_blocking, time::sleep};
+use tokio::{sync::watch, time::sleep};
 use tracing::{debug, warn};
 
 use super::throttle::ThrottledWorker;
-use crate::{Maintenance, background::components};
+use crate::{Maintenance, background::components, blocking};
 
 components!(local: LocalNode, reads: Reads, maintenance: Maintenance);
 
@@ -81,7 +81,7 @@ async fn visit(
     stopping: &watch::Receiver<bool>,
 ) -> anyhow::Result<bool> {
     let chooser = node.clone();
-    let Some((keyspace, due)) = spawn_blocking(move || choose(&chooser, shard, after)).await?? else {
+    let Some((keyspace, due)) = blocking(move || choose(&chooser, shard, after)).await?? else {
         return Ok(false);
     };
     let mut has_moved = false;
@@ -95,7 +95,7 @@ async fn visit(
         }
         let stopping = stopping.clone();
         let bytes = usize::try_from(segment.file_bytes).unwrap_or(usize::MAX);
-        worker = spawn_blocking(move || (worker.pause(bytes, &stopping), worker)).await?.1;
+        worker = blocking(move || (worker.pause(bytes, &stopping), worker)).await?.1;
     }
     Ok(has_moved)
 }
@@ -182,7 +182,7 @@ impl Maintenance {
                 move || Ok(!is_committed || engine.get(Family::Meta, &key::segment(keyspace, id))? == Some(row));
             files.offload((game, shard, keyspace), &segment, is_live)
         };
-        let moved = spawn_blocking(work).await?;
+        let moved = blocking(work).await?;
         let has_moved = moved.inspect_err(|_| metrics::counter!("galoo_cold_upload_failures_total").increment(1))?;
         if has_moved {
             metrics::counter!("galoo_cold_uploaded_bytes_total").increment(bytes);

@@ -17,11 +17,10 @@ use galoo_proto::{
     meta::{PublishedTable, RecordPublication, meta_command::Body},
 };
 use galoo_storage::view::View;
-use tokio::task::spawn_blocking;
 use tracing::warn;
 
 use super::compactor::Components;
-use crate::{NodeError, catalog::publications::age};
+use crate::{NodeError, blocking, catalog::publications::age};
 
 /// Interval at which a continuing hold is checked, logged and counted again.
 const REPORT_INTERVAL: Duration = Duration::from_secs(10 * 60);
@@ -105,7 +104,7 @@ impl RetentionHolds {
         let mut oldest_ms = None;
         if let Some((seq, _)) = slowest {
             let view = view.clone();
-            oldest_ms = spawn_blocking(move || view.oldest_time_after(seq, from_ms)).await??;
+            oldest_ms = blocking(move || view.oldest_time_after(seq, from_ms)).await??;
         }
         let cutoff_ms = oldest_ms.unwrap_or(from_ms);
         if cutoff_ms > view.state().events_from_ms {

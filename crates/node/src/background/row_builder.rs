@@ -16,11 +16,11 @@ use galoo_storage::{
     scan::Step,
     view::View,
 };
-use tokio::{sync::watch, task::spawn_blocking};
+use tokio::sync::watch;
 use tracing::{debug, warn};
 
 use super::row_files;
-use crate::{LocalNode, background::components};
+use crate::{LocalNode, background::components, blocking};
 
 components!(local: LocalNode, reads: Reads);
 
@@ -166,7 +166,7 @@ async fn remove_files(local: &Arc<LocalNode>) {
         debug!(evicted, corrupt = corrupt.len(), "removed row files");
     };
     // This fails only if the runtime stops, or after a panic that the panic hook has reported.
-    let _ = spawn_blocking(remove).await;
+    let _ = blocking(remove).await;
 }
 
 #[cfg(test)]

@@ -3,10 +3,9 @@
 use std::{sync::Arc, time::Instant};
 
 use galoo_storage::{compaction::row_files::RowTask, scan::Step, view::View};
-use tokio::task::spawn_blocking;
 use tracing::debug;
 
-use crate::LocalNode;
+use crate::{LocalNode, blocking};
 
 /// Returns the current limit on the total size of the node's row files, in bytes.
 ///
@@ -27,14 +26,14 @@ pub(super) async fn write(
     let shard = view.shard();
     let keyspace = view.keyspace();
     let started = Instant::now();
-    let Some(draft) = spawn_blocking(move || task.run(view, &mut throttle)).await?? else { return Ok(false) };
+    let Some(draft) = blocking(move || task.run(view, &mut throttle)).await?? else { return Ok(false) };
     let (seqs, bytes) = draft.file().map(|file| (file.seqs(), file.bytes())).unzip();
 
     // Dropping the draft deletes files, so the last reference must not be the apply thread's.
     let draft = Arc::new(draft);
     let shared = draft.clone();
     let is_installed = local.commit_to_shard(shard, keyspace, move || Ok(shared.install())).await?;
-    spawn_blocking(move || drop(draft)).await?;
+    blocking(move || drop(draft)).await?;
     debug!(%shard, ?seqs, bytes, is_installed, took = ?started.elapsed(), "wrote a row file");
     Ok(is_installed)
 }

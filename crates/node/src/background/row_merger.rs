@@ -14,11 +14,11 @@ use galoo_storage::{
     compaction::row_files::{RowTask, choose, choose_small_merge},
     view::View,
 };
-use tokio::{sync::watch, task::spawn_blocking};
+use tokio::sync::watch;
 use tracing::warn;
 
 use super::{row_files, throttle::ThrottledWorker};
-use crate::background::components;
+use crate::{background::components, blocking};
 
 components!(local: LocalNode, reads: Reads);
 
@@ -126,7 +126,7 @@ async fn visit(
     let files = node.local.files().rows().files(view.keyspace()).len();
 
     let bytes_max = row_files::bytes_max(&node.local);
-    let (task, view) = spawn_blocking(move || (choose(&view, bytes_max, is_idle), view)).await?;
+    let (task, view) = blocking(move || (choose(&view, bytes_max, is_idle), view)).await?;
     let Some(task) = task? else { return Ok(if is_idle || files < 2 { Visit::Idle } else { Visit::Waiting }) };
     write(node, view, task, stopped).await
 }

@@ -14,11 +14,11 @@ use std::{
 
 use galoo_proto::{Keyspace, SegmentId, ShardId};
 use galoo_storage::{Error, scan::Step, view::Source};
-use tokio::{sync::watch, task::spawn_blocking};
+use tokio::sync::watch;
 use tracing::{debug, error, warn};
 
 use super::throttle::ThrottledWorker;
-use crate::background::components;
+use crate::{background::components, blocking};
 
 components!(local: LocalNode, reads: Reads);
 
@@ -50,7 +50,7 @@ pub(crate) async fn run(node: Arc<Components>, mut stopped: watch::Receiver<bool
         let node = node.clone();
         let stopping = stopped.clone();
         let reader = ThrottledWorker::new(node.local.throttle().clone(), REST).with_rate(rate);
-        let pass = spawn_blocking(move || pass(&node, reader, &stopping)).await;
+        let pass = blocking(move || pass(&node, reader, &stopping)).await;
         match pass {
             Ok(bytes) => debug!(bytes, took = ?began.elapsed(), "scrub pass completed"),
             Err(failure) => warn!(%failure, "scrub pass aborted"),

@@ -13,10 +13,10 @@ use galoo_proto::{
     command::{command::Body, outcome},
 };
 use galoo_storage::index::maintenance::{Planner, STEP_ROWS};
-use tokio::{sync::watch, task::spawn_blocking};
+use tokio::sync::watch;
 use tracing::{debug, warn};
 
-use crate::{NodeError, background::components};
+use crate::{NodeError, background::components, blocking};
 
 components!(local: LocalNode, dispatcher: Dispatcher, reads: Reads, writes: Writes);
 
@@ -93,8 +93,7 @@ async fn maintain(node: &Arc<Components>, shard: ShardId, planner: &mut Planner)
     let Some(game) = game else { return Ok(NextVisit::NextRound) };
 
     let mut moved = std::mem::take(planner);
-    let (planned, moved) =
-        spawn_blocking(move || (moved.plan(&view, STEP_ROWS), moved)).await.map_err(|_| NodeError::Stopping)?;
+    let (planned, moved) = blocking(move || (moved.plan(&view, STEP_ROWS), moved)).await?;
     *planner = moved;
     let planned = planned?;
 

@@ -18,12 +18,13 @@ use galoo_proto::{
         change_table_part::{Collect, Step},
     },
 };
-use tokio::{sync::watch, task::spawn_blocking};
+use tokio::sync::watch;
 use tracing::debug;
 
 use crate::{
     NodeError,
     background::{components, scheduler::ShardScheduler},
+    blocking,
 };
 
 components!(local: LocalNode, dispatcher: Dispatcher, reads: Reads);
@@ -81,7 +82,7 @@ async fn sweep_rounds(node: &Arc<Components>) {
     loop {
         tokio::time::sleep(ROUND).await;
         let components = node.clone();
-        let round = spawn_blocking(move || {
+        let round = blocking(move || {
             shards.refresh(&components);
             (unlisted_parts(&components, &shards.with_parts), shards)
         });

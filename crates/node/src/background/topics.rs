@@ -13,10 +13,10 @@ use galoo_proto::{
     topic::{PARTITION_PRODUCERS_MAX, SYSTEM_GAME, retention_slack_ms},
 };
 use galoo_storage::view::View;
-use tokio::{sync::watch, task::spawn_blocking};
+use tokio::sync::watch;
 use tracing::{debug, warn};
 
-use crate::{NodeError, background::components};
+use crate::{NodeError, background::components, blocking};
 
 components!(local: LocalNode, clock: Clock, reads: Reads, catalog: Catalog, writes: Writes);
 
@@ -56,8 +56,8 @@ async fn trim(node: &Arc<Components>, round: u64) -> Result<(), NodeError> {
         let due = || async {
             let view = node.reads.stale_view(shard)?;
             let meta = node.local.meta();
-            let planned = spawn_blocking(move || plan(&view, &meta, now, round)).await;
-            Ok::<_, NodeError>(planned.map_err(|_| NodeError::Stopping)??)
+            let planned = blocking(move || plan(&view, &meta, now, round)).await;
+            Ok::<_, NodeError>(planned??)
         };
         if due().await?.is_empty() {
             continue;

@@ -21,10 +21,9 @@ use galoo_storage::{
     columns::attribution_steps,
     rollup::{definition::entities::refiltered, maintain::rebuild},
 };
-use tokio::task::spawn_blocking;
 use tracing::info;
 
-use crate::{Catalog, NodeError};
+use crate::{Catalog, NodeError, blocking};
 
 /// Maximum rounds over the shards in one declaration. Three suffice, unless shards split meanwhile.
 const ATTRIBUTION_ROUNDS_MAX: usize = 8;
@@ -132,8 +131,8 @@ impl Catalog {
             for view in self.reads.game_views(game).await? {
                 let shard = view.shard();
                 let prefix = prefix.to_owned();
-                let steps = spawn_blocking(move || attribution_steps(&view, &prefix));
-                let steps = steps.await.map_err(|_| NodeError::Stopping)??;
+                let steps = blocking(move || attribution_steps(&view, &prefix));
+                let steps = steps.await??;
                 is_done &= steps.is_empty();
                 // The result of a scan is stored at once, so that a cancelled request does not lose it.
                 if steps.last().is_some_and(|step| step.is_complete) {

@@ -14,9 +14,9 @@ use galoo_storage::{
     index::{claims::duplicates, ready_indexes},
     view::View,
 };
-use tokio::{task::spawn_blocking, time::Instant};
+use tokio::time::Instant;
 
-use crate::{Catalog, NodeError};
+use crate::{Catalog, NodeError, blocking};
 
 /// How long a creation waits for the index to be built. It is well below the client's timeout.
 const READY_WAIT_MAX: Duration = Duration::from_secs(10);
@@ -90,7 +90,7 @@ impl Catalog {
             }
             Ok(statuses)
         };
-        spawn_blocking(read).await.map_err(|_| NodeError::Stopping)?
+        blocking(read).await?
     }
 
     /// Commits a change to the index `name` and propagates it. Returns the game's new declarations.

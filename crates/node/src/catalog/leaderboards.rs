@@ -13,9 +13,9 @@ use galoo_proto::{
     value::{self, Leaderboard},
 };
 use galoo_storage::{leaderboard::Leaderboards, view::View};
-use tokio::{task::spawn_blocking, time::Instant};
+use tokio::time::Instant;
 
-use crate::{Catalog, NodeError};
+use crate::{Catalog, NodeError, blocking};
 
 /// How long a creation waits for the backfill. It is well below the client's timeout.
 const READY_WAIT_MAX: Duration = Duration::from_secs(10);
@@ -114,8 +114,8 @@ impl Catalog {
             return Ok(Vec::new());
         }
         let views = self.reads.game_views(game).await?;
-        let opened = spawn_blocking(move || Leaderboards::open(views.into())).await;
-        let boards = opened.map_err(|_| NodeError::Stopping)??;
+        let opened = blocking(move || Leaderboards::open(views.into())).await;
+        let boards = opened??;
         let status =
             |board: Leaderboard| LeaderboardStatus { ready: boards.is_ready(&board), leaderboard: Some(board) };
         Ok(definitions.into_iter().map(status).collect())

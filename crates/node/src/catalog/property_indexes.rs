@@ -16,10 +16,9 @@ use galoo_proto::{
     validate,
 };
 use galoo_storage::{compaction::property_indexes::indexable_segments, segment::IndexTarget};
-use tokio::task::spawn_blocking;
 use tracing::debug;
 
-use crate::{Catalog, NodeError};
+use crate::{Catalog, NodeError, blocking};
 
 impl Catalog {
     /// Creates the index on an event property if `is_indexed`, and otherwise drops it. Returns false if there was
@@ -161,6 +160,6 @@ impl Catalog {
             }
             Ok(PropertyIndexProgressResponse { shards: views.iter().map(|view| view.shard().0).collect(), indexes })
         };
-        Ok(spawn_blocking(count).await.map_err(|_| NodeError::Stopping)??)
+        Ok(blocking(count).await??)
     }
 }

@@ -10,10 +10,9 @@ use galoo_storage::{
     },
     view::{Catalog as PropertyCatalog, View},
 };
-use tokio::task::spawn_blocking;
 use tracing::warn;
 
-use crate::{Catalog, NodeError};
+use crate::{Catalog, NodeError, blocking};
 
 /// Returns the versions that serve reads of a rollup with the current property types, and their drift.
 pub(crate) fn with_current_types(
@@ -47,7 +46,7 @@ impl Catalog {
         let (meta, game_id) = self.read_latest_meta(game).await?;
         let rollups: Vec<Rollup> = meta.rollups(game_id).cloned().collect();
         let views = self.reads.game_views(game).await?;
-        let catalog = spawn_blocking(move || PropertyCatalog::of(&views)).await.map_err(|_| NodeError::Stopping)??;
+        let catalog = blocking(move || PropertyCatalog::of(&views)).await??;
         let is_upgraded = self.local.cluster_version() >= ClusterVersion::V2;
         let mut is_done = true;
         for rollup in &rollups {

@@ -34,11 +34,10 @@ use galoo_storage::{
     },
     view::View,
 };
-use tokio::task::spawn_blocking;
 use tracing::info;
 
 use super::rollup_types::{type_changes, with_current_types};
-use crate::{Catalog, NodeError, error::unexpected, unix_ms};
+use crate::{Catalog, NodeError, blocking, error::unexpected, unix_ms};
 
 /// How long listing the rollups waits for the meta group. This covers an election.
 const LIST_BARRIER_WAIT: Duration = Duration::from_secs(3);
@@ -117,7 +116,7 @@ impl Catalog {
     /// Ends or drops the replaced rollup versions of a game whose replacements have the data to take over.
     pub async fn end_rollups(self: &Arc<Self>, game: &str) -> Result<(), NodeError> {
         let views = self.reads.game_views(game).await?;
-        let endings = spawn_blocking(move || -> galoo_storage::Result<_> {
+        let endings = blocking(move || -> galoo_storage::Result<_> {
             let mut endings = Vec::new();
             for rollup in RollupVersions::all(&views)? {
                 let ended = rollup.endings(&views)?.into_iter();
@@ -125,7 +124,7 @@ impl Catalog {
             }
             Ok(endings)
         });
-        for (name, id, ends_ms) in endings.await.map_err(|_| NodeError::Stopping)?? {
+        for (name, id, ends_ms) in endings.await?? {
             let end = EndRollup { game: game.to_owned(), id: id.0, ends_ms };
             let outcome = self.dispatcher.propose_meta(meta_command::Body::EndRollup(end)).await?;
             let record = self.rollup_record(game, &name, outcome)?.rollup.unwrap_or_default();
@@ -231,7 +230,7 @@ impl Catalog {
             };
             meta.rollups(game).filter(|rollup| !rollup.is_replaced(meta.rollups(game))).map(status).collect()
         };
-        let rollups = spawn_blocking(all).await.map_err(|_| NodeError::Stopping)??;
+        let rollups = blocking(all).await??;
         Ok(ListRollupsResponse { node: self.local.identity().node().0, rollups })
     }
 

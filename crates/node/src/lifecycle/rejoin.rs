@@ -15,14 +15,14 @@ use galoo_proto::{
     limits::GRPC_MESSAGE_BYTES_MAX,
     meta::NodeState,
 };
-use tokio::{sync::watch, task::spawn_blocking};
+use tokio::sync::watch;
 use tracing::{error, info, warn};
 
 use super::{
     DuplicateNode, data_dir,
     data_dir::{Identity, RejoinMarker},
 };
-use crate::{background::components, config::Config, transport};
+use crate::{background::components, blocking, config::Config, transport};
 
 components!(local: LocalNode, placement: Placement);
 
@@ -197,7 +197,7 @@ pub(crate) async fn replace_former_node(node: Arc<Components>) {
             }
             tokio::time::sleep(LOOK_EVERY).await;
         }
-        match spawn_blocking(move || std::fs::remove_dir_all(path)).await {
+        match blocking(move || std::fs::remove_dir_all(path)).await {
             Ok(Ok(())) => info!(%former, "removed the data of a former node id"),
             Ok(Err(failure)) => warn!(%former, %failure, "failed to remove the data of a former node id"),
             Err(_) => {}

@@ -22,6 +22,7 @@ use tokio::sync::{Notify, mpsc, watch};
 use crate::{
     LocalNode, NodeHandle,
     background::{query_limit::QueryLimit, throttle::Throttle},
+    blocking,
     config::Memory,
     lifecycle::data_dir::Identity,
     node::KEYSPACES_PER_GROUP,
@@ -60,7 +61,7 @@ impl LocalNode {
 
         // Open the meta state and remove orphans in parallel, because both take longer with more shards.
         let meta_engine = engine.clone();
-        let opening = tokio::task::spawn_blocking(move || MetaMachine::open(meta_engine, meta_keyspace));
+        let opening = blocking(move || MetaMachine::open(meta_engine, meta_keyspace));
         transfer::remove_orphans(&engine, &files, &records)?;
         let (machine, meta) = opening.await??;
 

@@ -3,10 +3,9 @@
 use std::sync::{Arc, atomic::Ordering};
 
 use galoo_proto::ClusterVersion;
-use tokio::task::spawn_blocking;
 use tracing::warn;
 
-use crate::{LocalNode, NodeError, clock::PROBE_INTERVAL, lifecycle::data_dir};
+use crate::{LocalNode, NodeError, blocking, clock::PROBE_INTERVAL, lifecycle::data_dir};
 
 impl LocalNode {
     /// Returns the active cluster version as this node knows it, which may be stale.
@@ -37,7 +36,7 @@ impl LocalNode {
             let raised = meta.wait_for(|meta| meta.cluster_version() > self.recorded_version()).await;
             let Ok(version) = raised.map(|meta| meta.cluster_version()) else { return };
             let dir = self.config.data_dir.clone();
-            match spawn_blocking(move || data_dir::record_version(&dir, version)).await {
+            match blocking(move || data_dir::record_version(&dir, version)).await {
                 Ok(Ok(())) => self.recorded_version.store(version.number(), Ordering::Release),
                 Ok(Err(failure)) => {
                     warn!(%failure, "failed to record the cluster version; retrying");

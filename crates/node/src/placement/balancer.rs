@@ -25,7 +25,7 @@ use galoo_proto::{
 use tokio::sync::watch;
 use tracing::{info, warn};
 
-use crate::{NodeError, Placement, background::components};
+use crate::{NodeError, Placement, background::components, blocking};
 
 components!(local: LocalNode, clock: Clock, status: StatusReporter, placement: Placement);
 
@@ -205,10 +205,8 @@ impl Placement {
         let mut status = self.status.own_status().await?;
         self.status.complete_status(&mut status).await;
         let limits = Limits::for_split_bytes(self.local.config().split_bytes);
-        let forecast = tokio::task::spawn_blocking(move || {
-            balance::drain(&balance::view(&status, |node| !node.reachable), node, &limits)
-        });
-        let forecast = forecast.await.map_err(|_| NodeError::Stopping)?;
+        let forecast = blocking(move || balance::drain(&balance::view(&status, |node| !node.reachable), node, &limits));
+        let forecast = forecast.await?;
         let forecast = forecast.map_err(|refusal| NodeError::InvalidState(refusal.to_string()))?;
         let steps = forecast.steps.into_iter().map(|Step { change, shard, from, to, reason }| PlannedStep {
             shard: shard.0,

@@ -9,10 +9,9 @@ use std::{
 
 use galoo_cluster::balance::{ShardStats, split_point};
 use galoo_proto::{ShardId, Token, meta::ShardRecord};
-use tokio::task::spawn_blocking;
 use tracing::{info, warn};
 
-use crate::{NodeError, Placement, replication::OpenShard};
+use crate::{NodeError, Placement, blocking, replication::OpenShard};
 
 /// Interval between checks of the shards.
 const LOOK_EVERY: Duration = Duration::from_secs(10);
@@ -89,7 +88,7 @@ impl Placement {
             return Ok(GrowthCheck::Perhaps);
         }
         let placement = self.clone();
-        let measured = spawn_blocking(move || placement.measure(id)).await.map_err(|_| NodeError::Stopping)??;
+        let measured = blocking(move || placement.measure(id)).await??;
         let Some((bytes, middle)) = measured else { return Ok(GrowthCheck::Nothing) };
         let writes = if seen.busy >= BUSY_LOOKS { writes } else { 0 };
         let growth = ShardStats { range: range.get(), bytes, middle, writes, tokens: recent.tokens() };

@@ -16,11 +16,10 @@ use galoo_proto::{
     meta::{CancelMerge, PlanMerge, ShardRecord, meta_command::Body},
 };
 use galoo_storage::shard;
-use tokio::task::spawn_blocking;
 use tracing::{info, warn};
 
 use super::members::AnyShard;
-use crate::{NodeError, Placement, error::unexpected};
+use crate::{NodeError, Placement, blocking, error::unexpected};
 
 /// Interval between checks for pending merges.
 const RECONCILE_INTERVAL: Duration = Duration::from_millis(250);
@@ -130,11 +129,11 @@ impl Placement {
         self.dispatcher.wait_for_barrier(shard).await?;
         let Some(keyspace) = self.local.keyspace(shard) else { return Ok(false) };
         let engine = self.local.engine().clone();
-        let task = spawn_blocking(move || {
+        let task = blocking(move || {
             engine.flush()?;
             shard::is_frozen_for_merge(engine.as_ref(), keyspace, merge)
         });
-        Ok(task.await.map_err(|_| NodeError::Stopping)??)
+        Ok(task.await??)
     }
 
     /// Starts merging `shard` into the group of `into`. Does not wait; the shard's record shows the progress.

@@ -14,11 +14,10 @@ use galoo_proto::{
     meta::{self, CancelSplit, PlanSplit, PlannedSplit, ShardRecord, SplitShard, meta_outcome},
     peer::SplitReadyRequest,
 };
-use tokio::task::spawn_blocking;
 use tracing::{info, warn};
 
 use super::members::AnyShard;
-use crate::{NodeError, Placement};
+use crate::{NodeError, Placement, blocking};
 
 /// Interval between checks for planned splits.
 const RECONCILE_INTERVAL: Duration = Duration::from_millis(250);
@@ -82,7 +81,7 @@ impl Placement {
     /// Flushes the engine. A child shard opens only when its data is durable, so this shortens the final flush.
     async fn flush_for(&self, child: ShardId) {
         let engine = self.local.engine().clone();
-        if let Ok(Err(failure)) = spawn_blocking(move || engine.flush()).await {
+        if let Ok(Err(failure)) = blocking(move || engine.flush()).await {
             warn!(%child, %failure, "failed to flush the data copied for a split");
         }
     }
@@ -182,7 +181,7 @@ impl Placement {
             let middle = view.middle(view.divisible_size(engine.as_ref())?)?;
             Ok::<_, galoo_storage::Error>(middle.unwrap_or_else(|| view.middle_token()))
         };
-        Ok(spawn_blocking(middle).await.map_err(|_| NodeError::Stopping)??)
+        Ok(blocking(middle).await??)
     }
 
     /// Starts splitting a shard: tokens from `start` onwards move to a new shard.

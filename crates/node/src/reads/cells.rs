@@ -21,7 +21,7 @@ use galoo_storage::{
 use prost::Message;
 
 use super::views::{check_response_size, is_barrier_valid, query};
-use crate::{NodeError, Reads, dispatcher::forward::Barrier, replication::OpenShard};
+use crate::{NodeError, Reads, blocking, dispatcher::forward::Barrier, replication::OpenShard};
 
 /// Returns the version of a player's row, if the request asks for it or reads all its current cells.
 pub(crate) fn row_version(view: &View, player: &str, request: &GetRequest) -> Result<Option<u64>, NodeError> {
@@ -153,8 +153,8 @@ impl Reads {
 
         let request = request.clone();
         let player = player.to_owned();
-        let read = tokio::task::spawn_blocking(move || read_cells(&view, &player, &request));
-        read.await.map_err(|_| NodeError::Stopping)?
+        let read = blocking(move || read_cells(&view, &player, &request));
+        read.await?
     }
 
     /// Reads some of a player's cells at one instant, if a linearizable read needs no waiting.

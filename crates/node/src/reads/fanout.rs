@@ -18,13 +18,10 @@ use galoo_storage::{
     scan::{Column, EventFilter},
     view::View,
 };
-use tokio::{
-    sync::Notify,
-    task::{JoinSet, spawn_blocking},
-};
+use tokio::{sync::Notify, task::JoinSet};
 use tracing::debug;
 
-use crate::{NodeError, Reads};
+use crate::{NodeError, Reads, blocking};
 
 /// Maximum number of items whose players one read looks up.
 const SCAN_SEQS_MAX: u64 = 16_384;
@@ -249,8 +246,8 @@ impl Reads {
 
             let through = log.last_seq(&view).min(scanned + SCAN_SEQS_MAX);
             if through > scanned {
-                let scan = spawn_blocking(move || log.first_seqs(&view, scanned, through));
-                let first_seqs = scan.await.map_err(|_| NodeError::Stopping)??;
+                let scan = blocking(move || log.first_seqs(&view, scanned, through));
+                let first_seqs = scan.await??;
                 lock(waiters).advance(through, first_seqs);
                 scanned = through;
             } else {

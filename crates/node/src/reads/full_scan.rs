@@ -6,9 +6,8 @@ use galoo_storage::{
     scan::Step,
     view::{CancelCheck, View},
 };
-use tokio::task::spawn_blocking;
 
-use crate::{NodeError, Reads};
+use crate::{NodeError, Reads, blocking};
 
 /// Retry delay for a request that is rejected because another full scan is running.
 const FULL_SCAN_RETRY_AFTER: Duration = Duration::from_secs(1);
@@ -27,12 +26,12 @@ impl Reads {
         let cancel_check: CancelCheck =
             Arc::new(move || if waiting.strong_count() > 0 { Step::Continue } else { Step::Cancel });
         let views: Vec<View> = views.into_iter().map(|view| view.with_cancel_check(cancel_check.clone())).collect();
-        let done = spawn_blocking(move || {
+        let done = blocking(move || {
             let _permit = permit;
             work(&views)
         });
         let done = done.await;
         drop(waits);
-        Ok(done.map_err(|_| NodeError::Stopping)??)
+        Ok(done??)
     }
 }

@@ -13,9 +13,8 @@ use galoo_storage::{
     },
     view::View,
 };
-use tokio::task::spawn_blocking;
 
-use crate::{NodeError, Reads};
+use crate::{NodeError, Reads, blocking};
 
 /// How often a lookup follows a claim that changes meanwhile.
 const ATTEMPTS_MAX: usize = 3;
@@ -29,7 +28,7 @@ async fn read_view<T: Send + 'static>(
         None | Some(Err(galoo_storage::Error::Cancelled)) => {}
         Some(result) => return Ok(result?),
     }
-    Ok(spawn_blocking(move || read(&view)).await.map_err(|_| NodeError::Stopping)??)
+    Ok(blocking(move || read(&view)).await??)
 }
 
 /// Returns whether a shard has an index. This node's catalog may still list one that has been dropped.

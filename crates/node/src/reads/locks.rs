@@ -9,7 +9,7 @@ use galoo_storage::view::View;
 use tokio::time::Instant;
 
 use crate::{
-    NodeError, Reads,
+    NodeError, Reads, blocking,
     node::{DEADLINE, RETRY_DELAY},
     replication::DriverError,
 };
@@ -31,7 +31,7 @@ pub(crate) async fn read_locks<T: Default + Send + 'static>(
         return Ok(read(views)?);
     }
     let views = views.to_vec();
-    Ok(tokio::task::spawn_blocking(move || read(&views)).await.map_err(|_| NodeError::Stopping)??)
+    Ok(blocking(move || read(&views)).await??)
 }
 
 /// Returns all locks in some views.

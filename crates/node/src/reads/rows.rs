@@ -7,9 +7,8 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use galoo_proto::{Token, validate, value::Cell};
 use galoo_storage::{key::Selection, view::View};
-use tokio::task::spawn_blocking;
 
-use crate::{NodeError, Reads};
+use crate::{NodeError, Reads, blocking};
 
 /// Rounds of reads before a read of several shards takes a snapshot.
 const ROUNDS_MAX: usize = 4;
@@ -54,7 +53,7 @@ impl RowSnapshot {
         self.0.iter().any(|view| view.range().contains(token))
     }
 
-    /// Returns whether all rows are on this node. If not, reads block on the network and must run in `spawn_blocking`.
+    /// Returns whether all rows are on this node. If not, reads block on the network and must run in [`blocking`].
     pub fn is_local(&self) -> bool {
         self.0.iter().all(|view| view.remote_location().is_none())
     }
@@ -172,9 +171,7 @@ impl Reads {
                 let rows = rows.clone();
                 let players = players.to_vec();
                 let tokens = tokens.clone();
-                spawn_blocking(move || rows.change_tokens(&players, &tokens))
-                    .await
-                    .map_err(|_| NodeError::Stopping)??
+                blocking(move || rows.change_tokens(&players, &tokens)).await??
             };
             if changes.is_some() && (rows.0.len() == 1 || changes == previous) {
                 return Ok(rows);
@@ -198,11 +195,11 @@ impl Reads {
         let open = || async { Ok(self.open_views(game, Some(&[from]), &BTreeMap::new()).await?.views) };
         let view = self.after_first_locks(game, None, open).await?.remove(0);
         let family = family.to_owned();
-        let scan = spawn_blocking(move || {
+        let scan = blocking(move || {
             let page = view.family_page(&family, from, players_max)?;
             let next = page.next.or(Some(Token(view.range().end)).filter(|end| end.0 != 0));
             Ok(FamilyScan { cells: page.cells, next, now_ms: view.read_time().millis() })
         });
-        scan.await.map_err(|_| NodeError::Stopping)?
+        scan.await?
     }
 }

@@ -16,17 +16,14 @@ use galoo_proto::{
     command::{Committed, Lock},
 };
 use galoo_storage::view::View;
-use tokio::{
-    task::spawn_blocking,
-    time::{Instant, timeout, timeout_at},
-};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use super::{
     locks::read_locks,
     shared::{GameSnapshots, Snapshot},
     views::ShardViews,
 };
-use crate::{NodeError, Reads, node::DEADLINE, replication::DriverError};
+use crate::{NodeError, Reads, blocking, node::DEADLINE, replication::DriverError};
 
 /// How long a read of a few shards waits for other reads, and how long it tries to take a snapshot for them.
 const SHARING_WAIT_MAX: Duration = Duration::from_millis(500);
@@ -247,8 +244,7 @@ impl Reads {
         let local = by_snapshot.remove(&None).unwrap_or_default();
         let local = async {
             let resolve = move || local.iter().map(|(view, resolutions)| view.with_resolved(resolutions)).collect();
-            let resolved: galoo_storage::Result<Vec<_>> =
-                spawn_blocking(resolve).await.map_err(|_| NodeError::Stopping)?;
+            let resolved: galoo_storage::Result<Vec<_>> = blocking(resolve).await?;
             Ok(resolved?)
         };
         let remote = try_join_all(by_snapshot.into_values().map(|views| self.resolve_in_remote_views(views)));
@@ -267,6 +263,6 @@ impl Reads {
         &self,
         work: impl Future<Output = Result<T, NodeError>> + Send + 'static,
     ) -> Result<T, NodeError> {
-        self.local.runtime().spawn(work).await.map_err(|_| NodeError::Stopping)?
+        self.local.runtime().spawn(work).await?
     }
 }

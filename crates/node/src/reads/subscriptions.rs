@@ -12,14 +12,11 @@ use futures::{
 };
 use galoo_storage::changes::PageLimits;
 use prost::Message;
-use tokio::{
-    sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch},
-    task::spawn_blocking,
-};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 use tonic::Status;
 
 use super::fanout::Fanouts;
-use crate::{Consumer, MemoryBudget, MemoryCharge, NodeError, Reads};
+use crate::{Consumer, MemoryBudget, MemoryCharge, NodeError, Reads, blocking};
 
 /// Maximum subscriptions per node. Each counts once per player, or once per shard if it selects all players.
 const SUBSCRIPTIONS_MAX: usize = 100_000;
@@ -134,10 +131,10 @@ impl Reads {
         let Subscriptions { live_reads, backlog_reads, .. } = &self.subscriptions;
         let permits = if seqs <= LIVE_SEQS_MAX { live_reads } else { backlog_reads };
         let permit = permits.clone().acquire_owned().await.map_err(|_| NodeError::Stopping)?;
-        let task = spawn_blocking(move || {
+        let task = blocking(move || {
             let _permit = permit;
             read()
         });
-        Ok(task.await.map_err(|_| NodeError::Stopping)??)
+        Ok(task.await??)
     }
 }

@@ -24,7 +24,7 @@ use tokio::{sync::watch, time::Instant};
 use tracing::debug;
 
 use crate::{
-    NodeError, Reads,
+    NodeError, Reads, blocking,
     dispatcher::forward::Barrier,
     node::{DEADLINE, RETRY_DELAY},
     replication::{DriverError, OpenShard},
@@ -455,10 +455,10 @@ impl Reads {
         if let Some(shard) = views.iter().find(|view| !is_at_entry_boundary(view)).map(View::shard) {
             return Err(NodeError::Unavailable { shard, reason: DriverError::NotReady("an entry is being applied") });
         }
-        let sums = tokio::task::spawn_blocking(move || {
+        let sums = blocking(move || {
             views.iter().map(|view| Ok((view.shard(), Checksum::of(view)?))).collect::<galoo_storage::Result<Vec<_>>>()
         });
-        Ok(sums.await.map_err(|_| NodeError::Stopping)??)
+        Ok(sums.await??)
     }
 
     /// Returns the shards of a game that have a replica on this node.

@@ -29,13 +29,12 @@ use galoo_storage::{
 };
 use tokio::{
     sync::{Semaphore, mpsc},
-    task::spawn_blocking,
     time::Instant,
 };
 use tracing::{error, info, warn};
 
 use super::{DriverError, RelocateOutcome, StateEvent};
-use crate::{Backups, LocalNode, Maintenance, NodeError};
+use crate::{Backups, LocalNode, Maintenance, NodeError, blocking};
 
 /// Maximum concurrent snapshot fetches by followers. Further fetches wait.
 const FETCHES_MAX: usize = 2;
@@ -207,7 +206,7 @@ impl Transfers {
         let engine = self.local.engine().clone();
         let files = self.local.files().clone();
         let new = child.clone();
-        match spawn_blocking(move || Shard::open_child(engine, files, &new)).await {
+        match blocking(move || Shard::open_child(engine, files, &new)).await {
             Ok(Ok(Some(shard))) => self.local.driver().split_off(parent, child, shard),
             Ok(Ok(None)) => {}
             Ok(Err(failure)) => {
@@ -230,7 +229,7 @@ impl Transfers {
             let (Some(record), Some(keyspace)) = (record, self.local.keyspace(shard)) else { return Ok(()) };
             // Flush first: until the other group's state is durable, only this record refers to the shard's keyspace.
             let engine = self.local.engine().clone();
-            spawn_blocking(move || engine.flush()).await??;
+            blocking(move || engine.flush()).await??;
             if record.keyspace == keyspace.0 {
                 self.backups.merged_log_archived(group).await;
                 return self.local.driver().release(group).await;
@@ -254,7 +253,7 @@ impl Transfers {
         for tries_left in (0..REMOVE_TRIES_MAX).rev() {
             let engine = self.local.engine().clone();
             let files = self.local.files().clone();
-            let removed = spawn_blocking(move || {
+            let removed = blocking(move || {
                 let removed = compaction::destroy_keyspace(&engine, keyspace)?;
                 removed.iter().try_for_each(|keyspace| {
                     files.remove_keyspace(*keyspace)?;
@@ -305,7 +304,7 @@ impl Transfers {
         let is_shard = group != GroupId(META_GROUP);
         let engine = self.local.engine().clone();
         let files = is_shard.then(|| self.local.files().clone());
-        let mut import = spawn_blocking(move || Import::new(engine, keyspace, files)).await??;
+        let mut import = blocking(move || Import::new(engine, keyspace, files)).await??;
         let started = Instant::now();
         let mut bytes = 0u64;
         while let Some(cursor) = import.cursor().map(<[u8]>::to_vec) {
@@ -314,7 +313,7 @@ impl Transfers {
             let block = self.fetch_snapshot_block(group, fetch, cursor).await?;
             bytes += block.len() as u64;
             let before = (import.received().0, import.received().1.len());
-            import = spawn_blocking(move || import.take(&block).map(|()| import)).await??;
+            import = blocking(move || import.take(&block).map(|()| import)).await??;
             // Old segments move to cold storage as they arrive, so the replica needs no disk space for all of them.
             let (filling, received) = import.received();
             let completed = received.last().filter(|_| (filling, received.len()) != before).cloned();
@@ -326,7 +325,7 @@ impl Transfers {
             tokio::time::sleep_until(due).await;
         }
         let index = fetch.index;
-        spawn_blocking(move || if is_shard { import.finish_shard(ShardId(group.0), index) } else { import.finish() })
+        blocking(move || if is_shard { import.finish_shard(ShardId(group.0), index) } else { import.finish() })
             .await??;
         Ok(bytes)
     }

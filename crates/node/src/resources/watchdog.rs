@@ -13,10 +13,11 @@ use std::{
 
 use tokio::{
     sync::{Notify, oneshot},
-    task::spawn_blocking,
     time::{sleep, timeout},
 };
 use tracing::warn;
+
+use crate::blocking;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The interval while no statement runs. Background work grows the process by about 100 MiB a second.
@@ -140,7 +141,7 @@ impl Watchdog {
                 }
             }
             if !self.has_capacity() {
-                let _stopping = spawn_blocking(self.release_freed_memory).await;
+                let _stopping = blocking(self.release_freed_memory).await;
             }
             let has_cancelled = anonymous_bytes().is_some_and(|bytes| self.check(bytes));
             sleep(if has_cancelled { RELEASE_TIME } else { POLL_INTERVAL }).await;

@@ -21,7 +21,7 @@ use super::{
     routing::{Scope, data_client},
 };
 use crate::{
-    Node, NodeError,
+    Node, NodeError, blocking,
     reads::{
         cells::{read_cells, row_version},
         views::{check_response_size, query},
@@ -143,7 +143,7 @@ async fn read_views(
     of_each: GetRequest,
     player_ids: Vec<String>,
 ) -> Result<GetManyResponse, NodeError> {
-    let read = tokio::task::spawn_blocking(move || {
+    let read = blocking(move || {
         let query = query(&of_each);
         let is_batched = matches!(query.selection, Selection::Cell(..)) && !of_each.is_paged();
         let tokens: Vec<Token> = player_ids.iter().map(|player| Token::of(player)).collect();
@@ -179,7 +179,7 @@ async fn read_views(
         };
         Ok(GetManyResponse { players, change_token })
     });
-    read.await.map_err(|_| NodeError::Stopping)?
+    read.await?
 }
 
 /// Like [`View::change_token`] for entire rows, but reads only their headers. A page must not cost a scan of all the

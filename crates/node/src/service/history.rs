@@ -19,7 +19,7 @@ use super::{
     RequestContext, Service,
     routing::{Scope, admin_client},
 };
-use crate::{NodeError, transport::Peer};
+use crate::{NodeError, blocking, transport::Peer};
 
 /// Returns the selection of a request in which an empty name selects everything.
 pub(super) fn selection<'a>(family: &'a str, qualifier: &'a str) -> Selection<'a> {
@@ -45,8 +45,8 @@ impl Service {
             return Ok(response);
         }
         let view = self.node()?.reads().player_view(&request.game, &request.player_id).await?;
-        let read = tokio::task::spawn_blocking(move || read_page(&view, &request));
-        Ok(read.await.map_err(|_| NodeError::Stopping)??)
+        let read = blocking(move || read_page(&view, &request));
+        Ok(read.await??)
     }
 }
 

@@ -6,14 +6,13 @@ use std::{sync::Arc, time::Duration};
 use galoo_proto::index::{self, QueryIndexRequest, QueryIndexResponse};
 use galoo_storage::index::{query::Selection, ready_indexes};
 use prost::Message;
-use tokio::task::spawn_blocking;
 use tonic::Status;
 
 use super::{
     RequestContext, Service,
     routing::{Scope, data_client},
 };
-use crate::{Content, Node, NodeError, Staleness, reads::views::check_response_size, transport::Peer};
+use crate::{Content, Node, NodeError, Staleness, blocking, reads::views::check_response_size, transport::Peer};
 
 impl Service {
     /// Finds rows through an index. Fails with `FAILED_PRECONDITION` until the index has been built.
@@ -51,7 +50,7 @@ async fn query_snapshot(node: &Arc<Node>, query: Arc<QueryIndexRequest>) -> Resu
             reads.note_ready_index(views[0].state().game, &index);
             Ok(Some(Selection::new(&index, &query)?.page(&views, &query)?))
         };
-        if let Some(response) = spawn_blocking(read).await.map_err(|_| NodeError::Stopping)?? {
+        if let Some(response) = blocking(read).await?? {
             return Ok(response);
         }
     }

@@ -8,14 +8,13 @@ use galoo_proto::{
     leaderboard,
 };
 use galoo_storage::{leaderboard::Leaderboards, view::View};
-use tokio::task::spawn_blocking;
 use tonic::Status;
 
 use super::{
     RequestContext, Service,
     routing::{Scope, data_client},
 };
-use crate::{Content, NodeError, Staleness, transport::Peer};
+use crate::{Content, NodeError, Staleness, blocking, transport::Peer};
 
 impl Service {
     /// Reads a leaderboard at one instant. Fails with `UNAVAILABLE` until its backfill has finished.
@@ -47,7 +46,7 @@ impl Service {
             None | Some(Err(NodeError::Storage(galoo_storage::Error::Cancelled))) => {}
             Some(result) => return Ok(result?),
         }
-        Ok(spawn_blocking(move || read(views.into(), &request)).await.map_err(|_| NodeError::Stopping)??)
+        Ok(blocking(move || read(views.into(), &request)).await??)
     }
 }
 

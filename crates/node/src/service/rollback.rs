@@ -34,7 +34,7 @@ use super::{
     history::selection,
     routing::{Scope, admin_client},
 };
-use crate::{Node, NodeError};
+use crate::{Node, NodeError, blocking};
 
 /// Maximum attempts of a rollback whose player keeps changing.
 const ATTEMPTS_MAX: u64 = 16;
@@ -74,8 +74,8 @@ async fn roll_back(node: &Arc<Node>, request: RollbackPlayerRequest) -> Result<R
         let view = node.reads().view_as_of(&request.game, Token::of(&request.player_id), to.0).await?;
         let copy = request.clone();
         let erased = view.erased();
-        let planned = tokio::task::spawn_blocking(move || plan_attempt(&view, &copy, to));
-        let (mut response, transaction) = planned.await.map_err(|_| NodeError::Stopping)??;
+        let planned = blocking(move || plan_attempt(&view, &copy, to));
+        let (mut response, transaction) = planned.await??;
         let Some(transaction) = transaction else { return Ok(response) };
         let guard = erasure_guard(&transaction, erased);
         let rejection = match node.writes().transact_unless_erased(transaction, guard).await? {

@@ -36,7 +36,7 @@ use super::{
     RequestContext, Service,
     routing::{Scope, data_client},
 };
-use crate::{NodeError, transport::Peer};
+use crate::{NodeError, blocking, transport::Peer};
 
 /// Maximum events per page.
 const PAGE_EVENTS_MAX: usize = 1_000;
@@ -53,9 +53,12 @@ type Sink = mpsc::Sender<Result<ScanResponse, Status>>;
 
 fn scan(work: impl FnOnce(&Sink) -> Result<(), NodeError> + Send + 'static) -> Pages {
     let (sink, pages) = mpsc::channel(PAGES_AHEAD_MAX);
-    tokio::task::spawn_blocking(move || {
-        if let Err(error) = work(&sink) {
-            let _ = sink.blocking_send(Err(error.into()));
+    let last = sink.clone();
+    let scanned = blocking(move || work(&sink));
+    // After a panic, the stream must not end like a complete scan.
+    tokio::spawn(async move {
+        if let Err(error) = scanned.await.flatten() {
+            let _ = last.send(Err(error.into())).await;
         }
     });
     Box::pin(ReceiverStream::new(pages))

@@ -28,13 +28,12 @@ use galoo_storage::{
 use prost::Message;
 use tokio::{
     sync::{Semaphore, SemaphorePermit, watch},
-    task::spawn_blocking,
     time::Instant,
 };
 
 use super::rollup_columns::columns;
 use crate::{
-    Node, NodeError,
+    Node, NodeError, blocking,
     catalog::{rollup_types::with_current_types, rollups::tier_of},
     unix_ms,
 };
@@ -109,8 +108,8 @@ impl Watcher {
             let watched = watched(&shards, &self.request)?;
             let cache = self.node.reads().rollup_cache().clone();
             let from_ms = watched.2.start;
-            let read = spawn_blocking(move || read(&shards, &watched, &cache));
-            let buckets = read.await.map_err(|_| NodeError::Stopping)??;
+            let read = blocking(move || read(&shards, &watched, &cache));
+            let buckets = read.await??;
             let before = std::mem::replace(&mut self.took, began.elapsed());
             // Use the faster of the last two reads, because a first or delayed read is a poor predictor.
             self.delay = poll_delay(self.took.min(before), WATCHERS_MAX - WATCHER_SLOTS.available_permits());

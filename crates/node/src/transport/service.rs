@@ -23,12 +23,12 @@ use galoo_proto::{
         propose_response, read_index_response,
     },
 };
-use tokio::task::spawn_blocking;
 use tonic::{Request, Response, Status, Streaming, metadata::MetadataMap};
 
 use crate::{
     Node,
     background::divergence::ChecksumStream,
+    blocking,
     lifecycle::{BootstrapError, NodeHandle},
     placement::location,
     replication::DriverError,
@@ -103,8 +103,8 @@ impl PeerService {
         read: impl FnOnce(&Node, &T) -> Result<R, Status> + Send + 'static,
     ) -> Result<Response<R>, Status> {
         let node = self.checked(request.metadata())?.clone();
-        let read = spawn_blocking(move || read(&node, request.get_ref())).await;
-        read.map_err(|_| Status::unavailable("the node is stopping"))?.map(Response::new)
+        let read = blocking(move || read(&node, request.get_ref())).await;
+        read?.map(Response::new)
     }
 }
 

@@ -22,15 +22,12 @@ use galoo_storage::{
     rollup::read::activity::is_pseudo_player,
     view::View,
 };
-use tokio::{
-    task::spawn_blocking,
-    time::{Instant, sleep, timeout},
-};
+use tokio::time::{Instant, sleep, timeout};
 use tracing::debug;
 
 use super::append::all_kinds;
 use crate::{
-    NodeError, Writes,
+    NodeError, Writes, blocking,
     node::{DEADLINE, RETRY_DELAY},
     reads::locks::still_locked,
 };
@@ -231,7 +228,7 @@ impl Writes {
                 }
                 Ok(writes)
             };
-            let writes = spawn_blocking(read).await.map_err(|_| NodeError::Stopping)??;
+            let writes = blocking(read).await??;
             if writes.is_empty() {
                 continue;
             }
@@ -276,7 +273,7 @@ impl Writes {
             let rows = rows.collect::<galoo_storage::Result<Vec<_>>>()?;
             Ok((views, rows))
         };
-        Ok(spawn_blocking(read).await.map_err(|_| NodeError::Stopping)??)
+        Ok(blocking(read).await??)
     }
 }
 

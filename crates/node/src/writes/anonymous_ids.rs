@@ -2,9 +2,8 @@
 
 use galoo_proto::{Token, entity};
 use galoo_storage::rollup::read::activity::is_player;
-use tokio::task::spawn_blocking;
 
-use crate::{NodeError, Writes};
+use crate::{NodeError, Writes, blocking};
 
 impl Writes {
     /// Returns whether `id` is an alias of `player`, or can become one: it has no state, aliases or other player, and
@@ -20,7 +19,7 @@ impl Writes {
             let view = views.iter().find(|view| view.range().contains(token)).expect("a view was opened for this id");
             Ok((view.identity(&id)?, view.row_version(&id)?.0 != 0))
         };
-        let (identity, has_state) = spawn_blocking(read).await.map_err(|_| NodeError::Stopping)??;
+        let (identity, has_state) = blocking(read).await??;
         Ok(!has_state && identity.aliases.is_empty() && (identity.alias_of.is_empty() || identity.alias_of == player))
     }
 }

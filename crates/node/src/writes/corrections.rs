@@ -30,14 +30,11 @@ use galoo_storage::{
     rollup::{definition::versions::RollupVersions, maintain::rebuild},
     view::View,
 };
-use tokio::{
-    task::spawn_blocking,
-    time::{Instant, sleep, timeout},
-};
+use tokio::time::{Instant, sleep, timeout};
 use tracing::warn;
 
 use super::append::{all_kinds, check_events};
-use crate::{ErrorKind, NodeError, Writes, error::unexpected, replication::DriverError};
+use crate::{ErrorKind, NodeError, Writes, blocking, error::unexpected, replication::DriverError};
 
 /// Maximum events that one command deletes. Its bitmap takes at most ten bytes for each, and usually two or fewer.
 const DELETED_EVENTS_MAX: usize = 200_000;
@@ -144,15 +141,14 @@ impl Correction<'_> {
         for view in views.into_iter().filter(|view| view.state().has_aliases) {
             let own = changes.iter().filter(|change| view.range().contains(change.token));
             let seqs: Vec<_> = own.map(|change| change.seq).collect();
-            originals.extend(spawn_blocking(move || view.originals_of(&seqs)).await.map_err(|_| NodeError::Stopping)??);
+            originals.extend(blocking(move || view.originals_of(&seqs)).await??);
         }
         delete_twins(self, originals).await
     }
 
     /// Deletes the copies of the originals among `seqs`, and returns the number of those originals.
     async fn delete_copies(&self, view: View, seqs: Vec<Seq>) -> Result<u64, NodeError> {
-        let originals =
-            spawn_blocking(move || view.originals_among(&seqs)).await.map_err(|_| NodeError::Stopping)??;
+        let originals = blocking(move || view.originals_among(&seqs)).await??;
         if originals.by_player.is_empty() {
             return Ok(originals.count);
         }
@@ -167,7 +163,7 @@ impl Correction<'_> {
             }
             Ok(copies)
         };
-        delete_twins(self, spawn_blocking(find).await.map_err(|_| NodeError::Stopping)??).await?;
+        delete_twins(self, blocking(find).await??).await?;
         Ok(originals.count)
     }
 
@@ -256,7 +252,7 @@ impl Correction<'_> {
 async fn retain_visible(view: View, part: &mut Vec<&EventChange>) -> Result<u64, NodeError> {
     let last_hidden = view.last_hidden();
     let seqs: Vec<_> = part.iter().map(|change| change.seq).collect();
-    let visible = spawn_blocking(move || view.has_events(&seqs)).await.map_err(|_| NodeError::Stopping)??;
+    let visible = blocking(move || view.has_events(&seqs)).await??;
     let mut visible = visible.into_iter();
     part.retain(|_| visible.next() == Some(true));
     Ok(last_hidden.0)
@@ -282,7 +278,7 @@ impl Writes {
     /// Describes what a correction cannot change. `earliest_ms` is the earliest time of its events.
     pub async fn correction_receipt(&self, game: &str, earliest_ms: i64) -> Result<Vec<String>, NodeError> {
         let views = self.reads.game_views(game).await?;
-        let rollups = spawn_blocking(move || -> galoo_storage::Result<Vec<String>> {
+        let rollups = blocking(move || -> galoo_storage::Result<Vec<String>> {
             let uncorrected = |RollupVersions { newest, .. }: RollupVersions| {
                 let from_ms = rebuild::correctable_from(&views, &newest).filter(|from_ms| earliest_ms < *from_ms)?;
                 Some(format!(
@@ -293,7 +289,7 @@ impl Writes {
             };
             Ok(RollupVersions::all(&views)?.into_iter().filter_map(uncorrected).collect())
         });
-        let mut receipt = rollups.await.map_err(|_| NodeError::Stopping)??;
+        let mut receipt = rollups.await??;
 
         let meta = self.local.meta();
         let sinks = meta.pipes().filter(|pipe| pipe.game == game && pipe.is(PipeKind::Sink));

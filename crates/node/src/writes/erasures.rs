@@ -23,10 +23,10 @@ use galoo_storage::{
     },
     view::View,
 };
-use tokio::{task::spawn_blocking, time::timeout};
+use tokio::time::timeout;
 use tracing::warn;
 
-use crate::{NodeError, SYSTEM_EVENTS_RETENTION_MS, Writes, error::unexpected, replication::DriverError};
+use crate::{NodeError, SYSTEM_EVENTS_RETENTION_MS, Writes, blocking, error::unexpected, replication::DriverError};
 use galoo_proto::meta::GameRecord;
 
 /// The receipt's description of when erased data leaves a node's files.
@@ -317,15 +317,14 @@ impl Writes {
             Some(view) => vec![view],
             None => self.reads.game_views(game).await?,
         };
-        Ok(spawn_blocking(move || read_reaches(&views)).await.map_err(|_| NodeError::Stopping)??)
+        Ok(blocking(move || read_reaches(&views)).await??)
     }
 
     /// Counts a player's readable data. Returns `None` if counting fails, because that must not prevent the erasure.
     async fn count_player_data(&self, shard: ShardId, player: &str) -> Result<Option<PlayerFootprint>, NodeError> {
         let view = self.reads.view(shard).await?;
         let player = player.to_owned();
-        let counted =
-            spawn_blocking(move || PlayerFootprint::count(&view, &player)).await.map_err(|_| NodeError::Stopping)?;
+        let counted = blocking(move || PlayerFootprint::count(&view, &player)).await?;
         if let Err(failure) = &counted {
             warn!(%shard, %failure, "failed to count a player's data for the erasure receipt");
         }

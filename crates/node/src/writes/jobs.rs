@@ -21,12 +21,9 @@ use galoo_proto::{
 };
 use galoo_storage::view::View;
 use prost::Message;
-use tokio::{
-    task::spawn_blocking,
-    time::{Instant, sleep},
-};
+use tokio::time::{Instant, sleep};
 
-use crate::{ErrorKind, NodeError, Writes, error::unexpected, replication::DriverError};
+use crate::{ErrorKind, NodeError, Writes, blocking, error::unexpected, replication::DriverError};
 
 /// A token of the shard that stores the records of jobs. A split never moves it.
 const HOME: Token = Token(0);
@@ -54,10 +51,10 @@ pub(super) fn is_retryable(error: &NodeError) -> bool {
 }
 
 /// Runs a read of views on the blocking thread pool, because a view may be remote.
-async fn blocking<T: Send + 'static>(
+async fn read_views<T: Send + 'static>(
     read: impl FnOnce() -> galoo_storage::Result<T> + Send + 'static,
 ) -> Result<T, NodeError> {
-    Ok(spawn_blocking(read).await.map_err(|_| NodeError::Stopping)??)
+    Ok(blocking(read).await??)
 }
 
 impl Writes {
@@ -89,7 +86,7 @@ impl GameJobs {
     /// Returns the records of all jobs that have not been abandoned, oldest first.
     pub async fn list(&self) -> Result<Vec<Job>, NodeError> {
         let view = self.view(HOME).await?;
-        let mut jobs = blocking(move || view.jobs()).await?;
+        let mut jobs = read_views(move || view.jobs()).await?;
         jobs.retain(|job| job.state() != State::Abandoned);
         jobs.sort_unstable_by_key(|job| job.created_hlc);
         Ok(jobs)
@@ -100,7 +97,7 @@ impl GameJobs {
         let deadline = Instant::now() + RETRY_TIME_MAX;
         loop {
             let read = match self.view(HOME).await {
-                Ok(view) => blocking(move || view.job(job)).await,
+                Ok(view) => read_views(move || view.job(job)).await,
                 Err(error) => Err(error),
             };
             match read {
@@ -114,7 +111,7 @@ impl GameJobs {
     pub async fn counts(&self, jobs: Vec<u64>) -> Result<(Vec<Counts>, u64), NodeError> {
         self.routed().await?;
         let views = self.writes.reads.resolved_game_views(&self.game).await?;
-        blocking(move || {
+        read_views(move || {
             let mut totals = vec![Counts::default(); jobs.len()];
             for view in views.iter().filter(|view| view.state().jobs_hlc != 0) {
                 totals.iter_mut().zip(view.job_counts(&jobs)?).for_each(|(total, counts)| total.include(&counts));
@@ -201,7 +198,7 @@ impl GameJobs {
     /// Returns the names of the game's conserved invariants.
     pub async fn conserved_invariants(&self) -> Result<Vec<String>, NodeError> {
         let view = self.view(HOME).await?;
-        let declared = blocking(move || view.invariants()).await?;
+        let declared = read_views(move || view.invariants()).await?;
         Ok(declared.invariants.into_iter().filter(|rule| rule.conserved).map(|rule| rule.name).collect())
     }
 

@@ -17,11 +17,11 @@ use galoo_proto::{
     value::{Mutation, mutation::Change},
 };
 use galoo_storage::view::View;
-use tokio::{task::spawn_blocking, time::Instant};
+use tokio::time::Instant;
 
 use super::reroute::is_rerouted;
 use crate::{
-    NodeError, Writes,
+    NodeError, Writes, blocking,
     dispatcher::forward::Leader,
     node::{DEADLINE, RETRY_DELAY},
     replication::DriverError,
@@ -174,7 +174,7 @@ impl Writes {
         read: impl FnOnce(&View) -> galoo_storage::Result<T> + Send + 'static,
     ) -> Result<T, NodeError> {
         let view = self.reads.open_views(SYSTEM_GAME, Some(&[id.token()]), &BTreeMap::new()).await?.views.remove(0);
-        Ok(spawn_blocking(move || read(&view)).await.map_err(|_| NodeError::Stopping)??)
+        Ok(blocking(move || read(&view)).await??)
     }
 
     /// Reads the first batch with a record at or after `offset`, and as many further ones as fit in `bytes_max`. An

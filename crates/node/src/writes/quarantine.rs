@@ -22,14 +22,13 @@ use galoo_proto::{
 };
 use galoo_storage::{scan::EventFilter, view::View};
 use serde::{Deserialize, Serialize};
-use tokio::task::spawn_blocking;
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::{
     append::{AppendOptions, check_event},
     corrections::EventChange,
 };
-use crate::{NodeError, Writes, error::unexpected, ingest::policy::Policy};
+use crate::{NodeError, Writes, blocking, error::unexpected, ingest::policy::Policy};
 
 /// The size of dead letters at which a page ends.
 const PAGE_BYTES: usize = 1 << 20;
@@ -136,7 +135,7 @@ impl QuarantinePages {
             }
             Ok::<_, NodeError>((page, Some(letters)))
         };
-        let (page, letters) = spawn_blocking(read).await.map_err(|_| NodeError::Stopping)??;
+        let (page, letters) = blocking(read).await??;
         self.letters = letters;
         Ok(Some(page).filter(|page| !page.is_empty()))
     }
@@ -231,7 +230,7 @@ impl Writes {
             }
             Ok(left)
         };
-        Ok(spawn_blocking(filter).await.map_err(|_| NodeError::Stopping)??)
+        Ok(blocking(filter).await??)
     }
 
     /// Deletes a game's quarantined events, or those of one type. Returns their number.
@@ -291,7 +290,7 @@ impl Writes {
         let token = Token::of(&row);
         let Some(view) = self.system_view(token).await? else { return Ok(0) };
         let counted = row.clone();
-        let count = spawn_blocking(move || view.count_events(&counted)).await.map_err(|_| NodeError::Stopping)??;
+        let count = blocking(move || view.count_events(&counted)).await??;
 
         let forget = Body::ForgetPlayer(ForgetPlayer { range: None, player_id: row.clone() });
         let (shard, outcome) = self.propose_for(SYSTEM_GAME, token, forget).await?;

@@ -16,10 +16,9 @@ use galoo_proto::{
     validate,
 };
 use galoo_storage::view::View;
-use tokio::task::spawn_blocking;
 
 use super::{corrections::EventChange, reroute::is_rerouted};
-use crate::{NodeError, Writes, error::unexpected};
+use crate::{NodeError, Writes, blocking, error::unexpected};
 
 /// Maximum number of sources in a request.
 const SOURCES_MAX: usize = 100;
@@ -142,7 +141,7 @@ impl Writes {
     async fn read_import(&self, request: &UndoImportRequest) -> Result<Import, NodeError> {
         let views = self.reads.game_views(&request.game).await?;
         let producer_ids = request.producer_ids.clone();
-        spawn_blocking(move || Import::read(&views, &producer_ids)).await.map_err(|_| NodeError::Stopping)?
+        blocking(move || Import::read(&views, &producer_ids)).await?
     }
 
     async fn undo_response(&self, game: &str, import: &Import) -> Result<UndoImportResponse, NodeError> {

@@ -17,11 +17,10 @@ use galoo_proto::{
     value::{Cell, Mutation, mutation::Change, value::Kind},
 };
 use galoo_storage::key::Selection;
-use tokio::task::spawn_blocking;
 use tracing::warn;
 
 use crate::{
-    NodeError, SYSTEM_EVENTS_RETENTION_MS, Writes,
+    NodeError, SYSTEM_EVENTS_RETENTION_MS, Writes, blocking,
     ingest::{
         action_name,
         policy::{Finding, Policy},
@@ -158,7 +157,7 @@ impl Writes {
         let row = row(&policy);
         let Some(view) = self.system_view(Token::of(&row)).await? else { return Ok(Vec::new()) };
         let read = move || view.cells(&row, &Selection::Family(FAMILY).into());
-        let cells = spawn_blocking(read).await.map_err(|_| NodeError::Stopping)??;
+        let cells = blocking(read).await??;
         let unreadable = || NodeError::Internal("a count of violations has an unsupported format".to_owned());
         cells.into_iter().map(|cell| parse(cell).ok_or_else(unreadable)).collect()
     }

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::join_all;
+use galoo_node::blocking;
 use galoo_proto::{command::PartitionId, pipes::CleanupPolicy, topic::APPEND_BYTES_MAX};
 use kafka_protocol::{
     ResponseError,
@@ -13,10 +14,7 @@ use kafka_protocol::{
         list_offsets_response::{ListOffsetsPartitionResponse, ListOffsetsTopicResponse},
     },
 };
-use tokio::{
-    task::spawn_blocking,
-    time::{Instant, timeout, timeout_at},
-};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::{
     Broker, Failure,
@@ -94,11 +92,11 @@ async fn look_up(broker: &Broker, id: PartitionId, timestamp: i64) -> Result<Opt
         let Some(batch) = page.batches.pop() else { return Ok(None) };
         from = batch.end_offset();
         let thread = broker.budget.decompressions.reserve(1).await;
-        let search = spawn_blocking(move || {
+        let search = blocking(move || {
             let _held = (memory, thread);
             first_at_time(&batch.data, batch.base_offset, page.start_offset, timestamp)
         });
-        let found = search.await.map_err(|_| ResponseError::NotLeaderOrFollower)?;
+        let found = search.await.map_err(|error| crate::failure::Failure::from(error).code)?;
         // The batch was valid when it was stored.
         if let Some(found) = found.map_err(|_| ResponseError::KafkaStorageError)? {
             return Ok(Some(found));

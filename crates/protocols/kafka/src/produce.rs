@@ -9,6 +9,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures::{StreamExt, stream};
+use galoo_node::blocking;
 use galoo_proto::{
     command::{BatchResult, ProducerSequence, RecordBatch, batch_result::Status},
     pipes::Topic,
@@ -22,7 +23,7 @@ use kafka_protocol::{
         produce_response::{PartitionProduceResponse, TopicProduceResponse},
     },
 };
-use tokio::{task::spawn_blocking, time::Instant};
+use tokio::time::Instant;
 
 use crate::{
     Broker, Failure,
@@ -196,8 +197,10 @@ async fn validate_all(broker: &Broker, entries: Vec<Result<Entry, Failure>>) -> 
     if !is_compressed && bytes <= INLINE_BYTES_MAX {
         return validate_each();
     }
-    let stopping = |_| (0..count).map(|_| Err(Failure::unavailable("the node is stopping"))).collect();
-    spawn_blocking(validate_each).await.unwrap_or_else(stopping)
+    blocking(validate_each).await.unwrap_or_else(|error| {
+        let failure = Failure::from(error);
+        (0..count).map(|_| Err(failure.clone())).collect()
+    })
 }
 
 fn validate(topic: &Topic, data: Bytes) -> Result<RecordBatch, Failure> {

@@ -17,7 +17,7 @@ use std::{
 
 use bytes::Bytes;
 use galoo_node::{
-    ErrorKind, Node, NodeError,
+    ErrorKind, Node, NodeError, blocking,
     service::{RowConsistency, RowSnapshot},
 };
 use galoo_proto::{
@@ -28,7 +28,6 @@ use galoo_proto::{
 };
 use tokio::{
     sync::{Mutex, Semaphore},
-    task::spawn_blocking,
     time::{Instant, sleep},
 };
 
@@ -435,7 +434,7 @@ fn players_of(units: &[Arc<Unit>], discovered: &BTreeSet<String>) -> Vec<String>
 
 /// Runs a job on this thread if it is quick, and on a blocking thread otherwise.
 async fn run<T: Send + 'static>(is_quick: bool, job: impl FnOnce() -> T + Send + 'static) -> Result<T, NodeError> {
-    if is_quick { Ok(job()) } else { spawn_blocking(job).await.map_err(|_| NodeError::Stopping) }
+    if is_quick { Ok(job()) } else { blocking(job).await }
 }
 
 async fn row_states(rows: RowSnapshot, players: BTreeSet<String>) -> Result<RowStates, NodeError> {

@@ -35,8 +35,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use galoo_node::{NodeError, access::Action};
-use tokio::task::spawn_blocking;
+use galoo_node::{access::Action, blocking};
 
 pub(crate) use self::cache::Cache;
 use self::{
@@ -218,8 +217,8 @@ pub(crate) fn action(args: &[Bytes]) -> Action {
 
 /// Executes `SCRIPT` on a blocking thread, because the compilation in `LOAD` can take too long for an async one.
 pub(crate) async fn spawn_script(services: Arc<Services>, args: Vec<Bytes>) -> Result<Reply, Error> {
-    let executed = spawn_blocking(move || script(&services.scripts, &args)).await;
-    executed.map_err(|_| Error::Node(NodeError::Stopping))?
+    let executed = blocking(move || script(&services.scripts, &args)).await;
+    executed.map_err(Error::Node)?
 }
 
 /// Executes `SCRIPT`. `LOAD` compiles its script on the calling thread.

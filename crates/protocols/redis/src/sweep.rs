@@ -6,11 +6,9 @@
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use bytes::Bytes;
+use galoo_node::blocking;
 use galoo_proto::{ShardId, Token};
-use tokio::{
-    task::spawn_blocking,
-    time::{Instant, sleep},
-};
+use tokio::time::{Instant, sleep};
 
 use crate::{
     command::{Command, Keys},
@@ -69,7 +67,7 @@ async fn sweep(executor: &Arc<Executor>, shard: ShardId, start: Token) -> Result
     let (node, mut next, mut due_ms) = (&executor.database.node, Some(start), u64::MAX);
     while let Some(from) = next {
         let (began, view) = (Instant::now(), node.reads().stale_view(shard)?);
-        let page = spawn_blocking(move || view.family_page(HEADERS, from, PAGE_PLAYERS_MAX)).await;
+        let page = blocking(move || view.family_page(HEADERS, from, PAGE_PLAYERS_MAX)).await;
         let page = page.map_err(Error::new)?.map_err(Error::new)?;
         let pause = began.elapsed() * PAUSE_FACTOR;
         let now_ms = node.clock().expiry_time_ms();

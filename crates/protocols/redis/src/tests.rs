@@ -4,7 +4,7 @@ mod large;
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
-use galoo_node::{Node, NodeHandle, Workers, service::RowConsistency};
+use galoo_node::{Node, NodeHandle, Workers, blocking, service::RowConsistency};
 use galoo_proto::{
     data::MutateRequest,
     value::{Invariant, Mutation, Null, Value, mutation::Change, value::Kind},
@@ -47,7 +47,7 @@ async fn with_node(test: impl AsyncFnOnce(&Fixture)) {
     servers.join_all().await;
     assert_eq!(idle.reply().await, "");
     workers.join().await;
-    tokio::task::spawn_blocking(move || node.stop()).await.unwrap();
+    blocking(move || node.stop()).await.unwrap();
 }
 
 impl Fixture {

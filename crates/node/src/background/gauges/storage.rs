@@ -16,10 +16,10 @@ use galoo_storage::{
     view::Source,
 };
 use metrics::gauge;
-use tokio::{task::spawn_blocking, time::sleep};
+use tokio::time::sleep;
 
 use super::{Components, INTERVAL};
-use crate::{NodeError, background::scheduler::ShardScheduler};
+use crate::{NodeError, background::scheduler::ShardScheduler, blocking};
 
 /// The pending background work of one local replica, as of its last change.
 struct Backlog {
@@ -66,7 +66,7 @@ pub(super) async fn run(node: &Arc<Components>) {
         Sampler { scheduler: node.local.new_scheduler(INTERVAL), shards: HashMap::new(), published: HashSet::new() };
     loop {
         let node = node.clone();
-        let round = spawn_blocking(move || {
+        let round = blocking(move || {
             publish_files(&node);
             sampler.refresh(&node);
             sampler.publish(&node);

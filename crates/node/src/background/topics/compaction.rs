@@ -9,11 +9,11 @@ use galoo_storage::{
     topic_compaction::{KEYS_MAX, Pass, Step, grace_ms},
     view::View,
 };
-use tokio::{task::spawn_blocking, time::sleep};
+use tokio::time::sleep;
 use tracing::warn;
 
 use super::{Components, ROUND};
-use crate::{NodeError, background::throttle::ThrottledWorker};
+use crate::{NodeError, background::throttle::ThrottledWorker, blocking};
 
 /// While clients write, a pass pauses for this multiple of its working time.
 const PAUSE_FACTOR: u32 = 1;
@@ -54,7 +54,7 @@ async fn with_view<T: Send + 'static>(
     read: impl FnOnce(&View) -> galoo_storage::Result<T> + Send + 'static,
 ) -> Result<T, NodeError> {
     let view = node.reads.stale_view(shard)?;
-    Ok(spawn_blocking(move || read(&view)).await.map_err(|_| NodeError::Stopping)??)
+    Ok(blocking(move || read(&view)).await??)
 }
 
 async fn compact_shard(

@@ -23,12 +23,11 @@ use std::{
 use galoo_proto::{NodeId, peer::Run};
 use tokio::{
     sync::{Notify, futures::Notified},
-    task::spawn_blocking,
     time::{Instant, sleep, sleep_until},
 };
 use tracing::warn;
 
-use crate::lifecycle::data_dir::DataDirError;
+use crate::{blocking, lifecycle::data_dir::DataDirError};
 
 const FILE: &str = "peers";
 /// Divides the sector size, so that no slot spans two sectors.
@@ -147,7 +146,7 @@ impl Witnessed {
             }
             is_synced = Instant::now() >= sync_at;
             let witnessed = self.clone();
-            if spawn_blocking(move || witnessed.save(is_synced)).await.is_err() {
+            if blocking(move || witnessed.save(is_synced)).await.is_err() {
                 return;
             }
             if is_synced {

@@ -10,12 +10,11 @@ use galoo_storage::{
     changes::{ChangeFilter, ChangeGap, ChangePosition},
     view::View,
 };
-use tokio::task::spawn_blocking;
 use tonic::Status;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::cursor::{Cursor, containing};
-use crate::{Node, NodeError, reads::follower::needs_shard};
+use crate::{Node, NodeError, blocking, reads::follower::needs_shard};
 
 /// A shard that a subscription follows, and its position there.
 pub(super) struct Part {
@@ -76,8 +75,7 @@ pub(super) async fn open(node: &Node, request: &WatchRequest, is_relayed: bool) 
         views.iter().map(|view| part_of(view, &filter, cursor.as_ref(), start)).collect()
     };
     // A remote view blocks on the network.
-    let parts =
-        if is_local { find_parts() } else { spawn_blocking(find_parts).await.map_err(|_| NodeError::Stopping)? };
+    let parts = if is_local { find_parts() } else { blocking(find_parts).await? };
     Ok(Opening { origin, parts: parts?, ends })
 }
 

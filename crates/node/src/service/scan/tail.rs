@@ -31,7 +31,7 @@ use tonic::{Status, Streaming};
 
 use super::{PAGES_AHEAD_MAX, Pager, Pages, Sink, scan_shard};
 use crate::{
-    Node, NodeError,
+    Node, NodeError, blocking,
     reads::follower::{HEARTBEAT_INTERVAL, players_in},
     service::{
         relay::{lost_relay, relay_peer},
@@ -179,8 +179,8 @@ impl Tail<'_> {
                 let from = after;
                 let filter = EventFilter { seqs: 0..=until.0, ..event_filter(self.request) };
                 let to = self.sink.clone();
-                let sent = tokio::task::spawn_blocking(move || send(&view, from, &filter, &to));
-                if !sent.await.map_err(|_| NodeError::Stopping)?? {
+                let sent = blocking(move || send(&view, from, &filter, &to));
+                if !sent.await?? {
                     break;
                 }
                 after = until;

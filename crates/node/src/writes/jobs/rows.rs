@@ -18,7 +18,7 @@ use galoo_proto::{
 use galoo_storage::view::{JobCells, JobCursor, JobRows, View};
 use prost::Message;
 
-use super::{GameJobs, blocking, is_retryable};
+use super::{GameJobs, is_retryable, read_views};
 use crate::{NodeError, writes::append::check_json};
 
 /// Maximum number of rejected rows in a page.
@@ -134,7 +134,7 @@ impl GameJobs {
         let view = self.view(from.token()).await?;
         let columns = columns.to_vec();
         let from = from.clone();
-        blocking(move || {
+        read_views(move || {
             let (mut rows, mut next) = view.job_rows(job, JobRows::Pending, &from, rows_max)?;
             let cells = view.job_cells(&rows, &columns)?;
             if let Some(unread) = rows.get(cells.len()) {
@@ -150,7 +150,7 @@ impl GameJobs {
     /// Reads rejected rows from the position `from`, and returns the position of the next page if there is one.
     pub async fn rejections(&self, job: u64, from: JobCursor) -> Result<(Vec<Row>, Option<JobCursor>), NodeError> {
         let view = self.view(from.token()).await?;
-        blocking(move || view.job_rows(job, JobRows::Rejected, &from, REJECTIONS_PAGE_ROWS_MAX)).await
+        read_views(move || view.job_rows(job, JobRows::Rejected, &from, REJECTIONS_PAGE_ROWS_MAX)).await
     }
 
     fn request(&self, program: &Program, writes: Vec<PlayerWrite>) -> TransactRequest {
@@ -173,7 +173,7 @@ impl GameJobs {
         writes: Vec<PlayerWrite>,
     ) -> Result<Vec<RowOutcome>, NodeError> {
         let view = page.view.clone();
-        let mut conserved = blocking(move || view.invariants()).await?.invariants;
+        let mut conserved = read_views(move || view.invariants()).await?.invariants;
         conserved.retain(|rule| rule.conserved);
 
         // Batches go one at a time, so that the game's own commands never queue behind several of them.
@@ -240,7 +240,7 @@ impl GameJobs {
         }
 
         let view = page.view.clone();
-        let previews = blocking(move || view.preview_commits(commits)).await?;
+        let previews = read_views(move || view.preview_commits(commits)).await?;
         let valid = outcomes.iter_mut().filter(|outcome| **outcome == RowOutcome::Changed);
         for (row, preview) in valid.zip(previews) {
             match preview.result {

@@ -7,7 +7,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use galoo_node::{
-    Node, NodeError,
+    Node, NodeError, blocking,
     service::{RowConsistency, RowSnapshot},
 };
 use galoo_proto::{
@@ -19,7 +19,6 @@ use galoo_proto::{
     value::{Cell, Mutation, Precondition, Value, mutation::Change, precondition::Test, value::Kind},
 };
 use prost::Message;
-use tokio::task::spawn_blocking;
 
 use super::format::{
     FORMAT, HEAD_FAMILY, HEAD_QUALIFIER, Head, OFFSETS_FAMILY, Offset, OffsetKey, ROSTER_FAMILY, ROSTER_PIECES,
@@ -95,7 +94,7 @@ async fn read<T: Send + 'static>(
     read: impl FnOnce(&RowSnapshot, &str) -> Result<T, NodeError> + Send + 'static,
 ) -> Result<T, Failure> {
     let (snapshot, player) = (snapshot.clone(), player.to_owned());
-    timed(async { spawn_blocking(move || read(&snapshot, &player)).await.map_err(|_| NodeError::Stopping)? }).await
+    timed(async { blocking(move || read(&snapshot, &player)).await? }).await
 }
 
 async fn snapshot(node: &Arc<Node>, player: &str) -> Result<RowSnapshot, Failure> {

@@ -4,11 +4,10 @@ use std::sync::Arc;
 
 use datafusion::error::DataFusionError;
 use futures::{FutureExt, TryFutureExt};
-use galoo_node::{Node, NodeError};
+use galoo_node::{Node, NodeError, blocking};
 use galoo_pgtypes::sqlstate;
 use galoo_query::large_table::PartViews;
 use galoo_storage::view::View;
-use tokio::task::spawn_blocking;
 
 use super::node::sql_error;
 use crate::SqlError;
@@ -26,8 +25,8 @@ pub(super) fn part_views(node: &Arc<Node>, game: &str) -> PartViews {
 async fn open_views(node: Arc<Node>, game: String, parts: Vec<u64>) -> Result<Vec<View>, SqlError> {
     let views = node.reads().game_views(&game).await.map_err(|error| sql_error(&error))?;
     // A view may be remote, and then blocks.
-    let checked = spawn_blocking(move || check_parts(&views, &parts).map(|()| views)).await;
-    checked.map_err(|_| sql_error(&NodeError::Stopping))?
+    let checked = blocking(move || check_parts(&views, &parts).map(|()| views)).await;
+    checked.map_err(|error| sql_error(&error))?
 }
 
 /// Fails if a shard lacks a part, because the scan would then omit rows.

@@ -6,11 +6,11 @@ use std::{
     time::{Duration, Instant},
 };
 
-use galoo_node::Node;
+use galoo_node::{Node, blocking};
 use galoo_proto::{ClusterVersion, Keyspace, ShardId, entity};
 use galoo_query::metrics::summaries;
 use galoo_storage::{Error, rollup::summary::Refresh, scan::Step};
-use tokio::{sync::watch, task::spawn_blocking, time::sleep};
+use tokio::{sync::watch, time::sleep};
 use tracing::debug;
 
 /// The minimum and the maximum pause between two passes over the shards.
@@ -77,7 +77,7 @@ async fn refresh(
         let stopped = stopped.clone();
         move || prepare(&node, shard, keyspace, stopped)
     };
-    let Some(refreshes) = spawn_blocking(work).await.map_err(|_| Error::Cancelled)?? else {
+    let Some(refreshes) = blocking(work).await.map_err(|_| Error::Cancelled)?? else {
         return Ok(NextVisit::AfterChange);
     };
     let mut outcome = Ok(NextVisit::Scheduled);

@@ -32,7 +32,7 @@ use datafusion::{
     },
 };
 use futures::{StreamExt, stream};
-use galoo_node::{Node, NodeError, Verified, rollup_status, type_changes};
+use galoo_node::{Node, NodeError, Verified, blocking, rollup_status, type_changes};
 use galoo_proto::{
     RollupId,
     admin::{NodeStatus, PropertyStatus, RollupStatus, ShardStatus, VerifyRollupRequest, VerifyRollupResponse},
@@ -41,7 +41,6 @@ use galoo_proto::{
     value::EntityKind,
 };
 use galoo_storage::view::{Source, View};
-use tokio::task::spawn_blocking;
 
 use self::{ingest::IngestTable, pipes::PipeTable};
 use crate::{
@@ -467,7 +466,7 @@ impl SystemTables {
         rows: fn(&Self) -> galoo_storage::Result<Vec<R>>,
     ) -> Result<Vec<R>, NodeError> {
         let own = self.clone();
-        Ok(spawn_blocking(move || rows(&own)).await.map_err(|_| NodeError::Stopping)??)
+        Ok(blocking(move || rows(&own)).await??)
     }
 
     fn segments(&self) -> galoo_storage::Result<Vec<StoredSource>> {

@@ -8,11 +8,10 @@ use std::sync::Arc;
 
 use datafusion::arrow::array::RecordBatch;
 use futures::{FutureExt, TryStreamExt};
-use galoo_node::{Node, NodeError, PartLease};
+use galoo_node::{Node, NodeError, PartLease, blocking};
 use galoo_pgtypes::{Type, sqlstate};
 use galoo_proto::{large_table::TablePart, meta::LookupChange};
 use galoo_storage::large_table::encode_blocks;
-use tokio::task::spawn_blocking;
 
 use super::{
     Writer,
@@ -80,8 +79,8 @@ impl PartWriter {
 
         let id = self.lease.id();
         let player_column = definition.constraints.player_column;
-        let blocks = spawn_blocking(move || encode_blocks(id, first, &batch, player_column)).await;
-        let blocks = blocks.map_err(|_| part_error(NodeError::Stopping))?.map_err(part_error)?;
+        let blocks = blocking(move || encode_blocks(id, first, &batch, player_column)).await;
+        let blocks = blocks.map_err(part_error)?.map_err(part_error)?;
         self.lease.store(blocks).boxed().await.map_err(part_error)
     }
 

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use base64::{Engine, prelude::BASE64_STANDARD};
-use galoo_node::{Consumer, NodeError};
+use galoo_node::{Consumer, NodeError, blocking};
 use galoo_proto::{Hlc, pipes::Topic, record::StoredBatch};
 use galoo_records::Record;
 use serde_json::{Value, json};
-use tokio::{sync::Semaphore, task::spawn_blocking};
+use tokio::sync::Semaphore;
 
 use super::{
     Scope,
@@ -91,11 +91,11 @@ pub(super) async fn get_records(
     } else {
         let charge = memory.charge(Consumer::Client, batches.iter().map(|batch| batch.data.len()).sum());
         let permit = DECODERS.acquire().await.map_err(|_| NodeError::Stopping)?;
-        let selected = spawn_blocking(move || {
+        let selected = blocking(move || {
             let _held = (charge, permit);
             select(&batches, iterator, limit)
         });
-        let selected = selected.await.map_err(|_| NodeError::Stopping)?;
+        let selected = selected.await?;
         selected.map_err(|error| Code::InternalFailure.because(format!("a stored batch is unreadable: {error}")))?
     };
     let Selection { records, next, stored_ms } = selection;

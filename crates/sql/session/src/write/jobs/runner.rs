@@ -58,7 +58,10 @@ async fn supervise(sql: Arc<NodeSql>, shared: Shared, mut stopped: watch::Receiv
     let mut tasks = JoinSet::new();
     let mut running: HashMap<(String, u64, JobDuty), AbortHandle> = HashMap::new();
     loop {
-        while tasks.try_join_next().is_some() {}
+        // The conversion reports a panic. The duty starts again below.
+        while let Some(ended) = tasks.try_join_next() {
+            drop(ended.map_err(NodeError::from));
+        }
         let mut earlier = std::mem::take(&mut running);
         for (jobs, job, duty) in job_watch.duties(node.writes()) {
             let key = (jobs.game().to_owned(), job.id, duty);

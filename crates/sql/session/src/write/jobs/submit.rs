@@ -9,7 +9,7 @@ use std::{
 
 use datafusion::arrow::array::RecordBatch;
 use futures::{FutureExt, TryStreamExt};
-use galoo_node::{GameJobs, NodeError};
+use galoo_node::{GameJobs, NodeError, blocking};
 use galoo_pgtypes::{Type, Value, Zone, format, sqlstate};
 use galoo_proto::{
     Token,
@@ -23,7 +23,7 @@ use galoo_proto::{
 };
 use galoo_query::StateTable;
 use galoo_storage::view::View;
-use tokio::{runtime::Handle, task::spawn_blocking, time::sleep};
+use tokio::{runtime::Handle, time::sleep};
 
 use super::{
     PLAYERS,
@@ -185,8 +185,8 @@ impl RowStore<'_> {
             let missing = || SqlError::new(sqlstate::INTERNAL_ERROR, "the selection has no snapshot");
             let views = self.snapshot.0.get().cloned().ok_or_else(missing)?;
             let columns = self.guarded.clone();
-            let read = spawn_blocking(move || add_versions(&views, &columns, &mut rows).map(|()| rows)).await;
-            rows = read.map_err(|_| failed(NodeError::Stopping))?.map_err(|error| failed(error.into()))?;
+            let read = blocking(move || add_versions(&views, &columns, &mut rows).map(|()| rows)).await;
+            rows = read.map_err(failed)?.map_err(|error| failed(error.into()))?;
         }
         self.jobs.store(self.job, rows).await.map_err(failed)
     }
