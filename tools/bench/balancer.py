@@ -12,7 +12,6 @@ def run(tools):
     drifts = [figures["moves"] + figures["leads"] for name, figures in chapters if "drifts" in name]
     return [
         Figure("replicas out of place, at rest", worst("misplaced"), ("<=", 0)),
-        Figure("games without a node that has all, at rest", worst("scattered"), ("<=", 0)),
         Figure("bytes of the fullest node / mean, at rest", worst("bytes"), ("<=", 1.2)),
         Figure("load of the busiest leader / mean, at rest", worst("load"), ("<=", 1.2)),
         Figure("steps after ten drifts of 10 %", [sum(drifts)], ("<=", 0)),

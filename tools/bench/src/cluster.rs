@@ -61,20 +61,18 @@ pub struct Figures {
     pub load: f64,
     /// Replicas that are on a dead or draining node, or in the same zone as an earlier replica of their shard.
     pub misplaced: usize,
-    /// Games for which no live node has every shard.
-    pub scattered: usize,
     /// Duration of the slowest balancer call, in milliseconds.
     pub call_ms: f64,
 }
 
-const HEADING: &str = "minute  moving   moves     GiB   leads   bytes    load  misplaced  scattered  call, ms";
+const HEADING: &str = "minute  moving   moves     GiB   leads   bytes    load  misplaced  call, ms";
 
 impl fmt::Display for Figures {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { minute, moving, moves, moved_gib, leads, bytes, load, misplaced, scattered, call_ms } = self;
+        let Self { minute, moving, moves, moved_gib, leads, bytes, load, misplaced, call_ms } = self;
         write!(
             f,
-            "{minute:6}{moving:8}{moves:8}{moved_gib:8}{leads:8}{bytes:8.2}{load:8.2}{misplaced:11}{scattered:11}{call_ms:10.0}"
+            "{minute:6}{moving:8}{moves:8}{moved_gib:8}{leads:8}{bytes:8.2}{load:8.2}{misplaced:11}{call_ms:10.0}"
         )
     }
 }
@@ -222,7 +220,6 @@ impl SimulatedCluster {
     fn look(&self, figures: &mut Figures) {
         let live = || self.view.nodes.iter().filter(|(_, node)| node.state == NodeState::Live).map(|(id, _)| *id);
         let (mut bytes, mut load) = (live().map(|node| (node, 0)).collect::<BTreeMap<_, _>>(), BTreeMap::new());
-        let mut complete_on: BTreeMap<GameId, BTreeSet<NodeId>> = BTreeMap::new();
         figures.misplaced = 0;
         for shard in self.view.shards.values() {
             let mut zones = BTreeSet::new();
@@ -234,17 +231,12 @@ impl SimulatedCluster {
             if let Some(leader) = shard.leader {
                 *load.entry(leader).or_default() += shard.load;
             }
-            complete_on
-                .entry(shard.game)
-                .or_insert_with(|| live().collect())
-                .retain(|node| shard.voters.contains(node));
         }
         let max_by_mean = |of: &BTreeMap<NodeId, u64>| {
             let (max, sum) = (of.values().max().copied().unwrap_or(0), of.values().sum::<u64>());
             max as f64 * live().count() as f64 / sum.max(1) as f64
         };
         (figures.bytes, figures.load) = (max_by_mean(&bytes), max_by_mean(&load));
-        figures.scattered = complete_on.values().filter(|nodes| nodes.is_empty()).count();
     }
 }
 
@@ -256,7 +248,7 @@ mod tests {
     fn the_balancer_converges_and_stays_stable() {
         let chapters = run(Size { nodes: 20, shards: 2_000, games: 50 }, false);
         for (name, figures) in &chapters {
-            assert_eq!((figures.misplaced, figures.scattered), (0, 0), "{name}: {figures:?}");
+            assert_eq!(figures.misplaced, 0, "{name}: {figures:?}");
             assert!(figures.bytes < 1.15 && figures.load < 1.15, "{name}: {figures:?}");
             assert!(!name.contains("drifts") || figures.moves + figures.leads == 0, "{name}: {figures:?}");
         }

@@ -109,8 +109,10 @@ fn a_panic_during_apply_fails_only_its_own_group() {
 
     // An entry that arrives out of order violates an invariant of the shard.
     let (engine, log, mut round) = (node.engine.clone(), MemoryLog::default(), ApplyRound::default());
+    let body = Some(Body::DropEventsBefore(DropEventsBefore { time_ms: 2 }));
+    let command = Command { version: 1, hlc: 0, body }.encode_to_vec();
     for (group, index) in [(OTHER, 2), (GROUP, 1)] {
-        let committed = Committed { index, data: entry::pack([&[][..]]).into(), tickets: Vec::new() };
+        let committed = Committed { index, data: entry::pack([command.as_slice()]).into(), tickets: Vec::new() };
         node.applier().stage(group, &mut vec![(committed, vec![Some(group)])], &log, &mut round).expect("stages");
     }
     assert_eq!(node.applier().write(engine.as_ref(), round).expect("writes").len(), 1);
