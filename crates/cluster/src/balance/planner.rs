@@ -328,7 +328,10 @@ impl<'a> Planner<'a> {
     }
 
     pub(super) fn move_leaders(&mut self, is_under_way: &mut bool) -> Vec<Step> {
-        let was_under_way = std::mem::take(is_under_way);
+        // A replica that moves takes its leadership along, wherever that leaves the load. Rebalancing therefore lasts
+        // until after the moves, or the leaders could end just below the threshold at which it starts.
+        let is_moving = self.shards.iter().any(|shard| shard.arriving.is_some_and(|to| self.is_up(to)));
+        let was_under_way = std::mem::replace(is_under_way, is_moving);
         let mut steps = Vec::new();
         for shard in self.ranked(|shard| Some(self.best_leader(shard, was_under_way)?.gain)) {
             if steps.len() >= self.limits.leads_max {
