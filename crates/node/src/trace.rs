@@ -41,7 +41,7 @@ tokio::task_local! {
     static CURRENT: Option<Trace>;
 }
 
-/// What a request waits for.
+/// The cause of a request's wait.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Phase {
     /// Memory, or the limit on uncommitted bytes.

@@ -108,7 +108,9 @@ fn a_panic_during_apply_fails_only_its_own_group() {
     assert_eq!(node.apply(1, &[(GROUP, 1), (OTHER, 1)]), [GROUP, OTHER]);
 
     // An entry that arrives out of order violates an invariant of the shard.
-    let (engine, log, mut round) = (node.engine.clone(), MemoryLog::default(), ApplyRound::default());
+    let engine = node.engine.clone();
+    let log = MemoryLog::default();
+    let mut round = ApplyRound::default();
     let body = Some(Body::DropEventsBefore(DropEventsBefore { time_ms: 2 }));
     let command = Command { version: 1, hlc: 0, body }.encode_to_vec();
     for (group, index) in [(OTHER, 2), (GROUP, 1)] {

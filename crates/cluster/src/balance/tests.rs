@@ -31,7 +31,9 @@ fn view(words: &str) -> View {
                 Some(other) => panic!("no state {other}"),
             };
             let is = |word| words.get(2) == Some(&word);
-            let (slow, is_distant, lost_links) = (is("slow"), is("far"), usize::from(is("cut")));
+            let slow = is("slow");
+            let is_distant = is("far");
+            let lost_links = usize::from(is("cut"));
             view.nodes.insert(NodeId(id), NodeLoad { state, slow, is_distant, lost_links, ..live(words[1]) });
         } else if line.starts_with('g') {
             view.leader_zones.insert(GameId(id), words[1].to_owned());

@@ -18,7 +18,7 @@ const ELECTION_MAX: Duration = Duration::from_secs(5);
 const FORGET_AFTER: Duration = Duration::from_secs(30);
 /// The bytes of commands that may wait beyond an election.
 const ALLOWANCE_BYTES: usize = 1 << 20;
-/// What a waiting request costs besides its command.
+/// The memory of a waiting request besides its command, in bytes.
 const REQUEST_BYTES: usize = 1 << 10;
 
 /// The groups in which writes have recently found no leader.

@@ -32,7 +32,7 @@ const LEADERLESS_MAX: Duration = Duration::from_secs(30);
 /// Maximum concurrent read barriers.
 const BARRIERS_MAX: usize = 256;
 
-/// What a node waits for, or `None` once the gate is open.
+/// The reason why the gate is closed, or `None` once it is open.
 pub struct CatchUp(watch::Sender<Option<String>>);
 
 impl CatchUp {
@@ -40,13 +40,13 @@ impl CatchUp {
         Arc::new(Self(watch::Sender::new(Some("the node has not compared its replicas with their leaders yet".into()))))
     }
 
-    /// Waits until the gate is open or `wait_max` has passed. Returns what the node still waits for.
+    /// Waits until the gate is open or `wait_max` has passed. Returns the reason if it is still closed.
     pub(super) async fn pending_after(&self, wait_max: Duration) -> Option<String> {
         drop(timeout(wait_max, self.0.subscribe().wait_for(Option::is_none)).await);
         self.0.borrow().clone()
     }
 
-    /// Opens the gate for an operator. Returns what the node was waiting for.
+    /// Opens the gate for an operator. Returns the reason if it was closed.
     pub fn skip(&self) -> Option<String> {
         self.0.send_replace(None).inspect(|skipped| warn!(skipped, "an operator made the node ready"))
     }
