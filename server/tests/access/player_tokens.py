@@ -5,7 +5,6 @@ import json
 import os
 import queue
 import subprocess
-import sys
 
 import grpc
 import httpx
@@ -14,7 +13,7 @@ from http_operations import request, tls
 from pyarrow import flight
 from world import GAME, Identity, World, expect, expect_equal, wait_until
 
-from galoo_nodes import Cluster
+from galoo_nodes import Cluster, run_scenarios
 
 RIGHTS = {"read_families": ["wallet"], "write_families": ["save"]}
 ANN = {"game": GAME, "player_id": "ann"}
@@ -372,4 +371,4 @@ def faults(binary):
 
 
 if __name__ == "__main__":
-    {"secure": secure, "insecure": insecure, "faults": faults}[sys.argv[2]](sys.argv[1])
+    run_scenarios(secure, insecure, faults)

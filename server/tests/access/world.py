@@ -4,12 +4,9 @@ import base64
 import contextlib
 import os
 import subprocess
-import sys
 from collections.abc import Callable
 from dataclasses import dataclass
-from pathlib import Path
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[3] / "tools/harness/python"))
 from galoo_nodes import Cluster, expect
 from galoo_nodes import expect_equal as expect_equal
 from galoo_nodes import wait_until as wait_until

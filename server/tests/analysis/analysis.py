@@ -2,10 +2,8 @@
 
 import json
 import math
-import sys
 import time
 from datetime import UTC
-from pathlib import Path
 
 import duckdb
 import httpx
@@ -15,8 +13,7 @@ import pyarrow
 from adbc_driver_flightsql import dbapi
 from questions import COLUMNS, QUESTIONS, THREE, call, generate
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[3] / "tools/harness/python"))
-from galoo_nodes import Cluster, expect, expect_equal, wait_until
+from galoo_nodes import Cluster, expect, expect_equal, run_scenarios, wait_until
 
 PLAYERS = [f"p{number}" for number in range(100)]
 DEVICES = [f"device{number}" for number in range(8)]
@@ -161,6 +158,4 @@ def nodes(binary):
 
 
 if __name__ == "__main__":
-    for name in sys.argv[2:]:
-        {scenario.__name__: scenario for scenario in [results, clients, nodes]}[name](sys.argv[1])
-        print(f"{name}: ok")
+    run_scenarios(results, clients, nodes)

@@ -10,14 +10,12 @@ import random
 import shutil
 import socket
 import subprocess
-import sys
 import tempfile
 import time
 import urllib.request
 from pathlib import Path
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[3] / "tools/harness/python"))
-from galoo_nodes import NO_BALANCER, expect, expect_equal, reserve_ports, running, spawn, wait_until
+from galoo_nodes import NO_BALANCER, expect, expect_equal, reserve_ports, run_scenarios, running, spawn, wait_until
 
 EXIT_FAILED, EXIT_REFUSED = 1, 3
 SLOWEST = ["--bytes-per-second", str(128 << 10)]
@@ -297,5 +295,4 @@ def s3(binary):
 
 
 if __name__ == "__main__":
-    scenarios = {scenario.__name__: scenario for scenario in [incremental, resume, archive, gap, s3]}
-    scenarios[sys.argv[2]](os.path.abspath(sys.argv[1]))
+    run_scenarios(incremental, resume, archive, gap, s3)

@@ -2,15 +2,12 @@
 
 import json
 import subprocess
-import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path
 
 import httpx
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[3] / "tools/harness/python"))
-from galoo_nodes import WAIT_SECONDS_MAX, expect, expect_equal, running, wait_until
+from galoo_nodes import WAIT_SECONDS_MAX, expect, expect_equal, run_scenarios, running, wait_until
 
 PLAYERS = [f"p{number}" for number in range(16)]
 
@@ -187,6 +184,4 @@ def faults(binary):
 
 
 if __name__ == "__main__":
-    for name in sys.argv[2:]:
-        {scenario.__name__: scenario for scenario in [protocols, faults]}[name](sys.argv[1])
-        print(f"{name}: ok")
+    run_scenarios(protocols, faults)

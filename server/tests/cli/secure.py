@@ -8,9 +8,7 @@ import os
 import subprocess
 import sys
 import time
-from pathlib import Path
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[3] / "tools/harness/python"))
 from galoo_nodes import WAIT_SECONDS_MAX, create_certificates, expect, expect_equal, running
 
 PASSWORD = "pä:ss word"

@@ -4,12 +4,10 @@ import signal
 import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path
 
 import adbc_driver_flightsql.dbapi as flight
 import psycopg
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[3] / "tools/harness/python"))
 from galoo_nodes import expect_equal, running
 
 QUERY = "SELECT count(*) FROM events"

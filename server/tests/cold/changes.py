@@ -11,7 +11,6 @@ from pathlib import Path
 
 import psycopg
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[3] / "tools/harness/python"))
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "backup"))
 
 from keys import NEW_KEY, OLD_KEY, WRONG_KEY, flipped, reveals, use_keys

@@ -16,7 +16,6 @@ import pyarrow.parquet
 from rig import CACHE_BYTES, GAME, ROLLUP, ColdCluster, prepare
 from stores import Bucket, Directory
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[3] / "tools/harness/python"))
 from galoo_nodes import EXIT_UNAVAILABLE, expect, expect_equal, reserve_ports, wait_until
 
 

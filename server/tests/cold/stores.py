@@ -7,10 +7,8 @@ import os
 import signal
 import socket
 import subprocess
-import sys
 from pathlib import Path
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[3] / "tools/harness/python"))
 from galoo_nodes import spawn, wait_until
 
 

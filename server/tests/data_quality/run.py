@@ -10,11 +10,10 @@ from pathlib import Path
 import httpx
 import mmdb
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[3] / "tools/harness/python"))
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "repair"))
 from corrections import Session
 
-from galoo_nodes import NO_BALANCER, expect, expect_equal, running, wait_until
+from galoo_nodes import NO_BALANCER, expect, expect_equal, run_scenarios, running, wait_until
 
 PURCHASE = "CREATE OR REPLACE EVENT TYPE purchase (price bigint NOT NULL MIN 0 MAX {})"
 COUNTS = "SELECT (SELECT count(*) FROM events), (SELECT count(*) FROM galoo.quarantine)"
@@ -215,6 +214,4 @@ def faults(binary):
 
 
 if __name__ == "__main__":
-    for name in sys.argv[2:]:
-        {scenario.__name__: scenario for scenario in [routes, source, location, faults]}[name](sys.argv[1])
-        print(f"{name}: ok")
+    run_scenarios(routes, source, location, faults)

@@ -6,11 +6,10 @@ from pathlib import Path
 
 import httpx
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[3] / "tools/harness/python"))
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "repair"))
 from corrections import Session
 
-from galoo_nodes import expect, expect_equal, running, wait_until
+from galoo_nodes import expect, expect_equal, run_scenarios, running, wait_until
 
 PURCHASES = """INSERT INTO events (player_id, event_type, item, price) VALUES
     ('ann', 'purchase', 'gem', 5), ('bob', 'purchase', 'gem', 5), ('guild:1', 'purchase', 'gem', 100),
@@ -187,6 +186,4 @@ def faults(binary):
 
 
 if __name__ == "__main__":
-    for name in sys.argv[2:]:
-        {scenario.__name__: scenario for scenario in [kinds, columns, faults]}[name](sys.argv[1])
-        print(f"{name}: ok")
+    run_scenarios(kinds, columns, faults)

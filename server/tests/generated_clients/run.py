@@ -12,8 +12,6 @@ import subprocess
 import sys
 from pathlib import Path
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[3] / "tools/harness/python"))
-
 from galoo_nodes import KILL_WITH_PARENT, expect, expect_equal, running
 
 HERE = Path(__file__).resolve().parent

@@ -8,11 +8,10 @@ from pathlib import Path
 
 import httpx
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[3] / "tools/harness/python"))
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "repair"))
 from corrections import Session
 
-from galoo_nodes import WAIT_SECONDS_MAX, expect, expect_equal, running, wait_until
+from galoo_nodes import WAIT_SECONDS_MAX, expect, expect_equal, run_scenarios, running, wait_until
 
 PLAYERS = 30
 NAMES = "CREATE UNIQUE INDEX IF NOT EXISTS names ON players (lower(name))"
@@ -275,6 +274,4 @@ def faults(binary):
 
 
 if __name__ == "__main__":
-    for name in sys.argv[2:]:
-        {scenario.__name__: scenario for scenario in [interfaces, faults]}[name](sys.argv[1])
-        print(f"{name}: ok")
+    run_scenarios(interfaces, faults)

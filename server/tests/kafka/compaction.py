@@ -13,7 +13,6 @@ from pathlib import Path
 from confluent_kafka import Consumer, KafkaError, TopicPartition
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "pipes"))
-sys.path.insert(0, str(Path(__file__).resolve().parents[3] / "tools/harness/python"))
 from rig import GAME, KafkaCluster
 
 from galoo_nodes import expect, expect_equal, wait_until

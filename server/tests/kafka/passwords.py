@@ -5,12 +5,10 @@ does. Kafka's clients compute a SCRAM proof from the password as it is.
 """
 
 import sys
-from pathlib import Path
 
 from confluent_kafka import KafkaError, Producer
 from kafka import KafkaAdminClient
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[3] / "tools/harness/python"))
 from galoo_nodes import Cluster, expect, expect_equal, wait_until
 
 SCRAM = "SCRAM-SHA-256"

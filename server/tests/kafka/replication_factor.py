@@ -4,12 +4,10 @@ Starts one node, and creates topics with more replicas than it can provide.
 """
 
 import sys
-from pathlib import Path
 
 from checks import equal
 from wire import Connection
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[3] / "tools/harness/python"))
 from galoo_nodes import Cluster, expect
 
 INVALID_REPLICATION_FACTOR = 38

@@ -7,12 +7,10 @@ import json
 import os
 import ssl
 import subprocess
-import sys
 import threading
 import time
 import uuid
 from datetime import UTC, datetime, timedelta
-from pathlib import Path
 from unittest import mock
 
 import boto3
@@ -21,8 +19,7 @@ from botocore.config import Config
 from botocore.exceptions import ClientError
 from kafka import KafkaConsumer, KafkaProducer, TopicPartition
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[3] / "tools/harness/python"))
-from galoo_nodes import Cluster, expect, expect_equal, running, wait_until
+from galoo_nodes import Cluster, expect, expect_equal, run_scenarios, running, wait_until
 
 # The SDK must use only what `connect` gives it.
 for variable in [name for name in os.environ if name.startswith("AWS_")]:
@@ -461,6 +458,4 @@ def check_stored(client, acknowledged):
 
 
 if __name__ == "__main__":
-    for name in sys.argv[2:]:
-        {scenario.__name__: scenario for scenario in [pipeline, calls, secure, faults]}[name](sys.argv[1])
-        print(f"{name}: ok")
+    run_scenarios(pipeline, calls, secure, faults)

@@ -8,13 +8,12 @@ from pathlib import Path
 import httpx
 import psycopg
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[3] / "tools/harness/python"))
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "postgresql"))
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "repair"))
 from corrections import Session
 from servers import postgresql
 
-from galoo_nodes import expect, expect_equal, running, wait_until
+from galoo_nodes import expect, expect_equal, run_scenarios, running, wait_until
 
 TYPED = """SELECT n::bigint AS id, CASE WHEN n % 50 > 0 THEN 'p' || n % 700 END AS player_id, (n % 7)::smallint AS tier,
     n % 3 = 0 AS is_payer, (n % 1000 / 4.0)::numeric(10, 2) AS spent, n::float8 / 8 AS score,
@@ -264,6 +263,4 @@ def scale(binary):
 
 
 if __name__ == "__main__":
-    for name in sys.argv[2:]:
-        {scenario.__name__: scenario for scenario in [oracle, growth, erasure, faults, scale]}[name](sys.argv[1])
-        print(f"{name}: ok")
+    run_scenarios(oracle, growth, erasure, faults, scale)

@@ -6,16 +6,13 @@ import json
 import random
 import ssl
 import subprocess
-import sys
 import time
 import uuid
-from pathlib import Path
 
 import httpx
 from pyarrow import parquet
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[3] / "tools/harness/python"))
-from galoo_nodes import expect, expect_equal, running, wait_until
+from galoo_nodes import expect, expect_equal, run_scenarios, running, wait_until
 
 END_EVENT = "galoo.leaderboard_period_ended"
 SEASON_MS = 1000
@@ -277,6 +274,4 @@ def secure(binary):
 
 
 if __name__ == "__main__":
-    for name in sys.argv[2:]:
-        {scenario.__name__: scenario for scenario in [backend, faults, secure]}[name](sys.argv[1])
-        print(f"{name}: ok")
+    run_scenarios(backend, faults, secure)

@@ -6,8 +6,8 @@ import time
 from http_operations import tls
 from world import Identity
 
-import galoo
 from galoo_nodes import NO_BALANCER, WAIT_SECONDS_MAX, Cluster
+from galoo_nodes.sdk import galoo
 
 GAME = "rpg"
 # It has the Redis keys, and the corrections, which rebuild all rollups of their game and could hide their faults.

@@ -18,8 +18,6 @@ from pathlib import Path
 
 sys.path.append(str(Path(__file__).resolve().parents[1] / "access"))
 sys.path.append(str(Path(__file__).resolve().parents[1] / "sinks"))
-sys.path.insert(0, str(Path(__file__).resolve().parents[3] / "tools/harness/python"))
-sys.path.insert(0, str(Path(__file__).resolve().parents[3] / "sdk/python/src"))
 
 from deployment import FORGOTTEN, GAME, GAMES, Deployment
 from features import Feature

@@ -16,7 +16,6 @@ from pathlib import Path
 
 import psycopg
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[3] / "tools/harness/python"))
 from galoo_nodes import Cluster, expect, expect_equal
 
 MIB = 1 << 20

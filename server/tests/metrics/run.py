@@ -7,15 +7,13 @@ import json
 import math
 import random
 import re
-import sys
 import time
 from pathlib import Path
 
 import duckdb
 import psycopg
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[3] / "tools/harness/python"))
-from galoo_nodes import expect, expect_equal, running, wait_until
+from galoo_nodes import expect, expect_equal, run_scenarios, running, wait_until
 
 CREATE = """CREATE GAME METRICS WITH (time_zone = 'Europe/Berlin', country = 'country', platform = 'platform',
     build = 'build', campaign = 'campaign', passive = 'gift, refund', exclude = 'tester OR player_id LIKE ''qa-%''',
@@ -285,6 +283,4 @@ def cost(binary):
 
 
 if __name__ == "__main__":
-    for name in sys.argv[2:]:
-        {scenario.__name__: scenario for scenario in [oracle, faults, cost]}[name](sys.argv[1])
-        print(f"{name}: ok")
+    run_scenarios(oracle, faults, cost)

@@ -6,7 +6,6 @@ Usage: exactly_once.py GALOO (behaviour | faults ROUNDS)
 import collections
 import json
 import sys
-from pathlib import Path
 
 import psycopg
 from confluent_kafka import TopicPartition
@@ -14,7 +13,6 @@ from confluent_kafka.admin import AdminClient
 from kafka.partitioner.default import murmur2
 from rig import GAME, KafkaCluster, Traffic
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[3] / "tools/harness/python"))
 from galoo_nodes import expect, expect_equal, wait_until
 
 

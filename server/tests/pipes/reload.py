@@ -6,13 +6,11 @@ Usage: reload.py GALOO (replay | rewind)
 import json
 import sys
 import time
-from pathlib import Path
 
 from confluent_kafka import TopicPartition
 from confluent_kafka.admin import AdminClient
 from rig import GAME, KafkaCluster, Traffic
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[3] / "tools/harness/python"))
 from galoo_nodes import expect, expect_equal, wait_until
 
 

@@ -5,15 +5,12 @@ import contextlib
 import http.client
 import json
 import re
-import sys
 import threading
 import time
-from pathlib import Path
 
 import psycopg
 from confluent_kafka import Consumer, Producer, TopicPartition
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[3] / "tools/harness/python"))
 from galoo_nodes import Cluster, expect, wait_until
 
 GAME = "rpg"

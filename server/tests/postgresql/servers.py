@@ -7,13 +7,11 @@ import pathlib
 import pwd
 import signal
 import subprocess
-import sys
 import tempfile
 import time
 from collections.abc import Iterator
 from dataclasses import dataclass
 
-sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[3] / "tools/harness/python"))
 from galoo_nodes import WAIT_SECONDS_MAX, Cluster
 
 PR_SET_PDEATHSIG = 1

@@ -1,15 +1,12 @@
 """Indexes on event properties on real nodes. Usage: run.py GALOO SCENARIO ..."""
 
 import contextlib
-import sys
 import time
-from pathlib import Path
 
 import httpx
 import psycopg
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[3] / "tools/harness/python"))
-from galoo_nodes import expect, expect_equal, running, wait_until
+from galoo_nodes import expect, expect_equal, run_scenarios, running, wait_until
 
 # Ten matches of 100 events each. A match's events have the shots from 100 times its number on.
 FILL = """INSERT INTO events (player_id, event_type, match_id, shot)
@@ -170,6 +167,4 @@ def faults(binary):
 
 
 if __name__ == "__main__":
-    for name in sys.argv[2:]:
-        {scenario.__name__: scenario for scenario in [lookups, remote, faults]}[name](sys.argv[1])
-        print(f"{name}: ok")
+    run_scenarios(lookups, remote, faults)

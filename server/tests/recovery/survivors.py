@@ -8,12 +8,10 @@ import hashlib
 import json
 import random
 import subprocess
-import sys
 import threading
 from pathlib import Path
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[3] / "tools/harness/python"))
-from galoo_nodes import Cluster, expect, expect_equal, running, wait_until
+from galoo_nodes import Cluster, expect, expect_equal, run_scenarios, running, wait_until
 
 EVENTS = Path(__file__).parents[3] / "examples" / "events.ndjson"
 PLAYERS = [f"p{number}" for number in range(8)]
@@ -179,4 +177,4 @@ def two_of_five(binary):
 
 
 if __name__ == "__main__":
-    {"one_of_three": one_of_three, "two_of_five": two_of_five}[sys.argv[2]](sys.argv[1])
+    run_scenarios(one_of_three, two_of_five)

@@ -9,11 +9,9 @@ import random
 import subprocess
 import sys
 import time
-from pathlib import Path
 
 from resp import Connection
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[3] / "tools/harness/python"))
 from galoo_nodes import Cluster, expect, expect_equal, wait_until
 
 BATCH = 1000

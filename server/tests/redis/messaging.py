@@ -7,9 +7,7 @@ import contextlib
 import signal
 import sys
 import time
-from pathlib import Path
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[3] / "tools/harness/python"))
 from resp import Connection, Reply, encode
 
 from galoo_nodes import Cluster, expect, expect_equal, wait_until

@@ -3,17 +3,13 @@
 import contextlib
 import json
 import subprocess
-import sys
 import time
-from pathlib import Path
 
 import httpx
+from corrections import Session
 from pyarrow import parquet
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[3] / "tools/harness/python"))
-from corrections import Session
-
-from galoo_nodes import expect, expect_equal, running, wait_until
+from galoo_nodes import expect, expect_equal, run_scenarios, running, wait_until
 
 PLAYERS = 20
 ROLLUP = """CREATE ROLLUP daily AS SELECT time_bucket('1 day', event_time) AS day, count(*) AS n,
@@ -197,6 +193,4 @@ def faults(binary):
 
 
 if __name__ == "__main__":
-    for name in sys.argv[2:]:
-        {scenario.__name__: scenario for scenario in [merging, delivery, history, faults]}[name](sys.argv[1])
-        print(f"{name}: ok")
+    run_scenarios(merging, delivery, history, faults)

@@ -3,13 +3,11 @@
 import contextlib
 import sys
 import time
-from pathlib import Path
 
 import httpx
 import psycopg
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[3] / "tools/harness/python"))
-from galoo_nodes import expect, expect_equal, running, wait_until
+from galoo_nodes import expect, expect_equal, run_scenarios, running, wait_until
 
 ROLLUP = """CREATE ROLLUP daily AS SELECT time_bucket('1 day', event_time) AS day, event_type, count(*) AS n,
     sum(price) AS revenue FROM events GROUP BY 1, 2"""
@@ -187,6 +185,4 @@ def faults(binary):
 
 
 if __name__ == "__main__":
-    for name in sys.argv[2:]:
-        {scenario.__name__: scenario for scenario in [statements, receipt, faults]}[name](sys.argv[1])
-        print(f"{name}: ok")
+    run_scenarios(statements, receipt, faults)

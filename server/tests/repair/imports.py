@@ -2,14 +2,11 @@
 
 import json
 import subprocess
-import sys
 import time
-from pathlib import Path
 
 from corrections import Session, filled, wait_for_rebuild
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[3] / "tools/harness/python"))
-from galoo_nodes import expect, expect_equal, running, wait_until
+from galoo_nodes import expect, expect_equal, run_scenarios, running, wait_until
 
 
 def write(cluster, name, records):
@@ -125,6 +122,4 @@ def faults(binary):
 
 
 if __name__ == "__main__":
-    for name in sys.argv[2:]:
-        {scenario.__name__: scenario for scenario in [options, aliases, faults]}[name](sys.argv[1])
-        print(f"{name}: ok")
+    run_scenarios(options, aliases, faults)

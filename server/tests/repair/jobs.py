@@ -1,17 +1,13 @@
 """UPDATE, INSERT and DELETE on player state, on real nodes. Usage: jobs.py GALOO SCENARIO ..."""
 
 import contextlib
-import sys
 import threading
 import time
-from pathlib import Path
 
 import httpx
-
-sys.path.insert(0, str(Path(__file__).resolve().parents[3] / "tools/harness/python"))
 from corrections import Session
 
-from galoo_nodes import expect, expect_equal, running, wait_until
+from galoo_nodes import expect, expect_equal, run_scenarios, running, wait_until
 
 FILL = """INSERT INTO players (player_id, "bag:gold", "game:save")
     SELECT 'p' || n, 10, jsonb_build_object('v', 1, 'items', jsonb_build_array(n)) FROM generate_series(1, {}) AS n"""
@@ -240,6 +236,4 @@ def faults(binary):
 
 
 if __name__ == "__main__":
-    for name in sys.argv[2:]:
-        {scenario.__name__: scenario for scenario in [statements, invariants, live, faults]}[name](sys.argv[1])
-        print(f"{name}: ok")
+    run_scenarios(statements, invariants, live, faults)

@@ -2,14 +2,11 @@
 
 import json
 import socket
-import sys
-from pathlib import Path
 
 import httpx
 from corrections import Session
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[3] / "tools/harness/python"))
-from galoo_nodes import NO_BALANCER, expect, expect_equal, running, wait_until
+from galoo_nodes import NO_BALANCER, expect, expect_equal, run_scenarios, running, wait_until
 
 ROLLUP = """CREATE ROLLUP daily AS SELECT time_bucket('1 day', event_time) AS day, sum(price) AS revenue
     FROM events GROUP BY 1"""
@@ -114,6 +111,4 @@ def faults(binary):
 
 
 if __name__ == "__main__":
-    for name in sys.argv[2:]:
-        {scenario.__name__: scenario for scenario in [lifecycle, faults]}[name](sys.argv[1])
-        print(f"{name}: ok")
+    run_scenarios(lifecycle, faults)

@@ -8,7 +8,6 @@ import shutil
 import sys
 from pathlib import Path
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[3] / "tools/harness/python"))
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "backup"))
 
 from keys import NEW_KEY, OLD_KEY, WRONG_KEY, flipped, reveals, use_keys
@@ -19,7 +18,6 @@ from rig import (
     expect_gold,
     forget,
     games,
-    main,
     refused,
     restart,
     restore,
@@ -28,7 +26,7 @@ from rig import (
     wait_for_archive,
 )
 
-from galoo_nodes import Cluster, expect, expect_equal, running, wait_until
+from galoo_nodes import Cluster, expect, expect_equal, run_scenarios, running, wait_until
 
 GAME = "confidential_game"
 # These players are in a segment and in the log archive. The journal and the manifests have only the game's name.
@@ -182,4 +180,4 @@ def drill(binary):
 
 
 if __name__ == "__main__":
-    main([secrecy, rotation, drill])
+    run_scenarios(secrecy, rotation, drill)

@@ -3,7 +3,6 @@
 Usage: erasures.py GALOO SCENARIO..., with the names of the scenario functions.
 """
 
-import sys
 from pathlib import Path
 
 from rig import (
@@ -11,7 +10,6 @@ from rig import (
     earn,
     expect_gold,
     forget,
-    main,
     now_ms,
     refused,
     restore,
@@ -21,8 +19,7 @@ from rig import (
     wait_for_archive,
 )
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[3] / "tools/harness/python"))
-from galoo_nodes import expect, expect_equal, running, wait_until
+from galoo_nodes import expect, expect_equal, run_scenarios, running, wait_until
 
 
 def back_up_players(cluster):
@@ -149,4 +146,4 @@ def deleted_files(binary):
 
 
 if __name__ == "__main__":
-    main([copies, namesakes, dropped_pipes, deleted_files])
+    run_scenarios(copies, namesakes, dropped_pipes, deleted_files)

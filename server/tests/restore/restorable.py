@@ -3,9 +3,7 @@
 Usage: restorable.py GALOO SCENARIO..., with the names of the scenario functions.
 """
 
-import sys
 import urllib.request
-from pathlib import Path
 
 from rig import (
     backups,
@@ -13,7 +11,6 @@ from rig import (
     earn,
     expect_gold,
     games,
-    main,
     now_ms,
     refused,
     restore,
@@ -22,8 +19,7 @@ from rig import (
     wait_for_archive,
 )
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[3] / "tools/harness/python"))
-from galoo_nodes import expect, expect_equal, running, wait_until
+from galoo_nodes import expect, expect_equal, run_scenarios, running, wait_until
 
 ONE_SHARD = ("--shards", "1")
 # The time that retention has to apply a new schedule, before the base backup really expires.
@@ -257,4 +253,4 @@ def retention(binary):
 
 
 if __name__ == "__main__":
-    main([unavailable_game, manual_backups, election, returned_game, lost_game, restored_game, retention])
+    run_scenarios(unavailable_game, manual_backups, election, returned_game, lost_game, restored_game, retention)

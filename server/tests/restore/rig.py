@@ -1,15 +1,11 @@
 """The commands and checks that the restore scenarios share."""
 
 import subprocess
-import sys
 import time
 from pathlib import Path
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[3] / "tools/harness/python"))
-sys.path.insert(0, str(Path(__file__).resolve().parents[3] / "sdk/python/src"))
-
-import galoo
 from galoo_nodes import expect, expect_equal, wait_until
+from galoo_nodes.sdk import galoo
 
 ROLLUP = "SELECT time_bucket('1 hour', event_time) AS bucket, {}, count(*) AS events FROM events GROUP BY 1, 2"
 
@@ -121,11 +117,3 @@ def forget(cluster, game, player):
 
     wait_until(is_delivered, f"the erasure of {player}")
     return receipt
-
-
-def main(scenarios):
-    """Runs the scenarios that the command line names after the binary."""
-    by_name = {scenario.__name__: scenario for scenario in scenarios}
-    for name in sys.argv[2:]:
-        by_name[name](sys.argv[1])
-        print(f"{name}: ok")

@@ -10,11 +10,6 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[3] / "tools/harness/python"))
-sys.path.insert(0, str(Path(__file__).resolve().parents[3] / "sdk/python/src"))
-sys.path.insert(0, str(Path(__file__).resolve().parents[3] / "sdk/conformance"))
-
-import trade
 from rig import (
     ROLLUP,
     backups,
@@ -23,7 +18,6 @@ from rig import (
     earn,
     expect_gold,
     games,
-    main,
     now_ms,
     refused,
     restart,
@@ -33,8 +27,12 @@ from rig import (
     wait_for_archive,
 )
 
-import galoo
-from galoo_nodes import expect, expect_equal, running, wait_until
+from galoo_nodes import expect, expect_equal, run_scenarios, running, wait_until
+from galoo_nodes.sdk import galoo
+
+# The TRADE workload belongs to the SDKs' conformance suite, which imports the SDK by its own name.
+sys.path.insert(0, str(Path(__file__).resolve().parents[3] / "sdk/conformance"))
+import trade
 
 ROUND_TRADES = 200
 
@@ -348,4 +346,4 @@ def during_trade(binary):
 
 
 if __name__ == "__main__":
-    main([one_game, whole_cluster, interrupted, during_trade])
+    run_scenarios(one_game, whole_cluster, interrupted, during_trade)

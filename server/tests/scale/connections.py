@@ -3,10 +3,9 @@
 import resource
 import socket
 
-from rig import counters, main
+from rig import counters
 
-# isort: split
-from galoo_nodes import expect_equal, running
+from galoo_nodes import expect_equal, run_scenarios, running
 
 EVENT = b'{"player_id":"ann","event_type":"login"}'
 APPEND = b"POST /v1/games/g/events HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\n"
@@ -55,4 +54,4 @@ def many_connections(binary):
 
 
 if __name__ == "__main__":
-    main([many_connections])
+    run_scenarios(many_connections)

@@ -2,10 +2,9 @@
 
 import time
 
-from rig import main, total
+from rig import total
 
-# isort: split
-from galoo_nodes import expect, running, wait_until
+from galoo_nodes import expect, run_scenarios, running, wait_until
 
 SHARDS = 1_000
 # Longer than the round of every worker that could poll all shards.
@@ -31,4 +30,4 @@ def idle_shards(binary):
 
 
 if __name__ == "__main__":
-    main([idle_shards])
+    run_scenarios(idle_shards)

@@ -6,11 +6,10 @@ import time
 
 import redis
 from confluent_kafka import Consumer, Producer, TopicPartition
-from rig import main, repeating, total
+from rig import repeating, total
 
-# isort: split
-import galoo
-from galoo_nodes import Cluster, expect, expect_equal, running, wait_until
+from galoo_nodes import Cluster, expect, expect_equal, run_scenarios, running, wait_until
+from galoo_nodes.sdk import galoo
 
 ZONES = "abc"
 SPLIT_BYTES = 256 << 10
@@ -274,4 +273,4 @@ def lifecycle(binary):
 
 
 if __name__ == "__main__":
-    main([sizes, parallel_backup, lifecycle])
+    run_scenarios(sizes, parallel_backup, lifecycle)

@@ -5,11 +5,10 @@ import json
 import time
 
 from confluent_kafka import Producer
-from rig import counters, main
+from rig import counters
 
-# isort: split
-import galoo
-from galoo_nodes import NO_BALANCER, Cluster, expect, expect_equal, running, wait_until
+from galoo_nodes import NO_BALANCER, Cluster, expect, expect_equal, run_scenarios, running, wait_until
+from galoo_nodes.sdk import galoo
 
 # Every node sends these to every other one. The balancer polls the status.
 ALL_PAIRS = {"Liveness", "Probe", "Status"}
@@ -123,4 +122,4 @@ def sinks(binary):
 
 
 if __name__ == "__main__":
-    main([requests, sinks])
+    run_scenarios(requests, sinks)

@@ -3,11 +3,10 @@
 import random
 
 import psycopg
-from rig import counters, main, repeating, total
+from rig import counters, repeating, total
 
-# isort: split
-import galoo
-from galoo_nodes import expect, expect_equal, running, wait_until
+from galoo_nodes import expect, expect_equal, run_scenarios, running, wait_until
+from galoo_nodes.sdk import galoo
 
 PLAYERS = [f"p{number}" for number in range(12)]
 
@@ -100,4 +99,4 @@ def staleness(binary):
 
 
 if __name__ == "__main__":
-    main([ranks_under_trades, staleness])
+    run_scenarios(ranks_under_trades, staleness)

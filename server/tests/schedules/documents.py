@@ -3,14 +3,11 @@
 Stores dashboards and saved queries over HTTP, as the console does.
 """
 
-import sys
 from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path
 
 import httpx
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[3] / "tools/harness/python"))
-from galoo_nodes import Cluster, expect, expect_equal, running, wait_until
+from galoo_nodes import Cluster, expect, expect_equal, run_scenarios, running, wait_until
 
 HTTP = httpx.Client(trust_env=False, timeout=60)
 DASHBOARD = {"kind": "dashboard", "title": 'Launch "week" <b>', "body": {"tiles": []}}
@@ -92,4 +89,4 @@ def durability(binary):
 
 
 if __name__ == "__main__":
-    {"changes": changes, "durability": durability}[sys.argv[2]](sys.argv[1])
+    run_scenarios(changes, durability)

@@ -6,11 +6,9 @@ Checks in secure mode whose rights a schedule has after revocations, the drop of
 import contextlib
 import ssl
 import sys
-from pathlib import Path
 
 import httpx
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[3] / "tools/harness/python"))
 from galoo_nodes import expect, expect_equal, running, wait_until
 
 PASSWORD = "a-long-password"

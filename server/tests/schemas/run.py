@@ -8,11 +8,10 @@ import sys
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[3] / "tools/harness/python"))
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "repair"))
 from corrections import Session
 
-from galoo_nodes import expect, expect_equal, running, wait_until
+from galoo_nodes import expect, expect_equal, run_scenarios, running, wait_until
 
 RELATIONS = """SELECT tablename, 'table' FROM pg_tables WHERE schemaname ILIKE '{0}'
     UNION ALL SELECT viewname, 'view' FROM pg_views WHERE schemaname ILIKE '{0}' ORDER BY 1"""
@@ -278,6 +277,4 @@ def faults(binary):
 
 
 if __name__ == "__main__":
-    for name in sys.argv[2:]:
-        {scenario.__name__: scenario for scenario in [statements, faults]}[name](sys.argv[1])
-        print(f"{name}: ok")
+    run_scenarios(statements, faults)

@@ -11,12 +11,10 @@ import threading
 import time
 import uuid
 from dataclasses import dataclass
-from pathlib import Path
 from typing import Any
 
 import httpx
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[3] / "tools/harness/python"))
 from galoo_nodes import Cluster, expect, expect_equal, reserve_ports, wait_until
 
 __all__ = ["KEY", "SECRET", "TOKEN", "Cluster", "Rig", "expect", "expect_equal", "running", "wait_until"]

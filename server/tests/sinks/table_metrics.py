@@ -12,7 +12,6 @@ from pathlib import Path
 
 import httpx
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[3] / "tools/harness/python"))
 from galoo_nodes import expect, expect_equal, reserve_ports, running, spawn, wait_until
 
 PROMETHEUS = Path(os.environ.get("GALOO_CACHE", Path.home() / ".cache/galoo")) / "prometheus/bin"

@@ -13,13 +13,11 @@ import shutil
 import socket
 import ssl
 import subprocess
-import sys
 import threading
 from pathlib import Path
 
 import grpc
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[3] / "tools/harness/python"))
 from galoo_nodes import WAIT_SECONDS_MAX, Cluster, expect, expect_equal, wait_until
 
 GAME = "rpg"

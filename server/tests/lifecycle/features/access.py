@@ -2,7 +2,7 @@
 
 from deployment import FORGOTTEN, GAME, eventually
 
-import galoo
+from galoo_nodes.sdk import galoo
 
 from .feature import Feature, execute, refusal, totals
 from .state import commit, expect_cells

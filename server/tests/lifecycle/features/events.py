@@ -6,8 +6,8 @@ import threading
 
 from deployment import GAME, PLAYERS, eventually
 
-from galoo import Event
 from galoo_nodes import WAIT_SECONDS_MAX, expect, expect_equal, wait_until
+from galoo_nodes.sdk import galoo
 
 from .feature import Feature, by_player, execute, expect_rows, totals
 
@@ -18,7 +18,7 @@ DAY = "time_bucket('1 day', event_time)"
 
 def append(game, event_type, rows, **options):
     """Stores an event for each pair of a player and the property `n`."""
-    game.append([Event(player, event_type, {"n": n}, **options) for player, n in rows])
+    game.append([galoo.Event(player, event_type, {"n": n}, **options) for player, n in rows])
 
 
 def expect_events(game, event_type, rows):
@@ -45,7 +45,7 @@ class EventIds(Feature):
 
     def write(self, cluster, round):
         self.rows += [(player, round) for player in cluster.players]
-        cluster.game.append([Event(player, "login", {"n": n}, event_id=f"login-{n}") for player, n in self.rows])
+        cluster.game.append([galoo.Event(player, "login", {"n": n}, event_id=f"login-{n}") for player, n in self.rows])
 
     def check(self, cluster):
         expect_events(cluster.game, "login", self.rows)
@@ -129,7 +129,7 @@ class PropertyIndexes(Feature):
 
     def write(self, cluster, round):
         rows = [(player, f"m{index % 2}", round) for index, player in enumerate(cluster.players)]
-        cluster.game.append([Event(player, "shot", {"match_id": match, "n": n}) for player, match, n in rows])
+        cluster.game.append([galoo.Event(player, "shot", {"match_id": match, "n": n}) for player, match, n in rows])
         self.rows += rows
 
     def check(self, cluster):

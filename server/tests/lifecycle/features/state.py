@@ -2,8 +2,8 @@
 
 from deployment import GAME, PLAYERS, retry
 
-import galoo
 from galoo_nodes import expect_equal
+from galoo_nodes.sdk import galoo
 
 from .events import expect_events, read_until
 from .feature import Feature, by_player, expect_rows, refusal, totals

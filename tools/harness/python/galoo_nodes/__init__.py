@@ -1,11 +1,14 @@
 """Runs local `galoo server` processes for the Python tests and benchmarks. Needs Linux.
 
-No process outlives the script, even if the script is killed. A script adds this directory to `sys.path`, and then:
+No process outlives the script, even if the script is killed. A typical use:
 
     with running(binary, 3) as cluster:
         cluster.cli("game", "create", "rpg")
         cluster.kill(cluster.nodes[0])
         cluster.restart(cluster.nodes[0])
+
+This module needs only the standard library, because some scripts run on the system's Python. The submodules may import
+client libraries. `.cargo/config.toml` puts the package on the `PYTHONPATH` of the tests.
 """
 
 import contextlib
@@ -57,6 +60,16 @@ def wait_until(
     while not condition():
         expect(time.monotonic() < deadline, f"timed out waiting for {subject}")
         time.sleep(poll_seconds)
+
+
+def run_scenarios(*scenarios: Callable[[str], object]) -> None:
+    """Runs the scenarios that the command line `SCRIPT GALOO SCENARIO...` names. Each receives the binary's path."""
+    binary, *names = sys.argv[1:]
+    expect(names, "the command line names no scenario")
+    by_name = {scenario.__name__: scenario for scenario in scenarios}
+    for name in names:
+        by_name[name](os.path.abspath(binary))
+        print(f"{name}: ok", flush=True)
 
 
 def spawn(
