@@ -6,22 +6,19 @@ import time
 from datetime import UTC
 
 import duckdb
-import httpx
 import oracle
 import psycopg
 import pyarrow
 from adbc_driver_flightsql import dbapi
 from questions import COLUMNS, QUESTIONS, THREE, call, generate
 
-from galoo_nodes import Cluster, expect, expect_equal, run_scenarios, wait_until
+from galoo_nodes import expect, expect_equal, run_scenarios, running, wait_until
+from galoo_nodes.http_api import Api
+from galoo_nodes.sql import connect
 
 PLAYERS = [f"p{number}" for number in range(100)]
 DEVICES = [f"device{number}" for number in range(8)]
 FUNNEL = THREE | {"within": "'1 day'", "breakdown": "platform"}
-
-
-def connect(node):
-    return psycopg.connect(f"postgresql://galoo@{node.address('pg')}/g", autocommit=True)
 
 
 def expect_same(actual, expected, subject):
@@ -91,8 +88,7 @@ class Game:
 
 
 def results(binary):
-    with Cluster(binary, 1) as cluster:
-        cluster.form()
+    with running(binary, 1) as cluster:
         game = Game(cluster, replicas=1)
         game.fill()
         game.split()
@@ -101,8 +97,7 @@ def results(binary):
 
 def clients(binary):
     """Views, parameters, AS OF, HTTP and Flight SQL."""
-    with Cluster(binary, 1) as cluster:
-        cluster.form()
+    with running(binary, 1) as cluster:
         game = Game(cluster, replicas=1)
         game.append(1, PLAYERS)
         game.duck.execute("CREATE TABLE players (player_id text)")
@@ -126,8 +121,7 @@ def clients(binary):
             rows = game.galoo.execute(prepared, [within, start, platform], prepare=True).fetchall()
             expect_same(rows, oracle.funnel(game.duck, **written), "a prepared statement")
 
-        response = httpx.post(f"{cluster.urls[0]}/v1/games/g/sql", json={"query": sql}, trust_env=False, timeout=60)
-        expect_same(response.json()["rows"], expected, "HTTP")
+        expect_same(Api(cluster.nodes[0]).sql(sql), expected, "HTTP")
         options = {"adbc.flight.sql.rpc.call_header.database": "g"}
         uri = f"grpc://{cluster.nodes[0].grpc}"
         with dbapi.connect(uri, db_kwargs=options, autocommit=True) as flight, flight.cursor() as cursor:
@@ -137,8 +131,7 @@ def clients(binary):
 
 def nodes(binary):
     """With one replica, every node lacks some shards."""
-    with Cluster(binary, 3) as cluster:
-        cluster.form()
+    with running(binary, 3) as cluster:
         game = Game(cluster, replicas=1)
         game.fill()
         game.check(game.galoo)

@@ -12,24 +12,13 @@ import socket
 import subprocess
 import tempfile
 import time
-import urllib.request
 from pathlib import Path
 
 from galoo_nodes import NO_BALANCER, expect, expect_equal, reserve_ports, run_scenarios, running, spawn, wait_until
+from galoo_nodes.metrics import metric
 
 EXIT_FAILED, EXIT_REFUSED = 1, 3
 SLOWEST = ["--bytes-per-second", str(128 << 10)]
-
-
-def attempt(cluster, *words):
-    address = ",".join(node.grpc for node in cluster.live_nodes())
-    return subprocess.run([cluster.binary, *words, "--addr", address], capture_output=True, text=True)
-
-
-def expect_failure(cluster, code, message, *words):
-    done = attempt(cluster, "backup", *words)
-    expect(done.returncode == code and message in done.stderr, f"expected {code} and {message!r}: {done}")
-    return done.stderr
 
 
 def load(cluster, game, kib):
@@ -63,11 +52,6 @@ def coordinator(cluster):
     return next(node for node in cluster.nodes if node.id == node_id)
 
 
-def gauge(node, name):
-    lines = urllib.request.urlopen(f"{node.url}/metrics").read().decode().splitlines()
-    return next((float(line.split()[1]) for line in lines if line.startswith(f"{name} ")), None)
-
-
 def wait_for_archive(cluster, location):
     """Waits until the newest backup can be restored to the present."""
     now_ms = time.time() * 1000
@@ -87,11 +71,11 @@ def incremental(binary):
         cluster.cli("game", "create", "rpg", "--shards", "4", "--groups", "2")
         load(cluster, "rpg", 2000)
         cluster.cli("compact", "--game", "rpg")
-        expect_failure(cluster, EXIT_REFUSED, "absolute directory", "create", "--to", "relative")
-        expect_failure(cluster, EXIT_REFUSED, "no backup repository", "list", "--from", str(repository))
+        cluster.refused(EXIT_REFUSED, "absolute directory", "backup", "create", "--to", "relative")
+        cluster.refused(EXIT_REFUSED, "no backup repository", "backup", "list", "--from", str(repository))
         expect(not repository.exists(), "a listing created the directory")
         # Each node has its own working directory, so this path is a different directory for each.
-        expect_failure(cluster, EXIT_REFUSED, "shared mount", "create", "--to", "/proc/self/cwd/backups")
+        cluster.refused(EXIT_REFUSED, "shared mount", "backup", "create", "--to", "/proc/self/cwd/backups")
 
         first = cluster.cli(*create)
         expect(first["bytes_new"] == first["bytes"] > 2000 << 10, f"the first backup: {first}")
@@ -101,7 +85,7 @@ def incremental(binary):
         listed = [(one["id"], one["games"]) for one in backups(cluster, repository)]
         expect_equal(listed, [(first["id"], ["rpg"]), (second["id"], ["rpg"])], "the backups")
         name, seconds = "galoo_backup_last_success_timestamp_seconds", second["time_ms"] / 1000
-        wait_until(lambda: all(gauge(node, name) == seconds for node in cluster.nodes), "the gauge on every node")
+        wait_until(lambda: all(metric(node, name) == seconds for node in cluster.nodes), "the gauge on every node")
 
         # An erasure reaches a repository without a schedule, also after an outage.
         repository.rename(cluster.scratch / "away")
@@ -119,7 +103,7 @@ def incremental(binary):
             content[len(content) // 2] ^= 1
             path.write_bytes(content)
         removed.unlink()
-        said = expect_failure(cluster, EXIT_FAILED, "files: 3", "verify", "--from", str(repository))
+        said = cluster.refused(EXIT_FAILED, "files: 3", "backup", "verify", "--from", str(repository))
         for problem in [f"{flipped.name} is damaged", f"{journal.name} is damaged", f"{removed.name} is missing"]:
             expect(problem in said, said)
         journal.unlink()
@@ -130,7 +114,7 @@ def incremental(binary):
         expect_equal(cluster.cli("backup", "release", str(repository))["repositories"], [], "the repositories")
 
         with running(binary, 1) as other:
-            expect_failure(other, EXIT_REFUSED, "holds the backups of cluster", *create[1:])
+            other.refused(EXIT_REFUSED, "holds the backups of cluster", *create)
             expect_equal(len(backups(other, repository)), 4, "the backups that another cluster lists")
 
 
@@ -142,7 +126,7 @@ def resume(binary):
         cluster.cli("compact", "--game", "rpg")
         create = ["backup", "create", "--to", str(repository), "--detach", *SLOWEST]
         cluster.cli(*create)
-        expect_failure(cluster, EXIT_REFUSED, "is running", *create[1:])
+        cluster.refused(EXIT_REFUSED, "is running", *create)
         cluster.cli("backup", "cancel")
         expect_equal(status(cluster)["failures"], 1, "the failures")
 
@@ -192,7 +176,7 @@ def archive(binary):
         piece = files(chain)[-2]
         piece.rename(cluster.scratch / "piece")
         missing = f"archive/{chain.name}/{piece.name} is missing"
-        expect_failure(cluster, EXIT_FAILED, missing, "verify", "--from", str(repository))
+        cluster.refused(EXIT_FAILED, missing, "backup", "verify", "--from", str(repository))
         expect_equal(cluster.cli("backup", "list", "--from", str(repository))["problems"], [missing], "the problems")
         (cluster.scratch / "piece").rename(piece)
 
@@ -234,7 +218,7 @@ def gap(binary):
         def load_until_truncated():
             # The log measures its size in files, and a large write fills only one, so this takes many small writes.
             load(cluster, "rpg", 200)
-            return (gauge(cluster.nodes[0], truncated) or 0) > archived
+            return metric(cluster.nodes[0], truncated) > archived
 
         wait_until(load_until_truncated, "the log to be truncated")
         away.rename(repository)

@@ -8,6 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 import httpx
 
 from galoo_nodes import WAIT_SECONDS_MAX, expect, expect_equal, run_scenarios, running, wait_until
+from galoo_nodes.http_api import Api, mutations
 
 PLAYERS = [f"p{number}" for number in range(16)]
 
@@ -36,23 +37,22 @@ def protocols(binary):
     """SQL declarations, HTTP pages and streams, a filtered event stream, and a sink."""
     with running(binary, 1) as cluster:
         cluster.cli("game", "create", "g", "--shards", "4")
+        api = Api(cluster.nodes[0])
         http = httpx.Client(base_url=f"{cluster.urls[0]}/v1/games/g", trust_env=False, timeout=WAIT_SECONDS_MAX)
 
-        def sql(query):
-            http.post("/sql", json={"query": query}).raise_for_status()
-
         def put(player, value):
-            mutation = {"op": "put", "family": "bag", "qualifier": "gold", "value": value}
-            http.post(f"/players/{player}/mutate", json={"mutations": [mutation]}).raise_for_status()
+            api.call("POST", f"players/{player}/mutate", {"mutations": mutations("put", {"bag:gold": value})})
 
         def page(**parameters):
             return http.get("/changes", params=parameters).json()
 
         expect_equal(page()["error"]["code"], "failed_precondition", "a game without tracked families")
         put("ann", 1)
-        sql("ALTER FAMILY bag TRACK CHANGES FOR '1 hour'")
+        api.sql("ALTER FAMILY bag TRACK CHANGES FOR '1 hour'")
         expect_equal(cluster.cli("family", "list", "--game", "g")[0]["changes_retention_ms"], 3_600_000, "retention")
-        sql("CREATE SINK copy FROM changes OF bag TO FILES 'copy' WITH (format = ndjson, flush_interval = '100 ms')")
+        api.sql(
+            "CREATE SINK copy FROM changes OF bag TO FILES 'copy' WITH (format = ndjson, flush_interval = '100 ms')"
+        )
 
         first = page(player_id="ann", **{"from": "snapshot"})
         expect_equal(

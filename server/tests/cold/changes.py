@@ -10,14 +10,11 @@ import tempfile
 from pathlib import Path
 
 import psycopg
-
-sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "backup"))
-
-from keys import NEW_KEY, OLD_KEY, WRONG_KEY, flipped, reveals, use_keys
 from rig import GAME, ROLLUP, ColdCluster, prepare
 from stores import Directory
 
 from galoo_nodes import expect, expect_equal, wait_until
+from galoo_nodes.encryption import NEW_KEY, OLD_KEY, WRONG_KEY, flipped, reveals, use_keys
 
 
 def outdated_copy(cluster):

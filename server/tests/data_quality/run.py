@@ -1,19 +1,16 @@
 """Event schemas, ingest rules, clocks and the quarantine. Usage: run.py GALOO SCENARIO ..."""
 
 import json
-import subprocess
-import sys
 import tempfile
 import time
 from pathlib import Path
 
-import httpx
 import mmdb
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "repair"))
-from corrections import Session
-
 from galoo_nodes import NO_BALANCER, expect, expect_equal, run_scenarios, running, wait_until
+from galoo_nodes.http_api import Api
+from galoo_nodes.metrics import scrape
+from galoo_nodes.sql import Session
 
 PURCHASE = "CREATE OR REPLACE EVENT TYPE purchase (price bigint NOT NULL MIN 0 MAX {})"
 COUNTS = "SELECT (SELECT count(*) FROM events), (SELECT count(*) FROM galoo.quarantine)"
@@ -27,7 +24,7 @@ def purchase(player, price, **fields):
 
 def post(node, body, path="events", **headers):
     headers = {name.replace("_", "-"): str(value) for name, value in headers.items()}
-    return httpx.post(f"{node.url}/v1/games/g/{path}", json=body, headers=headers, timeout=60)
+    return Api(node).send("POST", path, body, headers)
 
 
 def outcomes(response):
@@ -83,7 +80,7 @@ def routes(binary):
                 [("reject", 3), ("warn", 1)],
             ),
         )
-        expect("galoo_ingest_violations_total{" in httpx.get(f"{node.url}/metrics").text, "the metric is missing")
+        expect("galoo_ingest_violations_total{" in str(scrape(node)), "the metric is missing")
 
         # An import names the rejected event, and completes after a change of the policy.
         now_ms = time.time_ns() // 1_000_000
@@ -91,7 +88,7 @@ def routes(binary):
         path = cluster.scratch / "purchases.ndjson"
         path.write_text("".join(json.dumps(line) + "\n" for line in lines))
         words = ["import", "--game", "g", str(path)]
-        done = subprocess.run([cluster.binary, *words, "--addr", node.grpc], capture_output=True, text=True, timeout=60)
+        done = cluster.attempt(*words)
         expect(done.returncode != 0 and "expected at most 100" in done.stderr, done.stderr)
         set_action(session, "quarantine")
         for _ in range(2):

@@ -1,15 +1,10 @@
 """Entities and the columns of `players` on real nodes. Usage: run.py GALOO SCENARIO ..."""
 
-import sys
 import time
-from pathlib import Path
-
-import httpx
-
-sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "repair"))
-from corrections import Session
 
 from galoo_nodes import expect, expect_equal, run_scenarios, running, wait_until
+from galoo_nodes.http_api import Api, mutations
+from galoo_nodes.sql import Session
 
 PURCHASES = """INSERT INTO events (player_id, event_type, item, price) VALUES
     ('ann', 'purchase', 'gem', 5), ('bob', 'purchase', 'gem', 5), ('guild:1', 'purchase', 'gem', 100),
@@ -20,18 +15,8 @@ MAILS = 10_500
 COLUMNS = "SELECT column_name FROM information_schema.columns WHERE table_name = '{}' ORDER BY ordinal_position"
 
 
-def call(node, method, path, body=None):
-    return httpx.request(method, f"{node.url}/v1/games/g/{path}", json=body, trust_env=False, timeout=60)
-
-
-def puts(cells):
-    names = [(*cell.split(":"), value) for cell, value in cells.items()]
-    return [{"op": "put", "family": family, "qualifier": name, "value": value} for family, name, value in names]
-
-
 def put(node, row, cells):
-    response = call(node, "POST", f"players/{row}/mutate", {"mutations": puts(cells)})
-    expect_equal(response.status_code, 200, response.text)
+    Api(node).call("POST", f"players/{row}/mutate", {"mutations": mutations("put", cells)})
 
 
 def fill(cluster):
@@ -39,10 +24,10 @@ def fill(cluster):
     node = cluster.nodes[0]
     cluster.cli("game", "create", "g", "--shards", "4", "--groups", "4")
     writes = [
-        {"player_id": "guild:1", "mutations": puts({"info:level": 3, "info:motto": "hi"})},
-        {"player_id": "ann", "mutations": puts({"stats:level": 7})},
+        {"player_id": "guild:1", "mutations": mutations("put", {"info:level": 3, "info:motto": "hi"})},
+        {"player_id": "ann", "mutations": mutations("put", {"stats:level": 7})},
     ]
-    expect_equal(call(node, "POST", "transactions", {"writes": writes}).status_code, 200, "the transaction")
+    Api(node).call("POST", "transactions", {"writes": writes})
     put(node, "bob", {"stats:level": 9})
     put(node, "match:1", {"stats:level": "desert"})
     session = Session(node)
@@ -74,13 +59,13 @@ def kinds(binary):
         node = cluster.nodes[0]
         session = fill(cluster)
         guilds = {"name": "guilds", "prefix": "guild:"}
-        expect_equal(call(node, "POST", "entity-kinds", guilds).json(), guilds | {"created": True}, "a declaration")
+        expect_equal(Api(node).send("POST", "entity-kinds", guilds).json(), guilds | {"created": True}, "a declaration")
         repeated = cluster.cli("entity-kind", "declare", "g", "guilds", "--prefix", "guild:")
         expect_equal(repeated, guilds | {"created": False}, "a repeated declaration")
         session.check(("CREATE ENTITY KIND match", "CREATE ENTITY KIND"))
         check_separated(session)
         expect_equal(
-            call(node, "GET", "entity-kinds").json()["kinds"], cluster.cli("entity-kind", "list", "g"), "kinds"
+            Api(node).send("GET", "entity-kinds").json()["kinds"], cluster.cli("entity-kind", "list", "g"), "kinds"
         )
 
         # The stored rollups follow both declarations.
@@ -92,7 +77,7 @@ def kinds(binary):
         check_separated(session)
         cluster.cli("rollup", "verify", "--game", "g", "item_revenue")
 
-        error = call(node, "POST", "players/device/alias", {"to": "guild:1"}).json()["error"]
+        error = Api(node).send("POST", "players/device/alias", {"to": "guild:1"}).json()["error"]
         expect(error["code"] == "alias_refused" and "entity" in error["message"], f"an alias of a guild: {error}")
         session.check(
             ("CREATE ENTITY KIND match", "42710"),
@@ -108,7 +93,7 @@ def kinds(binary):
 
         cluster.cli("forget", "--game", "g", "guild:1")
         session.check(("SELECT count(*) FROM top_guilds", [(0,)]))
-        expect_equal(call(node, "DELETE", "entity-kinds/match").json(), {"dropped": True}, "a drop")
+        expect_equal(Api(node).send("DELETE", "entity-kinds/match").json(), {"dropped": True}, "a drop")
         session.check(
             ("SELECT count(*) FROM players", [(3,)]),
             ("SELECT players FROM daily_players", [(3,)]),

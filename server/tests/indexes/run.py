@@ -1,17 +1,10 @@
 """Indexes on player state on real nodes. Usage: run.py GALOO SCENARIO ..."""
 
-import contextlib
-import ssl
-import sys
 import time
-from pathlib import Path
 
-import httpx
-
-sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "repair"))
-from corrections import Session
-
-from galoo_nodes import WAIT_SECONDS_MAX, expect, expect_equal, run_scenarios, running, wait_until
+from galoo_nodes import expect, expect_equal, run_scenarios, running, wait_until
+from galoo_nodes.http_api import Api, is_unavailable, mutations
+from galoo_nodes.sql import Session
 
 PLAYERS = 30
 NAMES = "CREATE UNIQUE INDEX IF NOT EXISTS names ON players (lower(name))"
@@ -29,27 +22,16 @@ FILTERS = [
 ]
 
 
-class Game:
+class Game(Api):
     """A game over HTTP. Every request of these scenarios is safe to repeat while a shard has no leader."""
 
-    def __init__(self, client, node, name="g"):
-        self.client = client
-        self.url = f"{node.url}/v1/games/{name}"
-
-    def call(self, method, path, body=None, status=200):
-        deadline = time.monotonic() + WAIT_SECONDS_MAX
-        while True:
-            response = self.client.request(method, f"{self.url}/{path}", json=body)
-            if response.status_code not in (503, 504) or time.monotonic() > deadline:
-                expect_equal(response.status_code, status, f"{method} {path} {body}: {response.text}")
-                return response.json()
-            time.sleep(0.1)
-
-    def sql(self, query):
-        return self.call("POST", "sql", {"query": query})["rows"]
+    def __init__(self, node, name="g", key=None):
+        super().__init__(node, name, key, retry_if=is_unavailable)
 
     def rename(self, player, name, status=200):
-        return self.call("POST", f"players/{player}/mutate", {"mutations": puts({"account:name": name})}, status)
+        return self.call(
+            "POST", f"players/{player}/mutate", {"mutations": mutations("put", {"account:name": name})}, status
+        )
 
     def find(self, index, **query):
         """Returns the ids on all pages of a query."""
@@ -70,15 +52,6 @@ class Game:
                 expect(f", index {index}: " in plan if index else ", index " not in plan, f"{query}: {plan}")
 
 
-def connect(**options):
-    return httpx.Client(trust_env=False, timeout=60, **options)
-
-
-def puts(cells):
-    names = [(*cell.split(":"), value) for cell, value in cells.items()]
-    return [{"op": "put", "family": family, "qualifier": name, "value": value} for family, name, value in names]
-
-
 def fill(cluster, game):
     cluster.cli("game", "create", "g", "--shards", "4", "--groups", "4")
     cluster.cli("entity-kind", "declare", "g", "guilds", "--prefix", "guild:")
@@ -88,7 +61,7 @@ def fill(cluster, game):
         save = {"city": f"c{n % 3}"} | ({"rank": str(n) if n % 2 else n} if n else {})
         rows[f"p{n}"] = {"account:name": f"Name{n}", "stats:level": n % 10, "game:save": save}
     rows["p1"] |= {"offer:b": {"item": "axe", "price": 5}, "offer:c": {"item": "bow", "price": 1}}
-    writes = [{"player_id": row, "mutations": puts(cells)} for row, cells in rows.items()]
+    writes = [{"player_id": row, "mutations": mutations("put", cells)} for row, cells in rows.items()]
     game.call("POST", "transactions", {"writes": writes})
 
 
@@ -183,8 +156,8 @@ def check_statements(session):
 
 
 def interfaces(binary):
-    with running(binary, 1) as cluster, connect() as client:
-        game = Game(client, cluster.nodes[0])
+    with running(binary, 1) as cluster:
+        game = Game(cluster.nodes[0])
         fill(cluster, game)
         session = Session(cluster.nodes[0])
         game.check_filters(has_indexes=False)
@@ -204,9 +177,9 @@ def interfaces(binary):
         check_statements(session)
 
 
-def check_roles(cluster, client_with, operator):
+def check_roles(cluster, operator):
     for scope, status in [("viewer", 403), ("backend", 200)]:
-        game = Game(client_with("--game", "g", "--scope", scope), cluster.nodes[0])
+        game = Game(cluster.nodes[0], key=cluster.cli("key", "create", "--game", "g", "--scope", scope)["key"])
         expect_equal(game.find("names", equals=["name7"]), ["p7"], f"a lookup by a {scope}")
         game.call("PUT", "indexes/audited_http", LEVELS, status)
         game.call("DELETE", "indexes/audited_http", status=status)
@@ -225,18 +198,13 @@ def check_roles(cluster, client_with, operator):
 
 def faults(binary):
     """With four nodes, each lacks a replica of some shard."""
-    with running(binary, 4, is_secure=True) as cluster, contextlib.ExitStack() as clients:
-        tls = ssl.create_default_context(cafile=cluster.ca_file)
-
-        def client_with(*options):
-            headers = {"Authorization": f"Bearer {cluster.cli('key', 'create', *options)['key']}"}
-            return clients.enter_context(connect(headers=headers, verify=tls))
+    with running(binary, 4, is_secure=True) as cluster:
 
         def backups():
             return cluster.cli("backup", "list", "--from", repository)["backups"]
 
-        client = client_with("--scope", "operator")
-        game = Game(client, cluster.nodes[0])
+        key = cluster.cli("key", "create", "--scope", "operator")["key"]
+        game = Game(cluster.nodes[0], key=key)
         fill(cluster, game)
         game.check_filters(has_indexes=False)
         repository = str(cluster.scratch / "backups")
@@ -254,9 +222,9 @@ def faults(binary):
             cluster.cli("shard", "split", f"s{shard['shard']}")
         expect_equal(game.find("levels", cursor=cursor), by_level[10:], "the pages after a split")
         for node in cluster.nodes:
-            Game(client, node).check_filters(has_indexes=True)
+            Game(node, key=key).check_filters(has_indexes=True)
         check_http(game)
-        check_roles(cluster, client_with, game)
+        check_roles(cluster, game)
 
         # An erasure frees a name, also in a copy from before it.
         restored_ms = time.time_ns() // 1_000_000
@@ -264,7 +232,7 @@ def faults(binary):
         cluster.cli("forget", "--game", "g", "p13")
         cluster.cli("backup", "restore", "--from", repository, "--game", "g", "--as", "copy", "--at", str(restored_ms))
         for name in ["g", "copy"]:
-            game = Game(client, cluster.nodes[0], name)
+            game = Game(cluster.nodes[0], name, key)
             game.check_filters(has_indexes=True, erased=[13])
             expect_equal(game.find("names", equals=["name13"]), [], f"the erased name in {name}")
             game.rename("heir", "NAME13")

@@ -1,19 +1,14 @@
 """Large tables on real nodes. Usage: run.py GALOO SCENARIO ..."""
 
 import contextlib
-import sys
 import time
-from pathlib import Path
 
-import httpx
 import psycopg
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "postgresql"))
-sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "repair"))
-from corrections import Session
-from servers import postgresql
-
 from galoo_nodes import expect, expect_equal, run_scenarios, running, wait_until
+from galoo_nodes.metrics import counters
+from galoo_nodes.postgresql import postgresql
+from galoo_nodes.sql import Session
 
 TYPED = """SELECT n::bigint AS id, CASE WHEN n % 50 > 0 THEN 'p' || n % 700 END AS player_id, (n % 7)::smallint AS tier,
     n % 3 = 0 AS is_payer, (n % 1000 / 4.0)::numeric(10, 2) AS spent, n::float8 / 8 AS score,
@@ -179,8 +174,7 @@ def erasure(binary):
 
 
 def collected(nodes):
-    lines = [line for node in nodes for line in httpx.get(f"{node.url}/metrics", trust_env=False).text.splitlines()]
-    return sum(float(line.split()[-1]) for line in lines if line.startswith("galoo_table_parts_collected_total"))
+    return counters(nodes, "galoo_table_parts_collected_total").total()
 
 
 def faults(binary):

@@ -1,18 +1,16 @@
 """Leaderboards on real nodes, as a backend uses them. Usage: scenarios.py GALOO SCENARIO ..."""
 
 import collections
-import contextlib
 import json
 import random
-import ssl
 import subprocess
 import time
 import uuid
 
-import httpx
 from pyarrow import parquet
 
 from galoo_nodes import expect, expect_equal, run_scenarios, running, wait_until
+from galoo_nodes.http_api import Api, mutations
 
 END_EVENT = "galoo.leaderboard_period_ended"
 SEASON_MS = 1000
@@ -29,36 +27,20 @@ SEASONS = {
 }
 
 
-class Game:
-    """A game's HTTP API on one node."""
+class Game(Api):
+    """A game's HTTP API on one node. It repeats a request while the cluster reports a retryable failure."""
 
-    def __init__(self, node, name="g", **options):
-        self.client = httpx.Client(base_url=f"{node.url}/v1/games/{name}/", trust_env=False, timeout=60, **options)
-
-    def call(self, method, path, body=None, status=200, headers=None, **parameters):
-        """Sends a request, and repeats it while the cluster reports a retryable failure."""
-        responses = []
-
-        def is_decided():
-            responses.append(self.client.request(method, path, json=body, params=parameters, headers=headers))
-            return not responses[-1].json().get("error", {}).get("retryable")
-
-        wait_until(is_decided, f"{method} {path}")
-        expect_equal(responses[-1].status_code, status, f"{method} {path}: {responses[-1].text}")
-        return responses[-1].json()
+    def __init__(self, node, name="g", key=None):
+        super().__init__(node, name, key, retry_if=lambda response: response.json().get("error", {}).get("retryable"))
 
     def put(self, player, cells, status=200):
-        mutations = [mutation("put", cell, value) for cell, value in cells.items()]
-        return self.call("POST", f"players/{player}/mutate", {"mutations": mutations}, status)
-
-    def sql(self, query):
-        return self.call("POST", "sql", {"query": query})["rows"]
+        return self.call("POST", f"players/{player}/mutate", {"mutations": mutations("put", cells)}, status)
 
     def entries(self, board, **parameters):
         """Pages through a period."""
         entries = []
         while True:
-            page = self.call("GET", f"leaderboards/{board}/entries", limit=3, **parameters)
+            page = self.call("GET", f"leaderboards/{board}/entries", params={"limit": 3, **parameters})
             entries += page["entries"]
             if page["next_cursor"] is None:
                 return entries
@@ -76,15 +58,10 @@ class Game:
 
     def add_xp(self, players):
         """Gives each player a point in one transaction, and returns the start of the period in which it counts."""
-        mutations = [mutation("increment", "stats:xp", 1)]
-        body = {"writes": [{"player_id": player, "mutations": mutations} for player in players]}
+        point = mutations("increment", {"stats:xp": 1})
+        body = {"writes": [{"player_id": player, "mutations": point} for player in players]}
         committed = self.call("POST", "transactions", body, headers={"Idempotency-Key": str(uuid.uuid4())})
         return (int(committed["version"]) >> 16) // SEASON_MS * SEASON_MS
-
-
-def mutation(op, cell, value):
-    family, qualifier = cell.split(":")
-    return {"op": op, "family": family, "qualifier": qualifier, "value": value}
 
 
 def brief(entries):
@@ -110,7 +87,7 @@ def check_partitions(cluster, game):
     expected = [("de", 1, "bob", {"id": 7}), ("fr", 1, "ann", "red"), ("fr", 2, "cid", "van")]
     expect_equal(brief(game.entries("laps")), expected, "all entries")
     expect_equal(brief(json_lines(cluster, "leaderboard", "entries", "g", "laps")), expected, "the command line")
-    expect_equal(brief(game.call("GET", "leaderboards/laps/top", partition="fr")["entries"]), expected[1:], "a top")
+    expect_equal(brief(game.call("GET", "leaderboards/laps/top?partition=fr")["entries"]), expected[1:], "a top")
     own = cluster.cli("leaderboard", "rank", "g", "laps", "cid")
     expect_equal((brief(own["entries"]), own["total"]), (expected[2:], 2), "a rank in the own partition")
     rows = game.sql("SELECT player_id, metadata FROM leaderboards WHERE partition_key = 'fr' ORDER BY rank")
@@ -149,7 +126,7 @@ def check_end_events(cluster, game):
     game.call("PUT", "leaderboards/xp", SEASONS)
     start_ms = game.add_xp(["bob", "eve"])
     wait_until(lambda: start_ms in game.ended(), "the end event")
-    expect_equal(game.call("GET", "leaderboards/xp/entries", at_ms=start_ms)["finalized"], True, "finalized")
+    expect_equal(game.call("GET", f"leaderboards/xp/entries?at_ms={start_ms}")["finalized"], True, "finalized")
     expect_equal(game.result(start_ms), {"bob": 1, "eve": 1}, "the final result")
     removed = game.call("POST", "leaderboards/xp/remove", {"player_id": "eve", "at_ms": start_ms})
     expect_equal((removed, game.result(start_ms)), ({"removed": 1}, {"bob": 1}), "a removal from a finished period")
@@ -246,14 +223,11 @@ def faults(binary):
 
 
 def secure(binary):
-    with running(binary, 1, is_secure=True) as cluster, contextlib.ExitStack() as clients:
+    with running(binary, 1, is_secure=True) as cluster:
         cluster.cli("game", "create", "g")
 
         def connect(*options):
-            headers = {"Authorization": f"Bearer {cluster.cli('key', 'create', *options)['key']}"}
-            game = Game(cluster.nodes[0], headers=headers, verify=ssl.create_default_context(cafile=cluster.ca_file))
-            clients.callback(game.client.close)
-            return game
+            return Game(cluster.nodes[0], key=cluster.cli("key", "create", *options)["key"])
 
         for scope, status in [("viewer", 403), ("backend", 200)]:
             game = connect("--game", "g", "--scope", scope)

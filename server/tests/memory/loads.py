@@ -17,6 +17,7 @@ from pathlib import Path
 import psycopg
 
 from galoo_nodes import Cluster, expect, expect_equal
+from galoo_nodes.sql import connect
 
 MIB = 1 << 20
 BUDGET_BYTES = 512 * MIB
@@ -49,10 +50,6 @@ def batch(seed, count, text_bytes):
     return json.dumps(events)
 
 
-def connect(node):
-    return psycopg.connect(f"host=127.0.0.1 port={node.ports['pg']} dbname={GAME} user=galoo", autocommit=True)
-
-
 def together(tasks):
     with concurrent.futures.ThreadPoolExecutor(len(tasks)) as pool:
         return [future.result() for future in [pool.submit(task) for task in tasks]]
@@ -60,7 +57,7 @@ def together(tasks):
 
 def readers(node):
     def read():
-        with connect(node) as connection:
+        with connect(node, GAME) as connection:
             return connection.execute("SELECT * FROM events").rowcount
 
     expect_equal(together([read] * 32), [EVENTS] * 32, "the rows of each reader")
@@ -70,7 +67,7 @@ def slow_readers(node):
     """Each reader takes one row, stalls, and goes away."""
 
     def read():
-        with connect(node) as connection:
+        with connect(node, GAME) as connection:
             rows = connection.cursor().stream("SELECT * FROM events")
             first = next(rows)
             time.sleep(2)
@@ -84,9 +81,9 @@ def idle_cursors(node):
     """Cursors that fill the budget and are never read again delay another scan, but do not fail it."""
     with contextlib.ExitStack() as stack:
         for _ in range(4):
-            connection = stack.enter_context(contextlib.closing(connect(node)))
+            connection = stack.enter_context(contextlib.closing(connect(node, GAME)))
             connection.execute("BEGIN; DECLARE idle CURSOR FOR SELECT * FROM events; FETCH 1 FROM idle")
-        with connect(node) as connection:
+        with connect(node, GAME) as connection:
             expect_equal(connection.execute("SELECT * FROM events").rowcount, EVENTS, "the rows")
 
 
@@ -95,7 +92,7 @@ def query_of(branches):
 
 
 def union(node):
-    with connect(node) as connection:
+    with connect(node, GAME) as connection:
         rows = connection.cursor().stream(query_of(100))
         next(rows)
         time.sleep(5)
@@ -106,7 +103,7 @@ def union(node):
     branches = [f"SELECT player_id, level FROM events WHERE level = {level}" for level in range(10)]
     grouped = [f"SELECT count(*) AS n FROM events WHERE level % 10 = {digit} GROUP BY player_id" for digit in range(10)]
     wide = " UNION ALL ".join(branches)
-    with connect(node) as connection:
+    with connect(node, GAME) as connection:
         [(expected,)] = connection.execute("SELECT count(*) FROM events WHERE level < 10")
         for query in [
             wide,
@@ -135,12 +132,12 @@ def mixed(node):
             expect_equal(status, 200, "the status of a large write")
 
     def scan():
-        with connect(node) as connection:
+        with connect(node, GAME) as connection:
             expect_equal(connection.execute("SELECT * FROM events").rowcount, EVENTS, "the rows of a scan")
 
     def aggregate():
         query = "SELECT count(*) FROM (SELECT properties::text, count(*) FROM events GROUP BY 1 ORDER BY 2, 1) AS t"
-        with connect(node) as connection:
+        with connect(node, GAME) as connection:
             try:
                 expect_equal(connection.execute(query).fetchone(), (EVENTS,), "the groups")
             except psycopg.errors.OutOfMemory as error:
@@ -151,7 +148,7 @@ def mixed(node):
 
 def planning(node):
     joins = " ".join(f"JOIN events e{n} ON e{n}.player_id = e{n - 1}.player_id" for n in range(1, 200))
-    with connect(node) as connection:
+    with connect(node, GAME) as connection:
         connection.execute("SET statement_timeout = '1s'")
         began = time.monotonic()
         try:

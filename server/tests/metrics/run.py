@@ -14,6 +14,7 @@ import duckdb
 import psycopg
 
 from galoo_nodes import expect, expect_equal, run_scenarios, running, wait_until
+from galoo_nodes.sql import connect
 
 CREATE = """CREATE GAME METRICS WITH (time_zone = 'Europe/Berlin', country = 'country', platform = 'platform',
     build = 'build', campaign = 'campaign', passive = 'gift, refund', exclude = 'tester OR player_id LIKE ''qa-%''',
@@ -68,13 +69,10 @@ class Game:
         self.duck.execute("""CREATE TABLE events (player_id text, event_time timestamp, event_type text, country text,
             platform text, build bigint, campaign text, tester boolean, price double, currency text, item text,
             level bigint, score bigint)""")
-        self.connect(cluster.nodes[0])
+        self.connection = connect(cluster.nodes[0])
         for sql in FX:
             self.run_on_both(sql)
         self.duck.execute(ORACLE)
-
-    def connect(self, node, name="g"):
-        self.connection = psycopg.connect(f"postgresql://galoo@{node.address('pg')}/{name}", autocommit=True)
 
     def run_on_both(self, sql):
         self.connection.execute(sql)
@@ -228,13 +226,13 @@ def faults(binary):
 
         cluster.restart(cluster.nodes[3])
         cluster.check_replicas("g")
-        game.connect(cluster.nodes[3])
+        game.connection = connect(cluster.nodes[3])
         game.check("after a restart", CORE, RANGES)
 
         repository = str(cluster.scratch / "backups")
         cluster.cli("backup", "create", "--to", repository)
         cluster.cli("backup", "restore", "--from", repository, "--game", "g", "--as", "copy")
-        game.connect(cluster.nodes[0], "copy")
+        game.connection = connect(cluster.nodes[0], "copy")
         game.check("in a restored game", CORE, RANGES)
 
 
@@ -266,8 +264,7 @@ def cost(binary):
 
         for game, days in [("short", 7), ("long", 210)]:
             cluster.cli("game", "create", game, "--shards", "1")
-            url = f"postgresql://galoo@{cluster.nodes[0].address('pg')}/{game}"
-            with psycopg.connect(url, autocommit=True) as connection:
+            with connect(cluster.nodes[0], game) as connection:
                 connection.execute(f"""INSERT INTO events (player_id, event_time, event_type)
                     SELECT 'p' || n, date '{today}' - day * interval '1 day' + n * interval '7 minutes', 'play'
                     FROM generate_series(1, 20) AS n, generate_series(1, {days}) AS day""")

@@ -19,6 +19,8 @@ import psycopg
 import servers
 from psycopg import pq
 
+from galoo_nodes.postgresql import postgresql
+
 ZONES = ["UTC", "America/New_York", "UTC", "Europe/Berlin", "UTC", "Asia/Kolkata", "UTC", "Australia/Lord_Howe"]
 STATEMENTS_PER_ZONE = 20
 SHRINK_ATTEMPTS_MAX = 100
@@ -206,10 +208,10 @@ def main() -> int:
     options = parser.parse_args()
     data = events.generate(options.seed)
     with contextlib.ExitStack() as stack:
-        reference = events.load_postgresql(stack.enter_context(servers.postgresql()), data)
+        reference = events.load_postgresql(stack.enter_context(postgresql()), data)
         if options.binary == "postgresql":
             # Another row order and other plans expose statements whose result is not determined.
-            subject = events.load_postgresql(stack.enter_context(servers.postgresql()), data[::-1])
+            subject = events.load_postgresql(stack.enter_context(postgresql()), data[::-1])
             subject += " options='-c enable_hashagg=off -c enable_hashjoin=off'"
         else:
             subject = events.load_galoo(stack.enter_context(servers.galoo(options.binary)), data)

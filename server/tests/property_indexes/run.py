@@ -3,26 +3,16 @@
 import contextlib
 import time
 
-import httpx
-import psycopg
-
 from galoo_nodes import expect, expect_equal, run_scenarios, running, wait_until
+from galoo_nodes.http_api import Api
+from galoo_nodes.metrics import scrape
+from galoo_nodes.sql import sql
 
 # Ten matches of 100 events each. A match's events have the shots from 100 times its number on.
 FILL = """INSERT INTO events (player_id, event_type, match_id, shot)
     SELECT 'p' || n % 50, 'hit', 'm' || n / 100, n FROM generate_series({}, {}) AS n"""
 SHOTS = list(range(300, 400))
 OF_MATCH = "SELECT shot FROM events WHERE match_id = 'm3' ORDER BY shot"
-
-
-def sql(node, statement, *values, game="g"):
-    with psycopg.connect(f"postgresql://galoo@{node.address('pg')}/{game}", autocommit=True) as connection:
-        cursor = connection.execute(statement, values or None)
-        return cursor.fetchall() if cursor.description else None
-
-
-def http(node, method, path, body=None, game="g"):
-    return httpx.request(method, f"{node.url}/v1/games/{game}/{path}", json=body, trust_env=False, timeout=60)
 
 
 @contextlib.contextmanager
@@ -41,7 +31,7 @@ def scan(node, game="g", **options):
     request = {"where": [{"property": "match_id", "op": "eq", "value": "m3"}], "limit": 30, **options}
     shots = []
     while True:
-        page = http(node, "POST", "scan", request, game).json()
+        page = Api(node, game).send("POST", "scan", request).json()
         expect("events" in page, f"a page: {page}")
         shots += [event["properties"]["shot"] for event in page["events"]]
         if page["cursor"] is None:
@@ -57,7 +47,7 @@ def check_match(node, expected, game="g"):
 
 
 def is_ready(node, game="g"):
-    return [index["ready"] for index in http(node, "GET", "properties/indexes", game=game).json()["indexes"]] == [True]
+    return [index["ready"] for index in Api(node, game).call("GET", "properties/indexes")["indexes"]] == [True]
 
 
 def index_files(node):
@@ -68,7 +58,7 @@ def lookups(binary):
     with filled(binary, 1) as cluster:
         [node] = cluster.nodes
         for changed in [True, False]:
-            response = http(node, "PUT", "properties/match_id/index").json()
+            response = Api(node).send("PUT", "properties/match_id/index").json()
             expect_equal((response["changed"], response["index"]["property"]), (changed, "match_id"), "a declaration")
             check_match(node, SHOTS)
         index = cluster.cli("property", "index", "--game", "g", "match_id")["index"]
@@ -99,14 +89,14 @@ def lookups(binary):
         check_match(node, SHOTS)
 
         for number in range(7):
-            expect_equal(http(node, "PUT", f"properties/other{number}/index").status_code, 200, "a further index")
+            expect_equal(Api(node).send("PUT", f"properties/other{number}/index").status_code, 200, "a further index")
         for name, cause in [("ninth", "the limit is 8"), ("x" * 257, "256")]:
-            response = http(node, "PUT", f"properties/{name}/index")
+            response = Api(node).send("PUT", f"properties/{name}/index")
             expect(response.status_code == 400 and cause in response.text, response.text)
         for number in range(7):
             cluster.cli("property", "index", "--game", "g", f"other{number}", "--drop")
         for changed in [True, False]:
-            response = http(node, "DELETE", "properties/match_id/index").json()
+            response = Api(node).send("DELETE", "properties/match_id/index").json()
             expect_equal(response, {"changed": changed, "index": None}, "a drop")
         expect_equal(cluster.cli("property", "indexes", "--game", "g"), {"indexes": []}, "the indexes after a drop")
         wait_until(lambda: not index_files(node), "the removal of the index files")
@@ -122,8 +112,7 @@ def remote(binary):
         expect_equal((index["segments"], index["segments_indexed"]), (3, 3), "the segments of all nodes")
         expect_equal(scan(node), order, "the order of a scan")
         check_match(node, SHOTS)
-        metrics = httpx.get(f"{node.url}/metrics", trust_env=False).text
-        expect('kind="FindEvents"' in metrics, "the scan ran on the other nodes")
+        expect('kind="FindEvents"' in str(scrape(node)), "the scan ran on the other nodes")
 
 
 def faults(binary):

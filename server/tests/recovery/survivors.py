@@ -26,9 +26,7 @@ def recover(cluster, nodes, out, *arguments):
 
 
 def sql(cluster, statement, game="rpg"):
-    address = next(node.grpc for node in cluster.nodes if node.process)
-    command = [cluster.binary, "sql", "--addr", address, "--game", game, "--json", "-c", statement]
-    done = subprocess.run(command, capture_output=True, text=True)
+    done = cluster.attempt("sql", "--game", game, "--json", "-c", statement, node=cluster.live_nodes()[0])
     expect(done.returncode == 0, f"{statement}: {done.stderr}")
     return done.stdout
 

@@ -5,11 +5,11 @@ import json
 import subprocess
 import time
 
-import httpx
-from corrections import Session
 from pyarrow import parquet
 
 from galoo_nodes import expect, expect_equal, run_scenarios, running, wait_until
+from galoo_nodes.http_api import Api
+from galoo_nodes.sql import Session
 
 PLAYERS = 20
 ROLLUP = """CREATE ROLLUP daily AS SELECT time_bucket('1 day', event_time) AS day, count(*) AS n,
@@ -37,12 +37,12 @@ def filled(binary, nodes):
         yield cluster, session
 
 
-def post(url, player, action, body):
-    return httpx.post(f"{url}/v1/games/g/players/{player}/{action}", json=body, trust_env=False, timeout=60)
+def post(node, player, action, body):
+    return Api(node).send("POST", f"players/{player}/{action}", body)
 
 
-def alias(url, number):
-    response = post(url, f"device{number}", "alias", {"to": f"user{number}"})
+def alias(node, number):
+    response = post(node, f"device{number}", "alias", {"to": f"user{number}"})
     expect_equal(response.json(), {"player_id": f"user{number}", "created": True, "pending": False}, "an alias")
 
 
@@ -67,13 +67,13 @@ def tail(cluster):
 
 def merging(binary):
     with filled(binary, 1) as (cluster, session):
-        url = cluster.urls[0]
+        node = cluster.nodes[0]
         sent = tail(cluster)
         session.check(("SELECT players, day_1 FROM retention", [(2 * PLAYERS, 50)]))
         ((before,),) = session.run("SELECT now()::timestamp::text")
         time.sleep(0.01)
         for number in range(PLAYERS):
-            alias(url, number)
+            alias(node, number)
             session.check(("SELECT players FROM retention", [(2 * PLAYERS - number - 1,)]))
         check_merged(cluster, session, PLAYERS)
         session.check(
@@ -88,15 +88,15 @@ def merging(binary):
         expect_equal(repeated, {"player_id": "user0", "created": False, "pending": False}, "a repeated alias")
         expect_equal(cluster.cli("alias", "--game", "g", "tablet", "device0")["player_id"], "user0", "a chain")
         put = {"mutations": [{"op": "put", "family": "f", "qualifier": "q", "value": 1}]}
-        expect_equal(post(url, "device0", "mutate", put).status_code, 409, "a write to an alias")
-        expect_equal(post(url, "guest", "mutate", put).status_code, 200, "a write to a guest")
+        expect_equal(post(node, "device0", "mutate", put).status_code, 409, "a write to an alias")
+        expect_equal(post(node, "guest", "mutate", put).status_code, 200, "a write to a guest")
         for source, target, cause in [
             ("device0", "user1", "already is an alias"),
             ("user0", "device0", "itself"),
             ("user0", "user1", "has aliases"),
             ("guest", "user0", "has state"),
         ]:
-            error = post(url, source, "alias", {"to": target}).json()["error"]
+            error = post(node, source, "alias", {"to": target}).json()["error"]
             expect(error["code"] == "alias_refused" and cause in error["message"], f"{source} to {target}: {error}")
 
         # Later events follow, and a deletion removes both forms.
@@ -120,7 +120,7 @@ def delivery(binary):
         publish = "COPY events TO '{}' (FORMAT iceberg)"
         session.check((publish.format("early"), f"COPY {3 * PLAYERS}"))
         for number in range(PLAYERS):
-            alias(cluster.urls[0], number)
+            alias(cluster.nodes[0], number)
         session.check((LATE.format("device0"), "INSERT 0 1"))
         wait_until(lambda: session.run("SELECT count(DISTINCT player_id) FROM events") == [(PLAYERS,)], "the move")
         session.check((publish.format("early"), "COPY 1"), (publish.format("late"), f"COPY {3 * PLAYERS + 1}"))
@@ -163,7 +163,7 @@ def faults(binary):
 
         wait_until(lambda: (cluster.scratch / "backups").exists() and backups(), "the first backup")
         for number in range(PLAYERS // 2):
-            alias(cluster.urls[number % 4], number)
+            alias(cluster.nodes[number % 4], number)
         for shard in cluster.shards("g")[:2]:
             cluster.cli("shard", "split", f"s{shard['shard']}")
         cluster.kill(cluster.nodes[3])

@@ -1,13 +1,11 @@
 """DELETE and UPDATE on events. Usage: corrections.py GALOO SCENARIO ..."""
 
 import contextlib
-import sys
 import time
 
-import httpx
-import psycopg
-
 from galoo_nodes import expect, expect_equal, run_scenarios, running, wait_until
+from galoo_nodes.http_api import Api
+from galoo_nodes.sql import Session
 
 ROLLUP = """CREATE ROLLUP daily AS SELECT time_bucket('1 day', event_time) AS day, event_type, count(*) AS n,
     sum(price) AS revenue FROM events GROUP BY 1, 2"""
@@ -16,26 +14,8 @@ FILL = """INSERT INTO events (player_id, event_time, event_type, price, build)
     FROM generate_series(1, 200) AS n"""
 
 
-class Session:
-    """A connection in autocommit mode that collects its warnings."""
-
-    def __init__(self, node, game="g"):
-        self.connection = psycopg.connect(f"postgresql://galoo@{node.address('pg')}/{game}", autocommit=True)
-        self.warnings = []
-        self.connection.add_notice_handler(lambda notice: self.warnings.append(notice.message_primary))
-
-    def run(self, sql, *values):
-        """Returns a query's rows, another statement's command tag, or the SQLSTATE of an error."""
-        try:
-            cursor = self.connection.execute(sql, values or None)
-        except psycopg.Error as error:
-            print(f"{sql}: {error}", file=sys.stderr)
-            return error.sqlstate
-        return cursor.fetchall() if cursor.description else cursor.statusmessage
-
-    def check(self, *steps):
-        for sql, expected in steps:
-            expect_equal(self.run(sql), expected, sql)
+class Purchases(Session):
+    """A session on the game that `filled` creates."""
 
     def check_totals(self, count, revenue):
         """Compares the events, the rollup and the reads of single players with the expected totals."""
@@ -52,7 +32,7 @@ class Session:
 def filled(binary, nodes):
     with running(binary, nodes) as cluster:
         cluster.cli("game", "create", "g", "--shards", "4", "--groups", "4")
-        session = Session(cluster.nodes[0])
+        session = Purchases(cluster.nodes[0])
         session.check((FILL, "INSERT 0 200"), (ROLLUP, "CREATE ROLLUP"))
         cluster.cli("compact", "--game", "g")
         yield cluster, session
@@ -126,7 +106,7 @@ def receipt(binary):
         wait_until(lambda: session.run(old) == [(0,)], "retention")
 
         recent = "DELETE FROM events WHERE event_time > now() - interval '2 days'"
-        response = httpx.post(f"{cluster.urls[0]}/v1/games/g/sql", json={"query": recent}, trust_env=False).json()
+        response = Api(cluster.nodes[0]).call("POST", "sql", {"query": recent})
         expect_equal([warning.split()[:2] for warning in response["warnings"]], [["sink", '"forward"']], "over HTTP")
 
         # An event in the bucket that retention has cut.
@@ -155,7 +135,7 @@ def faults(binary):
         wait_until(lambda: (cluster.scratch / "backups").exists() and backups(), "the first backup")
 
         # Between the query and the commit, the shards split, and both halves reuse later sequence numbers.
-        other = Session(cluster.nodes[1])
+        other = Purchases(cluster.nodes[1])
         session.check(("BEGIN", "BEGIN"), ("DELETE FROM events WHERE build = 0", "DELETE 50"))
         for shard in cluster.shards("g")[:2]:
             cluster.cli("shard", "split", f"s{shard['shard']}")
@@ -174,13 +154,13 @@ def faults(binary):
 
         cluster.restart(cluster.nodes[3])
         cluster.check_replicas("g")
-        Session(cluster.nodes[3]).check_totals(330, 4300)
+        Purchases(cluster.nodes[3]).check_totals(330, 4300)
         wait_for_rebuild(cluster)
 
         now_ms = time.time_ns() // 1_000_000
         wait_until(lambda: (backups()[0]["restorable_until_ms"] or 0) > now_ms, "the log archive")
         cluster.cli("backup", "restore", "--from", repository, "--game", "g", "--as", "copy", "--at", str(now_ms))
-        Session(cluster.nodes[0], "copy").check_totals(330, 4300)
+        Purchases(cluster.nodes[0], "copy").check_totals(330, 4300)
         wait_for_rebuild(cluster, "copy")
 
 

@@ -1,12 +1,12 @@
 """galoo import --undo, and the aliases of imports. Usage: imports.py GALOO SCENARIO ..."""
 
 import json
-import subprocess
 import time
 
-from corrections import Session, filled, wait_for_rebuild
+from corrections import Purchases, filled, wait_for_rebuild
 
 from galoo_nodes import expect, expect_equal, run_scenarios, running, wait_until
+from galoo_nodes.sql import Session
 
 
 def write(cluster, name, records):
@@ -25,21 +25,15 @@ def load(cluster, *words, game="g"):
     return cluster.cli("import", "--game", game, "--rejected", str(cluster.scratch / "rejected"), *words)
 
 
-def expect_refused(cluster, words, message):
-    command = [cluster.binary, "import", "--game", "g", "--addr", cluster.nodes[0].grpc, *words]
-    done = subprocess.run(command, capture_output=True, text=True)
-    expect(done.returncode == 3 and message in done.stderr, f"{words}: {done.returncode} {done.stderr}")
-
-
 def options(binary):
     with filled(binary, 1) as (cluster, session):
         ids = ("--id-field", "order")
         tokyo = (*ids, "--time-zone", "Asia/Tokyo")
         first = orders(cluster, "first.ndjson", range(40))
         second = orders(cluster, "second.ndjson", range(30, 60))
-        expect_refused(cluster, ["--undo", first, *ids], "was not imported")
+        cluster.refused(3, "was not imported", "import", "--game", "g", "--undo", first, *ids)
         expect_equal(load(cluster, first, second, *ids)["events_stored"], 60, "the import")
-        expect_refused(cluster, ["--undo", second, *tokyo], "the options of the import")
+        cluster.refused(3, "the options of the import", "import", "--game", "g", "--undo", second, *tokyo)
 
         # The ten orders that both files have belong to the first.
         dry = load(cluster, "--undo", "--dry-run", second, *ids)
@@ -110,7 +104,7 @@ def faults(binary):
         wait_until(lambda: (backups()[0]["restorable_until_ms"] or 0) > now_ms, "the log archive")
         cluster.cli("backup", "restore", "--from", repository, "--game", "g", "--as", "copy", "--at", str(now_ms))
         expect_equal(load(cluster, "--undo", file, game="copy")["events"], 100, "the undo in the copy")
-        Session(cluster.nodes[0], "copy").check_totals(190, 1900)
+        Purchases(cluster.nodes[0], "copy").check_totals(190, 1900)
         session.check(("SELECT count(*) FROM events", [(285,)]))
 
         cluster.kill(cluster.nodes[3])

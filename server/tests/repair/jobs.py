@@ -4,10 +4,9 @@ import contextlib
 import threading
 import time
 
-import httpx
-from corrections import Session
-
 from galoo_nodes import expect, expect_equal, run_scenarios, running, wait_until
+from galoo_nodes.http_api import Api, mutations
+from galoo_nodes.sql import Session
 
 FILL = """INSERT INTO players (player_id, "bag:gold", "game:save")
     SELECT 'p' || n, 10, jsonb_build_object('v', 1, 'items', jsonb_build_array(n)) FROM generate_series(1, {}) AS n"""
@@ -24,16 +23,8 @@ def filled(binary, nodes, players):
         yield cluster, session
 
 
-def post(node, path, body):
-    response = httpx.post(f"{node.url}/v1/games/g/{path}", json=body, trust_env=False, timeout=60)
-    expect_equal(response.status_code, 200, f"{path}: {response.text}")
-    return response.json()
-
-
 def mutate(node, player, op, cell, value):
-    family, qualifier = cell.split(":")
-    mutation = {"op": op, "family": family, "qualifier": qualifier, "value": value}
-    post(node, f"players/{player}/mutate", {"mutations": [mutation]})
+    Api(node).call("POST", f"players/{player}/mutate", {"mutations": mutations(op, {cell: value})})
 
 
 def changed(session, job):
@@ -52,8 +43,8 @@ def statements(binary):
 
         # An SDK submits over HTTP, loses the response, and submits again.
         refund = f"CREATE JOB IF NOT EXISTS refund AS UPDATE players SET gold = gold + $1 WHERE {crashed}"
-        post(node, "sql", {"query": refund, "parameters": [100]})
-        again = post(node, "sql", {"query": refund, "parameters": [100]})
+        Api(node).call("POST", "sql", {"query": refund, "parameters": [100]})
+        again = Api(node).call("POST", "sql", {"query": refund, "parameters": [100]})
         expect_equal(again["warnings"], ['job "refund" already exists, skipping'], "a repeated submission")
         expect_equal(cluster.cli("job", "wait", "--game", "g", "refund")["state"], "completed", "the CLI")
         session.check(
@@ -76,12 +67,12 @@ def statements(binary):
             ),
             ("SELECT player_id FROM galoo.job_rejections", [("p3",)]),
         )
-        row = httpx.get(f"{node.url}/v1/games/g/players/p7", trust_env=False).json()
+        row = Api(node).call("GET", "players/p7")
         expect({"v": 2, "total": 7} in [cell["value"] for cell in row["cells"]], f"the migrated save: {row}")
 
         # A parameter takes its type from its use, so this merges two objects instead of joining two texts.
         merge = "UPDATE players SET save = save::jsonb || $2 WHERE player_id = $1"
-        post(node, "sql", {"query": merge, "parameters": ["p7", {"v": 3}]})
+        Api(node).call("POST", "sql", {"query": merge, "parameters": ["p7", {"v": 3}]})
         session.check(("SELECT save::jsonb ->> 'v' FROM players WHERE player_id = 'p7'", [("3",)]))
 
         upsert = """INSERT INTO players (player_id, "model:churn") SELECT id, risk FROM scores

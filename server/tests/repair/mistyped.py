@@ -3,10 +3,9 @@
 import json
 import socket
 
-import httpx
-from corrections import Session
-
 from galoo_nodes import NO_BALANCER, expect, expect_equal, run_scenarios, running, wait_until
+from galoo_nodes.http_api import Api
+from galoo_nodes.sql import Session
 
 ROLLUP = """CREATE ROLLUP daily AS SELECT time_bucket('1 day', event_time) AS day, sum(price) AS revenue
     FROM events GROUP BY 1"""
@@ -63,7 +62,7 @@ def define_and_read(cluster, session, hook):
     check(session, "SELECT sum(price) FROM events", "42883")
     wait_until(lambda: session.run("SELECT state FROM galoo.alerts") == [("firing",)], "the alert")
     expect_equal(session.run("SELECT ts FROM galoo.alert_history WHERE state = 'failing'"), [], "failed evaluations")
-    response = httpx.post(f"{cluster.urls[0]}/v1/games/g/sql", json={"query": reads[0]}, trust_env=False).json()
+    response = Api(cluster.nodes[0]).call("POST", "sql", {"query": reads[0]})
     expect_equal((response["rows"], len(response["warnings"])), ([[12.5]], 1), "over HTTP")
 
     # The stored version takes over once it has been rebuilt for the fraction.

@@ -5,12 +5,8 @@ Usage: encryption.py GALOO SCENARIO..., with the names of the scenario functions
 
 import contextlib
 import shutil
-import sys
 from pathlib import Path
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "backup"))
-
-from keys import NEW_KEY, OLD_KEY, WRONG_KEY, flipped, reveals, use_keys
 from rig import (
     backups,
     create_game,
@@ -27,6 +23,7 @@ from rig import (
 )
 
 from galoo_nodes import Cluster, expect, expect_equal, run_scenarios, running, wait_until
+from galoo_nodes.encryption import NEW_KEY, OLD_KEY, WRONG_KEY, flipped, reveals, use_keys
 
 GAME = "confidential_game"
 # These players are in a segment and in the log archive. The journal and the manifests have only the game's name.

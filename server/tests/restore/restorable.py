@@ -3,8 +3,6 @@
 Usage: restorable.py GALOO SCENARIO..., with the names of the scenario functions.
 """
 
-import urllib.request
-
 from rig import (
     backups,
     create_game,
@@ -20,6 +18,7 @@ from rig import (
 )
 
 from galoo_nodes import expect, expect_equal, run_scenarios, running, wait_until
+from galoo_nodes.metrics import scrape
 
 ONE_SHARD = ("--shards", "1")
 # The time that retention has to apply a new schedule, before the base backup really expires.
@@ -62,9 +61,8 @@ def archive_error(cluster):
 
 
 def wait_for_omitted_gauge(cluster, count):
-    url = f"{cluster.nodes[0].url}/metrics"
-    line = f"galoo_backup_omitted_games {count}".encode()
-    wait_until(lambda: line in urllib.request.urlopen(url).read().splitlines(), f"the metric {line}")
+    name = "galoo_backup_omitted_games"
+    wait_until(lambda: scrape(cluster.nodes[0]).get(name) == count, f"{name} to be {count}")
 
 
 def unavailable_game(binary):

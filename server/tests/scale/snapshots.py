@@ -2,11 +2,11 @@
 
 import random
 
-import psycopg
 from rig import counters, repeating, total
 
 from galoo_nodes import expect, expect_equal, run_scenarios, running, wait_until
 from galoo_nodes.sdk import galoo
+from galoo_nodes.sql import connect
 
 PLAYERS = [f"p{number}" for number in range(12)]
 
@@ -73,7 +73,7 @@ def staleness(binary):
         expect(total([node], "galoo_snapshots_total") > 0, "no snapshot was counted")
 
         query = "SELECT sum(value::bigint)::bigint FROM state"
-        with psycopg.connect(host="127.0.0.1", port=node.ports["pg"], dbname="g", user="galoo", autocommit=True) as sql:
+        with connect(node) as sql:
             sql.execute("SET galoo.max_staleness = '20s'")
             count = "SELECT count(*) FROM events"
             expect_equal(sql.execute(count).fetchone(), (0,), "the events")

@@ -3,13 +3,10 @@
 Checks in secure mode whose rights a schedule has after revocations, the drop of its owner, and restores.
 """
 
-import contextlib
-import ssl
 import sys
 
-import httpx
-
 from galoo_nodes import expect, expect_equal, running, wait_until
+from galoo_nodes.http_api import Api, client
 
 PASSWORD = "a-long-password"
 TICK = "INSERT INTO events (player_id, event_type) VALUES ('clock', 'tick')"
@@ -18,24 +15,17 @@ TICK = "INSERT INTO events (player_id, event_type) VALUES ('clock', 'tick')"
 class World:
     """A secure cluster with the operator `root`. Every user has the same password."""
 
-    def __init__(self, cluster, http):
-        self.cluster, self.http = cluster, http
+    def __init__(self, cluster):
+        self.cluster, self.api = cluster, Api(cluster.nodes[0], "rpg")
         cluster.cli("game", "create", "rpg", "--shards", "1")
         cluster.cli("user", "set", "root", stdin=PASSWORD + "\n")
         cluster.cli("user", "grant", "root", "operator")
 
-    def post(self, query, user, game):
-        url = f"{self.cluster.nodes[0].url}/v1/games/{game}/sql"
-        return self.http.post(url, json={"query": query}, auth=(user, PASSWORD))
+    def sql(self, query, user="root"):
+        return self.api.sql(query, auth=(user, PASSWORD))
 
-    def sql(self, query, user="root", game="rpg"):
-        response = self.post(query, user, game)
-        expect(response.is_success, f"{query}: {response.text}")
-        return response.json()["rows"]
-
-    def refused(self, query, user, reason, game="rpg"):
-        response = self.post(query, user, game)
-        expect(not response.is_success and reason in response.text, f"{query}: {response.text}")
+    def refused(self, query, user, reason):
+        self.api.refused(query, reason, auth=(user, PASSWORD))
 
     def add_user(self, name, *roles):
         self.sql(f"CREATE USER {name} PASSWORD '{PASSWORD}'")
@@ -47,8 +37,8 @@ class World:
         before = self.sql(query)
         wait_until(lambda: self.sql(query) != before, f"a run of {name} that is {state}")
 
-    def states(self, game="rpg"):
-        return dict(self.sql("SELECT name, state FROM galoo.schedules", game=game))
+    def states(self):
+        return dict(self.sql("SELECT name, state FROM galoo.schedules"))
 
 
 def no_escalation(world):
@@ -76,7 +66,7 @@ def only_sql_creates_schedules(world):
     schedule = field(b"\x0a", b"TRUNCATE t") + b"\x18\xe8\x07" + field(b"\x22", b"UTC") + b"\x30\xe8\x07"
     schedule += field(b"\x4a", b"\x08\x03")
     request = field(b"\x0a", field(b"\x0a", b"rpg") + field(b"\x12", b"s") + field(b"\x82\x14", schedule))
-    response = world.http.post(
+    response = client(world.cluster.ca_file).post(
         f"{world.cluster.nodes[0].url}/v1/rpc/galoo.pipes.v1.Pipes/CreatePipe",
         content=len(request).to_bytes(5, "big") + request,
         headers={"content-type": "application/grpc-web+proto"},
@@ -127,10 +117,8 @@ def drop_and_restore(world):
 
 
 def main():
-    with contextlib.ExitStack() as stack:
-        cluster = stack.enter_context(running(sys.argv[1], 1, is_secure=True))
-        tls = ssl.create_default_context(cafile=cluster.ca_file)
-        world = World(cluster, stack.enter_context(httpx.Client(verify=tls, trust_env=False, timeout=60)))
+    with running(sys.argv[1], 1, is_secure=True) as cluster:
+        world = World(cluster)
         for scenario in [no_escalation, only_sql_creates_schedules, revocations, drop_and_restore]:
             scenario(world)
 

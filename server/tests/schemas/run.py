@@ -4,14 +4,10 @@
 """
 
 import contextlib
-import sys
 from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path
-
-sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "repair"))
-from corrections import Session
 
 from galoo_nodes import expect, expect_equal, run_scenarios, running, wait_until
+from galoo_nodes.sql import Session
 
 RELATIONS = """SELECT tablename, 'table' FROM pg_tables WHERE schemaname ILIKE '{0}'
     UNION ALL SELECT viewname, 'view' FROM pg_views WHERE schemaname ILIKE '{0}' ORDER BY 1"""

@@ -4,7 +4,6 @@ Checks retries, pauses and replays for webhooks that reject requests. Each scena
 """
 
 import json
-import subprocess
 import sys
 import time
 
@@ -22,9 +21,7 @@ def replay(rig, kind, name, *flags):
 
 
 def expect_refused_replay(rig, kind, name, reason):
-    command = [rig.cluster.binary, kind, "replay", name, "--game", rig.game, "--addr", rig.cluster.nodes[0].grpc]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=120)
-    expect(done.returncode == 3 and reason in done.stderr, f"{kind} replay {name}: {done.returncode} {done.stderr}")
+    rig.cluster.refused(3, reason, kind, "replay", name, "--game", rig.game)
 
 
 def not_found(rig):

@@ -13,6 +13,7 @@ from pathlib import Path
 import httpx
 
 from galoo_nodes import expect, expect_equal, reserve_ports, running, spawn, wait_until
+from galoo_nodes.http_api import Api, client
 
 PROMETHEUS = Path(os.environ.get("GALOO_CACHE", Path.home() / ".cache/galoo")) / "prometheus/bin"
 STORES = {"steam": 2, 'a\\"} 1\nother{b="\\n é🎲': 1}
@@ -24,23 +25,16 @@ VIEWS = {
     "repeated": "SELECT store, cents FROM events",
     "slow": "SELECT count(*) AS n FROM generate_series(1, 100000000000) AS t(n) WHERE n % 7 = 3",
 }
-HTTP = httpx.Client(trust_env=False, timeout=60)
 
 
-def sql(game_url, query):
-    response = HTTP.post(f"{game_url}/sql", json={"query": query})
-    expect(response.is_success, f"{query}: {response.text}")
-    return response.json()["rows"]
-
-
-def prepare(game_url):
+def prepare(shop):
     stores = [store for store, count in STORES.items() for _ in range(count)]
     events = [{"player_id": "ann", "event_type": "buy", "properties": {"store": store, "cents": 5}} for store in stores]
-    expect_equal(HTTP.post(f"{game_url}/events", json=events).json()["failed"], 0, "failed events")
+    expect_equal(shop.call("POST", "events", events)["failed"], 0, "failed events")
     rollup = "SELECT time_bucket('1 hour', event_time) AS bucket, store, count(*) AS orders FROM events GROUP BY 1, 2"
-    sql(game_url, f"CREATE ROLLUP hourly AS {rollup}")
+    shop.sql(f"CREATE ROLLUP hourly AS {rollup}")
     for name, query in VIEWS.items():
-        sql(game_url, f"CREATE VIEW {name} AS {query}")
+        shop.sql(f"CREATE VIEW {name} AS {query}")
 
 
 def start_prometheus(stack, directory, target, key):
@@ -62,9 +56,9 @@ def start_prometheus(stack, directory, target, key):
     return f"http://127.0.0.1:{port}"
 
 
-def check_responses(game_url, ingest_key):
+def check_responses(shop, ingest_key):
     for path, samples in [("sales", 4), ("floats", 3), ("hourly?label=bucket", 2), ("full_size?label=k", 10_000)]:
-        response = HTTP.get(f"{game_url}/prometheus/{path}")
+        response = shop.send("GET", f"prometheus/{path}")
         expect(response.is_success, f"{path}: {response.text}")
         expect_equal(response.headers["content-type"], "text/plain; version=0.0.4; charset=utf-8", "the content type")
         expect_equal(sum(not line.startswith("#") for line in response.text.splitlines()), samples, path)
@@ -83,18 +77,18 @@ def check_responses(game_url, ingest_key):
         ("missing", 404, "does not exist"),
         ("slow?timeout_ms=200", 503, "timeout_ms"),
     ]:
-        response = HTTP.get(f"{game_url}/prometheus/{path}")
+        response = shop.send("GET", f"prometheus/{path}")
         expect(response.status_code == status and reason in response.text, f"{path}: {response.text[:500]}")
     active = "SELECT query FROM pg_stat_activity WHERE query LIKE 'SELECT * FROM public.%slow%'"
-    wait_until(lambda: not sql(game_url, active), "the cancellation of the slow query")
-    denied = HTTP.get(f"{game_url}/prometheus/sales", headers={"authorization": f"Bearer {ingest_key}"})
+    wait_until(lambda: not shop.sql(active), "the cancellation of the slow query")
+    denied = shop.send("GET", "prometheus/sales", headers={"authorization": f"Bearer {ingest_key}"})
     expect_equal(denied.status_code, 403, "the status for an ingest key")
 
 
 def check_scrapes(prometheus_url):
     def values(expression, label):
         with contextlib.suppress(httpx.TransportError):
-            response = HTTP.get(f"{prometheus_url}/api/v1/query", params={"query": expression})
+            response = client().get(f"{prometheus_url}/api/v1/query", params={"query": expression})
             if response.is_success:
                 return {series["metric"][label]: series["value"][1] for series in response.json()["data"]["result"]}
         return None
@@ -112,11 +106,11 @@ def main():
         [node] = cluster.nodes
         cluster.cli("game", "create", "shop", "--shards", "2")
         keys = {role: cluster.cli("key", "create", "shop", "--scope", role)["key"] for role in ["viewer", "ingest"]}
-        game_url = f"{node.url}/v1/games/shop"
-        prepare(game_url)
+        shop = Api(node, "shop")
+        prepare(shop)
         # Prometheus takes some seconds until its first scrape, so the other checks run meanwhile.
         prometheus_url = start_prometheus(stack, cluster.scratch, node.address("http"), keys["viewer"])
-        check_responses(game_url, keys["ingest"])
+        check_responses(shop, keys["ingest"])
         check_scrapes(prometheus_url)
 
 

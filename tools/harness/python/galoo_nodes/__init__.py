@@ -113,7 +113,7 @@ class Node:
     binary: str
     directory: Path
     ports: dict[str, int]
-    scheme: str
+    ca_file: Path | None
     flags: list[str] = field(default_factory=list)
     id: int = 0
     process: subprocess.Popen[bytes] | None = None
@@ -127,7 +127,7 @@ class Node:
 
     @property
     def url(self) -> str:
-        return f"{self.scheme}://{self.address('http')}"
+        return f"{'https' if self.ca_file else 'http'}://{self.address('http')}"
 
     @property
     def data(self) -> Path:
@@ -208,7 +208,7 @@ class Cluster:
         """Returns a stopped node that is not in `nodes`. Once started, it tries to join them."""
         ports = dict(zip(self._listeners, reserve_ports(self._resources, len(self._listeners)), strict=True))
         directory = self.scratch / f"node{len(self._all_nodes) + 1}"
-        node = Node(self.binary, directory, ports, "https" if self.ca_file else "http")
+        node = Node(self.binary, directory, ports, self.ca_file)
         self._all_nodes.append(node)
         return node
 
@@ -304,13 +304,23 @@ class Cluster:
             end = log.read_bytes()[-LOG_SHOWN_BYTES_MAX:].decode(errors="replace")
             print(f"--- last lines of {log.parent.name}:\n{end}", file=sys.stderr)
 
+    def attempt(self, *words: str, node: Node | None = None, stdin: str = "") -> subprocess.CompletedProcess[str]:
+        """Runs a command once, against `node` or else the live nodes, and accepts any exit code."""
+        addresses = node.grpc if node else ",".join(node.grpc for node in self.live_nodes())
+        command = [self.binary, *words, "--addr", addresses, *self._certs_options]
+        return subprocess.run(command, input=stdin, capture_output=True, text=True, timeout=WAIT_SECONDS_MAX)
+
+    def refused(self, code: int, reason: str, *words: str) -> str:
+        """Requires that a command fails with the exit code and the reason, and returns its standard error."""
+        done = self.attempt(*words)
+        expect(done.returncode == code and reason in done.stderr, f"expected {code} and {reason!r}: {done}")
+        return done.stderr
+
     def cli(self, *words: str, node: Node | None = None, stdin: str = "") -> Any:
         """Runs a command with `--json`, and repeats it while the cluster is unavailable."""
-        addresses = node.grpc if node else ",".join(node.grpc for node in self.live_nodes())
         deadline = time.monotonic() + WAIT_SECONDS_MAX
         while True:
-            command = [self.binary, *words, "--addr", addresses, "--json", *self._certs_options]
-            done = subprocess.run(command, input=stdin, capture_output=True, text=True, timeout=WAIT_SECONDS_MAX)
+            done = self.attempt(*words, "--json", node=node, stdin=stdin)
             if done.returncode != EXIT_UNAVAILABLE or time.monotonic() > deadline:
                 expect(done.returncode == 0, f"galoo {' '.join(words)}: {done.stdout}{done.stderr}")
                 return json.loads(done.stdout or "null")

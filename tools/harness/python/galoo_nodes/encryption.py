@@ -2,8 +2,11 @@
 
 import contextlib
 import re
+from pathlib import Path
 
 import zstandard
+
+from galoo_nodes import Cluster
 
 OLD_KEY = "0a" * 32
 NEW_KEY = "0b" * 32
@@ -11,7 +14,7 @@ WRONG_KEY = "0c" * 32
 ZSTD_MAGIC = re.compile(re.escape(zstandard.FRAME_HEADER))
 
 
-def use_keys(cluster, *keys):
+def use_keys(cluster: Cluster, *keys: str) -> Path:
     """Sets the lines of the key file for the next start. Without any, the nodes get no key file."""
     path = cluster.scratch / "keys"
     path.write_text("".join(f"{key}\n" for key in keys))
@@ -19,7 +22,7 @@ def use_keys(cluster, *keys):
     return path
 
 
-def reveals(content, text):
+def reveals(content: bytes, text: str) -> bool:
     """Returns whether `text` is in `content`, or in a Zstandard frame at any offset and depth of it."""
     if text.encode() in content:
         return True
@@ -31,7 +34,7 @@ def reveals(content, text):
     return False
 
 
-def flipped(content):
+def flipped(content: bytes) -> bytes:
     """Returns `content` with one bit changed in the middle."""
     middle = len(content) // 2
     return content[:middle] + bytes([content[middle] ^ 1]) + content[middle + 1 :]
