@@ -15,6 +15,7 @@ import time
 from pathlib import Path
 
 from galoo_nodes import NO_BALANCER, expect, expect_equal, reserve_ports, run_scenarios, running, spawn, wait_until
+from galoo_nodes.backups import backups, verify
 from galoo_nodes.metrics import metric
 
 EXIT_FAILED, EXIT_REFUSED = 1, 3
@@ -32,14 +33,6 @@ def load(cluster, game, kib):
 
 def status(cluster):
     return cluster.cli("backup", "status")
-
-
-def backups(cluster, location):
-    return cluster.cli("backup", "list", "--from", str(location))["backups"]
-
-
-def verify(cluster, location):
-    expect_equal(cluster.cli("backup", "verify", "--from", str(location))["problems"], [], "the problems")
 
 
 def files(directory):

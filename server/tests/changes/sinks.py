@@ -1,10 +1,9 @@
 """Sinks of state changes, to webhooks and topics. Usage: sinks.py GALOO SCENARIO ..."""
 
 import sys
-from pathlib import Path
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "sinks"))
-from rig import expect, expect_equal, running, wait_until
+from galoo_nodes import expect, expect_equal, wait_until
+from galoo_nodes.webhooks import running
 
 
 def put(rig, player, value, family="bag", **options):

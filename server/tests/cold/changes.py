@@ -10,11 +10,12 @@ import tempfile
 from pathlib import Path
 
 import psycopg
-from rig import GAME, ROLLUP, ColdCluster, prepare
+from cold_cluster import GAME, ROLLUP, ColdCluster, prepare
 from stores import Directory
 
 from galoo_nodes import expect, expect_equal, wait_until
 from galoo_nodes.encryption import NEW_KEY, OLD_KEY, WRONG_KEY, flipped, reveals, use_keys
+from galoo_nodes.metrics import metric
 
 
 def outdated_copy(cluster):
@@ -77,7 +78,7 @@ def move(cluster):
     cluster.store.root.touch()
     cluster.configure(0, previous_location=old.location)
     cluster.restart_all()
-    wait_until(lambda: cluster.metric(node, "galoo_cold_inherited_segments") == len(originals), "the metric")
+    wait_until(lambda: metric(node, "galoo_cold_inherited_segments") == len(originals), "the metric")
     expect_equal(cluster.results(), before, "results from the previous location")
     cluster.stop(node)
     cluster.configure(0)
@@ -89,7 +90,7 @@ def move(cluster):
 
     def has_moved():
         expect_equal(cluster.results(), before, "results during the move")
-        return not cluster.marked() & originals and cluster.metric(node, "galoo_cold_inherited_segments") == 0
+        return not cluster.marked() & originals and metric(node, "galoo_cold_inherited_segments") == 0
 
     wait_until(has_moved, "the segments to move")
     cluster.wait_until_cold()
@@ -100,7 +101,7 @@ def move(cluster):
     cluster.configure(0)
     cluster.restart_all()
     expect_equal(cluster.results(), before, "results after the move")
-    expect_equal(cluster.metric(node, "galoo_damage_found_total"), 0, "corruption")
+    expect_equal(metric(node, "galoo_damage_found_total"), 0, "corruption")
 
 
 def alias(cluster):
@@ -115,7 +116,7 @@ def alias(cluster):
     wait_until(lambda: not cluster.marked() & originals, "the segments to move")
     wait_until(lambda: not cluster.store.names() & originals, "the old objects to be deleted")
     expect_equal(cluster.results(), before, "results after the move")
-    expect_equal(cluster.metric(node, "galoo_damage_found_total"), 0, "corruption")
+    expect_equal(metric(node, "galoo_damage_found_total"), 0, "corruption")
 
 
 def rotate(cluster, new_key, old_key, before):
@@ -181,7 +182,7 @@ def encryption(cluster):
         cluster.sql("SELECT max(note) FROM events")
         raise AssertionError("a changed object is readable")
     except psycopg.Error:
-        wait_until(lambda: cluster.metric(node, "galoo_damage_found_total") > 0, "the report of the corruption")
+        wait_until(lambda: metric(node, "galoo_damage_found_total") > 0, "the report of the corruption")
 
 
 def main():

@@ -13,10 +13,11 @@ from pathlib import Path
 
 import psycopg
 import pyarrow.parquet
-from rig import CACHE_BYTES, GAME, ROLLUP, ColdCluster, prepare
+from cold_cluster import CACHE_BYTES, GAME, ROLLUP, ColdCluster, prepare
 from stores import Bucket, Directory
 
 from galoo_nodes import EXIT_UNAVAILABLE, expect, expect_equal, reserve_ports, wait_until
+from galoo_nodes.metrics import metric
 
 
 def check_backfill_and_metrics(cluster, before):
@@ -26,9 +27,9 @@ def check_backfill_and_metrics(cluster, before):
     cluster.sql("DROP ROLLUP later")
     stored = sum(len(cluster.store.read(name)) for name in cluster.marked())
     expect(stored > CACHE_BYTES, f"the segments have only {stored} bytes")
-    wait_until(lambda: cluster.metric(node, "galoo_cold_bytes") == stored, "the metric of cold bytes")
+    wait_until(lambda: metric(node, "galoo_cold_bytes") == stored, "the metric of cold bytes")
     for name in ["segments", "cache_bytes", "cache_hits_total", "cache_misses_total"]:
-        wait_until(lambda name=name: cluster.metric(node, f"galoo_cold_{name}") > 0, f"the metric {name}")
+        wait_until(lambda name=name: metric(node, f"galoo_cold_{name}") > 0, f"the metric {name}")
 
 
 def check_outage(cluster, before):
@@ -54,13 +55,13 @@ def check_outage(cluster, before):
     # The new event may not be in a segment yet, so the absence of local segments does not show that.
     wait_until(lambda: cluster.marked() - marked, "the new event to be cold")
     cluster.wait_until_cold()
-    failures = cluster.metric(node, "galoo_cold_upload_failures_total")
+    failures = metric(node, "galoo_cold_upload_failures_total")
     with cluster.store.outage():
         cluster.cli("append", "--game", GAME, "newcomer", "logout")
-        wait_until(lambda: cluster.metric(node, "galoo_cold_upload_failures_total") > failures, "a failed upload")
+        wait_until(lambda: metric(node, "galoo_cold_upload_failures_total") > failures, "a failed upload")
     cluster.wait_until_cold()
     expect_equal(cluster.scan("p7"), before[1], "a scan after the outage")
-    expect_equal(cluster.metric(node, "galoo_damage_found_total"), 0, "corruption")
+    expect_equal(metric(node, "galoo_damage_found_total"), 0, "corruption")
 
 
 def check_stopped_node(cluster):
@@ -170,7 +171,7 @@ def check_placement_and_repair(cluster, before):
         (cluster.store.root / one).unlink()
     cluster.restart(second)
     cluster.run("checksum", "--local", "--game", GAME, "--addr", second.grpc)
-    wait_until(lambda: cluster.metric(second, "galoo_shards_rebuilt_total") > 0, "the repair")
+    wait_until(lambda: metric(second, "galoo_shards_rebuilt_total") > 0, "the repair")
     expect_equal(cluster.results(second), before, "results after the repair")
 
     # The balancer replaces the replicas of a removed node.

@@ -5,17 +5,12 @@ Usage: compaction.py GALOO (pipes | faults)
 
 import json
 import sys
-import threading
-import time
 from contextlib import closing
-from pathlib import Path
 
 from confluent_kafka import Consumer, KafkaError, TopicPartition
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "pipes"))
-from rig import GAME, KafkaCluster
-
-from galoo_nodes import expect, expect_equal, wait_until
+from galoo_nodes import expect_equal, wait_until
+from galoo_nodes.pipes import GAME, KafkaCluster, Traffic
 
 SYSTEM = "_system"
 PARTITIONS = 4
@@ -69,36 +64,26 @@ def pipes(cluster):
     expect_equal(numbers, [57, 58, 59, *range(100, 140)], "the copied events")
 
 
-class Writer(threading.Thread):
+class Writer(Traffic):
     """Overwrites and deletes keys until it is stopped. `latest` has the last acknowledged record of each key."""
 
     def __init__(self, cluster):
-        super().__init__(daemon=True)
-        self.producer, self.stopping = cluster.producer(), threading.Event()
-        self.latest, self.errors, self.acknowledged = {}, [], 0
+        super().__init__(cluster)
+        self.latest, self.acknowledged = {}, 0
 
     def report(self, error, message):
-        if error:
-            self.errors.append(error)
+        super().report(error, message)
         self.latest[message.key()] = (message.partition(), message.offset(), message.key(), message.value())
         self.acknowledged += 1
 
-    def run(self):
-        n = 0
-        while not self.stopping.is_set():
-            for _ in range(10):
-                n += 1
-                # Each key is sometimes deleted, because 7 does not divide the number of keys.
-                value = None if n % 7 == 0 else f"{n:0200}"
-                self.producer.produce("state", value, f"k{n % KEYS}", on_delivery=self.report)
-            self.producer.poll(0)
-            time.sleep(0.005)
+    def send(self, n):
+        # Each key is sometimes deleted, because 7 does not divide the number of keys.
+        value = None if n % 7 == 0 else f"{n:0200}"
+        self.producer.produce("state", value, f"k{n % KEYS}", on_delivery=self.report)
 
     def finish(self):
         """Returns the records that remain after compaction, which keeps a tombstone at the end of a partition."""
-        self.stopping.set()
-        self.join()
-        expect(self.producer.flush(100) == 0 and not self.errors, f"producing failed: {self.errors}")
+        super().finish()
         records = sorted(self.latest.values())
         ends = dict(record[:2] for record in records)
         return [record for record in records if record[3] is not None or ends[record[0]] == record[1]]

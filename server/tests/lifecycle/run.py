@@ -17,13 +17,12 @@ from concurrent import futures
 from pathlib import Path
 
 sys.path.append(str(Path(__file__).resolve().parents[1] / "access"))
-sys.path.append(str(Path(__file__).resolve().parents[1] / "sinks"))
 
 from deployment import FORGOTTEN, GAME, GAMES, Deployment
 from features import Feature
-from rig import Receiver
 
 from galoo_nodes import expect, expect_equal, reserve_ports, wait_until
+from galoo_nodes.webhooks import Receiver
 
 # The system game stores the topics, the consumer groups, the quarantine and the positions of the pipes.
 ALL_GAMES = [*GAMES, "_system"]

@@ -11,9 +11,10 @@ import psycopg
 from confluent_kafka import TopicPartition
 from confluent_kafka.admin import AdminClient
 from kafka.partitioner.default import murmur2
-from rig import GAME, KafkaCluster, Traffic
 
 from galoo_nodes import expect, expect_equal, wait_until
+from galoo_nodes.metrics import metric
+from galoo_nodes.pipes import GAME, KafkaCluster, Traffic
 
 
 def expect_refused(cluster, statement, message, game=GAME):
@@ -38,7 +39,7 @@ def check_mapping_and_dead_letters(cluster):
     expect_equal(letters[0][3], "not json", "the payload")
     for row, word in zip(letters[1:], ["null", "missing player", "UTF-8", "256"], strict=True):
         expect(word in row[4], f"the reason {row[4]!r} lacks {word!r}")
-    expect_equal(cluster.metric(cluster.nodes[0], 'galoo_pipe_dead_letters_total{kind="source"}'), 5, "the metric")
+    expect_equal(metric(cluster.nodes[0], 'galoo_pipe_dead_letters_total{kind="source"}'), 5, "the metric")
 
     cluster.sql("CREATE SOURCE later FROM TOPIC events WITH (start = 'latest')")
     cluster.sql("DROP SOURCE hosts")

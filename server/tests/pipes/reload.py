@@ -9,9 +9,9 @@ import time
 
 from confluent_kafka import TopicPartition
 from confluent_kafka.admin import AdminClient
-from rig import GAME, KafkaCluster, Traffic
 
 from galoo_nodes import expect, expect_equal, wait_until
+from galoo_nodes.pipes import GAME, KafkaCluster, Traffic
 
 
 def replay(cluster):

@@ -7,22 +7,10 @@ import contextlib
 import shutil
 from pathlib import Path
 
-from rig import (
-    backups,
-    create_game,
-    earn,
-    expect_gold,
-    forget,
-    games,
-    refused,
-    restart,
-    restore,
-    schedule,
-    verify,
-    wait_for_archive,
-)
+from steps import create_game, earn, expect_gold, forget, games, restart, restore, wait_for_archive
 
 from galoo_nodes import Cluster, expect, expect_equal, run_scenarios, running, wait_until
+from galoo_nodes.backups import backups, schedule, verify
 from galoo_nodes.encryption import NEW_KEY, OLD_KEY, WRONG_KEY, flipped, reveals, use_keys
 
 GAME = "confidential_game"
@@ -76,7 +64,7 @@ def secrecy(binary):
         for keys in [[WRONG_KEY], []]:
             restart_with(other, *keys)
             for words in [start, check, ["backup", "list", "--from", repository]]:
-                refused(other, 3, "add that key to the file in encryption_key_file", *words)
+                other.refused(3, "add that key to the file in encryption_key_file", *words)
 
         restart_with(other, OLD_KEY)
         verify(other, repository)
@@ -93,7 +81,7 @@ def secrecy(binary):
             for file, content in change.items():
                 file.write_bytes(content)
             for words in [start, check]:
-                refused(other, 1, "fails authentication", *words)
+                other.refused(1, "fails authentication", *words)
             for file, content in intact.items():
                 file.write_bytes(content)
         expect_equal(games(other), [], "the games after the failed restores")
@@ -151,7 +139,7 @@ def rotation(binary):
             for copy in encrypted:
                 copy.write_bytes(plaintext)
             for action in ["restore", "verify"]:
-                refused(other, 3, "it is not encrypted", "backup", action, "--from", repository)
+                other.refused(3, "it is not encrypted", "backup", action, "--from", repository)
             for copy, content in encrypted.items():
                 copy.write_bytes(content)
             restore(other, repository)
@@ -172,7 +160,7 @@ def drill(binary):
         # A file without its header is corrupt, not unencrypted, so its copy is used.
         for part in Path(repository).glob("erasures/*"):
             part.write_bytes(b"")
-        refused(owner, 1, "not a file of a Galoo backup", "backup", "verify", "--from", repository)
+        owner.refused(1, "not a file of a Galoo backup", "backup", "verify", "--from", repository)
         restore(owner, repository, "--game", GAME, "--as", "copy", "--dry-run")
 
 

@@ -5,21 +5,10 @@ Usage: erasures.py GALOO SCENARIO..., with the names of the scenario functions.
 
 from pathlib import Path
 
-from rig import (
-    create_game,
-    earn,
-    expect_gold,
-    forget,
-    now_ms,
-    refused,
-    restore,
-    schedule,
-    sql,
-    verify,
-    wait_for_archive,
-)
+from steps import create_game, earn, expect_gold, forget, now_ms, restore, sql, wait_for_archive
 
 from galoo_nodes import expect, expect_equal, run_scenarios, running, wait_until
+from galoo_nodes.backups import schedule, verify
 
 
 def back_up_players(cluster):
@@ -120,7 +109,7 @@ def deleted_files(binary):
         forget(cluster, "rpg", "eve")
         [part] = Path(repository, "erasures").iterdir()
         part.unlink()
-        refused(other, 1, f"erasures/{part.name} is missing", "backup", "verify", "--from", repository)
+        other.refused(1, f"erasures/{part.name} is missing", "backup", "verify", "--from", repository)
         restore(other, repository, "--game", "rpg", "--backup", backup)
         expect_gold(other, "rpg", {"ann": 1, "bob": 1})
 
@@ -134,13 +123,13 @@ def deleted_files(binary):
         flags = ["--game", "rpg", "--as", "copy", "--backup", str(backup)]
         # A backup after the loss must not hide it.
         for _ in range(2):
-            refused(other, 1, "erasure journal", "backup", "verify", "--from", repository)
-            refused(other, 1, "--accept-missed-erasures", "backup", "restore", "--from", repository, *flags)
+            other.refused(1, "erasure journal", "backup", "verify", "--from", repository)
+            other.refused(1, "--accept-missed-erasures", "backup", "restore", "--from", repository, *flags)
             cluster.cli("backup", "create", "--to", repository)
         # Neither must a later erasure, whose part takes the lost one's place in the count.
         forget(cluster, "rpg", "bob")
-        refused(other, 1, "erasure journal", "backup", "verify", "--from", repository)
-        refused(other, 1, "--accept-missed-erasures", "backup", "restore", "--from", repository, *flags)
+        other.refused(1, "erasure journal", "backup", "verify", "--from", repository)
+        other.refused(1, "--accept-missed-erasures", "backup", "restore", "--from", repository, *flags)
         restore(other, repository, *flags, "--accept-missed-erasures")
         expect_gold(other, "copy", {"ann": 1, "eve": 1})
 

@@ -3,21 +3,10 @@
 Usage: restorable.py GALOO SCENARIO..., with the names of the scenario functions.
 """
 
-from rig import (
-    backups,
-    create_game,
-    earn,
-    expect_gold,
-    games,
-    now_ms,
-    refused,
-    restore,
-    schedule,
-    verify,
-    wait_for_archive,
-)
+from steps import create_game, earn, expect_gold, games, now_ms, restore, wait_for_archive
 
 from galoo_nodes import expect, expect_equal, run_scenarios, running, wait_until
+from galoo_nodes.backups import backups, schedule, verify
 from galoo_nodes.metrics import scrape
 
 ONE_SHARD = ("--shards", "1")
@@ -92,8 +81,8 @@ def unavailable_game(binary):
             restore(other, repository, "--game", "lone", "--as", "alone")
             expect_gold(other, "alone", {"bob": 11})
             start = ["backup", "restore", "--from", repository, "--game", "lone", "--as", "x"]
-            refused(other, 3, "was unavailable", *start, "--backup", str(partial["id"]))
-            refused(other, 3, "was unavailable", *start, "--at", str(before_backup))
+            other.refused(3, "was unavailable", *start, "--backup", str(partial["id"]))
+            other.refused(3, "was unavailable", *start, "--at", str(before_backup))
 
             # The archive catches up, so the older backup reaches the present even before the next backup.
             cluster.restart(cluster.nodes[-1])

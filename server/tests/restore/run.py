@@ -6,28 +6,13 @@ import json
 import random
 import shutil
 import sys
-import threading
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from rig import (
-    ROLLUP,
-    backups,
-    command,
-    create_game,
-    earn,
-    expect_gold,
-    games,
-    now_ms,
-    refused,
-    restart,
-    restore,
-    schedule,
-    sql,
-    wait_for_archive,
-)
+from steps import ROLLUP, create_game, earn, expect_gold, games, now_ms, restart, restore, sql, wait_for_archive
 
 from galoo_nodes import expect, expect_equal, run_scenarios, running, wait_until
+from galoo_nodes.backups import backups, schedule
+from galoo_nodes.faults import repeating
 from galoo_nodes.sdk import galoo
 
 # The TRADE workload belongs to the SDKs' conformance suite, which imports the SDK by its own name.
@@ -65,10 +50,10 @@ def one_game(binary):
         earn(cluster, "newer", "zoe", 3)
 
         start = ["backup", "restore", "--from", repository]
-        refused(cluster, 3, "already exists", *start, "--game", "rpg")
-        refused(cluster, 3, "without games", *start)
-        refused(cluster, 3, "no backup", *start, "--game", "absent")
-        refused(cluster, 3, "reachable", *start, "--game", "rpg", "--as", "x", "--replicas", "3")
+        cluster.refused(3, "already exists", *start, "--game", "rpg")
+        cluster.refused(3, "without games", *start)
+        cluster.refused(3, "no backup", *start, "--game", "absent")
+        cluster.refused(3, "reachable", *start, "--game", "rpg", "--as", "x", "--replicas", "3")
         restore(cluster, repository, "--game", "rpg", "--as", "x", "--dry-run")
         expect_equal(games(cluster), ["newer", "rpg"], "the games after a dry run")
 
@@ -111,9 +96,9 @@ def one_game(binary):
             file = max((damaged / "objects" / f"{backup['id']:020}").iterdir(), key=lambda file: file.stat().st_size)
             intact = file.read_bytes()
             file.write_bytes(intact[:-1] + bytes([intact[-1] ^ 1]))
-            refused(other, 1, "damaged", *start)
+            other.refused(1, "damaged", *start)
             file.unlink()
-            refused(other, 1, "missing", *start)
+            other.refused(1, "missing", *start)
             expect_equal((games(other), other.cli("shard", "list")), ([], []), "the cluster after failed restores")
             expect(not (other.nodes[0].directory / "data" / "restore").exists(), "the scratch directory remains")
             file.write_bytes(intact)
@@ -162,9 +147,9 @@ def whole_cluster(binary):
         source.cli("sink", "pause", "copy", "--game", "rpg")
         pay_everybody(source)
         for user in ["ann", "bob"]:
-            expect_equal(command(source, "user", "set", user, stdin="old password\n").returncode, 0, "user set")
+            expect_equal(source.attempt("user", "set", user, stdin="old password\n").returncode, 0, "user set")
         at = now_ms()
-        command(source, "user", "set", "ann", stdin="new password\n")
+        source.attempt("user", "set", "ann", stdin="new password\n")
         source.cli("user", "drop", "bob")
         wait_for_archive(source, repository)
 
@@ -249,26 +234,12 @@ def expect_trades(cluster, game):
 @contextlib.contextmanager
 def trading(cluster):
     """Plays TRADE until the block ends. Yields a function that returns the number of trades in finished rounds."""
-    played, stopped = 0, threading.Event()
 
-    def play():
-        nonlocal played
-        while not stopped.is_set():
-            asyncio.run(trade.play(cluster.urls, played + ROUND_TRADES, first=played))
-            played += ROUND_TRADES
+    def play(number):
+        asyncio.run(trade.play(cluster.urls, (number + 1) * ROUND_TRADES, first=number * ROUND_TRADES))
 
-    def count():
-        if playing.done():
-            playing.result()
-        return played
-
-    with ThreadPoolExecutor() as pool:
-        playing = pool.submit(play)
-        try:
-            yield count
-        finally:
-            stopped.set()
-        playing.result()
+    with repeating(play) as rounds:
+        yield lambda: rounds()[0] * ROUND_TRADES
 
 
 def wait_for_round(played):

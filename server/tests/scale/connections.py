@@ -3,9 +3,8 @@
 import resource
 import socket
 
-from rig import counters
-
 from galoo_nodes import expect_equal, run_scenarios, running
+from galoo_nodes.metrics import counters
 
 EVENT = b'{"player_id":"ann","event_type":"login"}'
 APPEND = b"POST /v1/games/g/events HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\n"

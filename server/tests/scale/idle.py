@@ -2,9 +2,8 @@
 
 import time
 
-from rig import total
-
 from galoo_nodes import expect, run_scenarios, running, wait_until
+from galoo_nodes.metrics import counters
 
 SHARDS = 1_000
 # Longer than the round of every worker that could poll all shards.
@@ -16,7 +15,7 @@ def idle_shards(binary):
         cluster.cli("game", "create", "g", "--shards", str(SHARDS), "--replicas", "1")
 
         def views():
-            return total(cluster.nodes, "galoo_stale_views_total")
+            return counters(cluster.nodes, "galoo_stale_views_total").total()
 
         def is_quiet():
             before = views()

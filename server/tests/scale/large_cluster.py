@@ -6,9 +6,11 @@ import time
 
 import redis
 from confluent_kafka import Consumer, Producer, TopicPartition
-from rig import repeating, total
 
 from galoo_nodes import Cluster, expect, expect_equal, run_scenarios, running, wait_until
+from galoo_nodes.backups import backups, schedule, wait_for_archived_time
+from galoo_nodes.faults import repeating
+from galoo_nodes.metrics import counters
 from galoo_nodes.sdk import galoo
 
 ZONES = "abc"
@@ -127,15 +129,14 @@ def sizes(binary):
         data.check(count)
 
 
-def nodes_with(nodes, metric):
-    return sum(total([node], metric) > 0 for node in nodes)
+def nodes_with(nodes, name):
+    return sum(counters([node], name).total() > 0 for node in nodes)
 
 
 def parallel_backup(binary):
     """Trades span the shards of different nodes, and the log has a split. A node dies during a second restore."""
     with running(binary, 5) as cluster, galoo.connect(cluster.urls, "g") as game:
         cluster.cli("game", "create", "g", "--shards", "10", "--groups", "10")
-        repository = str(cluster.scratch / "repository")
         players = [f"p{number}" for number in range(30)]
 
         def trade(_):
@@ -143,9 +144,6 @@ def parallel_backup(binary):
             for player, gold in zip(random.sample(players, 2), [-1, 1], strict=True):
                 transaction.player(player).increment("bag", "gold", gold).event("traded", {"gold": gold})
             transaction.commit()
-
-        def backups():
-            return cluster.cli("backup", "list", "--from", repository)["backups"]
 
         def check(name):
             with galoo.connect(cluster.urls, name) as copy:
@@ -157,16 +155,14 @@ def parallel_backup(binary):
 
         with repeating(trade, trade, trade, trade) as traded:
             wait_until(lambda: min(traded()) > 3, "the first trades")
-            cluster.cli("backup", "schedule", "--to", repository, "--every", "1d", "--keep", "7d")
-            wait_until(backups, "the first backup")
-            cluster.cli("shard", "split", f"s{cluster.shards('g')[0]['shard']}")
-            middle = time.time_ns() // 1_000_000
-            wait_until(lambda: backups()[0]["restorable_until_ms"] > middle, "the log archive")
+            repository = schedule(cluster)
+            cluster.split(cluster.shards("g")[0])
+            middle = wait_for_archived_time(cluster, repository)
         expect_equal(nodes_with(cluster.nodes, "galoo_backup_groups_copied_total"), 5, "the nodes that have copied")
 
         first, last = cluster.nodes[0], cluster.nodes[-1]
         restore = ["backup", "restore", "--from", repository, "--game", "g", "--as"]
-        cluster.cli(*restore, "base", "--backup", str(backups()[0]["id"]), node=first)
+        cluster.cli(*restore, "base", "--backup", str(backups(cluster, repository)[0]["id"]), node=first)
         cluster.cli(*restore, "middle", "--at", str(middle), node=first)
         expect_equal(
             nodes_with(cluster.nodes, "galoo_restore_groups_installed_total"), 5, "the nodes that have restored"

@@ -5,9 +5,9 @@ import json
 import time
 
 from confluent_kafka import Producer
-from rig import counters
 
 from galoo_nodes import NO_BALANCER, Cluster, expect, expect_equal, run_scenarios, running, wait_until
+from galoo_nodes.metrics import counters
 from galoo_nodes.sdk import galoo
 
 # Every node sends these to every other one. The balancer polls the status.

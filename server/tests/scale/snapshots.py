@@ -2,9 +2,9 @@
 
 import random
 
-from rig import counters, repeating, total
-
 from galoo_nodes import expect, expect_equal, run_scenarios, running, wait_until
+from galoo_nodes.faults import repeating
+from galoo_nodes.metrics import counters
 from galoo_nodes.sdk import galoo
 from galoo_nodes.sql import connect
 
@@ -70,7 +70,7 @@ def staleness(binary):
         wait_until(lambda: is_reused(score), "the reuse of a ranking's snapshot", 30)
         version = put(game, "ann", 100)
         expect_equal(score(max_staleness_ms=20_000, including=("ann", version)), 100, "the player's own score")
-        expect(total([node], "galoo_snapshots_total") > 0, "no snapshot was counted")
+        expect(counters([node], "galoo_snapshots_total").total() > 0, "no snapshot was counted")
 
         query = "SELECT sum(value::bigint)::bigint FROM state"
         with connect(node) as sql:

@@ -7,10 +7,9 @@ import datetime
 import itertools
 import sys
 import time
-from pathlib import Path
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "sinks"))
-from rig import SECRET, TOKEN, expect, expect_equal, running, wait_until
+from galoo_nodes import expect, expect_equal, wait_until
+from galoo_nodes.webhooks import SECRET, TOKEN, running
 
 TICK = "INSERT INTO events (player_id, event_type, event_time) VALUES ('clock', '{}', scheduled_time())"
 ENDLESS = "SELECT count(*) AS n FROM generate_series(1, 1000000000000) AS s(n) WHERE n % 7 = 9"

@@ -8,7 +8,9 @@ import sys
 import time
 
 from outputs import delivered, expect_events, incidents
-from rig import expect, expect_equal, running, wait_until
+
+from galoo_nodes import expect, expect_equal, wait_until
+from galoo_nodes.webhooks import running
 
 # An alert that fires while the game has an event.
 HAS_EVENTS = "WHEN (SELECT 1 FROM events LIMIT 1) EVERY '100 ms'"

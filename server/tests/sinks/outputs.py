@@ -4,7 +4,8 @@ import collections
 import json
 
 import pyarrow.dataset
-from rig import expect, expect_equal
+
+from galoo_nodes import expect, expect_equal
 
 
 def delivered(rig, path):

@@ -9,7 +9,9 @@ import json
 import sys
 
 from outputs import delivered, read_parquet
-from rig import Cluster, Rig, expect, expect_equal, running, wait_until
+
+from galoo_nodes import Cluster, expect, expect_equal, wait_until
+from galoo_nodes.webhooks import Rig, running
 
 PIPES = [("SINK", "lake"), ("SINK", "hook"), ("ALERT", "odd")]
 

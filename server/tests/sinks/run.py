@@ -11,7 +11,9 @@ import time
 
 import duckdb
 from outputs import delivered, expect_events, incidents, read_parquet
-from rig import SECRET, TOKEN, expect, expect_equal, running, wait_until
+
+from galoo_nodes import expect, expect_equal, wait_until
+from galoo_nodes.webhooks import SECRET, TOKEN, running
 
 DAY_MS = 86_400_000
 MAY_1_MS = 1_777_593_600_000

@@ -15,7 +15,8 @@ from dataclasses import dataclass
 from email.message import Message
 from pathlib import Path
 
-from rig import KEY, SECRET, expect, expect_equal, running, wait_until
+from galoo_nodes import expect, expect_equal, wait_until
+from galoo_nodes.webhooks import KEY, SECRET, running
 
 MANUAL = Path(__file__).resolve().parents[3] / "docs/moving-data/webhook-templates.md"
 # Stands for every secret in a header, a template or a path.

@@ -3,9 +3,9 @@
 import json
 
 from deployment import eventually
-from rig import SECRET, TOKEN
 
 from galoo_nodes import expect_equal
+from galoo_nodes.webhooks import SECRET, TOKEN
 
 from .events import append
 from .feature import Feature, by_player, execute, expect_rows

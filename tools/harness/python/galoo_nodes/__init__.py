@@ -330,6 +330,11 @@ class Cluster:
         """Returns the game's shards as `galoo shard list` reports them."""
         return [shard for shard in self.cli("shard", "list") if shard["game"] == game]
 
+    def split(self, *shards: dict[str, Any]) -> None:
+        """Splits shards that `shards` has returned, one after the other."""
+        for shard in shards:
+            self.cli("shard", "split", f"s{shard['shard']}")
+
     def lead_all(self, game: str, leader: Node) -> None:
         """Makes one node the leader of every shard of a game."""
 

@@ -1,18 +1,15 @@
 """A cluster with a cold store, and the game that the cold storage tests move there."""
 
 import contextlib
-import http.client
 import json
 import os
 import random
-import re
 import subprocess
 import time
 from pathlib import Path
 
-import psycopg
-
 from galoo_nodes import Cluster, expect, expect_equal, wait_until
+from galoo_nodes.sql import sql
 
 GAME = "rpg"
 CACHE_BYTES = 2 << 20
@@ -55,16 +52,7 @@ class ColdCluster(Cluster):
         expect(start.returncode != 0 and all(message in start.stderr for message in messages), start.stderr)
 
     def sql(self, statement, node=None):
-        port = (node or self.live_nodes()[0]).ports["pg"]
-        with psycopg.connect(host="127.0.0.1", port=port, dbname=GAME, user="galoo", autocommit=True) as connection:
-            cursor = connection.execute(statement)
-            return cursor.fetchall() if cursor.description else None
-
-    def metric(self, node, name):
-        with contextlib.closing(http.client.HTTPConnection("127.0.0.1", node.ports["http"])) as connection:
-            connection.request("GET", "/metrics")
-            text = connection.getresponse().read().decode()
-        return sum(float(value) for value in re.findall(rf"^{name} (\S+)$", text, re.MULTILINE))
+        return sql(node or self.live_nodes()[0], statement, game=GAME)
 
     def load(self, days_ago, count):
         """Imports events that do not compress, and turns them into segments."""
@@ -78,9 +66,7 @@ class ColdCluster(Cluster):
         self.cli("compact", "--game", GAME)
 
     def scan(self, player, node=None):
-        done = self.run(
-            "scan", "--game", GAME, "--player", player, "--json", "--addr", (node or self.live_nodes()[0]).grpc
-        )
+        done = self.attempt("scan", "--game", GAME, "--player", player, "--json", node=node or self.live_nodes()[0])
         expect(done.returncode == 0, done.stderr)
         return [(event["event_time_ms"], event["properties"]) for event in map(json.loads, done.stdout.splitlines())]
 
@@ -109,7 +95,7 @@ class ColdCluster(Cluster):
         wait_until(lambda: not self.files("*.parquet") and self.marked() == self.objects(), "all segments to be cold")
 
     def is_pending(self, player):
-        answers = self.run("forget", "--game", GAME, player, "--pending", "--json", "--addr", self.live_nodes()[0].grpc)
+        answers = self.attempt("forget", "--game", GAME, player, "--pending", "--json", node=self.live_nodes()[0])
         expect(answers.returncode == 0, answers.stderr)
         return f'"{player}"' in answers.stdout
 

@@ -1,10 +1,10 @@
 """The commands and checks that the restore scenarios share."""
 
-import subprocess
 import time
 from pathlib import Path
 
-from galoo_nodes import expect, expect_equal, wait_until
+from galoo_nodes import expect_equal, wait_until
+from galoo_nodes.backups import backups
 from galoo_nodes.sdk import galoo
 
 ROLLUP = "SELECT time_bucket('1 hour', event_time) AS bucket, {}, count(*) AS events FROM events GROUP BY 1, 2"
@@ -18,18 +18,6 @@ def now_ms():
     return now
 
 
-def command(cluster, *words, stdin=None):
-    address = cluster.nodes[0].grpc
-    return subprocess.run(
-        [cluster.binary, *words, "--addr", address], input=stdin, capture_output=True, text=True, timeout=300
-    )
-
-
-def refused(cluster, code, reason, *words):
-    done = command(cluster, *words)
-    expect(done.returncode == code and reason in done.stderr, f"{words}: {done.returncode} {done.stdout}{done.stderr}")
-
-
 def sql(cluster, game, query, auth=None):
     with galoo.connect(cluster.urls, game) as client:
         return [tuple(row) for row in client.sql(query, auth=auth)]
@@ -37,18 +25,6 @@ def sql(cluster, game, query, auth=None):
 
 def games(cluster):
     return cluster.cli("status")["games"]
-
-
-def backups(cluster, repository):
-    return cluster.cli("backup", "list", "--from", repository)["backups"]
-
-
-def schedule(cluster):
-    """Starts the log archive, and waits for the first backup. Returns the repository."""
-    repository = str(cluster.scratch / "repository")
-    cluster.cli("backup", "schedule", "--to", repository, "--every", "1d", "--keep", "7d")
-    wait_until(lambda: backups(cluster, repository), "the first backup")
-    return repository
 
 
 def wait_for_archive(cluster, repository):
@@ -63,7 +39,7 @@ def wait_for_archive(cluster, repository):
         return newest["restorable_until_ms"] > max(now, newest["time_ms"])
 
     # The archive of an idle cluster advances only once a minute. Even a rejected command adds a log entry.
-    command(cluster, "game", "drop", "absent")
+    cluster.attempt("game", "drop", "absent")
     wait_until(is_archived, "the log archive")
 
 
@@ -99,10 +75,6 @@ def create_game(cluster, game, layout=("--shards", "4", "--groups", "2")):
 def restart(cluster):
     cluster.kill(*cluster.nodes)
     cluster.restart(*cluster.nodes)
-
-
-def verify(cluster, repository):
-    expect_equal(cluster.cli("backup", "verify", "--from", repository)["problems"], [], "the problems")
 
 
 def forget(cluster, game, player):

@@ -10,14 +10,14 @@ import sys
 import threading
 import time
 import uuid
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any
 
 import httpx
 
 from galoo_nodes import Cluster, expect, expect_equal, reserve_ports, wait_until
-
-__all__ = ["KEY", "SECRET", "TOKEN", "Cluster", "Rig", "expect", "expect_equal", "running", "wait_until"]
+from galoo_nodes.http_api import Api, is_unavailable
 
 KEY = bytes(range(200, 232))
 SECRET = "whsec_" + base64.b64encode(KEY).decode()
@@ -37,18 +37,22 @@ class Request:
 class Receiver(http.server.ThreadingHTTPServer):
     """Records requests. `statuses` holds the responses of a path in turn, of which the last one repeats."""
 
-    def __init__(self, port):
+    def __init__(self, port: int) -> None:
         super().__init__(("127.0.0.1", port), Handler)
-        self.statuses, self.requests, self.faults = {}, [], []
+        self.statuses: dict[str, list[int]] = {}
+        self.requests: list[Request] = []
+        self.faults: list[str] = []
 
-    def handle_error(self, request, client_address):
+    def handle_error(self, request: object, client_address: object) -> None:
         # A killed node resets its connections.
         if not isinstance(sys.exception(), ConnectionError):
             self.faults.append(repr(sys.exception()))
 
 
 class Handler(http.server.BaseHTTPRequestHandler):
-    def do_POST(self):
+    server: Receiver
+
+    def do_POST(self) -> None:
         length = int(self.headers["content-length"])
         body = self.rfile.read(length)
         if len(body) < length:
@@ -69,71 +73,65 @@ class Handler(http.server.BaseHTTPRequestHandler):
             self.send_header("retry-after", "1")
         self.end_headers()
 
-    def log_message(self, *_):
+    def log_message(self, format: str, *_: object) -> None:
         pass
 
 
 class Rig:
     """The cluster, its receiver and the current game."""
 
-    def __init__(self, cluster, receiver):
+    def __init__(self, cluster: Cluster, receiver: Receiver) -> None:
         self.cluster, self.receiver, self.game = cluster, receiver, ""
         self.origin = f"http://127.0.0.1:{receiver.server_port}"
         self.copies = cluster.scratch / "copies"
-        self.http = httpx.Client(trust_env=False, timeout=60)
 
-    def configure(self, allowed):
+    def configure(self, allowed: list[str]) -> None:
         """Writes the configuration of the nodes that start from now on. They share one export directory."""
         text = f"webhook_allow = {json.dumps(allowed)}\n[cluster]\nbalance = false\n"
         self.cluster.config.write_text(f'{text}[query]\ncopy_folder = "{self.copies}"\n')
 
-    def use(self, game):
+    def use(self, game: str) -> None:
         self.cluster.cli("game", "create", game, "--shards", "2")
         self.game = game
 
-    def post(self, route, body, headers=None):
-        """Sends a request to a running node, and repeats it while the cluster is unavailable."""
-        node = next(node for node in self.cluster.nodes if node.process)
-        responses = []
+    def api(self) -> Api:
+        """Returns the game's API on a running node. It repeats a request while the cluster is unavailable."""
+        return Api(self.cluster.live_nodes()[0], self.game, retry_if=is_unavailable)
 
-        def is_served():
-            responses.append(self.http.post(f"{node.url}/v1/games/{self.game}/{route}", json=body, headers=headers))
-            return responses[-1].status_code not in (503, 504)
+    def post(self, route: str, body: object, headers: Mapping[str, str] | None = None) -> httpx.Response:
+        return self.api().send("POST", route, body, headers)
 
-        wait_until(is_served, f"a response to {body}")
-        return responses[-1]
+    def sql(self, query: str) -> Any:
+        return self.api().sql(query)
 
-    def sql(self, query):
-        response = self.post("sql", {"query": query})
-        expect(response.is_success, f"{query}: {response.text}")
-        return response.json()["rows"]
+    def refused(self, query: str, reason: str) -> None:
+        text = self.api().refused(query, reason)
+        expect(TOKEN not in text and SECRET not in text, f"a secret in {text}")
 
-    def refused(self, query, reason):
-        response = self.post("sql", {"query": query})
-        expect(not response.is_success and reason in response.text, f"{query}: {response.text}")
-        expect(TOKEN not in response.text and SECRET not in response.text, f"a secret in {response.text}")
-
-    def append(self, numbers, event_type="buy", time_ms=None):
+    def append(
+        self, numbers: Iterable[int], event_type: str = "buy", time_ms: Callable[[int], int] | None = None
+    ) -> None:
         """Stores one event per number, for seven players."""
-        events = [{"player_id": f"p{n % 7}", "event_type": event_type, "properties": {"n": n}} for n in numbers]
-        for event in events if time_ms else []:
-            event["event_time_ms"] = time_ms(event["properties"]["n"])
+        events = []
+        for n in numbers:
+            event = {"player_id": f"p{n % 7}", "event_type": event_type, "properties": {"n": n}}
+            events.append({**event, "event_time_ms": time_ms(n)} if time_ms else event)
         response = self.post("events", events, {"idempotency-key": str(uuid.uuid4())})
         expect(response.is_success and response.json()["failed"] == 0, response.text)
 
-    def hook(self, path, options=""):
+    def hook(self, path: str, options: str = "") -> str:
         """Returns the clause that sends a sink's or an alert's requests to a path of the receiver."""
         return f"TO WEBHOOK '{self.origin}/allowed/{path}?{TOKEN}' WITH (secret = '{SECRET}'{options})"
 
-    def requests(self, path):
+    def requests(self, path: str) -> list[Request]:
         expect_equal(self.receiver.faults, [], "the receiver's faults")
         return [request for request in self.receiver.requests if request.path == path]
 
-    def messages(self, path):
+    def messages(self, path: str) -> list[Any]:
         """Returns the accepted bodies in order, once per id."""
         return list({request.id: request.body for request in self.requests(path) if request.status == 204}.values())
 
-    def wait_for(self, query, rows):
+    def wait_for(self, query: str, rows: object) -> None:
         try:
             wait_until(lambda: self.sql(query) == rows, query)
         except AssertionError:
@@ -142,7 +140,7 @@ class Rig:
 
 
 @contextlib.contextmanager
-def running(binary, count=3):
+def running(binary: str, count: int = 3) -> Iterator[Rig]:
     """Runs a rig until the block ends, and then checks that no log has a secret."""
     with contextlib.ExitStack() as stack:
         receiver = stack.enter_context(Receiver(*reserve_ports(stack, 1)))
