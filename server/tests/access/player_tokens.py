@@ -339,8 +339,7 @@ def faults(binary):
                 expect_equal(ann.call(200, "/players/ann/mutate", increment("save"), key="k")["values"], [1], "once")
 
         retry_once_more()
-        for shard in world.shards(GAME):
-            world.cli("shard", "split", f"s{shard['shard']}")
+        world.split(*world.shards(GAME))
         wait_until(lambda: len(world.shards(GAME)) == 4, "the splits")
         retry_once_more()
 

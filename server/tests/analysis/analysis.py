@@ -78,8 +78,7 @@ class Game:
         self.duck.execute("DELETE FROM events WHERE player_id = 'p11'; DELETE FROM players WHERE player_id = 'p11'")
 
     def split(self):
-        for shard in self.cluster.shards("g")[:2]:
-            self.cluster.cli("shard", "split", f"s{shard['shard']}")
+        self.cluster.split(*self.cluster.shards("g")[:2])
 
     def check(self, connection, questions=QUESTIONS):
         for function, arguments in questions:

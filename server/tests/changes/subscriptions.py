@@ -2,12 +2,13 @@
 
 import json
 import subprocess
-import time
 from concurrent.futures import ThreadPoolExecutor
 
 import httpx
 
 from galoo_nodes import WAIT_SECONDS_MAX, expect, expect_equal, run_scenarios, running, wait_until
+from galoo_nodes.backups import restore_copy, schedule, wait_for_archived_time
+from galoo_nodes.faults import outage
 from galoo_nodes.http_api import Api, mutations
 
 PLAYERS = [f"p{number}" for number in range(16)]
@@ -126,18 +127,13 @@ def faults(binary):
     with running(binary, 4, is_secure=True) as cluster:
         cluster.cli("game", "create", "g", "--shards", "4", "--groups", "4")
         cluster.cli("family", "track", "--game", "g", "bag")
-        repository = str(cluster.scratch / "backups")
-        cluster.cli("backup", "schedule", "--to", repository, "--every", "1d", "--keep", "7d")
-
-        def backups():
-            return cluster.cli("backup", "list", "--from", repository)["backups"]
+        repository = schedule(cluster)
 
         def put_all(value):
             for player in PLAYERS:
                 cluster.cli("put", "--game", "g", player, "bag:gold", str(value))
             return dict.fromkeys(PLAYERS, value)
 
-        wait_until(lambda: (cluster.scratch / "backups").exists() and backups(), "the first backup")
         gold = put_all(1)
         copies = [Copy(cluster, node) for node in cluster.nodes]
         for copy in copies:
@@ -156,21 +152,18 @@ def faults(binary):
             expect(code == 0 and copy.gold == gold, f"a subscription across a split: {copy.gold} {errors}")
 
         cluster.cli("shard", "merge", f"s{child}", "--into", f"s{parent}")
-        cluster.kill(cluster.nodes[3])
-        gold = put_all(4)
-        for copy in copies[:3]:
-            copy.check(gold)
-        cluster.restart(cluster.nodes[3])
-        cluster.check_replicas("g")
+        with outage(cluster, cluster.nodes[3], compare="g"):
+            gold = put_all(4)
+            for copy in copies[:3]:
+                copy.check(gold)
 
         # A restore to before an erasure repeats it.
-        before_ms = time.time_ns() // 1_000_000
-        wait_until(lambda: (backups()[0]["restorable_until_ms"] or 0) > before_ms, "the log archive")
+        before_ms = wait_for_archived_time(cluster, repository)
         cluster.cli("forget", "--game", "g", "p0")
         del gold["p0"]
         for copy in copies:
             copy.check(gold)
-        cluster.cli("backup", "restore", "--from", repository, "--game", "g", "--as", "copy", "--at", str(before_ms))
+        restore_copy(cluster, repository, before_ms)
         restored = Copy(cluster, cluster.nodes[0], "copy")
         restored.check(gold)
         stored = subprocess.run(

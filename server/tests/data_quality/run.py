@@ -8,6 +8,8 @@ from pathlib import Path
 import mmdb
 
 from galoo_nodes import NO_BALANCER, expect, expect_equal, run_scenarios, running, wait_until
+from galoo_nodes.backups import copy_game
+from galoo_nodes.faults import outage
 from galoo_nodes.http_api import Api
 from galoo_nodes.metrics import scrape
 from galoo_nodes.sql import Session
@@ -181,27 +183,22 @@ def faults(binary):
             wait_until(is_complete, "the batch")
 
         send(cluster.nodes[0])
-        for shard in cluster.shards("g")[:2]:
-            cluster.cli("shard", "split", f"s{shard['shard']}")
+        cluster.split(*cluster.shards("g")[:2])
         session.check((PURCHASE.format(101), "CREATE EVENT TYPE"))
-        cluster.kill(cluster.nodes[2])
-        send(cluster.nodes[1])
-        session.check((COUNTS, [(20, 40)]))
+        with outage(cluster, cluster.nodes[2], compare="g"):
+            send(cluster.nodes[1])
+            session.check((COUNTS, [(20, 40)]))
 
-        # Neither a retry nor a replay brings back an erased player.
-        receipt = cluster.cli("forget", "--game", "g", "p0")
-        expect("quarantine" in json.dumps(receipt), str(receipt))
-        send(cluster.nodes[0])
-        session.check((COUNTS, [(19, 38)]), ("REPLAY QUARANTINE", "REPLAY QUARANTINE 19"))
-        send(cluster.nodes[1])
-        session.check((COUNTS, [(38, 19)]), ("SELECT sum(events) FROM galoo.violations", [(40,)]))
-        cluster.restart(cluster.nodes[2])
-        cluster.check_replicas("g")
+            # Neither a retry nor a replay brings back an erased player.
+            receipt = cluster.cli("forget", "--game", "g", "p0")
+            expect("quarantine" in json.dumps(receipt), str(receipt))
+            send(cluster.nodes[0])
+            session.check((COUNTS, [(19, 38)]), ("REPLAY QUARANTINE", "REPLAY QUARANTINE 19"))
+            send(cluster.nodes[1])
+            session.check((COUNTS, [(38, 19)]), ("SELECT sum(events) FROM galoo.violations", [(40,)]))
 
         # A restored copy has the policy, and a quarantine of its own.
-        repository = str(cluster.scratch / "backups")
-        cluster.cli("backup", "create", "--to", repository)
-        cluster.cli("backup", "restore", "--from", repository, "--game", "g", "--as", "copy")
+        copy_game(cluster)
         Session(cluster.nodes[0], "copy").check(
             (COUNTS, [(38, 0)]),
             (INSERT + """('ann', 'purchase', '{"price":102}')""", "INSERT 0 1"),

@@ -1,8 +1,8 @@
 """Entities and the columns of `players` on real nodes. Usage: run.py GALOO SCENARIO ..."""
 
-import time
-
 from galoo_nodes import expect, expect_equal, run_scenarios, running, wait_until
+from galoo_nodes.backups import restore_copy, schedule, wait_for_archived_time
+from galoo_nodes.faults import outage
 from galoo_nodes.http_api import Api, mutations
 from galoo_nodes.sql import Session
 
@@ -142,27 +142,17 @@ def faults(binary):
     """With four nodes, each lacks a replica of some shard."""
     with running(binary, 4) as cluster:
         fill(cluster)
-        repository = str(cluster.scratch / "backups")
         cluster.cli("entity-kind", "declare", "g", "guilds", "--prefix", "guild:")
-        for shard in cluster.shards("g")[:2]:
-            cluster.cli("shard", "split", f"s{shard['shard']}")
-        cluster.kill(cluster.nodes[3])
-        cluster.cli("entity-kind", "declare", "g", "match")
-        cluster.restart(cluster.nodes[3])
-        cluster.check_replicas("g")
+        with outage(cluster, cluster.nodes[3], split=cluster.shards("g")[:2], compare="g"):
+            cluster.cli("entity-kind", "declare", "g", "match")
         for node in cluster.nodes:
             # The listing waits until the node knows both kinds.
             cluster.cli("entity-kind", "list", "g", node=node)
             check_separated(Session(node))
 
-        def backups():
-            return cluster.cli("backup", "list", "--from", repository)["backups"]
-
-        cluster.cli("backup", "schedule", "--to", repository, "--every", "1d", "--keep", "7d")
-        wait_until(lambda: (cluster.scratch / "backups").exists() and backups(), "the first backup")
-        now_ms = time.time_ns() // 1_000_000
-        wait_until(lambda: (backups()[0]["restorable_until_ms"] or 0) > now_ms, "the log archive")
-        cluster.cli("backup", "restore", "--from", repository, "--game", "g", "--as", "copy", "--at", str(now_ms))
+        repository = schedule(cluster)
+        now_ms = wait_for_archived_time(cluster, repository)
+        restore_copy(cluster, repository, now_ms)
         check_separated(Session(cluster.nodes[0], "copy"))
 
         send_mails(cluster.nodes[0])

@@ -1,8 +1,8 @@
 """Indexes on player state on real nodes. Usage: run.py GALOO SCENARIO ..."""
 
-import time
-
 from galoo_nodes import expect, expect_equal, run_scenarios, running, wait_until
+from galoo_nodes.backups import restore_copy, schedule, wait_for_archived_time
+from galoo_nodes.faults import outage
 from galoo_nodes.http_api import Api, is_unavailable, mutations
 from galoo_nodes.sql import Session
 
@@ -199,27 +199,19 @@ def check_roles(cluster, operator):
 def faults(binary):
     """With four nodes, each lacks a replica of some shard."""
     with running(binary, 4, is_secure=True) as cluster:
-
-        def backups():
-            return cluster.cli("backup", "list", "--from", repository)["backups"]
-
         key = cluster.cli("key", "create", "--scope", "operator")["key"]
         game = Game(cluster.nodes[0], key=key)
         fill(cluster, game)
         game.check_filters(has_indexes=False)
-        repository = str(cluster.scratch / "backups")
-        cluster.cli("backup", "schedule", "--to", repository, "--every", "1d", "--keep", "7d")
-        wait_until(lambda: (cluster.scratch / "backups").exists() and backups(), "the first backup")
+        repository = schedule(cluster)
 
         # The indexes are built without one node, and a cursor outlives a split.
-        cluster.kill(cluster.nodes[3])
-        declare(game)
-        game.check_filters(has_indexes=True)
-        cluster.restart(cluster.nodes[3])
+        with outage(cluster, cluster.nodes[3]):
+            declare(game)
+            game.check_filters(has_indexes=True)
         by_level = game.find("levels")
         cursor = game.call("POST", "indexes/levels/query", {"limit": 10})["cursor"]
-        for shard in cluster.shards("g")[:2]:
-            cluster.cli("shard", "split", f"s{shard['shard']}")
+        cluster.split(*cluster.shards("g")[:2])
         expect_equal(game.find("levels", cursor=cursor), by_level[10:], "the pages after a split")
         for node in cluster.nodes:
             Game(node, key=key).check_filters(has_indexes=True)
@@ -227,10 +219,9 @@ def faults(binary):
         check_roles(cluster, game)
 
         # An erasure frees a name, also in a copy from before it.
-        restored_ms = time.time_ns() // 1_000_000
-        wait_until(lambda: (backups()[0]["restorable_until_ms"] or 0) > restored_ms, "the log archive")
+        restored_ms = wait_for_archived_time(cluster, repository)
         cluster.cli("forget", "--game", "g", "p13")
-        cluster.cli("backup", "restore", "--from", repository, "--game", "g", "--as", "copy", "--at", str(restored_ms))
+        restore_copy(cluster, repository, restored_ms)
         for name in ["g", "copy"]:
             game = Game(cluster.nodes[0], name, key)
             game.check_filters(has_indexes=True, erased=[13])

@@ -10,6 +10,7 @@ from contextlib import closing
 from confluent_kafka import Consumer, KafkaError, TopicPartition
 
 from galoo_nodes import expect_equal, wait_until
+from galoo_nodes.faults import outage
 from galoo_nodes.pipes import GAME, KafkaCluster, Traffic
 
 SYSTEM = "_system"
@@ -104,12 +105,9 @@ def faults(cluster):
         wait_for_progress()
         shards = cluster.shards(SYSTEM)
         shard = shards[turn % len(shards)]
-        cluster.cli("shard", "split", f"s{shard['shard']}")
-        wait_for_progress()
         leader = next((node for node in cluster.nodes if node.id == shard["leader"]), cluster.nodes[0])
-        cluster.kill(leader)
-        wait_for_progress()
-        cluster.restart(leader)
+        with outage(cluster, leader, split=[shard], before_kill=wait_for_progress):
+            wait_for_progress()
     expected = writer.finish()
     wait_until(lambda: sorted(read(cluster, "state", PARTITIONS)) == expected, "the compaction")
     cluster.check_replicas(SYSTEM)

@@ -7,7 +7,6 @@ import json
 import os
 import ssl
 import subprocess
-import threading
 import time
 import uuid
 from datetime import UTC, datetime, timedelta
@@ -20,6 +19,7 @@ from botocore.exceptions import ClientError
 from kafka import KafkaConsumer, KafkaProducer, TopicPartition
 
 from galoo_nodes import Cluster, expect, expect_equal, run_scenarios, running, wait_until
+from galoo_nodes.faults import repeating
 
 # The SDK must use only what `connect` gives it.
 for variable in [name for name in os.environ if name.startswith("AWS_")]:
@@ -394,44 +394,37 @@ def faults(binary):
         writer = connect(cluster, 0, key, attempts=10)
         writer.create_stream(StreamName="events", ShardCount=8)
         create_source(cluster)
-        acknowledged, errors, stop = {}, [], threading.Event()
+        acknowledged = {}
 
-        def write():
-            pending = []
-            while pending or not stop.is_set():
-                first = len(acknowledged)
-                pending = pending or [pipeline_record(number) for number in range(first, first + 20)]
-                try:
-                    receipts = writer.put_records(StreamName="events", Records=pending)["Records"]
-                except Exception as error:
-                    errors.append(error)
-                    return
-                results = list(zip(pending, receipts, strict=True))
-                pending = [record for record, receipt in results if "ErrorCode" in receipt]
-                for record, receipt in results:
+        def write(batch):
+            pending = [pipeline_record(number) for number in range(20 * batch, 20 * (batch + 1))]
+
+            def is_stored():
+                receipts = writer.put_records(StreamName="events", Records=pending)["Records"]
+                for record, receipt in zip(list(pending), receipts, strict=True):
                     if "ErrorCode" not in receipt:
                         acknowledged[receipt["SequenceNumber"]] = record["Data"].encode()
-                time.sleep(0.05)
+                        pending.remove(record)
+                return not pending
+
+            wait_until(is_stored, "a batch")
+            time.sleep(0.05)
 
         def wait_for_progress():
-            count = len(acknowledged)
-            wait_until(lambda: errors or len(acknowledged) >= count + 100, "further records")
-            expect_equal(errors, [], "the writer's errors")
+            goal = len(acknowledged) + 100
+            # `batches` raises the writer's error.
+            wait_until(lambda: batches() and len(acknowledged) >= goal, "further records")
 
-        thread = threading.Thread(target=write, daemon=True)
-        thread.start()
-        wait_for_progress()
-        for shard in largest_shards(cluster)[:2]:
-            cluster.cli("shard", "split", f"s{shard['shard']}")
+        with repeating(write) as batches:
             wait_for_progress()
-        shard = largest_shards(cluster)[0]
-        victim = next(node for node in cluster.nodes[1:] if node.id in shard["voters"])
-        cluster.cli("shard", "transfer-leader", f"s{shard['shard']}", "--to", f"n{victim.id}")
-        cluster.kill(victim)
-        wait_for_progress()
-        stop.set()
-        thread.join()
-        expect_equal(errors, [], "the writer's errors")
+            for shard in largest_shards(cluster)[:2]:
+                cluster.split(shard)
+                wait_for_progress()
+            shard = largest_shards(cluster)[0]
+            victim = next(node for node in cluster.nodes[1:] if node.id in shard["voters"])
+            cluster.cli("shard", "transfer-leader", f"s{shard['shard']}", "--to", f"n{victim.id}")
+            cluster.kill(victim)
+            wait_for_progress()
         check_loaded(cluster, len(acknowledged))
 
         # With three replicas on four nodes, some of these reads have no local replica.

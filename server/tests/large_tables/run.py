@@ -6,6 +6,8 @@ import time
 import psycopg
 
 from galoo_nodes import expect, expect_equal, run_scenarios, running, wait_until
+from galoo_nodes.backups import restore_copy, schedule, wait_for_archived_time
+from galoo_nodes.faults import outage
 from galoo_nodes.metrics import counters
 from galoo_nodes.postgresql import postgresql
 from galoo_nodes.sql import Session
@@ -180,13 +182,7 @@ def collected(nodes):
 def faults(binary):
     """Three of four nodes hold each shard, so the reads are partly remote."""
     with game(binary, 4) as (cluster, session):
-        repository = str(cluster.scratch / "backups")
-        cluster.cli("backup", "schedule", "--to", repository, "--every", "1d", "--keep", "7d")
-
-        def backups():
-            return cluster.cli("backup", "list", "--from", repository)["backups"]
-
-        wait_until(lambda: (cluster.scratch / "backups").exists() and backups(), "the first backup")
+        repository = schedule(cluster)
         rows = ROWS.format(1000, 100_000)
         totals = [(100_000, 5_000_050_000, 100)]
         session.check(
@@ -206,20 +202,17 @@ def faults(binary):
         # The node of an open transaction dies. Its rows never appear, and each of the four shards deletes their part.
         doomed = Session(cluster.nodes[3])
         doomed.check(("BEGIN", "BEGIN"), (f"INSERT INTO t {rows}", "INSERT 0 100000"))
-        cluster.kill(cluster.nodes[3])
-        wait_until(lambda: session.run(TOTALS.format("t")) == totals, "a read without the dead node")
-        wait_until(lambda: collected(cluster.live_nodes()) >= 4, "the deletion of the part", 300, 1)
-        cluster.restart(cluster.nodes[3])
-        cluster.check_replicas("g")
+        with outage(cluster, cluster.nodes[3], compare="g"):
+            wait_until(lambda: session.run(TOTALS.format("t")) == totals, "a read without the dead node")
+            wait_until(lambda: collected(cluster.live_nodes()) >= 4, "the deletion of the part", 300, 1)
         session.check((TOTALS.format("leased"), totals))
         for node in cluster.nodes:
             Session(node).check((TOTALS.format("t"), totals), (TOTALS.format("plain"), totals))
 
         # A restore to a time before an erasure repeats it, although the player has nothing but table rows.
-        now_ms = time.time_ns() // 1_000_000
-        wait_until(lambda: (backups()[0]["restorable_until_ms"] or 0) > now_ms, "the log archive")
+        now_ms = wait_for_archived_time(cluster, repository)
         cluster.cli("forget", "--game", "g", "p1")
-        cluster.cli("backup", "restore", "--from", repository, "--game", "g", "--as", "copy", "--at", str(now_ms))
+        restore_copy(cluster, repository, now_ms)
         erased = [(99_900, 5_000_050_000 - sum(range(1, 100_000, 1000)), 0)]
         for name in ("g", "copy"):
             Session(cluster.nodes[1], name).check((TOTALS.format("t"), erased), (TOTALS.format("plain"), totals))

@@ -10,6 +10,8 @@ import uuid
 from pyarrow import parquet
 
 from galoo_nodes import expect, expect_equal, run_scenarios, running, wait_until
+from galoo_nodes.backups import restore_copy, schedule, wait_for_archived_time
+from galoo_nodes.faults import outage
 from galoo_nodes.http_api import Api, mutations
 
 END_EVENT = "galoo.leaderboard_period_ended"
@@ -174,25 +176,18 @@ def faults(binary):
     # With four nodes, each lacks a replica of some shard.
     with running(binary, 4) as cluster:
         cluster.cli("game", "create", "g", "--shards", "4", "--groups", "4")
-        repository = str(cluster.scratch / "backups")
-        cluster.cli("backup", "schedule", "--to", repository, "--every", "1d", "--keep", "7d")
-
-        def backups():
-            return cluster.cli("backup", "list", "--from", repository)["backups"]
-
-        wait_until(lambda: (cluster.scratch / "backups").exists() and backups(), "the first backup")
+        repository = schedule(cluster)
         game = Game(cluster.nodes[0])
         game.call("PUT", "leaderboards/xp", SEASONS)
         for number, player in enumerate(players):
             game.put(player, {"profile:country": number % 3})
         play(game, 2)
         for shard in cluster.shards("g"):
-            cluster.cli("shard", "split", f"s{shard['shard']}")
+            cluster.split(shard)
             play(game, 1)
         for node in cluster.nodes[1:]:
-            cluster.kill(node)
-            play(game, 2)
-            cluster.restart(node)
+            with outage(cluster, node):
+                play(game, 2)
 
         cluster.kill(*cluster.nodes)
         stopped = time.monotonic()
@@ -206,9 +201,9 @@ def faults(binary):
         last_ms = game.add_xp(players[:2])
         written[last_ms].update(players[:2])
         restored_ms = time.time_ns() // 1_000_000 + 1
-        wait_until(lambda: (backups()[0]["restorable_until_ms"] or 0) > restored_ms, "the log archive")
+        wait_for_archived_time(cluster, repository, restored_ms)
         cluster.cli("forget", "--game", "g", players[0])
-        cluster.cli("backup", "restore", "--from", repository, "--game", "g", "--as", "copy", "--at", str(restored_ms))
+        restore_copy(cluster, repository, restored_ms)
         copy = Game(cluster.nodes[0], "copy")
         expect(copy.ended()[-1] + SEASON_MS <= restored_ms, "a restored game stores no events while it is paused")
         cluster.cli("backup", "resume-retention", "--game", "copy")

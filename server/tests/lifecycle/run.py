@@ -16,6 +16,7 @@ import traceback
 from concurrent import futures
 from pathlib import Path
 
+# The features log in with the protocol clients of the access table.
 sys.path.append(str(Path(__file__).resolve().parents[1] / "access"))
 
 from deployment import FORGOTTEN, GAME, GAMES, Deployment
@@ -69,7 +70,7 @@ def split(cluster, workload):
 
     def split_first(game):
         shards = cluster.shards(game)
-        cluster.cli("shard", "split", f"s{shards[0]['shard']}")
+        cluster.split(shards[0])
         expect(len(cluster.shards(game)) > len(shards), f"{game} has no new shard")
 
     with futures.ThreadPoolExecutor() as pool:

@@ -14,6 +14,8 @@ import duckdb
 import psycopg
 
 from galoo_nodes import expect, expect_equal, run_scenarios, running, wait_until
+from galoo_nodes.backups import copy_game
+from galoo_nodes.faults import outage
 from galoo_nodes.sql import connect
 
 CREATE = """CREATE GAME METRICS WITH (time_zone = 'Europe/Berlin', country = 'country', platform = 'platform',
@@ -143,7 +145,7 @@ class Game:
         wait_until(reads_nothing, "the summaries", poll_seconds=0.3)
 
     def split(self):
-        self.cluster.cli("shard", "split", f"s{self.cluster.shards('g')[0]['shard']}")
+        self.cluster.split(self.cluster.shards("g")[0])
 
     def check(self, step, views, ranges=()):
         for sql in [f"SELECT * FROM {{}}{view}" for view in views] + list(ranges):
@@ -208,30 +210,26 @@ def faults(binary):
         game.split()
         cluster.cli("forget", "--game", "g", "p5")
         game.duck.execute("DELETE FROM events WHERE player_id = 'p5'")
-        cluster.kill(cluster.nodes[3])
-        game.play(40)
-        game.alias(0, 1, 2)
-        personal = [view for view in VIEWS if view not in ANONYMOUS]
-        game.check("after a split and an erasure, with a dead node", personal, RANGES)
+        with outage(cluster, cluster.nodes[3], compare="g"):
+            game.play(40)
+            game.alias(0, 1, 2)
+            personal = [view for view in VIEWS if view not in ANONYMOUS]
+            game.check("after a split and an erasure, with a dead node", personal, RANGES)
 
-        def omits_the_forgotten_player():
-            with contextlib.suppress(AssertionError):
-                game.check("during a rebuild", ANONYMOUS)
-                return True
-            return False
+            def omits_the_forgotten_player():
+                with contextlib.suppress(AssertionError):
+                    game.check("during a rebuild", ANONYMOUS)
+                    return True
+                return False
 
-        game.run_on_both("DELETE FROM events WHERE event_type = 'login' AND country = 'JP'")
-        wait_until(omits_the_forgotten_player, "the rebuild that a deletion starts", poll_seconds=1)
-        game.check("after a rebuild, with a dead node", VIEWS, RANGES)
+            game.run_on_both("DELETE FROM events WHERE event_type = 'login' AND country = 'JP'")
+            wait_until(omits_the_forgotten_player, "the rebuild that a deletion starts", poll_seconds=1)
+            game.check("after a rebuild, with a dead node", VIEWS, RANGES)
 
-        cluster.restart(cluster.nodes[3])
-        cluster.check_replicas("g")
         game.connection = connect(cluster.nodes[3])
         game.check("after a restart", CORE, RANGES)
 
-        repository = str(cluster.scratch / "backups")
-        cluster.cli("backup", "create", "--to", repository)
-        cluster.cli("backup", "restore", "--from", repository, "--game", "g", "--as", "copy")
+        copy_game(cluster)
         game.connection = connect(cluster.nodes[0], "copy")
         game.check("in a restored game", CORE, RANGES)
 

@@ -13,6 +13,7 @@ from confluent_kafka.admin import AdminClient
 from kafka.partitioner.default import murmur2
 
 from galoo_nodes import expect, expect_equal, wait_until
+from galoo_nodes.faults import outage
 from galoo_nodes.metrics import metric
 from galoo_nodes.pipes import GAME, KafkaCluster, Traffic
 
@@ -121,16 +122,14 @@ def faults(cluster, rounds):
 
     def split(game, turn):
         shards = cluster.shards(game)
-        cluster.cli("shard", "split", f"s{shards[turn % len(shards)]['shard']}")
+        cluster.split(shards[turn % len(shards)])
 
     for turn in range(rounds):
         # The leader of the system game runs both pipes.
         runner = cluster.nodes[turn % 3]
         cluster.lead_all("_system", runner)
-        wait_for_progress()
-        cluster.kill(runner)
-        wait_for_progress()
-        cluster.restart(runner)
+        with outage(cluster, runner, before_kill=wait_for_progress):
+            wait_for_progress()
         split(GAME, turn)
         split("_system", turn)
         wait_for_progress()

@@ -1,9 +1,10 @@
 """Indexes on event properties on real nodes. Usage: run.py GALOO SCENARIO ..."""
 
 import contextlib
-import time
 
 from galoo_nodes import expect, expect_equal, run_scenarios, running, wait_until
+from galoo_nodes.backups import restore_copy, schedule, wait_for_archived_time
+from galoo_nodes.faults import outage
 from galoo_nodes.http_api import Api
 from galoo_nodes.metrics import scrape
 from galoo_nodes.sql import sql
@@ -120,37 +121,26 @@ def faults(binary):
         node = cluster.nodes[0]
         cluster.cli("property", "index", "--game", "g", "match_id")
         cluster.cli("compact", "--game", "g")
-        repository = str(cluster.scratch / "backups")
-        cluster.cli("backup", "schedule", "--to", repository, "--every", "1d", "--keep", "7d")
-
-        def backups():
-            return cluster.cli("backup", "list", "--from", repository)["backups"]
-
-        wait_until(lambda: (cluster.scratch / "backups").exists() and backups(), "the first backup")
+        repository = schedule(cluster)
         before = {path for member in cluster.nodes for path in index_files(member)}
-        cluster.cli("shard", "split", f"s{cluster.shards('g')[0]['shard']}")
-        check_match(node, SHOTS)
-
-        cluster.kill(cluster.nodes[3])
-        cluster.cli("alias", "--game", "g", "p1", "p2")
-        cluster.cli("forget", "--game", "g", "p0")
-        sql(node, "DELETE FROM events WHERE match_id IN ('m3', 'm4') AND shot >= 390")
-        remaining = [shot for shot in SHOTS if shot % 50 != 0 and shot < 390]
-        moved = "SELECT count(*) FROM events WHERE match_id = 'm3' AND player_id || '' = 'p1'"
-        wait_until(lambda: sql(node, moved) == [(0,)], "the move of the alias's events")
-        check_match(node, remaining)
-        wait_until(lambda: is_ready(node), "the index without the dead node")
+        first = cluster.shards("g")[:1]
+        with outage(cluster, cluster.nodes[3], split=first, before_kill=lambda: check_match(node, SHOTS), compare="g"):
+            cluster.cli("alias", "--game", "g", "p1", "p2")
+            cluster.cli("forget", "--game", "g", "p0")
+            sql(node, "DELETE FROM events WHERE match_id IN ('m3', 'm4') AND shot >= 390")
+            remaining = [shot for shot in SHOTS if shot % 50 != 0 and shot < 390]
+            moved = "SELECT count(*) FROM events WHERE match_id = 'm3' AND player_id || '' = 'p1'"
+            wait_until(lambda: sql(node, moved) == [(0,)], "the move of the alias's events")
+            check_match(node, remaining)
+            wait_until(lambda: is_ready(node), "the index without the dead node")
 
         # The deletion reaches every shard, so every segment is rewritten, and its index must go with it.
-        cluster.restart(cluster.nodes[3])
-        cluster.check_replicas("g")
         wait_until(lambda: not any(path.exists() for path in before), "the removal of the old indexes", 240)
         wait_until(lambda: is_ready(node), "the indexes of the new segments")
         check_match(cluster.nodes[3], remaining)
 
-        now_ms = time.time_ns() // 1_000_000
-        wait_until(lambda: (backups()[0]["restorable_until_ms"] or 0) > now_ms, "the log archive")
-        cluster.cli("backup", "restore", "--from", repository, "--game", "g", "--as", "copy", "--at", str(now_ms))
+        now_ms = wait_for_archived_time(cluster, repository)
+        restore_copy(cluster, repository, now_ms)
         wait_until(lambda: is_ready(node, "copy"), "the index of the restored game")
         check_match(node, remaining, "copy")
 

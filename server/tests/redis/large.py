@@ -13,6 +13,7 @@ import time
 from resp import Connection
 
 from galoo_nodes import Cluster, expect, expect_equal, wait_until
+from galoo_nodes.faults import outage
 
 BATCH = 1000
 BOARD = "board"
@@ -106,14 +107,11 @@ def check_leaderboard(cluster, count):
         items = scan(redis, "ZSCAN", BOARD)
     expect(sorted(zip(items[::2], map(int, items[1::2]), strict=True)) == sorted(scores.items()), "ZSCAN differs")
 
-    for shard in cluster.shards("redis"):
-        cluster.cli("shard", "split", f"s{shard['shard']}")
+    cluster.split(*cluster.shards("redis"))
     cluster.lead_all("redis", cluster.nodes[2])
-    cluster.kill(cluster.nodes[2])
-    compare(redis, scores)
-    play(redis, scores)
-    cluster.restart(cluster.nodes[2])
-    cluster.check_replicas("redis")
+    with outage(cluster, cluster.nodes[2], compare="redis"):
+        compare(redis, scores)
+        play(redis, scores)
     compare(Client(cluster.nodes[2]), scores)
     return scores
 

@@ -8,6 +8,8 @@ import time
 from pyarrow import parquet
 
 from galoo_nodes import expect, expect_equal, run_scenarios, running, wait_until
+from galoo_nodes.backups import restore_copy, schedule, wait_for_archived_time
+from galoo_nodes.faults import outage
 from galoo_nodes.http_api import Api
 from galoo_nodes.sql import Session
 
@@ -155,32 +157,20 @@ def history(binary):
 
 def faults(binary):
     with filled(binary, 4) as (cluster, session):
-        repository = str(cluster.scratch / "backups")
-        cluster.cli("backup", "schedule", "--to", repository, "--every", "1d", "--keep", "7d")
-
-        def backups():
-            return cluster.cli("backup", "list", "--from", repository)["backups"]
-
-        wait_until(lambda: (cluster.scratch / "backups").exists() and backups(), "the first backup")
+        repository = schedule(cluster)
         for number in range(PLAYERS // 2):
             alias(cluster.nodes[number % 4], number)
-        for shard in cluster.shards("g")[:2]:
-            cluster.cli("shard", "split", f"s{shard['shard']}")
-        cluster.kill(cluster.nodes[3])
-        for number in range(PLAYERS // 2, PLAYERS):
-            cluster.cli("alias", "--game", "g", f"device{number}", f"user{number}")
-        wait_until(lambda: session.run("SELECT count(DISTINCT player_id) FROM events") == [(PLAYERS,)], "the moves")
-        check_merged(cluster, session, PLAYERS)
-
-        cluster.restart(cluster.nodes[3])
-        cluster.check_replicas("g")
+        with outage(cluster, cluster.nodes[3], split=cluster.shards("g")[:2], compare="g"):
+            for number in range(PLAYERS // 2, PLAYERS):
+                cluster.cli("alias", "--game", "g", f"device{number}", f"user{number}")
+            wait_until(lambda: session.run("SELECT count(DISTINCT player_id) FROM events") == [(PLAYERS,)], "the moves")
+            check_merged(cluster, session, PLAYERS)
         check_merged(cluster, Session(cluster.nodes[3]), PLAYERS)
 
         # A restore to before an erasure repeats it for both ids.
-        before_ms = time.time_ns() // 1_000_000
-        wait_until(lambda: (backups()[0]["restorable_until_ms"] or 0) > before_ms, "the log archive")
+        before_ms = wait_for_archived_time(cluster, repository)
         cluster.cli("forget", "--game", "g", "user0")
-        cluster.cli("backup", "restore", "--from", repository, "--game", "g", "--as", "copy", "--at", str(before_ms))
+        restore_copy(cluster, repository, before_ms)
         copy = Session(cluster.nodes[0], "copy")
         copy.check(
             ("SELECT count(*), count(DISTINCT player_id) FROM events", [(3 * PLAYERS - 3, PLAYERS - 1)]),

@@ -1,9 +1,10 @@
 """DELETE and UPDATE on events. Usage: corrections.py GALOO SCENARIO ..."""
 
 import contextlib
-import time
 
 from galoo_nodes import expect, expect_equal, run_scenarios, running, wait_until
+from galoo_nodes.backups import restore_copy, schedule, wait_for_archived_time
+from galoo_nodes.faults import outage
 from galoo_nodes.http_api import Api
 from galoo_nodes.sql import Session
 
@@ -126,19 +127,12 @@ def receipt(binary):
 
 def faults(binary):
     with filled(binary, 4) as (cluster, session):
-        repository = str(cluster.scratch / "backups")
-        cluster.cli("backup", "schedule", "--to", repository, "--every", "1d", "--keep", "7d")
-
-        def backups():
-            return cluster.cli("backup", "list", "--from", repository)["backups"]
-
-        wait_until(lambda: (cluster.scratch / "backups").exists() and backups(), "the first backup")
+        repository = schedule(cluster)
 
         # Between the query and the commit, the shards split, and both halves reuse later sequence numbers.
         other = Purchases(cluster.nodes[1])
         session.check(("BEGIN", "BEGIN"), ("DELETE FROM events WHERE build = 0", "DELETE 50"))
-        for shard in cluster.shards("g")[:2]:
-            cluster.cli("shard", "split", f"s{shard['shard']}")
+        cluster.split(*cluster.shards("g")[:2])
         other.check((FILL, "INSERT 0 200"))
         session.check(("COMMIT", "COMMIT"))
         other.check_totals(350, 3500)
@@ -147,19 +141,15 @@ def faults(binary):
         session.check(("BEGIN", "BEGIN"), ("UPDATE events SET price = 20 WHERE build = 1", "UPDATE 100"))
         cluster.cli("forget", "--game", "g", "p1")
         other.check(("UPDATE events SET price = 30 WHERE player_id = 'p5'", "UPDATE 20"))
-        cluster.kill(cluster.nodes[3])
-        session.check(("COMMIT", "COMMIT"))
-        expect_equal([warning.split()[:3] for warning in session.warnings], [["40", "of", "100"]], "the warnings")
-        other.check_totals(330, 4300)
-
-        cluster.restart(cluster.nodes[3])
-        cluster.check_replicas("g")
+        with outage(cluster, cluster.nodes[3], compare="g"):
+            session.check(("COMMIT", "COMMIT"))
+            expect_equal([warning.split()[:3] for warning in session.warnings], [["40", "of", "100"]], "the warnings")
+            other.check_totals(330, 4300)
         Purchases(cluster.nodes[3]).check_totals(330, 4300)
         wait_for_rebuild(cluster)
 
-        now_ms = time.time_ns() // 1_000_000
-        wait_until(lambda: (backups()[0]["restorable_until_ms"] or 0) > now_ms, "the log archive")
-        cluster.cli("backup", "restore", "--from", repository, "--game", "g", "--as", "copy", "--at", str(now_ms))
+        now_ms = wait_for_archived_time(cluster, repository)
+        restore_copy(cluster, repository, now_ms)
         Purchases(cluster.nodes[0], "copy").check_totals(330, 4300)
         wait_for_rebuild(cluster, "copy")
 

@@ -1,11 +1,12 @@
 """galoo import --undo, and the aliases of imports. Usage: imports.py GALOO SCENARIO ..."""
 
 import json
-import time
 
 from corrections import Purchases, filled, wait_for_rebuild
 
 from galoo_nodes import expect, expect_equal, run_scenarios, running, wait_until
+from galoo_nodes.backups import restore_copy, schedule, wait_for_archived_time
+from galoo_nodes.faults import outage
 from galoo_nodes.sql import Session
 
 
@@ -93,25 +94,16 @@ def faults(binary):
         file = orders(cluster, "orders.ndjson", range(100))
         load(cluster, file)
         cluster.cli("forget", "--game", "g", "p1")
-        repository = str(cluster.scratch / "backups")
-        cluster.cli("backup", "schedule", "--to", repository, "--every", "1d", "--keep", "7d")
-
-        def backups():
-            return cluster.cli("backup", "list", "--from", repository)["backups"]
-
-        wait_until(lambda: (cluster.scratch / "backups").exists() and backups(), "the first backup")
-        now_ms = time.time_ns() // 1_000_000
-        wait_until(lambda: (backups()[0]["restorable_until_ms"] or 0) > now_ms, "the log archive")
-        cluster.cli("backup", "restore", "--from", repository, "--game", "g", "--as", "copy", "--at", str(now_ms))
+        repository = schedule(cluster)
+        now_ms = wait_for_archived_time(cluster, repository)
+        restore_copy(cluster, repository, now_ms)
         expect_equal(load(cluster, "--undo", file, game="copy")["events"], 100, "the undo in the copy")
         Purchases(cluster.nodes[0], "copy").check_totals(190, 1900)
         session.check(("SELECT count(*) FROM events", [(285,)]))
 
-        cluster.kill(cluster.nodes[3])
-        load(cluster, "--undo", file)
-        session.check_totals(190, 1900)
-        cluster.restart(cluster.nodes[3])
-        cluster.check_replicas("g")
+        with outage(cluster, cluster.nodes[3], compare="g"):
+            load(cluster, "--undo", file)
+            session.check_totals(190, 1900)
         wait_for_rebuild(cluster)
 
 

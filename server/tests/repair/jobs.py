@@ -1,10 +1,11 @@
 """UPDATE, INSERT and DELETE on player state, on real nodes. Usage: jobs.py GALOO SCENARIO ..."""
 
 import contextlib
-import threading
 import time
 
 from galoo_nodes import expect, expect_equal, run_scenarios, running, wait_until
+from galoo_nodes.backups import restore_copy, schedule, wait_for_archived_time
+from galoo_nodes.faults import repeating
 from galoo_nodes.http_api import Api, mutations
 from galoo_nodes.sql import Session
 
@@ -172,13 +173,7 @@ def live(binary):
 def faults(binary):
     players = 4000
     with filled(binary, 4, players) as (cluster, session):
-        repository = str(cluster.scratch / "backups")
-        cluster.cli("backup", "schedule", "--to", repository, "--every", "1d", "--keep", "7d")
-
-        def backups():
-            return cluster.cli("backup", "list", "--from", repository)["backups"]
-
-        wait_until(lambda: (cluster.scratch / "backups").exists() and backups(), "the first backup")
+        repository = schedule(cluster)
 
         # The node that takes the statement dies with its client, and so does the node that runs the job.
         home = min(cluster.shards("g"), key=lambda shard: shard["shard"])
@@ -191,33 +186,20 @@ def faults(binary):
         restore_ms = time.time_ns() // 1_000_000
         cluster.kill(runner)
         cluster.restart(runner)
-        for shard in cluster.shards("g")[:2]:
-            cluster.cli("shard", "split", f"s{shard['shard']}")
+        cluster.split(*cluster.shards("g")[:2])
         cluster.cli("forget", "--game", "g", "p1")
         session.check(("WAIT FOR JOB doubling", "WAIT FOR JOB"), (GOLD, [(20, players - 1)]))
         session.check(("SELECT changed + erased FROM galoo.jobs WHERE name = 'doubling'", [(players,)]))
 
         # An addition gets through to a cell that the game writes all the time, and no increment is lost.
-        increments = []
-        stopped = threading.Event()
-
-        def play():
-            while not stopped.is_set():
-                increments.append(mutate(survivor, "p2", "increment", "bag:gold", 1))
-
-        game = threading.Thread(target=play)
-        game.start()
-        try:
+        with repeating(lambda _: mutate(survivor, "p2", "increment", "bag:gold", 1)) as increments:
             session.check(("UPDATE players SET gold = gold + 1000 WHERE true", f"UPDATE {players - 1}"))
-        finally:
-            stopped.set()
-            game.join()
-        session.check(("SELECT sum(gold) FROM players", [(1020 * (players - 1) + len(increments),)]))
+        session.check(("SELECT sum(gold) FROM players", [(1020 * (players - 1) + increments()[0],)]))
         cluster.check_replicas("g")
 
         # A restored job waits for a decision, and then changes only the rows that it had not reached.
-        wait_until(lambda: (backups()[0]["restorable_until_ms"] or 0) > restore_ms, "the log archive")
-        cluster.cli("backup", "restore", "--from", repository, "--game", "g", "--as", "copy", "--at", str(restore_ms))
+        wait_for_archived_time(cluster, repository, restore_ms)
+        restore_copy(cluster, repository, restore_ms)
         Session(survivor, "copy").check(
             ("SELECT state FROM galoo.jobs WHERE name = 'doubling'", [("paused",)]),
             ("RESUME JOB doubling", "RESUME JOB"),

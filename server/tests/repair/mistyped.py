@@ -4,6 +4,7 @@ import json
 import socket
 
 from galoo_nodes import NO_BALANCER, expect, expect_equal, run_scenarios, running, wait_until
+from galoo_nodes.backups import copy_game
 from galoo_nodes.http_api import Api
 from galoo_nodes.sql import Session
 
@@ -91,16 +92,13 @@ def faults(binary):
             return f" {count} mistyped values" in str(reader.warnings)
 
         wait_until(lambda: is_counted(session, 4), "the count")
-        for shard in cluster.shards("g")[:2]:
-            cluster.cli("shard", "split", f"s{shard['shard']}")
+        cluster.split(*cluster.shards("g")[:2])
         wait_until(lambda: is_counted(session, 4), "the count after a split")
         verify(cluster)
         cluster.cli("forget", "--game", "g", "p0")
         wait_until(lambda: is_counted(session, 3), "the count after an erasure")
 
-        repository = str(cluster.scratch / "backups")
-        cluster.cli("backup", "create", "--to", repository)
-        cluster.cli("backup", "restore", "--from", repository, "--game", "g", "--as", "copy")
+        copy_game(cluster)
         copy = Session(cluster.nodes[1], "copy")
         wait_until(lambda: is_counted(copy, 3), "the count after a restore")
 

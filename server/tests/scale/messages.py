@@ -116,7 +116,7 @@ def sinks(binary):
 
         # The sink must notice that its shards have changed.
         for shard in cluster.shards("g")[:3]:
-            cluster.cli("shard", "split", f"s{shard['shard']}")
+            cluster.split(shard)
             deliver(f"s{shard['shard']}-{number}" for number in range(6))
         expect_equal(records(), 1 + 20 + 18, "the records")
 

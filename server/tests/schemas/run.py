@@ -7,6 +7,8 @@ import contextlib
 from concurrent.futures import ThreadPoolExecutor
 
 from galoo_nodes import expect, expect_equal, run_scenarios, running, wait_until
+from galoo_nodes.backups import copy_game
+from galoo_nodes.faults import outage
 from galoo_nodes.sql import Session
 
 RELATIONS = """SELECT tablename, 'table' FROM pg_tables WHERE schemaname ILIKE '{0}'
@@ -254,15 +256,12 @@ def faults(binary):
         for part in [models, transactions, concurrent_renames, readers_see_one_version]:
             part(session, other)
 
-        cluster.kill(cluster.nodes[2])
-        wait_until(lambda: session.run("CREATE SCHEMA IF NOT EXISTS empty") == "CREATE SCHEMA", "a new leader")
-        session.check(("ALTER VIEW doubled RENAME TO twice", "ALTER VIEW"))
-        cluster.restart(cluster.nodes[2])
+        with outage(cluster, cluster.nodes[2]):
+            wait_until(lambda: session.run("CREATE SCHEMA IF NOT EXISTS empty") == "CREATE SCHEMA", "a new leader")
+            session.check(("ALTER VIEW doubled RENAME TO twice", "ALTER VIEW"))
 
         # A copy under another name has the schemas and comments, and its views read its own tables.
-        repository = str(cluster.scratch / "backups")
-        cluster.cli("backup", "create", "--to", repository)
-        cluster.cli("backup", "restore", "--from", repository, "--game", "g", "--as", "copy")
+        copy_game(cluster)
         for name in ["g", "copy"]:
             Session(cluster.nodes[2], name).check(
                 ("SELECT n FROM twice", [(22,)]),
