@@ -20,7 +20,7 @@ class Browser(GameTest):
         self.assertEqual(run.lines("error"), [])
 
     def test_a_hidden_tab_records_a_pause_and_delivers(self) -> None:
-        run = self.start("drain", "new_tab", "drain", send_interval_ms=NEVER_MS)
+        run = self.start("flush", "drain", "new_tab", "flush", "drain", send_interval_ms=NEVER_MS)
         run.wait(lambda: self.events("pause"), "the pause of the first tab")
         first_login = self.events("login")[0]
         self.assertEqual([event["properties"] for event in self.events("pause")], [first_login["properties"]])
@@ -28,7 +28,7 @@ class Browser(GameTest):
     def test_a_login_and_an_opt_out_reach_the_other_tabs(self) -> None:
         # The first tab stays hidden and idle, so only a message can inform it.
         in_first: list[Command] = [select_tab(0) | {"is_hidden": True}, "wait_for_ids"]
-        script: list[Command] = ["drain", "new_tab", "drain", login("ann"), *in_first, select_tab(1), "opt_out"]
+        script: list[Command] = ["flush", "new_tab", "flush", login("ann"), *in_first, select_tab(1), "opt_out"]
         results = self.play(*script, *in_first, record("secret"), send_interval_ms=NEVER_MS).results()
         self.assertEqual(results[6]["player_id"], "ann")
         self.assertEqual([results[-1]["is_opted_out"], results[-1]["accepted"]], [True, 0])

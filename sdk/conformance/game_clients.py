@@ -11,6 +11,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "tools/harness/pyth
 
 from game_browser import Browser
 from game_fixture import Client, GameTest
+from game_metrics import Logins, PlayTime
 from game_releases import Recording, Releases
 from game_scenarios import Clocks, Delivery, Players, Queue, SecureMode, Sessions
 
@@ -29,7 +30,7 @@ CLIENTS = {
 
 # The scenarios for an insecure node and for a secure one.
 SCENARIOS: dict[bool, list[type[GameTest]]] = {
-    False: [Sessions, Delivery, Queue, Clocks, Players, Browser, Releases],
+    False: [Sessions, Delivery, Queue, Clocks, Players, Logins, PlayTime, Browser, Releases],
     True: [SecureMode],
 }
 

@@ -100,9 +100,9 @@ class Sessions(GameTest):
 
     def test_a_session_survives_a_short_pause_but_not_a_long_one(self) -> None:
         # The first login is a batch of its own, and its corrected time includes that batch's latency.
-        short: list[Command] = [sleep(2000), "pause", clock(29 * MINUTE_MS), "resume", record("same")]
+        short: list[Command] = ["flush", sleep(2000), "pause", clock(29 * MINUTE_MS), "resume", record("same")]
         long: list[Command] = ["pause", clock(60 * MINUTE_MS), "resume", record("next")]
-        # The session has expired, so the last pause records nothing.
+        # The device has slept and the session has expired, so the last pause records nothing.
         device = anonymous_id(self.play_offline(*short, *long, clock(91 * MINUTE_MS), "pause"))
         self.play("drain", skew_ms=91 * MINUTE_MS)
 
@@ -170,7 +170,7 @@ class Delivery(GameTest):
         self.assertEqual([(error["error"], error["events"]) for error in run.lines("error")], [("unavailable", 0)])
 
     def test_a_rate_limit_delays_the_next_request(self) -> None:
-        device = anonymous_id(self.play_offline(login("ann"), record("step", 500)))
+        device = anonymous_id(self.play_offline(record("menu"), login("ann"), record("step", 500)))
         token = self.token("ann", device, operations_per_second=50)
         self.relay.exchanges.clear()
         self.play("drain", tokens=[token], ingest_key=None)
@@ -204,6 +204,15 @@ class Delivery(GameTest):
         self.assertEqual(run.lost("invalid_argument"), 4)
         self.assertEqual(self.history(), [(anonymous_id(run), "login"), (anonymous_id(run), "é" * 128)])
 
+    def test_nan_loses_only_its_property(self) -> None:
+        run = self.start(record("purchase", price=499) | {"nan": "discount"}, "drain")
+        self.assertEqual(run.results()[1]["accepted"], 1)
+        run.wait(lambda: run.errors("invalid_argument"), "the report")
+
+        (purchase,) = self.events("purchase")
+        self.assertEqual([purchase["properties"][name] for name in ("price", "discount")], [499, None])
+        self.assertEqual(run.lost("invalid_argument"), 0)
+
     def test_an_invalid_option_fails_the_start(self) -> None:
         for options in ({"game": "Not/a game"}, {"queue_bytes_max": 1000}):
             run = self.start(**options)
@@ -223,7 +232,7 @@ class Delivery(GameTest):
 class Queue(GameTest):
     def test_events_reach_the_disk_without_a_flush(self) -> None:
         # After the first delivery, no other one starts, so only the periodic write can save the event.
-        run = self.start("drain", sleep(500), record("unflushed"), send_interval_ms=NEVER_MS)
+        run = self.start("flush", "drain", sleep(1500), record("unflushed"), send_interval_ms=NEVER_MS)
         run.results()
         run.wait(lambda: b'"unflushed"' in self.device_bytes(), "the event in a file")
         # A database may still have to commit the bytes that it has written.
@@ -392,7 +401,8 @@ class Players(GameTest):
         self.assertEqual(self.history(), of_ann + [("bob", name) for name in ("login", "guest", "login", "second")])
 
     def test_the_events_of_an_earlier_player_wait_and_block_no_others(self) -> None:
-        first = self.play_offline(login("ann"), record("of_ann"), login("bob"), record("of_bob"), ingest_key=None)
+        script = [record("guest"), login("ann"), record("of_ann"), login("bob"), record("of_bob")]
+        first = self.play_offline(*script, ingest_key=None)
         of_ann, of_bob = anonymous_id(first), first.results()[-1]["anonymous_id"]
         run = self.start(ingest_key=None, tokens=[self.token("bob", of_bob)])
         run.wait(lambda: self.events("of_bob"), "the events of bob")
@@ -400,7 +410,8 @@ class Players(GameTest):
         run.kill()
 
         run = self.start(login("ann", self.token("ann", of_ann)), ingest_key=None)
-        run.wait(lambda: self.history()[:3] == [("ann", name) for name in ("login", "of_ann", "logout")], "her events")
+        expected = [("ann", name) for name in ("login", "guest", "of_ann", "logout")]
+        run.wait(lambda: self.history()[:4] == expected, "her events")
         for exchange in self.relay.exchanges:
             self.assertLessEqual(len({event["player_id"] for event in exchange.events}), 1)
 
@@ -417,8 +428,8 @@ class Players(GameTest):
 
     def test_a_login_without_a_token_uses_the_ingest_key(self) -> None:
         player = 'ann/"é"'
-        device = anonymous_id(self.play(login(player), record("match"), "drain"))
-        self.assertEqual(self.history(), [(device, "login"), (player, "match")])
+        device = anonymous_id(self.play(record("menu"), login(player), record("match"), "drain"))
+        self.assertEqual(self.history(), [(device, "login"), (device, "menu"), (player, "match")])
         self.assertEqual(self.credentials(player), {self.ingest_key})
 
 

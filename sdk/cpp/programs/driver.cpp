@@ -7,6 +7,7 @@
 #include <cstdlib>
 #include <fstream>
 #include <iostream>
+#include <limits>
 #include <mutex>
 #include <sstream>
 #include <stdexcept>
@@ -72,6 +73,7 @@ private:
         options.directory = command["directory"].asString();
         options.build = command["build"].asString();
         options.ingest_key = command["ingest_key"].asString();
+        options.player_id = command["player_id"].asString();
         options.ca_file = command["ca_file"].asString();
         options.send_interval_ms = command["send_interval_ms"].asInt64();
         options.queue_bytes_max = command.get("queue_bytes_max", options.queue_bytes_max).asInt64();
@@ -106,6 +108,8 @@ private:
         for (int index = 0; index < command.get("count", 1).asInt(); ++index) {
             galoo::Properties properties = to_properties(command["properties"]);
             if (command.isMember("count")) properties.add("i", index);
+            if (command.isMember("nan"))
+                properties.add(command["nan"].asString(), std::numeric_limits<double>::quiet_NaN());
             if (client_->record(command["type"].asString(), properties)) ++accepted;
         }
         return accepted;

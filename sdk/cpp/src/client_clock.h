@@ -33,6 +33,8 @@ public:
     }
 
     [[nodiscard]] std::int64_t offset_ms() const { return offset_ms_; }
+    /// Returns the monotonic clock at the latest reading.
+    [[nodiscard]] std::int64_t monotonic_ms() const { return previous_monotonic_ms_; }
 
 private:
     /// The node rejects some earlier times, because they look like seconds.

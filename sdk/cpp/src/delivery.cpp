@@ -26,6 +26,13 @@ const std::string* token_for(const std::string& id, const DeliveryInputs& inputs
     return nullptr;
 }
 
+/// The ingest key must not defeat a revocation or an erasure. A game that cannot renew a token needs the key for its
+/// current player.
+bool permits_key(const std::string& id, const DeliveryInputs& inputs) {
+    if (starts_with(id, anonymous_id_prefix)) return true;
+    return !inputs.can_request_tokens && (id == inputs.state.player_id || !inputs.state.has_tokens);
+}
+
 /// Returns nothing if zlib is out of memory.
 std::optional<std::string> compress_gzip(std::string& plain) {
     // 16 more window bits select the gzip format.
@@ -83,9 +90,7 @@ std::optional<Upload> next_upload(const std::deque<Segment>& segments, const Del
 
     if (inputs.ingest_key.empty()) return std::nullopt;
     for (const Segment& segment : segments) {
-        // The key must not bypass a revocation of the current player's tokens.
-        const bool needs_token = inputs.can_request_tokens && segment.player_id == inputs.state.player_id;
-        if (!needs_token && is_readable(segment)) {
+        if (permits_key(segment.player_id, inputs) && is_readable(segment)) {
             return Upload{segment.number, segment.player_id, "", inputs.ingest_key, false};
         }
     }

@@ -76,6 +76,9 @@ Failure complete_options(GameOptions& options) {
     if (auto failure = detail::validate_name("build", options.build)) return failure;
     if (auto failure = detail::validate_name("platform", options.platform)) return failure;
     if (auto failure = detail::validate_name("locale", options.locale)) return failure;
+    if (!options.player_id.empty()) {
+        if (auto failure = detail::validate_name("player_id", options.player_id)) return failure;
+    }
     const std::string& directory = options.directory;
     if (directory.empty() || directory.find('\0') != std::string::npos || !detail::is_utf8(directory)) {
         return "directory is required, and must be a path in UTF-8";
@@ -110,12 +113,13 @@ public:
         const auto random = [this] { return static_cast<std::uint32_t>(random_()); };
         recorder_ = std::make_unique<detail::Recorder>(
             detail::Recorder::Environment{options_.platform, options_.build, options_.locale, read_clocks, random,
-                                          reporter()},
+                                          reporter(), options_.send_interval_ms},
             std::move(state), store_.queue().newest_loaded_ms());
         queued_ = store_.queue().events();
         is_opted_out_ = store_.is_opted_out();
         is_open_ = true;
         if (!is_opted_out_) recorder_->start_session();
+        if (!is_opted_out_ && !options_.player_id.empty()) recorder_->login(options_.player_id);
 
         next_delivery_ = Clock::now() + first_delivery_delay;
         writer_ = std::thread([this] { run_writer(); });
@@ -158,6 +162,11 @@ public:
     }
 
     bool flush() {
+        {
+            const std::scoped_lock lock(mutex_);
+            recorder_->tick();
+            recorder_->release_start();
+        }
         const bool is_written = write_buffer();
         const std::scoped_lock lock(mutex_);
         request_delivery();
@@ -167,7 +176,7 @@ public:
     void pause() {
         {
             const std::scoped_lock lock(mutex_);
-            if (!is_recording()) return;
+            if (!is_open_) return;
             recorder_->pause();
         }
         flush();
@@ -175,8 +184,10 @@ public:
 
     void resume() {
         const std::scoped_lock lock(mutex_);
+        recorder_->resume();
         if (!is_recording()) return;
         recorder_->start_session();
+        recorder_->tick();
         end_backoff();
         request_delivery();
     }
@@ -284,6 +295,7 @@ private:
 
     void store_token(std::string_view player_id, std::string_view token) {
         tokens_.set(player_id, token);
+        recorder_->note_token();
         if (token_requested_for_ == player_id) token_requested_for_.clear();
         request_delivery();
     }
@@ -356,6 +368,8 @@ private:
             writer_wakeup_.wait_for(lock, write_interval, [this] { return is_write_requested_ || close_deadline_; });
             if (close_deadline_) return;
             is_write_requested_ = false;
+            recorder_->tick();
+            if (recorder_->take_delivery_request()) request_delivery();
             lock.unlock();
             const bool is_written = write_buffer();
             lock.lock();
@@ -373,6 +387,7 @@ private:
                 continue;
             }
             backoff_end_.reset();
+            recorder_->take_delivery_request();
             next_delivery_ = Clock::now() + Milliseconds(options_.send_interval_ms);
             lock.unlock();
             const Step end = deliver();

@@ -25,14 +25,19 @@ std::string_view append_number(std::string& out, Number number) {
     return std::string_view(out).substr(out.size() - size);
 }
 
+/// Appends null for NaN or an infinity, and then returns false.
 template <typename Float>
-const char* append_float(std::string& out, Float number) {
+bool append_float(std::string& out, Float number) {
     // The text is tested instead of the number, because games compile with options that assume finite numbers.
     const std::string_view text = append_number(out, number);
-    if (text.find('n') != std::string_view::npos) return "is NaN or infinite";
+    if (text.find('n') != std::string_view::npos) {
+        out.resize(out.size() - text.size());
+        out += "null";
+        return false;
+    }
     // Without a fraction, the node would store an integer, and the type of the column would depend on the value.
     if (text.find_first_of(".e") == std::string_view::npos) out += ".0";
-    return nullptr;
+    return true;
 }
 
 }  // namespace
@@ -56,7 +61,7 @@ Properties& Properties::add(std::string_view name, const Value& value) {
     const bool is_repeated = contains(std::string_view(members_).substr(offset));
     names_.push_back({offset, members_.size() - offset});
     members_ += ':';
-    const char* reason = is_repeated ? "is given twice" : append(value);
+    const char* reason = is_repeated ? "is given twice" : append(name, value);
     members_ += ',';
 
     // The object has two braces, and one comma less.
@@ -76,12 +81,13 @@ bool Properties::contains(std::string_view quoted_name) const {
                        [&](const Span& name) { return members.substr(name.offset, name.size) == quoted_name; });
 }
 
-const char* Properties::append(const Value& value) {
+const char* Properties::append(std::string_view name, const Value& value) {
     const auto* content = &value.content_;
-    if (const auto* number = std::get_if<float>(content)) return append_float(members_, *number);
-    if (const auto* number = std::get_if<double>(content)) return append_float(members_, *number);
-
-    if (const auto* text = std::get_if<std::string_view>(content)) {
+    if (const auto* single = std::get_if<float>(content)) {
+        if (!append_float(members_, *single)) non_finite_name_ = name;
+    } else if (const auto* number = std::get_if<double>(content)) {
+        if (!append_float(members_, *number)) non_finite_name_ = name;
+    } else if (const auto* text = std::get_if<std::string_view>(content)) {
         if (!detail::is_utf8(*text)) return "is not valid UTF-8";
         detail::append_quoted(members_, *text);
     } else if (const auto* integer = std::get_if<std::int64_t>(content)) {

@@ -17,7 +17,10 @@ std::string State::encode() const {
     };
     std::string json = ids(*this) + R"(,"merges":[)";
     for (const Merge& merge : merges) json += (&merge == merges.data() ? "" : ",") + ids(merge) + "}";
-    json += R"(],"clock_offset_ms":)" + std::to_string(clock_offset_ms) + "}";
+    json += R"(],"clock_offset_ms":)" + std::to_string(clock_offset_ms);
+    if (is_unused) json += R"(,"is_unused":1)";
+    if (has_tokens) json += R"(,"has_tokens":1)";
+    json += '}';
 
     std::string file;
     append_line(file, json);
@@ -32,6 +35,8 @@ std::optional<State> State::decode(std::string_view file) {
     if (!offset_ms) return std::nullopt;
 
     State state{json["anonymous_id"].string(), json["player_id"].string(), {}, *offset_ms};
+    state.is_unused = json["is_unused"].integer() == 1;
+    state.has_tokens = json["has_tokens"].integer() == 1;
     if (!is_anonymous_id(state.anonymous_id) || state.player_id.size() > name_bytes_max) return std::nullopt;
     for (const Json& element : json["merges"].elements()) {
         Merge merge{element["anonymous_id"].string(), element["player_id"].string()};

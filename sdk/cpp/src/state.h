@@ -2,6 +2,8 @@
 //
 //   {"anonymous_id":"device-...","player_id":"","merges":[{"anonymous_id":"device-...","player_id":"ann"}],
 //    "clock_offset_ms":0}
+//
+// The members `"is_unused":1` and `"has_tokens":1` follow if they apply.
 #pragma once
 
 #include <cstddef>
@@ -33,6 +35,10 @@ struct State {
     /// The oldest is first, and each anonymous id occurs once.
     std::vector<Merge> merges;
     std::int64_t clock_offset_ms = 0;
+    /// The anonymous id has no events, so a login needs no merge.
+    bool is_unused = false;
+    /// The game has passed a token on this device, in any run.
+    bool has_tokens = false;
 
     /// Returns the content of the file.
     [[nodiscard]] std::string encode() const;

@@ -20,42 +20,45 @@ protected:
         return steps;
     }
 
-    std::deque<Segment> segments{{1, "bob"}, {2, "device"}, {3, "ann"}};
-    DeliveryInputs inputs{State{"device", "ann", {{"device", "ann"}}, 0}, {}, "key", true, {"device"}, {}};
+    std::deque<Segment> segments{{1, "bob"}, {2, "device-1"}, {3, "ann"}};
+    DeliveryInputs inputs{State{"device-1", "ann", {{"device-1", "ann"}}, 0}, {}, "key", true, {"device-1"}, {}};
 };
 
 TEST_F(Planning, TokensComeFirstThenTheMergeThenTheKey) {
     inputs.tokens.set("ann", "token");
     EXPECT_EQ(needed_token(segments, inputs), std::nullopt);
-    EXPECT_EQ(plan(), "device:token ann:token merge device:token bob:key ");
+    EXPECT_EQ(plan(), "device-1:token ann:token merge device-1:token ");
 }
 
-TEST_F(Planning, TheCurrentPlayerWaitsForATokenOnlyIfTheGameCanFetchOne) {
-    EXPECT_EQ(plan(), "bob:key device:key ");
-    EXPECT_EQ(needed_token(segments, inputs), "device");
+TEST_F(Planning, APlayerWaitsForATokenOnlyIfTheGameUsesTokens) {
+    EXPECT_EQ(plan(), "device-1:key ");
+    EXPECT_EQ(needed_token(segments, inputs), "device-1");
     inputs.state.merges.clear();
     EXPECT_EQ(needed_token(segments, inputs), "");
     EXPECT_EQ(needed_token({}, inputs), std::nullopt);
     inputs.can_request_tokens = false;
+    inputs.state.has_tokens = true;
     EXPECT_EQ(plan(), "ann:key ");
+    inputs.state.has_tokens = false;
+    EXPECT_EQ(plan(), "bob:key ");
 }
 
 TEST_F(Planning, AMergeWaitsForBufferedAndUnreadableEvents) {
     inputs.tokens.set("ann", "token");
     inputs.unreadable = {2};
-    EXPECT_EQ(plan(), "ann:token bob:key ");
+    EXPECT_EQ(plan(), "ann:token ");
     inputs.unreadable.clear();
     inputs.written_merges.clear();
-    EXPECT_EQ(plan(), "device:token ");
+    EXPECT_EQ(plan(), "device-1:token ");
 }
 
 TEST_F(Planning, ADenialConcernsOneIdUntilTheNextToken) {
     inputs.tokens.set("ann", "token");
-    inputs.tokens.deny("token", "device");
-    EXPECT_EQ(plan(), "ann:token bob:key device:key ");
+    inputs.tokens.deny("token", "device-1");
+    EXPECT_EQ(plan(), "ann:token device-1:key ");
     inputs.tokens.set("ann", "new");
     inputs.tokens.discard("token");
-    EXPECT_EQ(plan(), "merge device:new ");
+    EXPECT_EQ(plan(), "merge device-1:new ");
 }
 
 TEST(Tokens, TheOldestIsDroppedAtTheLimit) {
@@ -98,7 +101,7 @@ TEST(Responses, OnlyGaloosOwnResultsRemoveEvents) {
         EXPECT_EQ(report, expected.report) << expected.response.body;
     }
 
-    const Upload merge{std::nullopt, "device", "ann", "secret", true};
+    const Upload merge{std::nullopt, "device-1", "ann", "secret", true};
     EXPECT_EQ(interpret(merge, 0, {200, "{}"}).action, Action::back_off);
     EXPECT_EQ(interpret(merge, 0, {200, R"({"player_id":"ann"})"}).action, Action::remove_upload);
     EXPECT_EQ(interpret(merge, 0, {409, error("alias_refused")}).action, Action::remove_upload);

@@ -124,6 +124,7 @@ TEST_F(Client, ADirectoryServesOneClientUntilItsClose) {
 TEST_F(Client, ASilentNodeBlocksNeitherTheWritesNorTheClose) {
     make_the_node_silent();
     open();
+    client->flush();
     wait_until([&] { return requests == 1; });
     client->record("unflushed");
     wait_until([&] { return queued_ids().size() == 2; });
@@ -137,6 +138,7 @@ TEST_F(Client, ASilentNodeBlocksNeitherTheWritesNorTheClose) {
 TEST_F(Client, AnOptOutCancelsTheRequestInFlight) {
     make_the_node_silent();
     open();
+    client->flush();
     wait_until([&] { return requests == 1; });
     EXPECT_TRUE(client->opt_out());
     wait_until([&] { return cancellations == 1; });
@@ -151,6 +153,7 @@ TEST_F(Client, ResumeEndsABackoff) {
         return HttpResponse{429, R"({"error":{"code":"resource_exhausted","retry_after_ms":120000}})"};
     };
     open();
+    client->flush();
     wait_until([&] { return reported(ErrorCode::unavailable).first == 1; });
     const auto start = std::chrono::steady_clock::now();
     client->resume();

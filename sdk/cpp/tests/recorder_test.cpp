@@ -53,7 +53,7 @@ TEST_F(Recording, AnEventHasExactValuesAndTheAutomaticProperties) {
               R"("session_id":"00000005000000060000000700000008","platform":"linux","locale":"de-DE"}})");
 }
 
-TEST_F(Recording, ASessionEndsThirtyMinutesAfterItsLastEvent) {
+TEST_F(Recording, ASessionEndsThirtyMinutesAfterTheGameLastRan) {
     recorder.start_session();
     now.device_ms += 1'799'999;
     recorder.record("same", {});
@@ -93,9 +93,10 @@ TEST_F(Recording, EventsCountAgainstTheBufferUntilTheyAreWritten) {
     EXPECT_TRUE(recorder.record("step", {}));
 }
 
-TEST_F(Recording, EachLoginOfAnotherPlayerAddsAMergeUpToTheLimit) {
-    recorder.start_session();
+TEST_F(Recording, EachLoginOfAGuestAddsAMergeUpToTheLimit) {
     for (int player = 0; player < 20; ++player) {
+        recorder.logout();
+        recorder.record("guest", {});
         recorder.login(std::to_string(player));
         recorder.login(std::to_string(player));
     }
@@ -104,7 +105,6 @@ TEST_F(Recording, EachLoginOfAnotherPlayerAddsAMergeUpToTheLimit) {
     EXPECT_EQ(state.merges.front().player_id, "4");
     EXPECT_EQ(state.merges.back().anonymous_id, state.anonymous_id);
     EXPECT_NE(state.merges.front().anonymous_id, state.anonymous_id);
-    EXPECT_EQ(take_types(), "login logout ");
 }
 
 }  // namespace galoo::detail

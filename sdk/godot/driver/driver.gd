@@ -48,6 +48,8 @@ func _open(command: Dictionary) -> Error:
 
 func _record(command: Dictionary) -> int:
 	var properties: Dictionary = command["properties"]
+	if command.has("nan"):
+		properties[command["nan"]] = NAN
 	var accepted := 0
 	for i: int in command.get("count", 1):
 		if command.has("count"):

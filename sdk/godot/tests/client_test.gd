@@ -20,7 +20,7 @@ func test_the_client_follows_the_application_and_runs_in_a_paused_tree() -> void
 	client.free()
 
 	await _drain(_open())
-	expect(await _stored_types(), ["pause", "logout", "login"])
+	expect(await _stored_types(), ["login", "pause", "logout", "login"])
 
 
 func test_properties_are_copied_and_keep_their_values() -> void:
@@ -36,7 +36,7 @@ func test_properties_are_copied_and_keep_their_values() -> void:
 	await _drain(client)
 
 	expect_text(await backend("/scan", JSON.stringify({"player_id": id})), '"id":9007199254740993')
-	var stored: Dictionary = (await stored_events())[0]["properties"]
+	var stored: Dictionary = (await stored_events())[1]["properties"]
 	expect([stored["text"], stored["list"], stored["build"]], [controls + "😀%s", [1.0], "own"])
 	expect_text(_errors[0][1], "Vector2")
 
@@ -50,7 +50,8 @@ func test_threads_record_and_flush_at_once() -> void:
 	WorkerThreadPool.wait_for_group_task_completion(WorkerThreadPool.add_group_task(record, 900, 4, true))
 	await _drain(client)
 
-	var numbers := (await stored_events()).map(func(event: Dictionary) -> int: return int(event["properties"]["i"]))
+	var steps := (await stored_events()).slice(1)
+	var numbers := steps.map(func(event: Dictionary) -> int: return int(event["properties"]["i"]))
 	numbers.sort()
 	expect(numbers, range(900))
 
@@ -79,7 +80,7 @@ func test_a_failed_write_loses_nothing() -> void:
 	_limit_file_size("unlimited")
 	await _drain(client)
 
-	expect(await _stored_types(), ["first", "second"])
+	expect(await _stored_types(), ["login", "first", "second"])
 	expect(_errors.map(func(error: Array) -> Array: return [error[0], error[2]]), [["storage", 0]])
 
 
@@ -95,7 +96,7 @@ func test_a_silent_server_delays_neither_a_flush_nor_the_end() -> void:
 	expect(_errors, [])
 
 	await _drain(_open())
-	expect(await _stored_types(), ["step", "logout", "login"])
+	expect(await _stored_types(), ["login", "step", "logout", "login"])
 
 
 func test_an_interrupted_opt_out_is_completed() -> void:
@@ -122,7 +123,7 @@ func test_a_segment_that_another_process_extends_is_sent_again() -> void:
 
 	var types := await _stored_types()
 	types.sort()
-	expect(types, ["first", "login", "second"])
+	expect(types, ["first", "login", "login", "second"])
 
 
 func test_invalid_options_name_their_cause() -> void:
@@ -185,7 +186,7 @@ func _new_client() -> GalooClient:
 	return client
 
 
-## Opens a client, and logs this test's player in. The first `login` event belongs to the anonymous id.
+## Opens a client, and logs this test's player in.
 func _open(overrides := {}) -> GalooClient:
 	var client := _new_client()
 	expect(client.open(_options(overrides)), OK)

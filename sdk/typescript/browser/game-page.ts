@@ -17,6 +17,7 @@ export interface Command {
   tokens?: string[];
   type: string;
   properties: JsonObject;
+  nan?: string;
   count?: number;
   player_id: string;
   token?: string;
@@ -51,6 +52,7 @@ async function open(command: Command): Promise<void> {
       url: command.url,
       game: command.game,
       ingestKey: command.ingest_key,
+      playerId: command.player_id,
       build: command.build,
       sendIntervalMs: command.send_interval_ms,
       queueBytesMax: command.queue_bytes_max,
@@ -64,7 +66,8 @@ async function open(command: Command): Promise<void> {
   }
 }
 
-function record({ type, properties, count }: Command): number {
+function record({ type, properties, count, nan }: Command): number {
+  if (nan !== undefined) properties = { ...properties, [nan]: NaN };
   if (count === undefined) return Number(client.record(type, properties));
   return Array.from({ length: count }, (_, i) => client.record(type, { ...properties, i })).filter(Boolean).length;
 }

@@ -26,9 +26,10 @@ export declare class Encoded {
 /**
  * Returns the JSON text of a value. Bigints and safe integers are written as integers, other numbers as floats.
  *
- * Throws `invalid_argument` for a value that JSON cannot represent, such as NaN, bytes, a Map or a cycle.
+ * Throws `invalid_argument` for a value that JSON cannot represent, such as NaN, bytes, a Map or a cycle. With
+ * `onNonFinite`, NaN and infinities call that and are written as null.
  */
-export declare function stringifyJson(value: unknown): string;
+export declare function stringifyJson(value: unknown, onNonFinite?: () => void): string;
 /** Options of {@link parseJson}. */
 export interface ParseOptions {
     /** Reads a whole float such as `1.0` as a {@link Float}, which stays a float when written back. Default: false. */

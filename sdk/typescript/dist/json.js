@@ -36,12 +36,13 @@ export class Encoded {
 /**
  * Returns the JSON text of a value. Bigints and safe integers are written as integers, other numbers as floats.
  *
- * Throws `invalid_argument` for a value that JSON cannot represent, such as NaN, bytes, a Map or a cycle.
+ * Throws `invalid_argument` for a value that JSON cannot represent, such as NaN, bytes, a Map or a cycle. With
+ * `onNonFinite`, NaN and infinities call that and are written as null.
  */
-export function stringifyJson(value) {
-    return write(value, 0);
+export function stringifyJson(value, onNonFinite) {
+    return write(value, 0, onNonFinite);
 }
-function write(value, depth) {
+function write(value, depth, onNonFinite) {
     if (depth > DEPTH_MAX)
         throw invalid(`a value is cyclic or nested more than ${DEPTH_MAX} levels deep`);
     if (typeof value === "string")
@@ -52,9 +53,12 @@ function write(value, depth) {
         return String(value);
     if (typeof value === "number" || value instanceof Float) {
         const text = float(Number(value)).toString();
-        if (!Number.isFinite(Number(value)))
+        if (Number.isFinite(Number(value)))
+            return text;
+        if (!onNonFinite)
             throw invalid(`JSON cannot represent ${text}`);
-        return text;
+        onNonFinite();
+        return "null";
     }
     if (value instanceof Encoded)
         return value.text;
@@ -62,7 +66,7 @@ function write(value, depth) {
     const parts = [];
     if (Array.isArray(value)) {
         for (const element of value)
-            parts.push(write(element, depth + 1));
+            parts.push(write(element, depth + 1, onNonFinite));
         return `[${parts.join(",")}]`;
     }
     const tag = Object.prototype.toString.call(value);
@@ -72,7 +76,7 @@ function write(value, depth) {
     for (const name of Object.keys(value)) {
         const member = value[name];
         if (member !== undefined)
-            parts.push(`${quote(name)}:${write(member, depth + 1)}`);
+            parts.push(`${quote(name)}:${write(member, depth + 1, onNonFinite)}`);
     }
     return `{${parts.join(",")}}`;
 }

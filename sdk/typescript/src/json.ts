@@ -55,28 +55,31 @@ export class Encoded {
 /**
  * Returns the JSON text of a value. Bigints and safe integers are written as integers, other numbers as floats.
  *
- * Throws `invalid_argument` for a value that JSON cannot represent, such as NaN, bytes, a Map or a cycle.
+ * Throws `invalid_argument` for a value that JSON cannot represent, such as NaN, bytes, a Map or a cycle. With
+ * `onNonFinite`, NaN and infinities call that and are written as null.
  */
-export function stringifyJson(value: unknown): string {
-  return write(value, 0);
+export function stringifyJson(value: unknown, onNonFinite?: () => void): string {
+  return write(value, 0, onNonFinite);
 }
 
-function write(value: unknown, depth: number): string {
+function write(value: unknown, depth: number, onNonFinite: (() => void) | undefined): string {
   if (depth > DEPTH_MAX) throw invalid(`a value is cyclic or nested more than ${DEPTH_MAX} levels deep`);
   if (typeof value === "string") return quote(value);
   if (value === null || typeof value === "boolean" || typeof value === "bigint") return String(value);
   if (typeof value === "number" && Number.isSafeInteger(value)) return String(value);
   if (typeof value === "number" || value instanceof Float) {
     const text = float(Number(value)).toString();
-    if (!Number.isFinite(Number(value))) throw invalid(`JSON cannot represent ${text}`);
-    return text;
+    if (Number.isFinite(Number(value))) return text;
+    if (!onNonFinite) throw invalid(`JSON cannot represent ${text}`);
+    onNonFinite();
+    return "null";
   }
   if (value instanceof Encoded) return value.text;
 
   // Unlike concatenation, join gives a flat string, which takes less memory while an event is queued.
   const parts: string[] = [];
   if (Array.isArray(value)) {
-    for (const element of value) parts.push(write(element, depth + 1));
+    for (const element of value) parts.push(write(element, depth + 1, onNonFinite));
     return `[${parts.join(",")}]`;
   }
   const tag = Object.prototype.toString.call(value);
@@ -85,7 +88,7 @@ function write(value: unknown, depth: number): string {
   }
   for (const name of Object.keys(value as object)) {
     const member = (value as Record<string, unknown>)[name];
-    if (member !== undefined) parts.push(`${quote(name)}:${write(member, depth + 1)}`);
+    if (member !== undefined) parts.push(`${quote(name)}:${write(member, depth + 1, onNonFinite)}`);
   }
   return `{${parts.join(",")}}`;
 }

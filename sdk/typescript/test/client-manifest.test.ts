@@ -13,7 +13,10 @@ function store(): { manifest: Manifest; texts: Map<string, string[]>; chunks: Ch
     put: (id, index, text) => texts.set(id, [...(texts.get(id) ?? []).slice(0, index), text]),
     delete: (id) => texts.delete(id),
   };
-  return { manifest: newManifest(), texts, chunks };
+  // A manifest of release 0.3.0 does not know whether its anonymous id has events.
+  const manifest = newManifest();
+  delete manifest.unusedId;
+  return { manifest, texts, chunks };
 }
 
 test("the stored form of version 1 does not change", () => {
@@ -52,6 +55,15 @@ test("a tab that does not know of an opt-out cannot store anything", () => {
   const changes: Change[] = [login, event("ann", "b"), { kind: "logout", anonymousId: "e" }];
   applyChanges(manifest, chunks, { writer: "other", first: 0, changes });
   assert.deepEqual([manifest.identity, manifest.merges, manifest.segments, texts.size], [{}, [], [], 0]);
+});
+
+test("a login adds no merge until an event of the anonymous id arrives, also from another tab", () => {
+  const { manifest, chunks } = store();
+  const login: Change = { kind: "login", anonymousId: "d", playerId: "ann" };
+  applyChanges(manifest, chunks, { writer: "w", first: 0, changes: [{ kind: "logout", anonymousId: "d" }, login] });
+  assert.equal(manifest.merges.length, 0);
+  applyChanges(manifest, chunks, { writer: "other", first: 0, changes: [event("d", "a")] });
+  assert.deepEqual(manifest.merges, [{ anonymousId: "d", playerId: "ann" }]);
 });
 
 test("only the newest merges and writers are kept", () => {

@@ -32,6 +32,7 @@ async function start(t: TestContext, options: Partial<ClientOptions>, ...replies
   const onError = (error: ClientError): unknown => error.code === "storage" || errors.push(error);
   const client = await openClient({ url: address, game: "g", ingestKey: "key", onError, ...options });
   t.after(() => client.close());
+  void client.flush();
   const summary = (): string[] => errors.map(({ code, events }) => `${code} ${events}`);
   return { client, requests, errors, summary, sent: () => requests.flatMap(linesOf) };
 }
@@ -78,7 +79,7 @@ test("values that JSON cannot represent are reported instead of thrown", async (
   const { client, summary } = await start(t, {}, accepted);
   const cyclic: Record<string, unknown> = {};
   cyclic.self = cyclic;
-  const invalid = [{ x: NaN }, { x: new Date() }, { x: "\ud800" }, cyclic, [], null, "text"];
+  const invalid = [{ x: new Date() }, { x: "\ud800" }, cyclic, [], null, "text"];
   for (const properties of invalid) assert.equal(client.record("e", properties as JsonObject), false);
   assert.deepEqual(summary(), invalid.map(() => "invalid_argument 1"));
 });

@@ -52,6 +52,9 @@ struct GameOptions {
     std::function<void(const Error& error)> on_error;
     /// Returns Unix milliseconds. It is meant for tests, runs on any thread, and must not call the client.
     std::function<std::int64_t()> clock;
+
+    /// Logs this player in before the session starts. If it is empty, the previous run's player remains logged in.
+    std::string player_id;
 };
 
 /// Buffers events, keeps them on disk while the device is offline, and delivers each one once.

@@ -22,7 +22,8 @@ constexpr bool is_integer = std::is_integral_v<T> && !std::is_same_v<T, bool> &&
 
 }  // namespace detail
 
-/// The value of a property: null, a boolean, an integer, a finite float, a UTF-8 string or JSON text.
+/// The value of a property: null, a boolean, an integer, a float, a UTF-8 string or JSON text. NaN and infinities are
+/// recorded as null.
 ///
 /// Like `std::string_view`, it does not own its text, so use it only as an argument. Wide strings, other pointers,
 /// characters and enumerations do not compile, because their implicit conversions would record a wrong value.
@@ -92,13 +93,15 @@ private:
     };
 
     [[nodiscard]] bool contains(std::string_view quoted_name) const;
-    /// Appends a value to `members_`. Returns the end of a sentence that says why it is invalid, or null.
-    const char* append(const Value& value);
+    /// Appends the value of `name` to `members_`. Returns the end of a sentence that says why it is invalid, or null.
+    const char* append(std::string_view name, const Value& value);
 
     /// The members of a JSON object, each followed by a comma.
     std::string members_;
     std::vector<Span> names_;
     std::string error_;
+    /// The last property in which null has replaced NaN or an infinity.
+    std::string non_finite_name_;
 };
 
 }  // namespace galoo

@@ -42,8 +42,9 @@ internal sealed class GameDriver(string outputPath)
     private static int Record(GameClient client, Value command)
     {
         var type = command["type"].AsString();
-        if (command["count"].IsNull) return client.Record(type, command["properties"]) ? 1 : 0;
         var properties = command["properties"].AsObject().Select(member => (member.Key, member.Value)).ToArray();
+        if (Text(command["nan"]) is { } name) properties = [.. properties, (name, double.NaN)];
+        if (command["count"].IsNull) return client.Record(type, Value.Object(properties)) ? 1 : 0;
         return Enumerable.Range(0, (int)command["count"].AsLong())
             .Count(i => client.Record(type, [.. properties, ("i", i)]));
     }
@@ -57,6 +58,7 @@ internal sealed class GameDriver(string outputPath)
             Build = open["build"].AsString(),
             SendInterval = TimeSpan.FromMilliseconds(open["send_interval_ms"].AsLong()),
             IngestKey = Text(open["ingest_key"]),
+            PlayerId = Text(open["player_id"]),
             CaPem = Text(open["ca_file"]) is { } file ? File.ReadAllText(file) : null,
             Clock = () => DateTimeOffset.UtcNow.ToUnixTimeMilliseconds() + Interlocked.Read(ref _skewMs),
             OnError = error => Print(("error", error.Code), ("message", error.Message), ("events", error.EventsLost)),

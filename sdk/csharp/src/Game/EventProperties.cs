@@ -19,8 +19,21 @@ internal readonly struct EventProperties
     {
         _properties = properties.ToArray();
         // Encoding costs several times as much as the rest of a call, so only unusual events are encoded twice.
-        if (!IsSimple(_properties)) Validate(_properties);
+        if (IsSimple(_properties)) return;
+
+        // One division by zero must not lose the event's other properties, such as a price.
+        for (var index = 0; index < _properties.Length; index++)
+        {
+            var (name, value) = _properties[index];
+            var isChanged = false;
+            _properties[index].Value = WithoutNonFinite(value, 0, ref isChanged);
+            if (isChanged) NonFiniteName ??= name;
+        }
+        Validate(_properties);
     }
+
+    /// <summary>The first property in which null has replaced NaN or an infinity.</summary>
+    public string? NonFiniteName { get; }
 
     /// <summary>Writes the object, with those automatic properties that the game has not passed.</summary>
     public void Write(StringBuilder output, string sessionId, GameClientOptions options)
@@ -67,6 +80,29 @@ internal readonly struct EventProperties
             if (!isSimple || !IsSimpleText(name) || Contains(properties, index, name)) return false;
         }
         return true;
+    }
+
+    private static Value WithoutNonFinite(Value value, int depth, ref bool isChanged)
+    {
+        switch (value.Kind)
+        {
+            case ValueKind.Float when !value.IsFinite && value.FloatText is null:
+                isChanged = true;
+                return Value.Null;
+            case ValueKind.Array when depth < JsonParser.DepthMax:
+                var elements = new List<Value>();
+                foreach (var item in value.AsArray()) elements.Add(WithoutNonFinite(item, depth + 1, ref isChanged));
+                return Value.Array(elements);
+            case ValueKind.Object when depth < JsonParser.DepthMax:
+                var members = new Dictionary<string, Value>();
+                foreach (var (name, member) in value.AsObject())
+                {
+                    members[name] = WithoutNonFinite(member, depth + 1, ref isChanged);
+                }
+                return Value.WrapObject(members);
+            default:
+                return value;
+        }
     }
 
     private static void Validate((string Name, Value Value)[] properties)

@@ -57,6 +57,8 @@ public sealed partial class GameClient
             lock (_recorder)
             {
                 if (_isClosed) return;
+                _recorder.Tick();
+                if (_recorder.IsDeliveryDue) RequestDelivery();
             }
             _store.Save();
         }
@@ -70,7 +72,7 @@ public sealed partial class GameClient
             lock (_recorder)
             {
                 isLast = _isClosed;
-                _isDeliveryRequested = false;
+                _isDeliveryRequested = _recorder.IsDeliveryDue = false;
             }
             var leastDelay = await DeliverOnceAsync().On(_transport);
 

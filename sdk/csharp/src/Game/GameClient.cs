@@ -25,9 +25,8 @@ public sealed partial class GameClient : IDisposable
         _options = options;
         _callbacks = new Callbacks(options);
         var clock = new ClientClock(options.Clock ?? (() => Clock.UnixMs), () => (long)Clock.Now.TotalMilliseconds);
-        _recorder = new Recorder(clock, _callbacks);
-        // A mobile network can need most of a request's time for the handshakes.
-        _transport = options.Transport ?? new HttpTransport(options.CaPem) { ConnectTimeout = Uploader.RequestTimeout };
+        _recorder = new Recorder(clock, _callbacks, options.SendInterval);
+        _transport = options.Transport ?? HttpTransport.ForGame(options.GameUrl, options.CaPem);
         _changed = new Signal(_recorder, _transport);
         try
         {
@@ -41,7 +40,11 @@ public sealed partial class GameClient : IDisposable
                 $"cannot use the directory \"{options.Directory}\": {error.Message}", code, default, error);
         }
         _uploader = new Uploader(options, _transport, _recorder, _store, _callbacks);
-        if (_recorder.Identity is not null) _recorder.EnsureSession();
+        if (_recorder.Identity is not null)
+        {
+            _recorder.EnsureSession();
+            if (options.PlayerId is not null) _recorder.LogIn(options.PlayerId);
+        }
         _ = StartWorker(WriteAsync);
         _deliveries = StartWorker(DeliverAsync);
     }
@@ -64,7 +67,7 @@ public sealed partial class GameClient : IDisposable
     /// <summary>The number of events in the buffer and the queue.</summary>
     public int Pending
     {
-        get { lock (_recorder) return _recorder.Buffer.Count + _store.Queue.Events; }
+        get { lock (_recorder) return _recorder.Count + _store.Queue.Events; }
     }
 
     private bool IsRecording => !_isClosed && _recorder.Identity is not null;
@@ -94,6 +97,11 @@ public sealed partial class GameClient : IDisposable
         lock (_recorder)
         {
             if (!IsRecording || !_recorder.Record(eventType, encoded)) return false;
+            if (encoded.NonFiniteName is { } name)
+            {
+                _callbacks.Report(
+                    "invalid_argument", $"NaN or an infinity in \"{name}\" of \"{eventType}\" was recorded as null");
+            }
             // A burst must not wait for the next second.
             if (_recorder.Buffer.Count == EarlyWriteEvents) _changed.Notify();
             return true;
@@ -116,24 +124,18 @@ public sealed partial class GameClient : IDisposable
         lock (_recorder)
         {
             if (!IsRecording) return;
-            if (_recorder.Identity!.PlayerId != playerId)
-            {
-                Logout();
-                _recorder.Identity.LogIn(playerId);
-            }
-            if (parsed is not null) _recorder.Tokens.Set(parsed);
+            _recorder.LogIn(playerId);
+            if (parsed is not null) _recorder.SetToken(parsed);
             RequestDelivery();
         }
     }
 
-    /// <summary>Ends the session and creates a new anonymous id. The player's events are still delivered.</summary>
+    /// <summary>Ends the session and creates a new anonymous id. The player's events stay in the queue.</summary>
     public void Logout()
     {
         lock (_recorder)
         {
-            if (!IsRecording || _recorder.Identity!.PlayerId is null) return;
-            _recorder.EndSession();
-            _recorder.Identity.LogOut();
+            if (IsRecording) _recorder.LogOut();
         }
     }
 
@@ -144,7 +146,7 @@ public sealed partial class GameClient : IDisposable
         lock (_recorder)
         {
             if (!IsRecording) return;
-            _recorder.Tokens.Set(parsed!);
+            _recorder.SetToken(parsed!);
             RequestDelivery();
         }
     }
@@ -152,6 +154,11 @@ public sealed partial class GameClient : IDisposable
     /// <summary>Returns when the buffer is on disk. It starts a delivery, but does not wait for that.</summary>
     public void Flush()
     {
+        lock (_recorder)
+        {
+            _recorder.Tick();
+            _recorder.ReleaseStart();
+        }
         _store.Save();
         lock (_recorder) RequestDelivery();
     }
@@ -161,7 +168,7 @@ public sealed partial class GameClient : IDisposable
     {
         lock (_recorder)
         {
-            if (IsRecording) _recorder.RecordInSession("pause");
+            if (!_isClosed) _recorder.Pause();
         }
         Flush();
     }
@@ -171,8 +178,8 @@ public sealed partial class GameClient : IDisposable
     {
         lock (_recorder)
         {
-            if (!IsRecording) return;
-            _recorder.EnsureSession();
+            if (_isClosed) return;
+            _recorder.Resume();
             ResetBackoff();
             RequestDelivery();
         }
@@ -198,7 +205,7 @@ public sealed partial class GameClient : IDisposable
             _recorder.Identity = new Identity();
             _recorder.EnsureSession();
         }
-        Flush();
+        _store.Save();
     }
 
     /// <summary>Records <c>logout</c>, flushes, and delivers for up to 2 seconds. Later calls do nothing.</summary>

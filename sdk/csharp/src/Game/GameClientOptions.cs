@@ -25,6 +25,9 @@ public sealed class GameClientOptions(string url, string game)
     /// <summary>The key that ships in the game. Without it, events wait for a login with a token.</summary>
     public string? IngestKey { get; set; }
 
+    /// <summary>Logs this player in before the session starts. The default is the previous run's player.</summary>
+    public string? PlayerId { get; set; }
+
     /// <summary>Holds the queue. The default is <c>galoo/GAME</c> in the user's local application data.</summary>
     public string? Directory { get; set; }
 
@@ -65,6 +68,9 @@ public sealed class GameClientOptions(string url, string game)
     /// <summary>Replaces the client's own <see cref="HttpTransport"/>. The client does not dispose it.</summary>
     public Transport? Transport { get; set; }
 
+    /// <summary>The URL below which the game's routes are.</summary>
+    internal string GameUrl => Addresses.GameUrl(Url, Game, needsTls: CaPem is not null);
+
     /// <summary>Validates the options, and returns a copy with the defaults filled in.</summary>
     internal GameClientOptions Resolve()
     {
@@ -75,9 +81,10 @@ public sealed class GameClientOptions(string url, string game)
             throw new GalooException(
                 $"a game's name must match [a-z][a-z0-9_]* and have at most {GameLengthMax} bytes");
         }
-        var gameUrl = Addresses.GameUrl(Url, Game, needsTls: CaPem is not null);
+        var gameUrl = GameUrl;
         if (!AllowPlaintextCredentials) Addresses.RequireEncryption(gameUrl);
         if (IngestKey is not null) _ = Addresses.Bearer(IngestKey);
+        if (PlayerId is not null) Recorder.CheckName("PlayerId", PlayerId);
         if (Galoo.Clock.CheckTimeout("SendInterval", SendInterval) < TimeSpan.FromMilliseconds(100))
         {
             throw new GalooException($"SendInterval is {Galoo.Clock.Describe(SendInterval)}; the minimum is 0.1 s");

@@ -6,12 +6,21 @@ namespace Galoo;
 /// <remarks>
 /// With the clock's offset, it is the line of <c>state.v1</c>:
 /// <c>{"anonymous_id":"device-…","player_id":null,"merges":[{"from":"device-…","to":"ann"}],"offset_ms":0}</c>.
+/// The members <c>is_unused</c> and <c>has_tokens</c> follow if they are true.
 /// </remarks>
 internal sealed class Identity
 {
+    public const string AnonymousPrefix = "device-";
+
     private const int MergesMax = 16;
 
-    public string AnonymousId { get; private set; } = "device-" + RandomId();
+    public string AnonymousId { get; private set; } = AnonymousPrefix + RandomId();
+
+    /// <summary>The anonymous id has no events, so a login needs no merge.</summary>
+    public bool IsUnused { get; set; } = true;
+
+    /// <summary>The game has passed a token on this device, in any run.</summary>
+    public bool HasTokens { get; set; }
 
     public string? PlayerId { get; private set; }
 
@@ -35,20 +44,31 @@ internal sealed class Identity
         {
             AnonymousId = state["anonymous_id"].AsString(),
             PlayerId = state["player_id"].StringOrNull(),
+            IsUnused = state["is_unused"] == true,
+            HasTokens = state["has_tokens"] == true,
         };
         identity.Merges.AddRange(state["merges"].ToList(merge => (merge["from"].AsString(), merge["to"].AsString())));
         return (identity, state["offset_ms"].AsLong());
     }
 
-    public Value Encode(long offsetMs) => Value.Object(
-        ("anonymous_id", AnonymousId),
-        ("player_id", PlayerId),
-        ("merges", Value.Array(Merges.Select(merge => Value.Object(("from", merge.From), ("to", merge.To))))),
-        ("offset_ms", offsetMs));
+    public Value Encode(long offsetMs)
+    {
+        var members = new Dictionary<string, Value>
+        {
+            ["anonymous_id"] = AnonymousId,
+            ["player_id"] = PlayerId,
+            ["merges"] = Value.Array(Merges.Select(merge => Value.Object(("from", merge.From), ("to", merge.To)))),
+            ["offset_ms"] = offsetMs,
+        };
+        if (IsUnused) members["is_unused"] = true;
+        if (HasTokens) members["has_tokens"] = true;
+        return Value.WrapObject(members);
+    }
 
     public void LogIn(string playerId)
     {
         PlayerId = playerId;
+        if (IsUnused) return;
         if (Merges.Count == MergesMax) Merges.RemoveAt(0);
         Merges.Add((AnonymousId, playerId));
     }
@@ -57,6 +77,7 @@ internal sealed class Identity
     public void LogOut()
     {
         PlayerId = null;
-        AnonymousId = "device-" + RandomId();
+        AnonymousId = AnonymousPrefix + RandomId();
+        IsUnused = true;
     }
 }

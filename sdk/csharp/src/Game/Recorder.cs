@@ -27,13 +27,26 @@ internal readonly struct BufferedEvent(
 
 /// <summary>A game client's state in memory: its ids, tokens, clock, session and buffer. It does no I/O.</summary>
 /// <remarks>Every use locks the recorder. A frame may wait for that lock, so no thread holds it during I/O.</remarks>
-internal sealed class Recorder(ClientClock clock, Callbacks callbacks)
+internal sealed class Recorder(ClientClock clock, Callbacks callbacks, TimeSpan sendInterval)
 {
     public const int NameBytesMax = 256;
     public const int BufferEventsMax = 10_000;
 
-    private const long SessionTimeoutMs = 30 * 60 * 1000;
+    /// <summary>The default <c>session_gap</c> of the game metrics.</summary>
+    private const long SessionGapMs = 30 * 60 * 1000;
+    /// <summary>The time between the events that bridge a longer gap in a session.</summary>
+    private const long IdleStepMs = 25 * 60 * 1000;
+    /// <summary>A game that runs this long without an event has been abandoned.</summary>
+    private const long IdleMsMax = 2 * 60 * 60 * 1000;
 
+    // The bounds of the time for which a session's start is held.
+    private static readonly TimeSpan HoldMin = TimeSpan.FromSeconds(1);
+    private static readonly TimeSpan HoldMax = TimeSpan.FromSeconds(10);
+
+    private (long TimeMs, TimeSpan Deadline)? _heldStart;
+    /// <summary>The time of the session's latest event, or of its latest tick in the foreground.</summary>
+    private long _runningMs;
+    private bool _isPaused;
     private string? _sessionId;
     private long _sessionEvents;
     private string? _previousId;
@@ -48,6 +61,12 @@ internal sealed class Recorder(ClientClock clock, Callbacks callbacks)
 
     /// <summary>The events that are not on disk yet, oldest first.</summary>
     public List<BufferedEvent> Buffer { get; } = [];
+
+    /// <summary>The number of events in memory, including a held <c>login</c>.</summary>
+    public int Count => Buffer.Count + (_heldStart is null ? 0 : 1);
+
+    /// <summary>A session's start has been released since the latest delivery began.</summary>
+    public bool IsDeliveryDue { get; set; }
 
     /// <summary>Throws unless the text is a valid event type or player id.</summary>
     public static void CheckName(string role, string? name)
@@ -67,27 +86,77 @@ internal sealed class Recorder(ClientClock clock, Callbacks callbacks)
         var isOpen = IsSessionOpen(now);
         if (!HasCapacity(isOpen ? 1 : 2)) return false;
         if (!isOpen) StartSession(now);
-        Append(type, now, properties);
+        AppendInSession(type, now, properties);
         return true;
     }
 
+    /// <summary>Starts a session if none is open. Its <c>login</c> is held, because a player may log in next.</summary>
     public void EnsureSession()
     {
         var now = Clock.Read();
         if (!IsSessionOpen(now) && HasCapacity(1)) StartSession(now);
     }
 
-    /// <summary>Records an event only if a session is open.</summary>
-    public void RecordInSession(string type)
+    /// <summary>Buffers a held <c>login</c> for the current id.</summary>
+    public void ReleaseStart()
+    {
+        if (_heldStart is not { } start) return;
+        _heldStart = null;
+        Append("login", start.TimeMs, default);
+        IsDeliveryDue = true;
+    }
+
+    /// <summary>Notes that the game is running, which keeps a session open. The worker calls it every second.</summary>
+    public void Tick()
     {
         var now = Clock.Read();
-        if (IsSessionOpen(now) && HasCapacity(1)) Append(type, now, default);
+        if (!_isPaused && IsSessionOpen(now)) _runningMs = now;
+        if (Galoo.Clock.Now >= _heldStart?.Deadline) ReleaseStart();
+    }
+
+    public void Pause()
+    {
+        RecordInSession("pause");
+        _isPaused = true;
+    }
+
+    public void Resume()
+    {
+        _isPaused = false;
+        if (Identity is not null) EnsureSession();
+        Tick();
     }
 
     public void EndSession()
     {
+        ReleaseStart();
         RecordInSession("logout");
         _sessionId = null;
+    }
+
+    public void LogIn(string playerId)
+    {
+        if (Identity!.PlayerId != playerId)
+        {
+            LogOut();
+            Identity.LogIn(playerId);
+            EnsureSession();
+        }
+        ReleaseStart();
+    }
+
+    public void LogOut()
+    {
+        if (Identity!.PlayerId is null) return;
+        // A session whose start is still held has no event of this player, so it passes to the next id.
+        if (_heldStart is null) EndSession();
+        Identity.LogOut();
+    }
+
+    public void SetToken(Token token)
+    {
+        Tokens.Set(token);
+        Identity!.HasTokens = true;
     }
 
     public void Forget()
@@ -96,22 +165,45 @@ internal sealed class Recorder(ClientClock clock, Callbacks callbacks)
         Tokens = new Tokens();
         Buffer.Clear();
         _sessionId = _previousId = null;
+        _heldStart = null;
     }
 
-    private bool IsSessionOpen(long nowMs) => _sessionId is not null && nowMs - _previousMs < SessionTimeoutMs;
+    private bool IsSessionOpen(long nowMs) => _sessionId is not null && nowMs - _runningMs < SessionGapMs
+        && nowMs - (_heldStart?.TimeMs ?? _previousMs) < IdleMsMax;
 
     private bool HasCapacity(int events)
     {
-        if (Buffer.Count + events <= BufferEventsMax) return true;
+        if (Count + events <= BufferEventsMax) return true;
         callbacks.Report("queue_full", "the buffer is full, so a new event was dropped", 1);
         return false;
     }
 
     private void StartSession(long nowMs)
     {
+        // The device may have slept since the previous session started.
+        ReleaseStart();
         _sessionId = Identity.RandomId();
         _sessionEvents = 0;
-        Append("login", nowMs, default);
+        _runningMs = nowMs;
+        _heldStart = (nowMs, Galoo.Clock.Now + Galoo.Clock.Min(Galoo.Clock.Max(sendInterval, HoldMin), HoldMax));
+    }
+
+    private void RecordInSession(string type)
+    {
+        var now = Clock.Read();
+        if (IsSessionOpen(now) && HasCapacity(1)) AppendInSession(type, now, default);
+    }
+
+    private void AppendInSession(string type, long nowMs, EventProperties properties)
+    {
+        ReleaseStart();
+        // The game metrics would end the session at this gap, unless a logout follows, which a kill prevents.
+        while (nowMs - _previousMs >= SessionGapMs && Count + 1 < BufferEventsMax)
+        {
+            Append("pause", _previousMs + IdleStepMs, new EventProperties([("idle", true)]));
+        }
+        Append(type, nowMs, properties);
+        _runningMs = nowMs;
     }
 
     private void Append(string type, long nowMs, EventProperties properties)
@@ -120,6 +212,7 @@ internal sealed class Recorder(ClientClock clock, Callbacks callbacks)
         var id = Identity!.CurrentId;
         _previousMs = Math.Max(nowMs, id == _previousId ? _previousMs : _previousMs + 1);
         _previousId = id;
+        if (Identity.PlayerId is null) Identity.IsUnused = false;
         Buffer.Add(new BufferedEvent(id, type, _previousMs, _sessionId!, ++_sessionEvents, properties));
     }
 }

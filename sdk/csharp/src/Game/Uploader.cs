@@ -9,7 +9,7 @@ internal sealed class Uploader(
 {
     private const int CompressedBytesMin = 1 << 10;
 
-    private readonly string _gameUrl = Addresses.GameUrl(options.Url, options.Game, options.CaPem is not null);
+    private readonly string _gameUrl = options.GameUrl;
     private bool _hasPreviousFailed;
 
     public static TimeSpan RequestTimeout => TimeSpan.FromSeconds(30);
@@ -111,9 +111,11 @@ internal sealed class Uploader(
                 return new Upload(from, token, null) { Body = JsonWriter.Bytes(Value.Object(("to", to))) };
             }
         }
-        // The ingest key must not defeat a revocation of the current player's tokens.
-        var excluded = options.OnTokenNeeded is null ? null : identity.PlayerId;
-        var oldest = store.Queue.Segments.FirstOrDefault(segment => segment.PlayerId != excluded);
+        // The ingest key must not defeat a revocation or an erasure. A game that cannot renew a token needs the key
+        // for its current player.
+        bool PermitsKey(string id) => id.StartsWith(Identity.AnonymousPrefix, StringComparison.Ordinal)
+            || (options.OnTokenNeeded is null && (id == identity.PlayerId || !identity.HasTokens));
+        var oldest = store.Queue.Segments.FirstOrDefault(segment => PermitsKey(segment.PlayerId));
         return options.IngestKey is null || oldest is null ? null : new Upload(oldest.PlayerId, null, oldest);
     }
 

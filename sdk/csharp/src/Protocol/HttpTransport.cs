@@ -15,7 +15,7 @@ public sealed class HttpTransport : Transport, IDisposable
 
     /// <summary>Creates a connection pool that uses no proxy.</summary>
     /// <param name="caPem">The only trusted root certificates, in PEM. The default is the system's roots.</param>
-    public HttpTransport(string? caPem = null) : this(CreateHandler(caPem)) { }
+    public HttpTransport(string? caPem = null) : this(CreateHandler(caPem, usesProxy: false)) { }
 
     /// <summary>Uses and owns a handler of your own, such as one with a proxy or a client certificate.</summary>
     public HttpTransport(HttpMessageHandler handler) =>
@@ -73,11 +73,20 @@ public sealed class HttpTransport : Transport, IDisposable
     /// <summary>Closes the connections.</summary>
     public void Dispose() => _client.Dispose();
 
-    private static HttpClientHandler CreateHandler(string? caPem)
+    /// <summary>Creates the transport of a game client, whose player may only reach the web through a proxy.</summary>
+    /// <remarks>A loopback URL has no proxy, which would see credentials that are allowed in plaintext.</remarks>
+    internal static HttpTransport ForGame(string gameUrl, string? caPem) =>
+        new(CreateHandler(caPem, usesProxy: !new Uri(gameUrl).IsLoopback))
+        {
+            // A mobile network can need most of a request's time for the handshakes.
+            ConnectTimeout = Uploader.RequestTimeout,
+        };
+
+    private static HttpClientHandler CreateHandler(string? caPem, bool usesProxy)
     {
         var roots = caPem is null ? null : new TrustedRoots(caPem);
-        // Proxy variables are meant for the web, and must not redirect database traffic.
-        var handler = new HttpClientHandler { UseProxy = false, UseCookies = false, AllowAutoRedirect = false };
+        // Proxy variables are meant for the web, and must not redirect the traffic of a backend.
+        var handler = new HttpClientHandler { UseProxy = usesProxy, UseCookies = false, AllowAutoRedirect = false };
         // Mono's default is 2, which two subscriptions would use up.
         handler.MaxConnectionsPerServer = int.MaxValue;
         if (roots is not null)

@@ -107,8 +107,31 @@ public readonly struct Value : IEquatable<Value>
     public static implicit operator Value(byte value) => (long)value;
 
     /// <summary>Converts an integer, which the compiler would otherwise round to a float.</summary>
-    /// <exception cref="OverflowException">It exceeds <see cref="long.MaxValue"/>.</exception>
-    public static implicit operator Value(ulong value) => checked((long)value);
+    /// <remarks>
+    /// Above <see cref="long.MaxValue"/>, it is a float that keeps all digits. An event stores it, and a cell refuses
+    /// it.
+    /// </remarks>
+    public static implicit operator Value(ulong value) =>
+        value <= long.MaxValue ? (long)value : WrapFloat(value, value.ToString(CultureInfo.InvariantCulture));
+
+    /// <summary>Converts a decimal to a float that keeps its digits.</summary>
+    public static implicit operator Value(decimal value)
+    {
+        var digits = value.ToString(CultureInfo.InvariantCulture);
+        // Without a fraction, the server would store an integer.
+        var text = digits.Contains('.') ? digits : digits + ".0";
+        return WrapFloat(double.Parse(text, CultureInfo.InvariantCulture), text);
+    }
+
+    /// <summary>Converts a member of an enumeration to its name.</summary>
+    public static implicit operator Value(Enum? value) => value?.ToString();
+
+    /// <summary>Converts a GUID to lower-case text with hyphens.</summary>
+    public static implicit operator Value(Guid value) => value.ToString();
+
+    /// <summary>Converts a time to ISO 8601 text in UTC. A time of an unspecified kind is taken as UTC.</summary>
+    public static implicit operator Value(DateTime value) => new DateTimeOffset(
+        value.Kind == DateTimeKind.Local ? value.ToUniversalTime().Ticks : value.Ticks, TimeSpan.Zero);
 
     /// <summary>Converts a float.</summary>
     public static implicit operator Value(double value) => WrapFloat(value, null);
@@ -133,6 +156,16 @@ public readonly struct Value : IEquatable<Value>
 
     /// <summary>Copies a JSON object.</summary>
     public static implicit operator Value(Dictionary<string, Value>? value) => value is null ? Null : Object(value);
+
+    // Without annotations, dictionaries of `object` and of `object?` both convert without a warning.
+#nullable disable annotations
+    /// <summary>Copies a JSON object whose members have any type.</summary>
+    /// <remarks>
+    /// Dictionaries and other collections are copied too. An object of a type without a conversion becomes its text,
+    /// and a collection within itself becomes null.
+    /// </remarks>
+    public static implicit operator Value(Dictionary<string, object> value) => Boxed.ToValue(value, []);
+#nullable restore annotations
 
     /// <summary>Compares kinds and contents.</summary>
     public static bool operator ==(Value left, Value right) => left.Equals(right);

@@ -1,4 +1,6 @@
 using System.Collections.Concurrent;
+using System.Net;
+using System.Net.Sockets;
 using System.Text;
 
 namespace Galoo.Tests;
@@ -24,7 +26,6 @@ internal static class GameClientTests
             [
                 client.Record(null!),
                 client.Record("\ud800"),
-                client.Record("e", ("a", float.NaN)),
                 client.Record("e", ("a", new byte[1])),
                 client.Record("e", ("a", 1), ("a", 2)),
                 client.Record("e", (null!, 1)),
@@ -38,7 +39,67 @@ internal static class GameClientTests
             True(!accepted.Contains(true));
             True(client.Record("🎮", ("a", Value.Array(1, 2))) && client.Pending == 2);
         }
-        Equal(device.Lost("invalid_argument"), 12);
+        Equal(device.Lost("invalid_argument"), 11);
+    }
+
+    public static async Task ARecordTakesTheUsualTypesOfAGame()
+    {
+        using var device = new Device(Accept);
+        using var client = device.Open();
+        var time = new DateTime(2026, 1, 2, 3, 4, 5, DateTimeKind.Utc);
+        True(client.Record("e", ("hash", ulong.MaxValue), ("price", 4.99m), ("whole", 5m), ("day", DayOfWeek.Monday),
+            ("at", time), ("id", Guid.Empty), ("list", Value.Array(1, float.NaN))));
+        var boxed = new Dictionary<string, object>
+        {
+            ["hash"] = ulong.MaxValue,
+            ["price"] = 4.99m,
+            ["whole"] = 5m,
+            ["day"] = DayOfWeek.Monday,
+            ["at"] = time.ToLocalTime(),
+            ["id"] = Guid.Empty,
+            ["list"] = new List<object> { (short)1, double.PositiveInfinity },
+        };
+        True(client.Record("e", boxed));
+        var cyclic = new Dictionary<string, object?> { ["version"] = new Version(1, 2), ["never"] = DateTime.MinValue };
+        cyclic["self"] = cyclic;
+        True(client.Record("cyclic", cyclic));
+        client.Flush();
+        await Until(() => client.Pending == 0);
+
+        var sent = string.Concat(device.Script.Requests.Select(TextOf));
+        const string Expected = """{"hash":18446744073709551615,"price":4.99,"whole":5.0,"day":"Monday","at":"""
+            + """ "2026-01-02T03:04:05.000000Z","id":"00000000-0000-0000-0000-000000000000","list":[1,null],""";
+        Equal(sent.Split(Expected.Replace(" ", "", StringComparison.Ordinal)).Length, 3);
+        Contains(sent, """{"version":"1.2","never":"0001-01-01T00:00:00.000000Z","self":null,""");
+    }
+
+    public static async Task TheSystemsProxyIsUsed()
+    {
+        using var proxy = new TcpListener(IPAddress.Loopback, 0);
+        proxy.Start();
+        var port = ((IPEndPoint)proxy.LocalEndpoint).Port;
+        var previous = HttpClient.DefaultProxy;
+        HttpClient.DefaultProxy = new WebProxy($"http://127.0.0.1:{port}");
+        try
+        {
+            // This host is not loopback for the client, and yet no request to it could leave the machine.
+            using var directory = new TemporaryDirectory();
+            using var client = GameClient.Open(new($"http://0.0.0.0:{port}", "g")
+            {
+                IngestKey = "key",
+                PlayerId = "ann",
+                Directory = directory.Path,
+                AllowPlaintextCredentials = true,
+                OnError = _ => { },
+            });
+            using var connection = await proxy.AcceptTcpClientAsync();
+            using var reader = new StreamReader(connection.GetStream());
+            Equal(await reader.ReadLineAsync(), $"POST http://0.0.0.0:{port}/v1/games/g/events HTTP/1.1");
+        }
+        finally
+        {
+            HttpClient.DefaultProxy = previous;
+        }
     }
 
     public static async Task ARecordCopiesItsProperties()
@@ -119,6 +180,7 @@ internal static class GameClientTests
         }
         device.Options.IngestKey = "key";
         using var next = device.Open();
+        next.Flush();
         await Until(() => next.Pending == 0);
         Equal((device.Sent("e").Count(), device.Lost("corrupt")), (1, 0));
     }
@@ -148,6 +210,7 @@ internal static class GameClientTests
     {
         using var device = new Device(new TaskCompletionSource<object>().Task);
         var client = device.Open();
+        client.Flush();
         await Until(() => !device.Script.Requests.IsEmpty);
         client.Record("during");
         await Until(() => Directory.GetFiles(device.Directory.Path, "*.queue").Length == 2);
@@ -161,10 +224,12 @@ internal static class GameClientTests
         var response = new TaskCompletionSource<object>();
         using var device = new Device(response.Task, Accept);
         using var client = device.Open();
+        client.Flush();
         await Until(() => !device.Script.Requests.IsEmpty);
         client.OptOut();
         Sequence(Directory.GetFiles(device.Directory.Path).Select(Path.GetFileName).Order(), "lock", "opted-out");
         client.OptIn();
+        client.Flush();
         response.SetResult(Accept(device.Script.Requests.First()));
         await Until(() => client.Pending == 0);
         Equal(device.Sent("login").Last()["player_id"], client.AnonymousId);
@@ -184,6 +249,7 @@ internal static class GameClientTests
             [.. incomplete, Response(400, "<html>"), new InvalidOperationException(), Accept]);
         using (var client = device.Open())
         {
+            client.Flush();
             await Until(() =>
             {
                 client.Resume();

@@ -10,7 +10,7 @@ internal static class UnityTests
     public static void InWebGLTheGameClientUsesOnlyTheMainThread(Node node) => MainThread.Run(node, async name =>
     {
         using var data = new TemporaryDirectory();
-        Application.persistentDataPath = data.Path;
+        Application.persistentDataPath = data.File("hash");
         Application.platform = RuntimePlatform.WebGLPlayer;
         await using var backend = new GalooClient(node.Url, name, new() { Transport = new UnityWebRequestTransport() });
         var syncs = 0;
@@ -33,6 +33,40 @@ internal static class UnityTests
         Sequence(events.Rows.Select(row => string.Join(" ", row)),
             "login web 4.5.6", "menu web 4.5.6", "pause web 4.5.6", "logout web 4.5.6");
         Equal((syncs > 0, Debug.Warnings.Count, UnityWebRequest.Live), (true, 0, 0));
+    });
+
+    public static void InWebGLAnOptOutSurvivesAChangeOfTheUrl() => MainThread.Run(isAlone: false, test: () =>
+    {
+        using var data = new TemporaryDirectory();
+        Application.platform = RuntimePlatform.WebGLPlayer;
+        GameClient OpenAt(string hash)
+        {
+            Application.persistentDataPath = data.File(hash);
+            return GalooUnity.Open(new GameClientOptions("https://ingest.example", "g")
+            {
+                Transport = new Script(Accept),
+                OnFilesChanged = () => { },
+            });
+        }
+
+        // Release 0.3.0 kept a directory for each URL.
+        Directory.CreateDirectory(data.File("first/galoo/g"));
+        File.WriteAllText(data.File("first/galoo/g/opted-out"), "");
+        Directory.CreateDirectory(data.File("second/galoo/g"));
+        string? anonymousId;
+        using (var client = OpenAt("second"))
+        {
+            True(client.IsOptedOut);
+            client.OptIn();
+            anonymousId = client.AnonymousId;
+        }
+        using (var client = OpenAt("third"))
+        {
+            Equal(client.AnonymousId, anonymousId);
+            client.OptOut();
+        }
+        using (var client = OpenAt("fourth")) True(client.IsOptedOut);
+        return Task.CompletedTask;
     });
 
     public static void InWebGLTheBackendApiUsesOnlyTheMainThread(Node node) => MainThread.Run(node, async name =>

@@ -39,9 +39,7 @@ internal static class ValueTests
 
     public static void ConversionsNeverRoundSilently()
     {
-        var tooLarge = ulong.MaxValue;
         Equal(Value.Array((byte)1, (short)-2, 3u, 9007199254740993ul, 0.1f).ToJson(), "[1,-2,3,9007199254740993,0.1]");
-        Throws<OverflowException>(() => _ = (Value)tooLarge);
         Throws<InvalidCastException>(() => ((Value)1.0).AsLong());
         True((Value)1 != 1.0 && (Value)double.NaN == double.NaN && Value.Object(("a", 1)) != Value.Object(("a", 2)));
     }

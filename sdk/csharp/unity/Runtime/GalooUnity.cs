@@ -1,6 +1,7 @@
 #nullable enable
 
 using System.IO;
+using System.Linq;
 using UnityEngine;
 
 namespace Galoo
@@ -13,7 +14,7 @@ namespace Galoo
         /// <exception cref="GalooException">An option is invalid, or the directory is unusable or locked.</exception>
         public static GameClient Open(GameClientOptions options)
         {
-            options.Directory ??= Path.Combine(Application.persistentDataPath, "galoo", options.Game);
+            options.Directory ??= DefaultDirectory(options.Game);
             options.Build ??= Application.version;
             options.Platform ??= NameOf(Application.platform);
             options.OnError ??= error => Debug.LogWarning(error.ToString());
@@ -31,6 +32,35 @@ namespace Galoo
             Object.DontDestroyOnLoad(host);
             host.AddComponent<GalooLifecycle>().Client = client;
             return client;
+        }
+
+        private static string DefaultDirectory(string game)
+        {
+            var own = Path.Combine(Application.persistentDataPath, "galoo", game);
+            if (Application.platform != RuntimePlatform.WebGLPlayer) return own;
+
+            // In WebGL, the last part of the path is a hash of the page's URL, which many hosts change with each
+            // upload. Its parent is stored too, and is the same for the whole origin.
+            var root = Path.GetDirectoryName(Application.persistentDataPath)!;
+            var stable = Path.Combine(root, "galoo", game);
+            try
+            {
+                if (Directory.Exists(stable)) return stable;
+                // The first start takes over the directory of one URL. An opt-out under any URL takes precedence.
+                var earlier = Directory.GetDirectories(root)
+                    .Select(hashed => Path.Combine(hashed, "galoo", game))
+                    .Where(Directory.Exists)
+                    .OrderByDescending(path => File.Exists(Path.Combine(path, "opted-out")))
+                    .ThenByDescending(Directory.GetLastWriteTimeUtc)
+                    .FirstOrDefault();
+                Directory.CreateDirectory(Path.Combine(root, "galoo"));
+                if (earlier != null) Directory.Move(earlier, stable);
+                return stable;
+            }
+            catch (IOException)
+            {
+                return own;
+            }
         }
 
         private static string NameOf(RuntimePlatform platform) => platform switch

@@ -44,7 +44,7 @@ var is_opted_out: bool:
 ## The number of events in the buffer and the queue.
 var pending: int:
 	get:
-		return _read(func() -> int: return _recorder.buffer.size() + _recorder.queued_count, 0)
+		return _read(func() -> int: return _recorder.event_count() + _recorder.queued_count, 0)
 
 var _callbacks: Callbacks
 var _recorder: Recorder
@@ -84,11 +84,13 @@ func open(options: Dictionary) -> Error:
 
 ## Copies an event into the buffer, and returns whether it was accepted. It does no I/O.
 ## [br][br]
-## A property is null, a boolean, a finite number, a string, or an array or a dictionary of those.
+## A property is null, a boolean, a number, a string, or an array or a dictionary of those. NaN and infinities are
+## recorded as null.
 func record(type: String, properties := {}) -> bool:
 	if not _is_open:
 		return false
 	var writer := JsonWriter.new()
+	writer.replaces_non_finite = true
 	var members := writer.members(properties)
 	var size := ",".join(members).to_utf8_buffer().size() + "{}".length()
 	var reason := Arguments.check_name("the event type", type)
@@ -105,6 +107,8 @@ func record(type: String, properties := {}) -> bool:
 	_recorder.mutex.lock()
 	var is_accepted := _is_open and _recorder.record(type, properties, members)
 	_recorder.mutex.unlock()
+	if is_accepted and writer.has_replaced:
+		_callbacks.report("invalid_argument", "NaN or an infinity in the properties of %s was recorded as null" % type)
 	return is_accepted
 
 
@@ -133,6 +137,11 @@ func set_token(id: String, token: String) -> void:
 
 ## Writes the buffer to disk, and returns whether that has succeeded. It starts a delivery, but does not wait for it.
 func flush() -> bool:
+	_change(
+		func() -> void:
+			_recorder.tick()
+			_recorder.release_start()
+	)
 	var is_written := _is_open and _worker.flush()
 	_change(func() -> void: _recorder.is_delivery_requested = true)
 	return is_written
@@ -149,7 +158,7 @@ func pause() -> void:
 func resume() -> void:
 	_change(
 		func() -> void:
-			_recorder.start_session()
+			_recorder.resume_session()
 			_recorder.is_backoff_reset = true
 			_recorder.is_delivery_requested = true
 	)
@@ -205,13 +214,15 @@ func _open(options: Dictionary, callbacks: Callbacks) -> Error:
 	# Only queued events depend on the stored offset.
 	var offset_ms: int = 0 if queue.segments.is_empty() else JsonReader.member(queue.loaded_state, "clock_offset_ms", 0)
 	var clock := Clock.new(options.get("clock", Callable()), offset_ms, queue.newest_time_ms)
-	_recorder = Recorder.new(clock, parsed.properties, callbacks)
+	_recorder = Recorder.new(clock, parsed.properties, callbacks, parsed.send_interval_ms)
 	_recorder.queued_count = queue.event_count()
 	if queue.is_opted_out():
 		_recorder.opt_out()
 	else:
 		_recorder.players.restore(queue.loaded_state)
 		_recorder.start_session()
+		if parsed.player_id:
+			_recorder.log_in(parsed.player_id)
 
 	var delivery := Delivery.new(_recorder, queue, Connection.new(parsed.endpoint), callbacks, parsed.ingest_key)
 	_worker = Worker.new(_recorder, queue, delivery, parsed.send_interval_ms)

@@ -3,6 +3,7 @@
  *
  * A tab has one request in flight. Two tabs may send the same segment, which the event ids make harmless.
  */
+import { ANONYMOUS_PREFIX } from "./manifest.js";
 import { callGame, messageOf } from "./options.js";
 import { send } from "./request.js";
 const BACKOFF_MS_MIN = 1000;
@@ -47,6 +48,8 @@ export class Delivery {
         this.start();
     }
     setToken(playerId, text) {
+        if (!this.#queue.manifest.hasTokens)
+            this.#queue.add({ kind: "token" });
         this.#tokens.delete(playerId);
         this.#tokens.set(playerId, { playerId, text, deniedIds: new Set() });
         for (const oldest of [...this.#tokens.keys()].slice(0, -TOKENS_MAX))
@@ -160,9 +163,18 @@ export class Delivery {
             if (token && isDrained)
                 return { merge, token, credential: token.text };
         }
-        const { ingestKey, onTokenNeeded } = this.#settings;
-        const segment = segments.find(({ playerId }) => !onTokenNeeded || playerId !== this.#queue.identity.playerId);
+        const { ingestKey } = this.#settings;
+        const segment = segments.find(({ playerId }) => this.#permitsKey(playerId));
         return segment && ingestKey !== undefined ? { segment, credential: ingestKey } : undefined;
+    }
+    /**
+     * The ingest key must not defeat a revocation or an erasure. A game that cannot renew a token needs the key for its
+     * current player.
+     */
+    #permitsKey(id) {
+        if (id.startsWith(ANONYMOUS_PREFIX))
+            return true;
+        return !this.#settings.onTokenNeeded && (id === this.#queue.identity.playerId || !this.#queue.manifest.hasTokens);
     }
     async #requestOf(job) {
         const { gameUrl } = this.#settings;

@@ -1,4 +1,4 @@
-/** The calls of a game client, and its sessions. docs/backends/game-clients.md specifies the behaviour. */
+/** The calls of a game client. docs/backends/game-clients.md specifies the behaviour. */
 import { type JsonObject } from "../json.js";
 import type { ClientOptions } from "./options.js";
 /**
@@ -26,7 +26,7 @@ export declare class GameClient {
     record(eventType: string, properties?: JsonObject): boolean;
     /** Makes later events the player's. With a token for the anonymous id, the client also merges the earlier ones. */
     login(playerId: string, token?: string): void;
-    /** Ends the player's session, and continues with a new anonymous id. The player's events are still delivered. */
+    /** Ends the player's session, and continues with a new anonymous id. The player's events stay in the queue. */
     logout(): void;
     /** Replaces a player's token, usually after `onTokenNeeded`. Tokens stay in the memory of this tab. */
     setToken(playerId: string, token: string): void;

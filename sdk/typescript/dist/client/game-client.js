@@ -1,16 +1,15 @@
-/** The calls of a game client, and its sessions. docs/backends/game-clients.md specifies the behaviour. */
+/** The calls of a game client. docs/backends/game-clients.md specifies the behaviour. */
 import { invalid } from "../errors.js";
 import { stringifyJson } from "../json.js";
-import { randomKey } from "../retry.js";
 import { Clock } from "./clock.js";
 import { Delivery } from "./delivery.js";
 import { newAnonymousId } from "./manifest.js";
 import { byteLength, checkCredential, checkName, messageOf, settingsOf } from "./options.js";
 import { followPage, hasOtherTab } from "./page.js";
 import { Queue } from "./queue.js";
+import { Sessions } from "./sessions.js";
 import { MemoryStorage, openDatabase } from "./storage.js";
-/** The default `session_gap` of the game metrics. */
-const SESSION_GAP_MS = 30 * 60_000;
+const TICK_INTERVAL_MS = 1000;
 const PROPERTIES_BYTES_MAX = 16 << 10;
 const CLOSE_TIMEOUT_MS = 2000;
 /**
@@ -38,9 +37,8 @@ export class GameClient {
     #clock;
     #delivery;
     #unfollowPage;
-    #session;
-    /** The latest event of this run. */
-    #previous;
+    #sessions;
+    #ticks;
     #closing;
     #isClosed = false;
     /** @internal */
@@ -55,6 +53,12 @@ export class GameClient {
             storeOffset(startOffsetMs);
         const floorMs = segments.reduce((newestMs, segment) => Math.max(newestMs, segment.newestMs), 0);
         this.#clock = new Clock(settings.deviceClock, startOffsetMs, floorMs, storeOffset);
+        this.#sessions = new Sessions(settings, queue, this.#clock);
+        this.#ticks = setInterval(() => {
+            this.#sessions.tick();
+            if (this.#sessions.isDeliveryDue)
+                void this.#save();
+        }, TICK_INTERVAL_MS);
         this.#delivery = new Delivery(settings, queue, this.#clock);
         this.#unfollowPage = followPage(settings.storageName, queue, {
             onHidden: () => void this.pause(),
@@ -62,6 +66,9 @@ export class GameClient {
             onOnline: () => this.#delivery.restart(),
         });
         this.resume();
+        this.#sessions.isPaused = typeof document !== "undefined" && document.hidden;
+        if (settings.playerId !== undefined)
+            this.login(settings.playerId);
     }
     /** The id to send to the backend at a login. It is undefined after an opt-out. */
     get anonymousId() {
@@ -76,25 +83,31 @@ export class GameClient {
     }
     /** The number of events that have not been delivered, as of this tab's latest access to the queue. */
     get pending() {
-        return this.#queue.pending;
+        return this.#queue.pending + Number(this.#sessions.isStartHeld);
     }
     /** Copies an event into the buffer, and returns whether it was accepted. The properties may have 16 KiB of JSON. */
     record(eventType, properties = {}) {
         if (!this.#isActive())
             return false;
         let members;
+        let warning;
         try {
             if (checkName("the event type", eventType).startsWith("galoo.")) {
                 throw invalid(`the event type ${eventType} is reserved for Galoo`);
             }
-            members = membersOf(properties);
+            members = membersOf(properties, () => {
+                warning = `NaN or an infinity in the properties of ${eventType} was recorded as null`;
+            });
         }
         catch (error) {
             this.#settings.report("invalid_argument", messageOf(error), 1);
             return false;
         }
-        const session = this.#openSession() ?? this.#startSession();
-        return session !== undefined && this.#add(session, eventType, properties, members);
+        this.#sessions.start();
+        const isAccepted = this.#sessions.record(eventType, properties, members);
+        if (isAccepted && warning !== undefined)
+            this.#settings.report("invalid_argument", warning);
+        return isAccepted;
     }
     /** Makes later events the player's. With a token for the anonymous id, the client also merges the earlier ones. */
     login(playerId, token) {
@@ -107,18 +120,22 @@ export class GameClient {
             if (anonymousId === undefined)
                 return;
             this.#queue.add({ kind: "login", anonymousId, playerId });
-            void this.flush();
+            this.#sessions.start();
+            void this.#save();
         }
+        this.#sessions.releaseStart();
         if (token !== undefined)
             this.#delivery.setToken(playerId, token);
     }
-    /** Ends the player's session, and continues with a new anonymous id. The player's events are still delivered. */
+    /** Ends the player's session, and continues with a new anonymous id. The player's events stay in the queue. */
     logout() {
         if (!this.#isActive() || this.playerId === undefined)
             return;
-        this.#endSession();
+        // A session whose start is still held has no event of this player, so it passes to the next id.
+        if (!this.#sessions.isStartHeld)
+            this.#sessions.end();
         this.#queue.add({ kind: "logout", anonymousId: newAnonymousId() });
-        void this.flush();
+        void this.#save();
     }
     /** Replaces a player's token, usually after `onTokenNeeded`. Tokens stay in the memory of this tab. */
     setToken(playerId, token) {
@@ -126,25 +143,24 @@ export class GameClient {
             this.#delivery.setToken(playerId, token);
     }
     /** Resolves when the recorded events are on disk. It starts their delivery, but does not wait for it. */
-    async flush() {
-        if (this.#isClosed)
-            return;
-        await this.#queue.write();
-        this.#delivery.start();
+    flush() {
+        this.#sessions.tick();
+        this.#sessions.releaseStart();
+        return this.#save();
     }
     /** Records `pause` and flushes. The client calls this when its page is hidden. */
     pause() {
-        const session = this.#openSession();
-        if (session)
-            this.#add(session, "pause");
+        this.#sessions.record("pause");
+        this.#sessions.isPaused = true;
         return this.flush();
     }
     /** Starts a session if none is open, and retries at once. The client calls this when its page becomes visible. */
     resume() {
+        this.#sessions.isPaused = false;
         if (!this.#isActive())
             return;
-        if (!this.#openSession())
-            this.#startSession();
+        this.#sessions.start();
+        this.#sessions.tick();
         this.#delivery.restart();
     }
     /** Deletes the queue and the ids, and stops recording in all tabs and later visits. Resolves when that is stored. */
@@ -160,13 +176,15 @@ export class GameClient {
         this.#queue.add({ kind: "opt_in", anonymousId: newAnonymousId() });
         // The opt-out may have kept the offset from being stored.
         this.#queue.add({ kind: "offset", offsetMs: this.#clock.offsetMs });
-        this.#startSession();
-        void this.flush();
+        this.#sessions.discard();
+        this.#sessions.start();
+        void this.#save();
     }
     /** Ends the session, and delivers for up to two seconds. A page that is closing need not call this. */
     close() {
         this.#closing ??= (async () => {
-            this.#endSession();
+            this.#sessions.end();
+            clearInterval(this.#ticks);
             this.#isClosed = true;
             await this.#queue.write();
             await this.#delivery.stop(CLOSE_TIMEOUT_MS);
@@ -174,6 +192,14 @@ export class GameClient {
             await this.#queue.close();
         })();
         return this.#closing;
+    }
+    /** Writes the buffer and starts a delivery, but leaves a held start of a session in memory. */
+    async #save() {
+        if (this.#isClosed)
+            return;
+        this.#sessions.isDeliveryDue = false;
+        await this.#queue.write();
+        this.#delivery.start();
     }
     #isActive() {
         return !this.#isClosed && !this.isOptedOut;
@@ -190,47 +216,10 @@ export class GameClient {
             return false;
         }
     }
-    /** Returns the session unless it has ended or expired. */
-    #openSession() {
-        if (!this.#previous || this.#session?.anonymousId !== this.anonymousId)
-            return undefined;
-        return this.#clock.now() - this.#previous.timeMs > SESSION_GAP_MS ? undefined : this.#session;
-    }
-    #startSession() {
-        const { anonymousId } = this;
-        if (anonymousId === undefined)
-            return undefined;
-        const session = { id: randomKey(), anonymousId, events: 0 };
-        this.#session = this.#add(session, "login") ? session : undefined;
-        return this.#session;
-    }
-    #endSession() {
-        const session = this.#openSession();
-        this.#session = undefined;
-        if (session)
-            this.#add(session, "logout");
-    }
-    /** Buffers an event. `members` is the JSON of `properties` without its braces. */
-    #add(session, eventType, properties = {}, members = "") {
-        const playerId = this.playerId ?? session.anonymousId;
-        // A merge gives the anonymous id's events new sequence numbers, so only their times keep them before the player's.
-        const earliestMs = this.#previous ? this.#previous.timeMs + Number(this.#previous.playerId !== playerId) : 0;
-        const timeMs = Math.max(this.#clock.now(), earliestMs);
-        const automatic = Object.entries({ session_id: session.id, ...this.#settings.context })
-            .filter(([name]) => !Object.hasOwn(properties, name) || properties[name] === undefined)
-            .map(([name, value]) => `"${name}":${JSON.stringify(value)}`);
-        const id = `${session.id}-${++session.events}`;
-        const head = JSON.stringify({ player_id: playerId, event_type: eventType, event_time_ms: timeMs, event_id: id });
-        const line = `${head.slice(0, -1)},"properties":{${[members, ...automatic].filter(Boolean).join(",")}}}\n`;
-        const isAccepted = this.#queue.addEvent({ kind: "event", playerId, timeMs, line, bytes: byteLength(line) });
-        if (isAccepted)
-            this.#previous = { playerId, timeMs };
-        return isAccepted;
-    }
 }
 /** Returns the JSON of an event's properties without the braces, or throws `invalid_argument`. */
-function membersOf(properties) {
-    const text = stringifyJson(properties);
+function membersOf(properties, onNonFinite) {
+    const text = stringifyJson(properties, onNonFinite);
     if (!text.startsWith("{"))
         throw invalid("the properties must be an object");
     const bytes = byteLength(text);

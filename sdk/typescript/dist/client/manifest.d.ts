@@ -4,6 +4,7 @@
  * A tab never writes its own copy of the state. It applies its changes to the stored manifest in one transaction, so
  * tabs cannot overwrite each other. Changes are plain data, because a closing page leaves them to the next one.
  */
+export declare const ANONYMOUS_PREFIX = "device-";
 /** An anonymous id that is to become an alias of a player. */
 export interface Merge {
     readonly anonymousId: string;
@@ -29,6 +30,10 @@ export interface Segment {
 /** Version 1 of the stored state. The version is in the name of the database. */
 export interface Manifest {
     identity: Identity;
+    /** The anonymous id while it has no events, so that a login needs no merge. */
+    unusedId?: string;
+    /** The game has passed a token on this device, in any visit. */
+    hasTokens?: true;
     offsetMs: number;
     /** Oldest first, like the segments. */
     merges: Merge[];
@@ -52,7 +57,7 @@ export type Change = EventChange | {
     readonly kind: "logout" | "opt_in";
     readonly anonymousId: string;
 } | {
-    readonly kind: "opt_out";
+    readonly kind: "opt_out" | "token";
 } | {
     readonly kind: "offset";
     readonly offsetMs: number;

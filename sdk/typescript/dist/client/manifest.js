@@ -5,15 +5,17 @@
  * tabs cannot overwrite each other. Changes are plain data, because a closing page leaves them to the next one.
  */
 import { randomKey } from "../retry.js";
+export const ANONYMOUS_PREFIX = "device-";
 const SEGMENT_BYTES_MAX = 64 << 10;
 const MERGES_MAX = 16;
 /** A tab's number is needed only until its last changes have been removed from `localStorage`. */
 const WRITERS_MAX = 32;
 export function newAnonymousId() {
-    return `device-${randomKey()}`;
+    return ANONYMOUS_PREFIX + randomKey();
 }
 export function newManifest() {
-    return { identity: { anonymousId: newAnonymousId() }, offsetMs: 0, merges: [], segments: [], applied: [] };
+    const anonymousId = newAnonymousId();
+    return { identity: { anonymousId }, unusedId: anonymousId, offsetMs: 0, merges: [], segments: [], applied: [] };
 }
 /** Returns the identity after a change. Only an opt-in ends an opt-out, of which the writer may not have known. */
 export function identityAfter(identity, change) {
@@ -39,18 +41,32 @@ export function applyChanges(manifest, chunks, { writer, first, changes }) {
             for (const { id } of manifest.segments.splice(0))
                 chunks.delete(id);
             manifest.merges = [];
+            delete manifest.unusedId;
+            delete manifest.hasTokens;
             added.clear();
         }
         else if (change.kind === "event") {
+            if (change.playerId === manifest.unusedId) {
+                delete manifest.unusedId;
+                // Another tab has logged a player in, and has not seen this event.
+                const { playerId } = manifest.identity;
+                if (playerId !== undefined)
+                    addMerge(manifest, { anonymousId: change.playerId, playerId });
+            }
             const segment = extendSegment(manifest, change);
             added.set(segment, (added.get(segment) ?? "") + change.line);
         }
         else if (change.kind === "login") {
             const { anonymousId, playerId } = change;
-            // As on the node, the first merge of an id wins.
-            if (manifest.merges.some((merge) => merge.anonymousId === anonymousId))
-                continue;
-            manifest.merges = [...manifest.merges, { anonymousId, playerId }].slice(-MERGES_MAX);
+            if (anonymousId !== manifest.unusedId)
+                addMerge(manifest, { anonymousId, playerId });
+        }
+        else if (change.kind === "logout" || change.kind === "opt_in") {
+            if (change.anonymousId === manifest.identity.anonymousId)
+                manifest.unusedId = change.anonymousId;
+        }
+        else if (change.kind === "token") {
+            manifest.hasTokens = true;
         }
         else if (change.kind === "offset") {
             manifest.offsetMs = change.offsetMs;
@@ -58,6 +74,12 @@ export function applyChanges(manifest, chunks, { writer, first, changes }) {
     }
     for (const [segment, text] of added)
         chunks.put(segment.id, segment.chunks++, text);
+}
+function addMerge(manifest, added) {
+    // As on the node, the first merge of an id wins.
+    if (manifest.merges.some((merge) => merge.anonymousId === added.anonymousId))
+        return;
+    manifest.merges = [...manifest.merges, added].slice(-MERGES_MAX);
 }
 /** Counts an event in the newest segment or a new one, and returns that segment. */
 function extendSegment({ segments }, { playerId, bytes, timeMs }) {

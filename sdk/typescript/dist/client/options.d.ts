@@ -15,6 +15,8 @@ export interface ClientOptions {
     readonly game: string;
     /** A key with the ingest role. Without it, events wait for a login with a token. */
     readonly ingestKey?: string | undefined;
+    /** Logs this player in before the session starts. Default: the player of the previous visit. */
+    readonly playerId?: string | undefined;
     /** The game's version. Default: "unknown". */
     readonly build?: string | undefined;
     /** Default: "web". */
@@ -43,6 +45,7 @@ export interface Settings {
     /** The URL below which the game's routes are. */
     readonly gameUrl: string;
     readonly ingestKey: string | undefined;
+    readonly playerId: string | undefined;
     /** The automatic properties other than the session id. */
     readonly context: {
         readonly platform: string;

@@ -10,7 +10,7 @@ const QUEUE_BYTES_MIN = 256 << 10;
 const INTEGER_MAX = 2 ** 31 - 1;
 const FIELDS = [
     ...["url", "game", "ingestKey", "build", "platform", "locale", "storageName", "sendIntervalMs", "queueBytesMax"],
-    ...["allowPlaintextCredentials", "onTokenNeeded", "onError", "clock"],
+    ...["playerId", "allowPlaintextCredentials", "onTokenNeeded", "onError", "clock"],
 ];
 /** Throws `invalid_argument` for an unknown or invalid option. */
 export function settingsOf(options) {
@@ -30,6 +30,7 @@ export function settingsOf(options) {
     return {
         gameUrl: `${url}/v1/games/${game}`,
         ingestKey: options.ingestKey === undefined ? undefined : checkCredential("ingestKey", options.ingestKey),
+        playerId: options.playerId === undefined ? undefined : checkName("playerId", options.playerId),
         context: {
             platform: checkName("platform", options.platform ?? "web"),
             build: checkName("build", options.build ?? "unknown"),

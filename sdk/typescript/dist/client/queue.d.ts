@@ -21,6 +21,7 @@ export declare class Queue {
     /** The identity, including the buffered changes. */
     get identity(): Identity;
     get pending(): number;
+    get isFull(): boolean;
     /** Whether the page is closing, so that its transactions and requests may never finish. */
     get isLeaving(): boolean;
     set isLeaving(isLeaving: boolean);

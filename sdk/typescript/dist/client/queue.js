@@ -54,6 +54,9 @@ export class Queue {
             return 0;
         return this.#manifest.segments.reduce((sum, { events }) => sum + events, this.#bufferedEvents);
     }
+    get isFull() {
+        return this.#bufferedEvents >= BUFFER_EVENTS_MAX;
+    }
     /** Whether the page is closing, so that its transactions and requests may never finish. */
     get isLeaving() {
         return this.#isLeaving;
@@ -64,7 +67,7 @@ export class Queue {
     }
     /** Buffers an event, or reports that the buffer is full. */
     addEvent(event) {
-        if (this.#bufferedEvents >= BUFFER_EVENTS_MAX) {
+        if (this.isFull) {
             this.#settings.report("queue_full", `${BUFFER_EVENTS_MAX} events are waiting to be written`, 1);
             return false;
         }
@@ -132,7 +135,7 @@ export class Queue {
             spills.remove();
             if (evicted > 0)
                 report("queue_full", `dropped the oldest events beyond ${queueBytesMax} bytes`, evicted);
-            const isIdentityChange = ({ kind }) => kind !== "event" && kind !== "offset";
+            const isIdentityChange = ({ kind }) => ["login", "logout", "opt_out", "opt_in"].includes(kind);
             if (lists.some((list) => list.changes.some(isIdentityChange)))
                 this.onIdentityStored?.();
         });

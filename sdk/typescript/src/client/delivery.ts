@@ -5,7 +5,7 @@
  */
 
 import type { Clock } from "./clock.js";
-import type { Manifest, Merge, Segment } from "./manifest.js";
+import { ANONYMOUS_PREFIX, type Manifest, type Merge, type Segment } from "./manifest.js";
 import { callGame, messageOf, type Settings } from "./options.js";
 import type { Queue } from "./queue.js";
 import { type ClientRequest, type Outcome, send } from "./request.js";
@@ -67,6 +67,7 @@ export class Delivery {
   }
 
   setToken(playerId: string, text: string): void {
+    if (!this.#queue.manifest.hasTokens) this.#queue.add({ kind: "token" });
     this.#tokens.delete(playerId);
     this.#tokens.set(playerId, { playerId, text, deniedIds: new Set() });
     for (const oldest of [...this.#tokens.keys()].slice(0, -TOKENS_MAX)) this.#tokens.delete(oldest);
@@ -178,9 +179,18 @@ export class Delivery {
       if (token && isDrained) return { merge, token, credential: token.text };
     }
 
-    const { ingestKey, onTokenNeeded } = this.#settings;
-    const segment = segments.find(({ playerId }) => !onTokenNeeded || playerId !== this.#queue.identity.playerId);
+    const { ingestKey } = this.#settings;
+    const segment = segments.find(({ playerId }) => this.#permitsKey(playerId));
     return segment && ingestKey !== undefined ? { segment, credential: ingestKey } : undefined;
+  }
+
+  /**
+   * The ingest key must not defeat a revocation or an erasure. A game that cannot renew a token needs the key for its
+   * current player.
+   */
+  #permitsKey(id: string): boolean {
+    if (id.startsWith(ANONYMOUS_PREFIX)) return true;
+    return !this.#settings.onTokenNeeded && (id === this.#queue.identity.playerId || !this.#queue.manifest.hasTokens);
   }
 
   async #requestOf(job: Job): Promise<ClientRequest> {

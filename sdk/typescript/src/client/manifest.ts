@@ -7,6 +7,7 @@
 
 import { randomKey } from "../retry.js";
 
+export const ANONYMOUS_PREFIX = "device-";
 const SEGMENT_BYTES_MAX = 64 << 10;
 const MERGES_MAX = 16;
 /** A tab's number is needed only until its last changes have been removed from `localStorage`. */
@@ -40,6 +41,10 @@ export interface Segment {
 /** Version 1 of the stored state. The version is in the name of the database. */
 export interface Manifest {
   identity: Identity;
+  /** The anonymous id while it has no events, so that a login needs no merge. */
+  unusedId?: string;
+  /** The game has passed a token on this device, in any visit. */
+  hasTokens?: true;
   offsetMs: number;
   /** Oldest first, like the segments. */
   merges: Merge[];
@@ -61,7 +66,7 @@ export type Change =
   | EventChange
   | { readonly kind: "login"; readonly anonymousId: string; readonly playerId: string }
   | { readonly kind: "logout" | "opt_in"; readonly anonymousId: string }
-  | { readonly kind: "opt_out" }
+  | { readonly kind: "opt_out" | "token" }
   | { readonly kind: "offset"; readonly offsetMs: number };
 
 /** Consecutive changes of one writer. `first` is the number of its earlier changes. */
@@ -78,11 +83,12 @@ export interface Chunks {
 }
 
 export function newAnonymousId(): string {
-  return `device-${randomKey()}`;
+  return ANONYMOUS_PREFIX + randomKey();
 }
 
 export function newManifest(): Manifest {
-  return { identity: { anonymousId: newAnonymousId() }, offsetMs: 0, merges: [], segments: [], applied: [] };
+  const anonymousId = newAnonymousId();
+  return { identity: { anonymousId }, unusedId: anonymousId, offsetMs: 0, merges: [], segments: [], applied: [] };
 }
 
 /** Returns the identity after a change. Only an opt-in ends an opt-out, of which the writer may not have known. */
@@ -106,20 +112,36 @@ export function applyChanges(manifest: Manifest, chunks: Chunks, { writer, first
     if (manifest.identity.anonymousId === undefined) {
       for (const { id } of manifest.segments.splice(0)) chunks.delete(id);
       manifest.merges = [];
+      delete manifest.unusedId;
+      delete manifest.hasTokens;
       added.clear();
     } else if (change.kind === "event") {
+      if (change.playerId === manifest.unusedId) {
+        delete manifest.unusedId;
+        // Another tab has logged a player in, and has not seen this event.
+        const { playerId } = manifest.identity;
+        if (playerId !== undefined) addMerge(manifest, { anonymousId: change.playerId, playerId });
+      }
       const segment = extendSegment(manifest, change);
       added.set(segment, (added.get(segment) ?? "") + change.line);
     } else if (change.kind === "login") {
       const { anonymousId, playerId } = change;
-      // As on the node, the first merge of an id wins.
-      if (manifest.merges.some((merge) => merge.anonymousId === anonymousId)) continue;
-      manifest.merges = [...manifest.merges, { anonymousId, playerId }].slice(-MERGES_MAX);
+      if (anonymousId !== manifest.unusedId) addMerge(manifest, { anonymousId, playerId });
+    } else if (change.kind === "logout" || change.kind === "opt_in") {
+      if (change.anonymousId === manifest.identity.anonymousId) manifest.unusedId = change.anonymousId;
+    } else if (change.kind === "token") {
+      manifest.hasTokens = true;
     } else if (change.kind === "offset") {
       manifest.offsetMs = change.offsetMs;
     }
   }
   for (const [segment, text] of added) chunks.put(segment.id, segment.chunks++, text);
+}
+
+function addMerge(manifest: Manifest, added: Merge): void {
+  // As on the node, the first merge of an id wins.
+  if (manifest.merges.some((merge) => merge.anonymousId === added.anonymousId)) return;
+  manifest.merges = [...manifest.merges, added].slice(-MERGES_MAX);
 }
 
 /** Counts an event in the newest segment or a new one, and returns that segment. */

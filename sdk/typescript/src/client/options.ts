@@ -29,6 +29,8 @@ export interface ClientOptions {
   readonly game: string;
   /** A key with the ingest role. Without it, events wait for a login with a token. */
   readonly ingestKey?: string | undefined;
+  /** Logs this player in before the session starts. Default: the player of the previous visit. */
+  readonly playerId?: string | undefined;
   /** The game's version. Default: "unknown". */
   readonly build?: string | undefined;
   /** Default: "web". */
@@ -59,6 +61,7 @@ export interface Settings {
   /** The URL below which the game's routes are. */
   readonly gameUrl: string;
   readonly ingestKey: string | undefined;
+  readonly playerId: string | undefined;
   /** The automatic properties other than the session id. */
   readonly context: { readonly platform: string; readonly build: string; readonly locale: string };
   readonly storageName: string;
@@ -71,7 +74,7 @@ export interface Settings {
 
 const FIELDS = [
   ...["url", "game", "ingestKey", "build", "platform", "locale", "storageName", "sendIntervalMs", "queueBytesMax"],
-  ...["allowPlaintextCredentials", "onTokenNeeded", "onError", "clock"],
+  ...["playerId", "allowPlaintextCredentials", "onTokenNeeded", "onError", "clock"],
 ];
 
 /** Throws `invalid_argument` for an unknown or invalid option. */
@@ -93,6 +96,7 @@ export function settingsOf(options: ClientOptions): Settings {
   return {
     gameUrl: `${url}/v1/games/${game}`,
     ingestKey: options.ingestKey === undefined ? undefined : checkCredential("ingestKey", options.ingestKey),
+    playerId: options.playerId === undefined ? undefined : checkName("playerId", options.playerId),
     context: {
       platform: checkName("platform", options.platform ?? "web"),
       build: checkName("build", options.build ?? "unknown"),

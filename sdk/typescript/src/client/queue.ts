@@ -65,6 +65,10 @@ export class Queue {
     return this.#manifest.segments.reduce((sum, { events }) => sum + events, this.#bufferedEvents);
   }
 
+  get isFull(): boolean {
+    return this.#bufferedEvents >= BUFFER_EVENTS_MAX;
+  }
+
   /** Whether the page is closing, so that its transactions and requests may never finish. */
   get isLeaving(): boolean {
     return this.#isLeaving;
@@ -77,7 +81,7 @@ export class Queue {
 
   /** Buffers an event, or reports that the buffer is full. */
   addEvent(event: EventChange): boolean {
-    if (this.#bufferedEvents >= BUFFER_EVENTS_MAX) {
+    if (this.isFull) {
       this.#settings.report("queue_full", `${BUFFER_EVENTS_MAX} events are waiting to be written`, 1);
       return false;
     }
@@ -149,7 +153,7 @@ export class Queue {
       spills.remove();
 
       if (evicted > 0) report("queue_full", `dropped the oldest events beyond ${queueBytesMax} bytes`, evicted);
-      const isIdentityChange = ({ kind }: Change): boolean => kind !== "event" && kind !== "offset";
+      const isIdentityChange = ({ kind }: Change): boolean => ["login", "logout", "opt_out", "opt_in"].includes(kind);
       if (lists.some((list) => list.changes.some(isIdentityChange))) this.onIdentityStored?.();
     });
   }

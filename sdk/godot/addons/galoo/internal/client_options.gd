@@ -6,6 +6,7 @@ const Endpoint := preload("endpoint.gd")
 
 const TYPES := {
 	"ingest_key": TYPE_STRING,
+	"player_id": TYPE_STRING,
 	"directory": TYPE_STRING,
 	"build": TYPE_STRING,
 	"platform": TYPE_STRING,
@@ -22,6 +23,8 @@ const QUEUE_BYTES_MIN := 256 << 10
 
 var endpoint := Endpoint.new()
 var ingest_key := ""
+## Empty unless a player is to be logged in before the session starts.
+var player_id := ""
 ## An absolute path of the operating system.
 var directory := ""
 ## The automatic properties, except the session's id.
@@ -51,6 +54,7 @@ func configure(options: Dictionary) -> String:
 		"locale": options.get("locale", language_tag(OS.get_locale())),
 	}
 	ingest_key = options.get("ingest_key", "")
+	player_id = options.get("player_id", "")
 	send_interval_ms = options.get("send_interval_ms", send_interval_ms)
 	queue_bytes_max = options.get("queue_bytes_max", queue_bytes_max)
 	use_thread = use_thread and options.get("use_thread", true)
@@ -61,6 +65,7 @@ func configure(options: Dictionary) -> String:
 	var reasons: Array[String] = [
 		endpoint.configure(options),
 		Arguments.check_header("ingest_key", ingest_key) if ingest_key else "",
+		Arguments.check_name("player_id", player_id) if player_id else "",
 		Arguments.check_minimum("send_interval_ms", send_interval_ms, SEND_INTERVAL_MS_MIN),
 		Arguments.check_minimum("queue_bytes_max", queue_bytes_max, QUEUE_BYTES_MIN),
 		"" if is_writable_path else "the directory '%s' must be an absolute path or start with user://" % path,

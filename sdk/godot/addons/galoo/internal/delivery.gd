@@ -135,10 +135,9 @@ func _select() -> Request:
 			request.merge_player_id = players.merges[id]
 			return request
 
-	# If the game has tokens, the ingest key must not let the current player get around a revocation.
 	request.token = ""
 	for segment in _queue.segments:
-		if _ingest_key and not (segment.id == players.player_id and _callbacks.can_request_token()):
+		if _ingest_key and players.permits_key(segment.id, _callbacks.can_request_token()):
 			request.id = segment.id
 			request.segment = segment
 			return request

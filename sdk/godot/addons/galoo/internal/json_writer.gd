@@ -11,6 +11,9 @@ static var _control_character := RegEx.create_from_string("[\\x01-\\x1f]")
 
 ## The reason why the output is unusable, or an empty string.
 var error := ""
+## Whether NaN and infinities are encoded as null instead of failing, and whether that has happened.
+var replaces_non_finite := false
+var has_replaced := false
 
 
 static func quote(text: String) -> String:
@@ -29,7 +32,7 @@ func encode(value: Variant, depth := 0) -> String:
 		TYPE_BOOL, TYPE_INT:
 			return str(value)
 		TYPE_FLOAT:
-			return JSON.stringify(value, "", false, true) if is_finite(value) else fail("JSON has no %s" % value)
+			return JSON.stringify(value, "", false, true) if is_finite(value) else _non_finite(value)
 		TYPE_STRING, TYPE_STRING_NAME:
 			return quote(value)
 		TYPE_DICTIONARY:
@@ -68,6 +71,11 @@ func fail(reason: String) -> String:
 	if error.is_empty():
 		error = reason
 	return "null"
+
+
+func _non_finite(value: float) -> String:
+	has_replaced = replaces_non_finite
+	return "null" if replaces_non_finite else fail("JSON has no %s" % value)
 
 
 func _array(elements: Variant, depth: int) -> String:

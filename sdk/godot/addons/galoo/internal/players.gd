@@ -3,11 +3,16 @@ extends RefCounted
 
 const JsonReader := preload("json_reader.gd")
 
+const ANONYMOUS_PREFIX := "device-"
 const MERGES_MAX := 16
 const TOKENS_MAX := 16
 const TOKEN_REQUEST_INTERVAL_MS := 30_000
 
 var anonymous_id := ""
+## Whether the anonymous id has no events, so that a login needs no merge.
+var is_unused := false
+## Whether the game has passed a token on this device, in any run.
+var has_tokens := false
 ## Empty unless a player is logged in.
 var player_id := ""
 ## The player of each anonymous id that is not yet an alias, oldest first.
@@ -32,6 +37,8 @@ func restore(state: Dictionary) -> void:
 		log_out()
 		return
 	player_id = JsonReader.member(state, "player_id", "")
+	is_unused = JsonReader.member(state, "is_unused", false)
+	has_tokens = JsonReader.member(state, "has_tokens", false)
 	for merge: Variant in JsonReader.member(state, "merges", []):
 		merges[JsonReader.member(merge, "anonymous_id", "")] = JsonReader.member(merge, "player_id", "")
 
@@ -41,7 +48,13 @@ func to_state() -> Dictionary:
 	var stored_merges := []
 	for id in merges:
 		stored_merges.append({"anonymous_id": id, "player_id": merges[id]})
-	return {"anonymous_id": anonymous_id, "player_id": player_id, "merges": stored_merges}
+	return {
+		"anonymous_id": anonymous_id,
+		"player_id": player_id,
+		"merges": stored_merges,
+		"is_unused": is_unused,
+		"has_tokens": has_tokens,
+	}
 
 
 ## Returns the id that a new event belongs to.
@@ -52,18 +65,21 @@ func current_id() -> String:
 func log_in(id: String) -> void:
 	player_id = id
 	_next_token_request_ms = 0
-	merges[anonymous_id] = id
+	if not is_unused:
+		merges[anonymous_id] = id
 	if merges.size() > MERGES_MAX:
 		merges.erase(merges.keys()[0])
 
 
 func log_out() -> void:
 	player_id = ""
-	anonymous_id = "device-" + random_id()
+	anonymous_id = ANONYMOUS_PREFIX + random_id()
+	is_unused = true
 
 
 func set_token(id: String, token: String) -> void:
 	_remove_token(id)
+	has_tokens = true
 	_tokens[id] = token
 	_denied_ids[id] = []
 	if _tokens.size() > TOKENS_MAX:
@@ -76,6 +92,12 @@ func set_token(id: String, token: String) -> void:
 func token_for(id: String) -> String:
 	var player: String = merges.get(id, id)
 	return _tokens[player] if _tokens.has(player) and not _denied_ids[player].has(id) else ""
+
+
+## Returns whether the ingest key may send an id's events. It must not defeat a revocation or an erasure, but a game
+## that cannot renew a token needs the key for its current player.
+func permits_key(id: String, can_request_token: bool) -> bool:
+	return id.begins_with(ANONYMOUS_PREFIX) or (not can_request_token and (id == player_id or not has_tokens))
 
 
 ## Discards a token that the node no longer accepts, unless it has been replaced.

@@ -9,7 +9,15 @@ const JsonWriter := preload("json_writer.gd")
 const Players := preload("players.gd")
 
 const BUFFER_EVENTS_MAX := 10_000
-const SESSION_IDLE_MS_MAX := 30 * 60 * 1000
+## The default session_gap of the game metrics.
+const SESSION_GAP_MS := 30 * 60 * 1000
+## The time between the events that bridge a longer gap in a session.
+const IDLE_STEP_MS := 25 * 60 * 1000
+## A game that runs this long without an event has been abandoned.
+const IDLE_MS_MAX := 2 * 60 * 60 * 1000
+## The bounds of the time for which a session's start is held.
+const HOLD_MS_MIN := 1000
+const HOLD_MS_MAX := 10_000
 const EVENT_FORMAT := '{"player_id":%s,"event_type":%s,"event_time_ms":%d,"event_id":"%s-%d","properties":{%s}}'
 
 var mutex := Mutex.new()
@@ -25,6 +33,8 @@ var queued_count := 0
 ## Requests to the worker, which clears them.
 var is_delivery_requested := true
 var is_backoff_reset := false
+## Whether a session's start has been released since the latest delivery began.
+var is_start_released := false
 
 var _callbacks: Callbacks
 ## The automatic properties of a session by their name, each as a member of a JSON object.
@@ -32,12 +42,20 @@ var _automatic: Dictionary[String, String] = {}
 ## Empty if no session is open.
 var _session_id := ""
 var _session_event_count := 0
+## The time of a held login, or 0, and the engine's ticks at which it is released.
+var _held_start_ms := 0
+var _hold_deadline_ms := 0
+var _hold_ms: int
+## The time of the session's latest event, or of its latest tick in the foreground.
+var _running_ms := 0
+var _is_paused := false
 var _previous_id := ""
 var _previous_time_ms := 0
 
 
-func _init(client_clock: Clock, properties: Dictionary, callbacks: Callbacks) -> void:
+func _init(client_clock: Clock, properties: Dictionary, callbacks: Callbacks, send_interval_ms: int) -> void:
 	clock = client_clock
+	_hold_ms = clampi(send_interval_ms, HOLD_MS_MIN, HOLD_MS_MAX)
 	_callbacks = callbacks
 	for name: String in properties:
 		_automatic[name] = JsonWriter.quote(name) + ":" + JsonWriter.quote(properties[name])
@@ -48,28 +66,59 @@ func record(type: String, properties: Dictionary, members: PackedStringArray) ->
 	if is_opted_out:
 		return false
 	var now_ms := clock.now_ms()
-	if not _has_session(now_ms) and buffer.size() + 2 > BUFFER_EVENTS_MAX:
-		return _report_full_buffer()
+	if not _has_capacity(1 if _has_session(now_ms) else 2):
+		return false
 	_ensure_session(now_ms)
-	return _append(type, now_ms, properties, members)
+	_append_in_session(type, now_ms, properties, members)
+	return true
 
 
-## Starts a session unless one is open.
+## Returns the number of events in memory, including a held login.
+func event_count() -> int:
+	return buffer.size() + signi(_held_start_ms)
+
+
+## Starts a session unless one is open. Its login is held, because a player may log in next.
 func start_session() -> void:
 	if not is_opted_out:
 		_ensure_session(clock.now_ms())
 
 
+## Buffers a held login for the current id.
+func release_start() -> void:
+	if _held_start_ms != 0:
+		_append("login", _held_start_ms)
+		_held_start_ms = 0
+		is_start_released = true
+
+
+## Notes that the game is running, which keeps a session open. The worker calls it every second.
+func tick() -> void:
+	var now_ms := clock.now_ms()
+	if not _is_paused and _has_session(now_ms):
+		_running_ms = now_ms
+	if Time.get_ticks_msec() >= _hold_deadline_ms:
+		release_start()
+
+
 func pause_session() -> void:
 	var now_ms := clock.now_ms()
-	if _has_session(now_ms):
-		_append("pause", now_ms)
+	if _has_session(now_ms) and _has_capacity(1):
+		_append_in_session("pause", now_ms)
+	_is_paused = true
+
+
+func resume_session() -> void:
+	_is_paused = false
+	start_session()
+	tick()
 
 
 func end_session() -> void:
+	release_start()
 	var now_ms := clock.now_ms()
-	if _has_session(now_ms):
-		_append("logout", now_ms)
+	if _has_session(now_ms) and _has_capacity(1):
+		_append_in_session("logout", now_ms)
 	_session_id = ""
 
 
@@ -77,11 +126,15 @@ func log_in(player_id: String) -> void:
 	if not is_opted_out and player_id != players.player_id:
 		log_out()
 		players.log_in(player_id)
+		start_session()
+	release_start()
 
 
 func log_out() -> void:
 	if players.player_id:
-		end_session()
+		# A session whose start is still held has no event of this player, so it passes to the next id.
+		if _held_start_ms == 0:
+			end_session()
 		players.log_out()
 
 
@@ -98,6 +151,7 @@ func opt_out() -> void:
 	buffer_ids.clear()
 	queued_count = 0
 	_session_id = ""
+	_held_start_ms = 0
 	_previous_id = ""
 	_callbacks.cancel_token_request()
 
@@ -115,22 +169,33 @@ func to_state() -> Dictionary:
 
 
 func _has_session(now_ms: int) -> bool:
-	return not _session_id.is_empty() and now_ms - _previous_time_ms < SESSION_IDLE_MS_MAX
+	var idle_ms := now_ms - maxi(_held_start_ms, _previous_time_ms)
+	return not _session_id.is_empty() and now_ms - _running_ms < SESSION_GAP_MS and idle_ms < IDLE_MS_MAX
 
 
 func _ensure_session(now_ms: int) -> void:
-	if _has_session(now_ms):
+	if _has_session(now_ms) or not _has_capacity(1):
 		return
+	# The device may have slept since the previous session started.
+	release_start()
 	_session_id = Players.random_id()
 	_session_event_count = 0
 	_automatic["session_id"] = '"session_id":"%s"' % _session_id
-	if not _append("login", now_ms):
-		_session_id = ""
+	_running_ms = now_ms
+	_held_start_ms = now_ms
+	_hold_deadline_ms = Time.get_ticks_msec() + _hold_ms
 
 
-func _append(type: String, now_ms: int, properties := {}, members := PackedStringArray()) -> bool:
-	if buffer.size() >= BUFFER_EVENTS_MAX:
-		return _report_full_buffer()
+func _append_in_session(type: String, now_ms: int, properties := {}, members := PackedStringArray()) -> void:
+	release_start()
+	# The game metrics would end the session at this gap, unless a logout follows, which a kill prevents.
+	while now_ms - _previous_time_ms >= SESSION_GAP_MS and buffer.size() + 1 < BUFFER_EVENTS_MAX:
+		_append("pause", _previous_time_ms + IDLE_STEP_MS, {}, PackedStringArray(['"idle":true']))
+	_append(type, now_ms, properties, members)
+	_running_ms = now_ms
+
+
+func _append(type: String, now_ms: int, properties := {}, members := PackedStringArray()) -> void:
 	for name in _automatic:
 		if not properties.has(name):
 			members.append(_automatic[name])
@@ -140,6 +205,8 @@ func _append(type: String, now_ms: int, properties := {}, members := PackedStrin
 	_previous_time_ms = maxi(now_ms, _previous_time_ms + (0 if id == _previous_id else 1))
 	_previous_id = id
 	_session_event_count += 1
+	if players.player_id.is_empty():
+		players.is_unused = false
 
 	var fields := [
 		JsonWriter.quote(id),
@@ -151,9 +218,11 @@ func _append(type: String, now_ms: int, properties := {}, members := PackedStrin
 	]
 	buffer.append(EVENT_FORMAT % fields)
 	buffer_ids.append(id)
-	return true
 
 
-func _report_full_buffer() -> bool:
+## Returns whether the buffer has space for [param count] events, and otherwise reports the loss of one.
+func _has_capacity(count: int) -> bool:
+	if event_count() + count <= BUFFER_EVENTS_MAX:
+		return true
 	_callbacks.report("queue_full", "the buffer has its limit of %d events" % BUFFER_EVENTS_MAX, 1)
 	return false

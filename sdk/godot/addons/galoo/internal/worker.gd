@@ -24,6 +24,7 @@ var _delivery: Delivery
 var _send_interval_ms: int
 var _last_delivery_ms := 0
 var _last_write_ms := 0
+var _last_tick_ms := Time.get_ticks_msec()
 var _stored_state := ""
 ## Whether the files do not reflect the last opt-out or opt-in yet.
 var _is_choice_pending: bool
@@ -120,11 +121,17 @@ func _step() -> void:
 	if _recorder.is_backoff_reset:
 		_recorder.is_backoff_reset = false
 		_delivery.backoff.reset()
+	if now_ms - _last_tick_ms >= WRITE_INTERVAL_MS:
+		_last_tick_ms = now_ms
+		_recorder.tick()
+		if _recorder.is_start_released:
+			_recorder.is_delivery_requested = true
 	var is_due := _delivery.is_retry_pending or now_ms - _last_delivery_ms >= _send_interval_ms
 	var can_start := not _delivery.is_active and _delivery.backoff.remaining_ms() == 0
 	var is_starting := can_start and (is_due or _recorder.is_delivery_requested)
 	if is_starting:
 		_recorder.is_delivery_requested = false
+		_recorder.is_start_released = false
 	_recorder.mutex.unlock()
 
 	if is_starting or now_ms - _last_write_ms >= WRITE_INTERVAL_MS:
