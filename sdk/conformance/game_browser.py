@@ -1,7 +1,7 @@
 """The scenarios of a game client in a browser: several tabs, and the lifecycle of a page."""
 
 from game_fixture import Command, GameTest, Json
-from game_scenarios import DAY_MS, NEVER_MS, anonymous_id, login, record
+from game_scenarios import DAY_MS, NEVER_MS, anonymous_id, login, noisy_events, record, sleep
 
 
 def select_tab(index: int) -> Json:
@@ -18,6 +18,39 @@ class Browser(GameTest):
         self.assertEqual({player for player, _ in self.history()}, {anonymous_id(run)})
         self.assertEqual(len({event["properties"]["session_id"] for event in self.events()}), 2)
         self.assertEqual(run.lines("error"), [])
+        # Only one tab sends at a time, so no event is sent twice.
+        sent = [event["event_id"] for exchange in self.relay.exchanges for event in exchange.events]
+        self.assertEqual(len(sent), len(set(sent)))
+
+    def test_a_closing_tab_delivers_its_last_events(self) -> None:
+        # Five events are in IndexedDB, two are in the buffer, and one is recorded while the page closes.
+        farewell = record("farewell") | {"op": "record_at_pagehide"}
+        script: list[Command] = ["flush", "drain", farewell, record("written", 5), sleep(2000), record("buffered", 2)]
+        run = self.start(*script, "close_tab", send_interval_ms=NEVER_MS)
+        run.results()
+        types = ["login", *["written"] * 5, *["buffered"] * 2, "farewell", "pause"]
+        run.wait(lambda: sorted(name for _, name in self.history()) == sorted(types), "the events of the closed tab")
+
+    def test_a_visit_after_the_event_id_window_does_not_repeat_a_closing_request(self) -> None:
+        later = {"op": "new_tab", "skew_ms": 2 * DAY_MS}
+        self.play("flush", "drain", record("last"), "close_tab", later, "flush", "drain", send_interval_ms=NEVER_MS)
+        sent = [event["event_type"] for exchange in self.relay.exchanges for event in exchange.events]
+        self.assertEqual([sent.count("last"), len(self.events("last"))], [1, 1])
+
+    def test_a_failed_closing_request_is_repeated_by_the_next_visit(self) -> None:
+        script: list[Command] = ["flush", "drain", sleep(3000), record("last"), "close_tab", "new_tab"]
+        run = self.start(*script, send_interval_ms=NEVER_MS)
+        run.wait(lambda: self.events("login"), "the first delivery")
+        self.relay.mode = "offline"
+        run.results()
+        self.relay.mode = "online"
+        run.wait(lambda: self.events("last"), "the event of the closed tab")
+
+    def test_a_413_that_the_page_may_read_gives_smaller_batches(self) -> None:
+        self.relay.body_bytes_max = 8 << 10
+        self.relay.refusal_headers.append(("Access-Control-Allow-Origin", "*"))
+        run = self.play(*noisy_events(), "flush", "drain", send_interval_ms=NEVER_MS)
+        self.assertEqual([self.numbers("step"), run.errors("unavailable")], [list(range(100)), []])
 
     def test_a_hidden_tab_records_a_pause_and_delivers(self) -> None:
         run = self.start("flush", "drain", "new_tab", "flush", "drain", send_interval_ms=NEVER_MS)

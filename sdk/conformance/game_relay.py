@@ -32,7 +32,8 @@ class Exchange:
 
     @property
     def events(self) -> list[dict[str, Any]]:
-        return [json.loads(line) for line in self.body.splitlines()] if self.path.endswith("/events") else []
+        lines = self.body.splitlines() if self.path.endswith("/events") else []
+        return [json.loads(line) for line in lines if line]
 
     @property
     def credential(self) -> str:
@@ -47,6 +48,11 @@ class GameRelay(ThreadingHTTPServer):
         self.node_port = node_port
         self.url = f"http://127.0.0.1:{self.server_port}"
         self.mode: Mode = "online"
+        self.body_bytes_max: int | None = None
+        """A larger request gets a proxy's 413, with `refusal_headers`."""
+        self.refusal_headers = [("Content-Type", "text/html")]
+        self.added_headers: list[tuple[str, str]] = []
+        """Further headers of the node's responses."""
         self.exchanges: list[Exchange] = []
         self._connections: set[object] = set()
         threading.Thread(target=self.serve_forever, args=(0.05,), daemon=True).start()
@@ -94,6 +100,9 @@ class _Handler(BaseHTTPRequestHandler):
         if len(body) < length:
             raise ConnectionResetError
         arrived_seconds = time.monotonic()
+        if length > (self.server.body_bytes_max or length):
+            self._respond(413, self.server.refusal_headers, b"<html>Request Entity Too Large</html>")
+            return
         mode = self.server.mode
         status, headers, response = self._forward(body) if mode in ("online", "lossy") else (0, [], b"")
 
@@ -102,7 +111,7 @@ class _Handler(BaseHTTPRequestHandler):
         self.server.exchanges.append(Exchange(self.path, request_headers, plain, arrived_seconds, status, response))
 
         if mode == "online":
-            self._respond(status, headers, response)
+            self._respond(status, headers + self.server.added_headers, response)
         elif mode == "portal":
             page = b"<html>Accept the terms to use this network.</html>"
             self._respond(200, [("Content-Type", "text/html"), ("Access-Control-Allow-Origin", "*")], page)

@@ -2,6 +2,7 @@
 
 import itertools
 import json
+import random
 import time
 from typing import Any
 
@@ -38,6 +39,13 @@ def anonymous_id(run: Run) -> str:
 
 def now_ms() -> int:
     return time.time_ns() // 1_000_000
+
+
+def noisy_events() -> list[Command]:
+    """Returns 100 events of the type `step` around one of 16 KB. Compression shrinks them by only a half."""
+    noise = random.Random(1)
+    steps: list[Command] = [record("step", i=i, noise=noise.randbytes(200).hex()) for i in range(100)]
+    return [*steps[:50], record("huge", noise=noise.randbytes(8100).hex()), *steps[50:]]
 
 
 class Sessions(GameTest):
@@ -169,6 +177,16 @@ class Delivery(GameTest):
         self.assertGreater(third - second, 0.95)
         self.assertEqual([(error["error"], error["events"]) for error in run.lines("error")], [("unavailable", 0)])
 
+    def test_a_proxy_with_a_small_limit_gets_smaller_batches(self) -> None:
+        self.relay.body_bytes_max = 8 << 10
+        run = self.start(*noisy_events(), "flush", "drain", send_interval_ms=NEVER_MS)
+        run.results()
+        run.wait(lambda: run.errors("rejected"), "the report of the event that fits in no request")
+
+        self.assertEqual([self.numbers("step"), self.events("huge"), run.lost("rejected")], [list(range(100)), [], 1])
+        sent = [event["event_id"] for exchange in self.relay.exchanges for event in exchange.events]
+        self.assertEqual(len(sent), len(set(sent)))
+
     def test_a_rate_limit_delays_the_next_request(self) -> None:
         device = anonymous_id(self.play_offline(record("menu"), login("ann"), record("step", 500)))
         token = self.token("ann", device, operations_per_second=50)
@@ -293,6 +311,51 @@ class Queue(GameTest):
         self.assertEqual(self.history(), [(old_id, "login"), (old_id, "step"), (new_id, "login")])
 
 
+class Copies(GameTest):
+    """Two processes of a game on one device. game_browser.py has the scenarios of several tabs."""
+
+    def setUp(self) -> None:
+        if not self.client.has_files:
+            self.skipTest("the copies of a page are tabs")
+        super().setUp()
+
+    def test_two_copies_record_for_one_id_and_a_later_run_delivers_for_both(self) -> None:
+        self.relay.mode = "offline"
+        first = self.start(record("first", 5), "flush")
+        device = anonymous_id(first)
+        second = self.play(record("second", 5), "flush")
+        first.kill()
+        self.assertEqual(anonymous_id(second), device)
+
+        self.relay.mode = "online"
+        run = self.play("drain")
+        self.assertEqual([self.numbers("first"), self.numbers("second")], [list(range(5))] * 2)
+        self.assertEqual([{player for player, _ in self.history()}, run.lines("error")], [{device}, []])
+
+    def test_two_copies_deliver_at_once(self) -> None:
+        steps: list[Command] = [command for i in range(20) for command in (record("first", i=i), sleep(100))]
+        first = self.start("flush", *steps, "drain", player_id="ann")
+        first.wait(lambda: self.events("first"), "the first copy's events")
+        second = self.start(record("second", 5), "drain")
+        first.results()
+        second.results()
+
+        self.assertEqual([self.numbers("first"), self.numbers("second")], [list(range(20)), list(range(5))])
+        self.assertEqual({player for player, _ in self.history()}, {"ann"})
+        self.assertEqual(first.lines("error") + second.lines("error"), [])
+
+    def test_an_opt_out_in_one_copy_reaches_the_other(self) -> None:
+        self.relay.mode = "offline"
+        steps: list[Command] = [command for _ in range(600) for command in (record("secret"), sleep(200))]
+        first = self.start("flush", *steps)
+        first.wait(lambda: len(first.lines("done")) > 3, "the first copy's events")
+        self.play(record("secret"), "flush", "opt_out")
+        first.wait(lambda: first.lines("done")[-1]["is_opted_out"], "the opt-out of the first copy")
+        first.wait(lambda: b"secret" not in self.device_bytes(), "the deletion of the events")
+        first.kill()
+        self.assertTrue(self.play().results()[0]["is_opted_out"])
+
+
 class Clocks(GameTest):
     def setUp(self) -> None:
         super().setUp()
@@ -324,6 +387,27 @@ class Clocks(GameTest):
         self.play_offline(record("before"), clock(0), record("after"), skew_ms=-3000 * DAY_MS)
         self.play("drain")
         self.check_times("login", "before", "after", "login")
+
+    def expose_the_date(self) -> None:
+        """Lets a page of another origin read the node's time, which the node itself does not permit."""
+        self.relay.added_headers = [("Access-Control-Expose-Headers", "Date")]
+
+    def test_a_clock_that_is_moved_ahead_while_online_is_corrected(self) -> None:
+        self.expose_the_date()
+        first: list[Command] = [record("unsent"), clock(7 * DAY_MS), record("after"), "flush", "drain"]
+        second: list[Command] = [record("unsent"), clock(8 * DAY_MS), "flush", "drain"]
+        # The first change precedes all responses, and the second one follows some.
+        self.play(login("ann", self.token("ann")), "drain", send_interval_ms=NEVER_MS)
+        self.play(*first, *second, send_interval_ms=NEVER_MS, tokens=[self.token("ann")])
+        self.check_times("login", "login", "unsent", "login", "after", "unsent")
+
+    def test_sleep_with_a_wrong_clock_is_not_taken_for_a_change_of_the_clock(self) -> None:
+        self.expose_the_date()
+        # The device's clock is a day ahead throughout, and the first event is two hours old when it wakes.
+        script: list[Command] = [record("old"), clock(DAY_MS), "flush", "drain"]
+        self.play(*script, skew_ms=DAY_MS - 120 * MINUTE_MS, send_interval_ms=NEVER_MS)
+        (event,) = self.events("old")
+        self.assertTrue(self.started_ms - 1000 <= event["time_ms"] + 120 * MINUTE_MS <= now_ms() + 1000, event)
 
     def test_a_clock_that_is_set_back_between_runs_dates_no_event_in_the_future(self) -> None:
         self.play_offline(record("before"), skew_ms=3 * DAY_MS)

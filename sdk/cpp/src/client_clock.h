@@ -6,6 +6,8 @@
 #include <algorithm>
 #include <cstdint>
 
+#include "clock_jumps.h"
+
 namespace galoo::detail {
 
 /// The device's clock, in Unix milliseconds, and a monotonic clock at the same moment.
@@ -26,7 +28,11 @@ public:
     std::int64_t read(ClockReading now) {
         const std::int64_t expected_ms = previous_ms_ + (now.monotonic_ms - previous_monotonic_ms_);
         const std::int64_t jump_ms = now.device_ms + offset_ms_ - expected_ms;
-        if (jump_ms < -backward_ms_max || jump_ms > forward_ms_max) offset_ms_ -= jump_ms;
+        if (jump_ms < -backward_ms_max || jump_ms > forward_ms_max) {
+            offset_ms_ -= jump_ms;
+        } else if (jump_ms > ClockJumps::jump_ms_min) {
+            jumps_.add(expected_ms, jump_ms);
+        }
         previous_ms_ = now.device_ms + offset_ms_;
         previous_monotonic_ms_ = now.monotonic_ms;
         return previous_ms_;
@@ -35,6 +41,8 @@ public:
     [[nodiscard]] std::int64_t offset_ms() const { return offset_ms_; }
     /// Returns the monotonic clock at the latest reading.
     [[nodiscard]] std::int64_t monotonic_ms() const { return previous_monotonic_ms_; }
+    /// Returns the smaller jumps forward, which the offset does not cancel.
+    ClockJumps& jumps() { return jumps_; }
 
 private:
     /// The node rejects some earlier times, because they look like seconds.
@@ -46,6 +54,7 @@ private:
     std::int64_t offset_ms_;
     std::int64_t previous_ms_;
     std::int64_t previous_monotonic_ms_;
+    ClockJumps jumps_;
 };
 
 }  // namespace galoo::detail

@@ -77,6 +77,17 @@ CURLcode configure(CURL* easy, const HttpRequest& request, curl_slist* headers, 
     return code;
 }
 
+/// Stores the time of a `Date` header in the `std::int64_t` at `date_ms`.
+std::size_t receive_header(char* data, std::size_t /*size*/, std::size_t count, void* date_ms) {
+    const std::string line(data, count);
+    const std::string name = "date:";
+    if (curl_strnequal(line.c_str(), name.c_str(), name.size()) != 0) {
+        const std::int64_t seconds = curl_getdate(line.substr(name.size()).c_str(), nullptr);
+        if (seconds > 0) *static_cast<std::int64_t*>(date_ms) = seconds * 1000;
+    }
+    return count;
+}
+
 /// Runs the only transfer of `multi` until its end or its cancellation.
 CURLcode run_transfer(CURLM* multi, const HttpRequest& request) {
     while (!request.is_cancelled()) {
@@ -89,7 +100,8 @@ CURLcode run_transfer(CURLM* multi, const HttpRequest& request) {
 }
 
 HttpResponse exchange_with_curl(CURLM* multi, const HttpRequest& request) {
-    // The handle refers to these three until its destruction.
+    // The handle refers to these four until its destruction.
+    std::int64_t date_ms = 0;
     std::string body;
     std::array<char, CURL_ERROR_SIZE> reason{};
     const HeaderList headers = header_list(request);
@@ -97,6 +109,8 @@ HttpResponse exchange_with_curl(CURLM* multi, const HttpRequest& request) {
     if (multi == nullptr || !headers || !easy) return {0, "libcurl is out of memory", false};
 
     curl_easy_setopt(easy.get(), CURLOPT_ERRORBUFFER, reason.data());
+    curl_easy_setopt(easy.get(), CURLOPT_HEADERFUNCTION, &receive_header);
+    curl_easy_setopt(easy.get(), CURLOPT_HEADERDATA, &date_ms);
     CURLcode code = configure(easy.get(), request, headers.get(), body);
     if (code == CURLE_OK && curl_multi_add_handle(multi, easy.get()) != CURLM_OK) code = CURLE_FAILED_INIT;
     if (code == CURLE_OK) {
@@ -111,7 +125,7 @@ HttpResponse exchange_with_curl(CURLM* multi, const HttpRequest& request) {
     }
     long status = 0;
     curl_easy_getinfo(easy.get(), CURLINFO_RESPONSE_CODE, &status);
-    return {static_cast<int>(status), std::move(body), false};
+    return {static_cast<int>(status), std::move(body), false, date_ms};
 }
 
 /// Gives each concurrent request its own multi handle, because only one thread may use a handle at a time.

@@ -10,6 +10,8 @@ namespace galoo::detail {
 namespace {
 
 constexpr std::size_t compressed_bytes_min = 1024;
+/// No working proxy refuses a batch of this size, so a 413 to it is an ordinary failure.
+constexpr std::size_t batch_bytes_min = 1024;
 constexpr std::int64_t upload_timeout_ms = 30'000;
 
 bool has_segment(const std::deque<Segment>& segments, const std::string& id) {
@@ -50,6 +52,19 @@ std::optional<std::string> compress_gzip(std::string& plain) {
     deflateEnd(&stream);
     if (!is_complete) return std::nullopt;
     return compressed;
+}
+
+std::string with_corrected_time(std::string line, const ClockJumps& jumps) {
+    // The id and the type come first, and their quotes are escaped, so the first match is the event's own member.
+    constexpr std::string_view member = R"(,"event_time_ms":)";
+    const std::size_t found = line.find(member);
+    if (found == std::string::npos) return line;
+    const std::size_t start = found + member.size();
+    const std::size_t size = line.find(',', start) - start;
+    if (const auto time_ms = parse_integer(std::string_view(line).substr(start, size))) {
+        line.replace(start, size, std::to_string(jumps.correct(*time_ms)));
+    }
+    return line;
 }
 
 Outcome transient_failure(const NodeError& error) {
@@ -107,6 +122,18 @@ std::optional<std::string> needed_token(const std::deque<Segment>& segments, con
     return std::nullopt;
 }
 
+Batch next_batch(const Batch& undelivered, std::size_t bytes_max, const ClockJumps& jumps) {
+    if (jumps.needs_node_time()) return {"\n", 0};
+    Batch batch;
+    for (std::size_t start = 0; batch.events < undelivered.events; ++batch.events) {
+        const std::size_t end = undelivered.body.find('\n', start) + 1;
+        if (batch.events > 0 && end > bytes_max) break;
+        batch.body += with_corrected_time(undelivered.body.substr(start, end - start), jumps);
+        start = end;
+    }
+    return batch;
+}
+
 HttpRequest upload_request(const Endpoint& endpoint, const Upload& upload, Batch batch) {
     const std::string route = upload.segment ? "events" : player_route(upload.id, "alias");
     HttpRequest request = endpoint.request("POST", route, upload.credential);
@@ -127,12 +154,17 @@ Outcome interpret(const Upload& upload, std::size_t events, const HttpResponse& 
     if (response.status == 200) {
         const Json body = Json::parse(response.body);
         const std::vector<Json> results = body["results"].elements();
-        if (upload.segment && results.size() == events) return interpret_results(results);
+        if (upload.segment && body["results"].exists() && results.size() == events) return interpret_results(results);
         if (!upload.segment && !body["player_id"].string().empty()) return {Action::remove_upload, std::nullopt, 0};
     }
 
     // A captive portal or a proxy can respond with any status, so only Galoo's own errors decide anything.
     const NodeError error = NodeError::from_response(response);
+    if (error.code.empty() && response.status == 413 && upload.batch_bytes > batch_bytes_min) {
+        if (events > 1) return {Action::halve_batches, std::nullopt, 0};
+        const std::string message = "a proxy refuses an event of " + std::to_string(upload.batch_bytes) + " bytes";
+        return {Action::remove_upload, Error{ErrorCode::rejected, message, events}, 0};
+    }
     if (error.code.empty()) return transient_failure(error);
     if (error.code == "invalid_argument" || error.code == "too_large" || error.code == "alias_refused") {
         return {Action::remove_upload, Error{ErrorCode::rejected, error.message, events}, 0};

@@ -11,6 +11,7 @@
 #include <set>
 #include <string>
 
+#include "clock_jumps.h"
 #include "endpoint.h"
 #include "queue.h"
 #include "state.h"
@@ -28,6 +29,8 @@ struct Upload {
     std::string merge_into;
     std::string credential;
     bool is_token = false;
+    /// The size of the batch before compression.
+    std::size_t batch_bytes = 0;
 };
 
 /// The client's knowledge, besides the queue, from which it chooses an upload.
@@ -48,12 +51,17 @@ std::optional<Upload> next_upload(const std::deque<Segment>& segments, const Del
 /// If the current player needs a token, returns the anonymous id for it, which may be empty.
 std::optional<std::string> needed_token(const std::deque<Segment>& segments, const DeliveryInputs& inputs);
 
+/// Returns the first events that fit in `bytes_max`, at least one, with their times corrected for changes of the clock.
+///
+/// After an unexplained jump of the clock, it returns no event, so that the response only reveals the node's time.
+Batch next_batch(const Batch& undelivered, std::size_t bytes_max, const ClockJumps& jumps);
+
 /// Returns the request of an upload, without `Galoo-Sent-At-Ms`. `batch` is empty for a merge.
 HttpRequest upload_request(const Endpoint& endpoint, const Upload& upload, Batch batch);
 
 /// The client's reaction to a response.
 struct Outcome {
-    enum class Action : std::uint8_t { remove_upload, deny_token, discard_token_and_back_off, back_off };
+    enum class Action : std::uint8_t { remove_upload, halve_batches, deny_token, discard_token_and_back_off, back_off };
 
     Action action = Action::back_off;
     std::optional<Error> error;

@@ -124,7 +124,7 @@ Failure lock_file(const std::string& path, File& lock) {
     lock = open_file(path, OpenMode::lock);
     if (lock) return std::nullopt;
     const std::error_code error = last_error();
-    return "cannot lock " + path + " (" + error.message() + "); only one client at a time can use a directory";
+    return "cannot lock " + path + " (" + error.message() + "); at most 16 clients can use a directory";
 }
 
 Failure read_file(const std::string& path, std::optional<std::string>& content) {

@@ -197,16 +197,8 @@ public:
         {
             const std::scoped_lock lock(mutex_);
             if (!is_open_) return false;
-            is_opted_out_ = true;
-            ++opt_outs_;
-            recorder_->clear();
-            tokens_ = {};
-            token_requested_for_.clear();
-            queued_ = 0;
         }
-        unwritten_.clear();
-        written_merges_.clear();
-        return note_write(store_.opt_out());
+        return forget();
     }
 
     void opt_in() {
@@ -319,6 +311,27 @@ private:
         return !failure;
     }
 
+    /// Opts out in memory and on disk, and returns whether that is complete.
+    bool forget() {
+        {
+            const std::scoped_lock lock(mutex_);
+            is_opted_out_ = true;
+            ++opt_outs_;
+            recorder_->clear();
+            tokens_ = {};
+            token_requested_for_.clear();
+            queued_ = 0;
+        }
+        unwritten_.clear();
+        written_merges_.clear();
+        return note_write(store_.opt_out());
+    }
+
+    detail::ClockJumps clock_jumps() {
+        const std::scoped_lock lock(mutex_);
+        return recorder_->clock_jumps();
+    }
+
     /// Copies the inputs, so that the search through the queue does not delay `record`.
     detail::DeliveryInputs delivery_inputs(const std::set<std::int64_t>& unreadable) {
         const std::scoped_lock lock(mutex_);
@@ -341,6 +354,7 @@ private:
         const std::scoped_lock disk_lock(disk_mutex_);
         if (!store_.is_locked()) return !has_write_failed_;
         if (store_.is_opted_out()) return note_write(store_.opt_out());
+        if (store_.has_foreign_opt_out()) return forget();
 
         std::deque<detail::Event> events;
         detail::State state;
@@ -427,7 +441,7 @@ private:
 
     Step send_next(std::set<std::int64_t>& unreadable) {
         std::unique_lock disk_lock(disk_mutex_);
-        const auto upload = detail::next_upload(store_.queue().segments(), delivery_inputs(unreadable));
+        auto upload = detail::next_upload(store_.queue().segments(), delivery_inputs(unreadable));
         if (!upload) return Step::finished;
         detail::Batch batch;
         if (upload->segment) {
@@ -437,7 +451,8 @@ private:
                 unreadable.insert(*upload->segment);
                 return Step::continued;
             }
-            batch = std::move(*content);
+            batch = detail::next_batch(*content, batch_bytes_max_, clock_jumps());
+            upload->batch_bytes = batch.body.size();
         }
         const std::uint64_t opt_outs = opt_outs_;
         disk_lock.unlock();
@@ -449,27 +464,34 @@ private:
             return opt_outs_ != opt_outs || is_past_close_deadline();
         };
         if (request.is_cancelled()) return Step::finished;
+        std::int64_t sent_at_ms = 0;
         {
             // The clock is read last, because the node counts any later delay as an error of the clock.
             const std::scoped_lock lock(mutex_);
-            request.headers.emplace_back("Galoo-Sent-At-Ms", std::to_string(recorder_->sent_at_ms()));
+            sent_at_ms = recorder_->sent_at_ms();
         }
+        request.headers.emplace_back("Galoo-Sent-At-Ms", std::to_string(sent_at_ms));
         const HttpResponse response = options_.transport(request);
         // A cancellation is no failure of the node.
         if (response.status == 0 && request.is_cancelled()) return Step::finished;
         const detail::Outcome outcome = detail::interpret(*upload, events, response);
+        if (outcome.action == detail::Outcome::Action::remove_upload) {
+            const std::scoped_lock lock(mutex_);
+            recorder_->clock_jumps().measure(sent_at_ms, response.date_ms);
+        }
 
         disk_lock.lock();
-        return opt_outs_ == opt_outs ? apply(*upload, outcome) : Step::finished;
+        return opt_outs_ == opt_outs ? apply(*upload, events, outcome) : Step::finished;
     }
 
     /// Needs `disk_mutex_`.
-    Step apply(const detail::Upload& upload, const detail::Outcome& outcome) {
+    Step apply(const detail::Upload& upload, std::size_t events, const detail::Outcome& outcome) {
         using Action = detail::Outcome::Action;
         if (outcome.action == Action::remove_upload && upload.segment) {
-            store_.queue().remove(*upload.segment);
+            store_.queue().acknowledge(*upload.segment, events);
             update_pending(0);
         }
+        if (outcome.action == Action::halve_batches) batch_bytes_max_ = upload.batch_bytes / 2;
 
         // The report is under the lock, so that a callback that calls `resume` finds the backoff already set.
         const std::scoped_lock lock(mutex_);
@@ -503,6 +525,8 @@ private:
     std::set<std::string> written_merges_;
     bool has_write_failed_ = false;
     bool has_request_failed_ = false;
+    /// The size of a batch before compression. It shrinks when a proxy refuses a batch.
+    std::size_t batch_bytes_max_ = detail::segment_bytes_max;
     /// Counts the opt-outs, each of which cancels the current upload. A change needs both locks, and a read either.
     std::uint64_t opt_outs_ = 0;
 

@@ -21,6 +21,19 @@ std::string segment_name(std::int64_t number) {
 Queue::Queue(std::string directory, std::uint64_t bytes_max, Reporter report)
     : directory_(std::move(directory)), bytes_max_(bytes_max), report_(std::move(report)) {}
 
+Failure Queue::adopt(const std::string& other) {
+    const Queue source(other, bytes_max_, report_);
+    std::vector<std::int64_t> own;
+    std::vector<std::int64_t> numbers;
+    if (auto failure = list_numbers(own)) return failure;
+    if (auto failure = source.list_numbers(numbers)) return failure;
+    std::int64_t last = own.empty() ? 0 : own.back();
+    for (const std::int64_t number : numbers) {
+        if (auto failure = rename_file(source.path_of(number), path_of(++last))) return failure;
+    }
+    return std::nullopt;
+}
+
 Failure Queue::load() {
     std::vector<std::int64_t> numbers;
     if (auto failure = list_numbers(numbers)) return failure;
@@ -98,14 +111,23 @@ std::optional<Batch> Queue::read(std::int64_t number) {
     const Lines lines = file ? split_lines(*file) : Lines();
     segment->corrupt_lines += segment->events - std::min(segment->events, lines.valid.size());
     segment->events = lines.valid.size();
-    if (lines.valid.empty()) {
+    if (segment->events <= segment->delivered_events) {
         remove(number);
         return std::nullopt;
     }
 
-    Batch batch{"", lines.valid.size()};
-    for (const std::string_view line : lines.valid) batch.body.append(line).push_back('\n');
+    Batch batch{"", segment->events - segment->delivered_events};
+    for (std::size_t index = segment->delivered_events; index < segment->events; ++index) {
+        batch.body.append(lines.valid[index]).push_back('\n');
+    }
     return batch;
+}
+
+void Queue::acknowledge(std::int64_t number, std::size_t count) {
+    const auto segment = find(number);
+    if (segment == segments_.end()) return;
+    segment->delivered_events += count;
+    if (segment->delivered_events >= segment->events) remove(number);
 }
 
 void Queue::remove(std::int64_t number) {

@@ -1,7 +1,7 @@
 // The events on disk. A segment is the file `NUMBER.v1.queue`, with one event's JSON per line (see line.h).
 //
-// A segment has the events of one id and one run, in the order of their times, and is sent as one batch. The owner
-// serializes the calls.
+// A segment has the events of one id and one run, in the order of their times, and is sent as one batch unless a
+// proxy refuses that. The owner serializes the calls.
 #pragma once
 
 #include <cstddef>
@@ -26,9 +26,11 @@ struct Segment {
     std::size_t corrupt_lines = 0;
     /// Whether nothing may be appended, because the segment has been sent, is from an earlier run or may be torn.
     bool is_sealed = false;
+    /// The number of its first events that this run has delivered, in batches smaller than the segment.
+    std::size_t delivered_events = 0;
 };
 
-/// The valid events of a segment, as newline-delimited JSON.
+/// Events of one segment, as newline-delimited JSON.
 struct Batch {
     std::string body;
     std::size_t events = 0;
@@ -38,6 +40,8 @@ class Queue {
 public:
     Queue(std::string directory, std::uint64_t bytes_max, Reporter report);
 
+    /// Moves the segments of another directory here. It precedes `load`.
+    Failure adopt(const std::string& other);
     /// Finds the segments of earlier runs. An unreadable one is reported and left for the next run.
     Failure load();
     /// Returns the time of the newest event that `load` found, or 0.
@@ -47,8 +51,11 @@ public:
     ///
     /// It deletes and reports the oldest segments if the queue exceeds its limit.
     Failure append(std::deque<Event>& events);
-    /// Seals and reads a segment. Returns nothing, after a report, if it is unreadable or has no valid event left.
+    /// Seals a segment and reads its undelivered events. Returns nothing, after a report, if it is unreadable or has no
+    /// valid event left.
     std::optional<Batch> read(std::int64_t number);
+    /// Notes the delivery of a segment's next `count` events, and deletes it after the last.
+    void acknowledge(std::int64_t number, std::size_t count);
     /// Deletes a segment, unless that has already happened.
     void remove(std::int64_t number);
     /// Deletes all segments without a report, also those that `load` has not found.

@@ -144,6 +144,11 @@ std::int64_t Recorder::sent_at_ms() {
     return std::max(now_ms(), previous_ms_);
 }
 
+ClockJumps& Recorder::clock_jumps() {
+    now_ms();
+    return clock_.jumps();
+}
+
 std::int64_t Recorder::now_ms() {
     const std::int64_t time_ms = clock_.read(environment_.read_clocks());
     state_.clock_offset_ms = clock_.offset_ms();

@@ -79,6 +79,8 @@ public:
 
     /// Returns the value of `Galoo-Sent-At-Ms`.
     std::int64_t sent_at_ms();
+    /// Returns the jumps of the clock up to the present.
+    ClockJumps& clock_jumps();
     [[nodiscard]] const State& state() const { return state_; }
 
 private:

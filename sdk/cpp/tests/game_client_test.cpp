@@ -104,10 +104,13 @@ TEST_F(Client, AnInvalidOptionIsNamedAndCreatesNothing) {
     EXPECT_TRUE(directory.names().empty());
 }
 
-TEST_F(Client, ADirectoryServesOneClientUntilItsClose) {
+TEST_F(Client, ADirectoryServesSixteenClientsUntilTheirClose) {
     open();
+    std::vector<std::unique_ptr<GameClient>> others(15);
+    for (auto& other : others) other = GameClient::open(options, error);
     EXPECT_EQ(GameClient::open(options, error), nullptr);
     EXPECT_EQ(error.code, ErrorCode::storage);
+    others.clear();
 
     client->close();
     const auto second = GameClient::open(options, error);
@@ -118,7 +121,7 @@ TEST_F(Client, ADirectoryServesOneClientUntilItsClose) {
     EXPECT_FALSE(client->record("late"));
     EXPECT_FALSE(client->opt_out());
     EXPECT_TRUE(second->flush());
-    EXPECT_EQ(queued_ids().size(), 3U);
+    EXPECT_EQ(queued_ids().size(), 16U * 2 + 1);
 }
 
 TEST_F(Client, ASilentNodeBlocksNeitherTheWritesNorTheClose) {

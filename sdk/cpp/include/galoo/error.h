@@ -17,7 +17,7 @@ enum class ErrorCode : std::uint8_t {
     rejected,
     /// A file is corrupt.
     corrupt,
-    /// A file could not be written, read or deleted, or another client has locked the directory.
+    /// A file could not be written, read or deleted, or too many clients use the directory.
     storage,
     /// The key, the game or the token's ids are wrong.
     denied,

@@ -24,7 +24,7 @@ struct GameOptions {
     std::string game;
     /// A key with the scope `ingest`. Without it, events wait for a login with a token.
     std::string ingest_key;
-    /// Holds the queue of one game, for one client at a time. It is created if necessary. Required.
+    /// Holds the queue of one game. It is created if necessary. Required.
     std::string directory;
 
     /// The automatic properties, up to 256 bytes each. An empty platform or locale is detected.
@@ -65,7 +65,7 @@ class GameClient {
 public:
     /// Loads the queue, starts a session and starts a delivery.
     ///
-    /// Returns null and sets `error` if an option is invalid, or if the directory is unusable or locked.
+    /// Returns null and sets `error` if an option is invalid, or if the directory is unusable.
     [[nodiscard]] static std::unique_ptr<GameClient> open(GameOptions options, Error& error);
 
     /// Calls `close`.

@@ -38,6 +38,8 @@ struct HttpResponse {
     std::string body;
     /// Whether the failure is a certificate that could not be verified. `TokenIssuer` does not retry that.
     bool is_untrusted = false;
+    /// The header `Date` in Unix milliseconds, or 0. With it, `GameClient` can tell a changed clock from sleep.
+    std::int64_t date_ms = 0;
 };
 
 /// Sends one request, and blocks until its response, its timeout or its cancellation.

@@ -15,6 +15,9 @@ internal sealed class ClientClock(Func<long> deviceMs, Func<long> monotonicMs)
 
     public long OffsetMs { get; private set; }
 
+    /// <summary>The smaller jumps forward, which the offset does not cancel.</summary>
+    public ClockJumps Jumps { get; } = new();
+
     /// <summary>Starts with the stored offset, and not before the newest queued event, if there is one.</summary>
     public void Start(long storedOffsetMs, long? newestEventMs)
     {
@@ -35,6 +38,7 @@ internal sealed class ClientClock(Func<long> deviceMs, Func<long> monotonicMs)
             OffsetMs += expected - now;
             now = expected;
         }
+        if (now > expected + ClockJumps.JumpMsMin) Jumps.Add(expected, now - expected);
         _previousMs = now;
         _previousMonotonicMs = monotonic;
         return now;

@@ -73,7 +73,7 @@ public sealed partial class GameClient : IDisposable
     private bool IsRecording => !_isClosed && _recorder.Identity is not null;
 
     /// <summary>Loads the directory, starts a session and starts a delivery.</summary>
-    /// <exception cref="GalooException">An option is invalid, or the directory is unusable or locked.</exception>
+    /// <exception cref="GalooException">An option is invalid, or the directory is unusable.</exception>
     public static GameClient Open(GameClientOptions options) => new(options.Resolve());
 
     /// <summary>Copies an event into memory, as in <c>Record("win", ("level", 3))</c>. It does no I/O.</summary>

@@ -2,7 +2,7 @@ using System.Globalization;
 
 namespace Galoo;
 
-/// <summary>A file with events of one id, which is sent as one batch.</summary>
+/// <summary>A file with events of one id, which is sent as one batch unless a proxy refuses that.</summary>
 internal sealed class Segment(string path, string playerId)
 {
     public string Path { get; } = path;
@@ -12,6 +12,9 @@ internal sealed class Segment(string path, string playerId)
     public long Bytes { get; set; }
 
     public int Events { get; set; }
+
+    /// <summary>The number of its first events that this run has delivered, in batches smaller than it.</summary>
+    public int DeliveredEvents { get; set; }
 
     /// <summary>They are reported when the file is deleted, so that each is reported once.</summary>
     public int CorruptLines { get; set; }
@@ -39,11 +42,24 @@ internal sealed class SegmentQueue(string directory, long bytesMax, Callbacks ca
 
     public static bool IsStorageError(Exception error) => error is IOException or UnauthorizedAccessException;
 
+    /// <summary>Deletes the segments in a directory.</summary>
+    public static void DeleteFiles(string directory)
+    {
+        foreach (var (_, path) in ListFiles(directory)) File.Delete(path);
+    }
+
+    /// <summary>Moves the segments of another directory here. It precedes <see cref="Load"/>.</summary>
+    public void Adopt(string other)
+    {
+        var number = ListFiles(directory).Select(file => file.Number).DefaultIfEmpty().Max();
+        foreach (var (_, path) in ListFiles(other).OrderBy(file => file.Number)) File.Move(path, PathOf(++number));
+    }
+
     /// <summary>Loads the segments of earlier runs, and returns the time of their newest event.</summary>
     public long? Load()
     {
         long? newestMs = null;
-        foreach (var (number, path) in ListFiles().OrderBy(file => file.Number))
+        foreach (var (number, path) in ListFiles(directory).OrderBy(file => file.Number))
         {
             _lastNumber = number;
             try
@@ -65,8 +81,7 @@ internal sealed class SegmentQueue(string directory, long bytesMax, Callbacks ca
         if (_segments is not [.., { IsSealed: false } segment] || segment.PlayerId != lines[0].PlayerId
             || segment.Bytes + lines[0].Line.Length > SegmentBytesMax)
         {
-            var name = (++_lastNumber).ToString($"D{NumberDigits}", CultureInfo.InvariantCulture) + Suffix;
-            segment = new Segment(Path.Combine(directory, name), lines[0].PlayerId);
+            segment = new Segment(PathOf(++_lastNumber), lines[0].PlayerId);
         }
         using var chunk = new MemoryStream();
         var count = 0;
@@ -86,8 +101,8 @@ internal sealed class SegmentQueue(string directory, long bytesMax, Callbacks ca
         return count;
     }
 
-    /// <summary>Seals a segment and returns its NDJSON. If it has none, it leaves the queue instead.</summary>
-    public byte[]? Read(Segment segment)
+    /// <summary>Seals a segment and returns its undelivered events. Without any, it leaves the queue.</summary>
+    public List<ArraySegment<byte>>? Read(Segment segment)
     {
         segment.IsSealed = true;
         List<ArraySegment<byte>> intact;
@@ -104,18 +119,12 @@ internal sealed class SegmentQueue(string directory, long bytesMax, Callbacks ca
         }
         Interlocked.Add(ref _events, intact.Count - segment.Events);
         segment.Events = intact.Count;
-        if (intact.Count == 0)
+        if (intact.Count <= segment.DeliveredEvents)
         {
             Delete(segment);
             return null;
         }
-        using var body = new MemoryStream();
-        foreach (var json in intact)
-        {
-            body.Write(json);
-            body.WriteByte((byte)'\n');
-        }
-        return body.ToArray();
+        return intact.GetRange(segment.DeliveredEvents, intact.Count - segment.DeliveredEvents);
     }
 
     /// <summary>Deletes a segment, unless an eviction or an opt-out already has.</summary>
@@ -129,7 +138,7 @@ internal sealed class SegmentQueue(string directory, long bytesMax, Callbacks ca
     {
         _segments.Clear();
         Volatile.Write(ref _events, 0);
-        foreach (var (_, path) in ListFiles()) File.Delete(path);
+        DeleteFiles(directory);
     }
 
     /// <summary>No segment is larger than the limit, so the rest of a larger file is garbage and is not read.</summary>
@@ -158,7 +167,10 @@ internal sealed class SegmentQueue(string directory, long bytesMax, Callbacks ca
         }
     }
 
-    private IEnumerable<(long Number, string Path)> ListFiles()
+    private string PathOf(long number) =>
+        Path.Combine(directory, number.ToString($"D{NumberDigits}", CultureInfo.InvariantCulture) + Suffix);
+
+    private static IEnumerable<(long Number, string Path)> ListFiles(string directory)
     {
         foreach (var path in Directory.GetFiles(directory, "*" + Suffix))
         {

@@ -5,34 +5,36 @@ namespace Galoo;
 /// <summary>A game client's directory, which <see cref="Save"/> brings up to date with the recorder.</summary>
 /// <remarks>
 /// Every use locks the store. A thread that needs both locks takes this one before the recorder's.
+/// The first copy of a game locks the directory and owns the state. A further copy only reads the state, and has its
+/// queue in a subdirectory. All copies share the opt-out.
 /// docs/backends/game-clients.md describes the files.
 /// </remarks>
 internal sealed class Store : IDisposable
 {
+    private const int CopiesMax = 16;
+
     private readonly GameClientOptions _options;
     private readonly Recorder _recorder;
     private readonly Callbacks _callbacks;
     private readonly FileStream _lock;
+    private readonly bool _isFirstCopy;
     private Value _savedState;
     private bool _hasMarker;
     private bool _needsClearing;
     private volatile bool _isFailing;
 
-    /// <summary>Locks the directory, and loads it into the recorder.</summary>
+    /// <summary>Locks the directory or a subdirectory, and loads it into the recorder.</summary>
     public Store(GameClientOptions options, Recorder recorder, Callbacks callbacks)
     {
         _options = options;
         _recorder = recorder;
         _callbacks = callbacks;
         Directory = Path.GetFullPath(options.Directory!);
-        Queue = new SegmentQueue(Directory, options.QueueBytesMax, callbacks);
-        System.IO.Directory.CreateDirectory(Directory);
-        _lock = new FileStream(
-            Path.Combine(Directory, "lock"), FileMode.OpenOrCreate, FileAccess.Write, FileShare.None);
+        (var own, _lock) = LockFreeDirectory();
+        _isFirstCopy = own == Directory;
+        Queue = new SegmentQueue(own, options.QueueBytesMax, callbacks);
         try
         {
-            // Mono enforces `FileShare.None` only within one process. A browser has no locks.
-            if (options.Transport is not { IsSingleThreaded: true }) LockAgainstOtherProcesses();
             Load();
         }
         catch (Exception)
@@ -58,12 +60,21 @@ internal sealed class Store : IDisposable
 
     private string MarkerPath => Path.Combine(Directory, "opted-out");
 
+    private IEnumerable<string> CopyDirectories => Enumerable.Range(2, CopiesMax - 1)
+        .Select(copy => Path.Combine(Directory, FormattableString.Invariant($"copy-{copy}")));
+
     /// <summary>Writes an opt-out, the state and the buffer. After an error, the next call continues.</summary>
     public void Save()
     {
         lock (this)
         {
             if (IsDisposed) return;
+            if (!_hasMarker && File.Exists(MarkerPath))
+            {
+                // The player has opted out in another copy of the game.
+                lock (_recorder) _recorder.Forget();
+                _hasMarker = _needsClearing = true;
+            }
             Value state;
             BufferedEvent[] events;
             lock (_recorder)
@@ -127,15 +138,58 @@ internal sealed class Store : IDisposable
         file.Flush(flushToDisk: true);
     }
 
-    private void LockAgainstOtherProcesses()
+    private (string Directory, FileStream Lock) LockFreeDirectory()
     {
+        IOException? firstError = null;
+        foreach (var directory in CopyDirectories.Prepend(Directory))
+        {
+            System.IO.Directory.CreateDirectory(directory);
+            try
+            {
+                return (directory, Lock(directory));
+            }
+            catch (IOException error)
+            {
+                firstError ??= error;
+            }
+        }
+        throw new IOException($"{firstError!.Message} At most {CopiesMax} clients can use a directory.", firstError);
+    }
+
+    private FileStream Lock(string directory)
+    {
+        var file = new FileStream(
+            Path.Combine(directory, "lock"), FileMode.OpenOrCreate, FileAccess.Write, FileShare.None);
         try
         {
-            _lock.Lock(0, 1);
+            // Mono enforces `FileShare.None` only within one process. A browser has no locks.
+            if (_options.Transport is not { IsSingleThreaded: true }) file.Lock(0, 1);
         }
         catch (NotSupportedException)
         {
             // .NET on macOS cannot lock a range, but does enforce `FileShare.None`.
+        }
+        catch (Exception)
+        {
+            file.Dispose();
+            throw;
+        }
+        return file;
+    }
+
+    /// <summary>Takes over the events that further copies of the game have left.</summary>
+    private void AdoptQueues()
+    {
+        foreach (var directory in CopyDirectories.Where(System.IO.Directory.Exists))
+        {
+            try
+            {
+                using (Lock(directory)) Queue.Adopt(directory);
+            }
+            catch (Exception error) when (SegmentQueue.IsStorageError(error))
+            {
+                // That copy is still running. Otherwise the next start tries again.
+            }
         }
     }
 
@@ -151,6 +205,7 @@ internal sealed class Store : IDisposable
         }
         var (identity, offsetMs) = LoadState();
         _recorder.Identity = identity;
+        if (_isFirstCopy) AdoptQueues();
         _recorder.Clock.Start(offsetMs, Queue.Load());
     }
 
@@ -190,6 +245,10 @@ internal sealed class Store : IDisposable
     private void Clear()
     {
         Queue.Clear();
+        foreach (var directory in CopyDirectories.Prepend(Directory).Where(System.IO.Directory.Exists))
+        {
+            SegmentQueue.DeleteFiles(directory);
+        }
         File.Delete(StatePath);
         File.Delete(NewStatePath);
         _savedState = Value.Null;
@@ -198,9 +257,12 @@ internal sealed class Store : IDisposable
 
     private void SaveState(Value state)
     {
-        WriteSynced(NewStatePath, Lines.Encode(JsonWriter.Bytes(state)));
-        if (File.Exists(StatePath)) File.Replace(NewStatePath, StatePath, null);
-        else File.Move(NewStatePath, StatePath);
+        if (_isFirstCopy)
+        {
+            WriteSynced(NewStatePath, Lines.Encode(JsonWriter.Bytes(state)));
+            if (File.Exists(StatePath)) File.Replace(NewStatePath, StatePath, null);
+            else File.Move(NewStatePath, StatePath);
+        }
         _savedState = state;
     }
 

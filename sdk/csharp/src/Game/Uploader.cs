@@ -1,4 +1,5 @@
 using System.Globalization;
+using System.Text;
 
 namespace Galoo;
 
@@ -8,9 +9,14 @@ internal sealed class Uploader(
     GameClientOptions options, Transport transport, Recorder recorder, Store store, Callbacks callbacks)
 {
     private const int CompressedBytesMin = 1 << 10;
+    /// <summary>No working proxy refuses a batch of this size, so a 413 to it is an ordinary failure.</summary>
+    private const int BatchBytesMin = 1 << 10;
+    private const string TimeMember = ",\"event_time_ms\":";
 
     private readonly string _gameUrl = options.GameUrl;
     private bool _hasPreviousFailed;
+    /// <summary>The size of a batch before compression. It shrinks when a proxy refuses a batch.</summary>
+    private int _batchBytesMax = SegmentQueue.SegmentBytesMax;
 
     public static TimeSpan RequestTimeout => TimeSpan.FromSeconds(30);
 
@@ -39,8 +45,8 @@ internal sealed class Uploader(
                 Upload? upload;
                 lock (recorder) upload = recorder.Identity is { } identity ? Choose(identity) : null;
                 if (upload?.Segment is null) return upload;
-                if (store.Queue.Read(upload.Segment) is not { } body) continue;
-                upload.Body = body;
+                if (store.Queue.Read(upload.Segment) is not { } events) continue;
+                FillBatch(upload, events);
                 return upload;
             }
             return null;
@@ -87,6 +93,42 @@ internal sealed class Uploader(
         && error["code"].Kind == ValueKind.String && error["message"].Kind == ValueKind.String
         ? GalooException.FromServer(error)
         : null;
+
+    private static byte[] WithCorrectedTime(ArraySegment<byte> json, ClockJumps jumps)
+    {
+        // The id and the type come first, and their quotes are escaped, so the first match is the event's own member.
+        var text = Encoding.UTF8.GetString(json);
+        var start = text.IndexOf(TimeMember, StringComparison.Ordinal) + TimeMember.Length;
+        var end = text.IndexOf(',', start);
+        var timeMs = jumps.Correct(long.Parse(text[start..end], CultureInfo.InvariantCulture));
+        return Encoding.UTF8.GetBytes(text[..start] + timeMs.ToString(CultureInfo.InvariantCulture) + text[end..]);
+    }
+
+    private static long? NodeTimeMs(TransportResponse response) => DateTimeOffset.TryParseExact(
+        response.GetHeader("Date"), "r", CultureInfo.InvariantCulture, DateTimeStyles.AssumeUniversal, out var date)
+        ? date.ToUnixTimeMilliseconds()
+        : null;
+
+    /// <summary>Takes the first events that fit, or after a jump of the clock none, to learn the node's time.</summary>
+    private void FillBatch(Upload upload, List<ArraySegment<byte>> events)
+    {
+        // Only this worker changes the explained jumps, so it can read them without the lock.
+        var jumps = recorder.Clock.Jumps;
+        lock (recorder)
+        {
+            recorder.Clock.Read();
+            if (jumps.NeedsNodeTime) events.Clear();
+        }
+        using var body = new MemoryStream();
+        foreach (var json in events)
+        {
+            if (upload.Events > 0 && body.Length + json.Count >= _batchBytesMax) break;
+            body.Write(jumps.HasChanges ? WithCorrectedTime(json, jumps) : json.AsSpan());
+            body.WriteByte((byte)'\n');
+            upload.Events++;
+        }
+        upload.Body = upload.Events > 0 ? body.ToArray() : [(byte)'\n'];
+    }
 
     private bool HasSegment(string id) => store.Queue.Segments.Any(segment => segment.PlayerId == id);
 
@@ -137,24 +179,31 @@ internal sealed class Uploader(
             body = Call.Gzip(body);
             headers["Content-Encoding"] = "gzip";
         }
-        lock (recorder) headers["Galoo-Sent-At-Ms"] = recorder.Clock.Read().ToString(CultureInfo.InvariantCulture);
+        lock (recorder) upload.SentAtMs = recorder.Clock.Read();
+        headers["Galoo-Sent-At-Ms"] = upload.SentAtMs.ToString(CultureInfo.InvariantCulture);
         return new("POST", _gameUrl + "/events", headers, body, RequestTimeout);
     }
 
     private TimeSpan? Handle(Upload upload, TransportResponse response)
     {
         var json = ParseObject(response.Body);
-        if (response.Status == 200) return HandleSuccess(upload, json);
+        if (response.Status == 200) return HandleSuccess(upload, json, NodeTimeMs(response));
 
         var error = ErrorOf(json);
         var message = error?.Message ?? $"unexpected HTTP status {response.Status}";
         if (error?.Code is "invalid_argument" or "too_large" or "alias_refused")
         {
-            callbacks.Report("rejected", message, upload.Segment?.Events ?? 0);
-            return Complete(upload);
+            callbacks.Report("rejected", message, upload.Events);
+            return Complete(upload, nodeMs: null);
         }
         switch (response.Status, upload.Token)
         {
+            case (413, _) when upload.Events > 1 && upload.Body.Length > BatchBytesMin:
+                _batchBytesMax = upload.Body.Length / 2;
+                return null;
+            case (413, _) when upload.Events == 1 && upload.Body.Length > BatchBytesMin:
+                callbacks.Report("rejected", $"a proxy refuses an event of {upload.Body.Length} bytes", 1);
+                return Complete(upload, nodeMs: null);
             case (401, { } token):
                 lock (recorder) recorder.Tokens.Discard(token);
                 return TimeSpan.Zero;
@@ -171,15 +220,15 @@ internal sealed class Uploader(
     }
 
     /// <summary>A captive portal also responds with 200, so only a complete result deletes anything.</summary>
-    private TimeSpan? HandleSuccess(Upload upload, Value json)
+    private TimeSpan? HandleSuccess(Upload upload, Value json, long? nodeMs)
     {
         const string Foreign = "the response is not from Galoo";
         if (upload.Segment is null)
         {
-            return json["player_id"].Kind == ValueKind.String ? Complete(upload) : Unavailable(Foreign, TimeSpan.Zero);
+            var isMerged = json["player_id"].Kind == ValueKind.String;
+            return isMerged ? Complete(upload, nodeMs) : Unavailable(Foreign, TimeSpan.Zero);
         }
-        if (json["results"] is not { Kind: ValueKind.Array } results
-            || results.AsArray().Count != upload.Segment.Events)
+        if (json["results"] is not { Kind: ValueKind.Array } results || results.AsArray().Count != upload.Events)
         {
             return Unavailable(Foreign, TimeSpan.Zero);
         }
@@ -193,13 +242,19 @@ internal sealed class Uploader(
             return Unavailable(error?.Message ?? Foreign, error?.RequestedDelay ?? TimeSpan.Zero);
         }
         if (errors.Count > 0) callbacks.Report("rejected", errors[0]!.Message, errors.Count);
-        return Complete(upload);
+        return Complete(upload, nodeMs);
     }
 
-    private TimeSpan? Complete(Upload upload)
+    private TimeSpan? Complete(Upload upload, long? nodeMs)
     {
-        if (upload.Segment is not null) store.Delete(upload.Segment);
-        else lock (recorder) recorder.Identity?.Merges.RemoveAll(merge => merge.From == upload.Id);
+        if (upload.Segment is not { } segment)
+        {
+            lock (recorder) recorder.Identity?.Merges.RemoveAll(merge => merge.From == upload.Id);
+            return null;
+        }
+        lock (recorder) recorder.Clock.Jumps.Measure(upload.SentAtMs, nodeMs);
+        segment.DeliveredEvents += upload.Events;
+        if (segment.DeliveredEvents >= segment.Events) store.Delete(segment);
         return null;
     }
 
@@ -220,4 +275,9 @@ internal sealed class Upload(string id, Token? token, Segment? segment)
     public Segment? Segment { get; } = segment;
 
     public byte[] Body { get; set; } = [];
+
+    /// <summary>The number of events in the body.</summary>
+    public int Events { get; set; }
+
+    public long SentAtMs { get; set; }
 }

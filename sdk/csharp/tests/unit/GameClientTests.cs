@@ -132,15 +132,17 @@ internal static class GameClientTests
         Equal(calls, 1);
     }
 
-    public static void ADirectoryHasOneClientAtATime()
+    public static void ADirectoryHasAtMostSixteenClients()
     {
         using var device = new Device(Refused);
         var first = device.Open();
+        var others = Enumerable.Range(0, 15).Select(_ => device.Open()).ToList();
         Equal(Throws<GalooException>(() => device.Open()).Code, "storage");
+        others.ForEach(other => other.Dispose());
         first.Dispose();
         True(!first.Record("late"));
         using var second = device.Open();
-        Equal((second.AnonymousId, second.Pending), (first.AnonymousId, 3));
+        Equal((second.AnonymousId, second.Pending), (first.AnonymousId, 16 * 2 + 1));
     }
 
     public static async Task FailedWritesKeepEventsUntilTheBufferIsFull()

@@ -11,7 +11,7 @@ namespace Galoo
     {
         /// <summary>Opens a client that pauses, resumes and closes by itself. Call it on the main thread.</summary>
         /// <remarks>It sets the directory, build, platform and logging in the options, unless they are set.</remarks>
-        /// <exception cref="GalooException">An option is invalid, or the directory is unusable or locked.</exception>
+        /// <exception cref="GalooException">An option is invalid, or the directory is unusable.</exception>
         public static GameClient Open(GameClientOptions options)
         {
             options.Directory ??= DefaultDirectory(options.Game);

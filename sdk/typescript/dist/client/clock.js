@@ -3,6 +3,7 @@
  *
  * The node corrects a wrong clock only if its error is the same when an event is recorded and when it is sent.
  */
+import { ClockJumps, JUMP_MS_MIN } from "./clock-jumps.js";
 /** A smaller step back is the jitter between two clocks, or a correction that does not matter. */
 const BACKWARD_MS_MAX = 10_000;
 /** A smaller step forward may be sleep, during which the monotonic clock can stand still. */
@@ -10,6 +11,8 @@ const FORWARD_MS_MAX = 30 * 86_400_000;
 /** September 2001. The node rejects some times in 1970, because they look like seconds. */
 const TIME_MS_MIN = 1e12;
 export class Clock {
+    /** The smaller steps forward, which the offset does not cancel. */
+    jumps = new ClockJumps();
     #device;
     #onOffset;
     #offsetMs;
@@ -37,6 +40,9 @@ export class Clock {
         if (stepMs < -BACKWARD_MS_MAX || stepMs > FORWARD_MS_MAX) {
             this.#offsetMs -= stepMs;
             this.#onOffset(this.#offsetMs);
+        }
+        else if (stepMs > JUMP_MS_MIN) {
+            this.jumps.add(expectedMs, stepMs);
         }
         this.#previousMonotonicMs = monotonicMs;
         this.#previousMs = deviceMs + this.#offsetMs;

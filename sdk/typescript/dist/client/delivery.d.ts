@@ -1,7 +1,8 @@
 /**
  * Delivery of the queue: the choice of the next request and its credential, the player tokens, and the backoff.
  *
- * A tab has one request in flight. Two tabs may send the same segment, which the event ids make harmless.
+ * The tabs take turns, with one request each. Without Web Locks, two may send the same segment, which the event ids
+ * make harmless.
  */
 import type { Clock } from "./clock.js";
 import { type Settings } from "./options.js";

@@ -27,6 +27,11 @@ export interface Segment {
     /** A tab has taken the segment for sending, so it must not grow. */
     isSealed: boolean;
 }
+/** Events that a closing page has sent without learning the outcome. They stay in their segments. */
+export interface Handoff {
+    readonly atMs: number;
+    readonly eventIds: readonly string[];
+}
 /** Version 1 of the stored state. The version is in the name of the database. */
 export interface Manifest {
     identity: Identity;
@@ -38,6 +43,8 @@ export interface Manifest {
     /** Oldest first, like the segments. */
     merges: Merge[];
     segments: Segment[];
+    /** Oldest first. They end when the queue is empty. */
+    handoffs?: Handoff[];
     /** The number of changes that have been applied for each of the latest writers. */
     applied: [writer: string, changes: number][];
 }
@@ -59,6 +66,9 @@ export type Change = EventChange | {
 } | {
     readonly kind: "opt_out" | "token";
 } | {
+    readonly kind: "handoff";
+    readonly handoff: Handoff;
+} | {
     readonly kind: "offset";
     readonly offsetMs: number;
 };
@@ -77,7 +87,7 @@ export declare function newAnonymousId(): string;
 export declare function newManifest(): Manifest;
 /** Returns the identity after a change. Only an opt-in ends an opt-out, of which the writer may not have known. */
 export declare function identityAfter(identity: Identity, change: Change): Identity;
-/** Applies the changes that have not been applied before. */
-export declare function applyChanges(manifest: Manifest, chunks: Chunks, { writer, first, changes }: ChangeList): void;
+/** Applies the changes that have not been applied before. Returns each added chunk with the id of its segment. */
+export declare function applyChanges(manifest: Manifest, chunks: Chunks, list: ChangeList): [string, string][];
 /** Deletes the oldest segments until the others fit, and returns the number of deleted events. */
 export declare function evict(manifest: Manifest, chunks: Chunks, bytesMax: number): number;

@@ -8,6 +8,7 @@ import { randomKey } from "../retry.js";
 export const ANONYMOUS_PREFIX = "device-";
 const SEGMENT_BYTES_MAX = 64 << 10;
 const MERGES_MAX = 16;
+const HANDOFFS_MAX = 16;
 /** A tab's number is needed only until its last changes have been removed from `localStorage`. */
 const WRITERS_MAX = 32;
 export function newAnonymousId() {
@@ -27,11 +28,12 @@ export function identityAfter(identity, change) {
         return { anonymousId: change.anonymousId, playerId: change.playerId };
     return change.kind === "logout" ? { anonymousId: change.anonymousId } : identity;
 }
-/** Applies the changes that have not been applied before. */
-export function applyChanges(manifest, chunks, { writer, first, changes }) {
+/** Applies the changes that have not been applied before. Returns each added chunk with the id of its segment. */
+export function applyChanges(manifest, chunks, list) {
+    const { writer, first, changes } = list;
     const applied = manifest.applied.find(([name]) => name === writer)?.[1] ?? 0;
     if (applied >= first + changes.length)
-        return;
+        return [];
     const others = manifest.applied.filter(([name]) => name !== writer).slice(1 - WRITERS_MAX);
     manifest.applied = [...others, [writer, first + changes.length]];
     const added = new Map();
@@ -43,6 +45,7 @@ export function applyChanges(manifest, chunks, { writer, first, changes }) {
             manifest.merges = [];
             delete manifest.unusedId;
             delete manifest.hasTokens;
+            delete manifest.handoffs;
             added.clear();
         }
         else if (change.kind === "event") {
@@ -65,6 +68,9 @@ export function applyChanges(manifest, chunks, { writer, first, changes }) {
             if (change.anonymousId === manifest.identity.anonymousId)
                 manifest.unusedId = change.anonymousId;
         }
+        else if (change.kind === "handoff") {
+            manifest.handoffs = [...(manifest.handoffs ?? []), change.handoff].slice(-HANDOFFS_MAX);
+        }
         else if (change.kind === "token") {
             manifest.hasTokens = true;
         }
@@ -74,6 +80,7 @@ export function applyChanges(manifest, chunks, { writer, first, changes }) {
     }
     for (const [segment, text] of added)
         chunks.put(segment.id, segment.chunks++, text);
+    return [...added].map(([segment, text]) => [segment.id, text]);
 }
 function addMerge(manifest, added) {
     // As on the node, the first merge of an id wins.

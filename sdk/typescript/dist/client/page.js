@@ -8,6 +8,20 @@ export async function hasOtherTab(name) {
     const snapshot = await locks()?.query().catch(() => undefined);
     return snapshot?.held?.some((lock) => lock.name === name) ?? false;
 }
+/** Resolves when no other tab is sending, or when `signal` aborts. The tab's turn lasts until `signal` aborts. */
+export function takeTurn(name, signal) {
+    const manager = typeof document === "undefined" ? undefined : locks();
+    if (!manager)
+        return Promise.resolve();
+    const ended = new Promise((resolve) => signal.addEventListener("abort", resolve));
+    return new Promise((resolve) => {
+        const hold = () => {
+            resolve();
+            return ended;
+        };
+        manager.request(`${name}/sender`, { signal }, hold).catch(() => resolve());
+    });
+}
 /** Starts following the page, and returns the function that stops it. Outside a page, this does nothing. */
 export function followPage(name, queue, listener) {
     if (typeof document === "undefined")

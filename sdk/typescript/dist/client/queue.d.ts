@@ -13,6 +13,8 @@ export declare class Queue {
     onIdentityStored: (() => void) | undefined;
     /** Called when the player has opted out, in any tab. */
     onOptOut: (() => void) | undefined;
+    /** Called when the page starts to close, and after each later change, before the buffer is saved. */
+    onLeaving: (() => void) | undefined;
     /** Loads the manifest with the changes that closed pages have left. Rejects if the storage is unusable. */
     static open(settings: Settings, storage: QueueStorage): Promise<Queue>;
     private constructor();
@@ -25,6 +27,8 @@ export declare class Queue {
     /** Whether the page is closing, so that its transactions and requests may never finish. */
     get isLeaving(): boolean;
     set isLeaving(isLeaving: boolean);
+    /** Returns the undelivered events that this tab has in memory, as NDJSON for each id. */
+    recentEvents(): Map<string, string>;
     /** Buffers an event, or reports that the buffer is full. */
     addEvent(event: EventChange): boolean;
     /** Buffers a change, which is written within a second. */

@@ -9,11 +9,15 @@ import { messageOf } from "./options.js";
 import { readSpills, spill } from "./spill.js";
 const WRITE_INTERVAL_MS = 1000;
 const BUFFER_EVENTS_MAX = 10_000;
+/** A closing page can send less than one full segment, but a login starts a new one. */
+const CACHED_SEGMENTS_MAX = 4;
 export class Queue {
     /** Called after this tab has stored a login, a logout, an opt-out or an opt-in. */
     onIdentityStored;
     /** Called when the player has opted out, in any tab. */
     onOptOut;
+    /** Called when the page starts to close, and after each later change, before the buffer is saved. */
+    onLeaving;
     #settings;
     #storage;
     #writer = randomKey();
@@ -23,6 +27,8 @@ export class Queue {
     /** The number of this tab's changes that have left the buffer. */
     #written = 0;
     #bufferedEvents = 0;
+    /** The lines that this tab has written to its newest segments, because a closing page cannot read the storage. */
+    #cached = new Map();
     #lastTransaction = Promise.resolve();
     #timer;
     #isFailing = false;
@@ -64,6 +70,21 @@ export class Queue {
     set isLeaving(isLeaving) {
         this.#isLeaving = isLeaving;
         this.#scheduleWrite();
+    }
+    /** Returns the undelivered events that this tab has in memory, as NDJSON for each id. */
+    recentEvents() {
+        const texts = new Map();
+        const add = (id, text) => text && texts.set(id, (texts.get(id) ?? "") + text);
+        for (const { id, playerId } of this.#manifest.segments)
+            add(playerId, this.#cached.get(id));
+        for (const change of this.#buffer) {
+            // An opt-out deletes the earlier events, even if an opt-in follows.
+            if (change.kind === "opt_out")
+                texts.clear();
+            if (change.kind === "event")
+                add(change.playerId, change.line);
+        }
+        return texts;
     }
     /** Buffers an event, or reports that the buffer is full. */
     addEvent(event) {
@@ -123,11 +144,12 @@ export class Queue {
             const spills = readSpills(storageName);
             const changes = [...this.#buffer];
             const lists = [...spills.lists, { writer: this.#writer, first: this.#written, changes }];
-            const [manifest, evicted] = await this.#storage.update((stored, chunks) => {
-                for (const list of lists)
-                    applyChanges(stored, chunks, list);
-                return [stored, evict(stored, chunks, queueBytesMax)];
+            const [manifest, evicted, added] = await this.#storage.update((stored, chunks) => {
+                const texts = lists.flatMap((list) => applyChanges(stored, chunks, list));
+                return [stored, evict(stored, chunks, queueBytesMax), texts];
             });
+            for (const [id, text] of added)
+                this.#cached.set(id, (this.#cached.get(id) ?? "") + text);
             this.#buffer = this.#buffer.slice(changes.length);
             this.#written += changes.length;
             this.#bufferedEvents -= changes.filter(({ kind }) => kind === "event").length;
@@ -147,6 +169,11 @@ export class Queue {
     }
     #setManifest(manifest) {
         this.#manifest = manifest;
+        const newest = manifest.segments.slice(-CACHED_SEGMENTS_MAX);
+        for (const cachedId of this.#cached.keys()) {
+            if (!newest.some(({ id }) => id === cachedId))
+                this.#cached.delete(cachedId);
+        }
         this.#setIdentity(this.#buffer.reduce(identityAfter, manifest.identity));
     }
     #setIdentity(identity) {
@@ -156,15 +183,19 @@ export class Queue {
             this.onOptOut?.();
     }
     #scheduleWrite() {
-        if (this.#isClosed || this.#buffer.length === 0)
+        if (this.#isClosed)
             return;
-        this.#timer ??= setTimeout(() => void this.write(), WRITE_INTERVAL_MS);
+        if (this.#buffer.length > 0)
+            this.#timer ??= setTimeout(() => void this.write(), WRITE_INTERVAL_MS);
         if (!this.#isLeaving || this.#isSpillScheduled)
             return;
         // Microtasks still run after each listener of a closing page, so one spill covers all events of a listener.
         this.#isSpillScheduled = true;
         queueMicrotask(() => {
+            this.onLeaving?.();
             this.#isSpillScheduled = false;
+            if (this.#buffer.length === 0)
+                return;
             try {
                 spill(this.#settings.storageName, { writer: this.#writer, first: this.#written, changes: this.#buffer });
             }

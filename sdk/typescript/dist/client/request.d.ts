@@ -1,4 +1,5 @@
 /** One request of a game client, and the meaning of its response. */
+import type { Clock } from "./clock.js";
 /** A batch of events as NDJSON, or a merge as JSON. */
 export interface ClientRequest {
     readonly url: string;
@@ -21,5 +22,7 @@ export type Outcome =
     readonly reason: string;
     readonly retryAfterMs: number;
 };
-/** Sends a request once. Aborting `controller` ends it. Never rejects. */
-export declare function send(request: ClientRequest, now: () => number, controller: AbortController): Promise<Outcome>;
+/** Sends a request once, and tells the clock the node's time. Aborting `controller` ends it. Never rejects. */
+export declare function send(request: ClientRequest, clock: Clock, controller: AbortController): Promise<Outcome>;
+/** Starts a request that outlives the page. It is not compressed, because a closing page cannot wait for that. */
+export declare function sendAndForget(request: ClientRequest, sentAtMs: number): void;

@@ -5,23 +5,24 @@ const COMPRESSED_BYTES_MIN = 1 << 10;
 const TIMEOUT_MS = 30_000;
 /** The codes with which Galoo refuses a request's content. A retry would get the same response. */
 const FINAL_CODES = ["invalid_argument", "too_large", "alias_refused"];
-/** Sends a request once. Aborting `controller` ends it. Never rejects. */
-export async function send(request, now, controller) {
+/** Sends a request once, and tells the clock the node's time. Aborting `controller` ends it. Never rejects. */
+export async function send(request, clock, controller) {
     const timer = setTimeout(() => controller.abort(new Error(`timed out after ${TIMEOUT_MS} ms`)), TIMEOUT_MS);
     try {
         const plain = new TextEncoder().encode(request.body);
         const compressed = plain.length < COMPRESSED_BYTES_MIN ? undefined : await gzip(plain);
-        const headers = {
-            Authorization: `Bearer ${request.credential}`,
-            "Content-Type": request.events === undefined ? "application/json" : "application/x-ndjson",
-            // The clock is read last, because the node counts any delay after this as an error of the clock.
-            "Galoo-Sent-At-Ms": String(now()),
-            ...(compressed && { "Content-Encoding": "gzip" }),
-        };
+        // The clock is read last, because the node counts any delay after this as an error of the clock.
+        const sentAtMs = clock.now();
+        const headers = { ...headersOf(request, sentAtMs), ...(compressed && { "Content-Encoding": "gzip" }) };
         const { signal } = controller;
         const body = compressed ?? plain;
         const response = await fetch(request.url, { method: "POST", headers, body, signal, redirect: "error" });
-        return outcomeOf(request.events, response.status, await response.text());
+        const outcome = outcomeOf(request.events, response.status, await response.text());
+        // A page of another origin sees the header only if the response exposes it.
+        const nodeMs = Date.parse(response.headers.get("Date") ?? "");
+        if (outcome.kind === "final")
+            clock.jumps.measure(sentAtMs, Number.isNaN(nodeMs) ? undefined : nodeMs);
+        return outcome;
     }
     catch (error) {
         return { kind: "failed", status: 0, reason: `no response: ${messageOf(error)}`, retryAfterMs: 0 };
@@ -29,6 +30,19 @@ export async function send(request, now, controller) {
     finally {
         clearTimeout(timer);
     }
+}
+/** Starts a request that outlives the page. It is not compressed, because a closing page cannot wait for that. */
+export function sendAndForget(request, sentAtMs) {
+    const { url, body } = request;
+    const headers = headersOf(request, sentAtMs);
+    fetch(url, { method: "POST", headers, body, keepalive: true, redirect: "error" }).catch(() => undefined);
+}
+function headersOf({ credential, events }, sentAtMs) {
+    return {
+        Authorization: `Bearer ${credential}`,
+        "Content-Type": events === undefined ? "application/json" : "application/x-ndjson",
+        "Galoo-Sent-At-Ms": String(sentAtMs),
+    };
 }
 function outcomeOf(events, status, text) {
     const body = parse(text);

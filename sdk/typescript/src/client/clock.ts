@@ -4,6 +4,8 @@
  * The node corrects a wrong clock only if its error is the same when an event is recorded and when it is sent.
  */
 
+import { ClockJumps, JUMP_MS_MIN } from "./clock-jumps.js";
+
 /** A smaller step back is the jitter between two clocks, or a correction that does not matter. */
 const BACKWARD_MS_MAX = 10_000;
 /** A smaller step forward may be sleep, during which the monotonic clock can stand still. */
@@ -12,6 +14,9 @@ const FORWARD_MS_MAX = 30 * 86_400_000;
 const TIME_MS_MIN = 1e12;
 
 export class Clock {
+  /** The smaller steps forward, which the offset does not cancel. */
+  readonly jumps = new ClockJumps();
+
   readonly #device: () => number;
   readonly #onOffset: (offsetMs: number) => void;
   #offsetMs: number;
@@ -41,6 +46,8 @@ export class Clock {
     if (stepMs < -BACKWARD_MS_MAX || stepMs > FORWARD_MS_MAX) {
       this.#offsetMs -= stepMs;
       this.#onOffset(this.#offsetMs);
+    } else if (stepMs > JUMP_MS_MIN) {
+      this.jumps.add(expectedMs, stepMs);
     }
 
     this.#previousMonotonicMs = monotonicMs;

@@ -1,19 +1,29 @@
 /**
  * Delivery of the queue: the choice of the next request and its credential, the player tokens, and the backoff.
  *
- * A tab has one request in flight. Two tabs may send the same segment, which the event ids make harmless.
+ * The tabs take turns, with one request each. Without Web Locks, two may send the same segment, which the event ids
+ * make harmless.
  */
 
+import { type Batch, eventIdOf, linesOf, nextBatch, PROBE } from "./batches.js";
 import type { Clock } from "./clock.js";
 import { ANONYMOUS_PREFIX, type Manifest, type Merge, type Segment } from "./manifest.js";
 import { callGame, messageOf, type Settings } from "./options.js";
+import { takeTurn } from "./page.js";
 import type { Queue } from "./queue.js";
-import { type ClientRequest, type Outcome, send } from "./request.js";
+import { type ClientRequest, type Outcome, send, sendAndForget } from "./request.js";
 
 const BACKOFF_MS_MIN = 1000;
 const BACKOFF_MS_MAX = 120_000;
 const TOKEN_REQUEST_INTERVAL_MS = 30_000;
 const TOKENS_MAX = 16;
+/** No working proxy refuses a batch of this size, so a 413 to it is an ordinary failure. */
+const BATCH_BYTES_MIN = 1 << 10;
+/** A single event above this size is dropped after this many attempts that only a 413 without CORS explains. */
+const UNANSWERED_BYTES_MIN = 4 << 10;
+const UNANSWERED_ATTEMPTS_MAX = 5;
+/** Browsers allow 64 KiB of keepalive bodies in flight. The remainder is left to the page's other beacons. */
+const KEEPALIVE_BYTES_MAX = 60_000;
 
 interface Token {
   readonly playerId: string;
@@ -24,6 +34,8 @@ interface Token {
 
 /** A segment or a merge. It has either a token or the ingest key. */
 type Job = { readonly credential: string; readonly token?: Token } & ({ segment: Segment } | { merge: Merge });
+
+type Failure = Outcome & { kind: "failed" };
 
 export class Delivery {
   readonly #settings: Settings;
@@ -40,6 +52,16 @@ export class Delivery {
   #backoffMs = BACKOFF_MS_MIN;
   #isFailing = false;
   #isStopped = false;
+  /** Aborting it ends this tab's turn to send. */
+  #turn: AbortController | undefined;
+  /** The size of a batch before compression. It shrinks when a proxy refuses a batch. */
+  #batchBytesMax = Infinity;
+  /** The consecutive attempts of a single event that got no response, although a probe did. */
+  #unanswered = 0;
+  /** The number of lines of one segment that this tab has delivered, in batches smaller than the segment. */
+  #progress = { segmentId: "", lines: 0 };
+  /** The events that this page has sent since it started to close, and their size. */
+  #handedOff = { eventIds: new Set<string>(), bytes: 0 };
 
   constructor(settings: Settings, queue: Queue, clock: Clock) {
     this.#settings = settings;
@@ -49,6 +71,11 @@ export class Delivery {
     queue.onOptOut = () => {
       this.#tokens.clear();
       this.#cancelRequest();
+    };
+    queue.onLeaving = () => {
+      // A page with a lock could not enter the browser's back/forward cache.
+      this.#turn?.abort();
+      this.#handOff();
     };
   }
 
@@ -94,9 +121,10 @@ export class Delivery {
   #cancelRequest(): void {
     this.#request?.abort();
     this.#request = undefined;
+    this.#turn?.abort();
   }
 
-  /** A closing page would not learn the outcome, and its next visit may come after the event id window. */
+  /** A closing page would not learn the outcome of a request, so it hands its events off instead. */
   #maySend(): boolean {
     const isOptedOut = this.#queue.identity.anonymousId === undefined;
     return !this.#isStopped && this.#backoff === undefined && !this.#queue.isLeaving && !isOptedOut;
@@ -109,8 +137,9 @@ export class Delivery {
       this.#isRequested = false;
       try {
         await this.#queue.write();
+        this.#handedOff = { eventIds: new Set(), bytes: 0 };
         this.#requestToken();
-        while (this.#maySend() && (await this.#sendNext()));
+        while (this.#maySend() && (await this.#sendInTurn()));
       } catch (error) {
         this.#settings.report("storage", `the queue cannot be read or changed: ${messageOf(error)}`);
         this.#backOff(0);
@@ -134,6 +163,16 @@ export class Delivery {
     callGame(() => onTokenNeeded(playerId, merge?.anonymousId));
   }
 
+  async #sendInTurn(): Promise<boolean> {
+    const turn = (this.#turn = new AbortController());
+    try {
+      await takeTurn(this.#settings.storageName, turn.signal);
+      return this.#maySend() && (await this.#sendNext());
+    } finally {
+      turn.abort();
+    }
+  }
+
   /** Returns false if nothing can be sent. */
   async #sendNext(): Promise<boolean> {
     // The controller exists before the segment is taken, so that an opt-out in between cancels its request.
@@ -145,17 +184,32 @@ export class Delivery {
     });
     if (!job) return false;
 
-    const request = await this.#requestOf(job);
+    const lines = "segment" in job ? await this.#undeliveredLines(job.segment) : [];
+    const batch = nextBatch(lines, this.#batchBytesMax, this.#clock, this.#queue.manifest.handoffs);
     if (!this.#maySend()) return false;
-    // Another tab has delivered or dropped the segment since the transaction.
-    if (request.body === "") return this.#remove(job).then(() => true);
+    // Another tab has dropped the segment since the transaction, or a closing page has sent all of its events.
+    if ("segment" in job && batch.body === "") return this.#remove(job).then(() => true);
 
-    const outcome = await send(request, () => this.#clock.now(), controller);
+    let outcome = await send(this.#requestOf(job, batch), this.#clock, controller);
+    if (outcome.kind === "failed" && "segment" in job && (await this.#isTooLarge(job, batch, outcome, controller))) {
+      if (batch.events > 1) {
+        this.#batchBytesMax = batch.bytes / 2;
+        return true;
+      }
+      const isCertain = batch.bytes > UNANSWERED_BYTES_MIN && ++this.#unanswered >= UNANSWERED_ATTEMPTS_MAX;
+      if (outcome.status === 413 || isCertain) {
+        outcome = { kind: "final", rejected: 1, reason: `a proxy refuses an event of ${batch.bytes} bytes` };
+      }
+    }
+
     if (outcome.kind === "final") {
       this.#isFailing = false;
+      this.#unanswered = 0;
       this.#backoffMs = BACKOFF_MS_MIN;
+      const isPartial = batch.lines < lines.length;
+      if (isPartial) this.#progress.lines += batch.lines;
       // Only the tab that removes a job reports its rejection.
-      const isFirst = await this.#remove(job);
+      const isFirst = isPartial || (await this.#remove(job));
       if (isFirst && outcome.reason !== undefined) this.#settings.report("rejected", outcome.reason, outcome.rejected);
     } else if (this.#request === controller) {
       this.#handleFailure(job, outcome);
@@ -163,18 +217,57 @@ export class Delivery {
     return true;
   }
 
-  #choose({ segments, merges }: Manifest): Job | undefined {
-    const tokenFor = (id: string): Token | undefined => {
-      const token = this.#tokens.get(merges.find((merge) => merge.anonymousId === id)?.playerId ?? id);
-      return token?.deniedIds.has(id) ? undefined : token;
-    };
+  async #undeliveredLines({ id }: Segment): Promise<string[]> {
+    if (this.#progress.segmentId !== id) this.#progress = { segmentId: id, lines: 0 };
+    return linesOf(await this.#queue.read(id)).slice(this.#progress.lines);
+  }
+
+  /** A proxy's 413 rarely has CORS headers. The page then sees no response, but gets one to a probe. */
+  async #isTooLarge(job: Job, batch: Batch, { status }: Failure, controller: AbortController): Promise<boolean> {
+    if (batch.bytes <= BATCH_BYTES_MIN) return false;
+    if (status !== 0) return status === 413;
+    return this.#maySend() && (await send(this.#requestOf(job, PROBE), this.#clock, controller)).kind === "final";
+  }
+
+  /**
+   * Sends the events that a closing page has in memory, because the player may never return. They also stay in the
+   * queue, with a note of this attempt.
+   */
+  #handOff(): void {
+    // A visit after the event id window takes the attempt for a success, so it is made only if that is likely.
+    if (this.#isFailing || this.#isStopped || !navigator.onLine) return;
+    const eventIds: string[] = [];
+    for (const [id, text] of this.#queue.recentEvents()) {
+      const credential = this.#tokenFor(id)?.text ?? (this.#permitsKey(id) ? this.#settings.ingestKey : undefined);
+      const lines = linesOf(text).filter((line) => !this.#handedOff.eventIds.has(eventIdOf(line)));
+      while (credential !== undefined && lines.length > 0) {
+        const freeBytes = KEEPALIVE_BYTES_MAX - this.#handedOff.bytes;
+        const bytesMax = Math.min(freeBytes, this.#batchBytesMax);
+        const batch = nextBatch(lines, bytesMax, this.#clock, this.#queue.manifest.handoffs);
+        if (batch.events === 0 || batch.bytes > freeBytes) break;
+        sendAndForget(this.#batchRequest(credential, batch), this.#clock.now());
+        this.#handedOff.bytes += batch.bytes;
+        eventIds.push(...lines.splice(0, batch.lines).map(eventIdOf));
+      }
+    }
+    for (const eventId of eventIds) this.#handedOff.eventIds.add(eventId);
+    if (eventIds.length > 0) this.#queue.add({ kind: "handoff", handoff: { atMs: this.#clock.now(), eventIds } });
+  }
+
+  #tokenFor(id: string, { merges }: Readonly<Manifest> = this.#queue.manifest): Token | undefined {
+    const token = this.#tokens.get(merges.find((merge) => merge.anonymousId === id)?.playerId ?? id);
+    return token?.deniedIds.has(id) ? undefined : token;
+  }
+
+  #choose(manifest: Manifest): Job | undefined {
+    const { segments, merges } = manifest;
     for (const segment of segments) {
-      const token = tokenFor(segment.playerId);
+      const token = this.#tokenFor(segment.playerId, manifest);
       if (token) return { segment, token, credential: token.text };
     }
     // The merge comes last, because only a pending merge says which token can send the anonymous id's events.
     for (const merge of merges) {
-      const token = tokenFor(merge.anonymousId);
+      const token = this.#tokenFor(merge.anonymousId, manifest);
       const isDrained = segments.every((segment) => segment.playerId !== merge.anonymousId);
       if (token && isDrained) return { merge, token, credential: token.text };
     }
@@ -193,15 +286,15 @@ export class Delivery {
     return !this.#settings.onTokenNeeded && (id === this.#queue.identity.playerId || !this.#queue.manifest.hasTokens);
   }
 
-  async #requestOf(job: Job): Promise<ClientRequest> {
-    const { gameUrl } = this.#settings;
+  #requestOf(job: Job, batch: Batch): ClientRequest {
     const { credential } = job;
-    if ("merge" in job) {
-      const url = `${gameUrl}/players/${job.merge.anonymousId}/alias`;
-      return { url, credential, body: JSON.stringify({ to: job.merge.playerId }), events: undefined };
-    }
-    const body = await this.#queue.read(job.segment.id);
-    return { url: `${gameUrl}/events`, credential, body, events: body.split("\n").length - 1 };
+    if ("segment" in job) return this.#batchRequest(credential, batch);
+    const url = `${this.#settings.gameUrl}/players/${job.merge.anonymousId}/alias`;
+    return { url, credential, body: JSON.stringify({ to: job.merge.playerId }), events: undefined };
+  }
+
+  #batchRequest(credential: string, { body, events }: Batch): ClientRequest {
+    return { url: `${this.#settings.gameUrl}/events`, credential, body, events };
   }
 
   /** Returns whether the job was still in the queue. */
@@ -213,12 +306,13 @@ export class Delivery {
       } else {
         manifest.segments = manifest.segments.filter(({ id }) => id !== job.segment.id);
         chunks.delete(job.segment.id);
+        if (manifest.segments.length === 0) delete manifest.handoffs;
       }
       return manifest.merges.length + manifest.segments.length < before;
     });
   }
 
-  #handleFailure(job: Job, { status, reason, retryAfterMs }: Outcome & { kind: "failed" }): void {
+  #handleFailure(job: Job, { status, reason, retryAfterMs }: Failure): void {
     const { report } = this.#settings;
     const { token } = job;
     if (token && status === 403) {

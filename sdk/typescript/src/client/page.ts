@@ -20,6 +20,20 @@ export async function hasOtherTab(name: string): Promise<boolean> {
   return snapshot?.held?.some((lock) => lock.name === name) ?? false;
 }
 
+/** Resolves when no other tab is sending, or when `signal` aborts. The tab's turn lasts until `signal` aborts. */
+export function takeTurn(name: string, signal: AbortSignal): Promise<void> {
+  const manager = typeof document === "undefined" ? undefined : locks();
+  if (!manager) return Promise.resolve();
+  const ended = new Promise((resolve) => signal.addEventListener("abort", resolve));
+  return new Promise((resolve) => {
+    const hold = (): Promise<unknown> => {
+      resolve();
+      return ended;
+    };
+    manager.request(`${name}/sender`, { signal }, hold).catch(() => resolve());
+  });
+}
+
 /** Starts following the page, and returns the function that stops it. Outside a page, this does nothing. */
 export function followPage(name: string, queue: Queue, listener: PageListener): () => void {
   if (typeof document === "undefined") return () => undefined;

@@ -13,12 +13,16 @@ import type { QueueStorage } from "./storage.js";
 
 const WRITE_INTERVAL_MS = 1000;
 const BUFFER_EVENTS_MAX = 10_000;
+/** A closing page can send less than one full segment, but a login starts a new one. */
+const CACHED_SEGMENTS_MAX = 4;
 
 export class Queue {
   /** Called after this tab has stored a login, a logout, an opt-out or an opt-in. */
   onIdentityStored: (() => void) | undefined;
   /** Called when the player has opted out, in any tab. */
   onOptOut: (() => void) | undefined;
+  /** Called when the page starts to close, and after each later change, before the buffer is saved. */
+  onLeaving: (() => void) | undefined;
 
   readonly #settings: Settings;
   readonly #storage: QueueStorage;
@@ -29,6 +33,8 @@ export class Queue {
   /** The number of this tab's changes that have left the buffer. */
   #written = 0;
   #bufferedEvents = 0;
+  /** The lines that this tab has written to its newest segments, because a closing page cannot read the storage. */
+  readonly #cached = new Map<string, string>();
   #lastTransaction: Promise<unknown> = Promise.resolve();
   #timer: ReturnType<typeof setTimeout> | undefined;
   #isFailing = false;
@@ -77,6 +83,19 @@ export class Queue {
   set isLeaving(isLeaving: boolean) {
     this.#isLeaving = isLeaving;
     this.#scheduleWrite();
+  }
+
+  /** Returns the undelivered events that this tab has in memory, as NDJSON for each id. */
+  recentEvents(): Map<string, string> {
+    const texts = new Map<string, string>();
+    const add = (id: string, text: string | undefined): unknown => text && texts.set(id, (texts.get(id) ?? "") + text);
+    for (const { id, playerId } of this.#manifest.segments) add(playerId, this.#cached.get(id));
+    for (const change of this.#buffer) {
+      // An opt-out deletes the earlier events, even if an opt-in follows.
+      if (change.kind === "opt_out") texts.clear();
+      if (change.kind === "event") add(change.playerId, change.line);
+    }
+    return texts;
   }
 
   /** Buffers an event, or reports that the buffer is full. */
@@ -141,11 +160,12 @@ export class Queue {
       const spills = readSpills(storageName);
       const changes = [...this.#buffer];
       const lists = [...spills.lists, { writer: this.#writer, first: this.#written, changes }];
-      const [manifest, evicted] = await this.#storage.update((stored, chunks) => {
-        for (const list of lists) applyChanges(stored, chunks, list);
-        return [stored, evict(stored, chunks, queueBytesMax)] as const;
+      const [manifest, evicted, added] = await this.#storage.update((stored, chunks) => {
+        const texts = lists.flatMap((list) => applyChanges(stored, chunks, list));
+        return [stored, evict(stored, chunks, queueBytesMax), texts] as const;
       });
 
+      for (const [id, text] of added) this.#cached.set(id, (this.#cached.get(id) ?? "") + text);
       this.#buffer = this.#buffer.slice(changes.length);
       this.#written += changes.length;
       this.#bufferedEvents -= changes.filter(({ kind }) => kind === "event").length;
@@ -166,6 +186,10 @@ export class Queue {
 
   #setManifest(manifest: Manifest): void {
     this.#manifest = manifest;
+    const newest = manifest.segments.slice(-CACHED_SEGMENTS_MAX);
+    for (const cachedId of this.#cached.keys()) {
+      if (!newest.some(({ id }) => id === cachedId)) this.#cached.delete(cachedId);
+    }
     this.#setIdentity(this.#buffer.reduce(identityAfter, manifest.identity));
   }
 
@@ -176,14 +200,16 @@ export class Queue {
   }
 
   #scheduleWrite(): void {
-    if (this.#isClosed || this.#buffer.length === 0) return;
-    this.#timer ??= setTimeout(() => void this.write(), WRITE_INTERVAL_MS);
+    if (this.#isClosed) return;
+    if (this.#buffer.length > 0) this.#timer ??= setTimeout(() => void this.write(), WRITE_INTERVAL_MS);
     if (!this.#isLeaving || this.#isSpillScheduled) return;
 
     // Microtasks still run after each listener of a closing page, so one spill covers all events of a listener.
     this.#isSpillScheduled = true;
     queueMicrotask(() => {
+      this.onLeaving?.();
       this.#isSpillScheduled = false;
+      if (this.#buffer.length === 0) return;
       try {
         spill(this.#settings.storageName, { writer: this.#writer, first: this.#written, changes: this.#buffer });
       } catch (error) {

@@ -1,6 +1,7 @@
 /** One request of a game client, and the meaning of its response. */
 
 import { gzip } from "../compression.js";
+import type { Clock } from "./clock.js";
 import { messageOf } from "./options.js";
 
 const COMPRESSED_BYTES_MIN = 1 << 10;
@@ -31,28 +32,43 @@ interface WireResponse {
   error?: { code?: unknown; message?: unknown; retry_after_ms?: unknown } | null;
 }
 
-/** Sends a request once. Aborting `controller` ends it. Never rejects. */
-export async function send(request: ClientRequest, now: () => number, controller: AbortController): Promise<Outcome> {
+/** Sends a request once, and tells the clock the node's time. Aborting `controller` ends it. Never rejects. */
+export async function send(request: ClientRequest, clock: Clock, controller: AbortController): Promise<Outcome> {
   const timer = setTimeout(() => controller.abort(new Error(`timed out after ${TIMEOUT_MS} ms`)), TIMEOUT_MS);
   try {
     const plain = new TextEncoder().encode(request.body);
     const compressed = plain.length < COMPRESSED_BYTES_MIN ? undefined : await gzip(plain);
-    const headers = {
-      Authorization: `Bearer ${request.credential}`,
-      "Content-Type": request.events === undefined ? "application/json" : "application/x-ndjson",
-      // The clock is read last, because the node counts any delay after this as an error of the clock.
-      "Galoo-Sent-At-Ms": String(now()),
-      ...(compressed && { "Content-Encoding": "gzip" }),
-    };
+    // The clock is read last, because the node counts any delay after this as an error of the clock.
+    const sentAtMs = clock.now();
+    const headers = { ...headersOf(request, sentAtMs), ...(compressed && { "Content-Encoding": "gzip" }) };
     const { signal } = controller;
     const body = compressed ?? plain;
     const response = await fetch(request.url, { method: "POST", headers, body, signal, redirect: "error" });
-    return outcomeOf(request.events, response.status, await response.text());
+    const outcome = outcomeOf(request.events, response.status, await response.text());
+    // A page of another origin sees the header only if the response exposes it.
+    const nodeMs = Date.parse(response.headers.get("Date") ?? "");
+    if (outcome.kind === "final") clock.jumps.measure(sentAtMs, Number.isNaN(nodeMs) ? undefined : nodeMs);
+    return outcome;
   } catch (error) {
     return { kind: "failed", status: 0, reason: `no response: ${messageOf(error)}`, retryAfterMs: 0 };
   } finally {
     clearTimeout(timer);
   }
+}
+
+/** Starts a request that outlives the page. It is not compressed, because a closing page cannot wait for that. */
+export function sendAndForget(request: ClientRequest, sentAtMs: number): void {
+  const { url, body } = request;
+  const headers = headersOf(request, sentAtMs);
+  fetch(url, { method: "POST", headers, body, keepalive: true, redirect: "error" }).catch(() => undefined);
+}
+
+function headersOf({ credential, events }: ClientRequest, sentAtMs: number): Record<string, string> {
+  return {
+    Authorization: `Bearer ${credential}`,
+    "Content-Type": events === undefined ? "application/json" : "application/x-ndjson",
+    "Galoo-Sent-At-Ms": String(sentAtMs),
+  };
 }
 
 function outcomeOf(events: number | undefined, status: number, text: string): Outcome {

@@ -4,6 +4,8 @@ extends RefCounted
 ## The node corrects the times of a batch by the error of this clock at sending, so the error must stay constant while
 ## events are queued.
 
+const ClockJumps := preload("clock_jumps.gd")
+
 const STEP_BACK_MS_MAX := 10_000
 ## A smaller step forward may be sleep, during which the monotonic clock stops.
 const STEP_FORWARD_MS_MAX := 30 * 24 * 3600 * 1000
@@ -11,6 +13,8 @@ const STEP_FORWARD_MS_MAX := 30 * 24 * 3600 * 1000
 const TIME_MS_MIN := 1_000_000_000_000
 
 var offset_ms: int
+## The smaller steps forward, which the offset does not cancel.
+var jumps := ClockJumps.new()
 
 var _device_clock: Callable
 var _previous_ms: int
@@ -33,6 +37,8 @@ func now_ms() -> int:
 	if step_ms < -STEP_BACK_MS_MAX or step_ms > STEP_FORWARD_MS_MAX:
 		offset_ms -= step_ms
 		step_ms = 0
+	elif step_ms > ClockJumps.JUMP_MS_MIN:
+		jumps.add(expected_ms, step_ms)
 	_previous_ms = expected_ms + step_ms
 	_previous_ticks_ms = ticks_ms
 	return _previous_ms

@@ -66,7 +66,7 @@ func poll() -> Response:
 	if _is_written and _http.has_response():
 		_response.status = _http.get_response_code()
 		# This clears the headers, which `has_response` would otherwise see during the next request.
-		_http.get_response_headers()
+		_response.read_date(_http.get_response_headers())
 
 	if _response.status != 0:
 		_read()

@@ -12,6 +12,8 @@ const Response := preload("response.gd")
 
 const BACKOFF_FIRST_MS := 1000
 const BACKOFF_MS_MAX := 120_000
+## No working proxy refuses a batch of this size, so a 413 to it is an ordinary failure.
+const BATCH_BYTES_MIN := 1 << 10
 ## The codes with which the node would refuse the same request again.
 const REJECTION_CODES: Array[String] = ["invalid_argument", "too_large", "alias_refused"]
 
@@ -24,6 +26,9 @@ class Request:
 	var token := ""
 	var segment: Queue.Segment
 	var event_count := 0
+	## The size of the batch before compression, and whether it has the segment's last event.
+	var size := 0
+	var is_last := false
 	var merge_player_id := ""
 
 
@@ -41,13 +46,17 @@ var _ingest_key: String
 ## The request in flight, or null.
 var _request: Request
 var _has_previous_failed := false
+## The size of a batch before compression. It shrinks when a proxy refuses a batch.
+var _batch_bytes_max := Queue.SEGMENT_BYTES_MAX
+## The header Galoo-Sent-At-Ms of the latest request.
+var _sent_at_ms := 0
 
 
 func _init(recorder: Recorder, queue: Queue, connection: Connection, callbacks: Callbacks, ingest_key: String) -> void:
 	_recorder = recorder
 	_queue = queue
 	_connection = connection
-	_connection.clock = _now_ms
+	_connection.clock = _read_sending_time
 	_callbacks = callbacks
 	_ingest_key = ingest_key
 
@@ -83,11 +92,11 @@ func cancel() -> void:
 	_connection.close()
 
 
-func _now_ms() -> int:
+func _read_sending_time() -> int:
 	_recorder.mutex.lock()
-	var now_ms := _recorder.clock.now_ms()
+	_sent_at_ms = _recorder.clock.now_ms()
 	_recorder.mutex.unlock()
-	return now_ms
+	return _sent_at_ms
 
 
 func _send_next() -> void:
@@ -107,13 +116,30 @@ func _send_next() -> void:
 		var events := _queue.read(request.segment)
 		if events.is_empty():
 			return
-		request.event_count = events.size()
-		var body := PackedByteArray()
-		for event in events:
-			body.append_array(event)
 		headers.append("Content-Type: application/x-ndjson")
-		_connection.start("/events", headers, body)
+		_connection.start("/events", headers, _fill_batch(request, events))
 	_request = request
+
+
+## Returns the first events that fit, or after a jump of the clock none, to learn the node's time.
+func _fill_batch(request: Request, events: Array[PackedByteArray]) -> PackedByteArray:
+	_recorder.mutex.lock()
+	_recorder.clock.now_ms()
+	var needs_node_time := _recorder.clock.jumps.needs_node_time()
+	_recorder.mutex.unlock()
+	if needs_node_time:
+		return "\n".to_utf8_buffer()
+
+	var body := PackedByteArray()
+	for event in events:
+		if not body.is_empty() and body.size() + event.size() > _batch_bytes_max:
+			break
+		# Only the worker changes the explained jumps, so this needs no mutex.
+		body.append_array(_recorder.clock.jumps.correct(event))
+		request.event_count += 1
+	request.size = body.size()
+	request.is_last = request.event_count == events.size()
+	return body
 
 
 ## Returns the next request, or null. The caller holds the recorder's mutex.
@@ -147,10 +173,16 @@ func _select() -> Request:
 func _handle(request: Request, response: Response) -> void:
 	if response.status == 200 and _is_acknowledged(request, response):
 		_report_invalid_events(response)
-		_complete(request)
+		_complete(request, response)
 	elif response.error("code", "") in REJECTION_CODES:
 		_callbacks.report("rejected", response.describe(), request.event_count)
-		_complete(request)
+		_complete(request, response)
+	elif response.status == 413 and request.size > BATCH_BYTES_MIN:
+		if request.event_count > 1:
+			_batch_bytes_max = request.size >> 1
+		else:
+			_callbacks.report("rejected", "a proxy refuses an event of %d bytes" % request.size, 1)
+			_complete(request, response)
 	elif request.token and response.status == 401:
 		_recorder.mutex.lock()
 		_recorder.players.discard_token(request.token)
@@ -179,7 +211,7 @@ func _is_acknowledged(request: Request, response: Response) -> bool:
 		var code: String = JsonReader.member(JsonReader.member(result, "error", {}), "code", "")
 		if JsonReader.member(result, "status", "") != "ok" and code != "invalid_argument":
 			return false
-	return results.size() == request.event_count
+	return response.body.has("results") and results.size() == request.event_count
 
 
 func _report_invalid_events(response: Response) -> void:
@@ -191,15 +223,19 @@ func _report_invalid_events(response: Response) -> void:
 		_callbacks.report("rejected", reasons[0], reasons.size())
 
 
-func _complete(request: Request) -> void:
+func _complete(request: Request, response: Response) -> void:
 	_has_previous_failed = false
 	backoff.reset()
-	if request.segment != null:
-		_queue.remove(request.segment, request.event_count)
-	else:
-		_recorder.mutex.lock()
+	_recorder.mutex.lock()
+	_recorder.clock.jumps.measure(_sent_at_ms, response.date_ms)
+	if request.segment == null:
 		_recorder.players.merges.erase(request.id)
-		_recorder.mutex.unlock()
+	_recorder.mutex.unlock()
+
+	if request.segment != null:
+		request.segment.delivered_count += request.event_count
+		if request.is_last:
+			_queue.remove(request.segment, request.segment.delivered_count)
 
 
 func _back_off(response: Response) -> void:

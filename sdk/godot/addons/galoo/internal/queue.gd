@@ -17,13 +17,15 @@ const NEW_STATE_FILE := "state.v1.new"
 const OPT_OUT_FILE := "opted-out"
 
 
-## One file of the queue, which is sent as one batch.
+## One file of the queue, which is sent as one batch unless a proxy refuses that.
 class Segment:
 	var path := ""
 	## The player or the anonymous id of all its events.
 	var id := ""
 	var size := 0
 	var line_count := 0
+	## The number of its first events that this run has delivered, in batches smaller than the segment.
+	var delivered_count := 0
 	## Whether it takes no further events.
 	var is_sealed := true
 
@@ -144,13 +146,15 @@ func append(events: PackedStringArray, ids: PackedStringArray) -> int:
 	return written
 
 
-## Seals a segment and returns its intact events. If it has none or is unreadable, it leaves the queue.
+## Seals a segment and returns its undelivered events. If it has none or is unreadable, it leaves the queue.
 func read(segment: Segment) -> Array[PackedByteArray]:
 	segment.is_sealed = true
 	var file := FileAccess.open(segment.path, FileAccess.READ)
 	if file == null:
-		# The next run tries again, if the file still exists.
-		_callbacks.report("storage", "cannot read %s: %s" % [segment.path, error_string(FileAccess.get_open_error())])
+		# A second process may have delivered the file. Otherwise the next run tries again.
+		var error := FileAccess.get_open_error()
+		if error != ERR_FILE_NOT_FOUND:
+			_callbacks.report("storage", "cannot read %s: %s" % [segment.path, error_string(error)])
 		segments.erase(segment)
 		return []
 	var content := _content(file)
@@ -159,9 +163,9 @@ func read(segment: Segment) -> Array[PackedByteArray]:
 	file.close()
 
 	var events := Lines.decode(content)
-	if events.is_empty():
-		remove(segment, 0)
-	return events
+	if events.size() <= segment.delivered_count:
+		remove(segment, events.size())
+	return events.slice(segment.delivered_count)
 
 
 ## Deletes a segment after its [param intact_count] intact events have been handled, and reports its other lines.
@@ -170,7 +174,7 @@ func remove(segment: Segment, intact_count: int) -> void:
 	if not segments.has(segment):
 		return
 	if _size(segment.path) > segment.size:
-		# A second process has appended to it. The node skips the events that it gets again.
+		# A second process has appended to it. The next batch has those events.
 		return
 	segments.erase(segment)
 	_delete(segment.path)
@@ -195,7 +199,9 @@ static func _size(path: String) -> int:
 func _load_segment(path: String) -> void:
 	var file := FileAccess.open(path, FileAccess.READ)
 	if file == null:
-		_callbacks.report("storage", "cannot read %s: %s" % [path, error_string(FileAccess.get_open_error())])
+		var error := FileAccess.get_open_error()
+		if error != ERR_FILE_NOT_FOUND:
+			_callbacks.report("storage", "cannot read %s: %s" % [path, error_string(error)])
 		return
 	var content := _content(file)
 	var segment := Segment.new()
@@ -209,7 +215,10 @@ func _load_segment(path: String) -> void:
 	var newest := Lines.last_object(content)
 	segment.id = JsonReader.member(newest, "player_id", "")
 	newest_time_ms = maxi(newest_time_ms, JsonReader.member(newest, "event_time_ms", 0))
-	if segment.id.is_empty():
+	if content.is_empty():
+		# A second process may be about to write its first line.
+		segments.erase(segment)
+	elif segment.id.is_empty():
 		remove(segment, 0)
 
 

@@ -147,7 +147,13 @@ func _step() -> void:
 ## Writes the opt-out, the state and the buffer, each only after the one before. Returns whether all are on disk.
 func _write() -> bool:
 	_last_write_ms = Time.get_ticks_msec()
+	var has_marker := _queue.is_opted_out()
 	_recorder.mutex.lock()
+	if has_marker and not _recorder.is_opted_out and not _is_choice_pending:
+		# The player has opted out in another process.
+		_recorder.opt_out()
+		_is_choice_pending = true
+		_delivery.cancel()
 	# This reading notices a change of the device's clock, so that the offset is stored even if the game is idle.
 	_recorder.clock.now_ms()
 	var is_opted_out := _recorder.is_opted_out
