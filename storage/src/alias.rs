@@ -15,8 +15,9 @@
 //! | `Link` | player | The originals of one move's copies, so that a deletion reaches both ([`twins`]) |
 //! | `Move` | alias | A log of the moves, for [rollups](crate::rollup::maintain::aliases) and reads of the past |
 //!
-//! All of them are replicated state. The commands are in `shard::aliases`.
+//! All of them are replicated state. The last three end with their events ([`expiry`]).
 
+pub mod expiry;
 pub(crate) mod moved;
 pub mod plan;
 pub mod twins;
@@ -30,7 +31,7 @@ use prost::Message;
 use crate::{
     Error, Result,
     engine::{Direction, Family, Reader},
-    key,
+    key::{self, RowKind},
     shard::decoded,
     view::View,
 };
@@ -60,7 +61,7 @@ fn player_of(key: &[u8]) -> Result<(String, &[u8])> {
 
 /// Returns the players with `token` that have an identity row.
 pub(crate) fn identities_with(reader: &dyn Reader, keyspace: Keyspace, token: Token) -> Result<Vec<String>> {
-    let range = key::aliases_of(keyspace, key::IDENTITY, token);
+    let range = RowKind::Identity.at_token(keyspace, token);
     let mut rows = reader.rows(Family::Producers, &range.start..&range.end, Direction::Forward)?;
     let mut players = Vec::new();
     while let Some((key, _)) = rows.next()? {
@@ -71,7 +72,7 @@ pub(crate) fn identities_with(reader: &dyn Reader, keyspace: Keyspace, token: To
     Ok(players)
 }
 
-/// Reads the moves numbered `after + 1` to `through`. Returns `None` if they are too many.
+/// Reads the moves numbered `after + 1` to `through`. Returns `None` if they are too many, or one has expired.
 pub(crate) fn read_moves(
     reader: &dyn Reader,
     keyspace: Keyspace,
@@ -89,7 +90,7 @@ pub(crate) fn read_moves(
             moves.push(Move::decode(value).map_err(|error| Error::row("move", error))?);
         }
     }
-    Ok(Some(moves))
+    Ok((moves.len() as u64 == through.saturating_sub(after)).then_some(moves))
 }
 
 /// Like [`read_moves`], with the alias of each. The log has no ids, so that an erasure need not rewrite it.
@@ -127,7 +128,7 @@ impl View {
         if self.state().pending_aliases == 0 {
             return Ok(aliases);
         }
-        let range = key::aliases_from(self.keyspace(), key::PENDING_ALIAS, Token(0));
+        let range = RowKind::PendingAlias.all(self.keyspace());
         let mut rows = self.reader().rows(Family::Producers, &range.start..&range.end, Direction::Forward)?;
         while aliases.len() < limit
             && let Some((key, _)) = rows.next()?

@@ -22,8 +22,8 @@ use crate::{
     cell::{CurrentCell, Header, PastVersion},
     chunk::Run,
     engine::{Direction, Engine, Family},
-    key,
-    key::{take_text, take_u64},
+    index::layout::{Origin, Ownership, expiry_of},
+    key::{self, RowKind, take_text, take_u64},
     leaderboard::layout,
     properties::Kinds,
     rollup::{
@@ -323,7 +323,7 @@ fn meta(rest: &mut &[u8], value: &[u8]) -> Result<RowDescription> {
         }
         key::FAMILY => ("family", vec![("family", text(rest)?)], message::<FamilyDefinition>(value)?),
         key::TRACKED_FAMILIES => ("tracked families", vec![], message::<record::TrackedFamilies>(value)?),
-        key::LEADERBOARD => ("leaderboards", vec![], message::<record::LeaderboardStates>(value)?),
+        key::LEADERBOARDS => ("leaderboards", vec![], message::<record::LeaderboardStates>(value)?),
         crate::index::layout::STATES => ("indexes", vec![], message::<galoo_proto::index::IndexStates>(value)?),
         key::DECLARED => ("declared properties", vec![], message::<PropertyDeclarations>(value)?),
         key::INVARIANTS => ("invariants", vec![], message::<galoo_proto::value::Invariants>(value)?),
@@ -385,124 +385,135 @@ fn run(key: &[u8], rest: &mut &[u8], value: &[u8]) -> Result<RowDescription> {
     Ok(("run", vec![("chunk", chunk.to_string()), ("first seq", first.to_string())], events.join(", ")))
 }
 
+/// Decodes the key of a topic partition's row. `last` names the number that follows the partition, if there is one.
+fn partition_key(rest: &mut &[u8], last: Option<&'static str>) -> Result<Vec<(&'static str, String)>> {
+    let mut fields = hashes(rest, &["token"])?;
+    for name in ["topic", "partition"].into_iter().chain(last) {
+        fields.push((name, number(rest)?.to_string()));
+    }
+    Ok(fields)
+}
+
+fn index_key(rest: &mut &[u8]) -> Result<Vec<(&'static str, String)>> {
+    Ok(vec![("index", number(rest)?.to_string()), ("key", std::mem::take(rest).escape_ascii().to_string())])
+}
+
 fn producers(rest: &mut &[u8], value: &[u8]) -> Result<RowDescription> {
     let empty =
         |value: &[u8]| value.is_empty().then(String::new).ok_or_else(|| Error::row("eviction", "expected no value"));
-    Ok(match tag(rest)? {
-        key::PRODUCER => ("producer", vec![("producer", text(rest)?)], message::<record::Producer>(value)?),
-        key::OUTCOME => {
+    let tag = tag(rest)?;
+    let kind = RowKind::of_tag(tag).ok_or_else(|| Error::row("producers key", format!("unknown tag {tag}")))?;
+    Ok(match kind {
+        RowKind::Producer => ("producer", vec![("producer", text(rest)?)], message::<record::Producer>(value)?),
+        RowKind::Outcome => {
             let fields = vec![("producer", text(rest)?), ("number", number(rest)?.to_string())];
             let outcome = record::BatchOutcome::decode(value).map_err(|error| Error::row("outcome", error))?;
             let _outcome: Option<command::Outcome> = outcome.outcome.clone();
             ("outcome", fields, format!("{outcome:?}"))
         }
-        key::OUTCOME_RUN => {
+        RowKind::OutcomeRun => {
             let fields = vec![("producer", text(rest)?), ("last number", number(rest)?.to_string())];
             let outcomes = shard::outcomes_of_run(value)?;
             let outcomes = outcomes.iter().map(|(number, outcome)| format!("{number}: {outcome:?}"));
             ("outcome run", fields, outcomes.collect::<Vec<_>>().join(", "))
         }
-        key::LEADERBOARD => layout::describe(rest, value)?,
-        key::PACKED_PRODUCERS => {
+        RowKind::Leaderboard => layout::describe(rest, value)?,
+        RowKind::PackedProducers => {
             let describe_producer = |(id, row)| Ok(format!("{id:?}: {}", message::<record::Producer>(row)?));
             let all = shard::unpack_producers(value)?.into_iter().map(describe_producer).collect::<Result<Vec<_>>>()?;
             ("packed producers", Vec::new(), all.join(", "))
         }
-        key::EVICTION => {
+        RowKind::Eviction => {
             let fields = vec![("log index", number(rest)?.to_string()), ("producer", text(rest)?)];
             ("eviction", fields, empty(value)?)
         }
-        key::SOURCE => {
+        RowKind::Source => {
             let fields = vec![("group", text(rest)?), ("producer", text(rest)?)];
             let registered = value.try_into().map(u64::from_be_bytes);
             ("source", fields, registered.map_err(|_| Error::row("source", "expected 8 bytes"))?.to_string())
         }
-        key::SOURCE_APPEND => {
+        RowKind::SourceAppend => {
             let fields = vec![("producer", text(rest)?), ("hlc", number(rest)?.to_string())];
             ("source append", fields, message::<record::SourceAppend>(value)?)
         }
-        key::FREED_IDS => {
+        RowKind::FreedIds => {
             let fields = vec![("slice", number(rest)?.to_string()), ("hlc", number(rest)?.to_string())];
             ("freed event ids", fields, empty(value)?)
         }
-        key::KEY_OUTCOME => {
+        RowKind::KeyOutcome => {
             let slice = ("slice", number(rest)?.to_string());
             let hash = ("hash", format!("{:016x}{:016x}", number(rest)?, number(rest)?));
             ("idempotency key", vec![slice, hash], message::<record::KeyOutcome>(value)?)
         }
-        tag @ key::PARTITION..=key::PARTITION_PIPE => {
-            let mut fields = vec![("token", format!("{:016x}", number(rest)?))];
-            let mut field = |name| Ok::<_, Error>((name, number(rest)?.to_string()));
-            fields.extend([field("topic")?, field("partition")?]);
-            let (kind, last, description) = match tag {
-                key::PARTITION => ("partition", None, message::<record::Partition>(value)?),
-                key::PARTITION_BATCH => ("record batch", Some("last offset"), message::<record::StoredBatch>(value)?),
-                key::PARTITION_PRODUCER => {
-                    ("partition producer", Some("producer"), message::<record::PartitionProducer>(value)?)
-                }
-                _ => ("pipe mark", Some("pipe"), message::<u64>(value)?),
-            };
-            fields.extend(last.map(field).transpose()?);
-            (kind, fields, description)
+        RowKind::Partition => ("partition", partition_key(rest, None)?, message::<record::Partition>(value)?),
+        RowKind::PartitionBatch => {
+            ("record batch", partition_key(rest, Some("last offset"))?, message::<record::StoredBatch>(value)?)
         }
-        tag @ (key::IDENTITY | key::PENDING_ALIAS) => {
+        RowKind::PartitionProducer => {
+            ("partition producer", partition_key(rest, Some("producer"))?, message::<record::PartitionProducer>(value)?)
+        }
+        RowKind::PartitionPipe => ("pipe mark", partition_key(rest, Some("pipe"))?, message::<u64>(value)?),
+        RowKind::Identity | RowKind::PendingAlias => {
             let fields = vec![("token", format!("{:016x}", number(rest)?)), ("player", text(rest)?)];
             match std::mem::take(rest) {
-                _ if tag == key::PENDING_ALIAS => ("pending alias", fields, empty(value)?),
+                _ if kind == RowKind::PendingAlias => ("pending alias", fields, empty(value)?),
                 [key::IDENTITY_ROW] => ("identity", fields, message::<record::Identity>(value)?),
                 _ => ("link", fields, message::<record::Link>(value)?),
             }
         }
-        key::JOB => ("job", vec![("job", number(rest)?.to_string())], message::<galoo_proto::job::Job>(value)?),
-        key::JOB_PART => {
+        RowKind::Job => ("job", vec![("job", number(rest)?.to_string())], message::<galoo_proto::job::Job>(value)?),
+        RowKind::JobPart => {
             ("job part", vec![("job", number(rest)?.to_string())], message::<galoo_proto::job::Part>(value)?)
         }
-        tag @ (key::JOB_ROW | key::JOB_REJECTION) => {
+        RowKind::JobRow | RowKind::JobRejection => {
             let mut fields = vec![("job", number(rest)?.to_string()), ("token", format!("{:016x}", number(rest)?))];
             fields.extend([("player", text(rest)?), ("slot", number(rest)?.to_string())]);
-            let kind = if tag == key::JOB_ROW { "pending job row" } else { "rejected job row" };
+            let kind = if kind == RowKind::JobRow { "pending job row" } else { "rejected job row" };
             (kind, fields, message::<galoo_proto::job::Row>(value)?)
         }
-        key::TABLE_PART => {
+        RowKind::TablePart => {
             ("table part", hashes(rest, &["part"])?, message::<galoo_proto::large_table::PartState>(value)?)
         }
-        key::TABLE_BLOCK => {
+        RowKind::TableBlock => {
             let block =
                 galoo_proto::large_table::Block::decode(value).map_err(|error| Error::row("table block", error))?;
             let description = format!("{} rows of {} columns", block.numbers.len() / 4, block.columns.len());
             ("table block", hashes(rest, &["part", "position"])?, description)
         }
-        key::MOVED => {
+        RowKind::MovedBlock => {
             ("moved events", vec![("block", number(rest)?.to_string())], message::<record::MovedBlock>(value)?)
         }
-        key::MOVE => ("move", vec![("number", number(rest)?.to_string())], message::<record::Move>(value)?),
-        tag if crate::index::layout::TAGS.contains(&tag) => crate::index::layout::describe(tag, rest, value)?,
-        key::CHANGE_ENTRY => {
+        RowKind::Move => ("move", vec![("number", number(rest)?.to_string())], message::<record::Move>(value)?),
+        RowKind::IndexEntry => ("index entry", index_key(rest)?, format!("{:?}", expiry_of(value)?)),
+        RowKind::IndexOrigin => ("index origin", index_key(rest)?, format!("{:?}", Origin::decode(value)?)),
+        RowKind::Claim => ("claim", index_key(rest)?, format!("{:?}", Ownership::decode(value)?)),
+        RowKind::PendingClaim => ("pending claim", index_key(rest)?, format!("{value:?}")),
+        RowKind::ChangeEntry => {
             ("change entry", vec![("seq", number(rest)?.to_string())], message::<record::ChangeEntry>(value)?)
         }
-        key::STATE_CHANGE => {
+        RowKind::StateChange => {
             let mut fields = hashes(rest, &["token", "player hash"])?;
             fields.push(("seq", number(rest)?.to_string()));
             ("state change", fields, message::<galoo_proto::data::StateChange>(value)?)
         }
-        key::SCHEDULED_EXPIRY => {
+        RowKind::ScheduledExpiry => {
             let mut fields = vec![("hlc", number(rest)?.to_string())];
             fields.extend(hashes(rest, &CELL_HASHES)?);
             ("scheduled expiry", fields, empty(value)?)
         }
-        key::PENDING_EXPIRY => {
+        RowKind::PendingExpiry => {
             ("pending expiry", hashes(rest, &CELL_HASHES)?, message::<record::PendingExpiry>(value)?)
         }
-        key::LOCKS => ("locks", vec![], message::<record::Locks>(value)?),
-        key::INTENT => {
+        RowKind::Locks => ("locks", vec![], message::<record::Locks>(value)?),
+        RowKind::Intent => {
             let token = ("token", format!("{:016x}", number(rest)?));
             ("intent", vec![token, ("player", text(rest)?)], message::<record::Intent>(value)?)
         }
-        key::TRANSACTION => {
+        RowKind::Transaction => {
             let id = ["started", "nonce", "epoch"].into_iter().map(|name| Ok((name, number(rest)?.to_string())));
             ("transaction", id.collect::<Result<_>>()?, message::<galoo_proto::command::Committed>(value)?)
         }
-        key::EVENT_ID => {
+        RowKind::EventId => {
             let slice = number(rest)?.to_string();
             let token = format!("{:016x}", number(rest)?);
             let hash = format!("{:016x}{:016x}", number(rest)?, number(rest)?);
@@ -510,6 +521,5 @@ fn producers(rest: &mut &[u8], value: &[u8]) -> Result<RowDescription> {
             let stored = stored.map_err(|_| Error::row("event id", "expected 8 bytes"))?.to_string();
             ("event id", vec![("slice", slice), ("token", token), ("hash", hash)], stored)
         }
-        other => return Err(Error::row("producers key", format!("unknown tag {other}"))),
     })
 }

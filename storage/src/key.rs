@@ -26,42 +26,7 @@
 //! history     ... | token u64, player text, 0x01, family text, qualifier text, !version u64
 //!                                                                     -> former value
 //! chunks      ... | chunk u64, first seq u64                          -> run of events (see `chunk`)
-//! producers   ... | 0x01 producer text                                -> Producer
-//!             ... | 0x02 producer text, number u64                    -> BatchOutcome
-//!             ... | 0x03 log index u64, producer text                 -> empty (eviction order)
-//!             ... | 0x04 group text, producer text                    -> registered_at u64
-//!             ... | 0x05 slice u64, token u64, hash u128              -> HLC u64 (of the event with this id)
-//!             ... | 0x06 producer text, last number u64               -> OutcomeRun
-//!             ... | 0x07                                              -> packed producers
-//!                                                                        (see `shard::producers::table`)
-//!             ... | 0x08 slice u64, hash u128                         -> KeyOutcome (of an idempotency key)
-//!             ... | 0x09                                              -> Locks
-//!             ... | 0x0a token u64, player text                       -> Intent
-//!             ... | 0x0b started u64, nonce u64, epoch u64            -> Committed (a transaction record)
-//!             ... | 0x11 token u64, topic u64, index u64              -> Partition
-//!             ... | 0x12 token u64, topic u64, index u64, last offset u64
-//!                                                                     -> StoredBatch
-//!             ... | 0x13 token u64, topic u64, index u64, producer u64
-//!                                                                     -> PartitionProducer
-//!             ... | 0x14 token u64, topic u64, index u64, pipe u64    -> UInt64Value (the sink's last batch number)
-//!             ... | 0x15 token u64, player text, 0x00                 -> Identity
-//!             ... | 0x15 token u64, player text, 0x01 first seq u64   -> Link
-//!             ... | 0x16 token u64, player text                       -> empty (an alias with events to move)
-//!             ... | 0x17 seq / 65,536 u64                             -> MovedBlock
-//!             ... | 0x18 number u64                                   -> Move
-//!             ... | 0x54 job u64                                      -> Job (only in the shard of token 0)
-//!             ... | 0x55 job u64                                      -> Part (of a job)
-//!             ... | 0x56 job u64, token u64, player text, slot u64    -> Row (pending)
-//!             ... | 0x57 job u64, token u64, player text, slot u64    -> Row (rejected)
-//!             ... | 0x6c part u64                                     -> PartState (see `large_table`)
-//!             ... | 0x6d part u64, position u64                       -> Block
-//!             ... | 0x20 producer text, HLC u64                       -> SourceAppend
-//!             ... | 0x21 slice u64, HLC u64                           -> empty (that command's event ids are free)
-//!             ... | 0x40 seq u64                                      -> ChangeEntry (see `changes`)
-//!             ... | 0x41 token u64, player hash u64, seq u64          -> StateChange
-//!             ... | 0x42 expiry HLC u64, token u64, player hash u64, cell hash u128
-//!                                                                     -> empty (the order of pending expiries)
-//!             ... | 0x43 token u64, player hash u64, cell hash u128   -> PendingExpiry
+//! producers   ... | tag u8, ...                                       -> see `RowKind`
 //! rollups     ... | 0x01 rollup u64                                   -> RollupMark (the watermark)
 //!             ... | 0x02 rollup u64, tier u8, token u64, bucket u64, groups
 //!                                                                     -> cell (see `rollup::aggregate::cell`)
@@ -71,8 +36,6 @@
 //!             ... | 0x04 rollup u64, subject u8, optional day u64     -> header or day (see `rollup::summary`)
 //!             ... | 0x04 0 u64                                        -> fence of the summaries
 //! ```
-//!
-//! [`crate::index::layout`] documents the rows of indexes.
 //!
 //! A `text` is escaped so that order is preserved and no text is a prefix of another: 0x00 becomes 0x00 0xff, and 0x00
 //! 0x01 is the terminator. Versions are stored inverted, so the newest sorts first. Signed numbers have their sign bit
@@ -86,6 +49,7 @@ mod aliases;
 mod changes;
 mod columns;
 mod jobs;
+mod kind;
 mod large_tables;
 mod partitions;
 mod transactions;
@@ -94,7 +58,10 @@ use std::{borrow::Cow, ops::Range};
 
 use galoo_proto::{ChunkId, Hlc, Keyspace, RollupId, SegmentId, Seq, ShardId, Token};
 
-pub(crate) use self::{aliases::*, changes::*, columns::*, jobs::*, large_tables::*, partitions::*, transactions::*};
+pub use self::kind::{Erasure, Expiry, Export, Feature, RowKind, Rules, Size, Split, TokenAt};
+pub(crate) use self::{
+    aliases::*, changes::*, columns::*, jobs::*, kind::PARTITION_BITS, large_tables::*, partitions::*, transactions::*,
+};
 use crate::{Error, Result};
 
 pub(crate) const STATE: u8 = 1;
@@ -110,35 +77,11 @@ pub(crate) const CHILD: u8 = 10;
 pub(crate) const COLOCATED: u8 = 11;
 pub(crate) const INVARIANTS: u8 = 12;
 pub(crate) const DELETIONS: u8 = 13;
-
-/// The tag of leaderboard rows in the meta and producers column families ([`crate::leaderboard::layout`]).
-pub(crate) const LEADERBOARD: u8 = 0x10;
+pub(crate) const LEADERBOARDS: u8 = 0x10;
 
 pub(crate) const ROW: u8 = 0;
 const CELL: u8 = 1;
 const OVERFLOW_CELL: u8 = 2;
-
-pub(crate) const PRODUCER: u8 = 1;
-pub(crate) const OUTCOME: u8 = 2;
-pub(crate) const EVICTION: u8 = 3;
-pub(crate) const SOURCE: u8 = 4;
-pub(crate) const EVENT_ID: u8 = 5;
-pub(crate) const OUTCOME_RUN: u8 = 6;
-pub(crate) const PACKED_PRODUCERS: u8 = 7;
-pub(crate) const KEY_OUTCOME: u8 = 8;
-pub(crate) const LOCKS: u8 = 9;
-pub(crate) const INTENT: u8 = 10;
-pub(crate) const TRANSACTION: u8 = 11;
-pub(crate) const PARTITION: u8 = 0x11;
-pub(crate) const PARTITION_BATCH: u8 = 0x12;
-pub(crate) const PARTITION_PRODUCER: u8 = 0x13;
-pub(crate) const PARTITION_PIPE: u8 = 0x14;
-pub(crate) const IDENTITY: u8 = 0x15;
-pub(crate) const PENDING_ALIAS: u8 = 0x16;
-pub(crate) const MOVED: u8 = 0x17;
-pub(crate) const MOVE: u8 = 0x18;
-pub(crate) const SOURCE_APPEND: u8 = 0x20;
-pub(crate) const FREED_IDS: u8 = 0x21;
 
 pub(crate) const WATERMARK: u8 = 1;
 pub(crate) const ROLLUP_CELL: u8 = 2;
@@ -154,9 +97,15 @@ fn key(keyspace: Keyspace, capacity: usize) -> Vec<u8> {
 /// The initial capacity for a tag and a typical key suffix, which avoids reallocation.
 const TAGGED_BYTES: usize = 56;
 
-fn tagged(keyspace: Keyspace, tag: u8) -> Vec<u8> {
+fn tagged(keyspace: Keyspace, tag: impl Into<u8>) -> Vec<u8> {
     let mut key = key(keyspace, TAGGED_BYTES);
-    key.push(tag);
+    key.push(tag.into());
+    key
+}
+
+fn with_numbers(keyspace: Keyspace, kind: RowKind, numbers: &[u64]) -> Vec<u8> {
+    let mut key = tagged(keyspace, kind);
+    key.extend(numbers.iter().flat_map(|number| number.to_be_bytes()));
     key
 }
 
@@ -628,14 +577,14 @@ pub fn run_seq(key: &[u8]) -> Option<Seq> {
 
 /// The key of a producer's record.
 pub fn producer(keyspace: Keyspace, producer: &str) -> Vec<u8> {
-    let mut key = tagged(keyspace, PRODUCER);
+    let mut key = tagged(keyspace, RowKind::Producer);
     push_text(&mut key, producer.as_bytes());
     key
 }
 
 /// The key of the row that packs the records of producers that changed together.
 pub fn packed_producers(keyspace: Keyspace) -> Vec<u8> {
-    tagged(keyspace, PACKED_PRODUCERS)
+    tagged(keyspace, RowKind::PackedProducers)
 }
 
 /// The range of a producer's outcomes with numbers in `[numbers.start, numbers.end)`.
@@ -645,7 +594,7 @@ pub fn outcomes(keyspace: Keyspace, producer: &str, numbers: Range<u64>) -> Rang
 
 /// The key of the outcome of a producer's batch `number`.
 pub fn outcome(keyspace: Keyspace, producer: &str, number: u64) -> Vec<u8> {
-    numbered(keyspace, OUTCOME, producer, number)
+    numbered(keyspace, RowKind::Outcome, producer, number)
 }
 
 /// The range of a producer's outcome runs whose last number is in `[numbers.start, numbers.end)`.
@@ -655,30 +604,30 @@ pub fn outcome_runs(keyspace: Keyspace, producer: &str, numbers: Range<u64>) -> 
 
 /// The key of the producer's outcome run that ends at `last_number`.
 pub fn outcome_run(keyspace: Keyspace, producer: &str, last_number: u64) -> Vec<u8> {
-    numbered(keyspace, OUTCOME_RUN, producer, last_number)
+    numbered(keyspace, RowKind::OutcomeRun, producer, last_number)
 }
 
-fn numbered(keyspace: Keyspace, tag: u8, producer: &str, number: u64) -> Vec<u8> {
-    let mut key = tagged(keyspace, tag);
+fn numbered(keyspace: Keyspace, kind: RowKind, producer: &str, number: u64) -> Vec<u8> {
+    let mut key = tagged(keyspace, kind);
     push_text(&mut key, producer.as_bytes());
     key.extend_from_slice(&number.to_be_bytes());
     key
 }
 
-/// Returns the number in a key of [`outcome`].
-pub fn outcome_number(key: &[u8]) -> Result<u64> {
-    let number = key.last_chunk::<8>().ok_or_else(|| Error::row("outcome key", "too short"))?;
+/// Returns the number at the end of a key, such as one of [`outcome`].
+pub fn last_number(key: &[u8]) -> Result<u64> {
+    let number = key.last_chunk::<8>().ok_or_else(|| Error::row("key", "too short"))?;
     Ok(u64::from_be_bytes(*number))
 }
 
 /// The range of all producers' individually stored outcomes.
 pub fn all_outcomes(keyspace: Keyspace) -> Range<Vec<u8>> {
-    prefix_range(tagged(keyspace, OUTCOME))
+    prefix_range(tagged(keyspace, RowKind::Outcome))
 }
 
 /// The key of a producer's entry in the eviction order.
 pub fn eviction(keyspace: Keyspace, used_index: u64, producer: &str) -> Vec<u8> {
-    let mut key = tagged(keyspace, EVICTION);
+    let mut key = tagged(keyspace, RowKind::Eviction);
     key.extend_from_slice(&used_index.to_be_bytes());
     push_text(&mut key, producer.as_bytes());
     key
@@ -692,7 +641,7 @@ pub fn evicted_producer(key: &[u8]) -> Result<String> {
 
 /// The range of all eviction entries, least recently used first.
 pub fn evictions(keyspace: Keyspace) -> Range<Vec<u8>> {
-    prefix_range(tagged(keyspace, EVICTION))
+    prefix_range(tagged(keyspace, RowKind::Eviction))
 }
 
 /// The key of an event id's deduplication entry, given the id's hash.
@@ -709,14 +658,14 @@ pub fn event_id_slices(keyspace: Keyspace, slices: Range<u64>) -> Range<Vec<u8>>
 }
 
 fn event_id_slice(keyspace: Keyspace, slice: u64) -> Vec<u8> {
-    let mut key = tagged(keyspace, EVENT_ID);
+    let mut key = tagged(keyspace, RowKind::EventId);
     key.extend_from_slice(&slice.to_be_bytes());
     key
 }
 
 /// The key that marks the event ids of the command at `stored` as free, in a time slice.
 pub fn freed_ids(keyspace: Keyspace, slice: u64, stored: Hlc) -> Vec<u8> {
-    let mut key = tagged(keyspace, FREED_IDS);
+    let mut key = tagged(keyspace, RowKind::FreedIds);
     key.extend_from_slice(&slice.to_be_bytes());
     key.extend_from_slice(&stored.0.to_be_bytes());
     key
@@ -724,7 +673,7 @@ pub fn freed_ids(keyspace: Keyspace, slice: u64, stored: Hlc) -> Vec<u8> {
 
 /// The key of a named source's append at the time `at`.
 pub fn source_append(keyspace: Keyspace, producer: &str, at: Hlc) -> Vec<u8> {
-    numbered(keyspace, SOURCE_APPEND, producer, at.0)
+    numbered(keyspace, RowKind::SourceAppend, producer, at.0)
 }
 
 /// The range of all appends of a named source.
@@ -741,7 +690,7 @@ pub fn source(keyspace: Keyspace, group: &str, producer: &str) -> Vec<u8> {
 
 /// The range of one group's source registrations.
 pub fn sources(keyspace: Keyspace, group: &str) -> Range<Vec<u8>> {
-    let mut key = tagged(keyspace, SOURCE);
+    let mut key = tagged(keyspace, RowKind::Source);
     push_text(&mut key, group.as_bytes());
     prefix_range(key)
 }

@@ -5,6 +5,7 @@
 //! in a segment. At query time, the property's [`Profile`] determines the single SQL type that holds every value:
 //! numbers in any spelling widen to a numeric type, and any other mix widens to text.
 
+mod list;
 mod members;
 mod numbers;
 
@@ -14,6 +15,7 @@ use galoo_proto::{
     limits::{EVENT_PROPERTIES_MAX, JSON_DEPTH_MAX, PROPERTY_NAME_BYTES_MAX},
     value::ValueKind,
 };
+pub use list::PropertyList;
 pub use members::{Members, members};
 pub use numbers::{DECIMAL_DIGITS_MAX, Profile, int_as_float};
 use serde::de::{DeserializeSeed, Deserializer, MapAccess, Visitor};

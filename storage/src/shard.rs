@@ -42,6 +42,7 @@ mod properties;
 mod relabel;
 mod replay;
 mod rollups;
+pub(crate) mod row_ranges;
 mod screening;
 mod split;
 mod transactions;

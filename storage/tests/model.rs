@@ -3,7 +3,11 @@
 //!
 //! The tests check that a batch takes effect once (P3, exactly once), that every engine and tier has the same content
 //! (P5, replicas agree), and that replaying the log from the last flush after a crash gives the same outcomes.
+//!
+//! This file models the events of one shard in detail. `features` has the model of a game with several shards.
 
+#[path = "model/accounts.rs"]
+mod accounts;
 #[path = "model/aliases.rs"]
 mod aliases;
 #[path = "model/catalog.rs"]
@@ -18,8 +22,12 @@ mod deletions;
 mod disk_faults;
 #[path = "model/erasure_guard.rs"]
 mod erasure_guard;
+#[path = "model/features.rs"]
+mod features;
 #[path = "model/formats.rs"]
 mod formats;
+#[path = "model/game.rs"]
+mod game;
 #[path = "model/groups.rs"]
 mod groups;
 #[path = "model/history.rs"]
@@ -56,6 +64,8 @@ mod producers;
 mod property_indexes;
 #[path = "model/readers.rs"]
 mod readers;
+#[path = "model/recording.rs"]
+mod recording;
 #[path = "model/remote.rs"]
 mod remote;
 #[path = "model/retention.rs"]
@@ -312,6 +322,10 @@ struct World {
     retired: RetiredFiles,
     /// A row file that has been written and not yet installed.
     draft: Option<Draft>,
+    /// The time of the next command in Unix milliseconds. By default, each command takes one.
+    clock: Option<Arc<AtomicU64>>,
+    /// The last index in the log of the shard's group. `log` has an empty entry for each command of another shard.
+    group_end: Arc<AtomicU64>,
 }
 
 fn open(engine: &Arc<dyn Engine>, files: &Arc<SegmentFiles>, keyspace: Keyspace) -> Shard {
@@ -350,6 +364,8 @@ impl World {
             caches: rollups::Caches::default(),
             retired: RetiredFiles::default(),
             draft: None,
+            clock: None,
+            group_end: Arc::default(),
         }
     }
 
@@ -358,12 +374,34 @@ impl World {
     }
 
     fn apply_in_format(&mut self, version: u32, body: Body) -> Outcome {
-        let hlc = Hlc::from_millis(1_000 + self.log.len() as u64).0;
+        self.catch_up();
+        let now_ms = self.clock.as_ref().map_or(1_000 + self.log.len() as u64, |clock| clock.load(Ordering::Relaxed));
+        let hlc = Hlc::from_millis(now_ms).0;
         let command = Command { version, hlc, body: Some(body) }.encode_to_vec();
         let outcome = only_outcome(self.shard.apply(self.log.len() as u64 + 1, &[&command]).expect("applies"));
         self.log.push(command);
         self.outcomes.push(outcome.clone());
+        self.group_end.store(self.log.len() as u64, Ordering::Relaxed);
         outcome
+    }
+
+    /// Applies the entries that the other shards of the group have added.
+    fn catch_up(&mut self) {
+        for index in self.log.len() as u64 + 1..=self.group_end.load(Ordering::Relaxed) {
+            self.shard.apply(index, &[]).expect("applies");
+            self.log.push(Vec::new());
+            self.outcomes.push(Outcome::default());
+        }
+    }
+
+    /// Applies the entries that a reopened shard lacks, and asserts that every outcome is unchanged.
+    fn replay(&mut self) {
+        let from = usize::try_from(self.shard.applied()).expect("small");
+        for (at, command) in self.log.iter().enumerate().skip(from) {
+            let commands: &[&[u8]] = if command.is_empty() { &[] } else { &[command] };
+            let outcome = self.shard.apply(at as u64 + 1, commands).expect("applies").pop().unwrap_or_default();
+            assert_eq!(outcome, self.outcomes[at], "command {} has another outcome when it is replayed", at + 1);
+        }
     }
 
     fn view(&self) -> View {
@@ -443,11 +481,7 @@ impl World {
             referenced_segments(self.engine.as_ref(), self.files.keyspaces().expect("lists")).expect("reads");
         self.files.remove_unknown(&referenced).expect("removes");
         self.shard = open(&self.engine, &self.files, self.keyspace);
-        let from = usize::try_from(self.shard.applied()).expect("small");
-        for (at, command) in self.log.iter().enumerate().skip(from) {
-            let outcome = only_outcome(self.shard.apply(at as u64 + 1, &[command]).expect("applies"));
-            assert_eq!(outcome, self.outcomes[at], "command {} answers otherwise after a crash", at + 1);
-        }
+        self.replay();
     }
 }
 

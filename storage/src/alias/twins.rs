@@ -9,7 +9,10 @@ use galoo_proto::{Seq, Token, record::Link};
 use prost::Message;
 use roaring::RoaringTreemap;
 
-use super::{Attribution, moved::Form};
+use super::{
+    Attribution,
+    moved::{BLOCK_BITS, Form},
+};
 use crate::{
     Error, Result,
     deletion::decode_seqs,
@@ -64,7 +67,8 @@ impl View {
     fn moved_among(&self, form: Form, seqs: &[Seq]) -> Result<(u64, HashMap<String, Vec<Seq>>)> {
         let Some((first, last)) = seqs.iter().min().zip(seqs.iter().max()) else { return Ok(Default::default()) };
         let Some(moved) = self.moved_set(form, first.0..=last.0)? else { return Ok(Default::default()) };
-        let wanted: RoaringTreemap = seqs.iter().filter(|seq| moved.contains(**seq)).map(|seq| seq.0).collect();
+        let is_moved = |seq: &&Seq| moved.contains(**seq) && seq.0 >> BLOCK_BITS >= self.state().expired_move_blocks;
+        let wanted: RoaringTreemap = seqs.iter().filter(is_moved).map(|seq| seq.0).collect();
         let mut by_player: HashMap<String, Vec<Seq>> = HashMap::new();
         self.attributed(Attribution::Stored).visit_events(&wanted, &mut |seq, player| {
             by_player.entry(player.to_owned()).or_default().push(seq);

@@ -4,16 +4,16 @@
 //! to another shard. A player's erasure entry is deleted once no chunk, segment or row file holds the events that it
 //! hides.
 
-use std::{collections::HashSet, sync::Arc};
+use std::{collections::HashSet, ops::Range, sync::Arc};
 
 use galoo_proto::{Hlc, Token, record};
 
 use crate::{
     Result,
     engine::{Engine, Family, WriteBatch},
-    key,
-    leaderboard::layout,
+    key::{self, Erasure, Feature},
     rollup::Definition,
+    shard::row_ranges::StoredRows,
     view::{Source, View},
 };
 
@@ -68,54 +68,57 @@ pub fn clean(view: &View) -> Result<Vec<String>> {
 }
 
 /// Compacts the engine ranges that may still hold deleted rows of the players returned by [`clean`]: player state,
-/// intents, aliases, per-player rollup cells, indexes, leaderboards, and chunks that have become segments.
+/// per-player rollup cells, the [kinds of rows](key::RowKind) that name players, and chunks that have become segments.
+///
+/// The ranges use tokens and never player ids, because the engine logs the ranges that it compacts.
 pub fn rewrite_rows(engine: &dyn Engine, view: &View, players: &[String]) -> Result<()> {
     let keyspace = view.keyspace();
+    let tokens: Vec<Token> = players.iter().map(|player| Token::of(player)).collect();
     let definitions = view.rollups()?.iter().map(Definition::of_row).collect::<Result<Vec<_>>>()?;
-    for token in players.iter().map(|player| Token::of(player)) {
-        // The ranges use tokens and never player ids, because the engine logs the ranges that it compacts.
-        let rows = key::players(keyspace, token);
-        // The intent of a transaction or of a move has held the player's writes.
-        let intents = key::aliases_of(keyspace, key::INTENT, token);
-        let mut ranges = vec![(Family::Cells, rows.clone()), (Family::History, rows), (Family::Producers, intents)];
-        if view.state().changes.is_some() {
-            ranges.extend(key::CHANGE_TAGS.map(|tag| (Family::Producers, key::change_rows_with(keyspace, tag, token))));
-        }
-        if view.state().has_aliases {
-            ranges.extend(key::ALIAS_TAGS.map(|tag| (Family::Producers, key::aliases_of(keyspace, tag, token))));
-        }
+
+    let mut ranges = Vec::new();
+    for token in &tokens {
+        ranges.extend([Family::Cells, Family::History].map(|family| (family, key::players(keyspace, *token))));
         for definition in definitions.iter().filter(|definition| definition.groups_by_player()) {
-            let of_tier = |tier| (Family::Rollups, definition.cells_of(keyspace, tier, token));
+            let of_tier = |tier| (Family::Rollups, definition.cells_of(keyspace, tier, *token));
             ranges.extend((0..definition.tiers.len()).map(of_tier));
         }
-        for (family, range) in ranges {
-            engine.compact(family, Some(&range.start..&range.end))?;
+    }
+    ranges.extend(erased_ranges(view, &tokens)?.into_iter().map(|range| (Family::Producers, range)));
+    ranges.push((Family::Chunks, key::keyspace_range(keyspace)));
+    ranges.into_iter().try_for_each(|(family, range)| engine.compact(family, Some(&range.start..&range.end)))
+}
+
+/// Returns the ranges of the producers column family that may have held the players with `tokens`, in key order.
+fn erased_ranges(view: &View, tokens: &[Token]) -> Result<Vec<Range<Vec<u8>>>> {
+    let stored = StoredRows::of(view);
+    let mut ranges = Vec::new();
+    for kind in stored.kinds()? {
+        // Tables can be large, and those without a player column are not worth rewriting.
+        if kind.rules().feature == Feature::Tables && !view.state().has_player_tables {
+            continue;
+        }
+        match kind.rules().erasure {
+            Erasure::Anonymous | Erasure::Expires => {}
+            Erasure::AtToken => {
+                for token in tokens {
+                    ranges.extend(stored.ranges(kind, &(token.0..=token.0))?);
+                }
+            }
+            Erasure::Everywhere => ranges.push(kind.all(view.keyspace())),
         }
     }
-    if view.index_states()?.revision > 0 {
-        // Entries are ordered by value, so a player's former ones can be anywhere, also in a dropped index.
-        let range = crate::index::layout::all_rows(keyspace);
-        engine.compact(Family::Producers, Some(&range.start..&range.end))?;
-    }
-    if view.leaderboards_revision()? > 0 {
-        // Earlier versions of any node of a player's partition may contain the id.
-        let partitions: HashSet<u8> = players.iter().map(|player| layout::partition_of(Token::of(player))).collect();
-        for range in partitions.into_iter().map(|partition| layout::partition_rows(keyspace, partition)) {
-            engine.compact(Family::Producers, Some(&range.start..&range.end))?;
+
+    // Adjacent ranges usually share a file, which one compaction rewrites only once.
+    ranges.sort_unstable_by(|left, right| left.start.cmp(&right.start));
+    ranges.dedup_by(|next, merged| {
+        let is_adjacent = next.start <= merged.end;
+        if is_adjacent && next.end > merged.end {
+            merged.end = std::mem::take(&mut next.end);
         }
-    }
-    if view.state().jobs_hlc != 0 {
-        // The files may also hold the rows of jobs that no longer exist.
-        let [pending, rejected] = [key::JOB_ROW, key::JOB_REJECTION].map(|tag| key::of_all_jobs(keyspace, tag));
-        engine.compact(Family::Producers, Some(&pending.start..&rejected.end))?;
-    }
-    if view.state().has_player_tables {
-        // The files may also hold the blocks of parts that no longer exist.
-        let range = key::all_table_rows(keyspace);
-        engine.compact(Family::Producers, Some(&range.start..&range.end))?;
-    }
-    let all = key::keyspace_range(keyspace);
-    engine.compact(Family::Chunks, Some(&all.start..&all.end))
+        is_adjacent
+    });
+    Ok(ranges)
 }
 
 /// Deletes a player's erasure entry. Returns false if the entry has changed since `view`, because the player was erased

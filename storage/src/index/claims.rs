@@ -23,13 +23,13 @@ use galoo_proto::{
 
 pub use super::layout::Ownership;
 use super::{
-    layout::{self, Keys, PENDING},
+    layout::{self, Keys},
     query::Selection,
 };
 use crate::{
     Result,
     engine::{Direction, Family},
-    key::prefix_range,
+    key::{RowKind, prefix_range},
     view::View,
 };
 
@@ -81,7 +81,7 @@ pub fn duplicates(views: &[View], index: &Index) -> Result<Vec<Duplicate>> {
     // Claims are made in key order, so those that cannot be made collect at the start of a shard's pending claims.
     let mut suspects = Vec::new();
     for view in views {
-        let range = Keys { keyspace: view.keyspace(), id: index.id }.all(PENDING);
+        let range = Keys { keyspace: view.keyspace(), id: index.id }.all(RowKind::PendingClaim);
         let mut rows = view.reader().rows(Family::Producers, &range.start..&range.end, Direction::Forward)?;
         let wanted = suspects.len() + DUPLICATES_MAX;
         while suspects.len() < wanted.min(10 * DUPLICATES_MAX)

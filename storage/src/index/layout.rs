@@ -21,34 +21,17 @@ use galoo_proto::{
 use super::claims::row_id;
 use crate::{
     Error, Result,
-    key::{prefix_end, prefix_range, push_text, take_text, take_u64},
+    key::{RowKind, prefix_range, push_text, take_text, take_u64},
 };
 
 /// The tag of the states in the meta column family.
 pub(crate) const STATES: u8 = 0x12;
-pub(crate) const ENTRY: u8 = 0x30;
-pub(crate) const ORIGIN: u8 = 0x31;
-pub(crate) const CLAIM: u8 = 0x32;
-pub(crate) const PENDING: u8 = 0x33;
-pub(crate) const TAGS: [u8; 4] = [ENTRY, ORIGIN, CLAIM, PENDING];
 /// The length of the keyspace, the tag and the index id.
 pub(crate) const PREFIX_BYTES: usize = 17;
 
 /// The key of a shard's `IndexStates`.
 pub(crate) fn states_key(keyspace: Keyspace) -> Vec<u8> {
     [keyspace.0.to_be_bytes().as_slice(), &[STATES]].concat()
-}
-
-/// The range of the rows of all indexes, including dropped ones.
-pub(crate) fn all_rows(keyspace: Keyspace) -> Range<Vec<u8>> {
-    let with_tag = |tag: u8| [keyspace.0.to_be_bytes().as_slice(), &[tag]].concat();
-    with_tag(ENTRY)..with_tag(PENDING + 1)
-}
-
-/// Returns the token by which a split assigns a row with one of [`TAGS`].
-pub(crate) fn token_of(key: &[u8]) -> Option<Token> {
-    let bytes = if key.get(8) == Some(&ENTRY) { key.last_chunk() } else { key.get(PREFIX_BYTES..)?.first_chunk() };
-    bytes.map(|bytes| Token(u64::from_be_bytes(*bytes)))
 }
 
 /// The content of an origin row.
@@ -102,41 +85,31 @@ pub(crate) struct Keys {
 }
 
 impl Keys {
-    /// Returns the common prefix of the rows with `tag`, followed by `suffix`.
-    pub(crate) fn key(self, tag: u8, suffix: &[u8]) -> Vec<u8> {
+    /// Returns the common prefix of the rows of a kind, followed by `suffix`.
+    pub(crate) fn key(self, kind: RowKind, suffix: &[u8]) -> Vec<u8> {
         let mut key = Vec::with_capacity(PREFIX_BYTES + suffix.len() + 48);
         key.extend_from_slice(&self.keyspace.0.to_be_bytes());
-        key.push(tag);
+        key.push(kind.into());
         key.extend_from_slice(&self.id.to_be_bytes());
         key.extend_from_slice(suffix);
         key
     }
 
-    /// The range of all rows with `tag`.
-    pub(crate) fn all(self, tag: u8) -> Range<Vec<u8>> {
-        prefix_range(self.key(tag, &[]))
-    }
-
-    /// The range of the origins, claims or pending claims with `token`.
-    pub(crate) fn at_token(self, tag: u8, token: Token) -> Range<Vec<u8>> {
-        prefix_range(self.key(tag, &token.0.to_be_bytes()))
-    }
-
-    /// The range of the origins, claims or pending claims with `token` or a higher one.
-    pub(crate) fn starting_at(self, tag: u8, token: Token) -> Range<Vec<u8>> {
-        self.key(tag, &token.0.to_be_bytes())..prefix_end(&self.key(tag, &[]))
+    /// The range of all rows of a kind.
+    pub(crate) fn all(self, kind: RowKind) -> Range<Vec<u8>> {
+        prefix_range(self.key(kind, &[]))
     }
 
     /// Returns the prefix of a player's origins or pending claims.
-    pub(crate) fn of_player(self, tag: u8, player: &str) -> Vec<u8> {
-        let mut key = self.key(tag, &Token::of(player).0.to_be_bytes());
+    pub(crate) fn of_player(self, kind: RowKind, player: &str) -> Vec<u8> {
+        let mut key = self.key(kind, &Token::of(player).0.to_be_bytes());
         push_text(&mut key, player.as_bytes());
         key
     }
 
     /// Returns the prefix of a player's entries with `values`.
     pub(crate) fn holdings(self, values: &[u8], player: &str) -> Vec<u8> {
-        let mut key = self.key(ENTRY, values);
+        let mut key = self.key(RowKind::IndexEntry, values);
         push_text(&mut key, player.as_bytes());
         key
     }
@@ -149,19 +122,19 @@ impl Keys {
     }
 
     pub(crate) fn origin(self, player: &str, qualifier: &str) -> Vec<u8> {
-        let mut key = self.of_player(ORIGIN, player);
+        let mut key = self.of_player(RowKind::IndexOrigin, player);
         push_text(&mut key, qualifier.as_bytes());
         key
     }
 
     pub(crate) fn claim(self, values: &[u8]) -> Vec<u8> {
-        let mut key = self.key(CLAIM, &Token::of(&row_id(self.id, values)).0.to_be_bytes());
+        let mut key = self.key(RowKind::Claim, &Token::of(&row_id(self.id, values)).0.to_be_bytes());
         key.extend_from_slice(values);
         key
     }
 
     pub(crate) fn pending(self, player: &str, values: &[u8]) -> Vec<u8> {
-        let mut key = self.of_player(PENDING, player);
+        let mut key = self.of_player(RowKind::PendingClaim, player);
         key.extend_from_slice(values);
         key
     }
@@ -184,19 +157,4 @@ pub(crate) fn parse_pending(id: u64, key: &[u8]) -> Result<Claim> {
     let mut rest = key.get(PREFIX_BYTES + 8..).unwrap_or_default();
     let owner = take_text(&mut rest).ok_or_else(|| Error::row("pending claim", "malformed"))?;
     Ok(Claim { index: id, values: rest.to_vec(), owner, ..Claim::default() })
-}
-
-/// The kind, key fields and value of a row, as [`crate::inspect`] shows them.
-type Description = (&'static str, Vec<(&'static str, String)>, String);
-
-/// Describes a row with one of [`TAGS`], and consumes `rest`, the part of its key after the tag.
-pub(crate) fn describe(tag: u8, rest: &mut &[u8], row: &[u8]) -> Result<Description> {
-    let id = take_u64(rest).ok_or_else(|| Error::row("index key", "too short"))?;
-    let fields = vec![("index", id.to_string()), ("key", std::mem::take(rest).escape_ascii().to_string())];
-    Ok(match tag {
-        ENTRY => ("index entry", fields, format!("{:?}", expiry_of(row)?)),
-        ORIGIN => ("index origin", fields, format!("{:?}", Origin::decode(row)?)),
-        CLAIM => ("claim", fields, format!("{:?}", Ownership::decode(row)?)),
-        _ => ("pending claim", fields, format!("{row:?}")),
-    })
 }

@@ -5,22 +5,19 @@
 
 use std::{collections::HashMap, ops::Range};
 
-use galoo_proto::{
-    Token,
-    index::{
-        Claim, Index, IndexState, Location, MaintainIndex,
-        maintain_index::{Backfill, RemoveStale, Step},
-    },
+use galoo_proto::index::{
+    Claim, Index, IndexState, Location, MaintainIndex,
+    maintain_index::{Backfill, RemoveStale, Step},
 };
 
 use super::{
     claims,
-    layout::{self, Keys, ORIGIN, PENDING},
+    layout::{self, Keys},
 };
 use crate::{
     Result,
     engine::{Direction, Family},
-    key::{self, CellKey},
+    key::{self, CellKey, RowKind},
     view::View,
 };
 
@@ -60,8 +57,8 @@ struct Pass {
 /// Plans the maintenance of one shard. Its state only saves work, so a new leader starts with a new planner.
 #[derive(Debug, Default)]
 pub struct Planner {
-    /// The passes by index id and row tag.
-    passes: HashMap<(u64, u8), Pass>,
+    /// The passes by index id and kind of row.
+    passes: HashMap<(u64, RowKind), Pass>,
 }
 
 /// Passes the rows of `range` to `visit` until it returns false. Returns the key of the first row that was not visited.
@@ -85,15 +82,15 @@ fn scan(
 }
 
 impl Pass {
-    /// Continues the pass over the rows with `tag`. Returns whether it has ended.
+    /// Continues the pass over the rows of a kind. Returns whether it has ended.
     fn advance(
         &mut self,
         view: &View,
         keys: Keys,
-        tag: u8,
+        kind: RowKind,
         mut visit: impl FnMut(&[u8], &[u8]) -> Result<bool>,
     ) -> Result<bool> {
-        let range = keys.key(tag, &self.from)..keys.all(tag).end;
+        let range = keys.key(kind, &self.from)..keys.all(kind).end;
         let next = scan(view, Family::Producers, &range, |key, row| {
             self.scanned += 1;
             visit(key, row)
@@ -145,13 +142,13 @@ impl Planner {
     ) -> Result<Option<RemoveStale>> {
         planned.is_waiting = true;
         let now = view.read_time();
-        let pass = self.passes.entry((keys.id, ORIGIN)).or_default();
+        let pass = self.passes.entry((keys.id, RowKind::IndexOrigin)).or_default();
         if now.millis() < pass.resumes_ms {
             return Ok(None);
         }
 
         let mut rows = Vec::new();
-        let has_ended = pass.advance(view, keys, ORIGIN, |key, row| {
+        let has_ended = pass.advance(view, keys, RowKind::IndexOrigin, |key, row| {
             if layout::expiry_of(row)? <= now {
                 rows.push(layout::parse_origin(key)?);
             }
@@ -181,7 +178,7 @@ impl Planner {
         planned.is_waiting = true;
         let keys = Keys { keyspace: view.keyspace(), id: index.id };
         let now_ms = view.read_time().millis();
-        let pass = self.passes.entry((keys.id, PENDING)).or_default();
+        let pass = self.passes.entry((keys.id, RowKind::PendingClaim)).or_default();
 
         let mut steps = Vec::new();
         if pass.from.is_empty() {
@@ -194,7 +191,7 @@ impl Planner {
         }
 
         let mut pending = Vec::new();
-        let has_ended = pass.advance(view, keys, PENDING, |key, _| {
+        let has_ended = pass.advance(view, keys, RowKind::PendingClaim, |key, _| {
             pending.push(layout::parse_pending(index.id, key)?);
             Ok(pending.len() < rows_max)
         })?;
@@ -225,7 +222,7 @@ fn is_complete(view: &View, state: &IndexState, keys: Keys) -> Result<bool> {
         return Ok(false);
     }
     let mut is_unclaimed = false;
-    let rest = scan(view, Family::Producers, &keys.all(PENDING), |_, row| {
+    let rest = scan(view, Family::Producers, &keys.all(RowKind::PendingClaim), |_, row| {
         is_unclaimed = row == [1];
         Ok(!is_unclaimed)
     })?;
@@ -236,7 +233,8 @@ fn is_complete(view: &View, state: &IndexState, keys: Keys) -> Result<bool> {
 fn foreign_step(view: &View, keys: Keys, rows_max: usize) -> Result<RemoveStale> {
     let end = view.range().end;
     let mut rows = Vec::new();
-    let rest = scan(view, Family::Producers, &keys.starting_at(ORIGIN, Token(end)), |key, _| {
+    let departed = RowKind::IndexOrigin.range(keys.keyspace, Some(keys.id), end..=u64::MAX);
+    let rest = scan(view, Family::Producers, &departed, |key, _| {
         rows.push(layout::parse_origin(key)?);
         Ok(rows.len() < rows_max)
     })?;

@@ -18,12 +18,13 @@ use prost::Message;
 use serde_json::value::RawValue;
 
 use super::{
-    layout::{self, ENTRY, Keys, PREFIX_BYTES},
+    layout::{self, Keys, PREFIX_BYTES},
     values,
 };
 use crate::{
     Error, Result,
     engine::{Direction, Family, Rows},
+    key::RowKind,
     key::{self, prefix_end, prefix_range},
     view::View,
 };
@@ -195,7 +196,8 @@ impl Selection {
         let mut heap = BinaryHeap::with_capacity(views.len());
         for (position, view) in views.iter().enumerate() {
             let keys = Keys { keyspace: view.keyspace(), id: self.index.id };
-            let [start, end] = [&self.suffixes.start, &self.suffixes.end].map(|suffix| keys.key(ENTRY, suffix));
+            let [start, end] =
+                [&self.suffixes.start, &self.suffixes.end].map(|suffix| keys.key(RowKind::IndexEntry, suffix));
             let mut rows = view.reader().rows(Family::Producers, &start..&end, direction)?;
             heap.extend(self.next_head(view, position, rows.as_mut())?);
             scans.push(rows);
@@ -214,7 +216,8 @@ impl Selection {
     /// Returns a shard's next entry that is not stale.
     fn next_head(&self, view: &View, position: usize, rows: &mut (dyn Rows + '_)) -> Result<Option<Head>> {
         while let Some((key, row)) = rows.next()? {
-            let token: Token = layout::token_of(key).ok_or_else(|| Error::row("index entry", "malformed"))?;
+            let token: Token =
+                RowKind::IndexEntry.last_token(key).ok_or_else(|| Error::row("index entry", "malformed"))?;
             if view.range().contains(token) && layout::expiry_of(row)? > view.read_time() {
                 let suffix = key[PREFIX_BYTES..].to_vec();
                 return Ok(Some(Head { suffix, view: position, is_descending: self.is_descending }));

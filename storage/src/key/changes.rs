@@ -1,4 +1,4 @@
-//! The keys of the change log and of pending expiries. The parent module documents their layout.
+//! The keys of the change log and of pending expiries. [`RowKind`] documents their layout.
 //!
 //! They contain hashes instead of names, so the rows that an erasure or a split leaves behind name no player.
 
@@ -7,18 +7,11 @@ use std::ops::{Range, RangeInclusive};
 use galoo_proto::{Hlc, Keyspace, Token};
 use xxhash_rust::xxh3::{xxh3_64_with_seed, xxh3_128};
 
-use super::{prefix_end, prefix_range, push_text, tagged, take_u64};
+use super::{RowKind, prefix_end, prefix_range, push_text, tagged, take_u64, with_numbers};
 use crate::{Error, Result};
 
 /// The tag of the tracked families in the meta column family.
 pub(crate) const TRACKED_FAMILIES: u8 = 0x14;
-
-pub(crate) const CHANGE_ENTRY: u8 = 0x40;
-pub(crate) const STATE_CHANGE: u8 = 0x41;
-pub(crate) const SCHEDULED_EXPIRY: u8 = 0x42;
-pub(crate) const PENDING_EXPIRY: u8 = 0x43;
-/// The tags of the rows that start with a [`PlayerHash`], and whose values name the player.
-pub(crate) const CHANGE_TAGS: [u8; 2] = [STATE_CHANGE, PENDING_EXPIRY];
 
 /// Makes a player's second hash independent of the token.
 const PLAYER_SEED: u64 = 0x6368_616e_6765_7331;
@@ -53,12 +46,6 @@ impl CellHash {
     }
 }
 
-fn with_numbers(keyspace: Keyspace, tag: u8, numbers: &[u64]) -> Vec<u8> {
-    let mut key = tagged(keyspace, tag);
-    key.extend(numbers.iter().flat_map(|number| number.to_be_bytes()));
-    key
-}
-
 /// The key of the families that are tracked, or were recently.
 pub(crate) fn tracked_families(keyspace: Keyspace) -> Vec<u8> {
     tagged(keyspace, TRACKED_FAMILIES)
@@ -66,7 +53,7 @@ pub(crate) fn tracked_families(keyspace: Keyspace) -> Vec<u8> {
 
 /// The key of the entry that locates the change `seq`.
 pub(crate) fn change_entry(keyspace: Keyspace, seq: u64) -> Vec<u8> {
-    with_numbers(keyspace, CHANGE_ENTRY, &[seq])
+    with_numbers(keyspace, RowKind::ChangeEntry, &[seq])
 }
 
 /// The range of the entries of `seqs`.
@@ -76,7 +63,7 @@ pub(crate) fn change_entries(keyspace: Keyspace, seqs: RangeInclusive<u64>) -> R
 
 /// The key of a change.
 pub(crate) fn state_change(keyspace: Keyspace, player: PlayerHash, seq: u64) -> Vec<u8> {
-    with_numbers(keyspace, STATE_CHANGE, &[player.token, player.hash, seq])
+    with_numbers(keyspace, RowKind::StateChange, &[player.token, player.hash, seq])
 }
 
 /// The range of a player's changes among `seqs`.
@@ -84,39 +71,24 @@ pub(crate) fn state_changes(keyspace: Keyspace, player: PlayerHash, seqs: RangeI
     state_change(keyspace, player, *seqs.start())..prefix_end(&state_change(keyspace, player, *seqs.end()))
 }
 
-/// Returns the sequence number in a key of [`change_entry`] or [`state_change`].
-pub(crate) fn change_seq(key: &[u8]) -> Result<u64> {
-    key.last_chunk::<8>().map(|seq| u64::from_be_bytes(*seq)).ok_or_else(|| Error::row("change key", "too short"))
-}
-
-/// The range of a player's rows with one of [`CHANGE_TAGS`].
-pub(crate) fn change_rows_of(keyspace: Keyspace, tag: u8, player: PlayerHash) -> Range<Vec<u8>> {
-    prefix_range(with_numbers(keyspace, tag, &[player.token, player.hash]))
-}
-
-/// The range of the rows with one of [`CHANGE_TAGS`] of all players with `token`.
-pub(crate) fn change_rows_with(keyspace: Keyspace, tag: u8, token: Token) -> Range<Vec<u8>> {
-    prefix_range(with_numbers(keyspace, tag, &[token.0]))
-}
-
-/// The range of the rows with one of [`CHANGE_TAGS`] of all players with `token` or a higher one.
-pub(crate) fn change_rows_from(keyspace: Keyspace, tag: u8, token: Token) -> Range<Vec<u8>> {
-    with_numbers(keyspace, tag, &[token.0])..prefix_end(&tagged(keyspace, tag))
+/// The range of a player's changes or pending expiries.
+pub(crate) fn change_rows_of(keyspace: Keyspace, kind: RowKind, player: PlayerHash) -> Range<Vec<u8>> {
+    prefix_range(with_numbers(keyspace, kind, &[player.token, player.hash]))
 }
 
 /// The key of a cell's pending expiry.
 pub(crate) fn pending_expiry(keyspace: Keyspace, CellHash { player, name }: CellHash) -> Vec<u8> {
-    with_numbers(keyspace, PENDING_EXPIRY, &[player.token, player.hash, name[0], name[1]])
+    with_numbers(keyspace, RowKind::PendingExpiry, &[player.token, player.hash, name[0], name[1]])
 }
 
 /// The key that orders a cell's pending expiry by time.
 pub(crate) fn scheduled_expiry(keyspace: Keyspace, expires: Hlc, CellHash { player, name }: CellHash) -> Vec<u8> {
-    with_numbers(keyspace, SCHEDULED_EXPIRY, &[expires.0, player.token, player.hash, name[0], name[1]])
+    with_numbers(keyspace, RowKind::ScheduledExpiry, &[expires.0, player.token, player.hash, name[0], name[1]])
 }
 
 /// The range of the expiries that are scheduled at `from` or later.
 pub(crate) fn scheduled_expiries(keyspace: Keyspace, from: Hlc) -> Range<Vec<u8>> {
-    with_numbers(keyspace, SCHEDULED_EXPIRY, &[from.0])..prefix_end(&tagged(keyspace, SCHEDULED_EXPIRY))
+    with_numbers(keyspace, RowKind::ScheduledExpiry, &[from.0])..prefix_end(&tagged(keyspace, RowKind::ScheduledExpiry))
 }
 
 /// Decodes a key of [`scheduled_expiry`].

@@ -21,15 +21,13 @@ use prost::Message;
 use super::entry::{Entry, EntryId, decode_metadata};
 use crate::{
     Error, Result,
-    key::{LEADERBOARD, prefix_end, prefix_range, push_text, take_text, take_u64},
+    key::{LEADERBOARDS, PARTITION_BITS, RowKind, prefix_end, prefix_range, push_text, take_text, take_u64},
 };
-
-const PARTITION_BITS: u32 = 5;
-/// The number of tokens in a partition.
-pub(crate) const PARTITION_TOKENS: u128 = 1 << (u64::BITS - PARTITION_BITS);
 
 /// The length of a key up to and including the period.
 const INDEX_PREFIX_BYTES: usize = 26;
+/// The offset of the token in the key of a player's row.
+pub(crate) const PLAYER_TOKEN_AT: usize = INDEX_PREFIX_BYTES + 1;
 
 const PLAYER: u8 = 1;
 const RANK_NODE: u8 = 2;
@@ -46,29 +44,9 @@ pub(crate) fn partitions(range: TokenRange) -> RangeInclusive<u8> {
     partition_of(Token(range.start))..=partition_of(Token(range.end.wrapping_sub(1)))
 }
 
-fn tagged(keyspace: Keyspace, rest: &[u8]) -> Vec<u8> {
-    [keyspace.0.to_be_bytes().as_slice(), &[LEADERBOARD], rest].concat()
-}
-
 /// The key of the shard's leaderboard states.
 pub(crate) fn states_key(keyspace: Keyspace) -> Vec<u8> {
-    tagged(keyspace, &[])
-}
-
-/// The range of all rows of a partition.
-pub(crate) fn partition_rows(keyspace: Keyspace, partition: u8) -> Range<Vec<u8>> {
-    prefix_range(tagged(keyspace, &[partition]))
-}
-
-/// The range of the partitions that have no token below `start`, which must not be 0.
-pub(crate) fn partitions_from(keyspace: Keyspace, start: Token) -> Range<Vec<u8>> {
-    let last_retained = partition_of(Token(start.0.wrapping_sub(1)));
-    partition_rows(keyspace, last_retained).end..prefix_end(&tagged(keyspace, &[]))
-}
-
-/// Returns whether the partition of a row has a token at or above `start`.
-pub(crate) fn reaches(key: &[u8], start: Token) -> bool {
-    key.get(9).is_some_and(|partition| *partition >= partition_of(start))
+    [keyspace.0.to_be_bytes().as_slice(), &[LEADERBOARDS]].concat()
 }
 
 /// Returns whether a row of an index is that of a player, and not a node of a tree.
@@ -95,7 +73,8 @@ pub(crate) struct Tree([u8; INDEX_PREFIX_BYTES + 1]);
 impl Index {
     pub(crate) fn new(keyspace: Keyspace, partition: u8, board: u64, period: u64) -> Self {
         let keyspace = keyspace.0.to_be_bytes();
-        let prefix = joined(&[&keyspace, &[LEADERBOARD, partition], &board.to_be_bytes(), &period.to_be_bytes()]);
+        let tag = RowKind::Leaderboard.into();
+        let prefix = joined(&[&keyspace, &[tag, partition], &board.to_be_bytes(), &period.to_be_bytes()]);
         Self { partition, prefix }
     }
 

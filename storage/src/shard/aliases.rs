@@ -5,9 +5,9 @@
 //! rejected. Appends take no lock, so each one marks an alias as pending again.
 
 use galoo_proto::{
-    Seq, Token,
+    RollupId, Seq, Token,
     command::{
-        AliasChange, Outcome,
+        AliasChange, ExpireMoves, Outcome,
         alias_change::{MoveIn, MoveOut, Step},
         rejection::Reason,
     },
@@ -17,14 +17,17 @@ use galoo_proto::{
 use prost::Message;
 use roaring::RoaringTreemap;
 
-use super::{apply_batch::ApplyBatch, decoded, rejected};
+use super::{apply_batch::ApplyBatch, decoded, done, rejected};
 use crate::{
     Error, Result,
     alias::moved::{BLOCK_BITS, Form},
     deletion::{decode_seqs, encode_seqs},
     engine::Family,
-    key,
-    rollup::{aggregate::cell::bucket_of, maintain::aliases::leaves_with_move},
+    key::{self, RowKind},
+    rollup::{
+        aggregate::cell::bucket_of,
+        maintain::{aliases::leaves_with_move, watermark},
+    },
 };
 
 fn is_pending(identity: &Identity) -> bool {
@@ -218,10 +221,38 @@ impl ApplyBatch {
             }
         }
         let mut moved = 0;
-        for (block, wanted) in by_block(seqs) {
+        // Replicas delete the expired blocks at different times.
+        for (block, wanted) in by_block(seqs).into_iter().filter(|(block, _)| *block >= self.state.expired_move_blocks)
+        {
             moved += self.moved_block(Form::Original, block)?.1.intersection_len(&wanted);
         }
         Ok(moved == expected)
+    }
+
+    /// Deletes the records that the leader has found to be [expired](crate::alias::expiry).
+    pub(super) fn expire_moves(&mut self, expired: ExpireMoves) -> Result<Outcome> {
+        let keyspace = self.keyspace;
+        for number in expired.moves {
+            self.delete(Family::Producers, key::move_entry(keyspace, number));
+        }
+        for link in expired.links {
+            self.delete(Family::Producers, key::link(keyspace, &link.player_id, Seq(link.first_seq)));
+        }
+
+        // A rollup also counts expired events, so a replica keeps the blocks that its rollups have not materialized,
+        // until a later command. Neither an outcome nor the checksum depends on an expired block.
+        self.state.expired_move_blocks = self.state.expired_move_blocks.max(expired.blocks);
+        let mut unused = self.state.expired_move_blocks;
+        for rollup in self.rows_of(Family::Meta, &key::rollups(keyspace))?.into_keys() {
+            let counted_seq =
+                watermark::read(self.engine.as_ref(), keyspace, RollupId(key::last_number(&rollup)?))?.seq;
+            unused = unused.min((counted_seq + 1) >> BLOCK_BITS);
+        }
+        let blocks = key::moved_block(keyspace, 0)..key::moved_block(keyspace, unused);
+        for block in self.rows_of(Family::Producers, &blocks)?.into_keys() {
+            self.unset(Family::Producers, block);
+        }
+        Ok(done(true))
     }
 
     /// Records that the current command has stored an event of `player`.
@@ -267,6 +298,7 @@ impl ApplyBatch {
         if self.state.pending_aliases == 0 {
             return Ok(0);
         }
-        Ok(self.rows_of(Family::Producers, &key::aliases_from(self.keyspace, key::PENDING_ALIAS, start))?.len() as u64)
+        let marks = RowKind::PendingAlias.range(self.keyspace, None, start.0..=u64::MAX);
+        Ok(self.rows_of(Family::Producers, &marks)?.len() as u64)
     }
 }

@@ -473,6 +473,7 @@ impl ApplyBatch {
                 self.reroute(delete.range).map_or_else(|| self.delete_events(delete), Ok)
             }
             Some(Body::CloseSource(close)) => self.reroute(close.range).map_or_else(|| self.close_source(close), Ok),
+            Some(Body::ExpireMoves(expired)) => self.expire_moves(expired),
             Some(Body::ChangeJob(change)) => self.change_job(change),
             Some(Body::ChangeTablePart(change)) => self.change_table_part(change),
             Some(Body::DropEventsBefore(drop)) => Ok(self.drop_events_before(drop.time_ms)),

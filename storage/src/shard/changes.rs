@@ -15,7 +15,7 @@ use crate::{
     Error, Result,
     cell::{NEVER, Version},
     engine::Family,
-    key::{self, PlayerHash},
+    key::{self, PlayerHash, RowKind},
 };
 
 impl ApplyBatch {
@@ -143,8 +143,8 @@ impl ApplyBatch {
         if self.state.changes.is_none() {
             return;
         }
-        for tag in key::CHANGE_TAGS {
-            self.delete_range(Family::Producers, key::change_rows_of(self.keyspace, tag, PlayerHash::of(player)));
+        for kind in [RowKind::StateChange, RowKind::PendingExpiry] {
+            self.delete_range(Family::Producers, key::change_rows_of(self.keyspace, kind, PlayerHash::of(player)));
         }
         if self.tracks_changes() {
             let player_id = player.to_owned();
@@ -180,7 +180,7 @@ impl ApplyBatch {
             let entry = ChangeEntry::decode(row.as_slice()).map_err(|error| Error::row("change entry", error))?;
             if entry.bytes > 0 && self.owns(Token(entry.token)) {
                 let player = PlayerHash { token: entry.token, hash: entry.player_hash };
-                let seq = key::change_seq(&entry_key)?;
+                let seq = key::last_number(&entry_key)?;
                 self.delete(Family::Producers, key::state_change(self.keyspace, player, seq));
             }
             self.delete(Family::Producers, entry_key);

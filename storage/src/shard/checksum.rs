@@ -143,6 +143,8 @@ fn rows_hash(view: &View, throttle: &mut dyn FnMut(usize) -> Step) -> Result<u64
     let packed = view.reader().get(Family::Producers, &packed_key)?.unwrap_or_default();
     let own = |(id, row)| (key::producer(keyspace, id), row);
     let mut packed: BTreeMap<_, _> = unpack_producers(&packed)?.into_iter().map(own).collect();
+    // Replicas also delete the expired blocks of moves at different times.
+    let expired = key::moved_block(keyspace, 0)..key::moved_block(keyspace, view.state().expired_move_blocks);
     let mut rows = view.reader().rows(Family::Producers, &range.start..&range.end, Direction::Forward)?;
     while let Some((key, value)) = rows.next()? {
         // The packed row sorts after all individual producer rows, so this loop drains every packed producer.
@@ -152,7 +154,7 @@ fn rows_hash(view: &View, throttle: &mut dyn FnMut(usize) -> Step) -> Result<u64
             is_newest &= its_key != key;
             add(&its_key, row);
         }
-        if is_newest {
+        if is_newest && !(expired.start.as_slice()..expired.end.as_slice()).contains(&key) {
             add(key, value);
         }
         uncharged += key.len() + value.len();

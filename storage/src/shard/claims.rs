@@ -19,6 +19,9 @@ use crate::{
     key,
 };
 
+/// The number of live entries that a write adds minus those that it removes, by index position and values.
+type NetHoldings<'c> = super::HashMap<(usize, &'c [u8]), isize>;
+
 /// Returns the rejection for a write or transaction that acquires `count` unique values, if that exceeds the limit.
 pub fn check_claim_count(count: usize) -> Option<Outcome> {
     (count > CLAIMS_MAX).then(|| {
@@ -55,13 +58,14 @@ impl ApplyBatch {
             return Ok(None);
         }
         let changes = self.entry_changes(player, transitions, |index| index.unique)?;
+        let net = self.net_holdings(&changes);
 
         for claim in claims {
             // The claims of a dropped index are ignored.
             let Some(position) = self.index_position(claim.index) else { continue };
             let is_yielding = claim.yielding.iter().any(|yielding| yielding == player);
             if is_yielding || claim.owner == player {
-                let (_, held_after) = self.count_holdings(position, player, &claim.values, &changes)?;
+                let (_, held_after) = self.count_holdings(position, player, &claim.values, &net)?;
                 if held_after > usize::from(!is_yielding) {
                     return Ok(Some(self.unique_violated(position, Some(claim.player))));
                 }
@@ -85,7 +89,7 @@ impl ApplyBatch {
             if old.as_ref().is_some_and(|old| old.expires > self.hlc && old.values == *values) {
                 continue;
             }
-            let (held_before, held_after) = self.count_holdings(*position, player, values, &changes)?;
+            let (held_before, held_after) = self.count_holdings(*position, player, values, &net)?;
             if held_after > 1 {
                 return Ok(Some(self.unique_violated(*position, None)));
             }
@@ -122,7 +126,7 @@ impl ApplyBatch {
             // The claim usually agrees with the player's entries now. The write may not have needed it after all,
             // however, and since the prepare the backfill may have found the value in another of the player's cells.
             let pending = keys.pending(player, &claim.values);
-            let (holdings, _) = self.count_holdings(position, player, &claim.values, &[])?;
+            let (holdings, _) = self.count_holdings(position, player, &claim.values, &NetHoldings::default())?;
             let allowed = usize::from(claim.owner == player);
             if holdings != allowed {
                 self.note_pending_claim(position, player, &claim.values, holdings > allowed);
@@ -148,13 +152,25 @@ impl ApplyBatch {
         row.as_deref().map(Ownership::decode).transpose()
     }
 
-    /// Counts a player's live entries with `values`, before and after `changes`.
-    fn count_holdings(
+    fn net_holdings<'c>(&self, changes: &'c [EntryChange]) -> NetHoldings<'c> {
+        let mut net = NetHoldings::default();
+        for EntryChange { position, old, new, .. } in changes {
+            for (origin, added) in [(old, -1), (new, 1)] {
+                if let Some(origin) = origin.as_ref().filter(|origin| origin.expires > self.hlc) {
+                    *net.entry((*position, origin.values.as_slice())).or_default() += added;
+                }
+            }
+        }
+        net
+    }
+
+    /// Counts a player's live entries with `values`, before and after a write.
+    fn count_holdings<'c>(
         &self,
         position: usize,
         player: &str,
-        values: &[u8],
-        changes: &[EntryChange],
+        values: &'c [u8],
+        net: &NetHoldings<'c>,
     ) -> Result<(usize, usize)> {
         let keys = self.index_keys(position);
         let rows: Vec<Vec<u8>> = if self.index_at(position).is_per_cell() {
@@ -162,19 +178,13 @@ impl ApplyBatch {
         } else {
             self.get(Family::Producers, &keys.entry(values, player, ""))?.into_iter().collect()
         };
-        let mut before = 0;
+        let mut before: usize = 0;
         for row in rows {
             before += usize::from(layout::expiry_of(&row)? > self.hlc);
         }
 
-        let holds = |origin: &Option<Origin>| {
-            origin.as_ref().is_some_and(|origin| origin.expires > self.hlc && origin.values == values)
-        };
-        let changes = || changes.iter().filter(|change| change.position == position);
-        let removed = changes().filter(|change| holds(&change.old)).count();
-        let added = changes().filter(|change| holds(&change.new)).count();
-        assert!(removed <= before, "an index has an origin without its entry");
-        Ok((before, before - removed + added))
+        let after = before.checked_add_signed(net.get(&(position, values)).copied().unwrap_or(0));
+        Ok((before, after.expect("an index has an origin without its entry")))
     }
 
     /// `write` is the player who wanted the value, if that is not the one being checked.

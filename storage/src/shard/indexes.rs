@@ -20,10 +20,10 @@ use crate::{
     cell::{CurrentCell, NEVER},
     engine::Family,
     index::{
-        layout::{self, Keys, ORIGIN, Origin, TAGS},
+        layout::{self, Keys, Origin},
         values,
     },
-    key,
+    key::{self, Feature, RowKind},
 };
 
 /// The replacement of one of a player's entries.
@@ -95,7 +95,7 @@ impl ApplyBatch {
     /// Removes a player's entries. The leader deletes the player's claims afterwards.
     pub(super) fn forget_in_indexes(&mut self, player: &str) -> Result<()> {
         for position in 0..self.indexes.indexes.len() {
-            let range = key::prefix_range(self.index_keys(position).of_player(ORIGIN, player));
+            let range = key::prefix_range(self.index_keys(position).of_player(RowKind::IndexOrigin, player));
             for (key, row) in self.rows_of(Family::Producers, &range)? {
                 let qualifier = layout::parse_origin(&key)?.qualifier;
                 let old = Some(Origin::decode(&row)?);
@@ -129,7 +129,7 @@ impl ApplyBatch {
         // Ids are never reused, so no later command reads the rows of a dropped index.
         for dropped in &former {
             let keys = Keys { keyspace: self.keyspace, id: id_of(dropped) };
-            TAGS.into_iter().for_each(|tag| self.delete_range(Family::Producers, keys.all(tag)));
+            RowKind::of_feature(Feature::Indexes).for_each(|kind| self.delete_range(Family::Producers, keys.all(kind)));
         }
         self.indexes.revision = declared.revision;
         self.store_index_states();

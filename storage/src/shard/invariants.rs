@@ -147,9 +147,17 @@ impl ApplyBatch {
     /// Returns the rejection for a transaction whose net changes are not allowed by its marks. If several invariants
     /// conserve a cell, the marks must allow the change for each of them.
     pub(super) fn check_sums(&self, sums: &Sums, marks: &SumMarks) -> Option<Outcome> {
-        sums.0.iter().find_map(|(cell, sum)| {
-            let mut rules = self.invariants.invariants.iter();
-            let rule = rules.find(|rule| rule.conserved && covers(rule, cell) && !marks.allows(rule, *sum))?;
+        if sums.0.is_empty() {
+            return None;
+        }
+        // The marks are searched once for each rule and direction, not for each of a transaction's cells.
+        let forbidding = |change| -> Vec<&Invariant> {
+            self.invariants.invariants.iter().filter(|rule| rule.conserved && !marks.allows(rule, change)).collect()
+        };
+        let [no_increase, no_decrease] = [1, -1].map(forbidding);
+        sums.0.iter().filter(|(_, sum)| **sum != 0).find_map(|(cell, sum)| {
+            let rules = if *sum > 0 { &no_increase } else { &no_decrease };
+            let rule = rules.iter().find(|rule| covers(rule, cell))?;
             let mark = if *sum > 0 { "source" } else { "sink" };
             let problem = format!(
                 "the sum of {}:{} would change by {sum:+}, but the write is not marked as a {mark}",

@@ -13,7 +13,7 @@
 //!
 //! Rejection details are stored with idempotency keys, so they are replicated state and must not change.
 
-use std::{ops::Range, sync::Arc};
+use std::sync::Arc;
 
 use galoo_proto::{
     Keyspace, Token, TokenRange,
@@ -32,13 +32,13 @@ use super::{apply_batch::ApplyBatch, decoded, done, rejected};
 use crate::{
     Error, Result,
     engine::{Direction, Family, Reader, WriteBatch},
-    key::{self, JOB, JOB_PART, JOB_REJECTION, JOB_ROW},
+    key::{self, RowKind},
     view::View,
 };
 
 /// Reads the records or the parts of all jobs, in id order.
-pub(crate) fn read_all<M: Message + Default>(reader: &dyn Reader, keyspace: Keyspace, tag: u8) -> Result<Vec<M>> {
-    let range = key::of_all_jobs(keyspace, tag);
+pub(crate) fn read_all<M: Message + Default>(reader: &dyn Reader, keyspace: Keyspace, kind: RowKind) -> Result<Vec<M>> {
+    let range = kind.all(keyspace);
     let mut rows = reader.rows(Family::Producers, &range.start..&range.end, Direction::Forward)?;
     let mut all = Vec::new();
     while let Some((_, row)) = rows.next()? {
@@ -47,41 +47,12 @@ pub(crate) fn read_all<M: Message + Default>(reader: &dyn Reader, keyspace: Keys
     Ok(all)
 }
 
-/// Returns the tag and the job of each kind of row that the shard may have.
-fn row_prefixes(reader: &dyn Reader, keyspace: Keyspace) -> Result<Vec<(u8, u64)>> {
-    let mut prefixes = Vec::new();
-    for part in read_all::<Part>(reader, keyspace, JOB_PART)? {
-        prefixes.extend(part.has_rows.then_some((JOB_ROW, part.job)));
-        prefixes.extend(part.has_rejections.then_some((JOB_REJECTION, part.job)));
-    }
-    Ok(prefixes)
-}
-
-/// Returns the key ranges of the pending and rejected rows of the players with `token`.
-pub(super) fn rows_of_token(reader: &dyn Reader, keyspace: Keyspace, token: Token) -> Result<Vec<Range<Vec<u8>>>> {
-    let prefixes = row_prefixes(reader, keyspace)?;
-    Ok(prefixes.into_iter().map(|(tag, job)| key::job_rows_of_token(keyspace, tag, job, token)).collect())
-}
-
-/// Deletes the rows of the players that a split at `start` moves to the child.
-pub(super) fn delete_moved_rows(
-    reader: &dyn Reader,
-    keyspace: Keyspace,
-    start: Token,
-    batch: &mut WriteBatch,
-) -> Result<()> {
-    for (tag, job) in row_prefixes(reader, keyspace)? {
-        batch.delete_range(Family::Producers, key::job_rows_from(keyspace, tag, job, start));
-    }
-    Ok(())
-}
-
 /// Pauses the running jobs of a restored shard. The restore may be meant to undo one of them.
 pub(super) fn pause_restored(reader: &dyn Reader, keyspace: Keyspace, batch: &mut WriteBatch) -> Result<()> {
-    for mut job in read_all::<Job>(reader, keyspace, JOB)? {
+    for mut job in read_all::<Job>(reader, keyspace, RowKind::Job)? {
         if job.state() == State::Running {
             job.set_state(State::Paused);
-            batch.put(Family::Producers, key::of_job(keyspace, JOB, job.id), job.encode_to_vec());
+            batch.put(Family::Producers, key::of_job(keyspace, RowKind::Job, job.id), job.encode_to_vec());
         }
     }
     Ok(())
@@ -121,17 +92,17 @@ impl ApplyBatch {
     }
 
     fn job_record(&self, job: u64) -> Result<Option<Job>> {
-        decoded("job", self.get(Family::Producers, &key::of_job(self.keyspace, JOB, job))?)
+        decoded("job", self.get(Family::Producers, &key::of_job(self.keyspace, RowKind::Job, job))?)
     }
 
     fn put_job_record(&mut self, job: &Job) {
         self.state.jobs_hlc = self.hlc.0;
-        self.set(Family::Producers, key::of_job(self.keyspace, JOB, job.id), job.encode_to_vec());
+        self.set(Family::Producers, key::of_job(self.keyspace, RowKind::Job, job.id), job.encode_to_vec());
     }
 
     /// Reads the shard's part of a job, without the counts of the shard that it was split from.
     fn job_part(&self, job: u64) -> Result<Option<Part>> {
-        let row = self.get(Family::Producers, &key::of_job(self.keyspace, JOB_PART, job))?;
+        let row = self.get(Family::Producers, &key::of_job(self.keyspace, RowKind::JobPart, job))?;
         let range_start = self.range().start;
         let own = |part: Part| if part.range_start == range_start { part } else { Part { counts: None, ..part } };
         Ok(decoded::<Part>("job", row)?.map(own))
@@ -139,12 +110,12 @@ impl ApplyBatch {
 
     fn put_job_part(&mut self, part: Part) {
         let part = Part { range_start: self.range().start, ..part };
-        self.set(Family::Producers, key::of_job(self.keyspace, JOB_PART, part.job), part.encode_to_vec());
+        self.set(Family::Producers, key::of_job(self.keyspace, RowKind::JobPart, part.job), part.encode_to_vec());
     }
 
     fn create_job(&mut self, job: Job) -> Result<Outcome> {
         let mut others = Vec::new();
-        for row in self.rows_of(Family::Producers, &key::of_all_jobs(self.keyspace, JOB))?.into_values() {
+        for row in self.rows_of(Family::Producers, &RowKind::Job.all(self.keyspace))?.into_values() {
             others.extend(decoded::<Job>("job", Some(row))?);
         }
         if others.iter().any(|other| other.id == job.id) {
@@ -165,7 +136,8 @@ impl ApplyBatch {
             return Ok(rejected(Reason::TooManySources, ACTIVE_JOBS_MAX as u64, detail));
         }
         if !job.is_anonymous && named >= NAMED_JOBS_MAX {
-            let detail = format!("the game already has {NAMED_JOBS_MAX} named jobs; remove old ones with DROP JOB");
+            let detail =
+                format!("the game already has {NAMED_JOBS_MAX} named jobs; remove old ones with DROP RowKind::Job");
             return Ok(rejected(Reason::TooManySources, NAMED_JOBS_MAX as u64, detail));
         }
 
@@ -201,7 +173,7 @@ impl ApplyBatch {
 
         if phase == Phase::Closed {
             if std::mem::take(&mut part.has_rows) {
-                self.delete_job_rows(JOB_ROW, job);
+                self.delete_job_rows(RowKind::JobRow, job);
             }
             // The home shard is closed last.
             if let Some(record) = self.job_record(job)? {
@@ -213,8 +185,8 @@ impl ApplyBatch {
         Ok(true)
     }
 
-    fn delete_job_rows(&mut self, tag: u8, job: u64) {
-        self.delete_range(Family::Producers, key::prefix_range(key::of_job(self.keyspace, tag, job)));
+    fn delete_job_rows(&mut self, kind: RowKind, job: u64) {
+        self.delete_range(Family::Producers, key::prefix_range(key::of_job(self.keyspace, kind, job)));
         self.write_now();
     }
 
@@ -232,7 +204,7 @@ impl ApplyBatch {
 
         let counts = part.counts.get_or_insert_default();
         for row in rows.iter().filter(|row| !part.erased_tokens.contains(&Token::of(&row.player_id).0)) {
-            let key = key::job_row(self.keyspace, JOB_ROW, job, &row.player_id, row.slot());
+            let key = key::job_row(self.keyspace, RowKind::JobRow, job, &row.player_id, row.slot());
             match decoded::<Row>("job row", self.get(Family::Producers, &key)?)? {
                 Some(stored) => counts.has_duplicates |= stored.ordinal != row.ordinal,
                 None => {
@@ -254,7 +226,7 @@ impl ApplyBatch {
             let outcome = verdict.outcome();
             let row = verdict.row.unwrap_or_default();
             let slot = row.slot();
-            let key = key::job_row(self.keyspace, JOB_ROW, job, &row.player_id, slot);
+            let key = key::job_row(self.keyspace, RowKind::JobRow, job, &row.player_id, slot);
             if self.get(Family::Producers, &key)?.is_none() {
                 continue;
             }
@@ -272,7 +244,7 @@ impl ApplyBatch {
                 verdict::Outcome::Rejected => {
                     counts.rejected += 1;
                     part.has_rejections = true;
-                    let key = key::job_row(self.keyspace, JOB_REJECTION, job, &row.player_id, slot);
+                    let key = key::job_row(self.keyspace, RowKind::JobRejection, job, &row.player_id, slot);
                     self.set(Family::Producers, key, row.encode_to_vec());
                 }
             }
@@ -283,13 +255,13 @@ impl ApplyBatch {
 
     fn remove_job(&mut self, job: u64) -> Result<bool> {
         let Some(part) = self.job_part(job)? else { return Ok(false) };
-        for (tag, exists) in [(JOB_ROW, part.has_rows), (JOB_REJECTION, part.has_rejections)] {
+        for (kind, exists) in [(RowKind::JobRow, part.has_rows), (RowKind::JobRejection, part.has_rejections)] {
             if exists {
-                self.delete_job_rows(tag, job);
+                self.delete_job_rows(kind, job);
             }
         }
-        for tag in [JOB, JOB_PART] {
-            self.unset(Family::Producers, key::of_job(self.keyspace, tag, job));
+        for kind in [RowKind::Job, RowKind::JobPart] {
+            self.unset(Family::Producers, key::of_job(self.keyspace, kind, job));
         }
         self.state.jobs_hlc = self.hlc.0;
         Ok(true)
@@ -298,7 +270,7 @@ impl ApplyBatch {
     /// Returns the rejection of a write that has the marker of a row that is not pending.
     pub(super) fn check_job_markers(&self, write: &PlayerWrite) -> Result<Option<Outcome>> {
         for (job, slot) in write.mutations.iter().filter_map(marked).filter(|_| self.format >= 12) {
-            let key = key::job_row(self.keyspace, JOB_ROW, job, &write.player_id, slot);
+            let key = key::job_row(self.keyspace, RowKind::JobRow, job, &write.player_id, slot);
             let is_sealed = self.job_part(job)?.is_some_and(|part| part.phase() == Phase::Sealed);
             if !is_sealed || self.get(Family::Producers, &key)?.is_none() {
                 return Ok(Some(rejected(Reason::PreconditionFailed, 0, "the job's row is not pending".to_owned())));
@@ -316,7 +288,7 @@ impl ApplyBatch {
         }
         for (job, slot) in write.mutations.iter().filter_map(marked) {
             let Some(mut part) = self.job_part(job)? else { continue };
-            self.unset(Family::Producers, key::job_row(self.keyspace, JOB_ROW, job, &write.player_id, slot));
+            self.unset(Family::Producers, key::job_row(self.keyspace, RowKind::JobRow, job, &write.player_id, slot));
             part.counts.get_or_insert_default().changed += 1;
             self.put_job_part(part);
         }
@@ -328,17 +300,17 @@ impl ApplyBatch {
         if self.state.jobs_hlc == 0 {
             return Ok(());
         }
-        for row in self.rows_of(Family::Producers, &key::of_all_jobs(self.keyspace, JOB_PART))?.into_values() {
+        for row in self.rows_of(Family::Producers, &RowKind::JobPart.all(self.keyspace))?.into_values() {
             let stored = Part::decode(row.as_slice()).map_err(|error| Error::row("job", error))?;
             if stored.has_rejections {
-                self.delete_player_job_rows(JOB_REJECTION, stored.job, player)?;
+                self.delete_player_job_rows(RowKind::JobRejection, stored.job, player)?;
             }
             if stored.phase() == Phase::Closed {
                 continue;
             }
 
             let Some(mut part) = self.job_part(stored.job)? else { continue };
-            let erased = self.delete_player_job_rows(JOB_ROW, part.job, player)?;
+            let erased = self.delete_player_job_rows(RowKind::JobRow, part.job, player)?;
             part.counts.get_or_insert_default().erased += erased;
             if part.phase() == Phase::Open {
                 part.erased_tokens.push(Token::of(player).0);
@@ -354,8 +326,8 @@ impl ApplyBatch {
     }
 
     /// Deletes a player's pending or rejected rows, and returns their number.
-    fn delete_player_job_rows(&mut self, tag: u8, job: u64, player: &str) -> Result<u64> {
-        let rows = self.rows_of(Family::Producers, &key::job_rows_of_player(self.keyspace, tag, job, player))?;
+    fn delete_player_job_rows(&mut self, kind: RowKind, job: u64, player: &str) -> Result<u64> {
+        let rows = self.rows_of(Family::Producers, &key::job_rows_of_player(self.keyspace, kind, job, player))?;
         let count = rows.len() as u64;
         rows.into_keys().for_each(|key| self.unset(Family::Producers, key));
         Ok(count)

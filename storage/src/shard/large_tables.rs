@@ -23,13 +23,13 @@ use super::{apply_batch::ApplyBatch, decoded, done, rejected};
 use crate::{
     Error, Result,
     engine::{Direction, Family, Reader, WriteBatch},
-    key,
+    key::{self, RowKind},
     large_table::{Retained, players, retain},
 };
 
 /// Reads the records of all parts, in id order.
 pub(crate) fn read_parts(reader: &dyn Reader, keyspace: Keyspace) -> Result<Vec<PartState>> {
-    let range = key::table_parts(keyspace);
+    let range = RowKind::TablePart.all(keyspace);
     let mut rows = reader.rows(Family::Producers, &range.start..&range.end, Direction::Forward)?;
     let mut parts = Vec::new();
     while let Some((_, row)) = rows.next()? {
@@ -71,47 +71,24 @@ pub(super) fn players_with(reader: &dyn Reader, keyspace: Keyspace, tokens: &BTr
     Ok(found.into_iter().collect())
 }
 
-/// Stages the child's rows of the bucket in which a split starts. The split has copied only the later buckets.
-pub(super) fn copy_divided_bucket(
+/// Divides the blocks of the bucket in which a split starts. Stages in `to` the rows of `from` that `keeps` accepts.
+pub(super) fn divide_bucket(
     reader: &dyn Reader,
     (from, to): (Keyspace, Keyspace),
     start: Token,
+    keeps: impl Fn(Token) -> bool,
     batch: &mut WriteBatch,
 ) -> Result<()> {
     for part in read_parts(reader, from)? {
         visit_blocks(reader, from, part.id, bucket_of(start.0), |block| {
             let key = key::table_block(to, part.id, block.position);
-            match retain(&block, |token, _| token >= start) {
-                Retained::All => batch.put(Family::Producers, key, block.encode_to_vec()),
-                Retained::Part(rest) => batch.put(Family::Producers, key, rest.encode_to_vec()),
-                Retained::Nothing => {}
-            }
-            true
-        })?;
-    }
-    Ok(())
-}
-
-/// Deletes the rows that a split at `start` moves to the child.
-pub(super) fn delete_moved_rows(
-    reader: &dyn Reader,
-    keyspace: Keyspace,
-    start: Token,
-    batch: &mut WriteBatch,
-) -> Result<()> {
-    for part in read_parts(reader, keyspace)? {
-        visit_blocks(reader, keyspace, part.id, bucket_of(start.0), |block| {
-            let key = key::table_block(keyspace, part.id, block.position);
-            match retain(&block, |token, _| token < start) {
+            match retain(&block, |token, _| keeps(token)) {
                 Retained::All => {}
                 Retained::Part(rest) => batch.put(Family::Producers, key, rest.encode_to_vec()),
                 Retained::Nothing => batch.delete(Family::Producers, key),
             }
             true
         })?;
-        if let Some(next_bucket) = bucket_of(start.0).end().checked_add(1) {
-            batch.delete_range(Family::Producers, key::table_blocks(keyspace, part.id, next_bucket..=u64::MAX));
-        }
     }
     Ok(())
 }

@@ -27,8 +27,11 @@ impl ApplyBatch {
     pub(super) fn stage_overflow(&mut self, write: &PlayerWrite) -> Result<bool> {
         let player = write.player_id.as_str();
         let mut names_overflow = false;
-        for mutation in &write.mutations {
-            if matches!(mutation.change, Some(Change::DeleteRow(_))) {
+        // A transaction can delete a row thousands of times, and only the last deletion matters.
+        let last_deletion =
+            write.mutations.iter().rposition(|mutation| matches!(mutation.change, Some(Change::DeleteRow(_))));
+        for (position, mutation) in write.mutations.iter().enumerate() {
+            if last_deletion == Some(position) {
                 self.delete_overflow(key::overflow_cells(self.keyspace, player))?;
             }
             if !overflow::is_family(&mutation.family) {

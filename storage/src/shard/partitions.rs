@@ -16,7 +16,11 @@ use galoo_proto::{
 use prost::Message;
 
 use super::{apply_batch::ApplyBatch, decoded, done, rejected};
-use crate::{Result, engine::Family, key};
+use crate::{
+    Result,
+    engine::Family,
+    key::{self, RowKind},
+};
 
 /// The number of a producer's latest batches that are recognized as repeats. Clients keep at most five in flight.
 const RECENT_BATCHES: usize = 5;
@@ -67,7 +71,7 @@ impl ApplyBatch {
         let mut partition = self.partition(id)?.unwrap_or_else(new);
         let mut is_repeat = false;
         if let Some(mark) = append.pipe {
-            let key = key::partition_row(self.keyspace, key::PARTITION_PIPE, id, mark.pipe);
+            let key = key::partition_row(self.keyspace, RowKind::PartitionPipe, id, mark.pipe);
             let last: Option<u64> = decoded("pipe mark", self.get(Family::Producers, &key)?)?;
             is_repeat = last.is_some_and(|last| mark.number <= last);
             if !is_repeat {
@@ -97,7 +101,7 @@ impl ApplyBatch {
         created_hlc: u64,
     ) -> Result<Option<BatchResult>> {
         let id = partition.id.unwrap_or_default();
-        let key = key::partition_row(self.keyspace, key::PARTITION_PRODUCER, id, sequence.producer);
+        let key = key::partition_row(self.keyspace, RowKind::PartitionProducer, id, sequence.producer);
         let stored: Option<PartitionProducer> = decoded("partition producer", self.get(Family::Producers, &key)?)?;
         // Producer ids are timestamps. A producer that the partition may have forgotten, or that wrote to an earlier
         // topic with the same name, continues at any sequence number. Any other starts at 0, so that its second batch
@@ -139,7 +143,7 @@ impl ApplyBatch {
             data: batch.data,
             tombstones_ms: 0,
         };
-        let key = key::partition_row(self.keyspace, key::PARTITION_BATCH, id, partition.end_offset - 1);
+        let key = key::partition_row(self.keyspace, RowKind::PartitionBatch, id, partition.end_offset - 1);
         self.put(Family::Producers, key, stored.encode_to_vec());
         result(Status::Stored, base_offset)
     }
@@ -149,7 +153,7 @@ impl ApplyBatch {
         let offset = offset.min(partition.end_offset);
         if offset > partition.start_offset {
             let id = partition.id.unwrap_or_default();
-            let key = |offset| key::partition_row(self.keyspace, key::PARTITION_BATCH, id, offset);
+            let key = |offset| key::partition_row(self.keyspace, RowKind::PartitionBatch, id, offset);
             let deleted = key(partition.start_offset)..key(offset);
             self.delete_range(Family::Producers, deleted);
             partition.start_offset = offset;
@@ -166,7 +170,7 @@ impl ApplyBatch {
         self.advance_start(partition, rewrite.start_offset);
         let keyspace = self.keyspace;
         let id = partition.id.unwrap_or_default();
-        let key = |last_offset| key::partition_row(keyspace, key::PARTITION_BATCH, id, last_offset);
+        let key = |last_offset| key::partition_row(keyspace, RowKind::PartitionBatch, id, last_offset);
         for last_offset in rewrite.deleted {
             self.delete(Family::Producers, key(last_offset));
         }
@@ -186,8 +190,8 @@ impl ApplyBatch {
         let before = partition;
         match action {
             Action::Delete(_) => {
-                for tag in key::PARTITION_TAGS {
-                    self.delete_range(Family::Producers, key::partition_rows(keyspace, tag, id));
+                for kind in RowKind::of_feature(key::Feature::Topics) {
+                    self.delete_range(Family::Producers, key::partition_rows(keyspace, kind, id));
                 }
                 // Later commands must not see the deleted ranges.
                 self.write_now();
@@ -200,7 +204,7 @@ impl ApplyBatch {
             Action::Rewrite(_) => return Ok(done(false)),
             Action::Forget(forget) => {
                 for producer in forget.producers {
-                    let key = key::partition_row(keyspace, key::PARTITION_PRODUCER, id, producer);
+                    let key = key::partition_row(keyspace, RowKind::PartitionProducer, id, producer);
                     let stored: Option<PartitionProducer> =
                         decoded("partition producer", self.get(Family::Producers, &key)?)?;
                     if stored.is_some_and(|stored| stored.hlc <= forget.idle_since) {

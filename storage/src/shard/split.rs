@@ -9,19 +9,11 @@
 //! timestamps, sequence numbers and log indexes continue from the parent's.
 //!
 //! ```text
-//! state, history, event ids, locks    move with their players
-//! aliases                             move with their players; the bitmaps and the log of moves are in both
-//! rows of jobs                        move with their players; the parts are in both, and the records stay
-//! blocks of large tables              move by bucket, and the one around the split point is divided; parts are in both
-//! topic partitions                    move as a whole, by their token
-//! state changes, pending expiries     move with their players; the change log's entries are in both
+//! state, history                      move with their players
+//! rows of the producers family        follow the rule of their `RowKind`
 //! cells of rollups grouped by player  move with their players
-//! leaderboard indexes                 move by partition; the one around the split point is in both (leaderboard)
-//! claims of unique indexes            move by their own token; pending ones move with their players
-//! entries of indexes                  are copied with their players; the parent removes its copies later (index)
 //! cells of other rollups              stay; the parent keeps counting earlier events (rollup::maintain::scope)
-//! producers, declarations, catalogs   are in both: either shard may receive a retry of an earlier batch
-//! idempotency keys, commit records    are in both, for the same reason
+//! declarations, catalogs              are in both
 //! chunks, segments                    are in both: each reads its own players' events and drops the rest on rewrite
 //! ```
 //!
@@ -42,13 +34,14 @@ use galoo_proto::{
 };
 use prost::Message;
 
-use super::{STAGED_BYTES_MAX, Shard, apply_batch::ApplyBatch, locks::LockTable, merge, rejected};
+use super::{
+    STAGED_BYTES_MAX, Shard, apply_batch::ApplyBatch, large_tables::divide_bucket, locks::LockTable, merge, rejected,
+    row_ranges::StoredRows,
+};
 use crate::{
     Error, Result,
     engine::{Change, Direction, Engine, Family, Reader, WriteBatch},
-    index, key,
-    key::{keyspace_range, moved},
-    leaderboard::layout,
+    key::{self, RowKind, keyspace_range, moved},
     rollup::{Definition, maintain::watermark},
     segment::SegmentFiles,
     view::{read_chunks, read_segments},
@@ -106,24 +99,12 @@ impl SplitCopy {
         };
         match (family, key.get(8)) {
             (Family::Cells | Family::History, _) => token(8),
-            (Family::Producers, Some(&key::LEADERBOARD)) => layout::reaches(key, self.start),
-            (Family::Producers, Some(&key::EVENT_ID)) => token(17),
-            (Family::Producers, Some(&key::INTENT)) => token(9),
-            (Family::Producers, Some(tag)) if key::PARTITION_TAGS.contains(tag) => token(9),
-            (Family::Producers, Some(tag)) if key::ALIAS_TAGS.contains(tag) => token(9),
-            (Family::Producers, Some(tag)) if index::layout::TAGS.contains(tag) => {
-                index::layout::token_of(key).is_some_and(|token| token >= self.start)
-            }
-            (Family::Producers, Some(tag)) if key::CHANGE_TAGS.contains(tag) => token(9),
-            (Family::Producers, Some(&key::SCHEDULED_EXPIRY)) => token(17),
-            (Family::Producers, Some(&key::LOCKS)) => false,
-            (Family::Producers, Some(&key::JOB)) => false,
-            (Family::Producers, Some(&(key::JOB_ROW | key::JOB_REJECTION))) => token(key::JOB_ROW_TOKEN_AT),
-            (Family::Producers, Some(&key::TABLE_BLOCK)) => {
-                let bucket = key.get(key::TABLE_BLOCK_POSITION_AT);
-                bucket.is_some_and(|bucket| u64::from(*bucket) > self.start.0 >> 56)
-            }
-            (Family::Producers | Family::Chunks, _) => true,
+            (Family::Producers, _) => RowKind::of(key).is_none_or(|kind| match kind.rules().split {
+                key::Split::Both => true,
+                key::Split::Parent => false,
+                key::Split::Move | key::Split::Copy => kind.last_token(key).is_some_and(|last| last >= self.start),
+            }),
+            (Family::Chunks, _) => true,
             // Cells that are not keyed by a player have token 0, and no child's range starts at 0.
             (Family::Rollups, Some(&key::ROLLUP_CELL)) => token(18),
             (Family::Rollups, _) => false,
@@ -284,25 +265,15 @@ impl Shard {
         for family in [Family::Cells, Family::History] {
             batch.delete_range(family, key::players_from(from, start));
         }
-        batch.delete_range(Family::Producers, key::intents_from(from, start));
-        batch.delete_range(Family::Producers, layout::partitions_from(from, start));
-        for id in index::read_ids(self.engine.as_ref(), from)? {
-            let keys = index::layout::Keys { keyspace: from, id };
-            for tag in [index::layout::CLAIM, index::layout::PENDING] {
-                batch.delete_range(Family::Producers, keys.starting_at(tag, start));
+        let stored = StoredRows { reader: self.engine.as_ref(), keyspace: from, state };
+        for kind in stored.kinds()?.into_iter().filter(|kind| kind.rules().split == key::Split::Move) {
+            // A row that may also have tokens below the split point stays.
+            let Some(first) = ((start.0 - 1) | kind.rules().token.shared_bits()).checked_add(1) else { continue };
+            for range in stored.ranges(kind, &(first..=u64::MAX))? {
+                batch.delete_range(Family::Producers, range);
             }
         }
-        super::jobs::delete_moved_rows(self.engine.as_ref(), from, start, batch)?;
-        super::large_tables::delete_moved_rows(self.engine.as_ref(), from, start, batch)?;
-        for tag in key::CHANGE_TAGS.into_iter().filter(|_| state.changes.is_some()) {
-            batch.delete_range(Family::Producers, key::change_rows_from(from, tag, start));
-        }
-        for tag in key::PARTITION_TAGS {
-            batch.delete_range(Family::Producers, key::partitions_from(from, tag, start));
-        }
-        for tag in key::ALIAS_TAGS.into_iter().filter(|_| state.has_aliases) {
-            batch.delete_range(Family::Producers, key::aliases_from(from, tag, start));
-        }
+        divide_bucket(self.engine.as_ref(), (from, from), start, |token| token < start, batch)?;
 
         // The child record makes a repeated split command a no-op.
         let row = record::Child { nodes: split.nodes.clone(), index };
@@ -348,7 +319,7 @@ impl Shard {
             deleted_from = chunk.id + 1;
         }
 
-        super::large_tables::copy_divided_bucket(self.engine.as_ref(), (from, to), start, batch)?;
+        divide_bucket(self.engine.as_ref(), (from, to), start, |token| token >= start, batch)?;
         self.files.share(from, to, &segments)?;
         for segment in &segments {
             batch.put(Family::Meta, key::segment(to, SegmentId(segment.id)), segment.encode_to_vec());

@@ -32,7 +32,10 @@ use super::{
     invariants::{SumMarks, Sums},
     rejected,
 };
-use crate::{Error, Result, engine::Family, key};
+use crate::{Error, Result, engine::Family, key, properties::PropertyList};
+
+/// The first command format in which an intent lists only the properties of its own events, not those of its part.
+const OWN_PROPERTIES_SINCE_FORMAT: u32 = 13;
 
 /// The writes of a part whose checks have passed.
 struct EvaluatedPart {
@@ -78,14 +81,22 @@ impl ApplyBatch {
         let lock = Lock { prepared_at: hlc, ..prepare.lock.unwrap_or_default() };
         let mut alias_changes = part.alias_changes.into_iter();
         let mut claims = part.claims.into_iter();
+        let listed = PropertyList::new(&part.properties);
         for ((write, evaluated), result) in part.writes.into_iter().zip(writes).zip(&prepared.results) {
             self.locks.acquire(&write.player_id, lock);
             let key = key::intent(self.keyspace, &write.player_id);
 
+            // A split can separate the intents, so each one lists the properties of its own events.
+            let properties = match self.format {
+                _ if write.events.is_empty() => Vec::new(),
+                ..OWN_PROPERTIES_SINCE_FORMAT => part.properties.clone(),
+                _ => listed.named_by(&write.events),
+            };
+
             // The intent needs no preconditions, because they have passed and the player stays locked. Only the intent
             // of the transaction's first player carries the idempotency key.
             let intent = Intent {
-                properties: if write.events.is_empty() { Vec::new() } else { part.properties.clone() },
+                properties,
                 write: Some(evaluated.into_intent(write)),
                 computed: result.computed.clone(),
                 idempotency: part.idempotency.filter(|_| result.player == 0),
@@ -104,13 +115,14 @@ impl ApplyBatch {
         let id = id.unwrap_or_default();
         let part = part.unwrap_or_default();
         let has_participants = !prepared.is_empty();
+        let last_prepare = prepared.iter().map(|other| other.hlc).max().unwrap_or(0);
 
         if has_participants {
             if self.is_fenced(id, &prepared) {
                 return self.decision(id);
             }
             // INV-T1: the commit timestamp is above every prepare.
-            self.advance_to(Hlc(prepared.iter().map(|other| other.hlc).max().unwrap_or(0) + 1));
+            self.advance_to(Hlc(last_prepare + 1));
         }
 
         if let Some(outcome) = self.admit_part(&part)? {
@@ -155,6 +167,7 @@ impl ApplyBatch {
         }
 
         results.sort_by_key(|result| result.player);
+        assert!(self.hlc.0 > last_prepare, "INV-T1: commit at {} after a prepare at {last_prepare}", self.hlc.0);
         let record = Committed { version: self.hlc.0, results, duplicate: false, first_seq };
         if has_participants {
             // Recovery reads this record to resolve the participants' locks if the coordinator fails.
@@ -207,7 +220,10 @@ impl ApplyBatch {
     fn apply_intent(&mut self, intent: Intent, record: &Committed) -> Result<()> {
         self.advance_to(Hlc(record.version));
         self.learn_properties(&intent.properties);
-        self.remember_resolved(intent.idempotency, &committed(record.clone()))?;
+        // The record can be large, and only one intent of a transaction has the key.
+        if intent.idempotency.is_some() {
+            self.remember_resolved(intent.idempotency, &committed(record.clone()))?;
+        }
 
         // The lock has kept the garbage collection time below the commit, so replicas agree on the state at that time.
         let write = intent.write.unwrap_or_default();

@@ -19,7 +19,7 @@ use crate::{
     cell::{CurrentCell, NEVER},
     changes::{ChangeFilter, ChangeGap, ChangePage, ChangePosition, PageLimits},
     engine::{Direction, Family},
-    key::{self, CellKey, PlayerHash, Selection},
+    key::{self, CellKey, PlayerHash, RowKind, Selection},
     shard::decoded,
 };
 
@@ -155,7 +155,7 @@ impl View {
 
     /// Returns the players with `token` that have changes.
     pub(crate) fn changed_players(&self, token: Token) -> Result<BTreeSet<String>> {
-        let range = key::change_rows_with(self.keyspace, key::STATE_CHANGE, token);
+        let range = RowKind::StateChange.at_token(self.keyspace, token);
         let mut rows = self.reader.rows(Family::Producers, &range.start..&range.end, Direction::Forward)?;
         let mut players = BTreeSet::new();
         while let Some((_, row)) = rows.next()? {
@@ -176,7 +176,7 @@ impl View {
             && let Some((key, row)) = rows.next()?
         {
             let entry = ChangeEntry::decode(row).map_err(|error| Error::row("change entry", error))?;
-            entries.push((key::change_seq(key)?, entry));
+            entries.push((key::last_number(key)?, entry));
         }
         Ok(entries)
     }
@@ -226,7 +226,7 @@ impl View {
             let mut items = 0;
             let mut bytes = 0;
             while let Some((key, row)) = rows.next()? {
-                let seq = key::change_seq(key)?;
+                let seq = key::last_number(key)?;
                 candidates.push(Candidate { seq, player, bytes: row.len() });
                 items += 1;
                 bytes += row.len();

@@ -13,7 +13,8 @@ use crate::{
     Error, Result,
     cell::{CurrentCell, Header},
     engine::{Direction, Family},
-    key::{self, Selection},
+    key::{self, RowKind, Selection},
+    shard::row_ranges::StoredRows,
     shard::{
         decoded,
         jobs::{preview_commits, read_all},
@@ -32,6 +33,15 @@ pub enum JobRows {
     Pending,
     /// The rejected rows, with their reasons.
     Rejected,
+}
+
+impl From<JobRows> for RowKind {
+    fn from(rows: JobRows) -> Self {
+        match rows {
+            JobRows::Pending => Self::JobRow,
+            JobRows::Rejected => Self::JobRejection,
+        }
+    }
 }
 
 /// A position among a job's rows, which are ordered by token. It is valid in every shard.
@@ -74,17 +84,17 @@ pub struct JobCells {
 impl View {
     /// Returns the records of all jobs. Only the shard that owns token 0 has any.
     pub fn jobs(&self) -> Result<Vec<Job>> {
-        if self.state.jobs_hlc == 0 { Ok(Vec::new()) } else { read_all(self.reader(), self.keyspace, key::JOB) }
+        if self.state.jobs_hlc == 0 { Ok(Vec::new()) } else { read_all(self.reader(), self.keyspace, RowKind::Job) }
     }
 
     /// Returns the record of one job.
     pub fn job(&self, job: u64) -> Result<Option<Job>> {
-        decoded("job", self.reader.get(Family::Producers, &key::of_job(self.keyspace, key::JOB, job))?)
+        decoded("job", self.reader.get(Family::Producers, &key::of_job(self.keyspace, RowKind::Job, job))?)
     }
 
     /// Returns the shard's counts for each of `jobs`.
     pub fn job_counts(&self, jobs: &[u64]) -> Result<Vec<Counts>> {
-        let keys: Vec<_> = jobs.iter().map(|job| key::of_job(self.keyspace, key::JOB_PART, *job)).collect();
+        let keys: Vec<_> = jobs.iter().map(|job| key::of_job(self.keyspace, RowKind::JobPart, *job)).collect();
         let counts = |row: Option<Vec<u8>>| -> Result<Counts> {
             // The child of a split has a copy of its parent's part until it first changes it.
             let part = decoded::<Part>("job", row)?.filter(|part| part.range_start == self.range().start);
@@ -102,8 +112,7 @@ impl View {
         from: &JobCursor,
         rows_max: usize,
     ) -> Result<(Vec<Row>, Option<JobCursor>)> {
-        let tag = if kind == JobRows::Pending { key::JOB_ROW } else { key::JOB_REJECTION };
-        let mut range = key::job_rows_from(self.keyspace, tag, job, from.token());
+        let mut range = RowKind::from(kind).range(self.keyspace, Some(job), from.token().0..=u64::MAX);
         range.start.extend(&from.suffix);
 
         let mut rows = self.reader.rows(Family::Producers, &range.start..&range.end, Direction::Forward)?;
@@ -119,6 +128,19 @@ impl View {
         }
         let end = self.range().end;
         Ok((page, (end != 0).then(|| JobCursor::at(Token(end)))))
+    }
+
+    /// Returns a player's pending or rejected rows, each with the id of its job.
+    pub fn job_rows_of(&self, player: &str, kind: JobRows) -> Result<Vec<(u64, Row)>> {
+        let mut found = Vec::new();
+        for job in StoredRows::of(self).ids(RowKind::JobPart)? {
+            let range = key::job_rows_of_player(self.keyspace, kind.into(), job, player);
+            let mut rows = self.reader.rows(Family::Producers, &range.start..&range.end, Direction::Forward)?;
+            while let Some((_, stored)) = rows.next()? {
+                found.push((job, Row::decode(stored).map_err(|error| Error::row("job row", error))?));
+            }
+        }
+        Ok(found)
     }
 
     /// Reads the cells of `columns` for the first of `rows`: at least one, and more while their cells are small.

@@ -1,13 +1,24 @@
 //! Reads the parts and blocks of [large tables](crate::large_table).
 
-use galoo_proto::large_table::{Block, PartState, bucket_of};
+use arrow::{array::RecordBatch, ipc::reader::StreamReader};
+use galoo_pgtypes::{
+    Zone,
+    arrow::{read, type_of_field},
+    to_json,
+};
+use galoo_proto::{
+    Token,
+    large_table::{Block, PartState, bucket_of},
+    meta::LookupTable,
+};
 use prost::Message;
 
 use super::View;
 use crate::{
-    Result,
-    engine::{Engine, Family},
+    Error, Result,
+    engine::Family,
     key,
+    large_table::{Retained, RowSet, decode_block, retain},
     shard::{
         decoded,
         large_tables::{read_parts, visit_blocks},
@@ -47,12 +58,48 @@ impl View {
         Ok((page, next))
     }
 
-    /// Returns the size of the blocks in the engine's files, without those that have left in a split.
-    pub(super) fn table_bytes(&self, engine: &dyn Engine) -> Result<u64> {
-        let range = self.range();
-        let positions = *bucket_of(range.start).start()..=*bucket_of(range.end.wrapping_sub(1)).end();
-        let parts = self.table_parts()?;
-        let ranges = parts.iter().map(|part| key::table_blocks(self.keyspace, part.id, positions.clone()));
-        Ok(ranges.map(|keys| engine.file_bytes(Family::Producers, &keys)).sum())
+    /// Passes each of a player's rows in a table to `visit` as a JSON object, until that returns false.
+    pub fn visit_table_rows(
+        &self,
+        table: &LookupTable,
+        player: &str,
+        visit: &mut dyn FnMut(String) -> bool,
+    ) -> Result<()> {
+        let schema = StreamReader::try_new(table.rows.as_slice(), None).map_err(Error::Columns)?.schema();
+        let columns: Vec<usize> = (0..schema.fields().len()).collect();
+        for part in table.parts.iter().filter(|part| part.has_players) {
+            let mut blocks = Vec::new();
+            visit_blocks(self.reader(), self.keyspace, part.id, bucket_of(Token::of(player).0), |block| {
+                match retain(&block, |_, id| id == player) {
+                    Retained::All => blocks.push(block),
+                    Retained::Part(own) => blocks.push(own),
+                    Retained::Nothing => {}
+                }
+                true
+            })?;
+
+            let deleted = RowSet::decode(&part.deleted)?;
+            for block in blocks {
+                let rows = decode_block(&block, &schema, &columns, 0, &deleted)?;
+                for row in 0..rows.num_rows() {
+                    if !visit(row_json(&rows, row)?) {
+                        return Ok(());
+                    }
+                }
+            }
+        }
+        Ok(())
     }
+}
+
+/// Formats a row like PostgreSQL's `to_json`, in UTC.
+fn row_json(rows: &RecordBatch, row: usize) -> Result<String> {
+    let mut members = Vec::new();
+    for (field, array) in rows.schema_ref().fields().iter().zip(rows.columns()) {
+        let (sql, scale) = type_of_field(field).ok_or_else(|| Error::row("table column", "it has no SQL type"))?;
+        let json = read(array, row, sql, scale).and_then(|value| to_json(&value, sql, &Zone::UTC));
+        let json = json.map_err(|error| Error::row("table column", error))?;
+        members.push(format!("{}:{json}", serde_json::Value::from(field.name().as_str())));
+    }
+    Ok(format!("{{{}}}", members.join(",")))
 }

@@ -3,7 +3,7 @@
 use std::ops::{ControlFlow, Range};
 
 use galoo_proto::{
-    Hlc, Token,
+    Hlc,
     command::{
         PartitionCompaction, PartitionId, RewritePartition,
         trim_partition::{Action, Forget},
@@ -18,7 +18,7 @@ use super::View;
 use crate::{
     Error, Result,
     engine::{Direction, Family},
-    key,
+    key::{self, RowKind},
     shard::decoded,
 };
 
@@ -61,8 +61,8 @@ impl View {
         offset: u64,
         visit: impl FnMut(StoredBatch) -> ControlFlow<()>,
     ) -> Result<()> {
-        let start = key::partition_row(self.keyspace, key::PARTITION_BATCH, id, offset);
-        self.visit_rows(&(start..key::partition_rows(self.keyspace, key::PARTITION_BATCH, id).end), visit)
+        let start = key::partition_row(self.keyspace, RowKind::PartitionBatch, id, offset);
+        self.visit_rows(&(start..key::partition_rows(self.keyspace, RowKind::PartitionBatch, id).end), visit)
     }
 
     /// Returns the state of a partition. One that has never been written is empty.
@@ -73,7 +73,7 @@ impl View {
 
     /// Returns the state of all partitions in the shard.
     pub fn partitions(&self) -> Result<Vec<Partition>> {
-        self.all_rows(&key::partitions_from(self.keyspace, key::PARTITION, Token(0)))
+        self.all_rows(&RowKind::Partition.all(self.keyspace))
     }
 
     /// Returns a partition's offsets and size.
@@ -231,7 +231,7 @@ impl View {
         if partition.producers == 0 {
             return Ok(None);
         }
-        let range = key::partition_rows(self.keyspace, key::PARTITION_PRODUCER, partition.id.unwrap_or_default());
+        let range = key::partition_rows(self.keyspace, RowKind::PartitionProducer, partition.id.unwrap_or_default());
         let mut producers: Vec<PartitionProducer> = self.all_rows(&range)?;
         producers.sort_by_key(|producer| producer.hlc);
         let idle = producers.partition_point(|producer| Hlc(producer.hlc).millis() + PRODUCER_IDLE_MS < now.millis());

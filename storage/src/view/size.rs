@@ -3,7 +3,10 @@
 //! Events and topic records have exact sizes. Other rows are measured by the engine's files, so their size is that after
 //! compression, and includes overwritten and deleted rows until a compaction drops them.
 
-use std::{ops::Range, sync::Arc};
+use std::{
+    ops::{Range, RangeInclusive},
+    sync::Arc,
+};
 
 use arrow::array::AsArray;
 use galoo_proto::{Keyspace, Token, TokenRange};
@@ -12,10 +15,10 @@ use super::{Source, View};
 use crate::{
     Result,
     engine::{Engine, Family},
-    key,
-    leaderboard::layout,
+    key::{self, RowKind, Size, TokenAt},
     rollup::Definition,
     scan::{Column, EventFilter},
+    shard::row_ranges::StoredRows,
 };
 
 /// The approximate limit on the number of chunk events that are sampled. The newest chunks are sampled first.
@@ -39,13 +42,22 @@ pub struct DivisibleSize {
 impl DivisibleSize {
     /// Returns the total size, in bytes.
     pub fn bytes(&self) -> u64 {
-        self.events + self.rows.iter().map(|(_, bytes)| bytes).sum::<u64>()
+        self.events + self.row_bytes()
+    }
+
+    /// Returns the size without the events, in bytes.
+    pub fn row_bytes(&self) -> u64 {
+        self.rows.iter().map(|(_, bytes)| bytes).sum()
     }
 }
 
 /// Returns the number of tokens in a range.
 fn length(range: TokenRange) -> u128 {
     u128::from(range.end.wrapping_sub(range.start).wrapping_sub(1)) + 1
+}
+
+fn tokens_of(range: TokenRange) -> RangeInclusive<u64> {
+    range.start..=range.end.wrapping_sub(1)
 }
 
 /// Divides a token range into at most [`SLICES`] parts.
@@ -104,10 +116,9 @@ impl View {
     pub fn state_bytes(&self, engine: &dyn Engine) -> u64 {
         let all = key::keyspace_range(self.keyspace);
         // The rows that have left in a split stay in the files for a while, and must not count twice.
-        let batches_from = |token| key::partitions_from(self.keyspace, key::PARTITION_BATCH, token);
-        let batches = batches_from(Token(0));
-        let producers =
-            [all.start.clone()..batches.start, keys_of(self.range(), batches_from), batches.end..all.end.clone()];
+        let batches = RowKind::PartitionBatch.all(self.keyspace);
+        let own_batches = RowKind::PartitionBatch.range(self.keyspace, None, tokens_of(self.range()));
+        let producers = [all.start.clone()..batches.start, own_batches, batches.end..all.end.clone()];
 
         player_state_bytes(engine, self.keyspace, self.range())
             + producers.iter().map(|keys| engine.file_bytes(Family::Producers, keys)).sum::<u64>()
@@ -119,9 +130,10 @@ impl View {
     /// Measures the data that a split would distribute, without the state that is not flushed yet.
     pub fn divisible_size(&self, engine: &dyn Engine) -> Result<DivisibleSize> {
         let mut rows = player_state_by_slice(engine, self.keyspace, self.range());
-        let shared_out = (self.player_index_bytes(engine)? + self.table_bytes(engine)?) / rows.len() as u64;
-        for (_, bytes) in &mut rows {
-            *bytes += shared_out;
+        let mut spread = self.spread_bytes(engine)?;
+        for (left, (_, bytes)) in (1..=rows.len() as u64).rev().zip(&mut rows) {
+            *bytes += spread / left;
+            spread -= spread / left;
         }
         for id in self.partitions()?.into_iter().filter_map(|partition| partition.id) {
             rows.push((id.token().0, self.partition_status(id)?.bytes));
@@ -135,25 +147,24 @@ impl View {
         Ok(DivisibleSize { events: events.try_into().unwrap_or(u64::MAX), rows })
     }
 
-    /// Returns the size of the indexes, the leaderboards, the state changes and the rollups that are grouped by player.
-    fn player_index_bytes(&self, engine: &dyn Engine) -> Result<u64> {
+    /// Returns the size of the rows that count as evenly spread over the shard's tokens: the kinds that are measured by
+    /// their files, and the rollups that are grouped by player.
+    fn spread_bytes(&self, engine: &dyn Engine) -> Result<u64> {
         let range = self.range();
-        let partitions = layout::partitions(range);
-        let [first, last] =
-            [*partitions.start(), *partitions.end()].map(|at| layout::partition_rows(self.keyspace, at));
-        // The outermost partitions may also hold players of the neighbouring shards.
-        let covered = partitions.count() as u128 * layout::PARTITION_TOKENS;
-        let leaderboards = u128::from(engine.file_bytes(Family::Producers, &(first.start..last.end)));
-        let mut bytes = u64::try_from(leaderboards * length(range) / covered).unwrap_or(u64::MAX);
-
-        for id in crate::index::read_ids(self.reader(), self.keyspace)? {
-            let keys = crate::index::layout::Keys { keyspace: self.keyspace, id };
-            let sizes = crate::index::layout::TAGS.map(|tag| engine.file_bytes(Family::Producers, &keys.all(tag)));
-            bytes += sizes.iter().sum::<u64>();
-        }
-        for tag in key::CHANGE_TAGS.into_iter().filter(|_| self.state.changes.is_some()) {
-            let keys = keys_of(range, |token| key::change_rows_from(self.keyspace, tag, token));
-            bytes += engine.file_bytes(Family::Producers, &keys);
+        let tokens = tokens_of(range);
+        let stored = StoredRows::of(self);
+        let mut bytes = 0;
+        for kind in stored.kinds()?.into_iter().filter(|kind| kind.rules().size == Size::Files) {
+            let ranges = stored.ranges(kind, &tokens)?;
+            let mut of_kind: u128 =
+                ranges.iter().map(|keys| u128::from(engine.file_bytes(Family::Producers, keys))).sum();
+            // The outermost partitions of leaderboards may also hold players of the neighbouring shards.
+            if kind.rules().token == TokenAt::Partition {
+                let shared_bits = TokenAt::Partition.shared_bits();
+                let covered = (tokens.end() | shared_bits) - (tokens.start() & !shared_bits);
+                of_kind = of_kind * length(range) / (u128::from(covered) + 1);
+            }
+            bytes += u64::try_from(of_kind).unwrap_or(u64::MAX);
         }
         for rollup in self.rollups()?.iter() {
             let definition = Definition::of_row(rollup)?;

@@ -4,18 +4,21 @@ use std::collections::BTreeSet;
 
 use galoo_proto::{
     Token,
-    command::{
-        Committed, Lock, MoveGcTime, PrepareTransaction, ResolveTransaction, Split, TransactionId, TransactionPart,
-    },
+    command::{Committed, Lock, MoveGcTime, PrepareTransaction, ResolveTransaction, TransactionId, TransactionPart},
     data::{StateChange, state_change::Kind as ChangeKind},
     value::{FamilyDefinition, PlayerWrite},
 };
 use galoo_storage::{
     changes::{ChangeFilter, ChangeGap, ChangePosition, PageLimits, maintenance::plan},
     inspect::Inspector,
+    key::RowKind,
 };
 
-use super::*;
+use super::{
+    features::{Feature, names, run_alone},
+    game::{Game, kind_of},
+    *,
+};
 
 const PLAYERS: u8 = 5;
 const TRACKED: &str = "t";
@@ -121,7 +124,7 @@ impl Subscriber {
 
 /// How a put sets the expiry of its cell.
 #[derive(Clone, Copy, Debug)]
-enum Expiry {
+pub enum Expiry {
     /// A time to live in milliseconds, or none.
     Relative(Option<u64>),
     /// This many milliseconds after the shard's last command. The earliest times have passed when the put is applied.
@@ -130,7 +133,7 @@ enum Expiry {
 }
 
 #[derive(Clone, Debug)]
-enum Action {
+pub enum Action {
     Put {
         player: u8,
         is_tracked: bool,
@@ -152,15 +155,10 @@ enum Action {
         delay_ms: u64,
     },
     Resolve,
-    Forget {
-        player: u8,
-    },
+    /// Starts tracking the family, whose cells may already have expiry times.
+    Track,
     Maintain,
     CollectGarbage,
-    /// Starts a new shard at the player's token.
-    Split {
-        player: u8,
-    },
     Subscribe {
         players: Vec<u8>,
     },
@@ -168,7 +166,7 @@ enum Action {
 }
 
 fn expiry() -> impl Strategy<Value = Expiry> {
-    // Each command advances the clock by 1 ms.
+    // Each step advances the clock by 1 ms.
     prop_oneof![
         4 => prop::option::of(1u64..8).prop_map(Expiry::Relative),
         2 => (0u64..8).prop_map(Expiry::Absolute),
@@ -188,18 +186,21 @@ fn action() -> impl Strategy<Value = Action> {
             Action::Prepare { player, qualifier, expiry, delay_ms }
         }),
         2 => Just(Action::Resolve),
-        1 => (0..PLAYERS).prop_map(|player| Action::Forget { player }),
+        4 => Just(Action::Track),
         3 => Just(Action::Maintain),
         2 => Just(Action::CollectGarbage),
-        1 => (0..PLAYERS).prop_map(|player| Action::Split { player }),
         1 => prop::collection::vec(0..PLAYERS, 0..3).prop_map(|players| Action::Subscribe { players }),
         3 => Just(Action::Read),
     ]
 }
 
-/// The shards of a game, and their subscribers.
-struct Game {
-    shards: Vec<World>,
+fn shard_of(game: &mut Game, player: u8) -> &mut World {
+    game.world_of(Token::of(&player_name(player)))
+}
+
+/// The subscribers of a game. There are none until the family is tracked.
+#[derive(Default)]
+pub struct Changes {
     subscribers: Vec<Subscriber>,
     /// The player and the resolution of each prepared transaction.
     prepared: Vec<(u8, ResolveTransaction)>,
@@ -207,15 +208,10 @@ struct Game {
     counter: i64,
 }
 
-impl Game {
-    fn shard_of(&mut self, player: u8) -> &mut World {
-        let token = Token::of(&player_name(player));
-        self.shards.iter_mut().find(|world| splits::range(world).contains(token)).expect("the shards cover the ring")
-    }
-
-    fn new_put(&mut self, player: u8, family: &str, qualifier: u8, expiry: Expiry) -> Mutation {
+impl Changes {
+    fn new_put(&mut self, game: &mut Game, player: u8, family: &str, qualifier: u8, expiry: Expiry) -> Mutation {
         let put = mutation(family, qualifier, Change::Put(int(self.counter)), None);
-        let last_ms = self.shard_of(player).shard.hlc().millis();
+        let last_ms = shard_of(game, player).shard.hlc().millis();
         match expiry {
             Expiry::Relative(ttl_ms) => Mutation { ttl_ms, ..put },
             Expiry::Absolute(later_ms) => Mutation { expires_at_ms: Some(last_ms + later_ms), ..put },
@@ -223,54 +219,11 @@ impl Game {
         }
     }
 
-    fn run(&mut self, action: Action) {
-        self.counter += 1;
-        match action {
-            Action::Put { player, is_tracked, qualifier, expiry } => {
-                let put = self.new_put(player, if is_tracked { TRACKED } else { "u" }, qualifier, expiry);
-                write(self.shard_of(player), player, put);
-            }
-            Action::Delete { player, qualifier } => {
-                let delete = mutation(TRACKED, qualifier, Change::Delete(Null::Null.into()), None);
-                write(self.shard_of(player), player, delete);
-            }
-            Action::DeleteRow { player } => {
-                let delete = Mutation { change: Some(Change::DeleteRow(Null::Null.into())), ..Mutation::default() };
-                write(self.shard_of(player), player, delete);
-            }
-            Action::Prepare { player, qualifier, expiry, delay_ms } => {
-                let put = self.new_put(player, TRACKED, qualifier, expiry);
-                self.prepare(player, put, delay_ms);
-            }
-            Action::Resolve => {
-                for (player, resolve) in std::mem::take(&mut self.prepared) {
-                    let world = self.shard_of(player);
-                    let range = Some(splits::range(world).into());
-                    world.apply(Body::ResolveTransaction(ResolveTransaction { range, ..resolve }));
-                }
-            }
-            Action::Forget { player } => self.forget(player),
-            Action::Maintain => {
-                for world in &mut self.shards {
-                    maintain(world, 0);
-                }
-            }
-            Action::CollectGarbage => self.shards.iter_mut().for_each(collect_garbage),
-            Action::Split { player } => self.split(player),
-            Action::Subscribe { players } => self.subscribers.push(Subscriber::new(&players, false)),
-            Action::Read => {
-                for subscriber in &mut self.subscribers {
-                    subscriber.read(&self.shards);
-                }
-            }
-        }
-    }
-
-    fn prepare(&mut self, player: u8, mutation: Mutation, delay_ms: u64) {
-        let id = Some(TransactionId { started: self.counter.cast_unsigned(), ..Default::default() });
+    fn prepare(&mut self, game: &mut Game, player: u8, mutation: Mutation, delay_ms: u64) {
+        let id = Some(TransactionId { started: self.counter.cast_unsigned(), nonce: 1, epoch: 0 });
         let write = PlayerWrite { player_id: player_name(player), mutations: vec![mutation], ..Default::default() };
         let part = Some(TransactionPart { writes: vec![write], players: vec![0], ..Default::default() });
-        let world = self.shard_of(player);
+        let world = shard_of(game, player);
         let range = Some(splits::range(world).into());
         let prepare = PrepareTransaction { range, lock: Some(Lock { id, ..Lock::default() }), part };
         if let Some(outcome::Result::Prepared(prepared)) = world.apply(Body::PrepareTransaction(prepare)).result {
@@ -280,103 +233,139 @@ impl Game {
         }
     }
 
-    fn forget(&mut self, player: u8) {
-        let name = player_name(player);
-        let world = self.shard_of(player);
-        let range = Some(splits::range(world).into());
-        let outcome = world.apply(Body::ForgetPlayer(ForgetPlayer { range, player_id: name.clone() }));
-        let is_tracked = world.view().change_log().families > 0;
-        if matches!(outcome.result, Some(outcome::Result::Locked(_))) {
+    fn resolve(&mut self, game: &mut Game) {
+        for (player, resolve) in std::mem::take(&mut self.prepared) {
+            let world = shard_of(game, player);
+            let range = Some(splits::range(world).into());
+            world.apply(Body::ResolveTransaction(ResolveTransaction { range, ..resolve }));
+        }
+    }
+
+    fn start_tracking(&mut self, game: &mut Game) {
+        if !self.subscribers.is_empty() {
             return;
         }
+        self.resolve(game);
+        // The subscribers read every change, so the retention outlasts any run.
+        let family = FamilyDefinition { name: TRACKED.into(), versions_max: 2, revision: 2, ..Default::default() };
+        game.apply_everywhere(|_| {
+            Body::DefineFamily(FamilyDefinition { changes_retention_ms: 3_600_000, ..family.clone() })
+        });
+        for players in [&[][..], &[0], &[1, 2]] {
+            let mut subscriber = Subscriber::new(players, true);
+            while !subscriber.read(&game.shards) {}
+            self.subscribers.push(subscriber);
+        }
+    }
+}
 
-        // Only the notice names the player, in this shard and in those that the player has left.
-        let mut mentions = 0;
-        for world in &self.shards {
-            let range = key::keyspace_range(world.keyspace);
-            let mut rows =
-                world.engine.rows(Family::Producers, &range.start..&range.end, Direction::Forward).expect("reads");
-            while let Some((key, row)) = rows.next().expect("reads") {
-                mentions += usize::from([key, row].concat().windows(name.len()).any(|part| part == name.as_bytes()));
+/// Returns the tracked cells of the players that `filter` selects.
+fn tracked_cells(game: &Game, filter: &ChangeFilter) -> BTreeMap<(String, String), Value> {
+    let mut state = BTreeMap::new();
+    let players = (0..PLAYERS).map(player_name);
+    for player in players.filter(|player| filter.players.is_empty() || filter.players.contains(player)) {
+        for view in game.shards.iter().map(World::view) {
+            for cell in view.cells(&player, &Selection::Family(TRACKED).into()).expect("reads") {
+                state.insert((player.clone(), cell.qualifier), cell.value.expect("a value"));
             }
         }
-        assert_eq!(mentions, usize::from(is_tracked));
+    }
+    state
+}
+
+impl Feature for Changes {
+    type Step = Action;
+
+    fn new(game: &mut Game) -> Self {
+        let family = FamilyDefinition { name: TRACKED.into(), versions_max: 2, revision: 1, ..Default::default() };
+        game.apply_everywhere(|_| Body::DefineFamily(family.clone()));
+        Self::default()
     }
 
-    fn split(&mut self, player: u8) {
-        let child = ShardId(100 + self.shards.len() as u64);
-        let start = Token::of(&player_name(player)).0;
-        let world = self.shard_of(player);
-        let range = splits::range(world);
-        if start != range.start {
-            world.apply(Body::Split(Split { shard: child.0, start, end: range.end, nodes: vec![1] }));
-            let opened = splits::open_child(world, child);
-            self.shards.push(opened);
-        }
+    fn step() -> BoxedStrategy<Action> {
+        action().boxed()
     }
 
-    /// Returns the tracked cells of the players that `filter` selects.
-    fn state(&self, filter: &ChangeFilter) -> BTreeMap<(String, String), Value> {
-        let mut state = BTreeMap::new();
-        let players = (0..PLAYERS).map(player_name);
-        for player in players.filter(|player| filter.players.is_empty() || filter.players.contains(player)) {
-            for view in self.shards.iter().map(World::view) {
-                for cell in view.cells(&player, &Selection::Family(TRACKED).into()).expect("reads") {
-                    state.insert((player.clone(), cell.qualifier), cell.value.expect("a value"));
+    fn run(&mut self, game: &mut Game, action: Action) {
+        self.counter += 1;
+        game.wait(1);
+        match action {
+            Action::Put { player, is_tracked, qualifier, expiry } => {
+                let put = self.new_put(game, player, if is_tracked { TRACKED } else { "u" }, qualifier, expiry);
+                write(shard_of(game, player), player, put);
+            }
+            Action::Delete { player, qualifier } => {
+                let delete = mutation(TRACKED, qualifier, Change::Delete(Null::Null.into()), None);
+                write(shard_of(game, player), player, delete);
+            }
+            Action::DeleteRow { player } => {
+                let delete = Mutation { change: Some(Change::DeleteRow(Null::Null.into())), ..Mutation::default() };
+                write(shard_of(game, player), player, delete);
+            }
+            Action::Prepare { player, qualifier, expiry, delay_ms } => {
+                let put = self.new_put(game, player, TRACKED, qualifier, expiry);
+                self.prepare(game, player, put, delay_ms);
+            }
+            Action::Resolve => self.resolve(game),
+            Action::Track => self.start_tracking(game),
+            Action::Maintain => {
+                for world in &mut game.shards {
+                    maintain(world, 0);
+                }
+            }
+            Action::CollectGarbage => game.shards.iter_mut().for_each(collect_garbage),
+            Action::Subscribe { .. } if self.subscribers.is_empty() => {}
+            Action::Subscribe { players } => self.subscribers.push(Subscriber::new(&players, false)),
+            Action::Read => {
+                for subscriber in &mut self.subscribers {
+                    subscriber.read(&game.shards);
                 }
             }
         }
-        state
-    }
-}
-
-/// Asserts that a replica that applies the whole log in one batch, and never drops a cell, has the same content.
-fn check_replica(world: &World) {
-    let dir = tempfile::tempdir().expect("directory");
-    let mut replica = World::new(dir.path(), Arc::new(MemoryEngine::default()), None);
-    let entries: Vec<[&[u8]; 1]> = world.log.iter().map(|command| [command.as_slice()]).collect();
-    let outcomes = replica.shard.apply_all((1..).zip(entries.iter().map(|entry| entry.as_slice()))).expect("applies");
-    assert_eq!(outcomes, world.outcomes);
-    assert_eq!(replica.view().change_log(), world.view().change_log());
-    assert_eq!(Checksum::of(&replica.view()).expect("sums"), Checksum::of(&world.view()).expect("sums"));
-}
-
-fn check_replay(untracked: Vec<Action>, tracked: Vec<Action>) {
-    let dir = tempfile::tempdir().expect("directory");
-    let mut world = World::new(dir.path(), Arc::new(MemoryEngine::default()), None);
-    track(&mut world, TRACKED, 0);
-    let mut game = Game { shards: vec![world], subscribers: Vec::new(), prepared: Vec::new(), counter: 0 };
-
-    // Tracking starts with cells that already have expiry times.
-    let is_write = |action: &Action| !matches!(action, Action::Subscribe { .. } | Action::Read);
-    untracked.into_iter().filter(is_write).chain([Action::Resolve]).for_each(|action| game.run(action));
-    game.shards.iter_mut().for_each(|world| track(world, TRACKED, RETENTION_MS));
-    for players in [&[][..], &[0], &[1, 2]] {
-        let mut subscriber = Subscriber::new(players, true);
-        while !subscriber.read(&game.shards) {}
-        game.subscribers.push(subscriber);
     }
 
-    tracked.into_iter().chain([Action::Resolve]).for_each(|action| game.run(action));
-    for world in &mut game.shards {
-        while maintain(world, 0) {}
+    fn fill(&mut self, game: &mut Game) {
+        self.start_tracking(game);
+        for player in 0..PLAYERS {
+            self.run(game, Action::Put { player, is_tracked: true, qualifier: 0, expiry: Expiry::Relative(Some(40)) });
+        }
     }
-    for mut subscriber in std::mem::take(&mut game.subscribers) {
-        while !subscriber.read(&game.shards) {}
-        assert_eq!(subscriber.cells, game.state(&subscriber.filter), "{:?}", subscriber.filter);
+
+    fn players(&self) -> Vec<String> {
+        (0..PLAYERS).map(player_name).collect()
     }
-    check_replica(&game.shards[0]);
+
+    fn forget(&mut self, game: &mut Game, player: usize) -> Vec<String> {
+        let name = player_name(player as u8);
+        if !game.forget(&name) {
+            return Vec::new();
+        }
+        // Only the notice names the player, in this shard and in those that the player has left.
+        let changes = game.rows().into_iter().filter(|row| kind_of(row) == Some(RowKind::StateChange));
+        assert_eq!(changes.filter(|row| names(row, &name)).count(), usize::from(!self.subscribers.is_empty()));
+        vec![name]
+    }
+
+    /// The subscribers check each change as they read it.
+    fn check(&mut self, _: &Game) {}
+
+    fn finish(&mut self, game: &mut Game) {
+        self.start_tracking(game);
+        self.resolve(game);
+        for world in &mut game.shards {
+            while maintain(world, 0) {}
+        }
+        for mut subscriber in std::mem::take(&mut self.subscribers) {
+            while !subscriber.read(&game.shards) {}
+            assert_eq!(subscriber.cells, tracked_cells(game, &subscriber.filter), "{:?}", subscriber.filter);
+        }
+        self.players().iter().for_each(|player| assert!(game.forget(player)));
+    }
 }
 
 #[test]
 fn replaying_the_changes_gives_the_state() {
-    let mut runner = TestRunner::new(ProptestConfig { cases: tier::pick(128, 4_096), ..ProptestConfig::default() });
-    let scenario = (prop::collection::vec(action(), 0..12), prop::collection::vec(action(), 1..60));
-    let checked = runner.run(&scenario, |(untracked, tracked)| {
-        check_replay(untracked, tracked);
-        Ok(())
-    });
-    checked.expect("every scenario passes");
+    run_alone::<Changes>(tier::pick(96, 4_096), 80);
 }
 
 fn kinds(world: &World) -> Vec<ChangeKind> {

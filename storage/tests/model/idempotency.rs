@@ -14,7 +14,7 @@ use galoo_storage::inspect::Inspector;
 
 use super::{formats::expect_lines, *};
 
-fn key_of(key_low: u64, content_hash: u64) -> Option<Idempotency> {
+pub(super) fn key_of(key_low: u64, content_hash: u64) -> Option<Idempotency> {
     Some(Idempotency { key_high: 1, key_low, content_hash, sequence: 0 })
 }
 

@@ -6,15 +6,12 @@ mod endings;
 #[path = "leaderboards/partitioned.rs"]
 mod partitioned;
 
-use std::{cmp::Ordering, collections::BTreeMap, sync::Arc};
+use std::{cmp::Ordering, collections::BTreeMap};
 
 use galoo_harness::tier;
 use galoo_proto::{
-    GameId, Hlc, Keyspace, ShardId, Token, TokenRange,
-    command::{
-        Command, ForgetPlayer, MaintainLeaderboard, MutatePlayer, Outcome, RemoveLeaderboardEntries, Split,
-        command::Body, maintain_leaderboard, outcome,
-    },
+    ShardId, Token, TokenRange,
+    command::{MaintainLeaderboard, RemoveLeaderboardEntries, command::Body, maintain_leaderboard, outcome},
     data::{
         LeaderboardEntry, ReadLeaderboardRequest, ReadLeaderboardResponse,
         read_leaderboard_request::{Among, Around, Query, Top},
@@ -28,29 +25,25 @@ use galoo_proto::{
 };
 use galoo_storage::{
     Error,
-    engine::{Direction, Engine, Family, memory::MemoryEngine},
-    inspect::Inspector,
-    key,
+    engine::Family,
+    key::RowKind,
     leaderboard::{Leaderboards, entries_of_player, maintenance},
-    segment::SegmentFiles,
-    shard::{Checksum, FORMAT_VERSION, Shard, keyspace_of_child},
-    snapshot::{Export, Import},
     view::View,
 };
 use proptest::prelude::*;
 use prost::Message;
 
-use super::formats::{self, expect_lines};
+use super::{
+    features::{Feature, names, run_alone},
+    formats::{self, expect_lines},
+    game::{FIRST, Game, kind_of},
+    recording::Row,
+};
 
-const FIRST: ShardId = ShardId(2);
 const SEASON_MS: u64 = 40;
 const RETAINED: u64 = 3;
 const PLAYERS: usize = 120;
 const STEP_PLAYERS: usize = 16;
-
-fn keyspace(shard: ShardId) -> Keyspace {
-    if shard == FIRST { Keyspace(3) } else { keyspace_of_child(shard) }
-}
 
 /// Returns players from the first `partitions` partitions of the index, so that few players give deep trees.
 fn players(count: usize, partitions: u64) -> Vec<String> {
@@ -75,84 +68,13 @@ fn put(kind: Kind) -> Change {
     Change::Put(Value { kind: Some(kind) })
 }
 
-/// A command and its position in its shard's log.
-#[derive(Clone)]
-struct Logged {
-    shard: ShardId,
-    index: u64,
-    command: Vec<u8>,
-}
-
-/// All shards of a game on one engine.
-struct Game {
-    memory: MemoryEngine,
-    engine: Arc<dyn Engine>,
-    files: Arc<SegmentFiles>,
-    shards: BTreeMap<ShardId, Shard>,
-    log: Vec<Logged>,
-    now_ms: u64,
-    declared: value::Leaderboards,
-    _dir: tempfile::TempDir,
+fn new_game() -> Game {
+    let mut game = Game::new();
+    game.apply(FIRST, Body::DeclareLeaderboards(value::Leaderboards::default()));
+    game
 }
 
 impl Game {
-    fn empty() -> Self {
-        let (memory, dir) = (MemoryEngine::default(), tempfile::tempdir().expect("directory"));
-        let files = Arc::new(SegmentFiles::new(dir.path()).expect("directory"));
-        let (engine, declared) = (Arc::new(memory.clone()), value::Leaderboards::default());
-        Self { memory, engine, files, shards: BTreeMap::new(), log: Vec::new(), now_ms: 1_000, declared, _dir: dir }
-    }
-
-    fn new() -> Self {
-        let mut game = Self::empty();
-        game.apply(FIRST, Body::DeclareLeaderboards(value::Leaderboards::default()));
-        game
-    }
-
-    fn shard(&mut self, id: ShardId) -> &mut Shard {
-        let (engine, files) = (self.engine.clone(), self.files.clone());
-        let open = || Shard::open(engine, files, keyspace(id), id, GameId(1), TokenRange::FULL).expect("opens");
-        self.shards.entry(id).or_insert_with(open)
-    }
-
-    fn apply(&mut self, shard: ShardId, body: Body) -> Outcome {
-        let hlc = Hlc::from_millis(self.now_ms).0;
-        let command = Command { version: FORMAT_VERSION, hlc, body: Some(body) }.encode_to_vec();
-        let index = self.shard(shard).applied() + 1;
-        let outcome = self.shard(shard).apply(index, &[&command]).expect("applies").remove(0);
-        self.log.push(Logged { shard, index, command });
-        outcome
-    }
-
-    /// Applies the commands that the shards lack, in the largest possible apply batches.
-    fn replay(&mut self, log: &[Logged], shards: &[ShardId]) {
-        for run in log.chunk_by(|previous, next| previous.shard == next.shard) {
-            let shard = self.shard(run[0].shard);
-            let missing = run.iter().filter(|logged| logged.index > shard.applied());
-            let entries: Vec<_> = missing.map(|logged| (logged.index, [logged.command.as_slice()])).collect();
-            shard.apply_all(entries.iter().map(|(index, commands)| (*index, commands.as_slice()))).expect("applies");
-        }
-        for id in shards {
-            self.shard(*id);
-        }
-    }
-
-    fn ids(&self) -> Vec<ShardId> {
-        self.shards.keys().copied().collect()
-    }
-
-    fn crash(&mut self) {
-        let (log, ids) = (self.log.clone(), self.ids());
-        self.shards.clear();
-        self.memory.crash();
-        self.replay(&log, &ids);
-    }
-
-    fn owner(&self, token: Token) -> (ShardId, TokenRange) {
-        let mut ranges = self.shards.iter().map(|(id, shard)| (*id, shard.range()));
-        ranges.find(|(_, range)| range.contains(token)).expect("the shards cover the ring")
-    }
-
     /// Changes a player's score cell, and returns whether the change was accepted.
     fn write(&mut self, player: &str, changes: &[Change], ttl_ms: Option<u64>) -> bool {
         let mutation = |change: &Change| {
@@ -167,13 +89,6 @@ impl Game {
         matches!(self.mutate(player, changes.iter().map(mutation).collect()), outcome::Result::Mutated(_))
     }
 
-    fn mutate(&mut self, player: &str, mutations: Vec<Mutation>) -> outcome::Result {
-        let (shard, range) = self.owner(Token::of(player));
-        let mutate =
-            MutatePlayer { range: Some(range.into()), player_id: player.into(), mutations, ..Default::default() };
-        self.apply(shard, Body::Mutate(mutate)).result.expect("has a result")
-    }
-
     /// Removes a player from one period of a leaderboard, or from all.
     fn remove(&mut self, id: u64, player: &str, period: Option<u64>, partition: Option<&str>) -> outcome::Result {
         let partition = partition.map(str::to_owned);
@@ -182,46 +97,18 @@ impl Game {
         self.apply(shard, Body::RemoveLeaderboardEntries(remove)).result.expect("has a result")
     }
 
-    fn forget(&mut self, player: &str) {
-        let (shard, range) = self.owner(Token::of(player));
-        self.apply(shard, Body::ForgetPlayer(ForgetPlayer { range: Some(range.into()), player_id: player.into() }));
-    }
-
     fn declare(&mut self, change: impl FnOnce(&mut Vec<Leaderboard>)) {
-        change(&mut self.declared.leaderboards);
-        self.declared.revision += 1;
-        for shard in self.ids() {
-            self.apply(shard, Body::DeclareLeaderboards(self.declared.clone()));
-        }
-    }
-
-    fn next_child(&self) -> ShardId {
-        ShardId(FIRST.0 + self.shards.len() as u64)
-    }
-
-    /// Copies some rows for a later split at `start`.
-    fn copy(&mut self, start: Token, steps: usize) {
-        let ((parent, range), child) = (self.owner(start), self.next_child());
-        if range.start != start.0 {
-            for _ in 0..steps {
-                self.shard(parent).advance_copy(child, start, 4_000).expect("copies");
-            }
-        }
-    }
-
-    fn split(&mut self, start: Token) {
-        let ((parent, range), child) = (self.owner(start), self.next_child());
-        if range.start != start.0 {
-            self.apply(parent, Body::Split(Split { shard: child.0, start: start.0, end: range.end, nodes: vec![1] }));
-            self.shard(child);
-        }
+        change(&mut self.leaderboards.leaderboards);
+        self.leaderboards.revision += 1;
+        let declared = self.leaderboards.clone();
+        self.apply_everywhere(|_| Body::DeclareLeaderboards(declared.clone()));
     }
 
     /// Plans the due maintenance steps of every shard.
     fn plan(&self) -> Vec<(ShardId, Body)> {
         let mut steps = Vec::new();
         for view in self.views() {
-            let planned = maintenance::plan(&view, Some(Hlc::from_millis(self.now_ms)), STEP_PLAYERS).expect("plans");
+            let planned = maintenance::plan(&view, Some(self.now()), STEP_PLAYERS).expect("plans");
             steps.extend(planned.steps.into_iter().map(|step| (view.shard(), Body::MaintainLeaderboard(step))));
         }
         steps
@@ -240,31 +127,12 @@ impl Game {
         assert!((0..1_000).any(|_| !self.run(self.plan())), "maintenance does not finish");
     }
 
-    fn views(&self) -> Vec<View> {
-        let snapshot = self.engine.snapshot();
-        let open = |id: &ShardId| View::open(snapshot.clone(), keyspace(*id), self.files.clone()).expect("opens");
-        self.shards.keys().map(|id| open(id).expect("has a state").at(Hlc::from_millis(self.now_ms))).collect()
-    }
-
-    fn checksums(&self) -> Vec<Checksum> {
-        self.views().iter().map(|view| Checksum::of(view).expect("reads")).collect()
-    }
-
-    /// Returns the keys and values of all leaderboard index rows.
-    fn index_rows(&self) -> Vec<Vec<u8>> {
-        let mut found = Vec::new();
-        for range in self.ids().into_iter().map(|id| key::keyspace_range(keyspace(id))) {
-            let mut rows =
-                self.engine.rows(Family::Producers, &range.start..&range.end, Direction::Forward).expect("reads");
-            while let Some((key, value)) = rows.next().expect("reads") {
-                found.extend((key[8] == 0x10).then(|| [key, value].concat()));
-            }
-        }
-        found
+    fn index_rows(&self) -> Vec<Row> {
+        self.rows().into_iter().filter(|row| kind_of(row) == Some(RowKind::Leaderboard)).collect()
     }
 
     fn index_names(&self, player: &str) -> bool {
-        self.index_rows().iter().any(|row| row.windows(player.len()).any(|window| window == player.as_bytes()))
+        self.index_rows().iter().any(|row| names(row, player))
     }
 
     /// Returns each player and score of a leaderboard's current period, best first.
@@ -406,23 +274,23 @@ impl Expected {
     }
 }
 
-/// A game and its oracle.
-struct Model {
-    game: Game,
+/// The oracle of a game's leaderboards.
+#[derive(Default)]
+pub struct Boards {
+    players: Vec<String>,
     cells: BTreeMap<String, Timed>,
     boards: Vec<Expected>,
+    /// The steps of the last plan, which have not been applied.
+    planned: Vec<(ShardId, Body)>,
+    checks: usize,
 }
 
-impl Model {
-    fn new() -> Self {
-        Self { game: Game::new(), cells: BTreeMap::new(), boards: Vec::new() }
-    }
-
-    fn write(&mut self, player: &str, changes: &[Change], ttl_ms: Option<u64>) {
-        if !self.game.write(player, changes, ttl_ms) {
+impl Boards {
+    fn write(&mut self, game: &mut Game, player: &str, changes: &[Change], ttl_ms: Option<u64>) {
+        if !game.write(player, changes, ttl_ms) {
             return;
         }
-        let now_ms = self.game.now_ms;
+        let now_ms = game.now_ms();
         for change in changes {
             let old = self.cells.remove(player).filter(|cell| cell.expires_ms > now_ms);
             let value = match (change, old.map(|old| old.value)) {
@@ -441,16 +309,16 @@ impl Model {
     }
 
     /// Creates a leaderboard and completes its backfill, during which a shard is split at `split`.
-    fn create(&mut self, kind: u8, split: Option<Token>) {
-        let (board, now_ms) = (definition(self.game.declared.revision + 1, kind), self.game.now_ms);
-        self.game.declare(|boards| boards.push(board.clone()));
-        self.game.run(self.game.plan());
-        let outdated = self.game.plan();
+    fn create(&mut self, game: &mut Game, kind: u8, split: Option<Token>) {
+        let (board, now_ms) = (definition(game.leaderboards.revision + 1, kind), game.now_ms());
+        game.declare(|boards| boards.push(board.clone()));
+        game.run(game.plan());
+        let outdated = game.plan();
         if let Some(start) = split {
-            self.game.split(start);
+            game.split(start);
         }
-        self.game.run(outdated);
-        self.game.maintain_all();
+        game.run(outdated);
+        game.maintain_all();
         let mut expected = Expected { board, first_period: 0, entries: BTreeMap::new() };
         expected.first_period = expected.period(now_ms);
         let starts_empty = expected.board.mode() == Mode::Sum && expected.board.period() == Period::Season;
@@ -462,45 +330,20 @@ impl Model {
         self.boards.push(expected);
     }
 
-    fn forget(&mut self, player: &str) {
-        self.game.forget(player);
+    fn erase(&mut self, game: &mut Game, player: &str) {
+        game.forget(player);
         self.cells.remove(player);
         self.boards.iter_mut().for_each(|board| board.entries.retain(|(_, other), _| other != player));
     }
 
-    fn check(&self, views: &[View], sample: &[String]) {
-        self.boards.iter().for_each(|board| board.check(views, self.game.now_ms, sample));
-    }
-
-    /// Checks a replica that replays the log, a replica that receives snapshots, and the offline check.
-    fn check_replicas(&self, sample: &[String]) {
-        let (game, mut replica) = (&self.game, Game::empty());
-        replica.replay(&game.log, &game.ids());
-        assert_eq!(replica.checksums(), game.checksums());
-
-        let (copy, mut views) = (Game::empty(), Vec::new());
-        for (id, shard) in &game.shards {
-            let export = Export::of_shards(game.engine.snapshot(), keyspace(*id), &game.files).expect("exports");
-            let to = Keyspace(100 * id.0);
-            let mut import = Import::new(copy.engine.clone(), to, Some(copy.files.clone())).expect("is empty");
-            while let Some(cursor) = import.cursor().map(<[u8]>::to_vec) {
-                import.take(&export.block(&cursor).expect("a block")).expect("imports");
-            }
-            import.finish_shard(*id, shard.applied()).expect("finishes");
-            let view = View::open(copy.engine.snapshot(), to, copy.files.clone()).expect("opens");
-            views.push(view.expect("has a state").at(Hlc::from_millis(game.now_ms)));
-        }
-        self.check(&views, sample);
-
-        let inspector = Inspector::open(game.engine.clone(), game.ids().into_iter().map(keyspace)).expect("opens");
-        let mut findings = Vec::new();
-        inspector.check(&game.files, &mut |finding| findings.push(finding)).expect("checks");
-        assert!(findings.is_empty(), "{findings:?}");
+    fn check_sample(&self, game: &Game, sample: &[String]) {
+        let views = game.views();
+        self.boards.iter().for_each(|board| board.check(&views, game.now_ms(), sample));
     }
 }
 
 #[derive(Clone, Debug)]
-enum Step {
+pub enum BoardStep {
     /// Applies the same changes to `count` players.
     Write {
         first: usize,
@@ -514,15 +357,8 @@ enum Step {
         split: Option<Token>,
     },
     Drop,
-    Forget(usize),
-    /// Copies rows for the next split.
-    Copy(usize),
-    /// Splits, and chooses the point of the split after that.
-    Split(Token),
     /// Applies the steps of the previous plan, which are outdated by now, and plans again.
     Maintain,
-    Flush,
-    Crash,
 }
 
 /// Split points inside partitions and on their boundaries.
@@ -530,134 +366,153 @@ fn split_point() -> impl Strategy<Value = Token> {
     (1_u64..12).prop_map(|quarters| Token(quarters << 57))
 }
 
-fn step() -> impl Strategy<Value = Step> {
-    let change = prop_oneof![
-        6 => (-3_i64..6).prop_map(|int| put(Kind::Int(int))),
-        2 => (-4_i32..8).prop_map(|halves| put(Kind::Float(f64::from(halves) / 2.0))),
-        1 => prop::sample::select(vec![put(Kind::Bool(true)), put(Kind::Float(f64::INFINITY))]),
-        4 => (-2_i64..4).prop_map(Change::Increment),
-        2 => prop::sample::select(vec![Change::Delete(0), Change::DeleteFamily(0), Change::DeleteRow(0)]),
-    ];
-    let count = prop_oneof![1_usize..4, 1..PLAYERS];
-    let write = (0..PLAYERS, count, prop::collection::vec(change, 1..3), prop::option::weighted(0.3, 1_u64..60));
-    prop_oneof![
-        10 => write.prop_map(|(first, count, changes, ttl_ms)| Step::Write { first, count, changes, ttl_ms }),
-        4 => (1_u64..50).prop_map(Step::Wait),
-        2 => (0_u8..12, prop::option::of(split_point())).prop_map(|(kind, split)| Step::Create { kind, split }),
-        1 => Just(Step::Drop),
-        2 => (0..PLAYERS).prop_map(Step::Forget),
-        3 => (1_usize..30).prop_map(Step::Copy),
-        2 => split_point().prop_map(Step::Split),
-        4 => Just(Step::Maintain),
-        1 => Just(Step::Flush),
-        1 => Just(Step::Crash),
-    ]
-}
+impl Feature for Boards {
+    type Step = BoardStep;
 
-proptest! {
-    #![proptest_config(ProptestConfig::with_cases(tier::pick(24, 1_000)))]
-    #[test]
-    fn leaderboards_match_a_sorted_oracle(
-        kind in 0_u8..12,
-        first_split in split_point(),
-        steps in prop::collection::vec(step(), 1..30),
-    ) {
-        run_steps(kind, first_split, steps);
+    fn new(game: &mut Game) -> Self {
+        let mut boards = Self { players: players(PLAYERS, 2), ..Self::default() };
+        boards.create(game, 7, None);
+        boards
     }
-}
 
-fn run_steps(kind: u8, mut next_split: Token, steps: Vec<Step>) {
-    let (mut model, players, mut planned) = (Model::new(), players(PLAYERS, 2), Vec::new());
-    model.create(kind, None);
-    for (number, step) in steps.into_iter().enumerate() {
+    fn step() -> BoxedStrategy<BoardStep> {
+        let change = prop_oneof![
+            6 => (-3_i64..6).prop_map(|int| put(Kind::Int(int))),
+            2 => (-4_i32..8).prop_map(|halves| put(Kind::Float(f64::from(halves) / 2.0))),
+            1 => prop::sample::select(vec![put(Kind::Bool(true)), put(Kind::Float(f64::INFINITY))]),
+            4 => (-2_i64..4).prop_map(Change::Increment),
+            2 => prop::sample::select(vec![Change::Delete(0), Change::DeleteFamily(0), Change::DeleteRow(0)]),
+        ];
+        let count = prop_oneof![1_usize..4, 1..PLAYERS];
+        let write = (0..PLAYERS, count, prop::collection::vec(change, 1..3), prop::option::weighted(0.3, 1_u64..60));
+        let create = (0_u8..12, prop::option::of(split_point()));
+        prop_oneof![
+            10 => write.prop_map(|(first, count, changes, ttl_ms)| BoardStep::Write { first, count, changes, ttl_ms }),
+            4 => (1_u64..50).prop_map(BoardStep::Wait),
+            3 => create.prop_map(|(kind, split)| BoardStep::Create { kind, split }),
+            1 => Just(BoardStep::Drop),
+            4 => Just(BoardStep::Maintain),
+        ]
+        .boxed()
+    }
+
+    fn run(&mut self, game: &mut Game, step: BoardStep) {
         match step {
-            Step::Write { first, count, changes, ttl_ms } => {
-                for player in players.iter().cycle().skip(first).take(count) {
-                    model.write(player, &changes, ttl_ms);
+            BoardStep::Write { first, count, changes, ttl_ms } => {
+                for position in first..first + count {
+                    self.write(game, &self.players[position % PLAYERS].clone(), &changes, ttl_ms);
                 }
             }
-            Step::Wait(ms) => model.game.now_ms += ms,
-            Step::Create { kind, split } => {
-                // The child's id is about to be taken by a split at another point.
-                model.game.shards.values_mut().for_each(|shard| shard.stop_copying().expect("stops"));
-                model.create(kind, split);
+            BoardStep::Wait(ms) => game.wait(ms),
+            BoardStep::Create { kind, split } => self.create(game, kind, split),
+            BoardStep::Drop => {
+                self.boards.pop();
+                game.declare(|boards| drop(boards.pop()));
             }
-            Step::Drop => {
-                model.boards.pop();
-                model.game.declare(|boards| drop(boards.pop()));
+            BoardStep::Maintain => {
+                game.run(std::mem::take(&mut self.planned));
+                self.planned = game.plan();
             }
-            Step::Forget(player) => model.forget(&players[player]),
-            Step::Copy(steps) => model.game.copy(next_split, steps),
-            Step::Split(next) => model.game.split(std::mem::replace(&mut next_split, next)),
-            Step::Maintain => {
-                model.game.run(planned);
-                planned = model.game.plan();
-            }
-            Step::Flush => model.game.engine.flush().expect("flushes"),
-            Step::Crash => model.game.crash(),
         }
-        model.check(&model.game.views(), &players[3 * number..3 * number + 6]);
     }
-    model.game.maintain_all();
-    model.check(&model.game.views(), &players[..6]);
-    model.check_replicas(&players[..6]);
-    model.game.declare(Vec::clear);
-    assert!(model.game.index_rows().is_empty(), "dropped leaderboards leave rows");
+
+    fn fill(&mut self, game: &mut Game) {
+        self.run(game, BoardStep::Write { first: 0, count: 20, changes: vec![Change::Increment(3)], ttl_ms: None });
+    }
+
+    fn players(&self) -> Vec<String> {
+        self.players.clone()
+    }
+
+    fn split_points(&self) -> Vec<Token> {
+        (1_u64..12).map(|quarters| Token(quarters << 57)).collect()
+    }
+
+    fn forget(&mut self, game: &mut Game, player: usize) -> Vec<String> {
+        let player = self.players[player].clone();
+        self.erase(game, &player);
+        vec![player]
+    }
+
+    fn prune(&mut self, game: &mut Game) {
+        game.maintain_all();
+    }
+
+    fn check(&mut self, game: &Game) {
+        self.checks += 1;
+        let first = 3 * self.checks % (PLAYERS - 6);
+        self.check_sample(game, &self.players[first..first + 6]);
+    }
+
+    fn finish(&mut self, game: &mut Game) {
+        game.maintain_all();
+        self.check(game);
+        game.declare(Vec::clear);
+    }
+}
+
+#[test]
+fn leaderboards_match_a_sorted_oracle() {
+    run_alone::<Boards>(tier::pick(24, 1_000), 32);
 }
 
 #[test]
 fn a_deep_tree_grows_splits_and_shrinks_to_empty() {
-    let (mut model, players) = (Model::new(), players(1_500, 1));
+    let mut game = new_game();
+    let mut model = Boards::default();
+    let players = players(1_500, 1);
     let sample: Vec<_> = players.iter().step_by(100).cloned().collect();
-    model.create(1, None);
+    model.create(&mut game, 1, None);
     for (number, player) in (0_i64..).zip(&players) {
         // Most scores are equal.
-        model.write(player, &[put(Kind::Int(if number % 5 == 0 { number } else { 7 }))], None);
-        model.game.now_ms += u64::from(number % 50 == 0);
+        model.write(&mut game, player, &[put(Kind::Int(if number % 5 == 0 { number } else { 7 }))], None);
+        game.wait(u64::from(number % 50 == 0));
     }
-    model.check(&model.game.views(), &sample);
+    model.check_sample(&game, &sample);
 
     // The inner nodes have both kinds of separator. The byte after the index's prefix marks a node of the rank tree.
-    let rows = formats::rows(model.game.engine.as_ref()).into_iter();
+    let rows = formats::rows(game.engine()).into_iter();
     let nodes = rows.filter(|(family, key, _)| *family == Family::Producers && key[8] == 0x10 && key[26] == 2);
     let is_inner =
         |row: &[u8]| !galoo_proto::record::LeaderboardNode::decode(row).expect("decodes").children.is_empty();
     let inner = nodes.filter(|(_, _, row)| is_inner(row)).map(|(_, key, row)| hex::encode([key, row].concat()));
     expect_lines("leaderboard_nodes.txt", &inner.collect::<Vec<_>>());
 
-    model.game.split(Token(1 << 58));
-    model.check(&model.game.views(), &sample);
-    model.game.maintain_all();
-    model.check(&model.game.views(), &sample);
+    game.split(Token(1 << 58));
+    model.check_sample(&game, &sample);
+    game.maintain_all();
+    model.check_sample(&game, &sample);
     for (number, player) in players.iter().enumerate() {
-        model.write(player, &[Change::Delete(0)], None);
+        model.write(&mut game, player, &[Change::Delete(0)], None);
         if number % 300 == 0 {
-            model.check(&model.game.views(), &sample);
+            model.check_sample(&game, &sample);
         }
     }
-    assert!(model.game.index_rows().is_empty());
+    assert!(game.index_rows().is_empty());
 }
 
 #[test]
 fn erasure_removes_the_player_from_every_period() {
-    let (mut model, players) = (Model::new(), players(80, 1));
-    model.create(0, None);
-    model.create(7, None);
+    let mut game = new_game();
+    let mut model = Boards::default();
+    let players = players(80, 1);
+    model.create(&mut game, 0, None);
+    model.create(&mut game, 7, None);
     for _ in 0..2 {
-        model.game.now_ms += SEASON_MS;
-        players.iter().for_each(|player| model.write(player, &[Change::Increment(1)], Some(30)));
+        game.wait(SEASON_MS);
+        players.iter().for_each(|player| model.write(&mut game, player, &[Change::Increment(1)], Some(30)));
     }
-    assert_eq!(entries_of_player(&model.game.views()[0], &players[0]).expect("reads").len(), 2);
+    assert_eq!(entries_of_player(&game.views()[0], &players[0]).expect("reads").len(), 2);
     for player in &players {
-        assert!(model.game.index_names(player));
-        model.forget(player);
-        assert!(!model.game.index_names(player), "{player}");
+        assert!(game.index_names(player));
+        model.erase(&mut game, player);
+        assert!(!game.index_names(player), "{player}");
     }
 }
 
 #[test]
 fn a_backfill_is_never_read_in_part_and_misses_no_concurrent_write() {
-    let (mut game, mut players) = (Game::new(), players(3 * STEP_PLAYERS, 32));
+    let (mut game, mut players) = (new_game(), players(3 * STEP_PLAYERS, 32));
     players.sort_by_key(|player| Token::of(player));
     let (early, new, late, deleted) = (&players[0], &players[20], &players[21], &players[22]);
     for player in players.iter().filter(|player| *player != new) {
@@ -683,7 +538,7 @@ fn a_backfill_is_never_read_in_part_and_misses_no_concurrent_write() {
 #[test]
 fn leaderboard_formats_match_their_golden_bytes() {
     use maintain_leaderboard::{Backfill, RemoveStale};
-    let (mut game, players) = (Game::new(), players(3, 1));
+    let (mut game, players) = (new_game(), players(3, 1));
     let maintain = |game: &mut Game, id, step| {
         let outcome = game.apply(FIRST, Body::MaintainLeaderboard(MaintainLeaderboard { id, step: Some(step) }));
         assert!(matches!(outcome.result, Some(outcome::Result::Done(done)) if done.changed), "{outcome:?}");
@@ -695,11 +550,11 @@ fn leaderboard_formats_match_their_golden_bytes() {
         let backfill = Backfill { from: 0, next: None, player_ids: vec![players[0].clone()] };
         maintain(&mut game, id, maintain_leaderboard::Step::Backfill(backfill));
     }
-    game.now_ms += SEASON_MS;
-    let period = game.now_ms / SEASON_MS;
+    game.wait(SEASON_MS);
+    let period = game.now_ms() / SEASON_MS;
     game.write(&players[1], &[put(Kind::Float(2.5))], Some(5));
     game.write(&players[2], &[Change::Increment(-3)], Some(30));
-    game.now_ms += 10;
+    game.wait(10);
     let pruned = Some(TokenRange::FULL.into());
     let stale = RemoveStale { period, player_ids: vec![players[1].clone()], pruned, ..Default::default() };
     maintain(&mut game, 2, maintain_leaderboard::Step::RemoveStale(stale));
@@ -709,10 +564,10 @@ fn leaderboard_formats_match_their_golden_bytes() {
 
 /// Compares a game's rows and commands with a golden file.
 fn expect_golden(name: &str, game: &Game) {
-    let rows = formats::rows(game.engine.as_ref()).into_iter();
+    let rows = formats::rows(game.engine()).into_iter();
     let mut lines: Vec<_> = rows
         .map(|(family, key, value)| format!("{} {} {}", family.name(), hex::encode(key), hex::encode(value)))
         .collect();
-    lines.extend(game.log.iter().map(|logged| hex::encode(&logged.command)));
+    lines.extend(game.commands().iter().map(hex::encode));
     expect_lines(name, &lines);
 }

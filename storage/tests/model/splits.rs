@@ -59,6 +59,8 @@ pub(super) fn open_child(world: &World, child: ShardId) -> World {
         caches: rollups::Caches::default(),
         retired: RetiredFiles::default(),
         draft: None,
+        clock: world.clock.clone(),
+        group_end: Arc::default(),
     }
 }
 

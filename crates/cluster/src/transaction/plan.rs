@@ -12,6 +12,7 @@ use galoo_proto::{
     index::{Claim, ClaimsNeeded, RowClaims},
     value::{Null, PlayerWrite, Value, mutation::Change, value::Kind},
 };
+use galoo_storage::properties::PropertyList;
 use galoo_storage::{alias::plan::AliasWrite, shard::is_computed};
 
 use super::claims;
@@ -178,9 +179,14 @@ impl Plan {
         let players = (0u32..).zip(&self.tokens).filter(|(_, token)| range.contains(**token));
         let players: Vec<u32> = players.map(|(player, _)| player).collect();
         let writes: Vec<_> = players.iter().map(|player| self.writes[*player as usize].clone()).collect();
-        let has_events = writes.iter().any(|write| !write.events.is_empty());
+        // With the whole list in each part, a transaction's size would grow with its shards.
+        let properties = match writes.iter().flat_map(|write| &write.events) {
+            events if events.clone().next().is_none() => Vec::new(),
+            _ if writes.len() == self.writes.len() => self.properties.clone(),
+            events => PropertyList::new(&self.properties).named_by(events),
+        };
         TransactionPart {
-            properties: if has_events { self.properties.clone() } else { Vec::new() },
+            properties,
             idempotency: self.idempotency.filter(|_| players.first() == Some(&0)),
             erased_hlc: self.erased.filter(|_| players.first() == Some(&0)).map(|time| time.0),
             alias_changes: players

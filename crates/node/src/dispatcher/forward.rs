@@ -75,6 +75,7 @@ impl CapacityCheck {
             | Body::CollectTransactions(_)
             | Body::TrimPartition(_)
             | Body::MaintainChanges(_)
+            | Body::ExpireMoves(_)
             | Body::ForgetPlayer(_) => Self::FromReserve,
             // Only rows add data, so a job can be cancelled and dropped on a full disk.
             Body::ChangeJob(change) if !matches!(change.step, Some(galoo_proto::job::change_job::Step::Store(_))) => {

@@ -148,7 +148,7 @@ fn from_json(json: &str, to: Type, zone: &Zone) -> Result<Value<'static>> {
 }
 
 /// Returns the JSON text of a value, like `to_json`.
-fn to_json(value: &Value<'_>, of: Type, zone: &Zone) -> Result<String> {
+pub fn to_json(value: &Value<'_>, of: Type, zone: &Zone) -> Result<String> {
     let text = match value {
         Value::Null => return Ok("null".to_owned()),
         Value::Bool(value) => return Ok(value.to_string()),

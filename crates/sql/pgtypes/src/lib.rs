@@ -32,7 +32,7 @@ mod value;
 mod zone;
 
 pub use crate::{
-    cast::{can_cast, cast, format, parse},
+    cast::{can_cast, cast, format, parse, to_json},
     catalog::{function_names, overloads},
     error::{Error, Result},
     function::{Call, Function, Kernel},

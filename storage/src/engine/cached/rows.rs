@@ -27,7 +27,7 @@ use smallvec::SmallVec;
 use super::clock::ClockCache;
 use crate::{
     engine::{Change, Family, WriteBatch},
-    key,
+    key::{self, RowKind},
     leaderboard::layout,
 };
 
@@ -58,10 +58,10 @@ enum Pool {
 
 /// Returns the pool of a row, or `None` if such rows are not cached.
 fn pool_of(family: Family, key: &[u8]) -> Option<Pool> {
-    match (family, key.get(8)) {
+    match (family, RowKind::of(key)) {
         (Family::Cells, _) => Some(Pool::Players),
-        (Family::Producers, Some(&key::LEADERBOARD)) if layout::is_player_key(key) => Some(Pool::Players),
-        (Family::Meta, _) | (Family::Producers, Some(&(key::LEADERBOARD | key::LOCKS))) => Some(Pool::Shared),
+        (Family::Producers, Some(RowKind::Leaderboard)) if layout::is_player_key(key) => Some(Pool::Players),
+        (Family::Meta, _) | (Family::Producers, Some(RowKind::Leaderboard | RowKind::Locks)) => Some(Pool::Shared),
         _ => None,
     }
 }
@@ -71,13 +71,13 @@ fn may_be_cached(family: Family, range: &Range<Vec<u8>>) -> bool {
     let Some(keyspace) = key::keyspace_of(&range.start).filter(|_| is_in_one_keyspace(range)) else {
         return matches!(family, Family::Cells | Family::Meta | Family::Producers);
     };
-    let overlaps = |tag| {
-        let rows = key::prefix_range([keyspace.0.to_be_bytes().as_slice(), &[tag]].concat());
+    let overlaps = |kind: RowKind| {
+        let rows = kind.all(keyspace);
         range.start < rows.end && rows.start < range.end
     };
     match family {
         Family::Cells | Family::Meta => true,
-        Family::Producers => overlaps(key::LEADERBOARD) || overlaps(key::LOCKS),
+        Family::Producers => overlaps(RowKind::Leaderboard) || overlaps(RowKind::Locks),
         Family::Chunks | Family::Rollups | Family::History => false,
     }
 }

@@ -3,15 +3,18 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use proptest::prelude::*;
 
 use super::*;
-use crate::{engine::memory::MemoryEngine, key};
+use crate::{
+    engine::memory::MemoryEngine,
+    key::{self, RowKind},
+};
 
-/// The tags of cached and uncached rows in the producers column family.
-const TAGS: [u8; 4] = [key::OUTCOME, key::LOCKS, key::INTENT, key::LEADERBOARD];
+/// The kinds of cached and uncached rows in the producers column family.
+const KINDS: [RowKind; 4] = [RowKind::Outcome, RowKind::Locks, RowKind::Intent, RowKind::Leaderboard];
 /// The end of keyspace 255 is shorter than a key.
 const KEYSPACES: [u64; 3] = [254, 255, 256];
 
 fn row(number: usize) -> Vec<u8> {
-    [KEYSPACES[number / 8].to_be_bytes().as_slice(), &[TAGS[number / 2 % 4], (number % 2) as u8]].concat()
+    [KEYSPACES[number / 8].to_be_bytes().as_slice(), &[KINDS[number / 2 % 4].into(), (number % 2) as u8]].concat()
 }
 
 fn cached(bytes_max: usize) -> (MemoryEngine, CachedEngine) {

@@ -32,6 +32,7 @@ use super::{
     materialize::{Materialization, StepLimits},
     pending_erasure::{fold, half, piece_end, recomputed_cells},
     scope::ScopedView,
+    watermark,
 };
 use crate::{
     Result,
@@ -178,6 +179,18 @@ impl<'v> Resolver<'v> {
         columns[self.player_column] = Arc::new(StringViewArray::from_iter_values((0..batch.num_rows()).map(player)));
         Ok(RecordBatch::try_new(batch.schema(), columns)?)
     }
+}
+
+/// Returns the number of the last move that the cells of all rollups reflect, as far as they need the move log.
+pub(crate) fn moves_followed(view: &View) -> Result<u64> {
+    let mut followed = view.state().moves;
+    for rollup in view.rollups()?.iter() {
+        let definition = Definition::of_row(rollup)?;
+        if definition.attribution() == Attribution::Resolved {
+            followed = followed.min(watermark::of(view, definition.id)?.moves);
+        }
+    }
+    Ok(followed)
 }
 
 /// Returns whether a split keeps a shard from resolving the aliases in `rollup`, which is its copy of the definition.

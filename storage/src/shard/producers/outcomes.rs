@@ -186,7 +186,7 @@ fn fold(singles: &BTreeMap<Vec<u8>, Vec<u8>>) -> Result<record::OutcomeRun> {
     let mut hlc_before = 0;
     let mut seq_before = 0;
     for (key, single) in singles {
-        let number = key::outcome_number(key)?;
+        let number = key::last_number(key)?;
         let mut outcome = decode(single)?;
         run.numbers.push(number - std::mem::replace(&mut number_before, number));
         run.content_hashes.push(std::mem::take(&mut outcome.content_hash));

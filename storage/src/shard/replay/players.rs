@@ -5,24 +5,23 @@ use std::{collections::BTreeSet, sync::Arc};
 use arrow::array::AsArray;
 use galoo_proto::{RollupId, Token, TokenRange};
 
-use crate::alias::identities_with;
 use crate::{
     Result,
     engine::{Direction, Family},
-    index::{self, layout::Keys},
-    key::{self, ROLLUP_CELL_PREFIX_BYTES, take_text_borrowed, take_u64},
+    key::{self, Erasure, ROLLUP_CELL_PREFIX_BYTES, Rules, TokenAt, take_text_borrowed, take_u64},
     leaderboard::layout,
     rollup::Definition,
     scan::{Column, EventFilter},
+    shard::row_ranges::StoredRows,
     view::View,
 };
 
 /// The offset of the token in the key of a cell or of a former value.
 const CELL_TOKEN_AT: usize = 8;
-/// The offset of the token in the key of a leaderboard's player row.
-const LEADERBOARD_TOKEN_AT: usize = 27;
+/// The offset of a token that follows a tag.
+const TAGGED_TOKEN_AT: usize = 9;
 
-/// Returns the players with one of `tokens` that have state, history, leaderboard entries, rollup cells, aliases or events.
+/// Returns the players with one of `tokens` of whom the shard stores anything.
 pub(super) fn find(view: &View, tokens: &BTreeSet<Token>) -> Result<BTreeSet<String>> {
     let keyspace = view.keyspace();
     let mut found = BTreeSet::new();
@@ -31,17 +30,22 @@ pub(super) fn find(view: &View, tokens: &BTreeSet<Token>) -> Result<BTreeSet<Str
     for family in [Family::Cells, Family::History] {
         ranges.extend(tokens.iter().map(|token| (family, key::players(keyspace, *token), CELL_TOKEN_AT)));
     }
-    for partition in tokens.iter().map(|token| layout::partition_of(*token)).collect::<BTreeSet<_>>() {
-        ranges.push((Family::Producers, layout::partition_rows(keyspace, partition), LEADERBOARD_TOKEN_AT));
-    }
-    // An index entry can outlast the cells that have expired.
-    for id in index::read_ids(view.reader(), keyspace)? {
-        let origins = |token: &Token| Keys { keyspace, id }.at_token(index::layout::ORIGIN, *token);
-        ranges.extend(tokens.iter().map(|token| (Family::Producers, origins(token), index::layout::PREFIX_BYTES)));
-    }
-    for token in tokens.iter().filter(|_| view.state().jobs_hlc != 0) {
-        let rows = crate::shard::jobs::rows_of_token(view.reader(), keyspace, *token)?;
-        ranges.extend(rows.into_iter().map(|range| (Family::Producers, range, key::JOB_ROW_TOKEN_AT)));
+    let stored = StoredRows::of(view);
+    for kind in stored.kinds()? {
+        let Rules { token: position, erasure, .. } = kind.rules();
+        let token_at = match position {
+            _ if matches!(erasure, Erasure::Anonymous | Erasure::Expires) => continue,
+            TokenAt::Start => TAGGED_TOKEN_AT,
+            TokenAt::AfterId => TAGGED_TOKEN_AT + 8,
+            TokenAt::Partition => layout::PLAYER_TOKEN_AT,
+            // Another row has the player in its key, or the player is in the value and is found below.
+            TokenAt::Nowhere | TokenAt::AfterTime | TokenAt::End | TokenAt::Bucket => continue,
+        };
+        let distinct: BTreeSet<u64> = tokens.iter().map(|token| token.0 | position.shared_bits()).collect();
+        for token in distinct {
+            let of_token = stored.ranges(kind, &(token..=token))?;
+            ranges.extend(of_token.into_iter().map(|range| (Family::Producers, range, token_at)));
+        }
     }
     for rollup in view.rollups()?.iter() {
         if Definition::of_row(rollup)?.groups_by_player() {
@@ -61,9 +65,6 @@ pub(super) fn find(view: &View, tokens: &BTreeSet<Token>) -> Result<BTreeSet<Str
     }
     for token in tokens.iter().filter(|_| view.state().changes.is_some()) {
         found.extend(view.changed_players(*token)?);
-    }
-    for token in tokens.iter().filter(|_| view.state().has_aliases) {
-        found.extend(identities_with(view.reader(), keyspace, *token)?);
     }
     if view.state().has_player_tables {
         found.extend(crate::shard::large_tables::players_with(view.reader(), keyspace, tokens)?);

@@ -1,11 +1,13 @@
 //! Each period has exactly one end event, which follows the last write that can change the period.
 
 use galoo_proto::{
+    Hlc,
     command::{Committed, Lock, PrepareTransaction, ResolveTransaction, Seal, TransactionId, TransactionPart},
     leaderboard::{END_EVENT_PLAYER, END_EVENT_TYPE},
     value::PlayerWrite,
 };
 use galoo_storage::{
+    engine::Direction,
     leaderboard::ending::{self, Endings},
     scan::{Column, EventFilter},
 };
@@ -26,13 +28,13 @@ fn declare(game: &mut Game) {
 
 /// Returns a game with two shards, of which only one has the end events.
 fn two_shards() -> Game {
-    let mut game = Game::new();
+    let mut game = new_game();
     game.split(Token(1 << 63));
     game
 }
 
 fn plan(game: &Game) -> Endings {
-    let now = Hlc::from_millis(game.now_ms);
+    let now = game.now();
     ending::plan(&game.views().into(), now, Some(now)).expect("plans")
 }
 
@@ -46,7 +48,7 @@ fn close(game: &mut Game, shard: ShardId) {
 
 /// Advances to the start of a period, and closes that time on all shards.
 fn advance_to(game: &mut Game, period: u64) {
-    game.now_ms = period * SEASON_MS;
+    game.set_time(period * SEASON_MS);
     game.ids().into_iter().for_each(|shard| close(game, shard));
 }
 
@@ -100,12 +102,12 @@ fn the_event_waits_for_the_backfill_every_shard_and_earlier_transactions() {
     assert_eq!(ended(&game), [FIRST_PERIOD]);
     assert_eq!(result_of(&game, FIRST_PERIOD).expect("reads"), (1, true));
 
-    game.now_ms += SEASON_MS;
+    game.wait(SEASON_MS);
     close(&mut game, FIRST);
     assert_waits(&game, "a shard whose leader may have a slower clock");
 
     // The other shard's leader prepares a write within the period, which commits in it too.
-    game.now_ms -= 5;
+    game.set_time(game.now_ms() - 5);
     let other = game.owner(Token(u64::MAX));
     let player = players(100, 32).into_iter().find(|player| other.1.contains(Token::of(player))).expect("a player");
     let id = Some(TransactionId { started: 1, nonce: 2, epoch: 0 });
@@ -117,7 +119,7 @@ fn the_event_waits_for_the_backfill_every_shard_and_earlier_transactions() {
         other.0,
         Body::PrepareTransaction(PrepareTransaction { range, lock: Some(Lock { id, ..Default::default() }), part }),
     );
-    let committed = Some(Committed { version: Hlc::from_millis(game.now_ms + 1).0, ..Default::default() });
+    let committed = Some(Committed { version: Hlc::from_millis(game.now_ms() + 1).0, ..Default::default() });
     advance_to(&mut game, FIRST_PERIOD + 2);
     assert_waits(&game, "an unresolved transaction");
     assert!(matches!(game.remove(ID, &player, None, None), outcome::Result::Locked(_)));
@@ -178,7 +180,7 @@ fn after_an_outage_every_period_has_its_event_and_stays_readable() {
 
 #[test]
 fn the_formats_of_version_3_match_their_golden_bytes() {
-    let mut game = Game::new();
+    let mut game = new_game();
     // The latest scores of each season.
     game.declare(|boards| boards.extend(definitions(7).map(|board| Leaderboard { end_events: true, ..board })));
     game.maintain_all();

@@ -42,7 +42,7 @@ fn accept(game: &mut Game, player: &str, mutations: Vec<Mutation>) {
 }
 
 fn declared(kind: u8) -> Game {
-    let mut game = Game::new();
+    let mut game = new_game();
     game.declare(|boards| boards.extend(definitions(kind)));
     game.maintain_all();
     game
@@ -99,7 +99,7 @@ impl Oracle {
         let [by_cell, by_qualifier] = definitions(kind);
         let column = |board: &Leaderboard, qualifier| {
             let mut scores = Expected { board: board.clone(), first_period: 0, entries: BTreeMap::new() };
-            scores.first_period = scores.period(game.now_ms);
+            scores.first_period = scores.period(game.now_ms());
             Column { qualifier, scores, metadata: BTreeMap::new() }
         };
         let mut columns = vec![column(&by_cell, QUALIFIERS[0])];
@@ -115,7 +115,7 @@ impl Oracle {
     }
 
     fn period(&self) -> u64 {
-        self.columns[0].scores.period(self.game.now_ms)
+        self.columns[0].scores.period(self.game.now_ms())
     }
 
     fn note_partition(&mut self, player: &str) {
@@ -136,7 +136,7 @@ impl Oracle {
         mutations.push(Mutation { ttl_ms, ..mutation("s", qualifier, change.clone()) });
         accept(&mut self.game, player, mutations);
 
-        let now_ms = self.game.now_ms;
+        let now_ms = self.game.now_ms();
         let cell_key = (player.to_owned(), qualifier);
         self.metadata.extend(metadata.map(|int| (cell_key.clone(), Value { kind: Some(Kind::Int(int)) })));
         let old = self.cells.remove(&cell_key).filter(|cell| cell.expires_ms > now_ms);
@@ -201,7 +201,7 @@ impl Oracle {
     fn entries(&self, id: u64, period: u64) -> Vec<LeaderboardEntry> {
         let mut entries = Vec::new();
         for column in self.columns.iter().filter(|column| column.scores.board.id == id) {
-            for entry in column.scores.sorted(period, self.game.now_ms) {
+            for entry in column.scores.sorted(period, self.game.now_ms()) {
                 let key = (period, entry.player_id.clone());
                 let partition = if id == BY_CELL { self.partitions[&key] } else { column.qualifier };
                 let metadata = column.metadata[&key].clone();
@@ -321,7 +321,7 @@ fn run_actions(kind: u8, actions: Vec<(Action, usize, usize)>) {
             Action::SetKey(key) => actors.for_each(|player| oracle.set_key(player, key)),
             Action::Remove { id, age } => actors.take(5).for_each(|player| oracle.remove(id, player, age)),
             Action::Forget => oracle.forget(&everyone[first]),
-            Action::Wait(ms) => oracle.game.now_ms += ms,
+            Action::Wait(ms) => oracle.game.wait(ms),
             Action::Split(start) => oracle.game.split(start),
             Action::Maintain => oracle.game.maintain_all(),
             Action::Crash => oracle.game.crash(),
@@ -334,15 +334,9 @@ fn run_actions(kind: u8, actions: Vec<(Action, usize, usize)>) {
     oracle.check(&everyone[..6]);
 
     let mut game = oracle.game;
-    let mut replica = Game::empty();
-    replica.replay(&game.log, &game.ids());
-    assert_eq!(replica.checksums(), game.checksums());
-    let inspector = Inspector::open(game.engine.clone(), game.ids().into_iter().map(keyspace)).expect("opens");
-    let mut findings = Vec::new();
-    inspector.check(&game.files, &mut |finding| findings.push(finding)).expect("checks");
-    assert!(findings.is_empty(), "{findings:?}");
-
-    everyone.iter().for_each(|player| game.forget(player));
+    game.inspect();
+    game.restore();
+    everyone.iter().for_each(|player| assert!(game.forget(player)));
     assert!(game.index_rows().is_empty(), "erased players leave entries or metadata");
 }
 
@@ -367,7 +361,7 @@ fn summary(game: &Game, id: u64) -> Vec<(String, String, Option<Kind>)> {
 
 #[test]
 fn the_backfill_reads_partitions_and_metadata_and_ignores_oversized_ones() {
-    let mut game = Game::new();
+    let mut game = new_game();
     let score = |qualifier: &str| mutation("s", qualifier, put(Kind::Int(1)));
     let long = "x".repeat(METADATA_BYTES_MAX + 1);
     let key = mutation("p", "key", put(Kind::Float(7.0)));
@@ -440,7 +434,7 @@ fn a_losing_max_submits_its_operand_and_a_clamp_the_amount_added() {
     for mode in 0..3_u8 {
         let mut game = declared(6 + mode);
         for (number, (wait_ms, write, expected)) in (1_i64..).zip(steps.clone()) {
-            game.now_ms += wait_ms;
+            game.wait(wait_ms);
             accept(&mut game, "ann", vec![write, mutation("m", "score", Change::Put(int(number)))]);
             let expected = expected[usize::from(mode)].map(|(score, metadata)| (Some(int(score)), metadata.map(int)));
             for id in [BY_CELL, BY_QUALIFIER] {

@@ -5,19 +5,15 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use galoo_harness::tier;
 use galoo_proto::{
-    Hlc,
     command::{RecordBatch, batch_result::Status, trim_partition::Action},
     pipes::{CleanupPolicy, Topic},
     record::StoredBatch,
 };
 use galoo_records::{BatchBuilder, Compression, Record};
-use galoo_storage::{
-    inspect::Inspector,
-    topic_compaction::{KEYS_MAX, Pass, Step},
-};
+use galoo_storage::topic_compaction::{KEYS_MAX, Pass, Step};
 use proptest::prelude::*;
 
-use super::{Game, ZERO, expect_lines, formats, keyspace, sequenced};
+use super::{Game, ZERO, expect_lines, formats, new_game, sequenced};
 
 const CODECS: [Compression; 5] =
     [Compression::None, Compression::Gzip, Compression::Snappy, Compression::Lz4, Compression::Zstd];
@@ -54,10 +50,6 @@ fn decoded(batch: &StoredBatch) -> Vec<Record> {
 }
 
 impl Game {
-    fn now(&self) -> Hlc {
-        Hlc::from_millis(self.now_ms)
-    }
-
     fn produce(&mut self, records: &[Record]) {
         assert_eq!(self.send(encoded(records, Compression::None)).0, Status::Stored);
     }
@@ -192,7 +184,7 @@ proptest! {
         operations in prop::collection::vec(operation(), 1..60),
         keys_max in 1..10_usize,
     ) {
-        let mut game = Game::new();
+        let mut game = new_game();
         let mut appended: Vec<Record> = Vec::new();
         let mut pass: Option<Pass> = None;
         let mut delayed: Vec<Action> = Vec::new();
@@ -206,7 +198,7 @@ proptest! {
                     }
                     game.send(encoded(&appended[first..], CODECS[codec]));
                 }
-                Operation::Wait(ms) => game.now_ms += ms,
+                Operation::Wait(ms) => game.wait(ms),
                 Operation::Advance { steps, is_delayed } => {
                     pass = pass.or_else(|| game.due(&topic(), keys_max));
                     for _ in 0..steps {
@@ -221,12 +213,12 @@ proptest! {
                 Operation::Deliver => delayed.drain(..).for_each(|action| game.trim(ZERO, action)),
                 Operation::Abandon => pass = None,
                 Operation::DeleteBefore(offset) => game.delete_before(offset),
-                Operation::Split(steps, complete) => game.split(ZERO.token(), steps, complete),
+                Operation::Split(steps, complete) => {
+ game.copy(ZERO.token(), steps);
+ if complete { game.split(ZERO.token()); }
+ }
                 Operation::Crash => {
-                    let (log, ids) = (game.log.clone(), game.ids());
-                    game.shards.clear();
-                    game.memory.crash();
-                    game.replay(&log, ids);
+                    game.crash();
                 }
             }
             check(&game, &appended);
@@ -235,7 +227,7 @@ proptest! {
 
         // Each pass compacts at least one record, and one more removes the tombstones.
         let has_ended = (0..appended.len() + 3).any(|_| {
-            game.now_ms += TOMBSTONE_MS;
+            game.wait(TOMBSTONE_MS);
             !game.compact(&topic(), keys_max)
         });
         prop_assert!(has_ended);
@@ -245,56 +237,53 @@ proptest! {
         expected.retain(|record| record.value.is_some() || record.offset + 1 == appended.len() as u64);
         prop_assert_eq!(game.records(), expected);
 
-        let mut replica = Game::empty();
-        replica.replay(&game.log, game.ids());
-        prop_assert_eq!(replica.checksums(), game.checksums());
-        let inspector = Inspector::open(game.engine.clone(), game.ids().into_iter().map(keyspace)).expect("opens");
-        inspector.check(&game.files, &mut |finding| panic!("{finding:?}")).expect("checks");
+        game.inspect();
+        game.restore();
     }
 }
 
 #[test]
 fn a_tombstone_is_retained_from_the_removal_of_its_key() {
-    let mut game = Game::new();
+    let mut game = new_game();
     let keyless = Record { key: None, ..record(0, None) };
     game.produce(&[record(1, Some(5)), keyless, record(1, None), record(2, None)]);
-    game.now_ms += 100 * TOMBSTONE_MS;
+    game.wait(100 * TOMBSTONE_MS);
     assert!(game.compact(&topic(), KEYS_MAX));
     assert_eq!(game.offsets(), [1, 2, 3]);
-    game.now_ms += TOMBSTONE_MS - 1;
+    game.wait(TOMBSTONE_MS - 1);
     assert!(!game.compact(&topic(), KEYS_MAX));
-    game.now_ms += 1;
+    game.wait(1);
     assert!(game.compact(&topic(), KEYS_MAX));
     assert_eq!(game.offsets(), [1, 3], "a record without a key and the last record stay");
-    game.now_ms += TOMBSTONE_MS;
+    game.wait(TOMBSTONE_MS);
     assert!(!game.compact(&topic(), KEYS_MAX));
 }
 
 #[test]
 fn a_record_within_the_minimum_lag_neither_goes_nor_supersedes() {
-    let mut game = Game::new();
+    let mut game = new_game();
     let topic = Topic { compaction_lag_ms_min: 10_000, ..topic() };
     game.produce(&[record(1, Some(5)), record(1, Some(6))]);
-    game.now_ms += 9_999;
+    game.wait(9_999);
     game.produce(&[record(1, Some(7)), record(1, Some(8))]);
     assert!(!game.compact(&topic, KEYS_MAX));
-    game.now_ms += 1;
+    game.wait(1);
     assert!(game.compact(&topic, KEYS_MAX));
     assert_eq!(game.offsets(), [1, 2, 3]);
 }
 
 #[test]
 fn by_default_a_pass_waits_until_half_of_the_partition_is_new() {
-    let mut game = Game::new();
+    let mut game = new_game();
     let topic = Topic { compaction_lag_ms_max: 0, ..topic() };
     game.produce(&[record(1, Some(1_000))]);
-    game.now_ms += 119_999;
+    game.wait(119_999);
     assert!(!game.compact(&topic, KEYS_MAX));
-    game.now_ms += 1;
+    game.wait(1);
     assert!(game.compact(&topic, KEYS_MAX));
     for is_due in [false, true] {
         game.produce(&[record(1, Some(600))]);
-        game.now_ms += 120_000;
+        game.wait(120_000);
         assert_eq!(game.compact(&topic, KEYS_MAX), is_due);
     }
     assert_eq!(game.offsets(), [2]);
@@ -302,12 +291,12 @@ fn by_default_a_pass_waits_until_half_of_the_partition_is_new() {
 
 #[test]
 fn retention_counts_the_size_after_compaction() {
-    let mut game = Game::new();
+    let mut game = new_game();
     for key in [0, 1, 9, 9, 9, 9, 2, 3] {
         game.produce(&[record(key, Some(100))]);
     }
     let bytes = game.batches()[0].data.len() as u64;
-    game.now_ms += 1_000;
+    game.wait(1_000);
     assert!(game.compact(&topic(), KEYS_MAX));
     assert_eq!(game.offsets(), [0, 1, 5, 6, 7]);
 
@@ -330,30 +319,30 @@ fn retention_counts_the_size_after_compaction() {
 
 #[test]
 fn a_large_partition_takes_several_bounded_steps() {
-    let mut game = Game::new();
+    let mut game = new_game();
     // The first batch has 2.4 MB after decompression, and the others 1.5 MB together.
     let large: Vec<_> = (0..6).map(|key| record(key, Some(400_000))).collect();
     game.send(encoded(&large, Compression::Lz4));
     for key in 10..15 {
         game.produce(&[record(0, Some(1)), record(key, Some(300_000))]);
     }
-    game.now_ms += 1_000;
-    let commands = game.log.len();
+    game.wait(1_000);
+    let commands = game.commands().len();
     assert!(game.compact(&topic(), KEYS_MAX));
     assert_eq!(game.offsets(), [1, 2, 3, 4, 5, 7, 9, 11, 13, 14, 15]);
     assert_eq!(game.batches().iter().take(3).map(|batch| batch.count).collect::<Vec<_>>(), [2, 2, 1]);
-    assert!(game.log.len() - commands >= 3 && game.log.iter().all(|(.., command)| command.len() < 1 << 20));
+    assert!(game.commands().len() - commands >= 3 && game.commands().iter().all(|command| command.len() < 1 << 20));
 }
 
 #[test]
 fn a_producer_is_recognized_after_its_batch_was_removed() {
-    let mut game = Game::new();
+    let mut game = new_game();
     let numbered = |first| {
         let sequence = sequenced(200, 0, first, 1).sequence;
         RecordBatch { sequence, ..encoded(&[record(1, Some(5))], Compression::None) }
     };
     assert_eq!([game.send(numbered(0)), game.send(numbered(1))], [(Status::Stored, 0), (Status::Stored, 1)]);
-    game.now_ms += 1_000;
+    game.wait(1_000);
     assert!(game.compact(&topic(), KEYS_MAX));
     assert_eq!(game.offsets(), [1]);
     assert_eq!([game.send(numbered(0)), game.send(numbered(2))], [(Status::Duplicate, 0), (Status::Stored, 2)]);
@@ -361,17 +350,17 @@ fn a_producer_is_recognized_after_its_batch_was_removed() {
 
 #[test]
 fn compaction_formats_match_their_golden_bytes() {
-    let mut game = Game::new();
+    let mut game = new_game();
     game.produce(&[record(0, Some(1))]);
     game.produce(&[record(1, Some(1)), record(2, Some(2)), record(1, Some(3)), record(1, None), record(3, Some(4))]);
-    game.now_ms += 1_000;
+    game.wait(1_000);
     assert!(game.compact(&topic(), KEYS_MAX));
     game.delete_before(1);
 
-    let rows = formats::rows(game.engine.as_ref()).into_iter();
+    let rows = formats::rows(game.engine()).into_iter();
     let mut lines: Vec<_> = rows
         .map(|(family, key, value)| format!("{} {} {}", family.name(), hex::encode(key), hex::encode(value)))
         .collect();
-    lines.extend(game.log.iter().map(|(.., command)| hex::encode(command)));
+    lines.extend(game.commands().iter().map(hex::encode));
     expect_lines("partition_compaction.txt", &lines);
 }
