@@ -31,6 +31,9 @@ function* records(page: ScanResponse): Generator<Json> {
       },
     };
   }
+  for (const { kind, fields } of page.records) {
+    yield { [kind]: Object.fromEntries(fields.map(({ name, value }) => [name, valueJson(value)])) };
+  }
   for (const { event, shard, seq } of page.events) {
     if (!event) continue;
     yield {

@@ -340,6 +340,7 @@ pub(super) fn node_json(node: &NodeStatus) -> Value {
         "reachable": node.reachable, "replicas": node.replicas, "leads": node.leads, "lag": node.lag,
         "slow": node.slow, "log_write_us": node.log_write_us, "failed_replicas": node.failed_replicas,
         "clock_problem": node.clock_problem, "backlog_problem": node.backlog_problem,
+        "failing_work": node.failing_work,
         "bytes_free": node.bytes_free, "disk_full": is_disk_full(node),
         "stalled_replicas": node.stalled_replicas, "lost_links": lost_links(node),
         "round_trip_us": node.health.as_ref().map_or(0, |health| health.round_trip_us),

@@ -8,7 +8,7 @@ use galoo_client::Client;
 use galoo_proto::{
     Hlc,
     admin::ErasedPlace,
-    data::{ExportPlayerRequest, RollupRow},
+    data::{ExportPlayerRequest, ExportedRecord, RollupRow},
 };
 use serde_json::json;
 
@@ -32,7 +32,7 @@ pub struct ExportArgs {
     connection: Connection,
 }
 
-/// Prints a player's cells, events and rollup rows as NDJSON. Each line has one key that names its kind.
+/// Prints all data about a player as NDJSON. Each line has one key that names its kind.
 pub(super) async fn export(args: ExportArgs) -> Result<(), Failure> {
     let request = ExportPlayerRequest { game: args.game.into_name(), player_id: args.player };
     let mut pages = args.connection.connect().await?.export_player(request).await?.boxed();
@@ -43,10 +43,16 @@ pub(super) async fn export(args: ExportArgs) -> Result<(), Failure> {
         let events = page.events.iter().map(|event| format!(r#"{{"event":{}}}"#, output::event_json(event)));
         let rows = page.rollup_rows.iter().map(|row| format!(r#"{{"rollup_row":{}}}"#, row_json(row)));
         let scores = page.leaderboard_entries.iter().map(|entry| json!({"score": exported_json(entry)}).to_string());
-        let written = cells.chain(scores).chain(events).chain(rows).try_for_each(|line| writeln!(out, "{line}"));
+        let records = page.records.iter().map(record_json);
+        let written =
+            cells.chain(scores).chain(records).chain(events).chain(rows).try_for_each(|line| writeln!(out, "{line}"));
         output::printed(written.and_then(|()| out.flush()))?;
     }
     Ok(())
+}
+
+fn record_json(ExportedRecord { kind, fields }: &ExportedRecord) -> String {
+    format!("{{{}:{}}}", json!(kind), output::columns_json(fields))
 }
 
 /// Formats a rollup row as one JSON object, preserving the column order.

@@ -70,6 +70,9 @@ pub(super) async fn status(args: StatusArgs) -> Result<(), Failure> {
     for node in status.nodes.iter().filter(|node| !node.backlog_problem.is_empty()) {
         output::line(format_args!("\nn{}: {}", node.id, node.backlog_problem))?;
     }
+    for (node, work) in status.nodes.iter().flat_map(|node| node.failing_work.iter().map(|work| (node.id, work))) {
+        output::line(format_args!("\nn{node}: {work}"))?;
+    }
     for node in status.nodes.iter().filter(|node| !node.clock_problem.is_empty()) {
         output::line(format_args!("\nclock of n{}: {}", node.id, node.clock_problem))?;
     }

@@ -7,6 +7,7 @@ pub(crate) mod cold_sweeper;
 pub(crate) mod compactor;
 pub(crate) mod cutover;
 pub(crate) mod divergence;
+pub(crate) mod driver;
 pub(crate) mod gauges;
 pub(crate) mod history_gc;
 pub(crate) mod indexer;
@@ -15,10 +16,12 @@ pub(crate) mod leaderboards;
 pub(crate) mod manual_compaction;
 pub(crate) mod materializer;
 pub(crate) mod merger;
+pub(crate) mod move_expirer;
 pub(crate) mod mover;
 pub(crate) mod offloader;
 pub(crate) mod query_limit;
 pub(crate) mod rebuilder;
+pub(crate) mod reconciler;
 pub(crate) mod repair;
 pub(crate) mod retention_hold;
 pub(crate) mod retyper;
@@ -36,7 +39,7 @@ pub(crate) mod workers;
 
 use std::sync::Arc;
 
-use self::{divergence::Divergence, manual_compaction::ManualCompactions};
+use self::{divergence::Divergence, driver::FailingWork, manual_compaction::ManualCompactions};
 use crate::{Clock, LocalNode, Reads};
 
 /// Declares `Components`, the part of the node that the worker in this module may use.
@@ -64,6 +67,7 @@ pub struct Maintenance {
     manual_compactions: ManualCompactions,
     /// The replicas that this node has found to differ from its own.
     divergence: Divergence,
+    pub(crate) failing_work: FailingWork,
 }
 
 impl Maintenance {
@@ -74,6 +78,7 @@ impl Maintenance {
             reads: reads.clone(),
             manual_compactions: ManualCompactions::default(),
             divergence: Divergence::default(),
+            failing_work: FailingWork::default(),
         })
     }
 }

@@ -2,6 +2,7 @@
 
 pub(crate) mod api_keys;
 pub(crate) mod applications;
+pub(crate) mod declaration;
 pub(crate) mod documents;
 mod entity_kinds;
 pub(crate) mod families;

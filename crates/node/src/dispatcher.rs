@@ -3,6 +3,7 @@
 pub(crate) mod admission;
 pub(crate) mod forward;
 mod outages;
+pub(crate) mod retry;
 pub(crate) mod write_pause;
 
 use std::{

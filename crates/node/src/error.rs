@@ -261,6 +261,16 @@ impl NodeError {
     pub fn is_transient(&self) -> bool {
         matches!(self, Self::Unavailable { .. })
     }
+
+    /// Returns whether this node should soon repeat an idempotent operation, which may have had an effect.
+    pub fn is_retryable(&self) -> bool {
+        let is_lasting = matches!(self, Self::Stopping | Self::ResourceExhausted(CapacityError::Disk(_)));
+        !is_lasting
+            && matches!(
+                self.kind(),
+                ErrorKind::ResourceExhausted { .. } | ErrorKind::Unavailable | ErrorKind::OutcomeUnknown
+            )
+    }
 }
 
 impl From<NodeError> for Status {

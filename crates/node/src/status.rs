@@ -152,6 +152,7 @@ impl StatusReporter {
             cluster_version_max: galoo_proto::ClusterVersion::NEWEST.number(),
             clock_problem: self.clock.clock_problem().unwrap_or_default(),
             backlog_problem: self.local.compaction_backlog().problem().unwrap_or_default(),
+            failing_work: self.maintenance.failing_work.describe(),
             stalled: self.local.stalled_replicas().into_iter().map(stalled_replica).collect(),
             health: Some(self.local.own_health()),
         })
@@ -349,6 +350,7 @@ impl StatusReporter {
             (node.bytes_free, node.log_write_us) = (report.bytes_free, report.log_write_us);
             node.clock_problem.clone_from(&report.clock_problem);
             node.backlog_problem.clone_from(&report.backlog_problem);
+            node.failing_work.clone_from(&report.failing_work);
             node.failed_replicas = report.failed_replicas.len() as u64;
             node.health.clone_from(&report.health);
         }

@@ -14,7 +14,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use galoo_node::{ErrorKind, Node, NodeError, service::RowConsistency};
+use galoo_node::{Node, NodeError, service::RowConsistency};
 use galoo_proto::{
     command::rejection::Reason,
     data::MutateRequest,
@@ -153,10 +153,6 @@ fn has_version(version: u64) -> Vec<Precondition> {
     vec![Precondition { test: Some(Test::Version(version)), ..Precondition::default() }]
 }
 
-fn is_retryable(error: &NodeError) -> bool {
-    matches!(error.kind(), ErrorKind::OutcomeUnknown | ErrorKind::Unavailable)
-}
-
 /// Makes every later commit of the pipe's current runs fail. Returns the row's new version.
 pub(crate) async fn fence(node: &Arc<Node>, pipe: u64) -> Result<u64, NodeError> {
     let mut attempt = 1;
@@ -164,7 +160,7 @@ pub(crate) async fn fence(node: &Arc<Node>, pipe: u64) -> Result<u64, NodeError>
         match node.writes().mutate(request(pipe, EPOCH, CellChange::Increment(1))).await {
             Ok(Ok(mutated)) => return Ok(mutated.version),
             Ok(Err(rejection)) => return Err(NodeError::Internal(rejection.detail)),
-            Err(error) if is_retryable(&error) && attempt < ATTEMPTS_MAX => tokio::time::sleep(RETRY_DELAY).await,
+            Err(error) if error.is_retryable() && attempt < ATTEMPTS_MAX => tokio::time::sleep(RETRY_DELAY).await,
             Err(error) => return Err(error),
         }
         attempt += 1;
@@ -294,7 +290,7 @@ impl Checkpoint {
                     return if is_ours { Ok(found.version) } else { Err(PipeError::Superseded) };
                 }
                 Ok(Err(rejection)) => return Err(PipeError::Failed(rejection.detail)),
-                Err(error) if is_retryable(&error) && attempt < ATTEMPTS_MAX => tokio::time::sleep(RETRY_DELAY).await,
+                Err(error) if error.is_retryable() && attempt < ATTEMPTS_MAX => tokio::time::sleep(RETRY_DELAY).await,
                 Err(error) => return Err(error.into()),
             }
             attempt += 1;

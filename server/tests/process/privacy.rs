@@ -7,7 +7,7 @@ use galoo_proto::{
     data::{AppendRequest, ScanGameRequest},
     value::Event,
 };
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::support::{self, Server};
 
@@ -97,6 +97,60 @@ fn rollup_rows_of_a_player_are_exported_and_erased() {
     assert_eq!(counts, expected.map(|(location, count)| (Some(location), count)));
     assert!(printed(&server, &["export", "ann"]).is_empty());
     assert_eq!(printed(&server, &["export", "bob"]).len(), 3, "an event and two rows");
+    assert!(server.stop().success());
+}
+
+#[test]
+fn an_export_has_everything_that_an_erasure_removes() {
+    let dir = tempfile::tempdir().expect("directory");
+    let server = Server::start(&dir.path().join("data"), &[]);
+    let created = support::galoo(&["game", "create", "g", "--shards", "4", "--addr", &server.grpc().to_string()]);
+    assert!(created.status.success(), "{created:?}");
+    printed(&server, &["family", "track", "bag", "--retention", "7d"]);
+    printed(&server, &["put", "ann", "bag:gold", "5"]);
+    printed(&server, &["append", "device", "login", "--time", "1000"]);
+    printed(&server, &["alias", "device", "ann"]);
+    for statement in [
+        "create table scores (who text, churn numeric, at timestamptz, tags text[]) with (player_column = 'who')",
+        "insert into scores values ('ann', 0.25, '2026-01-02 03:04:05Z', array['a', 'b']), ('ann', 9, null, null), \
+         ('device', null, null, null), ('bob', 1, null, null)",
+        "delete from scores where churn = 9",
+        "create event type purchase (price bigint min 0)",
+        "alter ingest set (on_violation = quarantine)",
+    ] {
+        printed(&server, &["sql", "-c", statement]);
+    }
+    let address = server.grpc().to_string();
+    support::galoo(&[
+        "append",
+        "ann",
+        "purchase",
+        "--properties",
+        r#"{"price":-1}"#,
+        "--game",
+        "g",
+        "--addr",
+        &address,
+    ]);
+
+    let export = |id| -> Vec<Value> {
+        printed(&server, &["export", id]).iter().map(|line| serde_json::from_str(line).expect("JSON")).collect()
+    };
+    let exported = export("ann");
+    let kinds: Vec<_> = exported.iter().flat_map(|line| line.as_object().expect("an object").keys()).collect();
+    assert_eq!(
+        kinds,
+        ["cell", "identity", "table_row", "change", "quarantined_event", "event", "identity", "table_row"]
+    );
+    assert_eq!(exported[1]["identity"], json!({"player_id": "ann", "alias_of": null, "aliases": ["device"]}));
+    let columns = json!({"who": "ann", "churn": 0.25, "at": "2026-01-02T03:04:05+00:00", "tags": ["a", "b"]});
+    assert_eq!(exported[2]["table_row"], json!({"table": "scores", "columns": columns}));
+    assert_eq!((&exported[3]["change"]["change"], &exported[3]["change"]["new"]), (&json!("put"), &json!(5)));
+    assert_eq!(exported[4]["quarantined_event"]["properties"], json!({"price": -1}));
+    assert_eq!(export("device"), [&exported[6..], &exported[..6]].concat());
+
+    printed(&server, &["forget", "ann"]);
+    assert_eq!([export("ann").len(), export("device").len(), export("bob").len()], [0, 0, 1]);
     assert!(server.stop().success());
 }
 

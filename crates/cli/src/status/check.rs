@@ -118,6 +118,7 @@ fn of_cluster(status: &StatusResponse) -> Vec<Finding> {
         if !node.backlog_problem.is_empty() {
             findings.push((State::Warning, format!("n{}: {}", node.id, node.backlog_problem)));
         }
+        findings.extend(node.failing_work.first().map(|work| (State::Warning, format!("n{}: {work}", node.id))));
         // This node's own disk and clock are part of its readiness.
         if nodes::is_disk_full(node) && node.id != status.node_id {
             findings.push((State::Warning, format!("the disk of n{} is full", node.id)));

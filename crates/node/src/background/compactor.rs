@@ -1,8 +1,8 @@
 //! The compactor: seals chunks and builds segments as [`galoo_storage::compaction::choose`] decides, one shard at a
 //! time, and truncates the Raft log.
 //!
-//! For shards that this node leads, it also advances the GC time (the oldest time at which state can be read), applies
-//! retention and re-sends missed catalog changes.
+//! For shards that this node leads, it also advances the GC time (the oldest time at which state can be read) and
+//! applies retention.
 
 use std::{
     ops::Range,
@@ -286,7 +286,7 @@ async fn compact(
         }
     }
 
-    // Retention and catalog changes are replicated commands, so only the leader proposes them.
+    // Retention is a replicated command, so only the leader proposes it.
     if node.local.leads(shard) {
         let game = GameId(view.state().game);
         is_idle &= match node.clock.expiry_time() {
@@ -295,21 +295,6 @@ async fn compact(
             Some(now) => expire(node, &view, now, work).await?,
             None => false,
         };
-
-        // Resend the catalog changes that did not reach this shard.
-        let mut missing = node.catalog.missing_families(game, &view.families()?);
-        missing.extend(node.catalog.missing_invariants(game, &view)?);
-        missing.extend(node.catalog.missing_indexes(game, &view)?);
-        missing.extend(node.catalog.missing_rollups(game, &view.rollups()?));
-        missing.extend(node.catalog.missing_leaderboards(game, &view)?);
-        match node.catalog.missing_event_id_window(game, view.state().event_ids).await {
-            Err(failure) if failure.is_transient() => is_idle = false,
-            window => missing.extend(window?),
-        }
-        missing.extend(node.catalog.missing_declarations(game, &view)?);
-        for body in missing {
-            node.catalog.propagate_to_shard(shard, body).await?;
-        }
     }
 
     if is_idle {

@@ -138,16 +138,19 @@ impl ShardScheduler {
 
     /// Makes a shard with unfinished work due at once, after the shards that are already waiting.
     pub fn reschedule_now(&mut self, shard: ShardId, now: Instant) {
+        self.reschedule_after(shard, now, Duration::ZERO);
+    }
+
+    /// Makes a shard due after `delay` or [`VISIT_INTERVAL_MAX`], whichever is shorter, unless it changes earlier.
+    pub fn reschedule_after(&mut self, shard: ShardId, now: Instant, delay: Duration) {
         if let Some((changed, _)) = self.shards.get(&shard).copied() {
-            self.put(shard, changed, now);
+            self.put(shard, changed, now + delay.min(VISIT_INTERVAL_MAX));
         }
     }
 
     /// Postpones a shard that has no pending or upcoming work until it changes, or for [`VISIT_INTERVAL_MAX`].
     pub fn postpone_until_change(&mut self, shard: ShardId, now: Instant) {
-        if let Some((changed, _)) = self.shards.get(&shard).copied() {
-            self.put(shard, changed, now + VISIT_INTERVAL_MAX);
-        }
+        self.reschedule_after(shard, now, VISIT_INTERVAL_MAX);
     }
 
     /// Removes a shard that has left this node from the schedule.

@@ -5,12 +5,10 @@ use std::sync::Arc;
 use futures::future::join_all;
 use tokio::{runtime::Handle, sync::watch, task::JoinHandle};
 
-use super::change_logs;
-use super::table_sweeper;
 use super::{
-    cold_sweeper, compactor, cutover, divergence, gauges, indexer, leaderboard_ends, leaderboards, materializer,
-    merger, mover, offloader, rebuilder, repair, retyper, row_builder, row_merger, scrubber, state_indexer, throttle,
-    topics, transaction_sweeper,
+    change_logs, cold_sweeper, compactor, cutover, divergence, driver, gauges, indexer, leaderboard_ends, leaderboards,
+    materializer, merger, move_expirer, mover, offloader, rebuilder, reconciler, repair, retyper, row_builder,
+    row_merger, scrubber, state_indexer, table_sweeper, throttle, topics, transaction_sweeper,
 };
 use crate::{
     Node,
@@ -42,19 +40,21 @@ impl Workers {
                 supervisor.spawn_on(stringify!($worker), $runtime, task)
             }};
         }
+        macro_rules! drive {
+            ($($worker:ident),+) => {$(
+                let task = driver::run(driver::Components::of(node), $worker::Components::of(node), stopped.clone());
+                supervisor.spawn(stringify!($worker), task);
+            )+};
+        }
 
         // These wait for other nodes, so a shutdown does not wait for them.
-        start!(current, change_logs);
+        drive!(change_logs, leaderboards, move_expirer, mover, reconciler, state_indexer, table_sweeper);
         start!(current, cutover);
         start!(current, gauges);
         start!(current, leaderboard_ends);
-        start!(current, leaderboards);
-        start!(current, mover);
         start!(current, rebuilder);
         start!(current, resize);
         start!(current, retyper);
-        start!(current, state_indexer);
-        start!(current, table_sweeper);
         start!(current, topics);
         start!(current, transaction_sweeper);
         supervisor.spawn("watchdog", node.local().watchdog().clone().run());

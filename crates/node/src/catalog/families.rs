@@ -1,18 +1,49 @@
-//! Cell family definitions. Like rollups, they are committed in the meta group and then propagated to every shard of
-//! the game.
+//! Declares and drops cell families.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::sync::Arc;
 
-use galoo_cluster::META_GROUP;
+use galoo_cluster::meta::MetaState;
 use galoo_proto::{
-    ClusterVersion, GameId, ShardId, command,
-    meta::{DefineFamily, DropFamily, MetaOutcome, meta_command, meta_outcome, rejection::Reason},
+    ClusterVersion, GameId,
+    command::{self, command::Body},
+    meta::{DefineFamily, DropFamily, meta_command, meta_outcome, rejection::Reason},
     topic::SYSTEM_GAME,
     validate,
     value::FamilyDefinition,
 };
+use galoo_storage::view::View;
 
+use super::declaration::Declaration;
 use crate::{Catalog, NodeError};
+
+fn drop_command(family: &FamilyDefinition) -> Body {
+    Body::DropFamily(command::DropFamily { name: family.name.clone(), revision: family.revision })
+}
+
+impl Declaration for FamilyDefinition {
+    fn limited(_: &meta_command::Body) -> &'static str {
+        "families"
+    }
+
+    fn of_outcome(result: meta_outcome::Result) -> Option<Self> {
+        let meta_outcome::Result::Family(record) = result else { return None };
+        Some(record.family.unwrap_or_default())
+    }
+
+    fn refusal(_: &Catalog, _: &str, name: &str, reason: Reason) -> Option<NodeError> {
+        (reason == Reason::FamilyUnknown).then(|| NodeError::UnknownFamily(name.to_owned()))
+    }
+
+    fn missing(meta: &MetaState, game: GameId, view: &View) -> galoo_storage::Result<Vec<Body>> {
+        let defined = view.families()?;
+        let is_new = |family: &&Self| defined.get(&family.name).is_none_or(|own| own.revision < family.revision);
+        // A lagging meta replica does not know a new family either.
+        let is_gone =
+            |family: &&Self| meta.family(game, &family.name).is_none() && meta.knows_family_revision(family.revision);
+        let new = meta.families(game).filter(is_new).cloned().map(Body::DefineFamily);
+        Ok(new.chain(defined.values().filter(is_gone).map(drop_command)).collect())
+    }
+}
 
 impl Catalog {
     /// Declares or redeclares a family. Returns once every shard of the game has the definition.
@@ -30,10 +61,8 @@ impl Catalog {
         }
         let name = family.name.clone();
         let define = DefineFamily { game: game.to_owned(), family: Some(family) };
-        let outcome = self.dispatcher.propose_meta(meta_command::Body::DefineFamily(define)).await?;
-        let family = declared(game, &name, outcome)?;
-        self.propagate_to_shards(game, &command::command::Body::DefineFamily(family.clone())).await?;
-        Ok(family)
+        let commands = |family: &FamilyDefinition| vec![Body::DefineFamily(family.clone())];
+        self.commit_and_propagate(game, &name, meta_command::Body::DefineFamily(define), commands).await
     }
 
     /// Tracks a family's changes for `retention_ms`, or stops if that is 0. The rest of its declaration stays.
@@ -55,52 +84,14 @@ impl Catalog {
     /// Removes a family's declaration. Its cells remain.
     pub async fn drop_family(self: &Arc<Self>, game: &str, name: &str) -> Result<(), NodeError> {
         let drop = DropFamily { game: game.to_owned(), name: name.to_owned() };
-        let outcome = self.dispatcher.propose_meta(meta_command::Body::DropFamily(drop)).await?;
-        let gone = declared(game, name, outcome)?;
-        self.propagate_to_shards(game, &command::command::Body::DropFamily(dropped(&gone))).await
+        let change = meta_command::Body::DropFamily(drop);
+        self.commit_and_propagate(game, name, change, |gone| vec![drop_command(gone)]).await?;
+        Ok(())
     }
 
     /// Returns a game's declared families, sorted by name.
     pub async fn families(&self, game: &str) -> Result<Vec<FamilyDefinition>, NodeError> {
         let (meta, game) = self.read_latest_meta(game).await?;
         Ok(meta.families(game).cloned().collect())
-    }
-
-    /// Returns the commands that bring a shard with the `defined` families up to date with its game.
-    pub fn missing_families(
-        &self,
-        game: GameId,
-        defined: &BTreeMap<String, FamilyDefinition>,
-    ) -> Vec<command::command::Body> {
-        let meta = self.local.meta_watch().borrow().clone();
-        let is_new = |family: &&FamilyDefinition| {
-            defined.get(&family.name).is_none_or(|current| current.revision < family.revision)
-        };
-        let new = meta.families(game).filter(is_new);
-        let mut missing: Vec<_> = new.map(|family| command::command::Body::DefineFamily(family.clone())).collect();
-        let is_gone = |family: &&FamilyDefinition| {
-            meta.family(game, &family.name).is_none() && meta.knows_family_revision(family.revision)
-        };
-        missing.extend(defined.values().filter(is_gone).map(|gone| command::command::Body::DropFamily(dropped(gone))));
-        missing
-    }
-}
-
-fn dropped(family: &FamilyDefinition) -> command::DropFamily {
-    command::DropFamily { name: family.name.clone(), revision: family.revision }
-}
-
-fn declared(game: &str, name: &str, outcome: MetaOutcome) -> Result<FamilyDefinition, NodeError> {
-    match outcome.result {
-        Some(meta_outcome::Result::Family(record)) => Ok(record.family.unwrap_or_default()),
-        Some(meta_outcome::Result::Rejected(rejection)) => Err(match rejection.reason() {
-            Reason::GameUnknown => NodeError::UnknownGame(game.to_owned()),
-            Reason::FamilyUnknown => NodeError::UnknownFamily(name.to_owned()),
-            _ => NodeError::InvalidState(format!(
-                "too many families: game {game:?} has {}; the limit is {}",
-                rejection.found, rejection.limit
-            )),
-        }),
-        _ => Err(NodeError::OutcomeUnknown { shard: ShardId(META_GROUP) }),
     }
 }

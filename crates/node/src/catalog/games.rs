@@ -88,7 +88,7 @@ impl Catalog {
         window_ms.map_or(Ok(()), validate::event_id_window)?;
         let game = game(&name, self.dispatcher.propose_meta(Body::AlterGame(alter)).await?)?;
         if let Some(window_ms) = window_ms {
-            self.propagate_to_shards(&name, &command::Body::SetEventIdWindow(SetEventIdWindow { window_ms })).await?;
+            self.propagate(&name, &[command::Body::SetEventIdWindow(SetEventIdWindow { window_ms })]).await?;
         }
         Ok(game)
     }
@@ -115,7 +115,7 @@ impl Catalog {
     }
 
     /// Returns the command that sets a shard's event id window, if that differs from its game's.
-    pub async fn missing_event_id_window(
+    pub(super) async fn missing_event_id_window(
         &self,
         game: GameId,
         ids: Option<EventIds>,

@@ -3,9 +3,9 @@
 
 use std::{sync::Arc, time::Duration};
 
-use galoo_cluster::META_GROUP;
+use galoo_cluster::meta::MetaState;
 use galoo_proto::{
-    ClusterVersion, GameId, ShardId,
+    ClusterVersion, GameId,
     command::command::Body,
     index::{self, CreateIndexRequest, DropIndexRequest, Index, IndexStatus, Indexes},
     meta::{meta_command, meta_outcome, rejection::Reason},
@@ -16,12 +16,40 @@ use galoo_storage::{
 };
 use tokio::time::Instant;
 
+use super::declaration::Declaration;
 use crate::{Catalog, NodeError, blocking};
 
 /// How long a creation waits for the index to be built. It is well below the client's timeout.
 const READY_WAIT_MAX: Duration = Duration::from_secs(10);
 /// Interval between checks of the build.
 const READY_POLL: Duration = Duration::from_millis(50);
+
+impl Declaration for Indexes {
+    fn limited(_: &meta_command::Body) -> &'static str {
+        "indexes"
+    }
+
+    fn of_outcome(result: meta_outcome::Result) -> Option<Self> {
+        let meta_outcome::Result::Game(record) = result else { return None };
+        Some(record.indexes.unwrap_or_default())
+    }
+
+    fn refusal(_: &Catalog, _: &str, name: &str, reason: Reason) -> Option<NodeError> {
+        match reason {
+            Reason::IndexExists => Some(NodeError::IndexExists(name.to_owned())),
+            Reason::IndexUnknown => Some(NodeError::UnknownIndex(name.to_owned())),
+            _ => None,
+        }
+    }
+
+    fn missing(meta: &MetaState, game: GameId, view: &View) -> galoo_storage::Result<Vec<Body>> {
+        let Some(declared) = meta.game_with_id(game).and_then(|record| record.indexes.as_ref()) else {
+            return Ok(Vec::new());
+        };
+        let is_behind = view.index_states()?.revision < declared.revision;
+        Ok(is_behind.then(|| Body::DeclareIndexes(declared.clone())).into_iter().collect())
+    }
+}
 
 impl Catalog {
     /// Creates an index, unless an equal one exists. Returns once it is ready or has met duplicates, or after ten
@@ -66,15 +94,6 @@ impl Catalog {
         Ok(meta.game(game).and_then(|record| record.indexes.clone()).unwrap_or_default())
     }
 
-    /// Returns the command that brings a shard's indexes up to date, if it needs one.
-    pub(crate) fn missing_indexes(&self, game: GameId, view: &View) -> Result<Option<Body>, NodeError> {
-        let meta = self.local.meta();
-        let Some(declared) = meta.game_with_id(game).and_then(|record| record.indexes.as_ref()) else {
-            return Ok(None);
-        };
-        Ok((view.index_states()?.revision < declared.revision).then(|| Body::DeclareIndexes(declared.clone())))
-    }
-
     async fn index_statuses(&self, game: &str, definitions: Vec<Index>) -> Result<Vec<IndexStatus>, NodeError> {
         if definitions.is_empty() {
             return Ok(Vec::new());
@@ -101,24 +120,6 @@ impl Catalog {
         change: meta_command::Body,
     ) -> Result<Indexes, NodeError> {
         self.local.require_version(ClusterVersion::V3, "an index")?;
-        let unknown = NodeError::OutcomeUnknown { shard: ShardId(META_GROUP) };
-        let declared = match self.dispatcher.propose_meta(change).await?.result {
-            Some(meta_outcome::Result::Game(record)) => record.indexes.unwrap_or_default(),
-            Some(meta_outcome::Result::Rejected(rejection)) => {
-                return Err(match rejection.reason() {
-                    Reason::GameUnknown => NodeError::UnknownGame(game.to_owned()),
-                    Reason::IndexExists => NodeError::IndexExists(name.to_owned()),
-                    Reason::IndexUnknown => NodeError::UnknownIndex(name.to_owned()),
-                    _ => NodeError::InvalidState(format!(
-                        "too many indexes: game {game:?} has {}; the limit is {}",
-                        rejection.found, rejection.limit
-                    )),
-                });
-            }
-            _ => return Err(unknown),
-        };
-        // The change is committed and the compactor re-sends it, so the error must not claim that nothing happened.
-        self.propagate_to_shards(game, &Body::DeclareIndexes(declared.clone())).await.map_err(|_| unknown)?;
-        Ok(declared)
+        self.commit_and_propagate(game, name, change, |all: &Indexes| vec![Body::DeclareIndexes(all.clone())]).await
     }
 }

@@ -3,9 +3,9 @@
 
 use std::{sync::Arc, time::Duration};
 
-use galoo_cluster::META_GROUP;
+use galoo_cluster::meta::MetaState;
 use galoo_proto::{
-    ClusterVersion, GameId, ShardId,
+    ClusterVersion, GameId,
     admin::{DeclareLeaderboardResponse, LeaderboardStatus},
     command::command::Body,
     leaderboard,
@@ -15,12 +15,38 @@ use galoo_proto::{
 use galoo_storage::{leaderboard::Leaderboards, view::View};
 use tokio::time::Instant;
 
+use super::declaration::Declaration;
 use crate::{Catalog, NodeError, blocking};
 
 /// How long a creation waits for the backfill. It is well below the client's timeout.
 const READY_WAIT_MAX: Duration = Duration::from_secs(10);
 /// Interval between checks of the backfill.
 const READY_POLL: Duration = Duration::from_millis(50);
+
+impl Declaration for value::Leaderboards {
+    fn limited(_: &meta_command::Body) -> &'static str {
+        "leaderboards"
+    }
+
+    fn of_outcome(result: meta_outcome::Result) -> Option<Self> {
+        let meta_outcome::Result::Leaderboards(record) = result else { return None };
+        Some(record.declared.unwrap_or_default())
+    }
+
+    fn refusal(_: &Catalog, _: &str, name: &str, reason: Reason) -> Option<NodeError> {
+        match reason {
+            Reason::LeaderboardExists => Some(NodeError::LeaderboardExists(name.to_owned())),
+            Reason::LeaderboardUnknown => Some(NodeError::UnknownLeaderboard(name.to_owned())),
+            _ => None,
+        }
+    }
+
+    fn missing(meta: &MetaState, game: GameId, view: &View) -> galoo_storage::Result<Vec<Body>> {
+        let Some(declared) = meta.leaderboards(game) else { return Ok(Vec::new()) };
+        let is_behind = view.leaderboards_revision()? < declared.revision;
+        Ok(is_behind.then(|| Body::DeclareLeaderboards(declared.clone())).into_iter().collect())
+    }
+}
 
 impl Catalog {
     /// Creates a leaderboard. Returns once it is ready, or after ten seconds while the backfill continues.
@@ -98,13 +124,6 @@ impl Catalog {
         self.leaderboard_statuses(game, meta.leaderboards(id).cloned().unwrap_or_default().leaderboards).await
     }
 
-    /// Returns the command that brings a shard up to date with its game's leaderboards, if it is behind.
-    pub(crate) fn missing_leaderboards(&self, game: GameId, view: &View) -> Result<Option<Body>, NodeError> {
-        let meta = self.local.meta_watch().borrow().clone();
-        let Some(declared) = meta.leaderboards(game) else { return Ok(None) };
-        Ok((view.leaderboards_revision()? < declared.revision).then(|| Body::DeclareLeaderboards(declared.clone())))
-    }
-
     async fn leaderboard_statuses(
         &self,
         game: &str,
@@ -129,24 +148,7 @@ impl Catalog {
         change: meta_command::Body,
     ) -> Result<value::Leaderboards, NodeError> {
         self.local.require_version(ClusterVersion::V2, "a leaderboard")?;
-        let unknown = NodeError::OutcomeUnknown { shard: ShardId(META_GROUP) };
-        let declared = match self.dispatcher.propose_meta(change).await?.result {
-            Some(meta_outcome::Result::Leaderboards(record)) => record.declared.unwrap_or_default(),
-            Some(meta_outcome::Result::Rejected(rejection)) => {
-                return Err(match rejection.reason() {
-                    Reason::GameUnknown => NodeError::UnknownGame(game.to_owned()),
-                    Reason::LeaderboardExists => NodeError::LeaderboardExists(name.to_owned()),
-                    Reason::LeaderboardUnknown => NodeError::UnknownLeaderboard(name.to_owned()),
-                    _ => NodeError::InvalidState(format!(
-                        "too many leaderboards: game {game:?} has {}; the limit is {}",
-                        rejection.found, rejection.limit
-                    )),
-                });
-            }
-            _ => return Err(unknown),
-        };
-        // The change is committed and the compactor re-sends it, so the error must not claim that nothing happened.
-        self.propagate_to_shards(game, &Body::DeclareLeaderboards(declared.clone())).await.map_err(|_| unknown)?;
-        Ok(declared)
+        let commands = |all: &value::Leaderboards| vec![Body::DeclareLeaderboards(all.clone())];
+        self.commit_and_propagate(game, name, change, commands).await
     }
 }

@@ -6,15 +6,14 @@ use std::{
     sync::Arc,
 };
 
-use galoo_cluster::META_GROUP;
+use galoo_cluster::meta::MetaState;
 use galoo_proto::{
-    GameId, ShardId,
+    GameId,
     admin::{ListPropertiesResponse, PropertyIndexStatus, PropertyStatus},
     command::command::Body,
-    limits::DECLARED_PROPERTIES_MAX,
     meta::{DeclareProperty, meta_command, meta_outcome, rejection::Reason},
     validate,
-    value::{PropertyDefinition, ValueKind},
+    value::{PropertyDeclarations, PropertyDefinition, ValueKind},
 };
 use galoo_storage::{
     properties::{ColumnType, Kinds, Property},
@@ -22,7 +21,30 @@ use galoo_storage::{
     view::{Catalog as PropertyCatalog, Source, View},
 };
 
+use super::declaration::Declaration;
 use crate::{Catalog, NodeError};
+
+impl Declaration for PropertyDeclarations {
+    fn limited(change: &meta_command::Body) -> &'static str {
+        let is_index = matches!(change, meta_command::Body::SetPropertyIndex(_));
+        if is_index { "indexed event properties" } else { "declared properties" }
+    }
+
+    fn of_outcome(result: meta_outcome::Result) -> Option<Self> {
+        let meta_outcome::Result::Properties(record) = result else { return None };
+        Some(record.declared.unwrap_or_default())
+    }
+
+    fn refusal(_: &Catalog, _: &str, name: &str, reason: Reason) -> Option<NodeError> {
+        (reason == Reason::PropertyUnknown).then(|| NodeError::UnknownProperty(name.to_owned()))
+    }
+
+    fn missing(meta: &MetaState, game: GameId, view: &View) -> galoo_storage::Result<Vec<Body>> {
+        let Some(declared) = meta.properties(game) else { return Ok(Vec::new()) };
+        let is_behind = view.declared()?.revision < declared.revision;
+        Ok(is_behind.then(|| Body::DeclareProperties(declared.clone())).into_iter().collect())
+    }
+}
 
 impl Catalog {
     /// Declares a property's type, or removes the declaration. Returns once every shard of the game has the change.
@@ -30,31 +52,18 @@ impl Catalog {
         validate::property(&property)?;
         let name = property.name.clone();
         let declare = DeclareProperty { game: game.to_owned(), property: Some(property) };
-        let outcome = self.dispatcher.propose_meta(meta_command::Body::DeclareProperty(declare)).await?;
-        let declared = match outcome.result {
-            Some(meta_outcome::Result::Properties(record)) => record.declared.unwrap_or_default(),
-            Some(meta_outcome::Result::Rejected(rejection)) => {
-                return Err(match rejection.reason() {
-                    Reason::GameUnknown => NodeError::UnknownGame(game.to_owned()),
-                    Reason::PropertyUnknown => NodeError::UnknownProperty(name),
-                    _ => NodeError::InvalidState(format!(
-                        "too many declared properties: game {game:?} has {}; the limit is {DECLARED_PROPERTIES_MAX}",
-                        rejection.found
-                    )),
-                });
-            }
-            _ => return Err(NodeError::OutcomeUnknown { shard: ShardId(META_GROUP) }),
-        };
-        self.propagate_to_shards(game, &Body::DeclareProperties(declared)).await
+        self.change_properties(game, &name, meta_command::Body::DeclareProperty(declare)).await
     }
 
-    /// Returns the command that brings a shard's property declarations up to date, if it needs one.
-    ///
-    /// Reads nothing from the shard if the game has no declarations.
-    pub fn missing_declarations(&self, game: GameId, view: &View) -> Result<Option<Body>, NodeError> {
-        let Some(declared) = self.local.meta_watch().borrow().properties(game).cloned() else { return Ok(None) };
-        let is_new = view.declared()?.revision < declared.revision;
-        Ok(is_new.then_some(Body::DeclareProperties(declared)))
+    /// Commits a change of the declaration or the index of the property `name`, and propagates it.
+    pub(super) async fn change_properties(
+        &self,
+        game: &str,
+        name: &str,
+        change: meta_command::Body,
+    ) -> Result<(), NodeError> {
+        let commands = |all: &PropertyDeclarations| vec![Body::DeclareProperties(all.clone())];
+        self.commit_and_propagate(game, name, change, commands).await.map(drop)
     }
 
     /// Lists the properties of a game's events, with counts from one read snapshot of its shards.

@@ -6,12 +6,10 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use futures::future::join_all;
-use galoo_cluster::META_GROUP;
 use galoo_proto::{
-    ClusterVersion, GameId, NodeId, ShardId,
+    ClusterVersion, GameId, NodeId,
     admin::{PropertyIndexStatus, SetPropertyIndexRequest, SetPropertyIndexResponse},
-    command::command::Body,
-    meta::{SetPropertyIndex, meta_command, meta_outcome, rejection::Reason},
+    meta::{SetPropertyIndex, meta_command},
     peer::{PropertyIndexProgressRequest, PropertyIndexProgressResponse},
     validate,
 };
@@ -33,7 +31,7 @@ impl Catalog {
     ) -> Result<bool, NodeError> {
         validate::property_name(property)?;
         // Backends repeat the request at every start, which must not cost a command for each shard. If an earlier
-        // attempt missed a shard, its compactor resends the declarations.
+        // attempt missed a shard, its reconciler resends the declarations.
         let (meta, id) = self.read_latest_meta(game).await?;
         let exists = meta.properties(id).is_some_and(|declared| declared.indexed.iter().any(|name| name == property));
         if exists == is_indexed {
@@ -42,21 +40,7 @@ impl Catalog {
 
         self.local.require_version(ClusterVersion::V3, "an index on an event property")?;
         let set = SetPropertyIndex { game: game.to_owned(), property: property.to_owned(), indexed: is_indexed };
-        let outcome = self.dispatcher.propose_meta(meta_command::Body::SetPropertyIndex(set)).await?;
-        let declared = match outcome.result {
-            Some(meta_outcome::Result::Properties(record)) => record.declared.unwrap_or_default(),
-            Some(meta_outcome::Result::Rejected(rejection)) => {
-                return Err(match rejection.reason() {
-                    Reason::GameUnknown => NodeError::UnknownGame(game.to_owned()),
-                    _ => NodeError::InvalidState(format!(
-                        "too many indexed event properties: game {game:?} has {}; the limit is {}",
-                        rejection.found, rejection.limit
-                    )),
-                });
-            }
-            _ => return Err(NodeError::OutcomeUnknown { shard: ShardId(META_GROUP) }),
-        };
-        self.propagate_to_shards(game, &Body::DeclareProperties(declared)).await?;
+        self.change_properties(game, property, meta_command::Body::SetPropertyIndex(set)).await?;
         Ok(true)
     }
 
@@ -67,7 +51,10 @@ impl Catalog {
     ) -> Result<SetPropertyIndexResponse, NodeError> {
         let changed = self.set_property_index(&request.game, &request.property, !request.drop).await?;
         let properties = if request.drop { Vec::new() } else { vec![request.property.clone()] };
-        let index = self.collect_index_progress(&request.game, properties).await?.pop();
+        // The index exists, so a failed check must not look like a failed creation.
+        let unchecked =
+            properties.first().map(|property| PropertyIndexStatus { property: property.clone(), ..Default::default() });
+        let index = self.collect_index_progress(&request.game, properties).await.map_or(unchecked, |mut all| all.pop());
         Ok(SetPropertyIndexResponse { changed, index })
     }
 

@@ -1,7 +1,4 @@
-//! Rollup definitions. They are created and dropped in the meta group, then propagated to every shard of the game.
-//!
-//! The meta group is authoritative. If the requesting node fails during propagation, each shard's leader sends the
-//! missing change ([`crate::Catalog::missing_rollups`]).
+//! Creates, replaces, drops, lists and verifies rollups.
 
 use std::{
     collections::HashMap,
@@ -9,16 +6,12 @@ use std::{
     time::Duration,
 };
 
-use futures::future::try_join_all;
-use galoo_cluster::META_GROUP;
+use galoo_cluster::meta::MetaState;
 use galoo_proto::{
-    ClusterVersion, GameId, RollupId, ShardId,
+    ClusterVersion, GameId, RollupId,
     admin::{ListRollupsResponse, RollupStatus, VerifyRollupRequest, VerifyRollupResponse},
-    command,
-    meta::{
-        CreateRollup, DropRollup, EndRollup, GameRecord, MetaOutcome, RollupRecord, meta_command, meta_outcome,
-        rejection::Reason,
-    },
+    command::{self, command::Body},
+    meta::{CreateRollup, DropRollup, EndRollup, GameRecord, meta_command, meta_outcome, rejection::Reason},
     rollup::Rollup,
 };
 use galoo_storage::{
@@ -36,8 +29,9 @@ use galoo_storage::{
 };
 use tracing::info;
 
+use super::declaration::Declaration;
 use super::rollup_types::{type_changes, with_current_types};
-use crate::{Catalog, NodeError, blocking, error::unexpected, unix_ms};
+use crate::{Catalog, NodeError, blocking, unix_ms};
 
 /// How long listing the rollups waits for the meta group. This covers an election.
 const LIST_BARRIER_WAIT: Duration = Duration::from_secs(3);
@@ -53,6 +47,41 @@ pub struct Verified {
     pub different: u64,
 }
 
+impl Declaration for Rollup {
+    fn limited(_: &meta_command::Body) -> &'static str {
+        "rollups"
+    }
+
+    fn of_outcome(result: meta_outcome::Result) -> Option<Self> {
+        let meta_outcome::Result::Rollup(record) = result else { return None };
+        Some(record.rollup.unwrap_or_default())
+    }
+
+    fn refusal(catalog: &Catalog, game: &str, name: &str, reason: Reason) -> Option<NodeError> {
+        Some(match reason {
+            Reason::RollupExists => NodeError::RollupExists(name.to_owned()),
+            Reason::TableExists => NodeError::TableExists(name.to_owned()),
+            Reason::RollupIsChanging => NodeError::InvalidState(format!(
+                "rollup {name:?} is still being backfilled after its last change; see galoo.rollups for progress"
+            )),
+            Reason::RollupUnknown => NodeError::UnknownRollup(name.to_owned()),
+            Reason::TableIsRead => {
+                let router = catalog.local.router();
+                let rollups = router.game(game).into_iter().flat_map(|game| &game.rollups);
+                let tables: Vec<_> = rollups.filter(|rollup| rollup.name == name).flat_map(Self::tables).collect();
+                catalog.dependent_view(game, &tables).unwrap_or_else(|| {
+                    NodeError::InvalidState(format!("a view depends on rollup {name:?}; drop the view first"))
+                })
+            }
+            _ => return None,
+        })
+    }
+
+    fn missing(meta: &MetaState, game: GameId, view: &View) -> galoo_storage::Result<Vec<Body>> {
+        Ok(meta.missing_rollups(game, &view.rollups()?))
+    }
+}
+
 impl Catalog {
     /// Creates a rollup or a new version of one. Returns once every shard of the game has the definition.
     pub async fn create_rollup(self: &Arc<Self>, game: &str, rollup: Rollup) -> Result<(), NodeError> {
@@ -64,9 +93,8 @@ impl Catalog {
         // Release 0.1.0 ignores the flag, so its replicas would compute other cells.
         let rollup = Rollup { converts_values: self.local.cluster_version() >= ClusterVersion::V2, ..rollup };
         let create = CreateRollup { game: game.to_owned(), rollup: Some(rollup) };
-        let outcome = self.dispatcher.propose_meta(meta_command::Body::CreateRollup(create)).await?;
-        let rollup = self.rollup_record(game, &name, outcome)?.rollup.unwrap_or_default();
-        self.propagate_to_shards(game, &command::command::Body::DefineRollup(rollup)).await
+        let commands = |created: &Rollup| vec![Body::DefineRollup(created.clone())];
+        self.commit_and_propagate(game, &name, meta_command::Body::CreateRollup(create), commands).await.map(drop)
     }
 
     /// Replaces a rollup version with one that has the same columns and omits forgotten players ([`rebuild`]). Returns
@@ -86,23 +114,19 @@ impl Catalog {
         let Some(next) = meta.rollups(game_id).find(|version| version.replaces == id.0).cloned() else {
             return created;
         };
-        self.propagate_to_shards(game, &command::command::Body::DefineRollup(next)).await
+        self.propagate(game, &[Body::DefineRollup(next)]).await
     }
 
     /// Drops a rollup, including its cells and its earlier versions.
     pub async fn drop_rollup(self: &Arc<Self>, game: &str, name: &str) -> Result<(), NodeError> {
         let (meta, game_id) = self.read_latest_meta(game).await?;
         let drop = DropRollup { game: game.to_owned(), name: name.to_owned() };
-        let outcome = self.dispatcher.propose_meta(meta_command::Body::DropRollup(drop)).await?;
-        let newest = self.rollup_record(game, name, outcome)?.rollup.unwrap_or_default().id;
-        let earlier = meta
-            .rollups(game_id)
-            .filter(|version| version.name == name && version.id != newest)
-            .map(|version| version.id);
-        // Drop the newest version last, or the previous one would become visible again.
-        for id in earlier.chain([newest]) {
-            self.propagate_to_shards(game, &command::command::Body::DropRollup(command::DropRollup { id })).await?;
-        }
+        let commands = |newest: &Rollup| {
+            let earlier = meta.rollups(game_id).filter(|version| version.name == name && version.id != newest.id);
+            // The newest version goes last, or the previous one would become visible again.
+            earlier.chain([newest]).map(|version| Body::DropRollup(command::DropRollup { id: version.id })).collect()
+        };
+        self.commit_and_propagate(game, name, meta_command::Body::DropRollup(drop), commands).await?;
         Ok(())
     }
 
@@ -126,13 +150,11 @@ impl Catalog {
         });
         for (name, id, ends_ms) in endings.await?? {
             let end = EndRollup { game: game.to_owned(), id: id.0, ends_ms };
-            let outcome = self.dispatcher.propose_meta(meta_command::Body::EndRollup(end)).await?;
-            let record = self.rollup_record(game, &name, outcome)?.rollup.unwrap_or_default();
-            let body = match ends_ms {
-                Some(_) => command::command::Body::DefineRollup(record),
-                None => command::command::Body::DropRollup(command::DropRollup { id: id.0 }),
+            let commands = |ended: &Rollup| match ends_ms {
+                Some(_) => vec![Body::DefineRollup(ended.clone())],
+                None => vec![Body::DropRollup(command::DropRollup { id: id.0 })],
             };
-            self.propagate_to_shards(game, &body).await?;
+            self.commit_and_propagate(game, &name, meta_command::Body::EndRollup(end), commands).await?;
         }
         Ok(())
     }
@@ -151,65 +173,6 @@ impl Catalog {
             first.is_some_and(|(shard, _)| self.local.leads(shard))
         };
         meta.games().filter(|game| is_replaced(game) && is_led(game)).map(|game| game.name.clone()).collect()
-    }
-
-    /// Propagates a catalog change to every shard of a game.
-    pub(crate) async fn propagate_to_shards(
-        self: &Arc<Self>,
-        game: &str,
-        body: &command::command::Body,
-    ) -> Result<(), NodeError> {
-        let shards: Vec<ShardId> = self.dispatcher.game(game).await?.shards.iter().map(|(shard, _)| shard).collect();
-        try_join_all(shards.into_iter().map(|shard| self.propagate_to_shard(shard, body.clone()))).await?;
-        Ok(())
-    }
-
-    /// Propagates a catalog change to one shard. Idempotent.
-    pub async fn propagate_to_shard(
-        self: &Arc<Self>,
-        shard: ShardId,
-        body: command::command::Body,
-    ) -> Result<(), NodeError> {
-        let outcome = self.dispatcher.propose(shard, body).await?;
-        match &outcome.result {
-            Some(
-                command::outcome::Result::RollupChanged(_)
-                | command::outcome::Result::FamilyChanged(_)
-                | command::outcome::Result::Done(_)
-                | command::outcome::Result::EventIdWindowSet(_)
-                | command::outcome::Result::PropertiesDeclared(_),
-            ) => Ok(()),
-            _ => Err(unexpected(shard, &outcome)),
-        }
-    }
-
-    fn rollup_record(&self, game: &str, name: &str, outcome: MetaOutcome) -> Result<RollupRecord, NodeError> {
-        match outcome.result {
-            Some(meta_outcome::Result::Rollup(record)) => Ok(record),
-            Some(meta_outcome::Result::Rejected(rejection)) => Err(match rejection.reason() {
-                Reason::GameUnknown => NodeError::UnknownGame(game.to_owned()),
-                Reason::RollupExists => NodeError::RollupExists(name.to_owned()),
-                Reason::TableExists => NodeError::TableExists(name.to_owned()),
-                Reason::RollupIsChanging => NodeError::InvalidState(format!(
-                    "rollup {name:?} is still being backfilled after its last change; see galoo.rollups for progress"
-                )),
-                Reason::RollupUnknown => NodeError::UnknownRollup(name.to_owned()),
-                Reason::TableIsRead => {
-                    let router = self.local.router();
-                    let rollups = router.game(game).into_iter().flat_map(|game| &game.rollups);
-                    let tables: Vec<_> =
-                        rollups.filter(|rollup| rollup.name == name).flat_map(Rollup::tables).collect();
-                    let unknown =
-                        || NodeError::InvalidState(format!("a view depends on rollup {name:?}; drop the view first"));
-                    self.dependent_view(game, &tables).unwrap_or_else(unknown)
-                }
-                _ => NodeError::InvalidState(format!(
-                    "too many rollups: game {game:?} has {}; the limit is {}",
-                    rejection.found, rejection.limit
-                )),
-            }),
-            _ => Err(NodeError::OutcomeUnknown { shard: ShardId(META_GROUP) }),
-        }
     }
 
     /// Returns a game's rollups and their materialization progress on this node's replicas.
@@ -278,11 +241,6 @@ impl Catalog {
 
     fn lock_verified(&self) -> MutexGuard<'_, HashMap<(RollupId, usize), Verified>> {
         self.verified.lock().expect("verification results lock poisoned")
-    }
-
-    /// Returns the commands that bring a shard with the `defined` rollups up to date with its game.
-    pub fn missing_rollups(&self, game: GameId, defined: &[Rollup]) -> Vec<command::command::Body> {
-        self.local.meta_watch().borrow().missing_rollups(game, defined)
     }
 }
 

@@ -35,17 +35,8 @@ impl Service {
         let ForgetPlayerRequest { game, player_id } = &request;
         validate::player_id(player_id).map_err(NodeError::from)?;
 
-        // Aliases go before their player, who lists them.
         let mut ids = vec![player_id.clone()];
-        let own = self.identity(game, player_id).await?;
-        let mut next = own.aliases;
-        if !own.alias_of.is_empty() {
-            let player = self.identity(game, &own.alias_of).await?;
-            if still_belongs(&player, &ids) {
-                next = player.aliases.into_iter().filter(|alias| alias != player_id).collect();
-                next.push(own.alias_of);
-            }
-        }
+        let next = self.merged_ids(game, player_id).await?;
         let mut others = Vec::new();
         self.forget_merged(game, next, &mut ids, &mut others).await?;
         let mut receipt = self.forget_id(context, request.clone()).await?;
@@ -94,6 +85,19 @@ impl Service {
             }
         }
         Ok(receipt)
+    }
+
+    /// Returns the other ids of the player with an id. Aliases come before their player, who lists them.
+    pub(super) async fn merged_ids(&self, game: &str, id: &String) -> Result<Vec<String>, Status> {
+        let own = self.identity(game, id).await?;
+        if own.alias_of.is_empty() {
+            return Ok(own.aliases);
+        }
+        let player = self.identity(game, &own.alias_of).await?;
+        if !still_belongs(&player, std::slice::from_ref(id)) {
+            return Ok(Vec::new());
+        }
+        Ok(player.aliases.into_iter().filter(|alias| alias != id).chain([own.alias_of]).collect())
     }
 
     async fn identity(&self, game: &str, player: &str) -> Result<Identity, Status> {

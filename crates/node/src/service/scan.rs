@@ -1,10 +1,10 @@
 //! Scans of a player or a game, player exports and tails, as streams of bounded pages.
 
 mod cursor;
+mod export;
 pub(super) mod filter;
 mod player_tail;
 mod remote;
-mod rollup_rows;
 mod tail;
 
 use std::{pin::Pin, sync::Arc, time::Duration};
@@ -12,18 +12,16 @@ use std::{pin::Pin, sync::Arc, time::Duration};
 use futures::{Stream, StreamExt, stream};
 use galoo_proto::{
     Seq,
-    data::{ExportPlayerRequest, ScanGameRequest, ScanPlayerRequest, ScanResponse, TailRequest},
+    data::{ScanGameRequest, ScanPlayerRequest, ScanResponse, TailRequest},
     validate,
     value::StoredEvent,
 };
 use galoo_storage::{
     engine::Direction,
-    key::Selection,
     scan,
     scan::{Column, Step},
-    view::{CellQuery, PlayerPage, View, position_of},
+    view::{PlayerPage, View, position_of},
 };
-use prost::Message;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
@@ -207,55 +205,6 @@ impl Service {
         // Most of these scans have one page. Awaiting it lets the response's headers share its network write.
         let first = tokio::time::timeout(FIRST_PAGE_WAIT, pages.next()).await.ok().flatten();
         Ok(Box::pin(stream::iter(first).chain(pages)))
-    }
-
-    /// Streams everything that is stored about one player: cells, leaderboard entries, events and rollup rows.
-    pub async fn export_player(&self, context: RequestContext, request: ExportPlayerRequest) -> Result<Pages, Status> {
-        let call = |peer: Arc<Peer>, request| async move { data_client(&peer)?.export_player(request).await };
-        if let Some(response) =
-            Scope::Player(&request.game, &request.player_id).relay(self.node()?, context, &request, call).await?
-        {
-            return Ok(Box::pin(response));
-        }
-        let ExportPlayerRequest { game, player_id } = request;
-        let view = self.node()?.reads().player_view(&game, &player_id).await?;
-        Ok(scan(move |sink| {
-            let query = CellQuery { versions: usize::MAX, ..Selection::Row.into() };
-            let mut cells = view.cells(&player_id, &query)?.into_iter().peekable();
-            while cells.peek().is_some() {
-                let mut page = Vec::new();
-                let mut bytes = 0;
-                while let Some(cell) = cells.next_if(|_| bytes < PAGE_BYTES_MAX) {
-                    bytes += cell.encoded_len();
-                    page.push(cell);
-                }
-                if sink.blocking_send(Ok(ScanResponse { cells: page, ..Default::default() })).is_err() {
-                    return Ok(());
-                }
-            }
-            // A read of the row omits the cells of its large Redis collections, which may not fit in memory.
-            let mut after = None;
-            loop {
-                let cells = view.overflow_page(&player_id, after.as_ref(), PAGE_BYTES_MAX)?;
-                after = cells.last().cloned();
-                if after.is_none() {
-                    break;
-                }
-                if sink.blocking_send(Ok(ScanResponse { cells, ..Default::default() })).is_err() {
-                    return Ok(());
-                }
-            }
-            for page in galoo_storage::leaderboard::entries_of_player(&view, &player_id)?.chunks(PAGE_EVENTS_MAX) {
-                let page = ScanResponse { leaderboard_entries: page.to_vec(), ..Default::default() };
-                if sink.blocking_send(Ok(page)).is_err() {
-                    return Ok(());
-                }
-            }
-            let filter = scan::EventFilter::player(&player_id);
-            let columns = Column::event(None);
-            scan_player(Pager::new(sink, 0), &view, &filter, &columns, Direction::Forward, None)?;
-            rollup_rows::send(sink, &view, &player_id)
-        }))
     }
 
     /// Streams a game's events shard by shard, in sequence order within each shard.

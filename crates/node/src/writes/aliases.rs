@@ -27,7 +27,7 @@ use tracing::debug;
 
 use super::append::all_kinds;
 use crate::{
-    NodeError, Writes, blocking,
+    ErrorKind, NodeError, Writes, blocking,
     node::{DEADLINE, RETRY_DELAY},
     reads::locks::still_locked,
 };
@@ -44,11 +44,13 @@ pub(crate) struct Backlog {
     /// The sequence number up to which they should. It is set by the first read, so that a steady flow of new events
     /// does not prolong the work.
     through_seq: Option<u64>,
+    /// Even a move of one event has failed.
+    is_set_aside: bool,
 }
 
 impl Backlog {
     pub(crate) fn new(alias: String) -> Self {
-        Self { alias, through_seq: None }
+        Self { alias, through_seq: None, is_set_aside: false }
     }
 }
 
@@ -86,6 +88,14 @@ fn refuse_entity(kinds: &[EntityKind], pair: &AliasPair) -> Option<AliasResult> 
         "",
         format!("{id:?} is an entity of the kind {:?}; only players have aliases", kind.name),
     ))
+}
+
+/// Returns whether a move of other events might succeed where this one has failed.
+fn is_caused_by_content(failure: &NodeError) -> bool {
+    matches!(
+        failure.kind(),
+        ErrorKind::InvalidArgument | ErrorKind::FailedPrecondition | ErrorKind::OutOfRange | ErrorKind::DataLoss
+    )
 }
 
 fn view_of<'v>(views: &'v [View], player: &str) -> &'v View {
@@ -197,46 +207,80 @@ impl Writes {
     }
 
     /// Moves the events of aliases, and removes each from `backlog` when it is done.
+    ///
+    /// A move that fails because of its content is repeated at half the size. An alias of which not even one event can
+    /// move is set aside, so that it does not block the others. It stays in `backlog`, and its error is the result.
     pub(crate) async fn move_events(self: &Arc<Self>, game: &str, backlog: &mut Vec<Backlog>) -> Result<(), NodeError> {
-        while !backlog.is_empty() {
-            let aliases: Vec<String> = backlog.iter().take(PAIRS_MAX).map(|next| next.alias.clone()).collect();
-            let (views, own) = self.read_identities(game, aliases.clone()).await?;
-            let player_of = |(alias, own): (&String, &Identity)| {
-                if own.alias_of.is_empty() { alias.clone() } else { own.alias_of.clone() }
-            };
-            let targets = self.identities(game, aliases.iter().zip(&own).map(player_of).collect()).await?;
-
-            // A player who does not list the alias has been erased, and the erasure of the alias follows.
-            let mut rows = own.iter().zip(&targets);
-            let mut used = HashSet::new();
-            let mut due = Vec::new();
-            backlog.retain_mut(|next| {
-                let Some((own, target)) = rows.next() else { return true };
-                let through_seq = *next.through_seq.get_or_insert(own.stored_seq);
-                let is_due = own.moved_seq < through_seq && target.aliases.contains(&next.alias);
-                if is_due && used.insert(own.alias_of.clone()) {
-                    due.push(next.alias.clone());
+        let mut result = Ok(());
+        let mut halvings = 0;
+        while backlog.first().is_some_and(|next| !next.is_set_aside) {
+            let events_max = BATCH_EVENTS_MAX >> halvings;
+            let aliases_before = backlog.len();
+            match self.move_next(game, backlog, (PAIRS_MAX >> halvings).max(1), events_max).await {
+                Ok(()) if backlog.len() < aliases_before => halvings = 0,
+                Ok(()) => {}
+                Err(failure) if !is_caused_by_content(&failure) => return Err(failure),
+                Err(_) if events_max > 1 => halvings += 1,
+                Err(failure) => {
+                    // The move had only the first alias, which is removed only if there is nothing to move.
+                    backlog[0].is_set_aside = true;
+                    backlog.rotate_left(1);
+                    halvings = 0;
+                    result = Err(failure);
                 }
-                is_due
-            });
+            }
+        }
+        result
+    }
 
-            let read = move || -> galoo_storage::Result<Vec<AliasWrite>> {
-                let mut budget = MoveBudget { events: BATCH_EVENTS_MAX, bytes: BATCH_BYTES_MAX / 2 };
-                let mut writes = Vec::new();
-                for alias in &due {
-                    writes.extend(plan::next_move(view_of(&views, alias), alias, &mut budget)?);
-                }
-                Ok(writes)
-            };
-            let writes = blocking(read).await??;
-            if writes.is_empty() {
-                continue;
+    /// Runs one move for the first aliases of `backlog`, after removing those of them that are done.
+    async fn move_next(
+        self: &Arc<Self>,
+        game: &str,
+        backlog: &mut Vec<Backlog>,
+        aliases_max: usize,
+        events_max: usize,
+    ) -> Result<(), NodeError> {
+        let first = backlog.iter().take(aliases_max).take_while(|next| !next.is_set_aside);
+        let aliases: Vec<String> = first.map(|next| next.alias.clone()).collect();
+        let (views, own) = self.read_identities(game, aliases.clone()).await?;
+        let player_of = |(alias, own): (&String, &Identity)| {
+            if own.alias_of.is_empty() { alias.clone() } else { own.alias_of.clone() }
+        };
+        let targets = self.identities(game, aliases.iter().zip(&own).map(player_of).collect()).await?;
+
+        // A player who does not list the alias has been erased, and the erasure of the alias follows.
+        let mut rows = own.iter().zip(&targets);
+        let mut used = HashSet::new();
+        let mut due = Vec::new();
+        backlog.retain_mut(|next| {
+            let Some((own, target)) = rows.next() else { return true };
+            let through_seq = *next.through_seq.get_or_insert(own.stored_seq);
+            let is_due = own.moved_seq < through_seq && target.aliases.contains(&next.alias);
+            if is_due && used.insert(own.alias_of.clone()) {
+                due.push(next.alias.clone());
             }
-            let events = writes.iter().map(|(write, _)| write.events.len() as u64).sum();
-            match self.transact_aliases(game, writes).await? {
-                Ok(()) => metrics::counter!("galoo_events_moved_total").increment(events),
-                Err(_) => sleep(RETRY_DELAY).await,
+            is_due
+        });
+
+        let read = move || -> galoo_storage::Result<Vec<AliasWrite>> {
+            let mut budget = MoveBudget { events: events_max, bytes: BATCH_BYTES_MAX / 2 };
+            let mut writes = Vec::new();
+            for alias in &due {
+                writes.extend(plan::next_move(view_of(&views, alias), alias, &mut budget)?);
             }
+            Ok(writes)
+        };
+        let writes = blocking(read).await??;
+        if writes.is_empty() {
+            return Ok(());
+        }
+        let events = writes.iter().map(|(write, _)| write.events.len() as u64).sum();
+        match self.transact_aliases(game, writes).await? {
+            Ok(()) => metrics::counter!("galoo_events_moved_total").increment(events),
+            // A concurrent change has made the plan outdated.
+            Err(rejection) if rejection.reason() == Reason::PreconditionFailed => sleep(RETRY_DELAY).await,
+            Err(rejection) => return Err(NodeError::InvalidState(rejection.detail)),
         }
         Ok(())
     }

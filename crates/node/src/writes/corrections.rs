@@ -30,19 +30,18 @@ use galoo_storage::{
     rollup::{definition::versions::RollupVersions, maintain::rebuild},
     view::View,
 };
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::timeout;
 use tracing::warn;
 
 use super::append::{all_kinds, check_events};
-use crate::{ErrorKind, NodeError, Writes, blocking, error::unexpected, replication::DriverError};
+use crate::{
+    ErrorKind, NodeError, Writes, blocking, dispatcher::retry::Retry, error::unexpected, replication::DriverError,
+};
 
 /// Maximum events that one command deletes. Its bitmap takes at most ten bytes for each, and usually two or fewer.
 const DELETED_EVENTS_MAX: usize = 200_000;
 /// Maximum shards that one correction changes concurrently.
 const CONCURRENT_SHARDS_MAX: usize = 32;
-/// How long one command is retried.
-const RETRY_TIME_MAX: Duration = Duration::from_secs(30);
-const RETRY_DELAY: Duration = Duration::from_millis(50);
 /// How long a correction waits for the rebuilds of rollups to start. The rebuilder starts the remaining ones.
 const REBUILD_WAIT_MAX: Duration = Duration::from_secs(10);
 
@@ -96,14 +95,6 @@ fn take_batch(changes: &mut Vec<EventChange>) -> Vec<EventChange> {
         }
     }
     batch
-}
-
-fn is_retryable(error: &NodeError) -> bool {
-    !matches!(error, NodeError::Stopping)
-        && matches!(
-            error.kind(),
-            ErrorKind::ResourceExhausted { .. } | ErrorKind::Unavailable | ErrorKind::OutcomeUnknown
-        )
 }
 
 /// Deletes events whose other form is deleted next. They do not count as changes.
@@ -172,15 +163,14 @@ impl Correction<'_> {
         changes.sort_unstable_by_key(|change| std::cmp::Reverse(change.seq));
         while !changes.is_empty() {
             let mut batch = take_batch(&mut changes);
-            let deadline = Instant::now() + RETRY_TIME_MAX;
+            let retry = Retry::start();
             let mut may_be_applied = false;
 
             // After a split, the batch needs a command for each half.
             while let Some(first) = batch.first() {
                 match self.apply_part(first.token, &batch, &mut may_be_applied).await {
                     Ok(range) => batch.retain(|change| !range.contains(change.token)),
-                    Err(error) if is_retryable(&error) && Instant::now() < deadline => sleep(RETRY_DELAY).await,
-                    Err(error) => return Err(error),
+                    Err(error) => retry.pause_after(error).await?,
                 }
             }
         }

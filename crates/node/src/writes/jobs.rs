@@ -6,7 +6,7 @@
 pub(crate) mod duties;
 pub(crate) mod rows;
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use futures::{StreamExt, TryStreamExt, stream};
 use galoo_cluster::router::Game;
@@ -21,17 +21,13 @@ use galoo_proto::{
 };
 use galoo_storage::view::View;
 use prost::Message;
-use tokio::time::{Instant, sleep};
 
-use crate::{ErrorKind, NodeError, Writes, blocking, error::unexpected, replication::DriverError};
+use crate::{NodeError, Writes, blocking, dispatcher::retry::Retry};
 
 /// A token of the shard that stores the records of jobs. A split never moves it.
 const HOME: Token = Token(0);
 /// Maximum number of shards that take a step concurrently.
 const CONCURRENT_SHARDS_MAX: usize = 32;
-/// How long one command or read is retried.
-const RETRY_TIME_MAX: Duration = Duration::from_secs(30);
-const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// The jobs of one game. Operations fail once the game has been dropped, even if another one takes its name.
 #[derive(Clone)]
@@ -39,15 +35,6 @@ pub struct GameJobs {
     writes: Arc<Writes>,
     game: String,
     id: GameId,
-}
-
-pub(super) fn is_retryable(error: &NodeError) -> bool {
-    let is_final = matches!(error, NodeError::Stopping | NodeError::ResourceExhausted(crate::CapacityError::Disk(_)));
-    !is_final
-        && matches!(
-            error.kind(),
-            ErrorKind::ResourceExhausted { .. } | ErrorKind::Unavailable | ErrorKind::OutcomeUnknown
-        )
 }
 
 /// Runs a read of views on the blocking thread pool, because a view may be remote.
@@ -72,8 +59,7 @@ impl GameJobs {
     }
 
     async fn routed(&self) -> Result<Arc<Game>, NodeError> {
-        let routed = self.writes.dispatcher.game(&self.game).await?;
-        if routed.record.id == self.id.0 { Ok(routed) } else { Err(NodeError::UnknownGame(self.game.clone())) }
+        self.writes.dispatcher.same_game(&self.game, self.id).await
     }
 
     /// Opens a linearizable view of the shard that owns `token`.
@@ -94,14 +80,14 @@ impl GameJobs {
 
     /// Returns a job's record, or `None` if it has been removed. Waits for a new leader if necessary.
     pub async fn get(&self, job: u64) -> Result<Option<Job>, NodeError> {
-        let deadline = Instant::now() + RETRY_TIME_MAX;
+        let retry = Retry::start();
         loop {
             let read = match self.view(HOME).await {
                 Ok(view) => read_views(move || view.job(job)).await,
                 Err(error) => Err(error),
             };
             match read {
-                Err(error) if is_retryable(&error) && Instant::now() < deadline => sleep(RETRY_DELAY).await,
+                Err(error) => retry.pause_after(error).await?,
                 read => return read,
             }
         }
@@ -133,31 +119,20 @@ impl GameJobs {
         // An older replica cannot apply any step, not even the one that abandons a job whose creation was refused.
         self.writes.local.require_version(ClusterVersion::V3, "changing player state in SQL")?;
 
-        let deadline = Instant::now() + RETRY_TIME_MAX;
-        loop {
-            let (shard, range) = self.routed().await?.shards.find(token);
-            let change =
-                ChangeJob { range_start: range.start, range_end: range.end, job, after_hlc, step: Some(step(range)) };
-            let error = match self.writes.dispatcher.propose(shard, Body::ChangeJob(change)).await {
-                Ok(outcome) => match &outcome.result {
-                    Some(outcome::Result::Done(done)) => return Ok((range, done.changed)),
-                    Some(outcome::Result::Rejected(rejection)) => match rejection.reason() {
-                        Reason::Reroute | Reason::OutOfOrder => NodeError::Unavailable {
-                            shard,
-                            reason: DriverError::NotReady("it is being split or merged, or its clock is behind"),
-                        },
-                        Reason::KeyConflict => NodeError::ObjectExists(rejection.detail.clone()),
-                        Reason::TooManySources => NodeError::InvalidRequest(rejection.detail.clone()),
-                        _ => NodeError::InvalidState(rejection.detail.clone()),
-                    },
-                    _ => unexpected(shard, &outcome),
-                },
-                Err(error) => error,
-            };
-            if !is_retryable(&error) || Instant::now() >= deadline {
-                return Err(error);
-            }
-            sleep(RETRY_DELAY).await;
+        let command = |range: TokenRange| {
+            let step = Some(step(range));
+            Some(Body::ChangeJob(ChangeJob { range_start: range.start, range_end: range.end, job, after_hlc, step }))
+        };
+        let (shard, range, outcome) =
+            self.writes.dispatcher.propose_to_range((&self.game, self.id), token, &command).await?;
+        match outcome.and_then(|outcome| outcome.result) {
+            Some(outcome::Result::Done(done)) => Ok((range, done.changed)),
+            Some(outcome::Result::Rejected(rejection)) => Err(match rejection.reason() {
+                Reason::KeyConflict => NodeError::ObjectExists(rejection.detail),
+                Reason::TooManySources => NodeError::InvalidRequest(rejection.detail),
+                _ => NodeError::InvalidState(rejection.detail),
+            }),
+            _ => Err(NodeError::OutcomeUnknown { shard }),
         }
     }
 

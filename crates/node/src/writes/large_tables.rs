@@ -7,7 +7,7 @@ use std::{fmt, ops::RangeInclusive, sync::Arc, time::Duration};
 
 use futures::{StreamExt, TryStreamExt, stream};
 use galoo_proto::{
-    ClusterVersion, Token, TokenRange,
+    ClusterVersion, GameId, Token, TokenRange,
     command::{command::Body, outcome},
     large_table::{
         BLOCK_BYTES_MAX, Block, ChangeTablePart, bucket_of,
@@ -15,14 +15,10 @@ use galoo_proto::{
     },
 };
 use prost::Message;
-use tokio::{
-    task::JoinHandle,
-    time::{Instant, sleep},
-};
+use tokio::{task::JoinHandle, time::sleep};
 use tracing::debug;
 
-use super::{jobs::is_retryable, reroute::is_rerouted};
-use crate::{Dispatcher, NodeError, Writes, error::unexpected, replication::DriverError};
+use crate::{Dispatcher, NodeError, Writes, error::unexpected};
 
 /// The interval between two renewals of a part. It is far below the time after which the sweeper deletes the part.
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(10);
@@ -32,15 +28,13 @@ const COMMAND_BYTES: usize = 1 << 20;
 const CONCURRENT_STORES_MAX: usize = 4;
 /// Maximum number of shards that take a step concurrently.
 const CONCURRENT_SHARDS_MAX: usize = 32;
-/// How long one command is retried.
-const RETRY_TIME_MAX: Duration = Duration::from_secs(30);
-const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// Sends the steps of one part.
 #[derive(Clone)]
 struct Steps {
     dispatcher: Arc<Dispatcher>,
     game: String,
+    id: GameId,
     part: u64,
 }
 
@@ -59,7 +53,8 @@ impl Writes {
     /// Opens a part in all shards of a game. `part` must be random.
     pub async fn open_table_part(&self, game: &str, part: u64, has_players: bool) -> Result<PartLease, NodeError> {
         self.require_large_tables()?;
-        let steps = Steps { dispatcher: self.dispatcher.clone(), game: game.to_owned(), part };
+        let id = GameId(self.dispatcher.game(game).await?.record.id);
+        let steps = Steps { dispatcher: self.dispatcher.clone(), game: game.to_owned(), id, part };
         steps.send(0..=u64::MAX, Step::Open(Open { has_players })).await?;
         let renewals = self.local.runtime().spawn(steps.clone().renew_forever());
         Ok(PartLease { steps, renewals })
@@ -169,24 +164,20 @@ impl Steps {
 
     /// Applies a step in the shard that owns `token`, and returns that shard's range.
     async fn send_to_owner(&self, token: Token, step: &Step) -> Result<TokenRange, NodeError> {
-        let deadline = Instant::now() + RETRY_TIME_MAX;
-        loop {
-            let (shard, range) = self.dispatcher.game(&self.game).await?.shards.find(token);
-            let Some(share) = share_of(step, range) else { return Ok(range) };
-            let change =
-                ChangeTablePart { range_start: range.start, range_end: range.end, part: self.part, step: Some(share) };
-            let error = match self.dispatcher.propose(shard, Body::ChangeTablePart(change)).await {
-                Ok(outcome) if matches!(outcome.result, Some(outcome::Result::Done(_))) => return Ok(range),
-                Ok(outcome) if is_rerouted(&outcome) => {
-                    NodeError::Unavailable { shard, reason: DriverError::NotReady("it is being split or merged") }
-                }
-                Ok(outcome) => unexpected(shard, &outcome),
-                Err(error) => error,
-            };
-            if !is_retryable(&error) || Instant::now() >= deadline {
-                return Err(error);
+        let command = |range: TokenRange| {
+            let step = Some(share_of(step, range)?);
+            Some(Body::ChangeTablePart(ChangeTablePart {
+                range_start: range.start,
+                range_end: range.end,
+                part: self.part,
+                step,
+            }))
+        };
+        match self.dispatcher.propose_to_range((&self.game, self.id), token, &command).await? {
+            (shard, _, Some(outcome)) if !matches!(outcome.result, Some(outcome::Result::Done(_))) => {
+                Err(unexpected(shard, &outcome))
             }
-            sleep(RETRY_DELAY).await;
+            (_, range, _) => Ok(range),
         }
     }
 }

@@ -55,11 +55,12 @@ pub struct QuarantinedEvent {
 }
 
 impl QuarantinedEvent {
-    fn parse(stored: &StoredEvent) -> Option<Self> {
-        let letter = stored.event.as_ref()?;
-        let parsed: Self = serde_json::from_str(&letter.properties).ok()?;
+    fn parse(stored: &StoredEvent) -> Result<Self, NodeError> {
+        let unreadable = || NodeError::Internal("a quarantined event has an unsupported format".to_owned());
+        let letter = stored.event.as_ref().ok_or_else(unreadable)?;
+        let parsed: Self = serde_json::from_str(&letter.properties).map_err(|_| unreadable())?;
         let position = (Token::of(&letter.player_id), stored.seq, stored.ingest_hlc);
-        Some(Self { quarantined_ms: letter.event_time_ms, position, ..parsed })
+        Ok(Self { quarantined_ms: letter.event_time_ms, position, ..parsed })
     }
 
     /// Returns the event to append, `Some(None)` if its player is now blocked, or `None` if it must stay.
@@ -130,8 +131,7 @@ impl QuarantinePages {
             while bytes < PAGE_BYTES && page.len() < BATCH_EVENTS_MAX {
                 let Some(stored) = letters.next().transpose()? else { return Ok((page, None)) };
                 bytes += stored.event.as_ref().map_or(0, event_bytes);
-                let unreadable = || NodeError::Internal("a quarantined event has an unsupported format".to_owned());
-                page.push(QuarantinedEvent::parse(&stored).ok_or_else(unreadable)?);
+                page.push(QuarantinedEvent::parse(&stored)?);
             }
             Ok::<_, NodeError>((page, Some(letters)))
         };
@@ -191,6 +191,20 @@ impl Writes {
         let letters: Letters =
             Box::new(views.into_iter().flat_map(move |view| view.events_after(Seq(0), filter.clone())));
         Ok(QuarantinePages { letters: Some(letters) })
+    }
+
+    /// Returns a player's quarantined events, in order of arrival. The iterator blocks.
+    pub(crate) async fn quarantined_of(
+        &self,
+        game: &str,
+        player: &str,
+    ) -> Result<impl Iterator<Item = Result<QuarantinedEvent, NodeError>> + use<>, NodeError> {
+        let mut letters = None;
+        if let Some(row) = self.latest_policy(game).await?.map(|policy| row(&policy, player)) {
+            letters = self.system_view(Token::of(&row)).await?.map(|view| (view, EventFilter::player(&row)));
+        }
+        let letters = letters.into_iter().flat_map(|(view, filter)| view.events_after(Seq(0), filter));
+        Ok(letters.map(|stored| QuarantinedEvent::parse(&stored?)))
     }
 
     /// Appends the quarantined events that the game's policy now accepts, and returns their number. `event_type`

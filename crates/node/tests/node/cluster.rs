@@ -2,11 +2,16 @@
 
 use std::time::Duration;
 
+use futures::future::join3;
 use galoo_node::{
     ApiKeyScope, ErrorKind,
     access::{Action, Permission},
 };
-use galoo_proto::{NodeId, ShardId, Token, admin::CreateApiKeyRequest};
+use galoo_proto::{
+    NodeId, ShardId, Token,
+    admin::CreateApiKeyRequest,
+    value::{FamilyDefinition, Invariant},
+};
 
 use crate::{
     access::{authenticate, authorize, create_key},
@@ -102,6 +107,37 @@ fn a_split_keeps_events_and_cells() {
             assert_eq!(node.score(&format!("p{number}")), Some(number));
         }
     }
+}
+
+#[test]
+fn a_definition_that_misses_a_shard_has_an_unknown_outcome_and_arrives_later() {
+    let mut cluster = Cluster::start(3);
+    cluster[0].run(cluster[0].catalog().create_game(GAME, 1, 1, 0)).unwrap();
+    let shard = cluster[0].shards()[0];
+    let holder = cluster.wait_for_leader(shard);
+    cluster.stop(holder);
+    let node = &cluster[(holder + 1) % 3];
+    wait_until("the meta group has a leader", || node.run(node.catalog().families(GAME)).ok());
+
+    let catalog = node.catalog();
+    let family = FamilyDefinition { name: "bag".into(), versions_max: 1, ..Default::default() };
+    let invariant = Invariant { name: "gold".into(), family: "bag".into(), floor: Some(0), ..Default::default() };
+    let (index, family, invariant) = node.run(join3(
+        catalog.set_property_index(GAME, "match_id", true),
+        catalog.define_family(GAME, family),
+        catalog.set_invariant(GAME, invariant),
+    ));
+    let kinds = [index.map(drop), family.map(drop), invariant].map(|result| result.unwrap_err().kind());
+    assert_eq!(kinds, [ErrorKind::OutcomeUnknown; 3]);
+
+    cluster.reopen(holder);
+    wait_until("the shard has all definitions", || {
+        let view = cluster[holder].run(cluster[holder].reads().view(shard)).ok()?;
+        let has_all = view.declared().unwrap().indexed == ["match_id"]
+            && view.families().unwrap().contains_key("bag")
+            && view.invariants().unwrap().invariants.len() == 1;
+        has_all.then_some(())
+    });
 }
 
 #[test]

@@ -4,6 +4,7 @@
 //! needs SQL, the CLI, a protocol's encoding or a real crash belongs in `server/tests/process`.
 
 mod access;
+mod aliases;
 mod catalog;
 mod changes;
 mod cluster;

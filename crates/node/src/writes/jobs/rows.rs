@@ -18,7 +18,7 @@ use galoo_proto::{
 use galoo_storage::view::{JobCells, JobCursor, JobRows, View};
 use prost::Message;
 
-use super::{GameJobs, is_retryable, read_views};
+use super::{GameJobs, read_views};
 use crate::{NodeError, writes::append::check_json};
 
 /// Maximum number of rejected rows in a page.
@@ -210,7 +210,7 @@ impl GameJobs {
             Err(error @ (NodeError::Invalid(_) | NodeError::InvalidRequest(_))) => {
                 Ok(RowOutcome::Rejected(error.to_string()))
             }
-            Err(error) if is_retryable(&error) => Ok(RowOutcome::Retry),
+            Err(error) if error.is_retryable() => Ok(RowOutcome::Retry),
             Err(error) => Err(error),
         }
     }

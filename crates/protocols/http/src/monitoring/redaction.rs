@@ -5,7 +5,7 @@
 use std::fmt::Write;
 
 /// The labels whose values Galoo chooses. Any other label may hold a name, so a new one is hidden by default.
-const FIXED_LABELS: [&str; 4] = ["action", "le", "quantile", "rule"];
+const FIXED_LABELS: [&str; 5] = ["action", "le", "quantile", "rule", "worker"];
 
 /// Splits the text after `{` into its labels, with their values still escaped, and the rest from `}` on.
 fn split_labels(mut text: &str) -> Option<(Vec<(&str, &str)>, &str)> {

@@ -142,7 +142,7 @@ impl NodeSql {
         let registered_at = loop {
             match self.node.writes().register_producer(game, &producer_id).await {
                 Ok(time) => break time.0,
-                Err(error) if is_transient(&error) && started.elapsed() < RETRY_TIME_MAX => sleep(RETRY_DELAY).await,
+                Err(error) if error.is_retryable() && started.elapsed() < RETRY_TIME_MAX => sleep(RETRY_DELAY).await,
                 // No event has been sent, so the outcome is known.
                 Err(error @ NodeError::OutcomeUnknown { .. }) => {
                     return Err(SqlError::new(sqlstate::CANNOT_CONNECT_NOW, error.to_string()));
@@ -183,7 +183,7 @@ impl NodeSql {
                     }
                     Err(error) => {
                         is_partial |= error.kind() == ErrorKind::OutcomeUnknown;
-                        failure = Some((sql_error(&error), is_transient(&error)));
+                        failure = Some((sql_error(&error), error.is_retryable()));
                     }
                 }
             }
@@ -294,23 +294,13 @@ impl NodeSql {
         let Corrected { done, skipped, failure } = self.node.writes().correct_events(game, id, changes).await;
         match failure {
             None => Ok(skipped),
-            Some(error) if done == 0 && !is_transient(&error) => Err(sql_error(&error)),
+            Some(error) if done == 0 && !error.is_retryable() => Err(sql_error(&error)),
             Some(error) => {
                 let message = format!("{error}; {done} of {total} events were changed, and others may be");
                 Err(SqlError::new(sqlstate::STATEMENT_COMPLETION_UNKNOWN, message))
             }
         }
     }
-}
-
-fn is_transient(error: &NodeError) -> bool {
-    let is_final =
-        matches!(error, NodeError::Stopping | NodeError::ResourceExhausted(galoo_node::CapacityError::Disk(_)));
-    !is_final
-        && matches!(
-            error.kind(),
-            ErrorKind::ResourceExhausted { .. } | ErrorKind::Unavailable | ErrorKind::OutcomeUnknown
-        )
 }
 
 impl WriteBackend for NodeSql {
