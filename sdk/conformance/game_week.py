@@ -80,26 +80,25 @@ class Week(GameTest):
         self.check_sessions_and_revenue(sessions)
 
     def play_person(self, person: Person) -> None:
-        past = list(person.sessions)
-        if person.habit == "two" and self.client.has_files:
-            # The first copy has no key, so a later run delivers its session.
-            self.add_session_today(person, price=0)
-            first = self.start("flush", player_id=person.name, ingest_key=None)
-            first.results()
-            self.play_past(person, past)
-            first.kill()
-        else:
-            self.play_past(person, past)
+        self.play_past(person)
 
         purchase: list[Command] = ["flush", "drain", record("level_complete"), record("purchase", price=999)]
         if person.habit == "moves_clock":
             self.add_session_today(person, price=999)
             self.play(*purchase, clock(7 * DAY_MS), "flush", "drain", send_interval_ms=NEVER_MS)
+        elif person.habit == "two" and self.client.has_files:
+            self.add_session_today(person, price=0)
+            first = self.start("flush", "drain")
+            first.results()
+            self.add_session_today(person, price=999)
+            second = self.start(*purchase, "flush", "drain")
+            second.results()
+            second.kill()
+            first.kill()
         elif person.habit == "two":
             # In a browser, this person closes the tab before the next delivery instead.
             self.add_session_today(person, price=999)
-            end: list[Command] = ["flush", "drain"] if self.client.has_files else [sleep(2000), "close_tab"]
-            run = self.start(*purchase, *end, send_interval_ms=NEVER_MS)
+            run = self.start(*purchase, sleep(2000), "close_tab", send_interval_ms=NEVER_MS)
             run.results()
             bought = f"SELECT 1 FROM events WHERE player_id = '{person.name}' AND properties->>'price' = '999'"
             run.wait(lambda: self.sql(bought), "the last purchase")
@@ -107,16 +106,16 @@ class Week(GameTest):
         elif person.habit == "erased":
             self.erase(person)
 
-    def play_past(self, person: Person, sessions: list[Session]) -> None:
+    def play_past(self, person: Person) -> None:
         """Plays the sessions before today offline, and then delivers them with the true clock."""
         # A day's sessions start at 09:00 and 15:00.
         today_ms = now_ms()
-        days = [session.day for session in sessions]
+        days = [session.day for session in person.sessions]
         hours = [15 if day in days[:index] else 9 for index, day in enumerate(days)]
         skews_ms = [day * DAY_MS + hour * 60 * MINUTE_MS - today_ms for day, hour in zip(days, hours, strict=True)]
 
         commands: list[Command] = []
-        for session, skew_ms in zip(sessions, skews_ms, strict=True):
+        for session, skew_ms in zip(person.sessions, skews_ms, strict=True):
             commands += [clock(skew_ms), "resume", *([] if person.habit == "option" else [login(person.name)])]
             commands += [
                 *match_commands(person, session, skew_ms),
@@ -124,6 +123,7 @@ class Week(GameTest):
             ]
         commands += [clock(0), "flush"]
 
+        self.relay.wait_until_idle()
         self.relay.mode = "offline"
         player_id = person.name if person.habit == "option" else None
         run = self.start(*commands, "drain", skew_ms=skews_ms[0], player_id=player_id, send_interval_ms=NEVER_MS)
@@ -134,7 +134,6 @@ class Week(GameTest):
         self.relay.mode = "online"
         run.results()
         run.kill()
-        self.relay.wait_until_idle()
 
     def add_session_today(self, person: Person, price: int) -> None:
         """Plans a session that is played now. Just before midnight, it waits, so that the session has one day."""

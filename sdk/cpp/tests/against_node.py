@@ -63,7 +63,7 @@ class Issuer(IssuerTest):
     def test_a_client_delivers_and_merges_with_an_issued_token(self) -> None:
         player = 'ann/"é" ?%'
         login = {"op": "login", "player_id": player}
-        device = self.play_offline(login, "pause", ingest_key=None).results()[0]["anonymous_id"]
+        device = self.play_offline("flush", login, "pause", ingest_key=None).results()[0]["anonymous_id"]
         issued = self.call(player, anonymous_id=device)
         self.assertEqual(issued["anonymous_id"], device)
 
