@@ -8,33 +8,31 @@
 //! immutable Parquet files. A [`view::View`] reads both tiers from one consistent snapshot. **Row files** are a derived
 //! copy of both, for reads of one player.
 //!
-//! This crate does not depend on Raft, networking or SQL. Only `engine::rocks` uses RocksDB, and only
-//! `segment/blocks.rs` reads segments for scans.
+//! | folder | content |
+//! |---|---|
+//! | [`engine`] | ordered key-value storage. Only `engine::rocks` uses RocksDB. |
+//! | [`key`] | the layout of keys, and the rules of each [kind of row](key::RowKind) |
+//! | [`shard`] | the apply loop, views, splits, merges, snapshots, restores and erasure |
+//! | `events` | appends, chunks, segments, row files, scans and compaction |
+//! | `state` | cells, their history, transactions and deduplication |
+//! | `features` | rollups, indexes, leaderboards, changes, aliases, jobs, large tables and topics |
+//!
+//! The public modules of the last four are exported at the root. This crate does not depend on Raft, networking or SQL.
 
-pub mod alias;
-pub mod cell;
-pub mod changes;
-pub mod chunk;
-pub mod columns;
-pub mod compaction;
-pub mod deletion;
 pub mod engine;
-pub mod erasure;
 pub mod error;
-pub mod index;
+mod events;
+mod features;
 pub mod inspect;
 pub mod key;
-pub mod large_table;
-pub mod leaderboard;
 mod lru;
-pub mod properties;
-pub mod rollup;
-pub mod row_file;
-pub mod scan;
-pub mod segment;
 pub mod shard;
-pub mod snapshot;
-pub mod topic_compaction;
-pub mod view;
+mod state;
 
+pub use self::{
+    events::{chunk, compaction, deletion, properties, row_file, scan, segment},
+    features::{alias, changes, index, large_table, leaderboard, rollup, topic::compaction as topic_compaction},
+    shard::{erasure, snapshot, view},
+    state::{cell, columns},
+};
 pub use error::{Error, Result};

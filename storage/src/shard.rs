@@ -9,44 +9,19 @@
 //! A command that conflicts with the state is *rejected*, identically on every replica. Any other failure stops the
 //! shard.
 
-mod aliases;
-mod apply_batch;
-mod cell_expiries;
-mod cell_ops;
-mod cells;
-mod changes;
-mod checksum;
-mod claims;
+pub(crate) mod apply_batch;
+pub(crate) mod checksum;
 mod colocated;
-mod columns;
-mod deletion;
-mod erasure;
-mod event_ids;
-mod events;
-mod families;
-mod group;
-mod idempotency;
-mod indexes;
-mod invariants;
-pub(crate) mod jobs;
-pub(crate) mod large_tables;
-mod leaderboards;
-mod locks;
-mod merge;
-mod overflow;
+pub mod erasure;
+pub(crate) mod group;
+pub(crate) mod merge;
 mod overlay;
-mod partitions;
-pub(crate) mod preview;
-mod producers;
-mod properties;
 mod relabel;
 mod replay;
-mod rollups;
 pub(crate) mod row_ranges;
-mod screening;
-mod split;
-mod transactions;
-mod transitions;
+pub mod snapshot;
+pub(crate) mod split;
+pub mod view;
 mod write_stats;
 
 use std::sync::{
@@ -67,32 +42,34 @@ use self::{
     split::SplitCopy,
 };
 pub use self::{
-    cells::is_computed,
     checksum::Checksum,
-    claims::check_claim_count,
     colocated::{ColocatedShard, address, addressee, read_colocated},
-    event_ids::is_expiry_due,
-    events::prefix_hashes,
     group::{Group, Shards},
     merge::{is_frozen_for_merge, joiner, may_replace},
     relabel::{NewIds, RESTORED_INDEX},
     replay::{Replay, check_ring},
     split::{Child, keyspace_of_child, read_children as children_in},
-    transactions::check_result_bytes,
     write_stats::WriteStats,
-};
-pub(crate) use self::{
-    families::read_families,
-    invariants::read_invariants,
-    locks::read_locks,
-    producers::{unfold as outcomes_of_run, unpack as unpack_producers},
-    properties::{read_declared, read_properties},
 };
 use crate::{
     Error, Result,
     engine::{Engine, Family, WriteBatch},
     key,
     segment::SegmentFiles,
+};
+pub use crate::{
+    events::append::prefix_hashes,
+    index::unique::check_claim_count,
+    state::{cells::is_computed, event_ids::is_expiry_due, transactions::check_result_bytes},
+};
+pub(crate) use crate::{
+    properties::apply::{read_declared, read_properties},
+    state::{
+        families::read_families,
+        invariants::read_invariants,
+        locks::read_locks,
+        producers::{unfold as outcomes_of_run, unpack as unpack_producers},
+    },
 };
 
 /// The newest format of [`galoo_proto::command::Command`] and of the shard state that this binary supports.
@@ -107,14 +84,14 @@ const FORMAT_VERSION_MIN: u32 = 7;
 pub const STAGED_BYTES_MAX: usize = 32 << 20;
 
 /// A hash map with a fast, randomly seeded hasher. Apply does several lookups per command.
-type HashMap<K, V> = std::collections::HashMap<K, V, foldhash::fast::RandomState>;
+pub(crate) type HashMap<K, V> = std::collections::HashMap<K, V, foldhash::fast::RandomState>;
 
 /// One replica of a shard, owned by the apply thread.
 pub struct Shard {
-    engine: Arc<dyn Engine>,
-    keyspace: Keyspace,
+    pub(crate) engine: Arc<dyn Engine>,
+    pub(crate) keyspace: Keyspace,
     /// The most recently staged state.
-    state: record::ShardState,
+    pub(crate) state: record::ShardState,
     /// The initial token range, used if the keyspace is empty.
     first_range: TokenRange,
     /// Created when the shard applies its first log entry.
@@ -122,7 +99,7 @@ pub struct Shard {
     staged_bytes_max: usize,
     shared_range: Arc<SharedRange>,
     published: PublishedIndex,
-    recent: Arc<WriteStats>,
+    pub(crate) recent: Arc<WriteStats>,
     files: Arc<SegmentFiles>,
     /// The copy in progress for an upcoming split.
     copying: Option<SplitCopy>,
@@ -138,8 +115,8 @@ pub struct Shard {
 /// if the range still contains the player after the read.
 #[derive(Debug)]
 pub struct SharedRange {
-    start: u64,
-    end: AtomicU64,
+    pub(crate) start: u64,
+    pub(crate) end: AtomicU64,
     frozen: AtomicBool,
 }
 
@@ -429,7 +406,7 @@ pub fn applied_in(reader: &dyn crate::engine::Reader, keyspace: Keyspace) -> Res
     Ok(read_state(reader, keyspace)?.map_or(0, |state| state.applied))
 }
 
-fn rejected(reason: Reason, limit: u64, detail: String) -> Outcome {
+pub(crate) fn rejected(reason: Reason, limit: u64, detail: String) -> Outcome {
     let rejection = Rejection { reason: reason.into(), limit, detail, ..Default::default() };
     Outcome { result: Some(outcome::Result::Rejected(rejection)) }
 }
@@ -439,7 +416,7 @@ pub fn wrong_shard(detail: String) -> Outcome {
     rejected(Reason::Reroute, 0, detail)
 }
 
-fn done(changed: bool) -> Outcome {
+pub(crate) fn done(changed: bool) -> Outcome {
     Outcome { result: Some(outcome::Result::Done(Done { changed })) }
 }
 
@@ -448,6 +425,6 @@ pub(crate) fn decoded<M: Message + Default>(subject: &'static str, row: Option<V
     row.map(|row| M::decode(row.as_slice()).map_err(|error| Error::row(subject, error))).transpose()
 }
 
-fn registered(at: Hlc) -> Outcome {
+pub(crate) fn registered(at: Hlc) -> Outcome {
     Outcome { result: Some(outcome::Result::Registered(Registered { registered_at: at.0 })) }
 }

@@ -11,7 +11,7 @@
 //!
 //! The [`Coordinator`] keeps no durable state. If it fails, any node that meets its locks finishes the attempt with a
 //! [`Resolver`]. Both are pure state machines: they return [`Request`]s and take [`Response`]s, and the node or the
-//! simulator sends them. The shards' side is in `storage/src/shard/transactions.rs`.
+//! simulator sends them. The shards' side is in `storage/src/state/transactions.rs`.
 //!
 //! - **No deadlock.** A transaction that holds locks waits only for younger transactions. For an older one it releases
 //!   its locks first, and keeps its age for the next attempt (wait-die).

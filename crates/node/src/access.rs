@@ -46,7 +46,9 @@ pub use self::{
     player_tokens::{DataRequest, PlayerToken, WatchPermit},
     signed_login::SignedLogin,
 };
-use crate::{Catalog, Clock, Dispatcher, LocalNode, NodeError, Writes, replication::DriverError, writes::idempotency};
+use crate::{
+    Catalog, Clock, Dispatcher, LocalNode, NodeError, Writes, cluster::replication::DriverError, writes::idempotency,
+};
 
 /// Maximum time for which a node permits an operation after its grant was revoked.
 const REVOCATION_DELAY_MAX: Duration = Duration::from_secs(5);

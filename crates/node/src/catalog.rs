@@ -8,21 +8,16 @@ mod entity_kinds;
 pub(crate) mod families;
 pub(crate) mod games;
 pub(crate) mod history_retention;
-mod indexes;
 mod ingest_policy;
 pub(crate) mod invariants;
-pub(crate) mod leaderboards;
 pub(crate) mod lookups;
 pub(crate) mod player_tokens;
 pub(crate) mod properties;
 mod property_indexes;
 pub(crate) mod publications;
+pub(crate) mod reconciler;
 mod relations;
-mod replicas;
-pub(crate) mod rollup_types;
-pub(crate) mod rollups;
-mod topic_lease;
-pub(crate) mod topics;
+pub(crate) mod replicas;
 pub(crate) mod users;
 pub(crate) mod views;
 
@@ -33,18 +28,20 @@ use std::{
 
 use galoo_proto::RollupId;
 
-use self::{rollups::Verified, topic_lease::TopicLease};
-use crate::{Clock, Dispatcher, LocalNode, Reads};
+use crate::{
+    Clock, Dispatcher, LocalNode, Reads,
+    features::{rollup::catalog::Verified, topic::lease::TopicLease},
+};
 
 /// Reads and changes the definitions in the meta group, and propagates them to the shards.
 pub struct Catalog {
-    local: Arc<LocalNode>,
-    clock: Arc<Clock>,
-    dispatcher: Arc<Dispatcher>,
-    reads: Arc<Reads>,
+    pub(crate) local: Arc<LocalNode>,
+    pub(crate) clock: Arc<Clock>,
+    pub(crate) dispatcher: Arc<Dispatcher>,
+    pub(crate) reads: Arc<Reads>,
     /// The latest verification result of each rollup and tier.
-    verified: Mutex<HashMap<(RollupId, usize), Verified>>,
-    topic_lease: TopicLease,
+    pub(crate) verified: Mutex<HashMap<(RollupId, usize), Verified>>,
+    pub(crate) topic_lease: TopicLease,
 }
 
 impl Catalog {

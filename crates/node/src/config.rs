@@ -7,7 +7,7 @@ pub use galoo_objects::encryption::Keyring;
 use galoo_proto::{ClusterVersion, pipes::TopicSettings};
 use galoo_storage::{compaction::Policy, engine::rocks};
 
-pub use crate::background::throttle::BYTES_PER_SECOND_MIN;
+pub use crate::runtime::throttle::BYTES_PER_SECOND_MIN;
 use crate::{access::Security, ingest::GeoIp};
 
 const MIB: usize = 1 << 20;
@@ -212,7 +212,7 @@ impl Default for Memory {
             remote_rows: 64 * MIB,
             rollups: 64 * MIB,
             queries: 384 * MIB,
-            buffers: crate::resources::budget::BYTES_DEFAULT,
+            buffers: crate::runtime::resources::budget::BYTES_DEFAULT,
         }
     }
 }

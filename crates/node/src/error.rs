@@ -9,7 +9,7 @@ use galoo_proto::{
 };
 use tonic::{Status, metadata::MetadataValue};
 
-use crate::{node::WAITING_BYTES_MAX, replication::DriverError, resources::capacity::CapacityError};
+use crate::{cluster::replication::DriverError, node::WAITING_BYTES_MAX, runtime::resources::capacity::CapacityError};
 
 /// gRPC metadata key of the delay before a rejected call may be retried, in milliseconds.
 const RETRY_AFTER: &str = "galoo-retry-after-ms";

@@ -21,101 +21,92 @@
 //!
 //! | module | responsibility |
 //! |---|---|
-//! | [`lifecycle`] | the data directory; bootstrapping, joining and rejoining a cluster |
+//! | `runtime` | supervision, the scheduling of workers, the clock, resource limits and the [`trace`] of slow requests |
+//! | `cluster` | the [`lifecycle`], the [`transport`], the Raft and apply threads, placement, health and [`recovery`] |
+//! | [`access`], `catalog`, `reads`, `writes` | the components of those names |
 //! | [`service`] | requests that are forwarded to other nodes or streamed |
+//! | `subscriptions` | following shards for the subscribers of events and changes |
 //! | [`ingest`] | event schemas, ingest rules, clock correction and the quarantine |
-//! | `background` | the workers: compaction, rollup materialization, scrubbing and repair |
-//! | `supervisor` | what follows a panic: the end of the process for a worker, and an error for a request |
-//! | `replication` | the Raft thread and the apply threads |
-//! | [`transport`] | connections to and from other nodes |
-//! | [`cold`] | the object store for old segments |
-//! | `resources` | disk, memory and file descriptor limits |
-//! | [`recovery`] | rebuilding a cluster from a surviving minority |
-//! | [`trace`] | the log of slow requests |
-//! | `health` | lagging replicas, a hung disk, and the round trips and lost links to other nodes |
-//! | `readiness` | whether the node should receive client traffic |
+//! | `maintenance` | compaction, scrubbing, repair and [`cold`] storage |
+//! | `features` | the requests and workers of rollups, indexes, leaderboards, changes, aliases, jobs, tables and topics |
 //!
 //! To run a node, call [`NodeHandle::open`] with a [`Config`], then [`NodeHandle::start_node`] and [`Workers::spawn`].
 
 pub mod access;
-mod activity;
-mod background;
-mod backup;
 mod catalog;
-mod clock;
-pub mod cold;
+mod cluster;
 pub mod config;
 mod dispatcher;
 mod error;
-mod health;
+mod features;
 pub mod ingest;
-pub mod lifecycle;
 mod local;
+mod maintenance;
 mod node;
-mod placement;
-mod readiness;
 mod reads;
-pub mod recovery;
-mod replication;
-mod resources;
+mod runtime;
 pub mod service;
-pub mod staging;
-mod status;
-mod supervisor;
-mod token_bucket;
-pub mod trace;
-pub mod transport;
+mod subscriptions;
 mod writes;
 
+pub use self::{
+    cluster::{lifecycle, recovery, staging, transport},
+    maintenance::cold,
+    runtime::trace,
+};
 pub use galoo_proto::meta::ApiKeyScope;
 
-pub use self::resources::{
+pub use self::runtime::resources::{
     budget::{Consumer, MemoryBudget, MemoryCharge, MemoryExhausted},
     watchdog::{Watchdog, Watched},
 };
 pub use self::{
     access::Access,
-    activity::Activity,
-    background::{Maintenance, retention_hold::periodic_table, workers::Workers},
-    backup::Backups,
-    catalog::{
-        Catalog,
-        api_keys::ApiKeyGrant,
-        documents::DocumentChange,
-        rollup_types::type_changes,
-        rollups::{Verified, rollup_status, tier_of},
-        topics::SYSTEM_EVENTS_RETENTION_MS,
+    catalog::{Catalog, api_keys::ApiKeyGrant, documents::DocumentChange},
+    cluster::{
+        backup::Backups,
+        lifecycle::NodeHandle,
+        placement::Placement,
+        readiness::{catch_up::CatchUp, is_ready},
+        replication::transfer::Transfers,
+        staging::Staging,
+        status::StatusReporter,
     },
-    clock::Clock,
     config::Config,
     dispatcher::Dispatcher,
     error::{ErrorKind, NodeError},
-    lifecycle::NodeHandle,
-    local::LocalNode,
-    node::{Node, unix_ms},
-    placement::Placement,
-    readiness::{catch_up::CatchUp, is_ready},
-    reads::{
-        Reads,
-        fanout::ShardLog,
-        last_seqs::LastSeqWatch,
-        marks::LogCut,
-        snapshots::{Content, Staleness},
-    },
-    replication::transfer::Transfers,
-    resources::{capacity::CapacityError, descriptors::ConnectionLimits, disk::DiskFull, memory::QueryMemory},
-    staging::Staging,
-    status::StatusReporter,
-    supervisor::{Supervisor, blocking},
-    token_bucket::TokenBucket,
-    writes::{
-        Writes,
-        corrections::{Corrected, EventChange},
-        jobs::{
+    features::{
+        job::{
             GameJobs,
             duties::{JobDuty, JobWatch},
             rows::{JobPage, RowOutcome},
         },
-        large_tables::PartLease,
+        large_table::writes::PartLease,
+        rollup::{
+            catalog::{Verified, rollup_status, tier_of},
+            types::type_changes,
+        },
+        topic::catalog::SYSTEM_EVENTS_RETENTION_MS,
+    },
+    local::LocalNode,
+    maintenance::{Maintenance, retention_hold::periodic_table},
+    node::{Node, unix_ms},
+    reads::{
+        Reads,
+        marks::LogCut,
+        snapshots::{Content, Staleness},
+    },
+    runtime::{
+        activity::Activity,
+        clock::Clock,
+        resources::{capacity::CapacityError, descriptors::ConnectionLimits, disk::DiskFull, memory::QueryMemory},
+        supervisor::{Supervisor, blocking},
+        token_bucket::TokenBucket,
+        workers::Workers,
+    },
+    subscriptions::{fanout::ShardLog, last_seqs::LastSeqWatch},
+    writes::{
+        Writes,
+        corrections::{Corrected, EventChange},
     },
 };

@@ -27,21 +27,26 @@ use galoo_storage::{engine::Engine, segment::SegmentFiles};
 use tokio::{runtime::Handle, sync::watch};
 use tracing::error;
 
-use crate::{MemoryBudget, Watchdog};
 use crate::{
-    NodeError, Supervisor,
-    background::{query_limit::QueryLimit, scheduler::ShardScheduler, throttle::Throttle},
+    MemoryBudget, NodeError, Supervisor, Watchdog,
+    cluster::{
+        health::Health,
+        replication::{Driver, OpenShard, Store},
+    },
     cold::ColdStorage,
     config::Config,
-    health::Health,
     lifecycle::data_dir::Identity,
     node::KEYSPACES_PER_GROUP,
-    replication::{Driver, OpenShard, Store},
-    resources::{
-        backlog::CompactionBacklog,
-        capacity::CapacityError,
-        disk::{Disk, DiskFull},
-        memory::Memtables,
+    runtime::{
+        query_limit::QueryLimit,
+        resources::{
+            backlog::CompactionBacklog,
+            capacity::CapacityError,
+            disk::{Disk, DiskFull},
+            memory::Memtables,
+        },
+        scheduler::ShardScheduler,
+        throttle::Throttle,
     },
     transport::Transport,
 };

@@ -3,11 +3,7 @@
 mod captures;
 pub(crate) mod cells;
 pub(crate) mod closed_timestamps;
-pub(crate) mod fanout;
-pub(crate) mod follower;
 pub(crate) mod full_scan;
-mod indexes;
-pub(crate) mod last_seqs;
 pub(crate) mod locks;
 pub(crate) mod marks;
 mod pauses;
@@ -15,7 +11,6 @@ pub(crate) mod remote;
 pub(crate) mod rows;
 mod shared;
 pub(crate) mod snapshots;
-pub(crate) mod subscriptions;
 pub(crate) mod views;
 
 use std::{
@@ -35,17 +30,16 @@ use self::{
     captures::ServedCaptures,
     remote::{RemoteCache, ServedSnapshots},
     shared::SharedSnapshots,
-    subscriptions::Subscriptions,
 };
-use crate::{Activity, Clock, Dispatcher, LocalNode, resources::disk};
+use crate::{Activity, Clock, Dispatcher, LocalNode, runtime::resources::disk, subscriptions::limits::Subscriptions};
 
 /// Opens consistent views of shards, and owns the caches that reads share.
 pub struct Reads {
-    local: Arc<LocalNode>,
-    clock: Arc<Clock>,
-    activity: Arc<Activity>,
-    dispatcher: Arc<Dispatcher>,
-    indexes: Arc<ChunkIndexes>,
+    pub(crate) local: Arc<LocalNode>,
+    pub(crate) clock: Arc<Clock>,
+    pub(crate) activity: Arc<Activity>,
+    pub(crate) dispatcher: Arc<Dispatcher>,
+    pub(crate) indexes: Arc<ChunkIndexes>,
     sparse: Arc<SparseRanges>,
     rollup_cache: Arc<RollupCache>,
     /// The cache of data read from shards on other nodes.
@@ -55,8 +49,8 @@ pub struct Reads {
     served_captures: ServedCaptures,
     shared_snapshots: SharedSnapshots,
     /// The unique indexes that this node has seen ready on all shards, by game id and index id.
-    ready_indexes: Mutex<std::collections::HashSet<(u64, u64)>>,
-    subscriptions: Subscriptions,
+    pub(crate) ready_indexes: Mutex<std::collections::HashSet<(u64, u64)>>,
+    pub(crate) subscriptions: Subscriptions,
     latencies: Mutex<Latencies>,
     /// The permit for a full scan, which verifies a rollup or counts properties. Only one runs at a time.
     full_scan_permits: Arc<Semaphore>,

@@ -5,35 +5,28 @@
 
 pub(crate) mod append_stream;
 mod call_metrics;
-mod changes;
 mod edit;
 mod forget;
 mod get_many;
-mod history;
-mod indexes;
-mod leaderboards;
-mod relay;
+pub(crate) mod history;
+pub(crate) mod relay;
 mod rollback;
-pub(crate) mod rollup_columns;
 pub(crate) mod routing;
 pub(crate) mod scan;
-pub(crate) mod watch;
 
 pub use self::{
     append_stream::AppendStream,
     call_metrics::{CallOutcome, record_call},
     routing::{RequestContext, Route, Service},
     scan::{Pages, filter::storage_filter},
-    watch::Watcher,
 };
+pub use crate::features::rollup::watch::Watcher;
 pub use crate::{
+    features::topic::writes::{PartitionPage, PartitionPlacement},
     reads::{
         closed_timestamps::end_of_millisecond,
         rows::{FamilyScan, RowConsistency, RowSnapshot},
-        subscriptions::Responses,
     },
-    writes::{
-        append::{AppendOptions, PartResult, batch_rejection, check_event},
-        partitions::{PartitionPage, PartitionPlacement},
-    },
+    subscriptions::limits::Responses,
+    writes::append::{AppendOptions, PartResult, batch_rejection, check_event},
 };

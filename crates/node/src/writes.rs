@@ -1,21 +1,16 @@
 //! The write path: appends, mutations, transactions, topic partitions, aliases, erasures and corrections.
 
-pub(crate) mod aliases;
 mod anonymous_ids;
 pub(crate) mod append;
-mod claims;
 pub(crate) mod corrections;
 pub(crate) mod erasures;
 pub(crate) mod idempotency;
-pub(crate) mod jobs;
-pub(crate) mod large_tables;
 pub(crate) mod latches;
-mod leaderboards;
-pub(crate) mod partitions;
 pub(crate) mod quarantine;
 pub(crate) mod reroute;
 pub(crate) mod screening;
 pub(crate) mod transact;
+pub(crate) mod transaction_sweeper;
 mod undo;
 pub(crate) mod violations;
 
@@ -26,13 +21,13 @@ use crate::{Activity, Backups, Catalog, Clock, Dispatcher, LocalNode, Reads};
 
 /// Validates writes, turns them into commands, and follows them across splits and transaction locks.
 pub struct Writes {
-    local: Arc<LocalNode>,
-    clock: Arc<Clock>,
-    activity: Arc<Activity>,
-    dispatcher: Arc<Dispatcher>,
-    reads: Arc<Reads>,
+    pub(crate) local: Arc<LocalNode>,
+    pub(crate) clock: Arc<Clock>,
+    pub(crate) activity: Arc<Activity>,
+    pub(crate) dispatcher: Arc<Dispatcher>,
+    pub(crate) reads: Arc<Reads>,
     backups: Arc<Backups>,
-    catalog: Arc<Catalog>,
+    pub(crate) catalog: Arc<Catalog>,
     /// Queues this node's transactions by player.
     latches: Latches,
     policies: Policies,

@@ -14,20 +14,22 @@ use prost::Message;
 
 use super::{
     FORMAT_VERSION_INITIAL, HashMap, Shard, WriteStats,
-    events::Append,
-    families::{Families, read_families},
-    locks::LockTable,
     merge::{self, JoiningShards},
     new_chunk,
     overlay::Overlay,
-    producers::Table,
     read_invariants, read_properties, rejected,
 };
 use crate::{
     Error, Result,
     engine::{Direction, Family, Reader, WriteBatch},
+    events::append::Append,
     index, key,
     leaderboard::Boards,
+    state::{
+        families::{Families, read_families},
+        locks::LockTable,
+        producers::Table,
+    },
 };
 
 /// The size in bytes at which a run accepts no events from further entries. Reading one event reads its entire run.
@@ -35,12 +37,12 @@ const RUN_BYTES_MAX: usize = 16 << 10;
 
 /// The buffered changes of evaluated commands. Later commands see earlier changes through [`ApplyBatch::get`] and
 /// [`ApplyBatch::set_rows`].
-pub(super) struct ApplyBatch {
-    pub(super) engine: Arc<dyn Reader>,
-    pub(super) keyspace: Keyspace,
-    pub(super) recent: Arc<WriteStats>,
+pub(crate) struct ApplyBatch {
+    pub(crate) engine: Arc<dyn Reader>,
+    pub(crate) keyspace: Keyspace,
+    pub(crate) recent: Arc<WriteStats>,
     is_colocated: bool,
-    pub(super) state: record::ShardState,
+    pub(crate) state: record::ShardState,
     /// The index of the current entry.
     entered: u64,
     /// The number of commands received from the current entry.
@@ -49,49 +51,49 @@ pub(super) struct ApplyBatch {
     commands_to_skip: u32,
     /// The index of the last entry that the shard began. Entries received while frozen, or already applied before a
     /// crash, do not advance it.
-    pub(super) index: u64,
+    pub(crate) index: u64,
     /// Whether the entry at `index` belongs to the current batch.
     begun: bool,
     /// The HLC timestamp of the command being evaluated.
-    pub(super) hlc: Hlc,
+    pub(crate) hlc: Hlc,
     /// The format of the command being evaluated. A change in apply behaviour must depend on it, so that replicas with
     /// different binaries agree.
-    pub(super) format: u32,
+    pub(crate) format: u32,
     batch: WriteBatch,
     /// The run that new events are appended to.
-    pub(super) run: Option<Run>,
+    pub(crate) run: Option<Run>,
     /// The initial capacity of the next run in bytes: slightly more than the size of the previous run.
-    pub(super) run_capacity: usize,
+    pub(crate) run_capacity: usize,
     /// The changes of [`ApplyBatch::set`] and [`ApplyBatch::unset`].
     rows: Overlay,
     /// The property catalog.
-    pub(super) properties: HashMap<String, record::Property>,
+    pub(crate) properties: HashMap<String, record::Property>,
     /// The event ids stored in this batch: the time of storage, by id hash.
-    pub(super) event_ids: HashMap<u128, Hlc>,
-    pub(super) producers: Table,
-    pub(super) leaderboards: Boards,
+    pub(crate) event_ids: HashMap<u128, Hlc>,
+    pub(crate) producers: Table,
+    pub(crate) leaderboards: Boards,
     /// The declared families.
-    pub(super) families: Families,
-    pub(super) invariants: Invariants,
-    pub(super) indexes: IndexStates,
+    pub(crate) families: Families,
+    pub(crate) invariants: Invariants,
+    pub(crate) indexes: IndexStates,
     /// Whether `indexes` differs from its stored row.
-    pub(super) has_changed_indexes: bool,
-    pub(super) locks: LockTable,
+    pub(crate) has_changed_indexes: bool,
+    pub(crate) locks: LockTable,
     /// The players for whom the current command has stored events, if the shard has aliases.
-    pub(super) stored_players: Vec<String>,
+    pub(crate) stored_players: Vec<String>,
     /// Whether the batch must be written before the next command is evaluated.
     write_now: bool,
     /// Whether any command has been evaluated in this batch.
     has_commands: bool,
     /// A split that takes effect after the last command, and the index of its entry.
-    pub(super) split: Option<(Split, u64)>,
+    pub(crate) split: Option<(Split, u64)>,
 }
 
 /// The fields that every command has.
 #[derive(Clone, Copy)]
-pub(super) struct CommandHeader {
-    pub(super) format: u32,
-    pub(super) hlc: Hlc,
+pub(crate) struct CommandHeader {
+    pub(crate) format: u32,
+    pub(crate) hlc: Hlc,
 }
 
 /// A unit of work for one shard.
@@ -99,7 +101,7 @@ pub(super) struct CommandHeader {
     clippy::large_enum_variant,
     reason = "items are never collected, and a box would cost each command an allocation"
 )]
-pub(super) enum ApplyItem<'a> {
+pub(crate) enum ApplyItem<'a> {
     /// A command addressed to this shard.
     Command(Option<Body>),
     /// This shard's part of an `AppendParts` command.
@@ -107,27 +109,27 @@ pub(super) enum ApplyItem<'a> {
 }
 
 /// Consecutive events of one chunk, stored as one row.
-pub(super) struct Run {
-    pub(super) chunk: ChunkId,
-    pub(super) first: Seq,
-    pub(super) bytes: Vec<u8>,
+pub(crate) struct Run {
+    pub(crate) chunk: ChunkId,
+    pub(crate) first: Seq,
+    pub(crate) bytes: Vec<u8>,
 }
 
 /// The result of an apply batch, ready to be written.
-pub(super) struct StagedWrite {
-    pub(super) state: record::ShardState,
-    pub(super) batch: WriteBatch,
-    pub(super) split: Option<(Split, u64)>,
+pub(crate) struct StagedWrite {
+    pub(crate) state: record::ShardState,
+    pub(crate) batch: WriteBatch,
+    pub(crate) split: Option<(Split, u64)>,
 }
 
 impl ApplyBatch {
     /// Creates the first batch of a shard from its state in the engine.
-    pub(super) fn first(shard: &Shard) -> Result<Self> {
+    pub(crate) fn first(shard: &Shard) -> Result<Self> {
         Self::new(shard.engine.clone(), shard.keyspace, shard.state, shard.recent.clone(), shard.is_colocated())
     }
 
     /// Creates a batch that continues from `state`, whose rows are in `engine`.
-    pub(super) fn new(
+    pub(crate) fn new(
         engine: Arc<dyn Reader>,
         keyspace: Keyspace,
         state: record::ShardState,
@@ -213,12 +215,12 @@ impl ApplyBatch {
     }
 
     /// Returns the number of log entries up to the current one, including those of groups that the shard was in before.
-    pub(super) fn entries(&self) -> u64 {
+    pub(crate) fn entries(&self) -> u64 {
         self.state.entries_before + self.index
     }
 
     /// Returns the token range that the shard owns.
-    pub(super) fn range(&self) -> TokenRange {
+    pub(crate) fn range(&self) -> TokenRange {
         self.state.range.unwrap_or_default().into()
     }
 
@@ -228,7 +230,7 @@ impl ApplyBatch {
 
     /// Requires the batch to be written before the next command is evaluated, because that command may read a range
     /// that this one deleted.
-    pub(super) fn write_now(&mut self) {
+    pub(crate) fn write_now(&mut self) {
         self.write_now = true;
     }
 
@@ -240,12 +242,12 @@ impl ApplyBatch {
     }
 
     /// Returns whether a command has called [`Self::write_now`].
-    pub(super) fn must_be_written(&self) -> bool {
+    pub(crate) fn must_be_written(&self) -> bool {
         self.write_now
     }
 
     /// Ends a batch that belongs to no log entry, and returns the shard's new state and the changes.
-    pub(super) fn into_changes(mut self) -> (record::ShardState, WriteBatch) {
+    pub(crate) fn into_changes(mut self) -> (record::ShardState, WriteBatch) {
         self.locks.stage(self.keyspace, &mut self.state, &mut self.batch);
         self.stage_index_states();
         self.batch.put(Family::Meta, key::state(self.keyspace), self.state.encode_to_vec());
@@ -254,7 +256,7 @@ impl ApplyBatch {
 
     /// Ends the batch and returns its changes, or `None` if no entry was begun. `within` is the index of the current
     /// entry if only some of its commands have been evaluated.
-    pub(super) fn end(&mut self, within: Option<u64>) -> Option<StagedWrite> {
+    pub(crate) fn end(&mut self, within: Option<u64>) -> Option<StagedWrite> {
         if !self.begun {
             return None;
         }
@@ -296,7 +298,7 @@ impl ApplyBatch {
     }
 
     /// Reads a row, including the changes of earlier commands in this batch.
-    pub(super) fn get(&self, family: Family, key: &[u8]) -> Result<Option<Vec<u8>>> {
+    pub(crate) fn get(&self, family: Family, key: &[u8]) -> Result<Option<Vec<u8>>> {
         match self.rows.get(&self.batch, family, key) {
             Some(changed) => Ok(changed.map(<[u8]>::to_vec)),
             None => self.engine.get(family, key),
@@ -304,7 +306,7 @@ impl ApplyBatch {
     }
 
     /// Like [`ApplyBatch::get`] for each key, with one batched lookup.
-    pub(super) fn get_many(&self, family: Family, keys: &[Vec<u8>]) -> Result<Vec<Option<Vec<u8>>>> {
+    pub(crate) fn get_many(&self, family: Family, keys: &[Vec<u8>]) -> Result<Vec<Option<Vec<u8>>>> {
         let mut rows = self.engine.get_many(family, keys)?;
         for (key, row) in keys.iter().zip(&mut rows) {
             if let Some(changed) = self.rows.get(&self.batch, family, key) {
@@ -315,12 +317,12 @@ impl ApplyBatch {
     }
 
     /// Returns whether an earlier command in this batch deleted the row with [`ApplyBatch::unset`].
-    pub(super) fn is_unset(&self, family: Family, key: &[u8]) -> bool {
+    pub(crate) fn is_unset(&self, family: Family, key: &[u8]) -> bool {
         matches!(self.rows.get(&self.batch, family, key), Some(None))
     }
 
     /// Returns the rows in `range` that were written with [`ApplyBatch::set`], in arbitrary order.
-    pub(super) fn set_rows(
+    pub(crate) fn set_rows(
         &self,
         family: Family,
         range: &Range<Vec<u8>>,
@@ -329,7 +331,7 @@ impl ApplyBatch {
     }
 
     /// Reads the rows in `range`, including the changes of earlier commands in this batch.
-    pub(super) fn rows_of(&self, family: Family, range: &Range<Vec<u8>>) -> Result<BTreeMap<Vec<u8>, Vec<u8>>> {
+    pub(crate) fn rows_of(&self, family: Family, range: &Range<Vec<u8>>) -> Result<BTreeMap<Vec<u8>, Vec<u8>>> {
         let mut found = BTreeMap::new();
         let mut rows = self.engine.rows(family, &range.start..&range.end, Direction::Forward)?;
         while let Some((key, row)) = rows.next()? {
@@ -347,29 +349,29 @@ impl ApplyBatch {
     }
 
     /// Writes a row that a later command may read.
-    pub(super) fn set(&mut self, family: Family, key: Vec<u8>, value: Vec<u8>) {
+    pub(crate) fn set(&mut self, family: Family, key: Vec<u8>, value: Vec<u8>) {
         self.batch.put(family, key, value);
         self.rows.show_last(&self.batch);
     }
 
     /// Deletes a row that a later command may read.
-    pub(super) fn unset(&mut self, family: Family, key: Vec<u8>) {
+    pub(crate) fn unset(&mut self, family: Family, key: Vec<u8>) {
         self.batch.delete(family, key);
         self.rows.show_last(&self.batch);
     }
 
     /// Writes a row without making the change visible to later commands in this batch.
-    pub(super) fn put(&mut self, family: Family, key: Vec<u8>, value: Vec<u8>) {
+    pub(crate) fn put(&mut self, family: Family, key: Vec<u8>, value: Vec<u8>) {
         self.batch.put(family, key, value);
     }
 
     /// Deletes a row without making the change visible to later commands in this batch.
-    pub(super) fn delete(&mut self, family: Family, key: Vec<u8>) {
+    pub(crate) fn delete(&mut self, family: Family, key: Vec<u8>) {
         self.batch.delete(family, key);
     }
 
     /// Deletes a range of rows without making the change visible to later commands in this batch.
-    pub(super) fn delete_range(&mut self, family: Family, range: Range<Vec<u8>>) {
+    pub(crate) fn delete_range(&mut self, family: Family, range: Range<Vec<u8>>) {
         self.batch.delete_range(family, range);
     }
 
@@ -504,7 +506,7 @@ impl ApplyBatch {
     }
 
     /// Returns a rejection if the command was routed for a token range other than the shard's.
-    pub(super) fn reroute(&self, range: Option<galoo_proto::command::TokenRange>) -> Option<Outcome> {
+    pub(crate) fn reroute(&self, range: Option<galoo_proto::command::TokenRange>) -> Option<Outcome> {
         let wanted = TokenRange::from(range.unwrap_or_default());
         (wanted != self.range()).then(|| {
             rejected(
@@ -533,7 +535,7 @@ impl ApplyBatch {
     }
 
     /// Returns whether `token` is in the shard's range.
-    pub(super) fn owns(&self, token: Token) -> bool {
+    pub(crate) fn owns(&self, token: Token) -> bool {
         self.range().contains(token)
     }
 }

@@ -28,7 +28,7 @@ pub fn address(command: &mut Vec<u8>, shard: ShardId) {
 
 /// Returns the bytes after the last key of `field` in an encoded command: its value and everything that follows. Other
 /// fields are skipped without being decoded.
-pub(super) fn last(mut command: &[u8], field: u32) -> Option<&[u8]> {
+pub(crate) fn last(mut command: &[u8], field: u32) -> Option<&[u8]> {
     let mut found = None;
     while !command.is_empty() {
         let (at, kind) = decode_key(&mut command).ok()?;
@@ -63,7 +63,7 @@ impl ColocatedShard {
         batch.put(Family::Meta, key::colocated_shard(first, self.shard), self.row());
     }
 
-    pub(super) fn row(&self) -> Vec<u8> {
+    pub(crate) fn row(&self) -> Vec<u8> {
         record::Fellow { keyspace: self.keyspace.0, range: Some(self.range.into()) }.encode_to_vec()
     }
 }

@@ -1,102 +1,286 @@
-//! The command that forgets a player. It deletes the player's state and the rollup cells keyed by the player, and hides
-//! the player's events ([`crate::erasure`]).
+//! Player erasure: hides an erased (forgotten) player's events immediately, until compaction removes them from all
+//! chunks and segments.
+//!
+//! Erasure is a replicated command. It deletes the player's state and per-player rollup cells, and adds an [`Erasures`]
+//! entry that hides the player's events up to the command's position in the log.
+//!
+//! Other rollup cells are not keyed by player, and each rollup's erasure policy decides what happens to them
+//! ([`crate::rollup::maintain::pending_erasure`]). The player's contribution is either removed or kept. If it is kept,
+//! the rollup also counts hidden events that it has not materialized yet. Hidden events therefore stay on disk until
+//! every rollup has materialized them and applied its pending erasures. A rollup created after the erasure never counts
+//! them.
+//!
+//! Each replica independently rewrites segments and row files without the hidden events ([`crate::compaction`]), and
+//! deletes the entry once none remain. A snapshot transfer carries the entry together with the events that it hides.
+
+pub(crate) mod apply;
+
+use std::{
+    collections::HashMap,
+    ops::{Range, RangeInclusive},
+    sync::Arc,
+};
 
 use galoo_proto::{
-    Token,
-    command::{ForgetPlayer, Outcome, PlayerForgotten, outcome, rejection::Reason},
+    Hlc, Keyspace, Seq, Token,
     record::{self, erasure::Time},
-    rollup::Rollup,
 };
 use prost::Message;
 
-use super::{apply_batch::ApplyBatch, rejected};
 use crate::{
     Error, Result,
-    engine::{Direction, Family},
+    alias::moved::SeqSet,
+    deletion::Deletions,
+    engine::{Direction, Family, Reader},
     key,
-    rollup::{self, Definition},
 };
 
-impl ApplyBatch {
-    pub(super) fn forget(&mut self, forget: &ForgetPlayer) -> Result<Outcome> {
-        let keyspace = self.keyspace;
-        let player = forget.player_id.as_str();
-        if !self.owns(Token::of(player)) {
-            return Ok(rejected(Reason::Reroute, 0, format!("player {player:?} is not in the shard's range")));
-        }
-        if let Some(locked) = self.locks.conflict([player]) {
-            return Ok(locked);
-        }
+/// The erased players whose events may still be stored, and the [deleted events](crate::deletion) that may.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Erasures {
+    players: HashMap<String, Player>,
+    /// The highest sequence number that any entry hides.
+    through: u64,
+    /// The HLC of the latest erasure.
+    last: u64,
+    deletions: Option<Arc<Deletions>>,
+    /// Only in the scan of one source: the [moved events](crate::alias) that its view hides.
+    moved: Option<Arc<SeqSet>>,
+}
 
-        // Each replica deletes this row once its own files are purged, so no outcome may depend on the row's content.
-        let key = key::erasure(keyspace, player);
-        let stored = self.get(Family::Meta, &key)?;
-        let stored = stored.map(|row| record::Erasure::decode(row.as_slice())).transpose();
-        let mut erasure = stored.map_err(|error| Error::row("erasure", error))?.unwrap_or_default();
+#[derive(Clone, Debug, Default, PartialEq)]
+struct Player {
+    erasure: record::Erasure,
+    /// For each command in `erasure.times`, the range of event times that it hides.
+    hidden_ms: Vec<Range<i64>>,
+}
 
-        let cells = self.count_cells(player)?;
-        for family in [Family::Cells, Family::History] {
-            self.delete_range(family, key::player(keyspace, player));
-        }
-        self.forget_in_indexes(player)?;
-        self.forget_in_leaderboards(player)?;
-        let merged_ids = self.forget_identity(player)?;
-        self.forget_in_jobs(player)?;
-        self.forget_in_tables(player)?;
-        self.forget_changes(player);
-        for cell in self.rollup_cells_of(player, |_, _, _| true)? {
-            self.delete(Family::Rollups, cell);
-        }
-
-        // Events are not deleted here. The erasure row hides them until compaction rewrites their files.
-        erasure.player_id = player.to_owned();
-        let through_seq = self.state.last_seq;
-        let events_from_ms = self.state.events_from_ms;
-        let time = Time { hlc: self.hlc.0, through_seq, events_from_ms };
-        erasure.times.push(time);
-        self.set(Family::Meta, key, erasure.encode_to_vec());
-        self.state.erased_hlc = time.hlc;
-        self.expire_ids_when_idle();
-
-        // Later commands must not see the deleted ranges.
-        self.write_now();
-        let forgotten = PlayerForgotten { hlc: time.hlc, through_seq: time.through_seq, cells, merged_ids };
-        Ok(Outcome { result: Some(outcome::Result::PlayerForgotten(forgotten)) })
+impl Player {
+    fn through(&self) -> u64 {
+        self.erasure.times.iter().map(|time| time.through_seq).max().unwrap_or(0)
     }
 
-    /// Returns the keys of the rollup cells that are keyed by `player`, and that `takes` accepts by their rollup, tier
-    /// and cell key. The result depends on how far this replica has materialized.
-    pub(super) fn rollup_cells_of(
-        &self,
-        player: &str,
-        takes: impl Fn(&Definition, usize, &[u8]) -> bool,
-    ) -> Result<Vec<Vec<u8>>> {
-        let engine = &self.engine;
-        let keyspace = self.keyspace;
-        let range = key::rollups(keyspace);
-        let mut rollups = Vec::new();
-        let mut rows = engine.rows(Family::Meta, &range.start..&range.end, Direction::Forward)?;
-        while let Some((_, value)) = rows.next()? {
-            let rollup = Rollup::decode(value).map_err(|error| Error::row("rollup", error))?;
-            rollups.push(Definition::of_row(&rollup)?);
-        }
-        drop(rows);
+    fn last(&self) -> u64 {
+        self.erasure.times.iter().map(|time| time.hlc).max().unwrap_or(0)
+    }
 
-        let mut cells = Vec::new();
-        for definition in rollups.iter().filter(|definition| definition.groups_by_player()) {
-            for tier in 0..definition.tiers.len() {
-                let range = definition.cells_of(keyspace, tier, Token::of(player));
-                let mut rows = engine.rows(Family::Rollups, &range.start..&range.end, Direction::Forward)?;
-                while let Some((key, _)) = rows.next()? {
-                    let cell_key = &key[key::ROLLUP_CELL_PREFIX_BYTES..];
-                    if rollup::aggregate::cell::names(definition, cell_key, player)?
-                        && takes(definition, tier, cell_key)
-                    {
-                        cells.push(key.to_vec());
-                    }
-                }
-            }
+    fn hides(&self, seq: Seq, time_ms: i64) -> bool {
+        let mut times = self.erasure.times.iter().zip(&self.hidden_ms);
+        times.any(|(time, hidden_ms)| seq.0 <= time.through_seq && hidden_ms.contains(&time_ms))
+    }
+}
+
+impl Erasures {
+    /// Reads a keyspace's erasure entries.
+    pub(crate) fn read(reader: &dyn Reader, keyspace: Keyspace) -> Result<Self> {
+        let range = key::erasures(keyspace);
+        let mut rows = reader.rows(Family::Meta, &range.start..&range.end, Direction::Forward)?;
+        let mut all = Vec::new();
+        while let Some((_, value)) = rows.next()? {
+            all.push(record::Erasure::decode(value).map_err(|error| Error::row("erasure", error))?);
         }
-        Ok(cells)
+        Ok(Self::of(all.iter(), |_| Some(ALWAYS)))
+    }
+
+    /// Reads only one player's erasure entry.
+    pub(crate) fn read_player(reader: &dyn Reader, keyspace: Keyspace, player: &str) -> Result<Self> {
+        let row = reader.get(Family::Meta, &key::erasure(keyspace, player))?;
+        let entry = row.map(|row| record::Erasure::decode(row.as_slice())).transpose();
+        Ok(Self::of(entry.map_err(|error| Error::row("erasure", error))?.iter(), |_| Some(ALWAYS)))
+    }
+
+    /// Builds the set from records. `hidden_ms` returns the event times that a command hides, or `None` to omit it.
+    fn of<'e>(all: impl Iterator<Item = &'e record::Erasure>, hidden_ms: impl Fn(&Time) -> Option<Range<i64>>) -> Self {
+        let mut erasures = Self::default();
+        for record::Erasure { player_id, times } in all {
+            let (times, hidden_ms): (Vec<Time>, _) =
+                times.iter().filter_map(|time| Some((*time, hidden_ms(time)?))).unzip();
+            if times.is_empty() {
+                continue;
+            }
+            let erasure = record::Erasure { player_id: player_id.clone(), times };
+            let player = Player { erasure, hidden_ms };
+            erasures.through = erasures.through.max(player.through());
+            erasures.last = erasures.last.max(player.last());
+            erasures.players.insert(player_id.clone(), player);
+        }
+        erasures
+    }
+
+    /// Adds the shard's pending deletions.
+    pub(crate) fn with_deletions(self, deletions: Option<Arc<Deletions>>) -> Self {
+        Self { deletions, ..self }
+    }
+
+    /// Adds the moved events that a scan hides.
+    pub(crate) fn with_moved(self, moved: SeqSet) -> Self {
+        Self { moved: Some(Arc::new(moved)), ..self }
+    }
+
+    /// Returns a subset of the erasures with all deletions. `hidden_ms` returns the event times that a command hides, or
+    /// `None` to omit it.
+    pub(crate) fn narrowed(&self, hidden_ms: impl Fn(&Time) -> Option<Range<i64>>) -> Self {
+        Self::of(self.players.values().map(|player| &player.erasure), hidden_ms).with_deletions(self.deletions.clone())
+    }
+
+    /// Returns the first erasure command after `hlc`, with its player.
+    pub(crate) fn first_after(&self, hlc: Hlc) -> Option<(&str, Time)> {
+        let all = self.players.values().flat_map(|player| {
+            let erasure = &player.erasure;
+            erasure.times.iter().map(|time| (erasure.player_id.as_str(), *time))
+        });
+        all.filter(|(_, time)| time.hlc > hlc.0).min_by_key(|(_, time)| time.hlc)
+    }
+
+    /// Returns whether there are no erased players.
+    pub fn is_empty(&self) -> bool {
+        self.players.is_empty()
+    }
+
+    /// Returns each erased player with the HLC of its latest erasure, in arbitrary order.
+    pub fn players(&self) -> impl Iterator<Item = (&str, Hlc)> {
+        self.players.values().map(|player| (player.erasure.player_id.as_str(), Hlc(player.last())))
+    }
+
+    /// Returns the number of erased players.
+    pub fn len(&self) -> usize {
+        self.players.len()
+    }
+
+    /// Returns the number of erasure commands in a player's entry.
+    pub fn times(&self, player: &str) -> usize {
+        self.players.get(player).map_or(0, |player| player.erasure.times.len())
+    }
+
+    /// Returns whether an event is hidden.
+    pub(crate) fn hide(&self, player: &str, seq: Seq, time_ms: i64) -> bool {
+        (seq.0 <= self.through && self.players.get(player).is_some_and(|player| player.hides(seq, time_ms)))
+            || self.hides_seq(seq)
+    }
+
+    /// Returns whether an event is hidden for another reason than the erasure of its player.
+    pub(crate) fn hides_seq(&self, seq: Seq) -> bool {
+        self.moved.as_ref().is_some_and(|moved| moved.contains(seq))
+            || self.deletions.as_ref().is_some_and(|deletions| deletions.contains(seq))
+    }
+
+    /// Returns whether any event of a chunk may be hidden.
+    pub(crate) fn may_hide_in_chunk(&self, chunk: &record::Chunk) -> bool {
+        chunk.first_seq <= self.through || self.deletes_in(chunk.first_seq..=chunk.last_seq, Hlc(0))
+    }
+
+    /// Returns whether any event of a segment may be hidden.
+    pub(crate) fn may_hide_in_segment(&self, segment: &record::Segment) -> bool {
+        self.deletes_in_segment(segment) || !self.in_segment(segment).is_empty()
+    }
+
+    /// Returns whether a segment may hold deleted events.
+    pub(crate) fn deletes_in_segment(&self, segment: &record::Segment) -> bool {
+        segment.rows > 0 && self.deletes_in(segment.first_seq..=segment.last_seq, Hlc(segment.clean_hlc))
+    }
+
+    /// Returns whether a deletion after `clean` names one of `seqs`.
+    pub(crate) fn deletes_in(&self, seqs: RangeInclusive<u64>, clean: Hlc) -> bool {
+        self.deletions.as_ref().is_some_and(|deletions| deletions.first_in(seqs, clean).is_some())
+    }
+
+    /// Returns whether no event is hidden.
+    pub fn hides_nothing(&self) -> bool {
+        self.is_empty() && self.deletions.is_none()
+    }
+
+    pub(crate) fn deletions(&self) -> Option<&Arc<Deletions>> {
+        self.deletions.as_ref()
+    }
+
+    /// Returns the erased players that may have hidden events in a segment.
+    pub(crate) fn in_segment(&self, segment: &record::Segment) -> Vec<String> {
+        if segment.first_seq > self.through || segment.clean_hlc >= self.last || segment.rows == 0 {
+            return Vec::new();
+        }
+        let tokens = segment.token_min..=segment.token_max;
+        let may = |player: &&Player| {
+            player.last() > segment.clean_hlc
+                && segment.first_seq <= player.through()
+                && tokens.contains(&Token::of(&player.erasure.player_id).0)
+        };
+        self.players.values().filter(may).map(|player| player.erasure.player_id.clone()).collect()
+    }
+
+    /// Returns a player's entry encoded as an engine row.
+    pub(crate) fn row(&self, player: &str) -> Option<Vec<u8>> {
+        self.players.get(player).map(|player| player.erasure.encode_to_vec())
+    }
+
+    /// Returns the players with an erasure after `hlc` that may have hidden events at or after sequence number `first`.
+    pub(crate) fn since(&self, hlc: Hlc, first: u64) -> impl Iterator<Item = &str> {
+        let reaches = move |player: &&Player| player.last() > hlc.0 && player.through() >= first;
+        self.players.values().filter(reaches).map(|player| player.erasure.player_id.as_str())
+    }
+}
+
+/// The range of all event times.
+pub(crate) const ALWAYS: Range<i64> = i64::MIN..i64::MAX;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn erasure(player: &str, times: &[(u64, u64)]) -> record::Erasure {
+        let time = |(hlc, through_seq): &(u64, u64)| Time { hlc: *hlc, through_seq: *through_seq, events_from_ms: 0 };
+        record::Erasure { player_id: player.to_owned(), times: times.iter().map(time).collect() }
+    }
+
+    fn of(all: [record::Erasure; 2]) -> Erasures {
+        Erasures::of(all.iter(), |_| Some(ALWAYS))
+    }
+
+    #[test]
+    fn events_up_to_the_erasure_are_hidden() {
+        let all = of([erasure("a", &[(10, 5), (20, 9)]), erasure("b", &[(15, 7)])]);
+        let hides = |erasures: &Erasures, player, seq| erasures.hide(player, Seq(seq), 0);
+        assert!(hides(&all, "a", 9) && !hides(&all, "a", 10) && hides(&all, "b", 7) && !hides(&all, "b", 8));
+        assert!(!hides(&all, "c", 1));
+        let before = |hlc| all.narrowed(|time| (time.hlc < hlc).then_some(ALWAYS));
+        assert!(hides(&before(15), "a", 5) && !hides(&before(15), "a", 6) && !hides(&before(15), "b", 1));
+        assert!(before(10).is_empty());
+        let some = all.narrowed(|time| Some(if time.hlc == 10 { 0..5 } else { 7..9 }));
+        let hidden: Vec<i64> = (0..10).filter(|time_ms| some.hide("a", Seq(5), *time_ms)).collect();
+        assert_eq!(hidden, [0, 1, 2, 3, 4, 7, 8]);
+        assert!(!some.hide("a", Seq(6), 1) && some.hide("a", Seq(6), 7));
+    }
+
+    #[test]
+    fn erasures_are_found_in_hlc_order() {
+        let all = of([erasure("a", &[(10, 5), (20, 9)]), erasure("b", &[(15, 7)])]);
+        let next_after = |hlc| all.first_after(Hlc(hlc)).map(|(player, time)| (player, time.hlc));
+        assert_eq!(
+            [next_after(0), next_after(10), next_after(15), next_after(20)],
+            [Some(("a", 10)), Some(("b", 15)), Some(("a", 20)), None]
+        );
+    }
+
+    #[test]
+    fn a_segment_is_clean_of_players_erased_before_it_was_written() {
+        let all = of([erasure("a", &[(10, 5)]), erasure("b", &[(15, 7)])]);
+        let segment = |first_seq, clean_hlc| record::Segment {
+            first_seq,
+            clean_hlc,
+            rows: 1,
+            token_max: u64::MAX,
+            ..Default::default()
+        };
+        let found = |first_seq, clean_hlc| {
+            let mut players = all.in_segment(&segment(first_seq, clean_hlc));
+            players.sort();
+            players.concat()
+        };
+        assert_eq!((found(1, 0), found(6, 0), found(8, 0)), ("ab".into(), "b".into(), String::new()));
+        assert_eq!((found(1, 10), found(1, 15)), ("b".into(), String::new()));
+        let token = Token::of("a").0;
+        let other_tokens = record::Segment { token_min: token + 1, ..segment(1, 10) };
+        let here = record::Segment { token_max: token, ..segment(1, 0) };
+        assert!(all.in_segment(&here).contains(&"a".to_owned()));
+        assert!(!all.in_segment(&other_tokens).contains(&"a".to_owned()));
     }
 }

@@ -19,10 +19,9 @@ use prost::Message;
 use super::{
     FORMAT_VERSION, Shard, addressee,
     apply_batch::{ApplyItem, CommandHeader},
-    events::Append,
     wrong_shard,
 };
-use crate::{Error, Result, engine::WriteBatch};
+use crate::{Error, Result, engine::WriteBatch, events::append::Append};
 
 /// A collection of open shards, which may belong to different groups.
 pub trait Shards {
@@ -153,7 +152,7 @@ impl<S: Shards> Group<S> {
     }
 }
 
-pub(super) fn decode(bytes: &[u8]) -> Result<Command> {
+pub(crate) fn decode(bytes: &[u8]) -> Result<Command> {
     let command = Command::decode(bytes).map_err(|error| Error::row("command", error))?;
     if command.version > FORMAT_VERSION {
         return Err(Error::NewerFormat { subject: "command", found: command.version, supported: FORMAT_VERSION });

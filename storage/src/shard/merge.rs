@@ -36,7 +36,7 @@ use crate::{
 };
 
 /// The local keyspaces of shards that are about to join a group.
-pub(super) type JoiningShards = HashMap<ShardId, Keyspace>;
+pub(crate) type JoiningShards = HashMap<ShardId, Keyspace>;
 
 /// The protobuf field number of [`Body::Join`] in a command.
 const JOIN_FIELD: u32 = 27;
@@ -140,7 +140,7 @@ impl ApplyBatch {
     }
 
     /// Adds a frozen shard to this shard's group.
-    pub(super) fn join(&mut self, join: &Join, invited: &JoiningShards) -> Result<Outcome> {
+    pub(crate) fn join(&mut self, join: &Join, invited: &JoiningShards) -> Result<Outcome> {
         let shard = ShardId(join.shard);
         let first = self.keyspace;
         let colocated_shard = key::colocated_shard(first, shard);

@@ -23,7 +23,7 @@ const SORTED_ROWS_MIN: usize = 128;
 
 /// The latest visible change of each row. All methods must be given the same batch, which may only grow.
 #[derive(Default)]
-pub(super) struct Overlay {
+pub(crate) struct Overlay {
     /// The hash of each row's family and key, and the position of its change in the batch.
     positions: HashTable<(u64, usize)>,
     hasher: RandomState,
@@ -61,7 +61,7 @@ impl Overlay {
     }
 
     /// Returns a row's new value, `Some(None)` if it was deleted, and `None` if it has no visible change.
-    pub(super) fn get<'b>(&self, batch: &'b WriteBatch, family: Family, key: &[u8]) -> Option<Option<&'b [u8]>> {
+    pub(crate) fn get<'b>(&self, batch: &'b WriteBatch, family: Family, key: &[u8]) -> Option<Option<&'b [u8]>> {
         let hash = self.hasher.hash_one((family, key));
         let (_, position) = self.positions.find(hash, |(_, position)| is_row_at(batch, *position, family, key))?;
         Some(row_at(batch, *position).2.map(Vec::as_slice))

@@ -86,7 +86,7 @@ fn relabel(shard: &Shard, ids: &NewIds) -> Result<()> {
         batch.delete(Family::Meta, key.to_vec());
         batch.put(Family::Meta, key::rollup(keyspace, RollupId(rollup.id)), rollup.encode_to_vec());
     }
-    super::jobs::pause_restored(reader.as_ref(), keyspace, &mut batch)?;
+    crate::features::job::apply::pause_restored(reader.as_ref(), keyspace, &mut batch)?;
     let split = old.split.map(|split| ids.shard(split.parent).map(|parent| record::Split { parent, ..split }));
     let state = record::ShardState {
         shard: ids.shard(old.shard)?,

@@ -33,13 +33,13 @@ use super::{
     ColocatedShard, Shard, addressee,
     apply_batch::{ApplyBatch, ApplyItem, CommandHeader},
     decoded,
-    events::Append,
     group::decode,
     joiner, read_colocated, read_locks, read_state,
 };
 use crate::{
     Error, Result,
     engine::{Engine, Family, WriteBatch},
+    events::append::Append,
     key,
     segment::SegmentFiles,
     snapshot::Import,
@@ -72,21 +72,21 @@ fn frozen_for(shard: &Shard, join: Join) -> Option<Merge> {
 
 /// The shards of one game, or of a part of it, during a replay.
 pub struct Replay {
-    pub(super) engine: Arc<dyn Engine>,
+    pub(crate) engine: Arc<dyn Engine>,
     pub(super) files: Arc<SegmentFiles>,
     game: GameId,
     cutoff: Hlc,
-    pub(super) shards: BTreeMap<ShardId, ReplayedShard>,
+    pub(crate) shards: BTreeMap<ShardId, ReplayedShard>,
     /// The shards with changes that have not been written, and the number and size of the commands behind them.
     staged: (BTreeSet<ShardId>, usize, usize),
     /// The players whose erasure was found after the cutoff.
     erased_later: BTreeSet<String>,
 }
 
-pub(super) struct ReplayedShard {
-    pub(super) shard: Shard,
+pub(crate) struct ReplayedShard {
+    pub(crate) shard: Shard,
     /// The group whose log the shard currently follows.
-    pub(super) group: ShardId,
+    pub(crate) group: ShardId,
     is_stopped: bool,
     /// The timestamp of the last command that the shard took from a log. [`Replay::end_logs`] sets it.
     replayed_to: Hlc,

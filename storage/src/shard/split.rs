@@ -34,16 +34,15 @@ use galoo_proto::{
 };
 use prost::Message;
 
-use super::{
-    STAGED_BYTES_MAX, Shard, apply_batch::ApplyBatch, large_tables::divide_bucket, locks::LockTable, merge, rejected,
-    row_ranges::StoredRows,
-};
+use super::{STAGED_BYTES_MAX, Shard, apply_batch::ApplyBatch, merge, rejected, row_ranges::StoredRows};
 use crate::{
     Error, Result,
     engine::{Change, Direction, Engine, Family, Reader, WriteBatch},
     key::{self, RowKind, keyspace_range, moved},
+    large_table::apply::divide_bucket,
     rollup::{Definition, maintain::watermark},
     segment::SegmentFiles,
+    state::locks::LockTable,
     view::{read_chunks, read_segments},
 };
 
@@ -71,7 +70,7 @@ const COPIED: [Family; 6] =
     [Family::Cells, Family::History, Family::Producers, Family::Rollups, Family::Meta, Family::Chunks];
 
 /// The state of an incremental copy into a child shard.
-pub(super) struct SplitCopy {
+pub(crate) struct SplitCopy {
     shard: ShardId,
     start: Token,
     to: Keyspace,
@@ -234,7 +233,7 @@ impl Shard {
 
     /// Completes the split commanded by the entry at `index`. `state` is the parent's state after the split. `batch`
     /// holds the entry's changes and receives those that must be written atomically with them.
-    pub(super) fn split_off(
+    pub(crate) fn split_off(
         &mut self,
         split: &Split,
         index: u64,
@@ -484,7 +483,7 @@ pub(super) fn log_retained_after(reader: &dyn Reader, keyspace: Keyspace) -> Res
 
 impl ApplyBatch {
     /// Shrinks the shard's range. The rest of the split happens when the apply batch is finished.
-    pub(super) fn split(&mut self, split: Split) -> Result<Outcome> {
+    pub(crate) fn split(&mut self, split: Split) -> Result<Outcome> {
         let done = |changed| Outcome { result: Some(outcome::Result::SplitDone(SplitDone { changed })) };
         let keyspace = self.keyspace;
         let range = self.range();

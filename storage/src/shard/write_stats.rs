@@ -37,7 +37,7 @@ impl WriteStats {
         self.event_bytes.swap(0, Relaxed)
     }
 
-    pub(super) fn note_event(&self, bytes: u64) {
+    pub(crate) fn note_event(&self, bytes: u64) {
         self.event_bytes.store(self.event_bytes.load(Relaxed) + bytes, Relaxed);
     }
 
@@ -46,7 +46,7 @@ impl WriteStats {
         self.has_changes.load(Relaxed) && self.has_changes.swap(false, Relaxed)
     }
 
-    pub(super) fn note_change(&self) {
+    pub(crate) fn note_change(&self) {
         self.has_changes.store(true, Relaxed);
     }
 
@@ -57,7 +57,7 @@ impl WriteStats {
     }
 
     /// Records the writes of one command. Calls `token` for one of its players if a sample is due.
-    pub(super) fn note(&self, writes: usize, token: impl FnOnce() -> Token) {
+    pub(crate) fn note(&self, writes: usize, token: impl FnOnce() -> Token) {
         // Only one thread writes, and an atomic add would wait for all of its earlier stores.
         let before = self.writes.load(Relaxed);
         self.writes.store(before + writes as u64, Relaxed);

@@ -187,10 +187,12 @@ impl Feature for Accounts {
     }
 
     fn forget(&mut self, game: &mut Game, player: usize) -> Vec<String> {
-        if !game.forget(&member(player)) {
+        // An erasure waits for the payer's lock, and the commit would give the payee state again.
+        if let Some(&(_, from, to)) = self.open.as_ref().filter(|(_, from, to)| [*from, *to].contains(&player)) {
+            assert!(player == to || !game.forget(&member(from)));
             self.end_trade(game);
-            assert!(game.forget(&member(player)));
         }
+        assert!(game.forget(&member(player)));
         self.gold.remove(&player);
         self.names.remove(&player);
         vec![member(player)]

@@ -234,14 +234,15 @@ impl GameModel {
         }
     }
 
-    /// Splits off all tokens but one, and compares the shard's divisible size with the rows that it has lost.
+    /// Splits off all tokens but one, and compares the fall of the shard's divisible size with the rows that it has lost.
     fn check_size(&mut self) {
         let rows = |game: &Game| {
             let keys = key::keyspace_range(game.shards[0].keyspace);
             let families = [Family::Cells, Family::History, Family::Producers, Family::Rollups];
             families.map(|family| live_rows(game.engine(), family, &keys)).concat()
         };
-        let estimate = self.game.views()[0].divisible_size(self.game.engine()).expect("reads").row_bytes();
+        let size = |game: &Game| game.views()[0].divisible_size(game.engine()).expect("reads").row_bytes();
+        let size_before = size(&self.game);
         let before = rows(&self.game);
         self.game.split(Token(1));
         self.features.iter_mut().for_each(|feature| feature.prune(&mut self.game));
@@ -252,7 +253,7 @@ impl GameModel {
             Some(RowKind::PartitionBatch) => StoredBatch::decode(row.2.as_slice()).expect("decodes").data.len() as u64,
             _ => row_bytes(row),
         };
-        assert_eq!(estimate, lost.map(bytes).sum::<u64>(), "the divisible size");
+        assert_eq!(size_before - size(&self.game), lost.map(bytes).sum::<u64>(), "the divisible size");
     }
 
     fn finish(mut self) {
@@ -343,7 +344,7 @@ mod planted {
 
     #[test]
     fn a_wrong_split_rule_is_detected() {
-        assert_detected(RowKind::JobPart, |rules| Rules { split: Split::Parent, ..rules }, "the counts of the job");
+        assert_detected(RowKind::JobPart, |rules| Rules { split: Split::Parent, ..rules }, "the exported job rows");
     }
 
     #[test]

@@ -307,8 +307,9 @@ impl Game {
     pub fn split(&mut self, start: Token) {
         let Some(child) = self.child_at(start) else { return };
         let split = |range: TokenRange| Split { shard: child.0, start: start.0, end: range.end, nodes: vec![1] };
-        assert_eq!(rejection(&self.apply_at(start, |range| Body::Split(split(range)))), None);
-        let opened = splits::open_child(self.world_of(start), child);
+        let parent = self.world_of(start);
+        assert_eq!(rejection(&parent.apply(Body::Split(split(parent.shard.range())))), None);
+        let opened = splits::open_child(parent, child);
         self.shards.push(opened);
     }
 
@@ -333,6 +334,7 @@ impl Game {
 
         let keyspace = self.shards[from].keyspace;
         let host = self.shards.iter_mut().find(|world| id_of(world) == primary).expect("the primary exists");
+        host.catch_up();
         host.shard.invite(shard, keyspace);
         host.apply(Body::Join(Join { shard: shard.0, merge: 1 }));
         let opened = host.shard.open_colocated(|other| other != shard).expect("opens").pop().expect("has joined");

@@ -204,7 +204,7 @@ impl Feature for Jobs {
             assert_eq!(players_with(game, kind), players.iter().map(|player| row(*player).player_id).collect());
             for player in PLAYERS {
                 let exported = game.view_of(token(player)).job_rows_of(&row(player).player_id, kind).expect("reads");
-                assert_eq!(exported.len(), usize::from(players.contains(&player)));
+                assert_eq!(exported.len(), usize::from(players.contains(&player)), "the exported job rows");
             }
         }
     }

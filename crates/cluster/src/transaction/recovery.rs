@@ -189,7 +189,8 @@ pub fn collection(state: &record::ShardState, locks: &[Lock], now: Hlc) -> Optio
     let transactions = state.transactions.filter(|_| has_records(state))?;
     let retained = Hlc::from_millis(now.millis().saturating_sub(RECORD_RETENTION_MS)).0;
     let started = locks.iter().map(|lock| lock.id.unwrap_or_default().started);
-    let before = started.fold(transactions.fence.saturating_add(1).min(retained), u64::min);
+    let before = started.clone().fold(transactions.fence.saturating_add(1).min(retained), u64::min);
+    assert!(started.into_iter().all(|started| started >= before), "INV-T2: an attempt before {before} has an intent");
     let fence = retained.min(transactions.newest);
     (before > transactions.collected_before || fence > transactions.fence)
         .then_some(CollectTransactions { before, fence })

@@ -1,7 +1,7 @@
 //! The definitions that the meta group stores, and of which every shard of the game has a copy.
 //!
 //! The meta group is authoritative. The node that commits a change sends it to the shards, and the
-//! [reconciler](crate::background::reconciler) of each shard's leader repeats what that node has missed.
+//! [reconciler](crate::catalog::reconciler) of each shard's leader repeats what that node has missed.
 
 use std::collections::BTreeSet;
 
@@ -24,7 +24,7 @@ use crate::{Catalog, NodeError, dispatcher::retry::resharding, error::unexpected
 const PROPAGATION_ROUNDS_MAX: usize = 8;
 
 /// A kind of definition. A new kind must also be listed in [`MISSING`].
-pub(super) trait Declaration: Sized {
+pub(crate) trait Declaration: Sized {
     /// Returns the subject of the limit that a change may exceed, in the plural.
     fn limited(change: &meta_command::Body) -> &'static str;
 
@@ -54,7 +54,7 @@ impl Catalog {
     ///
     /// # Errors
     /// Once the change is committed, any failure is [`NodeError::OutcomeUnknown`].
-    pub(super) async fn commit_and_propagate<D: Declaration>(
+    pub(crate) async fn commit_and_propagate<D: Declaration>(
         &self,
         game: &str,
         name: &str,
@@ -86,7 +86,7 @@ impl Catalog {
     ///
     /// # Errors
     /// The reconciler will complete the change, so no error claims that nothing has happened.
-    pub(super) async fn propagate(&self, game: &str, commands: &[Body]) -> Result<(), NodeError> {
+    pub(crate) async fn propagate(&self, game: &str, commands: &[Body]) -> Result<(), NodeError> {
         self.propagate_in_rounds(game, commands).await.map_err(|failure| {
             debug!(game, %failure, "a committed definition has not reached every shard");
             match failure {

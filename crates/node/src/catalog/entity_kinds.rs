@@ -157,7 +157,7 @@ impl Catalog {
     }
 
     /// Gives a new rollup of the game metrics the filter that excludes the game's entities, if it needs one.
-    pub(super) fn with_entity_filter(&self, game: &str, rollup: Rollup) -> Rollup {
+    pub(crate) fn with_entity_filter(&self, game: &str, rollup: Rollup) -> Rollup {
         refiltered(&rollup, &entity::prefixes(&self.entity_kinds(game))).unwrap_or(rollup)
     }
 

@@ -46,7 +46,7 @@ impl Catalog {
     }
 
     /// Like [`Self::create_game`], without the check of the name.
-    pub(super) async fn create_any_game(
+    pub(crate) async fn create_any_game(
         self: &Arc<Self>,
         name: &str,
         shards: u32,
@@ -189,7 +189,7 @@ pub(super) fn protected_error(name: &str) -> NodeError {
     ))
 }
 
-pub(super) fn game(name: &str, outcome: MetaOutcome) -> Result<GameRecord, NodeError> {
+pub(crate) fn game(name: &str, outcome: MetaOutcome) -> Result<GameRecord, NodeError> {
     match outcome.result {
         Some(meta_outcome::Result::Game(game)) => Ok(game),
         Some(meta_outcome::Result::Rejected(rejection)) => {

@@ -1,5 +1,5 @@
 //! A game's history retention: how long its past player state stays readable. Only the meta group stores it, and
-//! [`crate::background::history_gc`] applies it.
+//! [`crate::maintenance::history_gc`] applies it.
 
 use std::sync::Arc;
 

@@ -24,9 +24,9 @@ use tokio::time::{Instant, error::Elapsed};
 use super::admission::AdmissionPermit;
 use crate::{
     Dispatcher, NodeError,
+    cluster::replication::{DriverError, OpenShard},
     node::{ADMISSION_WAIT, DEADLINE, RETRY_DELAY, WAITING_BYTES_MAX},
-    replication::{DriverError, OpenShard},
-    resources::capacity::CapacityError,
+    runtime::resources::capacity::CapacityError,
     trace::{Phase, Span, Trace, log_if_slow},
     transport::{NotSent, Peer},
 };

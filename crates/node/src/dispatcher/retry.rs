@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::{
     Dispatcher, NodeError,
-    replication::DriverError,
+    cluster::replication::DriverError,
     writes::reroute::{is_out_of_order, is_rerouted},
 };
 

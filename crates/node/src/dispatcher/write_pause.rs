@@ -24,7 +24,7 @@ use galoo_proto::{
 use prost::Message;
 use tokio::sync::oneshot;
 
-use crate::{Dispatcher, replication::DriverError};
+use crate::{Dispatcher, cluster::replication::DriverError};
 
 /// A command that waits for its group to resume. Admission control limits the bytes of these commands.
 struct DeferredCommand {

@@ -20,15 +20,19 @@ use galoo_storage::shard::keyspace_of_child;
 use tokio::sync::{Notify, mpsc, watch};
 
 use crate::{
-    LocalNode, NodeHandle,
-    background::{query_limit::QueryLimit, throttle::Throttle},
-    blocking,
+    LocalNode, NodeHandle, blocking,
+    cluster::{
+        placement::location,
+        replication::{Driver, Options, SnapshotRegistry, StateEvent, Store, transfer},
+    },
     config::Memory,
     lifecycle::data_dir::Identity,
     node::KEYSPACES_PER_GROUP,
-    placement::location,
-    replication::{Driver, Options, SnapshotRegistry, StateEvent, Store, transfer},
-    resources::{backlog::CompactionBacklog, disk::Disk, memory::Memtables},
+    runtime::{
+        query_limit::QueryLimit,
+        resources::{backlog::CompactionBacklog, disk::Disk, memory::Memtables},
+        throttle::Throttle,
+    },
     transport::Transport,
 };
 

@@ -5,7 +5,7 @@ use std::sync::{Arc, atomic::Ordering};
 use galoo_proto::ClusterVersion;
 use tracing::warn;
 
-use crate::{LocalNode, NodeError, blocking, clock::PROBE_INTERVAL, lifecycle::data_dir};
+use crate::{LocalNode, NodeError, blocking, lifecycle::data_dir, runtime::clock::PROBE_INTERVAL};
 
 impl LocalNode {
     /// Returns the active cluster version as this node knows it, which may be stale.

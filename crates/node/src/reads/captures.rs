@@ -22,16 +22,16 @@ use tokio::time::{Instant, timeout};
 use super::views::position;
 use crate::{
     Reads,
+    cluster::replication::{Capture, OpenShard},
     dispatcher::forward::READ_INDEX_TIMEOUT,
     node::DEADLINE,
-    replication::{Capture, OpenShard},
 };
 
 /// Maximum captures that wait for the release of another node's read. Beyond it, that read retries.
 const SERVED_CAPTURES_MAX: usize = 1_024;
 
 /// Local shards whose groups will be captured at their marks.
-pub(super) struct Captures {
+pub(crate) struct Captures {
     /// The location of each shard before its capture.
     shards: Vec<(ShardId, OpenShard)>,
     groups: BTreeMap<GroupId, (Mark, Capture)>,

@@ -21,7 +21,7 @@ use galoo_storage::{
 use prost::Message;
 
 use super::views::{check_response_size, is_barrier_valid, query};
-use crate::{NodeError, Reads, blocking, dispatcher::forward::Barrier, replication::OpenShard};
+use crate::{NodeError, Reads, blocking, cluster::replication::OpenShard, dispatcher::forward::Barrier};
 
 /// Returns the version of a player's row, if the request asks for it or reads all its current cells.
 pub(crate) fn row_version(view: &View, player: &str, request: &GetRequest) -> Result<Option<u64>, NodeError> {

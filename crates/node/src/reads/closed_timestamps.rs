@@ -16,7 +16,7 @@ use galoo_storage::view::View;
 use tokio::time::Instant;
 
 use super::locks::{LockWaiter, locks_in};
-use crate::{NodeError, Reads, node::DEADLINE, replication::DriverError};
+use crate::{NodeError, Reads, cluster::replication::DriverError, node::DEADLINE};
 
 /// Maximum concurrent no-op commands of one read.
 const CLOSING_MAX: usize = 256;

@@ -10,8 +10,8 @@ use tokio::time::Instant;
 
 use crate::{
     NodeError, Reads, blocking,
+    cluster::replication::DriverError,
     node::{DEADLINE, RETRY_DELAY},
-    replication::DriverError,
 };
 
 /// Returns the error for a request that had no effect because a player stayed locked until its deadline.

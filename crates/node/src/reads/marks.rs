@@ -20,8 +20,8 @@ use tokio::time::{Instant, timeout_at};
 use super::views::{covers, shards_of};
 use crate::{
     NodeError, Reads,
+    cluster::replication::DriverError,
     node::{DEADLINE, RETRY_DELAY},
-    replication::DriverError,
 };
 
 /// The groups to mark, each with the shards that its leader shall serve.

@@ -25,13 +25,13 @@ use super::{
     snapshots::{Completion, Content, unresolved_in},
     views::{ShardViews, shards_of},
 };
-use crate::{NodeError, Reads, dispatcher::forward::Leader, node::DEADLINE, replication::DriverError};
+use crate::{NodeError, Reads, cluster::replication::DriverError, dispatcher::forward::Leader, node::DEADLINE};
 
 /// The timeout of a read's first write pause. It doubles with each retry, up to [`PAUSE_MS_MAX`].
 const FIRST_PAUSE: Duration = Duration::from_millis(250);
 
 /// A write pause that this node has requested. Dropping it resumes the writes.
-pub(super) struct WritePause {
+pub(crate) struct WritePause {
     reads: Arc<Reads>,
     id: u64,
     scope: PauseScope,

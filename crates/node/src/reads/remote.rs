@@ -41,7 +41,7 @@ use tracing::debug;
 
 pub use self::reader::RemoteCache;
 use super::views::ShardViews;
-use crate::{NodeError, Reads, replication::DriverError, transport::Peer};
+use crate::{NodeError, Reads, cluster::replication::DriverError, transport::Peer};
 
 /// Maximum read snapshots held for other nodes. Beyond it, a request is rejected and the reader tries another node.
 const SERVED_SNAPSHOTS_MAX: usize = 1_024;

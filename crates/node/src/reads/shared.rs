@@ -31,15 +31,15 @@ const SCHEDULE_BURST: Duration = Duration::from_secs(1);
 pub(super) const GAP_MAX: Duration = Duration::from_millis(250);
 
 /// The circumstances in which a snapshot was begun.
-pub(super) struct Origin {
+pub(crate) struct Origin {
     began: Instant,
     meta: Weak<MetaState>,
     remote_failures: u64,
 }
 
 /// A snapshot of a whole game.
-pub(super) struct Snapshot {
-    pub(super) views: Vec<View>,
+pub(crate) struct Snapshot {
+    pub(crate) views: Vec<View>,
     origin: Origin,
     /// Each shard's range and timestamp before transactions were overlaid.
     timestamps: Vec<(TokenRange, Hlc)>,
@@ -49,7 +49,7 @@ pub(super) struct Snapshot {
 
 impl Snapshot {
     /// Creates a snapshot from its views before and after the overlay of transactions.
-    pub(super) async fn new(origin: Origin, captured: &[View], views: Vec<View>) -> Result<Self, NodeError> {
+    pub(crate) async fn new(origin: Origin, captured: &[View], views: Vec<View>) -> Result<Self, NodeError> {
         let timestamps = captured.iter().map(|view| (view.range(), view.hlc())).collect();
         let locked = locks_in(captured).await?.into_iter().map(|lock| Token(lock.token)).collect();
         Ok(Self { views, origin, timestamps, locked })
@@ -125,7 +125,7 @@ impl SharedSnapshots {
 
 /// The state that the reads of one game and one kind of content share.
 #[derive(Default)]
-pub(super) struct GameSnapshots {
+pub(crate) struct GameSnapshots {
     /// Held by the read that may hold or pause the game's groups.
     permit: tokio::sync::Mutex<()>,
     state: Mutex<State>,
@@ -154,7 +154,7 @@ impl GameSnapshots {
         self.state.lock().expect("game snapshots lock poisoned")
     }
 
-    pub(super) fn latest(&self) -> Option<Arc<Snapshot>> {
+    pub(crate) fn latest(&self) -> Option<Arc<Snapshot>> {
         self.lock().latest.clone()
     }
 
@@ -218,7 +218,7 @@ impl Drop for Queued<'_> {
 }
 
 /// A read's handle to the shared state.
-pub(super) struct ActiveRead(Arc<GameSnapshots>);
+pub(crate) struct ActiveRead(Arc<GameSnapshots>);
 
 impl Deref for ActiveRead {
     type Target = Arc<GameSnapshots>;

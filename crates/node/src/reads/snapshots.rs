@@ -23,7 +23,7 @@ use super::{
     shared::{GameSnapshots, Snapshot},
     views::ShardViews,
 };
-use crate::{NodeError, Reads, blocking, node::DEADLINE, replication::DriverError};
+use crate::{NodeError, Reads, blocking, cluster::replication::DriverError, node::DEADLINE};
 
 /// How long a read of a few shards waits for other reads, and how long it tries to take a snapshot for them.
 const SHARING_WAIT_MAX: Duration = Duration::from_millis(500);
@@ -52,7 +52,7 @@ pub struct Staleness {
 }
 
 /// The outcome of [`Reads::complete_transactions`].
-pub(super) enum Completion {
+pub(crate) enum Completion {
     /// Views that show every transaction completely or not at all.
     Done(Vec<View>),
     /// The views lack the home shard of a lock.

@@ -25,9 +25,9 @@ use tracing::debug;
 
 use crate::{
     NodeError, Reads, blocking,
+    cluster::replication::{DriverError, OpenShard},
     dispatcher::forward::Barrier,
     node::{DEADLINE, RETRY_DELAY},
-    replication::{DriverError, OpenShard},
     transport::Peer,
 };
 
@@ -66,7 +66,7 @@ pub(crate) fn query(request: &GetRequest) -> CellQuery<'_> {
 const CHECKSUM_ATTEMPTS_MAX: usize = 100;
 
 /// Returns the applied index of a local shard's group. `view` must have been opened from `snapshot`.
-pub(super) fn position(open: &OpenShard, view: &View, snapshot: &dyn Reader) -> Result<u64, NodeError> {
+pub(crate) fn position(open: &OpenShard, view: &View, snapshot: &dyn Reader) -> Result<u64, NodeError> {
     if open.first == open.keyspace { Ok(view.state().applied) } else { Ok(applied_in(snapshot, open.first)?) }
 }
 
@@ -91,7 +91,7 @@ fn splitting_error(shard: ShardId) -> NodeError {
 }
 
 /// Returns whether views in token order own all `tokens`, or cover the ring exactly if none are given.
-pub(super) fn covers(views: &[View], tokens: Option<&[Token]>) -> bool {
+pub(crate) fn covers(views: &[View], tokens: Option<&[Token]>) -> bool {
     match tokens {
         None => ShardRanges::new(views.iter().map(|view| (view.range(), view.shard())).collect()).is_some(),
         Some(tokens) => tokens.iter().all(|token| views.iter().any(|view| view.range().contains(*token))),
@@ -205,7 +205,7 @@ impl Reads {
     /// Returns a linearizable view of a player's shard if that needs no waiting, neither for a barrier nor for a lock.
     ///
     /// It also returns `None` after an error, which the general path then reports or retries.
-    pub(super) fn try_player_view(&self, game: &Game, token: Token) -> Option<View> {
+    pub(crate) fn try_player_view(&self, game: &Game, token: Token) -> Option<View> {
         let (shard, _) = game.shards.find(token);
         let open = self.local.open_shard(shard).ok()?;
         let barrier = self.dispatcher.reached_barrier(&open)?;

@@ -9,7 +9,7 @@ use tokio::sync::watch;
 
 use crate::{
     Node, NodeError,
-    replication::DriverError,
+    cluster::replication::DriverError,
     writes::append::{AppendOptions, PartResult},
 };
 

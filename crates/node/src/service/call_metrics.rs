@@ -5,7 +5,7 @@ use std::{cell::RefCell, collections::HashMap, time::Duration};
 use metrics::{Counter, Histogram};
 
 use crate::{
-    activity::latency::{Latencies, of_call},
+    runtime::activity::latency::{Latencies, of_call},
     trace::log_if_slow,
 };
 

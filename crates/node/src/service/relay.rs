@@ -5,10 +5,10 @@ use std::{error::Error, sync::Arc};
 use galoo_proto::ShardId;
 use tonic::{Code, Status};
 
-use crate::{Node, NodeError, replication::DriverError, transport::Peer};
+use crate::{Node, NodeError, cluster::replication::DriverError, transport::Peer};
 
 /// Returns a node with a replica of `shard`. A subscription that `is_relayed` already fails instead, to prevent loops.
-pub(super) fn relay_peer(node: &Node, shard: ShardId, is_relayed: bool) -> Result<Arc<Peer>, NodeError> {
+pub(crate) fn relay_peer(node: &Node, shard: ShardId, is_relayed: bool) -> Result<Arc<Peer>, NodeError> {
     let peer = node.dispatcher().forward_target(shard)?.filter(|_| !is_relayed);
     peer.ok_or(NodeError::Unavailable { shard, reason: DriverError::NotReady("it has left this node") })
 }
@@ -16,7 +16,7 @@ pub(super) fn relay_peer(node: &Node, shard: ShardId, is_relayed: bool) -> Resul
 /// Returns the error for a relay that has failed with `status`, or has ended early.
 ///
 /// The other node's verdict on the request is passed on. After anything else, the client resumes from its position.
-pub(super) fn lost_relay(shard: ShardId, status: Option<Status>) -> Status {
+pub(crate) fn lost_relay(shard: ShardId, status: Option<Status>) -> Status {
     let is_verdict = |status: &Status| {
         status.source().is_none()
             && matches!(

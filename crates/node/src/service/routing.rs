@@ -32,7 +32,7 @@ const RELAY_TIME_MAX: Duration = Duration::from_secs(10);
 
 /// The replicas that a request reads.
 #[derive(Clone, Copy)]
-pub(super) enum Scope<'a> {
+pub(crate) enum Scope<'a> {
     /// The shard of a player, given as the game and the player's id.
     Player(&'a str, &'a str),
     /// One shard.
@@ -43,7 +43,7 @@ pub(super) enum Scope<'a> {
 
 impl Scope<'_> {
     /// Returns the node to forward to, or `None` if the request runs on this one.
-    pub(super) async fn target(self, node: &Node, context: RequestContext) -> Result<Option<Arc<Peer>>, Status> {
+    pub(crate) async fn target(self, node: &Node, context: RequestContext) -> Result<Option<Arc<Peer>>, Status> {
         let peer = match self {
             Self::Game(_) if context.is_forwarded => None,
             Self::Game(game) => node.reads().forward_target_of_game(game).await?,
@@ -60,7 +60,7 @@ impl Scope<'_> {
     }
 
     /// Forwards a read with `call`, to another replica if the first fails. Returns `None` if it must run on this node.
-    pub(super) async fn relay<T: Clone, R, F: Future<Output = Result<Response<R>, Status>>>(
+    pub(crate) async fn relay<T: Clone, R, F: Future<Output = Result<Response<R>, Status>>>(
         self,
         node: &Node,
         context: RequestContext,
@@ -230,7 +230,7 @@ impl Service {
     }
 }
 
-pub(super) fn data_client(peer: &Peer) -> Result<DataClient<ChannelPool>, Status> {
+pub(crate) fn data_client(peer: &Peer) -> Result<DataClient<ChannelPool>, Status> {
     peer.data().map_err(|error| Status::unavailable(error.to_string()))
 }
 

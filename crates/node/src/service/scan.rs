@@ -2,7 +2,7 @@
 
 mod cursor;
 mod export;
-pub(super) mod filter;
+pub(crate) mod filter;
 mod player_tail;
 mod remote;
 mod tail;

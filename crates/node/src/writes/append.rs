@@ -130,10 +130,10 @@ struct Parts {
 
 /// The destination and the size of one part.
 #[derive(Clone, Copy)]
-pub(super) struct PartTarget {
-    pub(super) shard: ShardId,
-    pub(super) range: TokenRange,
-    pub(super) events: usize,
+pub(crate) struct PartTarget {
+    pub(crate) shard: ShardId,
+    pub(crate) range: TokenRange,
+    pub(crate) events: usize,
 }
 
 /// Converts a shard's outcome into a [`PartResult`].
@@ -184,7 +184,7 @@ fn check_batch(batch: Option<&BatchId>) -> Result<(), Invalid> {
 }
 
 /// Checks that the JSON values in a mutation are well-formed and within the depth limit.
-pub(super) fn check_json(mutations: &[Mutation]) -> Result<(), Invalid> {
+pub(crate) fn check_json(mutations: &[Mutation]) -> Result<(), Invalid> {
     let put = mutations.iter().filter_map(|mutation| match mutation.change.as_ref()? {
         Change::Put(value) | Change::SetAdd(value) | Change::SetRemove(value) => Some(value),
         Change::MergePatch(patch) => Some(patch),
@@ -240,7 +240,7 @@ pub fn check_event(event: &Event) -> Result<(), Invalid> {
 }
 
 /// Returns the union of each property's kinds, sorted by name so that a command's bytes depend only on its events.
-pub(super) fn all_kinds<'a>(
+pub(crate) fn all_kinds<'a>(
     kinds: impl Iterator<Item = &'a (Cow<'a, str>, Profile)>,
 ) -> Result<Vec<PropertyKinds>, Invalid> {
     let mut all: BTreeMap<&str, Profile> = BTreeMap::new();

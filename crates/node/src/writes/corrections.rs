@@ -35,7 +35,8 @@ use tracing::warn;
 
 use super::append::{all_kinds, check_events};
 use crate::{
-    ErrorKind, NodeError, Writes, blocking, dispatcher::retry::Retry, error::unexpected, replication::DriverError,
+    ErrorKind, NodeError, Writes, blocking, cluster::replication::DriverError, dispatcher::retry::Retry,
+    error::unexpected,
 };
 
 /// Maximum events that one command deletes. Its bitmap takes at most ten bytes for each, and usually two or fewer.

@@ -26,7 +26,9 @@ use galoo_storage::{
 use tokio::time::timeout;
 use tracing::warn;
 
-use crate::{NodeError, SYSTEM_EVENTS_RETENTION_MS, Writes, blocking, error::unexpected, replication::DriverError};
+use crate::{
+    NodeError, SYSTEM_EVENTS_RETENTION_MS, Writes, blocking, cluster::replication::DriverError, error::unexpected,
+};
 use galoo_proto::meta::GameRecord;
 
 /// The receipt's description of when erased data leaves a node's files.
@@ -79,7 +81,7 @@ fn names_players(rollup: &Rollup) -> bool {
 }
 
 /// How far an erasure reaches into a rollup that subtracts or recomputes.
-pub(super) struct RollupReach {
+pub(crate) struct RollupReach {
     /// The rollup's newest version.
     id: RollupId,
     /// Whether that version needs a rebuild.

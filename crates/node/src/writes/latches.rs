@@ -20,7 +20,7 @@ type LatchTable = HashMap<(GameId, Token), Arc<Semaphore>>;
 pub(crate) struct Latches(Arc<Mutex<LatchTable>>);
 
 /// The latches of one transaction, which it may still be waiting for.
-pub(super) struct LatchGuard {
+pub(crate) struct LatchGuard {
     all: Latches,
     game: GameId,
     /// In token order, which prevents deadlocks.
@@ -37,7 +37,7 @@ impl Latches {
     /// use.
     ///
     /// The home shard locks no players, so their latches are shared.
-    pub(super) async fn acquire(&self, game: GameId, shards: &ShardRanges, tokens: &[Token]) -> (Token, LatchGuard) {
+    pub(crate) async fn acquire(&self, game: GameId, shards: &ShardRanges, tokens: &[Token]) -> (Token, LatchGuard) {
         let _span = crate::trace::Span::begin(crate::trace::Phase::Locks);
         let mut guard = LatchGuard { all: self.clone(), game, latches: Vec::new(), permits: Vec::new() };
         {

@@ -36,7 +36,7 @@ pub(crate) fn is_out_of_order(outcome: &Outcome) -> bool {
     matches!(&outcome.result, Some(outcome::Result::Rejected(rejection)) if rejection.reason() == Reason::OutOfOrder)
 }
 
-pub(super) fn body_of(command: &[u8]) -> Option<Body> {
+pub(crate) fn body_of(command: &[u8]) -> Option<Body> {
     Command::decode(command).ok()?.body
 }
 

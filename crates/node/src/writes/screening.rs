@@ -48,10 +48,10 @@ const EARLIER_VIOLATION: &str = "the event violated the game's ingest policy whe
 
 /// The compiled policies, by game id.
 #[derive(Default)]
-pub(super) struct Policies(RwLock<HashMap<u64, Arc<Policy>>>);
+pub(crate) struct Policies(RwLock<HashMap<u64, Arc<Policy>>>);
 
 /// A transaction that its game's policy rejects.
-pub(super) struct Refusal {
+pub(crate) struct Refusal {
     first_player: String,
     message: String,
 }

@@ -148,7 +148,7 @@ impl Writes {
     }
 
     /// Runs a validated transaction that stores `event_count` new events.
-    pub(super) async fn run_plan(
+    pub(crate) async fn run_plan(
         self: &Arc<Self>,
         game: Arc<galoo_cluster::router::Game>,
         plan: Plan,

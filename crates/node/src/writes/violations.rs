@@ -32,7 +32,7 @@ const FLUSH_DELAY: Duration = Duration::from_secs(1);
 
 /// The counts that are not in the system game yet.
 #[derive(Default)]
-pub(super) struct PendingCounts {
+pub(crate) struct PendingCounts {
     /// By row and qualifier.
     counts: Mutex<BTreeMap<String, BTreeMap<String, i64>>>,
     /// Locked during a flush, so that a read can wait for the counts in flight.

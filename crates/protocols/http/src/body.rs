@@ -143,8 +143,7 @@ pub(crate) async fn read(context: &Context, request: Request) -> Result<Body, Ap
     let mut body = received?;
     if is_gzip(&parts.headers)? {
         let budget = context.requests.clone();
-        let inflated = tokio::task::spawn_blocking(move || inflate(&budget, &body)).await;
-        body = inflated.map_err(|_| ApiError::unavailable("the node is stopping"))??;
+        body = galoo_node::blocking(move || inflate(&budget, &body)).await??;
     }
     check_text(&body)?;
     if body.len() > SMALL_BYTES_MAX {

@@ -43,10 +43,12 @@ use url::Url;
 
 use self::{codec::ScanCodec, fragments::SendFragments};
 use crate::{
-    Options, analysis, limits, memory,
+    Options,
+    analytics::analysis,
+    limits::{self, memory},
+    optimizer::player_slices::PlayerSlicesRule,
     pass_through::HiddenExec,
-    player_slices::PlayerSlicesRule,
-    scan::{self, Shards, TableExec},
+    tables::scan::{self, Shards, TableExec},
 };
 
 /// The interval between two [sweeps](sweep).

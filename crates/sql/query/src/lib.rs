@@ -1,65 +1,28 @@
 //! Galoo's SQL engine, which exposes a game's data as DataFusion tables.
 //!
-//! [`Engine::context`] creates a DataFusion session over a read snapshot of each shard of a game. The caller
-//! takes the snapshot after all acknowledged writes have been applied. The tables are `events` ([`events`]), `state`,
-//! `state_versions` and `players` ([`state`]), and each [`rollup`]. They are created on first use ([`game`]).
+//! [`Engine::context`] creates a DataFusion session over a read snapshot of each shard of a game. The caller takes the
+//! snapshot after all acknowledged writes have been applied.
 //!
-//! Statements are planned with PostgreSQL's [`semantics`].
-//!
-//! Filters on player, time, type and properties are pushed down to the shards ([`pushdown`]), and DataFusion applies
-//! them again. A limit to the newest events is pushed down too ([`latest_events`]). Some queries bypass the optimizer
-//! ([`fast_path`]). EXPLAIN shows the data that a [`scan`] reads and why no rollup was used. Large aggregates by player
-//! run on a few players at a time ([`player_slices`]).
-//!
-//! [`views`] are named queries, and [`metrics`] is a predefined set of rollups and views for common game analytics.
-//! They may read properties that no event has yet or that have mistyped values ([`assumed_types`], [`omissions`]).
-//! [`share`] limits the CPU time of long queries to protect writes. [`limits`] bounds the complexity of statements
-//! and the size of the values that they compute.
-//!
-//! [`analysis`] computes funnels, retention, paths and experiments from each player's events.
-//!
-//! [`visit`] traverses syntax trees, and [`pass_through`] wraps physical operators.
+//! | folder | content |
+//! |---|---|
+//! | `dialect` | PostgreSQL's [`semantics`], and Galoo's own functions and syntax |
+//! | `tables` | `events`, the tables of player state, each [`rollup`], [`views`], and the scans that read them |
+//! | `optimizer` | filter and limit pushdown, fast paths that bypass the optimizer, and slices of aggregates by player |
+//! | [`distributed`] | running parts of a plan on other nodes |
+//! | [`limits`] | bounds on a statement's complexity, memory and CPU time |
+//! | `analytics` | the game [`metrics`], funnels and other analyses, and warnings about the types of properties |
 //!
 //! This crate knows nothing about Raft or node transport: it reads [`View`]s. If a snapshot includes remote shards,
 //! their scans and partial aggregates run on the nodes that hold them ([`distributed`]).
 
-mod analysis;
-mod approx_quantile;
-pub mod assumed_types;
+mod analytics;
+mod dialect;
 pub mod distributed;
-pub mod entity_kinds;
-mod events;
-mod fast_path;
 #[cfg(test)]
 mod fixture;
-mod game;
-pub mod interrupt;
-mod json;
-pub mod large_table;
-mod latest_events;
-mod leaderboards;
 pub mod limits;
-mod memory;
-pub mod metrics;
-mod number_bucket;
-pub mod omissions;
-pub mod pass_through;
-mod player_slices;
-mod provider_methods;
-mod pushdown;
-pub mod read_ahead;
-pub mod rollup;
-mod scan;
-pub mod schemas;
-pub mod semantics;
-mod share;
-mod state;
-mod stream;
-mod syntax;
-mod time_bucket;
-pub mod type_warnings;
-pub mod views;
-pub mod visit;
+mod optimizer;
+mod tables;
 
 use std::{
     num::NonZeroUsize,
@@ -85,20 +48,37 @@ use galoo_proto::{Hlc, meta::ViewDefinition, value::EntityKind};
 use galoo_storage::{rollup::read::cache::RollupCache, view::View};
 use url::Url;
 
+use self::{
+    analytics::analysis,
+    dialect::{approx_quantile, json, number_bucket, time_bucket},
+    limits::memory,
+    optimizer::{latest_events, player_slices},
+};
+pub use self::{
+    analytics::{assumed_types, metrics, omissions, type_warnings},
+    dialect::{semantics, visit},
+    limits::{interrupt, read_ahead},
+    optimizer::pass_through,
+    tables::{entity_kinds, large_table, rollup, schemas, views},
+};
 use crate::{
     assumed_types::AssumedTypes,
     distributed::Cluster,
-    events::Layouts,
-    game::{GameTables, Rollups},
     omissions::MisfitCounts,
     rollup::rewrite::RollupRewriteRule,
+    tables::{
+        events::Layouts,
+        game::{GameTables, Rollups},
+    },
 };
 pub use crate::{
-    events::{EventsTable, property_name},
-    fast_path::physical_plan,
+    limits::share::Share,
+    optimizer::fast_path::physical_plan,
     rollup::{RollupTable, rewrite::QuerySettings},
-    share::Share,
-    state::{StateTable, table_for_statement},
+    tables::{
+        events::{EventsTable, property_name},
+        state::{StateTable, table_for_statement},
+    },
 };
 
 /// The built-in columns of `events`. A property with one of these names becomes the column `prop.NAME`.

@@ -25,10 +25,14 @@ mod columns;
 mod dialect;
 mod function;
 mod growth;
+pub mod interrupt;
 mod join;
+pub(crate) mod memory;
 mod operator;
 mod plan;
+pub mod read_ahead;
 mod rewrite;
+pub(crate) mod share;
 mod size;
 mod syntax;
 #[cfg(test)]

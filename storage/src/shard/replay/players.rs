@@ -67,7 +67,7 @@ pub(super) fn find(view: &View, tokens: &BTreeSet<Token>) -> Result<BTreeSet<Str
         found.extend(view.changed_players(*token)?);
     }
     if view.state().has_player_tables {
-        found.extend(crate::shard::large_tables::players_with(view.reader(), keyspace, tokens)?);
+        found.extend(crate::large_table::apply::players_with(view.reader(), keyspace, tokens)?);
     }
     let range = TokenRange { start: first.0, end: last.0.wrapping_add(1) };
     let columns = Arc::from([Column::PlayerId]);

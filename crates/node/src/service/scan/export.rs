@@ -29,9 +29,9 @@ use tonic::Status;
 use super::{PAGE_BYTES_MAX, PAGE_EVENTS_MAX, Pager, Pages, Sink, scan, scan_player};
 use crate::{
     NodeError,
+    features::rollup::columns::columns,
     service::{
         RequestContext, Service,
-        rollup_columns::columns,
         routing::{Scope, data_client},
     },
     transport::Peer,

@@ -19,10 +19,10 @@ use super::{
 };
 use crate::{
     Node, NodeError,
-    reads::{
+    subscriptions::{
         fanout::ShardLog,
         follower::{Follower, Location, needs_shard},
-        subscriptions::Outbox,
+        limits::Outbox,
     },
 };
 

@@ -9,7 +9,7 @@ use galoo_storage::{Error, view::RemoteLocation};
 use tonic::Status;
 
 use super::{Pager, Pages, direction, filter::scanned, scan, scan_shard};
-use crate::{LocalNode, NodeError, Reads, replication::DriverError};
+use crate::{LocalNode, NodeError, Reads, cluster::replication::DriverError};
 
 /// Like [`scan_shard`], for a shard in a read snapshot on another node. Blocks.
 pub(super) fn find_events(

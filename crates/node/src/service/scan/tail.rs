@@ -32,11 +32,11 @@ use tonic::{Status, Streaming};
 use super::{PAGES_AHEAD_MAX, Pager, Pages, Sink, scan_shard};
 use crate::{
     Node, NodeError, blocking,
-    reads::follower::{HEARTBEAT_INTERVAL, players_in},
     service::{
         relay::{lost_relay, relay_peer},
         routing::data_client,
     },
+    subscriptions::follower::{HEARTBEAT_INTERVAL, players_in},
 };
 
 /// The requested events of one shard: sequence numbers above `after`, up to and including `through`.

@@ -15,7 +15,7 @@ use prost::Message;
 use super::Cluster;
 use crate::{
     external,
-    scan::{self, TableExec},
+    tables::scan::{self, TableExec},
 };
 
 /// Encodes scans of another node's shards, and decodes scans of snapshots that this node serves.

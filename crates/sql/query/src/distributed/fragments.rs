@@ -31,7 +31,7 @@ use datafusion::{
 use datafusion_distributed::{NetworkCoalesceExec, NetworkShuffleExec};
 
 use super::{Cluster, SharedSession, parts, players::PlayerColumns, portable};
-use crate::{analysis, limits, scan::TableExec};
+use crate::{analytics::analysis, limits, tables::scan::TableExec};
 
 type Plan = Arc<dyn ExecutionPlan>;
 

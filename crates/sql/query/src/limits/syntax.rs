@@ -13,7 +13,7 @@ use datafusion::{
 
 use super::{CHAIN_MAX, at_most};
 use crate::{
-    syntax::spelled,
+    dialect::syntax::spelled,
     visit::{SyntaxNode, visit_expressions, visit_tree},
 };
 
@@ -220,7 +220,7 @@ fn check_table_function(table: &TableFactor) -> Result<()> {
         return Ok(());
     }
     // The planner does not evaluate the arguments of these functions, which expand into subqueries.
-    if matches!(table, TableFactor::Table { name, .. } if crate::analysis::Kind::of_table(name).is_some()) {
+    if matches!(table, TableFactor::Table { name, .. } if crate::analytics::analysis::Kind::of_table(name).is_some()) {
         return Ok(());
     }
     let mut calls = 0;

@@ -55,8 +55,8 @@ impl PipeHost {
         let location = location.to_owned();
         let copies = self.sql.copies.clone();
         // Opening syncs directories or loads root certificates.
-        let opened = tokio::task::spawn_blocking(move || destinations::open(&location, &copies)).await;
-        let opened = opened.map_err(|_| "opening the location ended abnormally".to_owned())?;
+        let opened = galoo_node::blocking(move || destinations::open(&location, &copies)).await;
+        let opened = opened.map_err(|error| error.to_string())?;
         opened.map_err(|error| message(error).replacen("COPY TO", "location", 1))
     }
 

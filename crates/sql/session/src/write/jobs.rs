@@ -2,7 +2,7 @@
 //!
 //! The statement's session selects the rows once, and stores them in their players' shards. A node then computes each
 //! row's write from its current cells, and the shard deletes the stored row together with that write.
-//! `storage/src/shard/jobs.rs` explains why this changes each row exactly once.
+//! `storage/src/features/job/apply.rs` explains why this changes each row exactly once.
 //!
 //! A job is not part of a transaction. A plain statement waits for its job, and `CREATE JOB` returns when it starts.
 //!

@@ -1,0 +1,91 @@
+//! Raises the cluster version.
+//!
+//! Until the version is raised, every node writes only formats that the previous release reads, so any node can go back
+//! to that release.
+
+use std::sync::Arc;
+
+use futures::future::try_join_all;
+use galoo_cluster::META_GROUP;
+use galoo_proto::{
+    ClusterVersion, NodeId, ShardId,
+    admin::UpgradeClusterResponse,
+    meta::{NodeState, RaiseVersion, meta_command::Body, meta_outcome},
+};
+use tokio::time::Instant;
+use tonic::Code;
+use tracing::info;
+
+use super::members::refusal;
+use crate::{
+    NodeError, Placement,
+    node::{DEADLINE, RETRY_DELAY},
+    runtime::clock::PROBE_INTERVAL,
+};
+
+/// The cluster versions that a node reports.
+#[derive(Clone, Copy, Default)]
+struct NodeVersions {
+    supported: ClusterVersion,
+    /// The version in the node's data directory.
+    recorded: ClusterVersion,
+}
+
+impl Placement {
+    /// Raises the cluster version to the newest one, and waits until every node has recorded it.
+    pub async fn upgrade_cluster(self: &Arc<Self>) -> Result<UpgradeClusterResponse, NodeError> {
+        self.dispatcher.wait_for_barrier(ShardId(META_GROUP)).await?;
+        let meta = self.local.meta();
+        let target = ClusterVersion::NEWEST;
+        let response =
+            UpgradeClusterResponse { previous_version: meta.cluster_version().number(), version: target.number() };
+        if meta.cluster_version() == target {
+            return Ok(response);
+        }
+        let members = meta.nodes().filter(|node| node.state() != NodeState::NodeRemoved);
+        let nodes: Vec<u64> = members.map(|node| node.id).collect();
+        let report = || try_join_all(nodes.iter().map(|node| self.request_versions(NodeId(*node))));
+        let reports = report().await?;
+        let too_old = nodes.iter().zip(reports).filter(|(_, versions)| versions.supported < target);
+        let too_old: Vec<_> = too_old.map(|(node, _)| NodeId(*node).to_string()).collect();
+        if !too_old.is_empty() {
+            return Err(NodeError::InvalidState(format!(
+                "cannot raise the cluster version to {target}: the binary is too old on {}; upgrade it there first",
+                too_old.join(", ")
+            )));
+        }
+        let raise = Body::RaiseVersion(RaiseVersion { version: target.number(), nodes: nodes.clone() });
+        let outcome = self.dispatcher.propose_meta_at(target, raise).await?;
+        let Some(meta_outcome::Result::Version(_)) = outcome.result else { return Err(refusal(&outcome)) };
+        info!(version = %target, "cluster version raised");
+        // A node that fails now records the version when it returns, so a timeout is not an error.
+        let deadline = Instant::now() + DEADLINE;
+        let is_recorded = |reports: Vec<NodeVersions>| reports.iter().all(|versions| versions.recorded >= target);
+        while !report().await.is_ok_and(is_recorded) && Instant::now() < deadline {
+            tokio::time::sleep(RETRY_DELAY).await;
+        }
+        Ok(response)
+    }
+
+    /// Requests a node's versions. Waits briefly for the connection, because the node has often just restarted.
+    async fn request_versions(&self, node: NodeId) -> Result<NodeVersions, NodeError> {
+        if node == self.local.identity().node() {
+            return Ok(NodeVersions { supported: ClusterVersion::NEWEST, recorded: self.local.recorded_version() });
+        }
+        let deadline = Instant::now() + 3 * PROBE_INTERVAL;
+        while let Some(peer) = self.local.transport().peer(node).filter(|_| Instant::now() < deadline) {
+            match peer.probe().await {
+                Ok(report) => {
+                    let [supported, recorded] = [report.version_max, report.version].map(ClusterVersion::from_number);
+                    return Ok(NodeVersions { supported, recorded });
+                }
+                Err(status) if status.code() == Code::Unimplemented => return Ok(NodeVersions::default()),
+                Err(_) => tokio::time::sleep(RETRY_DELAY).await,
+            }
+        }
+        Err(NodeError::InvalidState(format!(
+            "cannot raise the cluster version: {node} is unreachable, so its binary is unknown; start it, or run \
+             `galoo node remove {node}`"
+        )))
+    }
+}

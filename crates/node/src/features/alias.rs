@@ -1,0 +1,5 @@
+//! Aliases, and the moves of their events.
+
+pub(crate) mod move_expirer;
+pub(crate) mod mover;
+pub(crate) mod writes;

@@ -1,0 +1,4 @@
+//! The change stream of player state.
+
+pub(crate) mod service;
+pub(crate) mod worker;

@@ -1,0 +1,46 @@
+//! The upkeep of a node's files: compaction, row files, scrubbing, repair and cold storage.
+
+pub mod cold;
+pub(crate) mod cold_sweeper;
+pub(crate) mod compactor;
+pub(crate) mod divergence;
+pub(crate) mod history_gc;
+pub(crate) mod indexer;
+pub(crate) mod manual_compaction;
+pub(crate) mod merger;
+pub(crate) mod offloader;
+pub(crate) mod repair;
+pub(crate) mod retention_hold;
+pub(crate) mod row_builder;
+pub(crate) mod row_files;
+pub(crate) mod row_merger;
+pub(crate) mod scrubber;
+
+use std::sync::Arc;
+
+use self::{divergence::Divergence, manual_compaction::ManualCompactions};
+use crate::{Clock, LocalNode, Reads, runtime::driver::FailingWork};
+
+/// The state that storage workers share with requests: manual compactions, offloading and integrity checks.
+pub struct Maintenance {
+    pub(crate) local: Arc<LocalNode>,
+    pub(crate) clock: Arc<Clock>,
+    pub(crate) reads: Arc<Reads>,
+    manual_compactions: ManualCompactions,
+    /// The replicas that this node has found to differ from its own.
+    divergence: Divergence,
+    pub(crate) failing_work: FailingWork,
+}
+
+impl Maintenance {
+    pub(crate) fn new(local: &Arc<LocalNode>, clock: &Arc<Clock>, reads: &Arc<Reads>) -> Arc<Self> {
+        Arc::new(Self {
+            local: local.clone(),
+            clock: clock.clone(),
+            reads: reads.clone(),
+            manual_compactions: ManualCompactions::default(),
+            divergence: Divergence::default(),
+            failing_work: FailingWork::default(),
+        })
+    }
+}

@@ -1,0 +1,97 @@
+//! Starts the background workers of a node under its [supervisor](crate::Supervisor).
+
+use std::sync::Arc;
+
+use futures::future::join_all;
+use tokio::{runtime::Handle, sync::watch, task::JoinHandle};
+
+use super::{driver, gauges, throttle};
+use crate::{
+    Node,
+    access::audit,
+    catalog::reconciler,
+    cluster::placement::{balancer, resize},
+    features::{
+        alias::{move_expirer, mover},
+        changes::worker as change_logs,
+        index::state_indexer,
+        large_table::sweeper as table_sweeper,
+        leaderboard::{ends as leaderboard_ends, worker as leaderboards},
+        rollup::{cutover, materializer, rebuilder, retyper},
+        topic::worker as topics,
+    },
+    lifecycle::rejoin,
+    maintenance::{
+        cold_sweeper, compactor, divergence, indexer, merger, offloader, repair, row_builder, row_merger, scrubber,
+    },
+    runtime::resources::memory::{self, QueryMemory},
+    writes::transaction_sweeper,
+};
+
+/// The background workers that a shutdown waits for.
+pub struct Workers(Vec<JoinHandle<()>>);
+
+impl Workers {
+    /// Starts all background workers. They run until `stopped` becomes true.
+    ///
+    /// Workers that read or rewrite stored data run on `low_priority`, except for the row builder, and the others on
+    /// the current runtime. `queries` is the SQL engine, if the node has one.
+    pub fn spawn(
+        node: &Arc<Node>,
+        low_priority: &Handle,
+        queries: Option<Arc<dyn QueryMemory>>,
+        stopped: &watch::Receiver<bool>,
+    ) -> Self {
+        let supervisor = node.local().supervisor();
+        let current = &Handle::current();
+        macro_rules! start {
+            ($runtime:expr, $worker:ident) => {{
+                let task = $worker::run($worker::Components::of(node), stopped.clone());
+                supervisor.spawn_on(stringify!($worker), $runtime, task)
+            }};
+        }
+        macro_rules! drive {
+            ($($worker:ident),+) => {$(
+                let task = driver::run(driver::Components::of(node), $worker::Components::of(node), stopped.clone());
+                supervisor.spawn(stringify!($worker), task);
+            )+};
+        }
+
+        // These wait for other nodes, so a shutdown does not wait for them.
+        drive!(change_logs, leaderboards, move_expirer, mover, reconciler, state_indexer, table_sweeper);
+        start!(current, cutover);
+        start!(current, gauges);
+        start!(current, leaderboard_ends);
+        start!(current, rebuilder);
+        start!(current, resize);
+        start!(current, retyper);
+        start!(current, topics);
+        start!(current, transaction_sweeper);
+        supervisor.spawn("watchdog", node.local().watchdog().clone().run());
+        supervisor.spawn("audit", audit::run(node.access().clone(), stopped.clone()));
+        supervisor.spawn("replace_former_node", rejoin::replace_former_node(rejoin::Components::of(node)));
+
+        Self(vec![
+            start!(low_priority, cold_sweeper),
+            start!(low_priority, compactor),
+            start!(low_priority, divergence),
+            start!(low_priority, indexer),
+            start!(low_priority, materializer),
+            start!(low_priority, merger),
+            start!(low_priority, offloader),
+            start!(low_priority, row_merger),
+            start!(low_priority, scrubber),
+            start!(current, balancer),
+            start!(current, rejoin),
+            start!(current, repair),
+            start!(current, row_builder),
+            start!(current, throttle),
+            supervisor.spawn("memory", memory::run(memory::Components::of(node), queries, stopped.clone())),
+        ])
+    }
+
+    /// Waits until the workers have stopped.
+    pub async fn join(self) {
+        join_all(self.0).await;
+    }
+}

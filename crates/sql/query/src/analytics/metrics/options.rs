@@ -1,0 +1,265 @@
+//! The options of `CREATE GAME METRICS`: their names, their validation, and their values as SQL fragments.
+
+use std::collections::BTreeMap;
+
+use arrow::{compute::kernels::cast_utils::parse_interval_month_day_nano, datatypes::Schema};
+use datafusion::sql::sqlparser::parser::Parser;
+use galoo_pgtypes::Zone;
+use galoo_proto::access::{CELL_EDIT_EVENT_TYPE, ROLLBACK_EVENT_TYPE};
+
+use super::column;
+use crate::{
+    EventsTable,
+    dialect::{syntax, time_bucket},
+    rollup::define::DefineError,
+};
+
+/// The type of an option's value.
+#[derive(Clone, Copy, PartialEq)]
+enum Kind {
+    /// A comma-separated list of event types.
+    Types,
+    /// A column of `events`, a nested path or an expression.
+    Column,
+    /// A condition on an event.
+    Condition,
+    /// A time interval.
+    Span,
+    /// A time zone.
+    Zone,
+    /// The code of a currency.
+    Currency,
+    /// The name of a table.
+    Table,
+}
+
+/// The name, type and default value of an option.
+type Declaration = (&'static str, Kind, Option<&'static str>);
+
+const BASIC: [Declaration; 12] = [
+    ("login", Kind::Types, Some("login")),
+    ("logout", Kind::Types, Some("logout")),
+    ("session_gap", Kind::Span, Some("30 minutes")),
+    ("purchase", Kind::Types, Some("purchase")),
+    ("price", Kind::Column, None),
+    ("item", Kind::Column, None),
+    ("level", Kind::Column, None),
+    ("level_start", Kind::Types, Some("level_start")),
+    ("level_fail", Kind::Types, Some("level_fail")),
+    ("level_complete", Kind::Types, Some("level_complete")),
+    ("score", Kind::Column, None),
+    ("funnel", Kind::Types, None),
+];
+
+/// The options that select the extended metrics.
+const EXTENDED: [Declaration; 14] = [
+    ("time_zone", Kind::Zone, Some("UTC")),
+    ("country", Kind::Column, None),
+    ("platform", Kind::Column, None),
+    ("build", Kind::Column, None),
+    ("campaign", Kind::Column, None),
+    ("active", Kind::Types, None),
+    ("passive", Kind::Types, None),
+    ("exclude", Kind::Condition, None),
+    ("session_max", Kind::Span, None),
+    ("funnel_window", Kind::Span, None),
+    ("refund", Kind::Types, None),
+    ("currency", Kind::Currency, None),
+    ("price_currency", Kind::Column, None),
+    ("rates", Kind::Table, None),
+];
+
+/// Options that have no effect without another one.
+const REQUIREMENTS: [(&str, &str); 6] = [
+    ("funnel_window", "funnel"),
+    ("refund", "price"),
+    ("currency", "price"),
+    ("price_currency", "price"),
+    ("price_currency", "currency"),
+    ("rates", "price_currency"),
+];
+
+/// The events that support staff cause. They are passive in the extended metrics, unless `active` lists them.
+const SUPPORT_TYPES: [&str; 2] = [CELL_EDIT_EVENT_TYPE, ROLLBACK_EVENT_TYPE];
+
+/// Maximum number of event types in one option, and therefore of steps in a funnel.
+const TYPES_MAX: usize = 20;
+/// Maximum length of a currency's code or a table's name, in bytes.
+const NAME_BYTES_MAX: usize = 127;
+
+fn declarations() -> impl Iterator<Item = Declaration> {
+    BASIC.into_iter().chain(EXTENDED)
+}
+
+/// Returns the names of all options.
+pub(super) fn names() -> impl Iterator<Item = &'static str> {
+    declarations().map(|(name, ..)| name)
+}
+
+/// Returns `text` as a SQL string.
+pub(super) fn quoted(text: &str) -> String {
+    format!("'{}'", text.replace('\'', "''"))
+}
+
+/// Returns the event types in an option's value.
+pub(super) fn types(value: &str) -> Vec<String> {
+    value.split(',').map(|name| name.trim().to_owned()).collect()
+}
+
+/// Returns the length of an interval in milliseconds, unless it is invalid or contains months.
+pub(super) fn fixed_span_ms(value: &str) -> Option<i64> {
+    parse_interval_month_day_nano(value).ok().filter(|interval| interval.months == 0)?;
+    i64::try_from(time_bucket::text_span_ms(value).ok()?).ok()
+}
+
+/// The validated options of one statement, including defaults.
+#[derive(Default)]
+pub(super) struct Options {
+    /// Each value as it was written. Only `passive` can have additions.
+    given: BTreeMap<&'static str, String>,
+    /// Each value as a SQL fragment.
+    sql: BTreeMap<&'static str, String>,
+    pub(super) is_extended: bool,
+    /// Whether the table of exchange rates has the column `valid_from`.
+    pub(super) has_dated_rates: bool,
+}
+
+impl Options {
+    /// Parses an optional `WITH` clause. Nested paths and expressions in columns need `events`.
+    pub(super) fn parse(parser: &mut Parser<'_>, events: Option<&EventsTable>) -> Result<Self, DefineError> {
+        let mut options = Self::default();
+        for (name, kind, default) in declarations() {
+            if let Some(value) = default {
+                options.set(name, kind, value, None)?;
+            }
+        }
+        syntax::options(parser, |option, parser| {
+            let value = parser.parse_literal_string()?;
+            let Some((name, kind, _)) = declarations().find(|(name, ..)| *name == option) else {
+                let valid = names().collect::<Vec<_>>().join(", ");
+                return Err(DefineError::Syntax(format!("unrecognized option {option:?}: valid options are {valid}")));
+            };
+            options.is_extended |= EXTENDED.iter().any(|(extended, ..)| *extended == name);
+            options.set(name, kind, &value, events)
+        })?;
+        if options.is_extended {
+            options.check_combinations().map_err(DefineError::Syntax)?;
+            options.make_support_passive();
+        }
+        Ok(options)
+    }
+
+    /// Adds the [`SUPPORT_TYPES`] to the option `passive`, which both the stored SQL and the native forms follow.
+    fn make_support_passive(&mut self) {
+        if self.given("active").is_some() {
+            return;
+        }
+        let mut passive = self.given("passive").map(types).unwrap_or_default();
+        passive.retain(|name| !SUPPORT_TYPES.contains(&name.as_str()));
+        passive.extend(SUPPORT_TYPES.map(str::to_owned));
+        self.sql.insert("passive", passive.iter().map(|name| quoted(name)).collect::<Vec<_>>().join(", "));
+        self.given.insert("passive", passive.join(", "));
+    }
+
+    /// Returns an option's value as it was written.
+    pub(super) fn given(&self, name: &str) -> Option<&str> {
+        self.given.get(name).map(String::as_str)
+    }
+
+    /// Returns an option's value as a SQL fragment.
+    pub(super) fn sql(&self, name: &str) -> Option<&str> {
+        self.sql.get(name).map(String::as_str)
+    }
+
+    /// Checks the columns of the table of exchange rates.
+    pub(super) fn resolve_rates(&mut self, schema: &Schema) -> Result<(), DefineError> {
+        let has_column = |name: &str| schema.field_with_name(name).is_ok();
+        if !has_column("currency") || !has_column("rate") {
+            let table = self.given("rates").unwrap_or_default();
+            return Err(DefineError::Syntax(format!(
+                "table {table:?} of option \"rates\" must have the columns currency and rate, and may have valid_from"
+            )));
+        }
+        self.has_dated_rates = has_column("valid_from");
+        Ok(())
+    }
+
+    fn set(
+        &mut self,
+        name: &'static str,
+        kind: Kind,
+        value: &str,
+        events: Option<&EventsTable>,
+    ) -> Result<(), DefineError> {
+        let computed = match (kind, events) {
+            (Kind::Column, Some(events)) => column::computed(events, value, matches!(name, "price" | "score"))?,
+            (Kind::Condition, _) => column::condition(events, value)?,
+            _ => None,
+        };
+        let invalid = |expected: String| {
+            DefineError::Syntax(format!("invalid value {value:?} for option {name:?}: expected {expected}"))
+        };
+        let sql = computed.map_or_else(|| written(kind, value), Ok).map_err(invalid)?;
+        self.sql.insert(name, sql);
+        self.given.insert(name, value.to_owned());
+        Ok(())
+    }
+
+    /// Returns why the options of the extended metrics do not fit together.
+    fn check_combinations(&self) -> Result<(), String> {
+        for (option, required) in REQUIREMENTS {
+            if self.given(option).is_some() && self.given(required).is_none() {
+                return Err(format!("option {option:?} requires the option {required:?}"));
+            }
+        }
+        if self.given("active").is_some() && self.given("passive").is_some() {
+            return Err("options \"active\" and \"passive\" cannot be combined".to_owned());
+        }
+        for (option, other) in [("login", "logout"), ("purchase", "refund")] {
+            let listed = |name: &str| self.given(name).map(types).unwrap_or_default();
+            let other_types = listed(other);
+            if let Some(shared) = listed(option).iter().find(|name| other_types.contains(name)) {
+                return Err(format!("event type {shared:?} is in both of the options {option:?} and {other:?}"));
+            }
+        }
+        for name in ["session_gap", "session_max", "funnel_window"] {
+            if let Some(value) = self.given(name).filter(|value| fixed_span_ms(value).is_none()) {
+                return Err(format!(
+                    "invalid value {value:?} for option {name:?}: expected an interval without months"
+                ));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Returns a value as a SQL fragment, or what was expected instead.
+fn written(kind: Kind, value: &str) -> Result<String, String> {
+    let is_name = |name: &str| {
+        (1..=NAME_BYTES_MAX).contains(&name.len())
+            && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_')
+    };
+    match kind {
+        Kind::Column if value.is_empty() => Err("a column of events".to_owned()),
+        Kind::Column => Ok(format!("\"{}\"", value.replace('"', "\"\""))),
+        Kind::Condition => Err("a condition on an event, such as is_tester or player_id LIKE 'qa-%'".to_owned()),
+        Kind::Span if time_bucket::text_span_ms(value).is_ok() => Ok(quoted(value)),
+        Kind::Span => Err("an interval such as '30 minutes'".to_owned()),
+        Kind::Zone if Zone::parse(value).is_ok() => Ok(quoted(value)),
+        Kind::Zone => Err("a time zone such as 'Europe/Berlin'".to_owned()),
+        Kind::Currency if is_name(value) => Ok(quoted(&value.to_ascii_uppercase())),
+        Kind::Currency => Err("a code such as 'USD'".to_owned()),
+        Kind::Table if value.split('.').all(is_name) => {
+            Ok(format!("\"{}\"", value.to_ascii_lowercase().replace('.', "\".\"")))
+        }
+        Kind::Table => Err("the name of a table".to_owned()),
+        Kind::Types => {
+            let types = types(value);
+            let has_duplicate = (1..types.len()).any(|position| types[..position].contains(&types[position]));
+            if has_duplicate || types.iter().any(String::is_empty) || types.len() > TYPES_MAX {
+                return Err(format!("1 to {TYPES_MAX} distinct event types, separated by commas"));
+            }
+            Ok(types.iter().map(|name| quoted(name)).collect::<Vec<_>>().join(", "))
+        }
+    }
+}

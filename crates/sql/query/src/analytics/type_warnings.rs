@@ -1,0 +1,307 @@
+//! Warnings for queries whose result depends on a doubtful property type.
+//!
+//! A text column that holds numbers sorts `'900'` after `'12000'`. [`of_plan`] follows such columns from the `events`
+//! table through projections, aliases, joins, aggregates and views, and reports those that the query orders or compares
+//! by range. A cast to a number ends the trace. A float column that holds strings makes the versions `"1.10"` and `"1.1"`
+//! equal, so it is reported where the query tests or groups by equality. Declaring the property's type, also as
+//! `string`, ends the warning.
+
+#[cfg(test)]
+mod tests;
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use datafusion::{
+    common::{
+        Column,
+        tree_node::{TreeNode, TreeNodeRecursion},
+    },
+    datasource::source_as_provider,
+    execution::SessionState,
+    logical_expr::{BinaryExpr, Distinct, Expr, LogicalPlan, Operator, SortExpr, TableScan},
+};
+use galoo_proto::value::ValueKind;
+use galoo_storage::{
+    properties::{ColumnType, Kinds},
+    view::CatalogEntry,
+};
+
+use crate::{EventsTable, RollupTable, tables::events::column_name};
+
+/// The functions that compare their arguments by order.
+const ORDERING: [&str; 4] = ["min", "max", "least", "greatest"];
+/// The functions that return one of their arguments.
+const PRESERVING: [&str; 12] = [
+    "min",
+    "max",
+    "least",
+    "greatest",
+    "coalesce",
+    "nullif",
+    "any_value",
+    "first_value",
+    "last_value",
+    "nth_value",
+    "lag",
+    "lead",
+];
+
+/// The comparison that a doubtful type may get wrong.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Comparison {
+    Order,
+    Equality,
+}
+
+/// The warning about an undeclared property whose column type is doubtful.
+#[derive(Clone, Debug)]
+pub(crate) struct TypeWarning {
+    property: Arc<str>,
+    comparison: Comparison,
+    message: Arc<str>,
+}
+
+impl TypeWarning {
+    /// Returns the warning for a text column that holds numbers, or a float column that holds strings.
+    pub(crate) fn of(name: &str, entry: &CatalogEntry) -> Option<Self> {
+        let profile = entry.profile();
+        let declare = format!("galoo property declare --game GAME {name}");
+        let (comparison, message) = match entry.column_type {
+            _ if entry.declared != ValueKind::Any => return None,
+            ColumnType::Text if profile.has_numbers() => {
+                let values = match profile.kinds.within(Kinds::NULL.with(Kinds::STRING)) {
+                    true => "numbers written as strings",
+                    false => "values of several types",
+                };
+                let numeric = if profile.fits_int() { "int" } else { "float" };
+                let message = format!(
+                    "property {name:?} has {values}, so it is text and '900' sorts after '12000'; run \
+                     `{declare} {numeric}` to read it as numbers, or declare it as string"
+                );
+                (Comparison::Order, message)
+            }
+            ColumnType::Float if !profile.kinds.within(Kinds(!Kinds::STRING.0)) => {
+                let message = format!(
+                    "property {name:?} has both numbers and strings, so it is a number and '1.10' equals '1.1'; run \
+                     `{declare} string` to read it as text, or declare it as float"
+                );
+                (Comparison::Equality, message)
+            }
+            _ => return None,
+        };
+        Some(Self { property: name.into(), comparison, message: message.into() })
+    }
+}
+
+/// The columns of a plan that hold a doubtful property, each with the property's warning.
+type Traced = Vec<(Column, TypeWarning)>;
+
+/// The results of tracing a plan.
+#[derive(Default)]
+struct Findings {
+    warnings: BTreeSet<String>,
+    /// Properties to trace if they are undeclared text, even if they hold no numbers.
+    suspects: Vec<String>,
+    /// The traced text properties that the plan compares with a numeric constant.
+    compared_with_numbers: BTreeSet<String>,
+}
+
+/// Returns the warnings for a plan that has not been optimized. Each names a property and the fix.
+pub fn of_plan(plan: &LogicalPlan) -> Vec<String> {
+    let mut findings = Findings::default();
+    trace(plan, &mut findings);
+    findings.warnings.into_iter().collect()
+}
+
+/// Returns the undeclared text properties that `plan` compares with a numeric constant, among `suspects` and those that
+/// hold numbers. Such a comparison fails for each value that is not a number.
+pub(crate) fn compared_with_numbers(plan: &LogicalPlan, suspects: Vec<String>) -> BTreeSet<String> {
+    let mut findings = Findings { suspects, ..Findings::default() };
+    trace(plan, &mut findings);
+    findings.compared_with_numbers
+}
+
+/// Returns the warnings for the doubtful properties that the SQL text names. They explain why a statement that treats
+/// such a property as a number cannot be planned.
+pub async fn of_text(session: &SessionState, sql: &str) -> Vec<String> {
+    let Ok(schema) = session.schema_for_ref("events") else { return Vec::new() };
+    let Ok(Some(table)) = schema.table("events").await else { return Vec::new() };
+    let Some(events) = table.downcast_ref::<EventsTable>() else { return Vec::new() };
+    let is_separator = |char: char| !char.is_alphanumeric() && char != '_';
+    let words: BTreeSet<String> = sql.split(is_separator).map(str::to_lowercase).collect();
+    let is_named = |column: &str| words.contains(column) || sql.contains(&format!("\"{column}\""));
+    let of_text = events.type_warnings().iter().filter(|(_, warning)| warning.comparison == Comparison::Order);
+    of_text.filter(|(column, _)| is_named(column)).map(|(_, warning)| warning.message.to_string()).collect()
+}
+
+/// Adds the warnings for `plan` and returns its traced output columns. [`crate::limits`] bounds the recursion.
+fn trace(plan: &LogicalPlan, findings: &mut Findings) -> Traced {
+    // The visitors cannot fail.
+    let _ = plan.apply_subqueries(|subquery| {
+        trace(subquery, findings);
+        Ok(TreeNodeRecursion::Continue)
+    });
+    if let LogicalPlan::TableScan(scan) = plan {
+        return of_scan(scan, findings);
+    }
+    let inputs: Vec<_> = plan.inputs().into_iter().map(|input| (input, trace(input, findings))).collect();
+    let traced: Traced = inputs.iter().flat_map(|(_, traced)| traced.iter().cloned()).collect();
+    if traced.is_empty() {
+        return traced;
+    }
+    let mut warn = |comparison: Comparison, expr: &Expr| {
+        let warning = origin(expr, &traced).filter(|warning| warning.comparison == comparison);
+        findings.warnings.extend(warning.map(|warning| warning.message.to_string()));
+    };
+    match plan {
+        LogicalPlan::Sort(sort) => keys(&sort.expr).for_each(|key| warn(Comparison::Order, key)),
+        LogicalPlan::Aggregate(all) => all.group_expr.iter().for_each(|key| warn(Comparison::Equality, key)),
+        LogicalPlan::Distinct(Distinct::All(_)) => {
+            traced.iter().for_each(|(column, _)| warn(Comparison::Equality, &Expr::Column(column.clone())));
+        }
+        LogicalPlan::Distinct(Distinct::On(on)) => {
+            on.on_expr.iter().for_each(|key| warn(Comparison::Equality, key));
+            keys(on.sort_expr.as_deref().unwrap_or_default()).for_each(|key| warn(Comparison::Order, key));
+        }
+        _ => {}
+    }
+    let _ = plan.apply_expressions(|expr| {
+        expr.apply(|expr| {
+            ordered(expr).into_iter().for_each(|operand| warn(Comparison::Order, operand));
+            equated(expr).into_iter().for_each(|operand| warn(Comparison::Equality, operand));
+            let origins = numerically_compared(expr).into_iter().filter_map(|operand| origin(operand, &traced));
+            let of_text = origins.filter(|warning| warning.comparison == Comparison::Order);
+            findings.compared_with_numbers.extend(of_text.map(|warning| warning.property.to_string()));
+            Ok(TreeNodeRecursion::Continue)
+        })
+    });
+    let schema = plan.schema();
+    let output = |index: usize, warning: TypeWarning| {
+        (index < schema.fields().len()).then(|| (Column::from(schema.qualified_field(index)), warning))
+    };
+    let computed = |first: usize, exprs: &[Expr]| -> Traced {
+        exprs.iter().enumerate().filter_map(|(index, expr)| output(first + index, origin(expr, &traced)?)).collect()
+    };
+    let last = |exprs: &[Expr]| computed(schema.fields().len().saturating_sub(exprs.len()), exprs);
+    let passed_through = || traced.iter().filter(|(column, _)| schema.has_column(column)).cloned();
+    match plan {
+        LogicalPlan::Projection(projection) => computed(0, &projection.expr),
+        LogicalPlan::Distinct(Distinct::On(on)) => computed(0, &on.select_expr),
+        LogicalPlan::Aggregate(all) => {
+            passed_through().chain(computed(0, &all.group_expr)).chain(last(&all.aggr_expr)).collect()
+        }
+        LogicalPlan::Window(window) => passed_through().chain(last(&window.window_expr)).collect(),
+        LogicalPlan::SubqueryAlias(_) | LogicalPlan::Union(_) | LogicalPlan::RecursiveQuery(_) => {
+            let mut renamed = Traced::new();
+            for (input, traced) in &inputs {
+                for (column, warning) in traced {
+                    let index = input.schema().maybe_index_of_column(column);
+                    renamed.extend(index.and_then(|index| output(index, warning.clone())));
+                }
+            }
+            renamed
+        }
+        _ => passed_through().collect(),
+    }
+}
+
+fn of_scan(scan: &TableScan, findings: &mut Findings) -> Traced {
+    let column = |name: &str| Column::new(Some(scan.table_name.clone()), name);
+    if let Some(view) = scan.source.get_logical_plan() {
+        return trace(&view, findings).into_iter().map(|(inner, warning)| (column(&inner.name), warning)).collect();
+    }
+    let Ok(table) = source_as_provider(&scan.source) else { return Traced::new() };
+    findings.warnings.extend(table.downcast_ref::<RollupTable>().and_then(RollupTable::warning));
+    let Some(events) = table.downcast_ref::<EventsTable>() else { return Traced::new() };
+    let mut traced: Traced =
+        events.type_warnings().iter().map(|(name, warning)| (column(name), warning.clone())).collect();
+    for name in &findings.suspects {
+        let is_text = |entry: &CatalogEntry| entry.declared == ValueKind::Any && entry.column_type == ColumnType::Text;
+        if events.catalog().get(name).is_some_and(is_text) {
+            let property = name.as_str().into();
+            let silent = TypeWarning { property, comparison: Comparison::Order, message: "".into() };
+            traced.push((column(&column_name(name)), silent));
+        }
+    }
+    traced
+}
+
+fn keys(order: &[SortExpr]) -> impl Iterator<Item = &Expr> {
+    order.iter().map(|key| &key.expr)
+}
+
+/// Returns the arguments of `expr` if it calls one of the functions `names`.
+fn arguments<'a>(expr: &'a Expr, names: &[&str]) -> &'a [Expr] {
+    match expr {
+        Expr::ScalarFunction(call) if names.contains(&call.func.name()) => &call.args,
+        Expr::AggregateFunction(call) if names.contains(&call.func.name()) => &call.params.args,
+        Expr::WindowFunction(call) if names.contains(&call.fun.name()) => &call.params.args,
+        _ => &[],
+    }
+}
+
+/// Returns the direct operands of `expr` that it compares by order.
+fn ordered(expr: &Expr) -> Vec<&Expr> {
+    use Operator::{Gt, GtEq, Lt, LtEq};
+    let mut operands: Vec<&Expr> = match expr {
+        Expr::BinaryExpr(BinaryExpr { left, op: Lt | LtEq | Gt | GtEq, right }) => vec![left.as_ref(), right.as_ref()],
+        Expr::Between(between) => vec![between.expr.as_ref(), between.low.as_ref(), between.high.as_ref()],
+        Expr::AggregateFunction(call) => keys(&call.params.order_by).collect(),
+        Expr::WindowFunction(call) => keys(&call.params.order_by).collect(),
+        _ => Vec::new(),
+    };
+    operands.extend(arguments(expr, &ORDERING));
+    operands
+}
+
+/// Returns the direct operands of `expr` that it tests or groups by equality.
+fn equated(expr: &Expr) -> Vec<&Expr> {
+    use Operator::{Eq, IsDistinctFrom, IsNotDistinctFrom, NotEq};
+    match expr {
+        Expr::BinaryExpr(BinaryExpr { left, op: Eq | NotEq | IsDistinctFrom | IsNotDistinctFrom, right }) => {
+            vec![left.as_ref(), right.as_ref()]
+        }
+        Expr::InList(list) => vec![list.expr.as_ref()],
+        Expr::InSubquery(test) => vec![test.expr.as_ref()],
+        Expr::GroupingSet(sets) => sets.distinct_expr(),
+        Expr::AggregateFunction(call) if call.params.distinct => call.params.args.iter().collect(),
+        Expr::WindowFunction(call) => call.params.partition_by.iter().collect(),
+        _ => Vec::new(),
+    }
+}
+
+/// Returns the operands of `expr` if it is a comparison with a numeric constant.
+fn numerically_compared(expr: &Expr) -> Vec<&Expr> {
+    let operands: Vec<&Expr> = match expr {
+        Expr::BinaryExpr(_) | Expr::Between(_) => ordered(expr).into_iter().chain(equated(expr)).collect(),
+        Expr::InList(list) => list.list.iter().chain([list.expr.as_ref()]).collect(),
+        _ => Vec::new(),
+    };
+    let has_number =
+        operands.iter().filter_map(|operand| operand.as_literal()).any(|value| value.data_type().is_numeric());
+    if has_number { operands } else { Vec::new() }
+}
+
+/// Returns the warning of the traced column whose value `expr` returns, if any.
+fn origin(expr: &Expr, traced: &Traced) -> Option<TypeWarning> {
+    match expr {
+        Expr::Column(column) => {
+            let is_same = |candidate: &Column| {
+                candidate.name == column.name
+                    && candidate
+                        .relation
+                        .as_ref()
+                        .zip(column.relation.as_ref())
+                        .is_none_or(|(left, right)| left.resolved_eq(right))
+            };
+            traced.iter().find(|(candidate, _)| is_same(candidate)).map(|(_, warning)| warning.clone())
+        }
+        Expr::Alias(alias) => origin(&alias.expr, traced),
+        Expr::Cast(cast) if cast.field.data_type().is_string() => origin(&cast.expr, traced),
+        Expr::Case(case) => {
+            let mut results = case.when_then_expr.iter().map(|(_, then)| then).chain(&case.else_expr);
+            results.find_map(|result| origin(result, traced))
+        }
+        _ => arguments(expr, &PRESERVING).iter().find_map(|argument| origin(argument, traced)),
+    }
+}

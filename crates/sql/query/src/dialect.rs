@@ -1,0 +1,9 @@
+//! PostgreSQL's dialect on DataFusion, and Galoo's own functions and syntax.
+
+pub(crate) mod approx_quantile;
+pub(crate) mod json;
+pub(crate) mod number_bucket;
+pub mod semantics;
+pub(crate) mod syntax;
+pub(crate) mod time_bucket;
+pub mod visit;

@@ -1,0 +1,395 @@
+//! The tables over player state: `state` has one row per cell, and `state_versions` one row per retained version of a
+//! cell. `players` and the table of each kind of entity have one row per id, and a column per cell ([`columns`]).
+//! Their filters can use [`indexes`].
+
+mod columns;
+mod conditions;
+mod indexes;
+mod statement;
+#[cfg(test)]
+mod tests;
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use arrow::{
+    array::{ArrayRef, BooleanArray, Float64Array, Int64Array, RecordBatchOptions, StringViewArray},
+    datatypes::{DataType, Field, Schema, SchemaRef},
+    record_batch::RecordBatch,
+};
+use datafusion::{
+    catalog::{Session, TableProvider},
+    error::{DataFusionError, Result},
+    logical_expr::{Expr, TableProviderFilterPushDown, TableType},
+    physical_plan::{ExecutionPlan, streaming::PartitionStream},
+};
+use galoo_proto::{
+    Hlc, Token,
+    peer::{StateColumn, StateScan, Texts, state_column::Source, table_scan::Table},
+    value::{Cell, Value, ValueKind, value::Kind},
+};
+use galoo_storage::{
+    properties::{Kinds, float_text},
+    scan::ReadStats,
+    view::{CancelCheck, Ids, RowCells, RowFilter, View},
+};
+use tokio::task::spawn_blocking;
+
+use self::indexes::Found;
+pub use self::statement::table_for_statement;
+use crate::{
+    external,
+    optimizer::pushdown,
+    semantics::UsedColumns,
+    tables::{
+        provider_methods::ScanFuture,
+        scan::{self, TableExec},
+        stream::Partition,
+    },
+};
+
+const PLAYER_ID: &str = "player_id";
+const FAMILY: &str = "family";
+/// The number of families that a warning names.
+const WARNED_FAMILIES_MAX: usize = 5;
+
+/// A game's player state in one read snapshot, either current or as of an earlier time.
+#[derive(Clone)]
+pub struct StateTable {
+    views: Arc<[View]>,
+    as_of: Option<Hlc>,
+    partitions: usize,
+    by_player: bool,
+    all_versions: bool,
+    /// The ids of the rows.
+    ids: Ids,
+    columns: Arc<[StateColumn]>,
+    /// The kinds of values in each column after `player_id`. Empty in a table with one row per cell.
+    kinds: Arc<[Kinds]>,
+    schema: SchemaRef,
+    /// The families whose columns the statement's wildcards lack.
+    omitted_families: Vec<String>,
+}
+
+impl std::fmt::Debug for StateTable {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("StateTable").field("shards", &self.views.len()).finish_non_exhaustive()
+    }
+}
+
+/// Formats a cell's value as text. Returns `None` for null.
+fn kind_text(kind: &Kind) -> Option<String> {
+    Some(match kind {
+        Kind::Null(_) => return None,
+        Kind::Bool(value) => value.to_string(),
+        Kind::Int(value) => value.to_string(),
+        Kind::Float(value) if value.is_finite() => float_text(*value),
+        Kind::Float(value) => value.to_string(),
+        Kind::String(text) | Kind::Json(text) => text.clone(),
+        Kind::Bytes(bytes) => format!("\\x{}", hex::encode(bytes)),
+    })
+}
+
+fn column(name: &str, source: Source, kind: ValueKind) -> StateColumn {
+    StateColumn { name: name.to_owned(), source: source.into(), kind: kind.into(), ..StateColumn::default() }
+}
+
+fn field(column: &StateColumn) -> Field {
+    let data_type = match column.kind() {
+        ValueKind::Bool => DataType::Boolean,
+        ValueKind::Int => DataType::Int64,
+        ValueKind::Float => DataType::Float64,
+        _ => DataType::Utf8View,
+    };
+    Field::new(&column.name, data_type, matches!(column.source(), Source::Value | Source::Cell))
+}
+
+impl StateTable {
+    fn new(
+        views: Arc<[View]>,
+        as_of: Option<Hlc>,
+        partitions: usize,
+        by_player: bool,
+        columns: Vec<StateColumn>,
+    ) -> Self {
+        let schema = Arc::new(Schema::new(columns.iter().map(field).collect::<Vec<_>>()));
+        Self {
+            views,
+            as_of,
+            partitions,
+            by_player,
+            all_versions: false,
+            ids: Ids::All,
+            columns: columns.into(),
+            kinds: Arc::default(),
+            schema,
+            omitted_families: Vec::new(),
+        }
+    }
+
+    /// Creates the `state` table: `player_id`, `family`, `qualifier`, `value` (as text) and `version` (the commit HLC).
+    pub fn cells(views: Arc<[View]>, as_of: Option<Hlc>, partitions: usize) -> Self {
+        let columns = vec![
+            column(PLAYER_ID, Source::PlayerId, ValueKind::String),
+            column(FAMILY, Source::Family, ValueKind::String),
+            column("qualifier", Source::Qualifier, ValueKind::String),
+            column("value", Source::Value, ValueKind::String),
+            column("version", Source::Version, ValueKind::Int),
+        ];
+        Self::new(views, as_of, partitions, false, columns)
+    }
+
+    /// Creates the `state_versions` table, which has the columns of `state` and a row for every retained version.
+    pub fn versions(views: Arc<[View]>, as_of: Option<Hlc>, partitions: usize) -> Self {
+        Self { all_versions: true, ..Self::cells(views, as_of, partitions) }
+    }
+
+    /// Creates `players` or the table of a kind of entity, which is called `name` and has one row for each of `ids`.
+    /// Its columns are those for the statement of [`table_for_statement`], or else the listed ones.
+    pub fn rows(views: Arc<[View]>, as_of: Option<Hlc>, partitions: usize, name: &str, ids: Ids) -> Result<Self> {
+        let cells = columns::read(&views, &ids, &statement::used_columns(name)).map_err(external)?;
+        let mut all = vec![column(PLAYER_ID, Source::PlayerId, ValueKind::String)];
+        all.extend(cells.columns);
+        let table = Self::new(views, as_of, partitions, true, all);
+        Ok(Self { ids, kinds: cells.kinds.into(), omitted_families: cells.omitted_families, ..table })
+    }
+
+    /// Returns the cell that a column name means, even if the schema lacks that column. Returns `None` for `player_id`,
+    /// for an unknown name, and in a table with one row per cell.
+    pub fn resolve_column(&self, name: &str) -> Result<Option<StateColumn>> {
+        if !self.by_player {
+            return Ok(None);
+        }
+        let used = UsedColumns { names: BTreeSet::from([name.to_owned()]), has_unnamed: false };
+        let cells = columns::read(&self.views, &self.ids, &used).map_err(external)?;
+        Ok(cells.columns.into_iter().find(|column| column.name == name))
+    }
+
+    /// Returns the position of the first column that holds a cell, if the schema has one.
+    pub fn position_of_cell(&self, family: &str, qualifier: &str) -> Option<usize> {
+        self.columns.iter().position(|column| column.family == family && column.qualifier == qualifier)
+    }
+
+    /// Returns whether a row with this id belongs in the table.
+    pub fn contains_id(&self, id: &str) -> bool {
+        self.ids.contains(id)
+    }
+
+    /// Returns a warning if the statement's wildcards lack columns.
+    pub(crate) fn warning(&self) -> Option<String> {
+        let first = self.omitted_families.first()?;
+        let named = self.omitted_families.iter().take(WARNED_FAMILIES_MAX).map(|family| format!("{family:?}"));
+        let named = named.collect::<Vec<_>>().join(", ");
+        let more = if self.omitted_families.len() > WARNED_FAMILIES_MAX { " and others" } else { "" };
+        Some(format!(
+            "* omits the families {named}{more}, which have too many qualifiers; name their columns, or read the table \
+             state WHERE family = '{}'",
+            first.replace('\'', "''")
+        ))
+    }
+
+    /// Returns the ids that `filters` name, if no other row can pass them. DataFusion applies the filters again, so the
+    /// result may have further ids.
+    fn row_ids(&self, filters: &[Expr]) -> Option<Vec<String>> {
+        let mut ids = pushdown::event_filter(filters).players?;
+        ids.retain(|id| self.ids.contains(id));
+        Some(ids)
+    }
+
+    /// Returns the only families whose cells can pass all of `filters`, in a table with one row per cell.
+    fn families(&self, filters: &[Expr]) -> Option<Vec<String>> {
+        let mut alternatives = filters.iter().filter_map(pushdown::alternatives);
+        alternatives.find(|(column, _)| !self.by_player && *column == FAMILY).map(|(_, families)| families)
+    }
+
+    /// Returns the rows that can pass `filters`, if an index finds them.
+    async fn indexed_rows(&self, filters: &[Expr]) -> Result<Option<Found>> {
+        let conditions = self.conditions(filters);
+        if conditions.is_empty() {
+            return Ok(None);
+        }
+        let views = self.views.clone();
+        let ids = self.ids.clone();
+        let found = spawn_blocking(move || indexes::look_up(&views, &ids, &conditions)).await;
+        found.map_err(|error| DataFusionError::External(Box::new(error)))?.map_err(external)
+    }
+
+    /// Implements [`TableProvider::scan`]. That runs for each execution, so no cached plan has the ids from an index.
+    fn plan_scan<'a>(
+        &'a self,
+        projection: Option<&'a Vec<usize>>,
+        filters: &'a [Expr],
+        limit: Option<usize>,
+    ) -> ScanFuture<'a> {
+        Box::pin(async move {
+            let named = self.row_ids(filters);
+            let found = if named.is_some() { None } else { self.indexed_rows(filters).await? };
+            let scan = match found {
+                None => self.scan_rows(named, projection, filters, limit)?,
+                Some(Found { index, ids }) => {
+                    let note = format!("index {index}: {} rows", ids.len());
+                    self.scan_rows(Some(ids), projection, filters, limit)?.with_note(&note)
+                }
+            };
+            Ok(Arc::new(scan) as Arc<dyn ExecutionPlan>)
+        })
+    }
+
+    /// Plans a scan of the rows with `ids`, or of all rows.
+    fn scan_rows(
+        &self,
+        ids: Option<Vec<String>>,
+        projection: Option<&Vec<usize>>,
+        filters: &[Expr],
+        limit: Option<usize>,
+    ) -> Result<TableExec> {
+        let all: Vec<usize> = (0..self.columns.len()).collect();
+        let (id_prefix, excluded_prefixes) = match &self.ids {
+            Ids::All => (String::new(), Vec::new()),
+            Ids::Without(prefixes) => (String::new(), prefixes.clone()),
+            Ids::With(prefix) => (prefix.clone(), Vec::new()),
+        };
+        let scan = StateScan {
+            by_player: self.by_player,
+            all_versions: self.all_versions,
+            columns: projection.unwrap_or(&all).iter().map(|index| self.columns[*index].clone()).collect(),
+            players: ids.map(|texts| Texts { texts }),
+            as_of: self.as_of.map(|as_of| as_of.0),
+            id_prefix,
+            excluded_prefixes,
+            families: self.families(filters).map(|texts| Texts { texts }),
+        };
+        let views = scan::of_players(&self.views, scan.players.as_ref());
+        scan::read(&Arc::new(Table::State(scan)), &views, self.partitions, limit)
+    }
+}
+
+/// Returns the rows and cells that a scan needs.
+fn row_filter(scan: &StateScan) -> RowFilter {
+    let ids = match scan.id_prefix.is_empty() {
+        true => Ids::Without(scan.excluded_prefixes.clone()),
+        false => Ids::With(scan.id_prefix.clone()),
+    };
+    let families = if scan.by_player {
+        let cells = scan.columns.iter().filter(|column| column.source() == Source::Cell);
+        Some(cells.map(|column| column.family.clone()).collect())
+    } else {
+        scan.families.as_ref().map(|families| families.texts.iter().cloned().collect())
+    };
+    RowFilter { ids, families, proves_existence: scan.by_player }
+}
+
+/// Builds the execution plan that scans the state of `shards`.
+pub(crate) fn read(scan: &StateScan, shards: &[View], partitions: usize, rows_max: Option<usize>) -> Result<TableExec> {
+    let schema = Arc::new(Schema::new(scan.columns.iter().map(field).collect::<Vec<_>>()));
+    let partitions = partitions.max(1);
+    let streams = (0..partitions).map(|part| {
+        let shards: Vec<View> = shards.iter().skip(part).step_by(partitions).cloned().collect();
+        let (scan, stream_schema) = (scan.clone(), schema.clone());
+        let open = move |_: &CancelCheck| -> galoo_storage::Result<_> {
+            let (scan, schema) = (scan.clone(), stream_schema.clone());
+            let versions = if scan.all_versions { usize::MAX } else { 1 };
+            let filter = row_filter(&scan);
+            let open = |view: &View| {
+                // Each id costs a seek, so a shard gets only its own.
+                let is_own = |id: &&String| view.range().contains(Token::of(id));
+                let players: Option<Vec<String>> =
+                    scan.players.as_ref().map(|players| players.texts.iter().filter(is_own).cloned().collect());
+                let rows = view.state_rows(players.as_deref(), scan.as_of.map(Hlc), versions);
+                rows.map(|rows| rows.filtered(filter.clone()))
+            };
+            let pages = shards.iter().map(open).collect::<galoo_storage::Result<Vec<_>>>()?;
+            let batches = pages.into_iter().flatten().map(move |page| batch(&scan, &schema, &page?));
+            Ok(Box::new(batches) as Box<dyn Iterator<Item = _> + Send>)
+        };
+        Arc::new(Partition::new(schema.clone(), format!("state/{part}"), open)) as Arc<dyn PartitionStream>
+    });
+    let streams = streams.collect();
+    let details = format!("{} of {} shards", if scan.by_player { "players" } else { "cells" }, shards.len());
+    let details = Arc::new(move || details.clone());
+    TableExec::new(schema, streams, None, rows_max, details, Arc::new(ReadStats::default()))
+}
+
+fn batch(scan: &StateScan, schema: &SchemaRef, rows: &[RowCells]) -> galoo_storage::Result<RecordBatch> {
+    let rows = rows.iter().filter(|row| !row.cells.is_empty());
+    // One entry per output row: the player, and the cell unless the table has one row per player.
+    let shown: Vec<(&RowCells, Option<&Cell>)> = match scan.by_player {
+        true => rows.map(|row| (row, None)).collect(),
+        false => rows.flat_map(|row| row.cells.iter().map(move |cell| (row, Some(cell)))).collect(),
+    };
+    let arrays = scan.columns.iter().map(|column| match column.source() {
+        Source::PlayerId => texts(shown.iter().map(|(row, _)| Some(row.player.as_str()))),
+        Source::Family => texts(shown.iter().map(|(_, cell)| cell.map(|cell| cell.family.as_str()))),
+        Source::Qualifier => texts(shown.iter().map(|(_, cell)| cell.map(|cell| cell.qualifier.as_str()))),
+        Source::Version => {
+            let versions = shown.iter().map(|(_, cell)| cell.map_or(0, |cell| cell.version.cast_signed()));
+            Arc::new(Int64Array::from_iter_values(versions))
+        }
+        Source::Value => values(column, shown.iter().map(|(_, cell)| cell.and_then(|cell| cell.value.as_ref()))),
+        Source::Cell => values(column, shown.iter().map(|(row, _)| value_in(row, column))),
+    });
+    let count = RecordBatchOptions::new().with_row_count(Some(shown.len()));
+    Ok(RecordBatch::try_new_with_options(schema.clone(), arrays.collect(), &count)?)
+}
+
+/// Returns the value of a column's cell in a row, whose cells are sorted.
+fn value_in<'a>(row: &'a RowCells, column: &StateColumn) -> Option<&'a Value> {
+    let wanted = (&column.family, &column.qualifier);
+    let position = row.cells.binary_search_by(|cell| (&cell.family, &cell.qualifier).cmp(&wanted)).ok()?;
+    row.cells[position].value.as_ref()
+}
+
+fn texts<'a>(texts: impl Iterator<Item = Option<&'a str>>) -> ArrayRef {
+    Arc::new(texts.collect::<StringViewArray>())
+}
+
+/// Builds an array of the column's type. Values that do not fit the type become null.
+#[expect(clippy::cast_precision_loss, reason = "a float column is chosen only where every integer is exact")]
+fn values<'a>(column: &StateColumn, values: impl Iterator<Item = Option<&'a Value>>) -> ArrayRef {
+    let kinds = values.map(|value| value.and_then(|value| value.kind.as_ref()));
+    match column.kind() {
+        ValueKind::Bool => {
+            let value = |kind: Option<&Kind>| if let Some(Kind::Bool(value)) = kind { Some(*value) } else { None };
+            Arc::new(kinds.map(value).collect::<BooleanArray>())
+        }
+        ValueKind::Int => {
+            let value = |kind: Option<&Kind>| if let Some(Kind::Int(value)) = kind { Some(*value) } else { None };
+            Arc::new(kinds.map(value).collect::<Int64Array>())
+        }
+        ValueKind::Float => {
+            let value = |kind: Option<&Kind>| match kind {
+                Some(Kind::Float(value)) => Some(*value),
+                Some(Kind::Int(value)) => Some(*value as f64),
+                _ => None,
+            };
+            Arc::new(kinds.map(value).collect::<Float64Array>())
+        }
+        _ => Arc::new(kinds.map(|kind| kind.and_then(kind_text)).collect::<StringViewArray>()),
+    }
+}
+
+impl TableProvider for StateTable {
+    fn schema(&self) -> SchemaRef {
+        self.schema.clone()
+    }
+
+    fn table_type(&self) -> TableType {
+        TableType::Base
+    }
+
+    fn supports_filters_pushdown(&self, filters: &[&Expr]) -> Result<Vec<TableProviderFilterPushDown>> {
+        Ok(pushdown::decide(filters, |filter| {
+            let filter = std::slice::from_ref(filter);
+            self.row_ids(filter).is_some() || self.families(filter).is_some() || !self.conditions(filter).is_empty()
+        }))
+    }
+
+    fn scan<'table: 'future, 'session: 'future, 'projection: 'future, 'filters: 'future, 'future>(
+        &'table self,
+        _: &'session dyn Session,
+        projection: Option<&'projection Vec<usize>>,
+        filters: &'filters [Expr],
+        limit: Option<usize>,
+    ) -> ScanFuture<'future> {
+        self.plan_scan(projection, filters, limit)
+    }
+}

@@ -1,0 +1,171 @@
+//! In-memory caches of decoded segment data, and the scans that they serve.
+
+use std::{
+    hash::Hash,
+    ops::Range,
+    sync::{Arc, Mutex, MutexGuard},
+};
+
+use arrow::{
+    array::{AsArray, BooleanArray, UInt32Array},
+    compute::{concat_batches, filter_record_batch, take_record_batch},
+    datatypes::{Int64Type, TimestampMillisecondType},
+    record_batch::RecordBatch,
+};
+use galoo_proto::{Keyspace, SegmentId};
+use parquet::arrow::arrow_reader::RowSelection;
+use xxhash_rust::xxh3::Xxh3;
+
+use super::{BATCH_ROWS, SegmentFile, SegmentScan, column};
+use crate::{
+    Result,
+    lru::{Lookup, SecondHitCache},
+    scan::{Column, EventFilter, ReadStats, from_segment, with_own_texts},
+    segment::{names, time_index, time_index::TimeIndex},
+};
+
+/// The cache key of one minute of a segment. The columns and event types are hashed, because a query can make those
+/// lists arbitrarily long.
+type MinuteId = (Keyspace, SegmentId, i64, u128);
+type CachedBatch<K, V> = Arc<Mutex<SecondHitCache<K, V>>>;
+
+/// The caches of decoded data: events by minute, and time indexes.
+#[derive(Clone)]
+pub(in crate::events::segment) struct Decoded {
+    /// Holds `None` for a minute whose events exceed one batch.
+    minutes: CachedBatch<MinuteId, Option<RecordBatch>>,
+    orders: CachedBatch<(Keyspace, SegmentId), Arc<TimeIndex>>,
+}
+
+fn lock<T>(cache: &Mutex<T>) -> MutexGuard<'_, T> {
+    cache.lock().expect("decoded cache lock is poisoned")
+}
+
+fn new_cache<K: Clone + Eq + Hash, V: Clone>(bytes_max: usize) -> CachedBatch<K, V> {
+    Arc::new(Mutex::new(SecondHitCache::new(bytes_max)))
+}
+
+impl Decoded {
+    /// Creates the caches with a combined limit of `bytes_max` bytes.
+    pub(in crate::events::segment) fn new(bytes_max: usize) -> Self {
+        let minutes = bytes_max / 16;
+        Self { minutes: new_cache(minutes), orders: new_cache(bytes_max - minutes) }
+    }
+
+    /// Evicts the entries of the segments that `wanted` rejects.
+    pub(in crate::events::segment) fn retain(&self, wanted: impl Fn(Keyspace, SegmentId) -> bool) {
+        lock(&self.minutes).retain(|(keyspace, segment, ..)| wanted(*keyspace, *segment));
+        lock(&self.orders).retain(|(keyspace, segment)| wanted(*keyspace, *segment));
+    }
+
+    /// Returns the approximate combined memory use and the limit, in bytes.
+    pub(in crate::events::segment) fn memory(&self) -> (usize, usize) {
+        let each = [lock(&self.minutes).sizes(), lock(&self.orders).sizes()];
+        each.iter().fold((0, 0), |(all, all_max), (bytes, bytes_max)| (all + bytes, all_max + bytes_max))
+    }
+}
+
+/// Concatenates batches into one of minimal size. Decoded columns have capacity for a full batch, and their strings
+/// keep the source pages alive.
+fn compact(columns: &[Column], found: &[RecordBatch]) -> Result<RecordBatch> {
+    let events = concat_batches(&Column::schema(columns), found)?;
+    let all = UInt32Array::from_iter_values((0..).take(events.num_rows()));
+    with_own_texts(&take_record_batch(&events, &all)?)
+}
+
+const MINUTE_MS: i64 = 60_000;
+
+/// The cache of frequently read minutes. A query for "the last 24 hours" starts in the same minute for 60 seconds. It
+/// reads that partial minute from events and the rest from a rollup.
+impl SegmentFile {
+    /// Returns the matching events from the cache, filling it if it admits the read. Returns `None` if the caller must
+    /// scan the file.
+    pub(crate) fn cached_minute(
+        &self,
+        columns: &[Column],
+        filter: &EventFilter,
+        reads: Option<&Arc<ReadStats>>,
+    ) -> Result<Option<RecordBatch>> {
+        let wanted_ms = &filter.time_ms;
+        let event_types = filter.event_types.clone();
+        let start_ms = wanted_ms.start.saturating_sub(wanted_ms.start.rem_euclid(MINUTE_MS));
+        let minute = EventFilter {
+            time_ms: start_ms..start_ms.saturating_add(MINUTE_MS),
+            event_types,
+            ..EventFilter::default()
+        };
+        let is_part = wanted_ms.end <= minute.time_ms.end
+            && *filter == EventFilter { time_ms: wanted_ms.clone(), ..minute.clone() };
+        let minutes = self.times_ms.1.abs_diff(self.times_ms.0) / MINUTE_MS.cast_unsigned() + 1;
+        let is_little = self.rows() as u64 / minutes < BATCH_ROWS as u64 / 2;
+        let times = columns.iter().position(|column| *column == Column::EventTime);
+        let Some(times) = times.filter(|_| is_part && is_little) else { return Ok(None) };
+        let mut hasher = Xxh3::new();
+        (columns, &minute.event_types).hash(&mut hasher);
+        let id = (self.id.0, self.id.1, start_ms, hasher.digest128());
+        let found = lock(&self.cache.minutes).find(&id, None);
+        let events = match found {
+            Lookup::Hit(events) => events,
+            Lookup::Bypass => return Ok(None),
+            Lookup::Admit => {
+                let mut found = Vec::new();
+                let mut rows = 0;
+                for batch in SegmentScan::open(self, columns, &Arc::new(minute), None, reads)? {
+                    let batch = batch?;
+                    rows += batch.num_rows();
+                    if rows > BATCH_ROWS {
+                        break;
+                    }
+                    found.push(from_segment(columns, &batch)?);
+                }
+                let events = (rows <= BATCH_ROWS).then(|| compact(columns, &found)).transpose()?;
+                let bytes = events.as_ref().map_or(0, RecordBatch::get_array_memory_size) + size_of::<MinuteId>();
+                lock(&self.cache.minutes).keep(id, events.clone(), bytes);
+                events
+            }
+        };
+        let Some(events) = events else { return Ok(None) };
+        let times = events.column(times).as_primitive::<TimestampMillisecondType>();
+        Ok(Some(filter_record_batch(&events, &BooleanArray::from_unary(times, |time| wanted_ms.contains(&time)))?))
+    }
+}
+
+/// Row selection by time index.
+impl SegmentFile {
+    /// Selects a superset of the rows in `times_ms`. Returns `None` unless the range is a small part of the segment and
+    /// the time index is cached or admitted.
+    pub(super) fn rows_at(
+        &self,
+        times_ms: &Range<i64>,
+        reads: Option<&Arc<ReadStats>>,
+    ) -> Result<Option<RowSelection>> {
+        let (first, last) = self.times_ms;
+        let wanted = last.min(times_ms.end).saturating_sub(first.max(times_ms.start));
+        if wanted > last.saturating_sub(first) / time_index::SHARE_MIN as i64 {
+            return Ok(None);
+        }
+        let bytes = TimeIndex::bytes(self.rows());
+        let found = lock(&self.cache.orders).find(&self.id, Some(bytes));
+        let order = match found {
+            Lookup::Hit(order) => order,
+            Lookup::Bypass => return Ok(None),
+            Lookup::Admit => {
+                let order = Arc::new(self.time_order(reads)?);
+                lock(&self.cache.orders).keep(self.id, order.clone(), bytes);
+                order
+            }
+        };
+        let Some(rows) = order.rows_in(times_ms) else { return Ok(None) };
+        let rows = rows.into_iter().map(|row| row..row + 1);
+        Ok(Some(RowSelection::from_consecutive_ranges(rows, self.rows())))
+    }
+
+    fn time_order(&self, reads: Option<&Arc<ReadStats>>) -> Result<TimeIndex> {
+        let times = self.builder(&[names::EVENT_TIME.to_owned()], reads);
+        let mut all = Vec::with_capacity(self.rows());
+        for batch in times.build()? {
+            all.extend_from_slice(column(&batch?, names::EVENT_TIME)?.as_primitive::<Int64Type>().values());
+        }
+        Ok(TimeIndex::new(&all))
+    }
+}

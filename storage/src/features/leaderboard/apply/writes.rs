@@ -1,0 +1,321 @@
+//! Applies the changes of a player's cells to the entries of the current period: scores, partitions and metadata.
+//!
+//! Until the backfill has passed a player, the player's entry mirrors the cell in every mode. The leaderboard thus
+//! starts from the value that the cell has at that moment, however writes and backfill steps interleave.
+//!
+//! A write of an invalid partition or of oversized metadata is rejected. Such a value can still precede the
+//! leaderboard, in a cell or in a prepared transaction, and then counts as absent. Rejection details are replicated
+//! state and must not change.
+
+use std::collections::BTreeMap;
+
+use galoo_proto::{
+    Hlc,
+    command::{Outcome, Rejection, outcome, rejection::Reason},
+    leaderboard::{METADATA_BYTES_MAX, PARTITION_BYTES_MAX},
+    value::{Leaderboard, Mutation, Value, leaderboard::Mode, mutation::Change, value::Kind},
+};
+use prost::Message;
+
+use super::{entries::Target, live_version_in};
+use crate::{
+    Result,
+    cell::{NEVER, Version},
+    engine::Family,
+    key,
+    leaderboard::{
+        Board,
+        entry::{Entry, EntryId, Score, SortKey, Standing},
+        tree::{self, ChangedNodes},
+        unix_ms,
+    },
+    shard::apply_batch::ApplyBatch,
+    state::cells::{CellWrite, ChangedCell},
+};
+
+/// Floats up to 2^53 hold every integer exactly.
+const EXACT_FLOAT_MAX: f64 = 9_007_199_254_740_992.0;
+
+/// Returns whether a mutation deletes all cells of a family.
+fn clears(mutation: &Mutation, family: &str) -> bool {
+    match mutation.change {
+        Some(Change::DeleteRow(_)) => true,
+        Some(Change::DeleteFamily(_)) => mutation.family == family,
+        _ => false,
+    }
+}
+
+/// Returns whether a mutation changes a cell.
+fn affects(mutation: &Mutation, family: &str, qualifier: &str) -> bool {
+    clears(mutation, family) || (mutation.qualifier == qualifier && mutation.family == family)
+}
+
+/// Returns the operand of a `min` or `max` that has lost against the cell's number.
+fn losing_operand(write: &CellWrite<'_>) -> Option<Score> {
+    match &write.mutation.change {
+        Some(Change::Min(operand) | Change::Max(operand)) if write.value != Some(operand) => Score::of(operand),
+        _ => None,
+    }
+}
+
+/// Returns a player's score after a write to the cell.
+fn next_score(definition: &Leaderboard, mode: Mode, score: Option<Score>, write: &CellWrite<'_>) -> Option<Score> {
+    let written = write.value.and_then(Score::of);
+    let position = |score: &Score| score.position(definition.order());
+    match (mode, &write.mutation.change) {
+        (_, Some(Change::Delete(_) | Change::DeleteFamily(_) | Change::DeleteRow(_))) => None,
+        (Mode::Latest, _) => written,
+        (Mode::Best, _) => {
+            // A cell may keep a record from an earlier period, and an operand may be a mere cap. The worse one is the
+            // player's result in both cases.
+            let submitted = written.into_iter().chain(losing_operand(write)).max_by_key(position);
+            score.into_iter().chain(submitted).min_by_key(position)
+        }
+        (Mode::Sum, _) if losing_operand(write).is_some() => score,
+        (Mode::Sum, Some(Change::Increment(by))) => score.into_iter().chain([Score::Int(*by)]).reduce(Score::plus),
+        (Mode::Sum, _) => score.into_iter().chain(written).reduce(Score::plus),
+    }
+}
+
+/// Returns when an entry expires if its cell expires at `expires`. The result of a finished period is final.
+pub(super) fn entry_expiry(definition: &Leaderboard, period: u64, expires: Hlc) -> Hlc {
+    let is_in_period = || definition.period_ms(period).is_none_or(|period_ms| unix_ms(expires) < period_ms.end);
+    if definition.mode() == Mode::Latest && is_in_period() { expires } else { NEVER }
+}
+
+/// Returns the partition that a cell's value names, or `None` if the value is invalid. Null names the empty partition.
+fn partition_named_by(value: &Value) -> Option<String> {
+    match &value.kind {
+        None | Some(Kind::Null(_)) => Some(String::new()),
+        Some(Kind::String(text)) if text.len() <= PARTITION_BYTES_MAX => Some(text.clone()),
+        Some(Kind::Int(int)) => Some(int.to_string()),
+        // Some game engines have only floats, and write the integer 7 back as 7.0.
+        Some(Kind::Float(float)) if float.fract() == 0.0 && float.abs() <= EXACT_FLOAT_MAX => {
+            Some((*float as i64).to_string())
+        }
+        Some(_) => None,
+    }
+}
+
+fn fits_metadata(value: &Value) -> bool {
+    match &value.kind {
+        Some(Kind::String(text) | Kind::Json(text)) => text.len() <= METADATA_BYTES_MAX,
+        Some(Kind::Bytes(bytes)) => bytes.len() <= METADATA_BYTES_MAX,
+        None | Some(Kind::Null(_) | Kind::Bool(_) | Kind::Int(_) | Kind::Float(_)) => true,
+    }
+}
+
+/// If a leaderboard cannot use the value that a mutation writes, returns the cell's role and the limit in bytes.
+fn violated_limit(definition: &Leaderboard, mutation: &Mutation, value: &Value) -> Option<(&'static str, usize)> {
+    let Mutation { family, qualifier, .. } = mutation;
+    if definition.partition_by_qualifier
+        && *family == definition.family
+        && qualifier.len() > PARTITION_BYTES_MAX
+        && Score::of(value).is_some()
+    {
+        return Some(("a score, so its qualifier must be a partition", PARTITION_BYTES_MAX));
+    }
+    if *family == definition.partition_family
+        && *qualifier == definition.partition_qualifier
+        && partition_named_by(value).is_none()
+    {
+        return Some(("the partition, so it must be an integer or a string", PARTITION_BYTES_MAX));
+    }
+    let of_score = if definition.partition_by_qualifier { qualifier } else { &definition.qualifier };
+    let is_metadata = *family == definition.metadata_family && definition.metadata_qualifier_for(of_score) == qualifier;
+    (is_metadata && !fits_metadata(value)).then_some(("the metadata, so it must be a value", METADATA_BYTES_MAX))
+}
+
+impl ApplyBatch {
+    /// Returns a rejection if a leaderboard cannot use one of `values`, which `mutations` write.
+    pub(crate) fn check_leaderboard_cells(&self, mutations: &[Mutation], values: &[Value]) -> Option<Outcome> {
+        let definitions = self.leaderboards.boards.iter().map(|board| &board.definition);
+        for definition in definitions.filter(|definition| definition.is_partitioned() || definition.has_metadata()) {
+            for (index, (mutation, value)) in (0_u32..).zip(mutations.iter().zip(values)) {
+                let Some((role, limit)) = violated_limit(definition, mutation, value) else { continue };
+                let detail = format!(
+                    "leaderboard {:?} uses {}:{} as {role} of at most {limit} bytes",
+                    definition.name, mutation.family, mutation.qualifier
+                );
+                let reason = Reason::CellConflict.into();
+                let rejection = Rejection { reason, index, limit: limit as u64, detail, ..Default::default() };
+                return Some(Outcome { result: Some(outcome::Result::Rejected(rejection)) });
+            }
+        }
+        None
+    }
+
+    /// Updates the leaderboards over the cells that an accepted change has written.
+    pub(crate) fn update_leaderboards(
+        &mut self,
+        player: &str,
+        writes: &[CellWrite<'_>],
+        changed: &[ChangedCell],
+    ) -> Result<()> {
+        let mut nodes = ChangedNodes::new(self.format);
+        for board in 0..self.leaderboards.boards.len() {
+            let definition = &self.leaderboards.boards[board].definition;
+            if definition.partition_by_qualifier {
+                self.update_entries_by_qualifier(&mut nodes, board, player, writes, changed)?;
+                continue;
+            }
+            let is_score = |write: &&CellWrite<'_>| affects(write.mutation, &definition.family, &definition.qualifier);
+            let scores: Vec<&CellWrite<'_>> = writes.iter().filter(is_score).collect();
+            let may_move = definition.is_partitioned_by_cell()
+                && writes.iter().any(|write| {
+                    affects(write.mutation, &definition.partition_family, &definition.partition_qualifier)
+                });
+            if (may_move || !scores.is_empty())
+                && let Some(target) = self.leaderboard_target(board, self.hlc)
+            {
+                self.update_entry(&mut nodes, target, EntryId { player, qualifier: None }, &scores, changed)?;
+            }
+        }
+        self.store_leaderboard_nodes(nodes);
+        Ok(())
+    }
+
+    /// Updates a player's entries in a leaderboard that is partitioned by qualifier.
+    fn update_entries_by_qualifier(
+        &mut self,
+        nodes: &mut ChangedNodes,
+        board: usize,
+        player: &str,
+        writes: &[CellWrite<'_>],
+        changed: &[ChangedCell],
+    ) -> Result<()> {
+        let family = &self.leaderboards.boards[board].definition.family;
+        let mut is_cleared = false;
+        let mut scores: BTreeMap<&str, Vec<&CellWrite<'_>>> = BTreeMap::new();
+        for write in writes {
+            if clears(write.mutation, family) {
+                is_cleared = true;
+                scores.clear();
+            } else if write.mutation.family == *family && write.mutation.qualifier.len() <= PARTITION_BYTES_MAX {
+                scores.entry(write.mutation.qualifier.as_str()).or_default().push(write);
+            }
+        }
+
+        let Some(target) = self.leaderboard_target(board, self.hlc) else { return Ok(()) };
+        // The deleted cells do not list all entries, because an entry can outlive the expiry of its cell.
+        if is_cleared {
+            self.remove_entries_of(nodes, target, player, None)?;
+        }
+        for (qualifier, scores) in scores {
+            self.update_entry(nodes, target, EntryId { player, qualifier: Some(qualifier) }, &scores, changed)?;
+        }
+        Ok(())
+    }
+
+    /// Applies the writes to an entry's score cell, if any, and moves the entry to its current partition.
+    fn update_entry(
+        &mut self,
+        nodes: &mut ChangedNodes,
+        target: Target,
+        id: EntryId<'_>,
+        scores: &[&CellWrite<'_>],
+        changed: &[ChangedCell],
+    ) -> Result<()> {
+        let state = &self.leaderboards.boards[target.board];
+        let definition = &state.definition;
+        let mode = if state.is_ahead_of_backfill(id.player) { Mode::Latest } else { definition.mode() };
+        let order = definition.order();
+        let old = match self.entry_of_replaced_value(target, id.player, changed)? {
+            None => self.leaderboard_entry(target, id)?,
+            found => found,
+        };
+
+        let live = old.as_ref().filter(|old| old.expires > self.hlc);
+        let mut standing =
+            live.map(|old| SortKey::parse(&old.sort_key, definition)).transpose()?.map(|key| key.standing);
+        let mut expires = live.map_or(NEVER, |old| old.expires);
+        let mut has_counted = false;
+        for write in scores {
+            let score = next_score(definition, mode, standing.map(|previous| previous.score), write);
+            let position = score.map(|score| score.position(order));
+            let same = standing.filter(|previous| position == Some(previous.score.position(order)));
+            let achieved_ms = same.map_or(self.hlc.millis(), |previous| previous.achieved_ms);
+            standing = score.map(|score| Standing { score, achieved_ms });
+            expires = entry_expiry(definition, target.period, write.expires);
+            // A best score keeps its metadata until it is beaten, and so does a cell's number against a `min` or `max`.
+            has_counted |= match mode {
+                Mode::Best => score.is_some() && same.is_none(),
+                Mode::Latest | Mode::Sum => {
+                    write.value.and_then(Score::of).is_some() && losing_operand(write).is_none()
+                }
+            };
+        }
+
+        let Some(standing) = standing else { return self.replace_leaderboard_entry(nodes, target, id, old, None) };
+        let partition = self.partition_of_entry(definition, id, changed)?;
+        let new = Entry { expires, sort_key: standing.sort_key(order, partition.as_deref(), id.player) };
+        self.replace_leaderboard_entry(nodes, target, id, old, Some(new))?;
+        if has_counted { self.capture_metadata(target, id, changed) } else { Ok(()) }
+    }
+
+    /// Returns a player's entry if it is that of the cell's replaced value, as it usually is in the mode `latest`.
+    ///
+    /// The entry must leave the tree, whose nodes are therefore read anyway. Its own row is rarely cached.
+    fn entry_of_replaced_value(&self, target: Target, player: &str, changed: &[ChangedCell]) -> Result<Option<Entry>> {
+        let Board { definition, periods, .. } = &self.leaderboards.boards[target.board];
+        // The tree does not tell when an entry expires.
+        let is_permanent = periods.iter().any(|period| period.number == target.period && !period.has_expiries);
+        if definition.mode() != Mode::Latest || !is_permanent || definition.is_partitioned() {
+            return Ok(None);
+        }
+        let cell = key::cell(self.keyspace, player, &definition.family, &definition.qualifier);
+        let Some(standing) = changed.iter().find_map(|changed| changed.replaced_standing(&cell)) else {
+            return Ok(None);
+        };
+        let sort_key = standing.sort_key(definition.order(), None, player);
+        let read = |key: &[u8]| self.get(Family::Producers, key);
+        let is_ranked = tree::contains(&read, &self.leaderboard_index(target, player).ranks(), &sort_key)?;
+        Ok(is_ranked.then_some(Entry { expires: NEVER, sort_key }))
+    }
+
+    /// Returns the partition in which an entry belongs after `changed`, or `None` if the leaderboard has none.
+    pub(super) fn partition_of_entry(
+        &self,
+        definition: &Leaderboard,
+        id: EntryId<'_>,
+        changed: &[ChangedCell],
+    ) -> Result<Option<String>> {
+        if !definition.is_partitioned_by_cell() {
+            return Ok(id.qualifier.map(str::to_owned));
+        }
+        let cell =
+            self.live_version(id.player, &definition.partition_family, &definition.partition_qualifier, changed)?;
+        Ok(Some(cell.and_then(|cell| partition_named_by(&cell.value)).unwrap_or_default()))
+    }
+
+    /// Replaces an entry's metadata with the value that the metadata cell has after `changed`.
+    pub(super) fn capture_metadata(&mut self, target: Target, id: EntryId<'_>, changed: &[ChangedCell]) -> Result<()> {
+        let definition = &self.leaderboards.boards[target.board].definition;
+        if !definition.has_metadata() {
+            return Ok(());
+        }
+        let qualifier = definition.metadata_qualifier_for(id.qualifier.unwrap_or(definition.qualifier.as_str()));
+        let cell = self.live_version(id.player, &definition.metadata_family, qualifier, changed)?;
+        let key = self.leaderboard_index(target, id.player).metadata_key(id);
+        match cell.filter(|cell| fits_metadata(&cell.value)) {
+            Some(cell) => self.set(Family::Producers, key, cell.value.encode_to_vec()),
+            None => self.unset(Family::Producers, key),
+        }
+        Ok(())
+    }
+
+    /// Returns the value that a cell has after `changed`, which are not stored yet.
+    pub(super) fn live_version(
+        &self,
+        player: &str,
+        family: &str,
+        qualifier: &str,
+        changed: &[ChangedCell],
+    ) -> Result<Option<Version>> {
+        let cell = key::cell(self.keyspace, player, family, qualifier);
+        match ChangedCell::new_row_in(changed, &cell) {
+            Some(row) => live_version_in(row, self.hlc),
+            None => self.get(Family::Cells, &cell)?.map_or(Ok(None), |row| live_version_in(&row, self.hlc)),
+        }
+    }
+}

@@ -1,0 +1,21 @@
+//! The parts of a view that [`crate::leaderboard`] reads.
+
+use galoo_proto::value::Leaderboard;
+
+use crate::{Result, leaderboard::Boards, view::View};
+
+impl View {
+    /// Returns the revision of the shard's leaderboard declarations, or 0 if it has never had a leaderboard.
+    pub fn leaderboards_revision(&self) -> Result<u64> {
+        Ok(self.boards()?.revision)
+    }
+
+    /// Returns the shard's leaderboard declarations.
+    pub fn leaderboard_definitions(&self) -> Result<Vec<Leaderboard>> {
+        Ok(self.boards()?.boards.into_iter().map(|board| board.definition).collect())
+    }
+
+    pub(crate) fn boards(&self) -> Result<Boards> {
+        Boards::read(self.reader(), self.keyspace)
+    }
+}

@@ -1,0 +1,414 @@
+//! A player's contribution to the daily totals: activity, retention and revenue, by dimension.
+//!
+//! The source is a rollup with cells per player and day, whose columns are found by name. `player_days` has only the
+//! events and their times. `player_facts` may have all of them. The view `metric_totals` defines the result in SQL.
+//!
+//! A group is the encoded values of the [`DIMENSIONS`], a currency and an age. A row without an age describes its day.
+//! A row with an age of n describes the purchases of that day's new players n days later.
+
+use std::{
+    borrow::Cow,
+    collections::{BTreeMap, HashMap},
+    ops::Range,
+};
+
+use galoo_proto::{RollupId, TokenRange};
+
+use super::{
+    Since,
+    cells::{Cells, PlayerCells},
+    check,
+    totals::Totals,
+};
+use crate::{
+    Error, Result, key,
+    rollup::{
+        Definition, OutputColumn,
+        aggregate::cell::{Value, bucket_of, groups_of},
+        maintain::scope::ScopedView,
+        read::activity::{
+            Reserve,
+            counts::{RETENTION_DAYS, WINDOW_DAYS},
+            is_player, is_pseudo_player,
+        },
+    },
+    view::View,
+};
+
+/// The names of the dimensions, in their order in a group.
+pub const DIMENSIONS: [&str; 4] = ["country", "platform", "build", "campaign"];
+
+/// The names of the measures. Those from [`REVENUE`] on are amounts, and the others are counts.
+pub const MEASURES: [&str; 16] = [
+    "players",
+    "new_players",
+    "players_of_7_days",
+    "players_of_30_days",
+    "retained_1",
+    "retained_3",
+    "retained_7",
+    "retained_14",
+    "retained_28",
+    "payers",
+    "purchases",
+    "refunds",
+    "unpriced",
+    "revenue",
+    "refunded",
+    "payer_revenue",
+];
+pub(in crate::features::rollup) const PLAYERS: usize = 0;
+pub(in crate::features::rollup) const NEW_PLAYERS: usize = 1;
+/// The first of the measures for the [`WINDOW_DAYS`].
+pub(in crate::features::rollup) const WINDOWS: usize = 2;
+/// The first of the measures for the [`RETENTION_DAYS`].
+pub(in crate::features::rollup) const RETAINED: usize = 4;
+const PAYERS: usize = 9;
+const PURCHASES: usize = 10;
+const REFUNDS: usize = 11;
+const UNPRICED: usize = 12;
+/// The index of the first measure that is an amount.
+pub const REVENUE: usize = 13;
+const REFUNDED: usize = 14;
+const PAYER_REVENUE: usize = 15;
+
+/// The units of an amount in one unit of the price. Amounts are integers, so that a subtraction leaves no residue.
+pub const AMOUNT_SCALE: f64 = 1e9;
+
+/// The approximate memory usage of a change of the windows.
+const WINDOW_CHANGE_BYTES: usize = 96;
+
+/// Returns the dimensions, the currency and the age in a group.
+pub fn group_values(mut group: &[u8]) -> Result<Vec<Value<'static>>> {
+    let values: Option<Vec<_>> = (0..DIMENSIONS.len() + 2).map(|_| Value::decode(&mut group)).collect();
+    values.ok_or_else(|| Error::row("summary group", "malformed"))
+}
+
+/// The content of one cell.
+struct Fact<'a> {
+    token: u64,
+    player: Cow<'a, str>,
+    /// The local date, in days since 1970-01-01.
+    day: i64,
+    dimensions: [Option<Cow<'a, str>>; 4],
+    currency: Option<Cow<'a, str>>,
+    active_events: i64,
+    /// The times of the first and the last active event.
+    first_ms: i64,
+    last_ms: i64,
+    /// The purchases and refunds, the refunds alone, and those of both that have a price.
+    sales: i64,
+    refunds: i64,
+    priced: i64,
+    gross: i128,
+    refunded: i128,
+}
+
+/// Converts cells to facts.
+struct Decoder<'a> {
+    definition: &'a Definition,
+    /// The group indexes of the player, the dimensions and the currency.
+    player: Option<usize>,
+    dimensions: [Option<usize>; 4],
+    currency: Option<usize>,
+    /// The indexes of the aggregates, in the order of [`Fact`]'s fields.
+    aggregates: [Option<usize>; 8],
+    /// The local date of each bucket so far.
+    days: HashMap<i64, i64, foldhash::fast::RandomState>,
+}
+
+impl<'a> Decoder<'a> {
+    fn new(definition: &'a Definition) -> Self {
+        let column = |name: &str| definition.columns.iter().find(|(listed, _)| listed == name).map(|(_, shown)| *shown);
+        let group = |name: &str| match column(name) {
+            Some(OutputColumn::Group(index)) => Some(index),
+            _ => None,
+        };
+        let aggregate = |name: &str| match column(name) {
+            Some(OutputColumn::Aggregate(index)) => Some(index),
+            _ => None,
+        };
+        let active = if aggregate("active_events").is_some() { "active_events" } else { "events" };
+        let names = [active, "first_event", "last_event", "sales", "refunds", "priced", "gross", "refunded"];
+        Self {
+            definition,
+            player: group("player_id"),
+            dimensions: DIMENSIONS.map(group),
+            currency: group("currency"),
+            aggregates: names.map(aggregate),
+            days: HashMap::default(),
+        }
+    }
+
+    /// Returns the facts of each player next to each other, in the order of days.
+    fn facts<'c>(&mut self, cells: &'c Cells) -> Result<Vec<Fact<'c>>> {
+        let definition = self.definition;
+        let malformed = || Error::row("rollup cell key", "malformed");
+        let mut facts = Vec::with_capacity(cells.len());
+        for (cell_key, cell) in cells {
+            definition.check_cell(cell, None)?;
+            let bucket_ms = bucket_of(cell_key).ok_or_else(malformed)?;
+            let day = *self.days.entry(bucket_ms).or_insert_with(|| definition.tiers[0].local_day(bucket_ms));
+            let groups = groups_of(definition, cell_key)?;
+            let text = |index: Option<usize>| match groups.get(index?)? {
+                Value::Text(text) => Some(text.clone()),
+                _ => None,
+            };
+            let [active_events, first, last, sales, refunds, priced, gross, refunded] =
+                self.aggregates.map(|index| index.and_then(|index| cell.value(definition, index).ok()));
+            facts.push(Fact {
+                token: key::take_u64(&mut cell_key.as_slice()).ok_or_else(malformed)?,
+                player: text(self.player).ok_or_else(malformed)?,
+                day,
+                dimensions: self.dimensions.map(text),
+                currency: text(self.currency),
+                active_events: integer(active_events),
+                first_ms: integer(first),
+                last_ms: integer(last),
+                sales: integer(sales),
+                refunds: integer(refunds),
+                priced: integer(priced),
+                gross: amount(gross),
+                refunded: amount(refunded),
+            });
+        }
+        // Cells are ordered by token and day, so those of players who share a token are interleaved.
+        facts.sort_by(|left, right| (left.token, &left.player).cmp(&(right.token, &right.player)));
+        Ok(facts)
+    }
+}
+
+fn integer(value: Option<Value<'_>>) -> i64 {
+    if let Some(Value::Int(value)) = value { value } else { 0 }
+}
+
+/// Converts a sum of prices. The rollup counts only prices below 10^15, so the result is far from overflowing.
+fn amount(value: Option<Value<'_>>) -> i128 {
+    if let Some(Value::Float(value)) = value { (value * AMOUNT_SCALE).round() as i128 } else { 0 }
+}
+
+fn push_text(group: &mut Vec<u8>, text: Option<&str>) {
+    text.map_or(Value::Null, |text| Value::Text(Cow::Borrowed(text))).encode(group);
+}
+
+fn group_of(dimensions: &[Option<&str>; 4], currency: Option<&str>, age: Option<i64>) -> Vec<u8> {
+    let mut group = Vec::with_capacity(64);
+    dimensions.iter().for_each(|dimension| push_text(&mut group, *dimension));
+    push_text(&mut group, currency);
+    age.map_or(Value::Null, Value::Int).encode(&mut group);
+    group
+}
+
+/// A day on which an id has events.
+struct Day<'a> {
+    day: i64,
+    facts: &'a [Fact<'a>],
+    /// For each dimension, the greatest value of the day, or else the latest earlier one.
+    dimensions: [Option<&'a str>; 4],
+    /// The group of those dimensions, without a currency and an age.
+    group: Vec<u8>,
+}
+
+/// Sums the contributions of players.
+struct Builder<'a> {
+    decoder: Decoder<'a>,
+    entity_prefixes: &'a [String],
+    totals: Totals,
+    /// For each group and day, the change from the previous day in the players of each window. A player is in a window
+    /// for up to 30 days, so this is far cheaper than adding to each of them.
+    window_changes: HashMap<Vec<u8>, BTreeMap<i64, [i128; 2]>, foldhash::fast::RandomState>,
+    window_bytes: usize,
+}
+
+impl<'a> Builder<'a> {
+    fn new(definition: &'a Definition, entity_prefixes: &'a [String], days: Range<i64>) -> Self {
+        let decoder = Decoder::new(definition);
+        let totals = Totals::new(days, MEASURES.len());
+        Self { decoder, entity_prefixes, totals, window_changes: HashMap::default(), window_bytes: 0 }
+    }
+
+    /// Adds the players in `cells` if `sign` is 1, and subtracts them if it is -1.
+    fn add(&mut self, cells: &Cells, sign: i128, reserve: Reserve<'_>) -> Result<()> {
+        let facts = self.decoder.facts(cells)?;
+        for of_player in facts.chunk_by(|previous, next| previous.player == next.player) {
+            let id: &str = &of_player[0].player;
+            if is_player(id, self.entity_prefixes) {
+                let days = days_of(of_player);
+                let cohort = self.add_activity(&days, sign);
+                days.iter().for_each(|day| self.add_sales(day, true, cohort, sign));
+            } else if is_pseudo_player(id) && !self.entity_prefixes.iter().any(|prefix| id.starts_with(prefix.as_str()))
+            {
+                days_of(of_player).iter().for_each(|day| self.add_sales(day, false, None, sign));
+            }
+        }
+        check(reserve, self.totals.memory_bytes() + self.window_bytes)
+    }
+
+    /// Adds a player's activity and retention. Returns the first active day.
+    fn add_activity<'d>(&mut self, days: &'d [Day<'d>], sign: i128) -> Option<&'d Day<'d>> {
+        let is_active = |day: &&Day<'_>| day.facts.iter().any(|fact| fact.active_events > 0);
+        let active: Vec<&Day<'_>> = days.iter().filter(is_active).collect();
+        let cohort = *active.first()?;
+        self.totals.add(cohort.day, &cohort.group, &[(NEW_PLAYERS, sign)]);
+        for (position, day) in active.iter().enumerate() {
+            self.totals.add(day.day, &day.group, &[(PLAYERS, sign)]);
+            if let Some(index) = RETENTION_DAYS.iter().position(|after| cohort.day + after == day.day) {
+                self.totals.add(cohort.day, &cohort.group, &[(RETAINED + index, sign)]);
+            }
+            self.add_windows(day, active.get(position + 1).map_or(i64::MAX, |next| next.day), sign);
+        }
+        Some(cohort)
+    }
+
+    /// Counts an active day towards the windows, until the player's `next` active day takes over.
+    fn add_windows(&mut self, day: &Day<'_>, next: i64, sign: i128) {
+        let range = self.totals.range();
+        if day.day >= range.end || day.day + WINDOW_DAYS[1] <= range.start {
+            return;
+        }
+        if !self.window_changes.contains_key(&day.group) {
+            self.window_changes.insert(day.group.clone(), BTreeMap::new());
+        }
+        let Some(changes) = self.window_changes.get_mut(&day.group) else { return };
+        let before = changes.len();
+        for (window, length) in WINDOW_DAYS.into_iter().enumerate() {
+            changes.entry(day.day).or_default()[window] += sign;
+            changes.entry(next.min(day.day + length)).or_default()[window] -= sign;
+        }
+        self.window_bytes += (changes.len() - before) * WINDOW_CHANGE_BYTES;
+    }
+
+    /// Adds the purchases and refunds of one day, to that day and to the cohort.
+    fn add_sales(&mut self, day: &Day<'_>, can_be_payer: bool, cohort: Option<&Day<'_>>, sign: i128) {
+        let is_payer = can_be_payer && day.facts.iter().any(|fact| fact.sales > fact.refunds);
+        if is_payer {
+            self.totals.add(day.day, &day.group, &[(PAYERS, sign)]);
+        }
+        for fact in day.facts.iter().filter(|fact| fact.sales > 0) {
+            let currency = fact.currency.as_deref();
+            let revenue = sign * (fact.gross - fact.refunded);
+            let amounts = [
+                (PURCHASES, sign * i128::from(fact.sales - fact.refunds)),
+                (REFUNDS, sign * i128::from(fact.refunds)),
+                (UNPRICED, sign * i128::from(fact.sales - fact.priced)),
+                (REVENUE, revenue),
+                (REFUNDED, sign * fact.refunded),
+            ];
+            let group = group_of(&day.dimensions, currency, None);
+            self.totals.add(day.day, &group, &amounts);
+            if is_payer {
+                self.totals.add(day.day, &group, &[(PAYER_REVENUE, revenue)]);
+            }
+            if let Some(cohort) = cohort {
+                let group = group_of(&cohort.dimensions, currency, Some(day.day - cohort.day));
+                self.totals.add(cohort.day, &group, &amounts);
+            }
+        }
+    }
+
+    /// Converts the changes of the windows to a count on each day.
+    fn finish(mut self, reserve: Reserve<'_>) -> Result<Totals> {
+        for (group, changes) in &self.window_changes {
+            let mut players = [0; 2];
+            for ((from, change), to) in changes.iter().zip(changes.keys().skip(1)) {
+                players = [players[0] + change[0], players[1] + change[1]];
+                if players != [0; 2] {
+                    let amounts = [(WINDOWS, players[0]), (WINDOWS + 1, players[1])];
+                    (*from..*to).for_each(|day| self.totals.add(day, group, &amounts));
+                }
+            }
+            check(reserve, self.totals.memory_bytes() + self.window_bytes)?;
+        }
+        Ok(self.totals)
+    }
+}
+
+/// Groups one id's facts by day.
+fn days_of<'a>(facts: &'a [Fact<'a>]) -> Vec<Day<'a>> {
+    let mut days = Vec::new();
+    let mut dimensions: [Option<&str>; 4] = [None; 4];
+    for facts in facts.chunk_by(|previous, next| previous.day == next.day) {
+        for (index, dimension) in dimensions.iter_mut().enumerate() {
+            *dimension = facts.iter().filter_map(|fact| fact.dimensions[index].as_deref()).max().or(*dimension);
+        }
+        days.push(Day { day: facts[0].day, facts, dimensions, group: group_of(&dimensions, None, None) });
+    }
+    days
+}
+
+/// Computes the totals of `days` from all cells of a shard.
+pub(super) fn compute(
+    shard: &ScopedView,
+    definition: &Definition,
+    entity_prefixes: &[String],
+    days: Range<i64>,
+    reserve: Reserve<'_>,
+) -> Result<Totals> {
+    let mut builder = Builder::new(definition, entity_prefixes, days);
+    PlayerCells { shard, definition }.for_each(shard.view.range(), &mut |cells| builder.add(cells, 1, reserve))?;
+    builder.finish(reserve)
+}
+
+/// Computes the change of the totals since a summary. Returns `None` if that is impossible.
+pub(super) fn changes(
+    shard: &ScopedView,
+    definition: &Definition,
+    entity_prefixes: &[String],
+    since: &Since,
+    days: Range<i64>,
+    reserve: Reserve<'_>,
+) -> Result<Option<Totals>> {
+    let mut builder = Builder::new(definition, entity_prefixes, days);
+    let is_complete = PlayerCells { shard, definition }.for_each_change(since, &mut |earlier, current| {
+        builder.add(earlier, -1, reserve)?;
+        builder.add(current, 1, reserve)
+    })?;
+    is_complete.then(|| builder.finish(reserve)).transpose()
+}
+
+/// A player's activity over all days.
+#[derive(Debug)]
+pub struct Lifetime {
+    /// The player's id.
+    pub player: String,
+    /// The time of the first active event, in Unix milliseconds.
+    pub first_ms: i64,
+    /// The time of the last active event, in Unix milliseconds.
+    pub last_ms: i64,
+    /// The number of days with an active event.
+    pub active_days: i64,
+    /// The number of active events.
+    pub events: i64,
+}
+
+/// Returns the lifetimes of the players in `tokens`, which must be within the view's range, from the cells of `rollup`.
+pub fn lifetimes(
+    view: &View,
+    rollup: RollupId,
+    entity_prefixes: &[String],
+    tokens: TokenRange,
+    reserve: Reserve<'_>,
+) -> Result<Vec<Lifetime>> {
+    let stored = view.rollup(rollup)?.ok_or_else(|| Error::row("rollup", "the shard does not have it"))?;
+    let definition = Definition::of_row(&stored)?;
+    let shard = ScopedView::open(view, &definition)?;
+    let mut decoder = Decoder::new(&definition);
+    let mut lifetimes = Vec::new();
+    let mut memory_bytes = 0;
+    PlayerCells { shard: &shard, definition: &definition }.for_each(tokens, &mut |cells| {
+        let mut facts = decoder.facts(cells)?;
+        facts.retain(|fact| fact.active_events > 0 && is_player(&fact.player, entity_prefixes));
+        for facts in facts.chunk_by(|previous, next| previous.player == next.player) {
+            memory_bytes += size_of::<Lifetime>() + facts[0].player.len();
+            lifetimes.push(Lifetime {
+                player: facts[0].player.to_string(),
+                first_ms: facts.iter().map(|fact| fact.first_ms).fold(i64::MAX, i64::min),
+                last_ms: facts.iter().map(|fact| fact.last_ms).fold(i64::MIN, i64::max),
+                active_days: facts.chunk_by(|previous, next| previous.day == next.day).count() as i64,
+                events: facts.iter().map(|fact| fact.active_events).sum(),
+            });
+        }
+        check(reserve, memory_bytes)
+    })?;
+    Ok(lifetimes)
+}

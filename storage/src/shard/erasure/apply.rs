@@ -1,0 +1,102 @@
+//! The command that forgets a player. It deletes the player's state and the rollup cells keyed by the player, and hides
+//! the player's events ([`crate::erasure`]).
+
+use galoo_proto::{
+    Token,
+    command::{ForgetPlayer, Outcome, PlayerForgotten, outcome, rejection::Reason},
+    record::{self, erasure::Time},
+    rollup::Rollup,
+};
+use prost::Message;
+
+use crate::{
+    Error, Result,
+    engine::{Direction, Family},
+    key,
+    rollup::{self, Definition},
+    shard::{apply_batch::ApplyBatch, rejected},
+};
+
+impl ApplyBatch {
+    pub(crate) fn forget(&mut self, forget: &ForgetPlayer) -> Result<Outcome> {
+        let keyspace = self.keyspace;
+        let player = forget.player_id.as_str();
+        if !self.owns(Token::of(player)) {
+            return Ok(rejected(Reason::Reroute, 0, format!("player {player:?} is not in the shard's range")));
+        }
+        if let Some(locked) = self.locks.conflict([player]) {
+            return Ok(locked);
+        }
+
+        // Each replica deletes this row once its own files are purged, so no outcome may depend on the row's content.
+        let key = key::erasure(keyspace, player);
+        let stored = self.get(Family::Meta, &key)?;
+        let stored = stored.map(|row| record::Erasure::decode(row.as_slice())).transpose();
+        let mut erasure = stored.map_err(|error| Error::row("erasure", error))?.unwrap_or_default();
+
+        let cells = self.count_cells(player)?;
+        for family in [Family::Cells, Family::History] {
+            self.delete_range(family, key::player(keyspace, player));
+        }
+        self.forget_in_indexes(player)?;
+        self.forget_in_leaderboards(player)?;
+        let merged_ids = self.forget_identity(player)?;
+        self.forget_in_jobs(player)?;
+        self.forget_in_tables(player)?;
+        self.forget_changes(player);
+        for cell in self.rollup_cells_of(player, |_, _, _| true)? {
+            self.delete(Family::Rollups, cell);
+        }
+
+        // Events are not deleted here. The erasure row hides them until compaction rewrites their files.
+        erasure.player_id = player.to_owned();
+        let through_seq = self.state.last_seq;
+        let events_from_ms = self.state.events_from_ms;
+        let time = Time { hlc: self.hlc.0, through_seq, events_from_ms };
+        erasure.times.push(time);
+        self.set(Family::Meta, key, erasure.encode_to_vec());
+        self.state.erased_hlc = time.hlc;
+        self.expire_ids_when_idle();
+
+        // Later commands must not see the deleted ranges.
+        self.write_now();
+        let forgotten = PlayerForgotten { hlc: time.hlc, through_seq: time.through_seq, cells, merged_ids };
+        Ok(Outcome { result: Some(outcome::Result::PlayerForgotten(forgotten)) })
+    }
+
+    /// Returns the keys of the rollup cells that are keyed by `player`, and that `takes` accepts by their rollup, tier
+    /// and cell key. The result depends on how far this replica has materialized.
+    pub(crate) fn rollup_cells_of(
+        &self,
+        player: &str,
+        takes: impl Fn(&Definition, usize, &[u8]) -> bool,
+    ) -> Result<Vec<Vec<u8>>> {
+        let engine = &self.engine;
+        let keyspace = self.keyspace;
+        let range = key::rollups(keyspace);
+        let mut rollups = Vec::new();
+        let mut rows = engine.rows(Family::Meta, &range.start..&range.end, Direction::Forward)?;
+        while let Some((_, value)) = rows.next()? {
+            let rollup = Rollup::decode(value).map_err(|error| Error::row("rollup", error))?;
+            rollups.push(Definition::of_row(&rollup)?);
+        }
+        drop(rows);
+
+        let mut cells = Vec::new();
+        for definition in rollups.iter().filter(|definition| definition.groups_by_player()) {
+            for tier in 0..definition.tiers.len() {
+                let range = definition.cells_of(keyspace, tier, Token::of(player));
+                let mut rows = engine.rows(Family::Rollups, &range.start..&range.end, Direction::Forward)?;
+                while let Some((key, _)) = rows.next()? {
+                    let cell_key = &key[key::ROLLUP_CELL_PREFIX_BYTES..];
+                    if rollup::aggregate::cell::names(definition, cell_key, player)?
+                        && takes(definition, tier, cell_key)
+                    {
+                        cells.push(key.to_vec());
+                    }
+                }
+            }
+        }
+        Ok(cells)
+    }
+}

@@ -1,0 +1,293 @@
+//! The column catalog: the families and qualifiers that were ever written, from which SQL derives the columns of
+//! `players` and of each [kind of entity](galoo_proto::entity).
+//!
+//! A shard does not know its game's kinds. It records each cell under the [group](IdGroup) of the row's id, which is
+//! the id's prefix. A kind's table has the columns of one group, and `players` those of all undeclared groups.
+//! Declaring or dropping a kind therefore rewrites nothing. The catalog of a game is the union of those of its shards,
+//! so a split only copies it.
+//!
+//! ```text
+//! group row     state u8: 0, or 1 once the group's unattributed columns have been added
+//! column row    kinds u8, HLC of the first write u64
+//! ```
+//!
+//! Two sets of columns are **unattributed**, because the ids that wrote them are unknown: those from before shard
+//! format 12, which keep their former keys and have no HLC, and those of [`IdGroup::OVERFLOW`]. They belong to
+//! `players`. Before a kind is declared, a scan finds those that its rows have ([`attribution_steps`]).
+//!
+//! Qualifiers can be ids, so the catalog is unbounded, and no query may read all of it ([`Columns`]).
+
+pub(crate) mod apply;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
+};
+
+use galoo_proto::{
+    Hlc, Token,
+    command::{AttributeColumns, AttributedColumn},
+    value::{Value, value::Kind},
+};
+
+use crate::{
+    Error, Result,
+    engine::{Direction, Family},
+    key,
+    properties::{Kinds, Property},
+    view::{Ids, RowFilter, View},
+};
+
+/// The number of columns in one command, which then has about half a mebibyte at most.
+const COMMAND_COLUMNS_MAX: usize = 500;
+/// The number of columns that are looked up together. For a remote shard, their keys must fit into one message.
+const LOOKUP_KEYS_MAX: usize = 4_096;
+/// The state of a group to which the unattributed columns of its rows have been added.
+pub(crate) const ATTRIBUTED: u8 = 1;
+
+/// A family and a qualifier.
+pub type CellName = (String, String);
+
+/// The ids with one prefix. It is a hash, because a prefix may be part of the id of a player who is later erased.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct IdGroup(pub(crate) u64);
+
+impl IdGroup {
+    /// The ids without a prefix. This group has no row.
+    pub(crate) const PLAIN: Self = Self(0);
+    /// The ids whose prefix arrived after the shard had reached its limit of groups.
+    pub(crate) const OVERFLOW: Self = Self(1);
+
+    pub(crate) fn of_prefix(prefix: &str) -> Self {
+        Self(Token::of(prefix).0.max(Self::OVERFLOW.0 + 1))
+    }
+
+    /// Returns the group in the key of a group's row.
+    pub(crate) fn of_key(key: &[u8]) -> Result<Self> {
+        let number = key.last_chunk::<8>().ok_or_else(|| Error::row("column group key", "too short"))?;
+        Ok(Self(u64::from_be_bytes(*number)))
+    }
+}
+
+/// The catalog's information about one family and qualifier.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct CellColumn {
+    /// The kinds of all values that were written.
+    pub kinds: Kinds,
+    /// The time of the first write, or 0 if that precedes shard format 12.
+    pub first_written: Hlc,
+}
+
+impl CellColumn {
+    pub(crate) fn decode(row: &[u8]) -> Result<Self> {
+        let malformed = || Error::row("column", "expected 1 or 9 bytes");
+        let (kinds, time) = row.split_first().ok_or_else(malformed)?;
+        let time = if time.is_empty() { [0; 8] } else { <[u8; 8]>::try_from(time).map_err(|_| malformed())? };
+        Ok(Self { kinds: Kinds(*kinds), first_written: Hlc(u64::from_be_bytes(time)) })
+    }
+
+    pub(crate) fn encode(self) -> Vec<u8> {
+        std::iter::once(self.kinds.0).chain(self.first_written.0.to_be_bytes()).collect()
+    }
+
+    /// Combines two entries of one cell.
+    pub(crate) fn with(self, other: Self) -> Self {
+        Self { kinds: self.kinds.with(other.kinds), first_written: self.first_written.min(other.first_written) }
+    }
+}
+
+/// Returns the kind of a cell's value. Bytes and JSON count as nested, and are shown as text.
+pub(crate) fn value_kind(value: &Value) -> Kinds {
+    match &value.kind {
+        None | Some(Kind::Null(_)) => Kinds::NULL,
+        Some(Kind::Bool(_)) => Kinds::BOOL,
+        Some(Kind::Int(int)) => Property::Int(*int).kind(),
+        Some(Kind::Float(_)) => Kinds::FLOAT,
+        Some(Kind::String(_)) => Kinds::STRING,
+        Some(Kind::Bytes(_) | Kind::Json(_)) => Kinds::NESTED,
+    }
+}
+
+/// If `key` is that of a column in the meta column family, returns its start up to the qualifier.
+pub fn family_prefix(key: &[u8]) -> Option<&[u8]> {
+    let mut rest = match key.get(8..)? {
+        [key::QUALIFIER, rest @ ..] => rest,
+        [key::COLUMNS, key::COLUMN_ENTRY, rest @ ..] => rest.get(size_of::<u64>()..)?,
+        _ => return None,
+    };
+    key::take_text_borrowed(&mut rest)?;
+    Some(&key[..key.len() - rest.len()])
+}
+
+/// The columns of one table. A family with too many qualifiers is **wide**: it is not read, but supports lookups.
+pub struct Columns<'v> {
+    /// The other families, each with all its qualifiers.
+    narrow: BTreeMap<String, BTreeMap<String, CellColumn>>,
+    wide: BTreeSet<String>,
+    /// The families that each shard has.
+    locations: Vec<(&'v View, Vec<FamilyLocation>)>,
+}
+
+/// The columns of one family in one group of a shard.
+struct FamilyLocation {
+    family: String,
+    /// The start of their keys.
+    prefix: Vec<u8>,
+}
+
+impl<'v> Columns<'v> {
+    /// Reads the columns of the rows with `ids`. A family with more than `qualifiers_max` qualifiers is wide.
+    ///
+    /// Of each family, group and shard, it reads at most one row more than `qualifiers_max`.
+    pub fn read(views: &'v [View], ids: &Ids, qualifiers_max: usize) -> Result<Self> {
+        let mut columns = Self { narrow: BTreeMap::new(), wide: BTreeSet::new(), locations: Vec::new() };
+        for view in views {
+            let mut locations = Vec::new();
+            for range in ranges_of(view, ids)? {
+                columns.read_range(view, &range, qualifiers_max, &mut locations)?;
+            }
+            columns.locations.push((view, locations));
+        }
+        Ok(columns)
+    }
+
+    fn read_range(
+        &mut self,
+        view: &View,
+        range: &Range<Vec<u8>>,
+        qualifiers_max: usize,
+        locations: &mut Vec<FamilyLocation>,
+    ) -> Result<()> {
+        let malformed = || Error::row("column key", "malformed");
+        let mut next = Some(range.start.clone());
+        while let Some(start) = next.take() {
+            let mut rows = view.reader().rows(Family::Meta, &start..&range.end, Direction::Forward)?;
+            while let Some((key, row)) = rows.next()? {
+                let mut rest = &key[range.start.len()..];
+                let family = key::take_text(&mut rest).ok_or_else(malformed)?;
+                let prefix = &key[..key.len() - rest.len()];
+                if locations.last().is_none_or(|last| last.prefix != prefix) {
+                    locations.push(FamilyLocation { family: family.clone(), prefix: prefix.to_vec() });
+                }
+
+                if !self.wide.contains(&family) {
+                    let qualifiers = self.narrow.entry(family.clone()).or_default();
+                    add(qualifiers, key::take_text(&mut rest).ok_or_else(malformed)?, CellColumn::decode(row)?);
+                    if qualifiers.len() <= qualifiers_max {
+                        continue;
+                    }
+                    self.narrow.remove(&family);
+                    self.wide.insert(family);
+                }
+                // Skip the rest of a wide family.
+                next = Some(key::prefix_end(prefix));
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the families that are not wide, each with its columns by qualifier.
+    pub fn narrow(&self) -> &BTreeMap<String, BTreeMap<String, CellColumn>> {
+        &self.narrow
+    }
+
+    /// Returns the names of the wide families.
+    pub fn wide(&self) -> &BTreeSet<String> {
+        &self.wide
+    }
+
+    /// Returns the columns of the wide families that have one of `qualifiers`.
+    pub fn look_up(&self, qualifiers: &BTreeSet<&str>) -> Result<BTreeMap<CellName, CellColumn>> {
+        let mut found = BTreeMap::new();
+        for (view, locations) in &self.locations {
+            let mut names = Vec::new();
+            let mut keys = Vec::new();
+            for location in locations.iter().filter(|location| self.wide.contains(&location.family)) {
+                for qualifier in qualifiers {
+                    let mut key = location.prefix.clone();
+                    key::push_text(&mut key, qualifier.as_bytes());
+                    keys.push(key);
+                    names.push((location.family.as_str(), *qualifier));
+                }
+            }
+            let mut rows = Vec::with_capacity(keys.len());
+            for keys in keys.chunks(LOOKUP_KEYS_MAX) {
+                rows.extend(view.reader().get_many(Family::Meta, keys)?);
+            }
+            for ((family, qualifier), row) in names.into_iter().zip(rows) {
+                if let Some(row) = row {
+                    add(&mut found, (family.to_owned(), qualifier.to_owned()), CellColumn::decode(&row)?);
+                }
+            }
+        }
+        Ok(found)
+    }
+}
+
+fn add<K: Ord>(columns: &mut BTreeMap<K, CellColumn>, name: K, column: CellColumn) {
+    columns.entry(name).and_modify(|listed| *listed = listed.with(column)).or_insert(column);
+}
+
+/// Returns the key ranges of a shard's columns that rows with `ids` may have written.
+fn ranges_of(view: &View, ids: &Ids) -> Result<Vec<Range<Vec<u8>>>> {
+    let keyspace = view.keyspace();
+    let excluded: Vec<IdGroup> = match ids {
+        Ids::With(prefix) => return Ok(vec![key::group_columns(keyspace, IdGroup::of_prefix(prefix))]),
+        Ids::Without(prefixes) => prefixes.iter().map(|prefix| IdGroup::of_prefix(prefix)).collect(),
+        Ids::All => Vec::new(),
+    };
+
+    let mut ranges = vec![key::qualifiers(keyspace), key::group_columns(keyspace, IdGroup::PLAIN)];
+    let groups = key::column_groups(keyspace);
+    let mut rows = view.reader().rows(Family::Meta, &groups.start..&groups.end, Direction::Forward)?;
+    while let Some((key, _)) = rows.next()? {
+        let group = IdGroup::of_key(key)?;
+        if !excluded.contains(&group) {
+            ranges.push(key::group_columns(keyspace, group));
+        }
+    }
+    Ok(ranges)
+}
+
+/// Returns the next commands that a shard needs before a kind with `prefix` is declared, or none if it is ready. The
+/// caller applies them in order, and calls this again with a new view.
+///
+/// The first step makes the shard record the prefix's columns from then on. If the shard has unattributed columns, the
+/// second step scans its rows with that prefix.
+pub fn attribution_steps(view: &View, prefix: &str) -> Result<Vec<AttributeColumns>> {
+    let command = |columns: &[AttributedColumn], is_complete: bool| AttributeColumns {
+        prefix: prefix.to_owned(),
+        columns: columns.to_vec(),
+        is_complete,
+    };
+    let group = key::column_group(view.keyspace(), IdGroup::of_prefix(prefix));
+    let Some(state) = view.reader().get(Family::Meta, &group)? else { return Ok(vec![command(&[], false)]) };
+    if state == [ATTRIBUTED] || !has_unattributed(view)? {
+        return Ok(Vec::new());
+    }
+
+    let mut found = BTreeMap::<CellName, Kinds>::new();
+    let filter = RowFilter { ids: Ids::With(prefix.to_owned()), ..RowFilter::default() };
+    for page in view.state_rows(None, None, 1)?.filtered(filter) {
+        for cell in page?.into_iter().flat_map(|row| row.cells) {
+            let kinds = found.entry((cell.family, cell.qualifier)).or_default();
+            *kinds = kinds.with(cell.value.as_ref().map_or(Kinds::NULL, value_kind));
+        }
+    }
+    let column =
+        |((family, qualifier), kinds): (CellName, Kinds)| AttributedColumn { family, qualifier, kinds: kinds.0.into() };
+    let columns: Vec<AttributedColumn> = found.into_iter().map(column).collect();
+    let batches = columns.chunks(COMMAND_COLUMNS_MAX).map(|batch| command(batch, false));
+    Ok(batches.chain([command(&[], true)]).collect())
+}
+
+fn has_unattributed(view: &View) -> Result<bool> {
+    for range in [key::qualifiers(view.keyspace()), key::group_columns(view.keyspace(), IdGroup::OVERFLOW)] {
+        let mut rows = view.reader().rows(Family::Meta, &range.start..&range.end, Direction::Forward)?;
+        if rows.next()?.is_some() {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}

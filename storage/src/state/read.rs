@@ -1,0 +1,10 @@
+//! The reads of player state through a [view](crate::view).
+
+pub(crate) mod cells;
+pub(crate) mod history;
+pub(crate) mod occupancy;
+pub(crate) mod rollback;
+pub(crate) mod row_filter;
+pub(crate) mod rows;
+pub(crate) mod sparse;
+pub(crate) mod transactions;

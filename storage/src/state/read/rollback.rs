@@ -1,0 +1,97 @@
+//! Computes the changes that restore a player's cells to a past time.
+//!
+//! A restored value keeps its original expiry time. A value that would have expired by now is restored as absent.
+
+use galoo_proto::{
+    Hlc,
+    admin::{CellChange, cell_change::Kind},
+    value::Value,
+};
+use prost::Message;
+
+use super::history::{cell_names, expiry_ms};
+use crate::{
+    Error, Result,
+    cell::CurrentCell,
+    engine::{Direction, Family},
+    key::{self, Selection},
+    view::View,
+};
+
+/// Expiry times within this distance count as equal. A restored expiry is late by the latency of the rollback's commit,
+/// and repeating the rollback should not rewrite the cell for that.
+const EXPIRY_TOLERANCE_MS: u64 = 1_000;
+
+/// The changes that restore a past state.
+#[derive(Clone, Debug, PartialEq)]
+pub struct RollbackPlan {
+    /// Puts and deletes without a version, ordered by cell.
+    pub changes: Vec<CellChange>,
+    /// The version of the whole row from which the changes were computed, or 0 if the row has no cells.
+    pub row_version: u64,
+    /// The time at which expiry was judged.
+    pub now: Hlc,
+}
+
+/// A value and its expiry time.
+type Content = (Value, Hlc);
+
+fn is_same(left: Option<&Content>, right: Option<&Content>) -> bool {
+    match (left, right) {
+        // The encodings are compared, because NaN does not equal itself and 0.0 equals -0.0.
+        (Some(left), Some(right)) => {
+            left.1.millis().abs_diff(right.1.millis()) <= EXPIRY_TOLERANCE_MS
+                && left.0.encode_to_vec() == right.0.encode_to_vec()
+        }
+        (left, right) => left.is_none() && right.is_none(),
+    }
+}
+
+impl View {
+    /// Returns the changes that restore the selected cells to their values at `to`. It holds at most two rows' values.
+    ///
+    /// The caller must check [`View::history_start`], because an erased player appears to have had no cells.
+    ///
+    /// # Errors
+    /// [`Error::HistoryExpired`] if `to` is before the shard's garbage collection time.
+    pub fn plan_rollback(&self, player: &str, selection: &Selection<'_>, to: Hlc) -> Result<RollbackPlan> {
+        let oldest = Hlc(self.state.gc_hlc);
+        if to < oldest {
+            return Err(Error::HistoryExpired { as_of: to, oldest });
+        }
+        let range = key::cells(self.keyspace, player, selection);
+        let mut rows = self.reader.rows(Family::Cells, &range.start..&range.end, Direction::Forward)?;
+        let mut changes = Vec::new();
+        while let Some((cell, row)) = rows.next()? {
+            let CurrentCell { version, values } = CurrentCell::decode(row)?;
+            if version <= to {
+                continue;
+            }
+            let is_live = |content: &Content| content.1 > self.now;
+            let current = values.first().map(|newest| (newest.value.clone(), newest.expires)).filter(is_live);
+            let target = match values.into_iter().find(|value| value.at <= to) {
+                Some(value) => Some((value.value, value.expires)),
+                None => {
+                    let past = self.past_version_at(cell, to)?;
+                    past.filter(|past| past.until > to).map(|past| (past.value, past.expiry))
+                }
+            };
+            let target = target.filter(is_live);
+            if is_same(current.as_ref(), target.as_ref()) {
+                continue;
+            }
+            let (family, qualifier) = cell_names(cell)?;
+            let kind = if target.is_some() { Kind::Put } else { Kind::Delete };
+            changes.push(CellChange {
+                family,
+                qualifier,
+                kind: kind.into(),
+                version: 0,
+                expires_ms: target.as_ref().map_or(0, |(_, expires)| expiry_ms(*expires)),
+                old_value: current.map(|(value, _)| value),
+                new_value: target.map(|(value, _)| value),
+            });
+        }
+        Ok(RollbackPlan { changes, row_version: self.row_version(player)?.0, now: self.now })
+    }
+}
