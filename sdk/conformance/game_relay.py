@@ -51,8 +51,6 @@ class GameRelay(ThreadingHTTPServer):
         self.body_bytes_max: int | None = None
         """A larger request gets a proxy's 413, with `refusal_headers`."""
         self.refusal_headers = [("Content-Type", "text/html")]
-        self.added_headers: list[tuple[str, str]] = []
-        """Further headers of the node's responses."""
         self.exchanges: list[Exchange] = []
         self._connections: set[object] = set()
         threading.Thread(target=self.serve_forever, args=(0.05,), daemon=True).start()
@@ -111,7 +109,7 @@ class _Handler(BaseHTTPRequestHandler):
         self.server.exchanges.append(Exchange(self.path, request_headers, plain, arrived_seconds, status, response))
 
         if mode == "online":
-            self._respond(status, headers + self.server.added_headers, response)
+            self._respond(status, headers, response)
         elif mode == "portal":
             page = b"<html>Accept the terms to use this network.</html>"
             self._respond(200, [("Content-Type", "text/html"), ("Access-Control-Allow-Origin", "*")], page)

@@ -388,12 +388,7 @@ class Clocks(GameTest):
         self.play("drain")
         self.check_times("login", "before", "after", "login")
 
-    def expose_the_date(self) -> None:
-        """Lets a page of another origin read the node's time, which the node itself does not permit."""
-        self.relay.added_headers = [("Access-Control-Expose-Headers", "Date")]
-
     def test_a_clock_that_is_moved_ahead_while_online_is_corrected(self) -> None:
-        self.expose_the_date()
         first: list[Command] = [record("unsent"), clock(7 * DAY_MS), record("after"), "flush", "drain"]
         second: list[Command] = [record("unsent"), clock(8 * DAY_MS), "flush", "drain"]
         # The first change precedes all responses, and the second one follows some.
@@ -402,7 +397,6 @@ class Clocks(GameTest):
         self.check_times("login", "login", "unsent", "login", "after", "unsent")
 
     def test_sleep_with_a_wrong_clock_is_not_taken_for_a_change_of_the_clock(self) -> None:
-        self.expose_the_date()
         # The device's clock is a day ahead throughout, and the first event is two hours old when it wakes.
         script: list[Command] = [record("old"), clock(DAY_MS), "flush", "drain"]
         self.play(*script, skew_ms=DAY_MS - 120 * MINUTE_MS, send_interval_ms=NEVER_MS)

@@ -67,7 +67,6 @@ def match_commands(person: Person, session: Session, skew_ms: int) -> list[Comma
 class Week(GameTest):
     def test_the_metrics_of_a_week_equal_the_script(self) -> None:
         self.relay.body_bytes_max = 8 << 10
-        self.relay.added_headers = [("Access-Control-Expose-Headers", "Date")]
         people = plan_people(now_ms() // DAY_MS)
         for person in people:
             if person.habit != "borrows":

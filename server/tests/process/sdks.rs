@@ -132,7 +132,7 @@ fn trades_conserve_gold_and_items_under_faults() {
 }
 
 #[test]
-#[ignore = "full tier: starts Chromium about 70 times"]
+#[ignore = "full tier: starts Chromium over 100 times"]
 fn the_game_client_conforms_in_chromium() {
     if is_installed("the_game_client_conforms_in_chromium", "npm") {
         run_game_suite("the_game_client_conforms_in_chromium", "typescript");

@@ -26,7 +26,9 @@ pub(crate) async fn apply<F: Future<Output = Response>>(
     if is_monitoring(path) && !(is_preflight && takes_key) {
         return run(request).await;
     }
-    let exposed = if path.starts_with("/v1/rpc/") { "grpc-status, grpc-message" } else { "Retry-After, Galoo-Route" };
+    // A game client compares `Date` with its own clock.
+    let is_grpc_web = path.starts_with("/v1/rpc/");
+    let exposed = if is_grpc_web { "grpc-status, grpc-message" } else { "Retry-After, Galoo-Route, Date" };
     let has_origin = request.headers().contains_key(header::ORIGIN);
     let requested_headers = request.headers().get(header::ACCESS_CONTROL_REQUEST_HEADERS).cloned();
     let mut response = if is_preflight { StatusCode::NO_CONTENT.into_response() } else { run(request).await };

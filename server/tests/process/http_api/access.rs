@@ -64,6 +64,8 @@ fn the_wildcard_origin_allows_only_live_rollups_and_requests_with_a_key() {
     for path in READS {
         let response = api.send("GET", path, &[page, &backend], b"");
         assert!(response.status == 200 && response.head.contains(allowed), "{path}: {}", response.head);
+        let head = response.head.to_lowercase();
+        assert!(head.contains("expose-headers: retry-after, galoo-route, date") && head.contains("\ndate: "), "{head}");
     }
     api.post("sql", ROLLUP).ok();
     let head = stream_head(&api, "/games/g/rollups/r/live", page);
