@@ -14,6 +14,8 @@ import traceback
 from harness import Tools, table
 
 DEFAULT = [
+    "scans",
+    "wide_ingest",
     "load",
     "rollup",
     "actives",

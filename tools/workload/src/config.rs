@@ -56,11 +56,17 @@ impl Config {
     }
 
     pub(crate) fn validate(&self) -> Result<(), ConfigError> {
-        let range = |field, value, min, max| {
-            if (min..=max).contains(&value) { Ok(()) } else { Err(ConfigError::Range { field, value, min, max }) }
-        };
-        range("players", i64::from(self.players), 1, i64::from(PLAYERS_MAX))?;
-        range("days", i64::from(self.days), 1, i64::from(DAYS_MAX))?;
-        range("end_ms", self.end_ms, i64::from(self.days) * DAY_MS, EVENT_TIME_MS_END)
+        check_range("players", self.players.into(), 1, PLAYERS_MAX.into())?;
+        check_span(self.days, self.end_ms)
     }
+}
+
+pub(crate) fn check_range(field: &'static str, value: i64, min: i64, max: i64) -> Result<(), ConfigError> {
+    if (min..=max).contains(&value) { Ok(()) } else { Err(ConfigError::Range { field, value, min, max }) }
+}
+
+/// Checks that all times of the days before `end_ms` are valid event times.
+pub(crate) fn check_span(days: u32, end_ms: i64) -> Result<(), ConfigError> {
+    check_range("days", days.into(), 1, DAYS_MAX.into())?;
+    check_range("end_ms", end_ms, i64::from(days) * DAY_MS, EVENT_TIME_MS_END)
 }

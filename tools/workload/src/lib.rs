@@ -17,6 +17,8 @@
 //! Players live in five regions with different time zones, and their activity follows a Zipf distribution. A session is
 //! a login, a random sequence of matches, purchases, trades, chat and other actions, and a logout, at which the backend
 //! saves the changes. The library does no I/O: the caller sends the steps to their destination.
+//!
+//! The [reference game](mod@reference) of the benchmarks is a second, simpler generator with much wider events.
 
 mod actions;
 mod activity;
@@ -25,6 +27,7 @@ mod config;
 mod json;
 pub mod ndjson;
 mod player;
+pub mod reference;
 mod rng;
 mod simulation;
 mod tally;

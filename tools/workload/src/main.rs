@@ -5,12 +5,16 @@ use std::{
     time::Instant,
 };
 
-use clap::Parser;
-use galoo_workload::{Config, END_MS_DEFAULT, Simulation, Step, ndjson};
+use clap::{Parser, Subcommand};
+use galoo_workload::{Config, END_MS_DEFAULT, Simulation, Step, ndjson, reference};
 
 /// Generates the events of a simulated game, one JSON object per line.
 #[derive(Parser)]
-#[command(version, after_help = "Example: galoo-workload --events 20000000 > game.ndjson")]
+#[command(
+    version,
+    args_conflicts_with_subcommands = true,
+    after_help = "Example: galoo-workload --events 20000000 > game.ndjson"
+)]
 struct Args {
     /// Total number of events
     #[arg(long, default_value_t = 1_000_000)]
@@ -30,14 +34,76 @@ struct Args {
     /// Report the generation rate instead of writing events
     #[arg(long)]
     measure: bool,
+    #[command(subcommand)]
+    game: Option<Game>,
+}
+
+#[derive(Subcommand)]
+enum Game {
+    /// Generate the wide events of the reference game instead
+    Reference(ReferenceArgs),
+}
+
+#[derive(clap::Args)]
+struct ReferenceArgs {
+    /// Number of custom event types
+    #[arg(long, default_value_t = 80)]
+    types: u32,
+    /// Number of days of history
+    #[arg(long, default_value_t = 60)]
+    days: u32,
+    /// Number of sessions per day, of 40 events each
+    #[arg(long, default_value_t = 4_000)]
+    sessions: u32,
+    /// Write this many live batches of 20 events in the format of the HTTP API, instead of the history
+    #[arg(long, conflicts_with_all = ["days", "sessions"])]
+    batches: Option<u64>,
+    /// Omit the event ids
+    #[arg(long)]
+    no_ids: bool,
+    /// Random seed
+    #[arg(long, default_value_t = 1)]
+    seed: u64,
+    /// The end of all event times, in Unix milliseconds
+    #[arg(long, default_value_t = END_MS_DEFAULT)]
+    end_ms: i64,
+}
+
+/// Writes text to standard output until `push` returns `false` or the reader closes the pipe.
+fn print_all(mut push: impl FnMut(&mut String) -> bool) -> std::io::Result<()> {
+    let mut out = BufWriter::with_capacity(1 << 20, std::io::stdout().lock());
+    let mut text = String::new();
+    let mut written = Ok(());
+    while written.is_ok() && push(&mut text) {
+        written = out.write_all(text.as_bytes());
+        text.clear();
+    }
+    match written.and_then(|()| out.flush()) {
+        Err(error) if error.kind() == std::io::ErrorKind::BrokenPipe => Ok(()),
+        written => written,
+    }
+}
+
+fn print_reference(args: &ReferenceArgs) -> anyhow::Result<()> {
+    let ReferenceArgs { types, days, sessions, batches, no_ids, seed, end_ms } = *args;
+    let config = reference::Config { seed, types, has_ids: !no_ids, days, sessions_per_day: sessions, end_ms };
+    let mut generator = reference::Generator::new(config)?;
+    let mut batches = batches.map(|count| 0..count);
+    Ok(print_all(|text| match &mut batches {
+        Some(remaining) => remaining.next().inspect(|_| generator.push_batch(text)).is_some(),
+        None => generator.push_history(text),
+    })?)
 }
 
 fn main() -> anyhow::Result<()> {
     let args = Args::parse();
+    if let Some(Game::Reference(args)) = &args.game {
+        return print_reference(args);
+    }
     let sized = Config::new(args.seed, args.events);
     let config =
         Config { players: args.players.unwrap_or(sized.players), days: args.days, end_ms: args.end_ms, ..sized };
-    let simulation = Simulation::new(config)?;
+    let mut simulation = Simulation::new(config)?;
     if args.measure {
         let started = Instant::now();
         let (mut events, mut bytes, mut changes) = (0u64, 0u64, 0u64);
@@ -56,18 +122,11 @@ fn main() -> anyhow::Result<()> {
         eprintln!("{events} events of {mean:.0} bytes, {changes} state changes, {seconds:.2} s, {rate:.0} events/s");
         return Ok(());
     }
-    let mut out = BufWriter::with_capacity(1 << 20, std::io::stdout().lock());
-    let mut line = String::new();
-    for step in simulation {
-        if let Step::Event(event) = step {
-            line.clear();
-            ndjson::push_line(&mut line, &event);
-            match out.write_all(line.as_bytes()) {
-                // The reader closed the pipe, which is not an error.
-                Err(error) if error.kind() == std::io::ErrorKind::BrokenPipe => return Ok(()),
-                written => written?,
-            }
+    Ok(print_all(|line| {
+        let step = simulation.next();
+        if let Some(Step::Event(event)) = &step {
+            ndjson::push_line(line, event);
         }
-    }
-    Ok(out.flush()?)
+        step.is_some()
+    })?)
 }
