@@ -675,7 +675,7 @@ mod tests {
             return;
         }
         let mut command = Command::new(env::current_exe().expect("this binary"));
-        command.args(["--exact", "replication::tests::a_thread_that_panics_ends_the_process", "--nocapture"]);
+        command.args(["--exact", "cluster::replication::tests::a_thread_that_panics_ends_the_process", "--nocapture"]);
         let Output { status, stderr, .. } = command.env(PANICS, "1").output().expect("runs");
         let stderr_text = String::from_utf8_lossy(&stderr);
         assert!(status.signal() == Some(SIGABRT) && stderr_text.contains("as it is meant"), "{status}: {stderr_text}");
