@@ -60,7 +60,7 @@ struct Skewed {
 }
 
 impl Skewed {
-    fn below(end: u32) -> Self {
+    fn new(end: u32) -> Self {
         let add = |sum: &mut u64, number| {
             *sum += (1 << 32) / (2 * number + 3);
             Some(*sum)
@@ -157,13 +157,13 @@ impl Generator {
             rng: Rng::new(config.seed),
             sessions: 0,
             players: config.sessions_per_day.into(),
-            types: Skewed::below(config.types),
-            levels: Skewed::below(200),
-            items: Skewed::below(40),
-            kinds: Skewed::below(8),
-            targets: Skewed::below(300),
-            amounts: Skewed::below(5_000),
-            late_hours: Skewed::below(LATE_HOURS_MAX),
+            types: Skewed::new(config.types),
+            levels: Skewed::new(200),
+            items: Skewed::new(40),
+            kinds: Skewed::new(8),
+            targets: Skewed::new(300),
+            amounts: Skewed::new(5_000),
+            late_hours: Skewed::new(LATE_HOURS_MAX),
         })
     }
 
