@@ -5,6 +5,8 @@ use std::{error::Error as _, iter, time::Duration};
 use galoo_proto::{command::Rejection, data::CallError};
 use tonic::{Code, ConnectError, Status};
 
+use crate::address;
+
 /// The metadata key of a status's retry delay, in milliseconds.
 const RETRY_AFTER: &str = "galoo-retry-after-ms";
 
@@ -168,16 +170,30 @@ fn connection_failure(status: &Status) -> Option<String> {
 
 impl From<Status> for Error {
     fn from(status: Status) -> Self {
-        if let Some(cause) = connection_failure(&status) {
+        let cause = connection_failure(&status);
+        // A node's message with another code may quote the user's input.
+        let is_of_transport = matches!(status.code(), Code::Internal | Code::Unimplemented);
+        let transport_message = cause.as_deref().or(is_of_transport.then(|| status.message()));
+        let wrong_port = transport_message.is_some_and(address::is_other_protocol).then(|| {
+            "the response is not gRPC; use the node's gRPC port (7400 by default), and TLS if the node is secure"
+                .to_owned()
+        });
+
+        if let Some(cause) = cause {
             // The HTTP/2 library reports an unanswered ping as UNAVAILABLE, although the node may have the request.
             let code = match status.code() {
                 Code::Unavailable | Code::ResourceExhausted => Code::DeadlineExceeded,
                 code => code,
             };
+            let cause = wrong_port.unwrap_or(cause);
             return Self::Status { code, message: format!("the connection failed before the node responded: {cause}") };
         }
         let delay_ms = status.metadata().get(RETRY_AFTER).and_then(|value| value.to_str().ok()?.parse().ok());
-        Self::with_delay(status.code(), status.message().to_owned(), delay_ms.unwrap_or(0))
+        Self::with_delay(
+            status.code(),
+            wrong_port.unwrap_or_else(|| status.message().to_owned()),
+            delay_ms.unwrap_or(0),
+        )
     }
 }
 

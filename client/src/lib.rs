@@ -20,6 +20,7 @@
 //! names. A request that is [denied](Error::is_denied) is not retried.
 
 mod access;
+mod address;
 mod aliases;
 mod api_keys;
 mod calls;

@@ -22,7 +22,7 @@ use tonic::{
     transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity},
 };
 
-use crate::{Error, Result};
+use crate::{Error, Result, address};
 
 /// The DNS name in every node certificate.
 const NODE_NAME: &str = "galoo-node";
@@ -197,7 +197,10 @@ impl Connector {
         self.check(addr)?;
         let scheme = if self.tls.is_some() { "https" } else { "http" };
         let endpoint = Endpoint::from_shared(format!("{scheme}://{addr}"))
-            .map_err(|error| Error::Unreachable { addr: addr.to_owned(), reason: error.to_string() })?
+            .map_err(|error| Error::Unreachable {
+                addr: addr.to_owned(),
+                reason: address::mistake(addr).unwrap_or_else(|| error.to_string()),
+            })?
             .tcp_nodelay(true)
             .connect_timeout(CONNECT_TIMEOUT)
             .initial_stream_window_size(4 << 20)
@@ -211,10 +214,18 @@ impl Connector {
 
     /// Opens a connection to `addr`.
     pub(crate) async fn connect(&self, addr: &str) -> Result<Channel> {
-        self.endpoint(addr)?.connect().await.map_err(|error| {
+        let endpoint = self.endpoint(addr)?;
+        if let Some(reason) = address::mistake(addr) {
+            return Err(Error::Unreachable { addr: addr.to_owned(), reason });
+        }
+        endpoint.connect().await.map_err(|error| {
             let cause = std::error::Error::source(&error).map_or_else(|| error.to_string(), ToString::to_string);
             // The transport's errors are opaque, so only their text tells the phases of a connection apart.
-            let reason = if self.tls.is_none() || cause.starts_with("tcp ") || cause.starts_with("dns ") {
+            let reason = if cause.starts_with("dns ") {
+                "the host name does not resolve; check its spelling".to_owned()
+            } else if cause.starts_with("tcp ") {
+                format!("{}; {}", root_cause(&error), address::advice(addr))
+            } else if self.tls.is_none() {
                 cause
             } else if cause.contains("certificate") {
                 format!("{cause}; check the CA certificate, and that the node's certificate names this host")
