@@ -32,7 +32,7 @@ use galoo_proto::{
 use serde_json::json;
 
 use self::idempotency::{KeyArgs, SumArgs};
-use super::{Connection, Failure, game_name::GameFlag, output};
+use super::{Connection, Failure, game_name::GameFlag, output, time};
 
 /// Returns a parser for player ids. Unlike clap's own error for invalid UTF-8, its error names the argument.
 pub(super) fn player_id() -> impl TypedValueParser<Value = String> {
@@ -53,8 +53,8 @@ pub struct AppendArgs {
     /// Event properties, as a JSON object
     #[arg(long, default_value = "{}")]
     properties: String,
-    /// Event time in Unix milliseconds [default: now]
-    #[arg(long, allow_negative_numbers = true)]
+    /// Event time: a UTC date, RFC 3339 or Unix milliseconds [default: now]
+    #[arg(long, allow_negative_numbers = true, value_parser = time::any_ms)]
     time: Option<i64>,
     /// Deduplication id: the event is skipped if the player has an event with this id within the game's event id window
     /// (24h by default)
@@ -118,9 +118,9 @@ pub struct GetArgs {
     /// Read the cells in descending order
     #[arg(long)]
     reverse: bool,
-    /// Read the state as of this time (Unix milliseconds)
-    #[arg(long, value_name = "MS")]
-    as_of: Option<u64>,
+    /// Read the state as of this time: a UTC date, RFC 3339 or Unix milliseconds
+    #[arg(long, value_name = "TIME", value_parser = time::any_ms)]
+    as_of: Option<i64>,
     /// Number of versions to read per cell, newest first; limited by the versions that the family retains
     #[arg(long, value_name = "COUNT", default_value_t = 1)]
     versions: u32,
@@ -183,7 +183,7 @@ pub(super) async fn get(args: GetArgs) -> Result<(), Failure> {
         qualifier,
         qualifier_prefix: args.prefix.unwrap_or_default(),
         qualifiers,
-        as_of: args.as_of.map_or(Ok(0), |ms| end_of(ms).map(|as_of| as_of.0))?,
+        as_of: args.as_of.map_or(Ok(0), |ms| end_of(ms.max(0).cast_unsigned()).map(|as_of| as_of.0))?,
         versions: args.versions,
         limit: args.limit.unwrap_or(0),
         reverse: args.reverse,
@@ -276,7 +276,7 @@ pub struct PutArgs {
     #[arg(long, value_name = "TIME", conflicts_with = "delete", value_parser = duration_or_never_ms)]
     ttl: Option<u64>,
     /// Expiry time of the new value, such as 2026-03-01T00:00:00Z, or Unix milliseconds
-    #[arg(long, value_name = "TIME", conflicts_with_all = ["delete", "ttl"], value_parser = crate::players::time_ms)]
+    #[arg(long, value_name = "TIME", conflicts_with_all = ["delete", "ttl"], value_parser = time::exact_ms)]
     expires_at: Option<u64>,
     /// Keep the expiry of an existing cell, which every change replaces by default; --ttl and --expires-at then apply
     /// only to a new cell
@@ -444,11 +444,11 @@ pub struct ScanArgs {
     /// Read only this player's events, in time order
     #[arg(long, value_parser = player_id())]
     player: Option<String>,
-    /// Start of the event time range, inclusive (Unix milliseconds)
-    #[arg(long, allow_negative_numbers = true)]
+    /// Start of the event time range, inclusive: a UTC date, RFC 3339 or Unix milliseconds
+    #[arg(long, value_name = "TIME", allow_negative_numbers = true, value_parser = time::any_ms)]
     from: Option<i64>,
-    /// End of the event time range, exclusive (Unix milliseconds)
-    #[arg(long, allow_negative_numbers = true)]
+    /// End of the event time range, exclusive
+    #[arg(long, value_name = "TIME", allow_negative_numbers = true, value_parser = time::any_ms)]
     to: Option<i64>,
     /// Read only events of this type; repeatable
     #[arg(long = "type")]
@@ -516,6 +516,9 @@ fn print_events(events: &[StoredEvent], json: bool) -> std::io::Result<()> {
 pub(super) async fn scan(args: ScanArgs) -> Result<(), Failure> {
     let client = args.connection.connect().await?;
     let (from_ms, to_ms) = (args.from, args.to);
+    if from_ms.zip(to_ms).is_some_and(|(from_ms, to_ms)| from_ms >= to_ms) {
+        output::stderr_line("warning: the time range is empty; --to is exclusive, and must be after --from");
+    }
     let filter = Some(EventFilter { from_ms, to_ms, event_types: args.event_types, properties: args.conditions });
     let projection = args.properties.map(|properties| Projection { properties });
     let mut pages = match args.player {

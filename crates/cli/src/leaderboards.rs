@@ -1,6 +1,5 @@
 //! `galoo leaderboard`: creates, lists, drops and reads leaderboards, and removes players from them.
 
-use chrono::{DateTime, NaiveDate, NaiveTime};
 use clap::{Args, Subcommand, ValueEnum};
 use galoo_proto::{
     admin::RemoveLeaderboardEntriesRequest,
@@ -107,7 +106,7 @@ pub enum LeaderboardCommand {
 #[derive(Args)]
 pub struct Scope {
     /// Select the period that contains this time [default: now]
-    #[arg(long, value_name = "TIME", value_parser = time_ms)]
+    #[arg(long, value_name = "TIME", value_parser = crate::time::any_ms)]
     at: Option<i64>,
     /// Select one partition of a partitioned leaderboard
     #[arg(long, value_name = "KEY", allow_negative_numbers = true)]
@@ -157,7 +156,7 @@ pub struct CreateArgs {
     #[arg(long)]
     period: Option<Period>,
     /// Start of the first season: 2026-03-01, 2026-03-01T09:00:00+01:00 or Unix milliseconds
-    #[arg(long, value_name = "TIME", value_parser = time_ms, required_if_eq("period", "season"))]
+    #[arg(long, value_name = "TIME", value_parser = crate::time::any_ms, required_if_eq("period", "season"))]
     season_start: Option<i64>,
     /// Length of each season: 90s, 15m, 12h, 30d
     #[arg(long, value_name = "DURATION", value_parser = duration_ms, required_if_eq("period", "season"))]
@@ -195,14 +194,6 @@ pub enum Period {
     Weekly,
     Monthly,
     Season,
-}
-
-/// Parses Unix milliseconds, an RFC 3339 time or a UTC date.
-fn time_ms(text: &str) -> Result<i64, String> {
-    let time = || DateTime::parse_from_rfc3339(text).ok().map(|time| time.timestamp_millis());
-    let date = || text.parse::<NaiveDate>().ok().map(|date| date.and_time(NaiveTime::MIN).and_utc().timestamp_millis());
-    let expected = "expected a date (2026-03-01), an RFC 3339 time (2026-03-01T09:00:00Z) or Unix milliseconds";
-    text.parse::<i64>().ok().or_else(time).or_else(date).ok_or_else(|| expected.to_owned())
 }
 
 pub(super) async fn run(command: LeaderboardCommand) -> Result<(), Failure> {
@@ -479,17 +470,4 @@ async fn read(request: ReadLeaderboardRequest, connection: &Connection) -> Resul
     let period = response.period_start_ms.zip(response.period_end_ms);
     let period = period.map(|(start, end)| format!(" from {} to {}", output::time_text(start), output::time_text(end)));
     output::line(format_args!("{shown} of {} players{}", response.total, period.unwrap_or_default()))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn times_are_dates_instants_or_milliseconds() {
-        for text in ["2026-01-01", "2026-01-01T01:00:00+01:00", "1767225600000"] {
-            assert_eq!(time_ms(text), Ok(1_767_225_600_000), "{text}");
-        }
-        assert!(time_ms("tomorrow").is_err());
-    }
 }

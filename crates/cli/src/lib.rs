@@ -46,6 +46,7 @@ mod shards;
 mod splits;
 mod sql;
 mod status;
+mod time;
 mod topics;
 mod users;
 mod watch;
@@ -107,13 +108,18 @@ Example: galoo transact rpg --if-at-least ann bag:gold 50 --increment ann bag:go
     /// Merge an id, such as an anonymous one, with a player; this cannot be undone
     #[command(after_help = "Example: galoo alias --game rpg device-7f3a ann")]
     Alias(aliases::AliasArgs),
-    /// Export all data about a player as NDJSON: cells, leaderboard entries, events and rollup rows
+    /// Export everything about a player that `forget` would erase, as NDJSON
     #[command(after_help = "\
-Each line is an object with one key. The lines come in this order:
-  {\"cell\": ...}        a value of the player's state, including the retained older versions
-  {\"score\": ...}       the player's entry in one period of a leaderboard
-  {\"event\": ...}       an event, in time order
-  {\"rollup_row\": ...}  a rollup row for the player, with \"table\" and \"columns\"; times are Unix milliseconds
+Each line is an object with one key, and later releases may add others. The player's aliases follow the player.
+  {\"cell\": ...}               a value of the player's state, including the retained older versions
+  {\"score\": ...}              the player's entry in one period of a leaderboard
+  {\"event\": ...}              an event, in time order
+  {\"rollup_row\": ...}         a rollup row, with \"table\" and \"columns\"; times are Unix milliseconds
+  {\"identity\": ...}           the player's aliases, or the player of an alias
+  {\"table_row\": ...}          a row of a table with a player column
+  {\"change\": ...}             a retained change of a tracked family
+  {\"job_row\": ...}            a pending or rejected row of a job
+  {\"quarantined_event\": ...}  an event that the ingest policy has withheld
 
 Example: galoo export --game rpg ann > ann.ndjson")]
     Export(privacy::ExportArgs),

@@ -1,6 +1,5 @@
 //! `galoo player`: shows the history of a player's state, and rolls it back.
 
-use chrono::{DateTime, NaiveDateTime};
 use clap::{Args, Subcommand};
 use galoo_proto::{
     Hlc,
@@ -18,11 +17,8 @@ use super::{
     data::player_id,
     escape,
     game_name::{Destructive, GameAnd},
-    output,
+    output, time,
 };
-
-/// The earliest accepted time, in 1973. A smaller number is probably in seconds.
-const TIME_MS_MIN: u64 = 100_000_000_000;
 
 #[derive(Subcommand)]
 pub enum PlayerCommand {
@@ -51,11 +47,11 @@ pub struct HistoryArgs {
     /// Show only this cell of the family
     #[arg(long, requires = "family")]
     qualifier: Option<String>,
-    /// Start of the time range, inclusive: RFC 3339, 'YYYY-MM-DD HH:MM:SS.mmm' in UTC, or Unix milliseconds
-    #[arg(long, value_name = "TIME", value_parser = time_ms)]
+    /// Start of the time range, inclusive: a UTC date, RFC 3339 or Unix milliseconds
+    #[arg(long, value_name = "TIME", value_parser = time::recent_ms)]
     from: Option<u64>,
     /// End of the time range, exclusive
-    #[arg(long, value_name = "TIME", value_parser = time_ms)]
+    #[arg(long, value_name = "TIME", value_parser = time::recent_ms)]
     to: Option<u64>,
     /// Maximum number of changes; 0 means no limit
     #[arg(long, default_value_t = 0)]
@@ -69,7 +65,7 @@ pub struct RollbackArgs {
     #[command(flatten)]
     target: GameAnd<PlayerOperand, Destructive>,
     /// Keep the changes up to and including this time: RFC 3339, 'YYYY-MM-DD HH:MM:SS.mmm' in UTC, or Unix milliseconds
-    #[arg(long, value_name = "TIME", value_parser = time_ms)]
+    #[arg(long, value_name = "TIME", value_parser = time::exact_ms)]
     to: u64,
     /// Restore only this family
     #[arg(long, value_parser = clap::builder::NonEmptyStringValueParser::new())]
@@ -88,20 +84,6 @@ pub struct RollbackArgs {
     idempotency_key: Option<String>,
     #[command(flatten)]
     connection: Connection,
-}
-
-/// Parses a time into Unix milliseconds. Accepts the form that the commands print.
-pub(crate) fn time_ms(text: &str) -> Result<u64, String> {
-    let zoned = || DateTime::parse_from_rfc3339(text).ok().map(|time| time.timestamp_millis());
-    let utc = || {
-        let time = NaiveDateTime::parse_from_str(text, "%Y-%m-%d %H:%M:%S%.f").ok()?;
-        Some(time.and_utc().timestamp_millis())
-    };
-    let ms = text.parse::<i64>().ok().or_else(zoned).or_else(utc).and_then(|ms| u64::try_from(ms).ok());
-    ms.filter(|ms| *ms >= TIME_MS_MIN).ok_or_else(|| {
-        "expected a time after 1973, as 2026-03-01T12:00:00Z, '2026-03-01 12:00:00.000' (UTC) or Unix milliseconds"
-            .to_owned()
-    })
 }
 
 fn time_text(unix_ms: u64) -> String {
@@ -254,22 +236,5 @@ fn print_rollback(request: &RollbackPlayerRequest, response: &RollbackPlayerResp
         output::line(format_args!("dry run: a rollback to {to} UTC changes {cells}; nothing was changed"))
     } else {
         output::line(format_args!("rolled back {cells} to {to} UTC, as version {version}"))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn times_are_accepted_as_printed_and_never_as_seconds() {
-        let ms = 1_772_366_400_250;
-        for text in [ms.to_string(), time_text(ms), "2026-03-01T13:00:00.250+01:00".to_owned()] {
-            assert_eq!(time_ms(&text), Ok(ms), "{text}");
-        }
-        assert_eq!(time_ms("2026-03-01 12:00:00"), Ok(ms - 250));
-        for text in ["1772366400", "-1", "", "yesterday", "2026-03-01"] {
-            assert!(time_ms(text).is_err(), "{text}");
-        }
     }
 }

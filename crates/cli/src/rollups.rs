@@ -31,11 +31,11 @@ pub enum RollupCommand {
         table: String,
         #[command(flatten)]
         game: GameFlag,
-        /// Start of the bucket range, inclusive (Unix milliseconds)
-        #[arg(long, value_name = "TIME", allow_negative_numbers = true)]
+        /// Start of the bucket range, inclusive: a UTC date, RFC 3339 or Unix milliseconds
+        #[arg(long, value_name = "TIME", allow_negative_numbers = true, value_parser = crate::time::any_ms)]
         from: Option<i64>,
-        /// End of the bucket range, exclusive (Unix milliseconds)
-        #[arg(long, value_name = "TIME", allow_negative_numbers = true)]
+        /// End of the bucket range, exclusive
+        #[arg(long, value_name = "TIME", allow_negative_numbers = true, value_parser = crate::time::any_ms)]
         to: Option<i64>,
         #[command(flatten)]
         connection: Connection,
@@ -47,8 +47,8 @@ pub enum RollupCommand {
         table: String,
         #[command(flatten)]
         game: GameFlag,
-        /// Start of the bucket range (Unix milliseconds) [default: the last 100 buckets]
-        #[arg(long, value_name = "TIME", allow_negative_numbers = true)]
+        /// Start of the bucket range: a UTC date, RFC 3339 or Unix milliseconds [default: the last 100 buckets]
+        #[arg(long, value_name = "TIME", allow_negative_numbers = true, value_parser = crate::time::any_ms)]
         from: Option<i64>,
         #[command(flatten)]
         connection: Connection,

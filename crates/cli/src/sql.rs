@@ -59,7 +59,10 @@ pub(super) async fn run(args: SqlArgs) -> Result<(), Failure> {
 
 fn failure(error: tokio_postgres::Error) -> Failure {
     match error.as_db_error() {
-        Some(db) => failure_of(db.code().code(), format!("{} ({})", db.message(), db.code().code())),
+        Some(db) => {
+            let hint = db.hint().map(|hint| format!("; {hint}")).unwrap_or_default();
+            failure_of(db.code().code(), format!("{} ({}){hint}", db.message(), db.code().code()))
+        }
         // A client-side error that is not an I/O error, such as a missing password.
         None if error.source().is_some_and(|cause| !cause.is::<std::io::Error>()) => {
             Failure::Refused(error.to_string())

@@ -1,4 +1,5 @@
 //! Destructive commands say what they delete, a protected game refuses them, and a doubtful retention waits.
+//! Other mistakes get a message with the next step.
 
 use std::time::{Duration, Instant};
 
@@ -117,4 +118,37 @@ fn a_protected_game_refuses_a_drop_and_other_commands_state_their_loss() {
 
     node.run("game alter g --protected false", 0);
     node.assert_reports("game drop g", 0, "permanently deletes game g, with 1 events");
+}
+
+#[test]
+fn a_mistake_in_a_time_an_address_or_a_name_gets_a_next_step() {
+    let node = Node::start();
+    node.run("game create g --shards 1", 0);
+    node.assert_reports(
+        "append --game g ann e --time 1767225600",
+        0,
+        "for 2026-01-01 00:00:00.000, pass 1767225600000",
+    );
+    let (_, stderr) = node.run(r#"append --game g bob e --time 2026-01-01 --properties {"itemName":1}"#, 0);
+    assert_eq!(stderr, "");
+    let (event, _) = node.run("scan --game g --from 2026-01-01 --to 2026-01-02", 0);
+    assert_eq!(event["event_time_ms"], 1_767_225_600_000_i64);
+    node.assert_reports("scan --game g --from 2026-01-01 --to 2026-01-01", 0, "the time range is empty");
+    node.assert_reports("get --game g ann --as-of yesterday", 2, "expected 2026-03-01T12:00:00+01:00");
+
+    let (grpc, http, pg) = (node.0.grpc().to_string(), node.0.http().to_string(), node.0.pg().to_string());
+    let sql = |statement| vec!["sql", "--addr", &grpc, "--game", "g", "-c", statement];
+    let url = format!("http://{grpc}");
+    for (arguments, words) in [
+        (vec!["status", "--addr", &http], "use the node's gRPC port"),
+        (vec!["status", "--addr", &pg], "use the node's gRPC port"),
+        (vec!["status", "--addr", &url], "without a scheme"),
+        ([sql("SELECT 1"), vec!["--pg-addr", &http]].concat(), "must be the node's Postgres port"),
+        (sql("SELECT itemName FROM events"), "in double quotes"),
+        (sql("SELECT * FROM sessions"), "CREATE GAME METRICS"),
+    ] {
+        let output = support::galoo(&arguments);
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        assert!(!output.status.success() && stderr.contains(words), "{arguments:?}: {stderr}");
+    }
 }

@@ -12,7 +12,7 @@ use indicatif::{HumanBytes, ProgressBar};
 use serde_json::{Value, json};
 use tonic::{Code, Response, Status};
 
-use crate::{Connection, Failure, output, players};
+use crate::{Connection, Failure, output, time};
 
 /// Interval between requests for the status of a running restore.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -54,7 +54,7 @@ pub struct RestoreArgs {
     #[arg(long, value_name = "ID", conflicts_with = "at", value_parser = clap::value_parser!(u64).range(1..))]
     backup: Option<u64>,
     /// Restore this time: 2026-03-01T12:00:00Z, '2026-03-01 12:00:00.000' (UTC) or Unix milliseconds
-    #[arg(long, value_name = "TIME", value_parser = players::time_ms)]
+    #[arg(long, value_name = "TIME", value_parser = time::exact_ms)]
     at: Option<u64>,
     /// Restore only this game [default: all games, topics, pipes, users and keys]
     #[arg(long, value_parser = clap::builder::NonEmptyStringValueParser::new())]

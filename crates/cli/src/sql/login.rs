@@ -121,6 +121,9 @@ pub(super) async fn connect(SessionArgs { game, pg_addr, connection }: &SessionA
                 ))
             }
             Failure::Refused(message) => Failure::Refused(message + &cause),
+            Failure::Unreachable(message) if pg_addr.is_some() && !cause.is_empty() => Failure::Unreachable(format!(
+                "{message}{cause}; --pg-addr must be the node's Postgres port, which is found without that option"
+            )),
             Failure::Unreachable(message) => Failure::Unreachable(message + &cause),
             failure => failure,
         }

@@ -319,13 +319,19 @@ fn of_text(text: &str, stage: Stage) -> SqlError {
     }
 }
 
+/// The views of the game metrics that the manual's first queries read.
+const METRIC_VIEWS: [&str; 6] =
+    ["concurrent_players", "daily_players", "daily_revenue", "player_lifetimes", "retention", "sessions"];
+
 /// Recognizes a reference to a table or function that does not exist.
 fn of_missing(text: &str) -> Option<SqlError> {
     if let Some(name) = between(text, "table '", "' not found") {
-        return Some(SqlError::new(
-            sqlstate::UNDEFINED_TABLE,
-            format!("relation \"{}\" does not exist", short_name(name)),
-        ));
+        let name = short_name(name);
+        let missing = SqlError::new(sqlstate::UNDEFINED_TABLE, format!("relation \"{name}\" does not exist"));
+        if METRIC_VIEWS.contains(&name.as_str()) {
+            return Some(missing.with_hint("CREATE GAME METRICS defines a view with this name"));
+        }
+        return Some(missing);
     }
     if let Some(name) = between(text, "table function '", "' not found") {
         return Some(SqlError::new(sqlstate::UNDEFINED_FUNCTION, format!("function {name} does not exist")));
