@@ -180,16 +180,16 @@ def an_added_partition_is_usable_on_every_broker(servers, topic):
     for offset, address in enumerate(servers.split(",")):
         equal(Connection(address).produce(topic, values(b"x"), 2).base_offset, offset)
     equal(len(connection.metadata(topic).partitions), 3)
-    equal(connection.coordinator(topic).commit(topic, topic, 1, "", 2), 0)
+    connection.first_commit(topic, topic, 1, "", 2)
 
 
 @check
 def offsets_are_committed_with_the_oldest_versions(servers, topic):
     """Kafka 4 has dropped these versions."""
-    coordinator = new_topic(servers, topic).coordinator(topic)
-    for version in (0, 1):
-        equal(coordinator.commit(topic, topic, 7 + version, "note", version=version), 0)
-        equal(coordinator.committed(topic, topic, version=1), (0, 7 + version, "note"))
+    coordinator = new_topic(servers, topic).first_commit(topic, topic, 7, "note", version=0)
+    equal(coordinator.committed(topic, topic, version=1), (0, 7, "note"))
+    equal(coordinator.commit(topic, topic, 8, "note", version=1), 0)
+    equal(coordinator.committed(topic, topic, version=1), (0, 8, "note"))
 
 
 @check

@@ -178,6 +178,21 @@ class Connection:
 
         return until("a coordinator", attempt)
 
+    def first_commit(self, group, *arguments, **options):
+        """Commits to a new group, and returns a connection to its coordinator.
+
+        Until the group is stored, its coordinator follows a Raft leader, which the balancer may move. Like a real
+        client, this then looks it up again.
+        """
+
+        def attempt():
+            coordinator = self.coordinator(group)
+            error = coordinator.commit(group, *arguments, **options)
+            assert error in (0, *COORDINATOR_ERRORS), f"the commit failed with error {error}"
+            return error == 0 and coordinator
+
+        return until("a commit", attempt)
+
     def commit(self, group, topic, offset, note, partition=0, version=7):
         entry = {"partition_index": partition, "committed_offset": offset, "committed_metadata": note}
         topics = [{"name": topic, "partitions": [entry]}]
