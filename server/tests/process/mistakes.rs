@@ -136,7 +136,9 @@ fn a_mistake_in_a_time_an_address_or_a_name_gets_a_next_step() {
     node.assert_reports("scan --game g --from 2026-01-01 --to 2026-01-01", 0, "the time range is empty");
     node.assert_reports("get --game g ann --as-of yesterday", 2, "expected 2026-03-01T12:00:00+01:00");
 
-    let (grpc, http, pg) = (node.0.grpc().to_string(), node.0.http().to_string(), node.0.pg().to_string());
+    let grpc = node.0.grpc().to_string();
+    let http = node.0.http().to_string();
+    let pg = node.0.pg().to_string();
     let sql = |statement| vec!["sql", "--addr", &grpc, "--game", "g", "-c", statement];
     let url = format!("http://{grpc}");
     for (arguments, words) in [

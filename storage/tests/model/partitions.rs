@@ -296,7 +296,9 @@ fn a_family_scan_pages_by_token_and_skips_other_families() {
     game.increment("partly", "a", 1, None);
     game.increment("partly", "_galoo.wanted", 1, Some(5));
     game.wait(10);
-    let (view, mut from, mut found) = (game.view_of(Token(0)), Some(Token(0)), Vec::new());
+    let view = game.view_of(Token(0));
+    let mut from = Some(Token(0));
+    let mut found = Vec::new();
     while let Some(token) = from {
         let page = view.family_page("_galoo.wanted", token, 3).expect("reads");
         assert!(page.cells.len() <= 6);
