@@ -185,7 +185,9 @@ impl From<Status> for Error {
                 Code::Unavailable | Code::ResourceExhausted => Code::DeadlineExceeded,
                 code => code,
             };
-            let cause = wrong_port.unwrap_or(cause);
+            // The Postgres port may close the connection before its response is read, just as a stopping node does.
+            let cause = wrong_port
+                .unwrap_or_else(|| format!("{cause}; if this persists, check that you use the node's gRPC port"));
             return Self::Status { code, message: format!("the connection failed before the node responded: {cause}") };
         }
         let delay_ms = status.metadata().get(RETRY_AFTER).and_then(|value| value.to_str().ok()?.parse().ok());
