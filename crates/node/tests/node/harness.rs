@@ -4,7 +4,9 @@
 //! directory. Tests are therefore synchronous, and call a node through [`TestNode::run`].
 //!
 //! Nodes serve Raft and the peer service, but not the data and admin services. A node cannot forward a read or collect
-//! the status of other nodes, so every node must have a replica of every shard, and the balancer is off.
+//! the status of other nodes, so every node must have a replica of every shard, and the balancer is off. A node forwards
+//! reads for a moment after it has lagged, so a test that restarts one must read its own replicas, as
+//! [`TestNode::events`] does.
 
 use std::{
     net::TcpListener,
@@ -247,10 +249,12 @@ impl TestNode {
         }
     }
 
-    /// Returns all events of [`GAME`], sorted by time.
+    /// Returns all events of [`GAME`] in this node's replicas, sorted by time.
     pub fn events(&self) -> Vec<Event> {
         let request = ScanGameRequest { game: GAME.into(), ..ScanGameRequest::default() };
-        let pages = self.run(self.service.scan_game(RequestContext::default(), request)).expect("the scan starts");
+        // A request that another node has forwarded runs here.
+        let context = RequestContext { is_forwarded: true };
+        let pages = self.run(self.service.scan_game(context, request)).expect("the scan starts");
         let pages: Vec<_> = self.run(pages.try_collect()).expect("the scan completes");
         let mut events: Vec<_> =
             pages.into_iter().flat_map(|page| page.events).filter_map(|stored| stored.event).collect();
