@@ -71,6 +71,7 @@ pub struct File {
     webhook_allow: Option<Vec<String>>,
     zone: Option<String>,
     join: Option<Vec<String>>,
+    cores: Option<u64>,
     /// The total memory budget, shared by the memtables, caches, queries and buffers.
     memory_bytes: Option<u64>,
     buffer_bytes: Option<u64>,
@@ -496,6 +497,8 @@ fn keyring(path: Option<&PathBuf>) -> Result<Keyring, ConfigError> {
 const SLOW_REQUEST_MS: u64 = 1_000;
 /// The longest time for which a node keeps serving after a signal to stop.
 const SHUTDOWN_DELAY_MS_MAX: u64 = 600_000;
+/// The largest number of cores that a node's parallelism follows.
+const CORES_MAX: u64 = 256;
 /// The largest size, count or duration in milliseconds of a key that has no tighter limit.
 const VALUE_MAX: u64 = 1 << 40;
 
@@ -507,7 +510,9 @@ fn node(file: &File, given: &Overrides, default: galoo_node::Config) -> Result<g
         within(field, value, default, min, VALUE_MAX).map(Duration::from_millis)
     };
     let cgroup_bytes = memory::cgroup_limit();
-    let apply_threads = within("storage.apply_threads", storage.apply_threads, default.apply_threads as u64, 1, 64)?;
+    let cores = within("cores", file.cores, (default.cores as u64).min(CORES_MAX), 1, CORES_MAX)? as usize;
+    let apply_threads = galoo_node::config::apply_threads_for(cores) as u64;
+    let apply_threads = within("storage.apply_threads", storage.apply_threads, apply_threads, 1, 64)?;
     let cpu_percent = within("query.cpu_percent", query.cpu_percent, default.query_cpu_percent_min.into(), 1, 100)?;
     Ok(galoo_node::Config {
         data_dir: default.data_dir,
@@ -561,6 +566,7 @@ fn node(file: &File, given: &Overrides, default: galoo_node::Config) -> Result<g
                 VALUE_MAX,
             )?,
         },
+        cores,
         apply_threads: usize::try_from(apply_threads).unwrap_or(usize::MAX),
         memory: memory::divide(file.memory_bytes, cgroup_bytes, storage, query, file.buffer_bytes)?,
         process_bytes_max: memory::process_limit(file.memory_bytes, cgroup_bytes),

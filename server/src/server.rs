@@ -237,6 +237,7 @@ impl Server {
         let options = galoo_query::Options {
             memory_bytes_max: config.node.memory.queries,
             memory_bytes_each: config.queries.memory_bytes_each,
+            partitions: galoo_query::partitions_for(config.node.cores, config.queries.memory_bytes_each),
             spill: Some(Spill::new(&config.node.data_dir.join("spill"), config.queries.spill_bytes_max)?),
             ..Default::default()
         };

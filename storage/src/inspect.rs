@@ -245,7 +245,7 @@ impl Inspector {
     }
 }
 
-/// Returns all events of a segment in file order, including expired and hidden ones. Returns `None` if the shard has no
+/// Returns all events of a segment run by run, including expired and hidden ones. Returns `None` if the shard has no
 /// such segment.
 pub fn segment_events(
     view: &View,

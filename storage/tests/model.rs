@@ -125,7 +125,7 @@ use galoo_storage::{
     rollup::maintain::materialize::{Priority, StepLimits},
     row_file::Draft,
     scan::{Column, EventFilter},
-    segment::SegmentFiles,
+    segment::{FORMAT_VERSION_INITIAL, Layout, SegmentFiles},
     shard::{Checksum, Shard},
     view::{Source, View},
 };
@@ -337,6 +337,9 @@ fn open_rocks(dir: &Path) -> Arc<dyn Engine> {
     Arc::new(RocksEngine::open(&dir.join("rocks"), &rocks::Options::default()).expect("opens"))
 }
 
+/// A shard with more events gets the usual layout of segments.
+const SMALL_SHARD_EVENTS_MAX: u64 = 150;
+
 impl World {
     fn new(dir: &Path, engine: Arc<dyn Engine>, memory: Option<MemoryEngine>) -> Self {
         Self::in_keyspace(dir, engine, memory, KEYSPACE)
@@ -409,6 +412,22 @@ impl World {
         view.expect("something was applied").with_indexes(self.indexes.clone())
     }
 
+    /// Returns the layout of the next segment. Small segments have both formats, and several runs and buffers.
+    fn layout(&self) -> Layout {
+        let small = Layout {
+            day_ms: 4,
+            window_event_days_max: 24,
+            run_events_min: 2,
+            buffer_bytes: 1 << 10,
+            ..Layout::default()
+        };
+        match self.log.len() % 3 {
+            _ if self.shard.state().last_seq > SMALL_SHARD_EVENTS_MAX => Layout::default(),
+            0 => Layout { version: FORMAT_VERSION_INITIAL, ..small },
+            _ => small,
+        }
+    }
+
     /// Seals the open chunk.
     fn seal(&mut self) {
         let chunk = self.shard.state().open.unwrap_or_default().id;
@@ -429,7 +448,8 @@ impl World {
             .collect();
         if let (Some(first), Some(last)) = (sealed.first(), sealed.last()) {
             let record =
-                build_segment(&view, &self.files, self.keyspace, ChunkId(*first), ChunkId(*last)).expect("builds");
+                build_segment(&view, &self.files, self.keyspace, ChunkId(*first), ChunkId(*last), self.layout())
+                    .expect("builds");
             assert!(commit_segment(&self.engine, self.keyspace, &record).expect("commits"));
         }
     }
@@ -449,7 +469,7 @@ impl World {
                 && chunk.id != open
             {
                 let id = ChunkId(chunk.id);
-                let record = build_segment(&view, &self.files, self.keyspace, id, id).expect("builds");
+                let record = build_segment(&view, &self.files, self.keyspace, id, id, self.layout()).expect("builds");
                 assert!(commit_segment(&self.engine, self.keyspace, &record).expect("commits"));
             }
         }

@@ -32,7 +32,7 @@ CONFIG_VALUES: list[tuple[str, object]] = [
     ("kafka.partitions", 2),
     ("redis.game", "cache"),
     ("query.write_p99_target_ms", 100),
-    ("storage.apply_threads", 2),
+    ("cores|storage.apply_threads", 2),
     ("query.copy_folder", "{dir}/copies"),
     ("iceberg.folder", "lake"),
     ("tls.certificate", "{dir}/certificate.pem"),

@@ -61,6 +61,8 @@ pub struct Config {
     pub player_requests_per_second: u64,
     /// The limits beyond which the wall clock is not trusted.
     pub clock: ClockLimits,
+    /// The number of shards that each background worker handles at a time, and the limit on a query's partitions.
+    pub cores: usize,
     /// Number of apply threads.
     pub apply_threads: usize,
     /// Memory limits per component.
@@ -105,6 +107,8 @@ impl Config {
     /// Returns the default configuration of a single node that stores its data in `data_dir`.
     pub fn new(data_dir: PathBuf) -> Self {
         let loopback = |port| SocketAddr::from(([127, 0, 0, 1], port));
+        // This takes a container's CPU quota into account.
+        let cores = std::thread::available_parallelism().map_or(1, usize::from);
         Self {
             data_dir,
             grpc: loopback(7400),
@@ -128,7 +132,8 @@ impl Config {
             merge_after: Duration::from_hours(1),
             player_requests_per_second: 0,
             clock: ClockLimits::default(),
-            apply_threads: 2,
+            cores,
+            apply_threads: apply_threads_for(cores),
             memory: Memory::default(),
             process_bytes_max: None,
             release_freed_memory: || {},
@@ -163,6 +168,11 @@ impl Config {
             ..rocks::Options::default()
         }
     }
+}
+
+/// Returns the default number of apply threads. Apply takes about a quarter of the CPU time of a write.
+pub fn apply_threads_for(cores: usize) -> usize {
+    (cores / 4).clamp(2, 64)
 }
 
 /// Memory limits per component, in bytes.

@@ -15,6 +15,11 @@ use std::{
     time::{Duration, Instant},
 };
 
+use futures::{
+    StreamExt,
+    future::BoxFuture,
+    stream::{self, BoxStream},
+};
 use galoo_cluster::{
     META_GROUP,
     machine::Machine,
@@ -23,7 +28,10 @@ use galoo_cluster::{
 };
 use galoo_consensus::{GroupId, log_store::shared::SharedLog};
 use galoo_proto::{Keyspace, NodeId, ShardId, TokenRange};
-use galoo_storage::{engine::Engine, segment::SegmentFiles};
+use galoo_storage::{
+    engine::Engine,
+    segment::{Layout, SegmentFiles},
+};
 use tokio::{runtime::Handle, sync::watch};
 use tracing::error;
 
@@ -309,6 +317,16 @@ impl LocalNode {
             }
         }
         due
+    }
+
+    /// Runs a worker's visits to different shards, one for each core at a time, and yields their results.
+    pub(crate) fn in_parallel<'v, T: 'v>(&self, visits: Vec<BoxFuture<'v, T>>) -> BoxStream<'v, T> {
+        stream::iter(visits).buffer_unordered(self.config().cores).boxed()
+    }
+
+    /// Returns the layout of the segments that this node writes now.
+    pub(crate) fn segment_layout(&self) -> Layout {
+        Layout { buffer_bytes: self.memory_budget().task_bytes(), ..Layout::of(self.cluster_version()) }
     }
 
     /// Returns the number of log entries applied since the node started.

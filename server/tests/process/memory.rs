@@ -14,6 +14,11 @@ fn run(load: &str) {
 }
 
 #[test]
+fn the_settings_of_many_cores_change_no_result() {
+    run_script("memory/cores.py", "import psycopg", &[]);
+}
+
+#[test]
 #[ignore = "full tier: transfers three million rows"]
 fn many_full_reads_succeed_by_queueing() {
     run("readers");

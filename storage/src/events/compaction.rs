@@ -15,7 +15,7 @@ pub mod row_files;
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use galoo_proto::{ChunkId, Hlc, Keyspace, SegmentId, Token, record};
+use galoo_proto::{ChunkId, Hlc, Keyspace, SegmentId, record};
 use prost::Message;
 
 pub(crate) use self::retention::step_ms;
@@ -27,10 +27,10 @@ pub use self::{
 };
 use crate::{
     Error, Result,
-    chunk::{EventRow, Run},
+    chunk::Run,
     engine::{Direction, Engine, Family, WriteBatch},
     key,
-    segment::{SegmentFiles, SegmentWriter, has_file},
+    segment::{Layout, SegmentBuilder, SegmentFiles, has_file},
     shard,
     view::{Source, View},
 };
@@ -163,7 +163,7 @@ pub fn gc_time(policy: &Policy, state: &record::ShardState, now: Hlc) -> Option<
     (to_ms >= Hlc(state.gc_hlc).millis() + step_ms).then(|| Hlc::from_millis(to_ms))
 }
 
-/// Writes a segment file from the view's chunks `first..=last` and returns its record. Holds the chunks in memory.
+/// Writes a segment file from the view's chunks `first..=last` and returns its record. Holds their events in memory.
 ///
 /// No record references the file until [`commit_segment`].
 ///
@@ -175,6 +175,7 @@ pub fn build_segment(
     keyspace: Keyspace,
     first: ChunkId,
     last: ChunkId,
+    layout: Layout,
 ) -> Result<record::Segment> {
     let range = first.0..=last.0;
     let chunks = view.sources()?.iter().filter_map(|source| match source {
@@ -182,57 +183,20 @@ pub fn build_segment(
         _ => None,
     });
 
-    // Copy the runs out of the engine first, because the decoded events borrow from them.
-    let mut runs: Vec<(Vec<u8>, Vec<u8>)> = Vec::new();
+    let mut builder = SegmentBuilder::new(&view.declared()?);
     for chunk in chunks {
         let range = key::chunk_rows(keyspace, chunk);
         let mut rows = view.reader().rows(Family::Chunks, &range.start..&range.end, Direction::Forward)?;
         while let Some((key, value)) = rows.next()? {
             view.check_cancelled()?;
-            runs.push((key.to_vec(), value.to_vec()));
+            Run::of(key, value)?.try_for_each(|event| builder.push(&event?))?;
         }
     }
-
-    let mut events = Vec::new();
-    for (key, value) in &runs {
-        for event in Run::of(key, value)? {
-            events.push(event?);
-        }
-    }
-    view.check_cancelled()?;
-
-    let mut writer = SegmentWriter::new(&view.declared()?);
-    in_order(&events, Token::of, |token, event| writer.push(token, event))?;
-    view.check_cancelled()?;
 
     // The file is named after the first chunk, so a retry overwrites any partial file left by a crash.
     let id = SegmentId(first.0);
-    let record = writer.finish(&files.path(keyspace, id), id)?;
+    let record = builder.finish(&files.path(keyspace, id), id, layout, &mut |_| view.check_cancelled())?;
     Ok(record::Segment { first_chunk: first.0, last_chunk: last.0, ..record })
-}
-
-/// Passes `events`, which are in sequence order, to `take` in segment order: (token, player, event time, seq).
-///
-/// Event strings are scattered in memory, so the main sort does not read them. It compares player ids only in the rare
-/// case that several players share a token.
-fn in_order<'e>(
-    events: &[EventRow<'e>],
-    token: impl Fn(&str) -> Token,
-    mut take: impl FnMut(Token, &EventRow<'e>) -> Result<()>,
-) -> Result<()> {
-    let order = |(position, event): (usize, &EventRow<'_>)| (token(event.player), event.time_ms, position);
-    let mut order: Vec<_> = events.iter().enumerate().map(order).collect();
-    order.sort_unstable();
-
-    let player = |position: usize| events[position].player;
-    for same_token in order.chunk_by_mut(|(left, ..), (right, ..)| left == right) {
-        let (token, _, first) = same_token[0];
-        if same_token.iter().any(|(.., position)| player(*position) != player(first)) {
-            same_token.sort_unstable_by_key(|(_, time_ms, position)| (player(*position), *time_ms, *position));
-        }
-        same_token.iter().try_for_each(|(.., position)| take(token, &events[*position]))?;
-    }
-    Ok(())
 }
 
 /// Atomically replaces a segment's chunks with the segment.
@@ -330,9 +294,6 @@ pub fn referenced_segments(
 
 #[cfg(test)]
 mod tests {
-    use galoo_proto::Seq;
-    use proptest::prelude::*;
-
     use super::*;
 
     fn chunk(id: u64, bytes: u64, sealed_ms: u64) -> record::Chunk {
@@ -434,26 +395,6 @@ mod tests {
             (u64::MAX, u64::MAX, true, "no sum overflows"),
         ] {
             assert_eq!(choose_flush(bytes, 800, flushed_at_bytes), expected, "{bytes}: {why}");
-        }
-    }
-
-    proptest! {
-        /// Players that share a token are adjacent, and each player's events are ordered by time.
-        #[test]
-        fn events_are_sorted_into_segment_order(events in prop::collection::vec((0u8..6, 0i64..4), 0..40)) {
-            let names: Vec<_> = events.iter().map(|(player, _)| format!("p{player}")).collect();
-            let rows: Vec<_> = (1..).zip(&names).zip(&events).map(|((seq, player), (_, time_ms))| EventRow {
-                player, time_ms: *time_ms, seq: Seq(seq), ingest: Hlc(0), event_type: "t", properties: "",
-            }).collect();
-            let token = |player: &str| Token(u64::from(player.as_bytes()[1] % 2));
-            let mut found = Vec::new();
-            in_order(&rows, token, |token, row| {
-                found.push((token, *row));
-                Ok(())
-            }).expect("takes all");
-            let mut expected: Vec<_> = rows.iter().map(|row| (token(row.player), *row)).collect();
-            expected.sort_by_key(|(token, row)| (*token, row.player, row.time_ms, row.seq));
-            prop_assert_eq!(found, expected);
         }
     }
 }

@@ -1,8 +1,8 @@
 //! Row files: a row-oriented copy of a shard's recent events, from which one player's events are read.
 //!
 //! A chunk is in arrival order, and a segment costs a page and a dictionary per column, so both are slow for one
-//! player. A row file holds the events of a range of sequence numbers in small blocks, sorted like a segment by (token,
-//! player, event time, seq). A read decompresses about one block per file.
+//! player. A row file holds the events of a range of sequence numbers in small blocks, sorted by (token, player, event time,
+//! seq). A read decompresses about one block per file.
 //!
 //! Row files are derived and local. They are not in snapshots, backups or cold storage, no engine record names them,
 //! and they are never synced. Their ranges do not overlap, but are independent of those of chunks and segments, and may

@@ -5,7 +5,6 @@
 pub(crate) mod columns;
 pub(crate) mod condition;
 mod effort;
-pub(crate) mod layout;
 pub(crate) mod lookup;
 mod player_set;
 mod read_stats;
@@ -14,17 +13,13 @@ use std::ops::{Range, RangeInclusive};
 
 use galoo_proto::{Token, TokenRange};
 
+pub(crate) use self::{
+    columns::with_own_texts, condition::all_hold, effort::Effort, player_set::PlayerSet, read_stats::ReadKind,
+};
 pub use self::{
     columns::{Column, DECIMAL},
     condition::{Condition, Scalar, Test},
     read_stats::ReadStats,
-};
-pub(crate) use self::{
-    columns::{Shredded, extra_members, from_segment, with_own_texts},
-    condition::all_hold,
-    effort::Effort,
-    player_set::PlayerSet,
-    read_stats::ReadKind,
 };
 
 /// Whether a long-running operation proceeds after a unit of work.

@@ -13,11 +13,13 @@ use galoo_proto::{
     value::{FamilyDefinition, ListAppend},
 };
 use galoo_storage::{
-    compaction::commit_merge,
+    compaction::{commit_merge, merge_segments, retain_filter},
     engine::{Change as EngineChange, WriteBatch},
     inspect::Inspector,
+    scan::Step,
     shard::FORMAT_VERSION,
 };
+use parquet::arrow::arrow_reader::{ArrowReaderOptions, ParquetRecordBatchReaderBuilder};
 use proptest::{
     strategy::ValueTree,
     test_runner::{Config, RngAlgorithm, TestRng, TestRunner},
@@ -115,19 +117,22 @@ fn install_segment(golden: &Path, files: &SegmentFiles, segment: &record::Segmen
     fs::copy(golden.join(to.file_name().expect("a name")), to).expect("copies");
 }
 
-/// Normalizes a row's debug text: removes the shard state's format version and the trailing fields that only newer
-/// versions write.
+/// Normalizes a row's debug text: removes format versions, the length and checksums of a segment's file, and the
+/// trailing fields that only newer versions write.
 fn without_version(row: &str) -> String {
-    const STATE: &str = "ShardState { version: ";
-    let mut row = match row.split_once(STATE).and_then(|(before, rest)| Some((before, rest.split_once(',')?.1))) {
-        Some((before, rest)) => format!("{before}{STATE}_,{rest}"),
-        None => row.to_owned(),
-    };
-    for last in [", last_bucket_ms: ", ", properties_revision: ", ", expiry: "] {
+    let mut row = row.to_owned();
+    for (from, until) in [
+        ("ShardState { version: ", ","),
+        ("Segment { version: ", ","),
+        (", file_bytes: ", ", players: "),
+        (", last_bucket_ms: ", " }"),
+        (", properties_revision: ", " }"),
+        (", expiry: ", " }"),
+    ] {
         if let Some((before, rest)) =
-            row.split_once(last).and_then(|(before, rest)| Some((before, rest.split_once(" }")?.1)))
+            row.split_once(from).and_then(|(before, rest)| Some((before, rest.split_once(until)?.1)))
         {
-            row = format!("{before} }}{rest}");
+            row = format!("{before}{until}{rest}");
         }
     }
     row
@@ -146,7 +151,11 @@ fn content(engine: &Arc<dyn Engine>, files: &Arc<SegmentFiles>) -> galoo_storage
     }
     let view = View::open(engine.snapshot(), KEYSPACE, files.clone())?;
     for event in view.iter().flat_map(|view| view.events_after(Seq(0), EventFilter::default())) {
-        all.push(format!("{:?}", event?));
+        // The order of an event's properties depends on its segment.
+        let StoredEvent { event, seq, ingest_hlc, .. } = event?;
+        let (player, time_ms, event_type, mut properties) = event_content(&event.expect("an event"));
+        properties.sort_all_objects();
+        all.push(format!("{seq} {ingest_hlc} {player} {time_ms} {event_type} {properties}"));
     }
     Ok(all)
 }
@@ -239,18 +248,45 @@ fn format_12_repeats_the_golden_files_of_format_11() {
     }
 }
 
-/// A cluster at version 3 still writes format 12, so the tests of the golden files of format 13 must guard it too.
+/// A cluster at version 3 still writes format 12, so the tests of the golden files of format 13 must guard it too. The
+/// next test guards the segments, which differ.
 #[test]
 fn format_13_repeats_the_golden_files_of_format_12() {
+    let segments = format!("meta {}", hex::encode(key::segments(KEYSPACE).start));
     for file in fs::read_dir(Path::new(GOLDEN).join("v12")).expect("lists") {
-        let name = file.expect("lists").file_name();
-        let read = |version: &str| {
-            let bytes = fs::read(Path::new(GOLDEN).join(version).join(&name)).expect("reads");
+        let name = file.expect("lists").file_name().into_string().expect("a name");
+        let read = |version: &str| -> Vec<String> {
+            let text = fs::read_to_string(Path::new(GOLDEN).join(version).join(&name)).expect("reads");
             // The first field of a command and of a shard's state is its format.
-            String::from_utf8(bytes).map(|text| text.replace("080d", "080c"))
+            text.lines().filter(|line| !line.starts_with(&segments)).map(|line| line.replace("080d", "080c")).collect()
         };
-        assert!(read("v12") == read("v13"), "{}", name.display());
+        assert!(name.ends_with(".parquet") || name == "merged.txt" || read("v12") == read("v13"), "{name}");
     }
+}
+
+/// Before cluster version 4, a segment has the columns, rows and order of those that release 0.3.0 wrote.
+#[test]
+fn segments_of_format_1_equal_the_released_ones() {
+    let table = |path: &Path| {
+        let options = ArrowReaderOptions::new().with_skip_arrow_metadata(true);
+        let reader =
+            ParquetRecordBatchReaderBuilder::try_new_with_options(fs::File::open(path).expect("opens"), options);
+        let batches: Vec<_> = reader.expect("is Parquet").build().expect("starts").map(Result::unwrap).collect();
+        let [batch] = &batches[..] else { panic!("{} is small", path.display()) };
+        let columns = batch.schema().fields().iter().cloned().zip(batch.columns().iter().cloned()).collect::<Vec<_>>();
+        columns.into_iter().map(|(field, array)| (field.name().clone(), (field, array))).collect::<BTreeMap<_, _>>()
+    };
+    let dir = tempfile::tempdir().expect("directory");
+    let world = populated(dir.path(), Arc::new(MemoryEngine::default()));
+    let layout = Layout::of(galoo_proto::ClusterVersion::V3);
+    let segments = merges::segments(&world);
+    let retain = retain_filter(&world.view(), Seq(segments.last().expect("a segment").last_seq)).expect("reads");
+    let merged = merge_segments(&world.files, SHARD, KEYSPACE, &segments, layout, &retain, &mut |_| Step::Continue);
+    let merged = merged.expect("merges").expect("is not cancelled");
+
+    let path = world.files.path(KEYSPACE, SegmentId(merged.id));
+    assert_eq!(merged.version, 1);
+    assert_eq!(table(&path), table(&Path::new(GOLDEN).join("v12").join(path.file_name().expect("a name"))));
 }
 
 /// A merged segment is encoded differently from a newly built one. Its record must match the golden bytes, which covers

@@ -31,7 +31,10 @@ pub(super) fn segments_in(view: &View) -> Vec<record::Segment> {
 pub(super) fn merge(world: &mut World, segments: &[record::Segment]) -> bool {
     let through = segments.last().map_or(0, |last| last.last_seq);
     let retain_filter = retain_filter(&world.view(), Seq(through)).expect("reads");
-    let merged = merge_segments(&world.files, SHARD, world.keyspace, segments, &retain_filter, &mut |_| Step::Continue)
+    let merged =
+        merge_segments(&world.files, SHARD, world.keyspace, segments, world.layout(), &retain_filter, &mut |_| {
+            Step::Continue
+        })
         .expect("merges");
     let merged = merged.expect("is not cancelled");
     let committed = commit_merge(&world.engine, world.keyspace, segments, &merged).expect("commits");
@@ -288,8 +291,10 @@ fn a_cancelled_merge_leaves_no_file() {
     assert_eq!(choose_merge(&policy, &all, MergeMode::WhenMany), None);
     assert_eq!(choose_merge(&policy, &all, MergeMode::Always), Some(0..2));
     let cancelled =
-        merge_segments(&world.files, SHARD, world.keyspace, &all, &RetainFilter::ALL, &mut |_| Step::Cancel)
-            .expect("ends");
+        merge_segments(&world.files, SHARD, world.keyspace, &all, world.layout(), &RetainFilter::ALL, &mut |_| {
+            Step::Cancel
+        })
+        .expect("ends");
     assert_eq!(cancelled, None);
     let keyspace = dir.path().join(world.keyspace.to_string());
     assert_eq!(std::fs::read_dir(keyspace).expect("lists").count(), 2);
@@ -308,7 +313,8 @@ fn cancelled_work_on_a_view_has_no_effect() {
     let cancelled = |error: &galoo_storage::Error| matches!(error, galoo_storage::Error::Cancelled);
 
     let view = world.view().with_cancel_check(Arc::new(|| Step::Cancel));
-    let error = build_segment(&view, &world.files, world.keyspace, chunk, chunk).expect_err("is cancelled");
+    let error =
+        build_segment(&view, &world.files, world.keyspace, chunk, chunk, world.layout()).expect_err("is cancelled");
     assert!(cancelled(&error), "{error}");
     let keyspace = dir.path().join(world.keyspace.to_string());
     assert_eq!(std::fs::read_dir(keyspace).expect("lists").count(), 1);
@@ -322,6 +328,6 @@ fn cancelled_work_on_a_view_has_no_effect() {
 
     let view = world.view().with_cancel_check(Arc::new(|| Step::Continue));
     assert!(fold(&view).expect("folds").is_some());
-    let record = build_segment(&view, &world.files, world.keyspace, chunk, chunk).expect("builds");
+    let record = build_segment(&view, &world.files, world.keyspace, chunk, chunk, world.layout()).expect("builds");
     assert!(commit_segment(&world.engine, world.keyspace, &record).expect("commits"));
 }

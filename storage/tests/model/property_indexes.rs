@@ -144,6 +144,8 @@ fn source_seqs(view: &View, source: &Source, filter: &EventFilter) -> Vec<u64> {
         let batch = batch.expect("reads");
         seqs.extend(batch.column(0).as_primitive::<Int64Type>().values().iter().map(|seq| seq.cast_unsigned()));
     }
+    // A segment's events have no order.
+    seqs.sort_unstable();
     seqs
 }
 

@@ -135,7 +135,7 @@ pub(super) fn check(view: &View, events: &[(u64, Event)]) {
         }
     }
 
-    // A scan of some players returns each source's events in the order of a scan of all.
+    // A scan of some players returns the same events of each source as a scan of all.
     let players = ["p3", "p0", "p1"].map(str::to_owned);
     let columns = Arc::from([Column::Seq, Column::PlayerId]);
     for source in view.sources().expect("reads") {
@@ -147,6 +147,7 @@ pub(super) fn check(view: &View, events: &[(u64, Event)]) {
                 let ids = batch.column(1).as_string_view().iter().flatten().map(str::to_owned);
                 found.extend(ids.zip(batch.column(0).as_primitive::<Int64Type>().values().iter().copied()));
             }
+            found.sort();
             found
         };
         let mut expected = scan(None);

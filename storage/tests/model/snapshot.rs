@@ -106,7 +106,8 @@ fn fill(engine: &Arc<dyn Engine>, files: &Arc<SegmentFiles>, at: (Keyspace, Shar
                 _ => None,
             });
             if let Some(first) = first {
-                let record = build_segment(&view, files, keyspace, ChunkId(first), ChunkId(sealed)).expect("builds");
+                let record = build_segment(&view, files, keyspace, ChunkId(first), ChunkId(sealed), Default::default())
+                    .expect("builds");
                 assert!(commit_segment(engine, keyspace, &record).expect("commits"));
             }
         }

@@ -43,7 +43,7 @@ use galoo_storage::{
     },
     scan,
     scan::{EventFilter, Step},
-    segment::{RetainFilter, SegmentFiles},
+    segment::{Layout, RetainFilter, SegmentFiles},
     shard::Shard,
     view::{Source, View},
 };
@@ -191,17 +191,22 @@ impl BenchShard {
                         self.apply_command(&encode(now_ms, Body::Seal(Seal { chunk: chunk.0 })))?;
                     }
                     Choice::Build { first, last, .. } => {
-                        let built = build_segment(&view, &self.files, KEYSPACE, first, last)?;
+                        let built = build_segment(&view, &self.files, KEYSPACE, first, last, Layout::default())?;
                         commit_segment(&self.engine, KEYSPACE, &built)?;
                     }
                 }
             }
             if let Some(range) = merged {
                 let inputs = &segments[range];
-                let merged =
-                    merge_segments(&self.files, view.shard(), KEYSPACE, inputs, &RetainFilter::ALL, &mut |_| {
-                        Step::Continue
-                    })?;
+                let merged = merge_segments(
+                    &self.files,
+                    view.shard(),
+                    KEYSPACE,
+                    inputs,
+                    Layout::default(),
+                    &RetainFilter::ALL,
+                    &mut |_| Step::Continue,
+                )?;
                 commit_merge(&self.engine, KEYSPACE, inputs, &merged.context("the merge was cancelled")?)?;
             }
         }
@@ -382,7 +387,7 @@ fn sustain(time: Duration, with_rollups: bool, dir: &Path) -> Result<Json> {
                         shard.apply_command(&encode(now_ms, Body::Seal(Seal { chunk: chunk.0 })))?;
                     }
                     Choice::Build { first, last, .. } => {
-                        let segment = build_segment(&view, &files, KEYSPACE, first, last)?;
+                        let segment = build_segment(&view, &files, KEYSPACE, first, last, Layout::default())?;
                         let _turn = lock();
                         commit_segment(&engine, KEYSPACE, &segment)?;
                         built.store(segment.last_seq, Ordering::Relaxed);

@@ -1,5 +1,5 @@
-//! The compactor: seals chunks and builds segments as [`galoo_storage::compaction::choose`] decides, one shard at a
-//! time, and truncates the Raft log.
+//! The compactor: seals chunks and builds segments as [`galoo_storage::compaction::choose`] decides, and truncates the
+//! Raft log. It builds one throttled segment at a time, and overdue ones in parallel.
 //!
 //! For shards that this node leads, it also advances the GC time (the oldest time at which state can be read) and
 //! applies retention.
@@ -10,13 +10,14 @@ use std::{
     time::{Duration, Instant},
 };
 
+use futures::{FutureExt, StreamExt};
 use galoo_cluster::{
     META_GROUP,
     machine::{META_KEYSPACE, Machine},
 };
 use galoo_consensus::{GroupId, StateMachine};
 use galoo_proto::{
-    GameId, Hlc, Keyspace, SegmentId, ShardId,
+    ChunkId, GameId, Hlc, SegmentId, ShardId,
     command::{SetEventIdWindow, command::Body},
 };
 use galoo_storage::{
@@ -32,7 +33,7 @@ use tracing::{debug, warn};
 
 use super::{history_gc::HistoryGc, indexer, retention_hold::RetentionHolds, row_builder};
 use crate::{
-    NodeError, blocking,
+    Consumer, NodeError, blocking,
     runtime::{
         components,
         scheduler::ShardScheduler,
@@ -107,9 +108,19 @@ struct CompactorState {
     built: bool,
     /// A build was deferred in this round, so the next round starts when the builder's pause ends.
     deferred: bool,
+    /// The overdue builds that this round has found.
+    urgent: Vec<Build>,
     holds: RetentionHolds,
     history: HistoryGc,
     stopped: watch::Receiver<bool>,
+}
+
+/// Sealed chunks that should become a segment.
+struct Build {
+    view: View,
+    first: ChunkId,
+    last: ChunkId,
+    bytes: u64,
 }
 
 /// Runs the compactor until `stopped` becomes true.
@@ -126,6 +137,7 @@ pub(crate) async fn run(node: Arc<Components>, mut stopped: watch::Receiver<bool
         builder,
         built: false,
         deferred: false,
+        urgent: Vec::new(),
         holds,
         history: HistoryGc::default(),
         stopped: stopped.clone(),
@@ -138,11 +150,26 @@ pub(crate) async fn run(node: Arc<Components>, mut stopped: watch::Receiver<bool
         work.deferred = false;
         node.local.throttle().set_busy(work.activity.write);
 
-        for (shard, keyspace) in node.local.take_due_shards(&mut work.scheduler) {
-            let compacted = compact(&node, shard, keyspace, &mut work).await;
+        let mut results = Vec::new();
+        for (shard, _) in node.local.take_due_shards(&mut work.scheduler) {
+            results.push((shard, compact(&node, shard, &mut work).await));
             if *stopped.borrow() {
                 return;
             }
+        }
+        // Urgent builds are not charged to the throttle, because they would starve segment merges.
+        let mut builds = Vec::new();
+        for urgent in work.urgent.drain(..) {
+            let shard = urgent.view.shard();
+            builds.push(build(&node, urgent, None, &stopped).map(move |built| (shard, built)).boxed());
+        }
+        let built: Vec<_> = node.local.in_parallel(builds).collect().await;
+        work.built |= built.iter().any(|(_, built)| built.is_ok());
+        results.extend(built);
+        if *stopped.borrow() {
+            return;
+        }
+        for (shard, compacted) in results {
             match compacted {
                 Ok(0) => {}
                 Ok(dropped_bytes) => (dead_bytes, dropped_at) = (dead_bytes + dropped_bytes, Instant::now()),
@@ -205,12 +232,7 @@ async fn compact_engine(
 }
 
 /// Runs one shard's pending compaction and leader maintenance. Returns the bytes of the chunks that were dropped.
-async fn compact(
-    node: &Arc<Components>,
-    shard: ShardId,
-    keyspace: Keyspace,
-    work: &mut CompactorState,
-) -> anyhow::Result<u64> {
+async fn compact(node: &Arc<Components>, shard: ShardId, work: &mut CompactorState) -> anyhow::Result<u64> {
     let mut dropped_bytes = 0;
     let view = match node.reads.stale_view(shard) {
         // The replica has not applied any entry yet.
@@ -247,45 +269,21 @@ async fn compact(
             },
             // Only the leader proposes a seal. This replica applies it from the log.
             Choice::Seal(_) => {}
-            Choice::Build { is_throttled: true, .. } if work.built || work.builder.must_pause() => {
+            Choice::Build { is_throttled: true, .. }
+                if work.built || !work.urgent.is_empty() || work.builder.must_pause() =>
+            {
                 work.deferred = true;
                 work.scheduler.reschedule_now(shard, Instant::now());
             }
-            Choice::Build { first, last, is_throttled: gives_way } => {
-                // Row files are optional, so their failure must not hold up the segment.
-                if let Err(failure) = row_builder::sort_sealed(&node.local, &view, &work.stopped).await {
-                    debug!(%shard, %failure, "failed to build a row file before a segment");
-                }
-                let view = view.clone();
-                let local = node.local.clone();
-                let until_stopped = throttle::until(&work.stopped);
-                let started = Instant::now();
-                work.builder.begin();
-                let build = move || {
-                    compaction::build_segment(&view, local.files(), keyspace, first, last).inspect(|built| {
-                        indexer::index_new(&local, (shard, keyspace), built, true, &mut |_| until_stopped());
-                    })
-                };
-                let built = blocking(build).await??;
-                // Urgent builds are not charged to the throttle, because they would starve segment merges.
-                if gives_way {
-                    work.builder.charge(built.event_bytes);
-                }
-                work.built = true;
-                let engine = node.local.engine().clone();
-
-                let rows = built.rows;
-                let segment = SegmentId(built.id);
-                let commit = move || compaction::commit_segment(&engine, keyspace, &built);
-                let committed = node.local.commit_to_shard(shard, keyspace, commit).await?;
-                if committed {
-                    let built = chunks.iter().filter(|chunk| (first.0..=last.0).contains(&chunk.id));
-                    dropped_bytes += built.map(|chunk| chunk.bytes).sum::<u64>();
+            Choice::Build { first, last, is_throttled } => {
+                let built = chunks.iter().filter(|chunk| (first.0..=last.0).contains(&chunk.id));
+                let task = Build { view: view.clone(), first, last, bytes: built.map(|chunk| chunk.bytes).sum() };
+                if is_throttled {
+                    dropped_bytes += build(node, task, Some(&mut work.builder), &work.stopped).await?;
+                    work.built = true;
                 } else {
-                    // No record refers to the new file.
-                    node.local.files().remove(keyspace, segment)?;
+                    work.urgent.push(task);
                 }
-                debug!(%shard, %first, %last, rows, committed, took = ?started.elapsed(), "built a segment");
             }
         }
     }
@@ -305,6 +303,48 @@ async fn compact(
         work.scheduler.postpone_until_change(shard, Instant::now());
     }
     Ok(dropped_bytes)
+}
+
+/// Builds and commits a segment, and charges the work to `worker`. Returns the bytes of the chunks that were dropped.
+async fn build(
+    node: &Arc<Components>,
+    Build { view, first, last, bytes }: Build,
+    mut worker: Option<&mut ThrottledWorker>,
+    stopped: &watch::Receiver<bool>,
+) -> anyhow::Result<u64> {
+    let shard = view.shard();
+    let keyspace = view.keyspace();
+    // Row files are optional, so their failure must not hold up the segment.
+    if let Err(failure) = row_builder::sort_sealed(&node.local, &view, stopped).await {
+        debug!(%shard, %failure, "failed to build a row file before a segment");
+    }
+
+    // Parsed events take up to twice their size in chunks.
+    let memory_bytes = usize::try_from(2 * bytes).unwrap_or(usize::MAX / 2);
+    let memory = node.local.memory_budget().reserve_background(Consumer::Build, memory_bytes).await;
+    let local = node.local.clone();
+    let until_stopped = throttle::until(stopped);
+    let started = Instant::now();
+    worker.iter_mut().for_each(|worker| worker.begin());
+    let write = move || {
+        let _memory = memory;
+        let built = compaction::build_segment(&view, local.files(), keyspace, first, last, local.segment_layout());
+        built.inspect(|built| indexer::index_new(&local, (shard, keyspace), built, true, &mut |_| until_stopped()))
+    };
+    let built = blocking(write).await??;
+    worker.iter_mut().for_each(|worker| worker.charge(built.event_bytes));
+
+    let engine = node.local.engine().clone();
+    let rows = built.rows;
+    let segment = SegmentId(built.id);
+    let commit = move || compaction::commit_segment(&engine, keyspace, &built);
+    let committed = node.local.commit_to_shard(shard, keyspace, commit).await?;
+    if !committed {
+        // No record refers to the new file.
+        node.local.files().remove(keyspace, segment)?;
+    }
+    debug!(%shard, %first, %last, rows, committed, took = ?started.elapsed(), "built a segment");
+    Ok(if committed { bytes } else { 0 })
 }
 
 /// Proposes the garbage collection and retention that are due at `now`. Returns whether all of it succeeded.

@@ -1,4 +1,4 @@
-//! The merger: drops, rewrites and merges segments, one shard at a time, and removes the obsolete files.
+//! The merger: drops, rewrites and merges segments, and removes the obsolete files.
 //!
 //! [`galoo_storage::compaction::choose_expired`], [`choose_erasure`] and [`galoo_storage::compaction::choose_merge`]
 //! select the work. The merger runs concurrently with the compactor, so that a long merge delays neither sealing nor
@@ -6,10 +6,14 @@
 
 use std::{
     collections::{HashMap, HashSet},
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
     time::{Duration, Instant},
 };
 
+use futures::{FutureExt, StreamExt};
 use galoo_proto::{Hlc, Keyspace, SegmentId, Seq, ShardId, Token, record};
 use galoo_storage::{
     compaction::{
@@ -27,7 +31,7 @@ use tracing::{debug, warn};
 
 use super::indexer;
 use crate::{
-    blocking,
+    Consumer, blocking,
     runtime::{components, throttle::ThrottledWorker},
 };
 
@@ -65,14 +69,16 @@ pub(crate) async fn run(node: Arc<Components>, mut stopped: watch::Receiver<bool
         let mut erasure_waits = false;
         let now = Instant::now();
         failed.retain(|_, again_at| *again_at > now);
+        // What the visits that have ended so far tell those that start later.
+        let retired_bytes = &AtomicU64::new(retired.bytes());
+        let merges = &AtomicU64::new(0);
+        let mut visits = Vec::new();
         for (shard, keyspace) in node.local.take_due_shards(&mut scheduler) {
             if failed.contains_key(&shard) {
                 continue;
             }
-            // Merged data occupies the disk twice until its old files are removed.
-            let has_capacity = retired.bytes() <= RETIRED_BYTES_MAX && node.local.disk_capacity().is_ok();
             let checks_erasures = erasures_checked_at.get(&shard).is_none_or(|at| at.elapsed() >= ERASURE_ROUND);
-            let shard_state = states.entry(shard).or_insert(ShardMergeState {
+            let mut shard_state = states.remove(&shard).unwrap_or(ShardMergeState {
                 last: 0,
                 since: now,
                 clean: None,
@@ -80,23 +86,32 @@ pub(crate) async fn run(node: Arc<Components>, mut stopped: watch::Receiver<bool
                 has_deleted_entries: false,
                 is_idle: false,
             });
-            let work = MergeContext {
-                node: &node,
-                shard,
-                keyspace,
-                has_capacity,
-                checks_erasures,
-                is_first: !merged,
-                stopped: &stopped,
+            let node = &node;
+            let stopped = stopped.clone();
+            let visit = async move {
+                // Merged data occupies the disk twice until its old files are removed.
+                let has_capacity =
+                    retired_bytes.load(Ordering::Relaxed) <= RETIRED_BYTES_MAX && node.local.disk_capacity().is_ok();
+                let is_first = merges.load(Ordering::Relaxed) == 0;
+                let stopped = &stopped;
+                let work = MergeContext { node, shard, keyspace, has_capacity, checks_erasures, is_first, stopped };
+                let is_stopping = *stopped.borrow();
+                let done = if is_stopping { Ok(None) } else { work.next(&mut shard_state).await };
+                (shard, keyspace, checks_erasures, shard_state, done)
             };
-            let done = work.next(shard_state).await;
+            visits.push(visit.boxed());
+        }
+
+        let mut visited = node.local.in_parallel(visits);
+        while let Some((shard, keyspace, checks_erasures, shard_state, done)) = visited.next().await {
+            let is_idle = shard_state.is_idle;
             erasure_waits |= shard_state.cold_copies.is_some();
-            if *stopped.borrow() {
-                return;
-            }
+            states.insert(shard, shard_state);
             match done {
                 Ok(Some(segments)) => {
                     retired.add(node.local.engine().as_ref(), keyspace, &segments, Instant::now());
+                    retired_bytes.store(retired.bytes(), Ordering::Relaxed);
+                    merges.fetch_add(1, Ordering::Relaxed);
                     merged = true;
                 }
                 Ok(None) => {
@@ -106,16 +121,20 @@ pub(crate) async fn run(node: Arc<Components>, mut stopped: watch::Receiver<bool
                     if merged {
                         // This shard's merge may have been deferred because another shard was merged in this round.
                         scheduler.reschedule_now(shard, Instant::now());
-                    } else if shard_state.is_idle {
+                    } else if is_idle {
                         scheduler.postpone_until_change(shard, Instant::now());
                     }
                 }
+                Err(_) if *stopped.borrow() => {}
                 Err(failure) => {
                     warn!(%shard, %failure, retry_in = ?FAILED_DELAY, "segment merge failed; retrying");
                     node.maintenance.manual_compactions().failed(shard);
                     failed.insert(shard, Instant::now() + FAILED_DELAY);
                 }
             }
+        }
+        if *stopped.borrow() {
+            return;
         }
         if let Err(failure) = sweep(&node, &mut retired, erasure_waits).await {
             warn!(%failure, "failed to remove files of merged segments; retrying");
@@ -163,7 +182,7 @@ struct MergeContext<'w> {
     has_capacity: bool,
     /// Whether this visit checks for erased events.
     checks_erasures: bool,
-    /// Whether nothing was merged yet in this round. A deferrable merge delays the other shards at most once per round.
+    /// Whether nothing was merged yet in this round. Deferrable merges delay the other shards at most once per round.
     is_first: bool,
     stopped: &'w watch::Receiver<bool>,
 }
@@ -348,7 +367,12 @@ impl MergeContext<'_> {
             segment.event_bytes = policy.merged_bytes_max;
             count -= 1;
         }
-        let Some(chosen) = choose_merge(policy, &segments, mode) else {
+        // A manual compaction also converts the local segments of an older format.
+        let version = self.node.local.segment_layout().version;
+        let is_old =
+            |segment: &record::Segment| segment.rows > 0 && segment.version < version && !self.is_cold(segment);
+        let old = || segments.iter().position(is_old).filter(|_| mode == MergeMode::Always).map(|at| at..at + 1);
+        let Some(chosen) = choose_merge(policy, &segments, mode).or_else(old) else {
             if let Some(through) = manual_through.filter(|_| is_built) {
                 self.node.maintenance.manual_compactions().done(self.shard, through);
             }
@@ -379,11 +403,17 @@ impl MergeContext<'_> {
         let inputs = segments.clone();
         let stopping = self.stopped.clone();
         let throttle = self.node.local.throttle().clone();
+        let layout = local.segment_layout();
+        // A buffer takes up to twice the size of its events, and one run is held again by column.
+        let event_bytes: u64 = segments.iter().map(|segment| segment.event_bytes).sum();
+        let bytes = usize::try_from(2 * event_bytes).unwrap_or(usize::MAX).min(layout.buffer_bytes) / 4 * 5;
+        let memory = local.memory_budget().reserve_background(Consumer::Merge, bytes).await;
         let started = Instant::now();
         let work = move || -> galoo_storage::Result<Option<record::Segment>> {
+            let _memory = memory;
             let mut worker = ThrottledWorker::new(throttle, pause_factor).keeping_up(PASSES);
             let mut pause = |bytes: usize| worker.pause(bytes, &stopping);
-            let merged = merge_segments(local.files(), shard, keyspace, &inputs, &retain_filter, &mut pause)?;
+            let merged = merge_segments(local.files(), shard, keyspace, &inputs, layout, &retain_filter, &mut pause)?;
             // The inputs and their indexes serve lookups until the commit.
             if let Some(merged) = &merged {
                 indexer::index_new(&local, (shard, keyspace), merged, !is_cold, &mut pause);

@@ -5,10 +5,12 @@
 
 use std::{
     collections::HashMap,
+    ops::RangeInclusive,
     sync::Arc,
     time::{Duration, Instant},
 };
 
+use futures::{FutureExt, StreamExt};
 use galoo_proto::ShardId;
 use galoo_storage::{
     chunk::index::EVENT_BYTES,
@@ -20,7 +22,7 @@ use tokio::sync::watch;
 use tracing::{debug, warn};
 
 use super::row_files;
-use crate::{LocalNode, blocking, runtime::components};
+use crate::{Consumer, LocalNode, blocking, runtime::components};
 
 components!(local: LocalNode, reads: Reads);
 
@@ -63,8 +65,8 @@ impl UnsortedEvents {
 
 /// The result of a visit to a shard.
 enum Visit {
-    /// Events arrive faster than one file per round takes them.
-    Backlog,
+    /// The shard's new events should be sorted now.
+    Due(Box<View>, Unsorted),
     /// A file may become due without a change to the shard.
     Waiting,
     Idle,
@@ -85,23 +87,39 @@ pub(crate) async fn run(node: Arc<Components>, mut stopped: watch::Receiver<bool
             events.total = events.shards.values().sum();
         }
 
-        let mut has_backlog = false;
+        let mut builds = Vec::new();
+        let mut failures = Vec::new();
+        let mut fail = |shard: ShardId, failure: anyhow::Error| {
+            warn!(%shard, %failure, retry_in = ?FAILED_DELAY, "failed to build a row file; retrying");
+            failures.push(shard);
+        };
         for (shard, _) in node.local.take_due_shards(&mut scheduler) {
             if failed.contains_key(&shard) || row_files::bytes_max(&node.local) == 0 {
                 continue;
             }
-            match visit(&node, shard, &mut events).await {
-                Ok(Visit::Backlog) => has_backlog = true,
+            match visit(&node, shard, &mut events) {
+                Ok(Visit::Due(view, Unsorted { seqs, bytes, .. })) => {
+                    builds.push(
+                        sort(&node.local, *view, seqs, &stopped).map(move |sorted| (shard, bytes, sorted)).boxed(),
+                    );
+                }
                 Ok(Visit::Waiting) => {}
                 Ok(Visit::Idle) => scheduler.postpone_until_change(shard, Instant::now()),
-                Err(failure) => {
-                    warn!(%shard, %failure, retry_in = ?FAILED_DELAY, "failed to build a row file; retrying");
-                    failed.insert(shard, Instant::now() + FAILED_DELAY);
-                }
+                Err(failure) => fail(shard, failure),
             }
-            if *stopped.borrow() {
-                return;
+        }
+
+        // A shard has a backlog if events arrive faster than one file per round takes them.
+        let mut has_backlog = false;
+        for (shard, bytes, sorted) in node.local.in_parallel(builds).collect::<Vec<_>>().await {
+            match sorted {
+                Ok(is_installed) => has_backlog |= is_installed && bytes >= 2 * UNSORTED_BYTES_MAX,
+                Err(failure) => fail(shard, failure),
             }
+        }
+        failed.extend(failures.into_iter().map(|shard| (shard, Instant::now() + FAILED_DELAY)));
+        if *stopped.borrow() {
+            return;
         }
         tokio::select! {
             () = tokio::time::sleep(if has_backlog { Duration::ZERO } else { ROUND }) => {}
@@ -110,8 +128,8 @@ pub(crate) async fn run(node: Arc<Components>, mut stopped: watch::Receiver<bool
     }
 }
 
-/// Sorts a shard's new events if that is due.
-async fn visit(node: &Arc<Components>, shard: ShardId, events: &mut UnsortedEvents) -> anyhow::Result<Visit> {
+/// Decides whether a shard's new events should be sorted.
+fn visit(node: &Arc<Components>, shard: ShardId, events: &mut UnsortedEvents) -> anyhow::Result<Visit> {
     let view = match node.reads.stale_view(shard) {
         // The replica has not applied any entry yet.
         Err(error) if error.is_transient() => return Ok(Visit::Idle),
@@ -126,8 +144,19 @@ async fn visit(node: &Arc<Components>, shard: ShardId, events: &mut UnsortedEven
     if !events.is_due(&unsorted, is_paused, total_max) {
         return Ok(if unsorted.bytes >= PAUSED_BYTES_MAX { Visit::Waiting } else { Visit::Idle });
     }
-    let is_installed = row_files::write(&node.local, view, RowTask::Build(unsorted.seqs), |_| Step::Continue).await?;
-    Ok(if is_installed && unsorted.bytes >= 2 * UNSORTED_BYTES_MAX { Visit::Backlog } else { Visit::Waiting })
+    Ok(Visit::Due(Box::new(view), unsorted))
+}
+
+/// Sorts events of chunks into a row file. Returns false if the node is stopping, or if another task covers them.
+async fn sort(
+    local: &Arc<LocalNode>,
+    view: View,
+    seqs: RangeInclusive<u64>,
+    stopped: &watch::Receiver<bool>,
+) -> anyhow::Result<bool> {
+    let task = (RowTask::Build(seqs), Consumer::RowFile);
+    let is_stopping = *stopped.borrow();
+    Ok(!is_stopping && row_files::write(local, view, task, |_| Step::Continue).await?)
 }
 
 /// Sorts the events of a view's sealed chunks, if the row builder has not started to. Copying them from a segment
@@ -138,9 +167,8 @@ pub(super) async fn sort_sealed(
     stopped: &watch::Receiver<bool>,
 ) -> anyhow::Result<()> {
     while let Some(Unsorted { seqs, has_sealed: true, .. }) = unsorted(view)?
-        && !*stopped.borrow()
         && row_files::bytes_max(local) > 0
-        && row_files::write(local, view.clone(), RowTask::Build(seqs), |_| Step::Continue).await?
+        && sort(local, view.clone(), seqs, stopped).await?
     {}
     Ok(())
 }

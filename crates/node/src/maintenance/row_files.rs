@@ -5,7 +5,10 @@ use std::{sync::Arc, time::Instant};
 use galoo_storage::{compaction::row_files::RowTask, scan::Step, view::View};
 use tracing::debug;
 
-use crate::{LocalNode, blocking};
+use crate::{Consumer, LocalNode, blocking};
+
+/// The memory of a build, which sorts the events of chunks or of part of a segment. A merge holds only a block of each input.
+const BUILD_BYTES: usize = 32 << 20;
 
 /// Returns the current limit on the total size of the node's row files, in bytes.
 ///
@@ -17,14 +20,20 @@ pub(super) fn bytes_max(local: &LocalNode) -> u64 {
 }
 
 /// Writes a row file on a blocking thread and installs it. Returns false if the task has become obsolete.
+///
+/// A build first waits for memory on the account of `consumer`.
 pub(crate) async fn write(
     local: &Arc<LocalNode>,
     view: View,
-    task: RowTask,
+    (task, consumer): (RowTask, Consumer),
     mut throttle: impl FnMut(usize) -> Step + Send + 'static,
 ) -> anyhow::Result<bool> {
     let shard = view.shard();
     let keyspace = view.keyspace();
+    let _memory = match task {
+        RowTask::Build(_) => Some(local.memory_budget().reserve_background(consumer, BUILD_BYTES).await),
+        RowTask::Merge(_) => None,
+    };
     let started = Instant::now();
     let Some(draft) = blocking(move || task.run(view, &mut throttle)).await?? else { return Ok(false) };
     let (seqs, bytes) = draft.file().map(|file| (file.seqs(), file.bytes())).unzip();

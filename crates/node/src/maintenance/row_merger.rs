@@ -1,4 +1,4 @@
-//! The row merger: merges, rewrites and rebuilds row files as [`choose`] decides, one shard at a time.
+//! The row merger: merges, rewrites and rebuilds row files as [`choose`] decides.
 //!
 //! It runs beside the row builder and the segment merger, so that a long merge delays neither. Merges of small files have
 //! a lane of their own, because they would accumulate during the minutes that a large file takes.
@@ -9,6 +9,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use futures::{FutureExt, StreamExt};
 use galoo_proto::{Keyspace, ShardId};
 use galoo_storage::{
     compaction::row_files::{RowTask, choose, choose_small_merge},
@@ -19,7 +20,7 @@ use tracing::warn;
 
 use super::row_files;
 use crate::{
-    blocking,
+    Consumer, blocking,
     runtime::{components, throttle::ThrottledWorker},
 };
 
@@ -65,19 +66,31 @@ async fn run_lane(node: &Arc<Components>, lane: Lane, mut stopped: watch::Receiv
     loop {
         let mut wrote = false;
         failed.retain(|_, again_at| *again_at > Instant::now());
+        let mut visits = Vec::new();
         for (shard, keyspace) in node.local.take_due_shards(&mut scheduler) {
             if failed.contains_key(&shard) {
                 continue;
             }
-            let visited = match lane {
-                Lane::SmallMerges => merge_small(node, shard, keyspace, &stopped).await,
-                Lane::All => {
-                    visit(node, shard, last_events.entry(shard).or_insert((0, Instant::now())), &stopped).await
-                }
+            let mut last_event = last_events.get(&shard).copied().unwrap_or((0, Instant::now()));
+            let stopped = stopped.clone();
+            let visit = async move {
+                let is_stopping = *stopped.borrow();
+                let visited = match lane {
+                    _ if is_stopping => Ok(Visit::Waiting),
+                    Lane::SmallMerges => merge_small(node, shard, keyspace, &stopped).await,
+                    Lane::All => visit(node, shard, &mut last_event, &stopped).await,
+                };
+                (shard, last_event, visited)
             };
-            if *stopped.borrow() {
-                return;
-            }
+            visits.push(visit.boxed());
+        }
+
+        let visited: Vec<_> = node.local.in_parallel(visits).collect().await;
+        if *stopped.borrow() {
+            return;
+        }
+        for (shard, last_event, visited) in visited {
+            last_events.insert(shard, last_event);
             match visited {
                 Ok(Visit::Wrote) => wrote = true,
                 Ok(Visit::Waiting) => {}
@@ -137,6 +150,8 @@ async fn visit(
 async fn write(node: &Components, view: View, task: RowTask, stopped: &watch::Receiver<bool>) -> anyhow::Result<Visit> {
     let mut worker = ThrottledWorker::new(node.local.throttle().clone(), PAUSE_FACTOR).keeping_up(PASSES);
     let stopped = stopped.clone();
-    let is_installed = row_files::write(&node.local, view, task, move |bytes| worker.pause(bytes, &stopped)).await?;
+    let is_installed =
+        row_files::write(&node.local, view, (task, Consumer::Merge), move |bytes| worker.pause(bytes, &stopped))
+            .await?;
     Ok(if is_installed { Visit::Wrote } else { Visit::Waiting })
 }

@@ -208,7 +208,9 @@ impl Fixture {
     /// Seals the open chunk and builds a segment from it.
     pub(crate) fn build(&mut self) {
         let chunk = self.seal();
-        let record = build_segment(&self.view(), &self.files, KEYSPACE, chunk, chunk).expect("builds");
+        // Even a few events get several runs.
+        let layout = galoo_storage::segment::Layout { run_events_min: 64, ..Default::default() };
+        let record = build_segment(&self.view(), &self.files, KEYSPACE, chunk, chunk, layout).expect("builds");
         assert!(commit_segment(&self.engine, KEYSPACE, &record).expect("commits"));
     }
 

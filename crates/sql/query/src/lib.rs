@@ -94,6 +94,17 @@ const PUBLIC: &str = "public";
 /// the memory and the next one fails.
 const MERGED_FILES_MAX: usize = 4;
 
+/// The least memory of a query for each of its partitions. An operator may use only its partition's share, and a sort
+/// reserves 10 MiB of that in advance.
+const PARTITION_MEMORY_BYTES_MIN: usize = 48 << 20;
+/// A game's queries get one partition for each shard or for each multiple of this many events, whichever is more.
+const PARTITION_EVENTS_MIN: u64 = 1 << 18;
+
+/// Returns the value of [`Options::partitions`] for a node with this many cores and this much memory for one query.
+pub fn partitions_for(cores: usize, memory_bytes_each: usize) -> usize {
+    cores.min(memory_bytes_each / PARTITION_MEMORY_BYTES_MIN).max(2)
+}
+
 /// Resource limits for all queries of a node.
 #[derive(Clone, Debug)]
 pub struct Options {
@@ -103,7 +114,7 @@ pub struct Options {
     pub shuffle_rows_min: u64,
     /// The part of that memory that one query may use, in bytes.
     pub memory_bytes_each: usize,
-    /// The number of partitions that one query processes in parallel.
+    /// The maximum number of partitions that one query processes in parallel.
     pub partitions: usize,
     /// Where queries spill to disk. `None` uses the system's temporary directory.
     pub spill: Option<Spill>,
@@ -289,7 +300,10 @@ impl Engine {
         let session = self.distributed.as_ref().filter(|_| has_remote_shards).unwrap_or(&self.session).clone();
         let cache = self.cache.clone();
         let layouts = self.layouts.clone();
-        let partitions = self.options.partitions;
+        // Each partition has tasks of its own, which would cost a small game more than they gain.
+        let events: u64 = snapshot.shards.iter().map(|view| view.state().last_seq).sum();
+        let useful = usize::try_from(events / PARTITION_EVENTS_MIN).unwrap_or(usize::MAX).max(snapshot.shards.len());
+        let partitions = self.options.partitions.min(useful.max(2));
         let game = game.into();
         let assumed = AssumedTypes::default();
         GameTables { game, snapshot, rollups, session, cache, layouts, partitions, depth: 0, assumed }.context()

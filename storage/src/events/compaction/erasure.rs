@@ -20,7 +20,7 @@ use crate::{
 /// Returns a segment to rewrite: one that may hold hidden events or other shards' players, and that ends at or before
 /// `materialized_seq`, so that every rollup has materialized it.
 ///
-/// Opens candidate segment files to check their bloom filters.
+/// Opens candidate segment files to look for the erased players.
 pub fn choose_erasure(view: &View, materialized_seq: u64) -> Result<Option<Arc<record::Segment>>> {
     let hidden = view.erasures()?;
     for source in view.sources()? {
@@ -30,7 +30,7 @@ pub fn choose_erasure(view: &View, materialized_seq: u64) -> Result<Option<Arc<r
             let players = hidden.in_segment(segment);
             if view.holds_others(source)
                 || hidden.deletes_in_segment(segment)
-                || (!players.is_empty() && !view.file(segment)?.stored_players(&players)?.is_empty())
+                || (!players.is_empty() && !view.file(segment)?.stored_players(players)?.is_empty())
             {
                 return Ok(Some(segment.clone()));
             }
@@ -54,7 +54,7 @@ pub fn clean(view: &View) -> Result<Vec<String>> {
             let mut players = hidden.in_segment(segment);
             players.retain(|player| !still_stored.contains(player));
             if !players.is_empty() {
-                still_stored.extend(view.file(segment)?.stored_players(&players)?.into_iter().cloned());
+                still_stored.extend(view.file(segment)?.stored_players(players)?);
             }
         }
     }

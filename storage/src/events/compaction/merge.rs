@@ -17,12 +17,12 @@ use crate::{
     engine::{Engine, Family, WriteBatch},
     key,
     scan::Step,
-    segment::{RetainFilter, SegmentFiles, has_file, merge},
+    segment::{Layout, RetainFilter, SegmentFiles, has_file, merge},
 };
 
 /// The number of adjacent segments that triggers a merge on a shard with writes.
 const FAN_IN: usize = 8;
-/// The maximum number of inputs to one merge. The merge holds one batch of each in memory.
+/// The maximum number of inputs to one merge.
 const INPUTS_MAX: usize = 64;
 /// The number of low bits of a segment id that hold its first chunk's id. See [`merged_id`].
 const CHUNK_BITS: u32 = 36;
@@ -107,13 +107,14 @@ fn merged_id(segments: &[record::Segment]) -> Result<SegmentId> {
 
 /// Merges the events that `retain` retains from adjacent segments into a new file, and returns its record.
 ///
-/// Calls `throttle` before each batch with the size that its events had in chunks, and returns `None` if `throttle`
+/// Calls `throttle` regularly with the size that the written events had in chunks, and returns `None` if `throttle`
 /// cancels. No record references the file until [`commit_merge`]. No file is left if no event is retained.
 pub fn merge_segments(
     files: &SegmentFiles,
     shard: ShardId,
     keyspace: Keyspace,
     segments: &[record::Segment],
+    layout: Layout,
     retain: &RetainFilter,
     throttle: &mut dyn FnMut(usize) -> Step,
 ) -> Result<Option<record::Segment>> {
@@ -121,13 +122,9 @@ pub fn merge_segments(
         return Ok(None);
     }
     let id = merged_id(segments)?;
-    let mut inputs = Vec::with_capacity(segments.len());
-    for segment in segments {
-        // Bypass the cache, because the input file is about to be deleted.
-        let file = has_file(segment).then(|| files.open_uncached(shard, keyspace, segment)).transpose()?;
-        inputs.push((segment.clone(), file));
-    }
-    merge(&inputs, &files.path(keyspace, id), id, retain, throttle)
+    // Bypass the cache, because the input files are about to be deleted.
+    let open = |segment: &record::Segment| files.open_uncached(shard, keyspace, segment);
+    merge(segments, &open, (&files.path(keyspace, id), id), layout, retain, throttle)
 }
 
 /// Atomically replaces the input segments with the merged segment.

@@ -18,7 +18,7 @@ use crate::{
     engine::{Engine, Family, WriteBatch},
     key,
     rollup::maintain::{pending_erasure, watermark},
-    segment::{FORMAT_VERSION, RetainFilter},
+    segment::{FORMAT_VERSION_INITIAL, RetainFilter},
     view::{Source, View},
 };
 
@@ -127,7 +127,7 @@ pub fn commit_drop(engine: &Arc<dyn Engine>, view: &View, sources: &[Source]) ->
     let keyspace = view.keyspace();
     let mut batch = WriteBatch::default();
     let mut segments = Vec::new();
-    let mut gone = record::Segment { version: FORMAT_VERSION, ..Default::default() };
+    let mut gone = record::Segment { version: FORMAT_VERSION_INITIAL, ..Default::default() };
     for source in sources {
         let (key, row, chunks) = match source {
             Source::Chunk(chunk) => {

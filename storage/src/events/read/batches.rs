@@ -17,11 +17,7 @@ use crate::{
     engine::{Direction, Family},
     erasure::Erasures,
     key,
-    scan::{
-        Column, Effort, EventFilter, PlayerSet, ReadKind,
-        columns::{RowColumns, from_segment},
-        condition::all_hold,
-    },
+    scan::{Column, Effort, EventFilter, PlayerSet, ReadKind, columns::RowColumns, condition::all_hold},
     segment::SegmentScan,
     view::{PlayerPage, Source, View},
 };
@@ -42,8 +38,8 @@ pub type Batches = Box<dyn Iterator<Item = Result<RecordBatch>> + Send>;
 impl View {
     /// Returns one source's visible events that match the filter.
     ///
-    /// A chunk's events are in sequence order, and a segment's are in file order. A source that cannot contain a match
-    /// is not read.
+    /// A chunk's events are in sequence order. A segment's have no order, but a player's are mostly adjacent. A source
+    /// that cannot contain a match is not read.
     pub fn source_batches(
         &self,
         source: &Source,
@@ -60,7 +56,7 @@ impl View {
         }
     }
 
-    /// Returns a source's matching events in its order, if row files have them and they fit into one batch.
+    /// Returns a source's matching events, if row files have them and they fit into one batch.
     ///
     /// Returns `None` unless the filter names a few players. More events than that are read faster by column.
     fn events_in_row_files(
@@ -150,16 +146,14 @@ impl View {
             }
             Source::Segment(record) => {
                 let file = self.file(record)?;
-                let columns = columns.clone();
                 let hidden = self.hidden_in(source, filter)?;
                 let reads = self.reads.as_ref();
                 if hidden.is_none()
-                    && let Some(events) = file.cached_minute(&columns, filter, reads)?
+                    && let Some(events) = file.cached_minute(columns, filter, reads)?
                 {
                     Box::new(Some(events).filter(|events| events.num_rows() > 0).map(Ok).into_iter())
                 } else {
-                    let scan = SegmentScan::open(&file, &columns, filter, hidden, reads)?;
-                    Box::new(scan.map(move |found| from_segment(&columns, &found?)))
+                    Box::new(SegmentScan::open(file, columns, filter, hidden, reads)?)
                 }
             }
         };

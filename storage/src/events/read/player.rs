@@ -312,6 +312,8 @@ impl UnreadRange<'_> {
             for batch in self.split_off(self.end_of(&pages, step)).read(&columns)? {
                 times.extend_from_slice(batch?.column(0).as_primitive::<TimestampMillisecondType>().values());
             }
+            // Each run of the segment has its own order.
+            times.sort_unstable();
             match (times.len().checked_sub(count), self.direction) {
                 (Some(_), Direction::Forward) => return Ok(Some(times[count - 1])),
                 (Some(others), Direction::Backward) => return Ok(Some(times[others])),

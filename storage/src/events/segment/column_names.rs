@@ -1,63 +1,66 @@
-//! The names of a segment's columns. They are part of the segment format, which [`crate::segment`] documents.
+//! The names and types of a segment's columns. They are part of the format, which [`crate::segment`] documents.
 
-/// The names of a segment's fixed columns.
-pub mod names {
-    /// The player's token.
-    pub const TOKEN: &str = "token";
-    /// The player.
-    pub const PLAYER_ID: &str = "player_id";
-    /// Unix milliseconds.
-    pub const EVENT_TIME: &str = "event_time";
-    /// The event's type.
-    pub const EVENT_TYPE: &str = "event_type";
-    /// Sequence number.
-    pub const SEQ: &str = "seq";
-    /// Commit HLC.
-    pub const INGEST_HLC: &str = "ingest_hlc";
-    /// Properties without a column: those beyond the column limit, and values that do not fit their declared type.
-    pub const EXTRA: &str = "extra";
+use arrow::datatypes::DataType;
+
+use crate::properties::Property;
+
+/// The positions of the columns with which every segment starts.
+pub(super) mod fixed {
+    pub(crate) const TOKEN: usize = 0;
+    pub(crate) const PLAYER_ID: usize = 1;
+    pub(crate) const EVENT_TIME: usize = 2;
+    pub(crate) const EVENT_TYPE: usize = 3;
+    pub(crate) const SEQ: usize = 4;
+    pub(crate) const INGEST_HLC: usize = 5;
+    /// Their names, by position.
+    pub(crate) const NAMES: [&str; 6] = ["token", "player_id", "event_time", "event_type", "seq", "ingest_hlc"];
 }
 
-/// The kind of values that a property's column holds.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum PropertyTag {
-    /// `b:`
+/// The name of the column for values that have no other one.
+pub(super) const EXTRA: &str = "extra";
+
+/// The kind of values in a column of properties.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Tag {
     Bool,
-    /// `i:`
     Int,
-    /// `f:`
     Float,
-    /// `s:`
     String,
-    /// `j:`
     Json,
 }
 
-impl PropertyTag {
-    fn letter(self) -> char {
-        match self {
-            Self::Bool => 'b',
-            Self::Int => 'i',
-            Self::Float => 'f',
-            Self::String => 's',
-            Self::Json => 'j',
+impl Tag {
+    /// All kinds, in the order of their discriminants.
+    pub(super) const ALL: [Self; 5] = [Self::Bool, Self::Int, Self::Float, Self::String, Self::Json];
+
+    /// Returns the letter with which the names of such columns start.
+    pub(super) fn letter(self) -> char {
+        ['b', 'i', 'f', 's', 'j'][self as usize]
+    }
+
+    /// Returns the kind of a slot or of a property's own column.
+    pub(super) fn of_column(name: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|tag| name.starts_with(tag.letter()))
+    }
+
+    /// Returns the kind of column that holds a value.
+    pub(super) fn of_value(value: &Property<'_>) -> Self {
+        match value {
+            Property::Bool(_) => Self::Bool,
+            Property::Int(_) => Self::Int,
+            Property::Float(_) => Self::Float,
+            Property::String(_) => Self::String,
+            Property::Null | Property::Json(_) => Self::Json,
         }
     }
 
-    /// Returns the name of the column that holds a property's values of this kind.
-    pub fn column(self, property: &str) -> String {
-        format!("{}:{property}", self.letter())
-    }
-
-    /// Returns the kind of values in a property column, or `None` for a fixed column.
-    pub fn of(column: &str) -> Option<Self> {
-        Self::property(column)?;
-        let tags = [Self::Bool, Self::Int, Self::Float, Self::String, Self::Json];
-        tags.into_iter().find(|tag| column.starts_with(tag.letter()))
-    }
-
-    /// Returns the property that a column belongs to, or `None` for a fixed column.
-    pub fn property(column: &str) -> Option<&str> {
-        column.get(2..).filter(|_| column.as_bytes()[1] == b':')
+    /// Returns the Arrow type as which such a column is written.
+    pub(super) fn data_type(self) -> DataType {
+        match self {
+            Self::Bool => DataType::Boolean,
+            Self::Int => DataType::Int64,
+            Self::Float => DataType::Float64,
+            Self::String | Self::Json => DataType::Utf8,
+        }
     }
 }

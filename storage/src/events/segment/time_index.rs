@@ -1,6 +1,6 @@
-//! An in-memory index from event time to rows, for segments, which are sorted by player.
+//! An in-memory index from event time to rows, for segments, whose runs are sorted by player.
 //!
-//! Without it, a query for one hour of a year decodes every timestamp in the segment to find one row in thousands.
+//! Without it, a query for a few minutes decodes every timestamp in their window to find one row in thousands.
 //! Dashboards run such queries constantly, for the partial bucket before a rollup's first complete one. The index is
 //! built for segments that are queried this way repeatedly. It takes slightly more than four bytes per row, and the
 //! bits that the row number does not need refine the row's time.

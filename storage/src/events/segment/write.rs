@@ -1,4 +1,4 @@
-//! Writes a segment file from sorted events, shredding their properties into typed columns.
+//! Writes a segment file from buffers of events, one column of one run at a time.
 
 use std::{
     collections::HashMap,
@@ -9,29 +9,33 @@ use std::{
 };
 
 use arrow::{
-    array::{
-        Array, ArrayBuilder, ArrayRef, BooleanBuilder, Float64Builder, Int64Builder, StringBuilder,
-        StringDictionaryBuilder,
-    },
-    datatypes::{DataType, Field, Int32Type, Schema, SchemaRef},
-    record_batch::RecordBatch,
+    array::{ArrayRef, BooleanArray, Float64Array, Int64Array, StringArray},
+    datatypes::{DataType, Field, Schema, SchemaRef},
 };
-use galoo_proto::{SegmentId, Seq, Token, limits::PROPERTIES_MAX, record, value::PropertyDeclarations};
+use galoo_proto::{SegmentId, record, value::PropertyDeclarations};
 use parquet::{
-    arrow::ArrowWriter,
+    arrow::{
+        ArrowWriter,
+        arrow_writer::{ArrowRowGroupWriterFactory, ArrowWriterOptions, compute_leaves},
+    },
     basic::{Compression, Encoding, ZstdLevel},
-    file::properties::{EnabledStatistics, WriterProperties},
+    file::{
+        properties::{BloomFilterPosition, EnabledStatistics, WriterProperties},
+        writer::SerializedFileWriter,
+    },
     schema::types::ColumnPath,
 };
 
 use super::{
-    FORMAT_VERSION, PropertyTag,
     blocks::block_crcs,
+    buffer::{Bits, Census, EventBuffer, FieldId, Header, Names, Text},
+    column_names::{EXTRA, Tag, fixed},
     files::{failed, sync_dirs},
-    names,
+    footer::{Footer, TypeId},
+    layout::{Layout, Window},
 };
 use crate::{
-    Error, Result,
+    Result,
     chunk::EventRow,
     properties::{self, ColumnType, Property, json_string},
 };
@@ -40,238 +44,92 @@ use crate::{
 /// events in a new segment, so larger pages mostly waste decoding.
 const PAGE_ROWS_MAX: usize = 2_048;
 /// The maximum number of rows per page in a merged segment. Larger pages take less space.
-const MERGED_PAGE_ROWS_MAX: usize = 8_192;
-/// The size limit of a column's dictionary, in bytes. Reading any page of a row group also decodes the dictionary. A
-/// column with more distinct values falls back to a non-dictionary encoding.
-const DICTIONARY_BYTES_MAX: usize = 64 << 10;
-/// The maximum number of rows per row group in a merged segment. The writer buffers a whole row group in memory.
-const GROUP_ROWS_MAX: usize = 1 << 20;
+const MERGED_PAGE_ROWS_MAX: usize = 4_096;
+/// The size limit of a column's dictionary, in bytes. It holds the players or sessions of a usual run. Reading any page
+/// of a run also decodes the dictionary. A column with more distinct values falls back to a non-dictionary encoding.
+const DICTIONARY_BYTES_MAX: usize = 256 << 10;
+/// The share of absent players that a run's bloom filter lets pass. A lookup probes the filters of all runs.
+const FALSE_POSITIVES: f64 = 0.002;
 
-enum Column {
-    Bool(BooleanBuilder),
-    Int(Int64Builder),
-    Float(Float64Builder),
-    Text(Box<StringDictionaryBuilder<Int32Type>>),
-    Json(StringBuilder),
-}
+/// Receives the number of events that have been processed since its last call. It may block, and an error ends the work.
+pub(crate) type Proceed<'p> = &'p mut dyn FnMut(usize) -> Result<()>;
 
-impl Column {
-    fn new(tag: PropertyTag) -> Self {
-        match tag {
-            PropertyTag::Bool => Self::Bool(BooleanBuilder::new()),
-            PropertyTag::Int => Self::Int(Int64Builder::new()),
-            PropertyTag::Float => Self::Float(Float64Builder::new()),
-            PropertyTag::String => Self::Text(Box::default()),
-            PropertyTag::Json => Self::Json(StringBuilder::new()),
-        }
-    }
-
-    /// Appends nulls until the column has `rows` rows.
-    fn pad(&mut self, rows: usize) {
-        match self {
-            Self::Bool(builder) => builder.append_nulls(rows - builder.len()),
-            Self::Int(builder) => builder.append_nulls(rows - builder.len()),
-            Self::Float(builder) => builder.append_nulls(rows - builder.len()),
-            Self::Text(builder) => builder.append_nulls(rows - builder.len()),
-            Self::Json(builder) => builder.append_nulls(rows - builder.len()),
-        }
-    }
-
-    fn append(&mut self, value: &Property<'_>) -> Result<()> {
-        match (self, value) {
-            (Self::Bool(builder), Property::Bool(value)) => builder.append_value(*value),
-            (Self::Int(builder), Property::Int(value)) => builder.append_value(*value),
-            (Self::Float(builder), Property::Float(value)) => builder.append_value(*value),
-            (Self::Text(builder), Property::String(value)) => {
-                builder.append(value)?;
-            }
-            (Self::Json(builder), value) => builder.append_value(value.text()),
-            _ => return Err(Error::row("property", "value does not match its column's kind")),
-        }
-        Ok(())
-    }
-
-    fn finish(&mut self) -> ArrayRef {
-        match self {
-            Self::Bool(builder) => Arc::new(builder.finish()),
-            Self::Int(builder) => Arc::new(builder.finish()),
-            Self::Float(builder) => Arc::new(builder.finish()),
-            Self::Text(builder) => Arc::new(builder.finish()),
-            Self::Json(builder) => Arc::new(builder.finish()),
-        }
-    }
-}
-
-fn tag(value: &Property<'_>) -> PropertyTag {
-    match value {
-        Property::Bool(_) => PropertyTag::Bool,
-        Property::Int(_) => PropertyTag::Int,
-        Property::Float(_) => PropertyTag::Float,
-        Property::String(_) => PropertyTag::String,
-        Property::Null | Property::Json(_) => PropertyTag::Json,
-    }
-}
-
-/// Collects a segment's events, sorted by (token, player, event_time, seq), and then writes the file.
+/// Collects the events of chunks in any order, and then writes them as a segment.
 ///
 /// All events are held in memory, so the caller must bound their size.
-#[derive(Default)]
-pub struct SegmentWriter {
+pub(crate) struct SegmentBuilder {
     declared: HashMap<String, ColumnType>,
-    tokens: Int64Builder,
-    players: StringDictionaryBuilder<Int32Type>,
-    times: Int64Builder,
-    types: StringDictionaryBuilder<Int32Type>,
-    seqs: Int64Builder,
-    hlcs: Int64Builder,
-    /// Each property's index in `columns`, assigned in order of first appearance.
-    positions: HashMap<String, usize>,
-    columns: Vec<(String, Vec<(PropertyTag, Column)>)>,
-    extra: StringBuilder,
-    player_count: u64,
-    /// The sort key of the last event.
-    last: Option<(Token, String, i64, Seq)>,
-    record: record::Segment,
+    buffer: EventBuffer,
+    event_bytes: u64,
 }
 
-impl SegmentWriter {
-    /// Creates a writer. Values that do not fit their property's declared type are stored in `extra`.
-    pub fn new(declared: &PropertyDeclarations) -> Self {
-        let types = declared
-            .properties
-            .iter()
-            .map(|property| Some((property.name.clone(), ColumnType::of_kind(property.kind())?)));
-        Self { declared: types.flatten().collect(), ..Self::default() }
+impl SegmentBuilder {
+    /// Creates a builder. Values that do not fit their property's declared type are stored in `extra`.
+    pub(crate) fn new(declared: &PropertyDeclarations) -> Self {
+        let types = declared.properties.iter();
+        let types = types.filter_map(|property| Some((property.name.clone(), ColumnType::of_kind(property.kind())?)));
+        Self { declared: types.collect(), buffer: EventBuffer::default(), event_bytes: 0 }
     }
 
-    /// Adds the next event in sort order. `token` is its player's token.
+    /// Adds an event.
     ///
     /// # Errors
     /// Fails if the event's properties do not parse, which indicates corruption because they were validated on append.
-    pub fn push(&mut self, token: Token, row: &EventRow<'_>) -> Result<()> {
-        let order = (token, row.player, row.time_ms, row.seq);
-        match &mut self.last {
-            Some((last_token, player, time_ms, seq)) => {
-                let last = (*last_token, player.as_str(), *time_ms, *seq);
-                assert!(last < order, "INV-S5: event {order:?} is out of order after {last:?}");
-                if player != row.player {
-                    self.player_count += 1;
-                    row.player.clone_into(player);
-                }
-                (*last_token, *time_ms, *seq) = (token, row.time_ms, row.seq);
-            }
-            None => {
-                self.player_count = 1;
-                self.record.token_min = token.0;
-                (self.record.time_min_ms, self.record.time_max_ms) = (row.time_ms, row.time_ms);
-                (self.record.first_seq, self.record.last_seq) = (row.seq.0, row.seq.0);
-                self.last = Some((token, row.player.to_owned(), row.time_ms, row.seq));
-            }
-        }
-        self.record.token_max = token.0;
-        self.record.time_min_ms = self.record.time_min_ms.min(row.time_ms);
-        self.record.time_max_ms = self.record.time_max_ms.max(row.time_ms);
-        self.record.first_seq = self.record.first_seq.min(row.seq.0);
-        self.record.last_seq = self.record.last_seq.max(row.seq.0);
-        let before = usize::try_from(self.record.rows).unwrap_or(usize::MAX);
-        self.record.rows += 1;
-        self.record.event_bytes += row.bytes() as u64;
-        self.tokens.append_value(token.0.cast_signed());
-        self.players.append(row.player)?;
-        self.times.append_value(row.time_ms);
-        self.types.append(row.event_type)?;
-        self.seqs.append_value(row.seq.0.cast_signed());
-        self.hlcs.append_value(row.ingest.0.cast_signed());
-        self.push_properties(row.properties, before)
-    }
-
-    fn push_properties(&mut self, json: &str, before: usize) -> Result<()> {
-        let mut extra = String::new();
-        let positions = &mut self.positions;
-        let columns = &mut self.columns;
-        let declared = &self.declared;
-        for member in properties::members(json) {
+    pub(crate) fn push(&mut self, event: &EventRow<'_>) -> Result<()> {
+        for member in properties::members(event.properties) {
             let (name, raw) = member?;
             let Some(value) = Property::parse(raw) else { continue };
-            let mut keep_beside = || {
-                let separator = if extra.is_empty() { "" } else { "," };
-                extra.push_str(&format!("{separator}{}:{raw}", json_string(&name)));
-            };
-            if declared.get(name.as_ref()).is_some_and(|column| !value.kind().within(column.kinds())) {
-                keep_beside();
-                continue;
+            let fits = self.declared.get(name.as_ref()).is_none_or(|column| value.kind().within(column.kinds()));
+            match fits.then(|| self.buffer.names.property(&name)).flatten() {
+                Some(property) => self.buffer.push_value(property, &value),
+                None => self.buffer.more_extra().extend([json_string(&name).as_str(), ":", raw]),
             }
-            let position = match positions.get(name.as_ref()) {
-                Some(position) => *position,
-                None if columns.len() as u64 >= PROPERTIES_MAX => {
-                    keep_beside();
-                    continue;
-                }
-                None => {
-                    positions.insert(name.clone().into_owned(), columns.len());
-                    columns.push((name.into_owned(), Vec::new()));
-                    columns.len() - 1
-                }
-            };
-            let tag = tag(&value);
-            let kinds = &mut columns[position].1;
-            let at = kinds.iter().position(|(existing, _)| *existing == tag).unwrap_or_else(|| {
-                kinds.push((tag, Column::new(tag)));
-                kinds.len() - 1
-            });
-            let column = &mut kinds[at].1;
-            column.pad(before);
-            column.append(&value)?;
         }
-        if !extra.is_empty() {
-            self.extra.append_nulls(before - self.extra.len());
-            self.extra.append_value(extra);
-        }
-        Ok(())
+        self.event_bytes += event.bytes() as u64;
+        self.buffer.end_event(event)
     }
 
     /// Durably writes the file and its directory entry, and returns its record with the chunk range unset.
     ///
     /// No existing segment record may reference `path`.
-    pub fn finish(mut self, path: &Path, id: SegmentId) -> Result<record::Segment> {
-        let batch = self.batch()?;
-        let packing = Packing::New { players: self.player_count };
-        let mut writer = FileWriter::create(path, &batch.schema(), packing)?;
-        writer.write(&batch)?;
-        let (file_bytes, block_crcs) = writer.finish()?;
-        let players = self.player_count;
-        Ok(record::Segment { version: FORMAT_VERSION, id: id.0, file_bytes, block_crcs, players, ..self.record })
-    }
+    pub(crate) fn finish(
+        self,
+        path: &Path,
+        id: SegmentId,
+        layout: Layout,
+        proceed: Proceed<'_>,
+    ) -> Result<record::Segment> {
+        let Self { mut buffer, event_bytes, .. } = self;
+        let mut census = Census::default();
+        census.add(&buffer, layout.day_ms);
+        buffer.sort();
+        let events = buffer.events();
+        let players = events.chunk_by(|left, right| buffer.text(left.player) == buffer.text(right.player));
+        let players = players.count() as u64;
 
-    fn batch(&mut self) -> Result<RecordBatch> {
-        let rows = usize::try_from(self.record.rows).unwrap_or(usize::MAX);
-        let mut fields = Vec::new();
-        let mut arrays: Vec<ArrayRef> = Vec::new();
-        let mut add = |name: &str, array: ArrayRef, nullable: bool| {
-            fields.push(Field::new(name, array.data_type().clone(), nullable));
-            arrays.push(array);
-        };
-        add(names::TOKEN, Arc::new(self.tokens.finish()), false);
-        add(names::PLAYER_ID, Arc::new(self.players.finish()), false);
-        add(names::EVENT_TIME, Arc::new(self.times.finish()), false);
-        add(names::EVENT_TYPE, Arc::new(self.types.finish()), false);
-        add(names::SEQ, Arc::new(self.seqs.finish()), false);
-        add(names::INGEST_HLC, Arc::new(self.hlcs.finish()), false);
-        for (name, kinds) in &mut self.columns {
-            for (tag, column) in kinds {
-                column.pad(rows);
-                add(&tag.column(name), column.finish(), true);
-            }
-        }
-        if !self.extra.is_empty() {
-            self.extra.append_nulls(rows - self.extra.len());
-            add(names::EXTRA, Arc::new(self.extra.finish()), true);
-        }
-        Ok(RecordBatch::try_new(Arc::new(Schema::new(fields)), arrays)?)
+        let mut writer = FileWriter::create(path, layout, &buffer.names, &census, Packing::New { players })?;
+        let written = writer.write(&buffer, proceed);
+        let (file_bytes, block_crcs) = writer.finish(written)?;
+        Ok(record::Segment {
+            version: layout.version,
+            id: id.0,
+            first_seq: events.iter().map(|event| event.seq.0).min().unwrap_or_default(),
+            last_seq: events.iter().map(|event| event.seq.0).max().unwrap_or_default(),
+            rows: census.rows,
+            time_min_ms: events.iter().map(|event| event.time_ms).min().unwrap_or_default(),
+            time_max_ms: events.iter().map(|event| event.time_ms).max().unwrap_or_default(),
+            token_min: events.first().map_or(0, |first| first.token.0),
+            token_max: events.last().map_or(0, |last| last.token.0),
+            file_bytes,
+            block_crcs,
+            players,
+            event_bytes,
+            ..record::Segment::default()
+        })
     }
 }
 
-/// The encoding profile of a segment file. `players` is an upper bound that sizes the bloom filter.
+/// The encoding profile of a segment file. `players` is an upper bound that sizes the bloom filters.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Packing {
     /// Optimized for write speed, because the segment will be merged later.
@@ -282,78 +140,214 @@ pub(super) enum Packing {
 
 impl Packing {
     fn properties(self, schema: &Schema) -> WriterProperties {
-        let (compression, page_rows_max, rows_max, players) = match self {
-            Self::New { players } => (Compression::LZ4_RAW, PAGE_ROWS_MAX, None, players),
-            Self::Merged { players } => {
-                (Compression::ZSTD(ZstdLevel::default()), MERGED_PAGE_ROWS_MAX, Some(GROUP_ROWS_MAX), players)
-            }
+        let (compression, page_rows_max, players) = match self {
+            Self::New { players } => (Compression::LZ4_RAW, PAGE_ROWS_MAX, players),
+            Self::Merged { players } => (Compression::ZSTD(ZstdLevel::default()), MERGED_PAGE_ROWS_MAX, players),
         };
-        let path = |name: &str| ColumnPath::new(vec![name.to_owned()]);
+        let path = |column: usize| ColumnPath::new(vec![schema.field(column).name().clone()]);
         let mut properties = WriterProperties::builder()
             .set_created_by("galoo".to_owned())
             .set_compression(compression)
             .set_statistics_enabled(EnabledStatistics::Page)
             .set_data_page_row_count_limit(page_rows_max)
-            .set_max_row_group_row_count(rows_max)
             .set_dictionary_page_size_limit(DICTIONARY_BYTES_MAX)
-            .set_column_bloom_filter_enabled(path(names::PLAYER_ID), true)
-            .set_column_bloom_filter_fpp(path(names::PLAYER_ID), 0.01)
-            .set_column_bloom_filter_max_ndv(path(names::PLAYER_ID), players.max(1));
-        for name in [names::TOKEN, names::EVENT_TIME, names::SEQ, names::INGEST_HLC] {
-            properties = properties.set_column_dictionary_enabled(path(name), false);
+            // Together, the filters of a cold segment take one download.
+            .set_bloom_filter_position(BloomFilterPosition::End)
+            .set_column_bloom_filter_enabled(path(fixed::PLAYER_ID), true)
+            .set_column_bloom_filter_fpp(path(fixed::PLAYER_ID), FALSE_POSITIVES)
+            .set_column_bloom_filter_max_ndv(path(fixed::PLAYER_ID), players.max(1));
+        for column in [fixed::TOKEN, fixed::EVENT_TIME, fixed::SEQ, fixed::INGEST_HLC] {
+            properties = properties.set_column_dictionary_enabled(path(column), false);
         }
         // The encodings of values that are not dictionary-encoded.
-        properties = properties.set_column_encoding(path(names::PLAYER_ID), Encoding::DELTA_BYTE_ARRAY);
-        for field in schema.fields().iter().filter(|field| *field.data_type() == DataType::Int64) {
-            properties = properties.set_column_encoding(path(field.name()), Encoding::DELTA_BINARY_PACKED);
+        properties = properties.set_column_encoding(path(fixed::PLAYER_ID), Encoding::DELTA_BYTE_ARRAY);
+        for column in (0..schema.fields().len()).filter(|at| *schema.field(*at).data_type() == DataType::Int64) {
+            properties = properties.set_column_encoding(path(column), Encoding::DELTA_BINARY_PACKED);
         }
         properties.build()
     }
 }
 
-/// Writes a segment file one batch at a time.
+/// Writes the runs of a segment file.
 pub(super) struct FileWriter {
     path: PathBuf,
     file: File,
-    writer: ArrowWriter<BufWriter<File>>,
+    writer: SerializedFileWriter<BufWriter<File>>,
+    encoders: ArrowRowGroupWriterFactory,
+    layout: Layout,
+    schema: SchemaRef,
+    /// The kind of each column after the fixed ones.
+    tags: Vec<Tag>,
+    /// Each field's position in `tags`, by [`FieldId::index`].
+    placement: Vec<usize>,
+    windows: Vec<Window>,
+    footer: Footer,
+    /// The number of events that are still to be written.
+    events_left: u64,
 }
 
 impl FileWriter {
-    /// Creates the file, truncating any partial file left by a crash.
-    pub(super) fn create(path: &Path, schema: &SchemaRef, packing: Packing) -> Result<Self> {
+    /// Creates the file for the events of `census`, truncating any partial file left by a crash.
+    pub(super) fn create(
+        path: &Path,
+        layout: Layout,
+        names: &Names,
+        census: &Census,
+        packing: Packing,
+    ) -> Result<Self> {
+        let (columns, placed) = layout.columns(names, census);
+        let fixed_field = |(position, name): (usize, &str)| {
+            let is_text = matches!(position, fixed::PLAYER_ID | fixed::EVENT_TYPE);
+            Field::new(name, if is_text { DataType::Utf8 } else { DataType::Int64 }, false)
+        };
+        let mut fields: Vec<Field> = fixed::NAMES.into_iter().enumerate().map(fixed_field).collect();
+        fields.extend(columns.iter().map(|column| Field::new(&column.name, column.tag.data_type(), true)));
+        let mut tags: Vec<Tag> = columns.iter().map(|column| column.tag).collect();
+
+        let mut placement = vec![usize::MAX; placed.last().map_or(0, |last| last.id.index()) + 1];
+        let mut footer = Footer { types: names.types().to_vec(), ..Footer::default() };
+        for field in &placed {
+            placement[field.id.index()] = field.column;
+            let column = fixed::NAMES.len() + field.column;
+            footer.fields.push((field.name.to_owned(), column, field.listed_types(), field.usage.values));
+        }
+        if census.usage(FieldId::EXTRA).is_some() {
+            placement[FieldId::EXTRA.index()] = tags.len();
+            tags.push(Tag::Json);
+            fields.push(Field::new(EXTRA, DataType::Utf8, true));
+        }
+        let layout = layout.for_columns(fields.len());
+        let schema = Arc::new(Schema::new(fields));
+
         let dir = path.parent().unwrap_or(Path::new("."));
         fs::create_dir_all(dir).map_err(|source| failed("create", dir, source))?;
         let file = File::options().create(true).truncate(true).read(true).write(true).open(path);
         let file = file.map_err(|source| failed("create", path, source))?;
         let buffered = BufWriter::new(file.try_clone().map_err(|source| failed("create", path, source))?);
-        let writer = ArrowWriter::try_new(buffered, schema.clone(), Some(packing.properties(schema)))?;
-        Ok(Self { path: path.to_owned(), file, writer })
+        let options = ArrowWriterOptions::new().with_properties(packing.properties(&schema));
+        let writer =
+            ArrowWriter::try_new_with_options(buffered, schema.clone(), options.with_skip_arrow_metadata(true));
+        let (writer, encoders) = writer?.into_serialized_writer()?;
+        Ok(Self {
+            path: path.to_owned(),
+            file,
+            writer,
+            encoders,
+            layout,
+            schema,
+            tags,
+            placement,
+            windows: layout.windows(&census.days),
+            footer,
+            events_left: census.rows,
+        })
     }
 
-    pub(super) fn write(&mut self, batch: &RecordBatch) -> Result<()> {
-        Ok(self.writer.write(batch)?)
+    pub(super) fn windows(&self) -> &[Window] {
+        &self.windows
     }
 
-    /// Syncs the file and its directory entry, and returns its length and block CRCs.
-    pub(super) fn finish(self) -> Result<(u64, Vec<u32>)> {
-        let Self { path, file, writer } = self;
+    /// Writes a sorted buffer as one run for each window and group of types.
+    pub(super) fn write(&mut self, buffer: &EventBuffer, proceed: Proceed<'_>) -> Result<()> {
+        let mut windows: Vec<Vec<&Header>> = vec![Vec::new(); self.windows.len()];
+        for event in buffer.events() {
+            windows[self.windows.partition_point(|window| window.start_ms <= event.time_ms) - 1].push(event);
+        }
+        for events in windows.into_iter().filter(|events| !events.is_empty()) {
+            let mut counts = vec![0; self.footer.types.len() + 1];
+            events.iter().for_each(|event| counts[usize::from(event.type_id)] += 1);
+            let groups = self.layout.groups(&counts);
+            let mut runs: Vec<Vec<&Header>> = vec![Vec::new(); groups.iter().max().map_or(0, |last| last + 1)];
+            events.into_iter().for_each(|event| runs[groups[usize::from(event.type_id)]].push(event));
+
+            for (group, run) in runs.iter().enumerate().filter(|(_, run)| !run.is_empty()) {
+                let types = (0..counts.len()).filter(|id| counts[*id] > 0 && groups[*id] == group);
+                self.footer.runs.push(types.map(|id| id as TypeId).collect());
+                self.write_run(buffer, run, proceed)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn write_run(&mut self, buffer: &EventBuffer, events: &[&Header], proceed: Proceed<'_>) -> Result<()> {
+        let order = |event: &Header| (event.token, buffer.text(event.player), event.time_ms, event.seq);
+        assert!(events.is_sorted_by(|left, right| order(left) < order(right)), "INV-S5: a run is not sorted");
+        self.events_left = self.events_left.checked_sub(events.len() as u64).expect("INV-S5: an event is repeated");
+        let mut values: Vec<Vec<(usize, Bits)>> = vec![Vec::new(); self.tags.len()];
+        for (row, event) in events.iter().enumerate() {
+            for (field, bits) in buffer.values(event) {
+                values[self.placement[field.index()]].push((row, bits));
+            }
+        }
+
+        // Only one column at a time is padded with nulls and has a working compressor.
+        let encoders = self.encoders.create_column_writers(self.writer.flushed_row_groups().len())?;
+        let columns = encoders.len();
+        let mut run = self.writer.next_row_group()?;
+        for (column, mut encoder) in encoders.into_iter().enumerate() {
+            let array = match column.checked_sub(fixed::NAMES.len()) {
+                None => fixed_column(column, buffer, events),
+                Some(at) => property_column(self.tags[at], buffer, &std::mem::take(&mut values[at]), events.len()),
+            };
+            for leaf in compute_leaves(self.schema.field(column), &array)? {
+                encoder.write(&leaf)?;
+            }
+            encoder.close()?.append_to_row_group(&mut run)?;
+            proceed(events.len() * (column + 1) / columns - events.len() * column / columns)?;
+        }
+        run.close()?;
+        Ok(())
+    }
+
+    /// Syncs the file and its directory entry, and returns its length and block CRCs. If the events were not `written`,
+    /// deletes the file and returns that error.
+    pub(super) fn finish(self, written: Result<()>) -> Result<(u64, Vec<u32>)> {
+        let Self { path, file, mut writer, footer, .. } = self;
+        if let Err(failure) = written {
+            fs::remove_file(&path).map_err(|source| failed("remove", &path, source))?;
+            return Err(failure);
+        }
+        assert_eq!(self.events_left, 0, "INV-S5: events are missing from a segment");
+        if self.layout.has_runs() {
+            writer.append_key_value_metadata(footer.encode()?);
+        }
         writer.into_inner()?.into_inner().map_err(|error| failed("write", &path, error.into_error()))?;
         file.sync_all().map_err(|source| failed("sync", &path, source))?;
         sync_dirs(&path)?;
         block_crcs(&path, &file)
     }
+}
 
-    /// Deletes the partial file.
-    pub(super) fn cancel(self) -> Result<()> {
-        fs::remove_file(&self.path).map_err(|source| failed("remove", &self.path, source))
+fn fixed_column(column: usize, buffer: &EventBuffer, events: &[&Header]) -> ArrayRef {
+    let ints = |int: fn(&Header) -> i64| -> ArrayRef {
+        Arc::new(Int64Array::from_iter_values(events.iter().map(|event| int(event))))
+    };
+    let texts = |text: fn(&Header) -> Text| -> ArrayRef {
+        Arc::new(StringArray::from_iter_values(events.iter().map(|event| buffer.text(text(event)))))
+    };
+    match column {
+        fixed::TOKEN => ints(|event| event.token.0.cast_signed()),
+        fixed::PLAYER_ID => texts(|event| event.player),
+        fixed::EVENT_TIME => ints(|event| event.time_ms),
+        fixed::EVENT_TYPE => texts(|event| event.event_type),
+        fixed::SEQ => ints(|event| event.seq.0.cast_signed()),
+        fixed::INGEST_HLC => ints(|event| event.ingest.0.cast_signed()),
+        _ => unreachable!("column {column} is not fixed"),
     }
 }
 
-/// Returns the Arrow type as which a stored column is read.
-pub(super) fn read_type(column: &str, stored: &DataType) -> DataType {
-    match stored {
-        DataType::Utf8 | DataType::Dictionary(..) | DataType::LargeUtf8 | DataType::Utf8View => DataType::Utf8View,
-        _ if column == names::EVENT_TIME => DataType::Int64,
-        other => other.clone(),
+/// Builds a column of `rows` rows from its values, which are in the order of their rows.
+fn property_column(tag: Tag, buffer: &EventBuffer, values: &[(usize, Bits)], rows: usize) -> ArrayRef {
+    // A second value in one row would silently hide all later ones.
+    assert!(values.is_sorted_by(|left, right| left.0 < right.0), "INV-S5: two properties share a slot in one event");
+    let mut values = values.iter().peekable();
+    let padded = (0..rows).map(|row| values.next_if(|(at, _)| *at == row).map(|(_, bits)| *bits));
+    match tag {
+        Tag::Bool => Arc::new(padded.map(|bits| bits.map(Bits::bool)).collect::<BooleanArray>()),
+        Tag::Int => Arc::new(padded.map(|bits| bits.map(Bits::int)).collect::<Int64Array>()),
+        Tag::Float => Arc::new(padded.map(|bits| bits.map(Bits::float)).collect::<Float64Array>()),
+        Tag::String | Tag::Json => {
+            Arc::new(padded.map(|bits| bits.map(|bits| buffer.text(bits.text()))).collect::<StringArray>())
+        }
     }
 }

@@ -1,4 +1,4 @@
-//! The materializer: commits the rollup updates that [`materialize::prepare`] computes, one shard at a time.
+//! The materializer: commits the rollup updates that [`materialize::prepare`] computes.
 //!
 //! It runs concurrently with the compactor, so that rollups and segment builds do not wait for each other.
 
@@ -9,6 +9,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use futures::{FutureExt, StreamExt};
 use galoo_proto::{Keyspace, RollupId, ShardId};
 use galoo_storage::{
     Error,
@@ -26,7 +27,7 @@ use tokio::sync::watch;
 use tracing::{debug, warn};
 
 use crate::{
-    blocking,
+    Consumer, blocking,
     runtime::{components, throttle},
 };
 
@@ -53,35 +54,43 @@ pub(crate) async fn run(node: Arc<Components>, mut stopped: watch::Receiver<bool
     loop {
         let mut covered = false;
         paused_until.retain(|_, until| *until > Instant::now());
+        let mut visits = Vec::new();
         for (shard, keyspace) in node.local.take_due_shards(&mut scheduler) {
             let starts_round = !paused_until.contains_key(&shard);
-            let stepped = materialize_next(&node, (shard, keyspace), first, starts_round, &stopped).await;
+            let may_pack = packed.get(&shard).is_none_or(|packed| packed.elapsed() >= PACK_ROUND);
+            let node = &node;
+            let stopped = stopped.clone();
+            let visit = async move {
+                let stepped = materialize_next(node, (shard, keyspace), first, starts_round, &stopped).await;
+                // Pack only when nothing is left to materialize.
+                let packs = may_pack && matches!(stepped, Ok((false, _))) && !*stopped.borrow();
+                let has_packed = if packs { Some(pack_next(node, shard, keyspace).await) } else { None };
+                (shard, starts_round, stepped, has_packed)
+            };
+            visits.push(visit.boxed());
+        }
+
+        let mut visited = node.local.in_parallel(visits);
+        while let Some((shard, starts_round, stepped, has_packed)) = visited.next().await {
             if let Ok((_, recomputed)) = &stepped
                 && !recomputed.is_zero()
             {
                 *paused_until.entry(shard).or_insert_with(Instant::now) += *recomputed * ALIAS_PAUSE_FACTOR;
             }
-            let done = match stepped.map(|(more, _)| more) {
-                // Pack only when nothing is left to materialize.
-                Ok(false) if packed.get(&shard).is_none_or(|packed| packed.elapsed() >= PACK_ROUND) => {
-                    let more = pack_next(&node, shard, keyspace).await;
-                    if !matches!(more, Ok(true)) {
-                        packed.insert(shard, Instant::now());
-                    }
-                    if matches!(more, Ok(false)) && starts_round && is_materialized(&node, shard) {
-                        scheduler.postpone_until_change(shard, Instant::now());
-                    }
-                    more
+            if let Some(more @ (Ok(false) | Err(_))) = &has_packed {
+                packed.insert(shard, Instant::now());
+                if more.is_ok() && starts_round && is_materialized(&node, shard) {
+                    scheduler.postpone_until_change(shard, Instant::now());
                 }
-                done => done,
-            };
-            if *stopped.borrow() {
-                return;
             }
-            match done {
+            match has_packed.unwrap_or(stepped.map(|(more, _)| more)) {
                 Ok(more) => covered |= more,
+                Err(_) if *stopped.borrow() => {}
                 Err(failure) => warn!(%shard, %failure, "materialization of a shard's rollups failed; retrying"),
             }
+        }
+        if *stopped.borrow() {
+            return;
         }
         // Alternate the priority, so that neither materialization nor erasure starves.
         first = if first == Priority::Materialize { Priority::Erase } else { Priority::Materialize };
@@ -113,7 +122,7 @@ async fn materialize_next(
         view => view?.with_cancel_check(throttle::until(stopped)),
     };
     let rollups = view.rollups()?;
-    if rollups.is_empty() {
+    if rollups.is_empty() || *stopped.borrow() {
         return Ok((false, Duration::ZERO));
     }
     let definitions = rollups.iter().map(Definition::parse).collect::<Result<Vec<_>, _>>()?;
@@ -126,7 +135,9 @@ async fn materialize_next(
     let awaited = node.local.config().compaction.segment_bytes_min..awaited_max;
     let node = node.clone();
     let stopped = stopped.clone();
-    let piece = StepLimits { awaited, starts_round, ..StepLimits::default() };
+    let bytes = node.local.memory_budget().task_bytes();
+    let _memory = node.local.memory_budget().reserve_background(Consumer::Fold, bytes).await;
+    let piece = StepLimits { bytes, awaited, starts_round, ..StepLimits::default() };
     blocking(move || {
         let mut more = false;
         let mut recomputed = Duration::ZERO;

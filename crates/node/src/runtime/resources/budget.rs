@@ -1,12 +1,12 @@
-//! The accountant of the memory that grows with load: requests, responses, batches of pipes and rows that scans have
-//! read ahead of their clients.
+//! The accountant of the memory that grows with load: requests, responses, batches of pipes, rows that scans have read
+//! ahead of their clients, and the events that background workers hold.
 //!
 //! Work is admitted while the budget has capacity, whatever its size, so a request that exceeds the whole budget runs
 //! alone instead of never. Admitted work then reports what it really uses, and is never blocked, because two holders
 //! that wait for each other would deadlock. The total can therefore overshoot by the growth of admitted work.
 //!
 //! Scans wait first, and large writes next. Clients, which cannot wait and are refused instead, always have half of the
-//! budget.
+//! budget. Each kind of background work always runs one task, and starts further ones within a sixth of the budget.
 
 use std::{
     pin::pin,
@@ -47,6 +47,14 @@ pub enum Consumer {
     Write,
     /// A SQL statement that scans many players.
     Scan,
+    /// The build of a row file.
+    RowFile,
+    /// The build of a segment.
+    Build,
+    /// A merge or rewrite of segments.
+    Merge,
+    /// A step of a shard's rollups.
+    Fold,
 }
 
 /// No memory became available.
@@ -71,7 +79,7 @@ struct Account {
 #[derive(Debug)]
 struct Accounts {
     bytes_max: usize,
-    by_consumer: [Account; 3],
+    by_consumer: [Account; Consumer::Fold as usize + 1],
     released: Notify,
 }
 
@@ -128,6 +136,8 @@ impl MemoryBudget {
             Consumer::Client => own <= bytes_max / 2 || own + used(Consumer::Scan) <= bytes_max,
             Consumer::Write => own == 0 || self.bytes() < bytes_max,
             Consumer::Scan => own < bytes_max / 8 || self.bytes() < bytes_max / 2,
+            // A throttled merge holds its memory for minutes, so no kind waits for another.
+            Consumer::RowFile | Consumer::Build | Consumer::Merge | Consumer::Fold => own < bytes_max / 6,
         }
     }
 
@@ -144,6 +154,21 @@ impl MemoryBudget {
     /// The queue has stopped moving.
     pub async fn reserve_write(&self, bytes: usize) -> Result<MemoryCharge, MemoryExhausted> {
         self.reserve(Consumer::Write, bytes * WRITE_COPIES, WRITE_STALL_MAX, || false).await
+    }
+
+    /// Waits until a background task may start, and counts the `bytes` that it holds at most.
+    pub(crate) async fn reserve_background(&self, consumer: Consumer, bytes: usize) -> MemoryCharge {
+        loop {
+            // The wait ends when another task of the same kind does, however long that takes.
+            if let Ok(charge) = self.reserve(consumer, bytes, Duration::from_hours(1), || false).await {
+                return charge;
+            }
+        }
+    }
+
+    /// Returns the size of the events that one merge or one step of a rollup may hold in memory.
+    pub(crate) fn task_bytes(&self) -> usize {
+        (self.0.bytes_max / 8).min(BYTES_DEFAULT / 8)
     }
 
     /// Waits in order of arrival until the budget has capacity, and counts `bytes`.
@@ -266,6 +291,19 @@ mod tests {
         drop((first, second));
         drop(third.await.unwrap());
         assert_eq!((budget.bytes(), budget.waiting(Consumer::Scan)), (0, 0));
+    }
+
+    #[tokio::test]
+    async fn background_tasks_run_in_parallel_only_as_far_as_the_budget_allows() {
+        for (bytes_max, tasks) in [(0, 2), (BYTES_DEFAULT, 2), (24 * BYTES_DEFAULT, 32)] {
+            let budget = MemoryBudget::new(bytes_max);
+            let start = |consumer| budget.reserve_background(consumer, budget.task_bytes()).now_or_never();
+            let mut merges: Vec<_> = std::iter::from_fn(|| start(Consumer::Merge)).collect();
+            assert_eq!(merges.len(), tasks);
+            assert!(start(Consumer::Build).is_some() && budget.has_capacity(Consumer::Write));
+            merges.pop();
+            assert!(start(Consumer::Merge).is_some());
+        }
     }
 
     #[tokio::test]

@@ -7,7 +7,7 @@
 //!
 //! DataFusion aggregates twice, with a hash repartition in between, and holds all groups until the input ends. With
 //! millions of groups, that spills. But if `player_id` is a group key, all rows of a group have the same token, and
-//! segments are sorted by token. Each slice is therefore aggregated once and independently, and only the groups of the
+//! the runs of segments are sorted by token. Each slice is therefore aggregated once and independently, and only the groups of the
 //! running slices are in memory. If the player is the only key, a slice is aggregated in [`runs`].
 //!
 //! The rule runs after DataFusion's own. It leaves small scans and scans of remote shards unchanged. A worker applies
@@ -55,8 +55,12 @@ type Plan = Arc<dyn ExecutionPlan>;
 
 /// Maximum slices per shard.
 const SHARD_SLICES_MAX: u64 = 256;
-/// The rows that a slice decodes from each segment in addition to its own: about one page.
+/// The rows that a slice decodes from each segment in addition to its own: part of a page in each of its runs.
 const SEGMENT_OVERHEAD_ROWS: u64 = 8_192;
+/// In a large segment, whose runs are many, that is about one in this many of its rows.
+const SEGMENT_OVERHEAD_SHARE: u64 = 16;
+/// The segments' overhead makes a slice at most this many times as large as desired, because memory matters more.
+const SLICE_GROWTH_MAX: u64 = 4;
 
 /// The optimizer rule.
 #[derive(Debug)]
@@ -178,18 +182,24 @@ impl PlayerSlicesRule {
 
     /// Returns the rows of a shard's sources that overlap `time_ms`, and the number of slices for them.
     fn size(&self, view: &View, time_ms: Range<i64>) -> Result<(u64, u64)> {
-        let (mut rows, mut overhead_rows) = (0, 0);
+        let mut rows = 0;
+        let mut chunk_rows = 0;
+        let mut overhead_rows = 0;
         for source in view.sources().map_err(external)? {
             let (first_ms, last_ms) = source.times();
             if time_ms.start <= last_ms && first_ms < time_ms.end {
-                rows += source.rows();
-                overhead_rows += match source {
-                    Source::Chunk(_) => source.rows(),
-                    Source::Segment(_) => source.rows().min(SEGMENT_OVERHEAD_ROWS),
-                };
+                let own = source.rows();
+                rows += own;
+                match source {
+                    Source::Chunk(_) => chunk_rows += own,
+                    Source::Segment(_) => {
+                        overhead_rows += own.min(SEGMENT_OVERHEAD_ROWS).max(own / SEGMENT_OVERHEAD_SHARE)
+                    }
+                }
             }
         }
-        let slice_rows = self.slice_rows.max(overhead_rows * self.rows_per_overhead_min);
+        let for_segments = (overhead_rows * self.rows_per_overhead_min).min(self.slice_rows * SLICE_GROWTH_MAX);
+        let slice_rows = self.slice_rows.max(for_segments + chunk_rows * self.rows_per_overhead_min);
         Ok((rows, rows.div_ceil(slice_rows).clamp(1, SHARD_SLICES_MAX)))
     }
 }

@@ -1,10 +1,10 @@
 //! Filter pushdown for `events`: conjunctions of conditions on player, time, type and [`properties`], and
 //! [`lookups`] in the indexes on properties.
 //!
-//! A pushed-down filter only narrows the scan. DataFusion applies every filter again, so an over-approximation costs
-//! time but never gives a wrong result. The exception is [`is_exact`], which must be precise because two callers apply
-//! a limit or return rows without that second check: `latest_events` and `fast_path::player`. An
-//! [analysis](crate::analytics::analysis) needs no second check of its conditions, because its aggregate evaluates them.
+//! Most pushed-down filters only narrow the scan. DataFusion applies them again, so an over-approximation costs time
+//! but never gives a wrong result. A filter that [`is_exact`] gets no second check, so its column need not be read, and
+//! the scan must apply it precisely. An [analysis](crate::analytics::analysis) needs no second check of its conditions
+//! either, because its aggregate evaluates them.
 
 pub(crate) mod lookups;
 pub(crate) mod properties;

@@ -331,7 +331,7 @@ impl TableProvider for EventsTable {
             pushdown::is_useful(filter) || !self.predicates(filter).is_empty() || self.lookup(filter).is_some()
         });
         for (decision, filter) in decisions.iter_mut().zip(filters) {
-            if approximate_condition(filter).is_some() {
+            if pushdown::is_exact(filter) || approximate_condition(filter).is_some() {
                 *decision = TableProviderFilterPushDown::Exact;
             }
         }

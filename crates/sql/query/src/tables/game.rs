@@ -95,11 +95,16 @@ impl GameTables {
         let game = self.game.clone();
         let time_zone = self.snapshot.time_zone.clone();
         let prefixes = Arc::new(crate::analytics::analysis::EntityPrefixes(self.entity_prefixes()));
+        let partitions = self.partitions.max(2);
         let tables = Arc::new(self);
         let context = crate::context(&session, &game, tables.clone())?;
         crate::schemas::register(&context, &tables)?;
-        context.state_ref().write().config_mut().set_extension(prefixes);
-        context.state_ref().write().config_mut().options_mut().set("galoo.time_zone", &time_zone)?;
+        let state = context.state_ref();
+        let mut state = state.write();
+        state.config_mut().set_extension(prefixes);
+        let options = state.config_mut().options_mut();
+        options.execution.target_partitions = options.execution.target_partitions.min(partitions);
+        options.set("galoo.time_zone", &time_zone)?;
         Ok(context)
     }
 

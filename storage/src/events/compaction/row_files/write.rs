@@ -2,20 +2,19 @@
 
 use std::{ops::RangeInclusive, sync::Arc};
 
-use galoo_proto::{ChunkId, Seq, Token};
+use galoo_proto::{ChunkId, Seq, Token, record};
 
 use super::RowTask;
 use crate::{
     Error, Result,
-    alias::Attribution,
     chunk::{EventRow, Run, missing},
-    compaction::in_order,
     engine::{Direction, Family},
     erasure::Erasures,
     key,
     row_file::{Draft, FileScan, RowFile, RowWriter, Visibility},
-    scan::{Column, EventFilter, Step},
-    view::{Source, View, event_rows},
+    scan::Step,
+    segment::{has_file, sorted_events},
+    view::{Source, View},
 };
 
 /// A file that is built from chunks ends after this many bytes of events, because they are sorted in memory.
@@ -75,7 +74,7 @@ impl RowTask {
         if inputs.is_empty() {
             let sources = view.sources_after(Seq(seqs.start() - 1))?;
             let last_seq = match sources.first() {
-                Some(segment @ Source::Segment(_)) => copy_segment(&view, segment, &seqs, &mut sink)?,
+                Some(Source::Segment(segment)) => copy_segment(&view, segment, &seqs, &mut sink)?,
                 _ => sort_chunks(&view, &sources, &seqs, &mut sink)?,
             };
             seqs = *seqs.start()..=last_seq;
@@ -127,13 +126,17 @@ fn sort_chunks(view: &View, sources: &[Source], seqs: &RangeInclusive<u64>, sink
     Ok(last_seq)
 }
 
-/// Writes a segment's events in `seqs`, which it has in the same order. Returns the last sequence number covered.
-fn copy_segment(view: &View, segment: &Source, seqs: &RangeInclusive<u64>, sink: &mut Sink<'_>) -> Result<u64> {
-    let filter = Arc::new(EventFilter { seqs: seqs.clone(), ..EventFilter::default() });
-    for batch in view.attributed(Attribution::Stored).source_batches(segment, &Column::event(None), &filter)? {
-        event_rows(&batch?).try_for_each(|event| sink.push(Token::of(event.player), &event))?;
+/// Writes a segment's events in `seqs`. Returns the last sequence number covered.
+fn copy_segment(
+    view: &View,
+    segment: &record::Segment,
+    seqs: &RangeInclusive<u64>,
+    sink: &mut Sink<'_>,
+) -> Result<u64> {
+    if has_file(segment) {
+        sorted_events(&view.file(segment)?, segment, seqs.clone(), &mut |token, event| sink.push(token, event))?;
     }
-    Ok(segment.last_seq().0.min(*seqs.end()))
+    Ok(segment.last_seq.min(*seqs.end()))
 }
 
 /// Writes the events of `inputs` in file order. Passes an input that cannot be read to `report`.
@@ -155,4 +158,56 @@ fn merge(inputs: &[Arc<RowFile>], sink: &mut Sink<'_>, report: impl Fn(&Arc<RowF
         }
     }
     Ok(())
+}
+
+/// Passes `events`, which are in sequence order, to `take` in file order: (token, player, event time, seq).
+///
+/// Event strings are scattered in memory, so the main sort does not read them. It compares player ids only in the rare
+/// case that several players share a token.
+fn in_order<'e>(
+    events: &[EventRow<'e>],
+    token: impl Fn(&str) -> Token,
+    mut take: impl FnMut(Token, &EventRow<'e>) -> Result<()>,
+) -> Result<()> {
+    let order = |(position, event): (usize, &EventRow<'_>)| (token(event.player), event.time_ms, position);
+    let mut order: Vec<_> = events.iter().enumerate().map(order).collect();
+    order.sort_unstable();
+
+    let player = |position: usize| events[position].player;
+    for same_token in order.chunk_by_mut(|(left, ..), (right, ..)| left == right) {
+        let (token, _, first) = same_token[0];
+        if same_token.iter().any(|(.., position)| player(*position) != player(first)) {
+            same_token.sort_unstable_by_key(|(_, time_ms, position)| (player(*position), *time_ms, *position));
+        }
+        same_token.iter().try_for_each(|(.., position)| take(token, &events[*position]))?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use galoo_proto::Hlc;
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        /// Players that share a token are adjacent, and each player's events are ordered by time.
+        #[test]
+        fn events_are_sorted_into_file_order(events in prop::collection::vec((0u8..6, 0i64..4), 0..40)) {
+            let names: Vec<_> = events.iter().map(|(player, _)| format!("p{player}")).collect();
+            let rows: Vec<_> = (1..).zip(&names).zip(&events).map(|((seq, player), (_, time_ms))| EventRow {
+                player, time_ms: *time_ms, seq: Seq(seq), ingest: Hlc(0), event_type: "t", properties: "",
+            }).collect();
+            let token = |player: &str| Token(u64::from(player.as_bytes()[1] % 2));
+            let mut found = Vec::new();
+            in_order(&rows, token, |token, row| {
+                found.push((token, *row));
+                Ok(())
+            }).expect("takes all");
+            let mut expected: Vec<_> = rows.iter().map(|row| (token(row.player), *row)).collect();
+            expected.sort_by_key(|(token, row)| (*token, row.player, row.time_ms, row.seq));
+            prop_assert_eq!(found, expected);
+        }
+    }
 }

@@ -114,7 +114,8 @@ impl World {
             shard.apply(index, &[&command]).unwrap();
         }
         let view = View::open(engine.snapshot(), KEYSPACE, files.clone()).unwrap().unwrap();
-        let record = build_segment(&view, &files, KEYSPACE, ChunkId(1), ChunkId(1)).unwrap();
+        let record =
+            build_segment(&view, &files, KEYSPACE, ChunkId(1), ChunkId(1), crate::segment::Layout::default()).unwrap();
         assert!(commit_segment(&engine, KEYSPACE, &record).unwrap() && record.file_bytes > CACHE_BYTES as u64);
         let mut world = Self { dir, store, engine, files, record, runs: 0 };
         world.restart("own");

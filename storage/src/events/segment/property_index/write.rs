@@ -21,7 +21,7 @@ use crate::{
     Error, Result,
     chunk::EventRow,
     row_file::block::BlockWriter,
-    scan::{Column, Condition, EventFilter, Step, Test, from_segment, lookup::key_in},
+    scan::{Column, Condition, EventFilter, Step, Test, lookup::key_in},
     segment::{SegmentFile, SegmentScan, failed},
     view::event_rows,
 };
@@ -103,14 +103,14 @@ fn with_keys<'b>(batches: &'b [RecordBatch], property: &str) -> Result<Vec<(u64,
 
 /// Scans the stored events that have the property. Hidden events are included, because views differ in them.
 fn scan(
-    file: &SegmentFile,
-    columns: &[Column],
+    file: &Arc<SegmentFile>,
+    columns: &Arc<[Column]>,
     property: &str,
     visit: &mut dyn FnMut(RecordBatch) -> Result<()>,
 ) -> Result<()> {
     let conditions = vec![Condition { property: property.to_owned(), test: Test::Exists }];
     let filter = Arc::new(EventFilter { conditions, ..EventFilter::default() });
-    SegmentScan::open(file, columns, &filter, None, None)?.try_for_each(|found| visit(from_segment(columns, &found?)?))
+    SegmentScan::open(file.clone(), columns, &filter, None, None)?.try_for_each(|batch| visit(batch?))
 }
 
 impl PropertyIndexes {
@@ -161,14 +161,19 @@ impl PropertyIndexes {
             (writer.entries, Some(finish(writer.output).map_err(write_failed)?))
         } else {
             let mut distinct: HashSet<u64> = HashSet::new();
-            scan(&file, &[Column::Members(vec![property.to_owned()])], property, &mut |batch: RecordBatch| {
-                let mut bytes = 0;
-                for json in batch.column(0).as_string_view().iter().flatten() {
-                    distinct.extend(key_in(json, property)?);
-                    bytes += json.len();
-                }
-                proceed(bytes)
-            })?;
+            scan(
+                &file,
+                &Arc::from([Column::Members(vec![property.to_owned()])]),
+                property,
+                &mut |batch: RecordBatch| {
+                    let mut bytes = 0;
+                    for json in batch.column(0).as_string_view().iter().flatten() {
+                        distinct.extend(key_in(json, property)?);
+                        bytes += json.len();
+                    }
+                    proceed(bytes)
+                },
+            )?;
             (distinct.into_iter().map(Entry::without_copy).collect(), None)
         };
 

@@ -9,19 +9,18 @@ use std::{
 use arrow::{
     array::{AsArray, BooleanArray, UInt32Array},
     compute::{concat_batches, filter_record_batch, take_record_batch},
-    datatypes::{Int64Type, TimestampMillisecondType},
+    datatypes::TimestampMillisecondType,
     record_batch::RecordBatch,
 };
 use galoo_proto::{Keyspace, SegmentId};
-use parquet::arrow::arrow_reader::RowSelection;
 use xxhash_rust::xxh3::Xxh3;
 
-use super::{BATCH_ROWS, SegmentFile, SegmentScan, column};
+use super::{BATCH_ROWS, SegmentFile, SegmentScan, StoredScan, Wanted};
 use crate::{
     Result,
     lru::{Lookup, SecondHitCache},
-    scan::{Column, EventFilter, ReadStats, from_segment, with_own_texts},
-    segment::{names, time_index, time_index::TimeIndex},
+    scan::{Column, EventFilter, ReadStats, with_own_texts},
+    segment::{column_names::fixed, time_index, time_index::TimeIndex},
 };
 
 /// The cache key of one minute of a segment. The columns and event types are hashed, because a query can make those
@@ -81,8 +80,8 @@ impl SegmentFile {
     /// Returns the matching events from the cache, filling it if it admits the read. Returns `None` if the caller must
     /// scan the file.
     pub(crate) fn cached_minute(
-        &self,
-        columns: &[Column],
+        self: &Arc<Self>,
+        columns: &Arc<[Column]>,
         filter: &EventFilter,
         reads: Option<&Arc<ReadStats>>,
     ) -> Result<Option<RecordBatch>> {
@@ -110,13 +109,13 @@ impl SegmentFile {
             Lookup::Admit => {
                 let mut found = Vec::new();
                 let mut rows = 0;
-                for batch in SegmentScan::open(self, columns, &Arc::new(minute), None, reads)? {
+                for batch in SegmentScan::open(self.clone(), columns, &Arc::new(minute), None, reads)? {
                     let batch = batch?;
                     rows += batch.num_rows();
                     if rows > BATCH_ROWS {
                         break;
                     }
-                    found.push(from_segment(columns, &batch)?);
+                    found.push(batch);
                 }
                 let events = (rows <= BATCH_ROWS).then(|| compact(columns, &found)).transpose()?;
                 let bytes = events.as_ref().map_or(0, RecordBatch::get_array_memory_size) + size_of::<MinuteId>();
@@ -132,13 +131,13 @@ impl SegmentFile {
 
 /// Row selection by time index.
 impl SegmentFile {
-    /// Selects a superset of the rows in `times_ms`. Returns `None` unless the range is a small part of the segment and
+    /// Returns a sorted superset of the rows in `times_ms`. Returns `None` unless the range is a small part of the segment and
     /// the time index is cached or admitted.
     pub(super) fn rows_at(
-        &self,
+        self: &Arc<Self>,
         times_ms: &Range<i64>,
         reads: Option<&Arc<ReadStats>>,
-    ) -> Result<Option<RowSelection>> {
+    ) -> Result<Option<Vec<usize>>> {
         let (first, last) = self.times_ms;
         let wanted = last.min(times_ms.end).saturating_sub(first.max(times_ms.start));
         if wanted > last.saturating_sub(first) / time_index::SHARE_MIN as i64 {
@@ -155,17 +154,16 @@ impl SegmentFile {
                 order
             }
         };
-        let Some(rows) = order.rows_in(times_ms) else { return Ok(None) };
-        let rows = rows.into_iter().map(|row| row..row + 1);
-        Ok(Some(RowSelection::from_consecutive_ranges(rows, self.rows())))
+        Ok(order.rows_in(times_ms))
     }
 
-    fn time_order(&self, reads: Option<&Arc<ReadStats>>) -> Result<TimeIndex> {
-        let times = self.builder(&[names::EVENT_TIME.to_owned()], reads);
+    fn time_order(self: &Arc<Self>, reads: Option<&Arc<ReadStats>>) -> Result<TimeIndex> {
+        let wanted = Wanted::columns(&[fixed::EVENT_TIME]);
         let mut all = Vec::with_capacity(self.rows());
-        for batch in times.build()? {
-            all.extend_from_slice(column(&batch?, names::EVENT_TIME)?.as_primitive::<Int64Type>().values());
+        for stored in StoredScan::open(self.clone(), wanted, &Arc::default(), None, reads)? {
+            all.extend_from_slice(stored?.ints(fixed::EVENT_TIME));
         }
+        assert_eq!(all.len(), self.rows(), "a scan without a filter returns every row");
         Ok(TimeIndex::new(&all))
     }
 }
