@@ -17,6 +17,6 @@ export declare function eventIdOf(line: string): string;
 /**
  * Returns the first events that fit in `bytesMax`, but at least one. After a jump of the clock, it returns a probe.
  *
- * It omits the events that a closing page sent so long ago that the node would store them again.
+ * It omits the events that a closing page has sent, once the node's deduplication window for them has ended.
  */
 export declare function nextBatch(lines: string[], bytesMax: number, clock: Clock, handoffs?: readonly Handoff[]): Batch;

@@ -15,7 +15,7 @@ export function eventIdOf(line) {
 /**
  * Returns the first events that fit in `bytesMax`, but at least one. After a jump of the clock, it returns a probe.
  *
- * It omits the events that a closing page sent so long ago that the node would store them again.
+ * It omits the events that a closing page has sent, once the node's deduplication window for them has ended.
  */
 export function nextBatch(lines, bytesMax, clock, handoffs = []) {
     const nowMs = clock.now();
