@@ -13,6 +13,7 @@
 
 mod aggregate_calls;
 pub(crate) mod aggregates;
+mod all_columns;
 mod arithmetic;
 mod calls;
 mod coerce;
@@ -103,7 +104,10 @@ pub async fn plan_with_parameters(
 
     // Operators and functions are pending calls in this plan, so that DataFusion does not apply its own type rules.
     let environment = Arc::new(Environment::of(session)?);
-    let untyped = provider::plan(session, &environment, tables, statement)?;
+    let untyped = match all_columns::plan(session, &environment, &tables, &statement) {
+        Some(plan) => plan,
+        None => provider::plan(session, &environment, tables, statement)?,
+    };
     crate::limits::check_operators(&untyped)?;
 
     // A parameter without a declared type gets the type that its first use implies.

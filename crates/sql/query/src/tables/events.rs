@@ -3,7 +3,7 @@
 #[cfg(test)]
 mod tests;
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use arrow::{
     array::RecordBatchOptions,
@@ -73,6 +73,8 @@ pub struct EventsTable {
     /// If set, the query needs only this number of the newest events.
     newest: Option<u32>,
     layout: Arc<Layout>,
+    /// The positions and the schema of the columns that the planner sees, unless it sees all.
+    shown: Option<(Arc<[usize]>, SchemaRef)>,
     /// The properties that do not have their usual type, or usually have no column.
     pub(crate) assumed: Types,
     partitions: usize,
@@ -203,6 +205,7 @@ impl EventsTable {
             as_of_ms: None,
             newest: None,
             layout,
+            shown: None,
             assumed: Types::new(),
             partitions,
         })
@@ -214,7 +217,18 @@ impl EventsTable {
             return self;
         }
         let layout = Layout::of(self.layout.catalog.with_types(&assumed), self.layout.indexed.clone());
-        Self { layout: Arc::new(layout), assumed, ..self }
+        Self { layout: Arc::new(layout), shown: None, assumed, ..self }
+    }
+
+    /// Returns a copy whose only properties are those in `names`. Each step of planning takes time for every column.
+    pub(crate) fn with_only(&self, names: &BTreeSet<String>) -> Self {
+        let Layout { columns, schema, .. } = &*self.layout;
+        let is_shown = |position: &usize| {
+            !matches!(columns[*position], Column::Property { .. }) || names.contains(schema.field(*position).name())
+        };
+        let positions: Arc<[usize]> = (0..columns.len()).filter(is_shown).collect();
+        let fields: Vec<_> = positions.iter().map(|position| schema.fields()[*position].clone()).collect();
+        Self { shown: Some((positions, Arc::new(Schema::new(fields)))), ..self.clone() }
     }
 
     /// Returns a copy that records why no rollup was used.
@@ -282,8 +296,11 @@ impl EventsTable {
         limit: Option<usize>,
     ) -> Result<Arc<dyn ExecutionPlan>> {
         let Layout { columns, schema, .. } = &*self.layout;
-        let all: Vec<usize> = (0..columns.len()).collect();
-        let column = |index: &usize| message_of(schema.field(*index).name(), &columns[*index]);
+        let all: Vec<usize> = (0..self.schema().fields().len()).collect();
+        let column = |index: &usize| {
+            let position = self.shown.as_ref().map_or(*index, |(positions, _)| positions[*index]);
+            message_of(schema.field(position).name(), &columns[position])
+        };
         let conjuncts =
             filters.iter().flat_map(|filter| split_conjunction(approximate_condition(filter).unwrap_or(filter)));
         let filters: Vec<Expr> = conjuncts.cloned().collect();
@@ -319,7 +336,7 @@ impl EventsTable {
 
 impl TableProvider for EventsTable {
     fn schema(&self) -> SchemaRef {
-        self.layout.schema.clone()
+        self.shown.as_ref().map_or(&self.layout.schema, |(_, schema)| schema).clone()
     }
 
     fn table_type(&self) -> TableType {

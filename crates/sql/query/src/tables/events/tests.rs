@@ -2,7 +2,7 @@
 
 use std::sync::LazyLock;
 
-use datafusion::{error::DataFusionError, physical_plan::collect};
+use datafusion::{error::DataFusionError, logical_expr::LogicalPlan, physical_plan::collect};
 use proptest::{prelude::*, sample::subsequence};
 use tokio::runtime::Runtime;
 
@@ -181,5 +181,38 @@ fn repeated_reads_within_one_minute_are_cached() {
             let of_all = sql.replace("events", "(SELECT * FROM events LIMIT 1000000) AS events");
             assert_eq!(runtime.block_on(world.rows(&sql)), runtime.block_on(world.rows(&of_all)), "{sql}");
         }
+    }
+}
+
+/// A query is planned with only the properties that it names, unless it may use the others too.
+#[tokio::test]
+async fn properties_that_a_query_does_not_name_change_no_result() {
+    let mut world = Fixture::empty();
+    world.append(vec![event("ann", 5, "buy", r#"{"a":1,"gold":9,"z":"x"}"#), event("bob", 6, "win", r#"{"gold":3}"#)]);
+    let all = "player_id, event_time, event_type, seq, ingest_time, a, gold, z, properties";
+    for rest in [
+        "events",
+        "events WHERE gold > 2 ORDER BY gold LIMIT 1",
+        "events AS e WHERE e.player_id = 'ann' ORDER BY e.event_time DESC LIMIT 5",
+        "events ORDER BY 7 LIMIT 1",
+        "events AS e WHERE to_json(e)::text LIKE '%\"z\":\"x\"%'",
+        "events WHERE gold IN (SELECT max(gold) FROM events)",
+        "events WHERE public.events.gold = 9",
+    ] {
+        let rows = world.rows(&format!("SELECT * FROM {rest}")).await;
+        assert!(!rows.is_empty() && rows == world.rows(&format!("SELECT {all} FROM {rest}")).await, "{rest}: {rows:?}");
+    }
+
+    let session = world.context().state();
+    for (sql, columns, is_projected) in
+        [("SELECT gold FROM events", 7, true), ("SELECT * FROM events WHERE a = 1", 9, false)]
+    {
+        let mut node = Fixture::plan(&session, sql).await.expect("plans");
+        node = crate::semantics::unmarked(node);
+        assert_eq!(matches!(node, LogicalPlan::Projection(_)), is_projected, "{sql}: {node}");
+        while let [input] = node.inputs()[..] {
+            node = input.clone();
+        }
+        assert_eq!(node.schema().fields().len(), columns, "{sql}");
     }
 }
