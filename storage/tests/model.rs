@@ -421,8 +421,10 @@ impl World {
             buffer_bytes: 1 << 10,
             ..Layout::default()
         };
+        let state = self.shard.state();
         match self.log.len() % 3 {
-            _ if self.shard.state().last_seq > SMALL_SHARD_EVENTS_MAX => Layout::default(),
+            // Each run has every column, so tiny runs of a wide shard would take long.
+            _ if state.last_seq > SMALL_SHARD_EVENTS_MAX || state.properties > 100 => Layout::default(),
             0 => Layout { version: FORMAT_VERSION_INITIAL, ..small },
             _ => small,
         }

@@ -33,6 +33,11 @@ def event(number):
     }
 
 
+def rounded(row):
+    """The last digits of a sum of floats depend on the order of its terms."""
+    return [round(value, 9) if isinstance(value, float) else value for value in row]
+
+
 def results(binary, cores):
     # Small chunks make every shard overdue for segments, so that builds, merges and rollups run in parallel.
     config = f"cores = {cores}\nmemory_bytes = {16 << 30}\n[storage]\n"
@@ -52,7 +57,7 @@ def results(binary, cores):
             cluster.cli("compact", "--game", GAME)
             plan = str(connection.execute(f"EXPLAIN {QUERIES[0]}").fetchall())
             expect(f"input_partitions={cores}" in plan, plan)
-            return [sorted(connection.execute(query).fetchall(), key=repr) for query in QUERIES]
+            return [sorted(map(rounded, connection.execute(query).fetchall()), key=repr) for query in QUERIES]
 
 
 def main():

@@ -223,8 +223,11 @@ impl EventsTable {
     /// Returns a copy whose only properties are those in `names`. Each step of planning takes time for every column.
     pub(crate) fn with_only(&self, names: &BTreeSet<String>) -> Self {
         let Layout { columns, schema, .. } = &*self.layout;
+        // An error about an unknown column points to the one that differs only in case.
+        let names: BTreeSet<String> = names.iter().map(|name| name.to_lowercase()).collect();
         let is_shown = |position: &usize| {
-            !matches!(columns[*position], Column::Property { .. }) || names.contains(schema.field(*position).name())
+            !matches!(columns[*position], Column::Property { .. })
+                || names.contains(&schema.field(*position).name().to_lowercase())
         };
         let positions: Arc<[usize]> = (0..columns.len()).filter(is_shown).collect();
         let fields: Vec<_> = positions.iter().map(|position| schema.fields()[*position].clone()).collect();

@@ -81,7 +81,7 @@ impl SegmentFile {
     /// scan the file.
     pub(crate) fn cached_minute(
         self: &Arc<Self>,
-        columns: &Arc<[Column]>,
+        wanted: &[Column],
         filter: &EventFilter,
         reads: Option<&Arc<ReadStats>>,
     ) -> Result<Option<RecordBatch>> {
@@ -97,8 +97,12 @@ impl SegmentFile {
             && *filter == EventFilter { time_ms: wanted_ms.clone(), ..minute.clone() };
         let minutes = self.times_ms.1.abs_diff(self.times_ms.0) / MINUTE_MS.cast_unsigned() + 1;
         let is_little = self.rows() as u64 / minutes < BATCH_ROWS as u64 / 2;
-        let times = columns.iter().position(|column| *column == Column::EventTime);
-        let Some(times) = times.filter(|_| is_part && is_little) else { return Ok(None) };
+        if !(is_part && is_little) {
+            return Ok(None);
+        }
+
+        // The last column has the times, by which each read selects its part of the minute.
+        let columns: &Arc<[Column]> = &wanted.iter().cloned().chain([Column::EventTime]).collect();
         let mut hasher = Xxh3::new();
         (columns, &minute.event_types).hash(&mut hasher);
         let id = (self.id.0, self.id.1, start_ms, hasher.digest128());
@@ -124,8 +128,9 @@ impl SegmentFile {
             }
         };
         let Some(events) = events else { return Ok(None) };
-        let times = events.column(times).as_primitive::<TimestampMillisecondType>();
-        Ok(Some(filter_record_batch(&events, &BooleanArray::from_unary(times, |time| wanted_ms.contains(&time)))?))
+        let times = events.column(wanted.len()).as_primitive::<TimestampMillisecondType>();
+        let events = filter_record_batch(&events, &BooleanArray::from_unary(times, |time| wanted_ms.contains(&time)))?;
+        Ok(Some(events.project(&Vec::from_iter(0..wanted.len()))?))
     }
 }
 
