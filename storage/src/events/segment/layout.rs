@@ -56,7 +56,7 @@ impl Layout {
         }
     }
 
-    /// Returns whether a segment may have slots, and runs that start their order anew.
+    /// Returns whether a segment may have slots, and runs that are sorted independently.
     pub(super) fn has_runs(&self) -> bool {
         self.version > FORMAT_VERSION_INITIAL
     }

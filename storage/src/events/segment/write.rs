@@ -46,7 +46,7 @@ const PAGE_ROWS_MAX: usize = 2_048;
 /// The maximum number of rows per page in a merged segment. Larger pages take less space.
 const MERGED_PAGE_ROWS_MAX: usize = 4_096;
 /// The size limit of a column's dictionary, in bytes. It holds the players or sessions of a usual run. Reading any page
-/// of a run also decodes the dictionary. A column with more distinct values falls back to a non-dictionary encoding.
+/// of a run also decodes the dictionary. A column with more distinct values switches to a non-dictionary encoding.
 const DICTIONARY_BYTES_MAX: usize = 256 << 10;
 /// The share of absent players that a run's bloom filter lets pass. A lookup probes the filters of all runs.
 const FALSE_POSITIVES: f64 = 0.002;
