@@ -418,6 +418,7 @@ impl World {
             day_ms: 4,
             window_event_days_max: 24,
             run_events_min: 2,
+            player_events_min: 0,
             buffer_bytes: 1 << 10,
             ..Layout::default()
         };

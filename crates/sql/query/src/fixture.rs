@@ -209,7 +209,7 @@ impl Fixture {
     pub(crate) fn build(&mut self) {
         let chunk = self.seal();
         // Even a few events get several runs.
-        let layout = galoo_storage::segment::Layout { run_events_min: 64, ..Default::default() };
+        let layout = galoo_storage::segment::Layout { run_events_min: 64, player_events_min: 0, ..Default::default() };
         let record = build_segment(&self.view(), &self.files, KEYSPACE, chunk, chunk, layout).expect("builds");
         assert!(commit_segment(&self.engine, KEYSPACE, &record).expect("commits"));
     }

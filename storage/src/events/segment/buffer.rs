@@ -258,6 +258,15 @@ impl EventBuffer {
         });
     }
 
+    /// Returns whether two players of a sorted buffer have the same token.
+    pub(super) fn has_shared_token(&self) -> bool {
+        self.events.array_windows().any(|[left, right]| {
+            left.token == right.token
+                && left.player != right.player
+                && self.text(left.player) != self.text(right.player)
+        })
+    }
+
     pub(super) fn events(&self) -> &[Header] {
         &self.events
     }

@@ -5,7 +5,8 @@
 //! ```text
 //! {"types": ["login", "purchase"],        named event types, numbered from 1; 0 stands for all others
 //!  "fields": [["price", 7, [2], 120]],    property, position of its column, event types, number of values
-//!  "runs": [[1], [2]]}                    the event types of each row group
+//!  "runs": [[1], [2]],                    the event types of each row group
+//!  "unique_tokens": [[0, 2]]}             half-open ranges of runs in which no two players have the same token
 //! ```
 //!
 //! A *field* is a property's values of one kind. The fields are in the order in which an event's properties are
@@ -33,6 +34,8 @@ pub(super) struct Footer {
     pub(super) types: Vec<String>,
     pub(super) fields: Vec<(String, usize, Vec<TypeId>, u64)>,
     pub(super) runs: Vec<Vec<TypeId>>,
+    #[serde(default)]
+    pub(super) unique_tokens: Vec<(usize, usize)>,
 }
 
 fn malformed(reason: impl std::fmt::Display) -> Error {
@@ -58,7 +61,7 @@ impl Footer {
             fields.push((name.to_owned(), position, Vec::new(), values.sum()));
         }
         fields.sort_by_key(|(name, ..)| first_columns[name.as_str()]);
-        Self { types: Vec::new(), fields, runs: vec![vec![OTHER_TYPE]; file.num_row_groups()] }
+        Self { fields, runs: vec![vec![OTHER_TYPE]; file.num_row_groups()], ..Self::default() }
     }
 }
 
@@ -88,6 +91,7 @@ pub(super) struct Contents {
     types: HashMap<String, TypeId, foldhash::fast::RandomState>,
     /// The event types of each run.
     pub(super) runs: Vec<Vec<TypeId>>,
+    unique_tokens: Vec<(usize, usize)>,
     /// The position of the column `extra`.
     pub(super) extra: Option<usize>,
 }
@@ -120,7 +124,7 @@ impl Contents {
         by_name.sort_by_key(|field| &fields[*field].name);
         let types = footer.types.into_iter().zip(1..=TypeId::MAX).collect();
         let extra = columns.iter().rposition(|column| column.name() == EXTRA);
-        Ok(Self { fields, by_name, types, runs: footer.runs, extra })
+        Ok(Self { fields, by_name, types, runs: footer.runs, unique_tokens: footer.unique_tokens, extra })
     }
 
     /// Returns the positions of a property's fields, in ascending order.
@@ -132,6 +136,11 @@ impl Contents {
 
     pub(super) fn type_id(&self, event_type: &str) -> TypeId {
         self.types.get(event_type).copied().unwrap_or(OTHER_TYPE)
+    }
+
+    /// Returns the end of the runs, starting with `run`, in which a token stands for only one player.
+    pub(super) fn unique_tokens_end(&self, run: usize) -> usize {
+        self.unique_tokens.iter().find(|(start, end)| (*start..*end).contains(&run)).map_or(run, |(_, end)| *end)
     }
 
     /// Returns a number above every type's.

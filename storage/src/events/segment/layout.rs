@@ -34,6 +34,9 @@ pub struct Layout {
     pub window_event_days_max: u64,
     /// A window gets one group of event types for each multiple of this many events.
     pub run_events_min: usize,
+    /// A window gets at most one group for each multiple of this many events per player. Otherwise the runs would
+    /// consist mostly of repeated player ids.
+    pub player_events_min: usize,
     /// The size of the events that a merge holds in memory at a time. A larger window gets further runs.
     pub buffer_bytes: usize,
 }
@@ -52,6 +55,7 @@ impl Layout {
             day_ms: 86_400_000,
             window_event_days_max: 1 << 19,
             run_events_min: 12_288,
+            player_events_min: 3,
             buffer_bytes: 64 << 20,
         }
     }
@@ -90,13 +94,14 @@ impl Layout {
         windows
     }
 
-    /// Returns the group of each event type, given each type's number of events in a window.
+    /// Returns the group of each event type, given each type's number of events in a window, and its number of players.
     ///
     /// Types of similar frequency share a group, and the groups have similar sizes. So a scan of any one type decodes
     /// either mostly its own events, or a small part of the window.
-    pub(super) fn groups(&self, events: &[usize]) -> Vec<usize> {
+    pub(super) fn groups(&self, events: &[usize], players: usize) -> Vec<usize> {
         let mut events_left: usize = events.iter().sum();
-        let count = if self.has_runs() { (events_left / self.run_events_min).clamp(1, GROUPS_MAX) } else { 1 };
+        let events_min = self.run_events_min.max(players * self.player_events_min);
+        let count = if self.has_runs() { (events_left / events_min).clamp(1, GROUPS_MAX) } else { 1 };
         let mut types: Vec<usize> = (0..events.len()).collect();
         types.sort_by_key(|event_type| Reverse(events[*event_type]));
 
@@ -207,10 +212,11 @@ mod tests {
     #[test]
     fn types_of_similar_frequency_share_a_group() {
         let layout = Layout { run_events_min: 100, ..Layout::default() };
-        assert_eq!(layout.groups(&[0, 60, 70, 60]), [0; 4]);
-        assert_eq!(layout.groups(&[0, 10, 280, 5, 50, 55]), [3, 3, 0, 3, 2, 1]);
-        assert_eq!(layout.groups(&[1_000; 16]), Vec::from_iter((0..16).map(|position| position / 2)));
+        assert_eq!(layout.groups(&[0, 60, 70, 60], 1), [0; 4]);
+        assert_eq!(layout.groups(&[0, 10, 280, 5, 50, 55], 1), [3, 3, 0, 3, 2, 1]);
+        assert_eq!(layout.groups(&[1_000; 16], 1), Vec::from_iter((0..16).map(|position| position / 2)));
+        assert_eq!(layout.groups(&[1_000; 16], 2_000), Vec::from_iter((0..16).map(|position| position / 8)));
         let released = Layout { version: FORMAT_VERSION_INITIAL, ..layout };
-        assert_eq!(released.groups(&[1_000; 16]), [0; 16]);
+        assert_eq!(released.groups(&[1_000; 16], 1), [0; 16]);
     }
 }

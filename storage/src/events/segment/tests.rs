@@ -132,19 +132,23 @@ fn expected<'e>(
 
 const VALUES: [&str; 10] = ["1", "-7", "9007199254740993", "2.5", "true", "null", "\"é\\\"\"", "\"3\"", "[1]", "1e999"];
 
+/// The last two have the same token.
+const PLAYERS: [&str; 6] = ["p0", "p1", "p2", "p3", "koogfdmfbjffkkeb", "pebloephjjccdgck"];
+
 /// Events whose properties mostly belong to their type, so that they share slots.
 fn events() -> impl Strategy<Value = Vec<Event>> {
     let members = prop::collection::btree_map(0..6_usize, prop_oneof![3 => Just(0), 1 => 0..VALUES.len()], 0..4);
-    let event = (0..5_u8, -3..12_i64, 0..6_usize, members).prop_map(|(player, time_ms, event_type, members)| {
-        let member = |(name, value): (&usize, &usize)| match name {
-            0 => format!("\"d\":{}", VALUES[*value]),
-            1 => format!("\"all\":{}", VALUES[*value]),
-            2 => format!("\"pair{}\":{}", event_type / 2, VALUES[*value]),
-            _ => format!("\"t{event_type}:{name}\":{}", VALUES[(value + name) % VALUES.len()]),
-        };
-        let properties = format!("{{{}}}", members.iter().map(member).collect::<Vec<_>>().join(","));
-        Event { player: format!("p{player}"), time_ms, event_type: format!("t{event_type}"), properties }
-    });
+    let event =
+        (0..PLAYERS.len(), -3..12_i64, 0..6_usize, members).prop_map(|(player, time_ms, event_type, members)| {
+            let member = |(name, value): (&usize, &usize)| match name {
+                0 => format!("\"d\":{}", VALUES[*value]),
+                1 => format!("\"all\":{}", VALUES[*value]),
+                2 => format!("\"pair{}\":{}", event_type / 2, VALUES[*value]),
+                _ => format!("\"t{event_type}:{name}\":{}", VALUES[(value + name) % VALUES.len()]),
+            };
+            let properties = format!("{{{}}}", members.iter().map(member).collect::<Vec<_>>().join(","));
+            Event { player: PLAYERS[player].to_owned(), time_ms, event_type: format!("t{event_type}"), properties }
+        });
     prop::collection::vec(event, 2..120)
 }
 
@@ -155,6 +159,7 @@ fn layouts() -> impl Strategy<Value = Layout> {
             day_ms: 2,
             window_event_days_max,
             run_events_min,
+            player_events_min: 0,
             buffer_bytes,
         },
     )
@@ -172,6 +177,7 @@ fn filters() -> Vec<EventFilter> {
         EventFilter { event_types: types(&["t0", "t3", "absent"]), time_ms: -1..9, ..all() },
         EventFilter { players: types(&["p0", "p3", "absent"]), ..all() },
         EventFilter { event_types: types(&["t2"]), ..EventFilter::player("p2") },
+        EventFilter::player(PLAYERS[4]),
         EventFilter { conditions: having("t1:3", Test::Exists), ..all() },
         EventFilter { conditions: having("pair0", Test::Absent), event_types: types(&["t1", "t4"]), ..all() },
         EventFilter { conditions: having("pair1", Test::AtMost(Scalar::Int(1))), ..all() },
@@ -217,7 +223,7 @@ proptest! {
 
             let file = disk.open(record).expect("opens");
             let mut sorted = events.clone();
-            sorted.sort_by_key(|event| (Token::of(event.player), event.time_ms, event.seq));
+            sorted.sort_by_key(|event| (Token::of(event.player), event.player, event.time_ms, event.seq));
             let sorted: Vec<_> = sorted.iter().map(|event| (event.seq, sorted_members(event.properties))).collect();
             let mut found = Vec::new();
             sorted_events(&file, record, 0..=u64::MAX, &mut |_, event| {
@@ -289,6 +295,28 @@ fn a_wide_game_has_few_columns_and_scans_skip_other_types_and_times() {
         let counts: BTreeMap<_, _> = reads.counts().collect();
         let percent = 100 * counts["pages"] / (counts["pages"] + counts["pages_pruned"]);
         assert!(percent <= pages_percent_max, "{percent} % of the pages for {filter:?}");
+    }
+}
+
+#[test]
+fn a_read_by_player_excludes_another_player_with_the_same_token() {
+    let [.., first, second] = PLAYERS;
+    assert_eq!(Token::of(first), Token::of(second));
+    let layout = Layout { day_ms: 1, window_event_days_max: 1, ..Layout::default() };
+    let columns = Column::event(None);
+    let filter = EventFilter::player(first);
+    for players in [[first, first, first], [first, second, first], [second, second, second]] {
+        let event = |(time_ms, player): (i64, &str)| Event {
+            player: player.to_owned(),
+            time_ms,
+            event_type: "login".to_owned(),
+            properties: "{}".to_owned(),
+        };
+        let events: Vec<_> = (0..).zip(players).map(event).collect();
+        let disk = Disk::new();
+        let record = disk.build(&events, 1, layout);
+        assert_eq!(disk.parquet(&record).metadata().num_row_groups(), 3);
+        assert_eq!(printed(&disk.scan(&record, &columns, &filter)), expected(rows(&events, 1), &columns, &filter));
     }
 }
 

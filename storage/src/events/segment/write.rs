@@ -267,6 +267,7 @@ impl FileWriter {
 
     /// Writes a sorted buffer as one run for each window and group of types.
     pub(super) fn write(&mut self, buffer: &EventBuffer, proceed: Proceed<'_>) -> Result<()> {
+        let first_run = self.footer.runs.len();
         let mut windows: Vec<Vec<&Header>> = vec![Vec::new(); self.windows.len()];
         for event in buffer.events() {
             windows[self.windows.partition_point(|window| window.start_ms <= event.time_ms) - 1].push(event);
@@ -274,7 +275,8 @@ impl FileWriter {
         for events in windows.into_iter().filter(|events| !events.is_empty()) {
             let mut counts = vec![0; self.footer.types.len() + 1];
             events.iter().for_each(|event| counts[usize::from(event.type_id)] += 1);
-            let groups = self.layout.groups(&counts);
+            let players = events.chunk_by(|left, right| left.token == right.token).count();
+            let groups = self.layout.groups(&counts, players);
             let mut runs: Vec<Vec<&Header>> = vec![Vec::new(); groups.iter().max().map_or(0, |last| last + 1)];
             events.into_iter().for_each(|event| runs[groups[usize::from(event.type_id)]].push(event));
 
@@ -283,6 +285,9 @@ impl FileWriter {
                 self.footer.runs.push(types.map(|id| id as TypeId).collect());
                 self.write_run(buffer, run, proceed)?;
             }
+        }
+        if !buffer.has_shared_token() {
+            self.footer.unique_tokens.push((first_run, self.footer.runs.len()));
         }
         Ok(())
     }

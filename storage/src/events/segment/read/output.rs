@@ -5,7 +5,7 @@ use std::{collections::HashMap, sync::Arc};
 use arrow::{
     array::{
         ArrayRef, AsArray, Float64Array, RecordBatchOptions, StringViewArray, StringViewBuilder,
-        TimestampMillisecondArray, UInt64Array,
+        TimestampMillisecondArray, UInt32Array, UInt64Array,
     },
     compute::take,
     datatypes::{Float64Type, Int32Type, Int64Type, SchemaRef, TimestampMillisecondType},
@@ -37,6 +37,8 @@ pub(crate) struct SegmentScan {
     stored: StoredScan,
     columns: Arc<[Column]>,
     schema: SchemaRef,
+    /// The filter's player if it has exactly one, whose id then needs no decoding.
+    player: Option<String>,
     /// For each column, the positions of its fields in the segment, in ascending order.
     fields: Vec<Vec<usize>>,
     /// The JSON name and colon of each field that has been written into an object.
@@ -53,6 +55,7 @@ impl SegmentScan {
         reads: Option<&Arc<ReadStats>>,
     ) -> Result<Self> {
         let contents = &file.contents;
+        let player = filter.players.as_ref().filter(|players| players.len() == 1).map(|players| players[0].clone());
         let mut wanted = Wanted::default();
         let mut fields = Vec::with_capacity(columns.len());
         for column in columns.iter() {
@@ -76,10 +79,18 @@ impl SegmentScan {
             wanted.fields.extend(&own);
             fields.push(own);
         }
+        wanted.fixed.retain(|column| *column != fixed::PLAYER_ID || player.is_none());
         wanted.fields.sort_unstable();
         wanted.fields.dedup();
         let stored = StoredScan::open(file, wanted, filter, hidden, reads)?;
-        Ok(Self { stored, columns: columns.clone(), schema: Column::schema(columns), fields, labels: Vec::new() })
+        Ok(Self {
+            stored,
+            columns: columns.clone(),
+            schema: Column::schema(columns),
+            player,
+            fields,
+            labels: Vec::new(),
+        })
     }
 
     fn convert(&mut self, stored: &Stored) -> Result<RecordBatch> {
@@ -89,7 +100,13 @@ impl SegmentScan {
         let mut arrays: Vec<ArrayRef> = Vec::with_capacity(self.columns.len());
         for (column, fields) in self.columns.iter().zip(&self.fields) {
             arrays.push(match column {
-                Column::PlayerId => stored.column(fixed::PLAYER_ID).clone(),
+                Column::PlayerId => match &self.player {
+                    Some(player) => {
+                        let rows = UInt32Array::from_value(0, stored.rows);
+                        take(&StringViewArray::from(vec![player.as_str()]), &rows, None)?
+                    }
+                    None => stored.column(fixed::PLAYER_ID).clone(),
+                },
                 Column::EventType => {
                     let types = stored.column(fixed::EVENT_TYPE).as_dictionary::<Int32Type>();
                     take(&StringViewArray::from(stored.event_types().0), types.keys(), None)?

@@ -66,19 +66,20 @@ pub(in crate::events::segment) struct StoredScan {
     /// The runs that have not been started.
     runs: Range<usize>,
     reader: Option<RunReader>,
+    /// In the runs before this one, the filter's only player is known to be the only one with its token.
+    confirmed_end: usize,
 }
 
 impl StoredScan {
     /// Opens a scan that skips `hidden` events and counts its I/O in `reads`.
     pub(in crate::events::segment) fn open(
         file: Arc<SegmentFile>,
-        mut wanted: Wanted,
+        wanted: Wanted,
         filter: &Arc<EventFilter>,
         hidden: Option<Arc<Erasures>>,
         reads: Option<&Arc<ReadStats>>,
     ) -> Result<Self> {
         let players = filter.players.as_deref().map(PlayerSet::new);
-        wanted.fixed.extend(players.as_ref().map(|_| fixed::PLAYER_ID));
         let types = filter.event_types.as_ref().map(|names| {
             let mut types: Vec<TypeId> = names.iter().map(|name| file.contents.type_id(name)).collect();
             types.sort_unstable();
@@ -89,17 +90,34 @@ impl StoredScan {
         let runs = 0..file.runs.len();
         let filter = filter.clone();
         let reads = reads.cloned();
-        Ok(Self { file, wanted, filter, hidden, reads, players, types, timed_rows, runs, reader: None })
+        Ok(Self {
+            file,
+            wanted,
+            filter,
+            hidden,
+            reads,
+            players,
+            types,
+            timed_rows,
+            runs,
+            reader: None,
+            confirmed_end: 0,
+        })
     }
 
     fn next_batch(&mut self) -> Result<Option<Stored>> {
         loop {
             while let Some(mut stored) = self.reader.as_mut().map(RunReader::next).transpose()?.flatten() {
                 // Rows were selected by token, which another player may share.
-                if let Some(players) = &self.players {
+                let run = self.runs.start - 1;
+                if let Some(players) = self.players.as_ref().filter(|_| run >= self.confirmed_end) {
                     let ids = stored.column(fixed::PLAYER_ID).as_string_view();
                     let retained = BooleanBuffer::collect_bool(stored.rows, |row| players.contains(ids.value(row)));
                     stored = stored.filter(retained)?;
+                    // Decoding one id costs a run's whole dictionary, which is most of a read by player.
+                    if stored.rows > 0 && players.ids().len() == 1 {
+                        self.confirmed_end = self.file.contents.unique_tokens_end(run);
+                    }
                 }
                 if stored.rows > 0 {
                     return Ok(Some(stored));
@@ -128,7 +146,9 @@ impl StoredScan {
         }
         let Some(candidates) = candidates else { return Ok(None) };
         let rows = self.matching(&part, candidates)?;
-        has_any(&rows).then(|| part.read(&self.wanted, &rows)).transpose()
+        let mut wanted = self.wanted.clone();
+        wanted.fixed.extend((self.players.is_some() && run >= self.confirmed_end).then_some(fixed::PLAYER_ID));
+        has_any(&rows).then(|| part.read(&wanted, &rows)).transpose()
     }
 
     /// Returns the rows of a run that may match, without decoding a page. Returns `None` if there are none.
@@ -203,7 +223,9 @@ impl StoredScan {
         let run = &self.file.runs[part.run];
         let none = bits_of([], rows.len());
 
-        if let Some(players) = &self.players {
+        if let Some(&[only]) = self.players.as_ref().map(PlayerSet::tokens) {
+            rows = passing_ints(part, fixed::TOKEN, rows, &none, move |token| token.cast_unsigned() == only.0)?;
+        } else if let Some(players) = &self.players {
             // Tokens are sorted, so most rows repeat the previous answer.
             let previous = Cell::new(None);
             rows = passing_ints(part, fixed::TOKEN, rows, &none, |token| match previous.get() {

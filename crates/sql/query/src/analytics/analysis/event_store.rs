@@ -1,45 +1,29 @@
 //! The collected events of an aggregate's players.
 //!
-//! Each input batch becomes one block, and a player is a chain of runs in the blocks. A vector per player would need an
-//! allocation and a copy for each run, which takes longer than the analysis.
-
-use std::ops::Range;
+//! Each input batch becomes one block, and a counting sort finds each player's events in the blocks. A vector or a linked
+//! list per player would take longer than the analysis, because most runs of a segment add only a few events to it.
 
 use datafusion::logical_expr::EmitTo;
 
 use super::timelines::Event;
 
-/// The index of a block, and of a run in it.
-type RunId = (u32, u32);
-
-/// Consecutive events of one player.
-struct Run {
-    events: Range<usize>,
-    /// The player's previous run.
-    previous: Option<RunId>,
-}
+/// The index of a block, and of an event in it.
+type Location = (u32, u32);
 
 #[derive(Default)]
 struct Block {
     events: Vec<Event>,
-    runs: Vec<Run>,
-    /// The runs whose players have not been removed. The block is freed with the last one.
-    live_runs: usize,
-}
-
-impl Block {
-    fn size(&self) -> usize {
-        self.events.capacity() * size_of::<Event>() + self.runs.capacity() * size_of::<Run>()
-    }
+    /// The player of each event.
+    players: Vec<u32>,
 }
 
 /// The events of players who are numbered from 0.
 #[derive(Default)]
 pub(super) struct EventStore {
     blocks: Vec<Block>,
-    block_bytes: usize,
-    /// Each player's latest run.
-    players: Vec<Option<RunId>>,
+    event_count: usize,
+    /// Each player's number of events.
+    counts: Vec<usize>,
 }
 
 impl EventStore {
@@ -52,23 +36,24 @@ impl EventStore {
         runs: impl Iterator<Item = (usize, T)>,
         mut fill: impl FnMut(T, &mut Vec<Event>) -> Result<(), E>,
     ) -> Result<(), E> {
-        self.players.resize(player_count, None);
-        let mut block = Block { events: Vec::with_capacity(event_count), ..Block::default() };
+        self.counts.resize(player_count, 0);
+        let mut block = Block { events: Vec::with_capacity(event_count), players: Vec::with_capacity(event_count) };
         for (player, run) in runs {
-            let start = block.events.len();
             fill(run, &mut block.events)?;
-            if block.events.len() > start {
-                let previous = self.players[player].replace((self.blocks.len() as u32, block.runs.len() as u32));
-                block.runs.push(Run { events: start..block.events.len(), previous });
-            }
+            self.counts[player] += block.events.len() - block.players.len();
+            block.players.resize(block.events.len(), player as u32);
         }
-        if !block.runs.is_empty() {
+        self.push(block);
+        Ok(())
+    }
+
+    fn push(&mut self, mut block: Block) {
+        if !block.events.is_empty() {
             block.events.shrink_to_fit();
-            block.live_runs = block.runs.len();
-            self.block_bytes += block.size();
+            block.players.shrink_to_fit();
+            self.event_count += block.events.len();
             self.blocks.push(block);
         }
-        Ok(())
     }
 
     /// Removes players, and passes each one's events to `visit` in the order in which they were added.
@@ -77,22 +62,34 @@ impl EventStore {
         emit_to: EmitTo,
         mut visit: impl FnMut(&mut [Event]) -> Result<(), E>,
     ) -> Result<(), E> {
-        let mut chain: Vec<RunId> = Vec::new();
-        let mut events: Vec<Event> = Vec::new();
-        for mut next in emit_to.take_needed(&mut self.players) {
-            while let Some((block, run)) = next {
-                chain.push((block, run));
-                next = self.blocks[block as usize].runs[run as usize].previous;
-            }
-            events.clear();
-            while let Some((block, run)) = chain.pop() {
-                let block = &mut self.blocks[block as usize];
-                events.extend_from_slice(&block.events[block.runs[run as usize].events.clone()]);
-                block.live_runs -= 1;
-                if block.live_runs == 0 {
-                    self.block_bytes -= std::mem::take(block).size();
+        let blocks = std::mem::take(&mut self.blocks);
+        self.event_count = 0;
+
+        // Each count becomes the start of the player's locations, and then advances to their end.
+        let mut ends = emit_to.take_needed(&mut self.counts);
+        let total = ends.iter_mut().fold(0, |start, count| start + std::mem::replace(count, start));
+        let mut locations: Vec<Location> = vec![(0, 0); total];
+        let drained = ends.len() as u32;
+        for (index, block) in (0..).zip(&blocks) {
+            let mut remaining = Block::default();
+            for (row, &player) in (0..).zip(&block.players) {
+                if let Some(end) = ends.get_mut(player as usize) {
+                    locations[*end] = (index, row);
+                    *end += 1;
+                } else {
+                    remaining.events.push(block.events[row as usize]);
+                    remaining.players.push(player - drained);
                 }
             }
+            self.push(remaining);
+        }
+
+        let mut events: Vec<Event> = Vec::new();
+        let mut start = 0;
+        for end in ends {
+            let own = &locations[std::mem::replace(&mut start, end)..end];
+            events.clear();
+            events.extend(own.iter().map(|(block, row)| blocks[*block as usize].events[*row as usize]));
             visit(&mut events)?;
         }
         if self.is_empty() {
@@ -102,13 +99,13 @@ impl EventStore {
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.players.is_empty()
+        self.counts.is_empty()
     }
 
-    /// Returns the bytes on the heap.
+    /// Returns the bytes on the heap, including those that [`Self::drain`] needs.
     pub(super) fn size(&self) -> usize {
-        self.block_bytes
+        self.event_count * (size_of::<Event>() + size_of::<u32>() + size_of::<Location>())
             + self.blocks.capacity() * size_of::<Block>()
-            + self.players.capacity() * size_of::<Option<RunId>>()
+            + self.counts.capacity() * size_of::<usize>()
     }
 }

@@ -1,7 +1,7 @@
 //! The accumulator that collects each player's events and passes them to an [`Analysis`] in time order.
 //!
-//! An event is reduced to a few integers, and its texts to ids. A segment delivers a player's events as one sorted run,
-//! so the only sorting is a merge of one player's runs.
+//! An event is reduced to a few integers, and its texts to ids. A segment delivers a player's events in sorted runs,
+//! so the only sorting is a merge of those.
 //!
 //! DataFusion exchanges and spills a player's state as a binary value. That is a sequence of events, each with these
 //! little-endian fields, and is read only by the build that wrote it:
