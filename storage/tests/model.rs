@@ -16,6 +16,8 @@ mod catalog;
 mod changes;
 #[path = "model/columns.rs"]
 mod columns;
+#[path = "model/corrections.rs"]
+mod corrections;
 #[path = "model/deletions.rs"]
 mod deletions;
 #[path = "model/disk_faults.rs"]

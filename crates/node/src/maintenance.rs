@@ -9,6 +9,7 @@ pub(crate) mod indexer;
 pub(crate) mod manual_compaction;
 pub(crate) mod merger;
 pub(crate) mod offloader;
+mod purges;
 pub(crate) mod repair;
 pub(crate) mod retention_hold;
 pub(crate) mod row_builder;
@@ -18,7 +19,7 @@ pub(crate) mod scrubber;
 
 use std::sync::Arc;
 
-use self::{divergence::Divergence, manual_compaction::ManualCompactions};
+use self::{divergence::Divergence, manual_compaction::ManualCompactions, purges::Purges};
 use crate::{Clock, LocalNode, Reads, runtime::driver::FailingWork};
 
 /// The state that storage workers share with requests: manual compactions, offloading and integrity checks.
@@ -27,6 +28,7 @@ pub struct Maintenance {
     pub(crate) clock: Arc<Clock>,
     pub(crate) reads: Arc<Reads>,
     manual_compactions: ManualCompactions,
+    purges: Purges,
     /// The replicas that this node has found to differ from its own.
     divergence: Divergence,
     pub(crate) failing_work: FailingWork,
@@ -39,6 +41,7 @@ impl Maintenance {
             clock: clock.clone(),
             reads: reads.clone(),
             manual_compactions: ManualCompactions::default(),
+            purges: Purges::default(),
             divergence: Divergence::default(),
             failing_work: FailingWork::default(),
         })

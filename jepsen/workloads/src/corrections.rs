@@ -50,8 +50,8 @@ pub(crate) const DEFINITION: Definition = Definition {
 
 /// The number of events after which the clients move on to a new household.
 const EVENTS_PER_HOUSEHOLD: u64 = 120;
-/// Each deletion rebuilds the rollup. Clients delete only at the start of each period, so that events also move while
-/// the rollup is materialized.
+/// After a split, a deletion rebuilds the rollup. Clients delete only at the start of each period, so that events also
+/// move while the rollup is materialized.
 const DELETION_PERIOD_S: u64 = 10;
 const DELETION_WINDOW_S: u64 = 3;
 /// The time in which a healthy cluster must complete all moves and correct the rollup.

@@ -14,7 +14,7 @@ CREATE VIEW segments AS
 SELECT days.player_id, days.day,
     max(struct_pack(d := e.day, v := e.country)) FILTER (e.country IS NOT NULL).v AS country,
     max(struct_pack(d := e.day, v := e.platform)) FILTER (e.platform IS NOT NULL).v AS platform,
-    max(struct_pack(d := e.day, v := CAST(e.build AS TEXT))) FILTER (e.build IS NOT NULL).v AS build,
+    CAST(max(struct_pack(d := e.day, v := e.build)) FILTER (e.build IS NOT NULL).v AS TEXT) AS build,
     max(struct_pack(d := e.day, v := e.campaign)) FILTER (e.campaign IS NOT NULL).v AS campaign
 FROM (SELECT DISTINCT player_id, day FROM counted) AS days JOIN counted AS e ON e.player_id = days.player_id AND e.day <= days.day
 GROUP BY ALL;

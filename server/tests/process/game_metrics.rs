@@ -126,6 +126,16 @@ fn metrics_of_100_000_players_fit_in_the_default_memory() {
     follow_the_events(100_000);
 }
 
+#[test]
+fn metrics_keep_their_history_through_updates_and_changed_options() {
+    run_script("metrics/changes.py", "import psycopg", &["history"]);
+}
+
+#[test]
+fn zones_builds_funnels_and_rates_mean_the_same_everywhere() {
+    run_script("metrics/changes.py", "import psycopg", &["meanings"]);
+}
+
 fn run_extended(scenario: &str) {
     run_script("metrics/run.py", "import duckdb, psycopg", &[scenario]);
 }

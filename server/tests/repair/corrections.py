@@ -101,7 +101,9 @@ def statements(binary):
 def receipt(binary):
     with filled(binary, 1) as (cluster, session):
         cluster.cli("topic", "create", "out")
-        session.check(("CREATE SINK forward TO TOPIC out", "CREATE SINK"))
+        # Unlike the sums of `daily`, a maximum cannot be corrected without all events of its bucket.
+        peaks = "CREATE ROLLUP peaks AS SELECT time_bucket('1 day', event_time), max(price) FROM events GROUP BY 1"
+        session.check(("CREATE SINK forward TO TOPIC out", "CREATE SINK"), (peaks, "CREATE ROLLUP"))
         cluster.cli("game", "alter", "g", "--retention", "5d")
         old = "SELECT count(*) FROM events WHERE event_time < now() - interval '5 days'"
         wait_until(lambda: session.run(old) == [(0,)], "retention")
@@ -116,7 +118,7 @@ def receipt(binary):
         expect(session.run("DELETE FROM events WHERE true").startswith("DELETE "), "the deletion failed")
         expect_equal(
             [warning.split()[:2] for warning in session.warnings],
-            [["rollup", '"daily"'], ["sink", '"forward"']],
+            [["rollup", '"peaks"'], ["sink", '"forward"']],
             "the receipt",
         )
         session.check(

@@ -235,10 +235,13 @@ impl ApplyBatch {
     }
 
     /// Returns whether the batch must be written before `item` is evaluated: a command required it, `item` is a split
-    /// that follows other commands, or the batch exceeds `bytes_max`.
+    /// or a deletion that follows other commands, or the batch exceeds `bytes_max`.
     pub(super) fn needs_write_before(&self, item: &ApplyItem<'_>, bytes_max: usize) -> bool {
-        let splits = self.has_commands && matches!(item, ApplyItem::Command(Some(Body::Split(_))));
-        !self.is_frozen() && (self.write_now || splits || self.batch.bytes() + self.run_bytes() > bytes_max)
+        let reads_engine = matches!(item, ApplyItem::Command(Some(Body::Split(_) | Body::DeleteEvents(_))));
+        !self.is_frozen()
+            && (self.write_now
+                || (self.has_commands && reads_engine)
+                || self.batch.bytes() + self.run_bytes() > bytes_max)
     }
 
     /// Returns whether a command has called [`Self::write_now`].

@@ -123,6 +123,12 @@ impl Erasures {
         Self::of(self.players.values().map(|player| &player.erasure), hidden_ms).with_deletions(self.deletions.clone())
     }
 
+    /// Returns the erasures and deletions up to and including the time `last`.
+    pub(crate) fn until(&self, last: Hlc) -> Self {
+        let deletions = self.deletions.as_ref().map(|deletions| Arc::new(deletions.until(last)));
+        self.narrowed(|time| (time.hlc <= last.0).then_some(ALWAYS)).with_deletions(deletions)
+    }
+
     /// Returns the first erasure command after `hlc`, with its player.
     pub(crate) fn first_after(&self, hlc: Hlc) -> Option<(&str, Time)> {
         let all = self.players.values().flat_map(|player| {
@@ -162,6 +168,11 @@ impl Erasures {
     pub(crate) fn hides_seq(&self, seq: Seq) -> bool {
         self.moved.as_ref().is_some_and(|moved| moved.contains(seq))
             || self.deletions.as_ref().is_some_and(|deletions| deletions.contains(seq))
+    }
+
+    /// Returns whether [`Self::hides_seq`] may hold for one of `seqs`.
+    pub(crate) fn may_hide_seqs(&self, seqs: RangeInclusive<u64>) -> bool {
+        self.moved.is_some() || self.deletes_in(seqs, Hlc(0))
     }
 
     /// Returns whether any event of a chunk may be hidden.

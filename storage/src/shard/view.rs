@@ -10,7 +10,7 @@ pub(crate) mod size;
 use std::{
     collections::BTreeMap,
     ops::Range,
-    sync::{Arc, OnceLock},
+    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
 };
 
 use galoo_proto::{
@@ -27,7 +27,7 @@ use crate::{
     alias::{Attribution, moved::LaterMoves},
     chunk::index::{ChunkIndexes, IndexedChunk},
     deletion::Deletions,
-    engine::{Direction, Family, Reader, bounded::BoundedReader, combined::CombinedReader},
+    engine::{Direction, Family, Reader, WriteBatch, bounded::BoundedReader, combined::CombinedReader},
     erasure::Erasures,
     key,
     rollup::read::remote::RemoteFolds,
@@ -167,6 +167,14 @@ pub(crate) struct CachedRollups {
     all: OnceLock<Arc<[Rollup]>>,
     /// The first definition that was requested individually. Most reads use only one of the shard's rollups.
     pub(crate) first: OnceLock<Box<Rollup>>,
+    corrections: Mutex<BTreeMap<RollupId, WriteBatch>>,
+}
+
+impl CachedRollups {
+    /// Returns the pending [corrections](crate::rollup::maintain::corrections) that readers have computed.
+    pub(crate) fn corrections(&self) -> MutexGuard<'_, BTreeMap<RollupId, WriteBatch>> {
+        self.corrections.lock().unwrap_or_else(PoisonError::into_inner)
+    }
 }
 
 /// A shard's content at one applied index. Cheap to clone. The snapshot lives until the last clone is dropped.
@@ -559,12 +567,7 @@ impl View {
             return Ok(cached.clone());
         }
 
-        let range = key::rollups(self.keyspace);
-        let mut rows = self.reader.rows(Family::Meta, &range.start..&range.end, Direction::Forward)?;
-        let mut rollups = Vec::new();
-        while let Some((_, value)) = rows.next()? {
-            rollups.push(Rollup::decode(value).map_err(|error| Error::row("rollup", error))?);
-        }
+        let rollups = read_rollups(self.reader(), self.keyspace)?;
         Ok(self.rollups.all.get_or_init(|| rollups.into()).clone())
     }
 
@@ -593,6 +596,17 @@ impl View {
         }
         Ok(producers)
     }
+}
+
+/// Reads the definitions of all rollups, ordered by id.
+pub(crate) fn read_rollups(reader: &dyn Reader, keyspace: Keyspace) -> Result<Vec<Rollup>> {
+    let range = key::rollups(keyspace);
+    let mut rows = reader.rows(Family::Meta, &range.start..&range.end, Direction::Forward)?;
+    let mut rollups = Vec::new();
+    while let Some((_, value)) = rows.next()? {
+        rollups.push(Rollup::decode(value).map_err(|error| Error::row("rollup", error))?);
+    }
+    Ok(rollups)
 }
 
 /// Reads the records of all sealed chunks that are not yet in a segment.

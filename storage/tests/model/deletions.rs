@@ -1,6 +1,9 @@
 //! Deleted events are hidden from every kind of read, and leave all files in the end.
 
-use galoo_proto::command::{DeleteEvents, rejection::Reason};
+use galoo_proto::{
+    Token,
+    command::{DeleteEvents, rejection::Reason},
+};
 use galoo_storage::{
     compaction::{commit_deletions, completed_deletions},
     deletion::encode_seqs,
@@ -13,7 +16,7 @@ fn readable(world: &World) -> Vec<(u64, Event)> {
     stored.map(|stored| (stored.seq, stored.event.expect("event"))).collect()
 }
 
-fn command(world: &World, seqs: impl IntoIterator<Item = u64>, replacements: Vec<Event>) -> DeleteEvents {
+pub(super) fn command(world: &World, seqs: impl IntoIterator<Item = u64>, replacements: Vec<Event>) -> DeleteEvents {
     let Body::Append(AppendEvents { events, properties, .. }) = append(None, replacements) else { unreachable!() };
     DeleteEvents {
         range: Some(splits::range(world).into()),
@@ -39,7 +42,10 @@ pub(super) fn correct(world: &mut World, remainder: i64, kind: Option<u8>) -> Ve
     };
     let replacements: Vec<_> = originals.iter().map(replace).collect();
     if !seqs.is_empty() {
-        let command = command(world, seqs, replacements.iter().flatten().cloned().collect());
+        let mut command = command(world, seqs, replacements.iter().flatten().cloned().collect());
+        if remainder % 2 == 1 {
+            command.tokens = originals.iter().map(|event| Token::of(&event.player_id).0).collect();
+        }
         assert_eq!(rejection(world.apply(Body::DeleteEvents(command))), None);
     }
     originals.into_iter().zip(replacements).collect()

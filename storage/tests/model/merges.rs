@@ -53,7 +53,9 @@ pub(super) fn expire(world: &mut World) -> bool {
     let covered = materialized_seq(&view).expect("reads");
     match choose_expired(&sources, view.state().events_from_ms, covered, i64::MAX) {
         None => {
-            let Some(segment) = choose_erasure(&view, covered).expect("reads") else { return false };
+            let Some(segment) = choose_erasure(&view, covered, view.last_hidden()).expect("reads") else {
+                return false;
+            };
             assert!(merge(world, &[record::Segment::clone(&segment)]));
         }
         Some(ExpiryAction::Drop(range)) => {

@@ -49,7 +49,8 @@ pub(super) fn run_step(world: &mut World, step: &RowStep) {
         RowStep::Draft => match world.draft.take() {
             Some(draft) => drop(draft.install()),
             None => {
-                let task = sort_task(world).or_else(|| choose(&world.view(), BYTES_MAX, true).expect("reads"));
+                let task =
+                    sort_task(world).or_else(|| choose(&world.view(), BYTES_MAX, true, Hlc(u64::MAX)).expect("reads"));
                 world.draft = task.and_then(|task| draft(world, &task));
             }
         },
@@ -94,7 +95,9 @@ pub(super) fn sort(world: &World) {
 fn maintain(world: &World, is_idle: bool) -> bool {
     let rows = world.files.rows();
     !rows.remove_corrupt().is_empty()
-        || choose(&world.view(), BYTES_MAX, is_idle).expect("reads").is_some_and(|task| write(world, &task))
+        || choose(&world.view(), BYTES_MAX, is_idle, Hlc(u64::MAX))
+            .expect("reads")
+            .is_some_and(|task| write(world, &task))
         || rows.has_corrupt()
 }
 
@@ -330,7 +333,7 @@ fn expired_events_leave_row_files() {
 fn older_segments_get_row_files_newest_first_while_there_is_space() {
     let dir = tempfile::tempdir().expect("directory");
     let world = merges::world(dir.path(), &[busy(0, 100), busy(100, 100), busy(200, 100)]);
-    let next = |bytes_max| choose(&world.view(), bytes_max, false).expect("reads");
+    let next = |bytes_max| choose(&world.view(), bytes_max, false, Hlc(u64::MAX)).expect("reads");
     assert!(next(1_000).is_none());
     let task = next(BYTES_MAX).expect("there is space");
     assert!(matches!(&task, RowTask::Build(seqs) if *seqs == (401..=600)) && write(&world, &task), "{task:?}");

@@ -23,7 +23,8 @@ use super::{
 };
 
 pub(super) const PLAYERS: u8 = 6;
-/// The ids of a rollup that subtracts and of two that recompute, one of them with a group limit.
+/// The ids of a rollup by player, of one that subtracts and of two that recompute, one of them with a group limit.
+const BY_PLAYER: u64 = 1;
 const SUBTRACT: u64 = 4;
 const RECOMPUTE: u64 = 5;
 const LIMITED: u64 = 6;
@@ -183,7 +184,7 @@ fn readers_omit_deleted_events_before_the_rebuild_starts() {
         oracle.correct(&mut game, 0, None);
         let views = game.views();
         let stored = game.versions().remove(0);
-        assert_eq!(game.verify(&stored, 0).events, 120, "the stored cells are unchanged");
+        assert!(game.verify(&stored, 0).events > 96, "the parent cannot subtract the events of the child");
         let (served, _) = Drift::of(&views, stored, || Catalog::of(&views).map(Arc::new)).expect("reads");
         assert_eq!(game.verify(&served, 0).events, 96);
         oracle.converge(&mut game);
@@ -262,7 +263,7 @@ impl Feature for Erased {
 
     fn new(game: &mut Game) -> Self {
         let events = (0..18u8).map(|at| event((at % PLAYERS, i64::from(at) * 7, 1))).collect();
-        Self::with(game, &[SUBTRACT, RECOMPUTE, LIMITED], events)
+        Self::with(game, &[BY_PLAYER, SUBTRACT, RECOMPUTE, LIMITED], events)
     }
 
     fn step() -> BoxedStrategy<RollupStep> {

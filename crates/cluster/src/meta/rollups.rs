@@ -93,7 +93,7 @@ impl MetaState {
     fn reached_rollup_limit(&self, game: GameId, rollup: &Rollup) -> Option<(usize, usize)> {
         let versions = self.rollups(game).count();
         let names = self.rollups(game).map(|version| &version.name).collect::<BTreeSet<_>>().len();
-        // In a game with retention, every deletion of events leaves an earlier version of each rollup.
+        // In a game with retention, every rebuild leaves an earlier version of each rollup.
         let versions_max = if self.cluster_version() >= ClusterVersion::V3 { ROLLUP_VERSIONS_MAX } else { ROLLUPS_MAX };
         if versions >= versions_max {
             return Some((versions_max, versions));

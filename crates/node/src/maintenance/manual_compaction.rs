@@ -71,6 +71,7 @@ impl Maintenance {
         }
         for view in self.reads.open_replica_views(game).await? {
             self.manual_compactions.begin(view.shard(), Seq(view.state().last_seq));
+            self.purges.begin(&view);
             self.local.store().changes.notify_major_change(view.shard());
         }
         Ok(())

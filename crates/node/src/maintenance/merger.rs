@@ -202,6 +202,7 @@ impl MergeContext<'_> {
         let is_closed = |source: &&Source| !matches!(source, Source::Chunk(chunk) if chunk.id == open);
         let sources: Vec<_> = view.sources()?.iter().filter(is_closed).cloned().collect();
         let covered = materialized_seq(&view)?;
+        let due = self.node.maintenance.purges.due(&view)?;
         let now_ms = view.hlc().millis().cast_signed();
         let segment = match choose_expired(&sources, from_ms, covered, now_ms) {
             Some(ExpiryAction::Drop(range)) => return self.drop_sources(view, sources[range].to_vec()).await,
@@ -210,7 +211,7 @@ impl MergeContext<'_> {
             None if self.checks_erasures => {
                 // This may wait for cold storage, and must not block the workers that share the merger's task.
                 let view = view.clone();
-                blocking(move || choose_erasure(&view, covered)).await??
+                blocking(move || choose_erasure(&view, covered, due)).await??
             }
             None => None,
         };
@@ -224,8 +225,8 @@ impl MergeContext<'_> {
         if self.checks_erasures && !hides_nothing {
             self.complete_deletions(view.clone()).await?;
         }
-        if self.checks_erasures && !view.erasures()?.is_empty() {
-            return self.clean(view, shard_state).await.map(|()| None);
+        if self.checks_erasures && view.erasures()?.players().any(|(_, at)| at <= due) {
+            return self.clean(view, due, shard_state).await.map(|()| None);
         }
         let last = view.state().last_seq;
         if shard_state.last != last {
@@ -254,7 +255,7 @@ impl MergeContext<'_> {
     /// their erasure entries.
     ///
     /// The engine retains every row that a snapshot can see, so this waits until older snapshots are released.
-    async fn clean(&self, view: View, shard_state: &mut ShardMergeState) -> anyhow::Result<()> {
+    async fn clean(&self, view: View, due: Hlc, shard_state: &mut ShardMergeState) -> anyhow::Result<()> {
         let engine = self.node.local.engine().clone();
         let shard = self.shard;
         let keyspace = self.keyspace;
@@ -266,7 +267,8 @@ impl MergeContext<'_> {
         }
         let Some((_, found)) = shard_state.clean.take() else {
             let mark = engine.snapshot_mark();
-            let found = blocking(move || all_clean(&view)).await??;
+            let mut found = blocking(move || all_clean(&view)).await??;
+            found.retain(|(_, at)| *at <= due);
             shard_state.clean = Some((mark, found)).filter(|(_, found)| !found.is_empty());
             return Ok(());
         };

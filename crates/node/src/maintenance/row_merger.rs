@@ -24,7 +24,7 @@ use crate::{
     runtime::{components, throttle::ThrottledWorker},
 };
 
-components!(local: LocalNode, reads: Reads);
+components!(local: LocalNode, reads: Reads, maintenance: Maintenance);
 
 /// Pause after a round over the shards that wrote nothing.
 const ROUND: Duration = Duration::from_secs(1);
@@ -142,8 +142,10 @@ async fn visit(
     let files = node.local.files().rows().files(view.keyspace()).len();
 
     let bytes_max = row_files::bytes_max(&node.local);
-    let (task, view) = blocking(move || (choose(&view, bytes_max, is_idle), view)).await?;
-    let Some(task) = task? else { return Ok(if is_idle || files < 2 { Visit::Idle } else { Visit::Waiting }) };
+    let due = node.maintenance.purges.due(&view)?;
+    let may_rest = (is_idle || files < 2) && due >= view.last_hidden();
+    let (task, view) = blocking(move || (choose(&view, bytes_max, is_idle, due), view)).await?;
+    let Some(task) = task? else { return Ok(if may_rest { Visit::Idle } else { Visit::Waiting }) };
     write(node, view, task, stopped).await
 }
 

@@ -8,6 +8,7 @@
 //! first, so that a repeated correction still finds an event whose deletion was interrupted.
 
 use std::{
+    collections::BTreeSet,
     sync::{
         Arc,
         atomic::{AtomicUsize, Ordering},
@@ -26,7 +27,7 @@ use galoo_proto::{
 };
 use galoo_storage::{
     alias::twins::Position,
-    deletion::encode_seqs,
+    deletion::{TOKENS_MAX, encode_seqs},
     rollup::{definition::versions::RollupVersions, maintain::rebuild},
     view::View,
 };
@@ -211,6 +212,10 @@ impl Correction<'_> {
         let skipped = if *may_be_applied { 0 } else { count - part.len() };
         if !part.is_empty() {
             command.seqs = encode_seqs(part.iter().map(|change| change.seq));
+            let tokens: BTreeSet<u64> = part.iter().map(|change| change.token.0).collect();
+            if tokens.len() <= TOKENS_MAX && self.writes.local.cluster_version() >= ClusterVersion::V4 {
+                command.tokens = tokens.into_iter().collect();
+            }
             let proposed = self.writes.dispatcher.propose(shard, Body::DeleteEvents(command)).await;
             *may_be_applied |= proposed.as_ref().is_err_and(|error| error.kind() == ErrorKind::OutcomeUnknown);
             let outcome = proposed?;
@@ -252,7 +257,7 @@ async fn retain_visible(view: View, part: &mut Vec<&EventChange>) -> Result<u64,
 fn changing(shard: ShardId) -> NodeError {
     NodeError::Unavailable {
         shard,
-        reason: DriverError::NotReady("a split, an erasure, a deletion or an alias has changed it"),
+        reason: DriverError::NotReady("a split, an erasure, a deletion, an alias or retention has changed it"),
     }
 }
 
@@ -269,12 +274,20 @@ impl Writes {
     /// Describes what a correction cannot change. `earliest_ms` is the earliest time of its events.
     pub async fn correction_receipt(&self, game: &str, earliest_ms: i64) -> Result<Vec<String>, NodeError> {
         let views = self.reads.game_views(game).await?;
+        let is_subtracted = self.local.cluster_version() >= ClusterVersion::V4;
         let rollups = blocking(move || -> galoo_storage::Result<Vec<String>> {
             let uncorrected = |RollupVersions { newest, .. }: RollupVersions| {
                 let from_ms = rebuild::correctable_from(&views, &newest).filter(|from_ms| earliest_ms < *from_ms)?;
+                // After a split, the cells may be in another shard than the events.
+                let is_split = !newest.groups_by_player() && views.iter().any(|view| view.state().split.is_some());
+                let scope = match is_subtracted && !is_split {
+                    true if newest.subtracts() => return None,
+                    true => ", except for their counts, sums, averages and quantiles",
+                    false => "",
+                };
                 Some(format!(
                     "rollup {:?} is not corrected in its buckets before {from_ms} (Unix ms), which have lost events \
-                     to retention",
+                     to retention{scope}",
                     newest.name
                 ))
             };
@@ -293,7 +306,7 @@ impl Writes {
     }
 
     /// Applies changes to distinct events of the game with the `id` from [`Self::begin_correction`], and starts the
-    /// rebuild of its rollups.
+    /// rebuilds that its rollups need.
     pub async fn correct_events(self: &Arc<Self>, game: &str, id: GameId, changes: Vec<EventChange>) -> Corrected {
         let (done, skipped) = Default::default();
         let correction = Correction { writes: self, game, id, is_of_twins: false, done, skipped };

@@ -22,7 +22,7 @@ use crate::{NodeError, Writes, blocking, error::unexpected};
 
 /// Maximum number of sources in a request.
 const SOURCES_MAX: usize = 100;
-/// Maximum number of events in one correction, which bounds the memory. Each correction rebuilds the rollups.
+/// Maximum number of events in one correction, which bounds the memory.
 const CORRECTED_EVENTS_MAX: usize = 4_000_000;
 /// Maximum number of times that the steps are run.
 const ATTEMPTS_MAX: usize = 10;

@@ -105,7 +105,8 @@ fn check_not_metric(view: &ViewDefinition) -> Result<(), SqlError> {
         return Ok(());
     }
     let message = format!("the statement would change view \"{}\", which belongs to the game metrics", view.name);
-    Err(SqlError::new(sqlstate::DEPENDENT_OBJECTS_STILL_EXIST, message).with_hint("run DROP GAME METRICS first"))
+    Err(SqlError::new(sqlstate::DEPENDENT_OBJECTS_STILL_EXIST, message)
+        .with_hint("use ALTER GAME METRICS, or give another table that name in the same transaction"))
 }
 
 fn limit_exceeded(message: String) -> SqlError {
@@ -231,8 +232,8 @@ impl Definitions {
                 check_not_metric(view)?;
                 view.name = to.to_owned();
             }
-            if view.reads.iter().any(|read| read == from) {
-                check_not_metric(view)?;
+            // The metrics read their exchange rates by name, so that a transaction can swap in another table.
+            if view.reads.iter().any(|read| read == from) && !view.is_metric {
                 view.query = views::with_renamed_table(&view.query, from, schema, name).map_err(define_error)?;
                 view.reads.iter_mut().filter(|read| read.as_str() == from).for_each(|read| *read = to.to_owned());
             }

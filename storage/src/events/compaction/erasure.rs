@@ -17,12 +17,12 @@ use crate::{
     view::{Source, View},
 };
 
-/// Returns a segment to rewrite: one that may hold hidden events or other shards' players, and that ends at or before
-/// `materialized_seq`, so that every rollup has materialized it.
+/// Returns a segment to rewrite: one that may hold other shards' players or events that were hidden by the time `due`,
+/// and that ends at or before `materialized_seq`, so that every rollup has materialized it.
 ///
 /// Opens candidate segment files to look for the erased players.
-pub fn choose_erasure(view: &View, materialized_seq: u64) -> Result<Option<Arc<record::Segment>>> {
-    let hidden = view.erasures()?;
+pub fn choose_erasure(view: &View, materialized_seq: u64, due: Hlc) -> Result<Option<Arc<record::Segment>>> {
+    let hidden = view.erasures()?.until(due);
     for source in view.sources()? {
         if let Source::Segment(segment) = source
             && segment.last_seq <= materialized_seq

@@ -17,7 +17,7 @@ use crate::{
     Result,
     engine::{Engine, Family, WriteBatch},
     key,
-    rollup::maintain::{pending_erasure, watermark},
+    rollup::maintain::{corrections, pending_erasure, watermark},
     segment::{FORMAT_VERSION_INITIAL, RetainFilter},
     view::{Source, View},
 };
@@ -50,9 +50,9 @@ fn next_from(retention_ms: u64, from_ms: i64, oldest_ms: Option<i64>, now: Hlc) 
 
 /// Returns the sequence number up to which all of the shard's rollups are materialized.
 ///
-/// Returns 0 while a rollup has pending erasures, because applying them needs the events.
+/// Returns 0 while a rollup has pending erasures or deletions, because applying them needs the events.
 pub fn materialized_seq(view: &View) -> Result<u64> {
-    if pending_erasure::has_pending_erasures(view)? {
+    if pending_erasure::has_pending_erasures(view)? || corrections::pending_events(view, &view.rollups()?)? > 0 {
         return Ok(0);
     }
     let mut materialized = u64::MAX;

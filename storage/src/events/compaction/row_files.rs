@@ -12,7 +12,7 @@ use std::{
     sync::Arc,
 };
 
-use galoo_proto::{Keyspace, Seq, Token};
+use galoo_proto::{Hlc, Keyspace, Seq, Token};
 
 use crate::{
     Result,
@@ -113,8 +113,8 @@ pub fn unsorted(view: &View) -> Result<Option<Unsorted>> {
 /// Returns a shard's next background task: a merge, else a rewrite, else a build. May read row files to look for erased players.
 ///
 /// `bytes_max` is the limit on the size of all the node's row files. `is_idle` is whether the shard has had no new
-/// events for a while.
-pub fn choose(view: &View, bytes_max: u64, is_idle: bool) -> Result<Option<RowTask>> {
+/// events for a while. Only erasures and deletions up to the time `due` cause a rewrite.
+pub fn choose(view: &View, bytes_max: u64, is_idle: bool, due: Hlc) -> Result<Option<RowTask>> {
     let rows = view.files().rows();
     let sizes = if is_idle { Sizes::IDLE } else { Sizes::BUSY };
     if let Some(task) = choose_merge(rows, view.keyspace(), sizes, bytes_max) {
@@ -122,14 +122,14 @@ pub fn choose(view: &View, bytes_max: u64, is_idle: bool) -> Result<Option<RowTa
     }
 
     // The file that has gone longest without a check is first, so that a flow of erasures reaches every file.
-    let hidden = view.erasures()?;
+    let hidden = view.erasures()?.until(due);
     let mut unchecked = rows.available(view.keyspace());
     unchecked.sort_by_cached_key(|file| file.clean_hlc());
     for file in unchecked {
         if file.visibility().tokens != view.range()
             || is_half_expired(&file, view)
             || hidden.deletes_in(file.seqs(), file.visibility().erased)
-            || !stored_players(view, &file, &hidden, |_| true, 1).is_empty()
+            || !stored_players(view, &file, (&hidden, due), |_| true, 1).is_empty()
         {
             return Ok(Some(RowTask::Merge(vec![file])));
         }
@@ -187,10 +187,11 @@ fn choose_gap(view: &View, files: &[Arc<RowFile>], bytes_max: u64) -> Result<Opt
 }
 
 /// Returns up to `count_max` of the erased players that `is_wanted` accepts and whose hidden events may be in a file.
+/// `hidden` must have all erasures up to the time `last`.
 fn stored_players<'e>(
     view: &View,
     file: &Arc<RowFile>,
-    hidden: &'e Erasures,
+    (hidden, last): (&'e Erasures, Hlc),
     is_wanted: impl Fn(&str) -> bool,
     count_max: usize,
 ) -> Vec<&'e str> {
@@ -211,7 +212,7 @@ fn stored_players<'e>(
         }
     }
     if is_clean {
-        file.mark_clean(view.erased());
+        file.mark_clean(view.erased().min(last));
     }
     stored
 }
@@ -240,7 +241,8 @@ pub(super) fn add_stored_players(view: &View, players: &mut HashSet<String>) -> 
     let (files, in_progress) = rows.fence(view.keyspace(), view.erased());
     players.extend(in_progress.iter().flat_map(|erased| hidden.since(*erased, 0)).map(str::to_owned));
     for file in files.iter() {
-        let stored = stored_players(view, file, &hidden, |player| !players.contains(player), usize::MAX);
+        let stored =
+            stored_players(view, file, (&hidden, view.erased()), |player| !players.contains(player), usize::MAX);
         players.extend(stored.into_iter().map(str::to_owned));
     }
     // A replaced file that a power loss brought back would have no erasure entry to hide its events.

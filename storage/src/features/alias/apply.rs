@@ -42,7 +42,7 @@ fn by_block(seqs: &RoaringTreemap) -> Vec<(u64, RoaringTreemap)> {
 }
 
 impl ApplyBatch {
-    fn identity(&self, player: &str) -> Result<Identity> {
+    pub(crate) fn identity(&self, player: &str) -> Result<Identity> {
         if !self.state.has_aliases {
             return Ok(Identity::default());
         }

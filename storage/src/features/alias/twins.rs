@@ -5,7 +5,7 @@ use std::{
     ops::RangeInclusive,
 };
 
-use galoo_proto::{Seq, Token, record::Link};
+use galoo_proto::{Seq, Token, TokenRange, record::Link};
 use prost::Message;
 use roaring::RoaringTreemap;
 
@@ -70,7 +70,7 @@ impl View {
         let is_moved = |seq: &&Seq| moved.contains(**seq) && seq.0 >> BLOCK_BITS >= self.state().expired_move_blocks;
         let wanted: RoaringTreemap = seqs.iter().filter(is_moved).map(|seq| seq.0).collect();
         let mut by_player: HashMap<String, Vec<Seq>> = HashMap::new();
-        self.attributed(Attribution::Stored).visit_events(&wanted, &mut |seq, player| {
+        self.attributed(Attribution::Stored).visit_events(&wanted, TokenRange::FULL, &mut |seq, player| {
             by_player.entry(player.to_owned()).or_default().push(seq);
         })?;
         Ok((wanted.len(), by_player))

@@ -42,7 +42,7 @@ impl ApplyBatch {
             // Events dropped from now on are materialized first. Events dropped earlier are never counted.
             let events_from_ms = self.state.events_from_ms;
             let defined_hlc = self.hlc.0;
-            let mut defined = Rollup { events_from_ms, defined_hlc, ..rollup.clone() };
+            let mut defined = Rollup { events_from_ms, defined_hlc, followed_hlc: 0, ..rollup.clone() };
             for (tier, parsed) in
                 defined.tiers.iter_mut().zip(&definition.tiers).filter(|(tier, _)| tier.retention_ms > 0)
             {

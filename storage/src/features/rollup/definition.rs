@@ -167,7 +167,7 @@ pub enum Part {
 
 impl Part {
     /// Returns whether events can be subtracted from the part.
-    fn subtracts(&self) -> bool {
+    pub(super) fn subtracts(&self) -> bool {
         match self {
             Self::Count(_) | Self::Sum(_) | Self::Quantiles(_) | Self::Hash => true,
             Self::Min(_) | Self::Max(_) | Self::Players | Self::First(..) | Self::Last(..) => false,
@@ -252,7 +252,7 @@ pub struct Definition {
     pub groups_max: Option<usize>,
     /// The policy for a forgotten player's contribution.
     pub erasure: Erasure,
-    /// The rollup that this one replaces. Its aggregates are a prefix of this rollup's.
+    /// The rollup that this one replaces.
     pub replaces: Option<RollupId>,
     /// The first bucket that this rollup's replacement serves, or `None` if there has been no cutover.
     pub ends_ms: Option<i64>,
@@ -461,6 +461,11 @@ impl Definition {
             Some((name, _)) => Err(InvalidRollup::Subtract(format!("column {name:?}"))),
             None => Ok(()),
         }
+    }
+
+    /// Returns the meaning of the column with this name.
+    pub fn column(&self, name: &str) -> Option<OutputColumn> {
+        self.columns.iter().find(|(listed, _)| listed == name).map(|(_, shown)| *shown)
     }
 
     /// Returns the widest tier.

@@ -1,6 +1,7 @@
-//! Keeping a rollup's cells up to date: materialization, erasure of players, aliases, and retention of buckets.
+//! Keeping a rollup's cells up to date: materialization, erasures, deletions, aliases, and retention of buckets.
 
 pub mod aliases;
+pub mod corrections;
 pub mod expiry;
 pub(super) mod fold;
 pub mod materialize;

@@ -1,21 +1,25 @@
 //! Summaries: a shard's totals for the game metrics, stored by day, so that a read costs only its range of days.
 //!
 //! Each player contributes to the totals independently of all others. A summary is the sum of those contributions at
-//! one sequence number. To bring it up to date, a reader finds the players with later events or moves, subtracts what
-//! each contributed then, and adds what it contributes now. Sequence numbers follow arrival order, so late events need
-//! no special handling. Queries do this in memory, and a background task stores the result ([`Summary::prepare`]).
+//! one sequence number. To bring it up to date, a reader finds the players whose events have arrived, moved or
+//! been hidden since, subtracts what each contributed then, and adds what it contributes now. Sequence numbers follow
+//! arrival order, so late events need no special handling. Queries do this in memory, and a background task stores the
+//! result ([`Summary::prepare`]).
 //!
 //! | Subject | Derived from | Totals |
 //! |---|---|---|
 //! | [`days`] | the cells of a rollup by player and day | active players, retention and revenue, by dimension |
 //! | [`sessions`] | the retained events | the sessions that start and end in each minute |
 //!
-//! A summary has a **stamp**, a hash of everything else that its totals depend on. An erasure, a deletion, a split or a
-//! merge changes the stamp. Readers then compute the totals from their source, until the summary has been replaced.
+//! A summary has a **stamp**, a hash of everything else that its totals depend on. A split or a merge changes the
+//! stamp. Readers then compute the totals from their source, until the summary has been replaced. They also do so if
+//! events that the summary counts have been hidden, and the files no longer have them.
 //! Like rollup cells, summaries are local to each replica and not part of its checksum. They contain no player id.
 //!
 //! ```text
-//! header  0x01 | stamp u128 | last sequence number u64 | last move u64
+//! header  0x01 | stamp u128 | last sequence number u64 | last move u64 | last erasure or deletion u64 |
+//!         removed events u64;
+//!         or 0x00 | time u64, after an erasure that the summary cannot follow
 //! day     see `totals`
 //! fence   the number of the last move that a summary of days cannot follow, u64
 //! ```
@@ -23,34 +27,33 @@
 mod cells;
 pub mod days;
 pub mod sessions;
+mod since;
 pub mod timelines;
 pub mod totals;
 
 use std::ops::Range;
 
-use galoo_proto::{Keyspace, RollupId, record::Move};
+use galoo_proto::{Hlc, Keyspace, RollupId};
 use xxhash_rust::xxh3::xxh3_128;
 
-use self::{sessions::Rules, timelines::Selection, totals::Totals};
-use super::{
-    Definition,
-    aggregate::cell::bucket_bytes,
-    maintain::{scope::ScopedView, watermark},
-    read::activity::Reserve,
-};
+pub(super) use self::cells::ended_before;
+use self::{sessions::Rules, since::Since, timelines::Selection, totals::Totals};
+use super::{Definition, aggregate::cell::bucket_bytes, maintain::watermark, read::activity::Reserve};
 use crate::{
     Error, Result,
-    alias::read_moved_aliases,
     engine::{Direction, Engine, Family, WriteBatch},
     key,
     scan::{ReadKind, Step},
-    view::View,
+    view::{Source, View},
 };
 
 /// The range of all days.
 pub const ALL_DAYS: Range<i64> = i64::MIN..i64::MAX;
 
 const VERSION: u8 = 1;
+/// The subjects in a key.
+const DAYS: u8 = 0;
+const SESSIONS: u8 = 1;
 /// The number of unmaterialized events above which a summary of days is not built yet. The rollup is then still being
 /// backfilled, and the build would aggregate the same events a second time.
 const UNMATERIALIZED_MAX: u64 = 1 << 20;
@@ -70,14 +73,17 @@ struct Header {
     stamp: u128,
     seq: u64,
     moves: u64,
+    /// The time of the last erasure or deletion.
+    hidden: Hlc,
+    /// The number of events that have been removed from the shard's files.
+    gone: u64,
 }
 
 impl Header {
     fn encode(&self) -> Vec<u8> {
         let mut row = vec![VERSION];
         row.extend_from_slice(&self.stamp.to_be_bytes());
-        row.extend_from_slice(&self.seq.to_be_bytes());
-        row.extend_from_slice(&self.moves.to_be_bytes());
+        row.extend([self.seq, self.moves, self.hidden.0, self.gone].into_iter().flat_map(u64::to_be_bytes));
         row
     }
 
@@ -86,31 +92,16 @@ impl Header {
         let (stamp, mut rest) = row.strip_prefix(&[VERSION])?.split_first_chunk::<16>()?;
         let seq = key::take_u64(&mut rest)?;
         let moves = key::take_u64(&mut rest)?;
-        Some(Self { stamp: u128::from_be_bytes(*stamp), seq, moves })
+        let hidden = Hlc(key::take_u64(&mut rest)?);
+        let gone = key::take_u64(&mut rest)?;
+        Some(Self { stamp: u128::from_be_bytes(*stamp), seq, moves, hidden, gone })
     }
 }
 
-/// The changes of a shard since a summary was stored.
-struct Since {
-    /// The summary's last sequence number.
-    seq: u64,
-    /// The later moves, oldest first, each with its alias.
-    moves: Vec<(String, Move)>,
-}
-
-impl Since {
-    /// Returns the aliases whose events have moved, sorted and without repetitions.
-    fn aliases(&self) -> Vec<String> {
-        let mut aliases: Vec<String> = self.moves.iter().map(|(alias, _)| alias.clone()).collect();
-        aliases.sort_unstable();
-        aliases.dedup();
-        aliases
-    }
-
-    /// Returns a view that shows the moved events under their aliases again.
-    fn before_moves(&self, view: &View) -> Result<View> {
-        view.before_moves(self.moves.iter().map(|(_, entry)| entry))
-    }
+/// Returns the row that makes a rollup's summary of days unusable. It also makes a prepared [`Refresh`] stale.
+pub(crate) fn invalidated(keyspace: Keyspace, rollup: RollupId, now: Hlc) -> (Vec<u8>, Vec<u8>) {
+    let key = [key::rollup_summaries(keyspace, rollup).start, vec![DAYS]].concat();
+    (key, [[0].as_slice(), &now.0.to_be_bytes()].concat())
 }
 
 /// One summary in a view of a shard.
@@ -136,13 +127,22 @@ impl<'a> Summary<'a> {
 
         // Cells outlive their events, so retention changes only the sessions.
         let (number, inputs) = match subject {
-            Subject::Days => (0, String::new()),
-            Subject::Sessions(rules) => (1, format!("{rules:?} {}", state.events_from_ms)),
+            Subject::Days => {
+                let ends_ms: Vec<_> = ended_before(view, &stored)?.iter().map(|version| version.ends_ms).collect();
+                (DAYS, format!("{ends_ms:?}"))
+            }
+            Subject::Sessions(rules) => (SESSIONS, format!("{rules:?} {}", state.events_from_ms)),
         };
         let split = state.split.map(|split| split.hlc);
-        let shard = (view.range(), split, state.erased_hlc, state.deleted_hlc);
+        let shard = (view.range(), split);
         let described = format!("{shard:?} {} {:?} {entity_prefixes:?} {inputs}", stored.defined_hlc, stored.ends_ms);
-        let current = Header { stamp: xxh3_128(described.as_bytes()), seq: state.last_seq, moves: state.moves };
+        let current = Header {
+            stamp: xxh3_128(described.as_bytes()),
+            seq: state.last_seq,
+            moves: state.moves,
+            hidden: view.last_hidden(),
+            gone: view.sources()?.iter().map(Source::gone).sum(),
+        };
 
         let mut key = key::rollup_summaries(view.keyspace(), rollup).start;
         key.push(number);
@@ -229,33 +229,20 @@ impl<'a> Summary<'a> {
 
     fn compute(&self, days: Range<i64>, reserve: Reserve<'_>) -> Result<Totals> {
         match self.subject {
-            Subject::Days => {
-                let shard = ScopedView::open(self.view, &self.definition)?;
-                days::compute(&shard, &self.definition, self.entity_prefixes, days, reserve)
-            }
+            Subject::Days => days::compute(self.view, self.definition.id, self.entity_prefixes, days, reserve),
             Subject::Sessions(rules) => sessions::compute(&self.selection(), rules, days, reserve),
         }
     }
 
     /// Returns the view's totals minus the stored ones, or `None` if there are none that can be brought up to date.
     fn changes(&self, days: Range<i64>, reserve: Reserve<'_>) -> Result<Option<Totals>> {
-        let reader = self.view.reader();
-        let keyspace = self.view.keyspace();
-        let stored = reader.get(Family::Rollups, &self.key)?.and_then(|row| Header::decode(&row));
-        let Header { stamp, seq, moves } = self.current;
-        let Some(stored) = stored.filter(|stored| stored.stamp == stamp && stored.seq <= seq && stored.moves <= moves)
-        else {
-            return Ok(None);
-        };
-        let Some(moved) = read_moved_aliases(reader, keyspace, stored.moves, moves)? else { return Ok(None) };
-        let since = Since { seq: stored.seq, moves: moved };
+        let stored = self.view.reader().get(Family::Rollups, &self.key)?.and_then(|row| Header::decode(&row));
+        let Some(stored) = stored else { return Ok(None) };
+        let Some(since) = Since::of(self.view, &stored, &self.current)? else { return Ok(None) };
 
         match self.subject {
             Subject::Days if !since.moves.is_empty() && self.fence()? > stored.moves => Ok(None),
-            Subject::Days => {
-                let shard = ScopedView::open(self.view, &self.definition)?;
-                days::changes(&shard, &self.definition, self.entity_prefixes, &since, days, reserve)
-            }
+            Subject::Days => days::changes(self.view, self.definition.id, self.entity_prefixes, &since, days, reserve),
             Subject::Sessions(rules) => sessions::changes(&self.selection(), rules, &since, days, reserve).map(Some),
         }
     }
@@ -309,11 +296,18 @@ mod tests {
 
     #[test]
     fn a_header_has_its_documented_layout() {
-        let header = Header { stamp: 0x0102, seq: 3, moves: 4 };
-        let golden = concat!("01", "00000000000000000000000000000102", "0000000000000003", "0000000000000004");
+        let header = Header { stamp: 0x0102, seq: 3, moves: 4, hidden: Hlc(5), gone: 6 };
+        let golden = concat!(
+            "01",
+            "00000000000000000000000000000102",
+            "0000000000000003",
+            "0000000000000004",
+            "0000000000000005",
+            "0000000000000006"
+        );
         assert_eq!(hex::encode(header.encode()), golden);
         assert_eq!(Header::decode(&header.encode()), Some(header));
-        assert_eq!(Header::decode(&[2; 33]), None);
+        assert_eq!(Header::decode(&[2; 49]), None);
         assert_eq!(day_of(&bucket_bytes(-5)), Some(-5));
     }
 }

@@ -2,10 +2,9 @@
 //! the player's events ([`crate::erasure`]).
 
 use galoo_proto::{
-    Token,
+    ClusterVersion, RollupId, Token,
     command::{ForgetPlayer, Outcome, PlayerForgotten, outcome, rejection::Reason},
     record::{self, erasure::Time},
-    rollup::Rollup,
 };
 use prost::Message;
 
@@ -13,8 +12,9 @@ use crate::{
     Error, Result,
     engine::{Direction, Family},
     key,
-    rollup::{self, Definition},
+    rollup::{self, Definition, aggregate::cell::bucket_of, summary},
     shard::{apply_batch::ApplyBatch, rejected},
+    view::read_rollups,
 };
 
 impl ApplyBatch {
@@ -40,13 +40,12 @@ impl ApplyBatch {
         }
         self.forget_in_indexes(player)?;
         self.forget_in_leaderboards(player)?;
+        let is_partly_moved = self.identity(player)?.is_partly_moved;
         let merged_ids = self.forget_identity(player)?;
         self.forget_in_jobs(player)?;
         self.forget_in_tables(player)?;
         self.forget_changes(player);
-        for cell in self.rollup_cells_of(player, |_, _, _| true)? {
-            self.delete(Family::Rollups, cell);
-        }
+        self.forget_in_rollups(player, is_partly_moved)?;
 
         // Events are not deleted here. The erasure row hides them until compaction rewrites their files.
         erasure.player_id = player.to_owned();
@@ -64,23 +63,38 @@ impl ApplyBatch {
         Ok(Outcome { result: Some(outcome::Result::PlayerForgotten(forgotten)) })
     }
 
+    /// Deletes the cells that are keyed by `player`. A summary subtracts them by folding the player's hidden events, so
+    /// it is invalidated if the cells may differ from those.
+    fn forget_in_rollups(&mut self, player: &str, is_partly_moved: bool) -> Result<()> {
+        let events_from_ms = self.state.events_from_ms;
+        let mut is_irreversible = is_partly_moved;
+        let cells = self.rollup_cells_of(player, |_, _, cell_key| {
+            is_irreversible |= events_from_ms > 0 && bucket_of(cell_key).is_some_and(|bucket| bucket < events_from_ms);
+            true
+        })?;
+        cells.into_iter().for_each(|cell| self.delete(Family::Rollups, cell));
+
+        // Earlier formats have no summaries.
+        if is_irreversible && self.format >= ClusterVersion::V3.shard_format() {
+            for rollup in read_rollups(self.engine.as_ref(), self.keyspace)?.iter().filter(|rollup| rollup.is_metric) {
+                let (key, row) = summary::invalidated(self.keyspace, RollupId(rollup.id), self.hlc);
+                self.put(Family::Rollups, key, row);
+            }
+        }
+        Ok(())
+    }
+
     /// Returns the keys of the rollup cells that are keyed by `player`, and that `takes` accepts by their rollup, tier
     /// and cell key. The result depends on how far this replica has materialized.
     pub(crate) fn rollup_cells_of(
         &self,
         player: &str,
-        takes: impl Fn(&Definition, usize, &[u8]) -> bool,
+        mut takes: impl FnMut(&Definition, usize, &[u8]) -> bool,
     ) -> Result<Vec<Vec<u8>>> {
         let engine = &self.engine;
         let keyspace = self.keyspace;
-        let range = key::rollups(keyspace);
-        let mut rollups = Vec::new();
-        let mut rows = engine.rows(Family::Meta, &range.start..&range.end, Direction::Forward)?;
-        while let Some((_, value)) = rows.next()? {
-            let rollup = Rollup::decode(value).map_err(|error| Error::row("rollup", error))?;
-            rollups.push(Definition::of_row(&rollup)?);
-        }
-        drop(rows);
+        let rollups = read_rollups(engine.as_ref(), keyspace)?;
+        let rollups = rollups.iter().map(Definition::of_row).collect::<Result<Vec<_>>>()?;
 
         let mut cells = Vec::new();
         for definition in rollups.iter().filter(|definition| definition.groups_by_player()) {

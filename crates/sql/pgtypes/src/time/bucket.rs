@@ -35,7 +35,16 @@ pub fn bucket(
     };
     let local_start = add(start, offset, &utc)?;
     match zone.to_utc(local_start)? {
-        start if start <= at_micros => Ok(start),
+        start if start <= at_micros => {
+            // A day whose midnight occurs twice is one bucket, which starts at the first.
+            let earlier = local_start - i64::from(zone.offset_at(start - DAY)) * SECOND;
+            let has_whole_days = width.length_micros() % i128::from(DAY) == 0;
+            Ok(if has_whole_days && earlier < start && zone.to_local(earlier)? == local_start {
+                earlier
+            } else {
+                start
+            })
+        }
         // A transition repeats or skips the start, and its later reading would lie after the time.
         _ => check_timestamp(local_start - i64::from(zone.offset_at(at_micros)) * SECOND),
     }

@@ -27,7 +27,10 @@ use datafusion::{
 };
 use galoo_proto::meta::ViewDefinition;
 
-use self::options::Options;
+use self::{
+    options::{ATTEMPT, BEST, Changes, Options},
+    settings::Settings,
+};
 use crate::{
     EventsTable,
     dialect::syntax,
@@ -43,6 +46,9 @@ const FACTS: &str = "player_facts";
 pub enum Statement {
     /// `CREATE GAME METRICS [WITH (option = 'value', ...)]`
     Create(Vec<MetricObject>),
+    /// `ALTER GAME METRICS [SET (option = 'value', ...)] [RESET (option, ...)]`. The objects are empty unless it is
+    /// [resolved](Self::resolve).
+    Alter(Vec<MetricObject>),
     /// `DROP GAME METRICS`
     Drop,
 }
@@ -69,6 +75,14 @@ impl MetricObject {
 /// Returns whether `objects` are the extended metrics, which need cluster version 3.
 pub fn are_extended(objects: &[MetricObject]) -> bool {
     objects.iter().any(|object| object.name() == FACTS)
+}
+
+/// Returns whether `objects` have a funnel of the best attempts, which needs cluster version 4.
+pub fn count_best_attempts(objects: &[MetricObject]) -> bool {
+    let is_best = |view: &NewView| {
+        Settings::parse(&view.query.to_string()).is_some_and(|settings| settings.get(ATTEMPT) == Some(BEST))
+    };
+    matches!(objects.last(), Some(MetricObject::View(view)) if is_best(view))
 }
 
 /// The value of `{is_player}` in the templates: the condition that excludes the pseudo-players, which hold events
@@ -101,35 +115,32 @@ pub fn with_converting_filter(rollup: &NewRollup) -> NewRollup {
     NewRollup { select, ..rollup.clone() }
 }
 
-/// A statement whose templates are not filled in yet.
+/// A statement whose options are not validated yet.
 enum Parsed {
-    Create(Options),
+    Create(Changes),
+    Alter(Changes),
     Drop,
 }
 
 impl Parsed {
-    fn of(sql: &str, events: Option<&EventsTable>) -> Result<Option<Self>, DefineError> {
+    fn of(sql: &str) -> Result<Option<Self>, DefineError> {
         let mut parser = syntax::parser(sql)?;
-        let creates = parser.parse_keyword(Keyword::CREATE);
-        if !creates && !parser.parse_keyword(Keyword::DROP) {
+        let Some(verb) = parser.parse_one_of_keywords(&[Keyword::CREATE, Keyword::ALTER, Keyword::DROP]) else {
             return Ok(None);
-        }
+        };
         for word in ["game", "metrics"] {
             match parser.next_token().token {
                 Token::Word(found) if found.quote_style.is_none() && found.value.eq_ignore_ascii_case(word) => {}
                 _ => return Ok(None),
             }
         }
-        let parsed = if creates { Self::Create(Options::parse(&mut parser, events)?) } else { Self::Drop };
+        let parsed = match verb {
+            Keyword::CREATE => Self::Create(Changes::of_create(&mut parser)?),
+            Keyword::ALTER => Self::Alter(Changes::of_alter(&mut parser)?),
+            _ => Self::Drop,
+        };
         syntax::end(&mut parser)?;
         Ok(Some(parsed))
-    }
-
-    fn into_statement(self) -> Result<Statement, DefineError> {
-        Ok(match self {
-            Self::Create(options) => Statement::Create(templates::objects(&options)?),
-            Self::Drop => Statement::Drop,
-        })
     }
 }
 
@@ -139,20 +150,39 @@ impl Statement {
     /// # Errors
     /// The statement has a syntax error, an unknown option or an invalid option value.
     pub fn parse(sql: &str) -> Result<Option<Self>, DefineError> {
-        Parsed::of(sql, None)?.map(Parsed::into_statement).transpose()
+        Ok(match Parsed::of(sql)? {
+            Some(Parsed::Create(changes)) => Some(Self::Create(templates::objects(&Options::of(&changes, None)?)?)),
+            Some(Parsed::Alter(_)) => Some(Self::Alter(Vec::new())),
+            Some(Parsed::Drop) => Some(Self::Drop),
+            None => None,
+        })
     }
 
     /// Like [`Self::parse`], but also resolves nested paths, expressions and the table of exchange rates against the
-    /// game of `context`.
-    pub async fn resolve(context: &SessionContext, sql: &str) -> Result<Option<Self>, DefineError> {
+    /// game of `context`. Its `views` have the options that `ALTER` leaves unchanged.
+    pub async fn resolve(
+        context: &SessionContext,
+        views: &[ViewDefinition],
+        sql: &str,
+    ) -> Result<Option<Self>, DefineError> {
+        let (changes, is_new) = match Parsed::of(sql)? {
+            Some(Parsed::Create(changes)) => (changes, true),
+            Some(Parsed::Alter(mut changes)) => {
+                let unknown =
+                    "ALTER GAME METRICS needs the extended metrics, whose view game_metrics has their options";
+                changes.add_current(&Settings::of(views).ok_or_else(|| DefineError::View(unknown.to_owned()))?);
+                (changes, false)
+            }
+            Some(Parsed::Drop) => return Ok(Some(Self::Drop)),
+            None => return Ok(None),
+        };
         let provider = context.table_provider("events").await?;
-        let mut parsed = Parsed::of(sql, provider.downcast_ref::<EventsTable>())?;
-        if let Some(Parsed::Create(options)) = &mut parsed
-            && let Some(table) = options.given("rates").map(str::to_owned)
-        {
+        let mut options = Options::of(&changes, provider.downcast_ref::<EventsTable>())?;
+        if let Some(table) = options.given("rates").map(str::to_owned) {
             let rates = context.table_provider(table.as_str()).await?;
             options.resolve_rates(&rates.schema())?;
         }
-        parsed.map(Parsed::into_statement).transpose()
+        let objects = templates::objects(&options)?;
+        Ok(Some(if is_new { Self::Create(objects) } else { Self::Alter(objects) }))
     }
 }

@@ -52,11 +52,16 @@ pub(crate) fn spelled(name: &Ident) -> String {
 /// Parses an optional `WITH (name = value, ...)` clause. `take` parses the value of each option.
 pub(crate) fn options<'a>(
     parser: &mut Parser<'a>,
+    take: impl FnMut(&str, &mut Parser<'a>) -> Result<(), DefineError>,
+) -> Result<(), DefineError> {
+    if parser.parse_keyword(Keyword::WITH) { option_list(parser, take) } else { Ok(()) }
+}
+
+/// Parses `(name = value, ...)`, like [`options`].
+pub(crate) fn option_list<'a>(
+    parser: &mut Parser<'a>,
     mut take: impl FnMut(&str, &mut Parser<'a>) -> Result<(), DefineError>,
 ) -> Result<(), DefineError> {
-    if !parser.parse_keyword(Keyword::WITH) {
-        return Ok(());
-    }
     parser.expect_token(&Token::LParen)?;
     let mut given = Vec::new();
     loop {

@@ -89,6 +89,10 @@ fn operand_type(operand: &Operand) -> DataType {
     operand.data_type()
 }
 
+fn aggregate_index(shown: &OutputColumn) -> Option<usize> {
+    if let OutputColumn::Aggregate(index) = shown { Some(*index) } else { None }
+}
+
 fn aggregate_type(aggregate: &Aggregate) -> DataType {
     match aggregate {
         Aggregate::Count(_) | Aggregate::DistinctPlayers => DataType::Int64,
@@ -102,20 +106,20 @@ impl RollupTable {
     /// Creates the table for one tier of a rollup.
     pub fn new(views: Arc<[View]>, rollup: RollupVersions, tier: usize, cache: Arc<RollupCache>) -> Self {
         let definition = &rollup.newest;
-        // Aggregates added by `ALTER ROLLUP` are null in the buckets of earlier versions.
-        let added_from = rollup.earlier.iter().map(|version| version.aggregates.len()).min().unwrap_or(usize::MAX);
+        // Added columns are null in the buckets of earlier versions.
+        let is_added = |name: &str| rollup.earlier.iter().any(|version| version.column(name).is_none());
         let field = |(name, shown): &(String, OutputColumn)| match shown {
             OutputColumn::Bucket => Field::new(name, definition.tiers[tier].bucket_type(), false),
             OutputColumn::Group(index) => {
                 let operand = &definition.groups[*index].operand;
                 let nullable = definition.groups_max.is_some()
                     || matches!(operand, Operand::Property { .. } | Operand::Computed(_));
-                Field::new(name, operand_type(operand), nullable)
+                Field::new(name, operand_type(operand), nullable || is_added(name))
             }
             OutputColumn::Aggregate(index) => {
                 let aggregate = &definition.aggregates[*index];
                 let counts = matches!(aggregate, Aggregate::Count(_) | Aggregate::DistinctPlayers);
-                Field::new(name, aggregate_type(aggregate), !counts || *index >= added_from)
+                Field::new(name, aggregate_type(aggregate), !counts || is_added(name))
             }
             OutputColumn::IsOther => Field::new(name, DataType::Boolean, false),
         };
@@ -192,7 +196,9 @@ impl RollupTable {
         let definition = &self.rollup.newest;
         // With a group limit, the overflow group comes last in its bucket although its group columns are null.
         // Outdated versions sort their groups by other types, and decimals are sorted by their text.
-        let is_sorted = definition.groups_max.is_none() && self.drift.is_empty();
+        let is_sorted = definition.groups_max.is_none()
+            && self.drift.is_empty()
+            && self.rollup.earlier.iter().all(|version| version.groups == definition.groups);
         let types = definition.groups.iter().map(|group| group.operand.column_type());
         let groups = types.take_while(|column_type| is_sorted && *column_type != Some(ColumnType::Decimal)).count();
         let is_shown = !definition.groups_by_player();
@@ -242,12 +248,7 @@ impl RollupTable {
         let reads = Arc::new(ReadStats::default());
         let views = self.views.iter().map(|view| view.clone().counting(reads.clone())).collect();
         let (table, wanted) = (Self { views, ..self.clone() }, schema.clone());
-        let aggregates = shown.iter().filter_map(|shown| match shown {
-            OutputColumn::Aggregate(index) => Some(*index),
-            _ => None,
-        });
-        let aggregates: Vec<usize> = aggregates.collect();
-        let needed = aggregates.iter().max().map_or(0, |last| last + 1);
+        let needed = shown.iter().filter_map(aggregate_index).max().map_or(0, |last| last + 1);
         let (of_all, all_buckets) = (self.clone(), buckets.clone());
         let details = move || of_all.details(needed, &all_buckets);
         let open = move |cancel_check: &CancelCheck| -> galoo_storage::Result<_> {
@@ -258,15 +259,17 @@ impl RollupTable {
             for (definition, buckets_ms) in
                 table.drift.stretches(&table.rollup, &views, table.tier, needed, &buckets)?
             {
-                let stored = aggregates.iter().copied().filter(|index| *index < definition.aggregates.len());
-                let parts = Parts::of(&definition, stored.clone());
+                let shown: Vec<_> = shown.iter().map(|shown| table.in_version(*shown, &definition)).collect();
+                let stored = shown.iter().flatten().filter_map(aggregate_index);
+                let stored: Vec<usize> = stored.collect();
+                let parts = Parts::of(&definition, stored.iter().copied());
                 let slice = Slice { definition: definition.clone(), tier: table.tier, buckets_ms, parts };
-                let rows = RollupRows::with_edges(&views, &slice, &edges, &table.cache)?.reading(stored.collect());
+                let rows = RollupRows::with_edges(&views, &slice, &edges, &table.cache)?.reading(stored);
                 all.push(Batches {
                     definition,
                     drift: table.drift.clone(),
                     ids: table.ids.clone(),
-                    shown: shown.clone(),
+                    shown,
                     schema: wanted.clone(),
                     rows,
                     mistyped_in_scan: mistyped_in_scan.clone(),
@@ -283,7 +286,16 @@ impl RollupTable {
 
     /// Returns the meaning of the column with this name.
     pub(crate) fn shown(&self, column: &str) -> Option<OutputColumn> {
-        self.rollup.newest.columns.iter().find(|(name, _)| name == column).map(|(_, shown)| *shown)
+        self.rollup.newest.column(column)
+    }
+
+    /// Returns the column of a version that has the name of `shown`, if there is one.
+    fn in_version(&self, shown: OutputColumn, version: &Definition) -> Option<OutputColumn> {
+        let newest = &self.rollup.newest;
+        match newest.columns.iter().find(|(_, listed)| *listed == shown) {
+            Some((name, _)) if version.id != newest.id => version.column(name),
+            _ => Some(shown),
+        }
     }
 
     pub(crate) fn bucket_column(&self) -> &str {
@@ -317,8 +329,8 @@ struct Batches {
     definition: Arc<Definition>,
     drift: Arc<Drift>,
     ids: Ids,
-    /// The projected columns.
-    shown: Vec<OutputColumn>,
+    /// The projected columns, or `None` for those that only later versions have.
+    shown: Vec<Option<OutputColumn>>,
     schema: SchemaRef,
     rows: RollupRows,
     /// The number of values that an expression could not convert, in the rows of all versions so far.
@@ -333,7 +345,7 @@ impl Batches {
         let player_group = self.definition.groups.iter().position(|group| group.operand == Operand::PlayerId);
         let filtered_group = player_group.filter(|_| self.ids != Ids::All);
         let needs_groups =
-            filtered_group.is_some() || self.shown.iter().any(|shown| matches!(shown, OutputColumn::Group(_)));
+            filtered_group.is_some() || self.shown.iter().any(|shown| matches!(shown, Some(OutputColumn::Group(_))));
         let mut count = 0;
         let has_sketches = columns.iter().any(|column| matches!(column, Builder::Sketch(_)));
         let rows_max = if has_sketches { BATCH_SKETCHES } else { BATCH_ROWS };
@@ -345,14 +357,14 @@ impl Batches {
                 continue;
             }
             for (column, shown) in columns.iter_mut().zip(&self.shown) {
+                let Some(shown) = shown else {
+                    column.append_null();
+                    continue;
+                };
                 let fits = match shown {
                     OutputColumn::Bucket => column.append(&Value::Int(row.bucket_ms()?)),
                     OutputColumn::Group(index) => column.append(&groups[*index]),
                     OutputColumn::IsOther => column.append(&Value::Bool(row.is_other())),
-                    // The aggregate was added in a later version of the rollup.
-                    OutputColumn::Aggregate(index) if *index >= self.definition.aggregates.len() => {
-                        column.append(&Value::Null)
-                    }
                     OutputColumn::Aggregate(index) => match column {
                         Builder::Sketch(column) => {
                             column.append_value(row.sketch(*index));

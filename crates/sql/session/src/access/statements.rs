@@ -183,7 +183,7 @@ fn analysis_definition(text: &str) -> Option<(String, String)> {
     };
     let is_in_header = |(at, token): &(usize, &Token)| {
         matches!(token, Token::Word(_) | Token::Comma | Token::Period)
-            && !["as", "with", "add"].contains(&&*words.at(*at))
+            && !["as", "with", "add", "set", "reset"].contains(&&*words.at(*at))
     };
     let header = piece.tokens.iter().enumerate().take(HEADER_WORDS_MAX).take_while(is_in_header);
     let header: Vec<String> = header.map(|(_, token)| token.to_string()).collect();

@@ -1,14 +1,15 @@
-//! DDL for rollups, views and game metrics, which are a predefined set of rollups and views.
+//! DDL for rollups and views.
+
+mod game_metrics;
 
 use std::collections::BTreeSet;
 
 use datafusion::sql::sqlparser::ast::SelectItem;
 use galoo_node::NodeError;
 use galoo_pgtypes::sqlstate;
-use galoo_proto::{ClusterVersion, meta::ViewDefinition, rollup::Rollup};
+use galoo_proto::{meta::ViewDefinition, rollup::Rollup};
 use galoo_query::{
-    ReadSnapshot, assumed_types, entity_kinds,
-    metrics::{self, MetricObject},
+    ReadSnapshot, assumed_types, entity_kinds, metrics,
     rollup::{
         define::{self, DefineError},
         statement::{NewRollup, Statement},
@@ -47,17 +48,8 @@ impl NodeSql {
     /// Executes a DDL statement. Returns `None` if Galoo does not support the statement.
     pub(super) async fn define_any(&self, game: &str, sql: &str) -> Result<Option<Defined>, SqlError> {
         let mut warnings = Warnings::new();
-        let tag = if let Some(statement) = metrics::Statement::parse(sql).map_err(define_error)? {
-            match statement {
-                metrics::Statement::Create(_) => {
-                    let context = self.context_of(game, self.read_snapshot(game, None).await?)?;
-                    let resolved = metrics::Statement::resolve(&context, sql).await.map_err(define_error)?;
-                    drop(context);
-                    let Some(metrics::Statement::Create(parts)) = resolved else { return Ok(None) };
-                    self.create_metrics(game, parts, &mut warnings).await?
-                }
-                metrics::Statement::Drop => self.drop_metrics(game).await?,
-            }
+        let tag = if metrics::Statement::parse(sql).map_err(define_error)?.is_some() {
+            self.define_metrics(game, sql, &mut warnings).await?
         } else if let Some(statement) = entity_kinds::Statement::parse(sql).map_err(define_error)? {
             self.define_entity_kind(game, statement).await?
         } else if let Some(statement) = views::Statement::parse_in(sql, game).map_err(define_error)? {
@@ -209,90 +201,5 @@ impl NodeSql {
         let views: Vec<_> = others.chain([new.clone()]).collect();
         let context = self.context_of(game, ReadSnapshot { views: views.clone().into(), ..snapshot })?;
         views::check_readers(&context, &views, &new.name).await.map_err(define_error)
-    }
-
-    /// Returns a game's rollups from this node's routing table.
-    fn rollups(&self, game: &str) -> Vec<Rollup> {
-        self.node.local().router().game(game).map_or_else(Vec::new, |game| game.rollups.clone())
-    }
-
-    /// Creates the rollups and views of the game metrics.
-    ///
-    /// Existing metric rollups are kept and views are replaced, so repeating the statement completes an interrupted
-    /// run. Nothing is created if a user-defined rollup or view has one of the names, or if an existing metric rollup
-    /// has different options.
-    async fn create_metrics(
-        &self,
-        game: &str,
-        parts: Vec<MetricObject>,
-        warnings: &mut Warnings,
-    ) -> Result<&'static str, SqlError> {
-        if metrics::are_extended(&parts) {
-            let required = self.node.local().require_version(ClusterVersion::V3, "this option of the game metrics");
-            required.map_err(|error| sql_error(&error))?;
-        }
-        let known_rollups = self.rollups(game);
-        let known_views = self.node.catalog().named_queries(game);
-        let taken = |name: &str, detail: &str| {
-            SqlError::new(sqlstate::DUPLICATE_TABLE, format!("relation {name:?} already exists {detail}"))
-        };
-        let mut rollups = Vec::new();
-        let mut views = Vec::new();
-        for part in parts {
-            let name = part.name();
-            let known_rollup = known_rollups.iter().find(|rollup| rollup.name == name);
-            let known_view = known_views.iter().find(|view| view.name == name);
-            if known_rollup.is_some_and(|rollup| !rollup.is_metric) || known_view.is_some_and(|view| !view.is_metric) {
-                return Err(taken(name, "and is not one of the game metrics"));
-            }
-            // The basic and the extended metrics use some names for different kinds of relations.
-            let is_view = matches!(part, MetricObject::View(_));
-            if (is_view && known_rollup.is_some()) || (!is_view && known_view.is_some()) {
-                return Err(taken(name, "with different options").with_hint("run DROP GAME METRICS first"));
-            }
-            match (part, known_rollup) {
-                (MetricObject::View(view), _) => views.push(view),
-                (MetricObject::Rollup(new), Some(rollup))
-                    if rollup.statement == new.text()
-                        || rollup.statement == metrics::without_player_filter(&new).text()
-                        || rollup.statement == metrics::with_converting_filter(&new).text() => {}
-                (MetricObject::Rollup(new), Some(_)) => {
-                    return Err(taken(&new.name, "with different options").with_hint("run DROP GAME METRICS first"));
-                }
-                (MetricObject::Rollup(new), None) => {
-                    // Version 1 has neither expressions in rollups nor the API that assigns pseudo-players.
-                    let has_expressions = self.node.local().cluster_version() >= ClusterVersion::V2;
-                    let new = if has_expressions { new } else { metrics::without_player_filter(&new) };
-                    rollups.push(Rollup { is_metric: true, ..self.plan_rollup(game, &new, warnings).await? });
-                }
-            }
-        }
-        for rollup in rollups {
-            self.node.catalog().create_rollup(game, rollup).await.map_err(|error| sql_error(&error))?;
-        }
-        for view in views {
-            self.create_view(game, view, true, true, warnings).await?;
-        }
-        Ok("CREATE GAME METRICS")
-    }
-
-    /// Drops the game metrics, unless a user-defined view depends on them.
-    async fn drop_metrics(&self, game: &str) -> Result<&'static str, SqlError> {
-        let mut rollups = self.rollups(game);
-        let views = self.node.catalog().named_queries(game);
-        rollups.retain(|rollup| rollup.is_metric);
-        let views: Vec<String> = views.into_iter().filter(|view| view.is_metric).map(|view| view.name).collect();
-        if rollups.is_empty() && views.is_empty() {
-            return Err(SqlError::new(sqlstate::UNDEFINED_TABLE, format!("game {game:?} has no game metrics")));
-        }
-        let tables: Vec<String> = rollups.iter().flat_map(Rollup::tables).chain(views.iter().cloned()).collect();
-        if let Some(error) = self.node.catalog().dependent_view(game, &tables) {
-            return Err(sql_error(&error));
-        }
-        self.node.catalog().drop_views(game, views).await.map_err(|error| sql_error(&error))?;
-        for rollup in rollups {
-            self.node.catalog().drop_rollup(game, &rollup.name).await.map_err(|error| sql_error(&error))?;
-        }
-        Ok("DROP GAME METRICS")
     }
 }

@@ -9,7 +9,7 @@ use galoo_node::{Node, NodeError};
 use galoo_pgtypes::sqlstate;
 use galoo_proto::meta::{ChangeRelations, LookupChange, Namespace, ViewChange};
 
-use super::{Definitions, Edit};
+use super::{Definitions, Edit, check_not_metric};
 use crate::{SqlError, backend::sql_error, write::CONFLICT};
 
 /// How long a commit applies its edits again while other transactions change the definitions.
@@ -24,6 +24,9 @@ pub(crate) async fn commit(node: &Node, game: &str, edits: &[Edit], tables: Vec<
     let mut committed = newest(node, game).await?;
     loop {
         let edited = committed.clone().edited(edits)?;
+        let is_removed = |name: &String| tables.iter().any(|change| change.name == *name && change.table.is_none());
+        let lacks = |name: &String| is_removed(name) && edited.view(name).is_none();
+        edited.views.iter().filter(|view| view.reads.iter().any(lacks)).try_for_each(check_not_metric)?;
         let command = command(game, &committed, &edited, tables.clone());
         if command.tables.is_empty() && command.views.is_empty() && command.namespace.is_none() {
             return Ok(());

@@ -59,6 +59,8 @@ pub(in crate::events::segment) struct StoredScan {
     hidden: Option<Arc<Erasures>>,
     reads: Option<Arc<ReadStats>>,
     players: Option<PlayerSet>,
+    /// The players of `hidden`, if it has any.
+    erased: Option<PlayerSet>,
     /// The filter's event types, sorted.
     types: Option<Vec<TypeId>>,
     /// A sorted superset of the file's rows in the filter's times, if the time index has one.
@@ -80,6 +82,9 @@ impl StoredScan {
         reads: Option<&Arc<ReadStats>>,
     ) -> Result<Self> {
         let players = filter.players.as_deref().map(PlayerSet::new);
+        let erased = hidden.iter().flat_map(|hidden| hidden.players()).map(|(player, _)| player.to_owned());
+        let erased = erased.filter(|player| players.as_ref().is_none_or(|players| players.contains(player)));
+        let erased = Some(PlayerSet::new(&erased.collect::<Vec<_>>())).filter(|erased| !erased.ids().is_empty());
         let types = filter.event_types.as_ref().map(|names| {
             let mut types: Vec<TypeId> = names.iter().map(|name| file.contents.type_id(name)).collect();
             types.sort_unstable();
@@ -97,6 +102,7 @@ impl StoredScan {
             hidden,
             reads,
             players,
+            erased,
             types,
             timed_rows,
             runs,
@@ -183,7 +189,7 @@ impl StoredScan {
         for condition in conditions.filter(|condition| !condition.holds(None)) {
             rows = &rows & &self.pages_with(part, condition);
         }
-        Ok((has_any(&rows) && self.may_have_players(part.run)?).then_some(rows))
+        Ok((has_any(&rows) && self.may_have(part.run, self.players.as_ref())?).then_some(rows))
     }
 
     fn seqs_of(&self, part: &RunPart) -> RangeInclusive<u64> {
@@ -204,10 +210,10 @@ impl StoredScan {
         })
     }
 
-    /// Returns false if a run's bloom filter shows that it has none of the filter's players.
-    fn may_have_players(&self, run: usize) -> Result<bool> {
+    /// Returns false if a run's bloom filter shows that it has none of `players`. `None` stands for all.
+    fn may_have(&self, run: usize, players: Option<&PlayerSet>) -> Result<bool> {
         let column = self.file.parquet().row_group(run).column(fixed::PLAYER_ID);
-        match self.players.as_ref().map(PlayerSet::ids) {
+        match players.map(PlayerSet::ids) {
             None => Ok(true),
             Some([player]) => bloom::may_contain(&self.file.blocks, column, player),
             Some(players) => {
@@ -223,19 +229,8 @@ impl StoredScan {
         let run = &self.file.runs[part.run];
         let none = bits_of([], rows.len());
 
-        if let Some(&[only]) = self.players.as_ref().map(PlayerSet::tokens) {
-            rows = passing_ints(part, fixed::TOKEN, rows, &none, move |token| token.cast_unsigned() == only.0)?;
-        } else if let Some(players) = &self.players {
-            // Tokens are sorted, so most rows repeat the previous answer.
-            let previous = Cell::new(None);
-            rows = passing_ints(part, fixed::TOKEN, rows, &none, |token| match previous.get() {
-                Some((previous, is_taken)) if previous == token => is_taken,
-                _ => {
-                    let is_taken = players.meets(&(token.cast_unsigned()..=token.cast_unsigned()));
-                    previous.set(Some((token, is_taken)));
-                    is_taken
-                }
-            })?;
+        if let Some(players) = &self.players {
+            rows = with_tokens_of(part, players, rows)?;
         }
         if *tokens != TokenRange::FULL {
             let certain = pages_where(&run.tokens, |page| tokens.holds(page));
@@ -261,16 +256,17 @@ impl StoredScan {
             rows = passing_ints(part, fixed::SEQ, rows, &none, |seq| seqs.contains(&seq.cast_unsigned()))?;
         }
 
-        match self.hidden.as_deref() {
-            None => {}
-            // Moved events stay hidden for good, so their test must not decode the players.
-            Some(hidden) if hidden.is_empty() => {
-                rows = passing_ints(part, fixed::SEQ, rows, &none, |seq| !hidden.hides_seq(Seq(seq.cast_unsigned())))?;
-            }
-            Some(hidden) => {
-                let wanted = Wanted::columns(&[fixed::PLAYER_ID, fixed::EVENT_TIME, fixed::SEQ]);
-                rows = part.passing(&wanted, &rows, &|stored| Ok(visible(hidden, stored)))?;
-            }
+        // A busy game always has pending erasures, so only the rows with their tokens get the expensive test.
+        if let Some((hidden, erased)) = self.hidden.as_deref().zip(self.erased.as_ref())
+            && self.may_have(part.run, Some(erased))?
+        {
+            let near = &rows & &pages_where(&run.tokens, |page| erased.meets(page));
+            let suspects = with_tokens_of(part, erased, near)?;
+            let wanted = Wanted::columns(&[fixed::PLAYER_ID, fixed::EVENT_TIME, fixed::SEQ]);
+            rows = &(&rows & &!&suspects) | &part.passing(&wanted, &suspects, &|stored| Ok(visible(hidden, stored)))?;
+        }
+        if let Some(hidden) = self.hidden.as_deref().filter(|hidden| hidden.may_hide_seqs(first_seq..=last_seq)) {
+            rows = passing_ints(part, fixed::SEQ, rows, &none, |seq| !hidden.hides_seq(Seq(seq.cast_unsigned())))?;
         }
         for condition in &self.filter.conditions {
             let fields = self.file.contents.fields_of(&condition.property);
@@ -301,6 +297,24 @@ fn passing_ints(
         Ok(bits_where(stored.ints(column), &takes))
     })?;
     Ok(&tested | &(&rows & certain))
+}
+
+/// Returns those of `rows` that have the token of one of `players`.
+fn with_tokens_of(part: &RunPart, players: &PlayerSet, rows: BooleanBuffer) -> Result<BooleanBuffer> {
+    let none = bits_of([], rows.len());
+    if let &[only] = players.tokens() {
+        return passing_ints(part, fixed::TOKEN, rows, &none, move |token| token.cast_unsigned() == only.0);
+    }
+    // Tokens are sorted, so most rows repeat the previous answer.
+    let previous = Cell::new(None);
+    passing_ints(part, fixed::TOKEN, rows, &none, |token| match previous.get() {
+        Some((previous, is_taken)) if previous == token => is_taken,
+        _ => {
+            let is_taken = players.meets(&(token.cast_unsigned()..=token.cast_unsigned()));
+            previous.set(Some((token, is_taken)));
+            is_taken
+        }
+    })
 }
 
 /// Returns the rows that no erasure hides.

@@ -153,6 +153,12 @@ impl Cell {
         self.parts.iter_mut().zip(&other.parts).all(|(mine, out)| mine.subtract(out))
     }
 
+    /// Like [`Self::subtract`], but leaves the parts that do not support it unchanged, and stops at 0 events.
+    pub(in crate::features::rollup) fn subtract_partly(&mut self, other: &Self) {
+        self.events = self.events.saturating_sub(other.events);
+        self.parts.iter_mut().zip(&other.parts).for_each(|(mine, out)| _ = mine.subtract(out));
+    }
+
     /// Returns the value of the aggregate with this index in the definition.
     ///
     /// # Errors

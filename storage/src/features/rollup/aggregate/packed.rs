@@ -4,7 +4,7 @@
 //! A cell may be in its own row, in a packed row, or in both, in which case its value is their merge. Late events are
 //! therefore written without reading the packed row, and are packed once enough have accumulated ([`prepare`]). Only
 //! cells that change solely by addition are packed. That excludes rollups that group by player, limit their groups or
-//! remove forgotten players. The rare recomputation of a bucket after an alias first takes it out of its rows.
+//! remove forgotten players. The rare change after an alias or a deletion first takes the cell out of its row.
 //!
 //! A packed row is keyed by its last cell, and the rows of a tier do not overlap. Packing does not change a rollup's
 //! content. It only increments a counter in the watermark.
@@ -24,6 +24,7 @@ use galoo_proto::{record::RollupMark, rollup::Erasure};
 use super::{
     accumulator::Accumulator,
     cell::{Cell, bucket_key, bucket_of, cell_bytes, push_varint, take_varint},
+    group_limit,
     partial::Partial,
 };
 use crate::{
@@ -75,7 +76,7 @@ pub fn prepare(view: &View, definition: &Definition, packing: &Packing) -> Resul
     if !is_packed(definition) {
         return Ok(None);
     }
-    let shard = ScopedView::open(view, definition)?;
+    let shard = ScopedView::stored(view, definition)?;
     for tier in 0..definition.tiers.len() {
         if let Some((replaced, rows)) = pack_tier(&shard, definition, tier, packing)? {
             let to = RollupMark { packed: shard.watermark.packed + 1, ..shard.watermark.clone() };
@@ -184,23 +185,55 @@ pub(in crate::features::rollup) fn remove(
     buckets_ms: Range<i64>,
 ) -> Result<Rows> {
     let mut changes = Rows::new();
-    for tier in (0..definition.tiers.len()).filter(|_| is_packed(definition)) {
-        let packed = definition.packed(view.keyspace(), tier);
-        let start = bucket_key(&packed.start, buckets_ms.start);
-        let mut rows = view.reader().rows(Family::Rollups, &start..&packed.end, Direction::Forward)?;
-        while let Some((key, value)) = rows.next()? {
-            let mut cells = decode(definition, value)?;
-            if cells.first().and_then(|(cell_key, _)| bucket_of(cell_key)).is_none_or(|first| first >= buckets_ms.end) {
-                break;
-            }
-            cells.retain(|(cell_key, _)| bucket_of(cell_key).is_none_or(|bucket| !buckets_ms.contains(&bucket)));
+    for tier in 0..definition.tiers.len() {
+        let is_taken = |cell_key: &[u8]| bucket_of(cell_key).is_some_and(|bucket| buckets_ms.contains(&bucket));
+        changes.extend(take_where(view, definition, tier, &buckets_ms, &is_taken)?.1);
+    }
+    Ok(changes)
+}
+
+/// Returns the packed cells of a tier that have the keys of `wanted`, and the changes that remove them from their rows.
+pub(in crate::features::rollup) fn take(
+    view: &View,
+    definition: &Definition,
+    tier: usize,
+    wanted: &group_limit::Cells,
+) -> Result<(group_limit::Cells, Rows)> {
+    let starts_ms = || wanted.keys().filter_map(|cell_key| bucket_of(cell_key));
+    let Some((first_ms, last_ms)) = starts_ms().min().zip(starts_ms().max()) else { return Ok(Default::default()) };
+    take_where(view, definition, tier, &(first_ms..last_ms + 1), &|cell_key| wanted.contains_key(cell_key))
+}
+
+fn take_where(
+    view: &View,
+    definition: &Definition,
+    tier: usize,
+    buckets_ms: &Range<i64>,
+    is_taken: &dyn Fn(&[u8]) -> bool,
+) -> Result<(group_limit::Cells, Rows)> {
+    let mut taken = group_limit::Cells::default();
+    let mut changes = Rows::new();
+    if !is_packed(definition) {
+        return Ok((taken, changes));
+    }
+    let packed = definition.packed(view.keyspace(), tier);
+    let start = bucket_key(&packed.start, buckets_ms.start);
+    let mut rows = view.reader().rows(Family::Rollups, &start..&packed.end, Direction::Forward)?;
+    while let Some((key, value)) = rows.next()? {
+        let mut cells = decode(definition, value)?;
+        if cells.first().and_then(|(cell_key, _)| bucket_of(cell_key)).is_none_or(|first| first >= buckets_ms.end) {
+            break;
+        }
+        let count = cells.len();
+        taken.extend(cells.extract_if(.., |(cell_key, _)| is_taken(cell_key)));
+        if cells.len() < count {
             changes.push((key.to_vec(), None));
             if let Some((cell_key, _)) = cells.last() {
                 changes.push(([packed.start.as_slice(), cell_key].concat(), Some(encode(&cells))));
             }
         }
     }
-    Ok(changes)
+    Ok((taken, changes))
 }
 
 /// Reads the last packed row before `key`.

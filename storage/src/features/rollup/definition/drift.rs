@@ -237,6 +237,14 @@ impl Drift {
         self.outdated.iter().find(|(candidate, _)| candidate.id == version).map(|(_, changes)| changes.as_slice())
     }
 
+    /// Returns whether the stored cells of all versions of a rollup with one tier can be read as they are.
+    pub fn allows_stored_cells(&self, rollup: &RollupVersions, views: &[View]) -> bool {
+        self.is_empty()
+            || (!rollup.newest.is_transient()
+                && self.warning(views, 0).is_none()
+                && self.stretches(rollup, views, 0, usize::MAX, &(i64::MIN..i64::MAX)).is_ok())
+    }
+
     /// Returns whether no version is outdated.
     pub fn is_empty(&self) -> bool {
         self.outdated.is_empty()

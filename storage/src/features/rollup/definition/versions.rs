@@ -6,6 +6,8 @@
 //! deleted entirely. Otherwise it keeps the buckets of the dropped events, without the added aggregates, for as long as
 //! its tiers retain them.
 //!
+//! `ALTER GAME METRICS` may change anything else too. The previous version then serves only those oldest buckets.
+//!
 //! Players forgotten earlier are not in the new version, regardless of how the previous version treated them. A
 //! [`rebuild`] relies on this. A version that needs one serves no bucket that its replacement can serve.
 
@@ -17,7 +19,7 @@ use crate::{
     Result,
     properties::ColumnType,
     rollup::{
-        Definition,
+        Definition, OutputColumn,
         maintain::{expiry::retained_from, rebuild, watermark},
     },
     view::View,
@@ -139,13 +141,31 @@ impl RollupVersions {
     }
 }
 
-/// Returns whether `later` reads the properties of `before` with the same types ([`super::drift`]), and excludes the
-/// same [entities](super::entities).
+/// Returns whether `later` only adds aggregates to `before`, and reads its properties with the same types
+/// ([`super::drift`]).
 fn reads_alike(later: &Definition, before: &Definition) -> bool {
     let is_alike = |property: (&str, ColumnType)| {
         later.converts(property.1) == before.converts(property.1) && later.properties().any(|other| other == property)
     };
-    !later.is_transient() && before.properties().all(is_alike) && later.entity_filter() == before.entity_filter()
+    !later.is_transient()
+        && before.properties().all(is_alike)
+        && (&later.event_types, &later.predicates) == (&before.event_types, &before.predicates)
+        && (&later.tiers, &later.groups) == (&before.tiers, &before.groups)
+        && later.aggregates.starts_with(&before.aggregates)
+}
+
+/// Returns why the buckets of `before` cannot be shown in the table of `later`, whose columns are matched by name.
+pub fn conflict(later: &Definition, before: &Definition) -> Option<String> {
+    if later.tiers != before.tiers {
+        return Some("its buckets would change".to_owned());
+    }
+    let group_type = |version: &Definition, name: &str| match version.column(name)? {
+        OutputColumn::Group(index) => Some(version.groups[index].operand.data_type()),
+        _ => None,
+    };
+    let is_lost = |name: &&String| group_type(before, name).is_some_and(|old| group_type(later, name) != Some(old));
+    let lost = before.columns.iter().map(|(name, _)| name).find(is_lost)?;
+    Some(format!("its column {lost:?} would be removed or change its type"))
 }
 
 /// Returns whether the watermark of `later` is lower than that of `before` in any shard.

@@ -12,7 +12,7 @@ use galoo_proto::{
 };
 use prost::Message;
 
-use super::{aliases, expiry, fold::fold, pending_erasure, scope::ScopedView, watermark};
+use super::{aliases, corrections, expiry, fold::fold, pending_erasure, scope::ScopedView, watermark};
 use crate::{
     Result,
     engine::{Direction, Engine, Family, WriteBatch},
@@ -93,6 +93,20 @@ impl Materialization {
         self
     }
 
+    /// Adds the rows and the watermark to a batch.
+    pub(super) fn write_to(self, keyspace: Keyspace, batch: &mut WriteBatch) {
+        if !self.replaced.is_empty() {
+            batch.delete_range(Family::Rollups, self.replaced);
+        }
+        for (key, value) in self.rows {
+            match value {
+                Some(value) => batch.put(Family::Rollups, key, value),
+                None => batch.delete(Family::Rollups, key),
+            }
+        }
+        batch.put(Family::Rollups, key::rollup_watermark(keyspace, self.rollup), self.to.encode_to_vec());
+    }
+
     /// Returns whether the change recomputes buckets for [`aliases`].
     pub fn is_recomputation(&self) -> bool {
         self.to.round_moves > 0
@@ -147,10 +161,10 @@ impl Default for StepLimits {
 
 /// Prepares the next step for each rollup, without writing anything. See [`commit`].
 ///
-/// A step applies pending erasures ([`pending_erasure`]), deletes expired cells ([`expiry`]), or folds all or part of
-/// the first sealed chunk or segment after the watermark and merges it with the stored cells. Both removal and
-/// materialization can have a large backlog, so the caller should alternate `first` to starve neither. Rollups with the
-/// same watermark share one pass over the events.
+/// A step applies [`corrections`] or erasures ([`pending_erasure`]), deletes expired cells ([`expiry`]), or folds all
+/// or part of the first sealed chunk or segment after the watermark and merges it with the stored cells. Both removal
+/// and materialization can have a large backlog, so the caller should alternate `first` to starve neither. Rollups with
+/// the same watermark share one pass over the events.
 ///
 /// `take` receives each rollup's step or error as soon as it is ready, so that results do not accumulate in memory. It
 /// is not called for a rollup with nothing to do. Preparation stops when it returns `Break`.
@@ -191,11 +205,15 @@ fn prepare_each(
 ) -> ControlFlow<()> {
     let mut rollups = Vec::new();
     for definition in definitions {
-        match ScopedView::open(view, definition) {
+        match ScopedView::stored(view, definition) {
             Ok(shard) => rollups.push(RollupInput { definition, shard }),
             Err(error) => take(definition.id, Err(error))?,
         }
     }
+
+    // The other steps assume that the cells count no deleted event.
+    let correct = |RollupInput { definition, shard }: &RollupInput<'_>| corrections::prepare(shard, definition, piece);
+    let rollups = each(rollups, correct, take)?;
     match first {
         Priority::Materialize => {
             let idle = prepare_materializations(rollups, piece, take)?;
@@ -401,7 +419,7 @@ impl<'a> StoredCells<'a> {
     }
 
     /// Returns the cell keys of a bucket.
-    fn cell_keys(&self, bucket: &[u8]) -> Result<Vec<Vec<u8>>> {
+    pub(super) fn cell_keys(&self, bucket: &[u8]) -> Result<Vec<Vec<u8>>> {
         self.keys_in(&key::prefix_range(self.key(bucket)))
     }
 
@@ -458,17 +476,17 @@ impl<'a> StoredCells<'a> {
 /// Returns false and changes nothing if the step is stale: the rollup was dropped, its watermark moved, or it is
 /// grouped by player and players have left the shard. Must run on the apply thread, so that nothing else writes to the
 /// shard concurrently.
-pub fn commit(engine: &Arc<dyn Engine>, keyspace: Keyspace, step: Materialization) -> Result<bool> {
-    let Materialization { rollup, watermark, left: prepared_after, moves, to, replaced, mut rows, .. } = step;
+pub fn commit(engine: &Arc<dyn Engine>, keyspace: Keyspace, mut step: Materialization) -> Result<bool> {
+    let Materialization { rollup, ref watermark, left: prepared_after, moves, ref to, ref mut rows, .. } = step;
     let Some(defined) = engine.get(Family::Meta, &key::rollup(keyspace, rollup))? else { return Ok(false) };
     let state = shard::read_state(engine.as_ref(), keyspace)?.unwrap_or_default();
     let is_stale = prepared_after.is_some_and(|prepared_after| prepared_after != left(&state));
-    if watermark::read(engine.as_ref(), keyspace, rollup)? != watermark || is_stale {
+    if watermark::read(engine.as_ref(), keyspace, rollup)? != *watermark || is_stale {
         return Ok(false);
     }
     if let Some(moves) = moves.filter(|moves| *moves != state.moves) {
         let definition = Definition::of_row(&shard::decoded("rollup", Some(defined))?.unwrap_or_default())?;
-        if !aliases::remove_moved(engine.as_ref(), keyspace, &definition, moves..state.moves, &mut rows)? {
+        if !aliases::remove_moved(engine.as_ref(), keyspace, &definition, moves..state.moves, rows)? {
             return Ok(false);
         }
     }
@@ -477,16 +495,7 @@ pub fn commit(engine: &Arc<dyn Engine>, keyspace: Keyspace, step: Materializatio
         "INV-S6: the watermark of {rollup} does not advance from {watermark:?} to {to:?}"
     );
     let mut batch = WriteBatch::default();
-    if !replaced.is_empty() {
-        batch.delete_range(Family::Rollups, replaced);
-    }
-    for (key, value) in rows {
-        match value {
-            Some(value) => batch.put(Family::Rollups, key, value),
-            None => batch.delete(Family::Rollups, key),
-        }
-    }
-    batch.put(Family::Rollups, key::rollup_watermark(keyspace, rollup), to.encode_to_vec());
+    step.write_to(keyspace, &mut batch);
     engine.write(batch)?;
     Ok(true)
 }

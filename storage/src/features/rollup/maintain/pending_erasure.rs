@@ -46,7 +46,7 @@ pub fn has_pending_erasures(view: &View) -> Result<bool> {
         return Ok(false);
     }
     for rollup in view.rollups()?.iter().filter(|rollup| rollup.erasure() != Erasure::Keep) {
-        let shard = ScopedView::open(view, &Definition::of_row(rollup)?)?;
+        let shard = ScopedView::stored(view, &Definition::of_row(rollup)?)?;
         if view.erasures()?.first_after(shard.counts.erased()).is_some() {
             return Ok(true);
         }

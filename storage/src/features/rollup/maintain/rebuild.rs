@@ -1,4 +1,4 @@
-//! Rebuilds: how a rollup removes deleted events, and a forgotten player whose events another shard has counted.
+//! Rebuilds: how a rollup removes forgotten players and deleted events that another shard has counted.
 //!
 //! A split leaves the cells of a rollup that is not grouped by player in the parent, whereas the events of the moved
 //! players end up only in the child. Neither shard can then apply an erasure to those cells. The child lacks the cells,
@@ -9,8 +9,8 @@
 //! apply locally again, until the next split. The old version keeps serving the buckets that have lost events to
 //! retention, so those cannot be corrected ([`correctable_from`]).
 //!
-//! A [deletion](crate::deletion) needs the same for every rollup that was defined before it. Until the new version
-//! exists, readers use a transient one ([`crate::rollup::definition::drift`]).
+//! A [deletion](crate::deletion) needs the same after a split, and always before cluster version 4. Until the new
+//! version exists, readers use a transient one ([`crate::rollup::definition::drift`]).
 //!
 //! After a split, so does a rollup that resolves [aliases](super::aliases).
 //!
@@ -19,24 +19,35 @@
 
 use galoo_proto::{
     RollupId,
+    record::ShardState,
     rollup::{Erasure, Rollup},
 };
 
+use super::corrections;
 use crate::{
     Result,
     rollup::{Definition, FORMAT_VERSION},
     view::View,
 };
 
-/// Returns whether a shard has deleted events since it applied `rollup`, which is its own copy of the definition.
-fn precedes_deletion(view: &View, rollup: &Rollup) -> bool {
-    view.deleted().0 > rollup.defined_hlc
+/// The maximum number of a shard's deleted events for which a reader corrects cells in memory. After a larger deletion,
+/// it aggregates the events until the stored cells have caught up.
+const CORRECTED_EVENTS_MAX: u64 = 100_000;
+
+/// Returns whether a shard has deleted events that `rollup`, its own copy of the definition, cannot follow.
+pub(super) fn precedes_deletion(state: &ShardState, rollup: &Rollup) -> bool {
+    state.deleted_hlc > rollup.defined_hlc.max(rollup.followed_hlc)
+}
+
+/// Returns whether a shard can correct the cells of `rollup`, its own copy of the definition, for its next deletion.
+pub(crate) fn follows_next_deletion(state: &ShardState, rollup: &Rollup) -> bool {
+    rollup.split.is_none() && !precedes_deletion(state, rollup)
 }
 
 /// Returns whether a shard may have hidden events that it cannot remove from `rollup`, which is the shard's own copy of
 /// the definition.
 fn is_missed(view: &View, rollup: &Rollup) -> bool {
-    if precedes_deletion(view, rollup) || super::aliases::needs_rebuild(view, rollup) {
+    if precedes_deletion(view.state(), rollup) || super::aliases::needs_rebuild(view, rollup) {
         return true;
     }
 
@@ -54,10 +65,13 @@ fn is_missed(view: &View, rollup: &Rollup) -> bool {
     is_affected && view.erased().0 > since
 }
 
-/// Returns whether a rollup version may count deleted events.
+/// Returns whether a rollup version may count deleted events, despite the corrections that a reader makes.
 pub fn misses_deletions(views: &[View], rollup: RollupId) -> Result<bool> {
     for view in views.iter().filter(|view| view.deleted().0 > 0) {
-        if view.rollup(rollup)?.is_some_and(|rollup| precedes_deletion(view, &rollup)) {
+        if let Some(rollup) = view.rollup(rollup)?
+            && (precedes_deletion(view.state(), &rollup)
+                || corrections::pending_events(view, &[rollup])? > CORRECTED_EVENTS_MAX)
+        {
             return Ok(true);
         }
     }

@@ -8,7 +8,7 @@ use galoo_proto::{
     rollup::{Erasure, Rollup, Split},
 };
 
-use super::{rebuild, watermark};
+use super::{corrections, rebuild, watermark};
 use crate::{
     Result,
     alias::Attribution,
@@ -41,6 +41,10 @@ pub(in crate::features::rollup) struct RollupScope {
     pub(in crate::features::rollup) moves: u64,
     /// The progress of the recomputation for moves, which changes the stored cells.
     round: (u64, i64),
+    /// The time of the shard's last deletion.
+    deleted: Hlc,
+    /// Whether the rollup may count deleted events that only a rebuild can remove.
+    pub(in crate::features::rollup) misses_deletions: bool,
 }
 
 impl RollupScope {
@@ -53,45 +57,29 @@ impl RollupScope {
         let last_move = view.state().moves;
         let moves = if last_move > 0 && definition.attribution() != Attribution::AsSent { last_move } else { 0 };
         let round = (watermark.moves.max(watermark.round_moves), watermark.round_to_ms);
-        match stored {
+        let (from_ms, defined, erased, erased_to_ms) = match stored {
             Some(rollup) => {
-                let from_ms = rollup.events_from_ms;
                 let defined = Hlc(rollup.defined_hlc);
                 let now = if definition.groups_by_player() { view.erased() } else { Hlc(watermark.erased_hlc) };
-                let erased_to_ms = watermark.erased_to_ms.unwrap_or(i64::MIN);
-                Self {
-                    from_ms,
-                    to_ms,
-                    defined,
-                    erased: defined.max(now),
-                    erased_to_ms,
-                    tokens,
-                    from_seq,
-                    whole_from_ms,
-                    split,
-                    moves,
-                    round,
-                }
+                (rollup.events_from_ms, defined, defined.max(now), watermark.erased_to_ms.unwrap_or(i64::MIN))
             }
             // The shard may not have applied the definition yet. It will then count from its current state on.
-            None => {
-                let from_ms = view.state().events_from_ms;
-                let now = view.last_hidden();
-                let erased_to_ms = i64::MIN;
-                Self {
-                    from_ms,
-                    to_ms,
-                    defined: now,
-                    erased: now,
-                    erased_to_ms,
-                    tokens,
-                    from_seq,
-                    whole_from_ms,
-                    split,
-                    moves,
-                    round,
-                }
-            }
+            None => (view.state().events_from_ms, view.last_hidden(), view.last_hidden(), i64::MIN),
+        };
+        Self {
+            from_ms,
+            to_ms,
+            defined,
+            erased,
+            erased_to_ms,
+            tokens,
+            from_seq,
+            whole_from_ms,
+            split,
+            moves,
+            round,
+            deleted: view.deleted(),
+            misses_deletions: stored.is_some_and(|rollup| rebuild::precedes_deletion(view.state(), rollup)),
         }
     }
 
@@ -114,11 +102,6 @@ impl RollupScope {
             definition,
             if is_apart { time.events_from_ms.max(self.whole_from_ms) } else { time.events_from_ms },
         )
-    }
-
-    /// Returns whether the rollup may count events that the shard has deleted.
-    pub(in crate::features::rollup) fn misses_deletions(&self, view: &View) -> bool {
-        view.deleted() > self.defined
     }
 
     /// Returns the timestamp of the last erasure that the rollup reflects.
@@ -177,7 +160,14 @@ pub(in crate::features::rollup) struct ScopedView {
 }
 
 impl ScopedView {
+    /// Opens the shard for a reader, to whom the cells appear with all pending [`corrections`].
     pub(in crate::features::rollup) fn open(view: &View, definition: &Definition) -> Result<Self> {
+        let stored = Self::stored(view, definition)?;
+        Ok(corrections::corrected(&stored, definition)?.unwrap_or(stored))
+    }
+
+    /// Opens the shard with the cells as they are stored.
+    pub(in crate::features::rollup) fn stored(view: &View, definition: &Definition) -> Result<Self> {
         let watermark = watermark::of(view, definition.id)?;
         let stored = view.rollup(definition.id)?;
         let counts = RollupScope::of(view, definition, stored.as_ref(), &watermark);

@@ -29,7 +29,7 @@ use crate::{
     rollup::{
         Definition,
         maintain::scope::ScopedView,
-        summary::{ALL_DAYS, Subject, Summary},
+        summary::{ALL_DAYS, Subject, Summary, ended_before},
     },
     scan::Step,
     view::View,
@@ -84,7 +84,15 @@ pub fn read(
     cache: &RollupCache,
     reserve: Reserve<'_>,
 ) -> Result<Counts> {
-    let definition = view.rollup(rollup)?.map(|stored| Definition::of_row(&stored)).transpose()?;
+    let stored = view.rollup(rollup)?;
+    if let Some(stored) = &stored
+        && !ended_before(view, stored)?.is_empty()
+    {
+        // An index reads only one version.
+        let totals = Summary::open(view, rollup, entity_prefixes, Subject::Days)?.read(ALL_DAYS, reserve)?;
+        return Ok(Counts::of_summary(&totals));
+    }
+    let definition = stored.as_ref().map(Definition::of_row).transpose()?;
     let definition = definition.filter(can_index).ok_or_else(|| Error::row("rollup", "not one of player days"))?;
     let shard = ScopedView::open(view, &definition)?;
     let key = (view.keyspace(), rollup);

@@ -33,6 +33,7 @@ impl PlayerRows {
     pub fn open(view: &View, slice: &Slice, player: &str) -> Result<Self> {
         let definition = slice.definition.clone();
         let shard = ScopedView::open(view, &slice.definition)?;
+        let view = &shard.view;
         let slice = slice.retained(std::slice::from_ref(&shard));
         let mut folded = Partial::default();
         let mut unmaterialized = Partial::default();

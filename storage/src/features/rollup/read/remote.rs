@@ -45,7 +45,7 @@ pub trait RemoteFolds: Send + Sync {
 pub fn fold_for_peer(view: &View, rollup: RollupId, seqs: RangeInclusive<u64>) -> Result<Option<FoldedCells>> {
     let Some(stored) = view.rollup(rollup)? else { return Ok(None) };
     let definition = Definition::of_row(&stored)?;
-    let shard = ScopedView::open(view, &definition)?;
+    let shard = ScopedView::stored(view, &definition)?;
     let mut partial = Partial::default();
     let sources = view.sources_after(Seq(seqs.start().saturating_sub(1)))?;
     for source in sources.into_iter().take_while(|source| source.first_seq().0 <= *seqs.end()) {

@@ -124,10 +124,7 @@ pub(in crate::features::rollup) fn equal_from(
     shards: &[ScopedView],
     definition: &Definition,
 ) -> Result<Option<Vec<i64>>> {
-    if shards
-        .iter()
-        .any(|shard| shard.view.erased() > shard.counts.erased() || shard.counts.misses_deletions(&shard.view))
-    {
+    if shards.iter().any(|shard| shard.view.erased() > shard.counts.erased() || shard.counts.misses_deletions) {
         return Ok(None);
     }
     // Earlier buckets may lack raw events, or may count forgotten players whose events are gone.

@@ -1,25 +1,28 @@
 //! Reads the cells of a rollup that is grouped by player, a few players at a time: all of them, or those that have
 //! changed since a summary together with their earlier cells.
 //!
+//! A rollup's ended [versions](crate::rollup::definition::versions) hold its oldest buckets, each in its own layout.
+//!
 //! The earlier cells are not stored. They are the current ones minus the events that have arrived since, plus those
-//! that have moved to another player. That is exact for counts and sums. Minima and maxima keep their current values.
+//! that have moved to another player or been hidden. That is exact for counts and sums. Minima and maxima keep their
+//! current values.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     ops::Range,
 };
 
-use galoo_proto::{Seq, Token, TokenRange, record::Move};
+use galoo_proto::{RollupId, Seq, Token, TokenRange, record::Move, rollup::Rollup};
 
 use super::Since;
 use crate::{
-    Result,
+    Error, Result,
     engine::{Direction, Family},
     key,
     rollup::{
         Definition,
         aggregate::{
-            cell::{Cell, is_sum},
+            cell::{Cell, bucket_of, is_sum},
             partial::Partial,
         },
         maintain::scope::ScopedView,
@@ -36,28 +39,78 @@ const PAGE_EVENTS: u64 = 20_000;
 
 /// Cells by cell key, without sum cells.
 pub(super) type Cells = BTreeMap<Vec<u8>, Cell>;
+/// A callback that receives a token's earlier and current cells.
+type ChangeFn<'v> = &'v mut dyn FnMut(&[Cells], &[Cells]) -> Result<()>;
 
-/// The cells of one shard.
-pub(super) struct PlayerCells<'a> {
-    pub(super) shard: &'a ScopedView,
-    pub(super) definition: &'a Definition,
+/// Returns the ended versions that precede a rollup in a shard, newest first.
+pub(in crate::features::rollup) fn ended_before(view: &View, rollup: &Rollup) -> Result<Vec<Rollup>> {
+    let mut ended: Vec<Rollup> = Vec::new();
+    loop {
+        let replaces = ended.last().unwrap_or(rollup).replaces;
+        let previous = if replaces == 0 { None } else { view.rollup(RollupId(replaces))? };
+        let Some(previous) = previous.filter(|previous| previous.ends_ms.is_some()) else { return Ok(ended) };
+        ended.push(previous);
+    }
 }
 
-impl PlayerCells<'_> {
+/// One version of the rollup.
+pub(super) struct Version {
+    shard: ScopedView,
+    pub(super) definition: Definition,
+    /// The starts of the buckets that it serves.
+    buckets_ms: Range<i64>,
+}
+
+/// The cells of one shard. A visitor gets one element for each of `versions`.
+pub(super) struct PlayerCells {
+    /// Newest first.
+    pub(super) versions: Vec<Version>,
+}
+
+impl PlayerCells {
+    pub(super) fn open(view: &View, rollup: RollupId) -> Result<Self> {
+        let newest = view.rollup(rollup)?.ok_or_else(|| Error::row("rollup", "the shard does not have it"))?;
+        let ended = ended_before(view, &newest)?;
+        let mut starts_ms = ended.iter().filter_map(|previous| previous.ends_ms);
+        let mut versions = Vec::new();
+        let mut end_ms = i64::MAX;
+        for stored in std::iter::once(&newest).chain(&ended) {
+            let definition = Definition::of_row(stored)?;
+            let start_ms = starts_ms.next().unwrap_or(i64::MIN).min(end_ms);
+            let buckets_ms = start_ms..std::mem::replace(&mut end_ms, start_ms);
+            versions.push(Version { shard: ScopedView::open(view, &definition)?, definition, buckets_ms });
+        }
+        Ok(Self { versions })
+    }
+
+    fn view(&self) -> &View {
+        &self.versions[0].shard.view
+    }
+
+    fn each<T>(&self, of_version: impl FnMut(&Version) -> Result<T>) -> Result<Vec<T>> {
+        self.versions.iter().map(of_version).collect()
+    }
+
+    /// Returns the lowest watermark.
+    fn materialized_seq(&self) -> u64 {
+        self.versions.iter().map(|version| version.shard.watermark.seq).min().unwrap_or(0)
+    }
+
     /// Calls `visit` with the cells of all players in `tokens`. Each call has all cells of its players.
-    pub(super) fn for_each(&self, tokens: TokenRange, visit: &mut dyn FnMut(&Cells) -> Result<()>) -> Result<()> {
-        let ScopedView { view, events, watermark, .. } = self.shard;
-        let last_seq = view.state().last_seq;
-        for slice in self.divide(tokens, last_seq.saturating_sub(watermark.seq), FOLDED_EVENTS) {
-            let mut unmaterialized = self.fold(events, after(watermark.seq, slice))?;
+    pub(super) fn for_each(&self, tokens: TokenRange, visit: &mut dyn FnMut(&[Cells]) -> Result<()>) -> Result<()> {
+        let last_seq = self.view().state().last_seq;
+        for slice in self.divide(tokens, last_seq.saturating_sub(self.materialized_seq()), FOLDED_EVENTS) {
+            let mut unmaterialized = self.each(|version| version.after(version.shard.watermark.seq, slice))?;
             for page in self.divide(slice, last_seq, PAGE_EVENTS) {
-                let later = match page.end {
-                    0 => Cells::new(),
-                    end => unmaterialized.split_off(end.to_be_bytes().as_slice()),
-                };
-                let mut cells = std::mem::replace(&mut unmaterialized, later);
-                self.add_stored(&mut cells, page)?;
-                visit(&cells)?;
+                let mut of_page = Vec::new();
+                for (version, unmaterialized) in self.versions.iter().zip(&mut unmaterialized) {
+                    let later = match page.end {
+                        0 => Cells::new(),
+                        end => unmaterialized.split_off(end.to_be_bytes().as_slice()),
+                    };
+                    of_page.push(version.with_stored(std::mem::replace(unmaterialized, later), page)?);
+                }
+                visit(&of_page)?;
             }
         }
         Ok(())
@@ -65,19 +118,19 @@ impl PlayerCells<'_> {
 
     /// Calls `visit` with the earlier and the current cells of each token that has changed. Returns false, possibly
     /// after some calls, if the earlier cells cannot be reconstructed.
-    pub(super) fn for_each_change(
-        &self,
-        since: &Since,
-        visit: &mut dyn FnMut(&Cells, &Cells) -> Result<()>,
-    ) -> Result<bool> {
-        let ScopedView { view, events, watermark, .. } = self.shard;
+    pub(super) fn for_each_change(&self, since: &Since, visit: ChangeFn<'_>) -> Result<bool> {
+        let view = self.view();
         let last_seq = view.state().last_seq;
-        if since.seq == last_seq && since.moves.is_empty() {
+        if since.seq == last_seq && since.players.is_empty() {
             return Ok(true);
         }
         // Events that are counted in the cells but no longer stored cannot be subtracted.
-        let is_dropped = |source: &Source| source.gone() > 0 && source.first_seq().0 <= watermark.seq;
-        if since.seq < watermark.seq && view.sources_after(Seq(since.seq))?.iter().any(is_dropped) {
+        let counted_seq = self.versions.iter().map(|version| version.shard.watermark.seq).max().unwrap_or(0);
+        let is_dropped = |source: &Source| source.gone() > 0 && source.first_seq().0 <= counted_seq;
+        if !since.has_all_events
+            && since.seq < counted_seq
+            && view.sources_after(Seq(since.seq))?.iter().any(is_dropped)
+        {
             return Ok(false);
         }
         // The same holds for moved events that have expired since the move, because compaction may have dropped them.
@@ -88,26 +141,32 @@ impl PlayerCells<'_> {
             return Ok(false);
         }
 
-        let moved = self.moved(since)?;
-        let folded_events = last_seq.saturating_sub(since.seq.min(watermark.seq));
+        let lost = self.each(|version| version.lost(since))?;
+        let folded_events = last_seq.saturating_sub(since.seq.min(self.materialized_seq()));
         for slice in self.divide(view.range(), folded_events, FOLDED_EVENTS) {
-            let arrived = self.fold(events, after(since.seq, slice))?;
-            let keys = arrived.keys().chain(moved.keys());
+            let arrived = self.each(|version| version.after(since.seq, slice))?;
+            let keys = arrived.iter().chain(&lost).flat_map(Cells::keys);
             let tokens: BTreeSet<u64> = keys.filter_map(|cell_key| key::take_u64(&mut cell_key.as_slice())).collect();
             let tokens: Vec<u64> = tokens.into_iter().filter(|token| slice.contains(Token(*token))).collect();
             if tokens.is_empty() {
                 continue;
             }
-            let unmaterialized = self.fold(events, after(watermark.seq, slice))?;
+            let unmaterialized = self.each(|version| version.after(version.shard.watermark.seq, slice))?;
             for token in tokens {
-                let mut current: Cells =
-                    of_token(&unmaterialized, token).map(|(cell_key, cell)| (cell_key.clone(), cell.clone())).collect();
-                self.add_stored(&mut current, TokenRange { start: token, end: token.wrapping_add(1) })?;
+                let mut current = Vec::new();
+                for (version, unmaterialized) in self.versions.iter().zip(&unmaterialized) {
+                    let own = of_token(unmaterialized, token).map(|(cell_key, cell)| (cell_key.clone(), cell.clone()));
+                    current.push(
+                        version.with_stored(own.collect(), TokenRange { start: token, end: token.wrapping_add(1) })?,
+                    );
+                }
 
                 let mut earlier = current.clone();
-                of_token(&moved, token).for_each(|(cell_key, cell)| merge(&mut earlier, cell_key, cell.clone()));
-                if !of_token(&arrived, token).all(|(cell_key, cell)| subtract(&mut earlier, cell_key, cell)) {
-                    return Ok(false);
+                for (cells, (lost, arrived)) in earlier.iter_mut().zip(lost.iter().zip(&arrived)) {
+                    of_token(lost, token).for_each(|(cell_key, cell)| merge(cells, cell_key, cell.clone()));
+                    if !of_token(arrived, token).all(|(cell_key, cell)| subtract(cells, cell_key, cell)) {
+                        return Ok(false);
+                    }
                 }
                 visit(&earlier, &current)?;
             }
@@ -115,36 +174,48 @@ impl PlayerCells<'_> {
         Ok(true)
     }
 
-    /// Returns the cells of the events that the summary counts under an alias, and that have moved since.
-    fn moved(&self, since: &Since) -> Result<Cells> {
-        if since.moves.is_empty() {
-            return Ok(Cells::new());
-        }
-        let filter = EventFilter { players: Some(since.aliases()), seqs: 0..=since.seq, ..EventFilter::default() };
-        let mut cells = self.fold(&since.before_moves(&self.shard.events)?, filter.clone())?;
-        for (cell_key, unmoved) in self.fold(&self.shard.events, filter)? {
-            subtract(&mut cells, &cell_key, &unmoved);
-        }
-        Ok(cells)
-    }
-
     /// Divides `tokens` so that each part has about `events_max` of the shard's `events`. Tokens are hashes, so events
     /// are spread evenly over them.
     fn divide(&self, tokens: TokenRange, events: u64, events_max: u64) -> Vec<TokenRange> {
         let length = |range: TokenRange| u128::from(range.end.wrapping_sub(range.start).wrapping_sub(1)) + 1;
-        let share = u128::from(events) * length(tokens) / length(self.shard.view.range());
+        let share = u128::from(events) * length(tokens) / length(self.view().range());
         token_slices(tokens, u64::try_from(share).unwrap_or(events).div_ceil(events_max))
+    }
+}
+
+impl Version {
+    /// Returns the cells of the events that the summary counts, and that have moved or been hidden since.
+    fn lost(&self, since: &Since) -> Result<Cells> {
+        if since.players.is_empty() {
+            return Ok(Cells::new());
+        }
+        let filter =
+            EventFilter { players: Some(since.players.clone()), seqs: 0..=since.seq, ..EventFilter::default() };
+        let mut cells = self.fold(&since.before(&self.shard.events)?, filter.clone())?;
+        for (cell_key, remaining) in self.fold(&self.shard.events, filter)? {
+            subtract(&mut cells, &cell_key, &remaining);
+        }
+        Ok(cells)
+    }
+
+    fn serves(&self, cell_key: &[u8]) -> bool {
+        !is_sum(cell_key) && bucket_of(cell_key).is_none_or(|start_ms| self.buckets_ms.contains(&start_ms))
+    }
+
+    /// Returns the cells of the events after `seq`.
+    fn after(&self, seq: u64, tokens: TokenRange) -> Result<Cells> {
+        self.fold(&self.shard.events, EventFilter { seqs: seq + 1..=u64::MAX, tokens, ..EventFilter::default() })
     }
 
     fn fold(&self, events: &View, filter: EventFilter) -> Result<Cells> {
         let mut partial = Partial::default();
         for source in self.shard.view.sources_after(Seq(filter.seqs.start().saturating_sub(1)))? {
-            partial.fold(self.definition, events, &source, filter.clone(), usize::MAX)?;
+            partial.fold(&self.definition, events, &source, filter.clone(), usize::MAX)?;
         }
-        Ok(partial.cells.into_iter().filter(|(cell_key, _)| !is_sum(cell_key)).collect())
+        Ok(partial.cells.into_iter().filter(|(cell_key, _)| self.serves(cell_key)).collect())
     }
 
-    fn add_stored(&self, cells: &mut Cells, tokens: TokenRange) -> Result<()> {
+    fn with_stored(&self, mut cells: Cells, tokens: TokenRange) -> Result<Cells> {
         let view = &self.shard.view;
         view.check_cancelled()?;
         let keys_from = |token: u64| self.definition.cells_from(view.keyspace(), 0, Token(token));
@@ -155,17 +226,13 @@ impl PlayerCells<'_> {
         while let Some((row_key, value)) = rows.next()? {
             read_bytes += value.len();
             let cell_key = &row_key[key::ROLLUP_CELL_PREFIX_BYTES..];
-            if !is_sum(cell_key) {
-                merge(cells, cell_key, Cell::decode(self.definition.parts_at(cell_key), value)?);
+            if self.serves(cell_key) {
+                merge(&mut cells, cell_key, Cell::decode(self.definition.parts_at(cell_key), value)?);
             }
         }
         view.count(ReadKind::Byte, read_bytes);
-        Ok(())
+        Ok(cells)
     }
-}
-
-fn after(seq: u64, tokens: TokenRange) -> EventFilter {
-    EventFilter { seqs: seq + 1..=u64::MAX, tokens, ..EventFilter::default() }
 }
 
 fn of_token(cells: &Cells, token: u64) -> impl Iterator<Item = (&Vec<u8>, &Cell)> {
@@ -183,10 +250,7 @@ fn merge(cells: &mut Cells, cell_key: &[u8], cell: Cell) {
 /// Subtracts the counts and sums of `taken` from a cell. Returns false if the cell has fewer events.
 fn subtract(cells: &mut Cells, cell_key: &[u8], taken: &Cell) -> bool {
     let Some(cell) = cells.get_mut(cell_key).filter(|cell| cell.events >= taken.events) else { return false };
-    cell.events -= taken.events;
-    for (part, taken_part) in cell.parts.iter_mut().zip(&taken.parts) {
-        let _is_subtractable = part.subtract(taken_part);
-    }
+    cell.subtract_partly(taken);
     if cell.events == 0 {
         cells.remove(cell_key);
     }

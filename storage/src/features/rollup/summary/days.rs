@@ -25,7 +25,6 @@ use crate::{
     rollup::{
         Definition, OutputColumn,
         aggregate::cell::{Value, bucket_of, groups_of},
-        maintain::scope::ScopedView,
         read::activity::{
             Reserve,
             counts::{RETENTION_DAYS, WINDOW_DAYS},
@@ -119,12 +118,11 @@ struct Decoder<'a> {
 
 impl<'a> Decoder<'a> {
     fn new(definition: &'a Definition) -> Self {
-        let column = |name: &str| definition.columns.iter().find(|(listed, _)| listed == name).map(|(_, shown)| *shown);
-        let group = |name: &str| match column(name) {
+        let group = |name: &str| match definition.column(name) {
             Some(OutputColumn::Group(index)) => Some(index),
             _ => None,
         };
-        let aggregate = |name: &str| match column(name) {
+        let aggregate = |name: &str| match definition.column(name) {
             Some(OutputColumn::Aggregate(index)) => Some(index),
             _ => None,
         };
@@ -140,11 +138,13 @@ impl<'a> Decoder<'a> {
         }
     }
 
-    /// Returns the facts of each player next to each other, in the order of days.
-    fn facts<'c>(&mut self, cells: &'c Cells) -> Result<Vec<Fact<'c>>> {
+    fn all(cells: &'a PlayerCells) -> Vec<Self> {
+        cells.versions.iter().map(|version| Self::new(&version.definition)).collect()
+    }
+
+    fn add_facts<'c>(&mut self, cells: &'c Cells, facts: &mut Vec<Fact<'c>>) -> Result<()> {
         let definition = self.definition;
         let malformed = || Error::row("rollup cell key", "malformed");
-        let mut facts = Vec::with_capacity(cells.len());
         for (cell_key, cell) in cells {
             definition.check_cell(cell, None)?;
             let bucket_ms = bucket_of(cell_key).ok_or_else(malformed)?;
@@ -172,10 +172,19 @@ impl<'a> Decoder<'a> {
                 refunded: amount(refunded),
             });
         }
-        // Cells are ordered by token and day, so those of players who share a token are interleaved.
-        facts.sort_by(|left, right| (left.token, &left.player).cmp(&(right.token, &right.player)));
-        Ok(facts)
+        Ok(())
     }
+}
+
+/// Returns the facts of each player next to each other, in the order of days.
+fn facts_of<'c>(decoders: &mut [Decoder<'_>], versions: &'c [Cells]) -> Result<Vec<Fact<'c>>> {
+    let mut facts = Vec::with_capacity(versions.iter().map(Cells::len).sum());
+    for (decoder, cells) in decoders.iter_mut().zip(versions).rev() {
+        decoder.add_facts(cells, &mut facts)?;
+    }
+    // Cells are ordered by token and day, so those of players who share a token are interleaved.
+    facts.sort_by(|left, right| (left.token, &left.player).cmp(&(right.token, &right.player)));
+    Ok(facts)
 }
 
 fn integer(value: Option<Value<'_>>) -> i64 {
@@ -211,7 +220,7 @@ struct Day<'a> {
 
 /// Sums the contributions of players.
 struct Builder<'a> {
-    decoder: Decoder<'a>,
+    decoders: Vec<Decoder<'a>>,
     entity_prefixes: &'a [String],
     totals: Totals,
     /// For each group and day, the change from the previous day in the players of each window. A player is in a window
@@ -221,15 +230,15 @@ struct Builder<'a> {
 }
 
 impl<'a> Builder<'a> {
-    fn new(definition: &'a Definition, entity_prefixes: &'a [String], days: Range<i64>) -> Self {
-        let decoder = Decoder::new(definition);
+    fn new(cells: &'a PlayerCells, entity_prefixes: &'a [String], days: Range<i64>) -> Self {
+        let decoders = Decoder::all(cells);
         let totals = Totals::new(days, MEASURES.len());
-        Self { decoder, entity_prefixes, totals, window_changes: HashMap::default(), window_bytes: 0 }
+        Self { decoders, entity_prefixes, totals, window_changes: HashMap::default(), window_bytes: 0 }
     }
 
     /// Adds the players in `cells` if `sign` is 1, and subtracts them if it is -1.
-    fn add(&mut self, cells: &Cells, sign: i128, reserve: Reserve<'_>) -> Result<()> {
-        let facts = self.decoder.facts(cells)?;
+    fn add(&mut self, cells: &[Cells], sign: i128, reserve: Reserve<'_>) -> Result<()> {
+        let facts = facts_of(&mut self.decoders, cells)?;
         for of_player in facts.chunk_by(|previous, next| previous.player == next.player) {
             let id: &str = &of_player[0].player;
             if is_player(id, self.entity_prefixes) {
@@ -323,13 +332,29 @@ impl<'a> Builder<'a> {
     }
 }
 
+/// Returns a text that sorts 1.10.0 after 1.9.0, because each number in it has at least ten digits.
+fn version_key(version: &str) -> Vec<u8> {
+    let mut key = Vec::new();
+    for mut run in version.as_bytes().chunk_by(|left, right| left.is_ascii_digit() == right.is_ascii_digit()) {
+        if run[0].is_ascii_digit() {
+            run = &run[run.iter().take_while(|digit| **digit == b'0').count()..];
+            key.extend(std::iter::repeat_n(b'0', 10_usize.saturating_sub(run.len())));
+        }
+        key.extend_from_slice(run);
+    }
+    key
+}
+
 /// Groups one id's facts by day.
 fn days_of<'a>(facts: &'a [Fact<'a>]) -> Vec<Day<'a>> {
     let mut days = Vec::new();
     let mut dimensions: [Option<&str>; 4] = [None; 4];
     for facts in facts.chunk_by(|previous, next| previous.day == next.day) {
         for (index, dimension) in dimensions.iter_mut().enumerate() {
-            *dimension = facts.iter().filter_map(|fact| fact.dimensions[index].as_deref()).max().or(*dimension);
+            let values = facts.iter().filter_map(|fact| fact.dimensions[index].as_deref());
+            let by_version = |left: &&str, right: &&str| (version_key(left), left).cmp(&(version_key(right), right));
+            *dimension =
+                if DIMENSIONS[index] == "build" { values.max_by(by_version) } else { values.max() }.or(*dimension);
         }
         days.push(Day { day: facts[0].day, facts, dimensions, group: group_of(&dimensions, None, None) });
     }
@@ -338,28 +363,30 @@ fn days_of<'a>(facts: &'a [Fact<'a>]) -> Vec<Day<'a>> {
 
 /// Computes the totals of `days` from all cells of a shard.
 pub(super) fn compute(
-    shard: &ScopedView,
-    definition: &Definition,
+    view: &View,
+    rollup: RollupId,
     entity_prefixes: &[String],
     days: Range<i64>,
     reserve: Reserve<'_>,
 ) -> Result<Totals> {
-    let mut builder = Builder::new(definition, entity_prefixes, days);
-    PlayerCells { shard, definition }.for_each(shard.view.range(), &mut |cells| builder.add(cells, 1, reserve))?;
+    let cells = PlayerCells::open(view, rollup)?;
+    let mut builder = Builder::new(&cells, entity_prefixes, days);
+    cells.for_each(view.range(), &mut |cells| builder.add(cells, 1, reserve))?;
     builder.finish(reserve)
 }
 
 /// Computes the change of the totals since a summary. Returns `None` if that is impossible.
 pub(super) fn changes(
-    shard: &ScopedView,
-    definition: &Definition,
+    view: &View,
+    rollup: RollupId,
     entity_prefixes: &[String],
     since: &Since,
     days: Range<i64>,
     reserve: Reserve<'_>,
 ) -> Result<Option<Totals>> {
-    let mut builder = Builder::new(definition, entity_prefixes, days);
-    let is_complete = PlayerCells { shard, definition }.for_each_change(since, &mut |earlier, current| {
+    let cells = PlayerCells::open(view, rollup)?;
+    let mut builder = Builder::new(&cells, entity_prefixes, days);
+    let is_complete = cells.for_each_change(since, &mut |earlier, current| {
         builder.add(earlier, -1, reserve)?;
         builder.add(current, 1, reserve)
     })?;
@@ -389,14 +416,12 @@ pub fn lifetimes(
     tokens: TokenRange,
     reserve: Reserve<'_>,
 ) -> Result<Vec<Lifetime>> {
-    let stored = view.rollup(rollup)?.ok_or_else(|| Error::row("rollup", "the shard does not have it"))?;
-    let definition = Definition::of_row(&stored)?;
-    let shard = ScopedView::open(view, &definition)?;
-    let mut decoder = Decoder::new(&definition);
+    let cells = PlayerCells::open(view, rollup)?;
+    let mut decoders = Decoder::all(&cells);
     let mut lifetimes = Vec::new();
     let mut memory_bytes = 0;
-    PlayerCells { shard: &shard, definition: &definition }.for_each(tokens, &mut |cells| {
-        let mut facts = decoder.facts(cells)?;
+    cells.for_each(tokens, &mut |cells| {
+        let mut facts = facts_of(&mut decoders, cells)?;
         facts.retain(|fact| fact.active_events > 0 && is_player(&fact.player, entity_prefixes));
         for facts in facts.chunk_by(|previous, next| previous.player == next.player) {
             memory_bytes += size_of::<Lifetime>() + facts[0].player.len();

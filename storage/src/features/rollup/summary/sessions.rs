@@ -239,12 +239,12 @@ pub(super) fn changes(
     let role = |event_type: &str| rules.role(event_type);
     let mut totals = Totals::new(days, MEASURES);
 
-    // A move takes an alias's events away, wherever they are in its timeline.
-    let aliases = since.aliases();
-    if !aliases.is_empty() {
-        let before_moves = since.before_moves(selection.view)?;
-        for (view, last_seq, sign) in [(&before_moves, since.seq, -1), (selection.view, u64::MAX, 1)] {
-            let filter = EventFilter { players: Some(aliases.clone()), seqs: 0..=last_seq, ..EventFilter::default() };
+    // A player can lose events anywhere in the timeline.
+    if !since.players.is_empty() {
+        let before = since.before(selection.view)?;
+        for (view, last_seq, sign) in [(&before, since.seq, -1), (selection.view, u64::MAX, 1)] {
+            let filter =
+                EventFilter { players: Some(since.players.clone()), seqs: 0..=last_seq, ..EventFilter::default() };
             let mut timelines = Timelines::default();
             timelines.read(&Selection { view, ..*selection }, &filter, &role, reserve)?;
             timelines.each().for_each(|events| rules.add_totals(events, sign, &mut totals));
@@ -258,8 +258,9 @@ pub(super) fn changes(
         let filter = EventFilter { tokens, seqs: since.seq + 1..=u64::MAX, ..EventFilter::default() };
         arrived.read(selection, &filter, &role, reserve)?;
         let firsts = arrived.each().map(|events| (arrived.id(events[0].player), events[0].time_ms));
-        let from_ms: HashMap<&str, i64> =
-            firsts.filter(|(id, _)| aliases.binary_search_by(|alias| alias.as_str().cmp(id)).is_err()).collect();
+        let from_ms: HashMap<&str, i64> = firsts
+            .filter(|(id, _)| since.players.binary_search_by(|player| player.as_str().cmp(id)).is_err())
+            .collect();
 
         // The read starts at a typical time, so that one very late event does not extend it for all players.
         let mut times_ms: Vec<i64> = from_ms.values().copied().collect();

@@ -240,7 +240,7 @@ async fn game_metrics_precede_their_events_and_omit_mistyped_values() {
         let mut world = empty();
         let options = format!("price = '{column}', score = '{column}', item = 'item', level = 'level'");
         let sql = format!("CREATE GAME METRICS WITH ({options})");
-        let resolved = metrics::Statement::resolve(&world.context(), &sql).await.expect("parses");
+        let resolved = metrics::Statement::resolve(&world.context(), &[], &sql).await.expect("parses");
         let Some(metrics::Statement::Create(parts)) = resolved else { panic!("{sql} creates nothing") };
         for (id, part) in (1..).zip(parts) {
             match part {
@@ -258,7 +258,7 @@ async fn game_metrics_precede_their_events_and_omit_mistyped_values() {
 #[tokio::test]
 async fn the_score_rollup_of_an_earlier_release_is_recognized() {
     let sql = "CREATE GAME METRICS WITH (score = 'data.points')";
-    let resolved = metrics::Statement::resolve(&empty().context(), sql).await.expect("parses");
+    let resolved = metrics::Statement::resolve(&empty().context(), &[], sql).await.expect("parses");
     let Some(metrics::Statement::Create(parts)) = resolved else { panic!("{sql} creates nothing") };
     let Some(MetricObject::Rollup(scores)) = parts.iter().find(|part| part.name() == "player_scores") else {
         panic!("no rollup")

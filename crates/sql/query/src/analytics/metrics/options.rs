@@ -3,11 +3,14 @@
 use std::collections::BTreeMap;
 
 use arrow::{compute::kernels::cast_utils::parse_interval_month_day_nano, datatypes::Schema};
-use datafusion::sql::sqlparser::parser::Parser;
+use datafusion::sql::sqlparser::{
+    keywords::Keyword,
+    parser::{IsOptional, Parser},
+};
 use galoo_pgtypes::Zone;
 use galoo_proto::access::{CELL_EDIT_EVENT_TYPE, ROLLBACK_EVENT_TYPE};
 
-use super::column;
+use super::{column, settings::Settings};
 use crate::{
     EventsTable,
     dialect::{syntax, time_bucket},
@@ -31,6 +34,8 @@ enum Kind {
     Currency,
     /// The name of a table.
     Table,
+    /// The attempt of each player that a funnel counts.
+    Attempt,
 }
 
 /// The name, type and default value of an option.
@@ -52,7 +57,7 @@ const BASIC: [Declaration; 12] = [
 ];
 
 /// The options that select the extended metrics.
-const EXTENDED: [Declaration; 14] = [
+const EXTENDED: [Declaration; 15] = [
     ("time_zone", Kind::Zone, Some("UTC")),
     ("country", Kind::Column, None),
     ("platform", Kind::Column, None),
@@ -67,10 +72,16 @@ const EXTENDED: [Declaration; 14] = [
     ("currency", Kind::Currency, None),
     ("price_currency", Kind::Column, None),
     ("rates", Kind::Table, None),
+    (ATTEMPT, Kind::Attempt, None),
 ];
 
+/// The option that chooses the attempt, and its value for the one that gets furthest.
+pub(super) const ATTEMPT: &str = "funnel_attempt";
+pub(super) const BEST: &str = "best";
+
 /// Options that have no effect without another one.
-const REQUIREMENTS: [(&str, &str); 6] = [
+const REQUIREMENTS: [(&str, &str); 7] = [
+    (ATTEMPT, "funnel"),
     ("funnel_window", "funnel"),
     ("refund", "price"),
     ("currency", "price"),
@@ -112,6 +123,64 @@ pub(super) fn fixed_span_ms(value: &str) -> Option<i64> {
     i64::try_from(time_bucket::text_span_ms(value).ok()?).ok()
 }
 
+/// The options that a statement names, each with its value or with `None` for its default.
+#[derive(Default)]
+pub(super) struct Changes(BTreeMap<&'static str, Option<String>>);
+
+impl Changes {
+    /// Parses an optional `WITH (name = 'value', ...)`.
+    pub(super) fn of_create(parser: &mut Parser<'_>) -> Result<Self, DefineError> {
+        let mut changes = Self::default();
+        syntax::options(parser, |name, parser| changes.add(name, Some(parser.parse_literal_string()?)))?;
+        Ok(changes)
+    }
+
+    /// Parses `SET (name = 'value', ...)`, `RESET (name, ...)` or both.
+    pub(super) fn of_alter(parser: &mut Parser<'_>) -> Result<Self, DefineError> {
+        let mut changes = Self::default();
+        if parser.parse_keyword(Keyword::SET) {
+            syntax::option_list(parser, |name, parser| changes.add(name, Some(parser.parse_literal_string()?)))?;
+        }
+        if parser.parse_keyword(Keyword::RESET) {
+            for name in parser.parse_parenthesized_column_list(IsOptional::Mandatory, false)? {
+                changes.add(&name.value.to_lowercase(), None)?;
+            }
+        }
+        if changes.0.is_empty() {
+            return Err(DefineError::Syntax("expected SET (option = 'value', ...) or RESET (option, ...)".to_owned()));
+        }
+        Ok(changes)
+    }
+
+    fn add(&mut self, option: &str, value: Option<String>) -> Result<(), DefineError> {
+        let Some(name) = names().find(|name| *name == option) else {
+            let valid = names().collect::<Vec<_>>().join(", ");
+            return Err(DefineError::Syntax(format!("unrecognized option {option:?}: valid options are {valid}")));
+        };
+        match self.0.insert(name, value) {
+            None => Ok(()),
+            Some(_) => Err(DefineError::Syntax(format!("option {name:?} specified more than once"))),
+        }
+    }
+
+    /// Adds the current value of each option that the statement does not name.
+    pub(super) fn add_current(&mut self, settings: &Settings) {
+        for name in names() {
+            let mut value = settings.get(name).map(str::to_owned);
+            if name == "passive" {
+                let mut passive = settings.types(name);
+                passive.retain(|listed| !SUPPORT_TYPES.contains(&listed.as_str()));
+                value = Some(passive.join(", ")).filter(|value| !value.is_empty());
+            }
+            // Release 0.3.0 gave a bare offset its POSIX meaning, which the stored days have.
+            if name == "time_zone" {
+                value = value.map(|zone| if zone.starts_with(['+', '-']) { format!("UTC{zone}") } else { zone });
+            }
+            self.0.entry(name).or_insert(value);
+        }
+    }
+}
+
 /// The validated options of one statement, including defaults.
 #[derive(Default)]
 pub(super) struct Options {
@@ -125,23 +194,18 @@ pub(super) struct Options {
 }
 
 impl Options {
-    /// Parses an optional `WITH` clause. Nested paths and expressions in columns need `events`.
-    pub(super) fn parse(parser: &mut Parser<'_>, events: Option<&EventsTable>) -> Result<Self, DefineError> {
+    /// Validates the options of a statement. Nested paths and expressions in columns need `events`.
+    pub(super) fn of(changes: &Changes, events: Option<&EventsTable>) -> Result<Self, DefineError> {
         let mut options = Self::default();
         for (name, kind, default) in declarations() {
-            if let Some(value) = default {
-                options.set(name, kind, value, None)?;
+            let given = changes.0.get(name);
+            options.is_extended |= given.is_some() && EXTENDED.iter().any(|(extended, ..)| *extended == name);
+            match (given, default) {
+                (Some(Some(value)), _) => options.set(name, kind, value, events)?,
+                (_, Some(value)) => options.set(name, kind, value, None)?,
+                _ => {}
             }
         }
-        syntax::options(parser, |option, parser| {
-            let value = parser.parse_literal_string()?;
-            let Some((name, kind, _)) = declarations().find(|(name, ..)| *name == option) else {
-                let valid = names().collect::<Vec<_>>().join(", ");
-                return Err(DefineError::Syntax(format!("unrecognized option {option:?}: valid options are {valid}")));
-            };
-            options.is_extended |= EXTENDED.iter().any(|(extended, ..)| *extended == name);
-            options.set(name, kind, &value, events)
-        })?;
         if options.is_extended {
             options.check_combinations().map_err(DefineError::Syntax)?;
             options.make_support_passive();
@@ -191,6 +255,11 @@ impl Options {
         value: &str,
         events: Option<&EventsTable>,
     ) -> Result<(), DefineError> {
+        // `AT TIME ZONE` would take an offset for a POSIX zone, which has the opposite sign.
+        let zone = Some(value).filter(|value| kind == Kind::Zone && value.starts_with(['+', '-']));
+        let zone = zone.and_then(|offset| Zone::for_session(&format!("INTERVAL '{}'", with_minutes(offset))).ok());
+        let value = zone.as_ref().map_or(value, Zone::name);
+
         let computed = match (kind, events) {
             (Kind::Column, Some(events)) => column::computed(events, value, matches!(name, "price" | "score"))?,
             (Kind::Condition, _) => column::condition(events, value)?,
@@ -233,6 +302,15 @@ impl Options {
     }
 }
 
+/// Returns an offset such as `+9` or `+0930` in the form `+9:00`.
+fn with_minutes(offset: &str) -> String {
+    match offset.split_at_checked(3) {
+        _ if offset.contains(':') => offset.to_owned(),
+        Some((hours, minutes)) if minutes.len() == 2 => format!("{hours}:{minutes}"),
+        _ => format!("{offset}:00"),
+    }
+}
+
 /// Returns a value as a SQL fragment, or what was expected instead.
 fn written(kind: Kind, value: &str) -> Result<String, String> {
     let is_name = |name: &str| {
@@ -253,6 +331,8 @@ fn written(kind: Kind, value: &str) -> Result<String, String> {
             Ok(format!("\"{}\"", value.to_ascii_lowercase().replace('.', "\".\"")))
         }
         Kind::Table => Err("the name of a table".to_owned()),
+        Kind::Attempt if ["first", BEST].contains(&value) => Ok(quoted(value)),
+        Kind::Attempt => Err("'first' or 'best'".to_owned()),
         Kind::Types => {
             let types = types(value);
             let has_duplicate = (1..types.len()).any(|position| types[..position].contains(&types[position]));

@@ -8,7 +8,7 @@ use datafusion::sql::sqlparser::ast::{Expr, SelectItem, SetExpr, Value, ValueWit
 use galoo_proto::meta::ViewDefinition;
 use galoo_storage::rollup::summary::days::DIMENSIONS;
 
-use super::options::{self, Options};
+use super::options::{self, ATTEMPT, Options};
 use crate::{dialect::syntax, visit::visit_expressions};
 
 const NAME: &str = "game_metrics";
@@ -20,9 +20,11 @@ pub(super) fn dimension_sql(options: &Options, name: &str) -> Option<String> {
 
 /// Returns the statement that creates the view. `activity_sql` is the condition that makes an event activity.
 pub(super) fn statement(options: &Options, activity_sql: String) -> String {
-    let given = options::names().map(|name| (name.to_owned(), options.given(name).map(str::to_owned)));
+    let given = |name: &str| (name.to_owned(), options.given(name).map(str::to_owned));
     let dimensions = DIMENSIONS.map(|name| (format!("{name}_sql"), dimension_sql(options, name)));
-    let all = given.chain(dimensions).chain([("activity_sql".to_owned(), Some(activity_sql))]);
+    // The released columns keep their positions.
+    let released = options::names().filter(|name| *name != ATTEMPT).map(given).chain(dimensions);
+    let all = released.chain([("activity_sql".to_owned(), Some(activity_sql)), given(ATTEMPT)]);
     let column = |(name, value): (String, Option<String>)| {
         format!(
             "CAST({} AS TEXT) AS \"{name}\"",
@@ -39,7 +41,11 @@ impl Settings {
     /// Returns `None` if the game has no such view, or if a user has replaced it.
     pub(super) fn of(views: &[ViewDefinition]) -> Option<Self> {
         let view = views.iter().find(|view| view.name == NAME && view.is_metric)?;
-        let query = syntax::parser(&view.query).ok()?.parse_query().ok()?;
+        Self::parse(&view.query)
+    }
+
+    pub(super) fn parse(query: &str) -> Option<Self> {
+        let query = syntax::parser(query).ok()?.parse_query().ok()?;
         let SetExpr::Select(select) = query.body.as_ref() else { return None };
         let mut values = BTreeMap::new();
         for item in &select.projection {
@@ -52,6 +58,11 @@ impl Settings {
             });
         }
         Some(Self(values))
+    }
+
+    /// Returns an option's value as it was written, if it is set.
+    pub(super) fn get(&self, name: &str) -> Option<&str> {
+        self.0.get(name).map(String::as_str)
     }
 
     /// Returns the event types of an option, which are none if it is not set.

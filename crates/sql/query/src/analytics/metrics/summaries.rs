@@ -34,9 +34,18 @@ impl Base {
         Ok(days.filter(|days| activity::can_index(&days.newest)).map(|rollup| Self { rollup, is_extended: false }))
     }
 
-    /// Returns whether the cells of the newest version alone hold all of the rollup's rows.
+    /// Returns whether the rollup's rows are the cells of its newest version and of those that have ended.
     pub(super) fn has_current_cells(&self, shards: &[View]) -> Result<bool> {
-        Ok(self.rollup.earlier.is_empty() && !rebuild::misses_deletions(shards, self.rollup.newest.id)?)
+        for (shard, version) in
+            shards.iter().flat_map(|shard| self.rollup.earlier.iter().map(move |version| (shard, version)))
+        {
+            // Release 0.3.0 would scan only the newest version.
+            let is_other_build = shard.remote_location().is_some_and(|remote| !remote.is_same_build);
+            if is_other_build || shard.rollup(version.id)?.is_none_or(|stored| stored.ends_ms.is_none()) {
+                return Ok(false);
+            }
+        }
+        Ok(!rebuild::misses_deletions(shards, self.rollup.newest.id)?)
     }
 }
 

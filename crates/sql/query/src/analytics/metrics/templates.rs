@@ -10,7 +10,7 @@ use galoo_storage::rollup::summary::days::DIMENSIONS;
 
 use super::{
     HAS_PAID, IS_PLAYER, MetricObject, column,
-    options::{self, Options},
+    options::{self, ATTEMPT, BEST, Options},
     settings,
 };
 use crate::{
@@ -61,7 +61,10 @@ pub(super) fn objects(options: &Options) -> Result<Vec<MetricObject>, DefineErro
     let lines = wanted.flat_map(|(_, sql)| sql.lines()).filter(|line| !line.trim_start().starts_with("--"));
     let script = lines.collect::<Vec<_>>().join("\n");
     let statements = script.split(';').filter(|sql| !sql.trim().is_empty()).map(|sql| fragments.fill(sql));
-    let funnel = options.given("funnel").map(|steps| format!("CREATE VIEW funnel AS {}", funnel(steps, &fragments)));
+    let funnel = options.given("funnel").map(|steps| {
+        let query = if options.given(ATTEMPT) == Some(BEST) { best_attempts } else { funnel };
+        format!("CREATE VIEW funnel AS {}", query(steps, &fragments))
+    });
 
     // The settings come last, so that their presence shows that all other objects exist.
     let settings =
@@ -111,6 +114,10 @@ impl Fragments {
         // Noon is on the right date even if a change of the clocks skips midnight.
         let day = "date_trunc('day', (CAST(day_start AS TIMESTAMPTZ) + INTERVAL '12 hours') AT TIME ZONE {time_zone})";
         self.define("day", day);
+        // As `version_key` in storage, this gives each number in a build at least ten digits.
+        let key =
+            r"regexp_replace(regexp_replace(build, '([0-9]+)', '0000000000\1', 'g'), '0*([0-9]{10,})', '\1', 'g')";
+        self.0.insert("build_key", key.to_owned());
         self.define("today", "date_trunc('day', now() AT TIME ZONE {time_zone})");
 
         // Without `active`, there are always passive types: those of support staff.
@@ -217,6 +224,18 @@ fn object(sql: &str) -> Result<MetricObject, DefineError> {
         Some(views::Statement::Create { view, .. }) => Ok(MetricObject::View(view)),
         _ => Err(DefineError::Syntax(format!("expected CREATE ROLLUP or CREATE VIEW, found {sql}"))),
     }
+}
+
+/// Builds the query of a funnel that counts each player's best attempt. Every step has a row, even without players.
+fn best_attempts(steps: &str, fragments: &Fragments) -> String {
+    let within = if fragments.0.contains_key("funnel_window") { ", within => {funnel_window}" } else { "" };
+    let count = options::types(steps).len();
+    fragments.fill(&format!(
+        "SELECT step, (ARRAY[{{funnel}}])[step] AS event_type, coalesce(players, 0) AS players \
+         FROM generate_series(CAST(1 AS BIGINT), {count}) AS steps (step) \
+         LEFT JOIN analyze_funnel(steps => ARRAY[{{funnel}}]{within}, filter => true{{and_counted}}) USING (step) \
+         ORDER BY step"
+    ))
 }
 
 /// Builds the funnel query, which counts the players who reached each step after all earlier steps, and within the

@@ -338,7 +338,8 @@ impl Typer<'_> {
 
 /// Returns whether a constant names a time zone, rather than an offset or an origin.
 fn is_zone_name(text: &str) -> bool {
-    text.starts_with(|first: char| first.is_ascii_alphabetic()) && galoo_pgtypes::Zone::parse(text).is_ok()
+    text.starts_with(|first: char| first.is_ascii_alphabetic() || first == '<')
+        && galoo_pgtypes::Zone::parse(text).is_ok()
         || text.contains('/') && !text.contains(|char: char| char.is_ascii_digit())
 }
 

@@ -26,7 +26,8 @@ WITH facts AS (
     -- A player has one value of each dimension per day: the greatest of that day, or else the latest earlier one.
     SELECT day, player_id, is_player, is_player AND sum(active_events) > 0 AS is_active,
         is_player AND sum(sales - refunds) > 0 AS is_payer,
-        max(country) AS country, max(platform) AS platform, max(build) AS build, max(campaign) AS campaign
+        max(country) AS country, max(platform) AS platform, max(campaign) AS campaign,
+        (array_agg(build ORDER BY {build_key} DESC NULLS LAST, build DESC))[1] AS build
     FROM facts GROUP BY day, player_id, is_player
 ), days AS (
     SELECT day, player_id, is_active, is_payer,

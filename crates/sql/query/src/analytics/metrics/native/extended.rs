@@ -9,7 +9,11 @@ use galoo_storage::rollup::definition::drift::Drift;
 
 use crate::{
     external,
-    metrics::{settings::Settings, summaries::Base},
+    metrics::{
+        options::{ATTEMPT, BEST},
+        settings::Settings,
+        summaries::Base,
+    },
     tables::game::GameTables,
 };
 
@@ -40,9 +44,10 @@ pub(super) fn replacement(tables: &GameTables, base: &Base, name: &str) -> Resul
     let Some(scan) = scan else { return Ok(None) };
 
     // Until a rollup is rebuilt, it reads a property whose type has changed differently than the stored query does.
-    let (_, drift) = Drift::of(shards, base.rollup.clone(), || tables.layouts.catalog(shards)).map_err(external)?;
+    let (rollup, drift) =
+        Drift::of(shards, base.rollup.clone(), || tables.layouts.catalog(shards)).map_err(external)?;
     let scan = MetricScan { kind: kind.into(), rollup: base.rollup.newest.id.0, ..scan };
-    Ok((drift.is_empty() && drift.check().is_ok()).then_some((scan, sql)))
+    Ok(drift.allows_stored_cells(&rollup, shards).then_some((scan, sql)))
 }
 
 /// Returns a scan with the options of the view `sessions`.
@@ -59,9 +64,10 @@ pub(super) fn sessions(views: &[ViewDefinition]) -> Option<MetricScan> {
     })
 }
 
-/// Returns `None` without steps, as for a view that remains from a statement with other options.
+/// Returns `None` without steps, as for a view that remains from a statement with other options. The stored query of
+/// the best attempts needs no replacement.
 fn funnel(views: &[ViewDefinition]) -> Option<MetricScan> {
-    let settings = Settings::of(views)?;
+    let settings = Settings::of(views).filter(|settings| settings.get(ATTEMPT) != Some(BEST))?;
     let steps = Some(settings.types("funnel")).filter(|steps| !steps.is_empty())?;
     Some(MetricScan { steps, span_ms: settings.span_ms("funnel_window"), ..MetricScan::default() })
 }

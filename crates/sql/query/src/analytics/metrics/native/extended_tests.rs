@@ -3,17 +3,19 @@
 use std::sync::Arc;
 
 use galoo_proto::{
-    RollupId, TokenRange,
+    RollupId, Seq, Token, TokenRange,
     access::{CELL_EDIT_EVENT_TYPE, ROLLBACK_EVENT_TYPE},
-    command::{ForgetPlayer, command::Body},
+    command::{DeleteEvents, ForgetPlayer, command::Body},
     rollup::Rollup,
 };
 use galoo_storage::{
+    deletion::encode_seqs,
     rollup::{
         read::activity::DAY_MS,
         summary::{ALL_DAYS, Subject, Summary},
     },
-    scan::{ReadStats, Step},
+    scan::{EventFilter, ReadStats, Step},
+    shard::FORMAT_VERSION,
 };
 
 use crate::{
@@ -49,9 +51,10 @@ struct Game {
 impl Game {
     async fn new(options: &str) -> Self {
         let mut game = Self { world: Fixture::empty(), visits: 0 };
+        game.world.format = FORMAT_VERSION;
         game.play(30);
         let sql = format!("CREATE GAME METRICS WITH ({options})");
-        let resolved = Statement::resolve(&game.world.context(), &sql).await.expect("parses");
+        let resolved = Statement::resolve(&game.world.context(), &[], &sql).await.expect("parses");
         let Some(Statement::Create(objects)) = resolved else { panic!("no metrics") };
         for (id, object) in (1..).zip(objects) {
             match object {
@@ -83,7 +86,7 @@ impl Game {
                 let types = ["login", "logout", "play", "play", "gift", "purchase", "refund"];
                 let properties = [
                     r#"{"country":"DE","price":2.5,"currency":"eur"}"#,
-                    r#"{"country":"JP","build":7,"price":-1}"#,
+                    r#"{"country":"JP","build":10,"price":-1}"#,
                     r#"{"build":8,"tester":true,"price":9}"#,
                     r#"{"tester":false,"price":4}"#,
                     "",
@@ -105,6 +108,26 @@ impl Game {
             assert!(refresh.expect("prepares").commit(self.world.engine.as_ref()).expect("commits"));
         }
         count
+    }
+
+    fn forget(&mut self, player: &str) {
+        let forget = ForgetPlayer { range: Some(TokenRange::FULL.into()), player_id: player.to_owned() };
+        self.world.apply(Body::ForgetPlayer(forget));
+    }
+
+    /// Deletes a player's events of one type, and replaces every second one with a login.
+    fn correct(&mut self, player: &str, event_type: &str) {
+        let filter = EventFilter { event_types: Some(vec![event_type.to_owned()]), ..EventFilter::player(player) };
+        let found: Vec<_> = self.world.view().events_after(Seq(0), filter).map(|event| event.expect("reads")).collect();
+        let originals = found.iter().step_by(2).filter_map(|stored| stored.event.as_ref());
+        self.world.apply(Body::DeleteEvents(DeleteEvents {
+            range: Some(TokenRange::FULL.into()),
+            seqs: encode_seqs(found.iter().map(|stored| Seq(stored.seq))),
+            replacements: originals.map(|original| event(player, original.event_time_ms, "login", "")).collect(),
+            tokens: vec![Token::of(player).0],
+            ..DeleteEvents::default()
+        }));
+        assert!(found.len() > 1 && self.world.view().deleted() == self.world.view().hlc());
     }
 
     fn has_usable_summary(&self) -> bool {
@@ -155,14 +178,29 @@ async fn native_views_equal_their_stored_sql_with_and_without_summaries() {
     assert_eq!(game.summarize(), 2);
     game.check(&[QUERIES[0], QUERIES[6]], "after an incremental refresh").await;
 
-    let forget = ForgetPlayer { range: Some(TokenRange::FULL.into()), player_id: "p3".to_owned() };
-    game.world.apply(Body::ForgetPlayer(forget));
+    let totals = [QUERIES[0], QUERIES[6]];
+    game.forget("p3");
+    game.correct("p1", "purchase");
+    game.correct("p2", "play");
+    game.play(5);
+    game.forget("p2");
+    assert!(game.has_usable_summary());
+    game.check(&totals, "before the cells are corrected").await;
+    game.world.materialize();
+    assert!(game.has_usable_summary());
+    assert_eq!(game.summarize(), 2);
+    game.check(&totals, "after erasures and corrections").await;
+
+    game.world.drop_before(115 * DAY_MS);
+    game.correct("p4", "play");
+    assert!(game.has_usable_summary());
+    game.check(&totals, "after expiry").await;
+
+    // The player's oldest cells have outlived their events.
+    game.forget("p5");
     assert!(!game.has_usable_summary());
     assert_eq!(game.summarize(), 2);
-    game.world.materialize();
-    game.world.drop_before(100 * DAY_MS);
-    assert!(game.has_usable_summary());
-    game.check(&[QUERIES[0], QUERIES[6]], "after an erasure and expiry").await;
+    game.check(&totals, "after an erasure under retention").await;
 }
 
 #[tokio::test]

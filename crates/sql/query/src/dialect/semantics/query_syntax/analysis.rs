@@ -29,7 +29,7 @@ use super::{
 };
 use crate::{
     analytics::analysis::{EntityPrefixes, Kind, LABEL, MARKS_MAX, invalid},
-    dialect::syntax::text_of,
+    dialect::{semantics::Environment, syntax::text_of},
     limits,
     visit::{visit_expressions_mut, visit_tree_mut},
 };
@@ -74,6 +74,7 @@ impl Calls<'_> {
         let prefixes = prefixes.map(|prefixes| prefixes.0.join("|")).unwrap_or_default();
         let expansion = Expansion {
             kind,
+            is_utc: Environment::of(self.session)?.zone.is_utc(),
             build: &self.build,
             arguments: Arguments::of(kind, &call.args)?,
             values: HashMap::from([("entity_prefixes".to_owned(), build::text(&prefixes))]),
@@ -90,6 +91,8 @@ impl Calls<'_> {
 /// The parts of one call's query.
 struct Expansion<'a> {
     kind: Kind,
+    /// Whether the session's time zone is UTC.
+    is_utc: bool,
     build: &'a Builder,
     arguments: Arguments,
     /// The replacement of each `$name`.
@@ -139,8 +142,15 @@ impl Expansion<'_> {
 
     /// Takes the arguments that all functions have, and returns the text of the query of the players' rows.
     fn player_rows(&mut self, settings: &str) -> Result<String> {
-        self.constant("from_time", build::null())?;
-        self.constant("to_time", build::null())?;
+        for name in ["from_time", "to_time"] {
+            let mut time = self.arguments.constant(name)?.unwrap_or_else(build::null);
+            if !self.is_utc && !is_string(&time) {
+                // A comparison with a `timestamptz` would take the event times for local ones.
+                let seconds = "extract(epoch FROM coalesce($1, CAST(NULL AS TIMESTAMP)))";
+                time = self.build.expr(&format!("to_timestamp({seconds}) AT TIME ZONE 'UTC'"), &[&time])?;
+            }
+            self.set(name, time);
+        }
         let filter = self.condition_or_true("filter")?;
         self.set("filter", filter);
 
@@ -210,7 +220,11 @@ impl Expansion<'_> {
         }
         self.constant("period", build::text("day"))?;
         self.constant("periods", build::number(30))?;
-        self.constant("time_zone", build::text("UTC"))?;
+        // `AT TIME ZONE` takes an offset for a POSIX zone, which has the opposite sign.
+        let zone = self.arguments.constant("time_zone")?.unwrap_or_else(|| build::text("UTC"));
+        let posix = "CASE WHEN left($1, 1) IN ('+', '-') THEN translate($1, '+-', '-+') ELSE $1 END";
+        let zone = self.build.expr(posix, &[&self.build.expr("CAST($1 AS TEXT)", &[&zone])?])?;
+        self.set("time_zone", zone);
         self.constant("bounded", boolean(true))?;
         let settings = "'period', CAST($period AS TEXT), 'periods', CAST($periods AS BIGINT), \
                         'time_zone', CAST($time_zone AS TEXT), 'bounded', CAST($bounded AS BOOLEAN)";

@@ -1,0 +1,83 @@
+//! The changes of a shard since a summary was stored, and a view of the events as they were then.
+
+use std::sync::Arc;
+
+use galoo_proto::{Hlc, record::Move};
+
+use super::Header;
+use crate::{
+    Result,
+    alias::read_moved_aliases,
+    erasure::{ALWAYS, Erasures},
+    view::View,
+};
+
+/// The number of deleted events above which computing a summary again is cheaper than following them.
+const DELETED_EVENTS_MAX: u64 = 100_000;
+
+/// The changes of a shard since a summary was stored.
+pub(super) struct Since {
+    /// The summary's last sequence number.
+    pub(super) seq: u64,
+    /// The later moves, oldest first, each with its alias.
+    pub(super) moves: Vec<(String, Move)>,
+    /// The players who may have lost events through a move, an erasure or a deletion, sorted and without repetitions.
+    pub(super) players: Vec<String>,
+    /// Whether the files still have all events that they had then.
+    pub(super) has_all_events: bool,
+    /// The summary's erasures and deletions, if there are later ones.
+    hidden: Option<Arc<Erasures>>,
+}
+
+impl Since {
+    /// Returns `None` if the earlier state cannot be reconstructed.
+    pub(super) fn of(view: &View, stored: &Header, current: &Header) -> Result<Option<Self>> {
+        let is_earlier = stored.seq <= current.seq && stored.moves <= current.moves && stored.hidden <= current.hidden;
+        let has_all_events = stored.gone == current.gone;
+        if stored.stamp != current.stamp || !is_earlier || (stored.hidden < current.hidden && !has_all_events) {
+            return Ok(None);
+        }
+        let Some(moves) = read_moved_aliases(view.reader(), view.keyspace(), stored.moves, current.moves)? else {
+            return Ok(None);
+        };
+        let players = moves.iter().map(|(alias, _)| alias.clone()).collect();
+        let mut since = Self { seq: stored.seq, moves, players, has_all_events, hidden: None };
+        if stored.hidden < current.hidden && !since.add_hidden(view, stored.hidden)? {
+            return Ok(None);
+        }
+        since.players.sort_unstable();
+        since.players.dedup();
+        Ok(Some(since))
+    }
+
+    /// Adds the erasures and deletions after the time `last`. Returns false if they cannot be followed.
+    fn add_hidden(&mut self, view: &View, last: Hlc) -> Result<bool> {
+        let all = view.erasures()?;
+        let earlier = Arc::new(all.until(last));
+        self.hidden = Some(earlier.clone());
+        self.players.extend(all.since(last, 0).map(str::to_owned));
+
+        let Some(deletions) = all.deletions() else { return Ok(true) };
+        if !deletions.are_followed_after(last) || deletions.count_after(last) > DELETED_EVENTS_MAX {
+            return Ok(false);
+        }
+        if let Some(deleted) = deletions.next_after(last, u64::MAX) {
+            // Cells also count the events that have expired.
+            let before = self.before(&view.reading(ALWAYS, view.range(), earlier))?;
+            for tokens in deleted.token_ranges() {
+                before.visit_events(deleted.seqs(), tokens, &mut |_, player| {
+                    if self.players.last().is_none_or(|previous| previous != player) {
+                        self.players.push(player.to_owned());
+                    }
+                })?;
+            }
+        }
+        Ok(true)
+    }
+
+    /// Returns a view that shows the moved and hidden events as they were. It also has those that have arrived since.
+    pub(super) fn before(&self, view: &View) -> Result<View> {
+        let view = view.before_moves(self.moves.iter().map(|(_, entry)| entry))?;
+        Ok(View { hidden: self.hidden.clone().or(view.hidden.clone()), ..view })
+    }
+}
