@@ -1,7 +1,7 @@
 //! Deleted events are hidden from every kind of read, and leave all files in the end.
 
 use galoo_proto::{
-    Token,
+    ClusterVersion, Token,
     command::{DeleteEvents, rejection::Reason},
 };
 use galoo_storage::{
@@ -35,6 +35,15 @@ fn rejection(outcome: Outcome) -> Option<Reason> {
 /// Deletes the events whose time leaves `remainder` when divided by five, or replaces them with events of `kind`.
 /// Returns each with its replacement.
 pub(super) fn correct(world: &mut World, remainder: i64, kind: Option<u8>) -> Vec<(Event, Option<Event>)> {
+    correct_in(ClusterVersion::NEWEST, world, remainder, kind)
+}
+
+fn correct_in(
+    version: ClusterVersion,
+    world: &mut World,
+    remainder: i64,
+    kind: Option<u8>,
+) -> Vec<(Event, Option<Event>)> {
     let (seqs, originals): (Vec<_>, Vec<_>) =
         readable(world).into_iter().filter(|(_, event)| event.event_time_ms % 5 == remainder).unzip();
     let replace = |original: &Event| {
@@ -43,10 +52,10 @@ pub(super) fn correct(world: &mut World, remainder: i64, kind: Option<u8>) -> Ve
     let replacements: Vec<_> = originals.iter().map(replace).collect();
     if !seqs.is_empty() {
         let mut command = command(world, seqs, replacements.iter().flatten().cloned().collect());
-        if remainder % 2 == 1 {
+        if remainder % 2 == 1 && version >= ClusterVersion::V4 {
             command.tokens = originals.iter().map(|event| Token::of(&event.player_id).0).collect();
         }
-        assert_eq!(rejection(world.apply(Body::DeleteEvents(command))), None);
+        assert_eq!(rejection(world.apply_in_format(version.shard_format(), Body::DeleteEvents(command))), None);
     }
     originals.into_iter().zip(replacements).collect()
 }
@@ -92,20 +101,29 @@ fn a_bitmap_must_name_stored_events_of_the_shard() {
     assert_eq!(readable(&world).len(), 12);
 }
 
-#[test]
-fn deletions_match_their_golden_bytes() {
+/// Returns two commands and the rows that they leave.
+fn golden_lines(version: ClusterVersion) -> Vec<String> {
     let dir = tempfile::tempdir().expect("directory");
     let mut world = filled(dir.path());
     let first = world.log.len();
-    correct(&mut world, 0, None);
-    correct(&mut world, 1, Some(2));
+    correct_in(version, &mut world, 0, None);
+    correct_in(version, &mut world, 1, Some(2));
     let row = |key: Vec<u8>| {
         let value = world.engine.get(Family::Meta, &key).expect("reads").expect("is stored");
         format!("{} {}", hex::encode(key), hex::encode(value))
     };
     let commands = world.log[first..].iter().map(hex::encode);
-    let lines: Vec<_> = commands.chain([key::deletions(KEYSPACE), key::state(KEYSPACE)].map(row)).collect();
-    formats::expect_lines("deletions.txt", &lines);
+    commands.chain([key::deletions(KEYSPACE), key::state(KEYSPACE)].map(row)).collect()
+}
+
+#[test]
+fn deletions_match_their_golden_bytes() {
+    formats::expect_lines("deletions.txt", &golden_lines(ClusterVersion::NEWEST));
+
+    // The state has the format of the appends before the deletions.
+    let released = std::fs::read_to_string(Path::new(formats::GOLDEN).join("v12/deletions.txt")).expect("reads");
+    let found = golden_lines(ClusterVersion::V3).join("\n").replace(" 080d", " 080c");
+    assert_eq!(found, released.trim_end());
 }
 
 #[derive(Clone, Debug)]

@@ -27,7 +27,7 @@ use proptest::{
 
 use super::*;
 
-const GOLDEN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden");
+pub const GOLDEN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden");
 /// The kinds of rows in the column catalog, whose layout changed in format 12. `columns.rs` guards both layouts.
 pub const COLUMN_ROWS: [&str; 3] = ["qualifier", "column group", "column"];
 
@@ -249,7 +249,7 @@ fn format_12_repeats_the_golden_files_of_format_11() {
 }
 
 /// A cluster at version 3 still writes format 12, so the tests of the golden files of format 13 must guard it too. The
-/// next test guards the segments, which differ.
+/// next test guards the segments, which differ, and the deletions have a test of their own.
 #[test]
 fn format_13_repeats_the_golden_files_of_format_12() {
     let segments = format!("meta {}", hex::encode(key::segments(KEYSPACE).start));
@@ -260,7 +260,12 @@ fn format_13_repeats_the_golden_files_of_format_12() {
             // The first field of a command and of a shard's state is its format.
             text.lines().filter(|line| !line.starts_with(&segments)).map(|line| line.replace("080d", "080c")).collect()
         };
-        assert!(name.ends_with(".parquet") || name == "merged.txt" || read("v12") == read("v13"), "{name}");
+        assert!(
+            name.ends_with(".parquet")
+                || ["merged.txt", "deletions.txt"].contains(&name.as_str())
+                || read("v12") == read("v13"),
+            "{name}"
+        );
     }
 }
 
