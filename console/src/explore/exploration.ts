@@ -2,7 +2,7 @@
 import { UNITS, type Unit } from "../values/calendar";
 import { asBoolean, asList, asObject, asOption, asString } from "../values/shape";
 
-export const KINDS = ["Trend", "Funnel", "Retention", "Experiment"] as const;
+export const KINDS = ["Trend", "Totals", "Funnel", "Retention", "Experiment"] as const;
 export const OPERATORS = ["is", "is not", "contains", ">", ">=", "<", "<=", "is set", "is not set"] as const;
 export const TREND_AGGREGATES = ["Events", "Players", "Events per player", "Sum", "Average", "Maximum"] as const;
 export const METRIC_AGGREGATES = ["Conversion", "Events", "Sum"] as const;
@@ -12,6 +12,8 @@ export const WINDOWS = ["", "10 minutes", "1 hour", "1 day", "3 days", "7 days",
 
 export const FILTERS_MAX = 16;
 export const SERIES_MAX = 8;
+/** The number of groups that totals name. */
+export const TOTALS_MAX = 50;
 export const STEPS_MAX = 32;
 /** The limit on the variants of an experiment, and on its metrics. */
 export const VARIANTS_MAX = 16;
@@ -48,6 +50,11 @@ export interface Trend {
   bars: boolean;
 }
 
+export interface Totals {
+  kind: "Totals";
+  series: Series[];
+}
+
 export interface Funnel {
   kind: "Funnel";
   steps: Step[];
@@ -82,7 +89,7 @@ export interface Experiment {
   within: Within;
 }
 
-export type Analysis = Trend | Funnel | Retention | Experiment;
+export type Analysis = Trend | Totals | Funnel | Retention | Experiment;
 
 export interface Exploration {
   analysis: Analysis;
@@ -101,6 +108,7 @@ export const NEW_VARIANT: Variant = { value: "", weight: "1" };
 
 export const NEW_ANALYSES: Record<Analysis["kind"], Analysis> = {
   Trend: { kind: "Trend", series: [NEW_SERIES], unit: "day", bars: false },
+  Totals: { kind: "Totals", series: [NEW_SERIES] },
   Funnel: { kind: "Funnel", steps: [ANY_EVENT, ANY_EVENT], within: "7 days" },
   Retention: {
     kind: "Retention",
@@ -164,14 +172,18 @@ function toVariant(source: unknown): Variant {
 function toAnalysis(source: unknown): Analysis {
   const given = asObject(source, "analysis");
   const kind = asOption(given.kind, "kind", KINDS);
+  const series = (): Series[] =>
+    asList(given.series, "series", SERIES_MAX, (item) => toMeasure(item, TREND_AGGREGATES));
   switch (kind) {
     case "Trend":
       return {
         kind,
-        series: asList(given.series, "series", SERIES_MAX, (item) => toMeasure(item, TREND_AGGREGATES)),
+        series: series(),
         unit: asOption(given.unit, "unit", UNITS),
         bars: asBoolean(given.bars, "bars"),
       };
+    case "Totals":
+      return { kind, series: series() };
     case "Funnel":
       return {
         kind,

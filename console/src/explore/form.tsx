@@ -15,6 +15,7 @@ import {
   NEW_VARIANT,
   SERIES_MAX,
   STEPS_MAX,
+  TOTALS_MAX,
   TREND_AGGREGATES,
   VARIANTS_MAX,
   WINDOWS,
@@ -32,6 +33,7 @@ import { FieldInput, FiltersInput, ListInput, StepInput, TypeSuggestions, ValueI
 const WINDOW_OPTIONS = plainOptions(WINDOWS, "No limit");
 const FILTERED_EVENTS = {
   Trend: "every event",
+  Totals: "every event",
   Funnel: "the first step",
   Retention: "the start event",
   Experiment: "the exposure",
@@ -70,13 +72,19 @@ function MeasureInput<T extends Series | Metric>(props: Input<T> & { aggregates:
   );
 }
 
+function SeriesInput({ source, ...list }: Input<Series[]>): VNode {
+  return (
+    <ListInput {...list} noun="series" added={NEW_SERIES} lengths={[1, SERIES_MAX]}>
+      {(value, set) => <MeasureInput source={source} aggregates={TREND_AGGREGATES} value={value} set={set} />}
+    </ListInput>
+  );
+}
+
 function TrendForm(props: Input<Trend>): VNode {
   const bind = binder(props);
   return (
     <>
-      <ListInput {...bind("series")} noun="series" added={NEW_SERIES} lengths={[1, SERIES_MAX]}>
-        {(value, set) => <MeasureInput source={props.source} aggregates={TREND_AGGREGATES} value={value} set={set} />}
-      </ListInput>
+      <SeriesInput {...bind("series")} source={props.source} />
       <Choice {...bind("unit")} label="Interval" options={plainOptions(UNITS)} />
       <Checkbox {...bind("bars")} label="Draw bars" />
     </>
@@ -144,6 +152,8 @@ function AnalysisForm({ value, ...input }: Input<Analysis>): VNode {
   switch (value.kind) {
     case "Trend":
       return <TrendForm {...input} value={value} />;
+    case "Totals":
+      return <SeriesInput {...input} value={value.series} set={(series) => input.set({ ...value, series })} />;
     case "Funnel":
       return <FunnelForm {...input} value={value} />;
     case "Retention":
@@ -156,6 +166,7 @@ function AnalysisForm({ value, ...input }: Input<Analysis>): VNode {
 export function ExplorationForm(props: Input<Exploration>): VNode {
   const { source, value } = props;
   const { kind } = value.analysis;
+  const groupsMax = kind === "Totals" ? TOTALS_MAX : GROUPS_MAX;
   const bind = binder(props);
   return (
     <div class="stack question">
@@ -164,7 +175,7 @@ export function ExplorationForm(props: Input<Exploration>): VNode {
       </Panel>
       <Panel
         title="Segment"
-        note={`Properties are read from ${FILTERED_EVENTS[kind]}. A breakdown shows the ${GROUPS_MAX} largest groups.`}
+        note={`Properties are read from ${FILTERED_EVENTS[kind]}. A breakdown names the ${groupsMax} largest groups.`}
       >
         <FiltersInput {...bind("filters")} source={source} noun="filter" offered="events and cells" />
         <FieldInput {...bind("breakdown")} source={source} label="Breakdown" offered="events and cells" empty="None" />

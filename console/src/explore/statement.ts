@@ -1,6 +1,6 @@
 // Generates the statement of an exploration. docs/analytics/console.md gives the definitions.
 import { periodStart, periodStarts, wholePeriods } from "../values/calendar";
-import { largestGroups } from "../values/groups";
+import { GROUPS_MAX, largestOverTime, rankGroups } from "../values/groups";
 import { isPlayer } from "../values/metrics";
 import { identifier, isNumeric, literal } from "../values/sql";
 import { dayText, secondText, type Range } from "../values/time";
@@ -21,6 +21,7 @@ import {
 import {
   hasOperand,
   PERIODS_MAX,
+  TOTALS_MAX,
   type Experiment,
   type Exploration,
   type FieldId,
@@ -28,11 +29,12 @@ import {
   type Metric,
   type Retention,
   type Series,
+  type Totals,
   type Trend,
 } from "./exploration";
 
-/** With eight groups, this stays below a chart's limit on rows. */
-const POINTS_MAX = 2500;
+/** With nine groups, this stays below a chart's limit on rows. */
+const POINTS_MAX = 2200;
 
 /** The named arguments of a table function. One without a value is omitted. */
 type Arguments = Record<string, string | false | undefined>;
@@ -84,13 +86,21 @@ function seriesValue(series: Series, condition: string, scope: Scope): string {
   }
 }
 
-function trend({ series, unit }: Trend, exploration: Exploration, catalog: Catalog, range: Range): string {
+/** The parts of a statement that aggregates events. */
+interface Selection {
+  /** The aggregate of each series. */
+  values: string[];
+  /** The same, with their names. */
+  columns: string[];
+  from: string;
+  where: string;
+  /** The breakdown's value as text, or empty. */
+  group: string;
+}
+
+function select(series: Series[], exploration: Exploration, catalog: Catalog, range: Range): Selection {
   const { filters, breakdown, activityOnly } = exploration;
   if (!series.length) throw new Incomplete("Add a series.");
-  if (breakdown && series.length > 1) throw new Incomplete("A breakdown needs a trend with one series.");
-  if (periodStarts(range, unit).length > POINTS_MAX) {
-    throw new Incomplete(`The range has more than ${POINTS_MAX} ${unit}s. Choose a longer interval.`);
-  }
 
   // Only the cells in use are joined, under new names, so that no cell hides a property in a dimension's expression.
   const cells = [...new Set([breakdown, ...filters.map((filter) => filter.field)].filter(isCell))];
@@ -104,23 +114,65 @@ function trend({ series, unit }: Trend, exploration: Exploration, catalog: Catal
   const selections = series.map((each) => matches(each, scope));
   const values = series.map((each) => seriesValue(each, series.length > 1 ? matches(each, scope) : "true", scope));
   const where = [
-    duringRange(wholePeriods(range, unit), catalog),
+    duringRange(range, catalog),
     !selections.includes("true") && `(${selections.join(" OR ")})`,
     ...conditions(filters, scope),
     activityOnly && catalog.settings.activitySql,
   ];
-  const source = `FROM events${join}\nWHERE ${where.filter(Boolean).join("\n  AND ")}`;
+  return {
+    values,
+    columns: measureNames(series).map((name, index) => `${values[index] ?? ""} AS ${identifier(name)}`),
+    from: `FROM events${join}`,
+    where: `WHERE ${where.filter(Boolean).join("\n  AND ")}`,
+    group: breakdown && `CAST(${field(breakdown, scope).sql} AS text)`,
+  };
+}
+
+/**
+ * Returns a statement that selects `columns`, in which `"group:label"` is the group, ranked by the first series.
+ *
+ * It reads the events twice, because the players or the average of the smaller groups are not the sum of their own.
+ */
+function byRankedGroup(selection: Selection, columns: string[], keys: string, groupsMax: number): string {
+  const { values, from, where, group } = selection;
+  const totals = `SELECT ${group} AS breakdown, ${values[0] ?? ""} AS value\n${from}\n${where}\nGROUP BY 1`;
+  return `${rankGroups(totals, "value", groupsMax)}
+SELECT ${columns.join(",\n  ")}
+${from}
+JOIN (SELECT breakdown AS "group:value", label AS "group:label", group_rank AS "group:rank" FROM ranked) AS ranks
+  ON (${group} IS NOT DISTINCT FROM "group:value")
+${where}
+GROUP BY ${keys}`;
+}
+
+function trend({ series, unit }: Trend, exploration: Exploration, catalog: Catalog, range: Range): string {
+  if (exploration.breakdown && series.length > 1) throw new Incomplete("A breakdown needs a trend with one series.");
+  if (periodStarts(range, unit).length > POINTS_MAX) {
+    throw new Incomplete(`The range has more than ${POINTS_MAX} ${unit}s. Choose a longer interval.`);
+  }
+  const selection = select(series, exploration, catalog, wholePeriods(range, unit));
+  const { values, columns, from, where, group } = selection;
 
   const { zone } = catalog.settings;
   const local = zone === "UTC" ? "event_time" : `event_time AT TIME ZONE 'UTC' AT TIME ZONE ${literal(zone)}`;
   const time = `date_trunc(${literal(unit)}, ${local}) AS time`;
-  if (!breakdown) {
-    const columns = measureNames(series).map((name, index) => `${values[index] ?? ""} AS ${identifier(name)}`);
-    return `SELECT ${[time, ...columns].join(",\n  ")}\n${source}\nGROUP BY 1 ORDER BY 1`;
+  if (!group) return `SELECT ${[time, ...columns].join(",\n  ")}\n${from}\n${where}\nGROUP BY 1 ORDER BY 1`;
+
+  const value = `${values.join()} AS value`;
+  if (series.every(({ aggregate }) => aggregate === "Events" || aggregate === "Sum")) {
+    const grouped = `SELECT ${time}, ${group} AS breakdown,\n  ${value}\n${from}\n${where}\nGROUP BY 1, 2`;
+    return largestOverTime(grouped, "time", "value");
   }
-  const grouped = `SELECT ${time}, CAST(${field(breakdown, scope).sql} AS text) AS breakdown,
-  ${values.join()} AS value, count(*) AS events\n${source}\nGROUP BY 1, 2`;
-  return largestGroups(grouped, "time, breakdown, value", "events", "time, group_rank");
+  const grouped = byRankedGroup(selection, [time, '"group:label" AS breakdown', value], "1, 2", GROUPS_MAX);
+  return `${grouped} ORDER BY 1, min("group:rank")`;
+}
+
+function totals({ series }: Totals, exploration: Exploration, catalog: Catalog, range: Range): string {
+  const selection = select(series, exploration, catalog, range);
+  const { columns, from, where, group } = selection;
+  if (!group) return `SELECT ${["'All' AS breakdown", ...columns].join(",\n  ")}\n${from}\n${where}`;
+  const grouped = byRankedGroup(selection, ['"group:label" AS breakdown', ...columns], "1", TOTALS_MAX);
+  return `${grouped} ORDER BY min("group:rank")`;
 }
 
 /** Returns the filters on events. They apply to the entry event, because later events often lack the property. */
@@ -156,7 +208,16 @@ function funnel({ steps, within }: Funnel, exploration: Exploration, catalog: Ca
   const columns = "breakdown, step, name, players, conversion, step_conversion, median_step_seconds";
   const query = `SELECT ${columns}\nFROM ${call("analyze_funnel", own, exploration, catalog)}`;
   if (!exploration.breakdown) return `${query}\nORDER BY step`;
-  return largestGroups(query, columns, "CASE WHEN step = 1 THEN players END", "group_rank, step");
+
+  // Medians cannot be combined, so the smaller groups have none.
+  const share = (base: string): string =>
+    `coalesce(CAST(sum(players) AS float8) / nullif(${base} OVER (PARTITION BY label ORDER BY step), 0), 0)`;
+  return `${rankGroups(query, "CASE WHEN step = 1 THEN players END")}
+SELECT label AS breakdown, step, name, sum(players) AS players,
+  ${share("first_value(sum(players))")} AS conversion,
+  ${share("lag(sum(players), 1, sum(players))")} AS step_conversion,
+  CASE WHEN count(*) = 1 THEN min(median_step_seconds) END AS median_step_seconds
+FROM ranked GROUP BY 1, 2, 3 ORDER BY min(group_rank), step`;
 }
 
 function retention(analysis: Retention, exploration: Exploration, catalog: Catalog, range: Range): string {
@@ -180,7 +241,9 @@ function retention(analysis: Retention, exploration: Exploration, catalog: Catal
   const query = `SELECT ${columns}\nFROM ${call("analyze_retention", own, exploration, catalog)}
 WHERE cohort >= DATE ${literal(dayText(fromMs))} AND cohort < DATE ${literal(dayText(toMs))}`;
   if (!exploration.breakdown) return `${query}\nORDER BY cohort, period`;
-  return largestGroups(query, columns, "CASE WHEN period = 0 THEN cohort_size END", "group_rank, cohort, period");
+  return `${rankGroups(query, "CASE WHEN period = 0 THEN cohort_size END")}
+SELECT label AS breakdown, cohort, period, sum(cohort_size) AS cohort_size, sum(players) AS players, is_complete
+FROM ranked GROUP BY 1, 2, 3, 6 ORDER BY least(min(group_rank), ${GROUPS_MAX + 1}), cohort, period`;
 }
 
 function metricValue(metric: Metric, catalog: Catalog): string {
@@ -212,7 +275,9 @@ function experiment(analysis: Experiment, exploration: Exploration, catalog: Cat
   difference, difference_low, difference_high, lift, p_value, sample_ratio_p_value`;
   const query = `SELECT ${columns}\nFROM ${call("analyze_experiment", own, exploration, catalog)}`;
   if (!exploration.breakdown) return query;
-  return largestGroups(query, columns, "players", "group_rank, metric, is_control DESC, variant");
+  return `${rankGroups(query, "players")}
+SELECT ${columns}
+FROM ranked WHERE group_rank <= ${GROUPS_MAX} ORDER BY group_rank, metric, is_control DESC, variant`;
 }
 
 /** Returns the statement for a range of wall-clock times, or the reason why there is none yet. */
@@ -222,6 +287,8 @@ export function toStatement(exploration: Exploration, catalog: Catalog, range: R
     switch (analysis.kind) {
       case "Trend":
         return trend(analysis, exploration, catalog, range);
+      case "Totals":
+        return totals(analysis, exploration, catalog, range);
       case "Funnel":
         return funnel(analysis, exploration, catalog, range);
       case "Retention":

@@ -5,6 +5,7 @@ import { Chart, seriesColours } from "../ui/chart";
 import { CohortGrid, CohortTable } from "../ui/cohorts";
 import { Badge } from "../ui/panel";
 import { Meter, Table, type TableColumn } from "../ui/table";
+import { TotalsTable } from "../ui/totals";
 import { periodStart, periodStarts, wholePeriods } from "../values/calendar";
 import { averageOf, type Cohort } from "../values/cohorts";
 import { counted, number, percent } from "../values/format";
@@ -12,6 +13,7 @@ import { groupName, groupRows } from "../values/groups";
 import { approximate, Exact, text, type Json } from "../values/json";
 import type { Result } from "../values/sql";
 import { duration } from "../values/time";
+import { fieldName } from "./conditions";
 import type { Exploration, Retention, Trend } from "./exploration";
 
 /** Below this p-value, the split of the players is too unlikely under the planned shares. */
@@ -196,6 +198,10 @@ export function AnalysisView({
   switch (analysis.kind) {
     case "Trend":
       return <TrendView {...props} trend={analysis} period={period} />;
+    case "Totals": {
+      const titles = result.columns.map(({ name }, index) => (index ? name : fieldName(breakdown)));
+      return <TotalsTable rows={result.rows} titles={titles} />;
+    }
     case "Funnel":
       return <FunnelView {...props} />;
     case "Retention":

@@ -11,9 +11,10 @@ import { Chart } from "../ui/chart";
 import { PageHeader, Show } from "../ui/panel";
 import { QueryPanel } from "../ui/query-panel";
 import { RangePicker, ShiftNotice } from "../ui/range";
+import { TotalsTable } from "../ui/totals";
 import { wholePeriods } from "../values/calendar";
 import { money, number } from "../values/format";
-import { GROUPS_MAX } from "../values/groups";
+import type { Json } from "../values/json";
 import { DIMENSIONS } from "../values/metrics";
 import type { Gaps } from "../values/plot";
 import type { Result } from "../values/sql";
@@ -25,7 +26,7 @@ import { toSegment } from "./segment";
 import { SegmentBar } from "./segment-bar";
 import { CreateMetrics, FirstEvent } from "./setup";
 import { PlayerTiles, RecentTile, RevenueTiles } from "./tiles";
-import { Funnel, Items, Levels, RetentionGrid } from "./views";
+import { Funnel, Levels, RetentionGrid } from "./views";
 
 const LIVE: Schedule = { everyMs: 3000 };
 const SLOW: Schedule = { everyMs: 15_000 };
@@ -84,12 +85,13 @@ function Panels({ game, params, period, metrics: { tables, settings } }: Props):
   const todayMs = floorTo(period.nowMs, DAY_MS);
   const isFiltered = segment.filters.length > 0;
   const perDay = `Per day in ${period.zone}.`;
-  const groups = by ? ` The ${GROUPS_MAX} largest groups by ${by}.` : "";
+  const groups = by ? ` By ${by}.` : "";
   const ofEvents = isFiltered ? " Only events that have the filters' values." : "";
   const ungrouped = by ? " Events without the value are in (none)." : "";
   const allTime = `All time; ignores the time range${isFiltered ? " and the filters" : ""}.`;
   const unconverted = total(4)(revenue.data?.rows ?? [], wholePeriods(range, "day"));
   const missing = Object.entries(OPTIONS).flatMap(([table, option]) => (has(table) ? [] : option));
+  const amount = (value?: Json): string => money(value, settings.currency);
   const byGroup = (result: Result): VNode => <Chart result={result} gaps={ZERO_GAPS} unfinishedFromMs={todayMs} />;
   return (
     <>
@@ -172,7 +174,7 @@ function Panels({ game, params, period, metrics: { tables, settings } }: Props):
                 result={by ? result : { ...result, columns: result.columns.slice(0, 2) }}
                 gaps={ZERO_GAPS}
                 unfinishedFromMs={todayMs}
-                format={(value) => money(value, settings.currency)}
+                format={amount}
               />
             )}
           </QueryPanel>
@@ -202,7 +204,7 @@ function Panels({ game, params, period, metrics: { tables, settings } }: Props):
             title="Top items"
             note={`By revenue on the range's days${isFiltered ? "; ignores the filters" : ""}.`}
           >
-            {(result) => <Items result={result} currency={settings.currency} />}
+            {(result) => <TotalsTable rows={result.rows} titles={["Item", "Revenue"]} format={amount} />}
           </QueryPanel>
         )}
         <Leaderboards game={game} />

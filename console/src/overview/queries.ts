@@ -1,7 +1,7 @@
 // The statements behind the overview. docs/analytics/console.md gives their definitions.
 import type { Period } from "../state/range";
 import { wholePeriods } from "../values/calendar";
-import { largestGroups } from "../values/groups";
+import { largestOverTime, rankGroups } from "../values/groups";
 import { isPlayer, type Dimension, type Settings } from "../values/metrics";
 import { within } from "../values/sql";
 import { bucketWidthMs, floorTo, HOUR_MS, MINUTE_MS, type Range } from "../values/time";
@@ -9,6 +9,8 @@ import { andFilters, type Segment } from "./segment";
 
 export const RETENTION_DAYS = [1, 3, 7, 14, 28];
 
+/** With the combined rest, these rows fill a panel without scrolling. */
+const ITEMS_MAX = 9;
 const PLAYERS = "count(DISTINCT player_id)";
 
 /** Everything besides the time that decides what the overview counts. */
@@ -58,7 +60,7 @@ export function events(period: Period, { segment }: Scope): string {
   ${segment.breakdown.sql} AS breakdown, coalesce(count(*), 0) AS events
 FROM events WHERE ${within("event_time", bucketed(period))}${filter}
 GROUP BY 1, 2`;
-  return largestGroups(grouped, "time, breakdown, events", "events", "time, group_rank");
+  return largestOverTime(grouped, "time", "events");
 }
 
 export const players = (period: Period, scope: Scope): string =>
@@ -94,12 +96,12 @@ FROM daily_segments WHERE ${ofSegment("day", range, scope)}
 GROUP BY 1 ORDER BY 1`
     : `SELECT day, revenue, players, payers FROM daily_revenue WHERE ${days("day", range)} ORDER BY day`;
 
-/** Sums a column of `daily_segments` per day and value of a dimension. Every such chart has the same groups. */
+/** Sums a column of `daily_segments` per day and value of a dimension. */
 export function byDimension(column: string, dimension: Dimension, range: Range, scope: Scope): string {
-  const grouped = `SELECT day, ${dimension} AS breakdown, sum(${column}) AS value, sum(players) AS active
+  const grouped = `SELECT day, ${dimension} AS breakdown, sum(${column}) AS ${column}
 FROM daily_segments WHERE ${ofSegment("day", range, scope)}
 GROUP BY 1, 2`;
-  return largestGroups(grouped, `day, breakdown, value AS ${column}`, "active", "day, group_rank");
+  return largestOverTime(grouped, "day", column);
 }
 
 /** Returns a row per cohort, or with a breakdown the average of each group. */
@@ -111,19 +113,21 @@ export function retention(range: Range, scope: Scope): string {
   const shares = RETENTION_DAYS.map(
     (day) => `100.0 * sum(retained_${day}) / sum(players) FILTER (WHERE retained_${day} IS NOT NULL) AS day_${day}`,
   );
+  const columns = `sum(players) AS new_players,\n  ${shares.join(",\n  ")}`;
+  const cohorts = `FROM cohort_segments WHERE ${ofSegment("cohort", range, scope)}`;
   const { breakdown } = scope.segment;
-  const grouped = `SELECT ${breakdown ? `${breakdown.name} AS breakdown` : "cohort"}, sum(players) AS new_players,
-  ${shares.join(",\n  ")}
-FROM cohort_segments WHERE ${ofSegment("cohort", range, scope)}
-GROUP BY 1`;
-  if (!breakdown) return `${grouped} ORDER BY 1`;
-  return largestGroups(grouped, `breakdown, new_players, ${names}`, "new_players", "group_rank");
+  if (!breakdown) return `SELECT cohort, ${columns}\n${cohorts}\nGROUP BY 1 ORDER BY 1`;
+  return `${rankGroups(`SELECT ${breakdown.name} AS breakdown, * ${cohorts}`, "players")}
+SELECT label AS breakdown, ${columns}
+FROM ranked GROUP BY 1 ORDER BY min(group_rank)`;
 }
 
-export const items = (range: Range): string =>
-  `SELECT item, sum(revenue) AS revenue FROM item_revenue
-WHERE ${days("day", range)}
-GROUP BY 1 ORDER BY 2 DESC NULLS LAST, 1 LIMIT 10`;
+export function items(range: Range): string {
+  const grouped = `SELECT item AS breakdown, sum(revenue) AS revenue FROM item_revenue
+WHERE ${days("day", range)} GROUP BY 1`;
+  return `${rankGroups(grouped, "revenue", ITEMS_MAX)}
+SELECT label AS item, sum(revenue) AS revenue FROM ranked GROUP BY 1 ORDER BY min(group_rank)`;
+}
 
 export const dimensionValues = ({ range }: Period, dimension: Dimension): string =>
   `SELECT ${dimension} FROM daily_segments WHERE ${days("day", range)}

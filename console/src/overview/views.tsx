@@ -3,7 +3,7 @@ import type { VNode } from "preact";
 import { CohortGrid, CohortTable } from "../ui/cohorts";
 import { Meter, Table, type TableColumn } from "../ui/table";
 import type { Cohort } from "../values/cohorts";
-import { money, number, percent } from "../values/format";
+import { number, percent } from "../values/format";
 import { groupName } from "../values/groups";
 import { approximate, text, type Json } from "../values/json";
 import type { Result } from "../values/sql";
@@ -59,19 +59,6 @@ export function Levels({ rows }: Result): VNode {
         count("Completions", 3),
         ["Rate", (row) => percent(approximate(row[4])), "numeric"],
         ["", (row) => <Meter share={ratio(row[3], row[1])} />, "wide"],
-      ]}
-    />
-  );
-}
-
-export function Items({ result: { rows }, currency }: { result: Result; currency?: string }): VNode {
-  return (
-    <Table
-      rows={rows}
-      columns={[
-        ["Item", ([item]) => groupName(item)],
-        ["", (row) => <Meter share={ratio(row[1], rows[0]?.[1])} />, "wide"],
-        ["Revenue", ([, revenue]) => money(revenue, currency), "numeric"],
       ]}
     />
   );

@@ -57,7 +57,7 @@ function ExplorationPanel({
   const note = [
     `${dayText(fromMs)} to ${dayText(toMs - 1)}`,
     describeFilters(exploration.filters),
-    exploration.breakdown && `the largest groups by ${fieldName(exploration.breakdown)}`,
+    exploration.breakdown && `by ${fieldName(exploration.breakdown)}`,
   ];
   return (
     <Answer

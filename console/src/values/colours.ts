@@ -1,5 +1,7 @@
 // The colours of chart series, which are readable on both themes.
+import { OTHER } from "./groups";
 
+const GREY = "#8a92a6";
 const COLOURS = ["#6870f5", "#14b09b", "#e8992c", "#e5578c", "#38a5e8", "#a468e0", "#84ad32", "#d9603b"];
 const REMEMBERED_MAX = 1000;
 
@@ -15,7 +17,7 @@ function preferredSlot(name: string): number {
 }
 
 /**
- * Returns a different colour for each of up to eight series.
+ * Returns a different colour for each of up to eight series, and grey for the combined smaller groups.
  *
  * A colour follows from the series' name, never from its position. If two names prefer one colour, the second takes the
  * next free one, and `remembered` lets it keep that one in other charts and after the first is filtered out.
@@ -26,12 +28,15 @@ export function assignColours(names: string[], remembered: Map<string, number>):
   const claim = (index: number, slot?: number): void => {
     if (slot !== undefined && !slots.has(index) && ![...slots.values()].includes(slot)) slots.set(index, slot);
   };
-  const sorted = [...names.entries()].sort(([, a], [, b]) => Number(a > b) - Number(a < b));
+  const sorted = [...names.entries()]
+    .filter(([, name]) => name !== OTHER)
+    .sort(([, a], [, b]) => Number(a > b) - Number(a < b));
   for (const [index, name] of sorted) claim(index, remembered.get(name));
   for (let step = 0; step < COLOURS.length; step++) {
     for (const [index, name] of sorted) claim(index, (preferredSlot(name) + step) % COLOURS.length);
   }
   return names.map((name, index) => {
+    if (name === OTHER) return GREY;
     const slot = slots.get(index) ?? 0;
     remembered.set(name, slot);
     return COLOURS[slot] ?? "";

@@ -1,5 +1,5 @@
 // Turns a SQL result into chart series.
-import { groupRows, GROUPS_MAX } from "./groups";
+import { groupRows, GROUPS_MAX, OTHER } from "./groups";
 import { approximate, Exact, text, type Json } from "./json";
 import { isNumeric, isTime, type Result } from "./sql";
 import { parseTime, secondText } from "./time";
@@ -33,9 +33,10 @@ export function toPlot({ columns, rows }: Result, gaps?: Gaps): Plot | string {
   if (!first || !second || !measures.length) return "A chart needs a column for its axis, and then a numeric column.";
   if (rows.length > ROWS_MAX) return `A chart shows at most ${ROWS_MAX} rows. Aggregate the result.`;
   const isPivot = columns.length === 3 && !isNumeric(second);
-  const groups = isPivot ? groupRows(rows, 1) : [];
+  const groups = isPivot ? groupRows(rows, 1).sort((a, b) => Number(a.name === OTHER) - Number(b.name === OTHER)) : [];
   const names = isPivot ? groups.map(({ name }) => name) : measures.map(([, { name }]) => name);
-  if (names.length > GROUPS_MAX) return `The result has ${names.length} series. A chart shows at most ${GROUPS_MAX}.`;
+  const coloured = names.length - Number(names.includes(OTHER));
+  if (coloured > GROUPS_MAX) return `The result has ${names.length} series. A chart shows at most ${GROUPS_MAX}.`;
   const slots = new Map(groups.flatMap((group, slot) => group.rows.map((row) => [row, slot] as const)));
 
   const position = (value?: Json): number => (isTime(first) ? parseTime(text(value)) : (approximate(value) ?? NaN));

@@ -4,6 +4,7 @@ import { killNodes } from "./nodes";
 import { browser } from "./page";
 import "./overview";
 import "./explore";
+import "./answers";
 import "./sql";
 import "./dashboards";
 import "./players";

@@ -132,6 +132,16 @@ test("a trend joins each cell once, and counts no entity as a player", () => {
   );
 });
 
+test("groups are ranked by the first measure, and only sums are combined without the events", () => {
+  const series = (aggregate: "Sum" | "Average"): Trend["series"] => [{ ...ANY_EVENT, aggregate, field: "event:price" }];
+  const byOs = (analysis: Analysis) => statement(analysis, { breakdown: "event:os" });
+  const scans = (analysis: Analysis) => byOs(analysis).match(/FROM events/g)?.length;
+  contains(byOs({ ...trend, series: series("Sum") }), `sum("price"), 0) AS value`, "sum(value) OVER", "'(other)'");
+  contains(byOs({ kind: "Totals", series: [...series("Average"), NEW_SERIES] }), `avg("price") AS value`, "<= 50");
+  assert.equal(scans({ ...trend, series: series("Sum") }), 1);
+  assert.equal(scans({ ...trend, series: series("Average") }), 2);
+});
+
 test("a funnel applies filters on events to its first step, and those on cells to the player", () => {
   const analysis: Analysis = { kind: "Funnel", steps: [step("login"), step("buy")], within: "1 day" };
   const filters = [filter("event:os", "is", "ios"), filter("cell:stats:level", "<", "9")];
@@ -180,6 +190,7 @@ test("the user's text appears only inside strings and quoted names", () => {
   const variants = ["a", "b"].map((suffix) => ({ value: HOSTILE + suffix, weight: "1" }));
   const analyses: Analysis[] = [
     { ...trend, series: [{ ...NEW_SERIES, ...event }] },
+    { kind: "Totals", series: [{ ...NEW_SERIES, ...event }, NEW_SERIES] },
     { kind: "Funnel", steps: [event, event], within: "" },
     { ...retention, start: event, returning: event },
     { ...experiment, exposure: event, field: `event:${HOSTILE}`, variants },

@@ -54,6 +54,7 @@ test("a series keeps its colour when others come, go or change places", () => {
   const remembered = new Map<string, number>();
   const colours = assignColours(names, remembered);
   assert.equal(new Set(colours).size, 8);
+  assert.equal(new Set(assignColours(["(other)", ...names], new Map())).size, 9);
   assert.deepEqual(assignColours(names.toReversed(), new Map()), colours.toReversed());
   assert.deepEqual(
     names.flatMap((name) => assignColours([name], remembered)),

@@ -1,0 +1,110 @@
+// Questions whose obvious answer would be wrong, on a game with many items, builds and countries.
+import assert from "node:assert/strict";
+import type { Page } from "playwright-core";
+import { eventually } from "./nodes";
+import { button, cells, field, hasRows, pageTest, panel, sees, visit } from "./page";
+import { daysAgo, node } from "./world";
+
+const game = "store";
+const range = `${daysAgo(6)}..${daysAgo(4)}`;
+
+/**
+ * Players 0 to 23 are in twelve countries, two in each. Six days ago, each buys the country's item for 1, and `shared`
+ * for 2. The first eight return on the next day. Player 24 has played every day for ten days, and buys the pass.
+ */
+function* history() {
+  const event = (player: number, event_type: string, age: number, properties: object) => ({
+    player_id: `p${player}`,
+    event_type,
+    event_time_ms: Date.parse(`${daysAgo(age)}T12:0${Number(event_type !== "login")}:00Z`),
+    properties: { country: player < 24 ? `c${10 + (player % 12)}` : "日本", ...properties },
+  });
+  for (let player = 0; player < 24; player++) {
+    yield event(player, "login", 6, { build: player < 4 ? "1.8.2" : player < 10 ? "1.9.0" : "1.10.0" });
+    yield event(player, "purchase", 6, { item: `item${10 + (player % 12)}`, price: 1 });
+    yield event(player, "purchase", 6, { item: "shared", price: 2 });
+    yield event(player, player < 8 ? "login" : "gift", 5, {});
+  }
+  for (let age = 10; age > 0; age--) yield event(24, "login", age, {});
+  yield event(24, "purchase", 6, { item: "pass", price: 100 });
+}
+
+async function createGame() {
+  await node.cli(`game create ${game} --shards 2`);
+  await node.append(game, [...history()]);
+  await node.sql(
+    game,
+    `CREATE GAME METRICS WITH (price = 'price', item = 'item', country = 'country', build = 'build', passive = 'gift',
+      funnel = 'login, purchase')`,
+  );
+}
+
+let created: Promise<void> | undefined;
+
+async function open(page: Page, path: string, params = {}) {
+  await (created ??= createGame());
+  await visit(page, path, { game, range, ...params });
+}
+
+const result = (page: Page) => panel(page, "Result");
+
+/** Requires the first and the last row of a panel's table, in some columns. */
+const hasEnds = (page: Page, name: string, columns: number[], first: string[], last: string[]) =>
+  eventually(async () => {
+    const rows = await cells(panel(page, name), columns);
+    assert.deepEqual([rows[0], rows.at(-1)], [first, last]);
+  });
+
+pageTest("the overview ranks groups by the measure, and combines the rest", async (page) => {
+  await open(page, "overview", { by: "country" });
+  await hasEnds(page, "Top items", [0, 2], ["pass", "100"], ["(other)", "10"]);
+  await hasEnds(page, "Retention", [0, 1, 2], ["c10", "2", "50.0%"], ["(other)", "8", "0.0%"]);
+  await sees(panel(page, "Events"), "(other)");
+  await button(panel(page, "Revenue"), "Data").click();
+  const revenue = (await cells(panel(page, "Revenue"), [1, 2])).map(([name, sum]) => [name, Number(sum)]);
+  assert.deepEqual(
+    [revenue[0], revenue[8]],
+    [
+      ["日本", 100],
+      ["(other)", 30],
+    ],
+  );
+});
+
+pageTest("Explore ranks groups by the measure, and combines the rest", async (page) => {
+  await open(page, "explore");
+  await field(page, "Event").fill("purchase");
+  await field(page, "Measure").selectOption("Sum");
+  await field(page, "Of").selectOption("event:price");
+  await field(page, "Breakdown").selectOption("event:item");
+  await sees(result(page), "(other)");
+  await button(result(page), "Data").click();
+  await hasEnds(page, "Result", [1, 2], ["pass", "100"], ["(other)", "12"]);
+  await field(page, "Measure").selectOption("Maximum");
+  await hasEnds(page, "Result", [1, 2], ["pass", "100"], ["(other)", "1"]);
+  await button(result(page), "Data").click();
+
+  await button(page, "Retention").click();
+  await field(page, "Start event").fill("purchase");
+  await field(page, "Return event").fill("login");
+  await field(page, "Breakdown").selectOption("dimension:country");
+  await hasEnds(page, "Result", [0, 1, 3], ["c10", "2", "50.0%"], ["(other)", "9", "11.1%"]);
+
+  await button(page, "Funnel").click();
+  await field(page, "Step 1").fill("purchase");
+  await field(page, "Step 2").fill("login");
+  await sees(result(page), "(other): 11.1%");
+  await sees(result(page), /^11.1% of the previous step$/);
+});
+
+pageTest("Explore shows totals by group", async (page) => {
+  await open(page, "explore");
+  await button(page, "Totals").click();
+  await field(page, "Measure").selectOption("Sum");
+  await field(page, "Of").selectOption("event:price");
+  await button(page, "Add series").click();
+  await field(page, "Measure").last().selectOption("Players");
+  await hasRows(result(page), [["All", "", "172", "25"]]);
+  await field(page, "Breakdown").selectOption("event:item");
+  await hasEnds(page, "Result", [0, 2, 3], ["pass", "100", "1"], ["(none)", "0", "25"]);
+});
