@@ -6,7 +6,7 @@ import { usePoll } from "../state/requests";
 import { Empty, Panel, type PanelProps } from "../ui/panel";
 import { QueryPanel } from "../ui/query-panel";
 import type { Catalog } from "./catalog";
-import type { Exploration } from "./exploration";
+import type { Analysis, Exploration } from "./exploration";
 import { toStatement } from "./statement";
 import { AnalysisView } from "./views";
 
@@ -20,7 +20,14 @@ interface Props extends PanelProps {
   period: Period;
 }
 
-export function Answer({ game, exploration, catalog, period, ...panel }: Props): VNode {
+/** Says whom an analysis counts, if the overview has a panel of the same name that may count others. */
+function definition(analysis: Analysis): string | undefined {
+  if (analysis.kind === "Funnel") return "Each player's best attempt in the range";
+  if (analysis.kind !== "Retention") return undefined;
+  return analysis.newOnly ? "New players" : "New and earlier players, from their first start event in the range";
+}
+
+export function Answer({ game, exploration, catalog, period, note, ...panel }: Props): VNode {
   const statement = toStatement(exploration, catalog, period.range);
   const isComplete = typeof statement === "string";
   // The statement itself is not the key, because the end of a preset range moves every minute.
@@ -29,6 +36,7 @@ export function Answer({ game, exploration, catalog, period, ...panel }: Props):
     everyMs: REFRESH_MS,
     expensive: true,
   });
+  const notes = [definition(exploration.analysis), note].filter(Boolean).join("; ");
   if (!isComplete) {
     return (
       <Panel {...panel}>
@@ -37,7 +45,7 @@ export function Answer({ game, exploration, catalog, period, ...panel }: Props):
     );
   }
   return (
-    <QueryPanel {...panel} game={game} of={loaded}>
+    <QueryPanel {...panel} note={notes} game={game} of={loaded}>
       {(result) => <AnalysisView exploration={exploration} period={period} result={result} />}
     </QueryPanel>
   );

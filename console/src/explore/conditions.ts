@@ -54,6 +54,10 @@ export function constant(source: string, column: Column): string {
   throw new Incomplete(`Enter true or false for “${column.name}”.`);
 }
 
+/** Pads each number in a text to ten digits, as the game metrics do for builds, so that 1.10.0 follows 1.9.0. */
+const versionKey = (sql: string): string =>
+  String.raw`regexp_replace(regexp_replace(${sql}, '([0-9]+)', '0000000000\1', 'g'), '0*([0-9]{10,})', '\1', 'g')`;
+
 function comparison({ operator, value }: Filter, column: Field): string {
   switch (operator) {
     case "is set":
@@ -64,8 +68,12 @@ function comparison({ operator, value }: Filter, column: Field): string {
       return `strpos(CAST(${column.sql} AS text), ${literal(value)}) > 0`;
     case "is not":
       return `(${column.sql} IS DISTINCT FROM ${constant(value, column)})`;
-    default:
-      return `${column.sql} ${operator === "is" ? "=" : operator} ${constant(value, column)}`;
+    case "is":
+      return `${column.sql} = ${constant(value, column)}`;
+    default: {
+      const operands = [column.sql, constant(value, column)];
+      return (column.type === "text" && /\d/.test(value) ? operands.map(versionKey) : operands).join(` ${operator} `);
+    }
   }
 }
 

@@ -117,7 +117,7 @@ export const NEW_ANALYSES: Record<Analysis["kind"], Analysis> = {
     unit: "day",
     periods: "7",
     unbounded: false,
-    newOnly: false,
+    newOnly: true,
   },
   Experiment: {
     kind: "Experiment",

@@ -1,6 +1,6 @@
 // The Explore page. Its address holds the exploration, so every state of the page has a link.
 import type { VNode } from "preact";
-import { useEffect, useLayoutEffect, useRef, useState } from "preact/hooks";
+import { useLayoutEffect, useRef, useState } from "preact/hooks";
 import { LibraryPanel } from "../sql/library";
 import { SaveDialog } from "../sql/save-dialog";
 import { useDocuments, useSavedQuery, type SavedQuery } from "../sql/store";
@@ -67,9 +67,14 @@ function Workspace({ game, params, canAnalyze, saved, setSaved }: Props): VNode 
   const period = usePeriod(game, range, { zone: catalog.data?.settings.zone, everyMs: REFRESH_MS });
 
   // Each kind of analysis keeps its form while the user looks at another.
-  const analyses = useRef({ ...NEW_ANALYSES });
-  useEffect(() => void (analyses.current[draft.analysis.kind] = draft.analysis), [draft]);
-  const choose = (kind: Analysis["kind"]): void => setDraft({ ...draft, analysis: analyses.current[kind] });
+  const forms = useRef<Partial<Record<Analysis["kind"], Pick<Exploration, "analysis" | "activityOnly">>>>({});
+  const choose = (kind: Analysis["kind"]): void => {
+    const { analysis, activityOnly } = draft;
+    forms.current[analysis.kind] = { analysis, activityOnly };
+    // Retention starts with the overview's definition.
+    const initial = { analysis: NEW_ANALYSES[kind], activityOnly: activityOnly || kind === "Retention" };
+    setDraft({ ...draft, ...(forms.current[kind] ?? initial) });
+  };
   const finish = (query: SavedQuery): void => {
     setSaved(query);
     location.hash = link("explore", { game, saved: query.id });

@@ -11,10 +11,14 @@ export interface Filter {
   property: string;
 }
 
+/** Pads each number in a text, so that 1.10.0 follows 1.9.0. */
+const versionKey = (source: string): string => source.replace(/\d+/g, (digits) => digits.padStart(10, "0"));
+
 /** Returns the sign of `value - operand`, or NaN if a number is compared with text. */
 function compare(value: Json, operand: string): number {
   const numeric = (digits: string): bigint | number => (/^-?\d+$/.test(digits) ? BigInt(digits) : Number(digits));
-  const [left, right] = value instanceof Exact ? [numeric(value.digits), numeric(operand)] : [text(value), operand];
+  const [left, right] =
+    value instanceof Exact ? [numeric(value.digits), numeric(operand)] : [versionKey(text(value)), versionKey(operand)];
   return left < right ? -1 : left > right ? 1 : left >= right ? 0 : NaN;
 }
 
@@ -25,6 +29,7 @@ function propertyTest(source: string): (properties: GameEvent["properties"]) => 
   return (properties) => {
     const value = Object.hasOwn(properties, name) ? (properties[name] ?? null) : null;
     if (value === null) return false;
+    if (typeof value === "string" && /^!?=$/.test(operator)) return (value === unquoted) === (operator === "=");
     const sign = compare(value, unquoted);
     return operator === "!=" ? sign !== 0 : !Number.isNaN(sign) && operator.includes("<=>".charAt(sign + 1));
   };

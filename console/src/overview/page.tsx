@@ -89,6 +89,7 @@ function Panels({ game, params, period, metrics: { tables, settings } }: Props):
   const ofEvents = isFiltered ? " Only events that have the filters' values." : "";
   const ungrouped = by ? " Events without the value are in (none)." : "";
   const allTime = `All time; ignores the time range${isFiltered ? " and the filters" : ""}.`;
+  const attempt = settings.countsBestAttempt ? "best attempt" : "first attempt, whereas Explore counts the best";
   const unconverted = total(4)(revenue.data?.rows ?? [], wholePeriods(range, "day"));
   const missing = Object.entries(OPTIONS).flatMap(([table, option]) => (has(table) ? [] : option));
   const amount = (value?: Json): string => money(value, settings.currency);
@@ -188,7 +189,7 @@ function Panels({ game, params, period, metrics: { tables, settings } }: Props):
           {(result) => <Chart bars={!by} result={result} unfinishedFromMs={floorTo(utcNowMs, bucketMs)} />}
         </QueryPanel>
         {has("funnel") && (
-          <QueryPanel game={game} of={funnel} title="Funnel" note={allTime}>
+          <QueryPanel game={game} of={funnel} title="Funnel" note={`Each player's ${attempt}. ${allTime}`}>
             {(result) => <Funnel {...result} />}
           </QueryPanel>
         )}

@@ -15,6 +15,8 @@ export interface Settings {
   dimensions: { name: Dimension; sql: string }[];
   /** The condition that an event is activity, and not from an excluded account. */
   activitySql?: string;
+  /** The view `funnel` counts each player's best attempt instead of the first. */
+  countsBestAttempt?: boolean;
 }
 
 /** The settings of a game without the view `game_metrics`. */
@@ -38,6 +40,7 @@ export function toSettings({ columns, rows: [row] }: Result): Settings {
       return sql ? { name, sql } : [];
     }),
     activitySql: expression("activity_sql"),
+    countsBestAttempt: option("funnel_attempt") === "best",
   };
 }
 

@@ -108,3 +108,37 @@ pageTest("Explore shows totals by group", async (page) => {
   await field(page, "Breakdown").selectOption("event:item");
   await hasEnds(page, "Result", [0, 2, 3], ["pass", "100", "1"], ["(none)", "0", "25"]);
 });
+
+pageTest("Explore compares builds as versions", async (page) => {
+  await open(page, "explore");
+  await button(page, "Totals").click();
+  await field(page, "Breakdown").selectOption("dimension:build");
+  await button(page, "Add filter").click();
+  await field(page, "Operator").selectOption(">=");
+  await field(page, "Value").fill("1.9.0");
+  for (const property of ["event:build", "dimension:build"]) {
+    await field(page, "Property").selectOption(property);
+    await hasRows(result(page), [
+      ["1.10.0", "", "14"],
+      ["1.9.0", "", "6"],
+    ]);
+  }
+});
+
+pageTest("retention is the same in the overview and in Explore, and the funnels say how they differ", async (page) => {
+  const cohorts = [
+    ["Average", "24", "33.3%"],
+    [daysAgo(6), "24", "33.3%"],
+  ];
+  await open(page, "overview");
+  await hasRows(panel(page, "Retention"), cohorts, [0, 1, 2]);
+  await sees(panel(page, "Funnel"), "first attempt, whereas Explore counts the best");
+  await node.sql(game, "ALTER GAME METRICS SET (funnel_attempt = 'best')");
+  await sees(panel(page, "Funnel"), "Each player's best attempt.");
+
+  await open(page, "explore");
+  await button(page, "Funnel").click();
+  await sees(result(page), "best attempt");
+  await button(page, "Retention").click();
+  await hasRows(result(page), cohorts, [0, 1, 3]);
+});

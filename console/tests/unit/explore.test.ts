@@ -85,6 +85,7 @@ function contains(generated: string, ...parts: string[]) {
 test("a filter's constant has the type of its field", () => {
   const cases: [Filter, string][] = [
     [filter("event:os", "is", "5"), `"os" = '5'`],
+    [filter("event:os", "<", "m"), `"os" < 'm'`],
     [filter("event:price", ">=", " -1.5 "), `"price" >= -1.5`],
     [filter("event:price", "is", "9007199254740993"), `"price" = 9007199254740993`],
     [filter("event:won", "is not", "true"), `("won" IS DISTINCT FROM true)`],

@@ -8,10 +8,19 @@ import { pauseMs } from "../../src/state/poll";
 import { Exact } from "../../src/values/json";
 
 test("property filters compare numbers exactly", () => {
-  const properties = { id: new Exact("9007199254740993"), hp: new Exact("10.0"), map: "keep" };
+  const properties = { id: new Exact("9007199254740993"), hp: new Exact("10.0"), map: "keep", build: "1.10.0" };
   const event = { player_id: "ann", event_type: "death", event_time_ms: new Exact("0"), properties };
   const matching = ["", "id > 9007199254740992", "hp = 10", "hp >= 9", "map = 'keep'", "map != cave", "kee"];
-  const others = ["id = 9007199254740992", "hp < 9", "hp < x", "absent != 1", "constructor != 1", "cave"];
+  matching.push("build >= 1.9.0", "build != 1.010.0");
+  const others = [
+    "build < 1.9.0",
+    "id = 9007199254740992",
+    "hp < 9",
+    "hp < x",
+    "absent != 1",
+    "constructor != 1",
+    "cave",
+  ];
   assert.deepEqual(
     [...matching, ...others].filter((property) => matcher({ types: "a, death", player: "an", property })(event)),
     matching,
