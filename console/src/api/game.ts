@@ -37,7 +37,7 @@ export async function sql(
   maxStalenessMs?: number,
 ): Promise<Result> {
   const body = { query: statement, max_staleness_ms: maxStalenessMs };
-  const { columns, rows } = await post<Result>(game, "sql", body, signal).finally(() => {
+  const { columns, rows, warnings } = await post<Result>(game, "sql", body, signal).finally(() => {
     if (!isReadOnly(statement)) noteWrite();
   });
   for (const [index, { type }] of columns.entries()) {
@@ -47,7 +47,7 @@ export async function sql(
       if (value && typeof value === "object" && "$float" in value) row[index] = text(value.$float);
     }
   }
-  return { statement, columns, rows };
+  return { statement, columns, rows, warnings };
 }
 
 /** Lists the game's tables, and then the system tables. */

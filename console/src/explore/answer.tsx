@@ -45,7 +45,7 @@ export function Answer({ game, exploration, catalog, period, note, ...panel }: P
     );
   }
   return (
-    <QueryPanel {...panel} note={notes} game={game} of={loaded}>
+    <QueryPanel {...panel} note={notes} game={game} of={loaded} showsWarnings>
       {(result) => <AnalysisView exploration={exploration} period={period} result={result} />}
     </QueryPanel>
   );

@@ -1,4 +1,4 @@
-// The page of a game's leaderboards, invariants, schemas and indexes.
+// The page of a game's leaderboards, invariants, schemas, properties and indexes.
 import type { VNode } from "preact";
 import { setParams, type PageProps } from "../state/route";
 import { Segments } from "../ui/controls";
@@ -6,9 +6,10 @@ import { PageHeader } from "../ui/panel";
 import { Indexes } from "./indexes";
 import { Invariants } from "./invariants";
 import { Leaderboards } from "./leaderboards";
+import { Properties } from "./properties";
 import { Schemas } from "./schemas";
 
-const TABS = { Schemas, Leaderboards, Invariants, Indexes };
+const TABS = { Schemas, Properties, Leaderboards, Invariants, Indexes };
 const NAMES = Object.keys(TABS) as (keyof typeof TABS)[];
 
 export function DefinitionsPage({ game, params, canWrite }: PageProps): VNode {

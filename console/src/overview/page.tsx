@@ -8,7 +8,7 @@ import { usePeriod, type Period } from "../state/range";
 import { usePoll, type Loaded } from "../state/requests";
 import type { PageProps, Params } from "../state/route";
 import { Chart } from "../ui/chart";
-import { PageHeader, Show } from "../ui/panel";
+import { PageHeader, Show, Warnings } from "../ui/panel";
 import { QueryPanel } from "../ui/query-panel";
 import { RangePicker, ShiftNotice } from "../ui/range";
 import { TotalsTable } from "../ui/totals";
@@ -55,8 +55,13 @@ function Panels({ game, params, period, metrics: { tables, settings } }: Props):
 
   // A statement is not its own key, because the end of a preset range moves every minute.
   const key = JSON.stringify([period.key, segment]);
-  const useQuery = (statement: string | false | undefined, schedule = LIVE, own = key): Loaded<Result> =>
-    usePoll(statement ? own : null, (signal) => sql(game, statement || "", signal, overviewStalenessMs()), schedule);
+  const results: (Result | undefined)[] = [];
+  const useQuery = (statement: string | false | undefined, schedule = LIVE, own = key): Loaded<Result> => {
+    const load = (signal: AbortSignal): Promise<Result> => sql(game, statement || "", signal, overviewStalenessMs());
+    const loaded = usePoll(statement ? own : null, load, schedule);
+    results.push(loaded.data);
+    return loaded;
+  };
   const hasMetrics = has("daily_players");
   const hasRevenue = has("daily_revenue");
   const active = useQuery(hasMetrics && queries.active(range, scope));
@@ -107,6 +112,7 @@ function Panels({ game, params, period, metrics: { tables, settings } }: Props):
           <RevenueTiles period={period} of={revenue} previous={revenueBefore} currency={settings.currency} />
         )}
       </div>
+      <Warnings of={results} />
       {unconverted > 0 && (
         <p class="notice warn">
           Purchases and refunds that are not in the revenue, because they have no price or exchange rate:{" "}

@@ -1,16 +1,18 @@
 // A result in the view that the user chose.
 import type { VNode } from "preact";
 import { Chart } from "../ui/chart";
-import { Empty } from "../ui/panel";
+import { Empty, Warnings } from "../ui/panel";
 import { ResultTable } from "../ui/table";
 import type { Result } from "../values/sql";
 import type { View } from "./formats";
 
 export function ResultView({ game, result, view }: { game: string; result: Result; view: View }): VNode {
-  if (!result.columns.length) return <Empty>The statement completed.</Empty>;
-  return view === "Table" ? (
-    <ResultTable game={game} result={result} />
-  ) : (
-    <Chart result={result} bars={view === "Bar"} />
+  const rows =
+    view === "Table" ? <ResultTable game={game} result={result} /> : <Chart result={result} bars={view === "Bar"} />;
+  return (
+    <>
+      <Warnings of={[result]} />
+      {result.columns.length ? rows : <Empty>The statement completed.</Empty>}
+    </>
   );
 }

@@ -22,6 +22,10 @@ export function link(page: string, params: Params): string {
   return `#/${page}?${new URLSearchParams(present).toString()}`;
 }
 
+/** Returns a link to a page of the current game. */
+export const gameLink = (page: string, params: Params): string =>
+  link(page, { game: current().params.game, ...params });
+
 /** Changes parameters of the current page. An empty value removes one. */
 export function setParams(changes: Params): void {
   const { page, params } = current();

@@ -1,6 +1,8 @@
 // Cards, and the loading, error and empty states of their content.
 import type { ComponentChildren, VNode } from "preact";
 import type { Loaded } from "../state/requests";
+import { gameLink } from "../state/route";
+import { cureFor } from "../values/cures";
 import { secondText } from "../values/time";
 
 interface Parent {
@@ -47,10 +49,33 @@ export function Tile({ title, value, note }: { title: string; value: string; not
   );
 }
 
+/** A message of the server, with a link to its cure if it has one. */
+function Message({ text }: { text: string }): VNode {
+  const cure = cureFor(text);
+  return (
+    <>
+      {text} {cure && <a href={gameLink(cure.page, cure.params)}>{cure.label}</a>}
+    </>
+  );
+}
+
+/** Shows each warning of some results once. */
+export function Warnings({ of }: { of: ({ warnings?: string[] } | undefined)[] }): VNode {
+  return (
+    <>
+      {[...new Set(of.flatMap((result) => result?.warnings ?? []))].map((warning) => (
+        <p class="notice warn" role="status">
+          <Message text={warning} />
+        </p>
+      ))}
+    </>
+  );
+}
+
 export function Failure({ error }: { error?: string }): VNode | null {
   return error ? (
     <p class="notice bad" role="alert">
-      {error}
+      <Message text={error} />
     </p>
   ) : null;
 }
@@ -76,7 +101,7 @@ export function Show<T>({ of, children }: { of: Loaded<T>; children: (data: T) =
     <>
       {error && (
         <p class="notice bad" role="alert">
-          {error} {updatedMs && `Last updated ${secondText(updatedMs)} UTC.`}{" "}
+          <Message text={error} /> {updatedMs && `Last updated ${secondText(updatedMs)} UTC.`}{" "}
           <button class="link" type="button" onClick={refresh}>
             Retry
           </button>

@@ -3,7 +3,7 @@ import type { VNode } from "preact";
 import { useState } from "preact/hooks";
 import type { Loaded } from "../state/requests";
 import { link } from "../state/route";
-import { Empty, Panel, Show, type PanelProps } from "./panel";
+import { Empty, Panel, Show, Warnings, type PanelProps } from "./panel";
 import { ResultTable } from "./table";
 import type { Result } from "../values/sql";
 import { MINUTE_MS, secondText } from "../values/time";
@@ -11,10 +11,12 @@ import { MINUTE_MS, secondText } from "../values/time";
 interface Props extends PanelProps {
   game: string;
   of: Loaded<Result>;
+  /** A page whose panels have the same warnings shows them once instead. */
+  showsWarnings?: boolean;
   children: (result: Result) => VNode;
 }
 
-export function QueryPanel({ game, of, children, actions: more, ...panel }: Props): VNode {
+export function QueryPanel({ game, of, showsWarnings, children, actions: more, ...panel }: Props): VNode {
   const [showsRows, setShowsRows] = useState(false);
   const { data, updatedMs = 0 } = of;
   const actions = data && (
@@ -30,6 +32,7 @@ export function QueryPanel({ game, of, children, actions: more, ...panel }: Prop
   );
   return (
     <Panel span={6} {...panel} actions={[actions, more]}>
+      {showsWarnings && <Warnings of={[data]} />}
       <Show of={of}>
         {(result) => {
           if (!result.rows.length) return <Empty>No matching events.</Empty>;

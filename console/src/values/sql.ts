@@ -11,6 +11,8 @@ export interface Result {
   statement: string;
   columns: Column[];
   rows: Json[][];
+  /** They include the receipt of a correction. */
+  warnings?: string[];
 }
 
 export const isNumeric = ({ type }: Column): boolean =>

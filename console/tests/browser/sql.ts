@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import type { Page } from "playwright-core";
 import { eventually } from "./nodes";
-import { button, downloaded, field, hasRows, pageTest, panel, sees, visit } from "./page";
+import { button, confirm, dialog, downloaded, field, hasRows, pageTest, panel, sees, visit } from "./page";
 import { HOSTILE, node } from "./world";
 
 async function run(page: Page, statement: string) {
@@ -52,4 +52,37 @@ pageTest("cancel stops the statement on the server", async (page) => {
   await button(page, "Cancel").click();
   await sees(page, "The statement was cancelled.");
   await running(0);
+});
+
+pageTest("warnings and receipts are shown, with their cures", async (page) => {
+  const game = "mistyped";
+  const purchase = (price: unknown) => ({ player_id: "ann", event_type: "purchase", properties: { price } });
+  await node.cli(`game create ${game} --shards 1`);
+  await node.append(game, [purchase(5), purchase(7)]);
+  await visit(page, "overview", { game });
+  await button(page, "Create game metrics").click();
+  await field(page, "Price property").fill("prize");
+  await button(page, "Create").click();
+  await sees(dialog(page), 'no event has property "prize"');
+  await confirm(page, "Close");
+
+  await node.sql(game, "DROP GAME METRICS");
+  await node.sql(game, "CREATE GAME METRICS WITH (price = 'price')");
+  await node.append(game, [purchase("free")]);
+  await page.getByRole("link", { name: "Find these events" }).first().click();
+  await button(page, "Run").click();
+  await hasRows(panel(page, "Result"), [["ann", "free"]], [1, 3]);
+
+  await run(page, "SELECT sum(price) FROM events");
+  await page.getByRole("link", { name: "Declare its type…" }).click();
+  await confirm(page, "Declare");
+  await hasRows(panel(page, "Properties"), [["price", "double precision", "float", "2", "1"]], [0, 1, 2, 3, 4]);
+  await visit(page, "sql", { game, query: "SELECT sum(price) FROM events" });
+  await button(page, "Run").click();
+  await sees(panel(page, "Result").locator("td"), "12");
+
+  await node.sql(game, "CREATE TOPIC copies");
+  await node.sql(game, "CREATE SINK mirror TO TOPIC copies");
+  await run(page, "DELETE FROM events WHERE price IS NULL");
+  await sees(page.getByRole("status"), "mirror");
 });

@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { toCsv } from "../../src/values/csv";
+import { cureFor } from "../../src/values/cures";
 import { bytes, number } from "../../src/values/format";
 import { Exact, text, toJson } from "../../src/values/json";
 import { toPlot } from "../../src/values/plot";
@@ -29,6 +30,14 @@ test("CSV quotes text, disarms formulas and distinguishes null from empty", () =
     ["a;=b", "-1"],
   ];
   assert.equal(toCsv(result(["text", "text"], rows)), `c0,c1\r\n'=1+1,-5\r\n' @x,\r\n"a,""b""\n",""\r\n"a;=b",'-1\r\n`);
+});
+
+test("a message's cure names its property", () => {
+  const text = "it is text; run `galoo property declare --game GAME my price float` to read it as numbers";
+  assert.deepEqual(cureFor(text)?.params, { tab: "Properties", declare: "my price", type: "float" });
+  const mistyped = String.raw`rollup "r" reads 2 mistyped values of property "a'\"b" as null: expected bigint`;
+  assert.match(cureFor(mistyped)?.params.query ?? "", /TRY_CAST\(properties->>'a''"b' AS bigint\) IS NULL/);
+  assert.equal(cureFor('no event has property "prize" yet'), undefined);
 });
 
 test("quoting doubles the quote", () => {
