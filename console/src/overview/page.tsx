@@ -25,7 +25,7 @@ import * as queries from "./queries";
 import { toSegment } from "./segment";
 import { SegmentBar } from "./segment-bar";
 import { CreateMetrics, FirstEvent } from "./setup";
-import { PlayerTiles, RecentTile, RevenueTiles } from "./tiles";
+import { PlayerTiles, RecentTile, RevenueTiles, SessionTiles } from "./tiles";
 import { Funnel, Levels, RetentionGrid } from "./views";
 
 const LIVE: Schedule = { everyMs: 3000 };
@@ -64,11 +64,13 @@ function Panels({ game, params, period, metrics: { tables, settings } }: Props):
   };
   const hasMetrics = has("daily_players");
   const hasRevenue = has("daily_revenue");
+  const hasSessions = has("daily_sessions");
   const active = useQuery(hasMetrics && queries.active(range, scope));
   const online = useQuery(countsPlayers && queries.online(scope), LIVE, queries.online(scope));
   const concurrent = useQuery(countsPlayers && queries.concurrent(period, scope));
   const retention = useQuery(has("retention") && queries.retention(range, scope), SLOW);
   const revenue = useQuery(hasRevenue && queries.revenue(range, scope));
+  const sessions = useQuery(hasSessions && queries.sessions(range), SLOW, period.key);
   const levels = useQuery(has("levels") && queries.LEVELS, SLOW, game);
   const items = useQuery(has("item_revenue") && queries.items(range), SLOW, period.key);
   const dailyByGroup = useQuery(by && queries.byDimension("players", by, range, scope), SLOW);
@@ -80,6 +82,7 @@ function Panels({ game, params, period, metrics: { tables, settings } }: Props):
   const previousKey = `${key} ${previous.fromMs}`;
   const activeBefore = useQuery(isDrawn && hasMetrics && queries.active(previous, scope), SLOW, previousKey);
   const revenueBefore = useQuery(isDrawn && hasRevenue && queries.revenue(previous, scope), SLOW, previousKey);
+  const sessionsBefore = useQuery(isDrawn && hasSessions && queries.sessions(previous), SLOW, previousKey);
   const events = useQuery(isDrawn && queries.events(period, scope), EXPENSIVE);
   const players = useQuery(countsPlayers && !hasMetrics && queries.players(period, scope), EXPENSIVE);
   const funnel = useQuery(isDrawn && has("funnel") && queries.FUNNEL, EXPENSIVE, game);
@@ -110,6 +113,9 @@ function Panels({ game, params, period, metrics: { tables, settings } }: Props):
         )}
         {hasRevenue && (
           <RevenueTiles period={period} of={revenue} previous={revenueBefore} currency={settings.currency} />
+        )}
+        {hasSessions && (
+          <SessionTiles period={period} of={sessions} previous={sessionsBefore} isFiltered={isFiltered} />
         )}
       </div>
       <Warnings of={results} />
@@ -186,6 +192,16 @@ function Panels({ game, params, period, metrics: { tables, settings } }: Props):
             )}
           </QueryPanel>
         )}
+        {hasSessions && (
+          <QueryPanel
+            game={game}
+            of={sessions}
+            title="Sessions and play time"
+            note={`${perDay} A session counts on the day of its start${isFiltered ? "; ignores the filters" : ""}.`}
+          >
+            {(result) => <Chart result={result} rightAxis="hours" unfinishedFromMs={todayMs} />}
+          </QueryPanel>
+        )}
         <QueryPanel
           game={game}
           of={events}
@@ -228,7 +244,8 @@ function Panels({ game, params, period, metrics: { tables, settings } }: Props):
       )}
       {hasMetrics && !settings.dimensions.length && (
         <p class="note">
-          These options of <code>CREATE GAME METRICS</code> add filters and breakdowns: {DIMENSIONS.join(", ")}.
+          These options of <code>CREATE GAME METRICS</code> add filters and breakdowns
+          {hasSessions ? "" : ", sessions and play time"}: {DIMENSIONS.join(", ")}.
         </p>
       )}
     </>
@@ -256,7 +273,7 @@ export function OverviewPage({ game, params, canAnalyze }: PageProps): VNode {
                   {shown.latestMs === undefined ? (
                     <FirstEvent game={game} />
                   ) : (
-                    canAnalyze && !hasMetrics && <CreateMetrics game={game} done={metrics.refresh} />
+                    <CreateMetrics game={game} isOffered={canAnalyze && !hasMetrics} done={metrics.refresh} />
                   )}
                   {/* Rollups outlive expired events. */}
                   {(shown.latestMs !== undefined || hasMetrics) && (

@@ -96,6 +96,9 @@ FROM daily_segments WHERE ${ofSegment("day", range, scope)}
 GROUP BY 1 ORDER BY 1`
     : `SELECT day, revenue, players, payers FROM daily_revenue WHERE ${days("day", range)} ORDER BY day`;
 
+export const sessions = (range: Range): string =>
+  `SELECT day, sessions, seconds / 3600 AS hours FROM daily_sessions WHERE ${days("day", range)} ORDER BY day`;
+
 /** Sums a column of `daily_segments` per day and value of a dimension. */
 export function byDimension(column: string, dimension: Dimension, range: Range, scope: Scope): string {
   const grouped = `SELECT day, ${dimension} AS breakdown, sum(${column}) AS ${column}

@@ -4,6 +4,7 @@ import { useState } from "preact/hooks";
 import { gameUrl, sql } from "../api/game";
 import { admin } from "../api/rpc";
 import { hasCredentials } from "../api/transport";
+import { useDialogs } from "../manage/actions";
 import { usePoll } from "../state/requests";
 import { Field } from "../ui/controls";
 import { Dialog } from "../ui/dialog";
@@ -17,7 +18,7 @@ export function FirstEvent({ game }: { game: string }): VNode {
     location.protocol === "https:" && "--cacert certs/ca.crt",
     hasCredentials() && '-H "Authorization: Bearer $KEY"',
     "-H 'Content-Type: application/json'",
-    `-d '{"player_id":"ann","event_type":"login","properties":{"level":1}}'`,
+    `-d '{"player_id":"ann","event_type":"login","properties":{"platform":"web","build":"1.0.0"}}'`,
   ];
   return (
     <Panel title="Send the first event" note="This game has no events. The page updates when one arrives.">
@@ -33,13 +34,17 @@ export function FirstEvent({ game }: { game: string }): VNode {
   );
 }
 
+/** Game clients send these dimensions. Each option selects the extended metrics, which have sessions by day. */
+const INITIAL_OPTIONS: Record<string, string> = { time_zone: "UTC", platform: "platform", build: "build" };
+
 interface Props {
   game: string;
+  isOffered: boolean;
   done: () => void;
 }
 
-function MetricsDialog({ game, done, close }: Props & { close: () => void }): VNode {
-  const [options, setOptions] = useState<Record<string, string>>({});
+function MetricsDialog({ game, close }: { game: string; close: () => void }): VNode {
+  const [options, setOptions] = useState(INITIAL_OPTIONS);
   const known = usePoll(game, (signal) => admin.listProperties({ game }, { signal }), { everyMs: 60_000 });
   const given = Object.entries(options).flatMap(([name, value]) =>
     value.trim() ? `${name} = ${literal(value.trim())}` : [],
@@ -55,8 +60,11 @@ function MetricsDialog({ game, done, close }: Props & { close: () => void }): VN
     />
   );
   return (
-    <Dialog title="Create game metrics" verb="Create" close={close} confirm={() => sql(game, statement).then(done)}>
-      <p>All fields are optional. The metrics include the events that are already stored.</p>
+    <Dialog title="Create game metrics" verb="Create" close={close} confirm={() => sql(game, statement)}>
+      <p>
+        All fields are optional. The metrics include the events that are already stored. Game clients send the platform
+        and the build.
+      </p>
       <div class="pairs">
         {field("price", "Price property")}
         {field("item", "Item property")}
@@ -81,15 +89,24 @@ function MetricsDialog({ game, done, close }: Props & { close: () => void }): VN
   );
 }
 
-export function CreateMetrics(props: Props): VNode {
-  const [isOpen, setOpen] = useState(false);
+/** The dialog outlasts the offer, because it may have warnings to show once the metrics exist. */
+export function CreateMetrics({ game, isOffered, done }: Props): VNode {
+  const { opener, current } = useDialogs(done);
   return (
-    <div class="notice row">
-      <span class="grow">Game metrics add daily and monthly actives, retention, revenue, a funnel and levels.</span>
-      <button class="primary" onClick={() => setOpen(true)}>
-        Create game metrics
-      </button>
-      {isOpen && <MetricsDialog {...props} close={() => setOpen(false)} />}
-    </div>
+    <>
+      {isOffered && (
+        <div class="notice row">
+          <span class="grow">Game metrics add active players, retention, sessions, revenue, a funnel and levels.</span>
+          {opener(
+            "Create game metrics",
+            (close) => (
+              <MetricsDialog game={game} close={close} />
+            ),
+            "primary",
+          )}
+        </div>
+      )}
+      {current}
+    </>
   );
 }

@@ -7,7 +7,7 @@ import { wholePeriods } from "../values/calendar";
 import { money, number, percent } from "../values/format";
 import { text } from "../values/json";
 import type { Result } from "../values/sql";
-import { duration } from "../values/time";
+import { duration, HOUR_MS } from "../values/time";
 import { change, dailyAverage, finishedDays, latest, ratio, total, type Figure } from "./figures";
 
 /** The rows of the range's days, and those of the previous period. */
@@ -102,6 +102,24 @@ export function RevenueTiles({ currency, ...days }: Days & { currency?: string }
     <>
       <Headline {...days} title="Total revenue" figure={total(1)} format={format} note={totalNote(days.period)} />
       <Headline {...days} isAverage title="ARPDAU" figure={ratio(1, 2)} format={format} note="Per finished day" />
+    </>
+  );
+}
+
+export function SessionTiles({ isFiltered, ...days }: Days & { isFiltered: boolean }): VNode {
+  const hours = (value: number): string => (value < 1 ? duration(value * HOUR_MS) : `${number(value)} h`);
+  const average = ratio(2, 1)(days.of.data?.rows ?? [], wholePeriods(days.period.range, "day"));
+  const ignored = isFiltered ? "; ignores the filters" : "";
+  return (
+    <>
+      <Headline {...days} title="Sessions" figure={total(1)} note={totalNote(days.period) + ignored} />
+      <Headline
+        {...days}
+        title="Play time"
+        figure={total(2)}
+        format={hours}
+        note={`${hours(average)} per session${ignored}`}
+      />
     </>
   );
 }

@@ -7,7 +7,17 @@ const REMEMBERED_MAX = 1000;
 
 /** The series that the console itself names. */
 const PREFERRED = new Map(
-  Object.entries({ daily: 0, players: 0, events: 0, revenue: 0, Average: 0, monthly: 1, new: 2 }),
+  Object.entries({
+    daily: 0,
+    players: 0,
+    events: 0,
+    revenue: 0,
+    sessions: 0,
+    Average: 0,
+    monthly: 1,
+    hours: 1,
+    new: 2,
+  }),
 );
 
 function preferredSlot(name: string): number {

@@ -83,8 +83,10 @@ pageTest("a new game goes from empty to old data, metrics and live updates", asy
   await node.cli("game create young --shards 1");
   await visit(page, "overview", { game: "young" });
   const curl = await panel(page, "Send the first event").locator("pre").first().innerText();
+  const properties = { cents: 250, platform: "ios", build: "0.9.0" };
   await node.append("young", [
-    { player_id: "old", event_type: "purchase", event_time_ms: Date.UTC(2020, 4, 17), properties: { cents: 250 } },
+    { player_id: "old", event_type: "login", event_time_ms: Date.UTC(2020, 4, 17) },
+    { player_id: "old", event_type: "purchase", event_time_ms: Date.UTC(2020, 4, 17, 0, 12), properties },
   ]);
   await sees(page, "the range ends at the latest event: 2020-05-17");
   await isPainted(panel(page, "Events"));
@@ -93,6 +95,11 @@ pageTest("a new game goes from empty to old data, metrics and live updates", asy
   await field(page, "Price property").fill("cents");
   await confirm(page, "Create");
   await hasTile(page, "Total revenue", "250");
+  await hasTile(page, "Sessions", "1");
+  await hasTile(page, "Play time", "12 min");
+  await isPainted(panel(page, "Sessions and play time"));
+  await field(page, "Platform").getByRole("option", { name: "ios" }).waitFor({ state: "attached" });
+  await field(page, "Build").getByRole("option", { name: "0.9.0" }).waitFor({ state: "attached" });
   await hasTile(page, "Online now", "0");
   assert.match(await command(["-c", `${curl} --noproxy '*'`], "", "sh"), /"stored":1/);
   await hasTile(page, "Online now", "1");
