@@ -35,8 +35,9 @@ export async function sql(
   statement: string,
   signal?: AbortSignal,
   maxStalenessMs?: number,
+  parameters?: string[],
 ): Promise<Result> {
-  const body = { query: statement, max_staleness_ms: maxStalenessMs };
+  const body = { query: statement, parameters, max_staleness_ms: maxStalenessMs };
   const { columns, rows, warnings } = await post<Result>(game, "sql", body, signal).finally(() => {
     if (!isReadOnly(statement)) noteWrite();
   });

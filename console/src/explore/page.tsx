@@ -4,7 +4,7 @@ import { useLayoutEffect, useRef, useState } from "preact/hooks";
 import { LibraryPanel } from "../sql/library";
 import { SaveDialog } from "../sql/save-dialog";
 import { useDocuments, useSavedQuery, type SavedQuery } from "../sql/store";
-import { usePeriod } from "../state/range";
+import { DEFAULT_RANGE, usePeriod } from "../state/range";
 import { usePoll } from "../state/requests";
 import { link, setParams, type PageProps } from "../state/route";
 import { Segments } from "../ui/controls";
@@ -59,7 +59,7 @@ function Workspace({ game, params, canAnalyze, saved, setSaved }: Props): VNode 
   const stored = saved && "exploration" in saved.query ? saved.query : undefined;
   const linked = params.q ? parse(params.q) : undefined;
   const exploration = linked ?? stored?.exploration ?? NEW_EXPLORATION;
-  const range = params.range ?? stored?.range ?? "30d";
+  const range = params.range ?? stored?.range ?? DEFAULT_RANGE;
   const [draft, setDraft] = useDraft(exploration);
   const [isSaving, setSaving] = useState(false);
   const documents = useDocuments(game);

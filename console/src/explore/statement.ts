@@ -2,8 +2,8 @@
 import { periodStart, periodStarts, wholePeriods } from "../values/calendar";
 import { GROUPS_MAX, largestOverTime, rankGroups } from "../values/groups";
 import { isPlayer } from "../values/metrics";
-import { identifier, isNumeric, literal } from "../values/sql";
-import { dayText, secondText, type Range } from "../values/time";
+import { identifier, instant, isNumeric, literal } from "../values/sql";
+import { dayText, type Range } from "../values/time";
 import type { Catalog } from "./catalog";
 import {
   conditions,
@@ -39,14 +39,8 @@ const POINTS_MAX = 2200;
 /** The named arguments of a table function. One without a value is omitted. */
 type Arguments = Record<string, string | false | undefined>;
 
-/** Returns a wall-clock time of the game's zone as a value to compare with `event_time`. */
-function instant(ms: number, { settings: { zone } }: Catalog): string {
-  const time = `TIMESTAMP ${literal(secondText(ms))}`;
-  return zone === "UTC" ? time : `(${time} AT TIME ZONE ${literal(zone)} AT TIME ZONE 'UTC')`;
-}
-
-export const duringRange = ({ fromMs, toMs }: Range, catalog: Catalog): string =>
-  `event_time >= ${instant(fromMs, catalog)} AND event_time < ${instant(toMs, catalog)}`;
+export const duringRange = ({ fromMs, toMs }: Range, { settings: { zone } }: Catalog): string =>
+  `event_time >= ${instant(fromMs, zone)} AND event_time < ${instant(toMs, zone)}`;
 
 const array = (items: string[]): string => `ARRAY[${items.join(", ")}]`;
 const filtered = (call: string, condition: string): string =>
@@ -202,8 +196,8 @@ function funnel({ steps, within }: Funnel, exploration: Exploration, catalog: Ca
     steps: array(steps.map((step, index) => matches(step, catalog, index ? [] : entry))),
     names: array(steps.map((step) => literal(describeStep(step)))),
     within: within && literal(within),
-    from_time: instant(range.fromMs, catalog),
-    to_time: instant(range.toMs, catalog),
+    from_time: instant(range.fromMs, catalog.settings.zone),
+    to_time: instant(range.toMs, catalog.settings.zone),
   };
   const columns = "breakdown, step, name, players, conversion, step_conversion, median_step_seconds";
   const query = `SELECT ${columns}\nFROM ${call("analyze_funnel", own, exploration, catalog)}`;
@@ -234,8 +228,8 @@ function retention(analysis: Retention, exploration: Exploration, catalog: Catal
     periods: String(periods),
     time_zone: literal(catalog.settings.zone),
     bounded: unbounded && "false",
-    from_time: !newOnly && instant(fromMs, catalog),
-    to_time: !unbounded && instant(periodStart(toMs, unit, periods), catalog),
+    from_time: !newOnly && instant(fromMs, catalog.settings.zone),
+    to_time: !unbounded && instant(periodStart(toMs, unit, periods), catalog.settings.zone),
   };
   const columns = "breakdown, cohort, period, cohort_size, players, is_complete";
   const query = `SELECT ${columns}\nFROM ${call("analyze_retention", own, exploration, catalog)}
@@ -268,8 +262,8 @@ function experiment(analysis: Experiment, exploration: Exploration, catalog: Cat
     metrics: array(metrics.map((metric) => metricValue(metric, catalog))),
     names: array(measureNames(metrics).map(literal)),
     within: within && literal(within),
-    from_time: instant(range.fromMs, catalog),
-    to_time: instant(range.toMs, catalog),
+    from_time: instant(range.fromMs, catalog.settings.zone),
+    to_time: instant(range.toMs, catalog.settings.zone),
   };
   const columns = `breakdown, metric, variant, is_control, players, mixed_players, mean,
   difference, difference_low, difference_high, lift, p_value, sample_ratio_p_value`;

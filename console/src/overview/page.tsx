@@ -4,7 +4,7 @@ import { loadEntityPrefixes, loadMetrics, type Metrics } from "../api/definition
 import { sql } from "../api/game";
 import { overviewStalenessMs } from "../api/staleness";
 import type { Schedule } from "../state/poll";
-import { usePeriod, type Period } from "../state/range";
+import { DEFAULT_RANGE, usePeriod, type Period } from "../state/range";
 import { usePoll, type Loaded } from "../state/requests";
 import type { PageProps, Params } from "../state/route";
 import { Chart } from "../ui/chart";
@@ -253,7 +253,7 @@ function Panels({ game, params, period, metrics: { tables, settings } }: Props):
 }
 
 export function OverviewPage({ game, params, canAnalyze }: PageProps): VNode {
-  const { range = "30d" } = params;
+  const { range = DEFAULT_RANGE } = params;
   const metrics = usePoll(game, (signal) => loadMetrics(game, signal), SLOW);
   const period = usePeriod(game, range, { zone: metrics.data?.settings.zone, stalenessMs: overviewStalenessMs });
   return (

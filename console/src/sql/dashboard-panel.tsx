@@ -1,14 +1,13 @@
 // One saved query on a dashboard.
 import type { ComponentChildren, VNode } from "preact";
-import { sql } from "../api/game";
 import { Answer, REFRESH_MS } from "../explore/answer";
 import type { Catalog } from "../explore/catalog";
 import { describeFilters, fieldName } from "../explore/conditions";
-import { usePeriod } from "../state/range";
+import { DEFAULT_RANGE, sqlInRange, usePeriod } from "../state/range";
 import { usePoll, type Loaded } from "../state/requests";
 import { link } from "../state/route";
 import { Empty, Panel, Show, type PanelProps } from "../ui/panel";
-import { isReadOnly } from "../values/sql";
+import { isReadOnly, parameterCount } from "../values/sql";
 import { dayText, secondText } from "../values/time";
 import type { ExplorationQuery, StatementQuery } from "./formats";
 import { ResultView } from "./result";
@@ -17,18 +16,28 @@ import { loadQuery, pageOf } from "./store";
 interface Props<T> extends PanelProps {
   game: string;
   query: T;
+  /** The range of the whole dashboard, or empty. */
+  range: string;
 }
 
-function StatementPanel({ game, query: { statement, view }, actions, ...panel }: Props<StatementQuery>): VNode {
+function StatementPanel({ game, query: { statement, view }, range, actions, ...panel }: Props<StatementQuery>): VNode {
   // Any analyst can store any statement, and it would run with the role of the user who opens the dashboard.
   const isSafe = isReadOnly(statement);
-  const loaded = usePoll(isSafe ? statement : null, (signal) => sql(game, statement, signal), {
-    everyMs: 5000,
-    expensive: true,
-  });
+  const choice = parameterCount(statement) ? range || DEFAULT_RANGE : "";
+  const note = choice
+    ? `Time range: ${choice}`
+    : range && "Ignores the time range, because the statement has no $1 or $2.";
+  const loaded = usePoll(
+    isSafe ? `${choice} ${statement}` : null,
+    (signal) => sqlInRange(game, statement, choice, signal),
+    {
+      everyMs: 5000,
+      expensive: true,
+    },
+  );
   const age = loaded.updatedMs && <span class="note">As of {secondText(loaded.updatedMs).slice(11)} UTC</span>;
   return (
-    <Panel {...panel} actions={[age, actions]}>
+    <Panel {...panel} note={note} actions={[age, actions]}>
       {isSafe ? (
         <Show of={loaded}>{(result) => <ResultView game={game} result={result} view={view} />}</Show>
       ) : (
@@ -41,11 +50,12 @@ function StatementPanel({ game, query: { statement, view }, actions, ...panel }:
 function ExplorationPanel({
   game,
   query,
+  range,
   catalog,
   ...panel
 }: Props<ExplorationQuery> & { catalog: Loaded<Catalog> }): VNode {
-  const { exploration, range } = query;
-  const period = usePeriod(game, range, { zone: catalog.data?.settings.zone, everyMs: REFRESH_MS });
+  const { exploration } = query;
+  const period = usePeriod(game, range || query.range, { zone: catalog.data?.settings.zone, everyMs: REFRESH_MS });
   if (!catalog.data || !period.data) {
     return (
       <Panel {...panel}>
@@ -74,11 +84,13 @@ function ExplorationPanel({
 export function DashboardPanel({
   game,
   id,
+  range,
   catalog,
   actions,
 }: {
   game: string;
   id: string;
+  range: string;
   catalog: Loaded<Catalog>;
   actions: ComponentChildren;
 }): VNode {
@@ -92,11 +104,11 @@ export function DashboardPanel({
   }
   const { title, query } = saved.data;
   const open = (
-    <a class="link" href={link(pageOf(query), { game, saved: id })}>
+    <a class="link" href={link(pageOf(query), { game, saved: id, range })}>
       Open
     </a>
   );
-  const props = { game, title, span: 6 as const, actions: [open, actions] };
+  const props = { game, title, range, span: 6 as const, actions: [open, actions] };
   return "statement" in query ? (
     <StatementPanel {...props} query={query} />
   ) : (

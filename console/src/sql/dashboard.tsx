@@ -11,6 +11,7 @@ import { Field } from "../ui/controls";
 import { CopyLink } from "../ui/copy-link";
 import { Dialog } from "../ui/dialog";
 import { Empty, Failure, PageHeader, Show } from "../ui/panel";
+import { RangePicker } from "../ui/range";
 import { Table } from "../ui/table";
 import { secondText } from "../values/time";
 import { BrowserQueries } from "./browser-queries";
@@ -62,6 +63,7 @@ function AddDialog({
 
 function Board({
   game,
+  params: { range = "" },
   canAnalyze,
   dashboard,
   refresh,
@@ -93,7 +95,10 @@ function Board({
   return (
     <>
       <PageHeader title={dashboard.title}>
-        <span class="note">{lastChange(dashboard)}</span>
+        <RangePicker isOptional choice={range} />
+      </PageHeader>
+      <div class="row">
+        <span class="note grow">{lastChange(dashboard)}</span>
         <CopyLink />
         {canAnalyze && (
           <>
@@ -102,7 +107,7 @@ function Board({
             <button onClick={() => setDialog("delete")}>Delete…</button>
           </>
         )}
-      </PageHeader>
+      </div>
       <Failure error={error} />
       {!dashboard.queries.length && (
         <div class="panel">
@@ -114,7 +119,14 @@ function Board({
       )}
       <div class="grid">
         {dashboard.queries.map((id, index) => (
-          <DashboardPanel key={id} game={game} id={id} catalog={catalog} actions={canAnalyze && actions(id, index)} />
+          <DashboardPanel
+            key={id}
+            game={game}
+            id={id}
+            range={range}
+            catalog={catalog}
+            actions={canAnalyze && actions(id, index)}
+          />
         ))}
       </div>
       {dialog === "add" && (

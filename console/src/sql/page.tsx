@@ -1,16 +1,18 @@
 // The SQL page. A link only fills the editor: a statement runs when the user runs it.
 import type { VNode } from "preact";
 import { useEffect, useLayoutEffect, useRef, useState } from "preact/hooks";
-import { listTables, sql } from "../api/game";
+import { listTables } from "../api/game";
+import { DEFAULT_RANGE, sqlInRange } from "../state/range";
 import { useAction, usePoll } from "../state/requests";
 import { link, type PageProps } from "../state/route";
 import { Segments } from "../ui/controls";
 import { CopyLink } from "../ui/copy-link";
 import { download } from "../ui/download";
 import { Empty, Failure, PageHeader, Panel, Show } from "../ui/panel";
+import { RangePicker } from "../ui/range";
 import { toCsv } from "../values/csv";
 import { counted } from "../values/format";
-import { isReadOnly, type Result } from "../values/sql";
+import { isReadOnly, parameterCount, type Result } from "../values/sql";
 import { duration } from "../values/time";
 import { BrowserQueries, readBrowserQueries } from "./browser-queries";
 import { Editor } from "./editor";
@@ -29,6 +31,7 @@ const drafts = new Map<string, StatementQuery>();
 const unsaved = (statement: string): StatementQuery => ({ statement, view: "Table" });
 
 export function SqlPage({ game, params, canAnalyze }: PageProps): VNode {
+  const { range = DEFAULT_RANGE } = params;
   const documents = useDocuments(game);
   const { saved, error: openError, setSaved } = useSavedQuery(game, params.saved, "sql");
   const tables = usePoll(game, (signal) => listTables(game, signal), { everyMs: 60_000 });
@@ -54,7 +57,10 @@ export function SqlPage({ game, params, canAnalyze }: PageProps): VNode {
     const startedMs = performance.now();
     setResult(undefined);
     try {
-      setResult({ ...(await sql(game, query.statement, signal)), durationMs: performance.now() - startedMs });
+      setResult({
+        ...(await sqlInRange(game, query.statement, range, signal)),
+        durationMs: performance.now() - startedMs,
+      });
     } catch (cause) {
       if (!signal.aborted) throw cause;
       throw new Error(`The statement was cancelled.${mayWrite ? " It may already have committed." : ""}`, { cause });
@@ -72,7 +78,10 @@ export function SqlPage({ game, params, canAnalyze }: PageProps): VNode {
   };
   return (
     <>
-      <PageHeader title={saved?.title ?? "SQL"}>{saved && <CopyLink />}</PageHeader>
+      <PageHeader title={saved?.title ?? "SQL"}>
+        {parameterCount(query.statement) > 0 && <RangePicker choice={range} />}
+        {saved && <CopyLink />}
+      </PageHeader>
       <Failure error={openError} />
       <BrowserQueries game={game} canAnalyze={canAnalyze} moved={documents.refresh} />
       <div class="workbench">
@@ -97,7 +106,9 @@ export function SqlPage({ game, params, canAnalyze }: PageProps): VNode {
               <button disabled={!busy} onClick={cancel}>
                 Cancel
               </button>
-              <span class="note grow">Ctrl+Enter runs the statement. Ctrl+Space completes a name.</span>
+              <span class="note grow">
+                Ctrl+Enter runs the statement. Ctrl+Space completes a name. $1 and $2 are a time range.
+              </span>
               {canAnalyze && <button onClick={() => setSaving(true)}>Save…</button>}
             </div>
           </div>

@@ -1,7 +1,8 @@
 // The time range that a page shows.
+import { loadMetrics } from "../api/definitions";
 import { sql } from "../api/game";
 import { text } from "../values/json";
-import { literal } from "../values/sql";
+import { instant, literal, parameterCount, type Result } from "../values/sql";
 import { parseTime, PRESETS, resolveRange, type Range } from "../values/time";
 import { usePoll, type Loaded } from "./requests";
 
@@ -22,6 +23,8 @@ export interface Period {
   isShifted: boolean;
 }
 
+export const DEFAULT_RANGE = "30d";
+
 interface Options {
   /** The default is UTC. */
   zone?: string;
@@ -31,26 +34,43 @@ interface Options {
 }
 
 /** Resolves a choice of range. The server converts the times, so the browser need not know the zone. */
-export function usePeriod(game: string, choice: string, options: Options = {}): Loaded<Period> {
-  const { zone = "UTC", stalenessMs, everyMs = 3000 } = options;
+async function loadPeriod(game: string, choice: string, options: Options, signal: AbortSignal): Promise<Period> {
+  const { zone = "UTC", stalenessMs } = options;
   const local = `AT TIME ZONE ${literal(zone)}`;
-  const load = async (signal: AbortSignal): Promise<Period> => {
-    const newest = async (condition: string): Promise<number[] | undefined> => {
-      const statement = `SELECT event_time AT TIME ZONE 'UTC' ${local} AS latest, now() ${local} AS local_now,
+  const newest = async (condition: string): Promise<number[] | undefined> => {
+    const statement = `SELECT event_time AT TIME ZONE 'UTC' ${local} AS latest, now() ${local} AS local_now,
         event_time, now() FROM (SELECT event_time FROM events ${condition} ORDER BY event_time DESC LIMIT 1) AS newest`;
-      return (await sql(game, statement, signal, stalenessMs?.())).rows[0]?.map((value) => parseTime(text(value)));
-    };
-    const [latestMs, nowMs = Date.now(), utcLatestMs = 0, utcNowMs = nowMs] =
-      (await newest("WHERE event_time <= now()")) ?? (await newest("")) ?? [];
-    const range = resolveRange(choice, nowMs);
-    if (!range)
-      throw new Error("The time range is invalid. It must start before it ends, and cover at most ten years.");
-    const isShifted =
-      PRESETS.has(choice) && latestMs !== undefined && (latestMs < range.fromMs || latestMs >= range.toMs);
-    const shifted = isShifted ? resolveRange(choice, latestMs) : undefined;
-    const offsetMs = isShifted ? latestMs - utcLatestMs : nowMs - utcNowMs;
-    const key = `${choice} ${zone} ${String(isShifted)}`;
-    return { choice, key, zone, offsetMs, range: shifted ?? range, nowMs, latestMs, isShifted };
+    return (await sql(game, statement, signal, stalenessMs?.())).rows[0]?.map((value) => parseTime(text(value)));
   };
-  return usePoll(`${choice} ${zone}`, load, { everyMs });
+  const [latestMs, nowMs = Date.now(), utcLatestMs = 0, utcNowMs = nowMs] =
+    (await newest("WHERE event_time <= now()")) ?? (await newest("")) ?? [];
+  const range = resolveRange(choice, nowMs);
+  if (!range) throw new Error("The time range is invalid. It must start before it ends, and cover at most ten years.");
+  const isShifted =
+    PRESETS.has(choice) && latestMs !== undefined && (latestMs < range.fromMs || latestMs >= range.toMs);
+  const shifted = isShifted ? resolveRange(choice, latestMs) : undefined;
+  const offsetMs = isShifted ? latestMs - utcLatestMs : nowMs - utcNowMs;
+  const key = `${choice} ${zone} ${String(isShifted)}`;
+  return { choice, key, zone, offsetMs, range: shifted ?? range, nowMs, latestMs, isShifted };
+}
+
+export function usePeriod(game: string, choice: string, options: Options = {}): Loaded<Period> {
+  const { zone = "UTC", everyMs = 3000 } = options;
+  return usePoll(`${choice} ${zone}`, (signal) => loadPeriod(game, choice, options, signal), { everyMs });
+}
+
+/** Runs a user's statement. If it takes a range, `$1` and `$2` are the range's start and end in UTC. */
+export async function sqlInRange(
+  game: string,
+  statement: string,
+  choice: string,
+  signal: AbortSignal,
+): Promise<Result> {
+  const count = parameterCount(statement);
+  if (!count) return sql(game, statement, signal);
+  const { zone } = (await loadMetrics(game, signal)).settings;
+  const { fromMs, toMs } = (await loadPeriod(game, choice, { zone }, signal)).range;
+  const [bounds = []] = (await sql(game, `SELECT ${instant(fromMs, zone)} AS a, ${instant(toMs, zone)} AS b`, signal))
+    .rows;
+  return sql(game, statement, signal, undefined, bounds.slice(0, count).map(text));
 }

@@ -7,11 +7,24 @@ import { dayText, PRESETS, resolveRange, secondText } from "../values/time";
 import { Field, Segments } from "./controls";
 import { Dialog } from "./dialog";
 
-export function RangePicker({ choice, period }: { choice: string; period?: Period }): VNode {
+const AS_SAVED = "As saved";
+
+interface Props {
+  /** Empty while each query of a dashboard has its own range. */
+  choice: string;
+  period?: Period;
+  /** Offers the empty choice. */
+  isOptional?: boolean;
+}
+
+export function RangePicker({ choice, period, isOptional }: Props): VNode {
   const [days, setDays] = useState<[string, string]>();
-  const { fromMs, toMs } = period?.range ?? { fromMs: Date.now(), toMs: Date.now() };
+  const { fromMs, toMs } = period?.range ??
+    resolveRange(choice, Date.now()) ?? { fromMs: Date.now(), toMs: Date.now() };
   const choose = (range: string): void =>
-    PRESETS.has(range) ? setParams({ range }) : setDays([dayText(fromMs), dayText(toMs - 1)]);
+    range === "Custom"
+      ? setDays([dayText(fromMs), dayText(toMs - 1)])
+      : setParams({ range: range === AS_SAVED ? "" : range });
   return (
     <>
       {period && (
@@ -21,8 +34,8 @@ export function RangePicker({ choice, period }: { choice: string; period?: Perio
       )}
       <Segments
         label="Time range"
-        options={[...PRESETS.keys(), "Custom"]}
-        value={PRESETS.has(choice) ? choice : "Custom"}
+        options={[...(isOptional ? [AS_SAVED] : []), ...PRESETS.keys(), "Custom"]}
+        value={PRESETS.has(choice) ? choice : choice ? "Custom" : AS_SAVED}
         set={choose}
       />
       {days && (
@@ -36,7 +49,7 @@ export function RangePicker({ choice, period }: { choice: string; period?: Perio
             <Field label="First day" type="date" value={days[0]} set={(day) => setDays([day, days[1]])} />
             <Field label="Last day" type="date" value={days[1]} set={(day) => setDays([days[0], day])} />
           </div>
-          <p class="note">Days are those of {period?.zone ?? "UTC"}. A range covers at most ten years.</p>
+          <p class="note">Days are those of {period?.zone ?? "the game metrics"}. A range covers at most ten years.</p>
         </Dialog>
       )}
     </>

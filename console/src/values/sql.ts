@@ -1,6 +1,6 @@
 // SQL text and results.
 import type { Json } from "./json";
-import { timeText, type Range } from "./time";
+import { secondText, timeText, type Range } from "./time";
 
 export interface Column {
   name: string;
@@ -25,6 +25,22 @@ export const identifier = (name: string): string => `"${name.replaceAll('"', '""
 /** Returns the condition that a timestamp column lies in a range. */
 export function within(column: string, { fromMs, toMs }: Range): string {
   return `${column} >= ${literal(timeText(fromMs))} AND ${column} < ${literal(timeText(toMs))}`;
+}
+
+/** Returns a wall-clock time of a zone as a value to compare with `event_time`. */
+export function instant(ms: number, zone: string): string {
+  const time = `TIMESTAMP ${literal(secondText(ms))}`;
+  return zone === "UTC" ? time : `(${time} AT TIME ZONE ${literal(zone)} AT TIME ZONE 'UTC')`;
+}
+
+/** Matches a parameter as its second group. Strings, comments and names match too, because `$1` is only text there. */
+const TOKENS =
+  /\be'(?:\\.|''|[^'\\])*'|'[^']*'|"[^"]*"|--[^\n]*|\/\*.*?\*\/|(\$(?:[a-z_]\w*)?\$).*?\1|\w[\w$]*|(\$\d+)/gis;
+
+/** Returns the highest number of a parameter, or 0. Only a query can have parameters in the console. */
+export function parameterCount(statement: string): number {
+  if (!isReadOnly(statement)) return 0;
+  return Math.max(0, ...[...statement.matchAll(TOKENS)].map(([, , name]) => Number(name?.slice(1) ?? 0)));
 }
 
 /** Returns true if a statement certainly has no side effects. It errs towards false. */

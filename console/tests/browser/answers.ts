@@ -2,7 +2,7 @@
 import assert from "node:assert/strict";
 import type { Page } from "playwright-core";
 import { eventually } from "./nodes";
-import { button, cells, field, hasRows, pageTest, panel, sees, visit } from "./page";
+import { button, cells, confirm, field, hasRows, pageTest, panel, sees, visit } from "./page";
 import { daysAgo, node } from "./world";
 
 const game = "store";
@@ -141,4 +141,40 @@ pageTest("retention is the same in the overview and in Explore, and the funnels 
   await sees(result(page), "best attempt");
   await button(page, "Retention").click();
   await hasRows(result(page), cohorts, [0, 1, 3]);
+});
+
+pageTest("a dashboard has one time range for its explorations and statements", async (page) => {
+  const save = async (name: string, dashboard: string) => {
+    await button(page, "Save…").click();
+    await field(page, "Name").fill(name);
+    await field(page, "Add to a dashboard").selectOption({ label: dashboard });
+    if (dashboard !== "Week") await field(page, "Name of the dashboard").fill("Week");
+    await confirm(page, "Save");
+  };
+  const count = "SELECT count(*) FROM events WHERE event_type = 'login'";
+  await open(page, "explore");
+  await button(page, "Totals").click();
+  await field(page, "Event").fill("login");
+  await save("Explored", "New dashboard…");
+  await open(page, "sql", { query: `${count} AND event_time >= $1 AND event_time < $2` });
+  await button(page, "Run").click();
+  await hasRows(result(page), [["35"]]);
+  await save("In range", "Week");
+  await open(page, "sql", { query: count });
+  await save("All time", "Week");
+
+  await page.getByRole("link", { name: "Dashboards" }).click();
+  await page.getByRole("link", { name: "Week" }).click();
+  await hasRows(panel(page, "Explored"), [["35"]], [2]);
+  await hasRows(panel(page, "In range"), [["42"]]);
+  await button(page, "Custom").click();
+  await field(page, "First day").fill(daysAgo(5));
+  await field(page, "Last day").fill(daysAgo(5));
+  await confirm(page, "Apply");
+  await page.reload();
+  await hasRows(panel(page, "Explored"), [["9"]], [2]);
+  await hasRows(panel(page, "In range"), [["9"]]);
+  await sees(panel(page, "All time"), "Ignores the time range");
+  await button(page, "As saved").click();
+  await hasRows(panel(page, "Explored"), [["35"]], [2]);
 });

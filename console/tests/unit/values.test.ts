@@ -5,7 +5,7 @@ import { cureFor } from "../../src/values/cures";
 import { bytes, number } from "../../src/values/format";
 import { Exact, text, toJson } from "../../src/values/json";
 import { toPlot } from "../../src/values/plot";
-import { identifier, isReadOnly, literal } from "../../src/values/sql";
+import { identifier, isReadOnly, literal, parameterCount } from "../../src/values/sql";
 import { parseTime, resolveRange, secondText } from "../../src/values/time";
 
 const result = (types: string[], rows: (string | number | null)[][]) => ({
@@ -38,6 +38,16 @@ test("a message's cure names its property", () => {
   const mistyped = String.raw`rollup "r" reads 2 mistyped values of property "a'\"b" as null: expected bigint`;
   assert.match(cureFor(mistyped)?.params.query ?? "", /TRY_CAST\(properties->>'a''"b' AS bigint\) IS NULL/);
   assert.equal(cureFor('no event has property "prize" yet'), undefined);
+});
+
+test("only a parameter in a query's code counts", () => {
+  const counts = {
+    "SELECT 1 FROM events WHERE event_time >= $1 AND event_time < $2": 2,
+    "SELECT '$2', \"$2\", a$2, $$ $2 $$, $x$ $2 $x$, E'\\' $2', $1 /* $2 */ -- $2": 1,
+    "SELECT 'it''s $1'": 0,
+    "DELETE FROM events WHERE event_time < $1": 0,
+  };
+  for (const [statement, count] of Object.entries(counts)) assert.equal(parameterCount(statement), count, statement);
 });
 
 test("quoting doubles the quote", () => {
