@@ -42,8 +42,11 @@ export function ClusterPage(): VNode {
               <Failure error={troubled.error && `Cannot check the alerts, sources and sinks: ${troubled.error}`} />
               {troubled.data?.map(({ pipe, state }) => (
                 <p class="notice warn">
-                  The {pipe?.definition.case} <a href={link("pipelines", { game: pipe?.game })}>{pipe?.name}</a> of{" "}
-                  {pipe?.game} is {state}.
+                  The {pipe?.definition.case}{" "}
+                  <a href={link(pipe?.definition.case === "schedule" ? "workload" : "pipelines", { game: pipe?.game })}>
+                    {pipe?.name}
+                  </a>{" "}
+                  of {pipe?.game} is {state}.
                 </p>
               ))}
               <div class="tiles">

@@ -17,11 +17,18 @@ const ROLLUPS = `SELECT table_name, bucket, kept_for, events_behind, late_events
 const TONES: Record<string, Tone> = {
   running: "good",
   ok: "good",
+  completed: "good",
   pending: "warn",
+  paused: "warn",
   retrying: "bad",
   firing: "bad",
   failing: "bad",
+  failed: "bad",
+  orphaned: "bad",
 };
+
+/** Shows the state of a pipe or a job. */
+export const StateBadge = ({ state }: { state: string }): VNode => <Badge tone={TONES[state]}>{state}</Badge>;
 
 /** Returns the pipes of all games that are firing or failing. */
 export async function troubledPipes(signal: AbortSignal): Promise<PipeStatus[]> {
@@ -65,7 +72,7 @@ export function PipelinesPage({ game }: PageProps): VNode {
             empty={empty}
             columns={[
               ["Name", ({ pipe }) => <b>{pipe?.name}</b>],
-              ["State", ({ state }) => <Badge tone={TONES[state]}>{state}</Badge>],
+              ["State", ({ state }) => <StateBadge state={state} />],
               [
                 "Definition",
                 ({ pipe, error }) => (

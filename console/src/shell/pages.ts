@@ -3,6 +3,7 @@ import type { FunctionComponent } from "preact";
 import { BackupsPage } from "../cluster/backups";
 import { ClusterPage } from "../cluster/page";
 import { PipelinesPage } from "../cluster/pipelines";
+import { WorkloadPage } from "../cluster/workload";
 import { ExplorePage } from "../explore/page";
 import { MapPage } from "../live/map";
 import { LivePage } from "../live/page";
@@ -33,6 +34,7 @@ export const GAME_PAGES: Page[] = [
   { path: "live", title: "Live events", View: LivePage, icon: "M1 8h3l2-5 4 10 2-5h3" },
   { path: "map", title: "Event map", View: MapPage, icon: "M2 4l4-2 4 2 4-2v10l-4 2-4-2-4 2zM6 2v10M10 4v10" },
   { path: "pipelines", title: "Pipelines", View: PipelinesPage, icon: "M2 5h12l-3-3M14 11H2l3 3" },
+  { path: "workload", title: "Workload", View: WorkloadPage, icon: "M2 8a6 6 0 1012 0A6 6 0 102 8M8 5v3l2 2" },
   { path: "definitions", title: "Definitions", View: DefinitionsPage, icon: "M3 2h10v12H3zM6 6h4M6 10h4" },
 ];
 

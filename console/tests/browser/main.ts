@@ -11,6 +11,7 @@ import "./players";
 import "./live";
 import "./support";
 import "./manage";
+import "./workload";
 import "./login";
 import "./cluster";
 
