@@ -3,8 +3,10 @@ import type { VNode } from "preact";
 import { useState } from "preact/hooks";
 import type { Loaded } from "../state/requests";
 import { link } from "../state/route";
+import { download } from "./download";
 import { Empty, Panel, Show, Warnings, type PanelProps } from "./panel";
 import { ResultTable } from "./table";
+import { toCsv } from "../values/csv";
 import type { Result } from "../values/sql";
 import { MINUTE_MS, secondText } from "../values/time";
 
@@ -24,6 +26,9 @@ export function QueryPanel({ game, of, showsWarnings, children, actions: more, .
       {Date.now() - updatedMs > MINUTE_MS && <span class="note">As of {secondText(updatedMs).slice(11)}</span>}
       <button class="link" aria-pressed={showsRows} onClick={() => setShowsRows(!showsRows)}>
         Data
+      </button>
+      <button class="link" onClick={() => download(`${panel.title}.csv`, "text/csv", [toCsv(data)])}>
+        CSV
       </button>
       <a class="link" href={link("sql", { game, query: data.statement })}>
         SQL

@@ -10,6 +10,8 @@ function field(value: Json): string {
   return safe === "" || /[",;\t\r\n]/.test(safe) ? `"${safe.replaceAll('"', '""')}"` : safe;
 }
 
+/** The text starts with a byte order mark, without which Excel reads it in a legacy encoding. */
 export function toCsv({ columns, rows }: Result): string {
-  return [columns.map(({ name }) => name), ...rows].map((row) => `${row.map(field).join(",")}\r\n`).join("");
+  const lines = [columns.map(({ name }) => name), ...rows].map((row) => `${row.map(field).join(",")}\r\n`);
+  return `\uFEFF${lines.join("")}`;
 }

@@ -2,7 +2,7 @@
 import assert from "node:assert/strict";
 import type { Page } from "playwright-core";
 import { eventually } from "./nodes";
-import { button, cells, confirm, field, hasRows, pageTest, panel, sees, visit } from "./page";
+import { button, cells, confirm, downloaded, field, hasRows, pageTest, panel, sees, visit } from "./page";
 import { daysAgo, node } from "./world";
 
 const game = "store";
@@ -60,6 +60,7 @@ pageTest("the overview ranks groups by the measure, and combines the rest", asyn
   await hasEnds(page, "Top items", [0, 2], ["pass", "100"], ["(other)", "10"]);
   await hasEnds(page, "Retention", [0, 1, 2], ["c10", "2", "50.0%"], ["(other)", "8", "0.0%"]);
   await sees(panel(page, "Events"), "(other)");
+  assert.match(await downloaded(button(panel(page, "Revenue"), "CSV")), /^\uFEFFday,breakdown,revenue\r\n.*,日本,100/);
   await button(panel(page, "Revenue"), "Data").click();
   const revenue = (await cells(panel(page, "Revenue"), [1, 2])).map(([name, sum]) => [name, Number(sum)]);
   assert.deepEqual(

@@ -29,7 +29,7 @@ pageTest("SQL has a schema, completion, exact results, CSV and errors", async (p
   await hasRows(panel(page, "Result"), [[HOSTILE, "-9007199254740993", digits, "NULL", "NaN"]]);
   assert.equal(
     await downloaded(button(page, "Download CSV")),
-    `a,b,c,d,e\r\n"'${HOSTILE.replace('"', '""')}",-9007199254740993,${digits},,NaN\r\n`,
+    `\uFEFFa,b,c,d,e\r\n"'${HOSTILE.replace('"', '""')}",-9007199254740993,${digits},,NaN\r\n`,
   );
   await run(page, "SELECT * FROM generate_series(1, 101) ORDER BY 1");
   await button(page, "Next").click();

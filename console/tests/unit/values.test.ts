@@ -22,14 +22,17 @@ test("numbers keep their integer digits, and small ones do not become zero", () 
   assert.deepEqual([0n, 1023n, 1536n].map(bytes), ["0 B", "1023 B", "1.5 KiB"]);
 });
 
-test("CSV quotes text, disarms formulas and distinguishes null from empty", () => {
+test("CSV names its encoding, quotes text, disarms formulas and distinguishes null from empty", () => {
   const rows = [
     ["=1+1", -5],
     [" @x", null],
     ['a,"b"\n', ""],
     ["a;=b", "-1"],
   ];
-  assert.equal(toCsv(result(["text", "text"], rows)), `c0,c1\r\n'=1+1,-5\r\n' @x,\r\n"a,""b""\n",""\r\n"a;=b",'-1\r\n`);
+  assert.equal(
+    toCsv(result(["text", "text"], rows)),
+    `\uFEFFc0,c1\r\n'=1+1,-5\r\n' @x,\r\n"a,""b""\n",""\r\n"a;=b",'-1\r\n`,
+  );
 });
 
 test("a message's cure names its property", () => {
