@@ -38,6 +38,18 @@ def cpu_seconds(roots: Sequence[int]) -> float:
     return ticks / os.sysconf("SC_CLK_TCK")
 
 
+def precise_cpu_seconds(pid: int) -> float:
+    """Returns the CPU time of one process. `cpu_seconds` counts ticks of 10 ms, which is longer than many queries."""
+    # This is the clock that clock_getcpuclockid(3) returns on Linux. Python does not expose that function.
+    return time.clock_gettime(~pid << 3 | 2)
+
+
+def written_bytes(pid: int) -> int:
+    """Returns the bytes that one process has caused to be written to disk."""
+    lines = Path(f"/proc/{pid}/io").read_text().splitlines()
+    return next(int(line.split()[1]) for line in lines if line.startswith("write_bytes:"))
+
+
 def send(roots: Sequence[int], number: signal.Signals) -> None:
     # The roots go first, so that a paused server cannot fork a child that the scan misses.
     for pid in roots:

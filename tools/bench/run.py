@@ -44,7 +44,7 @@ DEFAULT = [
     "idle",
     "syncs",
 ]
-BENCHMARKS = [*DEFAULT, "soak"]
+BENCHMARKS = [*DEFAULT, "dashboards", "soak"]
 # Names of several.
 GROUPS = {"cluster": ["balancer", "catchup", "elastic", "elsewhere", "failover", "idle", "syncs"]}
 MET, MISSED, FAILED = 0, 1, 2

@@ -16,7 +16,7 @@ import statistics
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Mapping
 from datetime import datetime
 from decimal import Decimal
 from pathlib import Path
@@ -28,14 +28,12 @@ from chdb.session import Session
 from harness import Figure, Tools, create_game, node, scratch, table
 from load_generator import positive_integer
 from processes import await_idle
+from reference_game import GAME, generate, pieces
 from rounds import ratio, rotated
 from scan_queries import DAYS, END_MS, QUERIES, constants
 
-GAME = "bench"
 SESSIONS_PER_DAY, TYPES, ROUNDS = 4_000, 80, 5
 GOAL_RATIOS = {"DuckDB": 1.25, "ClickHouse": 1.5}
-# The text of a large history would not fit on the disk beside three databases.
-PIECE_EVENTS = 2_000_000
 IDLE_SECONDS = 5
 
 Rows = list[tuple[Any, ...]]
@@ -54,23 +52,6 @@ COLUMNS = {
     "price": FLOAT,
     **{f"a{number}_{name}": types for number in range(TYPES) for name, types in CUSTOM.items()},
 }
-
-
-def pieces(tools: Tools, directory: Path, sessions_per_day: int) -> Iterator[Path]:
-    """Yields the history as files, each of which is deleted before the next."""
-    options = [f"--days={DAYS}", f"--sessions={sessions_per_day}", f"--types={TYPES}", f"--end-ms={END_MS}"]
-    with subprocess.Popen([tools.workload, "reference", *options], stdout=subprocess.PIPE) as generator:
-        assert generator.stdout is not None
-        for number in itertools.count():
-            piece = directory / f"events-{number}.ndjson"
-            with piece.open("wb") as file:
-                file.writelines(itertools.islice(generator.stdout, PIECE_EVENTS))
-            if piece.stat().st_size == 0:
-                break
-            yield piece
-            piece.unlink()
-    if generator.returncode != 0:
-        raise SystemExit(f"the generator failed with exit code {generator.returncode}")
 
 
 class DuckDB:
@@ -156,7 +137,8 @@ def run(tools: Tools, sessions_per_day: int = SESSIONS_PER_DAY, rounds: int = RO
         duck, house = DuckDB(Path(name)), ClickHouse(session)
         create_game(tools, [server], GAME, shards=8, replicas=1)
         target = ["--addr", server.grpc, "--game", GAME]
-        for piece in pieces(tools, Path(name), sessions_per_day):
+        options = [f"--days={DAYS}", f"--sessions={sessions_per_day}", f"--types={TYPES}", f"--end-ms={END_MS}"]
+        for piece in pieces(generate(tools, *options), Path(name)):
             subprocess.run([tools.galoo, "import", *target, piece], check=True)
             duck.load(piece)
             house.load(piece)

@@ -1,10 +1,11 @@
-"""The soak's client of a node's HTTP port."""
+"""A client of a node's HTTP port."""
 
 import http.client
 import json
 from collections.abc import Iterator
 from typing import Any, Self
 
+from harness import Node
 from store_servers import GAME, Galoo
 
 TIMEOUT_SECONDS = 120
@@ -37,8 +38,9 @@ class Metrics:
 class Client:
     """One connection, for one thread."""
 
-    def __init__(self, server: Galoo) -> None:
-        self.connection = http.client.HTTPConnection(server.nodes[0].address("http"), timeout=TIMEOUT_SECONDS)
+    def __init__(self, server: Galoo | Node) -> None:
+        address = server.http if isinstance(server, Node) else server.nodes[0].address("http")
+        self.connection = http.client.HTTPConnection(address, timeout=TIMEOUT_SECONDS)
 
     def __enter__(self) -> Self:
         return self

@@ -7,8 +7,6 @@ settings and a game of eight shards, which syncs before it responds. The CPU tim
 """
 
 import argparse
-import http.client
-import json
 import signal
 import subprocess
 import sys
@@ -19,35 +17,13 @@ from pathlib import Path
 from harness import Figure, Tools, create_game, node, psql, scratch, table
 from load_generator import positive_integer
 from processes import await_idle, cpu_seconds
+from reference_game import BATCH_EVENTS, GAME, bodies, post
 from rounds import ratio, rotated
 
-GAME = "bench"
-EVENTS, ROUNDS, BATCH_EVENTS, CONNECTIONS = 1_000_000, 5, 20, 16
+EVENTS, ROUNDS, CONNECTIONS = 1_000_000, 5, 16
 NARROW, WIDE = 1, 300
-ATTEMPTS_MAX, RETRY_SECONDS, IDLE_SECONDS = 300, 0.2, 3
+IDLE_SECONDS = 3
 CPU, BYTES, MEMORY = "CPU per event, µs", "bytes in segments", "peak memory, MiB"
-
-
-def bodies(tools: Tools, types: int, events: int) -> list[bytes]:
-    options = [f"--types={types}", f"--batches={events // BATCH_EVENTS}", f"--end-ms={time.time_ns() // 1_000_000}"]
-    lines = subprocess.check_output([tools.workload, "reference", *options]).splitlines(keepends=True)
-    return [b"".join(lines[first : first + BATCH_EVENTS]) for first in range(0, len(lines), BATCH_EVENTS)]
-
-
-def post(addr: str, batches: list[bytes]) -> None:
-    """Sends batches one at a time. The ids make it safe to repeat one that a busy node has refused in part."""
-    connection = http.client.HTTPConnection(addr)
-    for body in batches:
-        for _ in range(ATTEMPTS_MAX):
-            connection.request("POST", f"/v1/games/{GAME}/events", body, {"Content-Type": "application/x-ndjson"})
-            response = connection.getresponse()
-            text = response.read()
-            if response.status == 200 and json.loads(text)["stored"] == BATCH_EVENTS:
-                break
-            time.sleep(RETRY_SECONDS)
-        else:
-            raise SystemExit(f"the node keeps refusing a batch: {text!r}")
-    connection.close()
 
 
 def measure(tools: Tools, batches: list[bytes]) -> dict[str, float]:
@@ -73,7 +49,8 @@ def measure(tools: Tools, batches: list[bytes]) -> dict[str, float]:
 
 
 def run(tools: Tools, events: int = EVENTS, rounds: int = ROUNDS, baseline: str | None = None) -> list[Figure]:
-    batches = {types: bodies(tools, types, events) for types in (NARROW, WIDE)}
+    end = f"--end-ms={time.time_ns() // 1_000_000}"
+    batches = {types: bodies(tools, events, f"--types={types}", end) for types in (NARROW, WIDE)}
     cases = {"1 type": (tools, NARROW), "300 types": (tools, WIDE)}
     if baseline:
         cases["300 types, baseline"] = (Tools(baseline, None, None, None), WIDE)
