@@ -2,6 +2,7 @@
 
 pub(crate) mod in_lists;
 pub(crate) mod keys;
+mod sort_keys;
 
 use std::sync::Arc;
 
@@ -22,7 +23,7 @@ use datafusion::{
     },
 };
 
-use self::{in_lists::Simplifier, keys::KeysAfterUnnest};
+use self::{in_lists::Simplifier, keys::KeysAfterUnnest, sort_keys::MisplacedKeys};
 use crate::limits;
 
 /// Returns DataFusion's logical rules with their corrections.
@@ -46,6 +47,7 @@ pub(crate) fn physical_rules() -> Vec<Arc<dyn PhysicalOptimizerRule + Send + Syn
     let mut rules = PhysicalOptimizer::new().rules;
     let sides = rules.iter().position(|rule| rule.name() == "join_selection").expect("DataFusion has the rule");
     rules.insert(sides + 1, Arc::new(HashTableOrder));
+    rules.insert(0, Arc::new(MisplacedKeys));
     rules.insert(0, Arc::new(GroupingSetInputs));
     rules.push(Arc::new(SortedDistinct));
     rules
