@@ -15,7 +15,7 @@ use crate::{Failure, output};
 
 pub(super) const GAME: &str = "live";
 const METRICS: &str = "CREATE GAME METRICS WITH (price = 'price', item = 'item', level = 'level', score = 'score', \
-                       funnel = 'login, level_start, level_complete, purchase')";
+                       platform = 'platform', build = 'build', funnel = 'login, level_start, level_complete, purchase')";
 const SECOND_MS: i64 = 1_000;
 const DAY_MS: i64 = 86_400_000;
 const HISTORY_MS: i64 = 35 * DAY_MS;
@@ -25,6 +25,11 @@ const SESSION_EVERY_MS: i64 = 600 * SECOND_MS;
 const ONLINE: usize = 60;
 const BUSY_MS: i64 = 1_800 * SECOND_MS;
 const ITEMS: [(&str, i64); 4] = [("potion", 1), ("shield", 3), ("sword", 5), ("season pass", 10)];
+/// A player's platform is one of these, so half of the players are on Android.
+const PLATFORMS: [&str; 6] = ["android", "android", "android", "ios", "ios", "windows"];
+/// The builds in the order of their release, and the time between two releases.
+const BUILDS: [&str; 3] = ["1.8.0", "1.9.0", "1.10.0"];
+const RELEASE_EVERY_MS: i64 = 13 * DAY_MS;
 /// The places on the map around which players die.
 const HAZARDS: [(i64, i64); 3] = [(250, 300), (700, 650), (800, 200)];
 const BATCH_EVENTS: usize = 2_000;
@@ -33,6 +38,8 @@ const BATCH_EVENTS: usize = 2_000;
 struct World {
     rng: Rng,
     players: u64,
+    /// The time at which the history starts.
+    launched_ms: i64,
     /// The events that have not been sent, with their times.
     pending: Vec<(i64, Event)>,
     /// The end time, player and score of the sessions in progress.
@@ -47,7 +54,12 @@ impl World {
         self.players += u64::from(is_new);
         // Recent players are more likely to return, which makes retention decline with age.
         let age = if is_new { 0 } else { (0..2).fold(self.players, |end, _| rng.next_below(end) + 1) - 1 };
-        let (player, mut score) = (format!("player-{}", self.players - age), 0);
+        let number = self.players - age;
+        let (player, mut score) = (format!("player-{number}"), 0);
+        let platform = PLATFORMS[number as usize % PLATFORMS.len()];
+        // Players update up to four days after a release.
+        let updated_ms = at_ms - self.launched_ms - (number % 5).cast_signed() * DAY_MS;
+        let build = BUILDS[((updated_ms / RELEASE_EVERY_MS) as usize).min(BUILDS.len() - 1)];
         let mut steps = vec![("login", json!({}))];
         for level in 1..=rng.next_below(9) {
             steps.push(("level_start", json!({"level": level})));
@@ -66,7 +78,9 @@ impl World {
             steps.push(("purchase", json!({"item": item, "price": price})));
         }
         steps.push(("logout", json!({})));
-        for (event_type, properties) in steps {
+        for (event_type, mut properties) in steps {
+            properties["platform"] = platform.into();
+            properties["build"] = build.into();
             at_ms += rng.within(SECOND_MS, 90 * SECOND_MS);
             self.pending.push((at_ms, Event::new(&player, event_type).with_properties(properties).with_time_ms(at_ms)));
         }
@@ -108,8 +122,9 @@ pub(super) async fn start(cluster: &Cluster, seed: u64) -> Result<impl Future<Ou
     client.create_game(GAME, 4, 0).await?;
     cluster.command(&["leaderboard", "create", GAME, "best_run", "--cell", "scores:run"]).await?;
     let (game, now) = (client.game(GAME), now_ms());
-    let mut world = World { rng: Rng::new(seed), players: 0, pending: Vec::new(), online: Vec::new() };
-    let (mut at_ms, mut scores) = (now - HISTORY_MS, Vec::new());
+    let launched_ms = now - HISTORY_MS;
+    let mut world = World { rng: Rng::new(seed), players: 0, launched_ms, pending: Vec::new(), online: Vec::new() };
+    let (mut at_ms, mut scores) = (launched_ms, Vec::new());
     while at_ms < now - BUSY_MS {
         world.play(at_ms);
         at_ms += world.rng.within(1, 2 * SESSION_EVERY_MS);
