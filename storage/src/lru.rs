@@ -50,12 +50,6 @@ impl<K: Clone + Eq + Hash, V> Lru<K, V> {
         if let Some(old) = self.entries.put(key, Entry { value, size, used: self.uses }) {
             self.size -= old.size;
         }
-        self.set_size_max(self.size_max);
-    }
-
-    /// Changes the limit on the total size, and evicts down to it.
-    pub(crate) fn set_size_max(&mut self, size_max: usize) {
-        self.size_max = size_max;
         while self.size > self.size_max
             && let Some((_, evicted)) = self.entries.pop_lru()
         {

@@ -1,7 +1,7 @@
 //! Decides whether an id that a game client claims as its anonymous one can belong to its player.
 
 use galoo_proto::{Token, entity};
-use galoo_storage::rollup::read::activity::is_player;
+use galoo_storage::rollup::summary::is_player;
 
 use crate::{NodeError, Writes, blocking};
 

@@ -5,7 +5,6 @@
 //! cells to cache, or the view is older than the cached cells, the read streams each shard's cells from the store page
 //! by page and adds the events after the *stored* watermarks.
 
-pub mod activity;
 pub mod cache;
 mod edges;
 pub(super) mod merged;

@@ -10,6 +10,8 @@
 //! |---|---|---|
 //! | [`days`] | the cells of a rollup by player and day | active players, retention and revenue, by dimension |
 //! | [`sessions`] | the retained events | the sessions that start and end in each minute |
+//! | [`funnel`] | the retained events | the players who reached each step |
+//! | [`scores`] | the cells of a rollup by player | upper bounds that lead to the best scores |
 //!
 //! A summary has a **stamp**, a hash of everything else that its totals depend on. A split or a merge changes the
 //! stamp. Readers then compute the totals from their source, until the summary has been replaced. They also do so if
@@ -26,6 +28,8 @@
 
 mod cells;
 pub mod days;
+pub mod funnel;
+pub mod scores;
 pub mod sessions;
 mod since;
 pub mod timelines;
@@ -33,12 +37,19 @@ pub mod totals;
 
 use std::ops::Range;
 
-use galoo_proto::{Hlc, Keyspace, RollupId};
+use galoo_proto::{Hlc, Keyspace, RollupId, TokenRange};
 use xxhash_rust::xxh3::xxh3_128;
 
-pub(super) use self::cells::ended_before;
-use self::{sessions::Rules, since::Since, timelines::Selection, totals::Totals};
-use super::{Definition, aggregate::cell::bucket_bytes, maintain::watermark, read::activity::Reserve};
+use self::{
+    cells::{PlayerCells, ended_before},
+    funnel::Funnel,
+    scores::{Score, Scores},
+    sessions::Rules,
+    since::Since,
+    timelines::Selection,
+    totals::Totals,
+};
+use super::{Definition, aggregate::cell::bucket_bytes, maintain::watermark, read::cache::RollupCache};
 use crate::{
     Error, Result,
     engine::{Direction, Engine, Family, WriteBatch},
@@ -47,6 +58,8 @@ use crate::{
     view::{Source, View},
 };
 
+/// The length of a UTC day in milliseconds.
+pub const DAY_MS: i64 = 86_400_000;
 /// The range of all days.
 pub const ALL_DAYS: Range<i64> = i64::MIN..i64::MAX;
 
@@ -54,9 +67,28 @@ const VERSION: u8 = 1;
 /// The subjects in a key.
 const DAYS: u8 = 0;
 const SESSIONS: u8 = 1;
-/// The number of unmaterialized events above which a summary of days is not built yet. The rollup is then still being
-/// backfilled, and the build would aggregate the same events a second time.
+const FUNNEL: u8 = 2;
+const SCORES: u8 = 3;
+/// The number of unmaterialized events above which a summary of cells is not built yet. The rollup is then still
+/// being backfilled, and the build would aggregate the same events a second time.
 const UNMATERIALIZED_MAX: u64 = 1 << 20;
+
+/// A callback that is told the current memory usage of a read in bytes while it grows. It may cancel the read.
+pub type Reserve<'a> = &'a dyn Fn(usize) -> Step;
+
+/// Returns whether an id is one of `anonymous-0` to `anonymous-255`, which hold the AWS pipeline's events without a
+/// player. The game metrics do not count them as players.
+pub fn is_pseudo_player(player_id: &str) -> bool {
+    player_id
+        .strip_prefix("anonymous-")
+        .is_some_and(|digits| digits.parse::<u8>().is_ok_and(|number| number.to_string() == digits))
+}
+
+/// Returns whether the game metrics count an id as a player: it is neither a [pseudo-player](is_pseudo_player) nor has
+/// one of `entity_prefixes`.
+pub fn is_player(id: &str, entity_prefixes: &[String]) -> bool {
+    !is_pseudo_player(id) && !entity_prefixes.iter().any(|prefix| id.starts_with(prefix.as_str()))
+}
 
 /// The totals that a summary holds.
 #[derive(Clone, Copy, Debug)]
@@ -65,6 +97,10 @@ pub enum Subject<'a> {
     Days,
     /// The totals of [`sessions`] with these rules.
     Sessions(&'a Rules),
+    /// The totals of this [`funnel`]. They are stored from cluster version 4 on.
+    Funnel(&'a Funnel),
+    /// The totals of [`scores`]. They are stored from cluster version 4 on.
+    Scores,
 }
 
 /// The state of a shard that stored totals reflect.
@@ -111,6 +147,7 @@ pub struct Summary<'a> {
     definition: Definition,
     entity_prefixes: &'a [String],
     subject: Subject<'a>,
+    cache: &'a RollupCache,
     /// The key of the header, which is also the prefix of the days' keys.
     key: Vec<u8>,
     current: Header,
@@ -121,17 +158,26 @@ impl<'a> Summary<'a> {
     ///
     /// # Errors
     /// The shard has no such rollup.
-    pub fn open(view: &'a View, rollup: RollupId, entity_prefixes: &'a [String], subject: Subject<'a>) -> Result<Self> {
+    pub fn open(
+        view: &'a View,
+        rollup: RollupId,
+        entity_prefixes: &'a [String],
+        subject: Subject<'a>,
+        cache: &'a RollupCache,
+    ) -> Result<Self> {
         let stored = view.rollup(rollup)?.ok_or_else(|| Error::row("rollup", "the shard does not have it"))?;
         let state = view.state();
 
-        // Cells outlive their events, so retention changes only the sessions.
+        // Cells outlive their events, so retention changes only the subjects that are derived from events.
+        let versions = || -> Result<String> {
+            let ends_ms: Vec<_> = ended_before(view, &stored)?.iter().map(|version| version.ends_ms).collect();
+            Ok(format!("{ends_ms:?}"))
+        };
         let (number, inputs) = match subject {
-            Subject::Days => {
-                let ends_ms: Vec<_> = ended_before(view, &stored)?.iter().map(|version| version.ends_ms).collect();
-                (DAYS, format!("{ends_ms:?}"))
-            }
+            Subject::Days => (DAYS, versions()?),
+            Subject::Scores => (SCORES, versions()?),
             Subject::Sessions(rules) => (SESSIONS, format!("{rules:?} {}", state.events_from_ms)),
+            Subject::Funnel(funnel) => (FUNNEL, format!("{funnel:?} {}", state.events_from_ms)),
         };
         let split = state.split.map(|split| split.hlc);
         let shard = (view.range(), split);
@@ -146,7 +192,7 @@ impl<'a> Summary<'a> {
 
         let mut key = key::rollup_summaries(view.keyspace(), rollup).start;
         key.push(number);
-        Ok(Self { view, definition: Definition::of_row(&stored)?, entity_prefixes, subject, key, current })
+        Ok(Self { view, definition: Definition::of_row(&stored)?, entity_prefixes, subject, cache, key, current })
     }
 
     /// Returns the view's totals for `days`, from the stored summary if possible.
@@ -163,8 +209,30 @@ impl<'a> Summary<'a> {
     /// Like [`Self::read`], but returns `None` instead of computing the totals from their source.
     pub fn read_stored(&self, days: Range<i64>, reserve: Reserve<'_>) -> Result<Option<Totals>> {
         let Some(mut totals) = self.changes(days.clone(), reserve)? else { return Ok(None) };
+        self.add_stored(&mut totals, days, reserve)?;
+        Ok(Some(totals))
+    }
+
+    /// Returns the best scores of at least the players whose rank in the shard is at most `count`. The subject must be
+    /// [`Subject::Scores`].
+    pub fn leading_scores(&self, count: usize, reserve: Reserve<'_>) -> Result<Vec<Score>> {
+        assert!(matches!(self.subject, Subject::Scores));
+        self.scores()?.leading(self.read_stored(ALL_DAYS, reserve)?.as_ref(), count, reserve)
+    }
+
+    /// Returns the best score of each player in `tokens`, which must be within the view's range.
+    pub fn all_scores(&self, tokens: TokenRange, reserve: Reserve<'_>) -> Result<Vec<Score>> {
+        self.scores()?.all(tokens, reserve)
+    }
+
+    /// Returns the lifetimes of the players in `tokens`, which must be within the view's range.
+    pub fn lifetimes(&self, tokens: TokenRange, reserve: Reserve<'_>) -> Result<Vec<days::Lifetime>> {
+        days::lifetimes(&self.cells()?, self.entity_prefixes, tokens, reserve)
+    }
+
+    fn add_stored(&self, totals: &mut Totals, days: Range<i64>, reserve: Reserve<'_>) -> Result<()> {
         if days.is_empty() {
-            return Ok(Some(totals));
+            return Ok(());
         }
         let start = self.day_key(days.start);
         let end = self.day_key(days.end);
@@ -175,7 +243,7 @@ impl<'a> Summary<'a> {
             totals.add_encoded(day, value)?;
             check(reserve, totals.memory_bytes())?;
         }
-        Ok(Some(totals))
+        Ok(())
     }
 
     /// Computes the write that brings the stored summary up to date. Returns `None` if none is due.
@@ -215,7 +283,8 @@ impl<'a> Summary<'a> {
 
     fn awaits_backfill(&self) -> Result<bool> {
         let materialized = watermark::of(self.view, self.definition.id)?.seq;
-        Ok(matches!(self.subject, Subject::Days) && self.current.seq.saturating_sub(materialized) > UNMATERIALIZED_MAX)
+        let has_cells = matches!(self.subject, Subject::Days | Subject::Scores);
+        Ok(has_cells && self.current.seq.saturating_sub(materialized) > UNMATERIALIZED_MAX)
     }
 
     fn day_key(&self, day: i64) -> Vec<u8> {
@@ -227,10 +296,20 @@ impl<'a> Summary<'a> {
         Selection { view: self.view, definition, entity_prefixes: self.entity_prefixes, ingested_to_ms: None }
     }
 
+    fn cells(&self) -> Result<PlayerCells<'a>> {
+        PlayerCells::open(self.view, self.definition.id, self.cache)
+    }
+
+    fn scores(&self) -> Result<Scores<'a>> {
+        Ok(Scores { cells: self.cells()?, entity_prefixes: self.entity_prefixes })
+    }
+
     fn compute(&self, days: Range<i64>, reserve: Reserve<'_>) -> Result<Totals> {
         match self.subject {
-            Subject::Days => days::compute(self.view, self.definition.id, self.entity_prefixes, days, reserve),
+            Subject::Days => days::compute(&self.cells()?, self.entity_prefixes, days, reserve),
             Subject::Sessions(rules) => sessions::compute(&self.selection(), rules, days, reserve),
+            Subject::Funnel(funnel) => funnel.compute(&self.selection(), reserve),
+            Subject::Scores => self.scores()?.compute(),
         }
     }
 
@@ -242,8 +321,14 @@ impl<'a> Summary<'a> {
 
         match self.subject {
             Subject::Days if !since.moves.is_empty() && self.fence()? > stored.moves => Ok(None),
-            Subject::Days => days::changes(self.view, self.definition.id, self.entity_prefixes, &since, days, reserve),
+            Subject::Days => days::changes(&self.cells()?, self.entity_prefixes, &since, days, reserve),
             Subject::Sessions(rules) => sessions::changes(&self.selection(), rules, &since, days, reserve).map(Some),
+            Subject::Funnel(funnel) => funnel.changes(&self.selection(), &since, reserve),
+            Subject::Scores => {
+                let mut bounds = Totals::new(ALL_DAYS, 1);
+                self.add_stored(&mut bounds, ALL_DAYS, reserve)?;
+                self.scores()?.changes(&bounds, &since)
+            }
         }
     }
 

@@ -19,7 +19,7 @@ use galoo_proto::{
 use galoo_storage::{
     alias::plan::{self, AliasWrite, MoveBudget},
     properties,
-    rollup::read::activity::is_pseudo_player,
+    rollup::summary::is_pseudo_player,
     view::View,
 };
 use tokio::time::{Instant, sleep, timeout};

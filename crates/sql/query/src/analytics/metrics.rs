@@ -86,7 +86,7 @@ pub fn count_best_attempts(objects: &[MetricObject]) -> bool {
 }
 
 /// The value of `{is_player}` in the templates: the condition that excludes the pseudo-players, which hold events
-/// without a player. The native forms use `is_player` of the activity index.
+/// without a player. The native forms use `is_player` of the summaries.
 const IS_PLAYER: &str = "player_id !~ '^anonymous-(25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])$'";
 
 /// The value of `{has_paid}` in the basic `daily_revenue`. A view without it was stored by an earlier release, and

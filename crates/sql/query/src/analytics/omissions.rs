@@ -35,7 +35,7 @@ use tokio::{
 };
 use tracing::debug;
 
-use crate::{EventsTable, RollupTable, StateTable, assumed_types};
+use crate::{EventsTable, RollupTable, StateTable, assumed_types, metrics::native::MetricTable};
 
 /// The time for which a query waits for counts. Its warnings then lack the number, and a later query continues.
 const WAIT_MAX: Duration = Duration::from_secs(1);
@@ -90,6 +90,8 @@ impl Omissions {
             {
                 if let Some(rollup) = table.downcast_ref::<RollupTable>() {
                     rollup.add_omissions(self);
+                } else if let Some(metric) = table.downcast_ref::<MetricTable>() {
+                    metric.replaced.iter().for_each(|rollup| rollup.add_omissions(self));
                 } else if let Some(events) = table.downcast_ref::<EventsTable>() {
                     self.add_events(events);
                 } else if let Some(state) = table.downcast_ref::<StateTable>() {

@@ -114,6 +114,8 @@ fn prepare(
     let step = |must_stop: bool| if must_stop { Step::Cancel } else { Step::Continue };
     let view = view.with_cancel_check(Arc::new(move || step(*stopped.borrow())));
     let views = node.catalog().named_queries(&game.name);
-    summaries::prepare(&view, &views, &entity::prefixes(&game.entity_kinds), &|bytes| step(bytes > MEMORY_BYTES_MAX))
-        .map(Some)
+    let prefixes = entity::prefixes(&game.entity_kinds);
+    let version = node.local().cluster_version();
+    let reserve = |bytes: usize| step(bytes > MEMORY_BYTES_MAX);
+    summaries::prepare(&view, &views, &prefixes, version, node.reads().rollup_cache(), &reserve).map(Some)
 }

@@ -89,11 +89,6 @@ impl RollupScope {
         Self { erased_to_ms, ..self }
     }
 
-    /// Returns this scope after the move with the number `moves`.
-    pub(in crate::features::rollup) fn with_moves(self, moves: u64) -> Self {
-        Self { moves, ..self }
-    }
-
     /// Returns the time from which a forgotten player's events are removed from the rollup. It excludes times with
     /// dropped events and, if buckets are recomputed, buckets with events in another shard.
     pub(in crate::features::rollup) fn erased_from(&self, definition: &Definition, time: &Time) -> i64 {

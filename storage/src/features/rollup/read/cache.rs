@@ -17,7 +17,7 @@ use std::{
 
 use galoo_proto::{Keyspace, RollupId, Seq};
 
-use super::{Parts, Slice, activity::Indexes, merged::Merged, warm::LastReads};
+use super::{Parts, Slice, merged::Merged, warm::LastReads};
 use crate::{
     Result,
     lru::Lru,
@@ -161,9 +161,7 @@ pub struct RollupCache {
     compute_locks: [Vec<Mutex<()>>; 2],
     hashes: foldhash::fast::RandomState,
     last_reads: LastReads,
-    /// The limit on `activity` and `entries` together.
     bytes_max: usize,
-    activity: Indexes,
 }
 
 impl Default for RollupCache {
@@ -189,24 +187,12 @@ impl RollupCache {
             hashes: foldhash::fast::RandomState::default(),
             last_reads: LastReads::default(),
             bytes_max: limits.bytes_max,
-            activity: Indexes::within(limits.bytes_max),
         }
     }
 
     /// Returns the approximate current size and the size limit, in bytes.
     pub fn memory(&self) -> (usize, usize) {
-        let activity = self.activity.bytes();
-        (self.lock().size() + activity, self.bytes_max)
-    }
-
-    pub(super) fn activity(&self) -> &Indexes {
-        &self.activity
-    }
-
-    /// Limits the other entries to the bytes that the activity indexes leave.
-    pub(super) fn trim(&self) {
-        let left = self.bytes_max.saturating_sub(self.activity.bytes());
-        self.lock().set_size_max(left);
+        (self.lock().size(), self.bytes_max)
     }
 
     /// Returns the recent reads through this cache.
@@ -224,7 +210,6 @@ impl RollupCache {
 
     fn put(&self, key: Key, value: Value) {
         let bytes = value.bytes();
-        self.trim();
         self.lock().put(key, value, bytes);
     }
 

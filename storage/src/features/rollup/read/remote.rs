@@ -40,6 +40,13 @@ pub trait RemoteFolds: Send + Sync {
     }
 }
 
+impl View {
+    /// Returns whether the node that holds the shard can run the scans of the game metrics.
+    pub fn scans_metrics(&self) -> bool {
+        self.remote_folds().is_none_or(|there| there.scans_metrics())
+    }
+}
+
 /// Folds the events in `seqs` into cells of a rollup's narrowest tier. Returns `None` if the requesting node must fold
 /// them itself.
 pub fn fold_for_peer(view: &View, rollup: RollupId, seqs: RangeInclusive<u64>) -> Result<Option<FoldedCells>> {

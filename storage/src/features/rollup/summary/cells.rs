@@ -26,7 +26,7 @@ use crate::{
             partial::Partial,
         },
         maintain::scope::ScopedView,
-        read::sliced::token_slices,
+        read::{cache::RollupCache, sliced::token_slices},
     },
     scan::{EventFilter, ReadKind},
     view::{Source, View},
@@ -43,7 +43,7 @@ pub(super) type Cells = BTreeMap<Vec<u8>, Cell>;
 type ChangeFn<'v> = &'v mut dyn FnMut(&[Cells], &[Cells]) -> Result<()>;
 
 /// Returns the ended versions that precede a rollup in a shard, newest first.
-pub(in crate::features::rollup) fn ended_before(view: &View, rollup: &Rollup) -> Result<Vec<Rollup>> {
+pub(super) fn ended_before(view: &View, rollup: &Rollup) -> Result<Vec<Rollup>> {
     let mut ended: Vec<Rollup> = Vec::new();
     loop {
         let replaces = ended.last().unwrap_or(rollup).replaces;
@@ -62,13 +62,14 @@ pub(super) struct Version {
 }
 
 /// The cells of one shard. A visitor gets one element for each of `versions`.
-pub(super) struct PlayerCells {
+pub(super) struct PlayerCells<'a> {
     /// Newest first.
     pub(super) versions: Vec<Version>,
+    cache: &'a RollupCache,
 }
 
-impl PlayerCells {
-    pub(super) fn open(view: &View, rollup: RollupId) -> Result<Self> {
+impl<'a> PlayerCells<'a> {
+    pub(super) fn open(view: &View, rollup: RollupId, cache: &'a RollupCache) -> Result<Self> {
         let newest = view.rollup(rollup)?.ok_or_else(|| Error::row("rollup", "the shard does not have it"))?;
         let ended = ended_before(view, &newest)?;
         let mut starts_ms = ended.iter().filter_map(|previous| previous.ends_ms);
@@ -80,10 +81,10 @@ impl PlayerCells {
             let buckets_ms = start_ms..std::mem::replace(&mut end_ms, start_ms);
             versions.push(Version { shard: ScopedView::open(view, &definition)?, definition, buckets_ms });
         }
-        Ok(Self { versions })
+        Ok(Self { versions, cache })
     }
 
-    fn view(&self) -> &View {
+    pub(super) fn view(&self) -> &View {
         &self.versions[0].shard.view
     }
 
@@ -94,6 +95,50 @@ impl PlayerCells {
     /// Returns the lowest watermark.
     fn materialized_seq(&self) -> u64 {
         self.versions.iter().map(|version| version.shard.watermark.seq).min().unwrap_or(0)
+    }
+
+    /// Returns whether the cells of all events after `seq` and after the watermarks fit in memory together.
+    pub(super) fn can_fold_after(&self, seq: u64) -> bool {
+        self.view().state().last_seq.saturating_sub(seq.min(self.materialized_seq())) <= FOLDED_EVENTS
+    }
+
+    /// Returns whether the files have all events that have arrived `since` and that the cells count.
+    pub(super) fn has_arrived_events(&self, since: &Since) -> Result<bool> {
+        let counted_seq = self.versions.iter().map(|version| version.shard.watermark.seq).max().unwrap_or(0);
+        let is_dropped = |source: &Source| source.gone() > 0 && source.first_seq().0 <= counted_seq;
+        Ok(since.has_all_events
+            || since.seq >= counted_seq
+            || !self.view().sources_after(Seq(since.seq))?.iter().any(is_dropped))
+    }
+
+    /// Returns the cells of the events after `seq`.
+    pub(super) fn after(&self, seq: u64, tokens: TokenRange) -> Result<Vec<Cells>> {
+        self.each(|version| version.after(seq, tokens))
+    }
+
+    /// Returns the cells of the events after the watermarks.
+    pub(super) fn unmaterialized(&self, tokens: TokenRange) -> Result<Vec<Cells>> {
+        if tokens != self.view().range() || !self.can_fold_after(u64::MAX) {
+            return self.each(|version| version.after(version.shard.watermark.seq, tokens));
+        }
+        // These are up to a minute of events, so all readers share the work through the cache.
+        self.each(|version| {
+            let mut cells = Cells::new();
+            self.cache.partials_after(&version.definition, &version.shard, version.shard.watermark.seq, |partial| {
+                let served = partial.cells().filter(|(cell_key, _)| version.serves(cell_key));
+                served.for_each(|(cell_key, cell)| merge(&mut cells, cell_key, cell.clone()));
+            })?;
+            Ok(cells)
+        })
+    }
+
+    /// Returns the cells of a few `tokens`, which [`Self::unmaterialized`] must have included.
+    pub(super) fn of_tokens(&self, tokens: TokenRange, unmaterialized: &[Cells]) -> Result<Vec<Cells>> {
+        let of_version = |(version, unmaterialized): (&Version, &Cells)| {
+            let own = within(unmaterialized, tokens).map(|(cell_key, cell)| (cell_key.clone(), cell.clone()));
+            version.with_stored(own.collect(), tokens)
+        };
+        self.versions.iter().zip(unmaterialized).map(of_version).collect()
     }
 
     /// Calls `visit` with the cells of all players in `tokens`. Each call has all cells of its players.
@@ -125,12 +170,7 @@ impl PlayerCells {
             return Ok(true);
         }
         // Events that are counted in the cells but no longer stored cannot be subtracted.
-        let counted_seq = self.versions.iter().map(|version| version.shard.watermark.seq).max().unwrap_or(0);
-        let is_dropped = |source: &Source| source.gone() > 0 && source.first_seq().0 <= counted_seq;
-        if !since.has_all_events
-            && since.seq < counted_seq
-            && view.sources_after(Seq(since.seq))?.iter().any(is_dropped)
-        {
+        if !self.has_arrived_events(since)? {
             return Ok(false);
         }
         // The same holds for moved events that have expired since the move, because compaction may have dropped them.
@@ -144,27 +184,20 @@ impl PlayerCells {
         let lost = self.each(|version| version.lost(since))?;
         let folded_events = last_seq.saturating_sub(since.seq.min(self.materialized_seq()));
         for slice in self.divide(view.range(), folded_events, FOLDED_EVENTS) {
-            let arrived = self.each(|version| version.after(since.seq, slice))?;
+            let arrived = self.after(since.seq, slice)?;
             let keys = arrived.iter().chain(&lost).flat_map(Cells::keys);
             let tokens: BTreeSet<u64> = keys.filter_map(|cell_key| key::take_u64(&mut cell_key.as_slice())).collect();
             let tokens: Vec<u64> = tokens.into_iter().filter(|token| slice.contains(Token(*token))).collect();
             if tokens.is_empty() {
                 continue;
             }
-            let unmaterialized = self.each(|version| version.after(version.shard.watermark.seq, slice))?;
-            for token in tokens {
-                let mut current = Vec::new();
-                for (version, unmaterialized) in self.versions.iter().zip(&unmaterialized) {
-                    let own = of_token(unmaterialized, token).map(|(cell_key, cell)| (cell_key.clone(), cell.clone()));
-                    current.push(
-                        version.with_stored(own.collect(), TokenRange { start: token, end: token.wrapping_add(1) })?,
-                    );
-                }
-
+            let unmaterialized = self.unmaterialized(slice)?;
+            for token in tokens.into_iter().map(|token| TokenRange { start: token, end: token.wrapping_add(1) }) {
+                let current = self.of_tokens(token, &unmaterialized)?;
                 let mut earlier = current.clone();
                 for (cells, (lost, arrived)) in earlier.iter_mut().zip(lost.iter().zip(&arrived)) {
-                    of_token(lost, token).for_each(|(cell_key, cell)| merge(cells, cell_key, cell.clone()));
-                    if !of_token(arrived, token).all(|(cell_key, cell)| subtract(cells, cell_key, cell)) {
+                    within(lost, token).for_each(|(cell_key, cell)| merge(cells, cell_key, cell.clone()));
+                    if !within(arrived, token).all(|(cell_key, cell)| subtract(cells, cell_key, cell)) {
                         return Ok(false);
                     }
                 }
@@ -235,9 +268,9 @@ impl Version {
     }
 }
 
-fn of_token(cells: &Cells, token: u64) -> impl Iterator<Item = (&Vec<u8>, &Cell)> {
-    let prefix = token.to_be_bytes();
-    cells.range(prefix.to_vec()..).take_while(move |(cell_key, _)| cell_key.starts_with(&prefix))
+fn within(cells: &Cells, tokens: TokenRange) -> impl Iterator<Item = (&Vec<u8>, &Cell)> {
+    let last = tokens.end.wrapping_sub(1).to_be_bytes();
+    cells.range(tokens.start.to_be_bytes().to_vec()..).take_while(move |(cell_key, _)| cell_key[..8] <= last[..])
 }
 
 fn merge(cells: &mut Cells, cell_key: &[u8], cell: Cell) {

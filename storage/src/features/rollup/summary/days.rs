@@ -12,12 +12,12 @@ use std::{
     ops::Range,
 };
 
-use galoo_proto::{RollupId, TokenRange};
+use galoo_proto::TokenRange;
 
 use super::{
-    Since,
+    Reserve, Since,
     cells::{Cells, PlayerCells},
-    check,
+    check, is_player, is_pseudo_player,
     totals::Totals,
 };
 use crate::{
@@ -25,14 +25,13 @@ use crate::{
     rollup::{
         Definition, OutputColumn,
         aggregate::cell::{Value, bucket_of, groups_of},
-        read::activity::{
-            Reserve,
-            counts::{RETENTION_DAYS, WINDOW_DAYS},
-            is_player, is_pseudo_player,
-        },
     },
-    view::View,
 };
+
+/// The days after a player's first day on which retention is measured.
+const RETENTION_DAYS: [i64; 5] = [1, 3, 7, 14, 28];
+/// The lengths in days of the windows in which distinct players are counted.
+const WINDOW_DAYS: [i64; 2] = [7, 30];
 
 /// The names of the dimensions, in their order in a group.
 pub const DIMENSIONS: [&str; 4] = ["country", "platform", "build", "campaign"];
@@ -56,12 +55,12 @@ pub const MEASURES: [&str; 16] = [
     "refunded",
     "payer_revenue",
 ];
-pub(in crate::features::rollup) const PLAYERS: usize = 0;
-pub(in crate::features::rollup) const NEW_PLAYERS: usize = 1;
+const PLAYERS: usize = 0;
+const NEW_PLAYERS: usize = 1;
 /// The first of the measures for the [`WINDOW_DAYS`].
-pub(in crate::features::rollup) const WINDOWS: usize = 2;
+const WINDOWS: usize = 2;
 /// The first of the measures for the [`RETENTION_DAYS`].
-pub(in crate::features::rollup) const RETAINED: usize = 4;
+const RETAINED: usize = 4;
 const PAYERS: usize = 9;
 const PURCHASES: usize = 10;
 const REFUNDS: usize = 11;
@@ -81,6 +80,19 @@ const WINDOW_CHANGE_BYTES: usize = 96;
 pub fn group_values(mut group: &[u8]) -> Result<Vec<Value<'static>>> {
     let values: Option<Vec<_>> = (0..DIMENSIONS.len() + 2).map(|_| Value::decode(&mut group)).collect();
     values.ok_or_else(|| Error::row("summary group", "malformed"))
+}
+
+/// Returns the players of each day in the totals, summed over the groups: the active and the new ones, the change from
+/// the previous day in each window, and the new ones who were retained.
+pub fn player_counts(totals: &Totals) -> BTreeMap<i64, [i64; PAYERS]> {
+    let mut days = BTreeMap::<i64, [i64; PAYERS]>::new();
+    for (day, _, measures) in totals.rows() {
+        let counts = days.entry(day).or_default();
+        counts.iter_mut().zip(measures).for_each(|(count, measure)| *count += *measure as i64);
+        let next = days.entry(day + 1).or_default();
+        (WINDOWS..RETAINED).for_each(|window| next[window] -= measures[window] as i64);
+    }
+    days
 }
 
 /// The content of one cell.
@@ -138,7 +150,7 @@ impl<'a> Decoder<'a> {
         }
     }
 
-    fn all(cells: &'a PlayerCells) -> Vec<Self> {
+    fn all(cells: &'a PlayerCells<'_>) -> Vec<Self> {
         cells.versions.iter().map(|version| Self::new(&version.definition)).collect()
     }
 
@@ -230,7 +242,7 @@ struct Builder<'a> {
 }
 
 impl<'a> Builder<'a> {
-    fn new(cells: &'a PlayerCells, entity_prefixes: &'a [String], days: Range<i64>) -> Self {
+    fn new(cells: &'a PlayerCells<'_>, entity_prefixes: &'a [String], days: Range<i64>) -> Self {
         let decoders = Decoder::all(cells);
         let totals = Totals::new(days, MEASURES.len());
         Self { decoders, entity_prefixes, totals, window_changes: HashMap::default(), window_bytes: 0 }
@@ -363,29 +375,25 @@ fn days_of<'a>(facts: &'a [Fact<'a>]) -> Vec<Day<'a>> {
 
 /// Computes the totals of `days` from all cells of a shard.
 pub(super) fn compute(
-    view: &View,
-    rollup: RollupId,
+    cells: &PlayerCells<'_>,
     entity_prefixes: &[String],
     days: Range<i64>,
     reserve: Reserve<'_>,
 ) -> Result<Totals> {
-    let cells = PlayerCells::open(view, rollup)?;
-    let mut builder = Builder::new(&cells, entity_prefixes, days);
-    cells.for_each(view.range(), &mut |cells| builder.add(cells, 1, reserve))?;
+    let mut builder = Builder::new(cells, entity_prefixes, days);
+    cells.for_each(cells.view().range(), &mut |cells| builder.add(cells, 1, reserve))?;
     builder.finish(reserve)
 }
 
 /// Computes the change of the totals since a summary. Returns `None` if that is impossible.
 pub(super) fn changes(
-    view: &View,
-    rollup: RollupId,
+    cells: &PlayerCells<'_>,
     entity_prefixes: &[String],
     since: &Since,
     days: Range<i64>,
     reserve: Reserve<'_>,
 ) -> Result<Option<Totals>> {
-    let cells = PlayerCells::open(view, rollup)?;
-    let mut builder = Builder::new(&cells, entity_prefixes, days);
+    let mut builder = Builder::new(cells, entity_prefixes, days);
     let is_complete = cells.for_each_change(since, &mut |earlier, current| {
         builder.add(earlier, -1, reserve)?;
         builder.add(current, 1, reserve)
@@ -408,16 +416,14 @@ pub struct Lifetime {
     pub events: i64,
 }
 
-/// Returns the lifetimes of the players in `tokens`, which must be within the view's range, from the cells of `rollup`.
-pub fn lifetimes(
-    view: &View,
-    rollup: RollupId,
+/// Returns the lifetimes of the players in `tokens`, which must be within the view's range.
+pub(super) fn lifetimes(
+    cells: &PlayerCells<'_>,
     entity_prefixes: &[String],
     tokens: TokenRange,
     reserve: Reserve<'_>,
 ) -> Result<Vec<Lifetime>> {
-    let cells = PlayerCells::open(view, rollup)?;
-    let mut decoders = Decoder::all(&cells);
+    let mut decoders = Decoder::all(cells);
     let mut lifetimes = Vec::new();
     let mut memory_bytes = 0;
     cells.for_each(tokens, &mut |cells| {

@@ -11,15 +11,11 @@ use std::{collections::HashMap, ops::Range};
 use galoo_proto::Seq;
 
 use super::{
-    Since, check,
+    DAY_MS, Reserve, Since, check,
     timelines::{Event, Selection, Timelines, slices},
     totals::Totals,
 };
-use crate::{
-    Error, Result,
-    rollup::read::activity::{DAY_MS, Reserve},
-    scan::EventFilter,
-};
+use crate::{Error, Result, scan::EventFilter};
 
 /// The length of a minute in milliseconds.
 pub const MINUTE_MS: i64 = 60_000;
@@ -238,18 +234,8 @@ pub(super) fn changes(
 ) -> Result<Totals> {
     let role = |event_type: &str| rules.role(event_type);
     let mut totals = Totals::new(days, MEASURES);
-
-    // A player can lose events anywhere in the timeline.
-    if !since.players.is_empty() {
-        let before = since.before(selection.view)?;
-        for (view, last_seq, sign) in [(&before, since.seq, -1), (selection.view, u64::MAX, 1)] {
-            let filter =
-                EventFilter { players: Some(since.players.clone()), seqs: 0..=last_seq, ..EventFilter::default() };
-            let mut timelines = Timelines::default();
-            timelines.read(&Selection { view, ..*selection }, &filter, &role, reserve)?;
-            timelines.each().for_each(|events| rules.add_totals(events, sign, &mut totals));
-        }
-    }
+    let mut add = |events: &[Event], sign: i128| rules.add_totals(events, sign, &mut totals);
+    since.replace_timelines(selection, &EventFilter::default(), &role, reserve, &mut add)?;
 
     let sources = selection.view.sources_after(Seq(since.seq))?;
     let Some(oldest_ms) = sources.iter().map(|source| source.times().0).min() else { return Ok(totals) };
@@ -258,9 +244,7 @@ pub(super) fn changes(
         let filter = EventFilter { tokens, seqs: since.seq + 1..=u64::MAX, ..EventFilter::default() };
         arrived.read(selection, &filter, &role, reserve)?;
         let firsts = arrived.each().map(|events| (arrived.id(events[0].player), events[0].time_ms));
-        let from_ms: HashMap<&str, i64> = firsts
-            .filter(|(id, _)| since.players.binary_search_by(|player| player.as_str().cmp(id)).is_err())
-            .collect();
+        let from_ms: HashMap<&str, i64> = firsts.filter(|(id, _)| !since.has_player(id)).collect();
 
         // The read starts at a typical time, so that one very late event does not extend it for all players.
         let mut times_ms: Vec<i64> = from_ms.values().copied().collect();
@@ -272,11 +256,7 @@ pub(super) fn changes(
         let timelines = rules.read_anchored(selection, filter, start_ms, &from_ms_of, since.seq, reserve)?;
 
         // The sessions before a player's anchor may be incomplete, but they are the same in both terms.
-        for events in timelines.each() {
-            let old: Vec<Event> = events.iter().filter(|event| event.seq <= since.seq).copied().collect();
-            rules.add_totals(&old, -1, &mut totals);
-            rules.add_totals(events, 1, &mut totals);
-        }
+        timelines.each().for_each(|events| since.replace_arrived(events, &mut add));
     }
     Ok(totals)
 }

@@ -4,16 +4,23 @@ use std::sync::Arc;
 
 use galoo_proto::{Hlc, record::Move};
 
-use super::Header;
+use super::{
+    Header, Reserve,
+    timelines::{Event, Selection, Timelines},
+};
 use crate::{
     Result,
     alias::read_moved_aliases,
     erasure::{ALWAYS, Erasures},
+    scan::EventFilter,
     view::View,
 };
 
 /// The number of deleted events above which computing a summary again is cheaper than following them.
 const DELETED_EVENTS_MAX: u64 = 100_000;
+
+/// A callback that adds a player's events to totals if the sign is 1, and subtracts them if it is -1.
+type AddFn<'a> = &'a mut dyn FnMut(&[Event], i128);
 
 /// The changes of a shard since a summary was stored.
 pub(super) struct Since {
@@ -73,6 +80,40 @@ impl Since {
             }
         }
         Ok(true)
+    }
+
+    /// Returns whether a player may have lost events.
+    pub(super) fn has_player(&self, id: &str) -> bool {
+        self.players.binary_search_by(|player| player.as_str().cmp(id)).is_ok()
+    }
+
+    /// Subtracts the earlier and adds the current events in `filter` of each player who may have lost some.
+    pub(super) fn replace_timelines(
+        &self,
+        selection: &Selection<'_>,
+        filter: &EventFilter,
+        role: &dyn Fn(&str) -> Option<u32>,
+        reserve: Reserve<'_>,
+        add: AddFn<'_>,
+    ) -> Result<()> {
+        if self.players.is_empty() {
+            return Ok(());
+        }
+        let before = self.before(selection.view)?;
+        for (view, last_seq, sign) in [(&before, self.seq, -1), (selection.view, u64::MAX, 1)] {
+            let filter = EventFilter { players: Some(self.players.clone()), seqs: 0..=last_seq, ..filter.clone() };
+            let mut timelines = Timelines::default();
+            timelines.read(&Selection { view, ..*selection }, &filter, role, reserve)?;
+            timelines.each().for_each(|events| add(events, sign));
+        }
+        Ok(())
+    }
+
+    /// Subtracts the earlier and adds the current `events` of a player who has lost none.
+    pub(super) fn replace_arrived(&self, events: &[Event], add: AddFn<'_>) {
+        let earlier: Vec<Event> = events.iter().filter(|event| event.seq <= self.seq).copied().collect();
+        add(&earlier, -1);
+        add(events, 1);
     }
 
     /// Returns a view that shows the moved and hidden events as they were. It also has those that have arrived since.

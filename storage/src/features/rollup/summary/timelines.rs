@@ -12,19 +12,16 @@ use arrow::{
     array::{Array, AsArray, RecordBatch},
     datatypes::{Int64Type, TimestampMillisecondType},
 };
-use galoo_proto::TokenRange;
+use galoo_proto::{Seq, TokenRange};
 
-use super::check;
+use super::{Reserve, check, is_player};
 use crate::{
     Result,
     rollup::{
         Definition, Operand,
         definition::Part,
         expression::{Computed, projection::Projection},
-        read::{
-            activity::{Reserve, is_player},
-            sliced::token_slices,
-        },
+        read::sliced::token_slices,
     },
     scan::{Column, EventFilter},
     view::{Source, View},
@@ -98,7 +95,7 @@ impl Timelines {
             Some(_) => Arc::new(EventFilter { players: None, ..filter.clone() }),
             None => of_segments.clone(),
         };
-        for source in selection.view.sources()? {
+        for source in &selection.view.sources_after(Seq(filter.seqs.start().saturating_sub(1)))? {
             let filter = if matches!(source, Source::Chunk(_)) { &of_chunks } else { &of_segments };
             for batch in selection.view.source_batches(source, &columns, filter)? {
                 let batch = batch?;

@@ -49,6 +49,11 @@ impl Totals {
         all.filter(|(_, _, measures)| !is_zero(measures))
     }
 
+    /// Returns the measures of a row.
+    pub(super) fn get(&self, day: i64, group: &[u8]) -> Option<&[i128]> {
+        self.days.get(&day)?.get(group).map(Vec::as_slice)
+    }
+
     /// Returns the approximate memory usage in bytes. It never decreases.
     pub fn memory_bytes(&self) -> usize {
         self.memory_bytes

@@ -2,7 +2,7 @@
 
 use datafusion::error::Result;
 use galoo_pgtypes::{Interval, Zone, time::bucket};
-use galoo_storage::rollup::read::activity::DAY_MS;
+use galoo_storage::rollup::summary::DAY_MS;
 
 use super::{
     Analysis,

@@ -25,7 +25,7 @@ use datafusion::{
     error::Result,
     logical_expr::{EmitTo, GroupsAccumulator},
 };
-use galoo_storage::rollup::read::activity::is_player;
+use galoo_storage::rollup::summary::is_player;
 
 use super::{
     Analysis,

@@ -1,5 +1,5 @@
 -- A player is active on a UTC day if they have an event on that day. The rollup includes pseudo-players, because the
--- activity index needs one without a condition.
+-- summary of days needs one without a condition.
 CREATE ROLLUP player_days AS
 SELECT time_bucket('1 day', event_time) AS day, player_id, count(*) AS events,
     min(event_time) AS first_event, max(event_time) AS last_event

@@ -10,7 +10,7 @@
 mod extended;
 #[cfg(test)]
 mod extended_tests;
-mod recent_minutes;
+mod narrowing;
 mod scan;
 mod shard_rows;
 #[cfg(test)]
@@ -28,14 +28,23 @@ use galoo_proto::{
     meta::ViewDefinition,
     peer::{MetricScan, metric_scan::Kind},
 };
-use galoo_storage::rollup::summary::sessions::Rules;
+use galoo_storage::{
+    properties::ColumnType,
+    rollup::{
+        definition::drift::Drift,
+        summary::{funnel::Funnel, sessions::Rules},
+    },
+};
 
-use self::scan::MetricTable;
-pub(crate) use self::{recent_minutes::RecentMinutesRule, scan::read};
+pub(crate) use self::{
+    narrowing::NarrowingRule,
+    scan::{MetricTable, read},
+};
 use super::{HAS_PAID, IS_PLAYER, options::fixed_span_ms, summaries::Base};
 use crate::{
     dialect::syntax,
     external,
+    rollup::RollupTable,
     tables::{
         game::GameTables,
         provider_methods::{TableFuture, forward_table},
@@ -50,6 +59,9 @@ pub(crate) async fn plan(tables: &GameTables, view: &ViewDefinition) -> Result<O
     if !view.is_metric {
         return Ok(None);
     }
+    if view.name == "leaderboard" {
+        return leaderboard(tables, view).await;
+    }
     let base = Base::of(&tables.snapshot.shards).map_err(external)?;
     let is_extended = base.as_ref().is_some_and(|base| base.is_extended);
     let replacement = match &base {
@@ -63,13 +75,44 @@ pub(crate) async fn plan(tables: &GameTables, view: &ViewDefinition) -> Result<O
 
     // Only the extended metrics prove that no node runs an earlier release.
     let is_known_to_all = is_extended || scan.kind() != Kind::Lifetimes;
-    let views = tables.snapshot.shards.clone();
-    let rows = Arc::new(MetricTable { scan, views, partitions: tables.partitions, is_known_to_all });
-    let schema = Arc::new(WithMetricRows { tables: tables.clone(), rows });
-    let session = crate::context(&tables.session, &tables.game, schema)?.state();
     let (has_paid, is_past) = if view.query.contains(HAS_PAID) { (HAS_PAID, "day <= now()") } else { ("true", "true") };
     let sql = sql.replace("{is_player}", IS_PLAYER).replace("{has_paid}", has_paid).replace("{is_past}", is_past);
-    syntax::plan_with_types(&session, &sql).await.map(Some)
+    let views = tables.snapshot.shards.clone();
+    let rows = MetricTable { scan, views, partitions: tables.partitions, is_known_to_all, replaced: None };
+    plan_over(tables, rows, &sql).await.map(Some)
+}
+
+/// Plans a query in which `metric_rows` is `rows`.
+async fn plan_over(tables: &GameTables, rows: MetricTable, sql: &str) -> Result<LogicalPlan> {
+    let schema = Arc::new(WithMetricRows { tables: tables.clone(), rows: Arc::new(rows) });
+    syntax::plan_with_types(&crate::context(&tables.session, &tables.game, schema)?.state(), sql).await
+}
+
+/// Plans the native form of the view `leaderboard`, which is the same in the basic and the extended metrics.
+async fn leaderboard(tables: &GameTables, view: &ViewDefinition) -> Result<Option<LogicalPlan>> {
+    let shards = &tables.snapshot.shards;
+    let Some((base, score_type)) = Base::of_scores(shards).map_err(external)? else { return Ok(None) };
+    let (_, drift) = Drift::of(shards, base.rollup.clone(), || tables.layouts.catalog(shards)).map_err(external)?;
+
+    // A view that an earlier release stored also ranks the pseudo-players.
+    let is_current = view.query.contains(IS_PLAYER)
+        && (!base.is_extended || extended::has_view(&tables.snapshot.views, "player_scores"));
+    if !is_current || !drift.is_empty() || of_cells(tables, Some(&base))?.is_none() {
+        return Ok(None);
+    }
+
+    let newest = &base.rollup.newest;
+    let replaced = tables.table(&newest.name).await?;
+    let entity_prefixes = tables.entity_prefixes();
+    let rows = MetricTable {
+        scan: MetricScan { kind: Kind::Scores.into(), rollup: newest.id.0, entity_prefixes, ..MetricScan::default() },
+        views: shards.clone(),
+        partitions: tables.partitions,
+        is_known_to_all: shards.iter().all(|shard| shard.remote_location().is_none_or(|remote| remote.is_same_build)),
+        replaced: replaced.and_then(|table| table.downcast_ref::<RollupTable>().cloned()),
+    };
+    let column = if score_type == ColumnType::Int { "int_score" } else { "float_score" };
+    plan_over(tables, rows, &include_str!("native/leaderboard.sql").replace("{score}", column)).await.map(Some)
 }
 
 /// Returns the scan and the query that replace a view of the basic metrics.
@@ -86,14 +129,14 @@ fn replacement(
         "player_lifetimes" => (Kind::Lifetimes, of_cells(tables, base)?, include_str!("native/player_lifetimes.sql")),
         "sessions" => (Kind::Sessions, sessions(views), "SELECT * FROM metric_rows"),
         "concurrent_players" => (Kind::Minutes, sessions(views), include_str!("native/concurrent_players.sql")),
-        "funnel" => (Kind::Funnel, funnel(view), include_str!("native/funnel.sql")),
+        "funnel" => (Kind::Funnel, funnel(views), include_str!("native/funnel.sql")),
         _ => return Ok(None),
     };
     let rollup = base.map_or(0, |base| base.rollup.newest.id.0);
     Ok(scan.map(|scan| (MetricScan { kind: kind.into(), rollup, ..scan }, sql)))
 }
 
-/// Returns a scan if the cells of `player_days` can serve it. With `AS OF`, the stored query reports that rollups have
+/// Returns a scan if the cells of `base` can serve it. With `AS OF`, the stored query reports that rollups have
 /// no history.
 fn of_cells(tables: &GameTables, base: Option<&Base>) -> Result<Option<MetricScan>> {
     let Some(base) = base.filter(|_| tables.snapshot.as_of.is_none()) else { return Ok(None) };
@@ -106,6 +149,12 @@ pub(super) fn session_rules(views: &[ViewDefinition], is_extended: bool) -> Opti
     scan.as_ref().map(shard_rows::rules)
 }
 
+/// Returns the options of the view `funnel`, if it has a native form.
+pub(super) fn funnel_options(views: &[ViewDefinition], is_extended: bool) -> Option<Funnel> {
+    let scan = if is_extended { extended::funnel(views) } else { funnel(views) };
+    scan.as_ref().map(shard_rows::funnel)
+}
+
 /// Returns a scan with the options of the view `sessions`, unless a user has replaced it or its gap contains months.
 fn sessions(views: &[ViewDefinition]) -> Option<MetricScan> {
     let view = views.iter().find(|view| view.name == "sessions" && view.is_metric)?;
@@ -116,7 +165,8 @@ fn sessions(views: &[ViewDefinition]) -> Option<MetricScan> {
     Some(MetricScan { login, logout, gap_ms, ..MetricScan::default() })
 }
 
-fn funnel(view: &ViewDefinition) -> Option<MetricScan> {
+fn funnel(views: &[ViewDefinition]) -> Option<MetricScan> {
+    let view = views.iter().find(|view| view.name == "funnel" && view.is_metric)?;
     let steps = Literals::of(view)?.lists.into_iter().next()?;
     Some(MetricScan { steps, ..MetricScan::default() })
 }

@@ -2,21 +2,23 @@
 
 use std::slice;
 
-use galoo_proto::meta::ViewDefinition;
+use galoo_proto::{ClusterVersion, meta::ViewDefinition};
 use galoo_storage::{
     Result,
+    properties::ColumnType,
     rollup::{
+        Aggregate, Definition, Operand, OutputColumn,
         definition::versions::RollupVersions,
         maintain::rebuild,
-        read::activity::{self, Reserve},
-        summary::{Refresh, Subject, Summary},
+        read::cache::RollupCache,
+        summary::{DAY_MS, Refresh, Reserve, Subject, Summary},
     },
     view::View,
 };
 
 use super::{FACTS, native};
 
-/// The rollup with a cell per player and day, from which the metrics are derived.
+/// A rollup with a cell per player and day, from which metrics are derived.
 pub(super) struct Base {
     pub(super) rollup: RollupVersions,
     pub(super) is_extended: bool,
@@ -31,7 +33,22 @@ impl Base {
             return Ok(Some(Self { rollup, is_extended: true }));
         }
         let days = RollupVersions::of_table(shards, "player_days")?.map(|(rollup, _)| rollup);
-        Ok(days.filter(|days| activity::can_index(&days.newest)).map(|rollup| Self { rollup, is_extended: false }))
+        Ok(days.filter(|days| counts_player_days(&days.newest)).map(|rollup| Self { rollup, is_extended: false }))
+    }
+
+    /// Returns the rollup of the scores and their type, if all its versions take them from a numeric property. The
+    /// mistyped values of an expression are counted only by reading all cells.
+    pub(super) fn of_scores(shards: &[View]) -> Result<Option<(Self, ColumnType)>> {
+        for (name, is_extended) in [("score_facts", true), ("player_scores", false)] {
+            if let Some((rollup, _)) = RollupVersions::of_table(shards, name)?
+                && shards[0].rollup(rollup.newest.id)?.is_some_and(|stored| stored.is_metric)
+            {
+                let of_all = |newest: &ColumnType| rollup.earlier.iter().all(|old| score_type(old) == Some(*newest));
+                let score_type = score_type(&rollup.newest).filter(of_all);
+                return Ok(score_type.map(|score_type| (Self { rollup, is_extended }, score_type)));
+            }
+        }
+        Ok(None)
     }
 
     /// Returns whether the rollup's rows are the cells of its newest version and of those that have ended.
@@ -49,25 +66,53 @@ impl Base {
     }
 }
 
+/// Returns whether a rollup counts all events by player and UTC day, and retains all days.
+fn counts_player_days(definition: &Definition) -> bool {
+    definition.groups.len() == 1
+        && definition.groups_by_player()
+        && definition.event_types.is_none()
+        && definition.predicates.is_empty()
+        && definition.groups_max.is_none()
+        && definition.tiers.first().is_some_and(|tier| tier.bucket_ms == DAY_MS && tier.retention_ms.is_none())
+}
+
+fn score_type(definition: &Definition) -> Option<ColumnType> {
+    let OutputColumn::Aggregate(index) = definition.column("score")? else { return None };
+    let Aggregate::Max(Operand::Property { column_type, .. }) = definition.aggregates[index] else { return None };
+    matches!(column_type, ColumnType::Int | ColumnType::Float).then_some(column_type)
+}
+
 /// Computes the writes that bring a shard's summaries up to date. `views` are those of the shard's game.
 ///
-/// Each summary has its own result, so that one that fails or exceeds `reserve` does not hold up the other.
+/// Each summary has its own result, so that one that fails or exceeds `reserve` does not hold up the others.
 pub fn prepare(
     shard: &View,
     views: &[ViewDefinition],
     entity_prefixes: &[String],
+    version: ClusterVersion,
+    cache: &RollupCache,
     reserve: Reserve<'_>,
 ) -> Result<Vec<Result<Refresh>>> {
     let shards = slice::from_ref(shard);
     let Some(base) = Base::of(shards)? else { return Ok(Vec::new()) };
     let rules = native::session_rules(views, base.is_extended);
+    let funnel = native::funnel_options(views, base.is_extended);
+
     let days = base.has_current_cells(shards)?.then_some(Subject::Days);
     let subjects = days.into_iter().chain(rules.as_ref().map(Subject::Sessions));
+    let mut wanted: Vec<_> = subjects.map(|subject| (base.rollup.newest.id, subject)).collect();
+    if version >= ClusterVersion::V4 {
+        wanted.extend(funnel.as_ref().map(|funnel| (base.rollup.newest.id, Subject::Funnel(funnel))));
+        if let Some((scores, _)) = Base::of_scores(shards)?
+            && scores.has_current_cells(shards)?
+        {
+            wanted.push((scores.rollup.newest.id, Subject::Scores));
+        }
+    }
 
     let mut refreshes = Vec::new();
-    for subject in subjects {
-        let summary = Summary::open(shard, base.rollup.newest.id, entity_prefixes, subject)?;
-        refreshes.extend(summary.prepare(reserve).transpose());
+    for (rollup, subject) in wanted {
+        refreshes.extend(Summary::open(shard, rollup, entity_prefixes, subject, cache)?.prepare(reserve).transpose());
     }
     Ok(refreshes)
 }

@@ -66,8 +66,9 @@ pub(super) fn sessions(views: &[ViewDefinition]) -> Option<MetricScan> {
 
 /// Returns `None` without steps, as for a view that remains from a statement with other options. The stored query of
 /// the best attempts needs no replacement.
-fn funnel(views: &[ViewDefinition]) -> Option<MetricScan> {
-    let settings = Settings::of(views).filter(|settings| settings.get(ATTEMPT) != Some(BEST))?;
+pub(super) fn funnel(views: &[ViewDefinition]) -> Option<MetricScan> {
+    let settings =
+        Settings::of(views).filter(|settings| has_view(views, "funnel") && settings.get(ATTEMPT) != Some(BEST))?;
     let steps = Some(settings.types("funnel")).filter(|steps| !steps.is_empty())?;
     Some(MetricScan { steps, span_ms: settings.span_ms("funnel_window"), ..MetricScan::default() })
 }

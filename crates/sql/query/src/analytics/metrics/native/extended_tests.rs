@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use galoo_proto::{
-    RollupId, Seq, Token, TokenRange,
+    ClusterVersion, RollupId, Seq, Token, TokenRange,
     access::{CELL_EDIT_EVENT_TYPE, ROLLBACK_EVENT_TYPE},
     command::{DeleteEvents, ForgetPlayer, command::Body},
     rollup::Rollup,
@@ -11,8 +11,8 @@ use galoo_proto::{
 use galoo_storage::{
     deletion::encode_seqs,
     rollup::{
-        read::activity::DAY_MS,
-        summary::{ALL_DAYS, Subject, Summary},
+        read::cache::RollupCache,
+        summary::{ALL_DAYS, DAY_MS, Subject, Summary, funnel::Funnel},
     },
     scan::{EventFilter, ReadStats, Step},
     shard::FORMAT_VERSION,
@@ -26,10 +26,11 @@ use crate::{
 
 const OPTIONS: &str = "time_zone = 'America/New_York', country = 'country', build = 'build', passive = 'gift', \
     exclude = 'tester', session_max = '3 hours', price = 'price', refund = 'refund', currency = 'USD', \
-    price_currency = 'currency', funnel = 'login, play, purchase', funnel_window = '5 days'";
+    price_currency = 'currency', funnel = 'login, play, purchase', funnel_window = '5 days', \
+    score = 'price'";
 
 /// New York's clocks went forward on day 115, 1970-04-26.
-const QUERIES: [&str; 10] = [
+const QUERIES: [&str; 12] = [
     "SELECT * FROM metric_totals",
     "SELECT * FROM metric_totals WHERE day > '1970-04-24' AND day <= '1970-04-27'",
     "SELECT * FROM player_lifetimes",
@@ -40,6 +41,8 @@ const QUERIES: [&str; 10] = [
     "SELECT * FROM concurrent_players WHERE minute >= '1970-04-26'",
     "SELECT * FROM daily_sessions WHERE day >= '1970-04-25' AND day < '1970-04-28'",
     "SELECT * FROM funnel",
+    "SELECT * FROM leaderboard",
+    "SELECT * FROM leaderboard ORDER BY rank, player_id LIMIT 2",
 ];
 
 /// A game with metrics and a source of scattered events.
@@ -49,24 +52,33 @@ struct Game {
 }
 
 impl Game {
+    fn empty() -> Self {
+        let mut world = Fixture::empty();
+        world.format = FORMAT_VERSION;
+        Self { world, visits: 0 }
+    }
+
     async fn new(options: &str) -> Self {
-        let mut game = Self { world: Fixture::empty(), visits: 0 };
-        game.world.format = FORMAT_VERSION;
+        let mut game = Self::empty();
         game.play(30);
+        game.define(options).await;
+        game
+    }
+
+    async fn define(&mut self, options: &str) {
         let sql = format!("CREATE GAME METRICS WITH ({options})");
-        let resolved = Statement::resolve(&game.world.context(), &[], &sql).await.expect("parses");
+        let resolved = Statement::resolve(&self.world.context(), &[], &sql).await.expect("parses");
         let Some(Statement::Create(objects)) = resolved else { panic!("no metrics") };
         for (id, object) in (1..).zip(objects) {
             match object {
                 MetricObject::Rollup(new) => {
-                    let planned = define::plan(&game.world.context(), &new).await.expect("a rollup");
-                    game.world.apply(Body::DefineRollup(Rollup { id, is_metric: true, ..planned }));
+                    let planned = define::plan(&self.world.context(), &new).await.expect("a rollup");
+                    self.world.apply(Body::DefineRollup(Rollup { id, is_metric: true, ..planned }));
                 }
-                MetricObject::View(view) => drop(game.world.create_view(&view).await.expect("a view")),
+                MetricObject::View(view) => drop(self.world.create_view(&view).await.expect("a view")),
             }
         }
-        game.use_native(true);
-        game
+        self.use_native(true);
     }
 
     fn use_native(&mut self, is_native: bool) {
@@ -101,7 +113,9 @@ impl Game {
 
     /// Stores the summaries, and returns how many have changed.
     fn summarize(&self) -> usize {
-        let refreshes = summaries::prepare(&self.world.view(), &self.world.views, &[], &|_| Step::Continue);
+        let (view, cache) = (self.world.view(), RollupCache::default());
+        let refreshes =
+            summaries::prepare(&view, &self.world.views, &[], ClusterVersion::NEWEST, &cache, &|_| Step::Continue);
         let refreshes = refreshes.expect("finds the summaries");
         let count = refreshes.len();
         for refresh in refreshes {
@@ -131,8 +145,8 @@ impl Game {
     }
 
     fn has_usable_summary(&self) -> bool {
-        let view = self.world.view();
-        let summary = Summary::open(&view, RollupId(1), &[], Subject::Days).expect("opens");
+        let (view, cache) = (self.world.view(), RollupCache::default());
+        let summary = Summary::open(&view, RollupId(1), &[], Subject::Days, &cache).expect("opens");
         summary.read_stored(ALL_DAYS, &|_| Step::Continue).expect("reads").is_some()
     }
 
@@ -165,20 +179,20 @@ async fn native_views_equal_their_stored_sql_with_and_without_summaries() {
     game.check(&QUERIES, "without summaries").await;
 
     // The first changes are in the cells, and the later ones only in the events.
-    assert_eq!(game.summarize(), 2);
+    assert_eq!(game.summarize(), 4);
     assert_eq!(game.summarize(), 0);
     game.play(20);
     game.world.build();
     game.world.materialize();
     game.play(20);
     assert!(game.has_usable_summary());
-    let summarized = [QUERIES[0], QUERIES[1], QUERIES[6], QUERIES[7], QUERIES[8]];
+    let summarized = [QUERIES[0], QUERIES[1], QUERIES[6], QUERIES[7], QUERIES[8], QUERIES[9], QUERIES[11]];
     game.check(&summarized, "with late events").await;
 
-    assert_eq!(game.summarize(), 2);
+    assert_eq!(game.summarize(), 4);
     game.check(&[QUERIES[0], QUERIES[6]], "after an incremental refresh").await;
 
-    let totals = [QUERIES[0], QUERIES[6]];
+    let totals = [QUERIES[0], QUERIES[6], QUERIES[9], QUERIES[11]];
     game.forget("p3");
     game.correct("p1", "purchase");
     game.correct("p2", "play");
@@ -188,18 +202,18 @@ async fn native_views_equal_their_stored_sql_with_and_without_summaries() {
     game.check(&totals, "before the cells are corrected").await;
     game.world.materialize();
     assert!(game.has_usable_summary());
-    assert_eq!(game.summarize(), 2);
+    assert_eq!(game.summarize(), 4);
     game.check(&totals, "after erasures and corrections").await;
 
     game.world.drop_before(115 * DAY_MS);
-    game.correct("p4", "play");
+    game.correct("p0", "play");
     assert!(game.has_usable_summary());
     game.check(&totals, "after expiry").await;
 
     // The player's oldest cells have outlived their events.
-    game.forget("p5");
+    game.forget("p6");
     assert!(!game.has_usable_summary());
-    assert_eq!(game.summarize(), 2);
+    assert_eq!(game.summarize(), 4);
     game.check(&totals, "after an erasure under retention").await;
 }
 
@@ -248,11 +262,101 @@ async fn a_range_of_days_costs_the_same_after_more_history() {
 
         let reads = Arc::new(ReadStats::default());
         let view = game.world.view().counting(reads.clone());
-        let summary = Summary::open(&view, RollupId(1), &[], Subject::Days).expect("opens");
+        let cache = RollupCache::default();
+        let summary = Summary::open(&view, RollupId(1), &[], Subject::Days, &cache).expect("opens");
         summary.read(110..120, &|_| Step::Continue).expect("reads");
         read_bytes.extend(reads.counts().filter(|(name, _)| *name == "bytes_read").map(|(_, bytes)| bytes));
     }
     assert!(read_bytes[0] > 0 && read_bytes[0] == read_bytes[1], "{read_bytes:?}");
+}
+
+/// Appends a login and a score for each of some players. The scores are scattered, and three players share each.
+fn compete(game: &mut Game, players: std::ops::Range<i64>) {
+    let events = players.flat_map(|player| {
+        let (id, score) = (format!("c{player}"), format!(r#"{{"points":{}}}"#, player / 3 * 7_919 % 10_007));
+        [event(&id, DAY_MS, "login", ""), event(&id, (2 + player % 3) * DAY_MS, "play", &score)]
+    });
+    game.world.append(events.collect());
+}
+
+/// Returns metrics with more players than a summary of scores lists.
+async fn competition() -> Game {
+    let mut game = Game::empty();
+    compete(&mut game, 0..900);
+    game.define("score = 'points', funnel = 'login, play'").await;
+    game.world.build();
+    game.world.materialize();
+    assert_eq!(game.summarize(), 4);
+    game
+}
+
+#[tokio::test]
+async fn only_a_query_of_the_first_ranks_reads_only_the_leading_players() {
+    let mut game = competition().await;
+    for (sql, rank_max) in [
+        ("SELECT * FROM leaderboard ORDER BY rank, player_id LIMIT 10", Some(10)),
+        ("SELECT * FROM leaderboard ORDER BY rank, player_id DESC LIMIT 4 OFFSET 600", Some(604)),
+        ("SELECT player_id FROM leaderboard ORDER BY score DESC, player_id LIMIT 4", Some(4)),
+        ("SELECT * FROM leaderboard WHERE rank <= 5 AND player_id LIKE 'c%'", Some(5)),
+        ("SELECT * FROM leaderboard WHERE rank = 4", Some(4)),
+        ("SELECT * FROM leaderboard WHERE rank > 890", None),
+        ("SELECT * FROM leaderboard WHERE score < 50", None),
+        ("SELECT * FROM leaderboard WHERE player_id LIKE '%7' ORDER BY rank, player_id LIMIT 3", None),
+        ("SELECT score FROM leaderboard WHERE player_id IN ('c5', 'c9') ORDER BY score DESC LIMIT 1", None),
+        ("SELECT * FROM leaderboard ORDER BY rank DESC, player_id LIMIT 3", None),
+        ("SELECT * FROM leaderboard ORDER BY score, player_id LIMIT 3", None),
+        ("SELECT rank, count(*) OVER () FROM leaderboard ORDER BY rank LIMIT 3", None),
+        ("SELECT rank() OVER (ORDER BY score) AS own, score FROM leaderboard ORDER BY own LIMIT 3", None),
+    ] {
+        let plan = game.world.ordered(&format!("EXPLAIN {sql}")).await.concat();
+        let scan = rank_max.map_or_else(|| " to rank".to_owned(), |rank| format!("scores of 1 shards to rank {rank}"));
+        assert_eq!(plan.contains(&scan), rank_max.is_some(), "{sql}: {plan}");
+        game.check(&[sql], "at rest").await;
+    }
+}
+
+#[tokio::test]
+async fn the_best_scores_and_the_funnel_follow_new_and_lost_events() {
+    let mut game = competition().await;
+    let queries = ["SELECT * FROM leaderboard WHERE rank <= 7", "SELECT * FROM funnel"];
+    for round in 0..4 {
+        let rows = game.world.ordered("SELECT player_id FROM leaderboard ORDER BY rank, player_id LIMIT 200").await;
+        let leaders: Vec<&str> = rows.iter().map(|row| row.trim_matches(['|', ' '])).collect();
+        let (erased, corrected) = leaders.split_at(if round < 2 { 2 } else { 190 });
+        erased.iter().for_each(|player| game.forget(player));
+        game.world.append(vec![event(corrected[0], 0, "play", r#"{"points":1}"#)]);
+        game.correct(corrected[0], "play");
+        compete(&mut game, 900 + 9 * round..909 + 9 * round);
+        game.check(&queries, "before a refresh").await;
+        game.world.materialize();
+        assert_eq!(game.summarize(), 4);
+        game.check(&queries, "after a refresh").await;
+    }
+}
+
+#[tokio::test]
+async fn the_best_scores_and_the_funnel_cost_the_same_with_more_players() {
+    let mut game = competition().await;
+    let funnel = Funnel { steps: vec!["login".to_owned(), "play".to_owned()], window_ms: None };
+    let mut read_bytes = Vec::new();
+    for players in [900..901, 901..9_000] {
+        let count = players.end;
+        compete(&mut game, players);
+        game.world.build();
+        game.world.materialize();
+        game.summarize();
+
+        let (reads, cache) = (Arc::new(ReadStats::default()), RollupCache::default());
+        let view = game.world.view().counting(reads.clone());
+        let scores = view.rollups().expect("reads").iter().find(|rollup| rollup.name == "player_scores").map(|r| r.id);
+        let open = |rollup, subject| Summary::open(&view, RollupId(rollup), &[], subject, &cache).expect("opens");
+        let totals = open(1, Subject::Funnel(&funnel)).read(ALL_DAYS, &|_| Step::Continue).expect("reads");
+        assert_eq!(funnel.players(&totals), [count, count]);
+        let leading = open(scores.expect("exists"), Subject::Scores).leading_scores(9, &|_| Step::Continue);
+        assert_eq!(leading.expect("reads").len(), 9);
+        read_bytes.extend(reads.counts().filter(|(name, _)| *name == "bytes_read").map(|(_, bytes)| bytes));
+    }
+    assert!(read_bytes[0] > 0 && read_bytes[1] < read_bytes[0] * 11 / 10, "{read_bytes:?}");
 }
 
 #[test]

@@ -2,40 +2,32 @@
 //!
 //! | Kind | Rows |
 //! |---|---|
-//! | days | the counts of the activity index, per shard and day |
+//! | days | the counts of players, per shard and day |
 //! | sessions | the rows of the view `sessions` |
 //! | minutes | the sessions that started minus those that ended, in any number of rows per minute |
 //! | funnel | the players who reached a step, in at least one row per step |
 //! | totals | the rows of the view `metric_totals`, per shard |
 //! | session days | the rows of the view `daily_sessions`, per shard |
 //! | lifetimes | the rows of the view `player_lifetimes` |
+//! | scores | each player's best score, in the column of its type |
 
 use std::{fmt, iter, ops::Range, slice, sync::Arc};
 
 use arrow::{
-    array::{ArrayRef, Int64Array, RecordBatch, RecordBatchOptions, TimestampMillisecondArray},
+    array::{ArrayRef, RecordBatch, RecordBatchOptions},
     datatypes::{DataType, Field, Schema, SchemaRef, TimeUnit},
 };
 use datafusion::{
     catalog::TableProvider,
     error::Result,
-    execution::{
-        TaskContext,
-        memory_pool::{MemoryConsumer, MemoryReservation},
-    },
+    execution::{TaskContext, memory_pool::MemoryConsumer},
     logical_expr::{Expr, TableProviderFilterPushDown, TableType},
     physical_plan::{ExecutionPlan, streaming::PartitionStream},
 };
-use galoo_proto::{
-    RollupId,
-    peer::{MetricScan, Texts, metric_scan::Kind, table_scan::Table},
-};
+use galoo_proto::peer::{MetricScan, Texts, metric_scan::Kind, table_scan::Table};
 use galoo_storage::{
     rollup::{
-        read::{
-            activity::{self, DAY_MS, counts::DayCounts},
-            cache::RollupCache,
-        },
+        read::cache::RollupCache,
         summary::days::{DIMENSIONS, MEASURES, REVENUE},
     },
     scan::ReadStats,
@@ -45,6 +37,7 @@ use galoo_storage::{
 use super::shard_rows;
 use crate::{
     optimizer::pushdown,
+    rollup::RollupTable,
     tables::{
         provider_methods::forward_scan,
         scan::{self, TableExec},
@@ -53,7 +46,8 @@ use crate::{
 };
 
 /// The columns of the kind "days" after `day`.
-const COUNTS: [&str; 9] = ["active", "new", "week_change", "month_change", "on_1", "on_3", "on_7", "on_14", "on_28"];
+pub(super) const COUNTS: [&str; 9] =
+    ["active", "new", "week_change", "month_change", "on_1", "on_3", "on_7", "on_14", "on_28"];
 
 /// Returns all columns of a kind of scan.
 fn schema(kind: Kind) -> Schema {
@@ -76,6 +70,9 @@ fn schema(kind: Kind) -> Schema {
         Kind::Lifetimes => {
             vec![text("player_id"), time("first_event"), time("last_event"), int("active_days"), int("events")]
         }
+        Kind::Scores => {
+            vec![text("player_id"), int("int_score").with_nullable(true), float("float_score").with_nullable(true)]
+        }
     };
     Schema::new(fields)
 }
@@ -89,18 +86,20 @@ fn time_range(kind: Kind, filters: &[Expr]) -> Range<i64> {
     match kind {
         Kind::Totals | Kind::SessionDays => range_of("day"),
         Kind::Sessions => range_of("started").start.max(range_of("ended").start)..i64::MAX,
-        Kind::Days | Kind::Minutes | Kind::Funnel | Kind::Lifetimes => i64::MIN..i64::MAX,
+        Kind::Days | Kind::Minutes | Kind::Funnel | Kind::Lifetimes | Kind::Scores => i64::MIN..i64::MAX,
     }
 }
 
 /// `metric_rows` in one read snapshot.
 #[derive(Clone)]
-pub(super) struct MetricTable {
+pub(crate) struct MetricTable {
     pub(super) scan: MetricScan,
     pub(super) views: Arc<[View]>,
     pub(super) partitions: usize,
     /// Whether every node that runs scans of the metrics knows this kind.
     pub(super) is_known_to_all: bool,
+    /// The rollup table that this one stands in for, whose warnings apply to it.
+    pub(crate) replaced: Option<RollupTable>,
 }
 
 impl fmt::Debug for MetricTable {
@@ -174,13 +173,16 @@ pub(crate) fn read(
         let reader = reader.clone();
         let open = move |cancel_check: &CancelCheck, task: &TaskContext| reader.open(&views, cancel_check, task);
         let partition = Partition::of_rows(projected.clone(), format!("metric/{index}"), open);
-        // Other queries wait while an activity index is updated.
-        let partition = if scan.kind() == Kind::Days { partition.awaited_by_others() } else { partition };
+        // Other queries wait while this one folds the latest events into the rollup cache.
+        let uses_cache = matches!(scan.kind(), Kind::Days | Kind::Totals) || scan.rank_max.is_some();
+        let partition = if uses_cache { partition.awaited_by_others() } else { partition };
         Arc::new(partition) as Arc<dyn PartitionStream>
     };
     let streams = (0..partitions).map(partition).collect();
     let from = scan.from_ms.map_or_else(String::new, |from_ms| format!(" from {from_ms} ms"));
-    let details = format!("metric {} of {} shards{from}", scan.kind().as_str_name().to_lowercase(), shards.len());
+    let ranks = scan.rank_max.map_or_else(String::new, |rank_max| format!(" to rank {rank_max}"));
+    let details =
+        format!("metric {} of {} shards{from}{ranks}", scan.kind().as_str_name().to_lowercase(), shards.len());
     TableExec::new(projected, streams, None, rows_max, Arc::new(move || details.clone()), reads)
 }
 
@@ -197,19 +199,13 @@ impl Reader {
         let memory = MemoryConsumer::new("GameMetrics").register(task.memory_pool());
         let views = views.iter().map(|view| view.clone().with_cancel_check(cancel_check.clone()));
         let reader = self.clone();
-        if self.scan.kind() == Kind::Days {
-            let cache = task.session_config().get_extension::<RollupCache>().unwrap_or_default();
-            let views: Vec<View> = views.collect();
-            return Ok(Box::new(
-                views.into_iter().map(move |view| reader.batch(&days(&view, &reader.scan, &cache, &memory)?)),
-            ));
-        }
+        let cache = task.session_config().get_extension::<RollupCache>().unwrap_or_default();
         let mut slices = Vec::new();
         for view in views {
             slices.extend(shard_rows::slices(&view, &self.scan)?.into_iter().map(|tokens| (view.clone(), tokens)));
         }
         Ok(Box::new(slices.into_iter().flat_map(move |(view, tokens)| {
-            match shard_rows::read(&view, tokens, &reader.scan, &memory) {
+            match shard_rows::read(&view, tokens, &reader.scan, &cache, &memory) {
                 Ok(batches) => batches.iter().map(|all| reader.batch(all)).collect::<Vec<_>>(),
                 Err(error) => vec![Err(error)],
             }
@@ -222,24 +218,4 @@ impl Reader {
         let columns = self.projection.iter().map(|index| all[*index].clone()).collect();
         Ok(RecordBatch::try_new_with_options(self.schema.clone(), columns, &options)?)
     }
-}
-
-/// Returns the columns of the kind "days" for one shard. An index counts as query memory while it is built or advanced.
-fn days(view: &View, scan: &MetricScan, cache: &RollupCache, memory: &MemoryReservation) -> Result<Vec<ArrayRef>> {
-    let rollup = RollupId(scan.rollup);
-    let counts =
-        shard_rows::reserving(memory, |reserve| activity::read(view, rollup, &scan.entity_prefixes, cache, reserve));
-    memory.free();
-    let counts = counts?;
-    let values = |counts: &DayCounts| {
-        let DayCounts { active, new, window_changes: [week, month], retained: [on_1, on_3, on_7, on_14, on_28] } =
-            *counts;
-        [active, new, week, month, on_1, on_3, on_7, on_14, on_28]
-    };
-    let column = |index: usize| -> ArrayRef {
-        Arc::new(Int64Array::from_iter_values(counts.days().map(|(_, counts)| values(counts)[index])))
-    };
-    let day: ArrayRef =
-        Arc::new(TimestampMillisecondArray::from_iter_values(counts.days().map(|(day, _)| day * DAY_MS)));
-    Ok(iter::once(day).chain((0..COUNTS.len()).map(column)).collect())
 }

@@ -3,7 +3,7 @@
 //! A kind with a row per player or session processes a shard in slices of its token range. Only one slice is in memory
 //! at a time, and it counts as query memory.
 
-use std::{cell::RefCell, collections::BTreeMap, ops::Range, sync::Arc};
+use std::{cell::RefCell, collections::BTreeMap, iter, ops::Range, sync::Arc};
 
 use arrow::array::{ArrayRef, Float64Array, Int64Array, StringViewArray, TimestampMillisecondArray};
 use datafusion::{error::Result, execution::memory_pool::MemoryReservation};
@@ -15,21 +15,21 @@ use galoo_storage::{
     rollup::{
         Definition,
         aggregate::cell::Value,
-        read::{
-            activity::{DAY_MS, Reserve},
-            sliced::token_slices,
-        },
+        read::{cache::RollupCache, sliced::token_slices},
         summary::{
-            Subject, Summary,
+            ALL_DAYS, DAY_MS, Reserve, Subject, Summary,
             days::{self, AMOUNT_SCALE, DIMENSIONS, Lifetime, MEASURES, REVENUE},
+            funnel::Funnel,
+            scores::Score,
             sessions::{self, MINUTE_MS, Minute, Rules, Session},
-            timelines::{self, Selection, Timelines},
+            timelines::{self, Selection},
         },
     },
     scan::{EventFilter, Step},
     view::{BATCH_ROWS_MAX, View},
 };
 
+use super::scan::COUNTS;
 use crate::external;
 
 /// The approximate number of events in a slice. They take about 20 MiB with their players and sessions.
@@ -43,10 +43,7 @@ const SINGLE_PLAYERS_MAX: usize = 64;
 type Batches = Vec<Vec<ArrayRef>>;
 
 /// Runs `work` with a callback that resizes `memory`, and reports a refusal instead of the cancellation that it causes.
-pub(super) fn reserving<T>(
-    memory: &MemoryReservation,
-    work: impl FnOnce(Reserve<'_>) -> galoo_storage::Result<T>,
-) -> Result<T> {
+fn reserving<T>(memory: &MemoryReservation, work: impl FnOnce(Reserve<'_>) -> galoo_storage::Result<T>) -> Result<T> {
     let refused = RefCell::new(None);
     let reserve = |bytes: usize| match memory.try_resize(bytes) {
         Ok(()) => Step::Continue,
@@ -70,6 +67,11 @@ pub(super) fn rules(scan: &MetricScan) -> Rules {
     }
 }
 
+/// Returns the funnel of a scan.
+pub(super) fn funnel(scan: &MetricScan) -> Funnel {
+    Funnel { steps: scan.steps.clone(), window_ms: scan.span_ms }
+}
+
 /// Returns the slices in which a shard is processed.
 pub(super) fn slices(view: &View, scan: &MetricScan) -> Result<Vec<TokenRange>> {
     let players = scan.players.as_ref().map(|players| players.texts.as_slice());
@@ -81,18 +83,24 @@ pub(super) fn slices(view: &View, scan: &MetricScan) -> Result<Vec<TokenRange>> 
             tokens.dedup();
             tokens.into_iter().map(|token| TokenRange { start: token, end: token.wrapping_add(1) }).collect()
         }
-        (Kind::Lifetimes, _) => {
+        (Kind::Lifetimes | Kind::Scores, _) if scan.rank_max.is_none() => {
             token_slices(view.range(), view.state().last_seq.div_ceil(LIFETIME_SLICE_FACTOR * SLICE_EVENTS))
         }
-        (Kind::Sessions | Kind::Funnel, None) => {
+        (Kind::Sessions, None) => {
             timelines::slices(view, scan.from_ms.unwrap_or(i64::MIN), SLICE_EVENTS).map_err(external)?
         }
         _ => vec![view.range()],
     })
 }
 
-/// Returns the rows of one slice. The kind must not be [`Kind::Days`].
-pub(super) fn read(view: &View, tokens: TokenRange, scan: &MetricScan, memory: &MemoryReservation) -> Result<Batches> {
+/// Returns the rows of one slice.
+pub(super) fn read(
+    view: &View,
+    tokens: TokenRange,
+    scan: &MetricScan,
+    cache: &RollupCache,
+    memory: &MemoryReservation,
+) -> Result<Batches> {
     reserving(memory, |reserve| {
         let stored = if scan.rollup == 0 { None } else { view.rollup(RollupId(scan.rollup))? };
         let definition = stored.as_ref().map(Definition::parse).transpose()?;
@@ -102,14 +110,16 @@ pub(super) fn read(view: &View, tokens: TokenRange, scan: &MetricScan, memory: &
             entity_prefixes: &scan.entity_prefixes,
             ingested_to_ms: scan.ingested_to_ms,
         };
-        let reader = Reader { selection, scan, reserve };
+        let reader = Reader { selection, scan, cache, reserve };
         match scan.kind() {
-            Kind::Days | Kind::Totals => reader.totals(),
+            Kind::Days => reader.player_counts(),
+            Kind::Totals => reader.totals(),
+            Kind::Scores => reader.scores(tokens),
             Kind::Lifetimes => reader.lifetimes(tokens),
             Kind::Sessions => reader.sessions(tokens),
             Kind::Minutes => reader.minutes(),
             Kind::SessionDays => reader.session_days(),
-            Kind::Funnel => reader.funnel(tokens),
+            Kind::Funnel => reader.funnel(),
         }
     })
 }
@@ -118,12 +128,18 @@ pub(super) fn read(view: &View, tokens: TokenRange, scan: &MetricScan, memory: &
 struct Reader<'a> {
     selection: Selection<'a>,
     scan: &'a MetricScan,
+    cache: &'a RollupCache,
     reserve: Reserve<'a>,
 }
 
 impl Reader<'_> {
     fn summary<'s>(&'s self, subject: Subject<'s>) -> galoo_storage::Result<Summary<'s>> {
-        Summary::open(self.selection.view, RollupId(self.scan.rollup), &self.scan.entity_prefixes, subject)
+        Summary::open(self.selection.view, RollupId(self.scan.rollup), &self.scan.entity_prefixes, subject, self.cache)
+    }
+
+    /// Returns whether a summary of the events can serve the scan. Summaries have no history.
+    fn has_summary(&self) -> bool {
+        self.selection.definition.is_some() && self.scan.ingested_to_ms.is_none()
     }
 
     /// Returns the days that the scan's range of times touches, and `margin` more on each side.
@@ -131,6 +147,30 @@ impl Reader<'_> {
         let start = self.scan.from_ms.map_or(i64::MIN, |from_ms| from_ms.div_euclid(DAY_MS) - margin);
         let end = self.scan.to_ms.map_or(i64::MAX, |to_ms| to_ms.div_euclid(DAY_MS) + 1 + margin);
         start..end
+    }
+
+    fn player_counts(&self) -> galoo_storage::Result<Batches> {
+        let days = days::player_counts(&self.summary(Subject::Days)?.read(ALL_DAYS, self.reserve)?);
+        let counts = (0..COUNTS.len()).map(|index| ints(days.values().map(|counts| counts[index])));
+        Ok(vec![iter::once(times(days.keys().map(|day| day * DAY_MS))).chain(counts).collect()])
+    }
+
+    fn scores(&self, tokens: TokenRange) -> galoo_storage::Result<Batches> {
+        let summary = self.summary(Subject::Scores)?;
+        let scores = match self.scan.rank_max {
+            Some(rank_max) => summary.leading_scores(rank_max as usize, self.reserve)?,
+            None => summary.all_scores(tokens, self.reserve)?,
+        };
+        let batch = |rows: &[Score]| {
+            let integers = rows.iter().map(|row| if let Value::Int(score) = row.value { Some(score) } else { None });
+            let floats = rows.iter().map(|row| if let Value::Float(score) = row.value { Some(score) } else { None });
+            vec![
+                texts(rows.iter().map(|row| row.player.as_str())),
+                Arc::new(integers.collect::<Int64Array>()),
+                Arc::new(floats.collect::<Float64Array>()),
+            ]
+        };
+        Ok(scores.chunks(BATCH_ROWS_MAX).map(batch).collect())
     }
 
     fn totals(&self) -> galoo_storage::Result<Batches> {
@@ -169,8 +209,7 @@ impl Reader<'_> {
     }
 
     fn lifetimes(&self, tokens: TokenRange) -> galoo_storage::Result<Batches> {
-        let rollup = RollupId(self.scan.rollup);
-        let lifetimes = days::lifetimes(self.selection.view, rollup, &self.scan.entity_prefixes, tokens, self.reserve)?;
+        let lifetimes = self.summary(Subject::Days)?.lifetimes(tokens, self.reserve)?;
         let batch = |rows: &[Lifetime]| {
             vec![
                 texts(rows.iter().map(|row| row.player.as_str())),
@@ -209,10 +248,10 @@ impl Reader<'_> {
         Ok(sessions.chunks(BATCH_ROWS_MAX).map(batch).collect())
     }
 
-    /// Returns the minutes of the UTC `days` in which a session started or ended. Summaries have no history.
+    /// Returns the minutes of the UTC `days` in which a session started or ended.
     fn minutes_of(&self, days: Range<i64>) -> galoo_storage::Result<Vec<Minute>> {
         let rules = rules(self.scan);
-        let totals = if self.selection.definition.is_some() && self.scan.ingested_to_ms.is_none() {
+        let totals = if self.has_summary() {
             self.summary(Subject::Sessions(&rules))?.read(days, self.reserve)?
         } else {
             sessions::compute(&self.selection, &rules, days, self.reserve)?
@@ -253,30 +292,15 @@ impl Reader<'_> {
         ]])
     }
 
-    /// Counts the players who reached each step at or after the time at which they reached the previous one, and
-    /// within the window from their first step.
-    fn funnel(&self, tokens: TokenRange) -> galoo_storage::Result<Batches> {
-        let steps = &self.scan.steps;
-        let filter = EventFilter { event_types: Some(steps.clone()), ..self.filter(tokens) };
-        let step_of = |event_type: &str| steps.iter().position(|step| step == event_type).map(|step| step as u32);
-        let mut timelines = Timelines::default();
-        timelines.read(&self.selection, &filter, &step_of, self.reserve)?;
-
-        let mut players = vec![0_i64; steps.len()];
-        for events in timelines.each() {
-            let mut allowed_ms = i64::MIN..=i64::MAX;
-            for (step, count) in (0_u32..).zip(&mut players) {
-                let reached = events.iter().find(|event| event.role == step && allowed_ms.contains(&event.time_ms));
-                let Some(reached) = reached else { break };
-                let window_ms = self.scan.span_ms.filter(|_| step == 0);
-                let last_ms =
-                    window_ms.map_or(*allowed_ms.end(), |window_ms| reached.time_ms.saturating_add(window_ms));
-                allowed_ms = reached.time_ms..=last_ms;
-                *count += 1;
-            }
-        }
-        let names = texts(steps.iter().map(String::as_str));
-        Ok(vec![vec![ints(1..=steps.len() as i64), names, ints(players.into_iter())]])
+    fn funnel(&self) -> galoo_storage::Result<Batches> {
+        let funnel = funnel(self.scan);
+        let totals = if self.has_summary() {
+            self.summary(Subject::Funnel(&funnel))?.read(ALL_DAYS, self.reserve)?
+        } else {
+            funnel.compute(&self.selection, self.reserve)?
+        };
+        let names = texts(funnel.steps.iter().map(String::as_str));
+        Ok(vec![vec![ints(1..=funnel.steps.len() as i64), names, ints(funnel.players(&totals).into_iter())]])
     }
 }
 

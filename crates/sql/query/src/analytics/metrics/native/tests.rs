@@ -1,26 +1,16 @@
 //! Tests that the native form of each view returns the same rows and column types as its stored SQL.
 
-use std::sync::Arc;
-
 use arrow::{datatypes::DataType, util::pretty::pretty_format_batches};
 use datafusion::physical_plan::collect;
 use galoo_proto::{
-    RollupId, TokenRange,
+    TokenRange,
     command::{ForgetPlayer, command::Body},
     meta::ViewDefinition,
 };
-use galoo_storage::{
-    Error,
-    rollup::read::{
-        activity::{self, DAY_MS},
-        cache::{Limits, RollupCache},
-    },
-    scan::Step,
-    view::View,
-};
+use galoo_storage::{rollup::summary::DAY_MS, view::View};
 
 use crate::{
-    Engine, Options, ReadSnapshot,
+    ReadSnapshot,
     fixture::{Fixture, event},
     metrics::{MetricObject, Statement},
 };
@@ -141,29 +131,8 @@ async fn native_views_equal_their_stored_sql() {
 #[tokio::test]
 async fn an_older_snapshot_does_not_see_later_events() {
     let mut game = Game::new().await;
-    let before_index = game.world.view();
+    let older = game.world.view();
     game.play(40);
-    game.check(&OF_DAYS, "when built").await;
-    game.play(40);
-    let between = game.world.view();
-    game.play(40);
-    game.check(&OF_DAYS, "when advanced").await;
-    game.check_at(&between, &OF_DAYS, "with changes undone").await;
-    game.check_at(&before_index, &OF_DAYS, "before the index").await;
-}
-
-#[tokio::test]
-async fn an_index_stays_within_the_cache_and_the_query_memory() {
-    let mut game = Game::new().await;
-    let cache = Arc::new(RollupCache::new(Limits::of(48 << 10)));
-    game.world.queries = Engine::new(Options::default(), cache.clone(), Vec::new()).expect("engine");
-    for _ in 0..2 {
-        game.world.materialize();
-        game.play(100);
-        game.check(&OF_DAYS, "with a small cache").await;
-        let (bytes, bytes_max) = cache.memory();
-        assert!(bytes <= bytes_max, "{bytes} of {bytes_max} bytes");
-    }
-    let refused = activity::read(&game.world.view(), RollupId(1), &[], &RollupCache::default(), &|_| Step::Cancel);
-    assert!(matches!(refused, Err(Error::Cancelled)));
+    game.check(&OF_DAYS, "when newest").await;
+    game.check_at(&older, &OF_DAYS, "when older").await;
 }
