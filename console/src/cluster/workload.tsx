@@ -155,7 +155,7 @@ ORDER BY ts DESC LIMIT 100`,
       </Panel>
       <Panel
         title="Slow statements"
-        note={`The latest ${SLOW_MAX} on this node that took a second or more. Other slow requests are in the node's log.`}
+        note={`The latest ${SLOW_MAX} on this node that took a second or more. Other slow requests are in its log.`}
       >
         {table(slow, "No slow statements.", STATEMENT_COLUMNS)}
       </Panel>

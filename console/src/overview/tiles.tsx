@@ -107,7 +107,8 @@ export function RevenueTiles({ currency, ...days }: Days & { currency?: string }
 }
 
 export function SessionTiles({ isFiltered, ...days }: Days & { isFiltered: boolean }): VNode {
-  const hours = (value: number): string => (value < 1 ? duration(value * HOUR_MS) : `${number(value)} h`);
+  const hours = (value: number): string =>
+    value < 1 ? duration(value * HOUR_MS) : `${number(value < 100 ? value : Math.round(value))} h`;
   const average = ratio(2, 1)(days.of.data?.rows ?? [], wholePeriods(days.period.range, "day"));
   const ignored = isFiltered ? "; ignores the filters" : "";
   return (

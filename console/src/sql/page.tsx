@@ -50,6 +50,8 @@ export function SqlPage({ game, params, canAnalyze }: PageProps): VNode {
   }, [params.query, params.local, saved]);
   useLayoutEffect(() => void drafts.set(game, query), [query]);
   useEffect(() => cancel, []);
+  // The result must not appear under another range than its own.
+  useLayoutEffect(() => setResult(undefined), [range]);
 
   const execute = async (): Promise<void> => {
     const { signal } = (controller.current = new AbortController());
@@ -69,7 +71,7 @@ export function SqlPage({ game, params, canAnalyze }: PageProps): VNode {
   };
   const finish = (stored: SavedQuery): void => {
     setSaved(stored);
-    location.hash = link("sql", { game, saved: stored.id });
+    location.hash = link("sql", { game, saved: stored.id, range: params.range });
   };
   // Another statement leaves the saved query, so that saving it does not replace that query.
   const start = (statement: string): void => {
@@ -106,9 +108,7 @@ export function SqlPage({ game, params, canAnalyze }: PageProps): VNode {
               <button disabled={!busy} onClick={cancel}>
                 Cancel
               </button>
-              <span class="note grow">
-                Ctrl+Enter runs the statement. Ctrl+Space completes a name. $1 and $2 are a time range.
-              </span>
+              <span class="note grow">Ctrl+Enter runs the statement. Ctrl+Space completes a name.</span>
               {canAnalyze && <button onClick={() => setSaving(true)}>Save…</button>}
             </div>
           </div>

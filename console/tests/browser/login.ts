@@ -66,6 +66,8 @@ pageTest("secure mode needs a login, and the console follows the role", async (p
   await visit(page, "pipelines", {}, secure);
   await sees(page, "No alerts.");
   await sees(page, "No rollups.");
+  await visit(page, "workload", {}, secure);
+  for (const empty of ["No statement is running.", "No jobs.", "No schedules."]) await sees(page, empty);
   await visit(page, "live", {}, secure);
   await sees(page, "Connected");
 

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import type { Page } from "playwright-core";
 import { eventually } from "./nodes";
 import { button, confirm, dialog, downloaded, field, hasRows, pageTest, panel, sees, visit } from "./page";
-import { HOSTILE, node } from "./world";
+import { HOSTILE, node, webhook } from "./world";
 
 async function run(page: Page, statement: string) {
   await field(page, "Statement").press("Control+a");
@@ -81,8 +81,8 @@ pageTest("warnings and receipts are shown, with their cures", async (page) => {
   await button(page, "Run").click();
   await sees(panel(page, "Result").locator("td"), "12");
 
-  await node.sql(game, "CREATE TOPIC copies");
-  await node.sql(game, "CREATE SINK mirror TO TOPIC copies");
+  const secret = `whsec_${btoa("a signing key for the tests")}`;
+  await node.sql(game, `CREATE SINK mirror TO WEBHOOK '${webhook}' WITH (secret = '${secret}')`);
   await run(page, "DELETE FROM events WHERE price IS NULL");
   await sees(page.getByRole("status"), "mirror");
 });
