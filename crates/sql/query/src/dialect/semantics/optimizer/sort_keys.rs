@@ -74,11 +74,11 @@ fn misplaces_keys(plan: &Arc<dyn ExecutionPlan>) -> Result<bool> {
         }
         let Some(projection) = node.downcast_ref::<ProjectionExec>() else { return Ok(false) };
         let source = |position: &usize| projection.expr()[*position].expr.downcast_ref::<Column>().map(Column::index);
-        let is_kept = |key: &Constraint| {
+        let is_retained = |key: &Constraint| {
             let (Constraint::PrimaryKey(positions) | Constraint::Unique(positions)) = key;
             positions.iter().all(|wanted| positions.iter().any(|position| source(position) == Some(*wanted)))
         };
-        Ok(!node.equivalence_properties().constraints().iter().all(is_kept))
+        Ok(!node.equivalence_properties().constraints().iter().all(is_retained))
     })
 }
 
