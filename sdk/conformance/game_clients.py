@@ -14,7 +14,7 @@ from game_fixture import Client, GameTest
 from game_metrics import Logins, PlayTime
 from game_releases import Recording, Releases
 from game_scenarios import Clocks, Copies, Delivery, Players, Queue, SecureMode, Sessions
-from game_week import Week
+from game_week_console import WeekInConsole
 
 from galoo_nodes import Cluster, expect
 
@@ -31,7 +31,7 @@ CLIENTS = {
 
 # The scenarios for an insecure node and for a secure one.
 SCENARIOS: dict[bool, list[type[GameTest]]] = {
-    False: [Sessions, Delivery, Queue, Copies, Clocks, Players, Logins, PlayTime, Browser, Releases, Week],
+    False: [Sessions, Delivery, Queue, Copies, Clocks, Players, Logins, PlayTime, Browser, Releases, WeekInConsole],
     True: [SecureMode],
 }
 
