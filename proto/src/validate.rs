@@ -129,6 +129,14 @@ pub fn player_id(value: &str) -> Result<(), Invalid> {
     text("player_id", value, PLAYER_ID_BYTES_MAX)
 }
 
+/// Returns whether an id is what a program prints for a missing value, or the zeroed UUID of a device that denies
+/// tracking.
+pub fn is_placeholder(id: &str) -> bool {
+    const WORDS: [&str; 10] =
+        ["(not set)", "(null)", "<null>", "[object object]", "n/a", "nan", "nil", "none", "null", "undefined"];
+    id == "00000000-0000-0000-0000-000000000000" || WORDS.iter().any(|word| word.eq_ignore_ascii_case(id))
+}
+
 /// Checks a producer id.
 pub fn producer_id(value: &str) -> Result<(), Invalid> {
     text("producer_id", value, PRODUCER_ID_BYTES_MAX)

@@ -4,7 +4,7 @@
 
 use std::collections::HashSet;
 
-use galoo_proto::{data::AliasPair, limits::PLAYER_ID_BYTES_MAX};
+use galoo_proto::{data::AliasPair, limits::PLAYER_ID_BYTES_MAX, validate};
 use xxhash_rust::xxh3::xxh3_128;
 
 use crate::{
@@ -15,23 +15,8 @@ use crate::{
 
 /// Maximum number of pairs that are remembered, as hashes. Beyond it, a pair may be reported more than once.
 const REMEMBERED_MAX: usize = 1_000_000;
-/// Values that clients send in place of an id, in lowercase. Many people share each of them.
-const PLACEHOLDERS: &[&str] = &[
-    "(not set)",
-    "(null)",
-    "-1",
-    "<null>",
-    "[object object]",
-    "anonymous",
-    "guest",
-    "n/a",
-    "nan",
-    "nil",
-    "none",
-    "null",
-    "undefined",
-    "unknown",
-];
+/// Values that exports have in place of an id, besides those of [`validate::is_placeholder`].
+const PLACEHOLDERS: &[&str] = &["-1", "anonymous", "guest", "unknown"];
 
 /// An event with which a product links two ids.
 #[derive(Debug, Clone)]
@@ -111,7 +96,9 @@ impl Pairs {
 
 /// Returns whether an id stands for no person, such as the zeroed UUID of a device that denies tracking.
 pub(crate) fn is_placeholder(id: &str) -> bool {
-    id.bytes().all(|byte| matches!(byte, b'0' | b'-')) || PLACEHOLDERS.iter().any(|word| word.eq_ignore_ascii_case(id))
+    validate::is_placeholder(id)
+        || id.bytes().all(|byte| matches!(byte, b'0' | b'-'))
+        || PLACEHOLDERS.iter().any(|word| word.eq_ignore_ascii_case(id))
 }
 
 #[cfg(test)]

@@ -97,6 +97,8 @@ def merging(binary):
             ("user0", "device0", "itself"),
             ("user0", "user1", "has aliases"),
             ("guest", "user0", "has state"),
+            ("undefined", "user0", "missing id"),
+            ("phone", "NULL", "missing id"),
         ]:
             error = post(node, source, "alias", {"to": target}).json()["error"]
             expect(error["code"] == "alias_refused" and cause in error["message"], f"{source} to {target}: {error}")

@@ -13,7 +13,7 @@ use galoo_proto::{
     entity,
     limits::{ALIAS_PAIRS_MAX, ALIASES_PER_PLAYER_MAX, BATCH_BYTES_MAX, BATCH_EVENTS_MAX},
     record::Identity,
-    validate::{self, Invalid},
+    validate::{self, Invalid, is_placeholder},
     value::EntityKind,
 };
 use galoo_storage::{
@@ -71,6 +71,12 @@ fn decide(alias: &str, own: &Identity, player: &str, target: &Identity) -> Optio
         _ if !own.aliases.is_empty() => format!("{alias:?} has aliases, so it cannot become one"),
         _ if is_pseudo_player(alias) || is_pseudo_player(player) => {
             "the ids anonymous-0 to anonymous-255 are reserved for events without a player".to_owned()
+        }
+        _ if is_placeholder(alias) || is_placeholder(player) => {
+            format!(
+                "{:?} stands for a missing id, which many people share",
+                if is_placeholder(alias) { alias } else { player }
+            )
         }
         _ if target.aliases.len() >= ALIASES_PER_PLAYER_MAX && !is_listed => {
             format!("{player:?} already has {ALIASES_PER_PLAYER_MAX} aliases, which is the limit")
