@@ -34,6 +34,12 @@ impl Number {
         }
     }
 
+    /// Also accepts a whole float such as `3.0`, which is how Godot writes every number that it has read from JSON.
+    fn is_integer(self) -> bool {
+        const EXACT_MAX: f64 = (1_u64 << f64::MANTISSA_DIGITS) as f64;
+        self.int.is_some() || (self.float.fract() == 0.0 && self.float.abs() <= EXACT_MAX)
+    }
+
     pub(super) fn compare(self, other: Self) -> Ordering {
         match (self.int, other.int) {
             (Some(left), Some(right)) => left.cmp(&right),
@@ -46,7 +52,7 @@ impl Number {
 pub(super) fn has_kind(json: &str, kind: ValueKind) -> bool {
     match kind {
         ValueKind::Bool => matches!(json, "true" | "false"),
-        ValueKind::Int => json.parse::<i64>().is_ok(),
+        ValueKind::Int => Number::parse(json).is_some_and(Number::is_integer),
         ValueKind::Float => json.starts_with(|first: char| first == '-' || first.is_ascii_digit()),
         ValueKind::String => json.starts_with('"'),
         ValueKind::Any | ValueKind::Bytes | ValueKind::Json => true,
@@ -182,10 +188,12 @@ mod tests {
             PropertySchema { allowed: vec!["1".into(), "true".into()], ..property("any", ValueKind::Any) },
         ];
         let schema = Schema::new(&EventType { properties, ..EventType::default() });
-        let cases: [(&str, &[&str]); 11] = [
+        let cases: [(&str, &[&str]); 13] = [
             (r#"{"price":0,"other":[1],"id":null}"#, &[]),
             (r#"{ "pr\u0069ce" : 95e-1, "shop":"\u00e9", "any":1.0 }"#, &[]),
             (r#"{"price":-0.0,"any":true}"#, &[]),
+            (r#"{"price":1,"id":3.0}"#, &[]),
+            (r#"{"price":1,"id":-1e30}"#, &["type id"]),
             ("", &["required price"]),
             (r#"{"price":null}"#, &["required price"]),
             (r#"{"price":"5"}"#, &["type price"]),
