@@ -124,6 +124,8 @@ def overview(activity_sql: str | None = None) -> dict[str, str]:
             sum(players_of_30_days) AS monthly, sum(new_players) AS new {by_day}"""
         statements[f"revenue{suffix}"] = f"""SELECT day, sum(revenue) AS revenue, sum(players) AS players,
             sum(payers) AS payers, sum(unconverted) AS unconverted {by_day}"""
+        statements[f"sessions{suffix}"] = f"""SELECT day, sessions, seconds / 3600 AS hours FROM daily_sessions
+            WHERE {soak_dashboard.within("day", end - span, end)} ORDER BY day"""
     shares = ", ".join(
         f"100.0 * sum(retained_{day}) / sum(players) FILTER (WHERE retained_{day} IS NOT NULL) AS day_{day}"
         for day in dashboards_oracle.RETENTION_DAYS

@@ -9,14 +9,15 @@ export interface Cure {
 }
 
 const COMMAND = /`galoo property declare --game GAME (.+?) (int|float|string|bool)`/s;
-const MISTYPED = /of property (".*") as null: expected (bigint|double precision|boolean)$/;
+const MISTYPED = /of property (".*") as null: expected (bigint|double precision|boolean)(?:$|;)/;
 
 export function cureFor(message: string): Cure | undefined {
-  const [, declare, type = ""] = COMMAND.exec(message) ?? [];
-  if (declare) return { label: "Declare its type…", page: "definitions", params: { tab: "Properties", declare, type } };
-
   const [, quoted, expected = ""] = MISTYPED.exec(message) ?? [];
-  if (!quoted) return undefined;
+  if (!quoted) {
+    const [, declare, type = ""] = COMMAND.exec(message) ?? [];
+    if (!declare) return undefined;
+    return { label: "Declare its type…", page: "definitions", params: { tab: "Properties", declare, type } };
+  }
   const value = `properties->>${literal(quoted.slice(1, -1).replace(/\\(["\\])/g, "$1"))}`;
   const query = `SELECT event_time, player_id, event_type, ${value} AS value FROM events
 WHERE ${value} IS NOT NULL AND TRY_CAST(${value} AS ${expected}) IS NULL LIMIT 100`;

@@ -73,7 +73,7 @@ pageTest("warnings and receipts are shown, with their cures", async (page) => {
   await button(page, "Run").click();
   await hasRows(panel(page, "Result"), [["ann", "free"]], [1, 3]);
 
-  await run(page, "SELECT sum(price) FROM events");
+  await run(page, "SELECT price FROM events ORDER BY price");
   await page.getByRole("link", { name: "Declare its type…" }).click();
   await confirm(page, "Declare");
   await hasRows(panel(page, "Properties"), [["price", "double precision", "float", "2", "1"]], [0, 1, 2, 3, 4]);

@@ -38,7 +38,7 @@ pub mod manifest;
 pub mod mapper;
 pub mod mapping;
 pub mod message;
-mod names;
+pub mod names;
 mod partitions;
 pub mod paths;
 pub mod plan;

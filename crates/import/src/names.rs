@@ -1,6 +1,9 @@
 //! The field names that suggest a role, compared without regard to case, spaces and punctuation.
 
-use crate::fields::Role;
+use crate::{fields::Role, timestamp::TimeUnit};
+
+/// Endings of the names of columns whose digits are not quantities: `1.10` is not `1.1`.
+const TEXT_ENDINGS: &[&str] = &["version", "zipcode", "postcode", "postalcode", "phone"];
 
 /// Names of ids that identify a device or an anonymous visitor, in order of preference.
 pub(crate) const ANONYMOUS: &[&str] =
@@ -82,4 +85,18 @@ pub(crate) fn loose(name: &str) -> String {
 pub(crate) fn tier(role: Role, name: &str) -> Option<usize> {
     let name = loose(name);
     tiers(role).iter().position(|tier| tier.iter().any(|candidate| loose(candidate) == name))
+}
+
+/// Returns whether a column has text even where that looks like a number.
+pub fn is_text_column(name: &str) -> bool {
+    let name = loose(name);
+    TEXT_ENDINGS.iter().any(|ending| name.ends_with(ending))
+}
+
+/// Returns whether a column's name and one of its cells suggest the time of an event.
+pub fn is_time_column(name: &str, cell: &str) -> bool {
+    let integer = cell.split_once('.').map_or(cell, |(integer, _)| integer);
+    let is_instant = integer.parse().ok().and_then(TimeUnit::of_magnitude).is_some()
+        || TimeUnit::Rfc3339.milliseconds(cell).is_some();
+    is_instant && tier(Role::Time, name).is_some()
 }

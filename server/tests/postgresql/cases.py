@@ -10,6 +10,7 @@ Each line of DIRECTORY/cases.jsonl is a case. Its steps run in order, on the gam
     {"sql": TEXT, "error": true}       the statement must fail
 
 "or_error" also accepts an error. "or_message_naming" also accepts an error or a warning that names the given property.
+"stdin" is the data of a COPY.
 The case "load" runs even if NAME selects other cases. The files are invented data.
 """
 
@@ -39,7 +40,8 @@ def run_sql(url: str, step: dict) -> str | None:
     sql = step["sql"]
     command = ["psql", url, "-XAtqw", "-F", "\x1f", "-c", sql]
     try:
-        done = subprocess.run(command, capture_output=True, text=True, timeout=servers.WAIT_SECONDS_MAX)
+        data = step.get("stdin", "")
+        done = subprocess.run(command, input=data, capture_output=True, text=True, timeout=servers.WAIT_SECONDS_MAX)
     except subprocess.TimeoutExpired:
         return f"{sql}\n  no response in {servers.WAIT_SECONDS_MAX} s"
     # psql exits with 1 after an SQL error, and with 2 after a connection failure.

@@ -26,7 +26,7 @@ const EDGES: &[(&str, &str)] = &[
     ("backup", "cluster consensus node objects pipes proto storage"),
     ("kafka", "auth node proto records"),
     ("redis", "auth node proto"),
-    ("sql", "auth cluster lake node objects pgtypes pipes proto query storage"),
+    ("sql", "auth cluster import lake node objects pgtypes pipes proto query storage"),
     ("grpc", "auth node pipes proto"),
     ("http", "auth node proto records"),
     ("flight", "auth node proto query sql"),

@@ -79,3 +79,18 @@ fn the_first_fraction_rebuilds_integer_rollups() {
     assert_complete(&server);
     assert!(server.stop().success());
 }
+
+#[test]
+fn one_odd_value_changes_no_numeric_result_of_other_players() {
+    run_script("repair/mistyped.py", "import httpx, psycopg", &["odd_values"]);
+}
+
+#[test]
+fn mixed_columns_are_numbers_in_queries_and_are_not_ordered_as_text_in_changes() {
+    run_script("repair/mistyped.py", "import httpx, psycopg", &["mixed_cells"]);
+}
+
+#[test]
+fn a_migration_skips_an_invalid_save_and_stores_native_numbers() {
+    run_script("repair/mistyped.py", "import httpx, psycopg", &["migration"]);
+}

@@ -1,11 +1,12 @@
 """Definitions that precede their events, and mistyped values. Usage: mistyped.py GALOO SCENARIO ..."""
 
 import json
+import random
 import socket
 
 from galoo_nodes import NO_BALANCER, expect, expect_equal, run_scenarios, running, wait_until
 from galoo_nodes.backups import copy_game
-from galoo_nodes.http_api import Api
+from galoo_nodes.http_api import Api, mutations
 from galoo_nodes.sql import Session
 
 ROLLUP = """CREATE ROLLUP daily AS SELECT time_bucket('1 day', event_time) AS day, sum(price) AS revenue
@@ -60,7 +61,7 @@ def define_and_read(cluster, session, hook):
     buy(session, "cid", 7.5)
     for sql in reads:
         check(session, sql, [(12.5,)], '1 mistyped value of property "price"')
-    check(session, "SELECT sum(price) FROM events", "42883")
+    check(session, "SELECT sum(price) FROM events", [(12.5,)], "declare --game GAME price float")
     wait_until(lambda: session.run("SELECT state FROM galoo.alerts") == [("firing",)], "the alert")
     expect_equal(session.run("SELECT ts FROM galoo.alert_history WHERE state = 'failing'"), [], "failed evaluations")
     response = Api(cluster.nodes[0]).call("POST", "sql", {"query": reads[0]})
@@ -107,5 +108,89 @@ def faults(binary):
         wait_until(lambda: is_counted(other, 3), "the count without a node")
 
 
+# Queries with numeric results. {rows} is `events` or `players`, without the player who has the odd value.
+NUMERIC = [
+    "SELECT min(level), max(level), sum(level), avg(level) FROM {rows}",
+    "SELECT player_id FROM {rows} AND level >= 5 ORDER BY 1",
+    "SELECT player_id, level FROM {rows} AND level BETWEEN 3 AND 60 ORDER BY level, 1",
+    "SELECT count(*) FROM {rows} AND (level IN (2, 9, 10) OR level = 100)",
+    "SELECT level / 2, level + 1, -level FROM {rows} ORDER BY player_id",
+    "SELECT count(*) FROM {rows} AND level > length(player_id)",
+    "SELECT max(highest) FROM (SELECT greatest(level, 10) AS highest FROM {rows}) AS t",
+    "SELECT player_id, max(level) OVER (ORDER BY player_id) FROM {rows} ORDER BY 1",
+]
+ODD_VALUES = ["tutorial", "", True, {"stage": 3}, [1, 2]]
+
+
+def set_level(api, player, level):
+    """Writes a value as a property and as a cell."""
+    api.call("POST", "events", {"player_id": player, "event_type": "level_up", "properties": {"level": level}})
+    api.call("POST", f"players/{player}/mutate", {"mutations": mutations("put", {"stats:level": level})})
+
+
+def odd_values(binary):
+    with running(binary, 1) as cluster:
+        for seed, odd in enumerate(ODD_VALUES):
+            game, rng = f"g{seed}", random.Random(seed)
+            cluster.cli("game", "create", game, "--shards", "2")
+            session, api = Session(cluster.nodes[0], game), Api(cluster.nodes[0], game)
+            for number, level in enumerate([2, 9, 10, 100, *(rng.randrange(200) for _ in range(6))]):
+                set_level(api, f"p{number}", level + (0.5 if seed % 2 and number > 5 else 0))
+            tables = [f"{table} WHERE player_id <> 'odd'" for table in ("events", "players")]
+            queries = [query.format(rows=rows) for rows in tables for query in NUMERIC]
+            before = [session.run(query) for query in queries]
+            expect(all(isinstance(rows, list) and rows for rows in before), f"the results {before}")
+
+            set_level(api, "odd", odd)
+            for query, rows in zip(queries, before, strict=True):
+                check(session, query, rows, '"level"')
+
+
+def mixed_cells(binary):
+    with running(binary, 1) as cluster:
+        cluster.cli("game", "create", "g", "--shards", "2")
+        cluster.cli("index", "declare", "--game", "g", "by_level", "--column", "stats:level")
+        session, api = Session(cluster.nodes[0]), Api(cluster.nodes[0])
+        for player, level in {"ann": 2, "bob": 10, "cy": 100, "dee": "7", "eve": "boss"}.items():
+            set_level(api, player, level)
+        for table in ("events", "players"):
+            check(session, f"SELECT player_id FROM {table} WHERE level BETWEEN 5 AND 9", [("dee",)], '"level"')
+            check(session, f"SELECT level FROM {table} WHERE level = 'boss'", [("boss",)])
+            check(session, f"DELETE FROM {table} WHERE level < '5'", "42804")
+            session.check((f"SELECT count(*) FROM {table}", [(5,)]))
+            response = api.call("POST", "sql", {"query": f"SELECT player_id FROM {table} ORDER BY level LIMIT 1"})
+            expect("sorts after" in response["warnings"][0], f"the warning over HTTP: {response}")
+
+            session.check(
+                (f"CREATE VIEW best_{table} AS SELECT max(level) AS best FROM {table}", "CREATE VIEW"),
+                (f"SELECT best, sum(level) FROM best_{table}, {table} GROUP BY 1", [(100, 119)]),
+                (f"CREATE TABLE top_{table} AS SELECT max(level) AS best FROM {table}", "SELECT 1"),
+                (f"SELECT best FROM top_{table}", [(100,)]),
+                (f"DELETE FROM {table} WHERE level || '' > 'a'", "DELETE 1"),
+                (f"DELETE FROM {table} WHERE level < 5", "DELETE 1"),
+                (f"SELECT min(level) FROM {table}", [(7,)]),
+            )
+        session.check(
+            ("UPDATE events SET level = 8 WHERE player_id = 'dee'", "UPDATE 1"),
+            ("SELECT jsonb_typeof(properties -> 'level') FROM events WHERE player_id = 'dee'", [("number",)]),
+        )
+
+
+def migration(binary):
+    with running(binary, 1) as cluster:
+        cluster.cli("game", "create", "g", "--shards", "2")
+        session, api = Session(cluster.nodes[0]), Api(cluster.nodes[0])
+        for player, name in {"ann": "Ann", "bob": "B\0b"}.items():
+            save = mutations("put", {"save:data": {"gold": 120, "name": name}})
+            api.call("POST", f"players/{player}/mutate", {"mutations": save})
+        migrate = """UPDATE players SET "wallet:gold" = data::jsonb -> 'gold'
+            WHERE data IS JSON OBJECT AND pg_input_is_valid(data, 'jsonb') AND data::jsonb ? 'gold'"""
+        session.check(
+            (migrate, "UPDATE 1"),
+            ("UPDATE players SET gold = gold + 1 WHERE player_id = 'ann'", "UPDATE 1"),
+            ("SELECT gold FROM players ORDER BY player_id", [(121,), (None,)]),
+        )
+
+
 if __name__ == "__main__":
-    run_scenarios(lifecycle, faults)
+    run_scenarios(lifecycle, faults, odd_values, mixed_cells, migration)

@@ -24,8 +24,6 @@ const NULLS: &[&str] = &["", "NULL", "null", "\\N"];
 /// Cells that mean null in a column of numbers or booleans, in lowercase.
 const PLACEHOLDERS: &[&str] =
     &["n/a", "na", "none", "nil", "-", "–", "#n/a", "#div/0!", "#value!", "#ref!", "#num!", "#name?", "#null!"];
-/// Endings of the names of columns whose digits are not quantities: `1.10` is not `1.1`.
-const TEXT_NAMES: &[&str] = &["version", "zipcode", "postcode", "postalcode", "phone"];
 
 /// The character before the fraction of a number: a value of `--decimal`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -160,7 +158,7 @@ impl Column {
         let is_most = |test: &dyn Fn(&str) -> bool| values.iter().filter(|cell| test(cell)).count() * 2 > values.len();
         let is_id = name.to_lowercase().ends_with("_id") || name.ends_with("Id") || name == "id";
         let is_text = names::tier(Role::Type, &name).is_some()
-            || TEXT_NAMES.iter().any(|ending| loose(&name).ends_with(ending))
+            || names::is_text_column(&name)
             || values.iter().any(|cell| is_code(cell) || (is_id && (!is_number(cell) || is_dotted_id(cell))));
         let has_letters = revision >= Revision::Release3
             && values.iter().all(|cell| letter_boolean(cell).is_some())

@@ -2,7 +2,30 @@
 
 use std::borrow::Cow;
 
-use crate::{Error, Result, Type, Value, Zone, array, json, number, sqlstate, time};
+use crate::{Call, Error, Function, Result, Type, Value, Zone, array, json, number, sqlstate, time};
+
+pub(crate) static FUNCTIONS: &[Function] =
+    &[Function::new("pg_input_is_valid", &[Type::Text, Type::Text], Type::Bool, input_is_valid)];
+
+/// Returns whether a text can be cast to the type that the second argument names.
+fn input_is_valid<'a>(call: &Call<'a>) -> Result<Value<'a>> {
+    let name = call.text(1)?.trim().to_ascii_lowercase();
+    let kind = match name.as_str() {
+        "bool" => Type::Bool,
+        "int2" => Type::Int2,
+        "int" | "int4" => Type::Int4,
+        "int8" => Type::Int8,
+        "decimal" => Type::Numeric,
+        "float4" => Type::Float4,
+        "float" | "float8" => Type::Float8,
+        "time" => Type::Time,
+        "timestamp" => Type::Timestamp,
+        "timestamptz" => Type::TimestampTz,
+        _ => Type::named(&name)
+            .ok_or_else(|| Error::new(sqlstate::UNDEFINED_OBJECT, format!("type \"{name}\" does not exist")))?,
+    };
+    Ok(Value::Bool(parse(call.text(0)?, kind, call.zone).is_ok()))
+}
 
 /// Parses the text form of a value, like PostgreSQL's input function of the type `to`.
 pub fn parse(text: &str, to: Type, zone: &Zone) -> Result<Value<'static>> {

@@ -2,11 +2,15 @@
 
 use std::{collections::HashMap, sync::LazyLock};
 
-use crate::{Function, array, json, math, support, text, time};
+use crate::{Function, array, cast, json, math, support, text, time};
 
 static OVERLOADS: LazyLock<HashMap<&'static str, Vec<&'static Function>>> = LazyLock::new(|| {
     let mut overloads: HashMap<_, Vec<_>> = HashMap::new();
-    let functions = time::functions().chain(json::functions()).chain(math::functions()).chain(text::functions());
+    let functions = time::functions()
+        .chain(json::functions())
+        .chain(math::functions())
+        .chain(text::functions())
+        .chain(cast::FUNCTIONS);
     for function in functions.chain(support::FUNCTIONS).chain(array::functions::FUNCTIONS) {
         overloads.entry(function.name).or_default().push(function);
     }

@@ -121,7 +121,7 @@ pub(crate) fn is_named_in(tokens: &[Token]) -> bool {
     tokens.iter().enumerate().any(|(index, token)| match token {
         Token::Word(word) => {
             let name = word.value.to_ascii_lowercase();
-            name.starts_with("pg_")
+            (name.starts_with("pg_") && name != "pg_input_is_valid")
                 || CATALOG_WORDS.contains(&name.as_str())
                 // `user` directly after SELECT is a function. After a `.` or in quotes, it is a column.
                 || (name == "user"

@@ -187,6 +187,7 @@ async fn query(session: Writer<'_>, piece: &RawStatement, values: &[Value]) -> R
     if let Some(values) = parameters::convert(values, Some(&planned.plan))? {
         planned.bind(&values)?;
     }
+    planned.queue_warnings();
     let rows_max = if parsed.is_of_catalog() { usize::MAX } else { shared.limits.rows_max };
     let mut rows = JsonRows::new(Columns::of_query(&planned.plan, &parsed), rows_max);
     let mut batches = plan::execute(shared, planned).await?;

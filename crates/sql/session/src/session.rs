@@ -13,6 +13,7 @@
 //! * `galoo.rewrite` enables the rollup rewrite.
 //! * `galoo.max_staleness` lets queries reuse a recent snapshot.
 //! * `TimeZone` is the zone in which `timestamptz` values are read and shown.
+//! * `search_path` does not resolve names. It warns, and refuses a change that PostgreSQL would make to another table.
 //! * `client_encoding` must be UTF8, and `standard_conforming_strings` must be on.
 //!
 //! A setting that would change results but has one supported value, such as `DateStyle`, keeps that value and warns,
@@ -30,6 +31,7 @@ use std::{
 use galoo_node::Staleness;
 use galoo_pgtypes::{Zone, sqlstate};
 use galoo_proto::limits::STALENESS_MS_MAX;
+use galoo_query::schemas::is_user_schema;
 
 pub use self::{
     state::{Session, SessionObjects},
@@ -38,6 +40,7 @@ pub use self::{
 use crate::{
     SqlError,
     access::Access,
+    catalog::PUBLIC,
     transaction::{Isolation, Transaction, TransactionSnapshot},
     write::SessionWrites,
 };
@@ -55,6 +58,8 @@ pub(crate) const MAX_STALENESS: &str = "galoo.max_staleness";
 
 /// The key under which `TimeZone` is stored.
 const TIME_ZONE: &str = "timezone";
+
+const SEARCH_PATH: &str = "search_path";
 
 const IDLE_TIMEOUT: &str = "idle_in_transaction_session_timeout";
 
@@ -167,7 +172,7 @@ const BUILTIN_SETTINGS: &[BuiltinSetting] = &[
     fixed("max_index_keys", "32"),
     fixed("password_encryption", "scram-sha-256"),
     free("row_security", "on"),
-    free("search_path", "\"$user\", public"),
+    free(SEARCH_PATH, "\"$user\", public"),
     fixed("server_encoding", "UTF8"),
     fixed("server_version", SERVER_VERSION),
     fixed("server_version_num", "160000"),
@@ -210,7 +215,7 @@ pub struct Settings {
     local: BTreeMap<String, String>,
     /// The value of `session` before the transaction first changed it.
     committed: Option<BTreeMap<String, String>>,
-    /// The pinned settings that the client tried to change and has not been warned about.
+    /// The settings without effect that the client tried to change and has not been warned about.
     ignored: BTreeSet<&'static str>,
     transaction: Transaction,
     writes: SessionWrites,
@@ -319,7 +324,11 @@ impl Settings {
     pub fn take_warnings(&mut self) -> Vec<SqlError> {
         let warning = |setting: &BuiltinSetting| {
             let BuiltinSetting { name, value, .. } = setting;
-            SqlError::new(sqlstate::WARNING, format!("{name} remains \"{value}\": galoo supports no other value"))
+            let message = match *name {
+                SEARCH_PATH => "a name without a schema means public, whatever search_path is".to_owned(),
+                _ => format!("{name} remains \"{value}\": galoo supports no other value"),
+            };
+            SqlError::new(sqlstate::WARNING, message)
         };
         std::mem::take(&mut self.ignored).into_iter().filter_map(builtin).map(warning).collect()
     }
@@ -448,6 +457,11 @@ impl Settings {
         &mut self.writes
     }
 
+    /// Returns the users' schemas that precede `public` in `search_path`.
+    pub(crate) fn preferred_schemas(&self) -> Vec<String> {
+        preferred_schemas(&self.get(SEARCH_PATH).unwrap_or_default())
+    }
+
     /// Whether the rollup rewrite is enabled.
     pub(crate) fn rewrites(&self) -> bool {
         self.get(REWRITE).and_then(|text| boolean(&text)).unwrap_or(true)
@@ -511,6 +525,9 @@ impl Settings {
                 return Err(invalid().with_hint("valid values are on and off"));
             }
             Some(builtin) if builtin.name == "TimeZone" => return Ok(Zone::for_session(value)?.name().to_owned()),
+            Some(builtin) if builtin.name == SEARCH_PATH && !preferred_schemas(value).is_empty() => {
+                self.ignored.insert(SEARCH_PATH);
+            }
             Some(builtin) if builtin.kind == Kind::Pinned => {
                 if !means(value, builtin) {
                     self.ignored.insert(builtin.name);
@@ -521,6 +538,11 @@ impl Settings {
         }
         Ok(value.to_owned())
     }
+}
+
+fn preferred_schemas(search_path: &str) -> Vec<String> {
+    let names = search_path.split(',').map(|name| name.trim().trim_matches('"')).take_while(|name| *name != PUBLIC);
+    names.filter(|name| *name != "$user" && is_user_schema(name)).map(str::to_owned).collect()
 }
 
 /// Whether `value` is a spelling of a setting's default.
@@ -617,6 +639,8 @@ mod tests {
             ("DateStyle", "ISO, DMY", "ISO, MDY", 1),
             ("intervalstyle", "iso_8601", "postgres", 1),
             ("array_nulls", "true", "on", 0),
+            ("search_path", "\"$user\", pg_catalog, public, dev", "\"$user\", pg_catalog, public, dev", 0),
+            ("search_path", "dev, public", "dev, public", 1),
         ] {
             settings.set(Scope::Session, name, value).unwrap();
             assert_eq!((settings.show(name).unwrap().as_str(), settings.take_warnings().len()), (real, warnings));

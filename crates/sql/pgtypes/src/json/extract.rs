@@ -8,7 +8,7 @@ use super::{
 };
 use crate::{
     Call, Function, Result,
-    Type::{self, AnyAsText, Array, Int4, Int8, Json, Jsonb, Text},
+    Type::{self, AnyAsText, Array, Bool, Int4, Int8, Json, Jsonb, Text},
     Value,
 };
 
@@ -29,6 +29,7 @@ pub(super) static FUNCTIONS: &[Function] = &[
     Function::new("json_each_text.value", &[Json], Array(&Text), |call| values(call, Json, json_text)),
     Function::new("json_object_keys", &[Json], TEXTS, |call| keys(call, Json)),
     Function::new("json_typeof", &[Json], Text, type_of),
+    Function::new("is_json", &[AnyAsText, Text], Bool, is_json),
     Function::new("json_array_length", &[Json], Int4, array_length),
     Function::new("->", &[Jsonb, Text], Jsonb, |call| by_key(call, jsonb)),
     Function::new("->", &[Jsonb, Int8], Jsonb, |call| jsonb_by_index(call, jsonb)),
@@ -112,6 +113,17 @@ pub(super) fn by_path<'a>(call: &Call<'a>, path: &[Value<'_>], form: Form) -> Re
 
 fn type_of<'a>(call: &Call<'a>) -> Result<Value<'a>> {
     Ok(Value::Text(scan::type_name(or_null!(scan::validate(call.text(0)?))).into()))
+}
+
+/// Implements `IS JSON`. The second argument is `value`, `scalar`, `object` or `array`.
+fn is_json<'a>(call: &Call<'a>) -> Result<Value<'a>> {
+    let Some(json) = scan::validate(call.text(0)?) else { return Ok(Value::Bool(false)) };
+    let found = scan::type_name(json);
+    Ok(Value::Bool(match call.text(1)? {
+        "value" => true,
+        "scalar" => found != "object" && found != "array",
+        wanted => found == wanted,
+    }))
 }
 
 fn array_length<'a>(call: &Call<'a>) -> Result<Value<'a>> {

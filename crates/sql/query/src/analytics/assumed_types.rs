@@ -1,9 +1,10 @@
-//! Plans the query of a rollup, view or alert whose properties lack the column that it needs.
+//! Plans a query, or that of a rollup, view or alert, whose properties or cells lack the column that it needs.
 //!
 //! A definition outlives the data that exists when it is created. It may name a property that no event has yet, and one
 //! mistyped value may later turn a numeric column into text. Such a property gets an **assumed type**: for this
-//! definition only, the `events` table behaves as if the property had been declared. A declared type is never replaced,
-//! and an ordinary query assumes nothing.
+//! definition only, the `events` table behaves as if the property had been declared. A declared type is never replaced.
+//! An ordinary query assumes only that a text column with numbers is numeric where it computes with it, compares it
+//! with a number or takes its extreme. All queries but rollups read the columns of cells in that way too.
 //!
 //! The first guess comes from the syntax ([`usage`]), and the planner decides whether a guess is valid. Nothing is
 //! stored for a view or an alert, so each read follows the values of its snapshot. A rollup stores the types in its
@@ -39,7 +40,8 @@ use crate::{
     dialect::syntax,
     external, omissions, semantics,
     tables::{events::property_name, game::GameTables},
-    type_warnings, views,
+    type_warnings::NumericUses,
+    views,
     visit::visit_relations,
 };
 
@@ -53,15 +55,32 @@ pub(crate) type Types = BTreeMap<String, ColumnType>;
 
 /// The assumed types of a session's tables, or `None` for an ordinary query. Clones share them.
 #[derive(Clone, Default)]
-pub(crate) struct AssumedTypes(Arc<Mutex<Option<Types>>>);
+pub(crate) struct AssumedTypes {
+    properties: Arc<Mutex<Option<Types>>>,
+    /// The names of the mixed columns of cells that are read as numbers.
+    cells: Arc<Mutex<BTreeSet<String>>>,
+}
 
 impl AssumedTypes {
     pub(crate) fn get(&self) -> Option<Types> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.properties.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     fn set(&self, types: Types) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(types);
+        *self.properties.lock().unwrap_or_else(PoisonError::into_inner) = Some(types);
+    }
+
+    pub(crate) fn numeric_cells(&self) -> BTreeSet<String> {
+        self.cells.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    fn set_numeric_cells(&self, names: BTreeSet<String>) {
+        *self.cells.lock().unwrap_or_else(PoisonError::into_inner) = names;
+    }
+
+    fn clear(&self) {
+        *self.properties.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        self.set_numeric_cells(BTreeSet::new());
     }
 }
 
@@ -74,6 +93,16 @@ pub enum Purpose {
     NewQuery,
     /// A view is read or an alert is evaluated. It must work whichever values have arrived.
     Stored,
+    /// An ordinary query runs once.
+    Query,
+}
+
+/// Returns whether [`plan`] may give an ordinary query other types. `plain` is its plan without them, if that is valid.
+pub fn may_assume_numbers(statement: &Statement, plain: Option<&LogicalPlan>) -> bool {
+    match plain {
+        Some(plan) => NumericUses::of(plan, Vec::new()).has_mixed(),
+        None => !Usages::of(statement).numbers_and_extremes().is_empty(),
+    }
 }
 
 /// Plans the query of a definition. The tables of `session` keep the assumed types for later planning.
@@ -102,17 +131,34 @@ async fn search_types(session: &SessionState, statement: &Statement, purpose: Pu
 
     // Most definitions assume nothing, and then need no catalog.
     tables.assumed.set(Types::new());
-    if purpose != Purpose::NewRollup
-        && let Ok(plan) = semantics::plan(session, statement.clone()).await
-        && type_warnings::compared_with_numbers(&plan, usages.numbers()).is_empty()
-    {
-        return Ok(plan);
+    let mut cells = BTreeSet::new();
+    if purpose != Purpose::NewRollup {
+        cells = usages.numbers_and_extremes();
+        if let Ok(plan) = semantics::plan(session, statement.clone()).await {
+            let uses = NumericUses::of(&plan, usages.numbers());
+            if uses.compared.is_empty() && !uses.has_mixed() {
+                return Ok(plan);
+            }
+            cells = uses.cells;
+        }
     }
 
     let catalog = tables.layouts.catalog(&tables.snapshot.shards).map_err(external)?;
     let assumed = &tables.assumed;
     let mut search = Search { session, statement, purpose, assumed, catalog, usages, stored, missing: Types::new() };
-    search.run().await
+    if !cells.is_empty() {
+        assumed.set_numeric_cells(cells);
+        if let Ok(plan) = search.run().await {
+            return Ok(plan);
+        }
+        // The query may also use such a column as text.
+        assumed.set_numeric_cells(BTreeSet::new());
+    }
+    let planned = search.run().await;
+    if planned.is_err() && purpose == Purpose::Query {
+        assumed.clear();
+    }
+    planned
 }
 
 /// Like [`plan`], for the text of one query.
@@ -228,7 +274,7 @@ impl Search<'_> {
         let is_misspelled = valid_fields.iter().any(|valid| valid.name.eq_ignore_ascii_case(&field.name));
         let is_new = self.catalog.get(name).is_none() && !self.missing.contains_key(name);
         let has_capacity = self.missing.len() < MISSING_MAX && !self.catalog.is_full();
-        let usage = self.usages.get(name)?;
+        let usage = self.usages.get(name).filter(|_| self.purpose != Purpose::Query || self.stored.contains(name))?;
         (is_new && has_capacity && !is_misspelled && name.len() <= PROPERTY_NAME_BYTES_MAX)
             .then(|| (name.to_owned(), usage))
     }
@@ -257,6 +303,9 @@ impl Search<'_> {
             return false;
         }
         let profile = entry.profile();
+        if self.purpose == Purpose::Query && !self.stored.contains(name) {
+            return wanted.is_number() && current == ColumnType::Text && profile.has_numbers();
+        }
         let has_such_values = match wanted {
             ColumnType::Bool => Kinds::BOOL.within(profile.kinds),
             ColumnType::Text => false,
@@ -301,21 +350,25 @@ impl Search<'_> {
     }
 
     /// Returns numeric types for the text columns that `plan` accepts, but treats as numbers. It would fail at their
-    /// first mistyped value. A rollup also cannot take the minimum or maximum of text.
+    /// first mistyped value, or find the wrong minimum or maximum.
     fn numbers_in_text(&self, plan: &LogicalPlan) -> Types {
-        let compared = type_warnings::compared_with_numbers(plan, self.usages.numbers());
+        let uses = NumericUses::of(plan, self.usages.numbers());
         let mut types = Types::new();
         for (name, entry) in self.catalog.iter() {
             // A rollup reads one table, so each of its names is known to be the property.
             let usage = match self.purpose {
                 Purpose::NewRollup => self.usages.get(name),
-                _ if !compared.contains(name) => None,
+                _ if uses.mixed.contains(name) => Some(Usage::Number),
+                // A column that has only strings stays text in the result of a valid query.
+                Purpose::Query if !self.stored.contains(name) => None,
+                _ if !uses.compared.contains(name) => None,
                 // The profile of strings from release 0.1.0 does not show whether they hold fractions.
                 _ if !entry.profile().has_numbers() => Some(Usage::Fraction),
                 _ => Some(Usage::Number),
             };
             let wanted = usage.and_then(|usage| self.implied_type(name, usage));
-            let is_doubtful = entry.known_type().is_none() || entry.profile().has_non_numbers();
+            let is_doubtful =
+                entry.known_type().is_none() || entry.profile().has_non_numbers() || uses.mixed.contains(name);
             if let Some(wanted) = wanted
                 && is_doubtful
                 && wanted.is_number()

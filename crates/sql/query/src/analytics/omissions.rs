@@ -39,6 +39,8 @@ use crate::{EventsTable, RollupTable, StateTable, assumed_types, metrics::native
 
 /// The time for which a query waits for counts. Its warnings then lack the number, and a later query continues.
 const WAIT_MAX: Duration = Duration::from_secs(1);
+/// The reader in the warnings about assumed types.
+const QUERY: &str = "the query";
 /// The number of cached counts, each of one property in one shard.
 const COUNTS_MAX: u64 = 16_384;
 
@@ -51,7 +53,7 @@ pub(crate) fn missing_warning(property: &str) -> String {
 pub struct Omissions {
     missing: BTreeSet<String>,
     misfits: Vec<Reading>,
-    /// The warnings about the columns of player state that a wildcard lacks.
+    /// The warnings about the columns of player state that a wildcard lacks, or that are read as numbers.
     columns: BTreeSet<String>,
     /// For each rollup with expressions, the values that each of its tables could not convert.
     unconverted: BTreeMap<String, Vec<Arc<AtomicU64>>>,
@@ -95,7 +97,7 @@ impl Omissions {
                 } else if let Some(events) = table.downcast_ref::<EventsTable>() {
                     self.add_events(events);
                 } else if let Some(state) = table.downcast_ref::<StateTable>() {
-                    self.columns.extend(state.warning());
+                    self.columns.extend(state.warning().into_iter().chain(state.numeric_warnings()));
                 } else if let Some(view) = table.get_logical_plan() {
                     self.add_plan(&view);
                 }
@@ -109,7 +111,7 @@ impl Omissions {
             if !assumed_types::has_values(events.catalog(), name) {
                 self.add_missing(name);
             } else if let Some(misfit) = Misfit::of(events.catalog(), name) {
-                self.add_misfit("the query".to_owned(), misfit, None, &events.views);
+                self.add_misfit(QUERY.to_owned(), misfit, None, &events.views);
             }
         }
     }
@@ -156,7 +158,14 @@ impl Omissions {
                 let Reading { reader, misfit: Misfit { property, column_type, .. }, .. } = reading;
                 let values = mistyped(count);
                 let sql_name = column_type.sql_name();
-                warnings.push(format!("{reader} reads {values} of property {property:?} as null: expected {sql_name}"));
+                let mut warning =
+                    format!("{reader} reads {values} of property {property:?} as null: expected {sql_name}");
+                if reader == QUERY {
+                    let declare =
+                        format!("galoo property declare --game GAME {property} {}", column_type.declared_name());
+                    warning += &format!("; correct the events, or run `{declare}` to accept that");
+                }
+                warnings.push(warning);
             }
         }
         warnings

@@ -1,10 +1,10 @@
 //! Warnings for queries whose result depends on a doubtful property type.
 //!
-//! A text column that holds numbers sorts `'900'` after `'12000'`. [`of_plan`] follows such columns from the `events`
-//! table through projections, aliases, joins, aggregates and views, and reports those that the query orders or compares
-//! by range. A cast to a number ends the trace. A float column that holds strings makes the versions `"1.10"` and `"1.1"`
-//! equal, so it is reported where the query tests or groups by equality. Declaring the property's type, also as
-//! `string`, ends the warning.
+//! A text column that holds numbers sorts `'900'` after `'12000'`. [`of_plan`] follows such columns of properties
+//! and cells through projections, aliases, joins, aggregates and views, and reports those that the query orders or
+//! compares by range. A cast to a number ends the trace. A float column that holds strings makes the versions `"1.10"`
+//! and `"1.1"` equal, so it is reported where the query tests or groups by equality. Declaring the property's type,
+//! also as `string`, ends the warning.
 
 #[cfg(test)]
 mod tests;
@@ -13,20 +13,22 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use datafusion::{
     common::{
-        Column,
+        Column, DFSchema,
         tree_node::{TreeNode, TreeNodeRecursion},
     },
     datasource::source_as_provider,
     execution::SessionState,
-    logical_expr::{BinaryExpr, Distinct, Expr, LogicalPlan, Operator, SortExpr, TableScan},
+    logical_expr::{
+        BinaryExpr, Distinct, Expr, ExprSchemable, LogicalPlan, Operator, SortExpr, TableScan, utils::merge_schema,
+    },
 };
 use galoo_proto::value::ValueKind;
 use galoo_storage::{
-    properties::{ColumnType, Kinds},
+    properties::{ColumnType, Kinds, Profile},
     view::CatalogEntry,
 };
 
-use crate::{EventsTable, RollupTable, tables::events::column_name};
+use crate::{EventsTable, RollupTable, StateTable, tables::events::column_name};
 
 /// The functions that compare their arguments by order.
 const ORDERING: [&str; 4] = ["min", "max", "least", "greatest"];
@@ -53,10 +55,14 @@ enum Comparison {
     Equality,
 }
 
-/// The warning about an undeclared property whose column type is doubtful.
+/// The warning about an undeclared property or a cell whose column type is doubtful.
 #[derive(Clone, Debug)]
 pub(crate) struct TypeWarning {
+    /// The name of the property, or of the cell's column.
     property: Arc<str>,
+    is_cell: bool,
+    /// Whether some values are numbers, and not only strings that look like numbers.
+    is_mixed: bool,
     comparison: Comparison,
     message: Arc<str>,
 }
@@ -89,7 +95,26 @@ impl TypeWarning {
             }
             _ => return None,
         };
-        Some(Self { property: name.into(), comparison, message: message.into() })
+        let is_mixed = Profile::from(profile.kinds).has_numbers();
+        Some(Self { property: name.into(), is_cell: false, is_mixed, comparison, message: message.into() })
+    }
+
+    pub(crate) fn is_of_mixed_text(&self) -> bool {
+        self.is_mixed && self.comparison == Comparison::Order
+    }
+
+    fn of_cell(column: &str) -> Self {
+        let message = format!(
+            "column {column:?} has had values of several types, so it is text and '900' sorts after '12000'; compare \
+             it with a number or cast it to one, or append || '' to treat it as text"
+        );
+        Self {
+            property: column.into(),
+            is_cell: true,
+            is_mixed: true,
+            comparison: Comparison::Order,
+            message: message.into(),
+        }
     }
 }
 
@@ -100,10 +125,46 @@ type Traced = Vec<(Column, TypeWarning)>;
 #[derive(Default)]
 struct Findings {
     warnings: BTreeSet<String>,
+    /// The warnings about comparisons that order numbers as text.
+    misordered: BTreeSet<String>,
     /// Properties to trace if they are undeclared text, even if they hold no numbers.
     suspects: Vec<String>,
-    /// The traced text properties that the plan compares with a numeric constant.
-    compared_with_numbers: BTreeSet<String>,
+    numeric: NumericUses,
+}
+
+/// The text columns that a plan treats as numbers.
+#[derive(Default)]
+pub(crate) struct NumericUses {
+    /// The properties that it compares with a number, which fails for each value that is not one.
+    pub(crate) compared: BTreeSet<String>,
+    /// The properties with numbers among their values that it compares with a number, or whose extreme it takes.
+    pub(crate) mixed: BTreeSet<String>,
+    /// The same for the columns of cells.
+    pub(crate) cells: BTreeSet<String>,
+}
+
+impl NumericUses {
+    /// Traces the undeclared text properties among `suspects`, and the text columns that hold numbers.
+    pub(crate) fn of(plan: &LogicalPlan, suspects: Vec<String>) -> Self {
+        let mut findings = Findings { suspects, ..Findings::default() };
+        trace(plan, &mut findings);
+        findings.numeric
+    }
+
+    /// Returns whether a column with numbers among its values is used as one.
+    pub(crate) fn has_mixed(&self) -> bool {
+        !self.mixed.is_empty() || !self.cells.is_empty()
+    }
+
+    fn add(&mut self, warning: &TypeWarning, is_compared: bool) {
+        let name = || warning.property.to_string();
+        if warning.is_cell {
+            self.cells.insert(name());
+            return;
+        }
+        self.compared.extend(is_compared.then(name));
+        self.mixed.extend(warning.is_mixed.then(name));
+    }
 }
 
 /// Returns the warnings for a plan that has not been optimized. Each names a property and the fix.
@@ -113,12 +174,11 @@ pub fn of_plan(plan: &LogicalPlan) -> Vec<String> {
     findings.warnings.into_iter().collect()
 }
 
-/// Returns the undeclared text properties that `plan` compares with a numeric constant, among `suspects` and those that
-/// hold numbers. Such a comparison fails for each value that is not a number.
-pub(crate) fn compared_with_numbers(plan: &LogicalPlan, suspects: Vec<String>) -> BTreeSet<String> {
-    let mut findings = Findings { suspects, ..Findings::default() };
+/// Returns the warning about a column whose numbers `plan` orders as text, if there is one.
+pub fn misordered(plan: &LogicalPlan) -> Option<String> {
+    let mut findings = Findings::default();
     trace(plan, &mut findings);
-    findings.compared_with_numbers
+    findings.misordered.pop_first()
 }
 
 /// Returns the warnings for the doubtful properties that the SQL text names. They explain why a statement that treats
@@ -149,10 +209,15 @@ fn trace(plan: &LogicalPlan, findings: &mut Findings) -> Traced {
     if traced.is_empty() {
         return traced;
     }
+    let of_text = |expr: &Expr| origin(expr, &traced).filter(|warning| warning.comparison == Comparison::Order);
     let mut warn = |comparison: Comparison, expr: &Expr| {
         let warning = origin(expr, &traced).filter(|warning| warning.comparison == comparison);
         findings.warnings.extend(warning.map(|warning| warning.message.to_string()));
     };
+    let mut text_keys: Vec<TypeWarning> = Vec::new();
+    if let LogicalPlan::Sort(sort) = plan {
+        text_keys.extend(keys(&sort.expr).filter_map(of_text));
+    }
     match plan {
         LogicalPlan::Sort(sort) => keys(&sort.expr).for_each(|key| warn(Comparison::Order, key)),
         LogicalPlan::Aggregate(all) => all.group_expr.iter().for_each(|key| warn(Comparison::Equality, key)),
@@ -165,16 +230,23 @@ fn trace(plan: &LogicalPlan, findings: &mut Findings) -> Traced {
         }
         _ => {}
     }
+    let input_schema = merge_schema(&plan.inputs());
     let _ = plan.apply_expressions(|expr| {
         expr.apply(|expr| {
             ordered(expr).into_iter().for_each(|operand| warn(Comparison::Order, operand));
             equated(expr).into_iter().for_each(|operand| warn(Comparison::Equality, operand));
-            let origins = numerically_compared(expr).into_iter().filter_map(|operand| origin(operand, &traced));
-            let of_text = origins.filter(|warning| warning.comparison == Comparison::Order);
-            findings.compared_with_numbers.extend(of_text.map(|warning| warning.property.to_string()));
+            let compared = numerically_compared(expr, &input_schema);
+            if compared.is_empty() {
+                text_keys.extend(ordered(expr).into_iter().filter_map(of_text));
+            }
+            compared.into_iter().filter_map(of_text).for_each(|warning| findings.numeric.add(&warning, true));
+            let extremes = arguments(expr, &ORDERING).iter().filter(|argument| !matches!(argument, Expr::Cast(_)));
+            extremes.filter_map(of_text).for_each(|warning| findings.numeric.add(&warning, false));
             Ok(TreeNodeRecursion::Continue)
         })
     });
+    findings.misordered.extend(text_keys.iter().map(|warning| warning.message.to_string()));
+
     let schema = plan.schema();
     let output = |index: usize, warning: TypeWarning| {
         (index < schema.fields().len()).then(|| (Column::from(schema.qualified_field(index)), warning))
@@ -212,6 +284,9 @@ fn of_scan(scan: &TableScan, findings: &mut Findings) -> Traced {
     }
     let Ok(table) = source_as_provider(&scan.source) else { return Traced::new() };
     findings.warnings.extend(table.downcast_ref::<RollupTable>().and_then(RollupTable::warning));
+    if let Some(state) = table.downcast_ref::<StateTable>() {
+        return state.mixed_columns().map(|name| (column(name), TypeWarning::of_cell(name))).collect();
+    }
     let Some(events) = table.downcast_ref::<EventsTable>() else { return Traced::new() };
     let mut traced: Traced =
         events.type_warnings().iter().map(|(name, warning)| (column(name), warning.clone())).collect();
@@ -219,7 +294,13 @@ fn of_scan(scan: &TableScan, findings: &mut Findings) -> Traced {
         let is_text = |entry: &CatalogEntry| entry.declared == ValueKind::Any && entry.column_type == ColumnType::Text;
         if events.catalog().get(name).is_some_and(is_text) {
             let property = name.as_str().into();
-            let silent = TypeWarning { property, comparison: Comparison::Order, message: "".into() };
+            let silent = TypeWarning {
+                property,
+                is_cell: false,
+                is_mixed: false,
+                comparison: Comparison::Order,
+                message: "".into(),
+            };
             traced.push((column(&column_name(name)), silent));
         }
     }
@@ -270,15 +351,14 @@ fn equated(expr: &Expr) -> Vec<&Expr> {
     }
 }
 
-/// Returns the operands of `expr` if it is a comparison with a numeric constant.
-fn numerically_compared(expr: &Expr) -> Vec<&Expr> {
+/// Returns the operands of `expr` if it is a comparison with a number.
+fn numerically_compared<'a>(expr: &'a Expr, schema: &DFSchema) -> Vec<&'a Expr> {
     let operands: Vec<&Expr> = match expr {
         Expr::BinaryExpr(_) | Expr::Between(_) => ordered(expr).into_iter().chain(equated(expr)).collect(),
         Expr::InList(list) => list.list.iter().chain([list.expr.as_ref()]).collect(),
         _ => Vec::new(),
     };
-    let has_number =
-        operands.iter().filter_map(|operand| operand.as_literal()).any(|value| value.data_type().is_numeric());
+    let has_number = operands.iter().any(|operand| operand.get_type(schema).is_ok_and(|kind| kind.is_numeric()));
     if has_number { operands } else { Vec::new() }
 }
 

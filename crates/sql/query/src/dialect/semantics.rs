@@ -21,7 +21,7 @@ mod compare;
 pub(crate) mod conditional;
 mod describe;
 mod expression;
-mod expression_syntax;
+pub(crate) mod expression_syntax;
 mod grouping;
 pub(crate) mod kernel;
 mod keyed_table;

@@ -21,7 +21,10 @@ use datafusion::sql::sqlparser::{
 
 pub(crate) use self::tokens::GROUP_BY_DISTINCT;
 use super::CHAIN_MAX;
-use crate::visit::visit_expressions;
+use crate::{
+    semantics::expression_syntax::{call, text},
+    visit::visit_expressions,
+};
 
 /// A parser may start to parse this many expressions, plus [`ATTEMPTS_PER_BYTE`] for each byte of its text.
 const ATTEMPTS_BASE: usize = 20_000;
@@ -59,10 +62,10 @@ fn with_budget(dialect: &'static Bounded, sql: &str) -> Result<Parser<'static>, 
     Ok(Parser::new(dialect).with_tokens_with_locations(tokens))
 }
 
-/// Parses `BETWEEN SYMMETRIC`, which sqlparser lacks, and `IS DISTINCT FROM`, whose right operand it extends over `AND`
-/// and `OR`. Returns `None` for any other operator.
+/// Parses `BETWEEN SYMMETRIC` and `IS JSON`, which sqlparser lacks, and `IS DISTINCT FROM`, whose right operand it
+/// extends over `AND` and `OR`. Returns `None` for any other operator.
 fn infix(parser: &mut Parser<'_>, left: &Expr) -> Result<Option<Expr>, ParserError> {
-    use Keyword::{AND, BETWEEN, DISTINCT, FROM, IS, NOT, SYMMETRIC};
+    use Keyword::{AND, BETWEEN, DISTINCT, FROM, IS, JSON, NOT, SYMMETRIC};
 
     let operand = |parser: &mut Parser<'_>, precedence: Precedence| {
         parser.parse_subexpr(PostgreSqlDialect {}.prec_value(precedence)).map(Box::new)
@@ -72,6 +75,17 @@ fn infix(parser: &mut Parser<'_>, left: &Expr) -> Result<Option<Expr>, ParserErr
     }
     if parser.parse_keywords(&[IS, NOT, DISTINCT, FROM]) {
         return Ok(Some(Expr::IsNotDistinctFrom(copy(left)?, operand(parser, Precedence::Is)?)));
+    }
+    let negate = |expr: Expr| Expr::Nested(Box::new(Expr::UnaryOp { op: UnaryOperator::Not, expr: Box::new(expr) }));
+    let is_not_json = parser.parse_keywords(&[IS, NOT, JSON]);
+    if is_not_json || parser.parse_keywords(&[IS, JSON]) {
+        let next = parser.peek_token().token.to_string().to_lowercase();
+        let is_form = ["value", "scalar", "object", "array"].contains(&next.as_str());
+        if is_form {
+            parser.advance_token();
+        }
+        let test = call("is_json", [*copy(left)?, text(if is_form { next } else { "value".to_owned() })]);
+        return Ok(Some(if is_not_json { negate(test) } else { test }));
     }
     let is_negated = parser.parse_keywords(&[NOT, BETWEEN, SYMMETRIC]);
     if !is_negated && !parser.parse_keywords(&[BETWEEN, SYMMETRIC]) {
@@ -84,7 +98,6 @@ fn infix(parser: &mut Parser<'_>, left: &Expr) -> Result<Option<Expr>, ParserErr
     let backward = Expr::Between { expr: copy(left)?, negated: false, low: high, high: low };
     let either = Expr::BinaryOp { left: Box::new(forward), op: BinaryOperator::Or, right: Box::new(backward) };
     let either = Expr::Nested(Box::new(either));
-    let negate = |expr: Expr| Expr::Nested(Box::new(Expr::UnaryOp { op: UnaryOperator::Not, expr: Box::new(expr) }));
     Ok(Some(if is_negated { negate(either) } else { either }))
 }
 

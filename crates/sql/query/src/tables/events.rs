@@ -275,6 +275,11 @@ impl EventsTable {
         &self.layout.catalog
     }
 
+    /// Returns whether a column is text only because some of its property's values are not numbers.
+    pub fn is_mixed(&self, column: &str) -> bool {
+        self.type_warnings().iter().any(|(name, warning)| name == column && warning.is_of_mixed_text())
+    }
+
     /// Returns the name and the warning of each column whose type is doubtful.
     pub(crate) fn type_warnings(&self) -> &[(String, TypeWarning)] {
         &self.layout.type_warnings

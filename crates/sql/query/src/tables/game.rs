@@ -201,7 +201,8 @@ impl GameTables {
             _ => {}
         }
         if let Some(ids) = self.ids_of(name) {
-            return Ok(Some(Arc::new(StateTable::rows(shards, as_of, self.partitions, name, ids)?)));
+            let rows = StateTable::rows(shards, as_of, self.partitions, name, ids)?;
+            return Ok(Some(Arc::new(rows.with_numbers(&self.assumed.numeric_cells()))));
         }
         if let Some(lookups) = &self.snapshot.lookups
             && lookups.table_exist(name)

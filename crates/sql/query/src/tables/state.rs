@@ -28,7 +28,7 @@ use galoo_proto::{
     value::{Cell, Value, ValueKind, value::Kind},
 };
 use galoo_storage::{
-    properties::{Kinds, float_text},
+    properties::{ColumnType, Kinds, Profile, Property, float_text},
     scan::ReadStats,
     view::{CancelCheck, Ids, RowCells, RowFilter, View},
 };
@@ -151,6 +151,44 @@ impl StateTable {
         all.extend(cells.columns);
         let table = Self::new(views, as_of, partitions, true, all);
         Ok(Self { ids, kinds: cells.kinds.into(), omitted_families: cells.omitted_families, ..table })
+    }
+
+    /// Returns the positions and kinds of the columns of cells that have had both numbers and other values.
+    fn mixed(&self) -> impl Iterator<Item = (usize, Kinds)> {
+        let all = (1..).zip(self.kinds.iter().copied());
+        all.filter(|(_, kinds)| kinds.column_type() == ColumnType::Text && Profile::from(*kinds).has_numbers())
+    }
+
+    /// Returns the names of the mixed columns that are read as text.
+    pub(crate) fn mixed_columns(&self) -> impl Iterator<Item = &str> {
+        let columns = self.mixed().map(|(position, _)| &self.columns[position]);
+        columns.filter(|column| column.kind() == ColumnType::Text.kind()).map(|column| column.name.as_str())
+    }
+
+    /// Reads the mixed columns among `names` as numbers. Their other values are null, unless they are numeric strings.
+    pub(crate) fn with_numbers(self, names: &BTreeSet<String>) -> Self {
+        if names.is_empty() {
+            return self;
+        }
+        let mut columns = self.columns.to_vec();
+        for (position, kinds) in self.mixed().filter(|(position, _)| names.contains(&self.columns[*position].name)) {
+            columns[position].set_kind(Profile::from(kinds).number_type().kind());
+        }
+        let schema = Arc::new(Schema::new(columns.iter().map(field).collect::<Vec<_>>()));
+        Self { columns: columns.into(), schema, ..self }
+    }
+
+    /// Returns a warning for each mixed column that is read as numbers.
+    pub(crate) fn numeric_warnings(&self) -> impl Iterator<Item = String> {
+        let numeric = self.mixed().filter(|(position, _)| self.columns[*position].kind() != ColumnType::Text.kind());
+        numeric.map(|(position, kinds)| {
+            let name = &self.columns[position].name;
+            let sql_name = Profile::from(kinds).number_type().sql_name();
+            format!(
+                "column {name:?} has had values of several types; the query reads any that are not {sql_name} as null, \
+                 and the table state shows them"
+            )
+        })
     }
 
     /// Returns the cell that a column name means, even if the schema lacks that column. Returns `None` for `player_id`,
@@ -352,13 +390,18 @@ fn values<'a>(column: &StateColumn, values: impl Iterator<Item = Option<&'a Valu
             Arc::new(kinds.map(value).collect::<BooleanArray>())
         }
         ValueKind::Int => {
-            let value = |kind: Option<&Kind>| if let Some(Kind::Int(value)) = kind { Some(*value) } else { None };
+            let value = |kind: Option<&Kind>| match kind {
+                Some(Kind::Int(value)) => Some(*value),
+                Some(Kind::String(text)) => Property::String(text.as_str().into()).as_int(),
+                _ => None,
+            };
             Arc::new(kinds.map(value).collect::<Int64Array>())
         }
         ValueKind::Float => {
             let value = |kind: Option<&Kind>| match kind {
                 Some(Kind::Float(value)) => Some(*value),
                 Some(Kind::Int(value)) => Some(*value as f64),
+                Some(Kind::String(text)) => Property::String(text.as_str().into()).as_float(),
                 _ => None,
             };
             Arc::new(kinds.map(value).collect::<Float64Array>())

@@ -55,7 +55,7 @@ pub struct Parsed {
     pub(super) cache: Option<PlanCache>,
     /// The parameter types that the client declared.
     pub(super) parameter_types: Vec<Option<Type>>,
-    /// Set for the query of an alert, which may assume the types of properties.
+    /// Why the query may assume types, or `None` if it is part of a statement that writes the values that it reads.
     pub(super) purpose: Option<Purpose>,
 }
 
@@ -68,6 +68,11 @@ impl Parsed {
     /// Marks the query as that of an alert.
     pub(crate) fn of_alert(self, purpose: Purpose) -> Self {
         Self { purpose: Some(purpose), ..self }
+    }
+
+    /// Makes the query read every column in its own type.
+    pub(crate) fn without_assumed_types(self) -> Self {
+        Self { purpose: None, ..self }
     }
 
     /// Sets the types that the client declared for `$1`, `$2` and so on. Other parameters take their types from their
@@ -159,7 +164,7 @@ fn parse_plain(piece: &RawStatement, mut written: Statement) -> Result<Parsed, S
         is_self_contained: !piece.tokens.iter().any(|token| matches!(token, Token::Placeholder(_))),
         cache: None,
         parameter_types: Vec::new(),
-        purpose: None,
+        purpose: Some(Purpose::Query),
     })
 }
 
@@ -196,7 +201,7 @@ fn parse_catalog_query(piece: &RawStatement, mut written: Option<Statement>) -> 
         is_self_contained: false,
         cache: None,
         parameter_types: Vec::new(),
-        purpose: None,
+        purpose: Some(Purpose::Query),
     })
 }
 

@@ -17,7 +17,12 @@ use datafusion::{
 use futures::{FutureExt, future::BoxFuture};
 use galoo_node::Content;
 use galoo_pgtypes::sqlstate;
-use galoo_query::{QuerySettings, assumed_types, distributed::reads_other_nodes, limits, semantics};
+use galoo_query::{
+    QuerySettings,
+    assumed_types::{self, Purpose},
+    distributed::reads_other_nodes,
+    limits, semantics,
+};
 
 use super::{
     SYSTEM,
@@ -197,7 +202,9 @@ async fn plan_visible(
     apply_settings(&context, &identity.database, &lock(settings));
 
     // The game's tables keep the assumed types. If none are valid, the planning below reports the error.
-    if let (Some(purpose), Some(written)) = (parsed.purpose, &parsed.written) {
+    if let (Some(purpose), Some(written)) =
+        (parsed.purpose.filter(|purpose| *purpose != Purpose::Query), &parsed.written)
+    {
         let session = context.state();
         let _plan = assumed_types::plan(&session, written, purpose).await;
     }
@@ -220,7 +227,14 @@ async fn plan_visible(
         return Err(SqlError::new(sqlstate::INTERNAL_ERROR, "a parsed statement is empty"));
     };
     let session = begin_execution(context);
-    let first_try = plan_cached(&session, written, parsed).await;
+    let mut first_try = plan_cached(&session, written, parsed).await;
+    if reads_tables
+        && parsed.purpose == Some(Purpose::Query)
+        && assumed_types::may_assume_numbers(written, first_try.as_ref().ok())
+        && let Some(plan) = plan_with_numbers(&session, written, parsed).await
+    {
+        first_try = Ok(plan);
+    }
     let error = match warnings::with_cause(&session, &parsed.text, first_try).await {
         Ok(plan) => return Ok(planned(session, plan)),
         Err(error) if [sqlstate::UNDEFINED_FUNCTION, sqlstate::UNDEFINED_OBJECT].contains(&error.code) => error,
@@ -261,6 +275,16 @@ async fn plan_cached(session: &SessionState, statement: &Statement, parsed: &Par
     let plan = plan_statement(session, statement, parsed).await?;
     cache.store(session, &PlannedStatement::Statement(Box::new(statement.clone())), &plan).await;
     Ok(plan)
+}
+
+/// Plans a statement again with numeric types for the text columns that it treats as numbers.
+async fn plan_with_numbers(session: &Arc<SessionState>, statement: &Statement, parsed: &Parsed) -> Option<LogicalPlan> {
+    let search = {
+        let (session, statement) = (session.clone(), statement.clone());
+        async move { assumed_types::plan(&session, &statement, Purpose::Query).await.map(drop) }
+    };
+    interruptible(search).await.ok()?;
+    plan_statement(session, statement, parsed).await.ok()
 }
 
 /// A longer statement is planned on another thread, so that a timeout can interrupt it.

@@ -21,6 +21,18 @@ impl Planned {
             .collect()
     }
 
+    /// Adds the warnings to those of the statement's writes.
+    pub(crate) fn queue_warnings(&self) {
+        self.writes.warn(type_warnings::of_plan(&self.plan));
+    }
+
+    /// Fails if the query orders numbers as text. It would then choose the wrong rows for a change.
+    pub(crate) fn check_order(&self) -> Result<(), SqlError> {
+        let refusal =
+            |cause: String| SqlError::new(sqlstate::DATATYPE_MISMATCH, format!("nothing was changed: {cause}"));
+        type_warnings::misordered(&self.plan).map_or(Ok(()), |cause| Err(refusal(cause)))
+    }
+
     /// Returns the warnings about the properties in the query that no event has yet.
     pub(crate) fn missing_properties(&self) -> Vec<String> {
         Omissions::of(&self.session, &self.plan).map(|omissions| omissions.missing_warnings()).unwrap_or_default()

@@ -1,6 +1,7 @@
 //! Runs `COPY ... FROM STDIN` over data that the protocol supplies in pieces.
 
 use datafusion::arrow::datatypes::SchemaRef;
+use galoo_import::names::is_time_column;
 use galoo_pgtypes::{Type, Value, sqlstate};
 
 use super::{
@@ -28,6 +29,8 @@ pub struct CopyIn<'a> {
     options: Copy,
     /// The columns of `events`, if the header may name the target columns.
     event_schema: Option<SchemaRef>,
+    /// The header of events without `event_time`, until the first row has been checked.
+    untimed_header: Vec<String>,
     /// The start of an incomplete row.
     rest: Vec<u8>,
     scanner: Scanner,
@@ -52,6 +55,7 @@ impl<'a> CopyIn<'a> {
             loader,
             options: options.clone(),
             event_schema,
+            untimed_header: Vec::new(),
             rest: Vec::new(),
             scanner: Scanner::default(),
             line: 0,
@@ -169,11 +173,25 @@ impl<'a> CopyIn<'a> {
             if let Some(schema) = self.event_schema.take().filter(|_| names.iter().any(|name| name == "player_id")) {
                 let now_ms = self.run.writer.shared.backend.now_ms();
                 self.loader = Loader::of_events(EventColumns::new(&names, &schema, true, now_ms)?, true);
+                if names.iter().all(|name| name != "event_time") {
+                    self.untimed_header = names;
+                }
             }
             return Ok(());
         }
         self.check_width(fields.len())?;
+        check_untimed(&std::mem::take(&mut self.untimed_header), &fields)?;
         let row = fields.into_iter().map(|field| (field.map_or(Value::Null, Value::from), Type::AnyAsText));
         self.run.push(&mut self.loader, row.collect())
+    }
+}
+
+/// Fails if a row has a time under another name than `event_time`. Its event would get the statement's time.
+fn check_untimed(header: &[String], row: &[Option<String>]) -> Result<(), SqlError> {
+    let mut cells = header.iter().zip(row);
+    match cells.find(|(name, cell)| cell.as_deref().is_some_and(|cell| is_time_column(name, cell))) {
+        Some((name, _)) => Err(malformed(format!("the header has the time column \"{name}\", but no event_time"))
+            .with_hint("load the file with galoo import, or list the columns: COPY events (player_id, ...)")),
+        None => Ok(()),
     }
 }

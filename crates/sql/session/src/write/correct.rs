@@ -161,7 +161,7 @@ impl Run<'_> {
         // Sequence numbers are valid only in the game that the query reads, which a restore can replace. A
         // transaction's snapshot may be older than this statement.
         let mut game = backend.begin_correction(name).await?;
-        let (planned, _) = self.plan(&sql, Entries::new(), true).await?;
+        let planned = self.plan_change(&sql, Entries::new()).await?;
         if let SnapshotScope::Transaction(snapshot) = self.writer.scope()
             && let Some(view) = snapshot.0.get().and_then(|views| views.first())
         {

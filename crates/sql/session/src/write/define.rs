@@ -16,7 +16,6 @@ use super::{
     syntax::Name,
     table::Table,
     unsupported,
-    visible::Entries,
 };
 use crate::{SqlError, catalog::PUBLIC};
 
@@ -30,7 +29,9 @@ impl Run<'_> {
         let name = &table.table;
         let is_temp = *is_temp;
         self.check_writable("CREATE TABLE")?;
-        if self.schema_of(table)? == Some(PUBLIC) && is_temp {
+        // A temporary table may hide a table of any schema.
+        let schema = if is_temp && table.qualifiers.is_empty() { None } else { self.schema_of(table)? };
+        if schema == Some(PUBLIC) && is_temp {
             return Err(SqlError::new(
                 sqlstate::INVALID_TABLE_DEFINITION,
                 "cannot create temporary relation in non-temporary schema",
@@ -60,7 +61,7 @@ impl Run<'_> {
         let (definition, query) = match contents {
             Contents::Columns(definition) => (definition.clone(), None),
             Contents::Query { text, names, has_data } => {
-                let (planned, columns) = self.plan(&with_exact_constants(text)?, Entries::new(), *has_data).await?;
+                let (planned, columns) = self.plan_query(&with_exact_constants(text)?, *has_data).await?;
                 if names.len() > columns.fields.len() {
                     return Err(SqlError::new(sqlstate::SYNTAX_ERROR, "too many column names were specified"));
                 }

@@ -3,13 +3,20 @@
 use std::{
     borrow::Cow,
     collections::BTreeMap,
-    sync::atomic::{AtomicUsize, Ordering},
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
 };
 
-use datafusion::arrow::datatypes::Schema;
+use datafusion::{
+    arrow::datatypes::{Field, Schema, SchemaRef},
+    catalog::TableProvider,
+};
+use galoo_import::names::is_text_column;
 use galoo_pgtypes::{Type, Value, Zone, format, sqlstate};
 use galoo_proto::{validate, value::Event};
-use galoo_query::EVENT_COLUMNS;
+use galoo_query::{EVENT_COLUMNS, EventsTable};
 use galoo_storage::properties::{self, ColumnType, Property, Removal};
 use serde_json::value::RawValue;
 
@@ -24,6 +31,19 @@ use crate::SqlError;
 pub(super) const DEFAULT_COLUMNS: [&str; 4] = ["player_id", "event_time", "event_type", "properties"];
 /// The prefix of the column of a property that is named like a built-in column.
 const PROPERTY_PREFIX: &str = "prop.";
+/// The metadata key of a column that is text only because some of its values are not numbers.
+const MIXED: &str = "galoo.mixed";
+
+/// Returns the columns of `events` for [`EventColumns::new`].
+pub(super) fn schema_of(table: &dyn TableProvider) -> SchemaRef {
+    let is_mixed =
+        |field: &Field| table.downcast_ref::<EventsTable>().is_some_and(|events| events.is_mixed(field.name()));
+    let mut fields = table.schema().fields().to_vec();
+    for field in fields.iter_mut().filter(|field| is_mixed(field)) {
+        Arc::make_mut(field).metadata_mut().insert(MIXED.to_owned(), String::new());
+    }
+    Arc::new(Schema::new(fields))
+}
 
 #[derive(Debug, Clone, PartialEq)]
 enum Column {
@@ -49,6 +69,8 @@ struct Update {
 #[derive(Debug)]
 pub(super) struct EventColumns {
     columns: Vec<Column>,
+    /// For each column, whether it is [`MIXED`].
+    are_mixed: Vec<bool>,
     /// The default event time in Unix milliseconds.
     now_ms: i64,
     /// Set for an `UPDATE`, in which a null property also removes the member of `properties` with its name.
@@ -80,7 +102,10 @@ impl EventColumns {
                 }
             })
         };
-        Ok(Self { columns: names.iter().map(column).collect::<Result<_, _>>()?, now_ms, update: None })
+        let is_mixed =
+            |name: &String| schema.field_with_name(name).is_ok_and(|field| field.metadata().contains_key(MIXED));
+        let columns = names.iter().map(column).collect::<Result<_, _>>()?;
+        Ok(Self { columns, are_mixed: names.iter().map(is_mixed).collect(), now_ms, update: None })
     }
 
     /// Returns the columns for an `UPDATE` that computes those at the positions `recomputed` from their old values.
@@ -166,7 +191,11 @@ impl EventColumns {
                         named.push((name.as_str(), None));
                     }
                 }
-                Column::Property(name, kind) => named.push((name.as_str(), Some(property(datum, *kind, name, zone)?))),
+                Column::Property(name, kind) => {
+                    // Other events' odd values must not turn this number into a string.
+                    let kind = kind.filter(|_| !(self.are_mixed[position] && datum.1.is_number()));
+                    named.push((name.as_str(), Some(property(datum, kind, name, zone)?)));
+                }
                 Column::Ignored => {}
             }
         }
@@ -204,7 +233,8 @@ fn property(datum: Datum<'_>, column: Option<Type>, name: &str, zone: &Zone) -> 
         ((_, Type::Json | Type::Jsonb), _) | ((Value::Array(_), _), _) => datum,
         ((Value::Text(text), Type::AnyAsText), None) => {
             let is_number = text.trim().len() == text.len() && serde_json::from_str::<serde_json::Number>(text).is_ok();
-            let is_json = is_number || ["true", "false"].contains(&&**text);
+            let is_dotted_code = text.contains('.') && is_text_column(name);
+            let is_json = (is_number && !is_dotted_code) || ["true", "false"].contains(&&**text);
             return Ok(if is_json { text.to_string() } else { json_string(text) });
         }
         // A fraction is never rounded to fit a property that has held only integers.

@@ -16,7 +16,7 @@ use galoo_pgtypes::{Type, Value, Zone, parse, sqlstate};
 use super::{
     constants::with_exact_constants,
     convert::{self, Datum, assign, datum, limited, scalar},
-    events::{DEFAULT_COLUMNS, EventColumns},
+    events::{self, DEFAULT_COLUMNS, EventColumns},
     large::PartWriter,
     memory::Charge,
     run::{EVENTS, Handle, Run},
@@ -235,7 +235,7 @@ impl Run<'_> {
         let backend = &self.writer.shared.backend;
         let game = &self.writer.identity.database;
         let context = backend.context(game, SessionRequest::default()).await?;
-        Ok(context.table_provider(EVENTS).await?.schema())
+        Ok(events::schema_of(context.table_provider(EVENTS).await?.as_ref()))
     }
 
     /// Resolves the target and the columns of a statement that adds rows.
@@ -302,7 +302,7 @@ impl Run<'_> {
     async fn plan_source(&self, loader: &mut Loader, text: &str) -> Result<Planned, SqlError> {
         let exact = matches!(loader.sink, Sink::Table(..)).then(|| with_exact_constants(text)).transpose()?;
         let text = exact.as_deref().unwrap_or(text);
-        let (planned, columns) = self.plan(text, Entries::new(), true).await?;
+        let (planned, columns) = self.plan_query(text, true).await?;
         loader.fit(columns.fields.len())?;
         // Only the planner knows whether a `Float64` is a `numeric` or a `double precision`, which round differently.
         let is_table = matches!(loader.sink, Sink::Table(..));
@@ -319,7 +319,7 @@ impl Run<'_> {
         let items: Vec<_> =
             names.iter().zip(kinds).map(|(name, kind)| format!("{} AS {name}", cast(name, kind))).collect();
         let sql = format!("SELECT {} FROM ({text}) AS source ({})", items.join(", "), names.join(", "));
-        Ok(self.plan(&sql, Entries::new(), true).await?.0)
+        Ok(self.plan_query(&sql, true).await?.0)
     }
 
     async fn load_values(&self, loader: &mut Loader, rows: &[Vec<Cell>]) -> Result<(), SqlError> {

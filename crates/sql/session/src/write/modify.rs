@@ -144,7 +144,7 @@ impl Run<'_> {
         }
 
         let scratch = Entries::from([(TARGET.to_owned(), Entry::Large(with_row_column(schema), parts.clone()))]);
-        let (planned, _) = self.plan(&handle.query(change, false, &copied)?, scratch, true).await?;
+        let planned = self.plan_change(&handle.query(change, false, &copied)?, scratch).await?;
         let kinds = kinds_of(planned.plan.schema().as_arrow())?;
         let mut stream = self.stream(planned).await?;
         let mut affected = 0;
@@ -196,7 +196,7 @@ impl Run<'_> {
         let sql = handle.query(change, excluded.is_some(), &[])?;
         let all: Vec<u64> = (0..rows.num_rows() as u64).collect();
         let scratch: Entries = excluded.into_iter().chain([numbered(TARGET, &rows, &all)?]).collect();
-        let (planned, _) = self.plan(&sql, scratch, true).await?;
+        let planned = self.plan_change(&sql, scratch).await?;
         let kinds = kinds_of(planned.plan.schema().as_arrow())?;
         let builders = handle.assigned(change)?.into_iter().map(|column| ColumnBuilder::new(handle, column));
         let mut builders = builders.collect::<Result<Vec<_>, _>>()?;

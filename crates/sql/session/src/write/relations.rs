@@ -177,6 +177,26 @@ impl Run<'_> {
         Ok(())
     }
 
+    /// Fails if PostgreSQL would find a name without a schema in another schema than `public`.
+    pub(super) fn check_search_path(&self, name: &str) -> Result<(), SqlError> {
+        let schemas = self.writer.settings().preferred_schemas();
+        if schemas.is_empty() || self.writer.state(|state| state.tables.temp.contains_key(name)) {
+            return Ok(());
+        }
+        let definitions = self.definitions()?;
+        let committed = self.node()?.catalog().lookup_tables(&self.writer.identity.database);
+        for schema in schemas {
+            let stored = stored_name(&schema, name);
+            let opened = self.writer.state(|state| state.tables.lookups.get(&stored).map(|open| open.table.is_some()));
+            let is_table = opened.unwrap_or_else(|| committed.iter().any(|table| table.name == stored));
+            if is_table || definitions.view(&stored).is_some() {
+                let message = format!("\"{name}\" means \"public.{name}\", but search_path prefers \"{stored}\"");
+                return Err(SqlError::new(sqlstate::AMBIGUOUS_COLUMN, message).with_hint("write the schema"));
+            }
+        }
+        Ok(())
+    }
+
     /// Checks the schema of a new table. The commit fails if that schema has been dropped by then.
     pub(super) fn require_schema_of(&self, table: &Name) -> Result<(), SqlError> {
         match table.qualifiers.last().filter(|schema| is_user_schema(schema)) {

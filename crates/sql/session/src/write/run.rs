@@ -161,7 +161,33 @@ impl<'a> Run<'a> {
 
     /// Plans a query that also sees the `scratch` tables. If it `runs`, its parameters are substituted.
     pub(super) async fn plan(&self, sql: &str, scratch: Entries, runs: bool) -> Result<(Planned, Columns), SqlError> {
-        let parsed = plan::parse(&statement::single(&format!("{} {sql}", self.with))?)?;
+        self.plan_parsed(self.parse(sql)?.without_assumed_types(), scratch, runs).await
+    }
+
+    /// Plans the query that fills a table, as if the client had sent it alone.
+    pub(super) async fn plan_query(&self, sql: &str, runs: bool) -> Result<(Planned, Columns), SqlError> {
+        let (planned, columns) = self.plan_parsed(self.parse(sql)?, Entries::new(), runs).await?;
+        planned.queue_warnings();
+        Ok((planned, columns))
+    }
+
+    /// Plans the query that chooses the rows of an `UPDATE` or a `DELETE`.
+    pub(super) async fn plan_change(&self, sql: &str, scratch: Entries) -> Result<Planned, SqlError> {
+        let (planned, _) = self.plan(sql, scratch, true).await?;
+        planned.check_order()?;
+        Ok(planned)
+    }
+
+    fn parse(&self, sql: &str) -> Result<plan::Parsed, SqlError> {
+        plan::parse(&statement::single(&format!("{} {sql}", self.with))?)
+    }
+
+    async fn plan_parsed(
+        &self,
+        parsed: plan::Parsed,
+        scratch: Entries,
+        runs: bool,
+    ) -> Result<(Planned, Columns), SqlError> {
         let parsed = parsed.with_parameter_types(crate::queries::types_of(self.values));
         if parsed.tag != "SELECT" {
             return Err(syntax_error("expected a query"));
@@ -187,7 +213,7 @@ impl<'a> Run<'a> {
     /// `public`, because it is part of the stored name.
     pub(super) fn schema_of<'n>(&self, name: &'n Name) -> Result<Option<&'n str>, SqlError> {
         let schema = match name.qualifiers.as_slice() {
-            [] => return Ok(None),
+            [] => return self.check_search_path(&name.table).map(|()| None),
             [schema] => schema,
             [database, schema] if *database == self.writer.identity.database => schema,
             _ => return Err(super::unsupported("a reference to another database")),

@@ -211,8 +211,14 @@ impl SessionWrites {
 
     /// Queues warnings of a query or a definition, which the client receives like those of writes.
     pub(crate) fn warn(&self, messages: Vec<String>) {
-        let warnings = messages.into_iter().map(|message| SqlError::new(sqlstate::WARNING, message));
-        self.with(|state| state.warnings.extend(warnings));
+        self.with(|state| {
+            // A statement may plan its query more than once.
+            for message in messages {
+                if state.warnings.iter().all(|warning| warning.message != message) {
+                    state.warnings.push(SqlError::new(sqlstate::WARNING, message));
+                }
+            }
+        });
     }
 
     /// Removes and returns the warnings of writes, oldest first.

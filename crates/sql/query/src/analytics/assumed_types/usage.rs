@@ -1,6 +1,9 @@
 //! Guesses the type of each name in a query from the expressions around it, without regard to scope.
 
-use std::{collections::BTreeMap, ops::ControlFlow};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::ControlFlow,
+};
 
 use datafusion::sql::sqlparser::ast::{
     BinaryOperator, CastKind, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments, Ident, Select,
@@ -61,6 +64,12 @@ impl Usages {
     /// Returns the names that are computed with or compared with a number.
     pub(crate) fn numbers(&self) -> Vec<String> {
         self.iter().filter(|(_, usage)| *usage == Usage::Number).map(|(name, _)| name.to_owned()).collect()
+    }
+
+    /// Returns the names that are used as numbers, or whose minimum or maximum is taken.
+    pub(crate) fn numbers_and_extremes(&self) -> BTreeSet<String> {
+        let is_numeric = |usage: &Usage| matches!(usage, Usage::Ordered | Usage::Number | Usage::Fraction);
+        self.iter().filter(|(_, usage)| is_numeric(usage)).map(|(name, _)| name.to_owned()).collect()
     }
 
     fn note_name(&mut self, name: &Ident, usage: Usage) {

@@ -377,7 +377,7 @@ fn operator(left: Expr, symbol: &str, right: Expr) -> Expr {
     Expr::BinaryOp { left: Box::new(left), op: BinaryOperator::Custom(symbol.to_owned()), right: Box::new(right) }
 }
 
-fn text(text: String) -> Expr {
+pub(crate) fn text(text: String) -> Expr {
     Expr::value(Value::SingleQuotedString(text))
 }
 
@@ -385,7 +385,7 @@ fn integer(value: i64) -> Expr {
     Expr::value(Value::Number(value.to_string(), false))
 }
 
-fn call(name: &str, args: impl IntoIterator<Item = Expr>) -> Expr {
+pub(crate) fn call(name: &str, args: impl IntoIterator<Item = Expr>) -> Expr {
     let args = args.into_iter().map(|arg| FunctionArg::Unnamed(FunctionArgExpr::Expr(arg))).collect();
     Expr::Function(Function {
         name: ObjectName::from(vec![Ident::with_quote('"', name)]),

@@ -74,7 +74,11 @@ impl StateTable {
         }
         let conjuncts = filters.iter().flat_map(split_conjunction);
         let conditions = conjuncts.filter_map(|conjunct| self.condition(conjunct));
-        conditions.filter(|condition| condition.operand.reading != Reading::Json).collect()
+        // An index does not order the numeric strings of a mixed column among its numbers.
+        let is_usable = |Operand { reading, kinds, .. }: &Operand| {
+            *reading != Reading::Json && (*reading != Reading::Number || kinds.column_type().is_number())
+        };
+        conditions.filter(|condition| is_usable(&condition.operand)).collect()
     }
 
     fn condition(&self, filter: &Expr) -> Option<Condition> {

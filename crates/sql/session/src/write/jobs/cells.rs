@@ -99,6 +99,22 @@ fn stored_type((value, kind): &Datum<'_>, old: Option<&Kind>) -> Type {
     }
 }
 
+/// Returns a JSON number, boolean or string as an SQL value, so that a cell with it can be incremented and ranked.
+fn json_scalar((value, kind): &Datum<'_>) -> Option<Datum<'static>> {
+    let SqlValue::Text(json) = value else { return None };
+    let json = Some(json.trim()).filter(|json| kind.is_json() && !json.starts_with(['{', '[']))?;
+    Some(match serde_json::from_str(json).ok()? {
+        serde_json::Value::Bool(value) => (SqlValue::Bool(value), Type::Bool),
+        serde_json::Value::String(text) => (SqlValue::Text(text.into()), Type::Text),
+        serde_json::Value::Number(_) if json.contains(['.', 'e', 'E']) => {
+            (SqlValue::Float(json.parse().ok().filter(|float: &f64| float.is_finite())?), Type::Float8)
+        }
+        // A float would round a larger integer.
+        serde_json::Value::Number(_) => (SqlValue::Int(json.parse().ok()?), Type::Int8),
+        _ => return None,
+    })
+}
+
 /// Returns the value that replaces `old` in a column, or `None` if the cell is to be deleted.
 pub(super) fn stored(
     datum: Datum<'_>,
@@ -106,6 +122,9 @@ pub(super) fn stored(
     old: Option<&Kind>,
     zone: &Zone,
 ) -> Result<Option<Value>, SqlError> {
+    // A game that keeps a cell as JSON or as a string still reads what it expects.
+    let is_text = matches!(old, Some(Kind::Json(_) | Kind::String(_)));
+    let datum = json_scalar(&datum).filter(|_| !is_text).unwrap_or(datum);
     let wanted = fixed_type(column).unwrap_or_else(|| stored_type(&datum, old));
     let kind = match assign(datum, wanted, &column.name, zone)? {
         SqlValue::Null => return Ok(None),
@@ -146,6 +165,13 @@ mod tests {
             (ValueKind::String, string("15"), "15", Type::Int8, Some(Kind::Int(15))),
             (ValueKind::String, json("{}"), "not json", Type::Text, None),
             (ValueKind::Any, None, "[1]", Type::Jsonb, json("[1]")),
+            (ValueKind::Any, None, "120", Type::Jsonb, Some(Kind::Int(120))),
+            (ValueKind::Any, None, " 1.5", Type::Json, Some(Kind::Float(1.5))),
+            (ValueKind::Any, None, "true", Type::Jsonb, Some(Kind::Bool(true))),
+            (ValueKind::Any, None, r#""a\nb""#, Type::Jsonb, string("a\nb")),
+            (ValueKind::Any, None, "18446744073709551615", Type::Jsonb, json("18446744073709551615")),
+            (ValueKind::Int, Some(Kind::Int(1)), "120", Type::Jsonb, Some(Kind::Int(120))),
+            (ValueKind::String, json("1"), "120", Type::Jsonb, json("120")),
             (ValueKind::Any, None, "1.0", Type::Numeric, Some(Kind::Float(1.0))),
             (ValueKind::Any, None, "2024-02-29", Type::Date, string("2024-02-29")),
             (ValueKind::Int, Some(Kind::Int(1)), "2.5", Type::Numeric, Some(Kind::Int(3))),

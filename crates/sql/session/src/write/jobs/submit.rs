@@ -240,7 +240,10 @@ impl Run<'_> {
 
         let options = Program { time_zone: self.zone.name().to_owned(), ..options.clone() };
         let compiled = self.compile(statement, options).await?;
-        self.plan(&compiled.described, Entries::new(), false).await?;
+        let (described, _) = self.plan(&compiled.described, Entries::new(), false).await?;
+        if !statement.is_insert() {
+            described.check_order()?;
+        }
         Ok(compiled)
     }
 
