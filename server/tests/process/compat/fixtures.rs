@@ -159,6 +159,15 @@ fn without_empty_fractions(rows: &[Vec<Option<String>>]) -> Vec<Vec<Option<&str>
     rows.iter().map(|row| row.iter().map(|cell| cell.as_deref().map(plain)).collect()).collect()
 }
 
+/// Corrects a recorded result: releases up to 0.3.0 ignore the second key of this `ORDER BY`.
+fn with_sorted_ties(sql: &str, rows: &[Vec<Option<String>>]) -> Vec<Vec<Option<String>>> {
+    let mut rows = rows.to_vec();
+    if sql == "SELECT * FROM leaderboard ORDER BY 1, 2" {
+        rows.chunk_by_mut(|previous, next| previous[0] == next[0]).for_each(<[_]>::sort);
+    }
+    rows
+}
+
 /// An unpacked fixture with its running nodes.
 struct Fixture<'a> {
     release: &'a Release,
@@ -216,6 +225,7 @@ impl Fixture<'_> {
                 let Expected { game, user, password, .. } = self.expected;
                 let parameters = format!("dbname={game} user={user} password={password}");
                 let actual = support::psql_with(self.deployment.pg(node).port(), &parameters, sql);
+                let rows = &with_sorted_ties(sql, rows);
                 let matches = actual
                     .as_ref()
                     .is_ok_and(|actual| without_empty_fractions(actual) == without_empty_fractions(rows));

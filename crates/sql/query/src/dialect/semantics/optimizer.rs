@@ -23,7 +23,7 @@ use datafusion::{
     },
 };
 
-use self::{in_lists::Simplifier, keys::KeysAfterUnnest, sort_keys::MisplacedKeys};
+use self::{in_lists::Simplifier, keys::KeysAfterUnnest, sort_keys::SortBarriers};
 use crate::limits;
 
 /// Returns DataFusion's logical rules with their corrections.
@@ -47,7 +47,8 @@ pub(crate) fn physical_rules() -> Vec<Arc<dyn PhysicalOptimizerRule + Send + Syn
     let mut rules = PhysicalOptimizer::new().rules;
     let sides = rules.iter().position(|rule| rule.name() == "join_selection").expect("DataFusion has the rule");
     rules.insert(sides + 1, Arc::new(HashTableOrder));
-    rules.insert(0, Arc::new(MisplacedKeys));
+    let sorts = rules.iter().position(|rule| rule.name() == "EnsureRequirements").expect("DataFusion has the rule");
+    rules.insert(sorts, Arc::new(SortBarriers));
     rules.insert(0, Arc::new(GroupingSetInputs));
     rules.push(Arc::new(SortedDistinct));
     rules
