@@ -233,6 +233,7 @@ impl Engine {
         rules.insert(constants + 2, Arc::new(semantics::conditional::FilteredArguments));
         rules.push(Arc::new(latest_events::LatestEventsRule));
         rules.push(Arc::new(metrics::native::NarrowingRule));
+        rules.push(Arc::new(semantics::conditional::LaterConditions));
         let session = SessionStateBuilder::new().with_config(config).with_runtime_env(runtime).with_default_features();
         let rules = rules.into_iter().map(|rule| Arc::new(interrupt::Checked(rule)) as _).collect();
         let mut physical_rules = semantics::optimizer::physical_rules();

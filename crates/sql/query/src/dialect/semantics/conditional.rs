@@ -1,6 +1,7 @@
 //! Keeps an expression that can fail from being evaluated for the rows that its condition excludes.
 //!
 //! PostgreSQL promises that for `CASE`, `COALESCE` and `FILTER`, and queries rely on it to guard a cast or a division.
+//! They also rely on an earlier condition of a `WHERE`, which PostgreSQL nearly always tests first.
 //! DataFusion simplifies a boolean `CASE` to `AND` and `OR`, which evaluate both operands for a whole batch, and it
 //! evaluates an aggregate's arguments before the filter. It does not simplify a `CASE` that has an operand, so
 //! `CASE true WHEN test THEN ...` serves as the guard. Expressions that cannot fail keep their faster form.
@@ -9,9 +10,17 @@ use arrow::datatypes::DataType;
 use datafusion::{
     common::tree_node::{Transformed, TreeNode},
     error::Result,
-    logical_expr::{Case, Expr, LogicalPlan, Operator, expr_rewriter::NamePreserver, lit},
+    logical_expr::{
+        Case, Expr, LogicalPlan, Operator,
+        expr_rewriter::NamePreserver,
+        lit,
+        utils::{conjunction, split_conjunction},
+    },
     optimizer::{ApplyOrder, OptimizerConfig, OptimizerRule},
 };
+
+/// Maximum number of conditions of a filter that are guarded.
+const CONDITIONS_MAX: usize = 16;
 
 /// Returns whether an expression can fail for some rows. Every function call is assumed to.
 pub(super) fn can_fail(expr: &Expr) -> bool {
@@ -89,14 +98,61 @@ impl OptimizerRule for FilteredArguments {
     }
 }
 
+/// Guards each condition of a filter by the earlier ones that test the same columns, as in
+/// `WHERE level ~ '^\d+$' AND level::int > 5`. It must follow the rules that match or push down conditions.
+#[derive(Debug)]
+pub(crate) struct LaterConditions;
+
+impl OptimizerRule for LaterConditions {
+    fn name(&self) -> &'static str {
+        "guard_later_conditions"
+    }
+
+    fn apply_order(&self) -> Option<ApplyOrder> {
+        Some(ApplyOrder::BottomUp)
+    }
+
+    fn rewrite(&self, plan: LogicalPlan, _: &dyn OptimizerConfig) -> Result<Transformed<LogicalPlan>> {
+        let LogicalPlan::Filter(mut filter) = plan else { return Ok(Transformed::no(plan)) };
+        let written = split_conjunction(&filter.predicate);
+        let mut conditions: Vec<Expr> = Vec::new();
+        let mut is_changed = false;
+        for (position, condition) in written.iter().copied().enumerate() {
+            let mut condition = condition.clone();
+            // The guards repeat each other, so their size grows with the square of their number.
+            if position < CONDITIONS_MAX && can_fail(&condition) && !has_subquery(&condition) {
+                let columns = condition.column_refs();
+                let is_guard = |earlier: &&Expr| !earlier.column_refs().is_disjoint(&columns) && !has_subquery(earlier);
+                let guard = written[..position].iter().copied().filter(is_guard).cloned().reduce(lazy_and);
+                is_changed |= guard_arguments(std::slice::from_mut(&mut condition), guard.as_ref());
+            }
+            conditions.push(condition);
+        }
+        if let Some(predicate) = conjunction(conditions).filter(|_| is_changed) {
+            filter.predicate = predicate;
+        }
+        Ok(Transformed::new_transformed(LogicalPlan::Filter(filter), is_changed))
+    }
+}
+
+/// Returns whether an expression has a subquery, which a later pass must still be able to turn into a join.
+fn has_subquery(expr: &Expr) -> bool {
+    let is_subquery = |part: &Expr| matches!(part, Expr::Exists(_) | Expr::InSubquery(_) | Expr::ScalarSubquery(_));
+    expr.contains_outer() || expr.exists(|part| Ok(is_subquery(part))).unwrap_or(true)
+}
+
+/// Returns `then` for the rows that pass `test`, and null for the others.
+fn lazy_and(test: Expr, then: Expr) -> Expr {
+    Expr::Case(Case::new(Some(Box::new(lit(true))), vec![(Box::new(test), Box::new(then))], None))
+}
+
 /// Returns whether an argument was changed.
 fn guard_arguments(arguments: &mut [Expr], filter: Option<&Expr>) -> bool {
     // A second evaluation of a volatile filter would select other rows.
     let Some(filter) = filter.filter(|filter| !filter.is_volatile()) else { return false };
     let mut is_changed = false;
     for argument in arguments.iter_mut().filter(|argument| can_fail(argument) && !is_guarded(argument)) {
-        let branch = (Box::new(filter.clone()), Box::new(std::mem::take(argument)));
-        *argument = Expr::Case(Case::new(Some(Box::new(lit(true))), vec![branch], None));
+        *argument = lazy_and(filter.clone(), std::mem::take(argument));
         is_changed = true;
     }
     is_changed
