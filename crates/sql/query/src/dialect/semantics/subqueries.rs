@@ -56,7 +56,7 @@ impl AnalyzerRule for Decorrelate {
         if !plan.exists(|node| Ok(matches!(node, LogicalPlan::Subquery(_)) || any_expr(node, is_nested)))? {
             return Ok(plan);
         }
-        let plan = rewrite(&Context::new(config), plan, false)?;
+        let plan = rewrite(&Context::default(), plan, false)?;
         limits::check_plan(&plan)?;
         if let Some(Expr::OuterReferenceColumn(_, column)) = plan.all_out_ref_exprs().first() {
             return Err(failure(
@@ -145,10 +145,9 @@ fn rewrite_subquery(context: &Context, mut expr: Expr) -> Result<Transformed<Exp
     };
     let mut plan = rewrite(context, subquery.subquery.as_ref().clone(), true)?;
     subquery.outer_ref_columns = plan.all_out_ref_exprs();
-    // DataFusion takes a scalar subquery's nullability from its column, although the value is null without a row.
-    let is_nullable = plan.schema().fields().iter().all(|field| field.is_nullable());
-    let becomes_join = !context.checks_scalar_subqueries || !subquery.outer_ref_columns.is_empty();
-    if is_scalar && (!is_nullable || becomes_join) && Rows::of(&plan) != Some(Rows::One) {
+    // DataFusion takes a scalar subquery's nullability from its column, although the value is null without a row. Even a
+    // nullable column may become a constant. In a distributed plan, it also does not check the number of rows.
+    if is_scalar && Rows::of(&plan) != Some(Rows::One) {
         plan = outer::single_row(context, plan)?;
     }
     subquery.subquery = Arc::new(plan);

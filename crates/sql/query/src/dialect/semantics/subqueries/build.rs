@@ -29,20 +29,13 @@ use crate::limits::TOO_COMPLEX;
 const COPIED_OPERATORS_MAX: usize = 5_000;
 
 /// The state of one statement's rewrite.
+#[derive(Default)]
 pub(super) struct Context {
-    /// Whether DataFusion runs an uncorrelated scalar subquery by itself and checks its rows. A distributed plan has a
-    /// plain join instead.
-    pub(super) checks_scalar_subqueries: bool,
     columns: Cell<usize>,
     copied_operators: Cell<usize>,
 }
 
 impl Context {
-    pub(super) fn new(config: &datafusion::config::ConfigOptions) -> Self {
-        let checks_scalar_subqueries = config.optimizer.enable_physical_uncorrelated_scalar_subquery;
-        Self { checks_scalar_subqueries, columns: Cell::new(0), copied_operators: Cell::new(0) }
-    }
-
     /// Returns a new column name.
     pub(super) fn column(&self) -> Column {
         self.columns.set(self.columns.get() + 1);
