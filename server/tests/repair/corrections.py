@@ -8,8 +8,9 @@ from galoo_nodes.faults import outage
 from galoo_nodes.http_api import Api
 from galoo_nodes.sql import Session
 
+# With the default policy, the rollup would keep a forgotten player's events, and differ from the table.
 ROLLUP = """CREATE ROLLUP daily AS SELECT time_bucket('1 day', event_time) AS day, event_type, count(*) AS n,
-    sum(price) AS revenue FROM events GROUP BY 1, 2"""
+    sum(price) AS revenue FROM events GROUP BY 1, 2 WITH (erasure = 'subtract')"""
 FILL = """INSERT INTO events (player_id, event_time, event_type, price, build)
     SELECT 'p' || n % 20, date_trunc('day', now()) - n * interval '1 hour', 'purchase', 10, n % 4
     FROM generate_series(1, 200) AS n"""
