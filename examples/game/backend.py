@@ -80,6 +80,7 @@ class Backend:
             ("parcels", "parcel:"),
             ("guilds", "guild:"),
             ("matches", "match:"),
+            ("receipts", "receipt:"),
             ("weeks", "week:"),
             ("workers", "worker:"),
         ]:
@@ -87,7 +88,6 @@ class Backend:
 
         game.declare_index("player_names", [("profile", "name")], unique=True, ignore_case=True)
         game.declare_index("guild_names", [("guild", "name")], unique=True, ignore_case=True)
-        game.declare_index("receipts", [galoo.IndexColumn("receipts")], unique=True)
         game.declare_index("lots", [("lot", "item"), ("lot", "price")])
         game.declare_index("members", [("profile", "guild")])
         game.declare_property_index("match_id")
@@ -166,9 +166,9 @@ class Backend:
     def redeem(self, player_id: str, receipt_id: str) -> None:
         """Grants a pack of gold for a store receipt that no account has redeemed."""
         tx = self.game.transaction()
-        # The precondition stops this account from repeating the receipt, and the unique index stops all others.
-        buyer = tx.player(player_id).require_absent("receipts", receipt_id).put("receipts", receipt_id, receipt_id)
-        buyer.increment("wallet", "gold", GOLD_PACK).event("purchase", {"product": "gold_pack"})
+        # The receipt has its own row, which outlives the account and therefore does not name it.
+        tx.player(f"receipt:{receipt_id}").require_absent().put("receipt", "product", "gold_pack")
+        tx.player(player_id).increment("wallet", "gold", GOLD_PACK).event("purchase", {"product": "gold_pack"})
         tx.commit(sources=["gold"])
 
     def trade(self, trade_id: str, seller: str, buyer: str, item: str, gold: int) -> None:

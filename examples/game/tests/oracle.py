@@ -335,11 +335,11 @@ class Oracle:
 
     def check(self):
         """Compares the settled game with the oracle."""
-        rows = self.game.get_many(self.players)
-        for row in rows:
+        for row in self.game.get_many(self.players):
             self.check_player(row)
             expect_equal(self.backend.find_player(self.names[row.player_id]), row.player_id, "a lookup by name")
-        receipts = sorted(receipt for row in rows for receipt in row.state.get("receipts", {}))
+        redeemed = self.game.sql("SELECT player_id FROM receipts")
+        receipts = sorted(row_id.removeprefix("receipt:") for (row_id,) in redeemed)
         expect_equal(receipts, sorted(f"receipt-{number}" for number in range(self.round)), "the redeemed receipts")
 
         expect_equal(self.backend.inventory(REGULAR), dict(+self.items[REGULAR]), "the inventory")
