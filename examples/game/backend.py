@@ -7,9 +7,10 @@ number of copies can run.
 The game needs the invariants `gold` and `items`, which the SDK cannot declare. The guide has their commands.
 """
 
+import contextlib
 import itertools
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any
 
@@ -29,6 +30,9 @@ ENERGY_MAX = 20
 ENERGY_POINT_MS = 5 * 60_000
 # The families that a game client follows.
 PUSHED_FAMILIES = ("wallet", "items", "mail")
+# This entity receives the gold and items that are due to erased accounts, so that their sums stay conserved.
+UNCLAIMED = "house:unclaimed"
+UPDATE_ATTEMPTS_MAX = 5
 
 Rows = dict[str, galoo.Player]
 
@@ -41,6 +45,11 @@ def check_positive(name: str, amount: int) -> None:
     # The invariants permit a negative transfer, which would take from its receiver.
     if amount <= 0:
         raise ValueError(f"{name} must be positive, not {amount}")
+
+
+def account(tx: galoo.Writes, player_id: str) -> galoo.PlayerWrite:
+    """Adds a write that requires the account to exist. Any other write would create an erased player's row again."""
+    return tx.player(player_id).require_exists("profile", "name")
 
 
 def pay(tx: galoo.Writes, payer: str, payee: str, gold: int) -> None:
@@ -79,6 +88,7 @@ class Backend:
             ("auctions", "auction:"),
             ("parcels", "parcel:"),
             ("guilds", "guild:"),
+            ("houses", "house:"),
             ("matches", "match:"),
             ("receipts", "receipt:"),
             ("weeks", "week:"),
@@ -115,20 +125,55 @@ class Backend:
             metadata_qualifier="last_match",
         )
 
+    # Stored ids. Since a lot, a parcel or a ranking stored an id, its account may have been erased or merged.
+
+    def current_accounts(self, player_ids: Iterable[str]) -> dict[str, str]:
+        """Maps each id to its account, which for a merged guest is another id. Omits the ids without an account."""
+        accounts = {}
+        for row in self.game.get_many(player_ids, family="profile", qualifier="name"):
+            if row.cells:
+                accounts[row.player_id] = row.player_id
+                continue
+            # Aliasing an id to itself creates nothing. It returns the player of an alias, and is otherwise refused.
+            with contextlib.suppress(galoo.Rejected):
+                owner = self.game.alias(row.player_id, row.player_id).player_id
+                if self.game.get(owner, family="profile", qualifier="name").cells:
+                    accounts[row.player_id] = owner
+        return accounts
+
+    def payee(self, tx: galoo.Writes, player_id: str) -> str:
+        """Returns the row that receives a stored id's gold and items, and requires that its account still exists."""
+        account_id = self.current_accounts([player_id]).get(player_id)
+        if account_id is None:
+            return UNCLAIMED
+        account(tx, account_id)
+        return account_id
+
+    def update(self, row_id: str, decide: Callable[[Rows, galoo.Writes], None], sources: Iterable[str] = ()) -> None:
+        """Calls `Game.update`, and decides again if an account has disappeared between its lookup and the commit."""
+        for attempt in range(1, UPDATE_ATTEMPTS_MAX + 1):
+            try:
+                return self.game.update([row_id], decide, sources=sources)
+            except galoo.Rejected as rejected:
+                # A write to an alias is a `cell_conflict`. A rejection that `decide` has raised names no write.
+                is_stale = rejected.code in ("precondition_failed", "cell_conflict") and rejected.write is not None
+                if not is_stale or attempt == UPDATE_ATTEMPTS_MAX:
+                    raise
+
     # Accounts and saves
 
     def register(self, player_id: str, name: str, country: str) -> None:
-        """Creates an account. Raises `galoo.UniqueViolation` if the name is taken."""
+        """Creates an account, also for a guest. Raises `galoo.UniqueViolation` if the name is taken."""
         tx = self.game.transaction()
-        account = tx.player(player_id).require_absent("profile", "name")
-        account.put("profile", "name", name).put("profile", "country", country)
-        account.increment("wallet", "gold", STARTING_GOLD)
+        player = tx.player(player_id).require_absent("profile", "name")
+        player.put("profile", "name", name).put("profile", "country", country)
+        player.increment("wallet", "gold", STARTING_GOLD)
         tx.commit(sources=["gold"])
 
     def rename(self, player_id: str, name: str) -> None:
         """Takes a new name and frees the old one."""
         tx = self.game.transaction()
-        tx.player(player_id).require_exists("profile", "name").put("profile", "name", name)
+        account(tx, player_id).put("profile", "name", name)
         tx.commit()
 
     def find_player(self, name: str) -> str | None:
@@ -147,7 +192,7 @@ class Backend:
     def store_save(self, player_id: str, save: Mapping[str, Any], version: int) -> None:
         """Replaces the save, unless another device or a migration has changed it since `version`."""
         tx = self.game.transaction()
-        tx.player(player_id).require_version(version, "saves", "main").put("saves", "main", save)
+        account(tx, player_id).require_version(version, "saves", "main").put("saves", "main", save)
         tx.commit()
 
     # The economy
@@ -160,7 +205,7 @@ class Backend:
         """Buys from the shop. A repeated `order_id` has no further effect."""
         check_positive("count", count)
         tx = self.game.transaction()
-        tx.player(player_id).increment("wallet", "gold", -SHOP_PRICES[item] * count).increment("items", item, count)
+        account(tx, player_id).increment("wallet", "gold", -SHOP_PRICES[item] * count).increment("items", item, count)
         tx.commit(key=f"order:{order_id}", sources=["items"], sinks=["gold"])
 
     def redeem(self, player_id: str, receipt_id: str) -> None:
@@ -168,12 +213,14 @@ class Backend:
         tx = self.game.transaction()
         # The receipt has its own row, which outlives the account and therefore does not name it.
         tx.player(f"receipt:{receipt_id}").require_absent().put("receipt", "product", "gold_pack")
-        tx.player(player_id).increment("wallet", "gold", GOLD_PACK).event("purchase", {"product": "gold_pack"})
+        account(tx, player_id).increment("wallet", "gold", GOLD_PACK).event("purchase", {"product": "gold_pack"})
         tx.commit(sources=["gold"])
 
     def trade(self, trade_id: str, seller: str, buyer: str, item: str, gold: int) -> None:
         """Exchanges an item for gold. A repeated `trade_id` has no further effect."""
         tx = self.game.transaction()
+        account(tx, seller)
+        account(tx, buyer)
         hand_over(tx, seller, buyer, item, 1)
         pay(tx, buyer, seller, gold)
         tx.commit(key=f"trade:{trade_id}")
@@ -201,9 +248,9 @@ class Backend:
         def decide(rows: Rows, tx: galoo.Writes) -> None:
             lot = rows[auction]
             release(tx, lot, buyer)
-            pay(tx, buyer, lot.get("lot", "seller"), lot.get("lot", "price"))
+            pay(tx, buyer, self.payee(tx, lot.get("lot", "seller")), lot.get("lot", "price"))
 
-        self.game.update([auction], decide)
+        self.update(auction, decide)
 
     # Mail
 
@@ -214,7 +261,7 @@ class Backend:
         tx.player(parcel).require_absent().put("parcel", "sender", sender)
         hand_over(tx, sender, parcel, item, 1)
         letter = {"sender": sender, "item": item}
-        tx.player(recipient).require_exists("profile", "name").put("mail", mail_id, letter, ttl_ms=ttl_ms)
+        account(tx, recipient).put("mail", mail_id, letter, ttl_ms=ttl_ms)
         tx.commit(key=parcel)
 
     def claim_mail(self, mail_id: str, recipient: str) -> None:
@@ -232,22 +279,24 @@ class Backend:
 
         def decide(rows: Rows, tx: galoo.Writes) -> None:
             if sender := rows[parcel].get("parcel", "sender"):
-                release(tx, rows[parcel], sender)
+                release(tx, rows[parcel], self.payee(tx, sender))
 
-        self.game.update([parcel], decide)
+        self.update(parcel, decide)
 
     # Friends and guilds
 
     def befriend(self, first: str, second: str) -> None:
         tx = self.game.transaction()
         for player_id, friend in [(first, second), (second, first)]:
-            tx.player(player_id).require_exists("profile", "name").put("friends", friend, True)
+            account(tx, player_id).put("friends", friend, True)
         tx.commit()
 
     def unfriend(self, first: str, second: str) -> None:
         tx = self.game.transaction()
         tx.player(first).delete("friends", second)
-        tx.player(second).delete("friends", first)
+        # Even a deletion is rejected if the friend has become an alias.
+        if second_account := self.current_accounts([second]).get(second):
+            tx.player(second_account).delete("friends", first)
         tx.commit()
 
     def friends(self, player_id: str) -> dict[str, str]:
@@ -264,7 +313,7 @@ class Backend:
 
     def join_guild(self, guild_id: str, player_id: str) -> None:
         tx = self.game.transaction()
-        tx.player(player_id).require_absent("profile", "guild").put("profile", "guild", guild_id)
+        account(tx, player_id).require_absent("profile", "guild").put("profile", "guild", guild_id)
         # An absent cell counts as 0, so the floor also rejects a guild that does not exist.
         tx.player(f"guild:{guild_id}").increment("guild", "free_seats", -1, floor=0)
         tx.commit()
@@ -272,7 +321,8 @@ class Backend:
     def leave_guild(self, guild_id: str, player_id: str) -> None:
         tx = self.game.transaction()
         tx.player(player_id).require_equals("profile", "guild", guild_id).delete("profile", "guild")
-        tx.player(f"guild:{guild_id}").increment("guild", "free_seats", 1)
+        if self.game.get(f"guild:{guild_id}").cells:
+            tx.player(f"guild:{guild_id}").require_exists().increment("guild", "free_seats", 1)
         tx.commit()
 
     def guild_members(self, guild_id: str) -> list[str]:
@@ -283,14 +333,20 @@ class Backend:
     def finish_match(self, match_id: str, scores: Mapping[str, int]) -> None:
         """Records a match of up to 255 players once, with their scores, quest progress and history."""
         midnight_ms = (self.now_ms() // DAY_MS + 1) * DAY_MS
-        tx = self.game.transaction()
-        tx.player(f"match:{match_id}").require_absent().put("match", "size", len(scores))
-        for player_id, score in scores.items():
-            player = tx.player(player_id)
-            player.increment("stats", "xp", score).max("stats", "best", score).put("stats", "last_match", match_id)
-            player.increment("quests", "played", expires_at_ms=midnight_ms, keep_expiry=True)
-            player.event("match_played", {"match_id": match_id, "score": score})
-        tx.commit()
+        match = f"match:{match_id}"
+
+        def decide(rows: Rows, tx: galoo.Writes) -> None:
+            if rows[match].cells:
+                raise galoo.Rejected(f"{match} is already recorded", code="precondition_failed")
+            tx.player(match).put("match", "size", len(scores))
+            for player_id, account_id in self.current_accounts(scores).items():
+                score = scores[player_id]
+                player = account(tx, account_id)
+                player.increment("stats", "xp", score).max("stats", "best", score).put("stats", "last_match", match_id)
+                player.increment("quests", "played", expires_at_ms=midnight_ms, keep_expiry=True)
+                player.event("match_played", {"match_id": match_id, "score": score})
+
+        self.update(match, decide)
 
     def match_scores(self, match_id: str) -> dict[str, int]:
         events = self.game.scan(event_types=["match_played"], where=[("match_id", "eq", match_id)])
@@ -324,7 +380,7 @@ class Backend:
         check_positive("points", points)
         now_ms = self.now_ms()
         tx = self.game.transaction()
-        player = tx.player(player_id).max("energy", "full_at_ms", now_ms)
+        player = account(tx, player_id).max("energy", "full_at_ms", now_ms)
         latest_ms = now_ms + ENERGY_MAX * ENERGY_POINT_MS
         player.increment("energy", "full_at_ms", points * ENERGY_POINT_MS, ceiling=latest_ms)
         tx.commit()
@@ -348,9 +404,9 @@ class Backend:
             if not rows[week].cells:
                 tx.player(week).put("week", "prizes_paid", len(ranking))
                 for winner, gold in zip(ranking, WEEKLY_PRIZES, strict=False):
-                    tx.player(winner.player_id).increment("wallet", "gold", gold)
+                    tx.player(self.payee(tx, winner.player_id)).increment("wallet", "gold", gold)
 
-        self.game.update([week], decide, sources=["gold"])
+        self.update(week, decide, sources=["gold"])
 
     # Bulk changes. A job's name runs once, so these are safe to repeat.
 

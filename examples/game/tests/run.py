@@ -1,6 +1,7 @@
 """Plays the example game against an oracle. Usage: run.py GALOO quick|faults
 
-`quick` uses every feature on one node. `faults` plays on three, while nodes and workers are killed and shards split.
+`quick` uses every feature on one node, then erases and merges accounts. `faults`
+plays on three, while nodes and workers are killed and shards split.
 """
 
 import contextlib
@@ -15,6 +16,7 @@ SDK = EXAMPLE.parents[1] / "sdk/python/src"
 sys.path[:0] = [str(EXAMPLE), str(SDK), str(EXAMPLE.parents[1] / "tools/harness/python")]
 
 from backend import QUEST_MATCHES  # noqa: E402
+from departures import CASES, Realm  # noqa: E402
 from game_client import follow  # noqa: E402
 from oracle import REGULAR, Oracle  # noqa: E402
 
@@ -144,6 +146,11 @@ def quick(binary):
         oracle.backend.migrate_saves()
         oracle.backend.compensate("m0", 7)
         check_result(oracle, workers, client, {"m0": 7})
+
+        workers.kill()
+        realm = Realm(cluster, GAME, oracle.backend)
+        for case in CASES:
+            case(realm)
 
 
 def play_under_faults(cluster, oracle, workers):
