@@ -92,7 +92,6 @@ class Backend:
             ("matches", "match:"),
             ("receipts", "receipt:"),
             ("weeks", "week:"),
-            ("workers", "worker:"),
         ]:
             game.declare_entity_kind(name, prefix=prefix)
 

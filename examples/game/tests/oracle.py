@@ -284,7 +284,7 @@ class Oracle:
 
         wait_until(have_finished, "the prizes and the expired mail", poll_seconds=0.2)
 
-        # A worker that has lost its cursor handles everything again.
+        # A worker can handle the same parcel or week again.
         for mail_id in self.mail_ids:
             self.backend.return_parcel(mail_id)
         for start_ms, ranked in winners.items():

@@ -1,6 +1,6 @@
 """Plays the example game against an oracle. Usage: run.py GALOO quick|faults
 
-`quick` uses every feature on one node, then erases and merges accounts. `faults`
+`quick` uses every feature on one node, then erases and merges accounts, and restores the game from a backup. `faults`
 plays on three, while nodes and workers are killed and shards split.
 """
 
@@ -15,10 +15,10 @@ EXAMPLE = Path(__file__).resolve().parents[1]
 SDK = EXAMPLE.parents[1] / "sdk/python/src"
 sys.path[:0] = [str(EXAMPLE), str(SDK), str(EXAMPLE.parents[1] / "tools/harness/python")]
 
-from backend import QUEST_MATCHES  # noqa: E402
+from backend import QUEST_MATCHES, SHOP_PRICES, STARTING_GOLD, WEEKLY_PRIZES  # noqa: E402
 from departures import CASES, Realm  # noqa: E402
 from game_client import follow  # noqa: E402
-from oracle import REGULAR, Oracle  # noqa: E402
+from oracle import REGULAR, SHORT_MAIL_MS, Oracle  # noqa: E402
 
 import galoo  # noqa: E402
 from galoo_nodes import WAIT_SECONDS_MAX, expect, expect_equal, running, spawn, wait_until  # noqa: E402
@@ -134,6 +134,51 @@ def check_result(oracle, workers, client, compensations):
     client.check_copy(oracle.pushed_cells())
 
 
+def check_restore(realm: Realm, workers: Workers) -> None:
+    """Restores a backup with a pending prize and parcel, under running workers and then under new ones."""
+    cluster = realm.cluster
+    repository = str(cluster.scratch / "repository")
+    winner, follower, next_winner, recipient, erased, patient = realm.register(6)
+
+    def wait_for_workers(player: str) -> None:
+        def have_finished() -> bool:
+            workers.check()
+            return realm.gold(player) > STARTING_GOLD and not realm.game.get(f"parcel:{player}").cells
+
+        wait_until(have_finished, f"the prize and the parcel of {player}", seconds_max=60)
+
+    realm.mail_sword(patient, recipient)
+    realm.mail_sword(winner, recipient, ttl_ms=1)
+    realm.play([winner])
+    cluster.cli("backup", "create", "--to", repository)
+    workers.start()
+    wait_for_workers(winner)
+
+    cluster.cli("game", "drop", GAME, "--now")
+    cluster.cli("backup", "restore", "--from", repository, "--game", GAME)
+    cluster.cli("backup", "resume-retention", "--game", GAME)
+    wait_for_workers(winner)
+
+    # The workers follow the restored game's streams.
+    realm.mail_sword(follower, recipient, ttl_ms=SHORT_MAIL_MS)
+    realm.play([follower])
+    wait_for_workers(follower)
+
+    # New workers also find a parcel whose letter has disappeared without an expiry.
+    workers.kill()
+    realm.mail_sword(next_winner, erased)
+    realm.erase(erased)
+    realm.play([next_winner])
+    workers.start()
+    wait_for_workers(next_winner)
+
+    for player in (winner, follower, next_winner):
+        expect_equal(realm.gold(player), STARTING_GOLD - SHOP_PRICES["sword"] + WEEKLY_PRIZES[0], "a winner's gold")
+        expect_equal(realm.backend.inventory(player), {"sword": 1}, "the returned mail")
+    # The workers have left the unexpired letter's parcel alone.
+    realm.backend.claim_mail(patient, recipient)
+
+
 def quick(binary):
     with (
         running(binary, 1) as cluster,
@@ -151,6 +196,7 @@ def quick(binary):
         realm = Realm(cluster, GAME, oracle.backend)
         for case in CASES:
             case(realm)
+        check_restore(realm, workers)
 
 
 def play_under_faults(cluster, oracle, workers):
@@ -206,7 +252,7 @@ def faults(binary):
     ):
         check_result(oracle, workers, client, play_under_faults(cluster, oracle, workers))
 
-        # End events and cursors would keep the replicas from reaching one index.
+        # End events and their prizes would keep the replicas from reaching one index.
         workers.kill()
         oracle.game.drop_leaderboard("weekly")
         cluster.check_replicas(GAME)
