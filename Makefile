@@ -180,7 +180,7 @@ test-full: prepare-full rustdoc docs ## run all tests with large case counts, or
 	for release in $(RELEASES); do tools/release/build $$release; done
 	@GALOO_UNAVAILABLE="$${GALOO_UNAVAILABLE-$$(cat "$(GALOO_CACHE)/unavailable")}" $(ROCKSDB) .ci/full-tier $(PARTS)
 
-# OPTIONS="--quick" passes options to stores, growth, timelines, dashboards and soak. OPTIONS=--help lists them.
+# OPTIONS="--quick" passes options to stores, growth, timelines, sdks, dashboards and soak. OPTIONS=--help lists them.
 bench: export GALOO_BENCH_OPTIONS := $(OPTIONS)
 bench: prepare-bench build ## run the benchmarks of docs/benchmarks.md; ONLY=name selects some of them
 	$(CARGO) build $(CARGO_FLAGS) --release --bins --examples

@@ -98,13 +98,19 @@ def write_payloads(tools: Tools, path: Path) -> str:
 
 
 class LoadGenerator:
-    """The load generator for one data set, in which the first `active` of the players have 200 events each."""
+    """The load generator for one data set, in which the first `active` of the players have 200 events each.
 
-    def __init__(self, tools: Tools, folder: str, players: int, active: int) -> None:
+    `payloads` is the text of the load generator's `-payloads`, and by default a sample of `tools.data`.
+    """
+
+    def __init__(self, tools: Tools, folder: str, players: int, active: int, payloads: str | None = None) -> None:
         self.players, self.active = players, active
         self.binary, self.payloads = CACHE / "bin/galoo-loadgen", Path(folder, "payloads.tsv")
         subprocess.run([Path(__file__).parent / "loadgen/build", self.binary], check=True)
-        progress(f"payloads: {write_payloads(tools, self.payloads)}")
+        if payloads is None:
+            progress(f"payloads: {write_payloads(tools, self.payloads)}")
+        else:
+            self.payloads.write_text(payloads)
 
     def command(self, verb: str, *flags: str) -> list[str]:
         data = [f"-payloads={self.payloads}", f"-players={self.players}", f"-active={self.active}"]

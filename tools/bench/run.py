@@ -26,6 +26,7 @@ DEFAULT = [
     "trades",
     "http_ingest",
     "protocols",
+    "sdks",
     "stores",
     "growth",
     "timelines",

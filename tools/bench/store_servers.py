@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Any, Self
 
 import processes
-from harness import Tools, ask, create_game, free_ports, wait_until
+from harness import Tools, ask, free_ports, wait_until
 from peer_servers import CACHE, JAVA, KAFKA_PROPERTIES, REDIS_BIN
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "harness/python"))
@@ -176,17 +176,18 @@ class Galoo(Server):
         config: str = "",
         *,
         has_redis_port: bool = False,
+        is_secure: bool = False,
         leaderboard_mode: str = "best",
     ) -> None:
         super().__init__(name, parent)
         self.tools = Tools(os.path.abspath(binary), None, None, None)
         listeners = ["redis"] if has_redis_port else []
         self.cluster = GalooCluster(
-            binary, count, listeners=listeners, is_standalone=count == 1, scratch=self.directory
+            binary, count, listeners=listeners, is_secure=is_secure, is_standalone=count == 1, scratch=self.directory
         )
         self.nodes = self.cluster.nodes
         self.addresses = [node.grpc for node in self.nodes]
-        self.other_drivers[SDK_DRIVER] = [node.address("http") for node in self.nodes]
+        self.other_drivers[SDK_DRIVER] = [node.url for node in self.nodes]
         if has_redis_port:
             self.other_drivers[STRINGS_DRIVER] = [node.address("redis") for node in self.nodes]
         self.leaderboard_mode = leaderboard_mode
@@ -216,7 +217,7 @@ class Galoo(Server):
         finally:
             self.children = [node.process for node in self.nodes if node.process]
         if is_new:
-            create_game(self.tools, self.nodes, GAME, 8, len(self.nodes))
+            self.command("game", "create", GAME, "--shards", "8", "--replicas", str(len(self.nodes)))
             self.command(
                 "leaderboard", "create", GAME, "scores", "--cell", "stats:score", "--mode", self.leaderboard_mode
             )
@@ -239,7 +240,8 @@ class Galoo(Server):
         return total
 
     def command(self, *words: str) -> Any:
-        return ask(self.tools, self.nodes, *words)
+        login = ["--certs-dir", str(self.cluster.ca_file.parent)] if self.cluster.ca_file else []
+        return ask(self.tools, self.nodes, *words, *login)
 
     def settle(self) -> None:
         # The keys of the Redis port are in a game of their own.
@@ -248,7 +250,10 @@ class Galoo(Server):
 
 
 class Postgres(Server):
-    """The PostgreSQL that `.ci/setup bench` installs, or else the system's. For root, it runs as `postgres`."""
+    """The PostgreSQL that `.ci/setup bench` installs, or else the system's. For root, it runs as `postgres`.
+
+    With `ca_file`, clients use TLS, and the server presents the Galoo node certificate from that file's directory.
+    """
 
     driver = "postgres"
     stop_signal = signal.SIGINT
@@ -266,18 +271,23 @@ class Postgres(Server):
         "max_parallel_workers_per_gather=0",
     )
 
-    def __init__(self, name: str, parent: str) -> None:
+    def __init__(self, name: str, parent: str, ca_file: Path | None = None) -> None:
         super().__init__(name, parent)
         self.as_user: list[str] = []
         self.bin = self.installation()
         (self.port,), password = free_ports(1), secrets.token_hex(16)
-        self.addresses = [f"postgresql://bench:{password}@127.0.0.1:{self.port}/postgres?sslmode=disable"]
+        tls = f"sslmode=verify-full&sslrootcert={ca_file}" if ca_file else "sslmode=disable"
+        self.addresses = [f"postgresql://bench:{password}@127.0.0.1:{self.port}/postgres?{tls}"]
         self.directory.chmod(0o700)
         (self.directory / "password").write_text(password)
+        self.settings: list[str] = [*self.SETTINGS]
+        if ca_file:
+            certificate, key = (shutil.copy(ca_file.parent / file, self.directory) for file in ("node.crt", "node.key"))
+            self.settings += ["ssl=on", f"ssl_cert_file={certificate}", f"ssl_key_file={key}"]
         if os.getuid() == 0:
             self.as_user = ["setpriv", "--reuid=postgres", "--regid=postgres", "--clear-groups"]
             os.chmod(parent, 0o755)
-            for path in (self.directory, self.directory / "password"):
+            for path in (self.directory, *self.directory.iterdir()):
                 shutil.chown(path, "postgres", "postgres")
         login = ["-Ubench", "-Ascram-sha-256", "--pwfile=password"]
         initdb = [f"{self.bin}/initdb", "-Ddata", *login, "--no-locale", "-EUTF8"]
@@ -298,7 +308,7 @@ class Postgres(Server):
         return f"{version}; acknowledges after fdatasync (synchronous_commit on); 320 MiB of shared buffers"
 
     def start(self) -> None:
-        settings = [f"-c{setting}" for setting in self.SETTINGS]
+        settings = [f"-c{setting}" for setting in self.settings]
         self.spawn([*self.as_user, f"{self.bin}/postgres", "-Ddata", f"-p{self.port}", *settings], "server.log")
         is_ready = [f"{self.bin}/pg_isready", "-q", "-h127.0.0.1", f"-p{self.port}", "-Ubench"]
         self.await_start(lambda: subprocess.run(is_ready).returncode == 0)

@@ -1,11 +1,12 @@
 // Command loadgen sends the same workloads to Galoo, PostgreSQL, Redis, Cassandra and Kafka. The benchmarks `stores`,
-// `growth`, `timelines` and `soak` run it. Package workload describes the data and the mixes.
+// `growth`, `timelines`, `sdks` and `soak` run it. Package workload describes the data and the mixes.
 //
-// Usage: loadgen [flags] load|history|run|export
+// Usage: loadgen [flags] load|history|run|caller|export
 //
 //	load     creates the schema and writes the data set
 //	history  writes only the histories of the active players, in batches that mix players
 //	run      measures one workload and prints a JSON report; a wrong result makes it exit with 1
+//	caller   measures -workload once for each line of standard input, like the programs in ../callers
 //	export   writes events as NDJSON to standard output
 package main
 
@@ -25,7 +26,7 @@ import (
 
 var (
 	system    = flag.String("system", "galoo", drivers.Systems)
-	addresses = flag.String("addresses", "", "comma-separated HOST:PORT of the nodes, or PostgreSQL's URL")
+	addresses = flag.String("addresses", "", "comma-separated HOST:PORT of the nodes, or URLs for galoo-sdk and postgres")
 	payloads  = flag.String("payloads", "", "a file whose lines have an event type, a tab and a JSON object")
 	players   = flag.Int("players", 1_000_000, "the number of players")
 	active    = flag.Int("active", 20_000, "the number of players with a history of events")
@@ -50,7 +51,7 @@ func main() {
 
 func execute(ctx context.Context, command string) error {
 	if flag.NArg() != 1 {
-		return errors.New("usage: loadgen [flags] load|history|run|export; -help lists the flags")
+		return errors.New("usage: loadgen [flags] load|history|run|caller|export; -help lists the flags")
 	}
 	text, err := os.ReadFile(*payloads)
 	if err != nil {
@@ -68,10 +69,12 @@ func execute(ctx context.Context, command string) error {
 		return load(ctx, dataset)
 	case "run":
 		return run(ctx, dataset)
+	case "caller":
+		return caller(ctx, dataset)
 	case "export":
 		return dataset.Export(os.Stdout, *events, *fromMs, *toMs)
 	}
-	return fmt.Errorf("unknown command %q: use load, history, run or export", command)
+	return fmt.Errorf("unknown command %q: use load, history, run, caller or export", command)
 }
 
 func connect(ctx context.Context, clients int) (store.Store, error) {

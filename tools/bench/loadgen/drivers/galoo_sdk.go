@@ -3,6 +3,7 @@ package drivers
 import (
 	"context"
 	"fmt"
+	"os"
 
 	sdk "galoo.example/galoo"
 
@@ -13,12 +14,10 @@ import (
 // the SDK's default options, so every write has a random idempotency key, and transient failures are retried.
 type galooSDK struct{ client *sdk.Client }
 
-func openGalooSDK(addresses []string) (store.Cells, error) {
-	urls := make([]string, len(addresses))
-	for i, address := range addresses {
-		urls[i] = "http://" + address
-	}
-	client, err := sdk.Connect(urls, namespace)
+// For a secure cluster, GALOO_CA_CERT names the CA's certificate file, and GALOO_API_KEY contains a key.
+func openGalooSDK(urls []string) (store.Rows, error) {
+	ca, key := sdk.WithCAFile(os.Getenv("GALOO_CA_CERT")), sdk.WithAPIKey(os.Getenv("GALOO_API_KEY"))
+	client, err := sdk.Connect(urls, namespace, ca, key)
 	if err != nil {
 		return nil, err
 	}
@@ -26,6 +25,16 @@ func openGalooSDK(addresses []string) (store.Cells, error) {
 }
 
 func (g galooSDK) Close() { g.client.Close() }
+
+// CreatePlayers writes only the cells.
+func (g galooSDK) CreatePlayers(ctx context.Context, players []store.Player) error {
+	for _, player := range players {
+		if err := g.WriteCell(ctx, player.ID, player.Cell); err != nil {
+			return err
+		}
+	}
+	return nil
+}
 
 func (g galooSDK) WriteCell(ctx context.Context, player, value string) error {
 	tx := g.client.Transaction()
@@ -35,7 +44,15 @@ func (g galooSDK) WriteCell(ctx context.Context, player, value string) error {
 }
 
 func (g galooSDK) ReadCell(ctx context.Context, player string) (string, error) {
-	state, err := g.client.Get(ctx, player, sdk.Family(cellFamily), sdk.Qualifier(cellQualifier))
+	return g.readOnlyCell(ctx, player, sdk.Family(cellFamily), sdk.Qualifier(cellQualifier))
+}
+
+func (g galooSDK) ReadRow(ctx context.Context, player string) (string, error) {
+	return g.readOnlyCell(ctx, player)
+}
+
+func (g galooSDK) readOnlyCell(ctx context.Context, player string, selection ...sdk.ReadOption) (string, error) {
+	state, err := g.client.Get(ctx, player, selection...)
 	if err != nil {
 		return "", err
 	}

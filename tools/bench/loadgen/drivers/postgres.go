@@ -98,6 +98,10 @@ func (p postgres) ReadCell(ctx context.Context, player string) (value string, er
 	return value, err
 }
 
+func (p postgres) ReadRow(ctx context.Context, player string) (string, error) {
+	return p.ReadCell(ctx, player)
+}
+
 func (p postgres) events(ctx context.Context, condition string, arguments ...any) ([]store.Event, error) {
 	rows, err := p.pool.Query(ctx, "select time_ms, type, properties from events where player = $1 "+condition, arguments...)
 	if err != nil {

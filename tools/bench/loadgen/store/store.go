@@ -50,6 +50,13 @@ type Cells interface {
 	ReadCell(ctx context.Context, player string) (string, error)
 }
 
+// Rows is a system that can also read a player without naming a cell.
+type Rows interface {
+	Cells
+	// ReadRow returns the player's cell. It may fail if the player has any other state.
+	ReadRow(ctx context.Context, player string) (string, error)
+}
+
 // Loader is a system that can create the players of the data set.
 type Loader interface {
 	// CreatePlayers stores as much of each player's state as the driver supports.

@@ -101,6 +101,7 @@ func (d *Dataset) New(ctx context.Context, target store.Store, name string, keys
 func (w *workload) operation(ctx context.Context, name string) (Operation, error) {
 	log, isLog := w.target.(store.Log)
 	cells, hasCells := w.target.(store.Cells)
+	rows, hasRows := w.target.(store.Rows)
 	db, isDatabase := w.target.(store.Database)
 	economy, isEconomy := w.target.(store.Economy)
 	mixer, isMixer := w.target.(store.Mixer)
@@ -118,6 +119,8 @@ func (w *workload) operation(ctx context.Context, name string) (Operation, error
 		}, nil
 	case name == "read" && hasCells:
 		return func(ctx context.Context) error { return w.read(ctx, cells, playerID(w.player())) }, nil
+	case name == "read-row" && hasRows:
+		return func(ctx context.Context) error { return w.readRow(ctx, rows, playerID(w.player())) }, nil
 	case name == "write" && hasCells:
 		return func(ctx context.Context) error { return w.write(ctx, cells, playerID(w.player())) }, nil
 	case name == "read-modify-write" && hasCells:
@@ -160,6 +163,14 @@ func (w *workload) appendEvents(log store.Log, players chooser, count int) Opera
 
 func (w *workload) read(ctx context.Context, db store.Cells, id string) error {
 	value, err := db.ReadCell(ctx, id)
+	if err != nil {
+		return err
+	}
+	return w.verifyCell(id, value)
+}
+
+func (w *workload) readRow(ctx context.Context, db store.Rows, id string) error {
+	value, err := db.ReadRow(ctx, id)
 	if err != nil {
 		return err
 	}
