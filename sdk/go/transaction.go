@@ -120,7 +120,7 @@ func (tx *Tx) Commit(ctx context.Context, options ...WriteOption) (Committed, er
 func (w *Write) results(returned []wireValue) (values []any, err error) {
 	for i, v := range returned {
 		if v.value == nil && i < len(w.mutations) && w.mutations[i]["op"] == "put" {
-			if v.value, err = decodeValue(w.mutations[i]["value"].(json.RawMessage)); err != nil {
+			if v.value, err = decodeValue(json.RawMessage(w.mutations[i]["value"].(encodedValue))); err != nil {
 				return nil, err
 			}
 		}
@@ -258,7 +258,7 @@ func operation(op, family, qualifier string) object {
 
 func (w *Write) withValue(op, family, qualifier string, value any) object {
 	o := operation(op, family, qualifier)
-	o["value"] = w.keepError(encodeValue(value))
+	o["value"] = encodedValue(w.keepError(encodeValue(value)))
 	return o
 }
 

@@ -10,6 +10,7 @@ import (
 	"encoding"
 	"encoding/base64"
 	"encoding/json"
+	"fmt"
 	"maps"
 	"math"
 	"reflect"
@@ -23,8 +24,16 @@ import (
 // depthMax stops cyclic values. It exceeds the server's limit of 128 levels, because pointers also count.
 const depthMax = 512
 
+// The characters that JSON writes as a backslash and a letter, and those letters.
+const escapedCharacters, escapeLetters = "\"\\\b\f\n\r\t", `"\bfnrt`
+
 // object is a JSON object in a request.
 type object map[string]any
+
+// encodedValue is the result of encodeValue. Unlike a caller's json.RawMessage, it needs no validation.
+type encodedValue json.RawMessage
+
+var stringType, encodedValueType = reflect.TypeFor[string](), reflect.TypeFor[encodedValue]()
 
 // setNonZero sets a field unless the value is the zero value of its type.
 func (o object) setNonZero(name string, value any) {
@@ -102,11 +111,15 @@ func appendJSON(out []byte, v reflect.Value, depth int) ([]byte, error) {
 		return nil, invalid("the value is cyclic or nested too deeply")
 	case !v.IsValid(), (kind == reflect.Pointer || kind == reflect.Interface) && v.IsNil():
 		return append(out, "null"...), nil
+	case v.Type() == stringType:
+		return appendString(out, v.String())
+	case v.Type() == encodedValueType:
+		return append(out, v.Bytes()...), nil
 	case marshalsItself(v):
 	case kind == reflect.Pointer, kind == reflect.Interface:
 		return appendJSON(out, v.Elem(), depth+1)
 	case kind == reflect.String && !utf8.ValidString(v.String()):
-		return nil, invalid("a string is not valid UTF-8; store binary data as []byte")
+		return nil, invalidUTF8()
 	case v.CanFloat():
 		if math.IsNaN(v.Float()) || math.IsInf(v.Float(), 0) {
 			return nil, invalid("lists, maps and event properties cannot contain %v", v.Float())
@@ -137,7 +150,7 @@ func appendJSON(out []byte, v reflect.Value, depth int) ([]byte, error) {
 			if i > 0 {
 				out = append(out, ',')
 			}
-			if out, err = appendJSON(out, reflect.ValueOf(key.String()), depth); err != nil {
+			if out, err = appendString(out, key.String()); err != nil {
 				return nil, err
 			}
 			if out, err = appendJSON(append(out, ':'), v.MapIndex(key), depth+1); err != nil {
@@ -154,6 +167,30 @@ func appendJSON(out []byte, v reflect.Value, depth int) ([]byte, error) {
 	}
 	return bytes.TrimSuffix(buffer.Bytes(), []byte("\n")), nil
 }
+
+// appendString writes the same bytes as a json.Encoder without HTML escaping, which costs several times as much.
+func appendString(out []byte, s string) ([]byte, error) {
+	if !utf8.ValidString(s) {
+		return nil, invalidUTF8()
+	}
+	out = append(slices.Grow(out, len(s)+2), '"')
+	copied := 0
+	for i, r := range s {
+		if r >= ' ' && r != '"' && r != '\\' && r != '\u2028' && r != '\u2029' {
+			continue
+		}
+		out = append(out, s[copied:i]...)
+		copied = i + utf8.RuneLen(r)
+		if escape := strings.IndexRune(escapedCharacters, r); escape >= 0 {
+			out = append(out, '\\', escapeLetters[escape])
+		} else {
+			out = fmt.Appendf(out, `\u%04x`, r)
+		}
+	}
+	return append(append(out, s[copied:]...), '"'), nil
+}
+
+func invalidUTF8() error { return invalid("a string is not valid UTF-8; store binary data as []byte") }
 
 func isBytes(v reflect.Value) bool {
 	return v.Kind() == reflect.Slice && v.Type().Elem().Kind() == reflect.Uint8
@@ -198,13 +235,44 @@ func decodeValue(data json.RawMessage) (any, error) {
 	return decodeJSON(data)
 }
 
-// decodeJSON decodes plain JSON, in which wrappers have no meaning.
+// decodeJSON decodes a part of a valid document as plain JSON, in which wrappers have no meaning.
 func decodeJSON(data json.RawMessage) (any, error) {
+	// Most cells are strings or integers, for which a json.Decoder would cost more than the rest of the response.
+	if s, isSimple := unquote(data); isSimple {
+		return s, nil
+	}
+	if len(data) > 0 && (data[0] == '-' || '0' <= data[0] && data[0] <= '9') {
+		return convertNumbers(json.Number(data)), nil
+	}
+
 	decoder := json.NewDecoder(bytes.NewReader(data))
 	decoder.UseNumber()
 	var value any
 	err := decoder.Decode(&value)
 	return convertNumbers(value), err
+}
+
+// unquote decodes a JSON string. It reports false for other values, for invalid UTF-8 and for escapes such as \u00e9.
+func unquote(data []byte) (string, bool) {
+	if len(data) < 2 || data[0] != '"' || data[len(data)-1] != '"' || !utf8.Valid(data) {
+		return "", false
+	}
+	var s strings.Builder
+	s.Grow(len(data) - 2)
+	for rest := data[1 : len(data)-1]; ; {
+		backslash := bytes.IndexByte(rest, '\\')
+		if backslash < 0 {
+			s.Write(rest)
+			return s.String(), true
+		}
+		escape := strings.IndexByte(escapeLetters, rest[backslash+1])
+		if escape < 0 {
+			return "", false
+		}
+		s.Write(rest[:backslash])
+		s.WriteByte(escapedCharacters[escape])
+		rest = rest[backslash+2:]
+	}
 }
 
 func convertNumbers(value any) any {

@@ -23,6 +23,21 @@ func TestValuesRoundTrip(t *testing.T) {
 	equal(t, math.IsNaN(must(decodeValue(must(encodeValue(math.NaN())))).(float64)), true)
 }
 
+func TestStringsAreEncodedAndDecodedLikeEncodingJSON(t *testing.T) {
+	texts := []string{"", `\`, `\\"`, "a\u2028b\u2029", "é\ufffd😀", "<&>/"}
+	for c := range rune(0x100) {
+		texts = append(texts, "a"+string(c)+string(c)+"b")
+	}
+	type named string // Takes the general path.
+	for _, text := range texts {
+		encoded := must(encodeJSON(text))
+		equal(t, string(encoded), string(must(encodeJSON(named(text)))))
+		equal(t, must(decodeJSON(encoded)), any(text))
+	}
+	equal(t, must(decodeJSON([]byte(`"\/\ud83d\ude00"`))), any("/😀"))
+	equal(t, must(decodeJSON([]byte("\"\xff\""))), any("\ufffd"))
+}
+
 func TestOtherTypesAreEncoded(t *testing.T) {
 	for text, value := range map[string]any{
 		`0.1`: float32(0.1), `[1.0]`: []float64{1}, `{"A":1}`: &struct{ A int }{1}, `null`: (*int)(nil),
