@@ -23,7 +23,6 @@ package galoo
 
 import (
 	"fmt"
-	"net"
 	"net/http"
 	"net/url"
 	"strings"
@@ -38,7 +37,7 @@ type Client struct {
 	preferred      atomic.Int64 // The index of the address to use unless a request is routed.
 	router         *router      // Nil with one address.
 	http           *http.Client
-	ownsTransport  bool
+	pools          map[string]*pool // By address. Nil with the caller's own transport.
 	timeout        time.Duration
 	attemptTimeout time.Duration
 	updateAttempts int
@@ -108,14 +107,17 @@ func Connect(addresses []string, game string, options ...Option) (*Client, error
 		if err != nil {
 			return nil, err
 		}
-		c.ownsTransport = true
+		c.pools = map[string]*pool{}
+		for _, address := range c.addresses {
+			c.pools[address] = newPool(address, game, config)
+		}
 		c.http.Transport = &http.Transport{
 			Proxy:               http.ProxyFromEnvironment,
-			DialContext:         (&net.Dialer{Timeout: 5 * time.Second}).DialContext,
+			DialContext:         dialer.DialContext,
 			TLSClientConfig:     config,
-			TLSHandshakeTimeout: 5 * time.Second,
-			MaxIdleConnsPerHost: 128,
-			IdleConnTimeout:     30 * time.Second,
+			TLSHandshakeTimeout: connectTimeout,
+			MaxIdleConnsPerHost: idleConnectionsMax,
+			IdleConnTimeout:     idleTimeMax,
 		}
 	}
 	return c, nil
@@ -123,8 +125,11 @@ func Connect(addresses []string, game string, options ...Option) (*Client, error
 
 // Close releases the default transport's idle connections. Close buffers, subscriptions and watches first.
 func (c *Client) Close() {
-	if c.ownsTransport {
+	if c.pools != nil {
 		c.http.CloseIdleConnections()
+	}
+	for _, pool := range c.pools {
+		pool.closeIdle(0)
 	}
 }
 

@@ -205,39 +205,68 @@ func (c *Client) failOver(failed int64) int64 {
 	return next
 }
 
-// send makes one request, and returns the body of a successful response.
-func (c *Client) send(ctx context.Context, x *exchange, out outgoing) (io.ReadCloser, error) {
-	target := x.address + "/v1/games/" + url.PathEscape(c.game) + out.path
-	request, err := http.NewRequestWithContext(ctx, out.method, target, bytes.NewReader(out.body))
-	if err != nil {
-		return nil, invalid("%v", err)
-	}
+// headerField is a header of a request. Its value is printable ASCII.
+type headerField struct{ name, value string }
+
+// appendHeaders appends the fields that describe a request.
+func (c *Client) appendHeaders(headers []headerField, out outgoing) []headerField {
 	if out.body != nil {
-		request.Header.Set("Content-Type", "application/json")
+		headers = append(headers, headerField{"Content-Type", "application/json"})
 	}
 	if out.isCompressed {
-		request.Header.Set("Content-Encoding", "gzip")
+		headers = append(headers, headerField{"Content-Encoding", "gzip"})
 	}
 	if out.isStream {
-		request.Header.Set("Accept", "text/event-stream")
+		headers = append(headers, headerField{"Accept", "text/event-stream"})
 		// Without this header, net/http accepts and decodes gzip. A proxy that compresses a stream would buffer it.
-		request.Header.Set("Accept-Encoding", "identity")
+		headers = append(headers, headerField{"Accept-Encoding", "identity"})
 	}
 	if out.path == readPath || out.path == transactionsPath {
 		// The client derives both parts from other data. An older server ignores the header and sends them.
-		request.Header.Set("Galoo-Omit", "state, put-values")
+		headers = append(headers, headerField{"Galoo-Omit", "state, put-values"})
 	}
 	if out.key != "" {
-		request.Header.Set("Idempotency-Key", out.key)
+		headers = append(headers, headerField{"Idempotency-Key", out.key})
+	}
+	if out.path == sqlPath && c.sqlAuth != nil {
+		headers = append(headers, headerField{"Authorization", c.sqlAuth()})
+	} else if c.auth != nil {
+		headers = append(headers, headerField{"Authorization", c.auth()})
+	}
+	return headers
+}
+
+func newRequest(ctx context.Context, base string, out outgoing, headers []headerField) (*http.Request, error) {
+	request, err := http.NewRequestWithContext(ctx, out.method, base+out.path, bytes.NewReader(out.body))
+	if err != nil {
+		return nil, err
+	}
+	for _, h := range headers {
+		request.Header.Set(h.name, h.value)
+	}
+	if out.key != "" {
 		// Otherwise net/http replays the request itself, and a dial error no longer proves that nothing was sent.
 		request.GetBody = nil
 	}
-	if out.path == sqlPath && c.sqlAuth != nil {
-		request.Header.Set("Authorization", c.sqlAuth())
-	} else if c.auth != nil {
-		request.Header.Set("Authorization", c.auth())
+	return request, nil
+}
+
+func gameURL(address, game string) string { return address + "/v1/games/" + url.PathEscape(game) }
+
+// send makes one request, and returns the body of a successful response.
+func (c *Client) send(ctx context.Context, x *exchange, out outgoing) (io.ReadCloser, error) {
+	headers := c.appendHeaders(make([]headerField, 0, 6), out)
+	var response *http.Response
+	var err error
+	if pool := c.pools[x.address]; pool != nil && pool.accepts(ctx, out) {
+		response, err = pool.send(ctx, out, headers)
+	} else {
+		var request *http.Request
+		if request, err = newRequest(ctx, gameURL(x.address, c.game), out, headers); err != nil {
+			return nil, invalid("%v", err)
+		}
+		response, err = c.http.Do(request)
 	}
-	response, err := c.http.Do(request)
 	if err != nil {
 		return nil, networkError(err)
 	}
