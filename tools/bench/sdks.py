@@ -10,10 +10,10 @@ The SDKs have their default options. The drivers use prepared statements and a p
 call, which does not reset sessions. Calls run in a closed loop, one at a time or 64 at once. Blocking Python uses
 threads for that.
 
-A case starts one caller process per system, and warms each up for twice the length of a run. In every round, the
-systems then take turns in alternating order, while the other server is paused. A run follows a further warm-up of a
-quarter of its length. CPU times cover all threads of the caller, and all processes of the server. All reads precede the
-writes, so that every SDK reads the same data.
+A case starts one caller process per system, and warms each up for the length of one run, or of six runs for the JIT
+compilers of Node.js and .NET. In every round, the systems then take turns in alternating order, while the other server
+is paused. A run follows a further warm-up of a quarter of its length. CPU times cover all threads of the caller, and
+all processes of the server. All reads precede the writes, so that every SDK reads the same data.
 
 The callers are in callers/, loadgen/ and galoo-bench, and share this interface:
 
@@ -58,6 +58,9 @@ DRIVERS = {
     "csharp": "Npgsql",
     "rust": "tokio-postgres",
 }
+# Their CPU time per call falls by more than half during the first five seconds or 10,000 calls.
+JIT_SDKS = ("node", "csharp")
+JIT_WARM_UP_RUNS = 6
 # The load generator's name for each operation.
 WORKLOADS = {"read": "read-row", "write": "write"}
 TLS_MODES = {"off": [False], "on": [True], "both": [False, True]}
@@ -254,7 +257,7 @@ def compare(
             # Connecting, JIT compilation and the first cache misses fall into this warm-up.
             with server.resumed():
                 caller = stack.enter_context(started(case, program, server, generator))
-                caller.call_for(2 * args.seconds)
+                caller.call_for(args.seconds * (JIT_WARM_UP_RUNS if case.sdk in JIT_SDKS else 1))
             runs[caller] = []
         for turn in range(args.rounds):
             for caller in rotated(list(runs), turn):
