@@ -166,6 +166,18 @@ class Connections(Case):
         resume.set()
         await self.reads(game, "a", "b")
 
+    async def test_a_call_has_its_own_deadline_on_a_reused_connection(self) -> None:
+        for earlier_timeout in (0.3, 600):
+            server, resume = self.holding()
+            game = self.connect(server, timeout=earlier_timeout, attempt_timeout=600)
+            await self.reads(game, "a")
+            game._endpoint.timeout = 0.6
+            began = time.monotonic()
+            await self.fails(galoo.Unavailable, game.get, "slow")
+            self.assertTrue(0.55 < time.monotonic() - began < 10)
+            self.assertEqual(server.names, ["a", "slow"])
+            resume.set()
+
     async def test_a_response_after_a_cancellation_reaches_no_caller(self) -> None:
         server, resume = self.holding()
         self.enterContext(mock.patch("galoo._pool.CONNECTIONS_MAX", 1))

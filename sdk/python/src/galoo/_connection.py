@@ -5,6 +5,7 @@ Deadlines are in the seconds of `time.monotonic`. After an exception, a connecti
 
 import asyncio
 import contextlib
+import contextvars
 import functools
 import ipaddress
 import os
@@ -143,6 +144,9 @@ class AsyncConnection(asyncio.BufferedProtocol):
         self._has_input: Callable[[], object] = lambda: True
         self._reader: ResponseReader | None = None
         self._waiter: asyncio.Future[None] | None = None
+        self._deadline = 0.0
+        self._timer: asyncio.TimerHandle | None = None
+        self._timer_deadline = 0.0
         self._has_progress = False
         self._is_paused = False
         self._error: TransportError | None = None
@@ -185,11 +189,13 @@ class AsyncConnection(asyncio.BufferedProtocol):
                 self._is_paused = False
                 self._transport.resume_reading()
             self._waiter = self._loop.create_future()
-            timer = self._loop.call_later(deadline - time.monotonic(), self._fail, _TIMED_OUT)
+            self._deadline = deadline
+            # A timer for each call would take a tenth of its CPU time, so an earlier call's timer stays if it can.
+            if self._timer is None or deadline < self._timer_deadline:
+                self._start_timer()
             try:
                 await self._waiter
             finally:
-                timer.cancel()
                 self._waiter = None
 
         # Bytes that arrived before an error are delivered first.
@@ -221,6 +227,23 @@ class AsyncConnection(asyncio.BufferedProtocol):
     def connection_lost(self, exc: Exception | None) -> None:
         self._fail(f"the connection failed: {_describe(exc)}" if exc else "the connection was closed")
 
+    def _start_timer(self) -> None:
+        if self._timer:
+            self._timer.cancel()
+        self._timer_deadline = self._deadline
+        # The timer outlives the call, and must not keep the values of the caller's context variables alive.
+        seconds = self._deadline - time.monotonic()
+        self._timer = self._loop.call_later(seconds, self._on_timer, context=contextvars.Context())
+
+    def _on_timer(self) -> None:
+        self._timer = None
+        if self._waiter is None:
+            return
+        if self._deadline > self._timer_deadline:
+            self._start_timer()
+        else:
+            self._fail(_TIMED_OUT)
+
     def _feed(self, data: bytes | memoryview) -> None:
         if self._error or self._reader is None or self._reader.is_complete:
             self.close()
@@ -239,6 +262,8 @@ class AsyncConnection(asyncio.BufferedProtocol):
         self._error = TransportError(message)
         # A child process shares the parent's epoll instance, and must not remove the socket from it.
         if self._pid == os.getpid() and not self._loop.is_closed():
+            if self._timer:
+                self._timer.cancel()
             self._transport.abort()
             self._wake()
 
