@@ -175,8 +175,10 @@ class Caller:
 
     def measure(self, seconds: float) -> Run:
         with self.server.resumed():
-            # This also reopens the connections that have expired since the last turn.
-            self.call_for(seconds / 4)
+            # Connections may have expired since the last turn. Reopening them can take all of the first half of the
+            # warm-up, and Node.js opens more only once calls follow each other.
+            self.call_for(seconds / 8)
+            self.call_for(seconds / 8)
             server_before = server_cpu_seconds(self.server)
             caller_before = processes.precise_cpu_seconds(self.process.pid)
             report = self.call_for(seconds)
