@@ -1,12 +1,12 @@
 /**
- * One HTTP request, sent by the cheapest means that the runtime has.
+ * One HTTP request, sent through `fetch` or through the SDK's own pool.
  *
- * The `fetch` of Node.js spends over 90% of its CPU time on web streams, `Request` and `Response`. Unless the program
- * has replaced it, requests go straight to the dispatcher below it: undici's connection pool, or the one that the
- * program has set with `setGlobalDispatcher`. This module imports nothing from Node.js, so browsers can load it.
+ * The `fetch` of Node.js costs many times the CPU of a socket. The pool replaces it only while the program has left it
+ * as Node.js provides it, so that proxies, mocks and tracers see every request. This module imports nothing from
+ * Node.js, so browsers can load it.
  */
 import type { Fetch } from "./security.js";
-/** A request, with the fields of undici's `DispatchOptions`. */
+/** A request to one address. */
 export interface HttpRequest {
     /** The scheme, host and port. */
     readonly origin: string;
@@ -27,31 +27,7 @@ export interface Connection {
     /** Ends the request and closes its socket, unless the response is complete. */
     abort(): void;
 }
-/** The callbacks of one request, as in undici's `DispatchHandlers`. */
-interface Handler {
-    onConnect(abort: (reason: Error) => void): void;
-    /** `headers` alternates between names and values. */
-    onHeaders(status: number, headers: readonly (string | Uint8Array)[]): boolean;
-    onData(chunk: Uint8Array): boolean;
-    onComplete(): void;
-    onError(cause: Error): void;
-}
-/** A connection pool, as in undici's `Dispatcher`. */
-interface Dispatcher {
-    dispatch(request: HttpRequest & {
-        readonly maxRedirections: 0;
-    }, handler: Handler): unknown;
-}
-/** For each `fetch` that `tlsFetch` has returned, a dispatcher with the same TLS settings. */
-export declare const dispatchers: WeakMap<Fetch, Dispatcher>;
-/** Starts a request through `fetch`, or through the dispatcher below it if the response is not a stream. */
+/** Starts a request. A stream always goes through `fetch`. */
 export declare function start(fetch: Fetch, request: HttpRequest, isStream: boolean): Connection;
 /** Sends a request through `fetch`, without cookies and without following redirects. */
 export declare function fetchWith(fetch: Fetch, request: HttpRequest, init: RequestInit): Promise<Response>;
-/**
- * Returns a new undici `Agent`. Node.js does not export that class, so it is taken from the global dispatcher.
- *
- * Returns undefined if there is none, or if the program has set one of another class.
- */
-export declare function newAgent(options: object): Dispatcher | undefined;
-export {};

@@ -1,33 +1,28 @@
 /**
- * One HTTP request, sent by the cheapest means that the runtime has.
+ * One HTTP request, sent through `fetch` or through the SDK's own pool.
  *
- * The `fetch` of Node.js spends over 90% of its CPU time on web streams, `Request` and `Response`. Unless the program
- * has replaced it, requests go straight to the dispatcher below it: undici's connection pool, or the one that the
- * program has set with `setGlobalDispatcher`. This module imports nothing from Node.js, so browsers can load it.
+ * The `fetch` of Node.js costs many times the CPU of a socket. The pool replaces it only while the program has left it
+ * as Node.js provides it, so that proxies, mocks and tracers see every request. This module imports nothing from
+ * Node.js, so browsers can load it.
  */
-/** The limit for a body before and after decompression. It is about the length of V8's longest string. */
-const RESPONSE_BYTES_MAX = 512 << 20;
-/** Every copy of undici shares its dispatcher under this key. The number is the version of the interface. */
+import { Pool } from "./pool.js";
+/** The `fetch` of Node.js sends through the dispatcher under this key, which undici's `setGlobalDispatcher` sets. */
 const GLOBAL_DISPATCHER = Symbol.for("undici.globalDispatcher.1");
 /** From undici 8, the key above holds an adapter for the dispatcher under this one. */
 const ADAPTED_DISPATCHER = Symbol.for("undici.globalDispatcher.2");
-const DECOMPRESSORS = new Map([
-    ["gzip", "gunzip"],
-    ["x-gzip", "gunzip"],
-    ["deflate", "inflate"],
-    ["br", "brotliDecompress"],
-]);
-/** For each `fetch` that `tlsFetch` has returned, a dispatcher with the same TLS settings. */
-export const dispatchers = new WeakMap();
+/** @internal For each `fetch` that `tlsFetch` has returned, a pool with the same TLS settings. */
+export const tlsPools = new WeakMap();
 const runtime = globalThis;
-const decoder = new TextDecoder();
-/** Whether each function that has been the global `fetch` is the one built into Node.js. */
-const isBuiltIn = new WeakMap();
-/** Starts a request through `fetch`, or through the dispatcher below it if the response is not a stream. */
+/** For each global `fetch` and global dispatcher so far, whether it is the default of Node.js. */
+const defaults = new WeakMap();
+let defaultPool;
+/** The diagnostics channel on which tracers observe the requests of `fetch`. */
+let tracers;
+/** Starts a request. A stream always goes through `fetch`. */
 export function start(fetch, request, isStream) {
-    const dispatcher = isStream ? undefined : dispatcherOf(fetch, request);
-    if (dispatcher)
-        return new Dispatched(dispatcher, request);
+    const pooled = isStream ? undefined : poolOf(fetch, request)?.start(request);
+    if (pooled)
+        return pooled;
     const controller = new AbortController();
     return { response: fetchWith(fetch, request, { signal: controller.signal }), abort: () => controller.abort() };
 }
@@ -36,144 +31,59 @@ export function fetchWith(fetch, request, init) {
     const { origin, path, method, headers, body } = request;
     return fetch(origin + path, { ...init, method, headers, body, redirect: "manual", credentials: "omit" });
 }
-/**
- * Returns a new undici `Agent`. Node.js does not export that class, so it is taken from the global dispatcher.
- *
- * Returns undefined if there is none, or if the program has set one of another class.
- */
-export function newAgent(options) {
-    const global = globalDispatcher();
-    const isAdapter = global?.constructor.name === "Dispatcher1Wrapper";
-    const agent = isAdapter ? runtime[ADAPTED_DISPATCHER] : global;
-    if (!global || agent?.constructor.name !== "Agent")
+/** Returns the pool that is equivalent to `fetch`, if there is one. A program may change that at any time. */
+function poolOf(fetch, { origin }) {
+    const { process } = runtime;
+    // Only this function of Node.js 20.16 provides sockets without an import.
+    if (!process?.getBuiltinModule || !runtime.fetch || !isDefault(runtime.fetch, isBuiltInFetch))
         return undefined;
-    const created = Reflect.construct(agent.constructor, [options]);
-    return isAdapter ? Reflect.construct(global.constructor, [created]) : created;
-}
-function dispatcherOf(fetch, { origin }) {
-    const global = globalDispatcher();
-    if (!global || fetch === runtime.fetch)
-        return global;
+    const isSecure = origin.startsWith("https:");
     // `tlsFetch` itself refuses a plaintext address.
-    return origin.startsWith("https:") ? dispatchers.get(fetch) : undefined;
-}
-/** Returns undefined in other runtimes than Node.js, and while the global `fetch` is replaced. */
-function globalDispatcher() {
-    const { fetch, process } = runtime;
-    // Decompression needs zlib, which only this function of Node.js 20.16 provides without an import.
-    if (!process?.getBuiltinModule || typeof fetch !== "function")
+    if (fetch !== runtime.fetch)
+        return isSecure ? tlsPools.get(fetch) : undefined;
+    // Node.js creates the dispatcher at the first use of `fetch`, or at its start if it uses the proxy variables.
+    const legacy = runtime[GLOBAL_DISPATCHER];
+    const current = runtime[ADAPTED_DISPATCHER];
+    if (current && !isDefault(current, isPlainAgent))
         return undefined;
-    if (!isBuiltIn.has(fetch)) {
-        // A test suite may replace the global before it imports the SDK, so only the source identifies the original.
-        const matches = Function.prototype.toString.call(fetch).includes("internal/deps/undici/undici");
-        isBuiltIn.set(fetch, matches);
-        // Node.js loads undici, which creates the dispatcher, at the first use of one of its globals.
-        if (matches)
-            Reflect.get(globalThis, "Response");
-    }
-    return isBuiltIn.get(fetch) ? runtime[GLOBAL_DISPATCHER] : undefined;
+    const isAdapter = current && legacy?.constructor.name === "Dispatcher1Wrapper";
+    if (legacy && !isAdapter && !isDefault(legacy, isPlainAgent))
+        return undefined;
+    tracers ??= process.getBuiltinModule("node:diagnostics_channel").channel("undici:request:create");
+    if (tracers.hasSubscribers || (isSecure && process.env?.NODE_EXTRA_CA_CERTS))
+        return undefined;
+    return (defaultPool ??= new Pool());
 }
-/** A request to a dispatcher. It collects only its own response, which resolves once the body is complete. */
-class Dispatched {
-    response;
-    #resolve;
-    #reject;
-    /** Closes the socket. Defined from the time that the request has a socket until the response ends. */
-    #close;
-    #abortReason;
-    #status = 0;
-    #headers = [];
-    #chunks = [];
-    #bytes = 0;
-    constructor(dispatcher, { origin, path, method, headers, body }) {
-        this.response = new Promise((resolve, reject) => {
-            this.#resolve = resolve;
-            this.#reject = reject;
-        });
-        headers["Accept-Encoding"] = "gzip";
-        // Some firewalls refuse a request without this header. The value is that of `fetch`.
-        headers["User-Agent"] = "node";
-        dispatcher.dispatch({ origin, path, method, headers, body, maxRedirections: 0 }, this);
-    }
-    abort(reason = new DOMException("This operation was aborted", "AbortError")) {
-        this.#abortReason = reason;
-        this.#reject(reason);
-        this.#close?.(reason);
-    }
-    onConnect(close) {
-        // A request that was aborted while it waited for a socket must not be sent.
-        if (this.#abortReason)
-            close(this.#abortReason);
-        else
-            this.#close = close;
-    }
-    onHeaders(status, headers) {
-        this.#status = status;
-        this.#headers = headers;
-        return true;
-    }
-    onData(chunk) {
-        this.#bytes += chunk.length;
-        if (this.#bytes > RESPONSE_BYTES_MAX)
-            this.abort(tooLarge());
-        else
-            this.#chunks.push(chunk);
-        return true;
-    }
-    onComplete() {
-        // The socket may now serve another request.
-        this.#close = undefined;
-        const status = this.#status;
-        const headers = { get: (name) => this.#header(name) };
-        const [first] = this.#chunks;
-        const body = first?.length === this.#bytes ? first : Buffer.concat(this.#chunks);
-        const respond = (plain) => {
-            const text = () => Promise.resolve(decoder.decode(plain));
-            this.#resolve({ ok: status >= 200 && status < 300, status, headers, text });
-        };
-        const encodings = this.#header("content-encoding");
-        if (encodings === null || body.length === 0)
-            respond(body);
-        else
-            decompress(body, encodings).then(respond, this.#reject);
-    }
-    onError(cause) {
-        this.#close = undefined;
-        this.#reject(new TypeError("fetch failed", { cause }));
-    }
-    #header(name) {
-        let values = null;
-        for (let index = 0; index < this.#headers.length; index += 2) {
-            const candidate = this.#headers[index];
-            if (candidate?.length !== name.length || candidate.toString().toLowerCase() !== name.toLowerCase())
-                continue;
-            const value = String(this.#headers[index + 1]);
-            values = values === null ? value : `${values}, ${value}`;
-        }
-        return values;
-    }
+/** Caches the result of `check`. */
+function isDefault(value, check) {
+    if (!defaults.has(value))
+        defaults.set(value, check(value));
+    return defaults.get(value) === true;
 }
-/** Reverses the encodings of a `Content-Encoding` header, off the main thread. Ignores unknown ones, like `fetch`. */
-async function decompress(body, encodings) {
-    const zlib = runtime.process?.getBuiltinModule?.("node:zlib");
-    // Each layer may expand to the limit, so their number is limited too. Further ones leave the body invalid.
-    for (const encoding of encodings.toLowerCase().split(",").reverse().slice(0, 5)) {
-        const method = DECOMPRESSORS.get(encoding.trim());
-        if (!zlib || !method)
-            break;
-        body = await new Promise((resolve, reject) => {
-            const run = zlib[method];
-            run(body, { maxOutputLength: RESPONSE_BYTES_MAX, chunkSize: 64 << 10 }, (cause, plain) => {
-                if (!cause)
-                    resolve(plain);
-                else
-                    reject(cause instanceof RangeError ? tooLarge() : new TypeError("fetch failed", { cause }));
-            });
-        });
-    }
-    return body;
+/** A test suite may replace the global before it imports the SDK, so only the source identifies the original. */
+function isBuiltInFetch(fetch) {
+    return Function.prototype.toString.call(fetch).includes("internal/deps/undici/undici");
 }
-/** Not the code `too_large`, which would promise that a write was not applied. */
-function tooLarge() {
-    return new RangeError(`the response exceeds ${RESPONSE_BYTES_MAX} bytes`);
+/**
+ * Returns whether a dispatcher is undici's `Agent` without options or interceptors.
+ *
+ * undici keeps its settings under private symbols. If they change, the result is false and requests use `fetch`.
+ */
+function isPlainAgent(dispatcher) {
+    const prototype = Object.getPrototypeOf(dispatcher);
+    if (prototype?.constructor.name !== "Agent")
+        return false;
+    if (Reflect.get(dispatcher, "dispatch") !== Reflect.get(prototype, "dispatch"))
+        return false;
+    const symbols = Object.getOwnPropertySymbols(dispatcher);
+    const setting = (name) => {
+        const symbol = symbols.find(({ description }) => description === name);
+        return symbol && Reflect.get(dispatcher, symbol);
+    };
+    const factory = setting("factory");
+    const options = setting("options");
+    if (typeof factory !== "function" || factory.name !== "defaultFactory" || !options)
+        return false;
+    // The default of `maxOrigins` is infinite.
+    return Object.values(options).every((value) => value === undefined || value === Infinity);
 }

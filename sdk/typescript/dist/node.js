@@ -5,11 +5,10 @@ import { pipeline } from "node:stream";
 import { createSecureContext } from "node:tls";
 import { createGunzip } from "node:zlib";
 import { invalid } from "./errors.js";
-import { dispatchers, newAgent } from "./http.js";
+import { tlsPools } from "./http.js";
 import { checkFields } from "./options.js";
+import { IDLE_MS_MAX, Pool } from "./pool.js";
 import { ROUTE_HEADER } from "./routing.js";
-/** An idle connection is closed after this time, as in the global `fetch`. */
-const IDLE_MS_MAX = 4_000;
 /** The response headers that the SDK reads. */
 const RESPONSE_HEADERS = ["retry-after", ROUTE_HEADER.toLowerCase()];
 /**
@@ -45,10 +44,7 @@ export function tlsFetch(options) {
         const passedOn = RESPONSE_HEADERS.map((name) => [name, String(received[name] ?? "")]);
         return new Response(streamOf(decompressed(response)), { status, headers: passedOn });
     };
-    // Like `agent`, this pool waits for a response as long as the call does.
-    const dispatcher = newAgent({ connect: { secureContext }, headersTimeout: 0, bodyTimeout: 0 });
-    if (dispatcher)
-        dispatchers.set(fetch, dispatcher);
+    tlsPools.set(fetch, new Pool(secureContext));
     return fetch;
 }
 function decompressed(response) {

@@ -4,8 +4,11 @@ import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
 import { subscribe, unsubscribe } from "node:diagnostics_channel";
 import { once } from "node:events";
+import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import type { Socket } from "node:net";
-import { test, type TestContext } from "node:test";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { test } from "node:test";
 import { promisify } from "node:util";
 import { Worker } from "node:worker_threads";
 import { brotliCompressSync, deflateSync, gzipSync } from "node:zlib";
@@ -13,6 +16,7 @@ import { brotliCompressSync, deflateSync, gzipSync } from "node:zlib";
 import { connect, type Game, OutcomeUnknown } from "galoo";
 import { tlsFetch } from "galoo/node";
 
+import { Pool } from "../src/pool.js";
 import { bodyOf, certificate, hang, type Mock, mock, mockTls, ok, open, type Received, type Reply } from "./mock.js";
 import { rows, serve, until } from "./mock.js";
 
@@ -45,20 +49,20 @@ function program({ address }: Mock, body: string): string {
     ${body}`;
 }
 
-async function run(source: string): Promise<string> {
+async function run(source: string, variables: NodeJS.ProcessEnv = {}): Promise<string> {
   const flags = ["--input-type=module", "--eval", source];
-  return (await promisify(execFile)(process.execPath, flags, { timeout: 60_000 })).stdout.trim();
+  const env = { ...process.env, ...variables };
+  return (await promisify(execFile)(process.execPath, flags, { env, timeout: 60_000 })).stdout.trim();
 }
 
-/** Counts the requests that reach undici. */
-function dispatched(t: TestContext): { count: number } {
-  const counter = { count: 0 };
-  const count = (): void => {
-    counter.count++;
-  };
-  subscribe("undici:request:create", count);
-  t.after(() => unsubscribe("undici:request:create", count));
-  return counter;
+/** Returns a complete response as it is on the wire. */
+function raw(playerId: string, headers = ""): string {
+  return `HTTP/1.1 200 OK\r\n${headers}Content-Length: ${stateOf(playerId).length}\r\n\r\n${stateOf(playerId)}`;
+}
+
+/** Returns for each request whether it came from the global `fetch`, which adds this header. */
+function usedFetch({ requests }: Mock): boolean[] {
+  return requests.map(({ headers }) => "sec-fetch-mode" in headers);
 }
 
 for (const [scheme, listen] of [["http", mock], ["https", mockTls]] as const) {
@@ -66,11 +70,10 @@ for (const [scheme, listen] of [["http", mock], ["https", mockTls]] as const) {
     const server = await listen(t, echo);
     const game = server.game();
     const readers = t.mock.method(ReadableStream.prototype, "getReader");
-    const counter = dispatched(t);
     for (let i = 0; i < 20; i++) await assertReads(game, `p${i}`);
     // A socket becomes free one turn of the event loop after its response.
     assert.ok(socketCount(server) <= 2);
-    assert.deepEqual([counter.count, readers.mock.callCount()], [20, 0]);
+    assert.equal(readers.mock.callCount(), 0);
   });
 
   test(`${scheme}: a cancelled or expired call closes its socket`, async (t) => {
@@ -124,11 +127,59 @@ for (const [scheme, listen] of [["http", mock], ["https", mockTls]] as const) {
   });
 
   test(`${scheme}: a surplus response reaches no caller`, async (t) => {
-    const raw = (id: string): string =>
-      `HTTP/1.1 200 OK\r\nContent-Length: ${stateOf(id).length}\r\n\r\n${stateOf(id)}`;
-    const { game } = await listen(t, (_, request) => request.socket.write(raw(playerOf(request)) + raw("surplus")));
+    const together: Reply = (_, request) => request.socket.write(raw(playerOf(request)) + raw("surplus"));
+    const apart: Reply = (_, request) => {
+      request.socket.setNoDelay().write(raw(playerOf(request)));
+      request.socket.write(raw("surplus"));
+    };
+    for (const reply of [together, apart]) {
+      const client = (await listen(t, reply)).game();
+      for (const playerId of ["a", "b", "c", "d"]) await assertReads(client, playerId);
+    }
+  });
+
+  test(`${scheme}: bytes on an idle connection close it`, async (t) => {
+    const { game, requests } = await listen(t, echo);
     const client = game();
-    for (const playerId of ["a", "b", "c", "d"]) await assertReads(client, playerId);
+    await assertReads(client, "a");
+    requests[0]?.socket.write(raw("surplus"));
+    await until(() => requests[0]?.socket.destroyed === true);
+    await assertReads(client, "b");
+  });
+
+  test(`${scheme}: a proxy that closes after each response costs no attempt`, async (t) => {
+    for (const notice of ["Connection: close\r\n", ""]) {
+      const response = `HTTP/1.1 200 OK\r\n${notice}Content-Length: 24\r\n\r\n{"columns":[],"rows":[]}`;
+      const server = await listen(t, (_, { socket }) => socket.end(response));
+      const client = server.game();
+      for (let i = 0; i < 5; i++) await client.sql("delete from t");
+      assert.deepEqual([server.requests.length, socketCount(server)], [5, 5]);
+    }
+  });
+
+  test(`${scheme}: a connection is not reused close to a proxy's Keep-Alive timeout`, async (t) => {
+    const server = await listen(t, (_, { socket }) => socket.write(raw("a", "Keep-Alive: timeout=1\r\n")));
+    const client = server.game();
+    for (let i = 0; i < 4; i++) await assertReads(client, "a");
+    assert.equal(socketCount(server), 4);
+  });
+
+  test(`${scheme}: an idle connection expires, and one with a slow call does not`, async (t) => {
+    const respond: Reply = (_, request) => request.socket.write(raw(playerOf(request)));
+    const { game, requests } = await listen(t, hang, respond);
+    const client = game();
+    const slow = assertReads(client, "slow");
+    await until(() => requests.length === 1);
+    await assertReads(client, "quick");
+    await until(() => requests[1]?.socket.destroyed === true);
+    requests[0]?.socket.write(raw("slow"));
+    await slow;
+    assert.equal(requests.length, 2);
+  });
+
+  test(`${scheme}: large requests and responses of concurrent calls stay apart`, async (t) => {
+    const client = (await listen(t, echo)).game();
+    await Promise.all(["a", "é", "玩", "😀"].map((character) => assertReads(client, character.repeat(200_000))));
   });
 
   test(`${scheme}: an idle connection that the server closed costs no attempt`, async (t) => {
@@ -272,7 +323,7 @@ test("a caller's own fetch gets the request, and a signal that a timeout aborts"
 
 test("the program's global dispatcher gets every call, except those of tlsFetch", async (t) => {
   const [plain, secure] = [await mock(t, echo), await mockTls(t, echo)];
-  await assertReads(plain.game(), "before");
+  await (await fetch(plain.address, { method: "POST", body: '{"player_ids":["before"]}' })).text();
   const original = Reflect.get(globalThis, GLOBAL_DISPATCHER) as { dispatch: (...values: unknown[]) => unknown };
   const dispatch = t.mock.fn((...values: unknown[]) => original.dispatch(...values));
   Reflect.set(globalThis, GLOBAL_DISPATCHER, { dispatch });
@@ -280,4 +331,49 @@ test("the program's global dispatcher gets every call, except those of tlsFetch"
   await assertReads(plain.game(), "plain");
   await assertReads(secure.game(), "secure");
   assert.equal(dispatch.mock.callCount(), 1);
+});
+
+test("the pool replaces the default dispatcher, but not an Agent with options", async (t) => {
+  const server = await mock(t, echo);
+  const body = `await game.get("before fetch is loaded");
+    new Response();
+    await game.get("after fetch is loaded");
+    const keys = [1, 2].map((version) => Symbol.for("undici.globalDispatcher." + version));
+    const key = keys.findLast((key) => globalThis[key]);
+    const agent = new globalThis[key].constructor({ connect: { timeout: 5_000 } });
+    for (const key of keys) if (globalThis[key]) globalThis[key] = agent;
+    await game.get("with options");`;
+  await run(program(server, body));
+  assert.deepEqual(usedFetch(server), [false, false, true]);
+});
+
+test("a tracer of fetch sees every call", async (t) => {
+  const server = await mock(t, echo);
+  const tracer = t.mock.fn();
+  subscribe("undici:request:create", tracer);
+  await assertReads(server.game(), "traced");
+  unsubscribe("undici:request:create", tracer);
+  await assertReads(server.game(), "untraced");
+  assert.deepEqual([tracer.mock.callCount(), usedFetch(server)], [1, [true, false]]);
+});
+
+test("NODE_EXTRA_CA_CERTS applies", async (t) => {
+  const server = await mockTls(t, echo);
+  const directory = mkdtempSync(join(tmpdir(), "galoo-"));
+  t.after(() => rmSync(directory, { recursive: true }));
+  const file = join(directory, "ca.crt");
+  writeFileSync(file, certificate());
+  await run(program(server, `await connect("${server.address}", { game: "g" }).get("a");`), {
+    NODE_EXTRA_CA_CERTS: file,
+  });
+  assert.deepEqual(usedFetch(server), [true]);
+});
+
+test("the pool sends no request whose path or header could end a line", async (t) => {
+  const { address: origin } = await mock(t, ok({}));
+  const request = { origin, path: "/", method: "GET", headers: {}, body: null };
+  for (const text of ["a\r\nInjected: 1", "a\n", "a\0", "a\u010a"]) {
+    assert.equal(new Pool().start({ ...request, path: `/${text}` }), undefined);
+    assert.equal(new Pool().start({ ...request, headers: { Name: text } }), undefined);
+  }
 });
