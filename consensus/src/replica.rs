@@ -659,7 +659,11 @@ impl Replica {
     /// is reported as lost: it will never be applied.
     fn deliver_committed(&mut self, entries: Vec<Entry>, effects: &mut ReplicaEffects) {
         for entry in entries {
-            if entry.index > self.holds.visible_max() || !self.deferred_entries.is_empty() {
+            let is_held = entry.index > self.holds.visible_max();
+            if is_held {
+                self.holds.note_delay(self.clock);
+            }
+            if is_held || !self.deferred_entries.is_empty() {
                 self.deferred_entries.push(entry);
                 continue;
             }

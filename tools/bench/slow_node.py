@@ -1,14 +1,18 @@
-"""Measures how much rank reads delay writes while one node is slow.
+"""Measures how rank reads and writes delay each other, beside a slow node and on busy nodes.
 
-Usage: slow_node.py GALOO [NODES ...]
+Usage: slow_node.py GALOO [slow-3|slow-9|busy|saturated ...]
 
-The last node runs for 3 ms at a time, with stops of 5 to 15 ms. It leads some groups. Clients of the other nodes write
-300 cells a second to the shards that it does not lead, and read 20 ranks a second. The ranks go either to the written
-game or to an equal game without writes. Both variants run in each round, in alternating order. The writers' latency
-counts from the time at which each write was due.
+slow       The last of three or nine nodes runs for 3 ms at a time, with stops of 5 to 15 ms. It leads some groups.
+           Clients of the other nodes write 300 cells a second to the shards that it does not lead, and read 20 ranks.
+busy       Clients of three nodes write 1,500 cells and read 100 ranks a second.
+saturated  The same, with the nodes and the clients on one core.
+
+The ranks go either to the written game or to an equal game without writes. Both variants run in each round, in
+alternating order. A latency counts from the time at which its call was due.
 """
 
 import asyncio
+import contextlib
 import json
 import multiprocessing
 import os
@@ -18,6 +22,7 @@ import statistics
 import sys
 import time
 from collections.abc import Awaitable, Callable, Iterator, Sequence
+from dataclasses import dataclass
 from pathlib import Path
 
 from harness import Figure, Tools, table
@@ -31,11 +36,26 @@ from galoo_nodes import Cluster, running, wait_until
 
 ROUNDS = 5
 SECONDS = 6
-WRITES_PER_SECOND = 300
-RANKS_PER_SECOND = 20
 PLAYERS = 600
-NODE_COUNTS = (3, 9)
 GAMES = ["written", "quiet"]
+
+
+@dataclass(frozen=True)
+class Load:
+    nodes: int
+    writes_per_second: int
+    ranks_per_second: int
+    has_slow_node: bool = False
+    has_one_core: bool = False
+
+
+LOADS = {
+    "slow-3": Load(3, 300, 20, has_slow_node=True),
+    "slow-9": Load(9, 300, 20, has_slow_node=True),
+    "busy": Load(3, 1_500, 100),
+    "saturated": Load(3, 1_500, 100, has_one_core=True),
+}
+BUSY_GOALS = {"rank p50, ms": ("<=", 4.0), "write p50, ms": ("<=", 1.3)}
 
 
 def stutter(process_id: int) -> None:
@@ -78,7 +98,7 @@ class Connections:
         self.idle.append((reader, writer))
 
 
-async def measure(ports: list[int], players: list[str], ranked_game: str) -> dict[str, float]:
+async def measure(load: Load, ports: list[int], players: list[str], ranked_game: str) -> dict[str, float]:
     nodes = [Connections(port) for port in ports]
 
     async def write() -> None:
@@ -89,7 +109,7 @@ async def measure(ports: list[int], players: list[str], ranked_game: str) -> dic
     async def rank() -> None:
         await random.choice(nodes).request("GET", f"{ranked_game}/leaderboards/top/players/{random.choice(players)}")
 
-    writes, ranks = await asyncio.gather(at_rate(WRITES_PER_SECOND, write), at_rate(RANKS_PER_SECOND, rank))
+    writes, ranks = await asyncio.gather(at_rate(load.writes_per_second, write), at_rate(load.ranks_per_second, rank))
     for node in nodes:
         for _, writer in node.idle:
             writer.close()
@@ -100,8 +120,8 @@ async def measure(ports: list[int], players: list[str], ranked_game: str) -> dic
     }
 
 
-def create_games(cluster: Cluster) -> list[str]:
-    """Fills both games, and returns the players whose shards the last node does not lead."""
+def create_games(cluster: Cluster, load: Load) -> list[str]:
+    """Fills both games, and returns the players whose shards no slow node leads."""
     count, slow = len(cluster.nodes), cluster.nodes[-1]
     players = [f"p{number}" for number in range(PLAYERS)]
     for name in GAMES:
@@ -115,48 +135,53 @@ def create_games(cluster: Cluster) -> list[str]:
         shard = next(shard for shard in cluster.shards(name) if slow.id in shard["voters"])
         cluster.cli("shard", "transfer-leader", f"s{shard['shard']}", "--to", f"n{slow.id}")
     wait_until(lambda: all(cluster.cli("leaderboard", "list", name)[0]["ready"] for name in GAMES), "the leaderboards")
-    led = [shard for shard in cluster.shards("written") if shard["leader"] == slow.id]
+    led = [shard for shard in cluster.shards("written") if load.has_slow_node and shard["leader"] == slow.id]
     ranges = [range(int(shard["start"], 16), int(shard["end"], 16) or 1 << 64) for shard in led]
     return [player for player in players if not any((token_of(player) or 0) in tokens for tokens in ranges)]
 
 
-def compare(binary: str, count: int) -> Iterator[Figure]:
-    with running(binary, count) as cluster:
-        players, slow = create_games(cluster), cluster.nodes[-1].process
-        assert slow is not None
-        ports = [node.ports["http"] for node in cluster.nodes[:-1]]
-        stutterer = multiprocessing.Process(target=stutter, args=(slow.pid,), daemon=True)
-        stutterer.start()
+def compare(binary: str, label: str) -> Iterator[Figure]:
+    load = LOADS[label]
+    with contextlib.ExitStack() as cleanup:
+        if load.has_one_core:
+            cores = os.sched_getaffinity(0)
+            os.sched_setaffinity(0, [min(cores)])
+            cleanup.callback(os.sched_setaffinity, 0, cores)
+        cluster = cleanup.enter_context(running(binary, load.nodes))
+        players = create_games(cluster, load)
+        ports = [node.ports["http"] for node in cluster.nodes]
+        if load.has_slow_node:
+            slow = cluster.nodes[-1].process
+            assert slow is not None
+            ports.pop()
+            stutterer = multiprocessing.Process(target=stutter, args=(slow.pid,), daemon=True)
+            stutterer.start()
+            cleanup.callback(slow.send_signal, signal.SIGCONT)
+            cleanup.callback(stutterer.join)
+            cleanup.callback(stutterer.kill)
+
         runs: dict[str, list[dict[str, float]]] = {name: [] for name in GAMES}
-        try:
-            asyncio.run(measure(ports, players, "quiet"))
-            for number in range(ROUNDS):
-                for name in GAMES[:: 1 if number % 2 else -1]:
-                    runs[name].append(asyncio.run(measure(ports, players, name)))
-        finally:
-            stutterer.kill()
-            stutterer.join()
-            slow.send_signal(signal.SIGCONT)
+        asyncio.run(measure(load, ports, players, "quiet"))
+        for number in range(ROUNDS):
+            for name in GAMES[:: 1 if number % 2 else -1]:
+                runs[name].append(asyncio.run(measure(load, ports, players, name)))
     for name in runs["quiet"][0]:
-        quiet = Figure(f"{count} nodes, ranks of another game, {name}", [result[name] for result in runs["quiet"]])
-        written = Figure(f"{count} nodes, ranks of the same game, {name}", [result[name] for result in runs["written"]])
-        yield from (
-            quiet,
-            written,
-            ratio(f"{count} nodes, same / another, {name.removesuffix(', ms')}", written, quiet, None),
-        )
+        quiet = Figure(f"{label}, ranks of another game, {name}", [result[name] for result in runs["quiet"]])
+        written = Figure(f"{label}, ranks of the same game, {name}", [result[name] for result in runs["written"]])
+        goal = None if load.has_slow_node else BUSY_GOALS.get(name)
+        yield from (quiet, written)
+        yield ratio(f"{label}, same / another, {name.removesuffix(', ms')}", written, quiet, goal)
 
 
-def run(tools: Tools, counts: Sequence[int] = NODE_COUNTS) -> Iterator[Figure]:
-    for count in counts:
-        yield from compare(tools.galoo, count)
+def run(tools: Tools, labels: Sequence[str] = tuple(LOADS)) -> Iterator[Figure]:
+    for label in labels:
+        yield from compare(tools.galoo, label)
 
 
 def main() -> None:
-    if len(sys.argv) < 2:
+    if len(sys.argv) < 2 or not LOADS.keys() >= set(sys.argv[2:]):
         sys.exit(__doc__)
-    counts = [int(count) for count in sys.argv[2:]]
-    table(list(run(Tools(sys.argv[1], None, None, None), counts or NODE_COUNTS)))
+    table(list(run(Tools(sys.argv[1], None, None, None), sys.argv[2:] or tuple(LOADS))))
 
 
 if __name__ == "__main__":

@@ -19,8 +19,8 @@ use crate::{BootTime, Ticket};
 pub const HOLD_MS_MAX: u64 = 250;
 /// The longest hold that such a reader gets.
 pub const DISTANT_HOLD_MS_MAX: u64 = 2_500;
-/// Each hold uses up this multiple of its duration from the group's schedule, so that the group is held for at most a
-/// fifth of the time.
+/// Each hold uses up this multiple of the time for which it has delayed a committed entry from the group's schedule, so
+/// that writes wait for at most a fifth of the time. Most holds end before a later entry commits, and are free.
 const SCHEDULE_FACTOR: u64 = 5;
 /// How far the schedule may run ahead before new holds are refused.
 const SCHEDULE_BURST_MS: u64 = 250;
@@ -78,6 +78,8 @@ struct Hold {
     readers: Vec<u64>,
     since: BootTime,
     until: BootTime,
+    /// When the first entry after the mark was committed.
+    delays_since: Option<BootTime>,
 }
 
 impl Holds {
@@ -100,11 +102,18 @@ impl Holds {
         }
     }
 
+    /// Records that an entry after the mark is committed.
+    pub(super) fn note_delay(&mut self, now: BootTime) {
+        if let Some(hold) = &mut self.current {
+            hold.delays_since.get_or_insert(now.max(hold.since));
+        }
+    }
+
     fn end(&mut self, now: BootTime) {
-        let Some(Hold { since, until, .. }) = self.current.take() else { return };
+        let Some(Hold { delays_since: Some(since), until, .. }) = self.current.take() else { return };
         // A hold outlasts its expiry only while the node is stalled, which delays the writes in any case.
-        let held_ms = now.min(until).0.saturating_sub(since.0);
-        self.used_until = BootTime(self.used_until.max(since).0 + SCHEDULE_FACTOR * held_ms);
+        let delayed_ms = now.min(until).0.saturating_sub(since.0);
+        self.used_until = BootTime(self.used_until.max(since).0 + SCHEDULE_FACTOR * delayed_ms);
     }
 }
 
@@ -128,7 +137,8 @@ impl Replica {
 
         // An earlier mark also serves a later reader, because nothing after it has become visible since. A succession
         // of readers must not prolong the hold without end.
-        let hold = self.holds.current.get_or_insert(Hold { mark: end, readers: Vec::new(), since: now, until: now });
+        let new = Hold { mark: end, readers: Vec::new(), since: now, until: now, delays_since: None };
+        let hold = self.holds.current.get_or_insert(new);
         let duration_ms = request.duration_ms.min(DISTANT_HOLD_MS_MAX);
         let limit_ms = hold.since.0 + (2 * duration_ms).min(HOLD_MS_MAX).max(duration_ms);
         hold.until = hold.until.max(BootTime((now.0 + duration_ms).min(limit_ms)));

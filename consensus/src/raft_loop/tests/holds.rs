@@ -118,17 +118,32 @@ fn readers_share_a_hold_but_cannot_prolong_it() {
 }
 
 #[test]
-fn a_group_is_held_for_at_most_a_fifth_of_the_time() {
+fn a_hold_that_delays_no_write_uses_none_of_the_schedule() {
+    let mut cluster = led_by_first(3);
+    for reader in 0..200 {
+        write(&mut cluster, 2 * reader);
+        let marked = mark(&mut cluster, reader, 20).expect("granted");
+        cluster.now.0 += 10;
+        // This write is not committed before the release.
+        cluster.loops[0].propose(GROUP, Ticket(2 * reader + 1), b"write").expect("leads");
+        assert!(confirm(&mut cluster, reader, marked));
+    }
+}
+
+#[test]
+fn writes_are_delayed_for_at_most_a_fifth_of_the_time() {
     let mut cluster = led_by_first(1);
     let mut held_ms = 0;
     for reader in 0..1_000 {
         held_ms += if mark(&mut cluster, reader, 10).is_ok() { 10 } else { 0 };
+        write(&mut cluster, reader);
         cluster.now.0 += 10;
         cluster.loops[0].expire_holds(cluster.now);
     }
     assert!((2_000..=2_100).contains(&held_ms), "{held_ms}");
 
     while mark(&mut cluster, 1, 10).is_ok() {
+        write(&mut cluster, 1_000);
         cluster.now.0 += 10;
         cluster.loops[0].expire_holds(cluster.now);
     }

@@ -65,10 +65,12 @@ impl Attempts {
         metrics::counter!("galoo_snapshot_retries_total").increment(1);
         let reason = match failure {
             Failure::Lapsed => {
+                metrics::counter!("galoo_snapshot_holds_expired_total").increment(1);
                 self.lapses += 1;
                 "its leaders respond too slowly for a consistent read"
             }
             Failure::Exhausted(retry_after) => {
+                metrics::counter!("galoo_snapshot_hold_waits_total").increment(1);
                 tokio::time::sleep(retry_after).await;
                 "other consistent reads have used up its share of time"
             }
