@@ -113,11 +113,19 @@ def latency_ms(client: Client, sql: str, max_staleness_ms: int | None = None) ->
     return (time.perf_counter() - started) * 1_000
 
 
-def overview(activity_sql: str | None = None) -> dict[str, str]:
+def overview() -> dict[str, str]:
     """Returns the overview's statements for the extended metrics, as in console/src/overview/queries.ts."""
     day_end = (int(time.time()) // soak_dashboard.DAY_SECONDS + 1) * soak_dashboard.DAY_SECONDS
     span = 30 * soak_dashboard.DAY_SECONDS
-    statements = soak_dashboard.statements(activity_sql)
+    minute_end = (int(time.time()) // 60 + 1) * 60
+    statements = soak_dashboard.statements()
+    statements["online now"] = """SELECT coalesce(sum(players_of_5_minutes), 0) AS players FROM metric_minutes
+        WHERE minute > now() - interval '1 minute' AND minute <= now()"""
+    charts = {"concurrent players": ("players", 1, minute_end - 3600), "events": ("events", 360, day_end - span)}
+    for name, (column, minutes, start) in charts.items():
+        statements[name] = f"""SELECT time_bucket_gapfill('{minutes} minutes', minute) AS time,
+                coalesce(sum({column}), 0) AS {column}
+            FROM metric_minutes WHERE {soak_dashboard.within("minute", start, minute_end)} GROUP BY 1 ORDER BY 1"""
     for suffix, end in {"": day_end, " before": day_end - span}.items():
         by_day = f"FROM daily_segments WHERE {soak_dashboard.within('day', end - span, end)} GROUP BY 1 ORDER BY 1"
         statements[f"active players{suffix}"] = f"""SELECT day, sum(players) AS daily,
@@ -172,10 +180,9 @@ def live(histories: Histories, args: argparse.Namespace) -> Iterator[Figure]:
 
         def watch(stopped: threading.Event) -> None:
             with Client(server) as client:
-                [[activity_sql]] = client.sql("SELECT activity_sql FROM game_metrics")
                 while not stopped.is_set():
                     due = time.monotonic() + REFRESH_SECONDS
-                    for name, sql in overview(activity_sql).items():
+                    for name, sql in overview().items():
                         latencies_ms[name].append(latency_ms(client, sql, soak_dashboard.STALENESS_MS))
                     stopped.wait(max(0, due - time.monotonic()))
 

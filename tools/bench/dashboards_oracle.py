@@ -71,6 +71,11 @@ CHECKS = {
         )
         SELECT day, count(*), sum(length_ms) / 1000 FROM sessions GROUP BY 1 ORDER BY 1""",
     ),
+    "minutes": (
+        "SELECT minute, events, players FROM metric_minutes WHERE events > 0 ORDER BY 1",
+        """SELECT epoch_ms(event_time_ms // 60000 * 60000), count(*), count(DISTINCT player_id)
+        FROM visible GROUP BY 1 ORDER BY 1""",
+    ),
     "funnel": (
         "SELECT step, players FROM funnel ORDER BY 1",
         """WITH one AS (

@@ -20,9 +20,7 @@ def within(column: str, from_seconds: int, to_seconds: int) -> str:
     return f"{column} >= '{start}' AND {column} < '{end}'"
 
 
-def statements(activity_sql: str | None = None) -> dict[str, str]:
-    """`activity_sql` is the column of the view `game_metrics`, which only the extended metrics have."""
-    is_active = f"{IS_PLAYER} AND ({activity_sql})" if activity_sql else IS_PLAYER
+def statements() -> dict[str, str]:
     minute_end = (int(time.time()) // 60 + 1) * 60
     day_end = (int(time.time()) // DAY_SECONDS + 1) * DAY_SECONDS
     start = day_end - 30 * DAY_SECONDS
@@ -31,11 +29,11 @@ def statements(activity_sql: str | None = None) -> dict[str, str]:
         "period": """SELECT event_time AT TIME ZONE 'UTC' AT TIME ZONE 'UTC' AS latest,
                 now() AT TIME ZONE 'UTC' AS local_now, event_time, now() FROM (
             SELECT event_time FROM events WHERE event_time <= now() ORDER BY event_time DESC LIMIT 1) AS newest""",
-        "online now": f"""SELECT count(DISTINCT player_id) FILTER (WHERE {is_active}) AS players, count(*) AS events
+        "online now": f"""SELECT count(DISTINCT player_id) FILTER (WHERE {IS_PLAYER}) AS players, count(*) AS events
             FROM events WHERE event_time > now() - interval '5 minutes' AND event_time <= now()""",
         "concurrent players": f"""SELECT time_bucket_gapfill('1 minutes', event_time) AS time,
                 coalesce(count(DISTINCT player_id), 0) AS players
-            FROM events WHERE {within("event_time", minute_end - 3600, minute_end)} AND {is_active}
+            FROM events WHERE {within("event_time", minute_end - 3600, minute_end)} AND {IS_PLAYER}
             GROUP BY 1 ORDER BY 1""",
         "active players": f"""SELECT day, players AS daily, players_of_30_days AS monthly, new_players AS new
             FROM daily_players WHERE {days} ORDER BY day""",

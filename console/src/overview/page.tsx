@@ -49,7 +49,8 @@ function Panels({ game, params, period, metrics: { tables, settings } }: Props):
   const countsPlayers = Boolean(prefixes.data ?? prefixes.error);
   const has = (table: string): boolean => tables.includes("player_days") && tables.includes(table);
   const segment = toSegment(params, settings);
-  const scope = { settings, segment, entityPrefixes: prefixes.data ?? [], hasSegments: has("daily_segments") };
+  const views = { hasSegments: has("daily_segments"), hasMinutes: has("daily_players") && has("metric_minutes") };
+  const scope = { settings, segment, entityPrefixes: prefixes.data ?? [], ...views };
   const by = segment.breakdown?.name;
   const { range } = period;
 

@@ -20,7 +20,12 @@ export interface Scope {
   entityPrefixes: string[];
   /** The game metrics have the views `daily_segments` and `cohort_segments`. */
   hasSegments: boolean;
+  /** The game metrics have the view `metric_minutes`. */
+  hasMinutes: boolean;
 }
+
+/** The view of minutes has no dimensions, so a filter needs the raw events. */
+const readsMinutes = ({ hasMinutes, segment }: Scope): boolean => hasMinutes && segment.filters.length === 0;
 
 const days = (column: string, range: Range): string => within(column, wholePeriods(range, "day"));
 
@@ -44,6 +49,14 @@ FROM events WHERE ${within("event_time", range)}${filter}
 GROUP BY 1 ORDER BY 1`;
 }
 
+/** Sums a column of `metric_minutes`. */
+function ofMinutes(column: string, range: Range, widthMs: number): string {
+  return `SELECT time_bucket_gapfill('${widthMs / MINUTE_MS} minutes', minute) AS time,
+  coalesce(sum(${column}), 0) AS ${column}
+FROM metric_minutes WHERE ${within("minute", range)}
+GROUP BY 1 ORDER BY 1`;
+}
+
 /** Returns the range in UTC. A local midnight may lie inside a bucket, so the range grows to whole past buckets. */
 function bucketed(period: Period): Range {
   const widthMs = bucketWidthMs(period.range);
@@ -52,8 +65,10 @@ function bucketed(period: Period): Range {
   return { fromMs: floorTo(fromMs, widthMs), toMs: isPast ? floorTo(toMs - 1, widthMs) + widthMs : toMs };
 }
 
-export function events(period: Period, { segment }: Scope): string {
+export function events(period: Period, scope: Scope): string {
+  const { segment } = scope;
   const widthMs = bucketWidthMs(period.range);
+  if (readsMinutes(scope) && !segment.breakdown) return ofMinutes("events", bucketed(period), widthMs);
   const filter = andFilters(segment, "events");
   if (!segment.breakdown) return overTime("count(*)", "events", bucketed(period), filter, widthMs);
   const grouped = `SELECT time_bucket_gapfill('${widthMs / MINUTE_MS} minutes', event_time) AS time,
@@ -72,12 +87,16 @@ export function concurrent(period: Period, scope: Scope): string {
   const nowMs = period.nowMs - period.offsetMs;
   const toMs = range.fromMs <= nowMs ? Math.min(range.toMs, floorTo(nowMs, MINUTE_MS) + MINUTE_MS) : range.toMs;
   const lastHour = { fromMs: Math.max(range.fromMs, toMs - HOUR_MS), toMs };
+  if (readsMinutes(scope)) return ofMinutes("players", lastHour, MINUTE_MS);
   const filter = ` AND ${isActivePlayer(scope)}${andFilters(scope.segment, "events")}`;
   return overTime(PLAYERS, "players", lastHour, filter, MINUTE_MS);
 }
 
 export const online = (scope: Scope): string =>
-  `SELECT ${PLAYERS} FILTER (WHERE ${isActivePlayer(scope)}) AS players, count(*) AS events FROM events
+  readsMinutes(scope)
+    ? `SELECT coalesce(sum(players_of_5_minutes), 0) AS players FROM metric_minutes
+WHERE minute > now() - interval '1 minute' AND minute <= now()`
+    : `SELECT ${PLAYERS} FILTER (WHERE ${isActivePlayer(scope)}) AS players, count(*) AS events FROM events
 WHERE event_time > now() - interval '5 minutes' AND event_time <= now()${andFilters(scope.segment, "events")}`;
 
 export const active = (range: Range, scope: Scope): string =>

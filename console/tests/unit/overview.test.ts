@@ -112,6 +112,7 @@ test("the overview reads local days from the metrics, and UTC times from the eve
     segment: toSegment({ platform: "is:ios" }, settings),
     entityPrefixes: [],
     hasSegments: true,
+    hasMinutes: true,
   };
   assert.match(
     queries.active(range, scope),
@@ -122,6 +123,13 @@ test("the overview reads local days from the metrics, and UTC times from the eve
     /'2026-03-03 15:00:00.000' AND .* '2026-03-05 15:00:00.000' AND \(os\) =/,
   );
   assert.match(queries.concurrent(period, scope), /'2026-03-05 14:00:00.000' AND .* '2026-03-05 15:00:00.000'/);
+
+  // Only statements without a filter can read the summary of minutes.
+  for (const of of [scope, { ...scope, segment: toSegment({}, settings) }]) {
+    for (const statement of [queries.online(of), queries.concurrent(period, of), queries.events(period, of)]) {
+      assert.equal(statement.includes("FROM metric_minutes"), of !== scope, statement);
+    }
+  }
 });
 
 test("an expression of the game metrics is used only if it cannot write or swallow a quote", () => {

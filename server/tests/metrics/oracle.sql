@@ -178,3 +178,11 @@ FROM (SELECT DISTINCT date_trunc('minute', unnest([started, ended])) AS minute F
 CREATE VIEW want_daily_sessions AS
 SELECT day, count(*), sum(epoch_ms(ended) - epoch_ms(started)) / 1000
 FROM want_sessions JOIN activity ON event_time = started GROUP BY day;
+
+CREATE VIEW want_metric_minutes AS
+WITH parts AS (
+    SELECT date_trunc('minute', event_time) AS minute, 1 AS events, NULL AS player_id, NULL AS since FROM events
+    UNION ALL
+    SELECT date_trunc('minute', event_time) + to_minutes(since), 0, player_id, since FROM activity, range(5) AS spans (since)
+)
+SELECT minute, sum(events), count(DISTINCT player_id) FILTER (since = 0), count(DISTINCT player_id) FROM parts GROUP BY 1;

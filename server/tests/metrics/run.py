@@ -31,6 +31,7 @@ ORACLE = (Path(__file__).parent / "oracle.sql").read_text()
 VIEWS = re.findall(r"CREATE VIEW want_(\w+)", ORACLE)
 # The views that have a summary or a native form of their own.
 CORE = ["daily_segments", "cohort_segments", "value_segments", "player_lifetimes", "concurrent_players", "sessions"]
+CORE += ["metric_minutes"]
 # The views whose rollups name no player. They keep a forgotten player's contribution until they are rebuilt.
 ANONYMOUS = [view for view in VIEWS if view.startswith(("item", "level"))]
 RANGES = [

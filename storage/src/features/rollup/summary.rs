@@ -4,12 +4,14 @@
 //! one sequence number. To bring it up to date, a reader finds the players whose events have arrived, moved or
 //! been hidden since, subtracts what each contributed then, and adds what it contributes now. Sequence numbers follow
 //! arrival order, so late events need no special handling. Queries do this in memory, and a background task stores the
-//! result ([`Summary::prepare`]).
+//! result ([`Summary::prepare`]). The [`Changes`] since the stored summary are cached, and each reader continues the
+//! newest ones that its view has reached. While a dashboard is open, the task keeps those recent ([`Summary::warm`]).
 //!
 //! | Subject | Derived from | Totals |
 //! |---|---|---|
 //! | [`days`] | the cells of a rollup by player and day | active players, retention and revenue, by dimension |
 //! | [`sessions`] | the retained events | the sessions that start and end in each minute |
+//! | [`activity`] | the retained events | the events and the active players of each minute |
 //! | [`funnel`] | the retained events | the players who reached each step |
 //! | [`scores`] | the cells of a rollup by player | upper bounds that lead to the best scores |
 //!
@@ -26,6 +28,7 @@
 //! fence   the number of the last move that a summary of days cannot follow, u64
 //! ```
 
+pub mod activity;
 mod cells;
 pub mod days;
 pub mod funnel;
@@ -35,7 +38,7 @@ mod since;
 pub mod timelines;
 pub mod totals;
 
-use std::ops::Range;
+use std::{ops::Range, sync::Arc, time::Instant};
 
 use galoo_proto::{Hlc, Keyspace, RollupId, TokenRange};
 use xxhash_rust::xxh3::xxh3_128;
@@ -44,12 +47,17 @@ use self::{
     cells::{PlayerCells, ended_before},
     funnel::Funnel,
     scores::{Score, Scores},
-    sessions::Rules,
+    sessions::{MINUTE_MS, Rules},
     since::Since,
     timelines::Selection,
-    totals::Totals,
+    totals::{Packed, merge_days},
 };
-use super::{Definition, aggregate::cell::bucket_bytes, maintain::watermark, read::cache::RollupCache};
+use super::{
+    Definition,
+    aggregate::cell::bucket_bytes,
+    maintain::watermark,
+    read::cache::{Origin, RollupCache},
+};
 use crate::{
     Error, Result,
     engine::{Direction, Engine, Family, WriteBatch},
@@ -69,6 +77,7 @@ const DAYS: u8 = 0;
 const SESSIONS: u8 = 1;
 const FUNNEL: u8 = 2;
 const SCORES: u8 = 3;
+const ACTIVITY: u8 = 4;
 /// The number of unmaterialized events above which a summary of cells is not built yet. The rollup is then still
 /// being backfilled, and the build would aggregate the same events a second time.
 const UNMATERIALIZED_MAX: u64 = 1 << 20;
@@ -101,6 +110,27 @@ pub enum Subject<'a> {
     Funnel(&'a Funnel),
     /// The totals of [`scores`]. They are stored from cluster version 4 on.
     Scores,
+    /// The totals of [`activity`] with these rules. They are stored from cluster version 4 on.
+    Activity(&'a Rules),
+}
+
+impl Subject<'_> {
+    /// Returns the number of measures in a row.
+    fn width(self) -> usize {
+        match self {
+            Self::Days => days::MEASURES.len(),
+            Self::Sessions(_) => sessions::MEASURES,
+            Self::Activity(_) => activity::MEASURES.len(),
+            Self::Funnel(_) | Self::Scores => 1,
+        }
+    }
+}
+
+/// The totals of a shard at one state minus those of a stored summary.
+pub(super) struct Changes {
+    from: Header,
+    to: Header,
+    pub(super) totals: Packed,
 }
 
 /// The state of a shard that stored totals reflect.
@@ -116,6 +146,11 @@ struct Header {
 }
 
 impl Header {
+    /// Returns whether this is `other` or an earlier state of it.
+    fn precedes(&self, other: &Self) -> bool {
+        self.stamp == other.stamp && self.seq <= other.seq && self.moves <= other.moves && self.hidden <= other.hidden
+    }
+
     fn encode(&self) -> Vec<u8> {
         let mut row = vec![VERSION];
         row.extend_from_slice(&self.stamp.to_be_bytes());
@@ -177,6 +212,7 @@ impl<'a> Summary<'a> {
             Subject::Days => (DAYS, versions()?),
             Subject::Scores => (SCORES, versions()?),
             Subject::Sessions(rules) => (SESSIONS, format!("{rules:?} {}", state.events_from_ms)),
+            Subject::Activity(rules) => (ACTIVITY, format!("{rules:?} {}", state.events_from_ms)),
             Subject::Funnel(funnel) => (FUNNEL, format!("{funnel:?} {}", state.events_from_ms)),
         };
         let split = state.split.map(|split| split.hlc);
@@ -199,7 +235,7 @@ impl<'a> Summary<'a> {
     ///
     /// # Errors
     /// [`Error::Cancelled`] if the view's cancellation check or `reserve` cancels.
-    pub fn read(&self, days: Range<i64>, reserve: Reserve<'_>) -> Result<Totals> {
+    pub fn read(&self, days: Range<i64>, reserve: Reserve<'_>) -> Result<Packed> {
         match self.read_stored(days.clone(), reserve)? {
             Some(totals) => Ok(totals),
             None => self.compute(days, reserve),
@@ -207,10 +243,22 @@ impl<'a> Summary<'a> {
     }
 
     /// Like [`Self::read`], but returns `None` instead of computing the totals from their source.
-    pub fn read_stored(&self, days: Range<i64>, reserve: Reserve<'_>) -> Result<Option<Totals>> {
-        let Some(mut totals) = self.changes(days.clone(), reserve)? else { return Ok(None) };
-        self.add_stored(&mut totals, days, reserve)?;
+    pub fn read_stored(&self, days: Range<i64>, reserve: Reserve<'_>) -> Result<Option<Packed>> {
+        if self.view.remote_location().is_none() {
+            self.cache.last_reads().note_summary(self.view.shard(), Instant::now());
+        }
+        let Some(changes) = self.changes(Origin::Query, reserve)? else { return Ok(None) };
+        let mut totals = self.stored(days.clone(), reserve)?;
+        totals.add(&changes.totals, days)?;
         Ok(Some(totals))
+    }
+
+    /// Caches the changes since the stored summary, so that a query has to add only later ones.
+    pub fn warm(&self, reserve: Reserve<'_>) -> Result<()> {
+        if !matches!(self.subject, Subject::Scores) {
+            self.changes(Origin::Background, reserve)?;
+        }
+        Ok(())
     }
 
     /// Returns the best scores of at least the players whose rank in the shard is at most `count`. The subject must be
@@ -230,9 +278,10 @@ impl<'a> Summary<'a> {
         days::lifetimes(&self.cells()?, self.entity_prefixes, tokens, reserve)
     }
 
-    fn add_stored(&self, totals: &mut Totals, days: Range<i64>, reserve: Reserve<'_>) -> Result<()> {
+    fn stored(&self, days: Range<i64>, reserve: Reserve<'_>) -> Result<Packed> {
+        let mut totals = Packed::new(self.subject.width());
         if days.is_empty() {
-            return Ok(());
+            return Ok(totals);
         }
         let start = self.day_key(days.start);
         let end = self.day_key(days.end);
@@ -240,10 +289,10 @@ impl<'a> Summary<'a> {
         while let Some((row_key, value)) = rows.next()? {
             self.view.count(ReadKind::Byte, value.len());
             let day = day_of(&row_key[self.key.len()..]).ok_or_else(|| Error::row("summary key", "malformed"))?;
-            totals.add_encoded(day, value)?;
+            totals.add_day(day, value)?;
             check(reserve, totals.memory_bytes())?;
         }
-        Ok(())
+        Ok(totals)
     }
 
     /// Computes the write that brings the stored summary up to date. Returns `None` if none is due.
@@ -256,22 +305,20 @@ impl<'a> Summary<'a> {
         }
 
         let mut batch = WriteBatch::default();
-        let changes = self.changes(ALL_DAYS, reserve)?;
+        let changes = self.changes(Origin::Background, reserve)?;
         let is_incremental = changes.is_some();
-        let mut totals = match changes {
-            Some(changes) => changes,
+        let totals = match changes {
+            Some(changes) => changes.totals.clone(),
             None if self.awaits_backfill()? => return Ok(None),
             None => self.compute(ALL_DAYS, reserve)?,
         };
         if !is_incremental && previous.is_some() {
             batch.delete_range(Family::Rollups, key::prefix_range(self.key.clone()));
         }
-        for day in totals.changed_days() {
+        for (day, added) in totals.days(ALL_DAYS) {
             let day_key = self.day_key(day);
-            if is_incremental && let Some(stored) = reader.get(Family::Rollups, &day_key)? {
-                totals.add_encoded(day, &stored)?;
-            }
-            match totals.take_encoded(day) {
+            let stored = if is_incremental { reader.get(Family::Rollups, &day_key)? } else { None };
+            match merge_days(self.subject.width(), &stored.unwrap_or_default(), added)? {
                 row if row.is_empty() => batch.delete(Family::Rollups, day_key),
                 row => batch.put(Family::Rollups, day_key, row),
             }
@@ -304,32 +351,63 @@ impl<'a> Summary<'a> {
         Ok(Scores { cells: self.cells()?, entity_prefixes: self.entity_prefixes })
     }
 
-    fn compute(&self, days: Range<i64>, reserve: Reserve<'_>) -> Result<Totals> {
+    fn compute(&self, days: Range<i64>, reserve: Reserve<'_>) -> Result<Packed> {
         match self.subject {
             Subject::Days => days::compute(&self.cells()?, self.entity_prefixes, days, reserve),
             Subject::Sessions(rules) => sessions::compute(&self.selection(), rules, days, reserve),
+            Subject::Activity(rules) => {
+                let times_ms = days.start.saturating_mul(DAY_MS)..days.end.saturating_mul(DAY_MS);
+                activity::compute(&self.selection(), rules, times_ms, reserve)
+            }
             Subject::Funnel(funnel) => funnel.compute(&self.selection(), reserve),
             Subject::Scores => self.scores()?.compute(),
         }
     }
 
     /// Returns the view's totals minus the stored ones, or `None` if there are none that can be brought up to date.
-    fn changes(&self, days: Range<i64>, reserve: Reserve<'_>) -> Result<Option<Totals>> {
+    fn changes(&self, origin: Origin, reserve: Reserve<'_>) -> Result<Option<Arc<Changes>>> {
         let stored = self.view.reader().get(Family::Rollups, &self.key)?.and_then(|row| Header::decode(&row));
         let Some(stored) = stored else { return Ok(None) };
-        let Some(since) = Since::of(self.view, &stored, &self.current)? else { return Ok(None) };
-
-        match self.subject {
-            Subject::Days if !since.moves.is_empty() && self.fence()? > stored.moves => Ok(None),
-            Subject::Days => days::changes(&self.cells()?, self.entity_prefixes, &since, days, reserve),
-            Subject::Sessions(rules) => sessions::changes(&self.selection(), rules, &since, days, reserve).map(Some),
-            Subject::Funnel(funnel) => funnel.changes(&self.selection(), &since, reserve),
-            Subject::Scores => {
-                let mut bounds = Totals::new(ALL_DAYS, 1);
-                self.add_stored(&mut bounds, ALL_DAYS, reserve)?;
-                self.scores()?.changes(&bounds, &since)
-            }
+        let mut changes = Changes { from: stored, to: self.current, totals: Packed::new(self.subject.width()) };
+        if stored == self.current {
+            return Ok(Some(Arc::new(changes)));
         }
+
+        let mut cached = self.cache.changes(&self.key);
+        cached.retain(|cached| cached.from == stored && cached.to.precedes(&self.current));
+        let newest = cached.into_iter().max_by_key(|cached| (cached.to.seq, cached.to.moves, cached.to.hidden));
+        let changes = match newest {
+            Some(newest) if newest.to == self.current => newest,
+            newest => {
+                let earlier = newest.as_ref().map_or(stored, |newest| newest.to);
+                let Some(totals) = self.changes_after(&earlier, reserve)? else { return Ok(None) };
+                changes.totals = totals;
+                if let Some(newest) = newest {
+                    changes.totals.add(&newest.totals, ALL_DAYS)?;
+                }
+                Arc::new(changes)
+            }
+        };
+
+        // The change of a bound depends on the stored bound, so two such changes cannot be added.
+        if !matches!(self.subject, Subject::Scores) {
+            self.cache.put_changes(&self.key, origin, &changes);
+        }
+        Ok(Some(changes))
+    }
+
+    /// Returns the view's totals minus those of an earlier state, or `None` if that cannot be reconstructed.
+    fn changes_after(&self, earlier: &Header, reserve: Reserve<'_>) -> Result<Option<Packed>> {
+        let Some(since) = Since::of(self.view, earlier, &self.current)? else { return Ok(None) };
+        let totals = match self.subject {
+            Subject::Days if !since.moves.is_empty() && self.fence()? > earlier.moves => None,
+            Subject::Days => days::changes(&self.cells()?, self.entity_prefixes, &since, reserve)?,
+            Subject::Sessions(rules) => Some(sessions::changes(&self.selection(), rules, &since, reserve)?),
+            Subject::Activity(rules) => Some(activity::changes(&self.selection(), rules, &since, reserve)?),
+            Subject::Funnel(funnel) => funnel.changes(&self.selection(), &since, reserve)?,
+            Subject::Scores => self.scores()?.changes(&self.stored(ALL_DAYS, reserve)?, &since)?,
+        };
+        Ok(totals.map(totals::Totals::pack))
     }
 
     /// Returns the number of the last move whose deleted cells differed from its events, or 0.
@@ -337,6 +415,17 @@ impl<'a> Summary<'a> {
         let row = self.view.reader().get(Family::Rollups, &key::summary_fence(self.view.keyspace()))?;
         Ok(row.map_or(0, |row| key::take_u64(&mut row.as_slice()).unwrap_or(u64::MAX)))
     }
+}
+
+/// Returns the day of a time, and the group of its minute.
+fn minute_key(time_ms: i64) -> (i64, [u8; 2]) {
+    (time_ms.div_euclid(DAY_MS), ((time_ms.rem_euclid(DAY_MS) / MINUTE_MS) as u16).to_be_bytes())
+}
+
+/// Reverts [`minute_key`], to the start of the minute in Unix milliseconds.
+fn minute_start_ms(day: i64, group: &[u8]) -> Result<i64> {
+    let minute: [u8; 2] = group.try_into().map_err(|_| Error::row("summary group", "malformed"))?;
+    Ok(day * DAY_MS + i64::from(u16::from_be_bytes(minute)) * MINUTE_MS)
 }
 
 /// Reverts [`bucket_bytes`].

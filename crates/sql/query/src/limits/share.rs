@@ -138,7 +138,7 @@ impl Client {
             if let Some(delay) = delay.as_mut().filter(|delay| delay.deadline() > Instant::now().into()) {
                 ready!(delay.as_mut().poll(context));
             }
-            let began = thread_time();
+            let began = self.begin();
             let polled = work.as_mut().poll(context);
             let until = self.count_since(began);
             delay = (until > Instant::now()).then(|| Box::pin(sleep_until(until.into())));
@@ -149,12 +149,17 @@ impl Client {
 
     /// Starts accounting for blocking work on the current thread.
     pub(crate) fn pieces(self) -> Pieces {
-        Pieces { began: Mutex::new(thread_time()), thread: thread::current().id(), client: self }
+        Pieces { began: Mutex::new(self.begin()), thread: thread::current().id(), client: self }
+    }
+
+    /// Returns this thread's CPU time, if queries are limited. Reading it takes a system call.
+    fn begin(&self) -> Option<Duration> {
+        self.share.limit_cpus().map(|_| thread_time())
     }
 
     /// Charges the CPU time that this thread has used since `began`. Returns until when to sleep.
-    fn count_since(&self, began: Duration) -> Instant {
-        let Some(cpus) = self.share.limit_cpus() else { return Instant::now() };
+    fn count_since(&self, began: Option<Duration>) -> Instant {
+        let Some((began, cpus)) = began.zip(self.share.limit_cpus()) else { return Instant::now() };
         let took = thread_time().saturating_sub(began);
         lock(&self.share.ledger).count(&mut lock(&self.allowance), took, cpus, Instant::now())
     }
@@ -165,8 +170,8 @@ pub(crate) struct Pieces {
     client: Client,
     /// The working thread. A view's cancellation check holds this value and may be dropped on another thread.
     thread: ThreadId,
-    /// The thread's CPU time at the start of the current piece.
-    began: Mutex<Duration>,
+    /// The thread's CPU time at the start of the current piece, if queries were limited then.
+    began: Mutex<Option<Duration>>,
 }
 
 impl Pieces {
@@ -174,7 +179,7 @@ impl Pieces {
     pub(crate) fn count(&self) -> Instant {
         let mut began = lock(&self.began);
         let until = self.client.count_since(*began);
-        *began = thread_time();
+        *began = self.client.begin();
         until
     }
 
@@ -278,7 +283,7 @@ mod tests {
             let exhausted = Arc::new(Mutex::new(Instant::now() + 100 * BURST_WINDOW));
             let client = Client { share: Share::new(move || percent), allowance: exhausted };
             lock(&client.share.ledger).paid_at += 100 * SLEEP_MAX;
-            let until = client.count_since(thread_time());
+            let until = client.count_since(client.begin());
             assert_eq!(until > Instant::now(), is_sleeping, "{percent} %");
         }
     }

@@ -1,5 +1,6 @@
 //! A background task that keeps the stored [summaries](galoo_storage::rollup::summary) of the game metrics up to date,
-//! so that a query has to add only the latest events, also after a restart.
+//! so that a query has to add only the latest events, also after a restart. Between two passes, it warms the cache for
+//! the summaries that have recently been read.
 
 use std::{
     sync::Arc,
@@ -9,8 +10,12 @@ use std::{
 use galoo_node::{Node, blocking};
 use galoo_proto::{ClusterVersion, Keyspace, ShardId, entity};
 use galoo_query::metrics::summaries;
-use galoo_storage::{Error, rollup::summary::Refresh, scan::Step};
-use tokio::{sync::watch, time::sleep};
+use galoo_storage::{
+    Error,
+    rollup::summary::{Reserve, Summary},
+    scan::Step,
+};
+use tokio::{sync::watch, time::sleep_until};
 use tracing::debug;
 
 /// The minimum and the maximum pause between two passes over the shards.
@@ -18,6 +23,9 @@ const PAUSE_MIN: Duration = Duration::from_secs(2);
 const PAUSE_MAX: Duration = Duration::from_secs(60);
 /// The pause after a pass, as a multiple of its duration.
 const PAUSE_FACTOR: u32 = 10;
+/// The minimum pause between two rounds of warming, and that pause as a multiple of a round's duration.
+const WARM_PAUSE_MIN: Duration = Duration::from_millis(300);
+const WARM_PAUSE_FACTOR: u32 = 5;
 /// The maximum memory for computing one summary. A larger one is not stored.
 const MEMORY_BYTES_MAX: usize = 256 << 20;
 /// The time for which a shard is left alone after one of its summaries has failed or was too large.
@@ -52,13 +60,37 @@ pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
                     }
                 }
             }
-            sleep((began.elapsed() * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX)).await;
+            let next_pass = Instant::now() + (began.elapsed() * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX);
+            warm_until(&node, next_pass, &stopping).await;
         }
     };
     tokio::select! {
         () = passes => {}
         _ = stopped.wait_for(|stopped| *stopped) => {}
     }
+}
+
+/// Keeps the changes of the recently read summaries in the cache, until `end`.
+async fn warm_until(node: &Arc<Node>, end: Instant, stopped: &watch::Receiver<bool>) {
+    let mut pause = WARM_PAUSE_MIN;
+    while Instant::now() + pause < end {
+        sleep_until((Instant::now() + pause).into()).await;
+        let began = Instant::now();
+        let shards = node.reads().rollup_cache().last_reads().expected_summaries(began);
+        if shards.is_empty() {
+            break;
+        }
+        let (node, stopped) = (node.clone(), stopped.clone());
+        let work = move || {
+            for shard in shards {
+                // The next query or pass reports a failure that matters.
+                let _warmed = for_each(&node, shard, None, stopped.clone(), |summary, reserve| summary.warm(reserve));
+            }
+        };
+        let _stopping = blocking(work).await;
+        pause = WARM_PAUSE_MIN.max(began.elapsed() * WARM_PAUSE_FACTOR);
+    }
+    sleep_until(end.into()).await;
 }
 
 /// Brings a shard's summaries up to date. Returns the last failure, after trying all of them.
@@ -75,13 +107,13 @@ async fn refresh(
     let work = {
         let node = node.clone();
         let stopped = stopped.clone();
-        move || prepare(&node, shard, keyspace, stopped)
+        move || for_each(&node, shard, Some(keyspace), stopped, |summary, reserve| summary.prepare(reserve))
     };
     let Some(refreshes) = blocking(work).await.map_err(|_| Error::Cancelled)?? else {
         return Ok(NextVisit::AfterChange);
     };
     let mut outcome = Ok(NextVisit::Scheduled);
-    for prepared in refreshes {
+    for prepared in refreshes.into_iter().filter_map(Result::transpose) {
         match prepared {
             Ok(refresh) => {
                 let engine = node.local().engine().clone();
@@ -93,16 +125,17 @@ async fn refresh(
     outcome
 }
 
-/// Computes a shard's outdated summaries. Returns `None` if the shard has no game metrics.
-fn prepare(
+/// Calls `work` with each summary of a shard, if that still has `keyspace`. Returns `None` if it has no game metrics.
+fn for_each<T>(
     node: &Node,
     shard: ShardId,
-    keyspace: Keyspace,
+    keyspace: Option<Keyspace>,
     stopped: watch::Receiver<bool>,
-) -> Result<Option<Vec<Result<Refresh, Error>>>, Error> {
+    work: impl Fn(&Summary<'_>, Reserve<'_>) -> T,
+) -> Result<Option<Vec<T>>, Error> {
     // A replica that cannot be read yet changes when it can, and is then due again.
     let Ok(view) = node.reads().stale_view(shard) else { return Ok(Some(Vec::new())) };
-    if view.keyspace() != keyspace {
+    if keyspace.is_some_and(|keyspace| view.keyspace() != keyspace) {
         return Ok(Some(Vec::new()));
     }
     if !view.rollups()?.iter().any(|rollup| rollup.is_metric) {
@@ -117,5 +150,6 @@ fn prepare(
     let prefixes = entity::prefixes(&game.entity_kinds);
     let version = node.local().cluster_version();
     let reserve = |bytes: usize| step(bytes > MEMORY_BYTES_MAX);
-    summaries::prepare(&view, &views, &prefixes, version, node.reads().rollup_cache(), &reserve).map(Some)
+    let cache = node.reads().rollup_cache();
+    summaries::for_each(&view, &views, &prefixes, version, cache, |summary| work(summary, &reserve)).map(Some)
 }

@@ -1,6 +1,6 @@
-//! The rollup read cache, which holds partials of unmaterialized events and merged cells.
+//! The rollup read cache, which holds partials of unmaterialized events, merged cells and the changes of summaries.
 //!
-//! Both kinds of entry share one byte limit, with least-recently-used eviction. Missing entries are rebuilt from the
+//! All kinds of entry share one byte limit, with least-recently-used eviction. Missing entries are rebuilt from the
 //! store, so the cache affects the cost of a read but never its result. Each entry identifies the events that it
 //! contains: a partial by its first and last sequence number, and merged cells by their shards' watermarks. A reader
 //! adds exactly the events of its own view that the entry lacks.
@@ -25,6 +25,7 @@ use crate::{
         Definition,
         aggregate::partial::Partial,
         maintain::scope::{RollupScope, ScopedView},
+        summary::Changes,
     },
     view::Source,
 };
@@ -95,6 +96,16 @@ enum Key {
     Merged(MergedKey),
     /// A marker that the merged cells are too large to cache.
     TooLarge(MergedKey),
+    /// The changes of the summary with this key in the store.
+    Changes(Vec<u8>, Origin),
+}
+
+/// The reader that has used the changes of a summary. Each has its own versions, so that those of the background task do
+/// not displace that of a snapshot which stale reads still use.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+pub(in crate::features::rollup) enum Origin {
+    Query,
+    Background,
 }
 
 /// One version of a growing entry.
@@ -127,6 +138,7 @@ enum Value {
     Merged(Versions<Arc<Merged>>),
     /// A range of buckets that has too many cells to cache.
     TooLarge(Range<i64>),
+    Changes(Versions<Arc<Changes>>),
 }
 
 impl Value {
@@ -135,6 +147,7 @@ impl Value {
             + match self {
                 Self::Partial(versions) => bytes(versions),
                 Self::Merged(versions) => bytes(versions),
+                Self::Changes(versions) => bytes(versions),
                 Self::TooLarge(_) => 0,
             }
     }
@@ -217,6 +230,28 @@ impl RollupCache {
     fn compute_lock(&self, key: &Key) -> &Mutex<()> {
         let compute_locks = &self.compute_locks[usize::from(!matches!(key, Key::Partial(_)))];
         &compute_locks[self.hashes.hash_one(key) as usize % LOCK_STRIPES]
+    }
+
+    /// Returns all cached changes of a summary.
+    pub(in crate::features::rollup) fn changes(&self, summary: &[u8]) -> Vec<Arc<Changes>> {
+        let keys = [Origin::Query, Origin::Background].map(|origin| Key::Changes(summary.to_vec(), origin));
+        keys.iter().flat_map(|key| self.changes_versions(key)).map(|version| version.value).collect()
+    }
+
+    /// Caches the changes of a summary, unless they are too large.
+    pub(in crate::features::rollup) fn put_changes(&self, summary: &[u8], origin: Origin, changes: &Arc<Changes>) {
+        let key = Key::Changes(summary.to_vec(), origin);
+        let newest = Version { bytes: changes.totals.memory_bytes(), value: changes.clone() };
+        let bytes_max = self.merged_bytes_max / VERSIONS_MAX;
+        let mut versions = self.changes_versions(&key);
+        if newest.bytes <= bytes_max && !versions.iter().any(|version| Arc::ptr_eq(&version.value, changes)) {
+            push_version(&mut versions, newest, VERSIONS_MAX, bytes_max);
+            self.put(key, Value::Changes(versions));
+        }
+    }
+
+    fn changes_versions(&self, key: &Key) -> Versions<Arc<Changes>> {
+        if let Some(Value::Changes(versions)) = self.get(key) { versions } else { Vec::new() }
     }
 
     /// Returns the newest version of a partial that has no event after `last`, and its last sequence number.

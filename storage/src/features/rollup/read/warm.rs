@@ -30,15 +30,30 @@ pub struct RecentRead {
     is_repeated: bool,
 }
 
-/// The last read of each combination of rollup, tier and parts.
+/// The last read of each combination of rollup, tier and parts, and of each shard's summaries.
 #[derive(Debug, Default)]
-pub struct LastReads(Mutex<HashMap<(RollupId, usize, Parts), RecentRead>>);
+pub struct LastReads {
+    slices: Mutex<HashMap<(RollupId, usize, Parts), RecentRead>>,
+    summaries: Mutex<HashMap<ShardId, Instant>>,
+}
 
 impl LastReads {
+    /// Records a read of a summary of a shard on this node.
+    pub(in crate::features::rollup) fn note_summary(&self, shard: ShardId, at: Instant) {
+        self.summaries.lock().unwrap_or_else(PoisonError::into_inner).insert(shard, at);
+    }
+
+    /// Returns the shards whose summaries are expected to be read again.
+    pub fn expected_summaries(&self, now: Instant) -> Vec<ShardId> {
+        let mut reads = self.summaries.lock().unwrap_or_else(PoisonError::into_inner);
+        reads.retain(|_, at| now < *at + WARM);
+        reads.keys().copied().collect()
+    }
+
     /// Records a read if all its shards are on this node.
     pub(in crate::features::rollup) fn note(&self, views: &[View], slice: &Slice, at: Instant) {
         let key = (slice.definition.id, slice.tier, slice.parts);
-        let mut reads = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut reads = self.slices.lock().unwrap_or_else(PoisonError::into_inner);
         let last = reads.remove(&key);
         if reads.len() < READS_MAX && views.iter().all(|view| view.remote_location().is_none()) {
             let is_repeated = last.is_some_and(|last| at < last.at + WARM);
@@ -49,7 +64,7 @@ impl LastReads {
 
     /// Returns the reads that are expected to be repeated.
     pub fn expected(&self, now: Instant) -> Vec<RecentRead> {
-        let mut reads = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut reads = self.slices.lock().unwrap_or_else(PoisonError::into_inner);
         reads.retain(|_, read| now < read.at + WARM);
         reads.values().filter(|read| read.is_repeated).cloned().collect()
     }

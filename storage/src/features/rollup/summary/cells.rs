@@ -116,8 +116,8 @@ impl<'a> PlayerCells<'a> {
         self.each(|version| version.after(seq, tokens))
     }
 
-    /// Returns the cells of the events after the watermarks.
-    pub(super) fn unmaterialized(&self, tokens: TokenRange) -> Result<Vec<Cells>> {
+    /// Returns the cells of the events after the watermarks, for at least those of `tokens` that are wanted.
+    pub(super) fn unmaterialized(&self, tokens: TokenRange, is_wanted: &dyn Fn(u64) -> bool) -> Result<Vec<Cells>> {
         if tokens != self.view().range() || !self.can_fold_after(u64::MAX) {
             return self.each(|version| version.after(version.shard.watermark.seq, tokens));
         }
@@ -125,7 +125,9 @@ impl<'a> PlayerCells<'a> {
         self.each(|version| {
             let mut cells = Cells::new();
             self.cache.partials_after(&version.definition, &version.shard, version.shard.watermark.seq, |partial| {
-                let served = partial.cells().filter(|(cell_key, _)| version.serves(cell_key));
+                let served = partial.cells().filter(|(cell_key, _)| {
+                    version.serves(cell_key) && key::take_u64(&mut &cell_key[..]).is_some_and(is_wanted)
+                });
                 served.for_each(|(cell_key, cell)| merge(&mut cells, cell_key, cell.clone()));
             })?;
             Ok(cells)
@@ -191,7 +193,7 @@ impl<'a> PlayerCells<'a> {
             if tokens.is_empty() {
                 continue;
             }
-            let unmaterialized = self.unmaterialized(slice)?;
+            let unmaterialized = self.unmaterialized(slice, &|token| tokens.binary_search(&token).is_ok())?;
             for token in tokens.into_iter().map(|token| TokenRange { start: token, end: token.wrapping_add(1) }) {
                 let current = self.of_tokens(token, &unmaterialized)?;
                 let mut earlier = current.clone();

@@ -15,10 +15,10 @@ use std::{
 use galoo_proto::TokenRange;
 
 use super::{
-    Reserve, Since,
+    ALL_DAYS, Reserve, Since,
     cells::{Cells, PlayerCells},
     check, is_player, is_pseudo_player,
-    totals::Totals,
+    totals::{Packed, Totals},
 };
 use crate::{
     Error, Result, key,
@@ -84,15 +84,16 @@ pub fn group_values(mut group: &[u8]) -> Result<Vec<Value<'static>>> {
 
 /// Returns the players of each day in the totals, summed over the groups: the active and the new ones, the change from
 /// the previous day in each window, and the new ones who were retained.
-pub fn player_counts(totals: &Totals) -> BTreeMap<i64, [i64; PAYERS]> {
+pub fn player_counts(totals: &Packed) -> Result<BTreeMap<i64, [i64; PAYERS]>> {
     let mut days = BTreeMap::<i64, [i64; PAYERS]>::new();
-    for (day, _, measures) in totals.rows() {
+    totals.for_each(|day, _, measures| {
         let counts = days.entry(day).or_default();
         counts.iter_mut().zip(measures).for_each(|(count, measure)| *count += *measure as i64);
         let next = days.entry(day + 1).or_default();
         (WINDOWS..RETAINED).for_each(|window| next[window] -= measures[window] as i64);
-    }
-    days
+        Ok(())
+    })?;
+    Ok(days)
 }
 
 /// The content of one cell.
@@ -379,10 +380,10 @@ pub(super) fn compute(
     entity_prefixes: &[String],
     days: Range<i64>,
     reserve: Reserve<'_>,
-) -> Result<Totals> {
+) -> Result<Packed> {
     let mut builder = Builder::new(cells, entity_prefixes, days);
     cells.for_each(cells.view().range(), &mut |cells| builder.add(cells, 1, reserve))?;
-    builder.finish(reserve)
+    builder.finish(reserve).map(Totals::pack)
 }
 
 /// Computes the change of the totals since a summary. Returns `None` if that is impossible.
@@ -390,10 +391,9 @@ pub(super) fn changes(
     cells: &PlayerCells<'_>,
     entity_prefixes: &[String],
     since: &Since,
-    days: Range<i64>,
     reserve: Reserve<'_>,
 ) -> Result<Option<Totals>> {
-    let mut builder = Builder::new(cells, entity_prefixes, days);
+    let mut builder = Builder::new(cells, entity_prefixes, ALL_DAYS);
     let is_complete = cells.for_each_change(since, &mut |earlier, current| {
         builder.add(earlier, -1, reserve)?;
         builder.add(current, 1, reserve)

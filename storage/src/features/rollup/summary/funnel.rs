@@ -5,7 +5,7 @@
 use super::{
     ALL_DAYS, Reserve, Since,
     timelines::{Event, Selection, Timelines, slices},
-    totals::Totals,
+    totals::{Packed, Totals},
 };
 use crate::{Result, scan::EventFilter};
 
@@ -47,14 +47,14 @@ impl Funnel {
     }
 
     /// Computes the totals from the events.
-    pub fn compute(&self, selection: &Selection<'_>, reserve: Reserve<'_>) -> Result<Totals> {
+    pub fn compute(&self, selection: &Selection<'_>, reserve: Reserve<'_>) -> Result<Packed> {
         let mut totals = Totals::new(ALL_DAYS, 1);
         for tokens in slices(selection.view, i64::MIN, SLICE_EVENTS)? {
             let mut timelines = Timelines::default();
             timelines.read(selection, &EventFilter { tokens, ..self.filter() }, &|name| self.step_of(name), reserve)?;
             timelines.each().for_each(|events| self.add(events, 1, &mut totals));
         }
-        Ok(totals)
+        Ok(totals.pack())
     }
 
     /// Computes the change of the totals since a summary. Returns `None` if too many events have arrived.
@@ -85,8 +85,14 @@ impl Funnel {
     }
 
     /// Returns the players of each step in the totals.
-    pub fn players(&self, totals: &Totals) -> Vec<i64> {
-        let steps = 0..self.steps.len() as u32;
-        steps.map(|step| totals.get(0, &step.to_be_bytes()).map_or(0, |measures| measures[0] as i64)).collect()
+    pub fn players(&self, totals: &Packed) -> Result<Vec<i64>> {
+        // A player who reached a step reached all earlier ones, so only the last steps can lack a row.
+        let mut players = Vec::new();
+        totals.for_each(|_, _, measures| {
+            players.push(measures[0] as i64);
+            Ok(())
+        })?;
+        players.resize(self.steps.len(), 0);
+        Ok(players)
     }
 }

@@ -16,7 +16,7 @@ use super::{
     ALL_DAYS, Reserve, Since,
     cells::{Cells, PlayerCells},
     check, is_player,
-    totals::Totals,
+    totals::{Packed, Totals},
 };
 use crate::{
     Error, Result, key,
@@ -72,16 +72,17 @@ struct Bounds {
 }
 
 impl Bounds {
-    fn of(totals: &Totals) -> Result<Self> {
+    fn of(totals: &Packed) -> Result<Self> {
         let mut bounds = Self::default();
-        for (_, group, measures) in totals.rows() {
+        totals.for_each(|_, group, measures| {
             if group.is_empty() {
                 bounds.floor = measures[0];
             } else {
                 let block = group.try_into().map_err(|_| Error::row("summary group", "malformed"))?;
                 bounds.blocks.insert(u32::from_be_bytes(block), measures[0]);
             }
-        }
+            Ok(())
+        })?;
         Ok(bounds)
     }
 
@@ -159,7 +160,7 @@ impl Scores<'_> {
     }
 
     /// Computes the totals from all cells.
-    pub(super) fn compute(&self) -> Result<Totals> {
+    pub(super) fn compute(&self) -> Result<Packed> {
         let mut bounds = Bounds::default();
         self.cells.for_each(self.cells.view().range(), &mut |cells| {
             bounds.include(&self.best(cells)?);
@@ -167,11 +168,11 @@ impl Scores<'_> {
         })?;
         let mut totals = Totals::new(ALL_DAYS, 1);
         bounds.add_to(&mut totals, 1);
-        Ok(totals)
+        Ok(totals.pack())
     }
 
     /// Computes the change of the `stored` totals. Returns `None` if they must be computed again.
-    pub(super) fn changes(&self, stored: &Totals, since: &Since) -> Result<Option<Totals>> {
+    pub(super) fn changes(&self, stored: &Packed, since: &Since) -> Result<Option<Totals>> {
         if !self.cells.can_fold_after(since.seq) || !self.cells.has_arrived_events(since)? {
             return Ok(None);
         }
@@ -182,7 +183,7 @@ impl Scores<'_> {
         let lowered = since.players.iter().map(|player| block_of(Token::of(player).0));
         let lowered: Vec<u32> = lowered.filter(|block| bounds.blocks.remove(block).is_some()).collect();
         if !lowered.is_empty() {
-            let unmaterialized = self.cells.unmaterialized(self.cells.view().range())?;
+            let unmaterialized = self.cells.unmaterialized(self.cells.view().range(), &|_| true)?;
             for block in lowered {
                 bounds.include(&self.of_block(block, &unmaterialized)?);
             }
@@ -194,12 +195,12 @@ impl Scores<'_> {
     }
 
     /// Returns the best scores of at least the players whose rank in the shard is at most `count`.
-    pub(super) fn leading(&self, totals: Option<&Totals>, count: usize, reserve: Reserve<'_>) -> Result<Vec<Score>> {
+    pub(super) fn leading(&self, totals: Option<&Packed>, count: usize, reserve: Reserve<'_>) -> Result<Vec<Score>> {
         let range = self.cells.view().range();
         let mut leaders = Leaders { count, scores: Vec::new() };
         if let Some(totals) = totals {
             let bounds = Bounds::of(totals)?;
-            let unmaterialized = self.cells.unmaterialized(range)?;
+            let unmaterialized = self.cells.unmaterialized(range, &|_| true)?;
             for (block, bound) in bounds.in_order() {
                 if leaders.lowest() > bound {
                     break;
@@ -269,6 +270,7 @@ mod tests {
         bounds.blocks.retain(|block, _| *block == 3);
         let mut totals = Totals::new(ALL_DAYS, 1);
         bounds.add_to(&mut totals, 1);
-        assert_eq!(hex::encode(totals.take_encoded(0)), concat!("0004", "040000000306"));
+        let days: Vec<_> = totals.pack().days(ALL_DAYS).map(|(day, encoded)| (day, hex::encode(encoded))).collect();
+        assert_eq!(days, [(0, concat!("0004", "040000000306").to_owned())]);
     }
 }

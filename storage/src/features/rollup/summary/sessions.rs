@@ -11,17 +11,17 @@ use std::{collections::HashMap, ops::Range};
 use galoo_proto::Seq;
 
 use super::{
-    DAY_MS, Reserve, Since, check,
+    ALL_DAYS, DAY_MS, Reserve, Since, check, minute_key, minute_start_ms,
     timelines::{Event, Selection, Timelines, slices},
-    totals::Totals,
+    totals::{Packed, Totals},
 };
-use crate::{Error, Result, scan::EventFilter};
+use crate::{Result, scan::EventFilter};
 
 /// The length of a minute in milliseconds.
 pub const MINUTE_MS: i64 = 60_000;
 
 /// The approximate number of events in a slice. They take about 20 MiB with their players.
-const SLICE_EVENTS: u64 = 250_000;
+pub(super) const SLICE_EVENTS: u64 = 250_000;
 /// The factor by which each step into the past exceeds the previous one.
 const STEP_GROWTH: i64 = 8;
 
@@ -32,7 +32,7 @@ const LOGOUT: u32 = 2;
 const STARTED: usize = 0;
 const ENDED: usize = 1;
 const LENGTH_MS: usize = 2;
-const MEASURES: usize = 3;
+pub(super) const MEASURES: usize = 3;
 
 /// The options that delimit sessions.
 #[derive(Clone, Debug, Default)]
@@ -70,8 +70,13 @@ impl Rules {
     fn role(&self, event_type: &str) -> Option<u32> {
         let is_in = |types: &[String]| types.iter().any(|listed| listed == event_type);
         let role = (u32::from(is_in(&self.login)) * LOGIN) | (u32::from(is_in(&self.logout)) * LOGOUT);
-        let is_activity = (self.active.is_empty() || is_in(&self.active)) && !is_in(&self.passive);
-        (role != 0 || is_activity).then_some(role)
+        (role != 0 || self.is_activity(event_type)).then_some(role)
+    }
+
+    /// Returns whether an event of a type makes its player active.
+    pub(super) fn is_activity(&self, event_type: &str) -> bool {
+        let is_in = |types: &[String]| types.iter().any(|listed| listed == event_type);
+        (self.active.is_empty() || is_in(&self.active)) && !is_in(&self.passive)
     }
 
     /// Appends the sessions of one player, as the view `sessions` defines them.
@@ -183,8 +188,8 @@ impl Rules {
         let mut sessions = Vec::new();
         self.add_sessions(events, &mut sessions);
         let mut add = |time_ms: i64, amounts: &[(usize, i128)]| {
-            let minute = (time_ms.rem_euclid(DAY_MS) / MINUTE_MS) as u16;
-            totals.add(time_ms.div_euclid(DAY_MS), &minute.to_be_bytes(), amounts);
+            let (day, minute) = minute_key(time_ms);
+            totals.add(day, &minute, amounts);
         };
         for Session { started_ms, ended_ms, .. } in sessions {
             add(started_ms, &[(STARTED, sign), (LENGTH_MS, sign * i128::from(ended_ms - started_ms))]);
@@ -210,7 +215,7 @@ pub fn read(
 }
 
 /// Computes the totals of the UTC `days` from the events.
-pub fn compute(selection: &Selection<'_>, rules: &Rules, days: Range<i64>, reserve: Reserve<'_>) -> Result<Totals> {
+pub fn compute(selection: &Selection<'_>, rules: &Rules, days: Range<i64>, reserve: Reserve<'_>) -> Result<Packed> {
     let from_ms = days.start.saturating_mul(DAY_MS);
     let mut totals = Totals::new(days, MEASURES);
     for tokens in slices(selection.view, from_ms, SLICE_EVENTS)? {
@@ -221,19 +226,13 @@ pub fn compute(selection: &Selection<'_>, rules: &Rules, days: Range<i64>, reser
         timelines.each().for_each(|events| rules.add_totals(events, 1, &mut totals));
     }
     check(reserve, totals.memory_bytes())?;
-    Ok(totals)
+    Ok(totals.pack())
 }
 
 /// Computes the change of the totals since a summary.
-pub(super) fn changes(
-    selection: &Selection<'_>,
-    rules: &Rules,
-    since: &Since,
-    days: Range<i64>,
-    reserve: Reserve<'_>,
-) -> Result<Totals> {
+pub(super) fn changes(selection: &Selection<'_>, rules: &Rules, since: &Since, reserve: Reserve<'_>) -> Result<Totals> {
     let role = |event_type: &str| rules.role(event_type);
-    let mut totals = Totals::new(days, MEASURES);
+    let mut totals = Totals::new(ALL_DAYS, MEASURES);
     let mut add = |events: &[Event], sign: i128| rules.add_totals(events, sign, &mut totals);
     since.replace_timelines(selection, &EventFilter::default(), &role, reserve, &mut add)?;
 
@@ -274,19 +273,17 @@ pub struct Minute {
     pub length_ms: i128,
 }
 
-/// Returns the minutes in the totals of sessions, in the order of their days.
-pub fn minutes(totals: &Totals) -> Result<Vec<Minute>> {
-    let mut minutes = Vec::new();
-    for (day, group, measures) in totals.rows() {
-        let minute: [u8; 2] = group.try_into().map_err(|_| Error::row("summary group", "malformed"))?;
-        minutes.push(Minute {
-            start_ms: day * DAY_MS + i64::from(u16::from_be_bytes(minute)) * MINUTE_MS,
+/// Calls `visit` with each minute in the totals of sessions, in order.
+pub fn for_each_minute(totals: &Packed, mut visit: impl FnMut(Minute)) -> Result<()> {
+    totals.for_each(|day, group, measures| {
+        visit(Minute {
+            start_ms: minute_start_ms(day, group)?,
             started: measures[STARTED] as i64,
             ended: measures[ENDED] as i64,
             length_ms: measures[LENGTH_MS],
         });
-    }
-    Ok(minutes)
+        Ok(())
+    })
 }
 
 #[cfg(test)]

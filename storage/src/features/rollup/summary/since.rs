@@ -39,9 +39,8 @@ pub(super) struct Since {
 impl Since {
     /// Returns `None` if the earlier state cannot be reconstructed.
     pub(super) fn of(view: &View, stored: &Header, current: &Header) -> Result<Option<Self>> {
-        let is_earlier = stored.seq <= current.seq && stored.moves <= current.moves && stored.hidden <= current.hidden;
         let has_all_events = stored.gone == current.gone;
-        if stored.stamp != current.stamp || !is_earlier || (stored.hidden < current.hidden && !has_all_events) {
+        if !stored.precedes(current) || (stored.hidden < current.hidden && !has_all_events) {
             return Ok(None);
         }
         let Some(moves) = read_moved_aliases(view.reader(), view.keyspace(), stored.moves, current.moves)? else {

@@ -36,6 +36,7 @@ use galoo_storage::{
     },
 };
 
+pub(super) use self::extended::has_view;
 pub(crate) use self::{
     narrowing::NarrowingRule,
     scan::{MetricTable, read},
@@ -53,6 +54,8 @@ use crate::{
 };
 
 const METRIC_ROWS: &str = "metric_rows";
+/// The view of the activity in each minute.
+pub(super) const MINUTES: &str = "metric_minutes";
 
 /// Plans the native form of a view. Returns `None` if the stored query must be planned instead.
 pub(crate) async fn plan(tables: &GameTables, view: &ViewDefinition) -> Result<Option<LogicalPlan>> {
@@ -66,7 +69,7 @@ pub(crate) async fn plan(tables: &GameTables, view: &ViewDefinition) -> Result<O
     let is_extended = base.as_ref().is_some_and(|base| base.is_extended);
     let replacement = match &base {
         Some(base) if is_extended => extended::replacement(tables, base, &view.name)?,
-        _ if extended::has_view(&tables.snapshot.views, "metric_totals") => None,
+        _ if has_view(&tables.snapshot.views, "metric_totals") => None,
         _ => replacement(tables, base.as_ref(), view)?,
     };
     let Some((scan, sql)) = replacement else { return Ok(None) };
@@ -74,12 +77,20 @@ pub(crate) async fn plan(tables: &GameTables, view: &ViewDefinition) -> Result<O
     let scan = MetricScan { ingested_to_ms, entity_prefixes: tables.entity_prefixes(), ..scan };
 
     // Only the extended metrics prove that no node runs an earlier release.
-    let is_known_to_all = is_extended || scan.kind() != Kind::Lifetimes;
+    let is_known_to_all = match scan.kind() {
+        Kind::Activity => is_one_build(tables),
+        kind => is_extended || kind != Kind::Lifetimes,
+    };
     let (has_paid, is_past) = if view.query.contains(HAS_PAID) { (HAS_PAID, "day <= now()") } else { ("true", "true") };
     let sql = sql.replace("{is_player}", IS_PLAYER).replace("{has_paid}", has_paid).replace("{is_past}", is_past);
     let views = tables.snapshot.shards.clone();
     let rows = MetricTable { scan, views, partitions: tables.partitions, is_known_to_all, replaced: None };
     plan_over(tables, rows, &sql).await.map(Some)
+}
+
+/// Returns whether all nodes that hold the shards of a snapshot run this build.
+fn is_one_build(tables: &GameTables) -> bool {
+    tables.snapshot.shards.iter().all(|shard| shard.remote_location().is_none_or(|remote| remote.is_same_build))
 }
 
 /// Plans a query in which `metric_rows` is `rows`.
@@ -95,8 +106,8 @@ async fn leaderboard(tables: &GameTables, view: &ViewDefinition) -> Result<Optio
     let (_, drift) = Drift::of(shards, base.rollup.clone(), || tables.layouts.catalog(shards)).map_err(external)?;
 
     // A view that an earlier release stored also ranks the pseudo-players.
-    let is_current = view.query.contains(IS_PLAYER)
-        && (!base.is_extended || extended::has_view(&tables.snapshot.views, "player_scores"));
+    let is_current =
+        view.query.contains(IS_PLAYER) && (!base.is_extended || has_view(&tables.snapshot.views, "player_scores"));
     if !is_current || !drift.is_empty() || of_cells(tables, Some(&base))?.is_none() {
         return Ok(None);
     }
@@ -108,7 +119,7 @@ async fn leaderboard(tables: &GameTables, view: &ViewDefinition) -> Result<Optio
         scan: MetricScan { kind: Kind::Scores.into(), rollup: newest.id.0, entity_prefixes, ..MetricScan::default() },
         views: shards.clone(),
         partitions: tables.partitions,
-        is_known_to_all: shards.iter().all(|shard| shard.remote_location().is_none_or(|remote| remote.is_same_build)),
+        is_known_to_all: is_one_build(tables),
         replaced: replaced.and_then(|table| table.downcast_ref::<RollupTable>().cloned()),
     };
     let column = if score_type == ColumnType::Int { "int_score" } else { "float_score" };

@@ -11,7 +11,7 @@ use galoo_storage::{
         definition::versions::RollupVersions,
         maintain::rebuild,
         read::cache::RollupCache,
-        summary::{DAY_MS, Refresh, Reserve, Subject, Summary},
+        summary::{DAY_MS, Subject, Summary},
     },
     view::View,
 };
@@ -82,17 +82,17 @@ fn score_type(definition: &Definition) -> Option<ColumnType> {
     matches!(column_type, ColumnType::Int | ColumnType::Float).then_some(column_type)
 }
 
-/// Computes the writes that bring a shard's summaries up to date. `views` are those of the shard's game.
+/// Opens the summaries that a shard should have. `views` are those of the shard's game.
 ///
-/// Each summary has its own result, so that one that fails or exceeds `reserve` does not hold up the others.
-pub fn prepare(
+/// `work` has its own result for each, so that one that fails does not hold up the others.
+pub fn for_each<T>(
     shard: &View,
     views: &[ViewDefinition],
     entity_prefixes: &[String],
     version: ClusterVersion,
     cache: &RollupCache,
-    reserve: Reserve<'_>,
-) -> Result<Vec<Result<Refresh>>> {
+    work: impl Fn(&Summary<'_>) -> T,
+) -> Result<Vec<T>> {
     let shards = slice::from_ref(shard);
     let Some(base) = Base::of(shards)? else { return Ok(Vec::new()) };
     let rules = native::session_rules(views, base.is_extended);
@@ -103,6 +103,8 @@ pub fn prepare(
     let mut wanted: Vec<_> = subjects.map(|subject| (base.rollup.newest.id, subject)).collect();
     if version >= ClusterVersion::V4 {
         wanted.extend(funnel.as_ref().map(|funnel| (base.rollup.newest.id, Subject::Funnel(funnel))));
+        let activity = rules.as_ref().filter(|_| base.is_extended && native::has_view(views, native::MINUTES));
+        wanted.extend(activity.map(|rules| (base.rollup.newest.id, Subject::Activity(rules))));
         if let Some((scores, _)) = Base::of_scores(shards)?
             && scores.has_current_cells(shards)?
         {
@@ -110,9 +112,6 @@ pub fn prepare(
         }
     }
 
-    let mut refreshes = Vec::new();
-    for (rollup, subject) in wanted {
-        refreshes.extend(Summary::open(shard, rollup, entity_prefixes, subject, cache)?.prepare(reserve).transpose());
-    }
-    Ok(refreshes)
+    let open = |(rollup, subject)| Summary::open(shard, rollup, entity_prefixes, subject, cache);
+    wanted.into_iter().map(|wanted| Ok(work(&open(wanted)?))).collect()
 }

@@ -34,9 +34,10 @@ const BASIC: [Template; 10] = [
     (&["score"], include_str!("leaderboard.sql")),
 ];
 
-const EXTENDED: [Template; 10] = [
+const EXTENDED: [Template; 11] = [
     (&[], include_str!("extended/activity.sql")),
     (&[], include_str!("extended/sessions.sql")),
+    (&[], include_str!("extended/minutes.sql")),
     (&[], include_str!("concurrent_players.sql")),
     (&["price"], include_str!("extended/revenue.sql")),
     (&["item"], include_str!("extended/items.sql")),
@@ -56,7 +57,7 @@ struct Fragments(BTreeMap<&'static str, String>);
 /// Returns the rollups and views to create for these options.
 pub(super) fn objects(options: &Options) -> Result<Vec<MetricObject>, DefineError> {
     let fragments = Fragments::of(options);
-    let templates = if options.is_extended { EXTENDED } else { BASIC };
+    let templates: &[Template] = if options.is_extended { &EXTENDED } else { &BASIC };
     let wanted = templates.iter().filter(|(needs, _)| needs.iter().all(|option| options.given(option).is_some()));
     let lines = wanted.flat_map(|(_, sql)| sql.lines()).filter(|line| !line.trim_start().starts_with("--"));
     let script = lines.collect::<Vec<_>>().join("\n");

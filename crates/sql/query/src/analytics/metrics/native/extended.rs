@@ -18,7 +18,7 @@ use crate::{
 };
 
 /// Returns whether the game has the view `name`, and no user has replaced it.
-pub(super) fn has_view(views: &[ViewDefinition], name: &str) -> bool {
+pub(in crate::analytics::metrics) fn has_view(views: &[ViewDefinition], name: &str) -> bool {
     views.iter().any(|view| view.name == name && view.is_metric)
 }
 
@@ -38,6 +38,9 @@ pub(super) fn replacement(tables: &GameTables, base: &Base, name: &str) -> Resul
         "sessions" => (Kind::Sessions, sessions(views), "SELECT * FROM metric_rows"),
         "concurrent_players" => (Kind::Minutes, sessions(views), include_str!("concurrent_players.sql")),
         "daily_sessions" => (Kind::SessionDays, sessions(views), include_str!("daily_sessions.sql")),
+        super::MINUTES if tables.snapshot.as_of.is_none() => {
+            (Kind::Activity, sessions(views), include_str!("metric_minutes.sql"))
+        }
         "funnel" => (Kind::Funnel, funnel(views), include_str!("funnel.sql")),
         _ => return Ok(None),
     };

@@ -30,7 +30,7 @@ const OPTIONS: &str = "time_zone = 'America/New_York', country = 'country', buil
     score = 'price'";
 
 /// New York's clocks went forward on day 115, 1970-04-26.
-const QUERIES: [&str; 12] = [
+const QUERIES: [&str; 14] = [
     "SELECT * FROM metric_totals",
     "SELECT * FROM metric_totals WHERE day > '1970-04-24' AND day <= '1970-04-27'",
     "SELECT * FROM player_lifetimes",
@@ -43,6 +43,8 @@ const QUERIES: [&str; 12] = [
     "SELECT * FROM funnel",
     "SELECT * FROM leaderboard",
     "SELECT * FROM leaderboard ORDER BY rank, player_id LIMIT 2",
+    "SELECT * FROM metric_minutes",
+    "SELECT * FROM metric_minutes WHERE minute >= '1970-04-25 23:02:30' AND minute < '1970-04-27 01:02'",
 ];
 
 /// A game with metrics and a source of scattered events.
@@ -113,15 +115,18 @@ impl Game {
 
     /// Stores the summaries, and returns how many have changed.
     fn summarize(&self) -> usize {
-        let (view, cache) = (self.world.view(), RollupCache::default());
-        let refreshes =
-            summaries::prepare(&view, &self.world.views, &[], ClusterVersion::NEWEST, &cache, &|_| Step::Continue);
-        let refreshes = refreshes.expect("finds the summaries");
+        let refreshes = self.for_each_summary(&RollupCache::default(), |summary| summary.prepare(&|_| Step::Continue));
+        let refreshes: Vec<_> = refreshes.into_iter().filter_map(Result::transpose).collect();
         let count = refreshes.len();
         for refresh in refreshes {
             assert!(refresh.expect("prepares").commit(self.world.engine.as_ref()).expect("commits"));
         }
         count
+    }
+
+    fn for_each_summary<T>(&self, cache: &RollupCache, work: impl Fn(&Summary<'_>) -> T) -> Vec<T> {
+        let view = self.world.view();
+        summaries::for_each(&view, &self.world.views, &[], ClusterVersion::NEWEST, cache, work).expect("opens")
     }
 
     fn forget(&mut self, player: &str) {
@@ -170,6 +175,7 @@ async fn native_views_equal_their_stored_sql_with_and_without_summaries() {
         ("SELECT * FROM daily_revenue WHERE day >= '1970-01-02'", "metric totals of 1 shards from 86400000"),
         ("SELECT * FROM lifetime_value WHERE cohort >= '1970-01-02'", "metric totals of 1 shards from 86400000"),
         ("SELECT * FROM concurrent_players WHERE minute >= '1970-01-02'", "metric minutes of 1 shards from 86400000"),
+        ("SELECT * FROM metric_minutes WHERE minute >= '1970-01-02'", "metric activity of 1 shards from 86400000"),
         ("SELECT count(*) FROM sessions WHERE started >= '1970-01-02'", "metric sessions of 1 shards from 86400000"),
     ] {
         let plan = game.world.ordered(&format!("EXPLAIN {sql}")).await.concat();
@@ -179,20 +185,21 @@ async fn native_views_equal_their_stored_sql_with_and_without_summaries() {
     game.check(&QUERIES, "without summaries").await;
 
     // The first changes are in the cells, and the later ones only in the events.
-    assert_eq!(game.summarize(), 4);
+    assert_eq!(game.summarize(), 5);
     assert_eq!(game.summarize(), 0);
     game.play(20);
     game.world.build();
     game.world.materialize();
     game.play(20);
     assert!(game.has_usable_summary());
-    let summarized = [QUERIES[0], QUERIES[1], QUERIES[6], QUERIES[7], QUERIES[8], QUERIES[9], QUERIES[11]];
+    let summarized =
+        [QUERIES[0], QUERIES[1], QUERIES[6], QUERIES[7], QUERIES[8], QUERIES[9], QUERIES[11], QUERIES[12], QUERIES[13]];
     game.check(&summarized, "with late events").await;
 
-    assert_eq!(game.summarize(), 4);
+    assert_eq!(game.summarize(), 5);
     game.check(&[QUERIES[0], QUERIES[6]], "after an incremental refresh").await;
 
-    let totals = [QUERIES[0], QUERIES[6], QUERIES[9], QUERIES[11]];
+    let totals = [QUERIES[0], QUERIES[6], QUERIES[9], QUERIES[11], QUERIES[12], QUERIES[13]];
     game.forget("p3");
     game.correct("p1", "purchase");
     game.correct("p2", "play");
@@ -202,7 +209,7 @@ async fn native_views_equal_their_stored_sql_with_and_without_summaries() {
     game.check(&totals, "before the cells are corrected").await;
     game.world.materialize();
     assert!(game.has_usable_summary());
-    assert_eq!(game.summarize(), 4);
+    assert_eq!(game.summarize(), 5);
     game.check(&totals, "after erasures and corrections").await;
 
     game.world.drop_before(115 * DAY_MS);
@@ -213,8 +220,67 @@ async fn native_views_equal_their_stored_sql_with_and_without_summaries() {
     // The player's oldest cells have outlived their events.
     game.forget("p6");
     assert!(!game.has_usable_summary());
-    assert_eq!(game.summarize(), 4);
+    assert_eq!(game.summarize(), 5);
     game.check(&totals, "after an erasure under retention").await;
+}
+
+#[tokio::test]
+async fn active_players_are_counted_once_when_events_arrive_between_earlier_ones() {
+    let mut game = Game::new("passive = 'gift'").await;
+    for minutes in [[0, 9, 700], [4, 9, 20], [-4, 2, 703], [15, 16, 698]] {
+        game.summarize();
+        let times_ms = minutes.map(|minute| 114 * DAY_MS + minute * 60_000 + minute * 13);
+        game.world.append(times_ms.map(|time_ms| event("regular", time_ms, "play", "")).into());
+        game.check(&[QUERIES[12]], &format!("after {minutes:?}")).await;
+    }
+}
+
+#[tokio::test]
+async fn a_reader_continues_the_cached_changes_that_its_view_has_reached() {
+    let mut game = Game::new(OPTIONS).await;
+    game.summarize();
+    let cache = RollupCache::default();
+    let read = |summary: &Summary<'_>| {
+        let mut rows = Vec::new();
+        let totals = summary.read_stored(ALL_DAYS, &|_| Step::Continue).expect("reads").expect("is stored");
+        let push = |day, group: &[u8], measures: &[i128]| {
+            rows.push((day, group.to_vec(), measures.to_vec()));
+            Ok(())
+        };
+        totals.for_each(push).expect("decodes");
+        rows
+    };
+
+    let mut earlier = Vec::new();
+    for round in 0..6 {
+        game.play(4);
+        match round {
+            1 => game.forget("p3"),
+            2 => game.correct("p1", "purchase"),
+            3 => assert_eq!(game.summarize(), 5),
+            _ => game.world.materialize(),
+        }
+        game.for_each_summary(&cache, |summary| summary.warm(&|_| Step::Continue).expect("warms"));
+        game.play(2);
+        earlier.push((game.world.view(), game.for_each_summary(&RollupCache::default(), read)));
+        for (view, expected) in earlier.iter().rev() {
+            let rows = summaries::for_each(view, &game.world.views, &[], ClusterVersion::NEWEST, &cache, read);
+            assert_eq!(&rows.expect("opens"), expected, "round {round}");
+        }
+    }
+
+    // A second read of one view looks only at the stored summary.
+    game.play(4);
+    let [first, second] = [(); 2].map(|()| {
+        let reads = Arc::new(ReadStats::default());
+        let view = game.world.view().counting(reads.clone());
+        Summary::open(&view, RollupId(1), &[], Subject::Days, &cache)
+            .expect("opens")
+            .read(0..1, &|_| Step::Continue)
+            .expect("reads");
+        reads.counts().filter(|(name, _)| *name == "bytes_read").map(|(_, bytes)| bytes).sum::<u64>()
+    });
+    assert!(first > 0 && second == 0, "{first} and {second} bytes");
 }
 
 #[tokio::test]
@@ -286,7 +352,7 @@ async fn competition() -> Game {
     game.define("score = 'points', funnel = 'login, play'").await;
     game.world.build();
     game.world.materialize();
-    assert_eq!(game.summarize(), 4);
+    assert_eq!(game.summarize(), 5);
     game
 }
 
@@ -329,7 +395,7 @@ async fn the_best_scores_and_the_funnel_follow_new_and_lost_events() {
         compete(&mut game, 900 + 9 * round..909 + 9 * round);
         game.check(&queries, "before a refresh").await;
         game.world.materialize();
-        assert_eq!(game.summarize(), 4);
+        assert_eq!(game.summarize(), 5);
         game.check(&queries, "after a refresh").await;
     }
 }
@@ -351,7 +417,7 @@ async fn the_best_scores_and_the_funnel_cost_the_same_with_more_players() {
         let scores = view.rollups().expect("reads").iter().find(|rollup| rollup.name == "player_scores").map(|r| r.id);
         let open = |rollup, subject| Summary::open(&view, RollupId(rollup), &[], subject, &cache).expect("opens");
         let totals = open(1, Subject::Funnel(&funnel)).read(ALL_DAYS, &|_| Step::Continue).expect("reads");
-        assert_eq!(funnel.players(&totals), [count, count]);
+        assert_eq!(funnel.players(&totals).expect("decodes"), [count, count]);
         let leading = open(scores.expect("exists"), Subject::Scores).leading_scores(9, &|_| Step::Continue);
         assert_eq!(leading.expect("reads").len(), 9);
         read_bytes.extend(reads.counts().filter(|(name, _)| *name == "bytes_read").map(|(_, bytes)| bytes));

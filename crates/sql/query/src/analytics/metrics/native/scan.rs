@@ -8,6 +8,7 @@
 //! | funnel | the players who reached a step, in at least one row per step |
 //! | totals | the rows of the view `metric_totals`, per shard |
 //! | session days | the rows of the view `daily_sessions`, per shard |
+//! | activity | the rows of the view `metric_minutes`, per shard |
 //! | lifetimes | the rows of the view `player_lifetimes` |
 //! | scores | each player's best score, in the column of its type |
 
@@ -28,7 +29,10 @@ use galoo_proto::peer::{MetricScan, Texts, metric_scan::Kind, table_scan::Table}
 use galoo_storage::{
     rollup::{
         read::cache::RollupCache,
-        summary::days::{DIMENSIONS, MEASURES, REVENUE},
+        summary::{
+            activity,
+            days::{DIMENSIONS, MEASURES, REVENUE},
+        },
     },
     scan::ReadStats,
     view::{CancelCheck, View},
@@ -67,6 +71,7 @@ fn schema(kind: Kind) -> Schema {
             iter::once(time("day")).chain(groups.map(|field| field.with_nullable(true))).chain(measures).collect()
         }
         Kind::SessionDays => vec![time("day"), int("sessions"), float("seconds")],
+        Kind::Activity => iter::once(time("minute")).chain(activity::MEASURES.map(int)).collect(),
         Kind::Lifetimes => {
             vec![text("player_id"), time("first_event"), time("last_event"), int("active_days"), int("events")]
         }
@@ -85,6 +90,7 @@ fn time_range(kind: Kind, filters: &[Expr]) -> Range<i64> {
     let range_of = |column: &str| pushdown::time_range(filters, column);
     match kind {
         Kind::Totals | Kind::SessionDays => range_of("day"),
+        Kind::Activity => range_of("minute"),
         Kind::Sessions => range_of("started").start.max(range_of("ended").start)..i64::MAX,
         Kind::Days | Kind::Minutes | Kind::Funnel | Kind::Lifetimes | Kind::Scores => i64::MIN..i64::MAX,
     }

@@ -3,9 +3,12 @@
 //! A kind with a row per player or session processes a shard in slices of its token range. Only one slice is in memory
 //! at a time, and it counts as query memory.
 
-use std::{cell::RefCell, collections::BTreeMap, iter, ops::Range, sync::Arc};
+use std::{cell::RefCell, collections::HashMap, iter, ops::Range, sync::Arc};
 
-use arrow::array::{ArrayRef, Float64Array, Int64Array, StringViewArray, TimestampMillisecondArray};
+use arrow::{
+    array::{ArrayRef, Float64Array, Int64Array, StringViewArray, TimestampMillisecondArray, UInt32Array},
+    compute::take,
+};
 use datafusion::{error::Result, execution::memory_pool::MemoryReservation};
 use galoo_proto::{
     RollupId, Token, TokenRange,
@@ -17,12 +20,13 @@ use galoo_storage::{
         aggregate::cell::Value,
         read::{cache::RollupCache, sliced::token_slices},
         summary::{
-            ALL_DAYS, DAY_MS, Reserve, Subject, Summary,
+            ALL_DAYS, DAY_MS, Reserve, Subject, Summary, activity,
             days::{self, AMOUNT_SCALE, DIMENSIONS, Lifetime, MEASURES, REVENUE},
             funnel::Funnel,
             scores::Score,
-            sessions::{self, MINUTE_MS, Minute, Rules, Session},
+            sessions::{self, MINUTE_MS, Rules, Session},
             timelines::{self, Selection},
+            totals::Packed,
         },
     },
     scan::{EventFilter, Step},
@@ -38,6 +42,9 @@ const SLICE_EVENTS: u64 = if cfg!(test) { 64 } else { 250_000 };
 const LIFETIME_SLICE_FACTOR: u64 = 4;
 /// The maximum number of players whose lifetimes are read one by one.
 const SINGLE_PLAYERS_MAX: usize = 64;
+
+/// The approximate size of a row of the kind "totals".
+const TOTALS_ROW_BYTES: usize = 256;
 
 /// Batches, each with all columns of a scan's kind.
 type Batches = Vec<Vec<ArrayRef>>;
@@ -119,6 +126,7 @@ pub(super) fn read(
             Kind::Sessions => reader.sessions(tokens),
             Kind::Minutes => reader.minutes(),
             Kind::SessionDays => reader.session_days(),
+            Kind::Activity => reader.activity(),
             Kind::Funnel => reader.funnel(),
         }
     })
@@ -150,7 +158,7 @@ impl Reader<'_> {
     }
 
     fn player_counts(&self) -> galoo_storage::Result<Batches> {
-        let days = days::player_counts(&self.summary(Subject::Days)?.read(ALL_DAYS, self.reserve)?);
+        let days = days::player_counts(&self.summary(Subject::Days)?.read(ALL_DAYS, self.reserve)?)?;
         let counts = (0..COUNTS.len()).map(|index| ints(days.values().map(|counts| counts[index])));
         Ok(vec![iter::once(times(days.keys().map(|day| day * DAY_MS))).chain(counts).collect()])
     }
@@ -175,37 +183,73 @@ impl Reader<'_> {
 
     fn totals(&self) -> galoo_storage::Result<Batches> {
         let totals = self.summary(Subject::Days)?.read(self.days(0), self.reserve)?;
-        let rows: Vec<_> = totals.rows().collect();
-        let mut batches = Vec::new();
-        for rows in rows.chunks(BATCH_ROWS_MAX) {
-            let groups = rows.iter().map(|(_, group, _)| days::group_values(group));
-            let groups = groups.collect::<galoo_storage::Result<Vec<_>>>()?;
-            let mut columns = vec![times(rows.iter().map(|(day, ..)| day * DAY_MS))];
 
-            // The currency follows the dimensions, and the age is last.
-            for index in 0..=DIMENSIONS.len() {
-                let values = groups.iter().map(|values| match &values[index] {
-                    Value::Text(text) => Some(&**text),
-                    _ => None,
-                });
-                columns.push(Arc::new(values.collect::<StringViewArray>()));
+        // Most groups have a row on each day, so each is decoded only once.
+        let mut numbers = HashMap::<&[u8], u32>::new();
+        let mut groups = Vec::new();
+        let mut group_numbers = Vec::new();
+        let mut days_ms = Vec::new();
+        let mut counts = vec![Vec::new(); REVENUE];
+        let mut amounts = vec![Vec::new(); MEASURES.len() - REVENUE];
+        totals.for_each(|day, group, measures| {
+            let number = *numbers.entry(group).or_insert(groups.len() as u32);
+            if number as usize == groups.len() {
+                groups.push(days::group_values(group)?);
             }
-            let ages = groups.iter().map(|values| match values.last() {
-                Some(Value::Int(age)) => Some(*age),
-                _ => None,
-            });
-            columns.push(Arc::new(ages.collect::<Int64Array>()));
-            for index in 0..MEASURES.len() {
-                let values = rows.iter().map(|(_, _, measures)| measures[index]);
-                columns.push(if index < REVENUE {
-                    ints(values.map(|count| count as i64))
-                } else {
-                    floats(values.map(|amount| amount as f64 / AMOUNT_SCALE))
-                });
+            group_numbers.push(number);
+            days_ms.push(day * DAY_MS);
+            counts.iter_mut().zip(measures).for_each(|(column, count)| column.push(*count as i64));
+            for (column, amount) in amounts.iter_mut().zip(&measures[REVENUE..]) {
+                column.push(if *amount == 0 { 0.0 } else { *amount as f64 / AMOUNT_SCALE });
             }
-            batches.push(columns);
+            self.hold(totals.memory_bytes(), days_ms.len(), TOTALS_ROW_BYTES)
+        })?;
+
+        // The currency follows the dimensions, and the age is last.
+        let mut of_groups: Vec<ArrayRef> = Vec::new();
+        for index in 0..=DIMENSIONS.len() {
+            let values =
+                groups.iter().map(|values| if let Value::Text(text) = &values[index] { Some(&**text) } else { None });
+            of_groups.push(Arc::new(values.collect::<StringViewArray>()));
         }
-        Ok(batches)
+        let ages =
+            groups.iter().map(|values| if let Some(Value::Int(age)) = values.last() { Some(*age) } else { None });
+        of_groups.push(Arc::new(ages.collect::<Int64Array>()));
+
+        let group_numbers = UInt32Array::from(group_numbers);
+        let mut columns = vec![times(days_ms.into_iter())];
+        for values in of_groups {
+            columns.push(take(&values, &group_numbers, None)?);
+        }
+        columns.extend(counts.into_iter().map(|column| ints(column.into_iter())));
+        columns.extend(amounts.into_iter().map(|column| floats(column.into_iter())));
+        Ok(in_batches(&columns))
+    }
+
+    /// Accounts for the output `rows` so far and for `held_bytes`, once per batch.
+    fn hold(&self, held_bytes: usize, rows: usize, row_bytes: usize) -> galoo_storage::Result<()> {
+        let is_refused =
+            rows.is_multiple_of(BATCH_ROWS_MAX) && (self.reserve)(held_bytes + rows * row_bytes) == Step::Cancel;
+        if is_refused { Err(galoo_storage::Error::Cancelled) } else { Ok(()) }
+    }
+
+    fn activity(&self) -> galoo_storage::Result<Batches> {
+        let rules = rules(self.scan);
+        let times_ms = self.scan.from_ms.unwrap_or(i64::MIN)..self.scan.to_ms.unwrap_or(i64::MAX);
+        let totals = match self.summary(Subject::Activity(&rules))?.read_stored(self.days(0), self.reserve)? {
+            Some(totals) => totals,
+            None => activity::compute(&self.selection, &rules, times_ms.clone(), self.reserve)?,
+        };
+        let mut minutes_ms = Vec::new();
+        let mut counts = vec![Vec::new(); activity::MEASURES.len()];
+        activity::for_each_minute(&totals, |start_ms, measures| {
+            if times_ms.contains(&start_ms) {
+                minutes_ms.push(start_ms);
+                counts.iter_mut().zip(measures).for_each(|(column, count)| column.push(*count as i64));
+            }
+        })?;
+        let counts = counts.into_iter().map(|column| ints(column.into_iter()));
+        Ok(in_batches(&iter::once(times(minutes_ms.into_iter())).chain(counts).collect::<Vec<_>>()))
     }
 
     fn lifetimes(&self, tokens: TokenRange) -> galoo_storage::Result<Batches> {
@@ -248,22 +292,21 @@ impl Reader<'_> {
         Ok(sessions.chunks(BATCH_ROWS_MAX).map(batch).collect())
     }
 
-    /// Returns the minutes of the UTC `days` in which a session started or ended.
-    fn minutes_of(&self, days: Range<i64>) -> galoo_storage::Result<Vec<Minute>> {
+    /// Returns the totals of the sessions on the UTC `days`.
+    fn session_totals(&self, days: Range<i64>) -> galoo_storage::Result<Packed> {
         let rules = rules(self.scan);
-        let totals = if self.has_summary() {
-            self.summary(Subject::Sessions(&rules))?.read(days, self.reserve)?
+        if self.has_summary() {
+            self.summary(Subject::Sessions(&rules))?.read(days, self.reserve)
         } else {
-            sessions::compute(&self.selection, &rules, days, self.reserve)?
-        };
-        sessions::minutes(&totals)
+            sessions::compute(&self.selection, &rules, days, self.reserve)
+        }
     }
 
     fn minutes(&self) -> galoo_storage::Result<Batches> {
         let first_day = self.days(0).start;
-        let minutes = self.minutes_of(first_day..i64::MAX)?;
-        let mut changes: Vec<(i64, i64)> =
-            minutes.iter().map(|minute| (minute.start_ms, minute.started - minute.ended)).collect();
+        let totals = self.session_totals(first_day..i64::MAX)?;
+        let mut changes: Vec<(i64, i64)> = Vec::new();
+        sessions::for_each_minute(&totals, |minute| changes.push((minute.start_ms, minute.started - minute.ended)))?;
 
         // Every session ends, so the surplus of ends is the sessions that were open before the first day.
         let open = -changes.iter().map(|(_, change)| change).sum::<i64>();
@@ -276,19 +319,23 @@ impl Reader<'_> {
 
     fn session_days(&self) -> galoo_storage::Result<Batches> {
         // A local day is less than a day away from the UTC day with its date.
-        let minutes = self.minutes_of(self.days(1))?;
+        let totals = self.session_totals(self.days(1))?;
         let tier = self.selection.definition.and_then(|definition| definition.tiers.first());
-        let mut days = BTreeMap::<i64, (i64, i128)>::new();
-        for minute in minutes.iter().filter(|minute| minute.started != 0) {
+        let mut days: Vec<(i64, i64, i128)> = Vec::new();
+        sessions::for_each_minute(&totals, |minute| {
+            if minute.started == 0 {
+                return;
+            }
             let day = tier.map_or(minute.start_ms.div_euclid(DAY_MS), |tier| tier.local_day(minute.start_ms));
-            let (started, length_ms) = days.entry(day).or_default();
-            *started += minute.started;
-            *length_ms += minute.length_ms;
-        }
+            match days.last_mut() {
+                Some(last) if last.0 == day => *last = (day, last.1 + minute.started, last.2 + minute.length_ms),
+                _ => days.push((day, minute.started, minute.length_ms)),
+            }
+        })?;
         Ok(vec![vec![
-            times(days.keys().map(|day| day * DAY_MS)),
-            ints(days.values().map(|(started, _)| *started)),
-            floats(days.values().map(|(_, length_ms)| *length_ms as f64 / 1_000.0)),
+            times(days.iter().map(|(day, ..)| day * DAY_MS)),
+            ints(days.iter().map(|(_, started, _)| *started)),
+            floats(days.iter().map(|(.., length_ms)| *length_ms as f64 / 1_000.0)),
         ]])
     }
 
@@ -300,8 +347,16 @@ impl Reader<'_> {
             funnel.compute(&self.selection, self.reserve)?
         };
         let names = texts(funnel.steps.iter().map(String::as_str));
-        Ok(vec![vec![ints(1..=funnel.steps.len() as i64), names, ints(funnel.players(&totals).into_iter())]])
+        Ok(vec![vec![ints(1..=funnel.steps.len() as i64), names, ints(funnel.players(&totals)?.into_iter())]])
     }
+}
+
+/// Divides columns of equal length into batches.
+fn in_batches(columns: &[ArrayRef]) -> Batches {
+    let rows = columns[0].len();
+    let batch =
+        |start: usize| columns.iter().map(|column| column.slice(start, BATCH_ROWS_MAX.min(rows - start))).collect();
+    (0..rows).step_by(BATCH_ROWS_MAX).map(batch).collect()
 }
 
 fn ints(values: impl Iterator<Item = i64>) -> ArrayRef {
