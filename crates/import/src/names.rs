@@ -1,6 +1,6 @@
 //! The field names that suggest a role, compared without regard to case, spaces and punctuation.
 
-use crate::{fields::Role, timestamp::TimeUnit};
+use crate::{fields::Role, time_format::TimeFormat, timestamp::TimeUnit};
 
 /// Endings of the names of columns whose digits are not quantities: `1.10` is not `1.1`.
 const TEXT_ENDINGS: &[&str] = &["version", "zipcode", "postcode", "postalcode", "phone"];
@@ -87,6 +87,11 @@ pub(crate) fn tier(role: Role, name: &str) -> Option<usize> {
     tiers(role).iter().position(|tier| tier.iter().any(|candidate| loose(candidate) == name))
 }
 
+/// Returns the role that a column's name suggests.
+pub fn role_of(name: &str) -> Option<Role> {
+    Role::ALL.into_iter().find(|role| tier(*role, name).is_some())
+}
+
 /// Returns whether a column has text even where that looks like a number.
 pub fn is_text_column(name: &str) -> bool {
     let name = loose(name);
@@ -97,6 +102,7 @@ pub fn is_text_column(name: &str) -> bool {
 pub fn is_time_column(name: &str, cell: &str) -> bool {
     let integer = cell.split_once('.').map_or(cell, |(integer, _)| integer);
     let is_instant = integer.parse().ok().and_then(TimeUnit::of_magnitude).is_some()
-        || TimeUnit::Rfc3339.milliseconds(cell).is_some();
+        || TimeUnit::Rfc3339.milliseconds(cell).is_some()
+        || [TimeFormat::DayFirst, TimeFormat::MonthFirst].iter().any(|order| order.milliseconds(cell).is_some());
     is_instant && tier(Role::Time, name).is_some()
 }

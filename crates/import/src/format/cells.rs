@@ -136,6 +136,29 @@ impl Oddity {
     }
 }
 
+/// How an import reads a column, for a caller that splits the rows itself.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Sampled<'a> {
+    /// All cells are text.
+    Text,
+    /// The cells are numbers or booleans. This is the first that is not spelled as in JSON, if any.
+    Typed(Option<&'a str>),
+}
+
+impl<'a> Sampled<'a> {
+    /// Judges a column by its first cells.
+    pub fn of(name: &str, cells: &[&'a str]) -> Self {
+        let trimmed_cells: Vec<&str> = cells.iter().map(|cell| trimmed(cell)).collect();
+        if Column::new(name.to_owned(), &trimmed_cells, Revision::Current).kind == Type::Text {
+            return Self::Text;
+        }
+        let is_json = |cell: &str| {
+            matches!(cell, "true" | "false") || DecimalMark::Point.read(cell).is_some_and(|number| number == cell)
+        };
+        Self::Typed(cells.iter().copied().find(|cell| !is_json(cell)))
+    }
+}
+
 /// One column of a table.
 pub(super) struct Column {
     pub(super) name: String,

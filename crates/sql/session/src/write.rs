@@ -26,6 +26,7 @@
 mod binary;
 mod constants;
 mod convert;
+mod copy_guards;
 mod copy_in;
 mod correct;
 mod create;

@@ -1,11 +1,11 @@
 //! Runs `COPY ... FROM STDIN` over data that the protocol supplies in pieces.
 
 use datafusion::arrow::datatypes::SchemaRef;
-use galoo_import::names::is_time_column;
 use galoo_pgtypes::{Type, Value, sqlstate};
 
 use super::{
     binary,
+    copy_guards::{self, Row},
     events::EventColumns,
     insert::{Loader, Sink},
     records::{self, Scanner, malformed},
@@ -21,6 +21,9 @@ use crate::{
 
 /// Maximum size of one row of input.
 const ROW_BYTES_MAX: usize = 8 << 20;
+/// Maximum number and size of the first rows of events, which decide how new properties are read.
+const SAMPLE_ROWS_MAX: usize = 1_000;
+const SAMPLE_BYTES_MAX: usize = 1 << 20;
 
 /// A `COPY ... FROM STDIN` in progress.
 pub struct CopyIn<'a> {
@@ -29,8 +32,12 @@ pub struct CopyIn<'a> {
     options: Copy,
     /// The columns of `events`, if the header may name the target columns.
     event_schema: Option<SchemaRef>,
-    /// The header of events without `event_time`, until the first row has been checked.
+    /// The header of events without `event_time`, until the first rows have been checked.
     untimed_header: Vec<String>,
+    /// Whether the header is ignored, although the statement lists no columns.
+    ignores_header: bool,
+    /// The first rows of events with their line numbers, and their size, until there are enough of them.
+    sample: Option<(Vec<(usize, Row)>, usize)>,
     /// The start of an incomplete row.
     rest: Vec<u8>,
     scanner: Scanner,
@@ -50,8 +57,11 @@ impl<'a> CopyIn<'a> {
         run.begin_load(&mut loader).await?;
         let has_named_header = options.has_header && names.is_empty() && matches!(loader.sink, Sink::Events(_));
         let event_schema = if has_named_header { Some(run.event_schema().await?) } else { None };
+        let sample = matches!(loader.sink, Sink::Events(_)).then(Default::default);
         Ok(Self {
             run,
+            ignores_header: false,
+            sample,
             loader,
             options: options.clone(),
             event_schema,
@@ -117,6 +127,7 @@ impl<'a> CopyIn<'a> {
             }
             self.record(&rest).map_err(|error| self.located(error))?;
         }
+        self.end_sample().map_err(|error| self.located(error))?;
         let Self { run, loader, .. } = self;
         let rows = Box::pin(run.finish(loader, None)).await?;
         run.writer.state(State::release_unchanged);
@@ -130,6 +141,10 @@ impl<'a> CopyIn<'a> {
     fn check_width(&self, found: usize) -> Result<(), SqlError> {
         match self.columns() {
             expected if expected == found => Ok(()),
+            expected if self.ignores_header => {
+                let message = format!("row has {found} fields, but {expected} columns are expected");
+                Err(malformed(message).with_hint("the first line names the columns only if it has player_id"))
+            }
             expected => Err(malformed(format!("row has {found} fields, but {expected} columns are expected"))),
         }
     }
@@ -170,7 +185,9 @@ impl<'a> CopyIn<'a> {
         let fields = records::fields(line, &self.options)?;
         if std::mem::take(&mut self.expects_header) {
             let names: Vec<String> = fields.into_iter().map(Option::unwrap_or_default).collect();
-            if let Some(schema) = self.event_schema.take().filter(|_| names.iter().any(|name| name == "player_id")) {
+            let Some(schema) = self.event_schema.take() else { return Ok(()) };
+            self.ignores_header = !copy_guards::names_columns(&names)?;
+            if !self.ignores_header {
                 let now_ms = self.run.writer.shared.backend.now_ms();
                 self.loader = Loader::of_events(EventColumns::new(&names, &schema, true, now_ms)?, true);
                 if names.iter().all(|name| name != "event_time") {
@@ -180,18 +197,29 @@ impl<'a> CopyIn<'a> {
             return Ok(());
         }
         self.check_width(fields.len())?;
-        check_untimed(&std::mem::take(&mut self.untimed_header), &fields)?;
-        let row = fields.into_iter().map(|field| (field.map_or(Value::Null, Value::from), Type::AnyAsText));
-        self.run.push(&mut self.loader, row.collect())
+        let Some((rows, bytes)) = &mut self.sample else { return self.push_row(fields) };
+        copy_guards::check_untimed(&self.untimed_header, &fields)?;
+        rows.push((self.line, fields));
+        *bytes += line.len();
+        if rows.len() >= SAMPLE_ROWS_MAX || *bytes >= SAMPLE_BYTES_MAX { self.end_sample() } else { Ok(()) }
     }
-}
 
-/// Fails if a row has a time under another name than `event_time`. Its event would get the statement's time.
-fn check_untimed(header: &[String], row: &[Option<String>]) -> Result<(), SqlError> {
-    let mut cells = header.iter().zip(row);
-    match cells.find(|(name, cell)| cell.as_deref().is_some_and(|cell| is_time_column(name, cell))) {
-        Some((name, _)) => Err(malformed(format!("the header has the time column \"{name}\", but no event_time"))
-            .with_hint("load the file with galoo import, or list the columns: COPY events (player_id, ...)")),
-        None => Ok(()),
+    /// Chooses the types of new properties, and stores the rows that have waited for that.
+    fn end_sample(&mut self) -> Result<(), SqlError> {
+        let (Some((rows, _)), Sink::Events(columns)) = (self.sample.take(), &mut self.loader.sink) else {
+            return Ok(());
+        };
+        let warnings = copy_guards::choose_types(columns, &rows);
+        self.run.writer.state(|state| state.warnings.extend(warnings));
+        for (line, row) in rows {
+            self.line = line;
+            self.push_row(row)?;
+        }
+        Ok(())
+    }
+
+    fn push_row(&mut self, row: Row) -> Result<(), SqlError> {
+        let row = row.into_iter().map(|field| (field.map_or(Value::Null, Value::from), Type::AnyAsText));
+        self.run.push(&mut self.loader, row.collect())
     }
 }

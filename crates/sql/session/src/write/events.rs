@@ -71,6 +71,8 @@ pub(super) struct EventColumns {
     columns: Vec<Column>,
     /// For each column, whether it is [`MIXED`].
     are_mixed: Vec<bool>,
+    /// Whether a sample has shown that the text for the mixed columns is mostly numbers or booleans.
+    pub(super) is_sampled: bool,
     /// The default event time in Unix milliseconds.
     now_ms: i64,
     /// Set for an `UPDATE`, in which a null property also removes the member of `properties` with its name.
@@ -105,7 +107,7 @@ impl EventColumns {
         let is_mixed =
             |name: &String| schema.field_with_name(name).is_ok_and(|field| field.metadata().contains_key(MIXED));
         let columns = names.iter().map(column).collect::<Result<_, _>>()?;
-        Ok(Self { columns, are_mixed: names.iter().map(is_mixed).collect(), now_ms, update: None })
+        Ok(Self { columns, are_mixed: names.iter().map(is_mixed).collect(), is_sampled: false, now_ms, update: None })
     }
 
     /// Returns the columns for an `UPDATE` that computes those at the positions `recomputed` from their old values.
@@ -158,6 +160,25 @@ impl EventColumns {
         }
     }
 
+    /// Returns the position and the name of each property that is new or mixed.
+    pub(super) fn untyped(&self) -> Vec<(usize, String)> {
+        let named = |(position, column): (usize, &Column)| match column {
+            Column::Property(name, kind) if kind.is_none() || self.are_mixed[position] => {
+                Some((position, name.clone()))
+            }
+            _ => None,
+        };
+        self.columns.iter().enumerate().filter_map(named).collect()
+    }
+
+    /// Stores all values of a property as strings.
+    pub(super) fn set_text(&mut self, position: usize) {
+        if let Column::Property(_, kind) = &mut self.columns[position] {
+            *kind = Some(Type::Text);
+            self.are_mixed[position] = false;
+        }
+    }
+
     /// Returns the value of `DEFAULT` in a column.
     pub(super) fn default_of(&self, at: usize) -> Datum<'static> {
         let is_time = self.columns[at] == Column::Time;
@@ -193,7 +214,8 @@ impl EventColumns {
                 }
                 Column::Property(name, kind) => {
                     // Other events' odd values must not turn this number into a string.
-                    let kind = kind.filter(|_| !(self.are_mixed[position] && datum.1.is_number()));
+                    let may_be_number = datum.1.is_number() || (self.is_sampled && datum.1 == Type::AnyAsText);
+                    let kind = kind.filter(|_| !(self.are_mixed[position] && may_be_number));
                     named.push((name.as_str(), Some(property(datum, kind, name, zone)?)));
                 }
                 Column::Ignored => {}
