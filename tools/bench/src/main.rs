@@ -2,6 +2,7 @@
 //!
 //! Load on other systems comes from the same closed loop that `galoo bench` uses.
 
+mod caller;
 mod cluster;
 mod engine;
 mod failover;
@@ -81,6 +82,8 @@ enum Peer {
     Ranks(ranks::Ranks),
     /// Pre-encoded batches of events, through HTTP or gRPC
     Ingest(ingest::Ingest),
+    /// Reads or writes through the Rust SDK or tokio-postgres, for the lengths of time on standard input
+    Caller(caller::Caller),
     /// Run the balancer on a model cluster that grows, fails and shrinks; the table goes to standard error
     Cluster {
         #[command(flatten)]
@@ -177,6 +180,7 @@ fn main() -> anyhow::Result<()> {
         Peer::Trades(args) => runtime.block_on(trades::run(args))?,
         Peer::Ranks(args) => runtime.block_on(ranks::run(args))?,
         Peer::Ingest(args) => runtime.block_on(ingest::run(args))?,
+        Peer::Caller(args) => return caller::run(&runtime, &args),
         Peer::Engine { measure } => engine::run(measure)?,
         Peer::Cluster { size } => json!(cluster::run(size, true)),
     };
