@@ -1,6 +1,9 @@
 //! Merges players.
 
-use galoo_proto::data::{AliasRequest, AliasResult};
+use galoo_proto::{
+    admin::{RemoveAliasRequest, RemoveAliasResponse},
+    data::{AliasRequest, AliasResult},
+};
 
 use crate::{Client, Error, Repeat, Result, To};
 
@@ -14,5 +17,15 @@ impl Client {
             return Err(Error::Malformed("Alias returned a wrong number of results"));
         }
         Ok(results)
+    }
+
+    /// Removes an alias, and returns its events to it. The call is idempotent, and has no timeout because its duration
+    /// grows with the events.
+    pub async fn remove_alias(&self, game: &str, alias: &str) -> Result<RemoveAliasResponse> {
+        let once = |addr: String| async move {
+            let request = RemoveAliasRequest { game: game.to_owned(), alias: alias.to_owned() };
+            Ok::<_, Error>(self.nodes.admin(&addr)?.remove_alias(request).await?.into_inner())
+        };
+        self.write(To::Anyone, Repeat::Always, once).await
     }
 }

@@ -81,6 +81,7 @@ pub struct Producer {
     epoch: u64,
     registered_at: Hlc,
     is_undoable: bool,
+    is_untyped: bool,
 }
 
 impl Producer {
@@ -91,7 +92,15 @@ impl Producer {
     pub async fn register(client: &Client, game: &str, producer_id: &str) -> Result<Self> {
         let registered_at = client.register_producer(game, producer_id).await?;
         let (game, producer_id) = (game.to_owned(), producer_id.to_owned());
-        Ok(Self { client: client.clone(), game, producer_id, epoch: 0, registered_at, is_undoable: false })
+        Ok(Self {
+            client: client.clone(),
+            game,
+            producer_id,
+            epoch: 0,
+            registered_at,
+            is_undoable: false,
+            is_untyped: false,
+        })
     }
 
     /// Sets the epoch, which fences other users of this producer id, such as a process that is presumed dead.
@@ -108,6 +117,12 @@ impl Producer {
         Self { is_undoable: true, ..self }
     }
 
+    /// Sets whether the values come from cells without types, as in CSV. A declared event type then decides whether
+    /// `1234` is a number or a string.
+    pub fn untyped(self, is_untyped: bool) -> Self {
+        Self { is_untyped, ..self }
+    }
+
     /// Returns the batch id to attach to a request. All batches below `acked_below`, which is at most `number`, must
     /// have been acknowledged.
     pub fn stamp(&self, number: u64, acked_below: u64) -> BatchId {
@@ -119,6 +134,7 @@ impl Producer {
             registered_at: self.registered_at.0,
             may_grow: false,
             is_undoable: self.is_undoable,
+            is_untyped: self.is_untyped,
         }
     }
 
@@ -319,7 +335,15 @@ mod tests {
         let addr = listener.local_addr().expect("bound").to_string();
         let client = Client::connect(&addr).await.expect("connects").with_deadline(Duration::ZERO);
         let (game, producer_id) = ("g".to_owned(), "p".to_owned());
-        let producer = Producer { client, game, producer_id, epoch: 0, registered_at: Hlc(1), is_undoable: false };
+        let producer = Producer {
+            client,
+            game,
+            producer_id,
+            epoch: 0,
+            registered_at: Hlc(1),
+            is_undoable: false,
+            is_untyped: false,
+        };
         let (requests, _received) = mpsc::channel(1);
         let responses =
             Streaming::new_response(NoResponses, Body::empty(), StatusCode::SERVICE_UNAVAILABLE, None, None);

@@ -10,3 +10,4 @@ pub mod row_file;
 pub mod scan;
 pub(crate) mod screening;
 pub mod segment;
+pub mod ties;

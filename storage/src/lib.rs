@@ -30,7 +30,7 @@ pub mod shard;
 mod state;
 
 pub use self::{
-    events::{chunk, compaction, deletion, properties, row_file, scan, segment},
+    events::{chunk, compaction, deletion, properties, row_file, scan, segment, ties},
     features::{alias, changes, index, large_table, leaderboard, rollup, topic::compaction as topic_compaction},
     shard::{erasure, snapshot, view},
     state::{cell, columns},

@@ -31,7 +31,7 @@ impl Game {
     /// ```
     pub async fn alias(&self, from: &str, to: &str) -> Result<Aliased> {
         let aliases = vec![AliasPair { from_id: from.to_owned(), to_id: to.to_owned() }];
-        let request = AliasRequest { game: self.name().to_owned(), aliases };
+        let request = AliasRequest { game: self.name().to_owned(), aliases, ..AliasRequest::default() };
         // The client has checked that there is one result per pair.
         Aliased::from_proto(self.client.alias(request).await.map_err(Error::of_idempotent_write)?.remove(0))
     }

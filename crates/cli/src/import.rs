@@ -324,7 +324,7 @@ async fn send(
     let reuses_name = history.reuses_name;
     let keeps_mapping = history.keeps_mapping;
     let meter = input.meter.clone();
-    let mut sender = Sender::open(client, game, &source, history.manifest.is_some()).await?;
+    let mut sender = Sender::open(client, game, &source, history.manifest.is_some(), input.plan.is_table).await?;
 
     // The pipeline has three stages: the reader parses runs on a blocking thread, the recorder stores their manifest
     // records, and this task sends their events. The bounded channels provide backpressure.
@@ -364,7 +364,8 @@ async fn send(
     if keeps_mapping {
         imported.warn_of_earlier_mapping();
     }
-    imported.warnings.extend(aliases.send(client, game, &mut report.aliases).await?);
+    let refusal = aliases.send(client, game, &imported.source, &mut report.aliases).await?;
+    imported.warnings.extend(refusal);
     imported.finish(report, &results.read_back.unverified);
     Ok(imported)
 }

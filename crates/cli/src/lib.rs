@@ -105,7 +105,7 @@ Example: galoo transact rpg --if-at-least ann bag:gold 50 --increment ann bag:go
     /// Read a player's events in time order, or a game's events shard by shard
     #[command(after_help = "Example: galoo scan --game rpg --player ann --newest-first --limit 10")]
     Scan(data::ScanArgs),
-    /// Merge an id, such as an anonymous one, with a player; this cannot be undone
+    /// Merge an id, such as an anonymous one, with a player, or separate them again
     #[command(after_help = "Example: galoo alias --game rpg device-7f3a ann")]
     Alias(aliases::AliasArgs),
     /// Export everything about a player that `forget` would erase, as NDJSON

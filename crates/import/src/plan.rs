@@ -123,7 +123,7 @@ pub struct Plan {
     /// The error to report if no line has the field of `--id-field`. `None` unless the sample lacks that field.
     pub(crate) absent_id: Option<DetectError>,
     /// Whether the input is CSV, which a spreadsheet may have saved.
-    pub(crate) is_table: bool,
+    pub is_table: bool,
     /// Whether the lines are the elements of a JSON document.
     pub(crate) is_framed: bool,
     /// The choice of the basic rules, if they succeed.

@@ -121,7 +121,8 @@ impl Corrections {
 
     async fn alias(&self, client: &Client, game: &str, from: u64, to: u64) -> Result<Aliased, Failure> {
         let aliases = vec![AliasPair { from_id: player(from), to_id: player(to) }];
-        let result = client.alias(AliasRequest { game: game.to_owned(), aliases }).await?.remove(0);
+        let result =
+            client.alias(AliasRequest { game: game.to_owned(), aliases, ..AliasRequest::default() }).await?.remove(0);
         let status = match result.status() {
             alias_result::Status::Created => Status::Created,
             alias_result::Status::Exists => Status::Exists,

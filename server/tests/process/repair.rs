@@ -51,6 +51,32 @@ fn aliases_survive_a_split_a_dead_node_an_erasure_and_a_restore() {
 }
 
 #[test]
+fn a_removed_alias_gets_its_events_back() {
+    run_aliases("removal");
+}
+
+#[test]
+fn updates_and_aliases_keep_the_order_of_events_with_equal_times() {
+    run_aliases("ties");
+}
+
+#[test]
+#[ignore = "full tier: a dead node and a restore"]
+fn tie_keys_and_removed_aliases_survive_a_split_a_dead_node_and_a_restore() {
+    run_aliases("rewrites_under_faults");
+}
+
+#[test]
+fn the_variants_of_a_csv_file_give_the_same_events_through_import_and_copy() {
+    run_script("repair/csv_files.py", "import psycopg", &["variants"]);
+}
+
+#[test]
+fn event_types_decide_the_types_of_cells_and_columns() {
+    run_script("repair/csv_files.py", "import psycopg", &["event_types"]);
+}
+
+#[test]
 fn an_undone_import_can_be_repeated_with_other_options() {
     run_script("repair/imports.py", "import httpx, psycopg", &["options"]);
 }

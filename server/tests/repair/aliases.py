@@ -184,5 +184,86 @@ def faults(binary):
         wait_until(lambda: copy.run(late) == [("device0",), ("user1",)], "the aliases of the restored game")
 
 
+def removal(binary):
+    """A removed alias gets its events back, and both ids can then be merged the other way round."""
+    with filled(binary, 1) as (cluster, session):
+        node = cluster.nodes[0]
+        for number in range(PLAYERS):
+            cluster.cli("alias", "--game", "g", f"user{number}", f"device{number}")
+        check_merged(cluster, session, PLAYERS)
+        put = {"mutations": [{"op": "put", "family": "f", "qualifier": "q", "value": 1}]}
+        expect_equal(post(node, "user0", "mutate", put).status_code, 409, "a write to an alias")
+
+        for number in range(PLAYERS):
+            removed = cluster.cli("alias", "--game", "g", "--remove", f"user{number}")
+            expect_equal(removed, {"removed": True, "player_id": f"device{number}", "events": 2}, "the removal")
+        repeated = cluster.cli("alias", "--game", "g", "--remove", "user0")
+        expect_equal(repeated, {"removed": False, "player_id": None, "events": 0}, "a repeated removal")
+        session.check(
+            ("SELECT count(*), count(DISTINCT player_id) FROM events", [(3 * PLAYERS, 2 * PLAYERS)]),
+            (
+                "SELECT event_type FROM events WHERE player_id = 'user3' ORDER BY event_time",
+                [("login",), ("purchase",)],
+            ),
+            ("SELECT sum(n), sum(revenue) FROM daily", [(3 * PLAYERS, 5 * PLAYERS)]),
+            ("SELECT players, day_1 FROM retention", [(2 * PLAYERS, 50)]),
+        )
+        expect_equal(len(tail(cluster)), 3 * PLAYERS, "the subscription's length")
+        expect_equal(post(node, "user0", "mutate", put).status_code, 200, "a write to a former alias")
+
+        for number in range(PLAYERS):
+            alias(node, number)
+        check_merged(cluster, session, PLAYERS)
+
+        # An erasure no longer reaches the former player.
+        cluster.cli("alias", "--game", "g", "--remove", "device1")
+        cluster.cli("forget", "--game", "g", "device1")
+        session.check(("SELECT player_id, count(*) FROM events WHERE player_id ~ '^\\D+1$' GROUP BY 1", [("user1", 2)]))
+
+
+TIES = """INSERT INTO events (player_id, event_time, event_type, build)
+    SELECT prefix || n, date_trunc('day', now()), name, 1 FROM generate_series(0, 19) AS n,
+    (VALUES (1, 'device', 'open'), (2, 'device', 'consent'), (3, 'user', 'signup'), (4, 'user', 'offer'))
+    AS steps (position, prefix, name) ORDER BY position"""
+TIED_FUNNEL = "SELECT players FROM analyze_funnel(steps => ARRAY['open', 'consent', 'signup', 'offer']) ORDER BY step"
+
+
+def tie(cluster, session):
+    """Rewrites events that all have one time, in every order of updates and moves."""
+    update = "UPDATE events SET build = build + 1 WHERE event_type = '{}'"
+    session.check((TIES, "INSERT 0 80"), (update.format("open"), "UPDATE 20"))
+    session.check((TIED_FUNNEL, [(20,), (20,), (0,), (0,)]))
+    for number in range(PLAYERS):
+        alias(cluster.nodes[0], number)
+    session.check((TIED_FUNNEL, [(20,)] * 4))
+    for event_type in ("signup", "consent", "open", "signup"):
+        session.check((update.format(event_type), "UPDATE 20"), (TIED_FUNNEL, [(20,)] * 4))
+
+
+def ties(binary):
+    with filled(binary, 1) as (cluster, session):
+        tie(cluster, session)
+        cluster.cli("compact", "--game", "g")
+        by_seq = "SELECT players FROM analyze_funnel(steps => ARRAY['open', 'offer'], filter => seq > 0) ORDER BY step"
+        ((now,),) = session.run("SELECT now()::timestamp::text")
+        session.check((TIED_FUNNEL, [(20,)] * 4), (by_seq, [(20,)] * 2), (f"{TIED_FUNNEL} AS OF '{now}'", [(20,)] * 4))
+
+
+def rewrites_under_faults(binary):
+    with filled(binary, 4) as (cluster, session):
+        repository = schedule(cluster)
+        tie(cluster, session)
+        cluster.cli("alias", "--game", "g", "tablet", "user0")
+        session.check((LATE.format("tablet"), "INSERT 0 1"))
+        late = "SELECT player_id FROM events WHERE price = 1"
+        wait_until(lambda: session.run(late) == [("user0",)], "the move")
+        with outage(cluster, cluster.nodes[3], split=cluster.shards("g")[:2], compare="g"):
+            cluster.cli("alias", "--game", "g", "--remove", "tablet")
+            session.check((TIED_FUNNEL, [(20,)] * 4), (late, [("tablet",)]))
+        restore_copy(cluster, repository, wait_for_archived_time(cluster, repository))
+        for other in (Session(cluster.nodes[3]), Session(cluster.nodes[0], "copy")):
+            other.check((TIED_FUNNEL, [(20,)] * 4), (late, [("tablet",)]))
+
+
 if __name__ == "__main__":
-    run_scenarios(merging, delivery, history, faults)
+    run_scenarios(merging, delivery, history, faults, removal, ties, rewrites_under_faults)

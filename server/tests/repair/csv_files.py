@@ -13,12 +13,12 @@ from galoo_nodes.sql import Session
 TABLE = [
     ["player_id", "event_time", "event_type", "score", "ratio", "ranked", "badge", "chat"],
     ["0042", "2025-06-17 08:15:00", "match", "2400", "0.75", "true", "008", 'a "close" one, again'],
-    ["0043", "2025-06-03 21:40:09", "match", "-15", "", "false", "016", "Åsa\nありがとう"],
+    ["0043", "2025-06-03 21:40:09", "match", "-15", "", "false", "116", "Åsa\nありがとう"],
     ["kim", "2025-06-28 00:00:01", "quit", "", "12.5", "", "", ""],
 ]
 PROPERTIES = [
     {"score": 2400, "ratio": 0.75, "ranked": True, "badge": "008", "chat": 'a "close" one, again'},
-    {"score": -15, "ranked": False, "badge": "016", "chat": "Åsa\nありがとう"},
+    {"score": -15, "ranked": False, "badge": "116", "chat": "Åsa\nありがとう"},
     {"ratio": 12.5},
 ]
 
@@ -54,7 +54,27 @@ VARIANTS = {
     "day first": variant(with_times("%d.%m.%Y %H:%M:%S"), copy_error='out of range: "17.06.2025'),
     "another time column": variant(text().replace("event_time", "timestamp"), copy_error="no event_time"),
     "UTF-16": variant(text(), encoding="utf-16", copy_error='encoding "UTF8"'),
+    "upper case": variant(text([[name.upper() for name in TABLE[0]], *TABLE[1:]]), copy_error="player_id"),
+    "spaces before times": variant(
+        text().replace(",event_time", ", event_time").replace(",2025", ", 2025"), copy_error="instead of event_time"
+    ),
+    "local dates under another name": variant(
+        with_times("%d.%m.%Y %H:%M:%S").replace("event_time", "Date"), copy_error="no event_time"
+    ),
+    "other names in another order": variant(
+        text([["Event", "Time", "User", *TABLE[0][3:]], *([*row[2::-1], *row[3:]] for row in TABLE[1:])]),
+        copy_error="not in the order",
+    ),
+    "title row": variant("Matches in June\n" + text(), copy_error="player_id"),
+    "semicolons without the option": variant(text(delimiter=";"), copy_error="DELIMITER"),
     "blank last line": variant(text() + "\n", copy_error="line 5"),
+}
+
+# Releases document that COPY stores these spellings as text, so it warns about the column instead of failing.
+WARNED = {
+    "ranked": text().replace("true", "TRUE").replace("false", "FALSE"),
+    "score": text().replace("2400", '"2,400"').replace("-15", "\N{MINUS SIGN}15"),
+    "ratio": text().replace("-15,,", "-15,n/a,"),
 }
 
 
@@ -92,6 +112,45 @@ def variants(binary):
             expect(not error or (copy_error and copy_error in error), f"{name}: COPY failed with {error}")
             expect_equal(events(session), [] if error else expected, f"{name}: the copied events")
 
+        for column, content in WARNED.items():
+            cluster.cli("game", "create", column, "--shards", "1")
+            session = Session(cluster.nodes[0], column)
+            expect_equal(copy_error_of(session, content.encode(), ""), None, f"{column}: the error of COPY")
+            expect_equal([warning.split('"')[1] for warning in session.warnings], [column], "the warnings")
+
+
+def event_types(binary):
+    with running(binary, 1) as cluster:
+        cluster.cli("game", "create", "g", "--shards", "2")
+        session = Session(cluster.nodes[0])
+        insert = "INSERT INTO events (player_id, event_type, properties) VALUES ('ida', '{}', '{}')"
+        session.check(
+            (insert.format("old", '{"tip": 3, "rank": 3, "note": true}'), "INSERT 0 1"),
+            ("CREATE EVENT TYPE duel (rank bigint)", "CREATE EVENT TYPE"),
+            (
+                """CREATE EVENT TYPE gift (voucher text NOT NULL, count bigint, is_free boolean, tip double precision,
+                    fee double precision, rank double precision, note double precision)
+                WITH (on_violation = reject)""",
+                "CREATE EVENT TYPE",
+            ),
+            # The types disagree about `rank`, and `note` has no numbers.
+            ("SELECT tip / 2, fee, rank / 2, note FROM events", [(1.5, None, 1, True)]),
+        )
+
+        path = cluster.scratch / "gifts.csv"
+        rows = ["jo,2025-06-01 09:00,gift,5550,4,1,7", "jo,2025-06-01 09:01,other,77,007,0,"]
+        path.write_text("\n".join(["player_id,time,event_type,voucher,count,is_free,fee", *rows]))
+        for stored in (2, 0):
+            expect_equal(cluster.cli("import", "--game", "g", str(path))["events_stored"], stored, "the import")
+        gift = {"voucher": "5550", "count": 4, "is_free": True, "fee": 7}
+        other = {"voucher": 77, "count": "007", "is_free": 0}
+        expect_equal({row[2]: row[3] for row in events(session)[1:]}, {"gift": gift, "other": other}, "the events")
+        session.check(("SELECT fee / 2 FROM events WHERE event_type = 'gift'", [(3.5,)]))
+
+        # A number in a mixed column stays a number.
+        copied = copy_error_of(session, b"player_id,event_time,event_type,voucher\nlu,2025-06-02,other,9\n", "")
+        expect_equal((copied, events(session)[-1][3]), (None, {"voucher": 9}), "the copied event")
+
 
 if __name__ == "__main__":
-    run_scenarios(variants)
+    run_scenarios(variants, event_types)

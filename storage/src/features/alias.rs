@@ -7,11 +7,15 @@
 //!
 //! There are no chains: an alias has no aliases, and a player with aliases cannot become one.
 //!
+//! An alias is removed in three steps, each of which can be repeated. It *leaves*, which stops its moves. A correction
+//! then deletes the copies and replaces the originals with new events. Only then do the two ids forget each other, so
+//! erasures and deletions find both forms of an event for as long as they exist.
+//!
 //! | Row | Shard | Purpose |
 //! |---|---|---|
 //! | [`Identity`] | both | The player of an alias and how far its events have moved, or the aliases of a player |
 //! | pending mark | alias | Lists the aliases that have events to move |
-//! | `MovedBlock` | both | The sequence numbers of originals and of copies, for scans ([`moved`]) |
+//! | `MovedBlock` | both | The sequence numbers of originals and of copies, for scans ([`moved`]), and [tie keys](crate::ties) |
 //! | `Link` | player | The originals of one move's copies, so that a deletion reaches both ([`twins`]) |
 //! | `Move` | alias | A log of the moves, for [rollups](crate::rollup::maintain::aliases) and reads of the past |
 //!
@@ -121,6 +125,22 @@ impl View {
         }
         let row = self.reader().get(Family::Producers, &key::identity(self.keyspace(), player))?;
         Ok(decoded("identity", row)?.unwrap_or_default())
+    }
+
+    /// Returns the aliases that one of the imports `sources` has created. Reads all identity rows.
+    pub fn aliases_from(&self, sources: &[String]) -> Result<Vec<String>> {
+        let mut aliases = Vec::new();
+        let range = RowKind::Identity.all(self.keyspace());
+        let mut rows = self.reader().rows(Family::Producers, &range.start..&range.end, Direction::Forward)?;
+        while let Some((key, row)) = rows.next()? {
+            if let (alias, [key::IDENTITY_ROW]) = player_of(key)?
+                && self.range().contains(Token::of(&alias))
+                && sources.contains(&Identity::decode(row).map_err(|error| Error::row("identity", error))?.source)
+            {
+                aliases.push(alias);
+            }
+        }
+        Ok(aliases)
     }
 
     /// Returns up to `limit` aliases that may have events to move, in token order.

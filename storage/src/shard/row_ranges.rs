@@ -35,7 +35,7 @@ impl<'a> StoredRows<'a> {
             Feature::Deduplication | Feature::Topics => true,
             Feature::Transactions => self.state.transactions.is_some(),
             Feature::Leaderboards => has_leaderboards,
-            Feature::Aliases => self.state.has_aliases,
+            Feature::Aliases => self.state.has_aliases || self.state.has_tie_keys,
             Feature::Indexes => has_indexes,
             Feature::Changes => self.state.changes.is_some(),
             Feature::Jobs => self.state.jobs_hlc != 0,

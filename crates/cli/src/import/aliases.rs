@@ -78,6 +78,7 @@ impl AliasQueue {
         self,
         client: &Client,
         game: &str,
+        source: &str,
         counts: &mut AliasCounts,
     ) -> Result<Option<String>, Failure> {
         let Some(writer) = self.file else { return Ok(None) };
@@ -92,7 +93,8 @@ impl AliasQueue {
                 let refused = counted(counts.refused, "anonymous id");
                 return Ok(first_refusal.map(|first| format!("could not merge {refused}; the first is {first}")));
             }
-            let results = match client.alias(AliasRequest { game: game.to_owned(), aliases: pairs.clone() }).await {
+            let request = AliasRequest { game: game.to_owned(), aliases: pairs.clone(), source: source.to_owned() };
+            let results = match client.alias(request).await {
                 Ok(results) => results,
                 Err(Error::Status { code: Code::Unimplemented, .. }) => {
                     return Ok(Some(unsupported("the node's version has no aliases; upgrade the cluster")));

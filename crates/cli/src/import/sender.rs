@@ -31,6 +31,8 @@ pub(super) struct Results {
     /// The names of the source's repair producers.
     names: Manifest,
     is_recorded: bool,
+    /// Whether the declared event types decide the types of the values.
+    is_untyped: bool,
     /// Without a manifest: the events of each unacknowledged batch, with their line numbers.
     in_flight: VecDeque<Vec<(u64, Event)>>,
     pub(super) counts: Stored,
@@ -39,13 +41,23 @@ pub(super) struct Results {
 
 impl Sender {
     /// Registers the source and opens its stream. `is_recorded` tells whether the source has a manifest.
-    pub(super) async fn open(client: &Client, game: &str, source: &str, is_recorded: bool) -> Result<Self, Failure> {
-        let stream = Producer::register(client, game, source).await?.undoable().stream(WINDOW).await?;
+    pub(super) async fn open(
+        client: &Client,
+        game: &str,
+        source: &str,
+        is_recorded: bool,
+        is_table: bool,
+    ) -> Result<Self, Failure> {
+        // Without a manifest, the events are compared with the stored ones, so those must be the same.
+        let is_untyped = is_table && is_recorded;
+        let stream =
+            Producer::register(client, game, source).await?.undoable().untyped(is_untyped).stream(WINDOW).await?;
         let results = Results {
             client: client.clone(),
             game: game.to_owned(),
             names: Manifest::of(source),
             is_recorded,
+            is_untyped,
             in_flight: VecDeque::new(),
             counts: Stored::default(),
             read_back: ReadBack::default(),
@@ -105,7 +117,7 @@ impl Results {
 
         let (producer_id, number) = self.names.repair_batch(run);
         let stamp = Producer::register(&self.client, &self.game, &producer_id).await?.undoable().stamp(number, 0);
-        let producer = Some(BatchId { may_grow: true, ..stamp });
+        let producer = Some(BatchId { may_grow: true, is_untyped: self.is_untyped, ..stamp });
         let request = AppendRequest { game: self.game.clone(), producer, events };
 
         let stored = self.client.append(request).await.map_err(append_failure)?;

@@ -14,12 +14,13 @@ use tonic::Code;
 use super::{ImportArgs, command::open, history::find_import, refused};
 use crate::{Failure, output};
 
-const ALIASES_NOTE: &str = "the aliases that the import created stay";
+const ALIASES_NOTE: &str = "aliases stay that existed before the import, or that it created before cluster version 4";
 
 /// The results of undoing the files of one command.
 #[derive(Default)]
 struct Totals {
     events: u64,
+    aliases: u64,
     files: Vec<Value>,
     failed: Vec<Value>,
     /// The distinct entries of the files' receipts.
@@ -75,7 +76,9 @@ impl Totals {
             };
             let response = client.undo_import(request).await.map_err(undo_failure)?;
             events = response.events;
-            for entry in response.receipt.into_iter().chain(has_aliases.then(|| ALIASES_NOTE.to_owned())) {
+            self.aliases += response.aliases_removed;
+            let has_other_aliases = has_aliases && !args.dry_run && response.aliases_removed == 0;
+            for entry in response.receipt.into_iter().chain(has_other_aliases.then(|| ALIASES_NOTE.to_owned())) {
                 if !self.receipt.contains(&entry) {
                     self.receipt.push(entry);
                 }
@@ -97,11 +100,12 @@ impl Totals {
         if args.connection.json {
             return output::line(json!({
                 "events": self.events, "receipt": self.receipt, "files": self.files, "failed": self.failed,
-                "dry_run": args.dry_run,
+                "dry_run": args.dry_run, "aliases_removed": self.aliases,
             }));
         }
         let events = counted(self.events, "event");
         let mut lines: Vec<String> = self.receipt.iter().map(|entry| format!("not corrected: {entry}")).collect();
+        lines.extend((self.aliases > 0).then(|| format!("aliases: {} removed", self.aliases)));
         lines.push(if args.dry_run { format!("dry run: would delete {events}") } else { format!("deleted {events}") });
         output::line(lines.join("\n"))
     }

@@ -5,13 +5,30 @@ use std::sync::Arc;
 use galoo_cluster::{META_GROUP, router::Router};
 use galoo_proto::{
     ClusterVersion, ShardId,
+    command::{AppendEvents, PropertyKinds, command, outcome},
     limits::EVENT_ID_WINDOW_MS_MAX,
     meta::{AlterGame, IngestPolicy, SetIngestPolicy, meta_command::Body, meta_outcome, rejection::Reason},
     topic::SYSTEM_GAME,
+    value::ValueKind,
+};
+use galoo_storage::{
+    properties::{ColumnType, check_profiles},
+    view,
 };
 use tokio::time::{Instant, timeout};
 
-use crate::{Catalog, NodeError, ingest::definition, node::DEADLINE};
+use crate::{Catalog, NodeError, blocking, cluster::replication::DriverError, ingest::definition, node::DEADLINE};
+
+/// Returns the properties that a new or changed event type declares as floats, unless another type disagrees.
+fn new_floats(before: &IngestPolicy, after: &IngestPolicy) -> Vec<String> {
+    let is_agreed = |name: &String| {
+        let all = after.event_types.iter().flat_map(|declared| &declared.properties);
+        all.filter(|other| other.name == *name).all(|other| matches!(other.kind(), ValueKind::Float | ValueKind::Any))
+    };
+    let new = after.event_types.iter().filter(|declared| !before.event_types.contains(declared));
+    let floats = new.flat_map(|declared| &declared.properties).filter(|property| property.kind() == ValueKind::Float);
+    floats.map(|property| property.name.clone()).filter(is_agreed).collect()
+}
 
 impl Catalog {
     /// Returns a game's current ingest policy, which is empty if it has none.
@@ -41,6 +58,7 @@ impl Catalog {
             policy.revision += 1;
             definition::check(&policy).map_err(NodeError::InvalidRequest)?;
             self.prepare_quarantine().await?;
+            self.widen_columns(game, new_floats(&current, &policy)).await?;
 
             let revision = policy.revision;
             let set = SetIngestPolicy { game: id.0, policy: Some(policy) };
@@ -52,6 +70,31 @@ impl Catalog {
             }
         }
         Err(NodeError::InvalidState(format!("other clients keep changing the ingest policy of game {game:?}; retry")))
+    }
+
+    /// Makes the columns of `properties` floats, as the first value with a fraction would. A column that has more than
+    /// integers stays as it is.
+    async fn widen_columns(&self, game: &str, mut properties: Vec<String>) -> Result<(), NodeError> {
+        if properties.is_empty() {
+            return Ok(());
+        }
+        let views = self.reads.game_views(game).await?;
+        let (shard, range) = (views[0].shard(), views[0].range());
+        let columns = blocking(move || view::Catalog::of(&views)).await??;
+        properties.retain(|name| columns.get(name).is_none_or(|column| column.column_type == ColumnType::Int));
+        if properties.is_empty() {
+            return Ok(());
+        }
+
+        // A column's type follows from the kinds in all shards, so one of them is enough.
+        let fraction = check_profiles(r#"{"":0.5}"#).map_err(|error| NodeError::Internal(error.to_string()))?[0].1;
+        let properties = properties.into_iter().map(|name| PropertyKinds { name, kinds: fraction.bits() }).collect();
+        let append = AppendEvents { range: Some(range.into()), properties, ..AppendEvents::default() };
+        let outcome = self.dispatcher.propose(shard, command::Body::Append(append)).await?;
+        match outcome.result {
+            Some(outcome::Result::Appended(_)) => Ok(()),
+            _ => Err(NodeError::Unavailable { shard, reason: DriverError::NotReady("it has been split meanwhile") }),
+        }
     }
 
     /// Waits until this node's router, from which writes take the policy, has at least `revision`.

@@ -2,4 +2,5 @@
 
 pub(crate) mod move_expirer;
 pub(crate) mod mover;
+mod removal;
 pub(crate) mod writes;

@@ -48,6 +48,8 @@ pub(crate) struct Arrival {
     pub(crate) scope: RejectionScope,
     /// Whether the shards deduplicate the batch by its content hash.
     pub(crate) has_producer: bool,
+    /// Whether the client has guessed the types of the values from their text.
+    pub(crate) is_untyped: bool,
 }
 
 /// Returns whether a client's clock is wrong enough to be corrected.
@@ -101,7 +103,12 @@ impl Screened {
                     check_event(event)?;
                     Some(Event { properties: String::new(), ..event.clone() })
                 }
-                Some(policy) => policy.rewrite(event, &arrival.location)?,
+                Some(policy) => {
+                    let rewritten = policy.rewrite(event, &arrival.location)?;
+                    let typed =
+                        arrival.is_untyped.then(|| policy.with_declared_kinds(rewritten.as_ref().unwrap_or(event)));
+                    typed.flatten().or(rewritten)
+                }
                 None => None,
             };
 
@@ -198,6 +205,7 @@ mod tests {
             default_time_ms: Some(7),
             location: Location::new(),
             scope: RejectionScope::Batch,
+            is_untyped: false,
             has_producer: true,
         };
         let mut events = sent.clone();

@@ -221,6 +221,23 @@ impl Policy {
         }))
     }
 
+    /// Returns an event whose values were guessed from text with the kinds that its type declares, or `None` if that
+    /// changes nothing.
+    pub(crate) fn with_declared_kinds(&self, event: &Event) -> Option<Event> {
+        let (schema, _) = self.schemas.get(&event.event_type)?;
+        let mut properties = Vec::new();
+        let mut is_changed = false;
+        for member in members(&event.properties) {
+            let (name, json) = member.ok()?;
+            let converted = schema.convert(&name, json);
+            is_changed |= converted.is_some();
+            properties.push((name, converted.map_or(Cow::Borrowed(json), Cow::Owned)));
+        }
+        // Rewriting must not hide that the properties are invalid.
+        (is_changed && check_properties(event).is_ok())
+            .then(|| Event { properties: object_text(&properties), ..event.clone() })
+    }
+
     /// Resolves an unset action to the game's.
     fn action(&self, own: ViolationAction) -> ViolationAction {
         let set = [own, self.settings.on_violation()].into_iter().find(|action| *action != ViolationAction::Unset);

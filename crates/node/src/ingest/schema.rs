@@ -135,6 +135,30 @@ impl Schema {
         }
     }
 
+    /// Returns the JSON text of a cell's value as its declared kind, if it has another one and can mean that.
+    pub(super) fn convert(&self, name: &str, json: &str) -> Option<String> {
+        let kind = self.properties.get(name)?.declared.kind();
+        if has_kind(json, kind) || json == "null" {
+            return None;
+        }
+        let cell = json.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')).unwrap_or(json);
+        match kind {
+            ValueKind::String => Some(serde_json::Value::from(json).to_string()),
+            ValueKind::Int | ValueKind::Float => {
+                let is_number = has_kind(cell, kind)
+                    && cell == cell.trim()
+                    && serde_json::from_str::<serde_json::Number>(cell).is_ok();
+                is_number.then(|| cell.to_owned())
+            }
+            ValueKind::Bool => match cell.to_ascii_lowercase().as_str() {
+                "true" | "t" | "1" => Some("true".to_owned()),
+                "false" | "f" | "0" => Some("false".to_owned()),
+                _ => None,
+            },
+            ValueKind::Any | ValueKind::Bytes | ValueKind::Json => None,
+        }
+    }
+
     /// Passes the rule, the property and the description of each violation to `report`, until that returns false. Valid
     /// properties take one pass and no allocation.
     pub(super) fn check(&self, properties: &str, mut report: impl FnMut(Rule, &str, String) -> bool) {

@@ -26,7 +26,7 @@ use galoo_proto::{
     value::Event,
 };
 use galoo_storage::{
-    alias::twins::Position,
+    alias::{Attribution, twins::Position},
     deletion::{TOKENS_MAX, encode_seqs},
     rollup::{definition::versions::RollupVersions, maintain::rebuild},
     view::View,
@@ -69,13 +69,23 @@ pub struct Corrected {
     pub failure: Option<NodeError>,
 }
 
+/// The events that a correction changes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Target {
+    /// Those that the caller has named.
+    Named,
+    /// The other forms of moved events.
+    Twins,
+    /// The originals of an alias that is being removed.
+    Originals,
+}
+
 /// One correction, which the tasks of its shards share.
 struct Correction<'c> {
     writes: &'c Arc<Writes>,
     game: &'c str,
     id: GameId,
-    /// Whether the events are the other forms of moved events.
-    is_of_twins: bool,
+    target: Target,
     done: AtomicUsize,
     skipped: AtomicUsize,
 }
@@ -102,7 +112,7 @@ fn take_batch(changes: &mut Vec<EventChange>) -> Vec<EventChange> {
 /// Deletes events whose other form is deleted next. They do not count as changes.
 fn delete_twins<'c>(correction: &Correction<'c>, twins: Vec<Position>) -> BoxFuture<'c, Result<(), NodeError>> {
     let (done, skipped) = Default::default();
-    let correction = Correction { done, skipped, is_of_twins: true, ..*correction };
+    let correction = Correction { done, skipped, target: Target::Twins, ..*correction };
     Box::pin(async move { correction.apply(twins.into_iter().map(deletion).collect()).await })
 }
 
@@ -196,11 +206,23 @@ impl Correction<'_> {
 
         let mut command = DeleteEvents { range: Some(range.into()), ..DeleteEvents::default() };
         if part.iter().any(|change| change.replacement.is_some()) {
-            // An event that has moved since the query is not visible, so it is skipped.
-            command.hidden_hlc = Some(retain_visible(self.view(shard, &part).await?, &mut part).await?);
-            command.moved = Some(0);
+            let mut view = self.view(shard, &part).await?;
+            if self.target == Target::Originals {
+                // The copies may be in this shard, so the view must be from after their deletion.
+                self.delete_copies(view, part.iter().map(|change| change.seq).collect()).await?;
+                view = self.view(shard, &part).await?.attributed(Attribution::AsSent);
+            } else {
+                // An event that has moved since the query is not visible, so it is skipped.
+                command.moved = Some(0);
+            }
+            command.hidden_hlc = Some(retain_visible(view.clone(), &mut part).await?);
+            if self.writes.local.cluster_version() >= ClusterVersion::V4 {
+                let seqs: Vec<_> =
+                    part.iter().filter(|change| change.replacement.is_some()).map(|change| change.seq).collect();
+                command.tie_keys = blocking(move || view.tie_keys_of(&seqs)).await??;
+            }
             command.replacements = part.iter().filter_map(|change| change.replacement.as_deref()).cloned().collect();
-        } else if !self.is_of_twins {
+        } else if self.target == Target::Named {
             let seqs = part.iter().map(|change| change.seq).collect();
             command.moved = Some(self.delete_copies(self.view(shard, &part).await?, seqs).await?);
         }
@@ -309,7 +331,7 @@ impl Writes {
     /// rebuilds that its rollups need.
     pub async fn correct_events(self: &Arc<Self>, game: &str, id: GameId, changes: Vec<EventChange>) -> Corrected {
         let (done, skipped) = Default::default();
-        let correction = Correction { writes: self, game, id, is_of_twins: false, done, skipped };
+        let correction = Correction { writes: self, game, id, target: Target::Named, done, skipped };
         let failure = match correction.delete_originals(&changes).await {
             Ok(()) => correction.apply(changes).await.err(),
             Err(failure) => Some(failure),
@@ -319,5 +341,16 @@ impl Writes {
             warn!(game, %failure, "rollup rebuild after a deletion failed; retrying");
         }
         Corrected { done: correction.done.into_inner(), skipped: correction.skipped.into_inner(), failure }
+    }
+
+    /// Deletes the copies of originals of an alias that no longer moves events, and replaces the originals.
+    pub(crate) async fn replace_originals(
+        self: &Arc<Self>,
+        game: &str,
+        id: GameId,
+        changes: Vec<EventChange>,
+    ) -> Result<(), NodeError> {
+        let (done, skipped) = Default::default();
+        Correction { writes: self, game, id, target: Target::Originals, done, skipped }.apply(changes).await
     }
 }

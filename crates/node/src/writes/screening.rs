@@ -168,6 +168,7 @@ impl Writes {
             location: address.map(|address| self.local.config().geoip.locate(address)).unwrap_or_default(),
             scope,
             has_producer: request.producer.is_some(),
+            is_untyped: request.producer.as_ref().is_some_and(|producer| producer.is_untyped),
         };
         Screened::new(policy, &mut request.events, &arrival).map(Some)
     }

@@ -100,7 +100,7 @@ fn check(request: &UndoImportRequest) -> Result<(), NodeError> {
 }
 
 impl Writes {
-    /// Deletes the events of an import, frees their event ids and fences the import. Idempotent.
+    /// Deletes the events of an import, frees their event ids, removes its aliases and fences the import. Idempotent.
     ///
     /// # Errors
     /// The cluster version is below 3, or a shard does not know which events the import stored. After a transient
@@ -115,7 +115,7 @@ impl Writes {
         }
 
         let mut attempts = 0;
-        let response = loop {
+        let mut response = loop {
             let response = self.undo_response(game, &import).await?;
             let closings: Vec<_> = import.parts.iter().map(|part| self.close_source(part)).collect();
             let is_closed = !try_join_all(closings).await?.contains(&false);
@@ -131,6 +131,15 @@ impl Writes {
             }
             import = after;
         };
+
+        let (removed, remaining) = self.remove_imported_aliases(game, &request.producer_ids).await?;
+        response.aliases_removed = removed;
+        if remaining > 0 {
+            response.receipt.push(format!(
+                "{remaining} of the aliases that the import created stay, because they have other events; remove one \
+                 with galoo alias --remove"
+            ));
+        }
 
         if !request.completion_id.is_empty() {
             self.register_producer(game, &request.completion_id).await?;
@@ -155,7 +164,7 @@ impl Writes {
         if self.dispatcher.game(game).await?.record.ingest_policy.is_some() {
             receipt.push(QUARANTINE_NOTE.to_owned());
         }
-        Ok(UndoImportResponse { events: import.events, receipt })
+        Ok(UndoImportResponse { events: import.events, receipt, aliases_removed: 0 })
     }
 
     /// Closes a source in one shard. Returns false if the shard has split since the part was read.

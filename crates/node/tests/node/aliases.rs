@@ -20,7 +20,8 @@ use crate::{
 /// Creates aliases, and returns for each whether its events are still pending.
 fn alias(node: &TestNode, pairs: &[(&str, &str)]) -> Vec<bool> {
     let pair = |(from, to): &(&str, &str)| AliasPair { from_id: (*from).into(), to_id: (*to).into() };
-    let request = AliasRequest { game: GAME.into(), aliases: pairs.iter().map(pair).collect() };
+    let request =
+        AliasRequest { game: GAME.into(), aliases: pairs.iter().map(pair).collect(), ..AliasRequest::default() };
     node.run(node.writes().alias(request))
         .expect("the aliases are created")
         .iter()

@@ -158,7 +158,7 @@ fn a_token_omits_an_anonymous_id_that_belongs_to_another_player() {
     let node = &cluster[0];
     let pair = |from: &str, to: &str| AliasPair { from_id: from.into(), to_id: to.into() };
     let aliases = vec![pair("phone", "ann"), pair("tablet", "bob")];
-    node.run(node.writes().alias(AliasRequest { game: GAME.into(), aliases })).unwrap();
+    node.run(node.writes().alias(AliasRequest { game: GAME.into(), aliases, ..AliasRequest::default() })).unwrap();
     node.mutate("cat", put_score(1));
 
     let guilds = EntityKind { name: "guilds".into(), prefix: "guild:".into() };

@@ -172,6 +172,15 @@ impl AdminService {
         self.0.edit_cell(request.into_inner(), &author).await.map(Response::new)
     }
 
+    pub(super) async fn remove_alias(
+        &self,
+        request: Request<admin::RemoveAliasRequest>,
+    ) -> Result<Response<admin::RemoveAliasResponse>, Status> {
+        let admin::RemoveAliasRequest { game, alias } = request.into_inner();
+        check_writable(&game)?;
+        Ok(Response::new(self.0.node()?.writes().remove_alias(&game, &alias).await?))
+    }
+
     pub(super) async fn undo_import(
         &self,
         request: Request<admin::UndoImportRequest>,

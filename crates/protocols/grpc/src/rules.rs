@@ -205,6 +205,8 @@ guard! {
         |r| on_game(&r.game, Action::Write).audited(AuditEntry::player(&r.player_id));
     undo_import(UndoImportRequest) -> UndoImportResponse:
         |r| on_game(&r.game, Action::Repair).audited_if(!r.dry_run, r.producer_ids.first().map_or("", String::as_str));
+    remove_alias(RemoveAliasRequest) -> RemoveAliasResponse:
+        |r| on_game(&r.game, Action::Repair).audited(AuditEntry::player(&r.alias));
 
     set_invariant(SetInvariantRequest) -> SetInvariantResponse:
         |r| on_game(&r.game, Action::Define).audited(r.invariant.as_ref().map_or("", |new| &new.name));

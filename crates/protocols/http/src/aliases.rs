@@ -38,7 +38,7 @@ async fn alias(
     let post = Post::accept_role_or_token(&context, &game, Action::Write, request).await?;
     let AliasJson { to } = json::parse(&post.body)?;
 
-    let request = AliasRequest { game, aliases: vec![AliasPair { from_id, to_id: to.0 }] };
+    let request = AliasRequest { game, aliases: vec![AliasPair { from_id, to_id: to.0 }], ..AliasRequest::default() };
     check_token(&context, &post.client, &request)?;
     limit_rate(&context, &post.client, &request.game, 1)?;
     let results = context.service.node()?.writes().alias(request).await;

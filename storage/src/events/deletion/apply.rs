@@ -23,7 +23,7 @@ const FOLLOWED_SINCE_FORMAT: u32 = ClusterVersion::V4.shard_format();
 
 impl ApplyBatch {
     pub(crate) fn delete_events(&mut self, delete: DeleteEvents) -> Result<Outcome> {
-        let DeleteEvents { seqs, replacements, properties, hidden_hlc, moved, mut tokens, .. } = delete;
+        let DeleteEvents { seqs, replacements, properties, hidden_hlc, moved, mut tokens, tie_keys, .. } = delete;
         if let Some(event) = replacements.iter().find(|event| !self.owns(Token::of(&event.player_id))) {
             let detail = format!("player {:?} is not in the shard's range", event.player_id);
             return Ok(rejected(Reason::Reroute, 0, detail));
@@ -67,6 +67,7 @@ impl ApplyBatch {
 
         self.learn_properties(&properties);
         replacements.iter().for_each(|event| self.store(event));
+        self.store_tie_keys(last_seq + 1, tie_keys)?;
         Ok(done(true))
     }
 

@@ -5,7 +5,7 @@
 //! rejected. Appends take no lock, so each one marks an alias as pending again.
 
 use galoo_proto::{
-    RollupId, Seq, Token,
+    ClusterVersion, RollupId, Seq, Token,
     command::{
         AliasChange, ExpireMoves, Outcome,
         alias_change::{MoveIn, MoveOut, Step},
@@ -28,7 +28,11 @@ use crate::{
         maintain::{aliases::leaves_with_move, watermark},
     },
     shard::{apply_batch::ApplyBatch, decoded, done, rejected},
+    ties,
 };
+
+/// The first format in which an alias can be removed.
+const REMOVED_SINCE_FORMAT: u32 = ClusterVersion::V4.shard_format();
 
 fn is_pending(identity: &Identity) -> bool {
     identity.stored_seq > identity.moved_seq
@@ -92,7 +96,7 @@ impl ApplyBatch {
     ) -> Result<Option<Outcome>> {
         let identity = self.identity(player)?;
         let holds = match &change.step {
-            Some(Step::AliasOf(_)) if identity != Identity::default() => false,
+            Some(Step::AliasOf(_)) if !identity.alias_of.is_empty() || !identity.aliases.is_empty() => false,
             Some(Step::AliasOf(_)) if self.count_cells(player)? > 0 => {
                 return Ok(Some(rejected(Reason::CellConflict, 0, format!("{player:?} has state"))));
             }
@@ -104,15 +108,25 @@ impl ApplyBatch {
             Some(Step::MoveOut(out)) => {
                 let is_covered = |seq: u64| out.after_seq < seq && seq <= out.through_seq;
                 !identity.alias_of.is_empty()
+                    && !identity.is_leaving
                     && (&identity.alias_of, identity.moved_seq) == (&out.player_id, out.after_seq)
                     && (out.after_seq..=self.state.last_seq).contains(&out.through_seq)
                     && out.hidden_hlc == self.state.erased_hlc.max(self.state.deleted_hlc)
                     && decode_seqs(&out.seqs).is_ok_and(|seqs| seqs.iter().all(is_covered))
             }
-            Some(Step::MoveIn(MoveIn { alias, seqs })) => {
+            Some(Step::MoveIn(MoveIn { alias, seqs, .. })) => {
                 let has_each = decode_seqs(seqs).is_ok_and(|seqs| seqs.len() == events as u64);
                 identity.aliases.contains(alias) && events > 0 && has_each
             }
+            Some(Step::Leave(_) | Step::Detach(_) | Step::RemoveAlias(_)) if self.format < REMOVED_SINCE_FORMAT => {
+                false
+            }
+            // Rollups by player lack the rest of a partly moved history, so it has to move first.
+            Some(Step::Leave(target)) => {
+                !target.is_empty() && identity.alias_of == *target && !identity.is_partly_moved
+            }
+            Some(Step::Detach(moved_seq)) => identity.is_leaving && identity.moved_seq == *moved_seq,
+            Some(Step::RemoveAlias(_)) => true,
             None => false,
         };
         Ok((!holds).then(|| rejected(Reason::PreconditionFailed, 0, format!("{player:?} has changed meanwhile"))))
@@ -124,18 +138,36 @@ impl ApplyBatch {
             Step::AliasOf(alias_of) => {
                 // The shard does not know where the id's events are, so any of them may have to move.
                 let stored_seq = self.state.last_seq;
-                self.change_identity(player, |row| *row = Identity { alias_of, stored_seq, ..Identity::default() })
+                let source = if self.format >= REMOVED_SINCE_FORMAT { change.source } else { String::new() };
+                self.change_identity(player, |row| *row = Identity { alias_of, stored_seq, source, ..row.clone() })
             }
+            Step::Leave(_) => {
+                self.change_identity(player, |row| (row.is_leaving, row.stored_seq) = (true, row.moved_seq))
+            }
+            // `moved_seq` stays, because rollups may not have subtracted the deleted originals yet.
+            Step::Detach(_) => self.change_identity(player, |row| {
+                *row = Identity { alias_of: String::new(), source: String::new(), is_leaving: false, ..row.clone() };
+            }),
+            // An erased player lists no alias, and must not get a row again.
+            Step::RemoveAlias(alias) if !self.identity(player)?.aliases.contains(&alias) => Ok(()),
+            Step::RemoveAlias(alias) => self.change_identity(player, |row| {
+                row.aliases.retain(|listed| *listed != alias);
+                row.has_former_aliases = true;
+            }),
             Step::AddAlias(alias) => self.change_identity(player, |row| {
                 if !row.aliases.contains(&alias) {
                     row.aliases.push(alias);
                 }
             }),
             Step::MoveOut(out) => self.move_out(player, out),
-            Step::MoveIn(MoveIn { alias, seqs }) => {
+            Step::MoveIn(MoveIn { alias, seqs, ranks }) => {
                 let count = decode_seqs(&seqs)?.len();
                 let first_seq = self.state.last_seq + 1 - count;
                 self.mark_moved(Form::Copy, &(first_seq..=self.state.last_seq).collect())?;
+                self.store_tie_keys(
+                    first_seq,
+                    ranks.into_iter().map(|rank| ties::of_copy(first_seq + u64::from(rank))),
+                )?;
                 // The shard of the alias has counted these events.
                 self.state.events -= count;
                 let link = Link { first_seq, token: Token::of(&alias).0, seqs };
@@ -273,7 +305,7 @@ impl ApplyBatch {
         let keys: Vec<_> = players.iter().map(|player| key::identity(self.keyspace, player)).collect();
         let stored_seq = self.state.last_seq;
         for (player, row) in players.iter().zip(self.get_many(Family::Producers, &keys)?) {
-            if decoded::<Identity>("identity", row)?.is_some_and(|row| !row.alias_of.is_empty()) {
+            if decoded::<Identity>("identity", row)?.is_some_and(|row| !row.alias_of.is_empty() && !row.is_leaving) {
                 self.change_identity(player, |row| row.stored_seq = stored_seq)?;
             }
         }

@@ -64,7 +64,8 @@ impl Search {
     pub fn step(&mut self, view: &View) -> Result<Option<Step>> {
         let state = view.state();
         let inputs = Inputs { events_from_ms: state.events_from_ms, erased_hlc: state.erased_hlc, range: view.range() };
-        if !self.is_in_pass() && (!state.has_aliases || self.inputs.replace(inputs) == Some(inputs)) {
+        let has_records = state.has_aliases || state.has_tie_keys;
+        if !self.is_in_pass() && (!has_records || self.inputs.replace(inputs) == Some(inputs)) {
             return Ok(None);
         }
 

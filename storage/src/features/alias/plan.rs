@@ -1,4 +1,4 @@
-//! Builds the writes of the transactions that create an alias and move its events.
+//! Builds the writes of the transactions that create an alias, move its events and remove it.
 
 use std::collections::BTreeSet;
 
@@ -8,6 +8,7 @@ use galoo_proto::{
         AliasChange,
         alias_change::{MoveIn, MoveOut, Step},
     },
+    record::Identity,
     validate::event_bytes,
     value::{Event, PlayerWrite},
 };
@@ -40,7 +41,8 @@ impl MoveBudget {
 }
 
 fn write(player: &str, events: Vec<Event>, step: Step) -> AliasWrite {
-    (PlayerWrite { player_id: player.to_owned(), events, ..PlayerWrite::default() }, AliasChange { step: Some(step) })
+    let change = AliasChange { step: Some(step), source: String::new() };
+    (PlayerWrite { player_id: player.to_owned(), events, ..PlayerWrite::default() }, change)
 }
 
 /// Returns the writes that make `alias` an alias of `player`.
@@ -49,6 +51,29 @@ pub fn create(alias: &str, player: &str) -> [AliasWrite; 2] {
         write(alias, Vec::new(), Step::AliasOf(player.to_owned())),
         write(player, Vec::new(), Step::AddAlias(alias.to_owned())),
     ]
+}
+
+/// Returns the write that begins to remove an alias of `player`.
+pub fn leave(alias: &str, player: &str) -> AliasWrite {
+    write(alias, Vec::new(), Step::Leave(player.to_owned()))
+}
+
+/// Returns the writes that remove an alias whose row is `identity`, after its events have returned.
+pub fn detach(alias: &str, identity: &Identity) -> [AliasWrite; 2] {
+    [
+        write(alias, Vec::new(), Step::Detach(identity.moved_seq)),
+        write(&identity.alias_of, Vec::new(), Step::RemoveAlias(alias.to_owned())),
+    ]
+}
+
+/// Returns the rank of each of `keys`, or nothing if they are in order.
+fn ranks_of(keys: &[i64]) -> Vec<u32> {
+    if keys.is_sorted() {
+        return Vec::new();
+    }
+    let mut sorted = keys.to_vec();
+    sorted.sort_unstable();
+    keys.iter().map(|key| sorted.partition_point(|other| other < key) as u32).collect()
 }
 
 /// Returns a slot width, and the numbers of the slots of that width that have the events.
@@ -89,6 +114,7 @@ pub fn next_move(view: &View, alias: &str, budget: &mut MoveBudget) -> Result<Ve
         copies.push(copy);
     }
 
+    let ranks = ranks_of(&view.tie_keys_of(&seqs)?);
     let seqs = encode_seqs(seqs);
     let (slot_ms, slots) = time_slots(&copies);
     let out = MoveOut {
@@ -103,7 +129,7 @@ pub fn next_move(view: &View, alias: &str, budget: &mut MoveBudget) -> Result<Ve
     };
     let mut writes = vec![write(alias, Vec::new(), Step::MoveOut(out))];
     if !copies.is_empty() {
-        writes.push(write(&identity.alias_of, copies, Step::MoveIn(MoveIn { alias: alias.to_owned(), seqs })));
+        writes.push(write(&identity.alias_of, copies, Step::MoveIn(MoveIn { alias: alias.to_owned(), seqs, ranks })));
     }
     Ok(writes)
 }

@@ -36,7 +36,7 @@ impl ShardWorker for Components {
     type State = Progress;
 
     async fn visit(&self, view: View, progress: &mut Progress) -> Result<NextVisit, NodeError> {
-        if !view.state().has_aliases {
+        if !view.state().has_aliases && !view.state().has_tie_keys {
             return Ok(NextVisit::AfterChange);
         }
         if self.local.cluster_version() < ClusterVersion::V4 {

@@ -63,6 +63,7 @@ fn decide(alias: &str, own: &Identity, player: &str, target: &Identity) -> Optio
     // An erasure that failed halfway leaves an alias that its player does not list.
     let is_listed = target.aliases.iter().any(|listed| listed == alias);
     let reason = match own.alias_of.as_str() {
+        _ if own.is_leaving => format!("the alias {alias:?} is being removed; if that was interrupted, repeat it"),
         existing if existing == player && is_listed => return Some(result(Status::Exists, player, String::new())),
         existing if existing != player && !existing.is_empty() => {
             format!("{alias:?} already is an alias of {existing:?}")
@@ -115,7 +116,7 @@ impl Writes {
     /// # Errors
     /// Some of the aliases may have been created. The request can be repeated.
     pub async fn alias(self: &Arc<Self>, request: AliasRequest) -> Result<Vec<AliasResult>, NodeError> {
-        let AliasRequest { game, aliases: pairs } = request;
+        let AliasRequest { game, aliases: pairs, mut source } = request;
         self.dispatcher.game(&game).await?;
         let kinds = self.local.meta().game(&game).map_or_else(Vec::new, |record| record.entity_kinds.clone());
         self.local.require_version(ClusterVersion::V3, "an alias")?;
@@ -127,6 +128,12 @@ impl Writes {
             return Err(Invalid::TooLarge { field: "aliases", value, max: ALIAS_PAIRS_MAX as u64 }.into());
         }
         pairs.iter().flat_map(|pair| [&pair.from_id, &pair.to_id]).try_for_each(|id| validate::player_id(id))?;
+        if !source.is_empty() {
+            validate::producer_id(&source)?;
+        }
+        if self.local.cluster_version() < ClusterVersion::V4 {
+            source.clear();
+        }
 
         let mut results: Vec<Option<AliasResult>> = pairs.iter().map(|pair| refuse_entity(&kinds, pair)).collect();
         let deadline = Instant::now() + CREATE_TIME_MAX;
@@ -135,7 +142,7 @@ impl Writes {
                 let token = Token::of(&pairs[first].from_id);
                 return Err(still_locked(self.dispatcher.game(&game).await?.shards.find(token).0));
             }
-            self.create_next_aliases(&game, &pairs, &mut results).await?;
+            self.create_next_aliases(&game, &pairs, &source, &mut results).await?;
         }
         let mut results: Vec<AliasResult> = results.into_iter().flatten().collect();
 
@@ -157,6 +164,7 @@ impl Writes {
         self: &Arc<Self>,
         game: &str,
         pairs: &[AliasPair],
+        source: &str,
         results: &mut [Option<AliasResult>],
     ) -> Result<(), NodeError> {
         let open: Vec<usize> = (0..pairs.len()).filter(|index| results[*index].is_none()).take(PAIRS_MAX).collect();
@@ -182,7 +190,8 @@ impl Writes {
                     continue;
                 }
                 let is_new = own[position].alias_of.is_empty();
-                for write in plan::create(alias, player).into_iter().skip(usize::from(!is_new)) {
+                for mut write in plan::create(alias, player).into_iter().skip(usize::from(!is_new)) {
+                    write.1.source = source.to_owned();
                     created.push((index, alias, player));
                     writes.push(write);
                 }
@@ -262,7 +271,7 @@ impl Writes {
         backlog.retain_mut(|next| {
             let Some((own, target)) = rows.next() else { return true };
             let through_seq = *next.through_seq.get_or_insert(own.stored_seq);
-            let is_due = own.moved_seq < through_seq && target.aliases.contains(&next.alias);
+            let is_due = own.moved_seq < through_seq && !own.is_leaving && target.aliases.contains(&next.alias);
             if is_due && used.insert(own.alias_of.clone()) {
                 due.push(next.alias.clone());
             }
@@ -292,7 +301,7 @@ impl Writes {
     }
 
     /// Commits the writes of distinct players, or returns the rejection.
-    async fn transact_aliases(
+    pub(super) async fn transact_aliases(
         self: &Arc<Self>,
         game: &str,
         writes: Vec<AliasWrite>,
@@ -315,7 +324,11 @@ impl Writes {
     }
 
     /// Like [`Self::identities`], with the views of the players' shards.
-    async fn read_identities(&self, game: &str, players: Vec<String>) -> Result<(Vec<View>, Vec<Identity>), NodeError> {
+    pub(super) async fn read_identities(
+        &self,
+        game: &str,
+        players: Vec<String>,
+    ) -> Result<(Vec<View>, Vec<Identity>), NodeError> {
         let tokens: Vec<Token> = players.iter().map(|player| Token::of(player)).collect();
         let views = self.reads.resolved_views(game, &tokens).await?;
         let read = move || -> galoo_storage::Result<_> {

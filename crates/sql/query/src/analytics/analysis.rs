@@ -5,7 +5,7 @@
 //! groups the relevant events by player, with one of the aggregates of this module:
 //!
 //! ```text
-//! "analysis.funnel_agg"(settings, player_id, event_time, seq, label, name, mark, ...) -> a list of small rows
+//! "analysis.funnel_agg"(settings, player_id, event_time, tie key, label, name, mark, ...) -> a list of small rows
 //! ```
 //!
 //! `settings` is a constant JSON object. `label` is the event's breakdown value and `name` its name in a path. Each
@@ -76,7 +76,7 @@ trait Analysis: Send {
         1
     }
 
-    /// Appends the rows of a player whose `events` are sorted by time and sequence number.
+    /// Appends the rows of a player whose `events` are sorted by time and [tie key](galoo_storage::ties).
     fn add_player(&self, events: &[Event], texts: &Texts, rows: &mut Rows) -> Result<()>;
 }
 

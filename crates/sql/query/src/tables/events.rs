@@ -6,8 +6,8 @@ mod tests;
 use std::{collections::BTreeSet, sync::Arc};
 
 use arrow::{
-    array::RecordBatchOptions,
-    datatypes::{Field, Schema, SchemaRef},
+    array::{AsArray, RecordBatchOptions},
+    datatypes::{Field, Int64Type, Schema, SchemaRef},
     record_batch::RecordBatch,
 };
 use datafusion::{
@@ -19,7 +19,7 @@ use datafusion::{
     physical_plan::{ExecutionPlan, streaming::PartitionStream},
 };
 use galoo_proto::{
-    Keyspace, TokenRange,
+    Keyspace, Seq, TokenRange,
     peer::{
         EventsColumn, EventsScan, PropertyLookup, ShardSeqs, Texts, events_column::Source as ColumnSource,
         table_scan::Table,
@@ -31,7 +31,7 @@ use galoo_storage::{
     properties::ColumnType,
     rollup::read::cache::RollupCache,
     scan::{Column, EventFilter, ReadStats},
-    view::{CancelCheck, Catalog, CatalogEntry, Source, View},
+    view::{Batches, CancelCheck, Catalog, CatalogEntry, Source, View},
 };
 use moka::sync::Cache;
 
@@ -57,6 +57,10 @@ use galoo_storage::alias::Attribution;
 
 /// With at most this many columns, decoding a whole page is faster than first selecting its matching rows.
 const NARROW_COLUMNS_MAX: usize = 4;
+
+/// The column of the [tie keys](galoo_storage::ties). A scan requests it as sequence numbers under this name, so a node
+/// of an earlier release returns those.
+const TIE_KEY: &str = "~tie";
 
 /// A game's events in one read snapshot.
 #[derive(Clone)]
@@ -218,6 +222,23 @@ impl EventsTable {
         }
         let layout = Layout::of(self.layout.catalog.with_types(&assumed), self.layout.indexed.clone());
         Self { layout: Arc::new(layout), shown: None, assumed, ..self }
+    }
+
+    /// Returns the table with the column [`TIE_KEY`], which hides a property of that name.
+    pub(crate) fn with_tie_keys(self) -> Self {
+        let Layout { columns, schema, catalog, type_warnings, indexed } = &*self.layout;
+        let others =
+            columns.iter().cloned().zip(schema.fields().iter().cloned()).filter(|(_, own)| own.name() != TIE_KEY);
+        let tie_key = (Column::Seq, Arc::new(field((&TIE_KEY.to_owned(), &Column::Seq))));
+        let (columns, fields): (Vec<_>, Vec<_>) = others.chain([tie_key]).unzip();
+        let layout = Layout {
+            columns,
+            schema: Arc::new(Schema::new(fields)),
+            catalog: catalog.clone(),
+            type_warnings: type_warnings.clone(),
+            indexed: indexed.clone(),
+        };
+        Self { layout: Arc::new(layout), shown: None, ..self }
     }
 
     /// Returns a copy whose only properties are those in `names`. Each step of planning takes time for every column.
@@ -466,6 +487,26 @@ pub(crate) fn read_slices(scan: &EventsScan, slices: &[(View, TokenRange)]) -> R
     })
 }
 
+/// Replaces the sequence numbers in a `column` of a source's batches with their tie keys.
+fn with_tie_keys(
+    batches: Batches,
+    column: Option<usize>,
+    view: &View,
+    source: &Source,
+) -> galoo_storage::Result<Batches> {
+    let Some(column) = column else { return Ok(batches) };
+    let keys = view.tie_keys(source.first_seq().0..=source.last_seq().0)?;
+    if keys.are_seqs() {
+        return Ok(batches);
+    }
+    Ok(Box::new(batches.map(move |batch| {
+        let (schema, mut columns, _) = batch?.into_parts();
+        let seqs = columns[column].as_primitive::<Int64Type>();
+        columns[column] = Arc::new(seqs.unary::<_, Int64Type>(|seq| keys.of(Seq(seq.cast_unsigned()))));
+        Ok(RecordBatch::try_new(schema, columns)?)
+    })))
+}
+
 /// Builds a scan. `assign` receives the scan's counters and each shard's filter, and returns the sources of each
 /// partition.
 fn read_assigned(
@@ -491,6 +532,8 @@ fn read_assigned(
         lookups: scan.lookups.iter().map(lookups::condition).collect(),
         ..EventFilter::default()
     });
+    let tie_column =
+        scan.columns.iter().position(|column| column.name == TIE_KEY && column.source() == ColumnSource::Seq);
     let reads = Arc::new(ReadStats::default());
     let filter_of = |view: &View| match scan.seqs.iter().find(|seqs| seqs.shard == view.shard().0) {
         Some(wanted) => {
@@ -522,11 +565,9 @@ fn read_assigned(
                 latest_events::narrow(&mut sources, count as usize)?;
             }
             let batches = sources.into_iter().flat_map(move |(view, source, filter)| {
-                let batches: galoo_storage::view::Batches = match view.source_batches(&source, &columns, &filter) {
-                    Ok(batches) => batches,
-                    Err(error) => Box::new(std::iter::once(Err(error))),
-                };
-                batches
+                let batches = view.source_batches(&source, &columns, &filter);
+                let batches = batches.and_then(|batches| with_tie_keys(batches, tie_column, &view, &source));
+                batches.unwrap_or_else(|error| Box::new(std::iter::once(Err(error))))
             });
             let batches = batches.map(move |batch| {
                 let batch = batch?;

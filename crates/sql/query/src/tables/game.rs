@@ -42,6 +42,8 @@ use crate::{
 };
 
 const EVENTS: &str = "events";
+/// The table that the analysis functions read: `events` with the tie keys. It is not listed.
+pub(crate) const TIED_EVENTS: &str = "~events";
 const STATE: &str = "state";
 const STATE_VERSIONS: &str = "state_versions";
 const PLAYERS: &str = "players";
@@ -109,13 +111,14 @@ impl GameTables {
     }
 
     /// Returns the `events` table. With `AS OF`, it contains only events ingested up to that time.
-    fn events(&self) -> Result<Arc<dyn TableProvider>> {
+    fn events(&self, has_tie_keys: bool) -> Result<Arc<dyn TableProvider>> {
         let shards = self.snapshot.shards.clone();
         let rollups = self.rollups.clone();
         let cache = self.cache.clone();
         let mut events = EventsTable::new(shards, rollups, cache, &self.layouts, self.partitions)?;
         events.as_of_ms = self.snapshot.as_of.map(|as_of| as_of.millis());
-        let events = Arc::new(events.with_types(self.assumed.get().unwrap_or_default()));
+        let events = events.with_types(self.assumed.get().unwrap_or_default());
+        let events = Arc::new(if has_tie_keys { events.with_tie_keys() } else { events });
         let Some(as_of) = self.snapshot.as_of else { return Ok(events) };
         let as_of = ScalarValue::TimestampMillisecond(Some(as_of.millis().cast_signed()), None);
         let stored = ident("ingest_time").lt_eq(lit(as_of));
@@ -195,7 +198,7 @@ impl GameTables {
         let (shards, as_of) = (self.snapshot.shards.clone(), self.snapshot.as_of);
         // Rollups and views cannot be created under these names, so they never shadow a built-in table.
         match name {
-            EVENTS => return Ok(Some(self.events()?)),
+            EVENTS | TIED_EVENTS => return Ok(Some(self.events(name == TIED_EVENTS)?)),
             STATE => return Ok(Some(Arc::new(StateTable::cells(shards, as_of, self.partitions)))),
             STATE_VERSIONS => return Ok(Some(Arc::new(StateTable::versions(shards, as_of, self.partitions)))),
             _ => {}
@@ -259,6 +262,7 @@ impl SchemaProvider for GameTables {
         }
         !self.snapshot.shards.is_empty()
             && (OWN_TABLES.contains(&name)
+                || name == TIED_EVENTS
                 || self.ids_of(name).is_some()
                 || self.is_tier(name)
                 || self.find_view(name).is_some())

@@ -139,7 +139,7 @@ fn a_read_names_one_readable_family_of_the_current_row() {
 #[test]
 fn only_the_anonymous_id_is_merged_and_only_into_the_player() {
     let pair = AliasPair { from_id: "device".into(), to_id: "ann".into() };
-    let request = AliasRequest { game: "rpg".into(), aliases: vec![pair; 2] };
+    let request = AliasRequest { game: "rpg".into(), aliases: vec![pair; 2], ..AliasRequest::default() };
     let cases: &[Case<AliasRequest>] = &[
         (|request| request.game = "other".into(), "another game"),
         (|request| request.aliases[1].from_id = "bob".into(), "merge"),
@@ -150,7 +150,10 @@ fn only_the_anonymous_id_is_merged_and_only_into_the_player() {
     let mut without = token();
     without.anonymous_id.clear();
     let aliases = vec![AliasPair { from_id: String::new(), to_id: "ann".into() }];
-    assert_denied(AliasRequest { game: "rpg".into(), aliases }.check_scope(&without), "merge");
+    assert_denied(
+        AliasRequest { game: "rpg".into(), aliases, ..AliasRequest::default() }.check_scope(&without),
+        "merge",
+    );
     assert_denied(without.check_append("rpg", &[event("")]), "another player");
 }
 

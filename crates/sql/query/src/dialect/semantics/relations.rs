@@ -159,7 +159,7 @@ impl Typer<'_> {
         }
         // With AS OF, the events are a view.
         if table.is_some_and(|table| table.downcast_ref::<EventsTable>().is_some())
-            || view.is_some() && name.table() == "events"
+            || view.is_some() && matches!(name.table(), "events" | crate::tables::game::TIED_EVENTS)
         {
             let mut types = rows.types.to_vec();
             if let Some(properties) = scan.projected_schema.index_of_column_by_name(None, "properties") {
