@@ -97,7 +97,7 @@ pub(crate) fn leaves_with_move(definition: &Definition, tier: usize, cell_key: &
 }
 
 /// Returns the player of a cell in a rollup that groups by player, or `None` for a sum cell.
-pub(super) fn player_of(definition: &Definition, cell_key: &[u8]) -> Result<Option<String>> {
+pub(in crate::features::rollup) fn player_of(definition: &Definition, cell_key: &[u8]) -> Result<Option<String>> {
     if !is_group(cell_key) {
         return Ok(None);
     }

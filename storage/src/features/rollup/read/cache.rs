@@ -401,11 +401,16 @@ impl RollupCache {
         Ok(Some(merged))
     }
 
-    /// Folds new events into the cache for a slice's merged cells. Does not restore evicted cells.
-    pub(in crate::features::rollup) fn warm(&self, slice: &Slice, shards: &[ScopedView]) -> Result<()> {
+    /// Folds new events into the cache for a slice's merged cells. Missing ones are read only if `may_restore` agrees.
+    pub(in crate::features::rollup) fn warm(
+        &self,
+        slice: &Slice,
+        shards: &[ScopedView],
+        may_restore: impl FnOnce() -> bool,
+    ) -> Result<()> {
         let slice = slice.retained(shards);
         let versions = self.merged_versions(&Key::Merged(merged_key(&slice, shards)));
-        if !versions.iter().any(|version| version.value.holds(&slice.buckets_ms)) {
+        if !versions.iter().any(|version| version.value.holds(&slice.buckets_ms)) && !may_restore() {
             return Ok(());
         }
         let Some(merged) = self.merged(&slice, shards)? else { return Ok(()) };

@@ -6,7 +6,10 @@
 
 use std::{
     collections::HashMap,
-    sync::{Mutex, PoisonError},
+    sync::{
+        Arc, Mutex, PoisonError,
+        atomic::{AtomicBool, Ordering},
+    },
     time::{Duration, Instant},
 };
 
@@ -28,6 +31,8 @@ pub struct RecentRead {
     slice: Slice,
     at: Instant,
     is_repeated: bool,
+    /// Whether the merged cells have been restored since the read.
+    is_restored: Arc<AtomicBool>,
 }
 
 /// The last read of each combination of rollup, tier and parts, and of each shard's summaries.
@@ -58,7 +63,8 @@ impl LastReads {
         if reads.len() < READS_MAX && views.iter().all(|view| view.remote_location().is_none()) {
             let is_repeated = last.is_some_and(|last| at < last.at + WARM);
             let shards = views.iter().map(View::shard).collect();
-            reads.insert(key, RecentRead { shards, slice: slice.clone(), at, is_repeated });
+            reads
+                .insert(key, RecentRead { shards, slice: slice.clone(), at, is_repeated, is_restored: Arc::default() });
         }
     }
 
@@ -80,6 +86,8 @@ impl RecentRead {
                 return Ok(());
             }
         }
-        cache.warm(&self.slice, &ScopedView::all(views, definition)?)
+        // A correction replaces the merged cells. So may every alias, or an eviction, hence the limit of one per read.
+        cache
+            .warm(&self.slice, &ScopedView::all(views, definition)?, || !self.is_restored.swap(true, Ordering::Relaxed))
     }
 }

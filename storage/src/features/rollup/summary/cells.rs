@@ -14,7 +14,7 @@ use std::{
 
 use galoo_proto::{RollupId, Seq, Token, TokenRange, record::Move, rollup::Rollup};
 
-use super::Since;
+use super::{Since, timelines::LISTED_PLAYERS_MAX};
 use crate::{
     Error, Result,
     engine::{Direction, Family},
@@ -25,7 +25,7 @@ use crate::{
             cell::{Cell, bucket_of, is_sum},
             partial::Partial,
         },
-        maintain::scope::ScopedView,
+        maintain::{aliases::player_of, scope::ScopedView},
         read::{cache::RollupCache, sliced::token_slices},
     },
     scan::{EventFilter, ReadKind},
@@ -116,8 +116,8 @@ impl<'a> PlayerCells<'a> {
         self.each(|version| version.after(seq, tokens))
     }
 
-    /// Returns the cells of the events after the watermarks, for at least those of `tokens` that are wanted.
-    pub(super) fn unmaterialized(&self, tokens: TokenRange, is_wanted: &dyn Fn(u64) -> bool) -> Result<Vec<Cells>> {
+    /// Returns the cells of the events after the watermarks.
+    pub(super) fn unmaterialized(&self, tokens: TokenRange) -> Result<Vec<Cells>> {
         if tokens != self.view().range() || !self.can_fold_after(u64::MAX) {
             return self.each(|version| version.after(version.shard.watermark.seq, tokens));
         }
@@ -125,13 +125,33 @@ impl<'a> PlayerCells<'a> {
         self.each(|version| {
             let mut cells = Cells::new();
             self.cache.partials_after(&version.definition, &version.shard, version.shard.watermark.seq, |partial| {
-                let served = partial.cells().filter(|(cell_key, _)| {
-                    version.serves(cell_key) && key::take_u64(&mut &cell_key[..]).is_some_and(is_wanted)
-                });
+                let served = partial.cells().filter(|(cell_key, _)| version.serves(cell_key));
                 served.for_each(|(cell_key, cell)| merge(&mut cells, cell_key, cell.clone()));
             })?;
             Ok(cells)
         })
+    }
+
+    /// Like [`Self::unmaterialized`], for only the players who have lost events or have cells in `arrived`. Those of all
+    /// players would take most of the cache, and each erasure would invalidate them.
+    fn unmaterialized_of_changed(&self, since: &Since, arrived: &[Cells], tokens: TokenRange) -> Result<Vec<Cells>> {
+        let mut players: BTreeSet<String> = since.players.iter().cloned().collect();
+        for (version, cells) in self.versions.iter().zip(arrived) {
+            for cell_key in cells.keys() {
+                players.extend(player_of(&version.definition, cell_key)?);
+            }
+        }
+        let filter = EventFilter { players: Some(players.into_iter().collect()), tokens, ..EventFilter::default() };
+        let of_version = |(version, arrived): (&Version, &Cells)| {
+            let (events, first) = (&version.shard.events, version.shard.watermark.seq + 1);
+            if first > since.seq {
+                return version.fold(events, EventFilter { seqs: first..=u64::MAX, ..filter.clone() });
+            }
+            let mut cells = version.fold(events, EventFilter { seqs: first..=since.seq, ..filter.clone() })?;
+            arrived.iter().for_each(|(cell_key, cell)| merge(&mut cells, cell_key, cell.clone()));
+            Ok(cells)
+        };
+        self.versions.iter().zip(arrived).map(of_version).collect()
     }
 
     /// Returns the cells of a few `tokens`, which [`Self::unmaterialized`] must have included.
@@ -193,7 +213,11 @@ impl<'a> PlayerCells<'a> {
             if tokens.is_empty() {
                 continue;
             }
-            let unmaterialized = self.unmaterialized(slice, &|token| tokens.binary_search(&token).is_ok())?;
+            let unmaterialized = if tokens.len() <= LISTED_PLAYERS_MAX {
+                self.unmaterialized_of_changed(since, &arrived, slice)?
+            } else {
+                self.unmaterialized(slice)?
+            };
             for token in tokens.into_iter().map(|token| TokenRange { start: token, end: token.wrapping_add(1) }) {
                 let current = self.of_tokens(token, &unmaterialized)?;
                 let mut earlier = current.clone();

@@ -183,7 +183,7 @@ impl Scores<'_> {
         let lowered = since.players.iter().map(|player| block_of(Token::of(player).0));
         let lowered: Vec<u32> = lowered.filter(|block| bounds.blocks.remove(block).is_some()).collect();
         if !lowered.is_empty() {
-            let unmaterialized = self.cells.unmaterialized(self.cells.view().range(), &|_| true)?;
+            let unmaterialized = self.cells.unmaterialized(self.cells.view().range())?;
             for block in lowered {
                 bounds.include(&self.of_block(block, &unmaterialized)?);
             }
@@ -200,7 +200,7 @@ impl Scores<'_> {
         let mut leaders = Leaders { count, scores: Vec::new() };
         if let Some(totals) = totals {
             let bounds = Bounds::of(totals)?;
-            let unmaterialized = self.cells.unmaterialized(range, &|_| true)?;
+            let unmaterialized = self.cells.unmaterialized(range)?;
             for (block, bound) in bounds.in_order() {
                 if leaders.lowest() > bound {
                     break;

@@ -31,7 +31,7 @@ use crate::{
 const PLAYER_BYTES: usize = 128;
 /// The maximum number of players that the filter of a chunk's scan lists. It fetches each of their runs separately, so
 /// the events of more players are found by reading the chunk in order.
-const LISTED_PLAYERS_MAX: usize = 256;
+pub(super) const LISTED_PLAYERS_MAX: usize = 256;
 
 /// The events of a shard that the game metrics count.
 #[derive(Clone, Copy)]
