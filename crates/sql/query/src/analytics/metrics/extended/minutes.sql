@@ -8,7 +8,7 @@ WITH counted AS (
     SELECT minute, lead(minute) OVER (PARTITION BY player_id ORDER BY minute) AS next
     FROM counted WHERE active_events > 0 AND {is_player}
 ), parts AS (
-    -- An active minute counts towards the window until the player's next one. `since` is the minutes since the activity.
+    -- An active minute counts towards the window until the player's next one. `since` is its age in minutes.
     SELECT minute + since * INTERVAL '1 minute' AS minute, 0 AS events, since
     FROM active CROSS JOIN generate_series(0, 4) AS spans (since)
     WHERE next IS NULL OR minute + since * INTERVAL '1 minute' < next
