@@ -93,6 +93,7 @@ def table():
         ("Admin.EditCell", WRITE, {"game": GAME, "player_id": "missing"}),
         ("Admin.ForgetPlayer", WRITE, {"game": GAME, "player_id": "missing"}),
         ("Admin.UndoImport", OPERATE, {"game": GAME, "producer_ids": ["source:missing"]}),
+        ("Admin.RemoveAlias", OPERATE, {"game": GAME, "alias": "nobody"}),
         ("Admin.AlterGame", OPERATE, {"name": GAME}),
         ("Admin.SetGameReplicas", OPERATE, {"game": GAME}),
         ("Pipes.ReplayDeadLetters", DEFINE, {"game": GAME, "name": "missing"}),

@@ -15,7 +15,7 @@
 //! |---|---|---|
 //! | [`Identity`] | both | The player of an alias and how far its events have moved, or the aliases of a player |
 //! | pending mark | alias | Lists the aliases that have events to move |
-//! | `MovedBlock` | both | The sequence numbers of originals and of copies, for scans ([`moved`]), and [tie keys](crate::ties) |
+//! | `MovedBlock` | both | The sequence numbers of both forms, for scans ([`moved`]), and [tie keys](crate::ties) |
 //! | `Link` | player | The originals of one move's copies, so that a deletion reaches both ([`twins`]) |
 //! | `Move` | alias | A log of the moves, for [rollups](crate::rollup::maintain::aliases) and reads of the past |
 //!

@@ -260,6 +260,7 @@ impl DataRequest for AliasRequest {
 
     fn check_scope(&self, token: &PlayerToken) -> Result<(), NodeError> {
         token.check_game(&self.game)?;
+        forbid(!self.source.is_empty(), "name an import as the source of an alias")?;
         let is_permitted = !token.anonymous_id.is_empty()
             && self.aliases.iter().all(|pair| pair.from_id == token.anonymous_id && pair.to_id == token.player_id);
         forbid(!is_permitted, "merge any id other than the anonymous id that it was issued with, into its player")

@@ -66,7 +66,7 @@ mod tests {
     /// The fields of the requests that `scope.rs` in the node crate has considered.
     const CONSIDERED: [(&str, &str); 12] = [
         ("AliasPair", "from_id to_id"),
-        ("AliasRequest", "game aliases"),
+        ("AliasRequest", "game aliases source"),
         ("AppendRequest", "game producer events"),
         ("Event", "player_id event_time_ms event_type properties event_id"),
         ("GetManyRequest", "of_each player_ids"),

@@ -100,8 +100,8 @@ enum Key {
     Changes(Vec<u8>, Origin),
 }
 
-/// The reader that has used the changes of a summary. Each has its own versions, so that those of the background task do
-/// not displace that of a snapshot which stale reads still use.
+/// The reader that has used the changes of a summary. Each has its own versions, so that those of the background task
+/// do not displace that of a snapshot which stale reads still use.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub(in crate::features::rollup) enum Origin {
     Query,

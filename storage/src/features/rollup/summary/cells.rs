@@ -132,8 +132,8 @@ impl<'a> PlayerCells<'a> {
         })
     }
 
-    /// Like [`Self::unmaterialized`], for only the players who have lost events or have cells in `arrived`. Those of all
-    /// players would take most of the cache, and each erasure would invalidate them.
+    /// Like [`Self::unmaterialized`], for only the players who have lost events or have cells in `arrived`. Those of
+    /// all players would take most of the cache, and each erasure would invalidate them.
     fn unmaterialized_of_changed(&self, since: &Since, arrived: &[Cells], tokens: TokenRange) -> Result<Vec<Cells>> {
         let mut players: BTreeSet<String> = since.players.iter().cloned().collect();
         for (version, cells) in self.versions.iter().zip(arrived) {

@@ -142,6 +142,7 @@ fn only_the_anonymous_id_is_merged_and_only_into_the_player() {
     let request = AliasRequest { game: "rpg".into(), aliases: vec![pair; 2], ..AliasRequest::default() };
     let cases: &[Case<AliasRequest>] = &[
         (|request| request.game = "other".into(), "another game"),
+        (|request| request.source = "source:s".into(), "an import"),
         (|request| request.aliases[1].from_id = "bob".into(), "merge"),
         (|request| request.aliases[1].to_id = "bob".into(), "merge"),
     ];

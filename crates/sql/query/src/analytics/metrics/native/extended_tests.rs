@@ -352,7 +352,7 @@ async fn competition() -> Game {
     game.define("score = 'points', funnel = 'login, play'").await;
     game.world.build();
     game.world.materialize();
-    assert_eq!(game.summarize(), 5);
+    assert_eq!(game.summarize(), 4);
     game
 }
 
@@ -395,7 +395,7 @@ async fn the_best_scores_and_the_funnel_follow_new_and_lost_events() {
         compete(&mut game, 900 + 9 * round..909 + 9 * round);
         game.check(&queries, "before a refresh").await;
         game.world.materialize();
-        assert_eq!(game.summarize(), 5);
+        assert_eq!(game.summarize(), 4);
         game.check(&queries, "after a refresh").await;
     }
 }

@@ -293,6 +293,14 @@ async fn repeated_rollup_reads_enable_cache_warming() {
         assert_eq!(plan.contains("bytes_read"), !is_warmed, "{plan}");
         assert_eq!(world.rows(sql).await, [events]);
     }
+
+    // Missing cells are restored once for each read.
+    let read = cache.last_reads().expected(Instant::now()).remove(0);
+    for is_restored in [true, false] {
+        let empty = galoo_storage::rollup::read::cache::RollupCache::default();
+        read.warm(&[world.view()], &empty).expect("warms");
+        assert_eq!(empty.memory().0 > 0, is_restored);
+    }
     assert!(cache.last_reads().expected(Instant::now() + Duration::from_secs(100)).is_empty());
 }
 
