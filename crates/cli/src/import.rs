@@ -65,6 +65,9 @@ pub struct ImportArgs {
     /// Delete the events that an earlier import of the input stored; pass the options of that import
     #[arg(long)]
     undo: bool,
+    /// With `--undo`, also remove the aliases that the import created, unless they have other events
+    #[arg(long, requires = "undo")]
+    remove_aliases: bool,
     /// Product that exported the input: posthog, mixpanel, amplitude, segment, ga4, firebase, unity, playfab,
     /// gameanalytics, aws, snowplow, galoo, none or auto
     #[arg(long, default_value = "auto", value_name = "NAME")]
@@ -224,6 +227,7 @@ impl ImportArgs {
             game: GameFlag::new(game),
             dry_run: false,
             undo: false,
+            remove_aliases: false,
             from: VendorOption::default(),
             format: None,
             encoding: None,
@@ -364,7 +368,7 @@ async fn send(
     if keeps_mapping {
         imported.warn_of_earlier_mapping();
     }
-    let refusal = aliases.send(client, game, &imported.source, &mut report.aliases).await?;
+    let refusal = aliases.send(client, game, &aliases::source_of(&imported.source), &mut report.aliases).await?;
     imported.warnings.extend(refusal);
     imported.finish(report, &results.read_back.unverified);
     Ok(imported)

@@ -80,7 +80,19 @@ def aliases(binary):
         merged = [("kim", 2), ("lee", 1), ("phone", 1)]
         wait_until(lambda: session.run(players) == merged, "the moved event")
 
-        undone = load(cluster, "--undo", export)
+        # Without the option, the alias stays. The second import stores the anonymous event after it exists.
+        for _ in range(2):
+            undone = load(cluster, "--undo", export)
+            expect_equal((undone["events"], len(undone["receipt"])), (4, 1), "the undo")
+            session.check((players, []))
+            expect_equal(results(), [0, 1, 1], "after the undo")
+            wait_until(lambda: session.run(players) == merged, "the forwarded event")
+        load(cluster, "--undo", export)
+        cluster.cli("alias", "--game", "g", "--remove", "tablet")
+        expect_equal(results(), [1, 0, 1], "after the removal")
+        wait_until(lambda: session.run(players) == merged, "the moved event")
+
+        undone = load(cluster, "--undo", "--remove-aliases", export)
         expect_equal((undone["events"], undone["aliases_removed"], undone["receipt"]), (4, 1, []), "the undo")
         session.check((players, []))
         cluster.cli("put", "--game", "g", "tablet", "wallet:gold", "5")
@@ -91,7 +103,7 @@ def aliases(binary):
         # An alias with another event stays, so the next import stores the anonymous event after its alias exists.
         session.check(("INSERT INTO events (player_id, event_type) VALUES ('tablet', 'play')", "INSERT 0 1"))
         wait_until(lambda: session.run(players)[0] == ("kim", 3), "the move of the other event")
-        undone = load(cluster, "--undo", export)
+        undone = load(cluster, "--undo", "--remove-aliases", export)
         expect(undone["aliases_removed"] == 0 and "alias --remove" in undone["receipt"][0], f"the undo: {undone}")
         session.check((players, [("kim", 1)]))
         expect_equal(results(), [0, 1, 1], "after the second undo")

@@ -121,6 +121,12 @@ impl AliasQueue {
     }
 }
 
+/// Returns the source of the aliases that an import's main producer creates. It is no producer's id, so an undo removes
+/// the aliases only if it names this source too.
+pub(super) fn source_of(producer: &str) -> String {
+    format!("{}:aliases", galoo_import::manifest::Manifest::of(producer).undo_marker())
+}
+
 fn unsupported(reason: &str) -> String {
     format!("anonymous ids were not merged into their players: {reason}, and then repeat the import")
 }

@@ -11,10 +11,10 @@ use galoo_proto::admin::UndoImportRequest;
 use serde_json::{Value, json};
 use tonic::Code;
 
-use super::{ImportArgs, command::open, history::find_import, refused};
+use super::{ImportArgs, aliases, command::open, history::find_import, refused};
 use crate::{Failure, output};
 
-const ALIASES_NOTE: &str = "aliases stay that existed before the import, or that it created before cluster version 4";
+const ALIASES_NOTE: &str = "the aliases that the import created stay";
 
 /// The results of undoing the files of one command.
 #[derive(Default)]
@@ -68,17 +68,19 @@ impl Totals {
 
         let mut events = 0;
         if let Some(manifest) = &manifest {
+            let mut producer_ids = manifest.producers();
+            producer_ids.extend(args.remove_aliases.then(|| aliases::source_of(manifest.producer())));
             let request = UndoImportRequest {
                 game: args.game().to_owned(),
-                producer_ids: manifest.producers(),
+                producer_ids,
                 completion_id: manifest.undo_marker(),
                 dry_run: args.dry_run,
             };
             let response = client.undo_import(request).await.map_err(undo_failure)?;
             events = response.events;
             self.aliases += response.aliases_removed;
-            let has_other_aliases = has_aliases && !args.dry_run && response.aliases_removed == 0;
-            for entry in response.receipt.into_iter().chain(has_other_aliases.then(|| ALIASES_NOTE.to_owned())) {
+            let aliases_stay = has_aliases && !args.remove_aliases;
+            for entry in response.receipt.into_iter().chain(aliases_stay.then(|| ALIASES_NOTE.to_owned())) {
                 if !self.receipt.contains(&entry) {
                     self.receipt.push(entry);
                 }
