@@ -112,6 +112,12 @@ def variants(binary):
             expect(not error or (copy_error and copy_error in error), f"{name}: COPY failed with {error}")
             expect_equal(events(session), [] if error else expected, f"{name}: the copied events")
 
+        # A header that does not contradict the default columns is ignored.
+        cluster.cli("game", "create", "ignored", "--shards", "1")
+        for header in ("name,when,what,data", "Matches; June"):
+            content = f"{header}\nkim,2025-06-28,quit,{{}}\n".encode()
+            expect_equal(copy_error_of(Session(cluster.nodes[0], "ignored"), content, ""), None, header)
+
         for column, content in WARNED.items():
             cluster.cli("game", "create", column, "--shards", "1")
             session = Session(cluster.nodes[0], column)

@@ -34,14 +34,8 @@ pub(super) fn names_columns(header: &[String]) -> Result<bool, SqlError> {
         return Ok(true);
     }
 
-    if header.len() == 1 && header[0].contains([',', ';', '\t', '|']) {
-        return Err(malformed("the header is a single field").with_hint("give the file's separator with DELIMITER"));
-    }
-    let default_roles = [Role::Player, Role::Time, Role::Type];
-    let is_misplaced = |(position, name): (usize, &String)| {
-        role_of(name).is_some_and(|role| default_roles.get(position).is_some_and(|expected| *expected != role))
-    };
-    if header.iter().enumerate().any(is_misplaced) {
+    // Any other header is ignored, as in PostgreSQL, unless it shows that the first column is not the player.
+    if header.iter().position(|name| role_of(name) == Some(Role::Player)).is_some_and(|position| position > 0) {
         let columns = DEFAULT_COLUMNS.join(", ");
         return refuse(format!("the header has no player_id, and its columns are not in the order {columns}"));
     }

@@ -143,7 +143,8 @@ impl<'a> CopyIn<'a> {
             expected if expected == found => Ok(()),
             expected if self.ignores_header => {
                 let message = format!("row has {found} fields, but {expected} columns are expected");
-                Err(malformed(message).with_hint("the first line names the columns only if it has player_id"))
+                Err(malformed(message)
+                    .with_hint("the header names the columns only if it has player_id; check the DELIMITER"))
             }
             expected => Err(malformed(format!("row has {found} fields, but {expected} columns are expected"))),
         }
