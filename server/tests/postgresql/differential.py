@@ -11,6 +11,7 @@ import random
 import re
 import sys
 from collections import defaultdict
+from collections.abc import Iterator
 from dataclasses import dataclass, field
 
 import events
@@ -26,6 +27,7 @@ STATEMENTS_PER_ZONE = 20
 SHRINK_ATTEMPTS_MAX = 100
 # The OIDs of real, double precision and numeric.
 FRACTION_TYPES = {700, 701, 1700}
+TEXT_TYPE = 25
 # Forms whose columns keep the names of release 0.1.0, as the manual says.
 RELEASED_NAME = re.compile(
     r"substr\(|\)\["  # substr and subscripts
@@ -76,6 +78,8 @@ class Session:
 
     def execute(self, sql: str) -> Result:
         result = self.connection.pgconn.exec_(sql.encode())
+        if result.status == pq.ExecStatus.COPY_OUT:
+            return self.copied_lines()
         if result.status == pq.ExecStatus.FATAL_ERROR:
             # A lost connection has no SQLSTATE.
             sqlstate = result.error_field(pq.DiagnosticField.SQLSTATE) or b"XX000"
@@ -88,6 +92,15 @@ class Session:
             types=[result.ftype(column) for column in columns],
             rows=[[None if cell is None else cell.decode() for cell in row] for row in rows],
         )
+
+    def copied_lines(self) -> Result:
+        """Reads the output of `COPY ... TO STDOUT`, with one row per line."""
+        output = b""
+        while (chunk := self.connection.pgconn.get_copy_data(0))[0] > 0:
+            output += chunk[1]
+        while self.connection.pgconn.get_result():
+            pass
+        return Result(names=["line"], types=[TEXT_TYPE], rows=[[line] for line in output.decode().splitlines()])
 
 
 @dataclass
@@ -198,6 +211,21 @@ def run(pair: Pair, options: argparse.Namespace) -> bool:
     return differences == 0 and refused <= refused_max
 
 
+@contextlib.contextmanager
+def loaded(binary: str, seed: int) -> Iterator[tuple[str, str]]:
+    """Runs the reference and the server under test with the same events, and yields their connection strings."""
+    data = events.generate(seed)
+    with contextlib.ExitStack() as stack:
+        reference = events.load_postgresql(stack.enter_context(postgresql()), data)
+        if binary == "postgresql":
+            # Another row order and other plans expose statements whose result is not determined.
+            subject = events.load_postgresql(stack.enter_context(postgresql()), data[::-1])
+            subject += " options='-c enable_hashagg=off -c enable_hashjoin=off'"
+        else:
+            subject = events.load_galoo(stack.enter_context(servers.galoo(binary)), data)
+        yield reference, subject
+
+
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("binary", help="a galoo binary, or 'postgresql' to check the grammar on a second PostgreSQL")
@@ -206,15 +234,7 @@ def main() -> int:
     parser.add_argument("--shrink", type=int, default=20, help="the number of findings to minimise (default 20)")
     parser.add_argument("--refused-percent", type=float, default=3, help="the share that may be refused (default 3)")
     options = parser.parse_args()
-    data = events.generate(options.seed)
-    with contextlib.ExitStack() as stack:
-        reference = events.load_postgresql(stack.enter_context(postgresql()), data)
-        if options.binary == "postgresql":
-            # Another row order and other plans expose statements whose result is not determined.
-            subject = events.load_postgresql(stack.enter_context(postgresql()), data[::-1])
-            subject += " options='-c enable_hashagg=off -c enable_hashjoin=off'"
-        else:
-            subject = events.load_galoo(stack.enter_context(servers.galoo(options.binary)), data)
+    with loaded(options.binary, options.seed) as (reference, subject):
         return 0 if run(Pair(Session(reference), Session(subject)), options) else 1
 
 

@@ -49,6 +49,8 @@ CREATE TABLE events AS SELECT
     e ->> 'country' AS country,
     e ->> 'item' AS item,
     e -> 'device' AS device,
+    e -> 'tags' AS tags,
+    e -> 'cart' AS cart,
     e - 'player_id' - 'event_type' - 'event_time' AS properties
 FROM jsonb_array_elements(%s::jsonb) AS e
 """

@@ -133,7 +133,7 @@ fn metrics_keep_their_history_through_updates_and_changed_options() {
 
 #[test]
 fn zones_builds_funnels_and_rates_mean_the_same_everywhere() {
-    run_script("metrics/changes.py", "import psycopg", &["meanings"]);
+    run_script("repair/meanings.py", "import psycopg", &[]);
 }
 
 fn run_extended(scenario: &str) {

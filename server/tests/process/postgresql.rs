@@ -1,9 +1,9 @@
 //! Compares Galoo's results with PostgreSQL's, using the scripts in `tests/postgresql`.
 //!
-//! `differential.py` runs generated statements on both servers. `cases.py` runs the fixed cases in
-//! `tests/postgresql/known`. Each script starts its own servers, which end with it.
+//! `differential.py` runs generated statements on both servers, and `fixed.py` the statements in
+//! `tests/postgresql/fixed`. Each script starts its own servers, which end with it.
 
-use std::{env, time::Duration};
+use std::time::Duration;
 
 use galoo_harness::tier;
 use tokio::process::Command;
@@ -11,8 +11,8 @@ use tokio::process::Command;
 use crate::{clients::python_that_can, support};
 
 const SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/postgresql");
-const CASES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/postgresql/known");
 const GALOO: &str = env!("CARGO_BIN_EXE_galoo");
+const NEEDED: &str = "import glob, psycopg; assert glob.glob('/usr/lib/postgresql/*/bin/initdb')";
 
 /// Runs a script that must succeed and prints its output.
 fn run(python: &str, script: &str, arguments: &[&str]) {
@@ -24,16 +24,9 @@ fn run(python: &str, script: &str, arguments: &[&str]) {
     eprint!("{stdout}");
 }
 
-/// Runs every case of one directory.
-fn run_cases(directory: &str) {
-    let python = env::var("GALOO_PYTHON").unwrap_or_else(|_| "python3".to_owned());
-    run(&python, "cases.py", &[GALOO, &format!("{CASES}/{directory}")]);
-}
-
 /// Runs `count` generated statements on PostgreSQL and on `subject`.
 fn run_differential(test: &str, subject: &str, count: u32) {
-    let needed = "import glob, psycopg; assert glob.glob('/usr/lib/postgresql/*/bin/initdb')";
-    let Some(python) = python_that_can(test, needed) else { return };
+    let Some(python) = python_that_can(test, NEEDED) else { return };
     run(&python, "differential.py", &[subject, "--seed", &tier::seed(1).to_string(), "--count", &count.to_string()]);
 }
 
@@ -50,12 +43,7 @@ fn generated_statements_are_valid_and_deterministic() {
 }
 
 #[test]
-fn analysts_statements_give_the_known_results() {
-    run_cases("sql");
-}
-
-#[test]
-#[ignore = "full tier: slow"]
-fn exports_of_other_tools_give_the_known_results() {
-    run_cases("exports");
+fn fixed_statements_give_the_results_of_postgresql() {
+    let Some(python) = python_that_can("fixed_statements_give_the_results_of_postgresql", NEEDED) else { return };
+    run(&python, "fixed.py", &[GALOO]);
 }

@@ -77,6 +77,16 @@ fn event_types_decide_the_types_of_cells_and_columns() {
 }
 
 #[test]
+fn exports_of_other_products_give_the_right_players_and_columns() {
+    run_script("repair/exports.py", "import psycopg", &[]);
+}
+
+#[test]
+fn unusual_values_survive_imports_and_updates() {
+    run_script("repair/properties.py", "import psycopg", &[]);
+}
+
+#[test]
 fn an_undone_import_can_be_repeated_with_other_options() {
     run_script("repair/imports.py", "import httpx, psycopg", &["options"]);
 }

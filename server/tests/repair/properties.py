@@ -1,0 +1,144 @@
+"""Unusual values of properties, and updates that must keep them. Usage: properties.py GALOO [CASE...]"""
+
+from games import run_cases
+
+from galoo_nodes import expect, expect_equal
+
+
+def load_values(game, name, *values):
+    """Imports an event of the player `pN` at minute N for each value, which is JSON text."""
+    line = '{{"player_id": "p{0}", "time": "2024-09-14T12:0{0}:00Z", "event_type": "raid", "{1}": {2}}}\n'
+    game.load_text("".join(line.format(number, name, value) for number, value in enumerate(values)))
+
+
+def floats_with_every_digit_are_numbers(game):
+    # A float that C prints with %.17g has more digits than its shortest form.
+    load_values(game, "fee", "0.10000000000000001", "30", "7.2999999999999998", "200.25")
+    for _ in ("inferred", "declared"):
+        game.check(
+            ("SELECT fee FROM events ORDER BY fee", [(0.1,), (7.3,), (30,), (200.25,)]),
+            ("SELECT count(*), max(fee) FROM events WHERE fee < 100", [(3, 30)]),
+        )
+        game.declare("fee", "float")
+    game.define("CREATE GAME METRICS WITH (purchase = 'raid', price = 'fee')")
+    game.check(("SELECT purchases, round(revenue * 100) FROM daily_revenue", [(4, 23765)]))
+    expect_equal(game.warnings, [], "the warnings")
+
+
+def non_finite_floats_keep_their_events(game):
+    load_values(game, "accuracy", "-Infinity", "0.25", "NaN", "Infinity")
+    game.check(("SELECT accuracy FROM events ORDER BY event_time", [(None,), (0.25,), (None,), (None,)]))
+
+
+def unsigned_ids_keep_every_digit(game):
+    ids = [2**63 + 1, 52, 2**64 - 1, 2**63]
+    load_values(game, "server", *ids)
+    game.check(
+        ("SELECT server FROM events ORDER BY server", [(number,) for number in sorted(ids)]),
+        (f"SELECT player_id FROM events WHERE server IN (52, {2**63}) ORDER BY 1", [("p1",), ("p3",)]),
+    )
+
+
+def a_sum_in_a_rollup_does_not_wrap_around(game):
+    load_values(game, "debt", *[-(2**62)] * 3)
+    game.define("CREATE ROLLUP debts AS SELECT time_bucket('1 hour', event_time), sum(debt) FROM events GROUP BY 1")
+    result = game.run("SELECT * FROM debts")
+    expect(result == "22003" or result[0][1] == -3 * 2**62, f"neither the sum nor an overflow: {result}")
+
+
+def a_quoted_number_ranks_by_its_value(game):
+    load_values(game, "loot", "64", '"8"', "1500", '"230"')
+    game.define("CREATE GAME METRICS WITH (score = 'loot')")
+    game.check(
+        ("SELECT loot FROM events WHERE loot < 1000 ORDER BY loot", [(8,), (64,), (230,)]),
+        ("SELECT min(loot), max(loot), sum(loot) FROM events", [(8, 1500, 1802)]),
+        ("SELECT player_id, score FROM leaderboard ORDER BY rank", [("p2", 1500), ("p3", 230), ("p0", 64), ("p1", 8)]),
+    )
+
+
+def versions_that_read_as_one_number_cause_a_warning(game):
+    # One number makes the column a float, in which 4.2 and 4.20 are equal.
+    load_values(game, "patch", '"4.2"', "5", '"4.20"')
+    game.check_warned("SELECT count(*) FROM events WHERE patch = '4.20'", [(2,)], '"patch"')
+    game.check_warned("SELECT count(DISTINCT patch) FROM events", [(2,)], '"patch"')
+    game.declare("patch", "string")
+    game.check(("SELECT patch FROM events ORDER BY 1", [("4.2",), ("4.20",), ("5",)]))
+
+
+def copy(game, text):
+    with game.connection.cursor().copy("COPY events FROM STDIN (FORMAT csv, HEADER)") as rows:
+        rows.write(text)
+
+
+def copy_keeps_versions_as_text(game):
+    rows = ["player_id,event_type,event_time,os_version,weight", "noor,boot,2024-09-14,17.20,17.20"]
+    copy(game, "\n".join([*rows, "otto,boot,2024-09-15,17.2,17.2\n"]))
+    expected = [{"os_version": "17.20", "weight": 17.2}, {"os_version": "17.2", "weight": 17.2}]
+    expect_equal(game.properties(), expected, "the properties")
+
+
+def copy_refuses_only_a_column_that_holds_the_time_of_the_event(game):
+    try:
+        copy(game, "event_type,player_id,timestamp_ms\nlap,noor,1726315200000\n")
+    except game.connection.Error as error:
+        expect("event_time" in str(error), f"the error {error}")
+    copy(game, "event_type,player_id,time\nlap,otto,71.25\n")
+    expect_equal(game.properties(), [{"time": 71.25}], "the properties")
+
+
+def an_integer_of_an_event_type_may_have_a_zero_fraction(game):
+    game.define("CREATE EVENT TYPE raid (wave bigint MAX 50) WITH (on_violation = quarantine)")
+    load_values(game, "wave", "12.0", "12.25", "-4.00", "51.0")
+    game.add(("p4", "2024-09-15", "raid", '{"wave": 50.0}'), ("p5", "2024-09-15", "raid", '{"wave": 0.5}'))
+    game.check(("SELECT player_id, wave FROM events ORDER BY 1", [("p0", 12), ("p2", -4), ("p4", 50)]))
+
+
+def an_updated_object_stays_an_object(game):
+    load_values(game, "gear", '{"helm": "tin", "runes": [1]}')
+    game.check(("UPDATE events SET gear = jsonb_set(gear::jsonb, '{runes,0}', '9') WHERE true", "UPDATE 1"))
+    expect_equal(game.properties(), [{"gear": {"helm": "tin", "runes": [9]}}], "after a JSON function")
+    game.check(("UPDATE events SET gear = replace(gear, 'tin', 'gold') WHERE true", "UPDATE 1"))
+    expect_equal(game.properties(), [{"gear": {"helm": "gold", "runes": [9]}}], "after a text function")
+
+
+def an_update_keeps_values_that_do_not_fit_the_column(game):
+    load_values(game, "lives", "3", '"many"', "0.5")
+    game.declare("lives", "int")
+    game.check_warned("UPDATE events SET lives = lives + 1 WHERE true", "UPDATE 3", "lives")
+    expect_equal(game.properties(), [{"lives": 4}, {"lives": "many"}, {"lives": 0.5}], "after arithmetic")
+    game.check(("UPDATE events SET lives = NULL WHERE true", "UPDATE 3"))
+    expect_equal(game.properties(), [{}] * 3, "after the removal")
+
+
+def an_update_warns_about_a_name_that_differs_only_in_case(game):
+    load_values(game, "bossHP", "880")
+    game.check(('UPDATE events SET "bossHP" = 90 WHERE true', "UPDATE 1"))
+    expect_equal((game.properties(), game.warnings), ([{"bossHP": 90}], []), "the update with quotes")
+    game.check_warned("UPDATE events SET bossHP = 0 WHERE true", "UPDATE 1", '"bossHP"')
+
+
+def a_repaired_value_is_a_number(game):
+    load_values(game, "damage", "85", "310", '"miss"')
+    game.check(
+        ("UPDATE events SET damage = 1 WHERE damage = 'miss'", "UPDATE 1"),
+        ("SELECT min(damage), max(damage), sum(damage) FROM events", [(1, 310, 396)]),
+    )
+    expect_equal(game.properties(), [{"damage": 85}, {"damage": 310}, {"damage": 1}], "the properties")
+
+
+if __name__ == "__main__":
+    run_cases(
+        floats_with_every_digit_are_numbers,
+        non_finite_floats_keep_their_events,
+        unsigned_ids_keep_every_digit,
+        a_sum_in_a_rollup_does_not_wrap_around,
+        a_quoted_number_ranks_by_its_value,
+        versions_that_read_as_one_number_cause_a_warning,
+        copy_keeps_versions_as_text,
+        copy_refuses_only_a_column_that_holds_the_time_of_the_event,
+        an_integer_of_an_event_type_may_have_a_zero_fraction,
+        an_updated_object_stays_an_object,
+        an_update_keeps_values_that_do_not_fit_the_column,
+        an_update_warns_about_a_name_that_differs_only_in_case,
+        a_repaired_value_is_a_number,
+    )
