@@ -348,6 +348,29 @@ class Scenarios(unittest.TestCase):
         self.assertEqual(self.driver.ok("transfer", **transfer), {"done": 12})
         self.assertEqual(self.state("rich", "heir"), [{"wallet:gold": 64}, {"wallet:gold": 36}])
 
+    def test_an_update_per_cell_conflicts_only_on_its_cell(self) -> None:
+        guilds = ["clan-a", "clan-b"]
+        members: dict[str, Any] = {"player_ids": guilds, "family": "members"}
+        # The cells start as present in one row only, expired, and absent.
+        self.commit(write("clan-a", op("put", "members:ann", 100), op("put", "members:bob", 100, ttl_ms=1)))
+        wait_until(lambda: "members:bob" not in self.state("clan-a")[0], "the cell to expire")
+
+        with Driver(self.sdk, self.name, self.ports[::-1], **self.login) as other:
+            # A first request waits for the driver's start, so that the updates overlap.
+            other.ok("get", player_ids=guilds)
+            for driver, member in ((self.driver, "ann"), (other, "bob")):
+                driver.send("cell_updates", qualifier=member, count=20, workers=1, **members)
+            self.assertEqual([self.driver.result(), other.result()], [{"done": 20, "decisions": 20}] * 2)
+        self.assertEqual(self.driver.ok("cell_updates", qualifier="cid", count=12, workers=4, **members)["done"], 12)
+
+        for selection in ({"family": None}, {}, {"prefix": "a"}, {"qualifier": "ann", "limit": 1}):
+            fields = {name: value for name, value in (members | selection).items() if value is not None}
+            error = self.driver.error("cell_updates", count=1, workers=1, **fields)
+            self.assertEqual(error["code"], "invalid_argument")
+            self.assertIn("exactly one cell", error["message"])
+        counted = {"members:ann": 20, "members:bob": 20, "members:cid": 12}
+        self.assertEqual(self.state(*guilds), [counted | {"members:ann": 120}, counted])
+
     def test_a_subscription_resumes_from_its_cursor(self) -> None:
         def append(numbers: range) -> None:
             events = [event(f"feed-{i % 7}", "feed", properties={"i": i, "text": TEXT}) for i in numbers]

@@ -54,6 +54,16 @@ func TestUpdate(t *testing.T) {
 	equal(t, CodeOf(err), CodeAborted)
 }
 
+func TestPerCellIsRefusedInAReadAndWithOtherOptions(t *testing.T) {
+	m := serve(t, ok(`{}`))
+	selection := []ReadOption{Family("f"), Qualifier("q"), PerCell()}
+	_, err := m.client().Get(ctx, "a", selection...)
+	equal(t, CodeOf(err), CodeInvalidArgument)
+	err = m.client().UpdateSelected(ctx, []string{"a"}, append(selection, Prefix("q")), nil)
+	equal(t, CodeOf(err), CodeInvalidArgument)
+	equal(t, len(m.seen()), 0)
+}
+
 func TestAppendRetriesUntilEveryResultIsFinal(t *testing.T) {
 	m := serve(t,
 		ok(`{"results":[{"status":"ok"},{"status":"error","error":{"code":"unavailable","retryable":true}}]}`),

@@ -130,6 +130,9 @@ func (c *Client) GetMany(ctx context.Context, playerIDs []string, options ...Rea
 	for _, option := range options {
 		option(request)
 	}
+	if request[perCellField] != nil {
+		return nil, invalid("PerCell is an option of UpdateSelected, not of a read")
+	}
 	type response struct {
 		Players []struct {
 			ID      string   `json:"player_id"`

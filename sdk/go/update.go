@@ -17,6 +17,13 @@ const pageCellsMax = 100_000
 // errRowChanged reports a conflict between two pages of a row.
 var errRowChanged = errors.New("galoo: the row changed while it was read in pages")
 
+// perCellField marks a selection with [PerCell]. It is never sent.
+const perCellField = "per_cell"
+
+// PerCell makes only a change of the selected cell a conflict in [Client.UpdateSelected]. The rest of the selection
+// must be exactly [Family] and [Qualifier]. A plain read refuses this option.
+func PerCell() ReadOption { return func(o object) { o[perCellField] = true } }
+
 // Update reads the players at one instant, calls decide, and commits the writes that decide added to tx, provided that
 // none of those players has changed. The players are in the order of their ids.
 //
@@ -32,7 +39,7 @@ func (c *Client) Update(ctx context.Context, playerIDs []string, decide func(pla
 }
 
 // UpdateSelected is like [Client.Update], but reads only the selected cells. A change of any cell of a player is still
-// a conflict. The selection must not contain [AsOf], [Versions] or [Cursor].
+// a conflict, unless the selection has [PerCell]. It must not contain [AsOf], [Versions] or [Cursor].
 func (c *Client) UpdateSelected(
 	ctx context.Context, playerIDs []string, selection []ReadOption, decide func(players []Player, tx *Tx) error,
 ) error {
@@ -43,8 +50,18 @@ func (c *Client) UpdateSelected(
 	if fields["as_of_ms"] != nil || fields["versions"] != nil || fields["cursor"] != nil {
 		return invalid("the selection of an update cannot contain AsOf, Versions or Cursor")
 	}
-	// Without a selection the option is unnecessary, and an older server would refuse it.
-	if len(fields) > 0 {
+	family, _ := fields["family"].(string)
+	qualifier, _ := fields["qualifier"].(string)
+	perCell := fields[perCellField] != nil
+	delete(fields, perCellField)
+	if perCell {
+		// A family or a range could gain cells that no precondition covers.
+		if family == "" || qualifier == "" || len(fields) > 2 {
+			return invalid("PerCell needs a selection of exactly one cell: a Family and a Qualifier only")
+		}
+		selection = []ReadOption{Family(family), Qualifier(qualifier)}
+	} else if len(fields) > 0 {
+		// Without a selection the option is unnecessary, and an older server would refuse it.
 		selection = append(slices.Clip(selection), RowVersion())
 	}
 
@@ -62,6 +79,11 @@ func (c *Client) UpdateSelected(
 		// The version checks come first, so that a stale read is reported as a conflict instead of as its consequence.
 		tx := &Tx{client: c, managed: true}
 		for _, player := range players {
+			if perCell {
+				cell, _ := player.Cell(family, qualifier) // An absent or expired cell has version 0.
+				tx.Player(player.ID).IfVersion(family, qualifier, cell.Version)
+				continue
+			}
 			version, ok := player.Version()
 			if !ok {
 				return malformed(fmt.Errorf("player %q has no row version", player.ID))
@@ -89,7 +111,7 @@ func (c *Client) UpdateSelected(
 	return &Error{Code: CodeAborted, Message: message, Retryable: true}
 }
 
-// readForUpdate returns the players with their row versions, and whether they were read at one instant.
+// readForUpdate returns the players with their versions, and whether they were read at one instant.
 func (c *Client) readForUpdate(
 	ctx context.Context, playerIDs []string, selection []ReadOption, hasLimit bool,
 ) (players []Player, isSnapshot bool, err error) {

@@ -76,6 +76,16 @@ def transfer(request: Request) -> Callable[[dict[str, galoo.Player], galoo.Write
     return decide
 
 
+def cell_update(game: galoo.Game | galoo.AsyncGame, request: Request, decisions: list[None]) -> Any:
+    def decide(players: dict[str, galoo.Player], tx: galoo.Writes) -> None:
+        decisions.append(None)
+        cell = request["family"], request["qualifier"]
+        for player in players.values():
+            tx.player(player.player_id).put(*cell, player.get(*cell, 0) + 1)
+
+    return game.update(decide=decide, per_cell=True, **arguments(request, "count", "workers"))
+
+
 def increment(tx: galoo.Writes, request: Request) -> None:
     for player in request["player_ids"]:
         tx.player(player).increment("stats", "n")
@@ -209,6 +219,9 @@ def handle(game: galoo.Game, request: Request) -> object:
             tx = game.transaction()
             increment(tx, request)
             return repeat(request, tx.commit)
+        case "cell_updates":
+            decisions: list[None] = []
+            return repeat(request, lambda: cell_update(game, request, decisions)) | {"decisions": len(decisions)}
         case "buffer":
             with game.buffer() as buffer:
                 for event in buffered(request):
@@ -251,6 +264,10 @@ async def handle_async(game: galoo.AsyncGame, request: Request) -> object:
             tx = game.transaction()
             increment(tx, request)
             return await repeat_async(request, tx.commit)
+        case "cell_updates":
+            decisions: list[None] = []
+            result = await repeat_async(request, lambda: cell_update(game, request, decisions))
+            return result | {"decisions": len(decisions)}
         case "buffer":
             async with game.buffer() as buffer:
                 for event in buffered(request):

@@ -120,6 +120,25 @@ class Retries(Case):
             rejected = await self.fails(galoo.Rejected, self.connect(server).update, ["p0"], decide, attempts=3)
             self.assertEqual((len(server.seen), rejected.write), (requests, reported))
 
+    async def test_update_per_cell_checks_the_cell_instead_of_the_row(self):
+        def decide(_, tx):
+            tx.player("p0").require_exists()
+
+        cell = {"family": "f", "qualifier": "q"}
+        players = [{"player_id": "p0", "cells": [cell | {"value": 1, "version": "7"}]}]
+        found = {"players": [*players, {"player_id": "p1", "cells": []}]}
+        conflict, own = (error(409, "precondition_failed", write=write, index=0) for write in (1, 2))
+        server = self.serve(found, conflict, found, own, found)
+        update = self.connect(server).update
+        rejected = await self.fails(galoo.Rejected, update, ["p0", "p1"], decide, per_cell=True, **cell)
+        self.assertEqual((rejected.write, server.seen[0].json), (0, {"player_ids": ["p0", "p1"]} | cell))
+        checks = [write["preconditions"] for write in server.seen[3].json["writes"][:2]]
+        self.assertEqual(checks, [[cell | {"op": "version", "version": version}] for version in "70"])
+
+        # A decision without writes commits nothing.
+        await self.do(update, ["p0", "p1"], lambda *_: None, per_cell=True, **cell)
+        self.assertEqual(len(server.seen), 5)
+
     async def test_a_coroutine_decides_only_in_the_asyncio_client(self):
         async def decide(*_):
             return 3

@@ -146,6 +146,7 @@ type Request =
   | ({ op: "tally"; player_ids: string[] } & Selection)
   | { op: "transfer"; from: string; to: string; amount: number; count: number; workers: number }
   | { op: "increments"; player_ids: string[]; count: number; workers: number }
+  | ({ op: "cell_updates"; player_ids: string[]; count: number; workers: number } & Selection)
   | { op: "buffer"; player_ids: string[]; event_type: string; count: number }
   | ({ op: "subscribe"; event_types?: string[]; event_type?: string } & Follow)
   | ({ op: "watch"; start?: "now" | "snapshot" | "oldest"; families?: string[] } & Follow)
@@ -302,7 +303,7 @@ function addStep(write: PlayerWrite, step: Step): PlayerWrite {
 async function repeat(
   { count, workers }: { count: number; workers: number },
   task: () => Promise<unknown>,
-): Promise<unknown> {
+): Promise<{ done: number }> {
   let remaining = count;
   let done = 0;
   const work = async (): Promise<void> => {
@@ -376,6 +377,23 @@ async function handle(request: Request): Promise<unknown> {
         for (const playerId of request.player_ids) tx.player(playerId).increment("stats", "n", 1);
         return tx.commit();
       });
+    case "cell_updates": {
+      const { family = "", qualifier = "" } = request;
+      let decisions = 0;
+      const { done } = await repeat(request, () =>
+        game.update(
+          request.player_ids,
+          (players, tx) => {
+            decisions++;
+            for (const player of players) {
+              tx.player(player.playerId).put(family, qualifier, player.integer(family, qualifier) + 1);
+            }
+          },
+          { ...toSelection(request), perCell: true },
+        ),
+      );
+      return { done, decisions };
+    }
     case "buffer": {
       const buffer = game.buffer();
       for (let i = 0; i < request.count; i++) {

@@ -1,6 +1,6 @@
-/** The optimistic read-decide-commit loop, which guards each player with the version of the whole row. */
+/** The optimistic read-decide-commit loop, which guards each player with the version of the row or of one cell. */
 
-import { GalooError, positive, Rejected } from "./errors.js";
+import { GalooError, invalid, positive, Rejected } from "./errors.js";
 import { checkOptions } from "./options.js";
 import { type CellSelection, Player, type Players, read, type ReadOptions, SELECTION } from "./players.js";
 import { Backoff, sleep } from "./retry.js";
@@ -12,11 +12,13 @@ const PAGE_CELLS = 100_000;
 
 /**
  * Options of `Game.update`. The time limits apply to each read and each commit. With a selection, the decision sees
- * only those cells, but a change of any cell of the row is still a conflict.
+ * only those cells, but a change of any cell of the row is still a conflict, unless `perCell` is set.
  */
 export interface UpdateOptions extends CallOptions, Exemptions, CellSelection {
   /** The maximum number of attempts, after which a conflict fails with `aborted`. Default: 100. */
   readonly attemptsMax?: number | undefined;
+  /** Only a change of the selected cell is a conflict. The selection must be exactly `family` and `qualifier`. */
+  readonly perCell?: boolean | undefined;
 }
 
 interface Reading {
@@ -32,19 +34,25 @@ export async function update<const Ids extends readonly string[], T>(
   decide: (players: Players<Ids>, tx: Writes) => T | Promise<T>,
   options: UpdateOptions,
 ): Promise<T> {
-  checkOptions(options, "attemptsMax", ...EXEMPTIONS, ...SELECTION);
-  const { attemptsMax: givenMax, source, sink, sources, sinks, ...readOptions } = options;
+  checkOptions(options, "attemptsMax", "perCell", ...EXEMPTIONS, ...SELECTION);
+  const { attemptsMax: givenMax, perCell, source, sink, sources, sinks, ...readOptions } = options;
   const attemptsMax = positive("attemptsMax", givenMax ?? 100);
+  const cell = perCell ? onlyCell(options) : undefined;
   const commitOptions = { ...limitsOf(options), source, sink, sources, sinks };
   const backoff = new Backoff(10, 500);
   let conflict: Rejected | undefined;
   for (let attempt = 0; attempt < attemptsMax; attempt++) {
     if (attempt > 0) await sleep(backoff.nextMs(), options.signal);
-    const reading = await readWithVersions(transport, playerIds, readOptions);
+    const reading = await readWithVersions(transport, playerIds, readOptions, cell !== undefined);
     if (!reading) continue;
 
     const guards = new Writes();
-    for (const { playerId, version } of reading.players) {
+    for (const { playerId, version, cells } of reading.players) {
+      if (cell) {
+        // The read returned only this cell. An absent or expired cell has version 0.
+        guards.player(playerId).requireVersion(cells[0]?.version ?? "0", ...cell);
+        continue;
+      }
       if (version === undefined) throw new GalooError("internal", `the read of player ${playerId} has no row version`);
       guards.player(playerId).requireVersion(version);
     }
@@ -71,16 +79,30 @@ export async function update<const Ids extends readonly string[], T>(
   throw new GalooError("aborted", message, { retryable: true, cause: conflict });
 }
 
-/** Reads the selected cells and the row versions of players of any size. Returns undefined after a conflict. */
+function selectedFields(selection: CellSelection): string[] {
+  return SELECTION.filter((field) => selection[field] !== undefined && selection[field] !== false);
+}
+
+/** Returns the one selected cell. A family or a range could gain cells that no precondition covers. */
+function onlyCell(selection: CellSelection): [family: string, qualifier: string] {
+  const { family, qualifier } = selection;
+  if (!family || !qualifier || selectedFields(selection).length > 2) {
+    throw invalid("perCell needs a selection of exactly one cell: a family and a qualifier only");
+  }
+  return [family, qualifier];
+}
+
+/** Reads the selected cells and the versions of players of any size. Returns undefined after a conflict. */
 async function readWithVersions(
   transport: Transport,
   playerIds: readonly string[],
   options: ReadOptions,
+  perCell: boolean,
 ): Promise<Reading | undefined> {
   let tooLarge: GalooError;
   try {
     // A read of the whole row has its version anyway, also on a server that does not know the option.
-    const withRowVersion = SELECTION.some((field) => options[field] !== undefined && options[field] !== false);
+    const withRowVersion = !perCell && selectedFields(options).length > 0;
     return { players: await read(transport, playerIds, { ...options, withRowVersion }), isSnapshot: true };
   } catch (error) {
     // The error has no code of its own.

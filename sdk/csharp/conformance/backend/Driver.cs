@@ -58,6 +58,7 @@ internal sealed class Driver(GalooClient game)
     {
         "append" or "buffer" or "scan" or "subscribe" or "alias" => HandleEventsAsync(request),
         "transact" or "get" or "read" or "tally" or "transfer" or "increments" or "watch" => HandleStateAsync(request),
+        "cell_updates" => UpdateCellsAsync(request),
         "top" or "around" or "among" or "page" or "remove" => HandleLeaderboardAsync(request),
         "query" or "find" => HandleIndexAsync(request),
         "sql" or "start_job" or "job" => HandleSqlAsync(request),
@@ -156,6 +157,22 @@ internal sealed class Driver(GalooClient game)
             default:
                 return await WatchAsync(request);
         }
+    }
+
+    private async Task<Value> UpdateCellsAsync(Value request)
+    {
+        var options = Select(new UpdateOptions { PerCell = true }, request);
+        var decisions = 0;
+        var result = await RepeatAsync(request, () => game.UpdateAsync(request.Texts("player_ids")!, (players, tx) =>
+        {
+            Interlocked.Increment(ref decisions);
+            var (family, qualifier) = (options.Family!, options.Qualifier!);
+            foreach (var (id, player) in players)
+            {
+                tx.Player(id).Put(family, qualifier, player.Get(family, qualifier, 0).AsLong() + 1);
+            }
+        }, options));
+        return Value.Object(("done", result["done"]), ("decisions", decisions));
     }
 
     private async Task<Value> WatchAsync(Value request)

@@ -2,7 +2,7 @@ using Players = System.Collections.Generic.IReadOnlyDictionary<string, Galoo.Pla
 
 namespace Galoo;
 
-/// <summary>The options of an update. With a selection, a change of any other cell is still a conflict.</summary>
+/// <summary>The options of an update. By default, a change of an unselected cell is a conflict too.</summary>
 public sealed class UpdateOptions : CellSelection
 {
     /// <summary>The conserved sums that may change.</summary>
@@ -10,6 +10,20 @@ public sealed class UpdateOptions : CellSelection
 
     /// <summary>The number of conflicts after which the last rejection is thrown. The default is 50.</summary>
     public int Attempts { get; set; } = 50;
+
+    /// <summary>Makes only a change of the selected cell a conflict. Select exactly a family and a qualifier.</summary>
+    public bool PerCell { get; set; }
+
+    /// <summary>Returns the one selected cell. A family or a range could gain cells that no check covers.</summary>
+    internal (string Family, string Qualifier) OnlyCell()
+    {
+        var hasMore = (Prefix ?? FromQualifier ?? ToQualifier) is not null || Limit is not null || Reverse;
+        if (string.IsNullOrEmpty(Family) || string.IsNullOrEmpty(Qualifier) || hasMore)
+        {
+            throw new GalooException("PerCell needs a selection of exactly one cell: a Family and a Qualifier only");
+        }
+        return (Family, Qualifier);
+    }
 }
 
 public sealed partial class GalooClient
@@ -27,6 +41,7 @@ public sealed partial class GalooClient
     {
         options ??= new UpdateOptions();
         if (options.Attempts < 1) throw new GalooException($"Attempts is {options.Attempts}, but must be positive");
+        (string, string)? cell = options.PerCell ? options.OnlyCell() : null;
         var ids = playerIds.Distinct().ToArray();
         var conflict = new RejectedException("a row changed while it was read in pages", "precondition_failed");
         for (var attempt = 0; attempt < options.Attempts; attempt++)
@@ -39,6 +54,13 @@ public sealed partial class GalooClient
             var writes = new Writes();
             foreach (var player in players)
             {
+                if (cell is var (family, qualifier))
+                {
+                    // An absent or expired cell has version 0.
+                    var version = player.GetCell(family, qualifier)?.Version ?? 0;
+                    writes.Player(player.PlayerId).RequireVersion(family, qualifier, version);
+                    continue;
+                }
                 writes.Player(player.PlayerId).RequireVersion(
                     player.Version ?? throw new GalooException("the server returned no row version", "internal"));
             }
@@ -96,13 +118,13 @@ public sealed partial class GalooClient
 
     /// <summary>Returns the players, or null after a conflict, and whether they are of one instant.</summary>
     private async Task<(IReadOnlyList<PlayerState>? Players, bool IsSnapshot)> ReadForUpdateAsync(
-        string[] ids, CellSelection selection, CancellationToken cancellation)
+        string[] ids, UpdateOptions selection, CancellationToken cancellation)
     {
         GalooException tooLarge;
         try
         {
             var fields = selection.ToFields();
-            fields.Add("with_row_version", fields.Any());
+            fields.Add("with_row_version", fields.Any() && !selection.PerCell);
             return (await ReadAsync(ids, fields, cancellation).On(Transport), true);
         }
         catch (GalooException error) when (error.Message.Contains("the response limit is", StringComparison.Ordinal))

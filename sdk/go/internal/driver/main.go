@@ -171,6 +171,8 @@ func run(ctx context.Context, game *galoo.Client, r request) (any, error) {
 			_, err := tx.Commit(ctx)
 			return err
 		})
+	case "cell_updates":
+		return cellUpdates(ctx, game, r)
 	case "buffer":
 		buffer := game.Buffer(galoo.BufferOptions{})
 		var err error
@@ -263,7 +265,7 @@ func fromStored(e galoo.StoredEvent) event {
 }
 
 // repeat runs a task r.Count times in total on r.Workers goroutines.
-func repeat(r request, task func() error) (any, error) {
+func repeat(r request, task func() error) (object, error) {
 	var started, done atomic.Int64
 	results := make(chan error)
 	for range r.Workers {

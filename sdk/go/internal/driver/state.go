@@ -6,6 +6,7 @@ import (
 	"context"
 	"fmt"
 	"math"
+	"sync/atomic"
 	"time"
 
 	"galoo.example/galoo"
@@ -153,6 +154,25 @@ func tally(players []galoo.Player, tx *galoo.Tx) error {
 		tx.Player(player.ID).Put("tally", "cells", len(player.Cells))
 	}
 	return nil
+}
+
+func cellUpdates(ctx context.Context, game *galoo.Client, r request) (any, error) {
+	var decisions atomic.Int64
+	decide := func(players []galoo.Player, tx *galoo.Tx) error {
+		decisions.Add(1)
+		for _, player := range players {
+			n, err := player.Int(r.Family, r.Qualifier)
+			if err != nil {
+				return err
+			}
+			tx.Player(player.ID).Put(r.Family, r.Qualifier, n+1)
+		}
+		return nil
+	}
+	selection := append(r.selection(), galoo.PerCell())
+	result, err := repeat(r, func() error { return game.UpdateSelected(ctx, r.PlayerIDs, selection, decide) })
+	result["decisions"] = decisions.Load()
+	return result, err
 }
 
 func cellMap(player galoo.Player) object {

@@ -132,6 +132,7 @@ class AsyncGame:
         sources: Iterable[str] = (),
         sinks: Iterable[str] = (),
         attempts: int = 50,
+        per_cell: bool = False,
         **selection: Unpack[Selection],
     ) -> T:
         """Reads the players, calls `decide(players, tx)`, commits its writes and returns its result.
@@ -141,9 +142,10 @@ class AsyncGame:
         may be a coroutine function.
 
         With a selection such as `family`, `decide` sees only those cells, but a change of any cell is still a conflict.
+        With `per_cell`, the selection must be exactly `family` and `qualifier`, and only a change of that cell is one.
         """
         marked = _state.marks(source, sink, sources, sinks)
-        operation = _state.update(self._endpoint, player_ids, decide, marked, attempts, selection)
+        operation = _state.update(self._endpoint, player_ids, decide, marked, attempts, selection, per_cell)
         result: T = await self._transport.run(operation)
         return result
 

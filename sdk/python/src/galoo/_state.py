@@ -130,11 +130,12 @@ def _read_in_pages(endpoint: Endpoint, player_id: str, selection: Mapping[str, o
 
 
 def _read_for_update(
-    endpoint: Endpoint, ids: list[str], selection: Mapping[str, object]
+    endpoint: Endpoint, ids: list[str], selection: Mapping[str, object], per_cell: bool
 ) -> Operation[tuple[list[Player] | None, bool]]:
-    """Returns the players with their row versions, or None after a conflict, and whether they are of one instant."""
+    """Returns the players with their versions, or None after a conflict, and whether they are of one instant."""
+    with_row_version = bool(selection) and not per_cell
     try:
-        return (yield from read(endpoint, ids, {**selection, "with_row_version": bool(selection)})), True
+        return (yield from read(endpoint, ids, {**selection, "with_row_version": with_row_version})), True
     except GalooError as error:
         # The error has no code of its own.
         if "the response limit is" not in error.message:
@@ -156,6 +157,14 @@ def _read_for_update(
     return players, len(players) == 1
 
 
+def _only_cell(selection: Selection) -> tuple[str, str]:
+    """Returns the one selected cell. A family or a range could gain cells that no precondition covers."""
+    given = {name for name, value in selection.items() if value is not None and value is not False}
+    if given != {"family", "qualifier"} or not selection["family"] or not selection["qualifier"]:
+        raise GalooError("per_cell needs a selection of exactly one cell: a family and a qualifier only")
+    return selection["family"], selection["qualifier"]
+
+
 def update(
     endpoint: Endpoint,
     player_ids: Iterable[str],
@@ -163,25 +172,31 @@ def update(
     marked: dict[str, Any],
     attempts: int,
     selection: Selection,
+    per_cell: bool,
 ) -> Operation[Any]:
-    """Reads, decides and commits, until no player that was read has changed in between."""
+    """Reads, decides and commits, until no row, or with `per_cell` no cell, that was read has changed in between."""
     if unknown := selection.keys() - Selection.__annotations__.keys():
         raise TypeError(f"update() got an unexpected keyword argument {min(unknown)!r}")
+    cell = _only_cell(selection) if per_cell else None
     ids = list(dict.fromkeys(strings("player_ids", player_ids)))
     conflict = Rejected("a row changed while it was read in pages", code="precondition_failed")
     for attempt in range(max(attempts, 1)):
         if attempt > 0:
             yield Sleep(backoff(attempt - 1))
-        players, is_snapshot = yield from _read_for_update(endpoint, ids, present(**selection))
+        players, is_snapshot = yield from _read_for_update(endpoint, ids, present(**selection), per_cell)
         if players is None:
             continue
 
         # The version checks come first, so that a stale read is reported before any rejection that it caused.
         writes = Writes()
         for player in players:
-            if player.version is None:
+            if cell is not None:
+                # The read returned only this cell. An absent or expired cell has version 0.
+                writes.player(player.player_id).require_version(player.cells[0].version if player.cells else 0, *cell)
+            elif player.version is None:
                 raise GalooError("the server returned no row version", code="internal")
-            writes.player(player.player_id).require_version(player.version)
+            else:
+                writes.player(player.player_id).require_version(player.version)
         result = yield Call(partial(decide, {player.player_id: player for player in players}, writes))
         # Only the checks prove that players who were read one after another had these states at the same time.
         if is_snapshot and len(writes._writes) == len(ids):
