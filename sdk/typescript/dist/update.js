@@ -1,5 +1,5 @@
-/** The optimistic read-decide-commit loop, which guards each player with the version of the whole row. */
-import { GalooError, positive, Rejected } from "./errors.js";
+/** The optimistic read-decide-commit loop, which guards each player with the version of the row or of one cell. */
+import { GalooError, invalid, positive, Rejected } from "./errors.js";
 import { checkOptions } from "./options.js";
 import { Player, read, SELECTION } from "./players.js";
 import { Backoff, sleep } from "./retry.js";
@@ -9,20 +9,26 @@ import { limitsOf } from "./transport.js";
 const PAGE_CELLS = 100_000;
 /** Implements `Game.update`. */
 export async function update(transport, playerIds, decide, options) {
-    checkOptions(options, "attemptsMax", ...EXEMPTIONS, ...SELECTION);
-    const { attemptsMax: givenMax, source, sink, sources, sinks, ...readOptions } = options;
+    checkOptions(options, "attemptsMax", "perCell", ...EXEMPTIONS, ...SELECTION);
+    const { attemptsMax: givenMax, perCell, source, sink, sources, sinks, ...readOptions } = options;
     const attemptsMax = positive("attemptsMax", givenMax ?? 100);
+    const cell = perCell ? onlyCell(options) : undefined;
     const commitOptions = { ...limitsOf(options), source, sink, sources, sinks };
     const backoff = new Backoff(10, 500);
     let conflict;
     for (let attempt = 0; attempt < attemptsMax; attempt++) {
         if (attempt > 0)
             await sleep(backoff.nextMs(), options.signal);
-        const reading = await readWithVersions(transport, playerIds, readOptions);
+        const reading = await readWithVersions(transport, playerIds, readOptions, cell !== undefined);
         if (!reading)
             continue;
         const guards = new Writes();
-        for (const { playerId, version } of reading.players) {
+        for (const { playerId, version, cells } of reading.players) {
+            if (cell) {
+                // The read returned only this cell. An absent or expired cell has version 0.
+                guards.player(playerId).requireVersion(cells[0]?.version ?? "0", ...cell);
+                continue;
+            }
             if (version === undefined)
                 throw new GalooError("internal", `the read of player ${playerId} has no row version`);
             guards.player(playerId).requireVersion(version);
@@ -51,12 +57,23 @@ export async function update(transport, playerIds, decide, options) {
     const message = `the players changed in each of ${attemptsMax} attempts; use increments or raise attemptsMax`;
     throw new GalooError("aborted", message, { retryable: true, cause: conflict });
 }
-/** Reads the selected cells and the row versions of players of any size. Returns undefined after a conflict. */
-async function readWithVersions(transport, playerIds, options) {
+function selectedFields(selection) {
+    return SELECTION.filter((field) => selection[field] !== undefined && selection[field] !== false);
+}
+/** Returns the one selected cell. A family or a range could gain cells that no precondition covers. */
+function onlyCell(selection) {
+    const { family, qualifier } = selection;
+    if (!family || !qualifier || selectedFields(selection).length > 2) {
+        throw invalid("perCell needs a selection of exactly one cell: a family and a qualifier only");
+    }
+    return [family, qualifier];
+}
+/** Reads the selected cells and the versions of players of any size. Returns undefined after a conflict. */
+async function readWithVersions(transport, playerIds, options, perCell) {
     let tooLarge;
     try {
         // A read of the whole row has its version anyway, also on a server that does not know the option.
-        const withRowVersion = SELECTION.some((field) => options[field] !== undefined && options[field] !== false);
+        const withRowVersion = !perCell && selectedFields(options).length > 0;
         return { players: await read(transport, playerIds, { ...options, withRowVersion }), isSnapshot: true };
     }
     catch (error) {
