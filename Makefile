@@ -132,7 +132,7 @@ check: prepare-check ## check formatting, names and lints, and run the SDKs' uni
 	@.ci/phase version tools/release/sync_version.py --check
 	@.ci/phase 'ruff, mypy and shellcheck' .ci/lint-scripts
 	@for part in sdk/python sdk/typescript sdk/go console jepsen/porcupine tools/bench/loadgen \
-		server/tests/redis/libraries/redsync; do \
+		server/tests/redis/libraries/asynq server/tests/redis/libraries/redsync; do \
 		.ci/phase $$part $$part/check; \
 	done
 	@.ci/phase clippy $(QUIET_CARGO) clippy $(CARGO_FLAGS) --all-targets -- -D warnings

@@ -44,10 +44,13 @@ def node(script: str):
     return prepare
 
 
-def redsync(scratch: pathlib.Path) -> list:
-    command = ["go", "build", "-buildvcs=false", "-o", scratch / "redsync", "."]
-    subprocess.run(command, cwd=HERE / "redsync", env=os.environ | {"GOWORK": "off"}, check=True)
-    return [scratch / "redsync"]
+def go(module: str):
+    def prepare(scratch: pathlib.Path) -> list:
+        command = ["go", "build", "-buildvcs=false", "-o", scratch / module, "."]
+        subprocess.run(command, cwd=HERE / module, env=os.environ | {"GOWORK": "off"}, check=True)
+        return [scratch / module]
+
+    return prepare
 
 
 def redisson(scratch: pathlib.Path) -> list:
@@ -68,7 +71,7 @@ TESTS = {
     "rate-limiter-flexible": node("rate-limiter.js"),
     "redlock": node("redlock.js"),
     "socket.io": node("socket-io.js"),
-    "redsync": redsync,
+    "redsync": go("redsync"),
     "redisson": redisson,
 }
 
@@ -99,7 +102,8 @@ def main() -> None:
         scratch = pathlib.Path(directory)
         if options.install:
             node_packages.install(HERE / "node")
-            redsync(scratch)
+            for module in ("asynq", "redsync"):
+                go(module)(scratch)
             return
         command = [*TESTS[options.name](scratch), options.addresses, f"t{secrets.token_hex(4)}"]
         started = time.monotonic()
