@@ -12,7 +12,7 @@ use std::{
     time::Duration,
 };
 
-use futures::Stream;
+use futures::{FutureExt, Stream};
 use galoo_proto::data::{AnswerBatch, Call, CallBatch, call, call_answer, data_client::DataClient};
 use prost::Message;
 use tokio::{
@@ -21,7 +21,7 @@ use tokio::{
 };
 use tonic::Code;
 
-use crate::{Error, NodeChannel, Result};
+use crate::{Error, NodeChannel, Result, shared_task::SharedTask};
 
 /// Maximum number of queued calls. Further callers wait.
 const WAITING_MAX: usize = 1_024;
@@ -40,12 +40,12 @@ pub(crate) struct Calls {
 }
 
 impl Calls {
-    /// Opens a stream to a node. A background task establishes the connection.
-    pub(crate) fn open(data: DataClient<NodeChannel>) -> Self {
+    /// Opens a stream to a node. `task` is that of the connection, and establishes it if necessary.
+    pub(crate) fn open(data: DataClient<NodeChannel>, task: &SharedTask) -> Self {
         let (waiting, received) = mpsc::channel(WAITING_MAX);
         let sent = Sent::default();
         let outgoing = Outgoing::new(received, sent.clone());
-        tokio::spawn(run(data, outgoing, sent));
+        task.add(run(data, outgoing, sent).boxed());
         Self { waiting }
     }
 
@@ -208,7 +208,10 @@ mod tests {
         let channel = Endpoint::from_shared(format!("http://{addr}")).expect("an address").connect_lazy();
         let channel = crate::options::Connector::default().authenticated(channel);
         let request = GetRequest { player_id: PLAYER.to_owned(), ..Default::default() };
-        Calls::open(DataClient::new(channel)).call(call::Request::Get(request)).await.expect_err("no node responds")
+        Calls::open(DataClient::new(channel), &SharedTask::spawn())
+            .call(call::Request::Get(request))
+            .await
+            .expect_err("no node responds")
     }
 
     #[tokio::test]

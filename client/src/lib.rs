@@ -35,6 +35,7 @@ mod nodes;
 mod options;
 mod pipes;
 mod producer;
+mod shared_task;
 mod state;
 mod support;
 mod writes;

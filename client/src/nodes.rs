@@ -30,7 +30,7 @@ use tonic::{
     transport::{Channel, Endpoint},
 };
 
-use crate::{Error, NodeChannel, Result, calls::Calls, options::Connector};
+use crate::{Error, NodeChannel, Result, calls::Calls, options::Connector, shared_task::SharedTask};
 
 /// A pool of connections that carry the client's credentials.
 pub(crate) type Pool = NodeChannel<ChannelPool>;
@@ -56,7 +56,7 @@ pub(crate) struct Nodes {
 
 #[derive(Default)]
 struct State {
-    channels: HashMap<String, Channel>,
+    channels: HashMap<String, (Channel, SharedTask)>,
     pools: HashMap<String, ChannelPool>,
     calls: HashMap<String, Calls>,
     map: Map,
@@ -110,9 +110,10 @@ impl Nodes {
         for (cursor, addr) in given.iter().enumerate() {
             // An invalid address is an error even if a later one is reachable.
             connector.endpoint(addr)?;
-            match connector.connect(addr).await {
+            let task = SharedTask::spawn();
+            match connector.connect(addr, task.clone()).await {
                 Ok(channel) => {
-                    let channels = HashMap::from([(addr.clone(), channel)]);
+                    let channels = HashMap::from([(addr.clone(), (channel, task))]);
                     let state = State { channels, cursor, seed: cursor, ..State::default() };
                     return Ok(Self {
                         given,
@@ -200,13 +201,18 @@ impl Nodes {
 
     /// Returns the channel to a node. It connects on first use and reconnects automatically.
     pub(crate) fn channel(&self, addr: &str) -> Result<NodeChannel> {
+        Ok(self.channel_and_task(addr)?.0)
+    }
+
+    fn channel_and_task(&self, addr: &str) -> Result<(NodeChannel, SharedTask)> {
         let mut state = self.lock();
-        if let Some(channel) = state.channels.get(addr) {
-            return Ok(self.connector.authenticated(channel.clone()));
+        if !state.channels.contains_key(addr) {
+            let task = SharedTask::spawn();
+            let channel = self.connector.endpoint(addr)?.executor(task.clone()).connect_lazy();
+            state.channels.insert(addr.to_owned(), (channel, task));
         }
-        let channel = self.connector.endpoint(addr)?.connect_lazy();
-        state.channels.insert(addr.to_owned(), channel.clone());
-        Ok(self.connector.authenticated(channel))
+        let (channel, task) = state.channels[addr].clone();
+        Ok((self.connector.authenticated(channel), task))
     }
 
     /// Returns the call stream to a node, opening a new one if there is none or it has closed.
@@ -214,11 +220,12 @@ impl Nodes {
         if let Some(calls) = self.lock().calls.get(addr).filter(|calls| !calls.is_broken()) {
             return Ok(calls.clone());
         }
+        let (channel, task) = self.channel_and_task(addr)?;
         let data = self
-            .with_compression(DataClient::new(self.channel(addr)?))
+            .with_compression(DataClient::new(channel))
             .max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX)
             .max_encoding_message_size(GRPC_MESSAGE_BYTES_MAX);
-        Ok(self.lock().calls.entry(addr.to_owned()).insert_entry(Calls::open(data)).get().clone())
+        Ok(self.lock().calls.entry(addr.to_owned()).insert_entry(Calls::open(data, &task)).get().clone())
     }
 
     fn with_compression<T>(&self, data: DataClient<T>) -> DataClient<T>

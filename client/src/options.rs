@@ -22,7 +22,7 @@ use tonic::{
     transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity},
 };
 
-use crate::{Error, Result, address};
+use crate::{Error, Result, address, shared_task::SharedTask};
 
 /// The DNS name in every node certificate.
 const NODE_NAME: &str = "galoo-node";
@@ -212,9 +212,9 @@ impl Connector {
         endpoint.tls_config(tls).map_err(|error| invalid(format!("invalid TLS settings: {}", root_cause(&error))))
     }
 
-    /// Opens a connection to `addr`.
-    pub(crate) async fn connect(&self, addr: &str) -> Result<Channel> {
-        let endpoint = self.endpoint(addr)?;
+    /// Opens a connection to `addr`, which runs in `task`.
+    pub(crate) async fn connect(&self, addr: &str, task: SharedTask) -> Result<Channel> {
+        let endpoint = self.endpoint(addr)?.executor(task);
         if let Some(reason) = address::mistake(addr) {
             return Err(Error::Unreachable { addr: addr.to_owned(), reason });
         }

@@ -68,6 +68,11 @@ impl GetRequest {
         self.limit > 0 || self.reverse || !self.cursor.is_empty()
     }
 
+    /// Returns whether the request reads all current cells of a row, whose version the response then has.
+    pub fn is_of_current_row(&self) -> bool {
+        self.family.is_empty() && self.as_of == 0 && !self.is_paged()
+    }
+
     /// Returns the cursor that continues this read after the cell `last`.
     ///
     /// It names only that cell, so it stays valid on any node and after any change. Its bytes are the direction, the

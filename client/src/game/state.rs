@@ -2,7 +2,7 @@
 
 use galoo_proto::{
     Hlc,
-    data::{GetManyRequest, GetRequest, PlayerCells, QualifierRange},
+    data::{GetManyRequest, GetRequest, GetResponse, PlayerCells, QualifierRange},
     state::exact_integer,
     value as proto,
 };
@@ -185,8 +185,21 @@ impl Game {
     /// Returns exactly one player per id.
     pub(super) async fn read_ids(&self, player_ids: Vec<String>, selection: Selection) -> Result<Vec<Player>> {
         let count = player_ids.len();
-        let of_each = Some(GetRequest { game: self.name().to_owned(), ..selection.0 });
-        let players = self.client.get_many(GetManyRequest { of_each, player_ids }).await?;
+        let of_each = GetRequest { game: self.name().to_owned(), ..selection.0 };
+
+        // One player's read goes to the shard's leader, on the call stream.
+        if let [player_id] = player_ids.as_slice() {
+            let request = GetRequest { player_id: player_id.clone(), ..of_each.clone() };
+            let GetResponse { cells, row_version, cursor } = self.client.get_page(request).await?;
+            // Before release 0.3.0, only `GetMany` returns the version of an entire row.
+            if row_version.is_some() || !of_each.is_of_current_row() {
+                let player = PlayerCells { player_id: player_id.clone(), cells, row_version, cursor };
+                return Ok(vec![Player::from_proto(player)]);
+            }
+        }
+
+        // Boxed, so that the read of one player has a small future.
+        let players = Box::pin(self.client.get_many(GetManyRequest { of_each: Some(of_each), player_ids })).await?;
         if players.len() != count {
             return Err(crate::Error::Malformed("GetMany returned the wrong number of players").into());
         }

@@ -25,8 +25,7 @@ use crate::{NodeError, Reads, blocking, cluster::replication::OpenShard, dispatc
 
 /// Returns the version of a player's row, if the request asks for it or reads all its current cells.
 pub(crate) fn row_version(view: &View, player: &str, request: &GetRequest) -> Result<Option<u64>, NodeError> {
-    let is_entire_row = request.family.is_empty() && request.as_of == 0 && !request.is_paged();
-    Ok(if is_entire_row || request.with_row_version { Some(view.row_version(player)?.0) } else { None })
+    Ok(if request.is_of_current_row() || request.with_row_version { Some(view.row_version(player)?.0) } else { None })
 }
 
 /// Returns whether a read needs neither a page nor a version for which it may have to scan unselected cells.

@@ -4,6 +4,7 @@
 use std::{
     cell::RefCell,
     collections::HashMap,
+    convert::Infallible,
     io,
     net::{Ipv4Addr, SocketAddr},
     pin::pin,
@@ -15,7 +16,6 @@ use axum::{
     body::Body,
     extract::{ConnectInfo, Request},
     http::{HeaderValue, Method, StatusCode, header::WWW_AUTHENTICATE},
-    middleware::Next,
     response::{IntoResponse, Response},
 };
 use futures::future::BoxFuture;
@@ -25,19 +25,16 @@ use galoo_node::{
     transport::listener::{Connection, Listener, Socket},
 };
 use galoo_proto::streams::with_guard;
-use hyper::{
-    body::Incoming,
-    service::{Service, service_fn},
-};
+use hyper::{body::Incoming, service::service_fn};
 use hyper_util::{
     rt::{TokioExecutor, TokioIo},
     server::conn::auto,
-    service::TowerToHyperService,
 };
 use metrics::{Counter, Histogram};
 use tokio::sync::watch;
+use tower::Service;
 
-use crate::{Context, PROTOCOL, body::compression, error::ApiError, is_live_rollup, is_monitoring};
+use crate::{Context, PROTOCOL, body::compression, cors, error::ApiError, is_live_rollup, is_monitoring};
 
 /// The number of connections that get hyper's default read buffer of 408 KiB. Release 0.2.0 accepts as many, and their
 /// clients may rely on long headers.
@@ -48,6 +45,7 @@ const BUFFER_BYTES_MAX: usize = 64 << 10;
 /// Serves `routes` until `stopped` resolves and the requests in flight have ended.
 pub(super) async fn serve(
     routes: Router,
+    context: Context,
     mut listener: Listener,
     mut stopped: BoxFuture<'static, ()>,
 ) -> io::Result<()> {
@@ -58,7 +56,7 @@ pub(super) async fn serve(
             () = &mut stopped => break,
         };
         let has_large_buffer = stop.receiver_count() < LARGE_BUFFERS_MAX;
-        tokio::spawn(serve_connection(routes.clone(), socket, has_large_buffer, stop.subscribe()));
+        tokio::spawn(serve_connection(routes.clone(), context.clone(), socket, has_large_buffer, stop.subscribe()));
     }
     drop(listener);
     stop.send_replace(());
@@ -66,12 +64,26 @@ pub(super) async fn serve(
     Ok(())
 }
 
-async fn serve_connection(routes: Router, socket: Socket, has_large_buffer: bool, mut stop: watch::Receiver<()>) {
+async fn serve_connection(
+    routes: Router,
+    context: Context,
+    socket: Socket,
+    has_large_buffer: bool,
+    mut stop: watch::Receiver<()>,
+) {
     let client = Client::of(&socket);
-    let routes = TowerToHyperService::new(routes);
-    let service = service_fn(move |mut request: Request<Incoming>| {
+    // The steps of all routes are plain calls, because the router would clone and box a layer for every request.
+    let service = service_fn(move |request: Request<Incoming>| {
+        let trace = Trace::of_caller(request.headers().get("traceparent").map(HeaderValue::as_bytes));
+        let mut request = request.map(Body::new);
         request.extensions_mut().insert(ConnectInfo(client.clone()));
-        Trace::of_caller(request.headers().get("traceparent").map(HeaderValue::as_bytes)).scope(routes.call(request))
+        let routes = routes.clone();
+        let context = context.clone();
+        let connection = client.connection.clone();
+        trace.scope(async move {
+            let run = |request| account(&context, &connection, request, routes);
+            Ok::<_, Infallible>(cors::apply(&context, request, run).await)
+        })
     });
     let mut builder = auto::Builder::new(TokioExecutor::new());
     if !has_large_buffer {
@@ -105,21 +117,21 @@ impl Client {
 
 /// Counts the connection as busy from the start of an API request to the end of its response. Other requests only
 /// restart the connection's idle time, so a probe is never rejected.
-pub(super) async fn account(context: &Context, client: &Client, request: Request, next: Next) -> Response {
+async fn account(context: &Context, connection: &Connection, request: Request, mut routes: Router) -> Response {
     let (path, started) = (request.uri().path(), Instant::now());
     if is_monitoring(path) {
         let is_call = is_live_rollup(path);
-        client.connection.touch();
-        let response = next.run(request).await;
+        connection.touch();
+        let Ok(response) = routes.call(request).await;
         if is_call {
             record_call(PROTOCOL, "live_rollup", outcome(response.status()), started.elapsed());
         }
         return with_challenges(context, response);
     }
     let route = route_label(request.method(), path);
-    let response = match client.connection.begin_request() {
+    let response = match connection.begin_request() {
         Ok(in_flight) => {
-            let response = compression::run(context, request, next).await;
+            let response = compression::run(context, request, routes).await;
             with_guard(response.map(tonic::body::Body::new), in_flight).map(Body::new)
         }
         Err(full) => ApiError::unavailable(full.to_string()).into_response(),

@@ -9,7 +9,7 @@ use axum::{middleware, routing::get};
 use futures::future::BoxFuture;
 use galoo_node::{NodeHandle, transport::listener::Listener};
 
-use crate::{Context, aliases, aws, changes, events, player_tokens::require_token, serve_routes, state};
+use crate::{Context, Shared, aliases, aws, changes, events, player_tokens::require_token, serve_routes, state};
 
 /// Serves the ingest routes until `stopped` resolves.
 pub fn serve_ingest(
@@ -20,5 +20,5 @@ pub fn serve_ingest(
     let routes = events::append_routes().merge(aws::event_routes()).route("/healthz", get(|| async { "ok\n" }));
     let for_tokens = state::routes().merge(aliases::routes()).merge(changes::routes());
     let routes = routes.merge(for_tokens.route_layer(middleware::from_fn(require_token)));
-    serve_routes(routes, Context::for_ingest(node_handle), listener, stopped)
+    serve_routes(routes, Context(Arc::new(Shared::for_ingest(node_handle))), listener, stopped)
 }

@@ -51,20 +51,19 @@ mod stream;
 mod table_metrics;
 mod value;
 
-use std::sync::Arc;
+use std::{ops::Deref, sync::Arc};
 
 use axum::{
     Router,
-    extract::{ConnectInfo, Request, State},
+    extract::State,
     http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, header::AUTHORIZATION},
-    middleware::{self, Next},
     response::Response,
     routing::get,
 };
 use futures::future::BoxFuture;
 use galoo_node::{NodeHandle, access::Security, service::Service, transport::listener::Listener};
 
-use self::{access::Caller, body::Budget, connections::Client, error::ApiError};
+use self::{access::Caller, body::Budget, error::ApiError};
 pub use self::{
     aws::kinesis::fuzz_kinesis,
     ingest::serve_ingest,
@@ -76,9 +75,20 @@ pub use self::{
 /// The protocol's name in metrics and in the audit log.
 const PROTOCOL: &str = "http";
 
-/// The state of the request handlers of one listener.
+/// The state of the request handlers of one listener. The router clones it several times for each request.
 #[derive(Clone)]
-struct Context {
+struct Context(Arc<Shared>);
+
+impl Deref for Context {
+    type Target = Shared;
+
+    fn deref(&self) -> &Shared {
+        &self.0
+    }
+}
+
+#[derive(Clone)]
+struct Shared {
     service: Service,
     /// Whether every request needs an API key or a player token.
     key_required: bool,
@@ -92,7 +102,7 @@ struct Context {
     responses: Budget,
 }
 
-impl Context {
+impl Shared {
     fn new(node_handle: Arc<NodeHandle>, allow_origin: Option<HeaderValue>) -> Self {
         let requests = Budget::new("request bodies", node_handle.memory_budget());
         let responses = Budget::new("unread responses", node_handle.memory_budget());
@@ -133,7 +143,7 @@ pub fn serve(
         Ok(addr) => addr.ip().to_canonical().is_loopback(),
         Err(error) => return Box::pin(std::future::ready(Err(error))),
     };
-    let context = Context { is_loopback, ..Context::new(node_handle, allow_origin) };
+    let context = Context(Arc::new(Shared { is_loopback, ..Shared::new(node_handle, allow_origin) }));
     let routes = Router::new()
         .route("/healthz", get(|| async { "ok\n" }))
         .route("/readyz", get(ready))
@@ -170,22 +180,9 @@ fn serve_routes(
     listener: Listener,
     stopped: BoxFuture<'static, ()>,
 ) -> BoxFuture<'static, std::io::Result<()>> {
-    let routes: Router = routes
-        .fallback(unknown_path)
-        .method_not_allowed_fallback(unknown_method)
-        .layer(middleware::from_fn_with_state(Arc::new(context.clone()), intercept))
-        .with_state(context);
-    Box::pin(connections::serve(routes, listener, stopped))
-}
-
-/// The middleware of all routes. It is one layer, because each layer clones and boxes the route for every request.
-async fn intercept(
-    State(context): State<Arc<Context>>,
-    ConnectInfo(client): ConnectInfo<Client>,
-    request: Request,
-    next: Next,
-) -> Response {
-    cors::apply(&context, request, |request| connections::account(&context, &client, request, next)).await
+    let routes: Router =
+        routes.fallback(unknown_path).method_not_allowed_fallback(unknown_method).with_state(context.clone());
+    Box::pin(connections::serve(routes, context, listener, stopped))
 }
 
 /// Returns whether a path is a probe, the metrics or a live rollup. The API's middleware does not apply to these.

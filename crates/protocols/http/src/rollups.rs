@@ -57,7 +57,7 @@ pub(crate) async fn live(
 }
 
 async fn subscribe(
-    Context { service, allow_origin, .. }: Context,
+    context: Context,
     client: Client,
     principal: Principal,
     game: String,
@@ -74,7 +74,7 @@ async fn subscribe(
     };
     let in_flight =
         client.connection.begin_request().map_err(|full| (StatusCode::SERVICE_UNAVAILABLE, format!("{full}\n")))?;
-    let node_handle = service.node_handle();
+    let node_handle = context.service.node_handle();
     let node = node_handle.node().map_err(|status| refusal(&status))?.clone();
     let watcher = Watcher::new(node.clone(), WatchRollupRequest { game: game.clone(), table, from_ms }).await;
     let watcher = watcher.map_err(|error| refusal(&error.into()))?;
@@ -83,7 +83,7 @@ async fn subscribe(
         let _in_flight = &in_flight;
         Ok(event(bucket))
     });
-    let headers = allow_origin.into_iter().map(|origin| (ACCESS_CONTROL_ALLOW_ORIGIN, origin)).collect();
+    let headers = context.allow_origin.iter().map(|origin| (ACCESS_CONTROL_ALLOW_ORIGIN, origin.clone())).collect();
     Ok((headers, Sse::new(events).keep_alive(KeepAlive::default())))
 }
 

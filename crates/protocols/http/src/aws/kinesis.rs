@@ -40,7 +40,7 @@ use self::{
     error::{Code, KinesisError},
     login::Login,
 };
-use crate::{Context, access::Caller, body, error::ApiError, json};
+use crate::{Context, Shared, access::Caller, body, error::ApiError, json};
 
 /// The header that names the operation.
 const TARGET: &str = "x-amz-target";
@@ -61,7 +61,8 @@ pub(super) async fn handle(State(context): State<Context>, request: Request) -> 
         body::discard(request.into_body().into_data_stream()).await;
         return error::cbor_refusal();
     }
-    let context = Context { requests: context.requests.with_body_limit(BODY_BYTES_MAX), ..context };
+    let requests = context.requests.clone().with_body_limit(BODY_BYTES_MAX);
+    let context = Context(Arc::new(Shared { requests, ..(*context).clone() }));
     Box::pin(run(&context, request)).await.unwrap_or_else(IntoResponse::into_response)
 }
 

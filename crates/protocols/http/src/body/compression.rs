@@ -3,13 +3,14 @@
 use std::io::Write;
 
 use axum::{
+    Router,
     body::{HttpBody, to_bytes},
     extract::Request,
     http::{HeaderMap, HeaderValue, header},
-    middleware::Next,
     response::{IntoResponse, Response},
 };
 use flate2::{Compression, write::GzEncoder};
+use tower::Service;
 
 use super::counted;
 use crate::{Context, error::ApiError};
@@ -34,9 +35,9 @@ fn gzip(bytes: &[u8]) -> std::io::Result<Vec<u8>> {
 }
 
 /// Runs a request, and compresses its response if the client accepts that.
-pub(crate) async fn run(context: &Context, request: Request, next: Next) -> Response {
+pub(crate) async fn run(context: &Context, request: Request, mut routes: Router) -> Response {
     let is_accepted = accepts_gzip(request.headers());
-    let mut response = next.run(request).await;
+    let Ok(mut response) = routes.call(request).await;
     let is_large_json = response.body().size_hint().exact().is_some_and(|bytes| bytes >= COMPRESSED_BYTES_MIN)
         && response.headers().get(header::CONTENT_TYPE).is_some_and(|media_type| media_type == "application/json");
     if !is_large_json {
