@@ -74,6 +74,7 @@ async fn run(game: &Game, request: &Tree) -> Result<Tree> {
             repeat(game, request, Job::Transfer(players, number(&request["amount"])?)).await
         }
         "increments" => repeat(game, request, Job::Increment(texts(&request["player_ids"])?)).await,
+        "cell_updates" => cell_updates(game, request).await,
         "buffer" => buffer(game, request).await,
         "subscribe" => subscribe(game, request).await,
         "watch" => watch(game, request).await,
@@ -267,6 +268,20 @@ async fn tally(game: &Game, request: &Tree) -> Result<Tree> {
     updated.await
 }
 
+async fn cell_updates(game: &Game, request: &Tree) -> Result<Tree> {
+    let decisions = Arc::new(AtomicU64::new(0));
+    let job = Job::UpdateCell {
+        ids: texts(&request["player_ids"])?,
+        selection: Box::new(selection(request)?),
+        family: text_or_empty(&request["family"]).to_owned(),
+        qualifier: text_or_empty(&request["qualifier"]).to_owned(),
+        decisions: decisions.clone(),
+    };
+    let mut result = repeat(game, request, job).await?;
+    result["decisions"] = json!(decisions.load(Ordering::Relaxed));
+    Ok(result)
+}
+
 /// A write that concurrent workers repeat.
 #[derive(Clone)]
 enum Job {
@@ -274,6 +289,14 @@ enum Job {
     Transfer(Vec<String>, i64),
     /// Adds 1 to a counter of each player.
     Increment(Vec<String>),
+    /// Adds 1 to a cell of each player, by reading and then putting it, and counts the decisions.
+    UpdateCell {
+        ids: Vec<String>,
+        selection: Box<Selection>,
+        family: String,
+        qualifier: String,
+        decisions: Arc<AtomicU64>,
+    },
 }
 
 impl Job {
@@ -295,6 +318,17 @@ impl Job {
                     transaction.player(id).increment("stats", "n", 1);
                 }
                 transaction.commit().await.map(drop)
+            }
+            Self::UpdateCell { ids, selection, family, qualifier, decisions } => {
+                game.update_per_cell(ids, Selection::clone(selection), |players, transaction| {
+                    decisions.fetch_add(1, Ordering::Relaxed);
+                    for player in players {
+                        let value = player.int(family, qualifier).unwrap_or(0);
+                        transaction.player(&player.id).put(family, qualifier, value + 1);
+                    }
+                    Ok(())
+                })
+                .await
             }
         }
     }

@@ -13,11 +13,43 @@ use crate::Backoff;
 /// A part of the message with which a node refuses a read above its size limit. That error has no code of its own.
 const RESPONSE_TOO_LARGE: &str = "the response limit is";
 
-/// The players on which a decision is based, each with its row version.
+/// The players on which a decision is based.
 struct Rows {
     players: Vec<Player>,
     /// Whether all players were read at one instant.
     is_snapshot: bool,
+}
+
+/// The part of each player whose change is a conflict.
+#[derive(Clone, Copy)]
+enum Scope<'a> {
+    Row,
+    Cell { family: &'a str, qualifier: &'a str },
+}
+
+impl<'a> Scope<'a> {
+    /// Returns the scope of a selection of exactly one cell. Any other selection is an error, because a family or a
+    /// range could gain cells that no precondition covers.
+    fn cell(selection: &'a Selection) -> Result<Self> {
+        let family = selection.0.family.as_str();
+        let qualifier = selection.0.qualifier.as_str();
+        if family.is_empty() || qualifier.is_empty() || selection.0 != Selection::cell(family, qualifier).0 {
+            let message = "update_per_cell needs a selection of exactly one cell: a family and a qualifier only";
+            return Err(Error::Invalid(message.to_owned()));
+        }
+        Ok(Self::Cell { family, qualifier })
+    }
+
+    /// Returns the precondition that this part of the player is still as it was read.
+    fn unchanged(self, player: &Player) -> Result<Precondition> {
+        let (family, qualifier, version) = match self {
+            Self::Row => ("", "", player.version.ok_or(crate::Error::Malformed("GetMany returned no row version"))?),
+            // The read returned only this cell. An absent or expired cell has version 0.
+            Self::Cell { family, qualifier } => (family, qualifier, player.cells.first().map_or(0, |c| c.version)),
+        };
+        let test = Some(Test::Version(version));
+        Ok(Precondition { family: family.to_owned(), qualifier: qualifier.to_owned(), test })
+    }
 }
 
 impl Game {
@@ -59,7 +91,7 @@ impl Game {
         &self,
         player_ids: &[impl AsRef<str>],
         selection: Selection,
-        mut decide: impl FnMut(&[Player], &mut Transaction) -> Result<T, E>,
+        decide: impl FnMut(&[Player], &mut Transaction) -> Result<T, E>,
     ) -> Result<T, E> {
         if selection.0.as_of != 0 {
             return Err(Error::Invalid("an update cannot read past state".to_owned()).into());
@@ -67,14 +99,51 @@ impl Game {
         // A read of the entire row returns its version anyway, also before cluster version 3.
         let is_entire_row = selection.0.family.is_empty() && !selection.0.is_paged();
         let selection = if is_entire_row { selection } else { selection.with_row_version() };
-        let player_ids = owned_names(player_ids);
+        self.update_in_scope(owned_names(player_ids), &selection, Scope::Row, decide).await
+    }
 
+    /// Like [`Game::update_selected`], but only a change of the selected cell is a conflict, including its creation,
+    /// deletion or expiry. `decide` may write other cells, but their concurrent changes are not detected.
+    ///
+    /// Fails with [`Error::Invalid`] unless the selection is a plain [`Selection::cell`].
+    ///
+    /// ```no_run
+    /// use galoo_client::game::{Error, Selection};
+    ///
+    /// # async fn example(game: galoo_client::game::Game) -> galoo_client::game::Result<()> {
+    /// game.update_per_cell(&["guild-7"], Selection::cell("ranks", "ann"), |guilds, transaction| {
+    ///     let rank = guilds[0].int("ranks", "ann").unwrap_or(1);
+    ///     transaction.player("guild-7").put("ranks", "ann", rank * 2);
+    ///     Ok::<_, Error>(())
+    /// })
+    /// .await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn update_per_cell<T, E: From<Error>>(
+        &self,
+        player_ids: &[impl AsRef<str>],
+        selection: Selection,
+        decide: impl FnMut(&[Player], &mut Transaction) -> Result<T, E>,
+    ) -> Result<T, E> {
+        let scope = Scope::cell(&selection)?;
+        self.update_in_scope(owned_names(player_ids), &selection, scope, decide).await
+    }
+
+    /// Reads, decides and commits until `scope` has not changed in between for any player.
+    async fn update_in_scope<T, E: From<Error>>(
+        &self,
+        player_ids: Vec<String>,
+        selection: &Selection,
+        scope: Scope<'_>,
+        mut decide: impl FnMut(&[Player], &mut Transaction) -> Result<T, E>,
+    ) -> Result<T, E> {
         let mut backoff = Backoff::new(&self.client);
         let mut attempts = 0;
         loop {
             attempts += 1;
             // The calls are boxed because their futures are large, and callers keep several updates on one stack.
-            let rows = self.read_for_update(&player_ids, &selection).boxed().await?;
+            let rows = self.read_for_update(&player_ids, selection).boxed().await?;
             if let Some(Rows { players, is_snapshot }) = rows {
                 let mut transaction = self.transaction();
                 let decided = decide(&players, &mut transaction)?;
@@ -82,7 +151,7 @@ impl Game {
                 if is_snapshot && transaction.writes.is_empty() {
                     return Ok(decided);
                 }
-                let guarded = guard(&mut transaction.writes, &players)?;
+                let guarded = guard(&mut transaction.writes, &players, scope)?;
                 let Err(error) = transaction.commit().boxed().await else { return Ok(decided) };
                 if let Some(error) = unless_conflict(error, &guarded) {
                     return Err(error.into());
@@ -140,18 +209,17 @@ impl Game {
     }
 }
 
-/// Makes each player's row version the first precondition of that player's first write, adding a write if there is
-/// none. Returns the indexes of those writes.
-fn guard(writes: &mut Vec<Write>, players: &[Player]) -> Result<Vec<usize>> {
+/// Makes the version of each player's row or cell the first precondition of that player's first write, adding a write
+/// if there is none. Returns the indexes of those writes.
+fn guard(writes: &mut Vec<Write>, players: &[Player], scope: Scope<'_>) -> Result<Vec<usize>> {
     let mut guarded = Vec::new();
     for player in players {
-        let version = player.version.ok_or(crate::Error::Malformed("GetMany returned no row version"))?;
+        let unchanged = scope.unchanged(player)?;
         let index = writes.iter().position(|write| write.write.player_id == player.id).unwrap_or(writes.len());
         if index == writes.len() {
             writes.push(Write::new(&player.id));
         }
         if !guarded.contains(&index) {
-            let unchanged = Precondition { test: Some(Test::Version(version)), ..Default::default() };
             writes[index].write.preconditions.insert(0, unchanged);
             guarded.push(index);
         }
@@ -180,10 +248,21 @@ mod tests {
     fn every_player_that_was_read_is_guarded_once() {
         let player = |id: &str| Player { id: id.to_owned(), version: Some(7), cells: Vec::new(), cursor: None };
         let mut writes = vec![Write::new("cid"), Write::new("ann"), Write::new("ann")];
-        let guarded = guard(&mut writes, &[player("ann"), player("bob"), player("ann")]).expect("versions");
+        let players = [player("ann"), player("bob"), player("ann")];
+        let guarded = guard(&mut writes, &players, Scope::Row).expect("versions");
         assert_eq!(guarded, [1, 3]);
         let counts: Vec<_> = writes.iter().map(|write| write.write.preconditions.len()).collect();
         assert_eq!(counts, [0, 1, 0, 1]);
+    }
+
+    #[test]
+    fn only_a_plain_cell_is_a_cell_scope() {
+        let cell = Selection::cell("f", "q");
+        assert!(Scope::cell(&cell).is_ok());
+        let wider = [Selection::row(), Selection::family("f"), Selection::prefix("f", "q"), Selection::cell("", "q")];
+        for selection in wider.into_iter().chain([cell.clone().limit(1), cell.as_of_ms(1)]) {
+            assert!(Scope::cell(&selection).is_err(), "{selection:?}");
+        }
     }
 
     #[test]
