@@ -211,7 +211,7 @@ class Endpoint:
         """
         assert is_repeatable or player_id is None, "a routed attempt is repeated after any failure"
         body, body_headers = _encode_body(body)
-        headers = {"Accept-Encoding": "gzip"} | body_headers | self.headers | (headers or {})
+        headers = {"Accept-Encoding": "gzip", **body_headers, **self.headers, **(headers or {})}
         if key is not None:
             headers["Idempotency-Key"] = key
         attempt_timeout = self.attempt_timeout if timeout is None else timeout

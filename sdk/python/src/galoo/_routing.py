@@ -68,8 +68,9 @@ def only_player(player_ids: Iterable[object]) -> str | None:
     """Returns the player of a request that names exactly one, and otherwise None."""
     remaining = iter(player_ids)
     first = next(remaining, None)
-    if any(player_id != first for player_id in remaining):
-        return None
+    for player_id in remaining:
+        if player_id != first:
+            return None
     if isinstance(first, str):
         return first
     # The server reads an integer as its decimal text, and rejects other types.

@@ -1,6 +1,5 @@
 """Reads, transactions and the read-decide-commit loop on player state, as operations that do no I/O."""
 
-import json
 from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 from typing import Any, TypedDict
@@ -9,7 +8,7 @@ from ._errors import GalooError, Rejected
 from ._models import Cell, Committed, Player
 from ._protocol import Call, Endpoint, Operation, Sleep, backoff, idempotency_key
 from ._routing import only_player
-from ._values import copy_document, decode, dumps, enabled, present, strings
+from ._values import copy_document, decode, dumps, enabled, loads, present, strings
 from ._writes import Writes
 
 # The client derives both parts from other data. An older server ignores the header and sends them.
@@ -46,6 +45,8 @@ class ReadOptions(Selection, total=False):
 
 def marks(source: bool, sink: bool, sources: Iterable[str], sinks: Iterable[str]) -> dict[str, Any]:
     """Returns the fields that let conserved sums change."""
+    if sources == () and sinks == ():
+        return {"source": source, "sink": sink}
     named = enabled(sources=strings("sources", sources), sinks=strings("sinks", sinks))
     return {"source": source, "sink": sink} | named
 
@@ -80,7 +81,7 @@ def commit(endpoint: Endpoint, writes: Writes, key: str | None, marked: dict[str
         return decode(copy_document(puts[write, index]) if wire is None and (write, index) in puts else wire)
 
     def parse(body: bytes) -> Committed:
-        document = json.loads(body)
+        document = loads(body)
         results = [
             [result(write, index, wire) for index, wire in enumerate(fields["values"])]
             for write, fields in enumerate(document["results"])
@@ -102,7 +103,7 @@ def read(endpoint: Endpoint, player_ids: Iterable[str], options: Mapping[str, ob
         return Player(fields["player_id"], state_of(cells), cells, version, fields.get("cursor"))
 
     def parse(body: bytes) -> list[Player]:
-        return [player(fields) for fields in json.loads(body)["players"]]
+        return [player(fields) for fields in loads(body)["players"]]
 
     ids = strings("player_ids", player_ids)
     if not ids:

@@ -19,6 +19,7 @@ Parameter: TypeAlias = Value | Decimal | date
 
 _WRAPPERS = frozenset(("$bytes", "$float", "$json"))
 _ENCODER = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":"))
+_DECODER = json.JSONDecoder()
 # By the start of a SQL type's name.
 _SQL_CONVERSIONS: dict[str, Callable[[Any], Any]] = {
     "numeric": Decimal,
@@ -35,6 +36,16 @@ def dumps(document: object) -> bytes:
         return _ENCODER.encode(document).encode()
     except (TypeError, ValueError, RecursionError) as error:
         raise GalooError(f"cannot encode the value as JSON: {error}") from None
+
+
+def loads(body: bytes) -> Any:
+    """Like `json.loads`, but quicker for a node's responses, which are UTF-8 without surrounding white space."""
+    try:
+        text = body.decode()
+        document, end = _DECODER.raw_decode(text)
+    except ValueError:
+        return json.loads(body)
+    return document if end == len(text) else json.loads(body)
 
 
 def copy_document(document: object) -> Any:
@@ -64,6 +75,8 @@ def strings(name: str, values: Iterable[str]) -> list[str]:
 
 def encode(value: Value) -> Any:
     """Returns the wire form of a value. Containers are copied, so the caller may change them afterwards."""
+    if type(value) is str:
+        return value
     if isinstance(value, int) and not -(2**63) <= value < 2**63:
         raise GalooError(f"an integer of {value.bit_length() + 1} bits exceeds the limit of 64", code="out_of_range")
     if isinstance(value, float) and not math.isfinite(value):

@@ -17,6 +17,8 @@ class ExpiryOptions(TypedDict, total=False):
 
 
 def _expiry(ttl_ms: int | None, expires_at_ms: int | None = None, keep_expiry: bool = False) -> dict[str, Any]:
+    if ttl_ms is None and expires_at_ms is None and not keep_expiry:
+        return {}
     return present(ttl_ms=ttl_ms, expires_at_ms=expires_at_ms) | enabled(keep_expiry=keep_expiry)
 
 
