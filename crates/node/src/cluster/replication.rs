@@ -363,7 +363,7 @@ impl Driver {
             writes: writes.clone(),
             wrote_at: None,
             to_write: Vec::new(),
-            last_write_was_batched: false,
+            last_write_inputs: 0,
             has_resigned: false,
         };
         threads.push(spawn("raft".to_owned(), move || raft_thread.run(received))?);

@@ -1,8 +1,8 @@
 //! The Raft thread: runs the Raft loop for all groups.
 //!
-//! Under load it writes the log at most once per [`SPACING`], so that the inputs of an interval are replicated, written
-//! and applied together. A lone proposal or append is written at once, unless the previous write batched several and
-//! began less than that interval ago. Other inputs, such as peer responses and reads, do not wait for the interval.
+//! Under load it spaces its log writes, so that the inputs of an interval are replicated, written and applied together.
+//! The interval grows with the size of the batches, up to [`SPACING_MAX`], and so vanishes at low rates. Other inputs,
+//! such as peer responses and reads, do not wait for it.
 //!
 //! Messages that do not depend on the local write are sent before it, and the others after it. A leader therefore
 //! replicates its entries while it writes them, and entries that a quorum has are applied meanwhile.
@@ -42,9 +42,12 @@ use crate::{
 
 /// Maximum inputs per iteration of the loop. The rest wait for the next iteration.
 const READY_INPUTS_MAX: usize = 1_024;
-/// Minimum interval between the starts of two log writes under load. A ready batch costs about the same for one entry
-/// as for many, on leader and followers. Without spacing, a fast disk would write every entry separately.
-const SPACING: Duration = Duration::from_millis(1);
+/// The interval between the starts of two log writes, for each input of a batch after its first. A ready batch costs
+/// about the same for one entry as for many, on leader and followers, and a fast disk would write each separately.
+/// Batches keep growing only while inputs arrive more often than this.
+const SPACING_PER_INPUT: Duration = Duration::from_micros(100);
+/// The longest such interval.
+const SPACING_MAX: Duration = Duration::from_millis(1);
 /// Maximum bytes of committed but unapplied commands. Above it, incoming appends are dropped as if the network had lost
 /// them, and the leader resends them later.
 const BACKLOG_BYTES_MAX: usize = 128 << 20;
@@ -72,8 +75,8 @@ pub(super) struct RaftThread {
     pub(super) wrote_at: Option<Instant>,
     /// Deferred inputs that need a log write, in arrival order.
     pub(super) to_write: Vec<Input>,
-    /// Whether the last write batched several inputs.
-    pub(super) last_write_was_batched: bool,
+    /// The number of proposals and appends in the last write.
+    pub(super) last_write_inputs: usize,
     /// Whether the node has given up leading for good.
     pub(super) has_resigned: bool,
 }
@@ -93,7 +96,7 @@ impl RaftThread {
             }
 
             if self.write_at().is_some_and(|at| at <= Instant::now()) {
-                self.last_write_was_batched = self.has_several_deferred();
+                self.last_write_inputs = self.deferred_inputs();
                 for input in std::mem::take(&mut self.to_write) {
                     self.handle_input(input);
                 }
@@ -151,16 +154,16 @@ impl RaftThread {
 
     /// Returns when to write the deferred inputs, if there are any. A single sequential client is never delayed.
     fn write_at(&self) -> Option<Instant> {
-        let spaced = self.last_write_was_batched || self.has_several_deferred();
-        let at = || self.wrote_at.filter(|_| spaced).map_or_else(Instant::now, |at| at + SPACING);
-        (!self.to_write.is_empty()).then(at)
+        let further = self.last_write_inputs.max(self.deferred_inputs()).saturating_sub(1);
+        let spacing = SPACING_PER_INPUT.saturating_mul(further.try_into().unwrap_or(u32::MAX)).min(SPACING_MAX);
+        (!self.to_write.is_empty()).then(|| self.wrote_at.map_or_else(Instant::now, |at| at + spacing))
     }
 
-    /// Returns whether more than one proposal or append is deferred.
-    fn has_several_deferred(&self) -> bool {
+    /// Returns the number of deferred proposals and appends.
+    fn deferred_inputs(&self) -> usize {
         match self.to_write.as_slice() {
-            [Input::Step { messages, .. }] => messages.len() > 1,
-            deferred => deferred.len() > 1,
+            [Input::Step { messages, .. }] => messages.len(),
+            deferred => deferred.len(),
         }
     }
 
