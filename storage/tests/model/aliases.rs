@@ -351,6 +351,15 @@ fn an_erasure_does_not_subtract_the_copies() {
 }
 
 #[test]
+fn a_pending_correction_survives_the_erasure_of_its_players() {
+    let (mut game, mut events) = new_game();
+    events.fill(&mut game);
+    events.correct(&mut game, 0, None, Attribution::Merged);
+    events.forget(&mut game, 0);
+    events.converge(&mut game);
+}
+
+#[test]
 fn an_alias_has_no_state() {
     let (mut game, mut events) = new_game();
     let increment = |game: &mut Game, player: u8| {

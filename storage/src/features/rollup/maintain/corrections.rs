@@ -11,6 +11,7 @@
 //! | counts, sums and quantiles | the deleted events are subtracted |
 //! | other aggregates | recomputed from the bucket's events, or from the player's if the rollup groups by player |
 //! | the groups of a rollup with a group limit | recomputed, because a vacant place goes to an overflowed group |
+//! | any state, if the rollup resolves aliases and recomputes | recomputed, because an erased alias has no player |
 //!
 //! A bucket that has lost events to retention cannot be recomputed, so it gets only the subtraction. So do all buckets
 //! of a rollup that needs a [rebuild](super::rebuild), because it continues to serve the oldest ones.
@@ -36,6 +37,7 @@ use super::{
 };
 use crate::{
     Result,
+    alias::Attribution,
     deletion::{Deletions, Pending},
     engine::{Reader, WriteBatch, patched::PatchedReader},
     erasure::{ALWAYS, Erasures},
@@ -209,13 +211,18 @@ impl Correction<'_> {
         }
         cells.retain(|_, cell| cell.events > 0);
 
-        let is_stale = |cell_key: &&Vec<u8>| !definition.subtracts() && !is_sum(cell_key) && self.is_complete(cell_key);
-        let stale: Vec<&Vec<u8>> =
-            keys.iter().filter(is_stale).filter(|key| is_limited || cells.contains_key(*key)).collect();
+        let is_whole = self.recomputes_whole_cells();
+        let needs_events = |cell_key: &Vec<u8>| {
+            is_whole || (!definition.subtracts() && !is_sum(cell_key) && (is_limited || cells.contains_key(cell_key)))
+        };
+        let stale: Vec<&Vec<u8>> = keys.iter().filter(|key| needs_events(key) && self.is_complete(key)).collect();
         let mut recomputed = self.recompute(tier, &stale)?;
         for cell_key in stale {
             if is_limited {
                 cells.remove(cell_key);
+            } else if is_whole {
+                cells.remove(cell_key);
+                cells.extend(recomputed.remove_entry(cell_key));
             } else if let Some(cell) = cells.get_mut(cell_key) {
                 let complete = recomputed.remove(cell_key).unwrap_or_else(|| Cell::new(&definition.parts));
                 let parts = definition.parts.iter().zip(cell.parts.iter_mut().zip(complete.parts));
@@ -229,12 +236,19 @@ impl Correction<'_> {
         Ok(keys.into_iter().map(|cell_key| (stored.key(&cell_key), cells.remove(&cell_key))).collect())
     }
 
+    /// Returns whether a deleted event may now resolve to another player than the one under which it was added.
+    fn recomputes_whole_cells(&self) -> bool {
+        self.definition.erasure == Erasure::Recompute
+            && self.definition.attribution() == Attribution::Resolved
+            && self.shard.view.state().moves > 0
+    }
+
     fn is_complete(&self, cell_key: &[u8]) -> bool {
         self.complete_from_ms <= 0 || bucket_of(cell_key).is_some_and(|start_ms| start_ms >= self.complete_from_ms)
     }
 
     /// Folds the remaining events of the buckets of `cell_keys`, which are sorted. If the rollup groups by player, a
-    /// bucket belongs to one token. Returns no sum cells.
+    /// bucket belongs to one token. Returns sum cells only for [`Self::recomputes_whole_cells`].
     fn recompute(&self, tier: usize, cell_keys: &[&Vec<u8>]) -> Result<Cells> {
         let Self { shard, definition, .. } = *self;
         let unit = &definition.tiers[tier];
@@ -262,13 +276,15 @@ impl Correction<'_> {
         }
 
         let buckets: HashSet<&[u8]> = cell_keys.iter().map(|cell_key| &cell_key[..BUCKET_BYTES]).collect();
+        let has_sums = self.recomputes_whole_cells();
         let mut cells = Partial::default();
         for (players, time_ms) in passes {
             let seqs = shard.counts.from_seq..=shard.watermark.seq;
             let filter = EventFilter { players, time_ms, seqs, ..EventFilter::default() };
             let mut folded = Partial::default();
             fold(&mut folded, &self.remaining, definition, &filter, usize::MAX)?;
-            let is_wanted = |cell_key: &[u8]| !is_sum(cell_key) && buckets.contains(&cell_key[..BUCKET_BYTES]);
+            let is_wanted =
+                |cell_key: &[u8]| (has_sums || !is_sum(cell_key)) && buckets.contains(&cell_key[..BUCKET_BYTES]);
             cells.merge(&folded.of_tier(definition, tier), is_wanted);
         }
         Ok(cells.cells)
