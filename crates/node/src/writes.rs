@@ -2,6 +2,7 @@
 
 mod anonymous_ids;
 pub(crate) mod append;
+pub(crate) mod blocked_aliases;
 pub(crate) mod corrections;
 pub(crate) mod erasures;
 pub(crate) mod idempotency;

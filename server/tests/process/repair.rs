@@ -33,6 +33,11 @@ fn aliases_merge_players_in_queries_rollups_metrics_and_erasures() {
 }
 
 #[test]
+fn a_rule_that_blocks_a_player_blocks_the_aliases() {
+    run_aliases("blocking");
+}
+
+#[test]
 #[ignore = "full tier: slow"]
 fn sinks_and_iceberg_tables_receive_a_moved_event_once() {
     run_aliases("delivery");

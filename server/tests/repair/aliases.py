@@ -265,5 +265,25 @@ def rewrites_under_faults(binary):
             other.check((TIED_FUNNEL, [(20,)] * 4), (late, [("tablet",)]))
 
 
+def blocking(binary):
+    with filled(binary, 1) as (cluster, session):
+        node = cluster.nodes[0]
+        alias(node, 0)
+        session.check(("CREATE INGEST RULE bots AS BLOCK PLAYERS ('user0', 'user1')", "CREATE INGEST RULE"))
+
+        def is_blocked(player):
+            count = "SELECT count(*) FROM events"
+            before = session.run(count)
+            session.run(LATE.format(player))
+            return session.run(count) == before
+
+        wait_until(lambda: is_blocked("device0"), "the block of an earlier alias")
+        expect(not is_blocked("device1"), "an id that is no alias yet is blocked")
+        alias(node, 1)
+        wait_until(lambda: is_blocked("device1"), "the block of a later alias")
+        cluster.cli("alias", "--game", "g", "--remove", "device0")
+        wait_until(lambda: not is_blocked("device0"), "the end of the block")
+
+
 if __name__ == "__main__":
-    run_scenarios(merging, delivery, history, faults, removal, ties, rewrites_under_faults)
+    run_scenarios(merging, delivery, history, faults, removal, ties, rewrites_under_faults, blocking)

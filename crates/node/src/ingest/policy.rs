@@ -18,7 +18,10 @@ use super::{
     geoip::Location,
     schema::{ByName, Schema},
 };
-use crate::writes::append::{check_properties, truncate_for_message};
+use crate::writes::{
+    append::{check_properties, truncate_for_message},
+    blocked_aliases::BlockedAliases,
+};
 
 /// Maximum number of violations that are reported and counted for one event.
 const VIOLATIONS_MAX: usize = 8;
@@ -104,6 +107,7 @@ pub(crate) struct Policy {
     /// The rules of each property. The one for all events comes last.
     property_rules: ByName<Vec<PropertyRule>>,
     blocked: ByName<()>,
+    pub(crate) blocked_aliases: BlockedAliases,
     undeclared_types: Mutex<HashSet<String>>,
 }
 
@@ -119,6 +123,7 @@ impl Policy {
             new_types: ByName::default(),
             property_rules: ByName::default(),
             blocked: ByName::default(),
+            blocked_aliases: BlockedAliases::default(),
             undeclared_types: Mutex::default(),
         };
         for rule in &declared.rules {
@@ -144,7 +149,12 @@ impl Policy {
     }
 
     pub(crate) fn blocks(&self, event: &Event) -> bool {
-        self.blocked.contains_key(&event.player_id)
+        !self.blocked.is_empty()
+            && (self.blocked.contains_key(&event.player_id) || self.blocked_aliases.contains(&event.player_id))
+    }
+
+    pub(crate) fn blocked_players(&self) -> impl Iterator<Item = &String> {
+        self.blocked.keys()
     }
 
     pub(crate) fn declares(&self, event_type: &str) -> bool {

@@ -419,6 +419,7 @@ impl Writes {
 
         // The hash comes first, because the times and the policy can differ between retries.
         let idempotency = options.key.as_deref().map(|key| idempotency::of_append(key, &request.events));
+        self.renew_blocked_aliases(&game).await;
         let screened = self.screen_append(&game, &mut request, &options)?.map(Arc::new);
 
         let version = self.local.cluster_version();
@@ -557,6 +558,9 @@ impl Writes {
             events: request.events,
             ..MutatePlayer::default()
         };
+        if !mutate.events.is_empty() {
+            self.renew_blocked_aliases(&game).await;
+        }
         self.screen_mutation(&game, &mut mutate, request.producer.is_some())?;
         let properties = all_kinds(check_events(&mutate.events)?.iter().flatten())?;
         let events = mutate.events.len() as u64;

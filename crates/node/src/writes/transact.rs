@@ -133,6 +133,9 @@ impl Writes {
             idempotency::stamp_events(&mut write.events, default_time_ms);
         }
 
+        if request.writes.iter().any(|write| !write.events.is_empty()) {
+            self.renew_blocked_aliases(&game).await;
+        }
         let refusal = self.screen_transaction(&game, &mut request.writes)?;
 
         let events: Vec<&[Event]> = request.writes.iter().map(|write| write.events.as_slice()).collect();
